@@ -103,12 +103,7 @@ fn outcome_to_wire(outcome: &Outcome) -> wire::Result {
     match outcome {
         Outcome::Succeeded => wire::Result { succeeded: true, ..wire::Result::default() },
         Outcome::Ended { cause, reason } => {
-            let cause = match cause {
-                Cause::Failure => "failure",
-                Cause::Error => "error",
-                Cause::Cancelled => "cancelled",
-            };
-            wire::Result { succeeded: false, cause: cause.into(), reason: reason.clone() }
+            wire::Result { succeeded: false, cause: (*cause).into(), reason: reason.clone() }
         }
     }
 }
@@ -119,10 +114,6 @@ pub fn outcome_from_wire(result: &wire::Result) -> Outcome {
         return Outcome::Succeeded;
     }
 
-    let cause = match result.cause.as_str() {
-        "failure" => Cause::Failure,
-        "cancelled" => Cause::Cancelled,
-        _ => Cause::Error,
-    };
+    let cause = Cause::parse(&result.cause).unwrap_or(Cause::Error);
     Outcome::Ended { cause, reason: result.reason.clone() }
 }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use runyard_proto::v1;
 use runyard_transport::{CaPin, ContextStore, task};
 use runyard_types::Name;
+use runyard_types::states::PeerRole;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -137,7 +138,9 @@ pub fn updated_addresses(current: &[String], peers: &[v1::PeerView]) -> Vec<Stri
     // Loopback addresses advertised by a coordinator on another host are useless to this client.
     let is_cluster_local = current.iter().all(is_loopback);
 
-    let members = peers.iter().filter(|peer| !matches!(peer.role.as_str(), "removed" | "halted"));
+    let members = peers
+        .iter()
+        .filter(|peer| !PeerRole::parse(&peer.role).is_some_and(PeerRole::is_out_of_service));
     let mut advertised: Vec<&String> = Vec::new();
     for address in members.flat_map(|peer| &peer.addresses) {
         let is_reachable = is_cluster_local || !is_loopback(address) || current.contains(address);

@@ -1,6 +1,7 @@
 //! Describes the approvals of a run's stages.
 
 use runyard_proto::v1;
+use runyard_types::states::ApprovalState;
 
 use crate::time;
 
@@ -10,7 +11,7 @@ pub fn stages_awaiting_approval(run: &v1::Run) -> impl Iterator<Item = &v1::Stag
 }
 
 pub(crate) fn awaits_approval(stage: &v1::Stage) -> bool {
-    stage.approval.as_ref().is_some_and(|approval| approval.state == "waiting")
+    stage.approval.as_ref().is_some_and(|approval| approval.state == ApprovalState::Waiting)
 }
 
 /// Says how to approve a waiting stage, or who decided, when and why. The text is not escaped.
@@ -21,15 +22,15 @@ pub fn describe_approval(run: &v1::Run, stage: &v1::Stage) -> Option<String> {
     let cause =
         if objections.is_empty() { String::new() } else { format!(" ({})", objections.join("; ")) };
 
-    match state.as_str() {
-        "waiting" => Some(format!(
+    match ApprovalState::parse(state)? {
+        ApprovalState::Waiting => Some(format!(
             "{stage} is waiting for approval by the {role} role{cause}: `runyard approve \
              {run}/{stage} --reason TEXT`"
         )),
-        "approved" | "rejected" => Some(format!(
+        ApprovalState::Approved | ApprovalState::Rejected => Some(format!(
             "{stage} was {state} by {principal} at {}: {reason}{cause}",
             time(*decided_ms)
         )),
-        _ => None,
+        ApprovalState::Undecided => None,
     }
 }

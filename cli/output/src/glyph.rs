@@ -1,6 +1,11 @@
 //! Maps state names to glyphs and colours. The name is always printed next to them.
 
+mod state_tones;
+
 use runyard_proto::v1;
+use runyard_types::states::RunOutcome;
+
+pub use self::state_tones::tone;
 
 /// The visual category of a state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -9,12 +14,27 @@ pub enum Tone {
     Bad,
     Active,
     Waiting,
+    /// Works, but needs attention.
+    Warning,
     /// Kept out of use on purpose, such as a cordoned node or a paused repository.
     Held,
     Muted,
 }
 
 impl Tone {
+    /// Returns the glyph that precedes a state or a message.
+    pub const fn glyph(self) -> &'static str {
+        match self {
+            Self::Good => "✓",
+            Self::Bad => "✗",
+            Self::Active => "●",
+            Self::Waiting => "◌",
+            Self::Warning => "!",
+            Self::Held => "⏸",
+            Self::Muted => "–",
+        }
+    }
+
     /// Returns the colour for table cells.
     pub const fn color(self) -> comfy_table::Color {
         use comfy_table::Color;
@@ -22,7 +42,7 @@ impl Tone {
             Self::Good => Color::Green,
             Self::Bad => Color::Red,
             Self::Active => Color::Cyan,
-            Self::Waiting | Self::Held => Color::Yellow,
+            Self::Waiting | Self::Warning | Self::Held => Color::Yellow,
             Self::Muted => Color::DarkGrey,
         }
     }
@@ -34,42 +54,16 @@ impl Tone {
             Self::Good => AnsiColor::Green,
             Self::Bad => AnsiColor::Red,
             Self::Active => AnsiColor::Cyan,
-            Self::Waiting | Self::Held => AnsiColor::Yellow,
+            Self::Waiting | Self::Warning | Self::Held => AnsiColor::Yellow,
             Self::Muted => AnsiColor::BrightBlack,
         };
         Style::new().fg_color(Some(anstyle::Color::Ansi(color)))
     }
 }
 
-/// Returns the tone for a state of any entity.
-pub fn tone(state: &str) -> Tone {
-    match state {
-        "succeeded" | "ready" | "serving" | "ok" | "pass" | "passed" | "promoted" | "approved"
-        | "open" | "sealed" | "served" | "leader" | "complete" | "live" => Tone::Good,
-        "failed" | "failure" | "error" | "fail" | "lost" | "rejected" | "refused"
-        | "rolled_back" | "cannot_test" | "wedged" | "revoked" | "full" => Tone::Bad,
-        "running" | "starting" | "preparing" | "placed" | "canary" | "warming" | "sealing"
-        | "cancelling" => Tone::Active,
-        "queued" | "waiting" | "unknown" | "unreachable" | "inconclusive" | "warn" => Tone::Waiting,
-        "cordoned" | "draining" | "drained" | "tainted" | "paused" | "warm" | "reserve" => {
-            Tone::Held
-        }
-        _ => Tone::Muted,
-    }
-}
-
 /// Returns the glyph for a state.
 pub fn glyph(state: &str) -> &'static str {
-    match tone(state) {
-        // Unlike the other waiting states, a warning needs attention.
-        _ if state == "warn" => "!",
-        Tone::Good => "✓",
-        Tone::Bad => "✗",
-        Tone::Active => "●",
-        Tone::Waiting => "◌",
-        Tone::Held => "⏸",
-        Tone::Muted => "–",
-    }
+    tone(state).glyph()
 }
 
 /// Returns a run's state as people read it: `rejected` or `superseded` if that is why it ended.
@@ -79,7 +73,8 @@ pub fn run_state_label(run: &v1::Run) -> &str {
 
 /// Returns why a run ended, as people read it. The stored reason of a rejected run reads like a crash.
 pub fn run_reason_label(run: &v1::Run) -> String {
-    let names = run.reason.strip_suffix(" did not succeed").filter(|_| run.outcome == "rejected");
+    let names =
+        run.reason.strip_suffix(" did not succeed").filter(|_| run.outcome == RunOutcome::Rejected);
     let Some(names) = names else { return run.reason.clone() };
 
     let describe = |name: &str| match run.stages.iter().find(|stage| stage.name == name) {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use runyard_errors::Result;
 use runyard_proto::v1;
+use runyard_types::states::TaskStatus;
 use tokio::time::Instant;
 
 use crate::approval::{describe_approval, stages_awaiting_approval};
@@ -14,7 +15,7 @@ use crate::stage_summary::{
     describe_wait, further_gate_check_lines, summarize_stage, truncate_wait_line,
 };
 use crate::sweep_summary::{describe_first_failed_trial, milestone_key};
-use crate::{Printer, escape_controls, glyph, tone};
+use crate::{Printer, Tone, escape_controls, glyph, tone};
 
 /// How often elapsed times are redrawn.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
@@ -183,7 +184,7 @@ impl StageProgressBars {
         match (self.progress.choice, &self.wait_reason) {
             (ProgressChoice::Tty, _) => self.draw(),
             (ProgressChoice::Plain, Some((stage, reason))) => {
-                self.progress.print_line(&format!("{} {stage}: {reason}", glyph("queued")));
+                self.progress.print_line(&format!("{} {stage}: {reason}", Tone::Waiting.glyph()));
             }
             _ => {}
         }
@@ -196,8 +197,10 @@ impl StageProgressBars {
             if !self.run_waiting_for.is_empty() {
                 let (name, awaited) =
                     (escape_controls(&run.name), escape_controls(&run.waiting_for));
-                self.progress
-                    .print_line(&format!("{} {name} is waiting for {awaited}", glyph("waiting")));
+                self.progress.print_line(&format!(
+                    "{} {name} is waiting for {awaited}",
+                    Tone::Waiting.glyph()
+                ));
             }
         }
 
@@ -243,7 +246,7 @@ impl StageProgressBars {
             if let Some(text) = describe_approval(run, stage)
                 && self.shown_warnings.insert((stage.name.clone(), text.clone()))
             {
-                let line = format!("{} {}", glyph("waiting"), escape_controls(&text));
+                let line = format!("{} {}", Tone::Waiting.glyph(), escape_controls(&text));
                 self.progress.bars.suspend(|| self.progress.printer.warn(&line));
             }
         }
@@ -251,7 +254,7 @@ impl StageProgressBars {
 
     /// Prints the warnings of each sweep that has succeeded. Until then, they may come and go.
     fn warn_of_sweeps(&mut self, run: &v1::Run) {
-        for stage in run.stages.iter().filter(|stage| stage.state == "succeeded") {
+        for stage in run.stages.iter().filter(|stage| stage.state == TaskStatus::Succeeded) {
             for warning in stage.sweep.iter().flat_map(|sweep| &sweep.warnings) {
                 if self.shown_warnings.insert((stage.name.clone(), warning.clone())) {
                     let line = escape_controls(&format!("warning: {}: {warning}", stage.name));
@@ -267,7 +270,11 @@ impl StageProgressBars {
             if let Some(line) = describe_first_failed_trial(stage)
                 && self.failed_sweeps.insert(stage.name.clone())
             {
-                self.progress.print_line(&format!("{} {}", glyph("warn"), escape_controls(&line)));
+                self.progress.print_line(&format!(
+                    "{} {}",
+                    Tone::Warning.glyph(),
+                    escape_controls(&line)
+                ));
             }
         }
     }
@@ -295,8 +302,8 @@ impl StageProgressBars {
 
         for (stage, bar) in run.stages.iter().take(STAGES_SHOWN).zip(&self.bars) {
             let wait_reason = self.wait_reason.as_ref();
-            let wait_reason =
-                wait_reason.filter(|(name, _)| stage.state == "queued" && *name == stage.name);
+            let wait_reason = wait_reason
+                .filter(|(name, _)| stage.state == TaskStatus::Queued && *name == stage.name);
             let summary = match wait_reason {
                 Some((_, reason)) => {
                     truncate_wait_line(reason, summary_width.unwrap_or(usize::MAX))
@@ -331,7 +338,7 @@ impl StageProgressBars {
             }
 
             let is_first = !self.last_summaries.contains_key(&stage.name);
-            if !(is_first && matches!(stage.state.as_str(), "waiting" | "queued")) {
+            if !(is_first && TaskStatus::parse(&stage.state).is_some_and(TaskStatus::is_pending)) {
                 let (glyph, name) = (glyph(&stage.state), escape_controls(&stage.name));
                 self.progress.print_line(&format!("{glyph} {name}: {summary}"));
                 further_gate_check_lines(stage).for_each(|line| self.progress.print_line(&line));
@@ -347,7 +354,7 @@ mod tests {
     use crate::PrinterOptions;
 
     #[tokio::test]
-    async fn progress_redraws_when_idle_and_under_frequent_updates() {
+    async fn progress_redraws_a_tick_after_its_last_draw() {
         let printer = Printer::new(PrinterOptions {
             progress: ProgressChoice::Tty,
             ..PrinterOptions::default()
@@ -356,15 +363,15 @@ mod tests {
         let stage =
             v1::Stage { name: "train".into(), state: "running".into(), ..Default::default() };
         stages.update(&v1::Run { stages: vec![stage], ..Default::default() });
-        let first = stages.drawn_at;
-        stages.redraw_until(tokio::time::sleep(TICK_INTERVAL * 3 / 2)).await;
-        let second = stages.drawn_at;
-        assert!(second > first, "nothing came");
-        let short = Duration::from_millis(20);
-        while second.elapsed() < TICK_INTERVAL * 2 {
-            stages.redraw_until(tokio::time::sleep(short)).await;
+
+        // No wait lasts a whole tick, so the tick must count from the last draw.
+        let overdue = Instant::now() - TICK_INTERVAL;
+        stages.drawn_at = overdue;
+        let give_up = Instant::now() + runyard_testkit::scaled_timeout(Duration::from_secs(20));
+        while stages.drawn_at == overdue {
+            assert!(Instant::now() < give_up, "it is never redrawn");
+            stages.redraw_until(tokio::task::yield_now()).await;
         }
-        assert!(stages.drawn_at > second, "much came");
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Formats short summaries of stages.
 
 use runyard_proto::v1;
+use runyard_types::states::{TaskStatus, WorkerStatus};
 
 use crate::approval::awaits_approval;
 use crate::{count, describe_sweep_progress, duration, escape_controls, glyph, wrap_with_indent};
@@ -44,8 +45,9 @@ pub(super) fn summarize_stage(stage: &v1::Stage, now_ms: u64) -> String {
         if !nodes.is_empty() {
             summary.push_str(&format!(" on {}", nodes.join(", ")));
         }
-        let is_preparing =
-            |worker: &&v1::Worker| worker.phase == "preparing" && !worker.detail.is_empty();
+        let is_preparing = |worker: &&v1::Worker| {
+            worker.phase == WorkerStatus::Preparing && !worker.detail.is_empty()
+        };
         if let Some(worker) = attempt.workers.iter().find(is_preparing) {
             // In plain mode every change prints a line, so omit details such as pip's output.
             let short_detail = if now_ms > 0 { None } else { worker.detail.split(": ").next() };
@@ -78,7 +80,7 @@ pub(super) fn summarize_stage(stage: &v1::Stage, now_ms: u64) -> String {
 /// Returns what a stage of data checks did, if they passed.
 fn check_result(stage: &v1::Stage) -> Option<&str> {
     let result = stage.tasks.first()?.check_result.as_str();
-    (stage.state == "succeeded" && !result.is_empty()).then_some(result)
+    (stage.state == TaskStatus::Succeeded && !result.is_empty()).then_some(result)
 }
 
 /// Summarizes a sweep that has started. What its single trials do is left to `runyard sweep show`.
@@ -90,7 +92,7 @@ fn summarize_sweep(stage: &v1::Stage, sweep: &v1::SweepProgress, now_ms: u64) ->
         (started, 0) => summary.push_str(&format!(" {}", duration(now_ms, started, 0))),
         (started, ended) => summary.push_str(&format!(" in {}", duration(0, started, ended))),
     }
-    if stage.state == "succeeded" && stage.tasks.iter().all(|task| task.cached) {
+    if stage.state == TaskStatus::Succeeded && stage.tasks.iter().all(|task| task.cached) {
         summary.push_str(" from the cache");
     }
 
@@ -104,7 +106,7 @@ fn summarize_sweep(stage: &v1::Stage, sweep: &v1::SweepProgress, now_ms: u64) ->
 /// Returns when a stage's first task started and when the stage ended. Each is 0 until then.
 pub fn stage_start_and_end_ms(stage: &v1::Stage) -> (u64, u64) {
     let started = stage.tasks.iter().map(|task| task.started_ms).filter(|at_ms| *at_ms > 0).min();
-    let has_ended = matches!(stage.state.as_str(), "succeeded" | "failed" | "error" | "cancelled");
+    let has_ended = TaskStatus::parse(&stage.state).is_some_and(TaskStatus::is_final);
     let ended = if has_ended { stage.tasks.iter().map(|task| task.ended_ms).max() } else { None };
     (started.unwrap_or(0), ended.unwrap_or(0))
 }
@@ -125,14 +127,23 @@ pub(super) fn further_gate_check_lines(stage: &v1::Stage) -> impl Iterator<Item 
 /// Returns the summary to print after the live display is cleared: failed stages, and successful
 /// data checks, sweeps, gates and deployments.
 pub fn final_stage_summary(run: &v1::Run, width: Option<u16>) -> String {
-    let is_reported = |stage: &&v1::Stage| match stage.state.as_str() {
-        "failed" | "error" => true,
-        "succeeded" => {
+    let is_reported = |stage: &&v1::Stage| match TaskStatus::parse(&stage.state) {
+        Some(TaskStatus::Failed | TaskStatus::Error) => true,
+        Some(TaskStatus::Succeeded) => {
             stage.sweep.is_some()
                 || matches!(stage.kind.as_str(), "gate" | "deploy")
                 || check_result(stage).is_some()
         }
-        _ => false,
+        Some(
+            TaskStatus::Waiting
+            | TaskStatus::Queued
+            | TaskStatus::Starting
+            | TaskStatus::Running
+            | TaskStatus::Unknown
+            | TaskStatus::Cancelled
+            | TaskStatus::Skipped,
+        )
+        | None => false,
     };
 
     let mut out = String::new();

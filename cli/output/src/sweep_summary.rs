@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use runyard_proto::v1;
+use runyard_types::states::TrialStatus;
 
 use crate::{count, number};
 
@@ -86,7 +87,7 @@ pub(super) fn milestone_key(stage: &v1::Stage, sweep: &v1::SweepProgress) -> Str
 
 /// Describes the first failed trial of a sweep, and how to read the logs of all that failed.
 pub(super) fn describe_first_failed_trial(stage: &v1::Stage) -> Option<String> {
-    let task = stage.tasks.iter().find(|task| task.trial == "failed")?;
+    let task = stage.tasks.iter().find(|task| task.trial == TrialStatus::Failed)?;
     let (run, name) = task.key.split_once('/')?;
     let reason = task.reason.lines().next().unwrap_or("no score");
     Some(format!(

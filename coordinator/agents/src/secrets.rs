@@ -9,6 +9,7 @@ use runyard_requests::audit::AuditRecord;
 use runyard_requests::grpc_status::proposal_status;
 use runyard_support::{error_chain, wall_ms};
 use runyard_types::NodeName;
+use runyard_types::states::AuditResult;
 use tonic::Status;
 
 use crate::context::SessionContext;
@@ -32,11 +33,11 @@ pub(crate) async fn deliver(
     let (result, message) = match &delivery {
         Ok(secrets) => {
             let names: Vec<&str> = secrets.iter().map(|secret| secret.name.as_str()).collect();
-            ("ok", names.join(", "))
+            (AuditResult::Ok, names.join(", "))
         }
         // The auth middleware audits denials.
         Err(status) if status.code() == tonic::Code::PermissionDenied => return Err(status.clone()),
-        Err(status) => ("failed", status.message().to_owned()),
+        Err(status) => (AuditResult::Failed, status.message().to_owned()),
     };
     ctx.audit.record(AuditRecord {
         at_ms: wall_ms(),
@@ -45,7 +46,7 @@ pub(crate) async fn deliver(
         call: "Agent/Secrets".to_owned(),
         project: worker.attempt.task.project.to_string(),
         subject: worker.to_string(),
-        result: result.to_owned(),
+        result: result.into(),
         message,
         // The record's unique ID, and the number of requests that it stands for.
         request: ulid::Ulid::generate().to_string(),

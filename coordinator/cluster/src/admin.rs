@@ -15,12 +15,12 @@ use runyard_state::entity::Peer;
 use runyard_state::{Command, RemovePeer, STATE_VERSION, State};
 use runyard_support::{VERSION, wall_ms};
 use runyard_types::TimestampMs;
+use runyard_types::states::{DiskStatus, PeerRole};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use crate::context::ClusterContext;
 use crate::health::PeerHealth;
-use crate::local_health::disks::DISK_OK;
 use crate::membership::set_allow_two_voters;
 
 /// A peer counts as silent after this long. Healthy peers send several messages per second.
@@ -148,13 +148,13 @@ pub fn peer_views(ctx: &ClusterContext) -> Vec<PeerView> {
     };
     let role_of = |id: u64, peer: &Peer| match (peer.removed, status.members.contains(PeerId(id))) {
         // Its vote may still be needed, and an operator who saw `removed` might stop it.
-        (true, true) => "leaving",
-        (true, false) => "removed",
-        (false, _) if peer.halted_at > 0 => "halted",
-        (false, false) => "joining",
-        (false, true) if status.leader == Some(PeerId(id)) => "leader",
-        (false, true) if status.members.quorum_voters().contains(&id) => "voter",
-        (false, true) => "learner",
+        (true, true) => PeerRole::Leaving,
+        (true, false) => PeerRole::Removed,
+        (false, _) if peer.halted_at > 0 => PeerRole::Halted,
+        (false, false) => PeerRole::Joining,
+        (false, true) if status.leader == Some(PeerId(id)) => PeerRole::Leader,
+        (false, true) if status.members.quorum_voters().contains(&id) => PeerRole::Voter,
+        (false, true) => PeerRole::Learner,
     };
     let is_rolled_back = |id| {
         ctx.peer_transport
@@ -180,7 +180,7 @@ pub fn peer_views(ctx: &ClusterContext) -> Vec<PeerView> {
 
         PeerView {
             id: format!("{id:016x}"),
-            role: role_of(*id, peer).to_owned(),
+            role: role_of(*id, peer).into(),
             // `address` is for the other coordinators, and `addresses` are for users and agents.
             address: peer.address.clone(),
             addresses: peer.addresses.clone(),
@@ -285,7 +285,7 @@ fn describe_problems(
         )
     });
     let wal_disk = health.and_then(|health| health.log_disk.as_ref());
-    let disk_problem = wal_disk.filter(|wal_disk| wal_disk.state != DISK_OK).map(|_| {
+    let disk_problem = wal_disk.filter(|wal_disk| wal_disk.state != DiskStatus::Ok).map(|_| {
         "its WAL disk is full: free up disk space, and it will resume automatically".to_owned()
     });
     [clock_problem, disk_problem].into_iter().flatten().collect::<Vec<_>>().join("; ")
@@ -397,7 +397,7 @@ fn transfer_to(ctx: &ClusterContext, peer: u64) -> Result<(), Status> {
     };
     match peer_views(ctx).into_iter().find(|view| view.id == id) {
         None => Err(peer_not_found(&id)),
-        Some(view) if view.role != "voter" => {
+        Some(view) if view.role != PeerRole::Voter => {
             Err(refused(&format!("it is not a voter (role: {})", view.role)))
         }
         Some(view) if !view.trouble.is_empty() => Err(refused(&view.trouble)),

@@ -11,7 +11,7 @@ use runyard_blobs::BlobStore;
 use runyard_evaluation::gate::{CheckRecord, ConditionKind, DecisionRecord, OnFail, Verdict};
 use runyard_pipeline::StageKind;
 use runyard_proto::v1;
-use runyard_state::entity::{GateDecision, GateVerdict, Run, Task};
+use runyard_state::entity::{GateVerdict, Run, Task};
 use runyard_types::{Digest, ProjectName, StageName};
 
 /// Maximum number of records whose metrics are remembered.
@@ -32,17 +32,10 @@ pub(crate) fn gate_result<'a>(
     let not_passed = outcomes.iter().find(|(_, outcome)| outcome.verdict != GateVerdict::Pass);
     let (stage, outcome) = not_passed.or(outcomes.last())?;
 
-    let decision = match outcome.decision {
-        GateDecision::Passed => "passed",
-        GateDecision::Rejected => "rejected",
-        GateDecision::Waiting => "waiting",
-        GateDecision::Approved => "approved",
-        GateDecision::Refused => "refused",
-    };
     Some(v1::GateResult {
         stage: stage.to_string(),
         verdict: outcome.verdict.as_str().to_owned(),
-        decision: decision.to_owned(),
+        decision: outcome.decision.status().into(),
         record: outcome.record.to_string(),
         metric: None,
     })

@@ -3,6 +3,7 @@
 use runyard_pipeline::StageKind;
 use runyard_state::entity::{GateDecision, Run, RunState, Task, TaskState};
 use runyard_types::StageName;
+use runyard_types::states::RunOutcome;
 
 /// Returns `rejected` or `superseded` if that alone is why the run did not succeed or did not
 /// release, and otherwise an empty string. `first_task` returns the first task of a stage.
@@ -30,10 +31,17 @@ pub(crate) fn run_outcome<'a>(
         .filter_map(|stage| first_task(&stage.name));
 
     match run.state {
-        RunState::Succeeded if release_tasks.any(is_overtaken) => "superseded",
-        RunState::Cancelled if is_superseded => "superseded",
-        RunState::Failed if failed.peek().is_some() && failed.all(is_rejected) => "rejected",
-        _ => "",
+        RunState::Succeeded if release_tasks.any(is_overtaken) => RunOutcome::Superseded.as_str(),
+        RunState::Cancelled if is_superseded => RunOutcome::Superseded.as_str(),
+        RunState::Failed if failed.peek().is_some() && failed.all(is_rejected) => {
+            RunOutcome::Rejected.as_str()
+        }
+        RunState::Queued
+        | RunState::Running
+        | RunState::Succeeded
+        | RunState::Failed
+        | RunState::Error
+        | RunState::Cancelled => "",
     }
 }
 

@@ -5,6 +5,7 @@ use runyard_proto::v1;
 use runyard_state::State;
 use runyard_state::entity::{Objection, Run};
 use runyard_types::StageName;
+use runyard_types::states::ApprovalState;
 
 /// Returns the state of a stage's approval, or `None` if it needs none.
 pub fn approval_view(run: &Run, stage: &StageName) -> Option<v1::StageApproval> {
@@ -12,15 +13,15 @@ pub fn approval_view(run: &Run, stage: &StageName) -> Option<v1::StageApproval> 
     let request = run.approvals.get(stage);
     let decision = request.and_then(|request| request.decision.as_ref());
     let state = match decision {
-        Some(decision) if decision.approved => "approved",
-        Some(_) => "rejected",
-        None if run.awaited_approver(stage).is_some() => "waiting",
-        None => "undecided",
+        Some(decision) if decision.approved => ApprovalState::Approved,
+        Some(_) => ApprovalState::Rejected,
+        None if run.awaited_approver(stage).is_some() => ApprovalState::Waiting,
+        None => ApprovalState::Undecided,
     };
 
     Some(v1::StageApproval {
         role: role.as_str().to_owned(),
-        state: state.to_owned(),
+        state: state.into(),
         requested_ms: request.map_or(0, |request| request.requested_at.0),
         principal: decision.map(|decision| decision.principal.clone()).unwrap_or_default(),
         decided_ms: decision.map_or(0, |decision| decision.at.0),

@@ -19,6 +19,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use runyard_support::wall_ms;
+use runyard_types::states::AuditResult;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -192,7 +193,7 @@ fn run_writer(
         if dropped > 0 {
             records.push(AuditRecord {
                 at_ms: wall_ms(),
-                result: "failed".to_owned(),
+                result: AuditResult::Failed.into(),
                 message: "records were dropped: the disk could not keep up".to_owned(),
                 times: dropped,
                 ..AuditRecord::default()

@@ -80,12 +80,12 @@ pub use data_trigger::{
 };
 pub use dataset::{Dataset, DatasetAlias, DatasetVersion, VersionRemoval};
 pub use deployment::{
-    Deployment, HubSnapshot, PythonEnvironment, Revision, RevisionSpec, RevisionState, WorkerInput,
+    Deployment, HubSnapshot, PythonEnvironment, Revision, RevisionSpec, WorkerInput,
 };
 pub use diagnosis::{HangDiagnosis, HangRecord, HangStatus, RankError, StackGroup};
 pub use drift_reference::DriftReference;
 pub use evaluation::{JudgedEvaluation, ReleaseEvaluation, ReleaseMetric, ReleasedStage};
-pub use gate::{GateDecision, GateOutcome, GateOverride, GateVerdict};
+pub use gate::{GateDecision, GateOutcome, GateOverride};
 pub use kept_files::{KeptFiles, KeptKind};
 pub use live::{AlarmCause, LiveBasis, LiveFinding, LiveLook, PastLiveAlarms};
 pub use maintenance::{Maintenance, NodeSelector};
@@ -93,10 +93,9 @@ pub use manual_start::ManualStart;
 pub use metric_summary::{MetricSummary, ObjectiveRun, ObjectiveSummary};
 pub use model::{
     Alias, AliasMove, Model, ModelNotes, ModelVersion, RemovedModelVersion, SiblingModel,
-    VersionStatus,
 };
 pub use model_rollback::{ModelRollback, RevisionRef};
-pub use node::{AllocatedResources, Eligibility, Liveness, Node, NodeDevice, NodeReachability};
+pub use node::{AllocatedResources, Eligibility, Node, NodeDevice, NodeReachability};
 pub use outbox::{OutboxItem, OutboxKey, OutboxMessage};
 pub use peer::{Peer, PendingReplacement};
 pub use provenance::{Ancestor, PinnedVersion, Registration, RegistrationOutcome};
@@ -112,7 +111,7 @@ pub use release_sources::{
     Fingerprint, Overrides, ReleaseSource, ReleaseSources, ServerSources, SourceKind, SourceSet,
     SuspectSources,
 };
-pub use replay::{Replay, ReplayCounts, ReplayDetailsBlob, ReplayOutcome};
+pub use replay::{Replay, ReplayCounts, ReplayDetailsBlob};
 pub use replica_set::{REPLICAS_MAX, RevisionSize};
 pub use repository::{
     CheckOutcome, CommitCheck, ForgeKind, PullRequest, PullRequestSeen, Repository, RepositoryRef,
@@ -124,9 +123,12 @@ pub use resume::{ResumePoint, ResumedTrial, Resumption};
 pub(crate) use retention::ExpiryClock;
 pub use retention::{ClusterRetention, ExpiryMark, RetainedData, RetentionPeriod};
 pub use rollout::{Alarm, FULL_WEIGHT, MissingEvidence, RevisionProgress};
-pub use run::{GitInfo, ResourceUsage, Run, RunState, StageProgress};
+pub use run::{GitInfo, ResourceUsage, Run, StageProgress};
 pub use run_env::RunEnv;
 pub use run_origin::{CommitAncestry, RunOrigin};
+pub use runyard_types::states::{
+    GateVerdict, Liveness, ReplayOutcome, RevisionState, RunState, UpgradeState, VersionStatus,
+};
 pub use secret::{Ciphertext, EncryptionKeyChain, Secret};
 pub use selection::Selection;
 pub use settings::{
@@ -148,7 +150,7 @@ pub use trigger::{
     TriggerEvent,
 };
 pub use trigger_kind::TriggerKind;
-pub use upgrade::{AgentBinary, NodeUpgrade, NodeUpgradeOrder, Upgrade, UpgradeState};
+pub use upgrade::{AgentBinary, NodeUpgrade, NodeUpgradeOrder, Upgrade};
 pub(crate) use usage::DecayingUsage;
 pub use usage::{REPLICA_USER, RecentUsage, USAGE_DAY, UsageAccount, UsageLedger, UsageTotals};
 pub use user::{Grants, Role, User};

@@ -18,6 +18,7 @@ mod price;
 mod quote;
 mod resources;
 mod serving;
+pub mod states;
 mod status;
 mod units;
 
@@ -44,5 +45,6 @@ pub use serving::{
     DriftWatch, FeedbackWatch, FieldWatch, LatencyWatch, OnAlarm, Protocol, QualityWatch,
     TrafficSettings, WatchSettings,
 };
-pub use status::{Cause, ExitReport, Outcome};
+pub use states::Cause;
+pub use status::{ExitReport, Outcome};
 pub use units::{ByteSize, CpuMilli, DurationMs, GpuMilli, TimestampMs, UnitError};

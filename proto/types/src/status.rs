@@ -2,19 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::states::{AttemptOutcome, Cause};
 use crate::{ByteSize, DurationMs, TimestampMs};
-
-/// The party responsible for an unsuccessful attempt.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Cause {
-    /// The user's code: a non-zero exit status, out of memory, a timeout or a missing output.
-    Failure,
-    /// The infrastructure or Runyard: a lost node, or a device, disk or shim failure.
-    Error,
-    /// A user or a policy stopped the attempt.
-    Cancelled,
-}
 
 /// The outcome of an attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +15,18 @@ pub enum Outcome {
         cause: Cause,
         reason: String,
     },
+}
+
+impl Outcome {
+    /// Returns the outcome without its reason.
+    pub fn kind(&self) -> AttemptOutcome {
+        match self {
+            Self::Succeeded => AttemptOutcome::Succeeded,
+            Self::Ended { cause: Cause::Failure, .. } => AttemptOutcome::Failure,
+            Self::Ended { cause: Cause::Error, .. } => AttemptOutcome::Error,
+            Self::Ended { cause: Cause::Cancelled, .. } => AttemptOutcome::Cancelled,
+        }
+    }
 }
 
 /// The exit status and resource usage that a worker's shim observed when its stage ended.

@@ -8,6 +8,7 @@ use runyard_devices::{
 };
 use runyard_proto::v1;
 use runyard_types::ByteSize;
+use runyard_types::states::HEALTHY;
 
 /// Returns the current state of all devices, with their latest readings and self-tests.
 pub(crate) fn inventory(devices: &DeviceManager) -> Vec<v1::Device> {
@@ -22,9 +23,9 @@ pub(crate) fn inventory(devices: &DeviceManager) -> Vec<v1::Device> {
 
 fn device(info: &DeviceInfo, sample: Option<&DeviceSample>) -> v1::Device {
     let (health, busy, warning) = match &info.health {
-        HealthStatus::Ok => ("ok", "", ""),
-        HealthStatus::Warned(reason) => ("ok", "", reason.as_str()),
-        HealthStatus::Busy(occupant) => ("ok", occupant.as_str(), ""),
+        HealthStatus::Ok => (HEALTHY, "", ""),
+        HealthStatus::Warned(reason) => (HEALTHY, "", reason.as_str()),
+        HealthStatus::Busy(occupant) => (HEALTHY, occupant.as_str(), ""),
         HealthStatus::Faulty(reason) => (reason.as_str(), "", ""),
     };
     let processes = sample.and_then(|sample| sample.processes.as_deref()).unwrap_or_default();

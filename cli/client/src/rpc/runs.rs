@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
 use runyard_proto::v1;
+use runyard_types::states::{ApprovalState, GateStatus, GateVerdict, RunState, TaskStatus};
 use tokio::time::Instant;
 
 use super::{Client, RunUpdate, retry};
@@ -13,7 +14,7 @@ const PAGE_SIZE: u32 = 1_000;
 
 /// Returns whether a run state is terminal.
 pub fn is_finished(state: &str) -> bool {
-    matches!(state, "succeeded" | "failed" | "error" | "cancelled")
+    RunState::parse(state).is_some_and(RunState::is_final)
 }
 
 impl Client {
@@ -115,18 +116,21 @@ impl Client {
 
     /// Returns the exit code for a run's state.
     pub async fn run_exit_outcome(&self, run: &v1::Run) -> Result<ExitOutcome> {
-        Ok(match run.state.as_str() {
-            "succeeded" => ExitOutcome::OK,
-            "cancelled" => ExitOutcome::of(CliErrorKind::Cancelled),
-            "failed" | "error" => {
+        Ok(match RunState::parse(&run.state) {
+            Some(RunState::Succeeded) => ExitOutcome::OK,
+            Some(RunState::Cancelled) => ExitOutcome::of(CliErrorKind::Cancelled),
+            Some(RunState::Failed | RunState::Error) => {
                 // A gate whose own `approval:` was rejected has judged nothing.
                 let gate = run
                     .stages
                     .iter()
                     .filter(|stage| {
-                        stage.approval.as_ref().is_none_or(|approval| approval.state != "rejected")
+                        stage
+                            .approval
+                            .as_ref()
+                            .is_none_or(|approval| approval.state != ApprovalState::Rejected)
                     })
-                    .find(|stage| stage.kind == "gate" && stage.state == "failed");
+                    .find(|stage| stage.kind == "gate" && stage.state == TaskStatus::Failed);
                 match gate {
                     Some(stage) => gate_exit_outcome(
                         &self.get_gate(&format!("{}/{}", run.name, stage.name)).await?,
@@ -134,7 +138,9 @@ impl Client {
                     None => ExitOutcome::of(CliErrorKind::Failed),
                 }
             }
-            _ => ExitOutcome::of(CliErrorKind::Pending),
+            Some(RunState::Queued | RunState::Running) | None => {
+                ExitOutcome::of(CliErrorKind::Pending)
+            }
         })
     }
 
@@ -152,12 +158,17 @@ impl Client {
 /// Returns the exit code for a gate's verdict (what its tests found) and decision (what became of
 /// the candidate). `cannot_test` counts as rejected.
 pub fn gate_exit_outcome(gate: &v1::GateView) -> ExitOutcome {
-    match (gate.decision.as_str(), gate.verdict.as_str()) {
-        ("waiting", _) => ExitOutcome::of(CliErrorKind::Pending),
-        ("refused", _) => ExitOutcome::of(CliErrorKind::GateRejected),
-        ("promoted" | "passed" | "approved", _) | (_, "pass") => ExitOutcome::OK,
-        (_, "inconclusive") => ExitOutcome::of(CliErrorKind::GateInconclusive),
-        (_, "fail" | "cannot_test") => ExitOutcome::of(CliErrorKind::GateRejected),
-        _ => ExitOutcome::of(CliErrorKind::Failed),
+    match GateStatus::parse(&gate.decision) {
+        Some(GateStatus::Waiting) => ExitOutcome::of(CliErrorKind::Pending),
+        Some(GateStatus::Refused) => ExitOutcome::of(CliErrorKind::GateRejected),
+        Some(GateStatus::Promoted | GateStatus::Passed | GateStatus::Approved) => ExitOutcome::OK,
+        Some(GateStatus::Rejected) | None => match GateVerdict::parse(&gate.verdict) {
+            Some(GateVerdict::Pass) => ExitOutcome::OK,
+            Some(GateVerdict::Inconclusive) => ExitOutcome::of(CliErrorKind::GateInconclusive),
+            Some(GateVerdict::Fail | GateVerdict::CannotTest) => {
+                ExitOutcome::of(CliErrorKind::GateRejected)
+            }
+            None => ExitOutcome::of(CliErrorKind::Failed),
+        },
     }
 }

@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use runyard_errors::{CliError, Result};
 use runyard_output::Printer;
 use runyard_proto::v1;
+use runyard_types::states::PeerRole;
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
@@ -114,7 +115,7 @@ impl Client {
         let mut fleet = self.clone().accepting_stale_reads().fleet();
         // A coordinator that cannot report its status cannot serve other stale reads either.
         let Ok(status) = request_once(fleet.status(v1::StatusRequest {})).await else { return };
-        if status.age_ms > 0 && status.peers.iter().all(|peer| peer.role != "leader") {
+        if status.age_ms > 0 && status.peers.iter().all(|peer| peer.role != PeerRole::Leader) {
             stale_reads.is_active.store(true, Ordering::Relaxed);
             stale_reads.printer.set_staleness("the cluster has no leader: ", status.age_ms);
         }

@@ -6,6 +6,7 @@ use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
 use runyard_output::{Cell, Column, RenderOptions, Table, escape_controls, json_of};
 use runyard_proto::v1;
+use runyard_types::states::AuditResult;
 
 use super::user::explicit_project_flag;
 use crate::commands::list::{IndexedList, ListItem};
@@ -76,10 +77,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         text.map_or(Ok(0), |text| parse_past_time(flag, &text, now_ms))
     };
     let result = args.result.map_or("", |result| match result {
-        OutcomeFilter::Ok => "ok",
-        OutcomeFilter::Refused => "refused",
-        OutcomeFilter::Failed => "failed",
-        OutcomeFilter::Left => "left",
+        OutcomeFilter::Ok => AuditResult::Ok.as_str(),
+        OutcomeFilter::Refused => AuditResult::Refused.as_str(),
+        OutcomeFilter::Failed => AuditResult::Failed.as_str(),
+        OutcomeFilter::Left => AuditResult::Left.as_str(),
     });
     let request = v1::AuditRequest {
         since_ms: parse_time("--since", args.since)?,

@@ -10,6 +10,7 @@ use runyard_output::{
 };
 use runyard_proto::v1;
 use runyard_types::ByteSize;
+use runyard_types::states::Liveness;
 use serde_json::{Value, json};
 
 use crate::commands::value_parsers::{parse_duration, parse_size};
@@ -109,7 +110,7 @@ async fn ready_node_names(client: &Client) -> Result<Vec<String>> {
     });
     let nodes = nodes.await?.items.into_iter();
     let ready: Vec<String> =
-        nodes.filter(|node| node.liveness == "ready").map(|node| node.name).collect();
+        nodes.filter(|node| node.liveness == Liveness::Ready).map(|node| node.name).collect();
 
     if ready.is_empty() {
         Err(CliError::not_found("no node is ready").help("run `runyard nodes ls` to see why"))

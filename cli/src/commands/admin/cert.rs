@@ -10,6 +10,7 @@ use runyard_client::{Client, CommandContext, retry, updated_authorities};
 use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{Cell, Column, Printable, RenderOptions, Table};
 use runyard_proto::v1;
+use runyard_types::states::{Liveness, PeerRole};
 use serde_json::{Value, json};
 
 /// Timeout for a node to reconnect with its renewed certificate.
@@ -117,7 +118,7 @@ async fn renew(env: &CommandContext, rotate: RotateArgs) -> Result<()> {
         })
         .await?;
         let (available, unavailable): (Vec<_>, Vec<_>) =
-            node_list.items.into_iter().partition(|node| node.liveness == "ready");
+            node_list.items.into_iter().partition(|node| node.liveness == Liveness::Ready);
         for node in unavailable {
             env.printer.warn(&format!("skipped {}: the node is {}", node.name, node.liveness));
         }
@@ -149,11 +150,12 @@ async fn reachable_coordinators(env: &CommandContext, client: &Client) -> Result
         async move { fleet.status(v1::StatusRequest {}).await }
     });
     let mut peers = status.await?.peers;
-    peers.retain(|peer| peer.role != "removed");
+    peers.retain(|peer| peer.role != PeerRole::Removed);
 
     // `silent_ms` is set only while a coordinator is out of contact.
-    let (unavailable, available): (Vec<_>, Vec<_>) =
-        peers.into_iter().partition(|peer| peer.silent_ms.is_some() || peer.role == "halted");
+    let (unavailable, available): (Vec<_>, Vec<_>) = peers
+        .into_iter()
+        .partition(|peer| peer.silent_ms.is_some() || peer.role == PeerRole::Halted);
     for peer in unavailable {
         env.printer.warn(&format!("skipped {}: the coordinator is unavailable", peer.id));
     }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use runyard_client::{Client, CommandContext, retry};
 use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_proto::v1;
+use runyard_types::states::PeerRole;
 
 use crate::commands::host::recover;
 
@@ -244,7 +245,8 @@ async fn transfer_leader(env: &CommandContext, to: String) -> Result<()> {
 
 /// Returns the leader's ID, or an empty string if there is no leader.
 async fn leader_id(client: &Client) -> Result<String> {
-    let leader = fetch_status(client).await?.peers.into_iter().find(|peer| peer.role == "leader");
+    let leader =
+        fetch_status(client).await?.peers.into_iter().find(|peer| peer.role == PeerRole::Leader);
     Ok(leader.map(|leader| leader.id).unwrap_or_default())
 }
 

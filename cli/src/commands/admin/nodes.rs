@@ -13,6 +13,7 @@ use runyard_output::{
 };
 use runyard_proto::v1;
 use runyard_types::Taint;
+use runyard_types::states::{EligibilityStatus, HEALTHY, is_healthy};
 use serde_json::Value;
 
 use crate::commands::inspect::describe::NodeView;
@@ -133,9 +134,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             env.printer.show(&NodeView(node))?;
         }
         NodesCommand::Cordon { name, reason } => {
-            let node =
-                set_eligibility(&client, eligibility_request(&name, "cordoned", &reason, None))
-                    .await?;
+            let node = set_eligibility(
+                &client,
+                eligibility_request(&name, EligibilityStatus::Cordoned, &reason, None),
+            )
+            .await?;
             if env.printer.is_structured_format() {
                 env.printer.show(&NodeView(node.clone()))?;
             }
@@ -146,13 +149,21 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         NodesCommand::Drain { name, deadline, wait, reason } => {
             let to_ms =
                 |deadline: Duration| u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX);
-            let request = eligibility_request(&name, "draining", &reason, deadline.map(to_ms));
+            let request = eligibility_request(
+                &name,
+                EligibilityStatus::Draining,
+                &reason,
+                deadline.map(to_ms),
+            );
             return drain(&client, env, request, wait).await;
         }
         NodesCommand::Upgrade(args) => return upgrade::run(*args, &client, env).await,
         NodesCommand::Uncordon { name } => {
-            let node =
-                set_eligibility(&client, eligibility_request(&name, "open", "", None)).await?;
+            let node = set_eligibility(
+                &client,
+                eligibility_request(&name, EligibilityStatus::Open, "", None),
+            )
+            .await?;
             if env.printer.is_structured_format() {
                 env.printer.show(&NodeView(node.clone()))?;
             }
@@ -241,11 +252,11 @@ pub(crate) async fn get(client: &Client, name: &str) -> Result<v1::Node> {
 
 fn eligibility_request(
     name: &str,
-    eligibility: &str,
+    eligibility: EligibilityStatus,
     reason: &str,
     timeout_ms: Option<u64>,
 ) -> v1::SetEligibilityRequest {
-    let (name, eligibility, reason) = (name.to_owned(), eligibility.to_owned(), reason.to_owned());
+    let (name, eligibility, reason) = (name.to_owned(), eligibility.into(), reason.to_owned());
     v1::SetEligibilityRequest { name, eligibility, reason, patience_ms: timeout_ms }
 }
 
@@ -343,7 +354,7 @@ async fn drain(
             .for_each(|line| env.printer.note(line));
         printed_lines = lines;
         // Another operator may have uncordoned the node.
-        if !wait || is_drained(&node) || node.eligibility != "draining" {
+        if !wait || is_drained(&node) || node.eligibility != EligibilityStatus::Draining {
             break ExitOutcome::OK;
         }
 
@@ -443,11 +454,11 @@ impl Printable for NodeList {
                 Cell::state_with_details(&node.eligibility, &eligibility_reason_and_taints(node))
                     .with_short_form(Cell::state(&node.eligibility)),
                 match node.health.as_str() {
-                    "" | "ok" => match node_warnings(node) {
+                    health if is_healthy(health) => match node_warnings(node) {
                         Some(warnings) => Cell::new(format!("! {warnings}"))
                             .with_tone(Tone::Waiting)
                             .with_short_form(Cell::new("! warn")),
-                        None => Cell::state("ok"),
+                        None => Cell::state(HEALTHY),
                     },
                     problem => Cell::new(format!("✗ {problem}"))
                         .with_tone(Tone::Bad)

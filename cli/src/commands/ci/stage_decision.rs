@@ -4,6 +4,7 @@ use runyard_client::{Client, CommandContext, RunTarget};
 use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
 use runyard_output::{escape_controls, json_of, stages_awaiting_approval};
 use runyard_proto::v1;
+use runyard_types::states::TaskStatus;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StageDecision {
@@ -57,7 +58,9 @@ impl StageDecision {
             stages_awaiting_approval(run).map(|stage| stage.name.as_str()).collect();
         let is_active_gate = |stage_name: &str| {
             run.stages.iter().any(|stage| {
-                stage.name == stage_name && stage.kind == "gate" && stage.state == "running"
+                stage.name == stage_name
+                    && stage.kind == "gate"
+                    && stage.state == TaskStatus::Running
             })
         };
         let gate_help = |stage: &str| {

@@ -18,7 +18,7 @@ use std::time::Duration;
 use runyard_client::{CommandContext, retry};
 use runyard_devcluster::{COORDINATOR, Cluster, ClusterOptions};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
-use runyard_output::{Cell, Column, Table, count, escape_controls, number};
+use runyard_output::{Cell, Column, Table, Tone, count, escape_controls, number};
 use runyard_proto::v1;
 use tokio_util::sync::CancellationToken;
 
@@ -230,7 +230,7 @@ async fn describe_cluster(
     let (address, pid) =
         handle.with(|cluster| (cluster.address(), cluster.pid(COORDINATOR))).await?;
     narrator.event(
-        "ready",
+        Tone::Good,
         &format!(
             "coordinator listening on {address} (pid {}), web UI at {}",
             pid.unwrap_or_default(),
@@ -245,7 +245,7 @@ async fn describe_cluster(
             handle.with(move |cluster| cluster.pid(&name)).await?
         };
         narrator.event(
-            "ready",
+            Tone::Good,
             &format!(
                 "agent {} (pid {}): {} CPU{}, {}",
                 escape_controls(&node.name),

@@ -41,7 +41,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
     };
 
-    let has_failure = checks.iter().any(|check| check.state == "fail");
+    let has_failure = checks.iter().any(|check| check.is_failure());
     // The checks do not come from the replicated state, so they have no Raft index.
     env.printer.show(&HostCheckList(IndexedList { raft_index: 0, items: checks }))?;
     Ok(if has_failure { ExitOutcome::of(CliErrorKind::Failed) } else { ExitOutcome::OK })
@@ -55,7 +55,7 @@ impl Printable for HostCheckList {
     }
 
     fn names(&self) -> Vec<String> {
-        let bad = self.0.items.iter().filter(|check| check.state != "ok");
+        let bad = self.0.items.iter().filter(|check| !check.is_ok());
         bad.map(|check| check.name.clone()).collect()
     }
 

@@ -15,6 +15,7 @@ use runyard_output::{
 };
 use runyard_proto::v1;
 use runyard_types::GpuMilli;
+use runyard_types::states::TaskStatus;
 use serde_json::{Value, json};
 
 use crate::commands::models::deploy;
@@ -148,10 +149,21 @@ fn group_waiting_tasks(run: &v1::Run, target: &RunTarget) -> Vec<WhyQuery> {
     let mut groups: Vec<(_, WhyQuery)> = Vec::new();
     for stage in &run.stages {
         for task in stage.tasks.iter().filter(|task| target.overlaps_task(&task.key)) {
-            let workers = match task.state.as_str() {
-                "queued" => None,
-                "unknown" | "starting" => task.attempts.last().map(|attempt| &attempt.workers),
-                _ => continue,
+            let workers = match TaskStatus::parse(&task.state) {
+                Some(TaskStatus::Queued) => None,
+                Some(TaskStatus::Unknown | TaskStatus::Starting) => {
+                    task.attempts.last().map(|attempt| &attempt.workers)
+                }
+                Some(
+                    TaskStatus::Waiting
+                    | TaskStatus::Running
+                    | TaskStatus::Succeeded
+                    | TaskStatus::Failed
+                    | TaskStatus::Error
+                    | TaskStatus::Cancelled
+                    | TaskStatus::Skipped,
+                )
+                | None => continue,
             };
             let nodes: Vec<&str> =
                 workers.into_iter().flatten().map(|worker| worker.node.as_str()).collect();

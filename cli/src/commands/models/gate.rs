@@ -10,6 +10,7 @@ use runyard_output::{
     json_of, wrap_with_indent,
 };
 use runyard_proto::v1;
+use runyard_types::states::GateStatus;
 use serde_json::Value;
 
 /// Arguments of `runyard gate`.
@@ -158,7 +159,7 @@ fn report_decision(env: &CommandContext, target: &str, gate: v1::GateView) -> Re
             escape_controls(&gate.no_promote)
         ));
     }
-    let exit = if gate.overridden.is_some() && gate.decision == "waiting" {
+    let exit = if gate.overridden.is_some() && gate.decision == GateStatus::Waiting {
         env.printer
             .warn(&format!("the rejection is overridden, but {}", escape_controls(&gate.reason)));
         gate_exit_outcome(&gate)
@@ -196,7 +197,10 @@ pub(crate) struct GateOutput(pub(crate) v1::GateView);
 impl GateOutput {
     /// Returns why the gate's run may not promote at all, unless the candidate was turned down anyway.
     fn skipped_promotion(&self) -> Option<&str> {
-        let is_candidate = matches!(self.0.decision.as_str(), "passed" | "approved" | "waiting");
+        let is_candidate = match GateStatus::parse(&self.0.decision) {
+            Some(GateStatus::Passed | GateStatus::Approved | GateStatus::Waiting) => true,
+            Some(GateStatus::Promoted | GateStatus::Rejected | GateStatus::Refused) | None => false,
+        };
         Some(self.0.no_promote.as_str()).filter(|cause| is_candidate && !cause.is_empty())
     }
 

@@ -10,6 +10,7 @@ use runyard_output::{Cell, Column, Printable, RenderOptions, Table, escape_contr
 use runyard_proto::v1::{self, LineageNode};
 use runyard_support::format_utc_minute;
 use runyard_types::TimestampMs;
+use runyard_types::states::{RemovalState, VersionStatus};
 use serde_json::Value;
 
 /// The depth at which a branch continues as a new tree, so that long chains fit the terminal.
@@ -206,14 +207,17 @@ fn label(node: &LineageNode) -> String {
     let removal = node.removal.as_ref().map(|removal| {
         let verb = if removal.erased { "erased" } else { "removed" };
         let time = format_utc_minute(TimestampMs(removal.at_ms));
-        if node.state == "expired" {
+        if node.state == RemovalState::Expired {
             format!("expired at {time}")
         } else {
             format!("{verb} by {} at {time}", removal.principal)
         }
     });
-    let state =
-        removal.as_deref().unwrap_or(if node.state == "registered" { "" } else { &node.state });
+    let state = removal.as_deref().unwrap_or(if node.state == VersionStatus::Registered {
+        ""
+    } else {
+        &node.state
+    });
     let is_added = node.run.is_empty() && node.captured_from.is_empty();
     let added_by = if is_added { &node.principal } else { "" };
     let source_prefix = if node.kind == "dataset" { "in place at " } else { "from " };

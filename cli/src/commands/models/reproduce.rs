@@ -9,6 +9,7 @@ use runyard_output::{
     Cell, Column, Printable, Progress, RenderOptions, Table, escape_controls, json_of,
 };
 use runyard_proto::v1;
+use runyard_types::states::ReproductionVerdict;
 use serde_json::Value;
 
 use crate::commands::runs::run::{AttachOutcome, follow_until_detached};
@@ -62,17 +63,22 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let report = compare(&client, &run).await?;
     env.printer.show(&ReportView(&report))?;
     let version = &report.version;
-    match report.verdict.as_str() {
-        "same" => {
+    let usual_causes = "start with the first output that differs; usual causes are unseeded random \
+        numbers, timestamps in files, nondeterministic GPU kernels and requirements without a fixed \
+        version";
+    match ReproductionVerdict::parse(&report.verdict) {
+        Some(ReproductionVerdict::Same) => {
             env.printer.note(&format!("{run} reproduced {version} byte for byte"));
             Ok(ExitOutcome::OK)
         }
-        "different" => Err(CliError::failed(format!("the output of {run} differs from {version}")).help(
-            "start with the first output that differs; usual causes are unseeded random numbers, timestamps in \
-             files, nondeterministic GPU kernels and requirements without a fixed version",
-        )),
-        _ => Err(CliError::failed(format!("{run} ended without making {version} again"))
-            .help(format!("run `runyard why {run}` for details"))),
+        Some(ReproductionVerdict::Different) => {
+            Err(CliError::failed(format!("the output of {run} differs from {version}"))
+                .help(usual_causes))
+        }
+        Some(ReproductionVerdict::Missing) | None => {
+            Err(CliError::failed(format!("{run} ended without making {version} again"))
+                .help(format!("run `runyard why {run}` for details")))
+        }
     }
 }
 

@@ -4,6 +4,7 @@ use runyard_client::CommandContext;
 use runyard_errors::{CliErrorKind, ExitOutcome, Result};
 use runyard_output::escape_controls;
 use runyard_proto::v1;
+use runyard_types::states::RevisionState;
 
 use crate::commands::inspect::describe::DeploymentView;
 
@@ -62,8 +63,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 fn describe_rollback(before: &v1::Deployment, after: &v1::Deployment) -> String {
     let (name, serving) = (&after.name, after.serving_revision);
     let last_number = before.revisions.last().map_or(0, |revision| revision.number);
-    let has_failed =
-        |revision: &v1::Revision| matches!(revision.state.as_str(), "failed" | "rolled_back");
+    let has_failed = |revision: &v1::Revision| {
+        RevisionState::parse(&revision.state).is_some_and(RevisionState::is_failure)
+    };
     let mut new_revisions = after.revisions.iter().filter(|revision| revision.number > last_number);
 
     let Some(restarted) = new_revisions.rfind(|revision| !has_failed(revision)) else {

@@ -20,6 +20,7 @@ use runyard_output::{
     Cell, Column, Printable, Progress, RenderOptions, Table, bytes, count, escape_controls, json_of,
 };
 use runyard_proto::v1;
+use runyard_types::states::TaskStatus;
 use serde_json::{Value, json};
 
 use self::kept::{KeptEntry, KeptFlags, KeptKind};
@@ -273,14 +274,15 @@ fn explain_lack_of_outputs(
     kept_hint: Option<String>,
 ) -> CliError {
     let name = target.key();
-    let states = Vec::from_iter(kept::tasks(run, target).map(|task| task.state.as_str()));
-    let is_over = |state: &&str| *state == "skipped" || runyard_client::is_finished(state);
+    let states =
+        Vec::from_iter(kept::tasks(run, target).map(|task| TaskStatus::parse(&task.state)));
+    let is_over = |state: &Option<TaskStatus>| state.is_some_and(TaskStatus::is_final);
     let has_ended =
         runyard_client::is_finished(&run.state) || !states.is_empty() && states.iter().all(is_over);
 
     let (message, help) = if !has_ended {
         ("has no outputs yet", format!("`runyard describe {}` shows its progress", target.run))
-    } else if states.iter().all(|state| *state == "succeeded") {
+    } else if states.iter().all(|state| *state == Some(TaskStatus::Succeeded)) {
         ("has no outputs", "a stage keeps only the files that its `outputs` name".to_owned())
     } else {
         ("has no outputs, because it did not succeed", format!("`runyard why {name}` says why"))

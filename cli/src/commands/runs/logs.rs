@@ -10,9 +10,10 @@ use std::io::IsTerminal as _;
 
 use runyard_client::{Client, CommandContext, RunTarget, RunUpdate, is_finished, is_run_waiting};
 use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
-use runyard_output::{StreamingList, escape_controls, glyph, json_of};
+use runyard_output::{StreamingList, Tone, escape_controls, glyph, json_of};
 use runyard_proto::v1;
 use runyard_types::DurationMs;
+use runyard_types::states::TaskStatus;
 
 use crate::commands::stdin;
 
@@ -150,7 +151,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         let is_target = |stage: &&v1::Stage| Some(stage.name.as_str()) == target.stage();
         if let Some(stage) = run.stages.iter().find(is_target)
             && follow
-            && stage.state == "waiting"
+            && stage.state == TaskStatus::Waiting
             && !stage.needs.is_empty()
         {
             let (name, needs) =
@@ -230,7 +231,7 @@ async fn print_wait_reasons(
             match update {
                 RunUpdate::WaitReason(explanation) => {
                     let (stage, reason) = runyard_output::describe_wait(&explanation);
-                    let line = format!("{} {stage}: {reason}", glyph("queued"));
+                    let line = format!("{} {stage}: {reason}", Tone::Waiting.glyph());
                     if line != last_line {
                         env.printer.note(&line);
                         last_line = line;

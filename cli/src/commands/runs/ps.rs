@@ -11,6 +11,7 @@ use runyard_output::{
     stages_awaiting_approval,
 };
 use runyard_proto::v1;
+use runyard_types::states::{RunState, TaskStatus};
 use serde_json::Value;
 
 use self::search::SearchArgs;
@@ -81,7 +82,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 fn next_command(runs: &[v1::Run]) -> Option<String> {
     runs.iter().find_map(|run| match stages_awaiting_approval(run).next() {
         Some(stage) => Some(format!("runyard approve {}/{} --reason TEXT", run.name, stage.name)),
-        None => (run.state == "queued" || !run.waiting_for.is_empty())
+        None => (run.state == RunState::Queued || !run.waiting_for.is_empty())
             .then(|| format!("runyard why {}", run.name)),
     })
 }
@@ -132,12 +133,8 @@ fn run_table<'a>(
 
     let mut table = Table::new(columns, empty_message);
     for run in runs {
-        let has_ended = |stage: &&v1::Stage| {
-            matches!(
-                stage.state.as_str(),
-                "succeeded" | "failed" | "error" | "cancelled" | "skipped"
-            )
-        };
+        let has_ended =
+            |stage: &&v1::Stage| TaskStatus::parse(&stage.state).is_some_and(TaskStatus::is_final);
         let ended_stages = run.stages.iter().filter(has_ended).count();
         let git = run.git.clone().unwrap_or_default();
         table.row([
@@ -158,7 +155,7 @@ fn run_table<'a>(
 
 /// Returns the progress of a run's running sweeps, followed by its reason.
 fn reason(run: &v1::Run) -> String {
-    let running = run.stages.iter().filter(|stage| stage.state == "running");
+    let running = run.stages.iter().filter(|stage| stage.state == TaskStatus::Running);
     let mut parts: Vec<String> = running
         .filter_map(|stage| {
             Some(format!("{}: {}", stage.name, describe_sweep_progress(stage.sweep.as_ref()?)))

@@ -18,6 +18,7 @@ use runyard_client::{Client, CommandContext, RunTarget, is_finished};
 use runyard_errors::{CliErrorKind, ExitOutcome, Result};
 use runyard_output::{Progress, escape_controls, final_stage_summary, json_of};
 use runyard_proto::v1;
+use runyard_types::states::{RunState, TaskStatus};
 use ulid::Ulid;
 
 pub(crate) use adhoc::{pipeline_name_for_dir, shell_line};
@@ -212,7 +213,7 @@ async fn finish(
             env.printer.warn(&format!("warning: {}", escape_controls(warning)));
         }
         env.printer.note(&summary);
-        if run.state == "failed" {
+        if run.state == RunState::Failed {
             let gates = report::fetch_gates(client, &run).await.unwrap_or_default();
             for advice in gates.iter().filter_map(crate::commands::models::gate::override_advice) {
                 env.printer.note(&advice);
@@ -239,14 +240,18 @@ fn suggested_commands(run: &v1::Run) -> Vec<String> {
     let mut commands: Vec<String> =
         sweeps.map(|stage| format!("runyard sweep show {}/{}", run.name, stage.name)).collect();
 
-    let has_deployed = |stage: &v1::Stage| stage.kind == "deploy" && stage.state == "succeeded";
-    match run.state.as_str() {
-        "succeeded" if run.stages.iter().any(has_deployed) => {
+    let has_deployed =
+        |stage: &v1::Stage| stage.kind == "deploy" && stage.state == TaskStatus::Succeeded;
+    match RunState::parse(&run.state) {
+        Some(RunState::Succeeded) if run.stages.iter().any(has_deployed) => {
             commands.push("runyard deploy ls".into())
         }
-        "failed" | "error" => commands.push(format!("runyard why {}", run.name)),
+        Some(RunState::Failed | RunState::Error) => {
+            commands.push(format!("runyard why {}", run.name))
+        }
         _ if commands.is_empty() => commands.push(format!("runyard describe {}", run.name)),
-        _ => {}
+        Some(RunState::Queued | RunState::Running | RunState::Succeeded | RunState::Cancelled)
+        | None => {}
     }
     commands.extend((!run.resume_command.is_empty()).then(|| run.resume_command.clone()));
     commands

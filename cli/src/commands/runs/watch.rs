@@ -6,6 +6,7 @@ use runyard_client::{Client, CommandContext, RunTarget, RunUpdate, is_finished};
 use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{Progress, escape_controls, glyph};
 use runyard_proto::v1;
+use runyard_types::states::TaskStatus;
 
 use super::run::{AttachOutcome, follow_until_detached};
 use crate::commands::stdin;
@@ -29,17 +30,19 @@ pub(crate) struct Args {
     exit_status: bool,
 }
 
+const ANY_FINAL_STATE: &str = "ended";
+
 /// The states that `--wait-for` accepts for a run, stage or task.
 pub(super) const STATES: [&str; 9] = [
-    "queued",
-    "starting",
-    "running",
-    "succeeded",
-    "failed",
-    "error",
-    "cancelled",
-    "skipped",
-    "ended",
+    TaskStatus::Queued.as_str(),
+    TaskStatus::Starting.as_str(),
+    TaskStatus::Running.as_str(),
+    TaskStatus::Succeeded.as_str(),
+    TaskStatus::Failed.as_str(),
+    TaskStatus::Error.as_str(),
+    TaskStatus::Cancelled.as_str(),
+    TaskStatus::Skipped.as_str(),
+    ANY_FINAL_STATE,
 ];
 
 /// Returns the state of the run, stage or task that `target` names.
@@ -62,20 +65,30 @@ fn state_of<'a>(run: &'a v1::Run, target: &RunTarget) -> Result<&'a str> {
 
 /// Returns `true` if `state` is `target_state`, or comes after it on the path to success.
 fn has_reached(state: &str, target_state: &str) -> bool {
-    let order = ["waiting", "queued", "starting", "running"];
-    let position = |name: &str| order.iter().position(|candidate| *candidate == name);
+    let position = |name: &str| match TaskStatus::parse(name)? {
+        TaskStatus::Waiting => Some(0),
+        TaskStatus::Queued => Some(1),
+        TaskStatus::Starting => Some(2),
+        TaskStatus::Running => Some(3),
+        TaskStatus::Unknown
+        | TaskStatus::Succeeded
+        | TaskStatus::Failed
+        | TaskStatus::Error
+        | TaskStatus::Cancelled
+        | TaskStatus::Skipped => None,
+    };
     match (position(state), position(target_state)) {
         _ if state == target_state => true,
         (Some(state), Some(target_state)) => state > target_state,
         // Success implies all earlier states, even if they passed between two updates.
-        (None, Some(_)) => state == "succeeded",
-        (None, None) => target_state == "ended" && has_ended(state),
+        (None, Some(_)) => state == TaskStatus::Succeeded.as_str(),
+        (None, None) => target_state == ANY_FINAL_STATE && has_ended(state),
         (Some(_), None) => false,
     }
 }
 
 pub(crate) fn has_ended(state: &str) -> bool {
-    is_finished(state) || state == "skipped"
+    TaskStatus::parse(state).is_some_and(TaskStatus::is_final)
 }
 
 /// Runs `runyard watch`.

@@ -11,6 +11,7 @@ use runyard_requests::grpc_status::proposal_status;
 use runyard_state::RunRef;
 use runyard_support::{error_chain, wall_ms};
 use runyard_types::NodeName;
+use runyard_types::states::AuditResult;
 use tonic::Status;
 
 use crate::context::InputLookupContext;
@@ -63,7 +64,7 @@ async fn decrypt_secrets(
         call: "Agent/Secrets".to_owned(),
         project: project.to_string(),
         subject: run_name.to_string(),
-        result: "ok".to_owned(),
+        result: AuditResult::Ok.into(),
         message: format!("{}, to resolve a git requirement", names.join(", ")),
         request: ulid::Ulid::generate().to_string(),
         times: 1,

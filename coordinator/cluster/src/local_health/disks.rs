@@ -15,6 +15,7 @@ use runyard_consensus::DiskState;
 use runyard_history::read_model::store::ReadModel;
 use runyard_proto::v1::DiskRoom;
 use runyard_transport::task::blocking;
+use runyard_types::states::DiskStatus;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -27,13 +28,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The blob disk is full when a maximum-size pack no longer fits. A small disk is full when less
 /// than `1 / MIN_FREE_DIVISOR` of it is free.
 const MIN_FREE_DIVISOR: u64 = 20;
-
-/// Values of [`DiskRoom::state`].
-pub(crate) const DISK_OK: &str = "ok";
-/// The WAL is writing to its preallocated segment, and has no room for another.
-const RESERVE: &str = "reserve";
-pub(crate) const DISK_FULL: &str = "full";
-pub(crate) const DISK_UNREACHABLE: &str = "away";
 
 /// The latest free-space readings of the WAL disk and the blob disk.
 #[derive(Debug, Default)]
@@ -119,7 +113,7 @@ impl DiskMonitor {
         let (space, _) = last_reading(&self.log)?;
         let rebuilt_ms = self.read_model.as_ref().map_or(0, |model| model.rebuilt_ms());
         Some(DiskRoom {
-            state: state_label(state).to_owned(),
+            state: state_label(state).into(),
             free_bytes: space.free,
             rebuilt_ms,
             ..DiskRoom::default()
@@ -130,13 +124,14 @@ impl DiskMonitor {
     pub fn blob_status(&self) -> Option<DiskRoom> {
         if let Some(bucket) = self.bucket.get() {
             let (state, trouble) = match bucket.trouble() {
-                None => (DISK_OK, String::new()),
-                Some(trouble) => {
-                    (if trouble.is_full { DISK_FULL } else { DISK_UNREACHABLE }, trouble.reason)
-                }
+                None => (DiskStatus::Ok, String::new()),
+                Some(trouble) => (
+                    if trouble.is_full { DiskStatus::Full } else { DiskStatus::Away },
+                    trouble.reason,
+                ),
             };
             return Some(DiskRoom {
-                state: state.to_owned(),
+                state: state.into(),
                 bucket: bucket.location.clone(),
                 trouble,
                 ..DiskRoom::default()
@@ -145,22 +140,22 @@ impl DiskMonitor {
 
         let (space, read_at) = last_reading(&self.blobs)?;
         let state = if read_at.elapsed() > RESPONSE_TIMEOUT {
-            DISK_UNREACHABLE
+            DiskStatus::Away
         } else if space.has_space_for_packs() {
-            DISK_OK
+            DiskStatus::Ok
         } else {
-            DISK_FULL
+            DiskStatus::Full
         };
-        Some(DiskRoom { state: state.to_owned(), free_bytes: space.free, ..DiskRoom::default() })
+        Some(DiskRoom { state: state.into(), free_bytes: space.free, ..DiskRoom::default() })
     }
 }
 
 /// Returns the label under which a WAL disk state is reported.
-pub fn state_label(state: DiskState) -> &'static str {
+pub fn state_label(state: DiskState) -> DiskStatus {
     match state {
-        DiskState::Ready => DISK_OK,
-        DiskState::Reserve => RESERVE,
-        DiskState::ReadOnly => DISK_FULL,
+        DiskState::Ready => DiskStatus::Ok,
+        DiskState::Reserve => DiskStatus::Reserve,
+        DiskState::ReadOnly => DiskStatus::Full,
     }
 }
 
@@ -202,7 +197,8 @@ mod tests {
 
     #[test]
     fn f12_blob_disk_is_reported_unreachable_when_probe_stalls() {
-        for (silent, state) in [(Duration::ZERO, DISK_OK), (RESPONSE_TIMEOUT * 2, DISK_UNREACHABLE)]
+        for (silent, state) in
+            [(Duration::ZERO, DiskStatus::Ok), (RESPONSE_TIMEOUT * 2, DiskStatus::Away)]
         {
             let room = DiskMonitor::with_blob_dir_unresponsive_for(silent)
                 .blob_status()

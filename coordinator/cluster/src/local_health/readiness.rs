@@ -4,8 +4,9 @@ use runyard_consensus::{DiskState, RaftStatus};
 use runyard_pki::expiry;
 use runyard_pki::identity::ClusterIdentity;
 use runyard_support::wall_ms;
+use runyard_types::states::DiskStatus;
 
-use super::disks::{DISK_FULL, DISK_UNREACHABLE, DiskMonitor};
+use super::disks::DiskMonitor;
 
 /// Returns one line for each certificate that expires soon.
 fn expiry_warnings(cluster: &ClusterIdentity, now_ms: u64) -> String {
@@ -38,20 +39,20 @@ pub fn readiness(
 
     let blobs = disks.blob_status();
     let is_bucket = blobs.as_ref().is_some_and(|disk| !disk.bucket.is_empty());
-    match blobs.map(|disk| disk.state).as_deref() {
-        Some(DISK_FULL) if is_bucket => {
+    match blobs.and_then(|disk| DiskStatus::parse(&disk.state)) {
+        Some(DiskStatus::Full) if is_bucket => {
             body.push_str("the blob bucket is full: code and results cannot be uploaded\n");
         }
-        Some(DISK_UNREACHABLE) if is_bucket => body.push_str(
+        Some(DiskStatus::Away) if is_bucket => body.push_str(
             "the blob bucket is unusable: code and results cannot be uploaded or downloaded\n",
         ),
-        Some(DISK_FULL) => {
+        Some(DiskStatus::Full) => {
             body.push_str("the blob disk is full: code and results cannot be uploaded\n");
         }
-        Some(DISK_UNREACHABLE) => body.push_str(
+        Some(DiskStatus::Away) => body.push_str(
             "the blob directory is unreachable: code and results cannot be uploaded or downloaded\n",
         ),
-        _ => {}
+        Some(DiskStatus::Ok | DiskStatus::Reserve) | None => {}
     }
 
     body.push_str(&expiry_warnings(cluster, wall_ms()));

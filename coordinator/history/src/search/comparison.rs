@@ -6,6 +6,7 @@ use std::time::UNIX_EPOCH;
 use runyard_search::FieldValue;
 use runyard_state::entity::TriggerKind;
 use runyard_support::truncate_with_ellipsis;
+use runyard_types::states::RunState;
 
 use super::SearchError;
 use super::field::{RunField, closest_match};
@@ -13,7 +14,6 @@ use super::row::SearchRow;
 use super::syntax::FilterOperator;
 use crate::run_values::{compare_numbers, is_same_param};
 
-const STATES: &[&str] = &["queued", "running", "succeeded", "failed", "error", "cancelled"];
 const DAY_MS: f64 = 86_400_000.0;
 
 /// A comparison of a field with a value.
@@ -63,7 +63,7 @@ impl FieldComparison {
             },
             RunField::State | RunField::Trigger if operator != FilterOperator::Contains => {
                 let valid_values =
-                    if field == RunField::State { STATES } else { TriggerKind::NAMES };
+                    if field == RunField::State { RunState::NAMES } else { TriggerKind::NAMES };
                 if !valid_values.contains(&text) {
                     return Err(invalid(
                         &match closest_match(text, valid_values.iter().copied()) {

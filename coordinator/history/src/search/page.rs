@@ -7,6 +7,7 @@ use prost::Message as _;
 use runyard_proto::v1::{ExperimentRun, SearchRunsRequest, SearchRunsResponse};
 use runyard_search::{FieldValue, SearchPage};
 use runyard_support::truncate_with_ellipsis;
+use runyard_types::states::RunState;
 
 use super::SearchError;
 use super::comparison::FieldComparison;
@@ -119,7 +120,7 @@ impl RunSearch {
         }
 
         let is_match = (!self.is_active_only
-            || matches!(&*row.message.state, "queued" | "running"))
+            || RunState::parse(&row.message.state).is_some_and(|state| !state.is_final()))
             && self.comparisons.iter().all(|comparison| comparison.holds(&row, self.now_ms))
             && (self.lowercase_text.is_empty() || row.contains(&self.lowercase_text));
         if !is_match {

@@ -241,7 +241,7 @@ pub(super) fn last_startup_duration(
         match &event.kind {
             EventKind::RevisionMoved { deployment, revision, state, .. }
                 if deployment == name
-                    && matches!(state.as_str(), "canary" | "serving")
+                    && RevisionState::parse(state).is_some_and(RevisionState::takes_requests)
                     // Use the revision's earliest such event: a serving revision may have been a
                     // canary first.
                     && ready.is_none_or(|(ready_revision, _)| ready_revision == *revision) =>

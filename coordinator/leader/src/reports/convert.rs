@@ -167,11 +167,7 @@ pub(crate) fn outcome(result: &wire::Result) -> Outcome {
     if result.succeeded {
         return Outcome::Succeeded;
     }
-    let cause = match result.cause.as_str() {
-        "failure" => Cause::Failure,
-        "cancelled" => Cause::Cancelled,
-        _ => Cause::Error,
-    };
+    let cause = Cause::parse(&result.cause).unwrap_or(Cause::Error);
     Outcome::Ended { cause, reason: result.reason.clone() }
 }
 

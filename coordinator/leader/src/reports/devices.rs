@@ -4,6 +4,7 @@ use runyard_proto::agent::WorkerReport;
 use runyard_proto::v1::Device;
 use runyard_state::State;
 use runyard_state::entity::{DeviceUse, NodeDevice};
+use runyard_types::states::is_healthy;
 use runyard_types::{ByteSize, DeviceVersions, DurationMs};
 
 use super::size_limits;
@@ -19,7 +20,7 @@ const TIME_SLICES_MAX: usize = 64;
 /// leaves it schedulable. Each is empty if there is none.
 pub fn node_devices(state: &State, devices: &[Device]) -> Vec<NodeDevice> {
     let convert = |device: &Device| {
-        let is_healthy = device.health.is_empty() || device.health == "ok";
+        let is_healthy = is_healthy(&device.health);
         let mut unhealthy = (!is_healthy).then(|| size_limits::truncate_reason(&device.health));
         let mut busy =
             (!device.busy.is_empty()).then(|| size_limits::truncate_reason(&device.busy));

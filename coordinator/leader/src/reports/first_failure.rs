@@ -5,6 +5,7 @@
 use runyard_proto::agent::WorkerReport;
 use runyard_state::entity::RankError;
 use runyard_support::truncate_with_ellipsis;
+use runyard_types::states::Cause;
 
 /// Limits on the error that the replicated state stores.
 const LINES_MAX: usize = 24;
@@ -43,16 +44,18 @@ pub(super) fn first_failure<'a>(
 /// Classifies a worker's end. `stop_ms` is the latest time at which an error cannot result from
 /// stopping the gang, or `None` if that is unknown.
 fn failure_kind(report: &WorkerReport, stop_ms: Option<u64>) -> FailureKind {
-    let cause = report.result.as_ref().map_or("", |result| &result.cause);
+    let cause = report.result.as_ref().and_then(|result| Cause::parse(&result.cause));
     match (cause, &report.logged_error) {
         // `struck` describes the device fault that hit the worker, if any.
         _ if !report.struck.is_empty() => FailureKind::DeviceFault,
-        ("cancelled", Some(error)) if !error.is_lost_peer && Some(error.at_ms) <= stop_ms => {
+        (Some(Cause::Cancelled), Some(error))
+            if !error.is_lost_peer && Some(error.at_ms) <= stop_ms =>
+        {
             FailureKind::StoppedAfterError
         }
-        ("cancelled", _) => FailureKind::Stopped,
-        ("failure", Some(error)) if error.is_lost_peer => FailureKind::LostPeer,
-        _ => FailureKind::OwnFailure,
+        (Some(Cause::Cancelled), _) => FailureKind::Stopped,
+        (Some(Cause::Failure), Some(error)) if error.is_lost_peer => FailureKind::LostPeer,
+        (Some(Cause::Failure | Cause::Error) | None, _) => FailureKind::OwnFailure,
     }
 }
 

@@ -8,9 +8,10 @@ use runyard_state::SweepStep;
 use runyard_state::entity::{BestTrial, TaskState};
 use runyard_support::truncate_with_ellipsis;
 use runyard_types::Cause;
+use runyard_types::states::TrialStatus;
 
 use super::summary::{BestTrialSummary, SweepSummary};
-use super::trial::{TrialStatus, TrialSummary};
+use super::trial::TrialSummary;
 
 /// The number of trials that must succeed without the metric before the sweep gives up on it.
 const UNREPORTED_TRIALS: usize = 3;

@@ -3,12 +3,13 @@
 use runyard_pipeline::{SearchPoint, Stage, StartWith, Tune};
 use runyard_state::entity::{EarlierTrial, Run, SweepOrigin};
 use runyard_state::{State, SweepStep};
+use runyard_types::states::TrialStatus;
 use runyard_types::{Cause, ProjectName, RunName, StageName, encode};
 
 use super::replay::cache_key;
 use super::store::SweepStore;
 use super::summary::{SweepSummary, summarize_sweep};
-use super::trial::{TrialStatus, TrialSummary};
+use super::trial::TrialSummary;
 
 /// Maximum size of the earlier trials that a sweep keeps: half the largest log entry.
 const EARLIER_BYTES_MAX: usize = 512 << 10;

@@ -7,9 +7,10 @@ use std::collections::BTreeSet;
 
 use runyard_state::State;
 use runyard_state::entity::{Task, TaskState};
+use runyard_types::states::TrialStatus;
 
 use super::summary::SweepSummary;
-use super::trial::{TrialStatus, TrialSummary};
+use super::trial::TrialSummary;
 
 /// The number of first trials that must fail, if they cover every short list of values.
 const FAILURES_MIN: usize = 8;

@@ -7,9 +7,10 @@ use runyard_pipeline::Tune;
 use runyard_state::State;
 use runyard_state::entity::{Run, Sweep, Task, Trial};
 use runyard_tuning::{ConfirmedScore, confirmed_score, importance};
+use runyard_types::states::TrialStatus;
 use runyard_types::{Name, StageName, TimestampMs};
 
-use super::trial::{TrialStatus, TrialSummary};
+use super::trial::TrialSummary;
 
 /// The trials of a sweep, and what they show so far.
 #[derive(Debug, Clone)]

@@ -7,41 +7,7 @@ use runyard_pipeline::{RunsScore, Tune};
 use runyard_state::entity::{EarlierTrial, ObjectiveSummary, Task, TaskState};
 use runyard_tuning::{Trial, TrialOutcome};
 use runyard_types::TimestampMs;
-
-/// How far a trial has got, and what its end says about its point.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TrialStatus {
-    Pending,
-    Running,
-    /// The trial succeeded with a finite score. Only such a trial can win.
-    Complete,
-    /// The stopping rule stopped the trial.
-    Stopped,
-    /// The trial crashed, or ended without a finite score. This counts against its point.
-    Failed,
-    /// The trial was cancelled, ran out of retries for errors that were not its fault, or resumed
-    /// from a checkpoint without metrics after its last report.
-    Abandoned,
-}
-
-impl TrialStatus {
-    /// Returns the name shown to users.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Pending => "pending",
-            Self::Running => "running",
-            Self::Complete => "complete",
-            Self::Stopped => "stopped",
-            Self::Failed => "failed",
-            Self::Abandoned => "abandoned",
-        }
-    }
-
-    /// Returns whether the trial has not ended.
-    pub fn is_open(self) -> bool {
-        matches!(self, Self::Pending | Self::Running)
-    }
-}
+use runyard_types::states::TrialStatus;
 
 /// A trial or a confirmation run.
 #[derive(Debug, Clone, Copy)]

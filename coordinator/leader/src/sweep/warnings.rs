@@ -1,9 +1,10 @@
 //! Describes what makes a sweep's result less certain than it looks.
 
 use runyard_pipeline::RunsScore;
+use runyard_types::states::TrialStatus;
 
 use super::summary::SweepSummary;
-use super::trial::{TrialStatus, TrialSummary};
+use super::trial::TrialSummary;
 
 impl SweepSummary<'_> {
     /// Returns the warnings about the result, each with its remedy.

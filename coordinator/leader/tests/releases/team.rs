@@ -1,5 +1,7 @@
 //! What a team does to a cluster, and what it sees. The cluster settles after each action.
 
+use std::sync::LazyLock;
+
 use runyard_leader::gate_promotion;
 use runyard_leader::run_policy::concurrency_groups;
 use runyard_pipeline::StageKind;
@@ -52,9 +54,9 @@ pub(crate) fn advance(revision: u32, to: RevisionStep) -> Command {
 impl Cluster {
     /// Returns a cluster in which run `m-1` has released version 1.
     pub(crate) fn live() -> Self {
-        let mut cluster = Self::new();
-        cluster.train("first").has_live(1);
-        cluster
+        static LIVE: LazyLock<Cluster> =
+            LazyLock::new(|| Cluster::new().train("first").has_live(1).clone());
+        LIVE.clone()
     }
 
     pub(crate) fn apply(&mut self, command: Command) -> &mut Self {
@@ -319,7 +321,9 @@ impl Cluster {
     pub(crate) fn has_history(&mut self, expected: &str) -> &mut Self {
         let (state, project) = (&self.env.state, project());
         let states = Vec::from_iter(
-            state.releases_in(&project).map(|release| state.release_status(release, None).state),
+            state
+                .releases_in(&project)
+                .map(|release| state.release_status(release, None).state.as_str()),
         );
         self.has(states.join(" ").as_str(), expected)
     }

@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
+use runyard_types::states::AuditResult;
+
 use super::AuditRecord;
 
 /// How long duplicates of a written record are only counted.
@@ -41,7 +43,7 @@ impl DedupKey {
     fn for_record(record: &AuditRecord) -> Self {
         let AuditRecord { user, address, call, project, result, .. } = record.clone();
         let mut key = Self { user, address, call, project, result, ..Self::default() };
-        let has_client_disconnected = key.result == "left";
+        let has_client_disconnected = key.result == AuditResult::Left;
         if key.is_change() || has_client_disconnected {
             key.subject.clone_from(&record.subject);
         }
@@ -52,7 +54,7 @@ impl DedupKey {
     }
 
     fn is_change(&self) -> bool {
-        self.result == "ok"
+        self.result == AuditResult::Ok
     }
 
     fn is_unauthenticated(&self) -> bool {

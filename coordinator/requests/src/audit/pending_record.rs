@@ -9,6 +9,7 @@ use runyard_support::wall_ms;
 use runyard_transport::token::UserToken;
 use runyard_transport::{ClientIdentity, ConnectInfo};
 use runyard_types::NodeName;
+use runyard_types::states::AuditResult;
 use tonic::{Code, Status};
 
 use super::redact::redact;
@@ -144,16 +145,20 @@ impl PendingAuditRecord {
     pub fn finish(mut self, audit: &AuditLog, outcome: &AuditOutcome) {
         self.audit = None;
         match outcome {
-            AuditOutcome::Ok if self.policy.is_audited => audit.record(self.build_record("ok", "")),
-            AuditOutcome::Failed(reason) if self.policy.is_audited => {
-                audit.record(self.build_record("failed", reason))
+            AuditOutcome::Ok if self.policy.is_audited => {
+                audit.record(self.build_record(AuditResult::Ok, ""))
             }
-            AuditOutcome::Refused(reason) => audit.record(self.build_record("refused", reason)),
+            AuditOutcome::Failed(reason) if self.policy.is_audited => {
+                audit.record(self.build_record(AuditResult::Failed, reason))
+            }
+            AuditOutcome::Refused(reason) => {
+                audit.record(self.build_record(AuditResult::Refused, reason))
+            }
             AuditOutcome::Ok | AuditOutcome::Failed(_) => {}
         }
     }
 
-    fn build_record(&self, result: &str, message: &str) -> AuditRecord {
+    fn build_record(&self, result: AuditResult, message: &str) -> AuditRecord {
         // Redact before truncating: a truncated secret is no longer recognized, but still reveals a
         // lot.
         let sanitize = |text: &str| redact(text).chars().take(TEXT_CHARS_MAX).collect::<String>();
@@ -178,7 +183,7 @@ impl PendingAuditRecord {
             call: self.policy.name().to_owned(),
             project: self.project.clone(),
             subject: sanitize(subject),
-            result: result.to_owned(),
+            result: result.into(),
             message: sanitize(&message_parts.join("; ")),
             // The record's unique ID, and the number of requests that it stands for.
             request: ulid::Ulid::generate().to_string(),
@@ -193,7 +198,9 @@ impl Drop for PendingAuditRecord {
         if let Some(audit) = self.audit.take()
             && self.is_authorized
         {
-            audit.record(self.build_record("left", "the client disconnected before the response"));
+            audit.record(
+                self.build_record(AuditResult::Left, "the client disconnected before the response"),
+            );
         }
     }
 }

@@ -9,6 +9,7 @@ use runyard_leader::cache_use;
 use runyard_replication::ReplicatedState;
 use runyard_state::{EventKind, EventNumber, State};
 use runyard_telemetry::{Histogram, PrometheusEncoder};
+use runyard_types::states::AttemptOutcome;
 use runyard_types::{AttemptKey, Cause, Outcome, Parent, TaskKey, TimestampMs};
 use tokio_util::sync::CancellationToken;
 
@@ -182,11 +183,12 @@ impl EventCounts {
                 *self.runs.entry(state.clone()).or_default() += 1
             }
             EventKind::AttemptFinished { attempt, task, outcome, .. } => {
-                let label_value = if outcome == "error" && was_requeued(state, task, attempt) {
-                    GIVEN_BACK
-                } else {
-                    outcome.as_str()
-                };
+                let label_value =
+                    if *outcome == AttemptOutcome::Error && was_requeued(state, task, attempt) {
+                        GIVEN_BACK
+                    } else {
+                        outcome.as_str()
+                    };
                 *self.attempts.entry(label_value.to_owned()).or_default() += 1;
             }
             EventKind::AttemptLost { .. } => self.lost_attempts += 1,
@@ -237,10 +239,10 @@ fn attempt_retry_reason(state: &State, task: &TaskKey, attempt: &str) -> Option<
     let mut attempts = state.tasks.get(task)?.attempts.iter().rev();
     let previous = attempts.find(|previous| previous.number < key.number)?;
     Some(match &previous.outcome {
-        Some(Outcome::Ended { cause: Cause::Failure, .. }) => "failure",
+        Some(Outcome::Ended { cause: Cause::Failure, .. }) => Cause::Failure.as_str(),
         Some(Outcome::Succeeded | Outcome::Ended { cause: Cause::Cancelled, .. }) => "asked",
         _ if previous.stop.as_ref().is_some_and(|stop| stop.is_requeued) => GIVEN_BACK,
-        None | Some(Outcome::Ended { cause: Cause::Error, .. }) => "error",
+        None | Some(Outcome::Ended { cause: Cause::Error, .. }) => Cause::Error.as_str(),
     })
 }
 

@@ -19,6 +19,7 @@ use runyard_state::entity::{self, Eligibility, Grants};
 use runyard_state::{
     Command, DrainNode, LabelNode, RemoveNode, SetEligibility, State, StopOrphan, TaintNode,
 };
+use runyard_types::states::EligibilityStatus;
 use runyard_types::{DurationMs, NodeName, WorkerKey};
 use tonic::{Request, Status};
 
@@ -95,13 +96,14 @@ pub(super) async fn set_eligibility(
     let principal = authentication::request_principal(&ctx.replicated, &request)?;
     let request = request.into_inner();
     let name = node_name(&request.name)?;
-    let eligibility = match request.eligibility.as_str() {
-        "open" => Eligibility::Open,
-        "cordoned" => Eligibility::Cordoned,
-        "draining" => Eligibility::Draining,
-        other => {
+    let eligibility = match EligibilityStatus::parse(&request.eligibility) {
+        Some(EligibilityStatus::Open) => Eligibility::Open,
+        Some(EligibilityStatus::Cordoned) => Eligibility::Cordoned,
+        Some(EligibilityStatus::Draining) => Eligibility::Draining,
+        Some(EligibilityStatus::Drained) | None => {
             return Err(Status::invalid_argument(format!(
-                "unknown eligibility `{other}`; expected open, cordoned or draining"
+                "unknown eligibility `{}`; expected open, cordoned or draining",
+                request.eligibility
             )));
         }
     };

@@ -11,6 +11,7 @@ use runyard_state::State;
 use runyard_state::entity::Grants;
 use runyard_transport::task::blocking;
 use runyard_types::TaskKey;
+use runyard_types::states::QueueStatus;
 use tonic::Status;
 
 use crate::context::ServerContext;
@@ -66,7 +67,7 @@ fn response(
 
 struct QueuedTask<'a> {
     key: &'a TaskKey,
-    status: &'static str,
+    status: QueueStatus,
     /// 0 unless the task waits for resources.
     position: u32,
 }
@@ -77,9 +78,9 @@ fn queued_tasks<'a>(state: &'a State, report: &'a QueueReport) -> Vec<QueuedTask
     let ordered = report.waiting.iter().enumerate().map(|(index, key)| {
         let position = (index + 1).saturating_sub(report.starting_count) as u32;
         let status = match position {
-            0 => "starting",
-            _ if reserved.contains(key) => "reserved",
-            _ => "waiting",
+            0 => QueueStatus::Starting,
+            _ if reserved.contains(key) => QueueStatus::Reserved,
+            _ => QueueStatus::Waiting,
         };
         QueuedTask { key, status, position }
     });
@@ -87,7 +88,9 @@ fn queued_tasks<'a>(state: &'a State, report: &'a QueueReport) -> Vec<QueuedTask
     let listed: BTreeSet<&TaskKey> = report.waiting.iter().collect();
     // Tasks that may not be placed yet, for example during a retry's backoff.
     let deferred = state.queued_tasks.iter().filter(|key| !listed.contains(key));
-    ordered.chain(deferred.map(|key| QueuedTask { key, status: "deferred", position: 0 })).collect()
+    ordered
+        .chain(deferred.map(|key| QueuedTask { key, status: QueueStatus::Deferred, position: 0 }))
+        .collect()
 }
 
 /// Returns the entries for `tasks`, and the number of tasks for which there was no space.
@@ -136,7 +139,7 @@ fn entry(state: &State, queued: &QueuedTask<'_>, is_hidden: bool) -> QueueEntry 
         position: queued.position,
         last_position: queued.position,
         tasks: 1,
-        status: queued.status.to_owned(),
+        status: queued.status.into(),
         hidden: is_hidden,
         ..QueueEntry::default()
     };

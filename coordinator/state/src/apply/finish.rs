@@ -300,11 +300,9 @@ impl State {
         attempt.exit = exit;
         let usage = attempt.resource_usage(wall);
 
-        let (outcome_name, reason) = match &outcome {
-            Outcome::Succeeded => ("succeeded", String::new()),
-            Outcome::Ended { cause: Cause::Failure, reason } => ("failure", reason.clone()),
-            Outcome::Ended { cause: Cause::Error, reason } => ("error", reason.clone()),
-            Outcome::Ended { cause: Cause::Cancelled, reason } => ("cancelled", reason.clone()),
+        let reason = match &outcome {
+            Outcome::Succeeded => String::new(),
+            Outcome::Ended { reason, .. } => reason.clone(),
         };
         // The other workers of a gang must be stopped.
         let has_unreleased_gang = attempt.workers.len() > 1 && !attempt.is_released();
@@ -314,7 +312,7 @@ impl State {
             EventKind::AttemptFinished {
                 attempt: key.to_string(),
                 task: key.task.clone(),
-                outcome: outcome_name.to_owned(),
+                outcome: outcome.kind().into(),
                 reason: reason.clone(),
             },
         );

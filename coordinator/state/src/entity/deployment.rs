@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use runyard_pipeline::{ModelAt, ModelRef, SecretName, ServingOptions};
+use runyard_types::states::RevisionState;
 use runyard_types::{
     AliasName, DeploymentName, Digest, DurationMs, ImageRef, ModelName, Name, ProjectName,
     Protocol, Resources, TaskKey, TimestampMs,
@@ -320,54 +321,5 @@ impl Revision {
     /// Returns whether the revision's pipeline goes on to deploy the model elsewhere.
     pub(crate) fn is_staging(&self) -> bool {
         self.release.as_ref().is_some_and(|release| release.is_staging)
-    }
-}
-
-/// The lifecycle state of a revision.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum RevisionState {
-    /// The replicas are being placed, prepared and started.
-    Starting,
-    /// In a rollout step: evaluated on a share of the traffic, on copies of it, or by previews. Also
-    /// after the last step, while the old revision's replicas are replaced one at a time.
-    Canary,
-    /// Receives all traffic.
-    Serving,
-    /// Replaced, but its replicas keep running for a rollback.
-    Warm,
-    /// Replaced, and its replicas are stopped.
-    Retired,
-    RolledBack,
-    Failed,
-}
-
-impl RevisionState {
-    /// Returns whether the revision is being rolled out.
-    pub fn is_rolling(self) -> bool {
-        matches!(self, Self::Starting | Self::Canary)
-    }
-
-    /// Returns whether the revision's replicas should be running.
-    pub fn wants_replicas(self) -> bool {
-        matches!(self, Self::Starting | Self::Canary | Self::Serving | Self::Warm)
-    }
-
-    /// Returns whether the revision is serving, or served until it was replaced.
-    pub fn has_served(self) -> bool {
-        matches!(self, Self::Serving | Self::Warm | Self::Retired)
-    }
-
-    /// Returns the name shown to users.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Starting => "starting",
-            Self::Canary => "canary",
-            Self::Serving => "serving",
-            Self::Warm => "warm",
-            Self::Retired => "retired",
-            Self::RolledBack => "rolled_back",
-            Self::Failed => "failed",
-        }
     }
 }

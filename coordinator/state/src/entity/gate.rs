@@ -1,32 +1,11 @@
 //! The verdicts and decisions of gates.
 
 use runyard_types::Digest;
+use runyard_types::states::{GateStatus, GateVerdict};
 use serde::{Deserialize, Serialize};
 
 use super::{JudgedEvaluation, Objection};
 use crate::compact_types::is_default;
-
-/// The result of a gate's statistical test.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum GateVerdict {
-    Pass,
-    Fail,
-    Inconclusive,
-    CannotTest,
-}
-
-impl GateVerdict {
-    /// Returns the name shown to users.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Pass => "pass",
-            Self::Fail => "fail",
-            Self::Inconclusive => "inconclusive",
-            Self::CannotTest => "cannot_test",
-        }
-    }
-}
 
 /// The decision that follows from a gate's verdict and any approval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +20,19 @@ pub enum GateDecision {
     Approved,
     /// An approver turned the candidate down.
     Refused,
+}
+
+impl GateDecision {
+    /// Returns the status shown to users, unless the gate is known to have promoted its candidate.
+    pub fn status(self) -> GateStatus {
+        match self {
+            Self::Passed => GateStatus::Passed,
+            Self::Rejected => GateStatus::Rejected,
+            Self::Waiting => GateStatus::Waiting,
+            Self::Approved => GateStatus::Approved,
+            Self::Refused => GateStatus::Refused,
+        }
+    }
 }
 
 /// A gate's decision and the evidence for it.

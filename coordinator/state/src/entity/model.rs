@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use rpds::{RedBlackTreeMapSync, VectorSync};
 use runyard_pipeline::ModelAt;
+use runyard_types::states::VersionStatus;
 use runyard_types::{
     AliasName, Digest, ModelName, PipelineName, ProjectName, TaskKey, TimestampMs,
 };
@@ -217,27 +218,6 @@ pub struct ModelNotes {
     pub description: Option<String>,
     /// The new value of each tag, or `None` to remove it.
     pub tags: BTreeMap<String, Option<String>>,
-}
-
-/// The deployment status of a model version.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum VersionStatus {
-    Registered,
-    /// Has served all of a deployment's traffic.
-    Served,
-    RolledBack,
-}
-
-impl VersionStatus {
-    /// Returns the name shown to users.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Registered => "registered",
-            Self::Served => "served",
-            Self::RolledBack => "rolled_back",
-        }
-    }
 }
 
 /// A movable pointer to a version.

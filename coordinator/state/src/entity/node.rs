@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use runyard_types::states::{EligibilityStatus, Liveness};
 use runyard_types::{
     AttemptKey, ByteSize, CpuMilli, DeviceVersions, Digest, DurationMs, NodeName, PRICE_LABEL,
     Price, Taint, TimestampMs, WHOLE_GPU, WorkerKey,
@@ -287,29 +288,6 @@ impl NodeDevice {
     }
 }
 
-/// Whether the leader is in contact with a node's agent.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Liveness {
-    /// The node has joined but never connected.
-    Joined,
-    Ready,
-    Unreachable,
-    Lost,
-}
-
-impl Liveness {
-    /// Returns the name shown to users.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Joined => "joined",
-            Self::Ready => "ready",
-            Self::Unreachable => "unreachable",
-            Self::Lost => "lost",
-        }
-    }
-}
-
 /// Whether operators allow a node to take new work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -322,10 +300,14 @@ pub enum Eligibility {
 impl Eligibility {
     /// Returns the name shown to users.
     pub fn as_str(self) -> &'static str {
+        self.status().as_str()
+    }
+
+    fn status(self) -> EligibilityStatus {
         match self {
-            Self::Open => "open",
-            Self::Cordoned => "cordoned",
-            Self::Draining => "draining",
+            Self::Open => EligibilityStatus::Open,
+            Self::Cordoned => EligibilityStatus::Cordoned,
+            Self::Draining => EligibilityStatus::Draining,
         }
     }
 }

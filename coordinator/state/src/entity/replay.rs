@@ -1,5 +1,6 @@
 //! The replay of captured requests to a new revision, before it gets traffic.
 
+use runyard_types::states::ReplayOutcome;
 use runyard_types::{DatasetName, Digest, TimestampMs};
 use serde::{Deserialize, Serialize};
 
@@ -15,22 +16,6 @@ pub struct Replay {
     /// Why the replay sent no requests or not all of them, or why they may have failed.
     pub note: String,
     pub details: Option<ReplayDetailsBlob>,
-}
-
-/// How a replay has ended, if it has.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum ReplayOutcome {
-    Running,
-    Passed,
-    /// The new revision alone failed a request. It is rolled back.
-    Failed,
-    /// Both revisions failed every request. The rollout goes on with a warning.
-    Inconclusive,
-    /// There were no requests. The rollout goes on with a warning.
-    Skipped,
-    /// The requests could not be read or sent. The rollout fails, but its release is not kept out.
-    Interrupted,
 }
 
 /// Numbers of replayed requests.
@@ -103,20 +88,6 @@ impl Replay {
         let others = others.into_iter().filter(|(count, _)| *count > 0);
         parts.extend(others.map(|(count, what)| format!("{count} {what}")));
         parts.join(", ")
-    }
-}
-
-impl ReplayOutcome {
-    /// Returns the name shown to users.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Running => "running",
-            Self::Passed => "passed",
-            Self::Failed => "failed",
-            Self::Inconclusive => "inconclusive",
-            Self::Skipped => "skipped",
-            Self::Interrupted => "interrupted",
-        }
     }
 }
 

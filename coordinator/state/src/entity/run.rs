@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use runyard_pipeline::{Pipeline, Stage};
+use runyard_types::states::RunState;
 use runyard_types::{
     Digest, Name, Parent, ProjectName, RunName, StageName, TaskKey, TimestampMs, Uid,
 };
@@ -111,37 +112,6 @@ impl Run {
     /// Returns the user on whose behalf the run acts: the last to retry it, or else the submitter.
     pub fn owner(&self) -> &str {
         self.retried_by.as_deref().unwrap_or(&self.principal)
-    }
-}
-
-/// The lifecycle state of a run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum RunState {
-    Queued,
-    Running,
-    Succeeded,
-    Failed,
-    Error,
-    Cancelled,
-}
-
-impl RunState {
-    /// Returns whether the run has finished. Only a retry can change it afterwards.
-    pub fn is_final(self) -> bool {
-        !matches!(self, Self::Queued | Self::Running)
-    }
-
-    /// Returns the name shown to users.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Queued => "queued",
-            Self::Running => "running",
-            Self::Succeeded => "succeeded",
-            Self::Failed => "failed",
-            Self::Error => "error",
-            Self::Cancelled => "cancelled",
-        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use runyard_types::states::TaskStatus;
 use runyard_types::{
     Cause, Digest, DurationMs, ImageRef, Outcome, Resources, StageName, TaskKey, TimestampMs,
 };
@@ -238,7 +239,7 @@ pub enum TaskState {
 impl TaskState {
     /// Returns whether the task has finished.
     pub fn is_final(self) -> bool {
-        !matches!(self, Self::Waiting | Self::Queued | Self::Active)
+        self.status().is_final()
     }
 
     /// Returns the task state that corresponds to an attempt's outcome.
@@ -253,15 +254,19 @@ impl TaskState {
 
     /// Returns the name shown to users.
     pub fn as_str(self) -> &'static str {
+        self.status().as_str()
+    }
+
+    fn status(self) -> TaskStatus {
         match self {
-            Self::Waiting => "waiting",
-            Self::Queued => "queued",
-            Self::Active => "running",
-            Self::Succeeded => "succeeded",
-            Self::Failed => "failed",
-            Self::Error => "error",
-            Self::Cancelled => "cancelled",
-            Self::Skipped => "skipped",
+            Self::Waiting => TaskStatus::Waiting,
+            Self::Queued => TaskStatus::Queued,
+            Self::Active => TaskStatus::Running,
+            Self::Succeeded => TaskStatus::Succeeded,
+            Self::Failed => TaskStatus::Failed,
+            Self::Error => TaskStatus::Error,
+            Self::Cancelled => TaskStatus::Cancelled,
+            Self::Skipped => TaskStatus::Skipped,
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use runyard_types::states::{NodeUpgradeState, UpgradeState};
 use runyard_types::{Digest, DurationMs, NodeName, TimestampMs};
 use serde::{Deserialize, Serialize};
 
@@ -39,37 +40,6 @@ pub struct AgentBinary {
     pub bytes: u64,
 }
 
-/// The overall state of an upgrade.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum UpgradeState {
-    Running,
-    /// Paused by an operator until it is resumed.
-    Paused,
-    /// Paused automatically, because a node did not recover after upgrading.
-    Halted,
-    Done,
-    Cancelled,
-}
-
-impl UpgradeState {
-    /// Returns the name shown to users.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Running => "running",
-            Self::Paused => "paused",
-            Self::Halted => "halted",
-            Self::Done => "done",
-            Self::Cancelled => "cancelled",
-        }
-    }
-
-    /// Returns whether the upgrade is done or cancelled.
-    pub fn is_finished(self) -> bool {
-        matches!(self, Self::Done | Self::Cancelled)
-    }
-}
-
 /// The progress of one node in an upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeUpgrade {
@@ -103,13 +73,17 @@ pub struct NodeUpgradeOrder {
 impl NodeUpgrade {
     /// Returns the name shown to users.
     pub fn as_str(&self) -> &'static str {
+        self.status().as_str()
+    }
+
+    fn status(&self) -> NodeUpgradeState {
         match self {
-            Self::Waiting => "waiting",
-            Self::Asked(_) => "upgrading",
-            Self::Settling(_) => "settling",
-            Self::Done => "done",
-            Self::Failed { .. } => "failed",
-            Self::Left { .. } => "left",
+            Self::Waiting => NodeUpgradeState::Waiting,
+            Self::Asked(_) => NodeUpgradeState::Upgrading,
+            Self::Settling(_) => NodeUpgradeState::Settling,
+            Self::Done => NodeUpgradeState::Done,
+            Self::Failed { .. } => NodeUpgradeState::Failed,
+            Self::Left { .. } => NodeUpgradeState::Left,
         }
     }
 

@@ -1,5 +1,6 @@
 //! Every kind of event in one table: its fields, its stable name, its subject, its run and its message.
 
+use runyard_types::states::NodeUpgradeState;
 use runyard_types::{
     ByteSize, DatasetName, DeploymentName, DurationMs, ModelName, NodeName, PipelineName, RunName,
     StageName, TaskKey,
@@ -654,10 +655,16 @@ event_kinds! {
     } => {
         name: "node.upgraded",
         subject: node.to_string(),
-        message: match outcome.as_str() {
-            "done" => format!("agent upgraded to version {version}"),
-            "left" => format!("agent upgrade skipped{}", reason_suffix(reason)),
-            _ => format!("agent upgrade to version {version} failed{}", reason_suffix(reason)),
+        message: match NodeUpgradeState::parse(outcome) {
+            Some(NodeUpgradeState::Done) => format!("agent upgraded to version {version}"),
+            Some(NodeUpgradeState::Left) => format!("agent upgrade skipped{}", reason_suffix(reason)),
+            Some(
+                NodeUpgradeState::Failed
+                | NodeUpgradeState::Waiting
+                | NodeUpgradeState::Upgrading
+                | NodeUpgradeState::Settling,
+            )
+            | None => format!("agent upgrade to version {version} failed{}", reason_suffix(reason)),
         },
     }
     RepositoryChanged { name: String, change: String, principal: String } => {

@@ -8,6 +8,7 @@ use runyard_client::CommandContext;
 use runyard_errors::Result;
 use runyard_output::{Cell, Column, Printable, RenderOptions, Table, bytes, json_of, time};
 use runyard_proto::v1;
+use runyard_types::states::{DiskStatus, PeerRole};
 use serde_json::Value;
 
 use crate::commands::list::IndexedList;
@@ -46,7 +47,9 @@ fn summarize(status: &v1::StatusResponse) -> ClusterSummary {
     let bucket = status.blobs_disk.as_ref().filter(|disk| !disk.bucket.is_empty());
     if let Some(disk) = bucket {
         summary.push(format!("blobs in {}", disk.bucket));
-    } else if let Some(disk) = status.blobs_disk.as_ref().filter(|disk| disk.state != "away") {
+    } else if let Some(disk) =
+        status.blobs_disk.as_ref().filter(|disk| disk.state != DiskStatus::Away)
+    {
         summary.push(format!("{} free for blobs", bytes(disk.free_bytes)));
     }
     // A coordinator has a peer address only if other coordinators can reach it.
@@ -61,18 +64,18 @@ fn summarize(status: &v1::StatusResponse) -> ClusterSummary {
     if status.rehearsal {
         warnings.push(REHEARSAL_NOTICE.to_owned());
     }
-    match status.blobs_disk.as_ref().map(|disk| disk.state.as_str()) {
+    match status.blobs_disk.as_ref().and_then(|disk| DiskStatus::parse(&disk.state)) {
         _ if bucket.is_some() => {
-            let failing = bucket.filter(|disk| disk.state != "ok");
+            let failing = bucket.filter(|disk| disk.state != DiskStatus::Ok);
             warnings.extend(failing.map(|disk| format!("the blob store is failing: {}", disk.trouble)));
         }
-        Some("full") => warnings.push(
+        Some(DiskStatus::Full) => warnings.push(
             "the blob store's disk is full: new code and results are blocked until space is freed".into(),
         ),
-        Some("away") => warnings.push(
+        Some(DiskStatus::Away) => warnings.push(
             "the blob directory is unavailable: code, logs and results are blocked until it is remounted".into(),
         ),
-        _ => {}
+        Some(DiskStatus::Ok | DiskStatus::Reserve) | None => {}
     }
 
     warnings.extend(status.peers.iter().filter_map(|peer| rebuild_warning(peer, status.now_ms)));
@@ -135,7 +138,7 @@ fn common_value<T: PartialEq>(
     peers: &[v1::PeerView],
     field: impl Fn(&v1::PeerView) -> T,
 ) -> Option<T> {
-    let mut values = peers.iter().filter(|peer| peer.role != "removed").map(field);
+    let mut values = peers.iter().filter(|peer| peer.role != PeerRole::Removed).map(field);
     let first = values.next()?;
     values.all(|value| value == first).then_some(first)
 }
@@ -181,7 +184,7 @@ impl Printable for PeerList {
     /// structured output include them.
     fn text(&self, options: &RenderOptions) -> Option<String> {
         let mut status = self.0.clone();
-        status.peers.retain(|peer| options.wide || peer.role != "removed");
+        status.peers.retain(|peer| options.wide || peer.role != PeerRole::Removed);
         Some(Self(status).table(options).render(options))
     }
 
@@ -220,7 +223,11 @@ impl Printable for PeerList {
                 match peer.silent_ms {
                     Some(ms) if peer.addresses.is_empty() => Cell::with_csv("never", ms),
                     Some(ms) => Cell::with_csv(format!("{} s ago", ms / 1_000), ms),
-                    None if matches!(peer.role.as_str(), "removed" | "halted") => Cell::new(""),
+                    None if PeerRole::parse(&peer.role)
+                        .is_some_and(PeerRole::is_out_of_service) =>
+                    {
+                        Cell::new("")
+                    }
                     None => Cell::new("now"),
                 },
                 // `address` is for other coordinators, and `addresses` are for users and agents.
@@ -250,12 +257,24 @@ impl Printable for PeerList {
 
 fn role_cell(peer: &v1::PeerView) -> Cell {
     // The successor's ID is empty until it has joined.
-    let details = match (peer.successor.as_deref(), peer.role.as_str()) {
+    let details = match (peer.successor.as_deref(), PeerRole::parse(&peer.role)) {
         (None, _) if !peer.waits_for.is_empty() => format!("waits for {}", peer.waits_for),
         (None, _) => String::new(),
         (Some(""), _) => "to be replaced".to_owned(),
-        (Some(successor), "leaving" | "removed") => format!("replaced by {successor}"),
-        (Some(successor), _) => format!("until {successor} votes"),
+        (Some(successor), Some(PeerRole::Leaving | PeerRole::Removed)) => {
+            format!("replaced by {successor}")
+        }
+        (
+            Some(successor),
+            Some(
+                PeerRole::Joining
+                | PeerRole::Learner
+                | PeerRole::Voter
+                | PeerRole::Leader
+                | PeerRole::Halted,
+            )
+            | None,
+        ) => format!("until {successor} votes"),
     };
     Cell::state_with_details(&peer.role, &details)
 }
@@ -272,7 +291,7 @@ fn addresses_cell(options: &RenderOptions, peer: &v1::PeerView) -> Cell {
 fn disk_cell(disk: Option<&v1::DiskRoom>) -> Cell {
     match disk {
         None => Cell::new(""),
-        Some(disk) if disk.state == "ok" => Cell::bytes(disk.free_bytes),
+        Some(disk) if disk.state == DiskStatus::Ok => Cell::bytes(disk.free_bytes),
         Some(disk) => {
             Cell::with_csv(format!("{} ({})", bytes(disk.free_bytes), disk.state), disk.free_bytes)
         }

@@ -11,6 +11,7 @@ use runyard_output::{
     Cell, Column, Printable, Progress, RenderOptions, Table, escape_controls, json_of,
 };
 use runyard_proto::v1;
+use runyard_types::states::{NodeUpgradeState, UpgradeState};
 use serde_json::Value;
 
 use crate::commands::build_info::probe_binary_version;
@@ -257,22 +258,27 @@ async fn follow(
     let mut state = String::new();
     // Create the future once, so that a Ctrl-C between iterations is not missed.
     let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
-    loop {
+    let exit = loop {
         for node in &upgrade.items {
             let status = node_status(node);
-            if node.state != "waiting" && printed_statuses.get(&node.name) != Some(&status) {
+            if node.state != NodeUpgradeState::Waiting
+                && printed_statuses.get(&node.name) != Some(&status)
+            {
                 env.printer.note(&format!("{}: {status}", escape_controls(&node.name)));
                 printed_statuses.insert(node.name.clone(), status);
             }
         }
 
-        if upgrade.state != state && upgrade.state == "paused" {
+        if upgrade.state != state && upgrade.state == UpgradeState::Paused {
             env.printer.note(&format!("paused: {}", escape_controls(&upgrade.reason)));
             env.printer.suggest_command("runyard nodes upgrade resume");
         }
         state.clone_from(&upgrade.state);
-        if !matches!(state.as_str(), "running" | "paused") {
-            break;
+        match UpgradeState::parse(&state) {
+            Some(UpgradeState::Running | UpgradeState::Paused) => {}
+            Some(UpgradeState::Done) => break ExitOutcome::OK,
+            Some(UpgradeState::Cancelled) => break ExitOutcome::of(CliErrorKind::Cancelled),
+            Some(UpgradeState::Halted) | None => break ExitOutcome::of(CliErrorKind::Failed),
         }
 
         let poll = async {
@@ -288,14 +294,9 @@ async fn follow(
                 return Ok(ExitOutcome::of(CliErrorKind::Interrupted));
             }
         }
-    }
-
-    let exit = match state.as_str() {
-        "done" => ExitOutcome::OK,
-        "cancelled" => ExitOutcome::of(CliErrorKind::Cancelled),
-        _ => ExitOutcome::of(CliErrorKind::Failed),
     };
-    let halt_reason = (state == "halted").then(|| escape_controls(&upgrade.reason));
+
+    let halt_reason = (state == UpgradeState::Halted).then(|| escape_controls(&upgrade.reason));
     env.printer.show(&UpgradeView(upgrade))?;
     if let Some(reason) = halt_reason {
         env.printer.warn(&format!("upgrade halted; no more nodes will be upgraded: {reason}"));

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use runyard_client::{Client, CommandContext, retry};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
-use runyard_output::{Progress, escape_controls};
+use runyard_output::{Progress, Tone, escape_controls, tone};
 use runyard_proto::v1;
 
 use super::files::Change;
@@ -47,11 +47,14 @@ impl DemoContext<'_> {
     /// Starts a run with `change` and returns its name. Pushes a commit if git is available.
     pub(super) async fn start_run(&self, change: &Change) -> Result<String> {
         let Some(repository) = &self.repository else { return self.submit(change).await };
-        let commit = repository.push(change, |line| self.narrator.event("running", line)).await?;
+        let commit =
+            repository.push(change, |line| self.narrator.event(Tone::Active, line)).await?;
         self.connect(repository).await?;
         let run = self.triggered_run(&commit).await?;
-        self.narrator
-            .event("ok", &format!("commit {commit:.7} started run {}", escape_controls(&run)))?;
+        self.narrator.event(
+            Tone::Good,
+            &format!("commit {commit:.7} started run {}", escape_controls(&run)),
+        )?;
         Ok(run)
     }
 
@@ -68,7 +71,7 @@ impl DemoContext<'_> {
         }
 
         let url = repository.origin.display().to_string();
-        self.narrator.event("running", &format!("$ runyard repos add {url} --forge none"))?;
+        self.narrator.event(Tone::Active, &format!("$ runyard repos add {url} --forge none"))?;
         let settings = v1::RepositorySettings { url, forge: "none".into(), ..Default::default() };
         let added = retry(|| {
             let mut repositories = self.client.repositories();
@@ -124,7 +127,7 @@ impl DemoContext<'_> {
         let param_flags: String = flags[3..].iter().map(|flag| format!(" {flag}")).collect();
         let file_flag = change.is_sweep.then(|| format!(" -f {}", change.pipeline_file_name()));
         let file_flag = file_flag.unwrap_or_default();
-        self.narrator.event("running", &format!("$ runyard run{file_flag}{param_flags}"))?;
+        self.narrator.event(Tone::Active, &format!("$ runyard run{file_flag}{param_flags}"))?;
 
         let source = DemoSubmitArgs::try_parse_from(&flags)
             .context(CliErrorKind::Internal, || "failed to parse the demo's run arguments".into())?
@@ -136,7 +139,7 @@ impl DemoContext<'_> {
 
         let response = self.client.submit(request).await?;
         for warning in &response.warnings {
-            self.narrator.event("warn", &escape_controls(warning))?;
+            self.narrator.event(Tone::Warning, &escape_controls(warning))?;
         }
         Ok(response.run)
     }
@@ -193,7 +196,7 @@ impl DemoContext<'_> {
     pub(super) async fn show_gate(&self, run: &str) -> Result<v1::GateView> {
         let gate = self.client.get_gate(&format!("{run}/gate")).await?;
         self.narrator.event(
-            &gate.decision,
+            tone(&gate.decision),
             &format!("gate decision: {}", escape_controls(&gate.decision)),
         )?;
         self.narrator.block(&gate.text)?;
@@ -203,7 +206,7 @@ impl DemoContext<'_> {
     /// Prints a `runyard` command and its output.
     pub(super) async fn show_command(&self, args: &[&str]) -> Result<()> {
         self.narrator
-            .event("running", &format!("$ runyard {}", escape_controls(&args.join(" "))))?;
+            .event(Tone::Active, &format!("$ runyard {}", escape_controls(&args.join(" "))))?;
 
         let args: Vec<String> = args.iter().map(ToString::to_string).collect();
         let output = self.cluster.try_with(move |cluster| {
@@ -219,9 +222,9 @@ impl DemoContext<'_> {
             .iter()
             .map(|(version, count)| format!("{count} from version {version}"))
             .collect();
-        let state = if stats.succeeded == stats.sent { "ok" } else { "warn" };
+        let tone = if stats.succeeded == stats.sent { Tone::Good } else { Tone::Warning };
         self.narrator.event(
-            state,
+            tone,
             &format!(
                 "{} requests sent, {} succeeded ({})",
                 stats.sent,

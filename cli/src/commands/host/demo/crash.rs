@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use runyard_devcluster::COORDINATOR;
 use runyard_errors::Result;
+use runyard_output::Tone;
 use runyard_proto::v1;
 
 use super::context::{DemoContext, ensure, failed_expectation};
@@ -35,7 +36,7 @@ pub(super) async fn crash_coordinator(
     let pid = demo.cluster.try_with(|cluster| cluster.kill(COORDINATOR)).await?;
     let pid = pid.ok_or_else(|| failed_expectation("there was no coordinator to kill"))?;
     demo.narrator.event(
-        "failed",
+        Tone::Bad,
         &format!(
             "kill -9 {pid}: killed the coordinator on purpose, after {} of {} trials",
             sweep.finished, sweep.planned
@@ -46,7 +47,7 @@ pub(super) async fn crash_coordinator(
     demo.cluster.try_with(|cluster| cluster.start_process(COORDINATOR)).await?;
     let downtime = killed_at.elapsed();
     demo.narrator.event(
-        "ok",
+        Tone::Good,
         "the coordinator restarted and recovered its state from disk; the trials never stopped",
     )?;
     Ok(CrashReport { downtime })

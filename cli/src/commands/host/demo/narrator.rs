@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use anstyle::{AnsiColor, Style};
 use runyard_errors::Result;
-use runyard_output::{Printer, escape_controls, glyph, tone};
+use runyard_output::{Printer, Tone, escape_controls};
 
 /// Prints the narration. It goes to stdout because it is the command's main output.
 #[derive(Debug, Clone)]
@@ -39,11 +39,11 @@ impl Narrator {
         self.print_verbatim(&lines.collect::<String>())
     }
 
-    /// Prints an event with the elapsed time and the glyph for `state`.
-    pub(super) fn event(&self, state: &str, text: &str) -> Result<()> {
-        let style = if self.color { tone(state).style() } else { Style::new() };
+    /// Prints an event with the elapsed time and the glyph for `tone`.
+    pub(super) fn event(&self, tone: Tone, text: &str) -> Result<()> {
+        let style = if self.color { tone.style() } else { Style::new() };
         let timestamp = self.dim(&format!("{:6.1} s", self.elapsed_seconds()));
-        self.print_verbatim(&format!("{timestamp}  {style}{}{style:#} {text}\n", glyph(state)))
+        self.print_verbatim(&format!("{timestamp}  {style}{}{style:#} {text}\n", tone.glyph()))
     }
 
     /// Prints a line of output from a stage or a node.

@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 use runyard_client::{Client, RunUpdate, RunUpdateStream};
 use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_output::{
-    bytes, describe_sweep_progress, duration, escape_controls, join_lines, number, percent,
+    bytes, describe_sweep_progress, duration, escape_controls, join_lines, number, percent, tone,
 };
 use runyard_proto::v1;
+use runyard_types::states::{TaskStatus, TrialStatus};
 
 use super::narrator::Narrator;
 use crate::commands::host::dev::handle::list_nodes;
@@ -76,7 +77,7 @@ impl RunFollower {
 
     /// Returns whether a stage has a result. A skipped stage has none.
     pub(super) fn has_result(&self, stage: &str) -> bool {
-        self.stage(stage).is_some_and(is_final)
+        self.stage(stage).is_some_and(has_result)
     }
 
     /// Returns a stage's latest state.
@@ -140,7 +141,7 @@ impl RunFollower {
     fn report_stages(&mut self) -> Result<()> {
         for stage in &self.run.stages {
             // A task's `trial` is its status as a sweep's trial.
-            for trial in stage.tasks.iter().filter(|task| task.trial == "complete") {
+            for trial in stage.tasks.iter().filter(|task| task.trial == TrialStatus::Complete) {
                 let summary = trial_summary(stage, trial);
                 if self.printed_summaries.insert(trial.key.clone(), summary.clone()).is_none() {
                     let name = trial.key.rsplit('/').next().unwrap_or(&trial.key);
@@ -150,7 +151,7 @@ impl RunFollower {
 
             let Some(task) = stage.tasks.first() else { continue };
             let summary = match &stage.sweep {
-                Some(sweep) if is_final(stage) => {
+                Some(sweep) if has_result(stage) => {
                     format!("{}: {}", escape_controls(&stage.state), describe_sweep_progress(sweep))
                 }
                 Some(sweep) => {
@@ -163,10 +164,10 @@ impl RunFollower {
                 None => stage_summary(stage, task),
             };
             let previous = self.printed_summaries.insert(stage.name.clone(), summary.clone());
-            let is_pending = matches!(stage.state.as_str(), "waiting" | "queued");
+            let is_pending = TaskStatus::parse(&stage.state).is_some_and(TaskStatus::is_pending);
             if !is_pending && previous.as_ref() != Some(&summary) {
                 self.narrator.event(
-                    &stage.state,
+                    tone(&stage.state),
                     &format!("{:<8} {summary}", escape_controls(&stage.name)),
                 )?;
             }
@@ -193,7 +194,7 @@ impl RunFollower {
     /// Prints telemetry for one GPU of each node on which this run holds any.
     async fn report_devices(&mut self) -> Result<()> {
         let tasks = self.run.stages.iter().flat_map(|stage| &stage.tasks);
-        if !tasks.clone().any(|task| task.state == "running") {
+        if !tasks.clone().any(|task| task.state == TaskStatus::Running) {
             return Ok(());
         }
 
@@ -233,8 +234,9 @@ impl RunFollower {
     }
 }
 
-fn is_final(stage: &v1::Stage) -> bool {
-    matches!(stage.state.as_str(), "succeeded" | "failed" | "error")
+fn has_result(stage: &v1::Stage) -> bool {
+    TaskStatus::parse(&stage.state)
+        .is_some_and(|state| state == TaskStatus::Succeeded || state.is_failure())
 }
 
 /// Summarizes a stage in one line, without a running timer.

@@ -4,8 +4,9 @@
 use std::time::{Duration, Instant};
 
 use runyard_errors::Result;
-use runyard_output::escape_controls;
+use runyard_output::{Tone, escape_controls};
 use runyard_proto::v1;
+use runyard_types::states::{GateStatus, GateVerdict, RevisionState, RunState, TaskStatus};
 
 use super::context::{DemoContext, MODEL, ensure, failed_expectation};
 use super::crash;
@@ -55,7 +56,7 @@ pub(super) async fn deploy_first_model(demo: &DemoContext<'_>) -> Result<StepSum
 
     let gate = require_gate(gate)?;
     ensure_succeeded(follower.run())?;
-    ensure(gate.decision == "promoted", || {
+    ensure(gate.decision == GateStatus::Promoted, || {
         format!("the gate's decision is {}, expected promoted", gate.decision)
     })?;
     let (champion, serving) = (demo.champion_version().await?, demo.serving_version().await?);
@@ -67,7 +68,7 @@ pub(super) async fn deploy_first_model(demo: &DemoContext<'_>) -> Result<StepSum
 
     let prediction = demo.predictor.predict().await?;
     demo.narrator.event(
-        "ok",
+        Tone::Good,
         &format!(
             "POST {} → predicted digits {:?} (model version {})",
             demo.predictor.uri(),
@@ -123,7 +124,7 @@ pub(super) async fn tune_better_model(demo: &DemoContext<'_>) -> Result<StepSumm
         }
         if traffic.is_none() && has_started(&follower, "serve") {
             demo.narrator.event(
-                "running",
+                Tone::Active,
                 &format!("sending {REQUESTS_PER_SECOND} requests per second to the deployment"),
             )?;
             traffic = Some(demo.predictor.start_traffic());
@@ -133,7 +134,7 @@ pub(super) async fn tune_better_model(demo: &DemoContext<'_>) -> Result<StepSumm
 
     let gate = require_gate(gate)?;
     ensure_succeeded(follower.run())?;
-    ensure(gate.decision == "promoted", || {
+    ensure(gate.decision == GateStatus::Promoted, || {
         format!("the gate's decision is {}, expected promoted", gate.decision)
     })?;
 
@@ -164,8 +165,7 @@ pub(super) async fn tune_better_model(demo: &DemoContext<'_>) -> Result<StepSumm
         failed_expectation("the sweep finished before the coordinator could be killed")
     })?;
     let trials = crash::check_trials(demo, &follower).await?;
-    demo.narrator.event(
-        "ok",
+    demo.narrator.event(Tone::Good,
         &format!(
             "the coordinator was down for {:.1} s; each of the {trials} trials ran once, and no log \
              line was lost",
@@ -202,10 +202,10 @@ pub(super) async fn reject_worse_model(demo: &DemoContext<'_>) -> Result<StepSum
     }
 
     let gate = require_gate(gate)?;
-    ensure(follower.run().state == "failed", || {
+    ensure(follower.run().state == RunState::Failed, || {
         format!("the run's state is {}, expected failed", follower.run().state)
     })?;
-    ensure(gate.verdict == "fail" && gate.decision == "rejected", || {
+    ensure(gate.verdict == GateVerdict::Fail && gate.decision == GateStatus::Rejected, || {
         format!(
             "the gate's verdict is {} and its decision is {}, expected fail and rejected",
             gate.verdict, gate.decision
@@ -235,7 +235,7 @@ pub(super) async fn roll_back_faulty_model(demo: &DemoContext<'_>) -> Result<Ste
     while follower.narrate_next_change().await? {
         if traffic.is_none() && has_started(&follower, "serve") {
             demo.narrator.event(
-                "running",
+                Tone::Active,
                 &format!("sending {REQUESTS_PER_SECOND} requests per second to the deployment"),
             )?;
             traffic = Some(demo.predictor.start_traffic());
@@ -244,7 +244,7 @@ pub(super) async fn roll_back_faulty_model(demo: &DemoContext<'_>) -> Result<Ste
     }
 
     let gate = require_gate(gate)?;
-    ensure(gate.decision == "promoted", || {
+    ensure(gate.decision == GateStatus::Promoted, || {
         format!("the gate's decision is {}, expected promoted", gate.decision)
     })?;
 
@@ -254,7 +254,7 @@ pub(super) async fn roll_back_faulty_model(demo: &DemoContext<'_>) -> Result<Ste
     tokio::time::sleep(TRAILING_TRAFFIC).await;
     let stats = traffic.finish().await;
     demo.narrator.event(
-        "rolled_back",
+        Tone::Bad,
         &format!(
             "revision {} was rolled back: {}",
             revision.number,
@@ -268,8 +268,7 @@ pub(super) async fn roll_back_faulty_model(demo: &DemoContext<'_>) -> Result<Ste
         .zip(stats.last_error_at)
         .map_or(Duration::ZERO, |(first, last): (Instant, Instant)| last - first);
     let failed_requests = stats.error_responses;
-    demo.narrator.event(
-        "ok",
+    demo.narrator.event(Tone::Good,
         &format!(
             "{failed_requests} of {} requests failed in a {:.1} s window; none failed after the rollback",
             stats.sent,
@@ -311,14 +310,14 @@ pub(super) async fn keep_faulty_model_out(demo: &DemoContext<'_>) -> Result<Step
     )?;
     let revisions_before = demo.deployment().await?.revisions.len();
 
-    demo.narrator.event("running", "edit README.md")?;
+    demo.narrator.event(Tone::Active, "edit README.md")?;
     super::files::write_readme(
         &demo.pipeline_file,
         "# Digits\n\nClassifies handwritten digits.\n",
     )?;
     let run = demo.start_run(&Change { subject: "Describe the project", ..FAULTY_CHANGE }).await?;
     let gate = follow_until_gate_waits(demo, &run).await?;
-    ensure(gate.verdict == "pass" && !gate.objections.is_empty(), || {
+    ensure(gate.verdict == GateVerdict::Pass && !gate.objections.is_empty(), || {
         format!("the gate waits, but not because of the rollback: {}", gate.reason)
     })?;
 
@@ -347,7 +346,9 @@ async fn follow_until_gate_waits(demo: &DemoContext<'_>, run: &str) -> Result<v1
         // Once the reasons match, the follower has printed why the gate waits.
         let gate = demo.client.get_gate(&format!("{run}/gate")).await?;
         let task = follower.stage("gate").and_then(|stage| stage.tasks.first());
-        if gate.decision == "waiting" && task.is_some_and(|task| task.reason == gate.reason) {
+        if gate.decision == GateStatus::Waiting
+            && task.is_some_and(|task| task.reason == gate.reason)
+        {
             return Ok(gate);
         }
     }
@@ -365,7 +366,7 @@ async fn check_nothing_released(demo: &DemoContext<'_>, revisions_before: usize)
         )
     })?;
 
-    demo.narrator.event("ok", "digits@champion is still version 2, and nothing was deployed")
+    demo.narrator.event(Tone::Good, "digits@champion is still version 2, and nothing was deployed")
 }
 
 /// Waits until the latest revision is rolled back and the `champion` alias is restored, and returns
@@ -379,7 +380,8 @@ async fn wait_for_rollback(demo: &DemoContext<'_>) -> Result<v1::Revision> {
             latest.as_ref().map_or_else(|| "absent".to_owned(), |revision| revision.state.clone());
         match latest {
             Some(revision)
-                if revision.state == "rolled_back" && demo.champion_version().await? == 2 =>
+                if revision.state == RevisionState::RolledBack
+                    && demo.champion_version().await? == 2 =>
             {
                 return Ok(revision);
             }
@@ -410,13 +412,14 @@ fn require_gate(gate: Option<v1::GateView>) -> Result<v1::GateView> {
 }
 
 fn has_started(follower: &RunFollower, stage: &str) -> bool {
-    follower
-        .stage(stage)
-        .is_some_and(|stage| !matches!(stage.state.as_str(), "waiting" | "queued" | "skipped"))
+    follower.stage(stage).is_some_and(|stage| {
+        stage.state != TaskStatus::Skipped
+            && !TaskStatus::parse(&stage.state).is_some_and(TaskStatus::is_pending)
+    })
 }
 
 fn ensure_succeeded(run: &v1::Run) -> Result<()> {
-    ensure(run.state == "succeeded", || {
+    ensure(run.state == RunState::Succeeded, || {
         format!("{} finished in state {}: {}", run.name, run.state, run.reason)
     })
 }

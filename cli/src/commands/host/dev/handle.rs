@@ -8,6 +8,7 @@ use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_proto::v1;
 use runyard_transport::CredentialsFile;
 use runyard_transport::task::{BlockingError, blocking};
+use runyard_types::states::Liveness;
 
 /// A shared handle that serializes access to a local cluster.
 #[derive(Debug, Clone)]
@@ -78,7 +79,7 @@ pub(crate) async fn wait_for_ready_nodes(
     let deadline = tokio::time::Instant::now() + timeout;
     loop {
         let nodes = list_nodes(client).await?;
-        if nodes.iter().filter(|node| node.liveness == "ready").count() >= count {
+        if nodes.iter().filter(|node| node.liveness == Liveness::Ready).count() >= count {
             return Ok(nodes);
         }
 

@@ -7,6 +7,7 @@ use runyard_output::{
 };
 use runyard_proto::v1;
 use runyard_types::DurationMs;
+use runyard_types::states::{EligibilityStatus, HEALTHY, is_healthy};
 use serde_json::Value;
 
 use super::format_fields;
@@ -138,8 +139,8 @@ impl Printable for NodeView {
                 ),
                 // The cause and the remedy are listed below the table.
                 match (device.health.as_str(), device.warning.as_str()) {
-                    ("" | "ok", "") => Cell::state("ok"),
-                    ("" | "ok", warning) => {
+                    (health, "") if is_healthy(health) => Cell::state(HEALTHY),
+                    (health, warning) if is_healthy(health) => {
                         Cell::with_csv("! warn", warning).with_tone(Tone::Waiting)
                     }
                     (problem, _) => Cell::with_csv("✗ bad", problem).with_tone(Tone::Bad),
@@ -209,7 +210,7 @@ fn header(node: &v1::Node, options: &RenderOptions) -> String {
             "evicts in",
             match node.empty_in_ms {
                 None => String::new(),
-                Some(_) if node.eligibility == "drained" => String::new(),
+                Some(_) if node.eligibility == EligibilityStatus::Drained => String::new(),
                 Some(0) => "now: the remaining workers are being evicted".to_owned(),
                 Some(ms) => DurationMs(ms).to_string(),
             },
@@ -290,7 +291,7 @@ fn describe_worker(node: &v1::Node, key: &str) -> String {
 
 fn problems(node: &v1::Node) -> Vec<String> {
     let device_problems = node.devices.iter().filter_map(|device| {
-        let fault = Some(&device.health).filter(|health| !matches!(health.as_str(), "" | "ok"));
+        let fault = Some(&device.health).filter(|health| !is_healthy(health));
         let problem = fault.or(Some(&device.warning).filter(|warning| !warning.is_empty()))?;
         Some(format!("GPU {}: {problem}", device.index))
     });

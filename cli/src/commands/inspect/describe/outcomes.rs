@@ -2,6 +2,7 @@
 
 use runyard_output::{Cell, count};
 use runyard_proto::v1;
+use runyard_types::states::RevisionState;
 
 const SUCCESS: &str = "success";
 
@@ -14,8 +15,9 @@ pub(crate) fn success_cell(revision: &v1::Revision) -> Cell {
 
 /// Lists the failed requests of the revisions that serve or roll out, by outcome.
 pub(super) fn describe_failures(deployment: &v1::Deployment) -> String {
-    let active = (deployment.revisions.iter())
-        .filter(|revision| matches!(revision.state.as_str(), "serving" | "canary"));
+    let active = (deployment.revisions.iter()).filter(|revision| {
+        RevisionState::parse(&revision.state).is_some_and(RevisionState::takes_requests)
+    });
 
     let descriptions = active.filter_map(|revision| {
         let (successes, total) = successes_and_total(revision).filter(|(good, all)| good < all)?;

@@ -6,6 +6,7 @@
 use runyard_output::{Cell, Column, RenderOptions, Table, age};
 use runyard_proto::v1;
 use runyard_types::DurationMs;
+use runyard_types::states::RevisionState;
 
 pub(super) fn describe_status(rollout: &v1::Rollout) -> String {
     match rollout.hold_left_ms {
@@ -64,8 +65,10 @@ pub(super) fn describe_autoscaling(deployment: &v1::Deployment) -> Option<String
 
 pub(super) fn describe_unproven(deployment: &v1::Deployment) -> Option<String> {
     let serving = revision(deployment, deployment.serving_revision).filter(|it| it.unproven)?;
-    let has_predecessor = (deployment.revisions.iter())
-        .any(|other| other.number < serving.number && matches!(&*other.state, "warm" | "retired"));
+    let has_predecessor = (deployment.revisions.iter()).any(|other| {
+        other.number < serving.number
+            && RevisionState::parse(&other.state).is_some_and(RevisionState::is_replaced)
+    });
 
     let consequence = if has_predecessor { ", so any alarm rolls it back" } else { "" };
     Some(format!("revision {} has yet to answer enough requests well{consequence}", serving.number))

@@ -9,6 +9,7 @@ use runyard_output::{
     format_money, glyph, json_of, number, time,
 };
 use runyard_proto::v1;
+use runyard_types::states::TaskStatus;
 use serde_json::{Value, json};
 
 use super::sweep::{sweep_details, task_rows};
@@ -147,7 +148,8 @@ impl RunView {
             }
 
             let needs_attention = |task: &&v1::Task| {
-                matches!(task.state.as_str(), "failed" | "error") || !task.warning.is_empty()
+                TaskStatus::parse(&task.state).is_some_and(TaskStatus::is_failure)
+                    || !task.warning.is_empty()
             };
             let detailed: Vec<&v1::Task> = if stage.tasks.len() > DETAILED_TASKS_MAX {
                 stage.tasks.iter().filter(needs_attention).take(DETAILED_TASKS_MAX).collect()

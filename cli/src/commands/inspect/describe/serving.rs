@@ -6,6 +6,7 @@ use runyard_output::{
     json_of, shorten, tone,
 };
 use runyard_proto::v1;
+use runyard_types::states::{ReleaseState, RevisionState, TaskStatus, VersionStatus};
 use serde_json::Value;
 
 use super::model_version::{format_key_values, version_cell};
@@ -22,15 +23,26 @@ impl ModelView {
         let Self(_, releases) = self;
         let releases = releases.iter().filter(|release| release.model_version == version.version);
         // A release that was rolled back says little of a model that another release has served well.
-        let decisive = releases.map(|release| &*release.state).min_by_key(|state| match *state {
-            "live" => 0,
-            "replaced" => 1,
-            "rolled_back" => 2,
-            _ => 3,
-        });
+        let rank = |state: &&str| match ReleaseState::parse(state) {
+            Some(ReleaseState::Live) => 0,
+            Some(ReleaseState::Replaced) => 1,
+            Some(ReleaseState::RolledBack) => 2,
+            Some(
+                ReleaseState::Waiting
+                | ReleaseState::Pending
+                | ReleaseState::Rejected
+                | ReleaseState::Superseded
+                | ReleaseState::Stopped,
+            )
+            | None => 3,
+        };
+        let decisive = releases.map(|release| &*release.state).min_by_key(rank);
 
         decisive
-            .filter(|state| version.status == "served" && !matches!(*state, "live" | "replaced"))
+            .filter(|state| {
+                version.status == VersionStatus::Served
+                    && !ReleaseState::parse(state).is_some_and(ReleaseState::has_succeeded)
+            })
             .unwrap_or(&version.status)
     }
 }
@@ -118,7 +130,9 @@ fn describe_alias(alias: &v1::Alias, options: &RenderOptions) -> String {
 /// Describes the latest rollout, if it failed or was rolled back. The serving
 /// revision does not show this, because it may have been restarted since.
 pub(crate) fn describe_failed_rollout(deployment: &v1::Deployment) -> Option<String> {
-    let has_failed = |revision: &v1::Revision| matches!(&*revision.state, "rolled_back" | "failed");
+    let has_failed = |revision: &v1::Revision| {
+        RevisionState::parse(&revision.state).is_some_and(RevisionState::is_failure)
+    };
     let is_restart = |revision: &v1::Revision| {
         let mut earlier =
             deployment.revisions.iter().take_while(|previous| previous.number < revision.number);
@@ -130,12 +144,20 @@ pub(crate) fn describe_failed_rollout(deployment: &v1::Deployment) -> Option<Str
 
     let mut newest_first = deployment.revisions.iter().rev();
     let newest = newest_first.find(|revision| has_failed(revision) || !is_restart(revision))?;
-    let outcome = match newest.state.as_str() {
-        "rolled_back" => "was rolled back",
-        "failed" => "failed",
-        _ => return None,
-    };
-    Some(format!("revision {} {outcome}", newest.number))
+    Some(format!("revision {} {}", newest.number, failure_verb(newest)?))
+}
+
+/// Says how a revision ended, if it failed or was rolled back.
+pub(crate) fn failure_verb(revision: &v1::Revision) -> Option<&'static str> {
+    match RevisionState::parse(&revision.state)? {
+        RevisionState::RolledBack => Some("was rolled back"),
+        RevisionState::Failed => Some("failed"),
+        RevisionState::Starting
+        | RevisionState::Canary
+        | RevisionState::Serving
+        | RevisionState::Warm
+        | RevisionState::Retired => None,
+    }
 }
 
 /// Printable details of a deployment and its revisions.
@@ -253,7 +275,9 @@ impl Printable for DeploymentView {
             let state = if replica.ready { "ready" } else { replica.state.as_str() };
             let location = match replica.node.as_str() {
                 // Its node is that of an earlier attempt.
-                _ if replica.state == "queued" => format!(": see `runyard why {}`", replica.task),
+                _ if replica.state == TaskStatus::Queued => {
+                    format!(": see `runyard why {}`", replica.task)
+                }
                 "" => String::new(),
                 node => format!(" on {node} {}", replica.address),
             };

@@ -7,6 +7,7 @@ use runyard_client::{Client, CommandContext, request_once};
 use runyard_errors::CliErrorKind;
 use runyard_output::{age, bytes, duration};
 use runyard_proto::v1::{self, HostCheck};
+use runyard_types::states::{DiskStatus, Liveness, PeerRole, is_healthy};
 
 use crate::commands::admin::cluster::{REHEARSAL_NOTICE, cluster_problems, describe_expiry};
 use crate::commands::host;
@@ -135,13 +136,14 @@ async fn check_coordinator(env: &CommandContext, client: &Client, checks: &mut V
         HostCheck::ok("clock", format!("{offset_ms} ms offset from the coordinator"))
     });
 
-    checks.push(match status.disk.as_str() {
-        "" | "ok" => HostCheck::ok("log disk", "enough free space for the coordinator's log"),
-        state => HostCheck::fail(
+    checks.push(if status.disk.is_empty() || status.disk == DiskStatus::Ok {
+        HostCheck::ok("log disk", "enough free space for the coordinator's log")
+    } else {
+        HostCheck::fail(
             "log disk",
-            format!("the coordinator's disk state is `{state}`: new work is rejected"),
+            format!("the coordinator's disk state is `{}`: new work is rejected", status.disk),
             "free up disk space in its data directory",
-        ),
+        )
     });
     checks.extend(read_only_store.or_else(|| status.blobs_disk.map(check_blob_store)));
     checks.push(check_certificates(&status.ending, status.now_ms));
@@ -164,36 +166,39 @@ fn check_read_only_store(status: &mut v1::StatusResponse) -> Option<HostCheck> {
 
 /// Checks that the coordinator can write to its blob directory or bucket.
 fn check_blob_store(store: v1::DiskRoom) -> HostCheck {
-    match (store.bucket.as_str(), store.state.as_str()) {
-        ("", "ok") => {
+    match (store.bucket.as_str(), DiskStatus::parse(&store.state)) {
+        ("", Some(DiskStatus::Ok)) => {
             let free = format!("{} free for code and results", bytes(store.free_bytes));
             HostCheck::ok("blobs disk", free)
         }
-        // `away` means unreachable.
-        ("", "away") => HostCheck::fail(
+        ("", Some(DiskStatus::Away)) => HostCheck::fail(
             "blobs disk",
             "the coordinator cannot access its blob directory: code, logs and results are blocked",
             "remount the directory; the coordinator resumes automatically",
         ),
-        ("", _) => HostCheck::fail(
+        ("", Some(DiskStatus::Reserve | DiskStatus::Full) | None) => HostCheck::fail(
             "blobs disk",
             format!("{} free: new code and results are blocked", bytes(store.free_bytes)),
             "free up disk space, or move the blobs to a larger disk; see docs/guide/recover.md",
         ),
-        (bucket, "ok") => {
+        (bucket, Some(DiskStatus::Ok)) => {
             HostCheck::ok("blobs bucket", format!("the coordinator can use {bucket}"))
         }
-        (bucket, _) => HostCheck::fail(
-            "blobs bucket",
-            format!("the coordinator cannot write to {bucket}: new code and results are blocked"),
-            store.trouble,
-        ),
+        (bucket, Some(DiskStatus::Reserve | DiskStatus::Full | DiskStatus::Away) | None) => {
+            HostCheck::fail(
+                "blobs bucket",
+                format!(
+                    "the coordinator cannot write to {bucket}: new code and results are blocked"
+                ),
+                store.trouble,
+            )
+        }
     }
 }
 
 /// Checks that all of the cluster's coordinators are reachable and healthy.
 fn check_members(status: &v1::StatusResponse) -> HostCheck {
-    let members = status.peers.iter().filter(|peer| peer.role != "removed").count();
+    let members = status.peers.iter().filter(|peer| peer.role != PeerRole::Removed).count();
     match cluster_problems(status).as_slice() {
         [] if members < 2 => HostCheck::ok("group", "one coordinator"),
         [] => HostCheck::ok("group", format!("{members} coordinators, all reachable")),
@@ -258,13 +263,13 @@ async fn check_nodes(client: &Client, checks: &mut Vec<HostCheck>) {
 
     let not_ready: Vec<&str> = nodes
         .iter()
-        .filter(|node| node.liveness != "ready")
+        .filter(|node| node.liveness != Liveness::Ready)
         .map(|node| node.name.as_str())
         .collect();
     let unhealthy_devices: Vec<String> = nodes
         .iter()
         .flat_map(|node| node.devices.iter().map(move |device| (node, device)))
-        .filter(|(_, device)| !matches!(device.health.as_str(), "" | "ok"))
+        .filter(|(_, device)| !is_healthy(&device.health))
         .map(|(node, device)| format!("{}/{} {}", node.name, device.index, device.health))
         .collect();
 

@@ -5,6 +5,7 @@ use runyard_client::{Client, request_once};
 use runyard_errors::{CliErrorKind, Result};
 use runyard_output::{age, bytes, count};
 use runyard_proto::v1::{self, HostCheck};
+use runyard_types::states::{EligibilityStatus, Liveness, is_healthy};
 
 /// Asks the node's agent to run its host checks. If the agent is unavailable, falls back to its
 /// last report.
@@ -106,27 +107,27 @@ fn check_liveness(node: &v1::Node, now_ms: u64) -> HostCheck {
         0 => "never seen".to_owned(),
         seen_ms => format!("last seen {} ago", age(now_ms, seen_ms)),
     };
-    match node.liveness.as_str() {
-        "ready" => HostCheck::ok("liveness", seen),
-        state => HostCheck::fail(
-            "liveness",
-            format!("{state}, {seen}"),
-            "check that its agent is running (`systemctl status runyard-agent` on the node) and can reach \
-             the coordinators",
-        ),
+    if node.liveness == Liveness::Ready {
+        return HostCheck::ok("liveness", seen);
     }
+    HostCheck::fail(
+        "liveness",
+        format!("{}, {seen}", node.liveness),
+        "check that its agent is running (`systemctl status runyard-agent` on the node) and can reach \
+         the coordinators",
+    )
 }
 
 fn check_eligibility(node: &v1::Node) -> HostCheck {
     let reason = if node.reason.is_empty() { String::new() } else { format!(" ({})", node.reason) };
-    match node.eligibility.as_str() {
-        "open" => HostCheck::ok("eligibility", "open"),
-        state => HostCheck::warn(
-            "eligibility",
-            format!("{state}{reason}: it accepts no new work"),
-            format!("run `runyard nodes uncordon {}` to resume scheduling", node.name),
-        ),
+    if node.eligibility == EligibilityStatus::Open {
+        return HostCheck::ok("eligibility", &node.eligibility);
     }
+    HostCheck::warn(
+        "eligibility",
+        format!("{}{reason}: it accepts no new work", node.eligibility),
+        format!("run `runyard nodes uncordon {}` to resume scheduling", node.name),
+    )
 }
 
 fn check_isolation(node: &v1::Node) -> HostCheck {
@@ -148,7 +149,7 @@ fn check_devices(node: &v1::Node) -> Vec<HostCheck> {
     let simulated = node.devices.iter().filter(|device| device.simulated).count();
     let mut checks = Vec::new();
     for device in &node.devices {
-        if !matches!(device.health.as_str(), "" | "ok") {
+        if !is_healthy(&device.health) {
             checks.push(HostCheck::fail(
                 "device",
                 format!("{} {} ({}): {}", device.index, device.model, device.uuid, device.health),

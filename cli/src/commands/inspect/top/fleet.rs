@@ -10,6 +10,7 @@ use runyard_output::{
 };
 use runyard_proto::v1;
 use runyard_types::ProjectName;
+use runyard_types::states::{EligibilityStatus, Liveness, TaskStatus, is_healthy};
 use serde_json::{Value, json};
 
 use crate::commands::admin::nodes::allocated_thousandths;
@@ -73,7 +74,7 @@ impl FleetSnapshot {
         let devices = || self.nodes.iter().flat_map(|node| &node.devices);
         let allocated = gpu_amount(devices().map(allocated_thousandths).sum());
         let unhealthy = devices().filter(|device| is_unhealthy(device)).count();
-        let not_ready = self.nodes.iter().filter(|node| node.liveness != "ready").count();
+        let not_ready = self.nodes.iter().filter(|node| node.liveness != Liveness::Ready).count();
 
         let mut facts = vec![count(self.nodes.len() as u64, "node")];
         facts.extend((not_ready > 0).then(|| format!("{not_ready} not ready")));
@@ -139,7 +140,7 @@ impl FleetSnapshot {
                             None if device.held_by == *key => 1_000,
                             None => continue,
                         };
-                    if node.liveness == "ready"
+                    if node.liveness == Liveness::Ready
                         && let Some(sample) = &device.last
                     {
                         workload.utilizations.extend(sample.utilization_ratio);
@@ -221,7 +222,7 @@ impl FleetSnapshot {
         for run in self.runs.iter().rev() {
             // A running stage may also have waiting tasks; its reason then gives their number.
             let has_waiting_tasks =
-                |stage: &&v1::Stage| stage.state == "queued" || !stage.reason.is_empty();
+                |stage: &&v1::Stage| stage.state == TaskStatus::Queued || !stage.reason.is_empty();
             for stage in run.stages.iter().filter(has_waiting_tasks) {
                 table.row([
                     Cell::new(format!("{}/{}", qualified_run_name(run), stage.name)),
@@ -301,12 +302,13 @@ fn stage_of(worker: &str) -> &str {
 }
 
 fn is_unhealthy(device: &v1::Device) -> bool {
-    !matches!(device.health.as_str(), "" | "ok")
+    !is_healthy(&device.health)
 }
 
 fn is_healthy_and_open(node: &v1::Node) -> bool {
-    let state = (node.liveness.as_str(), node.eligibility.as_str(), node.health.as_str());
-    matches!(state, ("ready", "open", "" | "ok"))
+    node.liveness == Liveness::Ready
+        && node.eligibility == EligibilityStatus::Open
+        && is_healthy(&node.health)
 }
 
 /// Returns `true` if the node is healthy and schedulable, with no taints or warnings.
@@ -316,17 +318,18 @@ fn is_fully_schedulable(node: &v1::Node) -> bool {
 
 /// Returns a cell with the node's most important status.
 fn state_cell(node: &v1::Node) -> Cell {
-    match (node.liveness.as_str(), node.eligibility.as_str(), node.health.as_str()) {
-        ("ready", "open", "" | "ok") if !node.warning.is_empty() => {
-            Cell::new(format!("! {}", node.warning)).with_tone(Tone::Waiting)
-        }
-        ("ready", "open", "" | "ok") if !node.taints.is_empty() => {
-            Cell::state_with_details("tainted", &node.taints.join(", "))
-        }
-        ("ready", "open", "" | "ok") => Cell::state("ready"),
-        ("ready", "open", problem) => Cell::new(format!("✗ {problem}")).with_tone(Tone::Bad),
-        ("ready", eligibility, _) => Cell::state_with_details(eligibility, &node.reason),
-        (liveness, ..) => Cell::state(liveness),
+    if node.liveness != Liveness::Ready {
+        Cell::state(&node.liveness)
+    } else if node.eligibility != EligibilityStatus::Open {
+        Cell::state_with_details(&node.eligibility, &node.reason)
+    } else if !is_healthy(&node.health) {
+        Cell::new(format!("✗ {}", node.health)).with_tone(Tone::Bad)
+    } else if !node.warning.is_empty() {
+        Cell::new(format!("! {}", node.warning)).with_tone(Tone::Waiting)
+    } else if !node.taints.is_empty() {
+        Cell::state_with_details("tainted", &node.taints.join(", "))
+    } else {
+        Cell::state(&node.liveness)
     }
 }
 
@@ -338,7 +341,7 @@ fn device_cell(node: &v1::Node, device: &v1::Device) -> Cell {
     }
 
     // The last sample of an unreachable node is stale.
-    let sample = if node.liveness == "ready" { device.last.as_ref() } else { None };
+    let sample = if node.liveness == Liveness::Ready { device.last.as_ref() } else { None };
     let utilization = sample.and_then(|sample| sample.utilization_ratio);
     let allocated_cell = |label: &str| match allocated_thousandths(device) {
         thousandths @ ..1_000 => Cell::new(format!("{label} ({})", gpu_amount(thousandths))),
@@ -355,7 +358,9 @@ fn device_cell(node: &v1::Node, device: &v1::Device) -> Cell {
         (false, _, None) => allocated_cell("held").with_tone(Tone::Muted),
         (true, false, _) => Cell::new("other").with_tone(Tone::Held),
         // Other reasons that keep work off the node appear in the `STATE` column.
-        (true, true, _) if node.liveness == "ready" && node.eligibility == "open" => {
+        (true, true, _)
+            if node.liveness == Liveness::Ready && node.eligibility == EligibilityStatus::Open =>
+        {
             Cell::new("free").with_tone(Tone::Good)
         }
         (true, true, _) => Cell::new("–").with_tone(Tone::Muted),

@@ -1,8 +1,10 @@
 //! `runyard why DEPLOYMENT`: says what serves, what became of newer revisions, and which replicas wait.
 
 use runyard_proto::v1;
+use runyard_types::states::TaskStatus;
 
 use super::{TaskExplanation, WhyQuery};
+use crate::commands::inspect::describe::failure_verb;
 
 /// Describes the serving revision, the newest other revision if that failed or was rolled back, and
 /// the rollout in progress.
@@ -34,18 +36,15 @@ pub(super) fn explain(deployment: &v1::Deployment) -> TaskExplanation {
 /// Returns one query for the queued replicas of each revision.
 pub(super) fn queued_replicas(deployment: &v1::Deployment) -> Vec<WhyQuery> {
     let queries = deployment.revisions.iter().filter_map(|revision| {
-        let mut queued = revision.replicas.iter().filter(|replica| replica.state == "queued");
+        let mut queued =
+            revision.replicas.iter().filter(|replica| replica.state == TaskStatus::Queued);
         Some(WhyQuery { key: queued.next()?.task.clone(), similar_tasks: queued.count() })
     });
     queries.collect()
 }
 
 fn describe_failure(revision: &v1::Revision) -> Option<String> {
-    let outcome = match revision.state.as_str() {
-        "failed" => "failed",
-        "rolled_back" => "was rolled back",
-        _ => return None,
-    };
+    let outcome = failure_verb(revision)?;
 
     let cause = match revision.reason.strip_prefix("rolled back") {
         Some(cause) => cause.to_owned(),

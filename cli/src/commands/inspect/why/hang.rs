@@ -2,6 +2,7 @@
 
 use runyard_output::{escape_controls, wrap_text};
 use runyard_proto::v1;
+use runyard_types::states::HangState;
 
 /// Returns the summary and the grouped stacks, with sentences wrapped at `width`.
 pub(super) fn describe(hang: &v1::Hang, width: usize) -> String {
@@ -11,10 +12,10 @@ pub(super) fn describe(hang: &v1::Hang, width: usize) -> String {
             .map(|line| format!("  {line}\n"))
             .collect()
     };
-    let verb = match hang.state.as_str() {
-        "ongoing" => "hangs",
-        "resumed" => "hung, and then continued",
-        _ => "hung",
+    let verb = match HangState::parse(&hang.state) {
+        Some(HangState::Ongoing) => "hangs",
+        Some(HangState::Resumed) => "hung, and then continued",
+        Some(HangState::Ended) | None => "hung",
     };
 
     let mut out =

@@ -4,6 +4,7 @@ use runyard_client::{Client, CommandContext, is_finished};
 use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_output::{Progress, bytes, escape_controls};
 use runyard_proto::v1;
+use runyard_types::states::TaskStatus;
 use tokio::io::empty;
 
 use super::idle_script::is_idle_script;
@@ -53,7 +54,7 @@ impl HostStage<'_> {
     async fn wait_until_running(&self, progress: &Progress) -> Result<()> {
         let is_running = |current: &v1::Run| {
             let stages = current.stages.iter().filter(|stage| stage.name == self.stage);
-            Ok(stages.flat_map(|stage| &stage.tasks).any(|task| task.state == "running"))
+            Ok(stages.flat_map(|stage| &stage.tasks).any(|task| task.state == TaskStatus::Running))
         };
         let run = &self.run;
         let current = watch::follow_progress(self.client, progress, run, is_running).await?;

@@ -5,6 +5,7 @@ use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_output::{Progress, escape_controls};
 use runyard_proto::v1;
 use runyard_types::ByteSize;
+use runyard_types::states::TaskStatus;
 
 use super::changes;
 use super::host_stage::HostStage;
@@ -131,9 +132,10 @@ fn select_unsuccessful<'a>(
     target: &str,
     mut tasks: Vec<(&'a str, &'a v1::Task)>,
 ) -> Result<Option<(&'a str, &'a v1::Task)>> {
-    let has_failed = |task: &v1::Task| matches!(task.state.as_str(), "failed" | "error");
+    let has_failed =
+        |task: &v1::Task| TaskStatus::parse(&task.state).is_some_and(TaskStatus::is_failure);
     let was_stopped = |task: &v1::Task| {
-        task.state == "cancelled" && !task.attempts.is_empty()
+        task.state == TaskStatus::Cancelled && !task.attempts.is_empty()
             || changes::kept_changes(task).is_some()
     };
     let has_any_failed = tasks.iter().any(|(_, task)| has_failed(task));

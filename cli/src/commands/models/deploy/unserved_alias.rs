@@ -2,6 +2,7 @@
 
 use runyard_client::Client;
 use runyard_proto::v1;
+use runyard_types::states::ReleaseState;
 
 use crate::commands::models::{registry, releases};
 
@@ -32,7 +33,8 @@ pub(super) async fn describe(client: &Client, deployment: &v1::Deployment) -> Op
     }
 
     let has_pending_release = releases::list_for_model(client, model).await.iter().any(|release| {
-        release.model_root == version.root && matches!(&*release.state, "waiting" | "pending")
+        release.model_root == version.root
+            && ReleaseState::parse(&release.state).is_some_and(ReleaseState::is_open)
     });
     (!has_pending_release).then(|| {
         format!(

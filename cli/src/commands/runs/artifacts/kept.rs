@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use runyard_client::RunTarget;
 use runyard_errors::{CliError, Result};
 use runyard_proto::v1;
+use runyard_types::states::TaskStatus;
 
 /// The flags of `artifacts get` that select a kind of kept files.
 #[derive(Debug, clap::Args)]
@@ -140,7 +141,9 @@ pub(super) fn hint(entries: &[KeptEntry], target: &RunTarget, names: &[String]) 
 /// stopped trials are part of any sweep, and do not count.
 pub(super) fn unsuccessful_hint(run: &v1::Run, target: &RunTarget) -> Option<String> {
     let unsuccessful = tasks(run, target).filter(|task| {
-        task.trial.is_empty() && matches!(task.state.as_str(), "failed" | "error" | "cancelled")
+        task.trial.is_empty()
+            && TaskStatus::parse(&task.state)
+                .is_some_and(|state| state.is_failure() || state == TaskStatus::Cancelled)
     });
     let keys: Vec<&String> = unsuccessful.map(|task| &task.key).collect();
 

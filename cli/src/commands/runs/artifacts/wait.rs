@@ -7,6 +7,7 @@ use runyard_client::{Client, CommandContext, RunTarget};
 use runyard_errors::Result;
 use runyard_output::escape_controls;
 use runyard_proto::v1;
+use runyard_types::states::RunState;
 
 use super::kept::{self, KeptKind};
 
@@ -57,7 +58,7 @@ pub(super) async fn for_kept_files(
 
 /// Says how to get what the tasks of an unsuccessful run wrote, if anything.
 pub(crate) async fn suggest_partial_outputs(client: &Client, env: &CommandContext, run: &v1::Run) {
-    if run.state == "succeeded" {
+    if run.state == RunState::Succeeded {
         return;
     }
     let target = RunTarget { run: run.name.clone(), subpath: String::new() };

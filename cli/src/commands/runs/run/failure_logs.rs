@@ -6,6 +6,7 @@ use std::time::Duration;
 use runyard_client::Client;
 use runyard_output::{Sanitiser, code_block, escape_controls};
 use runyard_proto::v1;
+use runyard_types::states::{TaskStatus, TrialStatus};
 
 use crate::commands::runs::logs::TailFilter;
 
@@ -72,8 +73,11 @@ pub(crate) fn describe_first_rank_error(
 pub(super) fn failed_tasks(stage: &v1::Stage) -> impl Iterator<Item = &v1::Task> {
     // `task.trial` is the task's state as a trial of the sweep.
     let has_failed = move |task: &&v1::Task| match stage.sweep {
-        Some(_) => is_failed_sweep(stage) && (task.trial == "failed" || task.state == "error"),
-        None => matches!(task.state.as_str(), "failed" | "error"),
+        Some(_) => {
+            is_failed_sweep(stage)
+                && (task.trial == TrialStatus::Failed || task.state == TaskStatus::Error)
+        }
+        None => TaskStatus::parse(&task.state).is_some_and(TaskStatus::is_failure),
     };
     let is_named =
         |task: &&v1::Task| stage.sweep.is_some() && stage.reason.contains(task.key.as_str());
@@ -84,7 +88,7 @@ pub(super) fn failed_tasks(stage: &v1::Stage) -> impl Iterator<Item = &v1::Task>
 }
 
 pub(super) fn is_failed_sweep(stage: &v1::Stage) -> bool {
-    stage.sweep.is_some() && matches!(stage.state.as_str(), "failed" | "error")
+    stage.sweep.is_some() && TaskStatus::parse(&stage.state).is_some_and(TaskStatus::is_failure)
 }
 
 async fn fetch_task_log_tail(client: &Client, task: &str) -> Option<String> {

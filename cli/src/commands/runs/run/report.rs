@@ -11,6 +11,7 @@ use runyard_output::{
 };
 use runyard_proto::v1;
 use runyard_text::{disarm_commands, markdown_facts, markdown_table};
+use runyard_types::states::TaskStatus;
 use serde_json::{Value, json};
 
 use super::failure_logs::{self, FailureLogTail};
@@ -28,7 +29,7 @@ pub(super) struct RunReport {
 pub(super) async fn fetch_gates(client: &Client, run: &v1::Run) -> Result<Vec<v1::GateView>> {
     let mut gates = Vec::new();
     let stages = run.stages.iter().filter(|stage| stage.kind == "gate");
-    for stage in stages.filter(|stage| stage.state != "skipped") {
+    for stage in stages.filter(|stage| stage.state != TaskStatus::Skipped) {
         match client.get_gate(&format!("{}/{}", run.name, stage.name)).await {
             Ok(gate) => gates.push(gate),
             // A gate that was never reached has no decision.
@@ -121,7 +122,9 @@ impl RunReport {
         let mut out = String::new();
         for (stage, task) in self.tasks() {
             let reason = if task.reason.is_empty() { &stage.reason } else { &task.reason };
-            if matches!(task.state.as_str(), "failed" | "error") && !reason.is_empty() {
+            if TaskStatus::parse(&task.state).is_some_and(TaskStatus::is_failure)
+                && !reason.is_empty()
+            {
                 let reason = escape(&join_lines(reason));
                 out.push_str(&format!("\n- **{}**: {reason}", escape(&task.key)));
                 let trial = stage.sweep.as_ref().and(failure_logs::failed_tasks(stage).next());

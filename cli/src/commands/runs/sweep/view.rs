@@ -8,6 +8,7 @@ use runyard_output::{
 use runyard_proto::v1;
 use runyard_text::markdown_facts;
 use runyard_types::DurationMs;
+use runyard_types::states::TrialStatus;
 use serde_json::Value;
 
 use super::HOUR_MS;
@@ -63,10 +64,10 @@ impl SweepView {
         // `finished` counts trials that ended in any way, `complete` those that ran to a score.
         let abandoned = finished.saturating_sub(complete + stopped + failed);
         let counts = [
-            (complete, "complete"),
+            (complete, TrialStatus::Complete.as_str()),
             (stopped, "stopped early"),
-            (failed, "failed"),
-            (abandoned, "abandoned"),
+            (failed, TrialStatus::Failed.as_str()),
+            (abandoned, TrialStatus::Abandoned.as_str()),
         ];
         let counts = counts.iter().filter(|(trials, _)| *trials > 0);
         let counts: Vec<String> =
@@ -176,7 +177,7 @@ impl SweepView {
         );
         // The table shows the one of these two that is not the score, if it adds anything.
         let adds_nothing = |value_of: fn(&v1::Trial) -> Option<f64>| {
-            let mut complete = trials.iter().filter(|trial| trial.status == "complete");
+            let mut complete = trials.iter().filter(|trial| trial.status == TrialStatus::Complete);
             complete.all(|trial| value_of(trial).is_none() || value_of(trial) == trial.value)
         };
         columns.extend([

@@ -6,6 +6,7 @@ use runyard_proto::v1;
 use runyard_state::entity::{DataTrigger, Dataset, DatasetVersion, TriggerOwner, WatchedData};
 use runyard_state::{FiringWait, State};
 use runyard_support::truncate_with_ellipsis;
+use runyard_types::states::FiringState;
 use runyard_types::{DatasetName, ProjectName};
 
 use crate::api::version_pages::PAGE_BYTES;
@@ -142,7 +143,8 @@ pub(in crate::api) fn trigger(
 ) -> v1::DataTrigger {
     let ended = trigger.recent.iter().map(|record| v1::DataFiring {
         cause: record.firing.to_string(),
-        state: if record.outcome.is_ok() { "started" } else { "refused" }.to_owned(),
+        state: if record.outcome.is_ok() { FiringState::Started } else { FiringState::Refused }
+            .into(),
         run: record.outcome.as_ref().map(ToString::to_string).unwrap_or_default(),
         reason: record.outcome.clone().err().unwrap_or_default(),
         at_ms: record.at.0,
@@ -151,7 +153,7 @@ pub(in crate::api) fn trigger(
     let mut wait_reason = wait_reason.to_owned();
     let pending = trigger.pending.iter().map(|firing| v1::DataFiring {
         cause: firing.to_string(),
-        state: "pending".to_owned(),
+        state: FiringState::Pending.into(),
         reason: match state.firing_wait(project, trigger, firing, now) {
             Some(FiringWait::Uncounted) => "counting its new rows".to_owned(),
             Some(FiringWait::Conditions(reason)) => reason,

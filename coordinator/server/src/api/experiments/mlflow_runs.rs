@@ -12,6 +12,7 @@ use runyard_tracking::{
     MetricPoint, ProjectTracking, TrackedRun, TrackedRunStatus, TrackingSnapshot,
 };
 use runyard_transport::task::blocking;
+use runyard_types::states::RunState;
 use tonic::Status;
 
 use super::curve_query::{CurveQuery, curve_message};
@@ -84,13 +85,13 @@ pub(super) fn search_row(snapshot: &TrackingSnapshot, run: &TrackedRun) -> Searc
         target: run.id.clone(),
         label: run.name.clone(),
         state: match run.status {
-            TrackedRunStatus::Scheduled => "queued",
-            TrackedRunStatus::Running => "running",
-            TrackedRunStatus::Finished => "succeeded",
-            TrackedRunStatus::Failed => "failed",
-            TrackedRunStatus::Killed => "cancelled",
+            TrackedRunStatus::Scheduled => RunState::Queued,
+            TrackedRunStatus::Running => RunState::Running,
+            TrackedRunStatus::Finished => RunState::Succeeded,
+            TrackedRunStatus::Failed => RunState::Failed,
+            TrackedRunStatus::Killed => RunState::Cancelled,
         }
-        .to_owned(),
+        .into(),
         created_ms: unsigned_ms(run.start_ms),
         // A run that is resumed keeps its earlier end.
         ended_ms: if run.status == TrackedRunStatus::Running {

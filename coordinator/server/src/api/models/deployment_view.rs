@@ -23,9 +23,9 @@ pub(super) fn deployment(
     // Show the deployment's current activity. The outcome of an earlier revision is shown with that
     // revision.
     let state_label = match (rolling, deployment.serving) {
-        (Some(rolling), _) => rolling.state.as_str(),
-        (None, Some(_)) => RevisionState::Serving.as_str(),
-        (None, None) => newest.map_or("retired", |newest| newest.state.as_str()),
+        (Some(rolling), _) => rolling.state,
+        (None, Some(_)) => RevisionState::Serving,
+        (None, None) => newest.map_or(RevisionState::Retired, |newest| newest.state),
     };
 
     let shown_revision = rolling
@@ -48,7 +48,7 @@ pub(super) fn deployment(
             .and_then(|revision| revision.spec.alias.as_ref())
             .map(ToString::to_string)
             .unwrap_or_default(),
-        state: state_label.to_owned(),
+        state: state_label.into(),
         serving_revision: deployment.serving.unwrap_or(0),
         revisions: deployment
             .current_revisions()

@@ -83,7 +83,7 @@ fn to_message(release: &Release, status: &ReleaseStatus) -> v1::Release {
         datasets: release.datasets.iter().cloned().collect(),
         verdict: release.gate.as_ref().map_or("", |(_, verdict)| verdict.as_str()).to_owned(),
         approvers: release.approvers.iter().cloned().collect(),
-        state: status.state.to_owned(),
+        state: status.state.into(),
         detail: truncate_with_ellipsis(&status.detail, DETAIL_BYTES_MAX),
         revisions: status
             .revisions

@@ -6,6 +6,7 @@ use runyard_proto::v1;
 use runyard_state::entity::{GateDecision, Model, ModelVersion, Task, TaskState, promoted_alias};
 use runyard_state::{ReleaseStatus, State};
 use runyard_types::ProjectName;
+use runyard_types::states::{GateStatus, ReleaseState};
 
 use super::gate_override;
 use crate::api::version_pages::PAGE_BYTES;
@@ -131,17 +132,10 @@ pub(crate) fn gate(ctx: &ServerContext, state: &State, task: &Task) -> v1::GateV
     let Some(gate) = &task.gate else { return view };
 
     view.verdict = gate.verdict.as_str().to_owned();
-    view.decision = match gate.decision {
-        GateDecision::Passed if no_promote_reason.is_some() || gate.not_promoted.is_some() => {
-            "passed"
-        }
-        GateDecision::Passed => "promoted",
-        GateDecision::Rejected => "rejected",
-        GateDecision::Waiting => "waiting",
-        GateDecision::Approved => "approved",
-        GateDecision::Refused => "refused",
-    }
-    .to_owned();
+    let has_promoted = gate.decision == GateDecision::Passed
+        && no_promote_reason.is_none()
+        && gate.not_promoted.is_none();
+    view.decision = if has_promoted { GateStatus::Promoted } else { gate.decision.status() }.into();
     view.objections = gate.objections.iter().map(|objection| objection.message.clone()).collect();
     // Why this gate moved no alias. `no_promote` says why the whole run may move none.
     view.not_promoted = gate.not_promoted.clone().unwrap_or_default();
@@ -184,9 +178,14 @@ fn describe_undone_release(state: &State, task: &Task) -> Option<String> {
     let ReleaseStatus { state: outcome, detail, .. } =
         state.release_status(release, only_deployment);
     let outcome = match outcome {
-        "rolled_back" => "rolled back",
-        "rejected" | "superseded" | "stopped" => outcome,
-        _ => return None,
+        ReleaseState::RolledBack => "rolled back",
+        ReleaseState::Rejected | ReleaseState::Superseded | ReleaseState::Stopped => {
+            outcome.as_str()
+        }
+        ReleaseState::Waiting
+        | ReleaseState::Pending
+        | ReleaseState::Live
+        | ReleaseState::Replaced => return None,
     };
     Some(format!("its release was then {outcome} ({detail}); see `runyard releases {model}`"))
 }

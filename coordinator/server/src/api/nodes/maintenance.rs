@@ -6,6 +6,7 @@ use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::{Maintenance, NodeSelector};
 use runyard_state::{CancelMaintenance, Command, CommandReply, PlanMaintenance, State};
+use runyard_types::states::MaintenanceState;
 use runyard_types::{DurationMs, NodeName, TimestampMs};
 use tonic::Status;
 
@@ -81,9 +82,9 @@ fn to_message(state: &State, number: u64, window: &Maintenance) -> v1::Maintenan
     };
     // `drained` is unset until draining starts, which is the lead time before the window.
     let state_label = match window.drained {
-        None => "planned",
-        Some(_) if state.clock.wall < window.from => "draining",
-        Some(_) => "away",
+        None => MaintenanceState::Planned,
+        Some(_) if state.clock.wall < window.from => MaintenanceState::Draining,
+        Some(_) => MaintenanceState::Away,
     };
 
     v1::Maintenance {
@@ -97,7 +98,7 @@ fn to_message(state: &State, number: u64, window: &Maintenance) -> v1::Maintenan
         principal: window.principal.clone(),
         // The nodes that the window has cordoned.
         closed: window.drained.iter().flatten().map(ToString::to_string).collect(),
-        state: state_label.to_owned(),
+        state: state_label.into(),
         every_ms: window.every.map_or(0, |every| every.0),
     }
 }

@@ -5,6 +5,7 @@ use runyard_proto::v1;
 use runyard_state::State;
 use runyard_state::entity::{Eligibility, Node, NodeDevice};
 use runyard_support::{format_utc_minute, wall_ms};
+use runyard_types::states::{EligibilityStatus, HEALTHY};
 use runyard_types::{DurationMs, ProjectName, TimestampMs, WorkerKey};
 
 use crate::context::ServerContext;
@@ -28,7 +29,7 @@ pub(crate) fn node(ctx: &ServerContext, state: &State, node: &Node) -> v1::Node 
             model: device.model.clone(),
             memory_bytes: device.memory.0,
             simulated: device.simulated,
-            health: device.unhealthy.clone().unwrap_or_else(|| "ok".to_owned()),
+            health: device.unhealthy.clone().unwrap_or_else(|| HEALTHY.to_owned()),
             held_by: node
                 .used
                 .holders(&device.uuid)
@@ -144,7 +145,7 @@ fn describe_unreachable(network: &str, reason: &str) -> String {
 fn eligibility(node: &Node) -> &'static str {
     let is_empty = node.workers.is_empty() && node.orphans.is_empty();
     match node.eligibility {
-        Eligibility::Draining if is_empty => "drained",
+        Eligibility::Draining if is_empty => EligibilityStatus::Drained.as_str(),
         eligibility => eligibility.as_str(),
     }
 }
@@ -192,7 +193,7 @@ pub(crate) fn health(node: &Node, disk_owners: &str, wedged: &[v1::WedgedWorker]
         .chain(device_problem)
         .chain(wedged_problem);
     let problems: Vec<String> = problems.collect();
-    if problems.is_empty() { "ok".to_owned() } else { problems.join("; ") }
+    if problems.is_empty() { HEALTHY.to_owned() } else { problems.join("; ") }
 }
 
 /// Returns a warning if a node's clock is skewed.

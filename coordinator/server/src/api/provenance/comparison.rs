@@ -10,6 +10,7 @@ use runyard_requests::grpc_status::{proposal_status, task_failed};
 use runyard_requests::names;
 use runyard_state::entity::{Reproduction, ResolvedSource, Task, TaskResult, TaskState};
 use runyard_transport::task::blocking;
+use runyard_types::states::ReproductionVerdict;
 use runyard_types::{Digest, Parent, ProjectName, TaskKey};
 use tonic::Status;
 
@@ -67,12 +68,17 @@ pub(super) async fn compare(
 
     // The output that the reproduced version was registered from.
     let version_output = report.outputs.iter().find(|output| output.is_version);
-    report.verdict = version_output.map_or("missing", |output| &output.verdict).to_owned();
+    report.verdict = version_output
+        .map_or(ReproductionVerdict::Missing.as_str(), |output| &output.verdict)
+        .to_owned();
 
     let store = ctx.store.clone();
     let listing = blocking(move || {
-        let different =
-            report.outputs.iter_mut().rev().filter(|output| output.verdict == "different");
+        let different = report
+            .outputs
+            .iter_mut()
+            .rev()
+            .filter(|output| output.verdict == ReproductionVerdict::Different);
         different
             .take(LISTED_OUTPUTS_MAX)
             .for_each(|output| list_changed_files(&store, &project, output));
@@ -107,14 +113,14 @@ fn compare_task(
 
     for (output, original_output) in &original.result.outputs {
         let root = result.outputs.get(output).map(|output| output.root);
-        let verdict =
-            root.map_or(
-                "missing",
-                |root| if root == original_output.root { "same" } else { "different" },
-            );
+        let verdict = match root {
+            None => ReproductionVerdict::Missing,
+            Some(root) if root == original_output.root => ReproductionVerdict::Same,
+            Some(_) => ReproductionVerdict::Different,
+        };
         report.outputs.push(ComparedOutput {
             name: format!("{name}.{output}"),
-            verdict: verdict.to_owned(),
+            verdict: verdict.into(),
             original_root: original_output.root.to_string(),
             root: root.map(|root| root.to_string()).unwrap_or_default(),
             is_version: version_root == Some(original_output.root),

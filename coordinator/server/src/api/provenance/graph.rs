@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_proto::v1::{LineageGraph, LineageNode, LineageRemoval, TraceRequest};
 use runyard_state::State;
 use runyard_state::entity::{Ancestor, ModelVersion, Revision};
+use runyard_types::states::RemovalState;
 use runyard_types::{DeploymentName, ProjectName, TaskKey};
 
 /// Maximum number of nodes in each direction, which keeps the response within a message.
@@ -283,7 +284,7 @@ impl ProjectRecords<'_> {
                 node.version = selection.version;
                 node.pin = selection.root.to_string();
                 if self.state.describe_lost_selection(self.project, selection).is_some() {
-                    node.state = "expired".to_owned();
+                    node.state = RemovalState::Expired.into();
                 }
                 "selection"
             }
@@ -317,7 +318,8 @@ impl ProjectRecords<'_> {
         if let LineageItem::Data(data) = item
             && let Some(removal) = self.state.removal_of(self.project, data)
         {
-            node.state = if removal.expired { "expired" } else { "removed" }.to_owned();
+            node.state =
+                if removal.expired { RemovalState::Expired } else { RemovalState::Removed }.into();
             node.removal = Some(LineageRemoval {
                 principal: removal.principal.clone(),
                 at_ms: removal.at.0,

@@ -2,6 +2,7 @@
 
 use runyard_proto::v1;
 use runyard_state::entity::{HangStatus, StackGroup, Task, TaskState};
+use runyard_types::states::HangState;
 use runyard_types::{AttemptKey, WorkerKey};
 
 /// Returns the latest hang of any attempt of `tasks`, preferring one that still lasts.
@@ -15,14 +16,14 @@ pub(super) fn latest_hang(tasks: &[&Task]) -> Option<v1::Hang> {
         .max_by_key(|(_, attempt, hang)| (attempt.ongoing_hang().is_some(), hang.detected_at))?;
 
     let state = match (hang.status, &attempt.outcome) {
-        (HangStatus::Resumed, _) => "resumed",
-        (HangStatus::Warned | HangStatus::Stopped, None) => "ongoing",
-        (HangStatus::Warned | HangStatus::Stopped, Some(_)) => "ended",
+        (HangStatus::Resumed, _) => HangState::Resumed,
+        (HangStatus::Warned | HangStatus::Stopped, None) => HangState::Ongoing,
+        (HangStatus::Warned | HangStatus::Stopped, Some(_)) => HangState::Ended,
     };
     let stacks = hang.diagnosis.stacks.iter().cloned();
     Some(v1::Hang {
         attempt: AttemptKey { task: task.key.clone(), number: attempt.number }.to_string(),
-        state: state.to_owned(),
+        state: state.into(),
         detected_ms: hang.detected_at.0,
         summary: hang.diagnosis.summary.clone(),
         stacks: stacks

@@ -19,6 +19,7 @@ use runyard_state::State;
 use runyard_state::entity::{
     Attempt, CheckpointRef, Liveness, Run, Task, TaskState, Worker, WorkerPhase,
 };
+use runyard_types::states::{AttemptState, LogState, TaskStatus, WorkerStatus};
 use runyard_types::{AttemptKey, Cause, Outcome, TimestampMs, WorkerKey};
 
 use super::{deploy_notes, diagnosis, exclusive, expiry};
@@ -65,7 +66,7 @@ pub(crate) fn run(state: &State, soft_state: &LeaderSoftState, run: &Run) -> v1:
             .collect();
         if let [only_task] = stage.tasks.as_slice() {
             stage.reason.clone_from(&only_task.reason);
-            if stage.state == "running" {
+            if stage.state == TaskStatus::Running {
                 stage.state.clone_from(&only_task.state);
             }
         }
@@ -174,14 +175,14 @@ fn task(state: &State, soft_state: &LeaderSoftState, task: &Task) -> v1::Task {
             })
             .unwrap_or_else(|| recorded_warnings(task)),
         logs: match last_attempt {
-            None => "none",
+            None => LogState::None,
             Some(last_attempt) if last_attempt.workers.iter().all(|worker| worker.log.complete) => {
-                "sealed"
+                LogState::Sealed
             }
-            Some(last_attempt) if last_attempt.outcome.is_some() => "sealing",
-            Some(_) => "live",
+            Some(last_attempt) if last_attempt.outcome.is_some() => LogState::Sealing,
+            Some(_) => LogState::Live,
         }
-        .to_owned(),
+        .into(),
         attempts,
         trial: String::new(),
         first_failure: diagnosis::first_failure(task),
@@ -241,13 +242,13 @@ fn task_state_label(state: &State, task: &Task, last_attempt: Option<&Attempt>) 
         state.nodes.get(&worker.node).is_none_or(|node| node.liveness != Liveness::Ready)
     });
     if has_unreachable_node {
-        "unknown".to_owned()
+        TaskStatus::Unknown.into()
     } else if attempt.is_prefetched() {
-        TaskState::Queued.as_str().to_owned()
+        TaskStatus::Queued.into()
     } else if attempt.started_at.is_none() {
-        "starting".to_owned()
+        TaskStatus::Starting.into()
     } else {
-        "running".to_owned()
+        TaskStatus::Running.into()
     }
 }
 
@@ -270,36 +271,34 @@ fn attempt(
     attempt: &Attempt,
 ) -> v1::Attempt {
     let key = AttemptKey { task: task.key.clone(), number: attempt.number };
-    let (outcome, reason) = match &attempt.outcome {
-        None => ("", attempt.stop.as_ref().map(|stop| stop.reason.clone()).unwrap_or_default()),
-        Some(Outcome::Succeeded) => ("succeeded", String::new()),
-        Some(Outcome::Ended { cause: Cause::Failure, reason }) => ("failure", reason.clone()),
+    let reason = match &attempt.outcome {
+        None => attempt.stop.as_ref().map(|stop| stop.reason.clone()).unwrap_or_default(),
+        Some(Outcome::Succeeded) => String::new(),
         Some(Outcome::Ended { cause: Cause::Error, reason }) if is_replaced(task, attempt) => {
-            ("error", format!("{reason}; replaced by a new attempt"))
+            format!("{reason}; replaced by a new attempt")
         }
-        Some(Outcome::Ended { cause: Cause::Error, reason }) => ("error", reason.clone()),
-        Some(Outcome::Ended { cause: Cause::Cancelled, reason }) => ("cancelled", reason.clone()),
+        Some(Outcome::Ended { reason, .. }) => reason.clone(),
     };
 
     let is_unreachable = |worker: &Worker| {
         state.nodes.get(&worker.node).is_none_or(|node| node.liveness != Liveness::Ready)
     };
     let phase = match (&attempt.outcome, attempt.started_at) {
-        (Some(_), _) => "finished",
-        (None, _) if attempt.workers.iter().any(is_unreachable) => "unknown",
-        (None, Some(_)) => "running",
+        (Some(_), _) => AttemptState::Finished,
+        (None, _) if attempt.workers.iter().any(is_unreachable) => AttemptState::Unknown,
+        (None, Some(_)) => AttemptState::Running,
         (None, None)
             if attempt.workers.iter().all(|worker| worker.phase == WorkerPhase::Placed) =>
         {
-            "placed"
+            AttemptState::Placed
         }
-        (None, None) => "preparing",
+        (None, None) => AttemptState::Preparing,
     };
 
     let progress = attempt.checkpoints.as_deref();
     v1::Attempt {
-        state: phase.to_owned(),
-        outcome: outcome.to_owned(),
+        state: phase.into(),
+        outcome: attempt.outcome.as_ref().map(|outcome| outcome.kind().into()).unwrap_or_default(),
         reason,
         workers: attempt
             .workers
@@ -351,14 +350,14 @@ fn worker(
     let stored_exit = if attempt.workers.len() == 1 { attempt.exit.as_ref() } else { None };
 
     let phase = match report.as_ref().and_then(|report| Phase::try_from(report.phase).ok()) {
-        Some(Phase::Preparing) => "preparing",
-        Some(Phase::Publishing) => "publishing",
+        Some(Phase::Preparing) => WorkerStatus::Preparing,
+        Some(Phase::Publishing) => WorkerStatus::Publishing,
         _ => match worker.phase {
-            WorkerPhase::Placed => "placed",
-            WorkerPhase::Prepared => "prepared",
-            WorkerPhase::Running => "running",
-            WorkerPhase::Finished => "finished",
-            WorkerPhase::Released => "released",
+            WorkerPhase::Placed => WorkerStatus::Placed,
+            WorkerPhase::Prepared => WorkerStatus::Prepared,
+            WorkerPhase::Running => WorkerStatus::Running,
+            WorkerPhase::Finished => WorkerStatus::Finished,
+            WorkerPhase::Released => WorkerStatus::Released,
         },
     };
 
@@ -368,7 +367,7 @@ fn worker(
         devices: worker.devices.clone(),
         share_thousandths: worker.gpu_share,
         // A wedged worker is one that cannot be killed.
-        phase: if worker.wedged.is_some() { "wedged" } else { phase }.to_owned(),
+        phase: if worker.wedged.is_some() { WorkerStatus::Wedged } else { phase }.into(),
         exit_code: reported_exit
             .map_or_else(|| stored_exit.and_then(|exit| exit.code), |exit| exit.code),
         signal: reported_exit

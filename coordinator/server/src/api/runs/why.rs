@@ -29,6 +29,7 @@ use runyard_scheduler::{
 };
 use runyard_state::State;
 use runyard_state::entity::{Attempt, Grants, Node, RunHold, Task, TaskState};
+use runyard_types::states::TaskStatus;
 use runyard_types::{AttemptKey, DurationMs, NodeName, ProjectName, StageName, WorkerKey};
 use tonic::Status;
 
@@ -329,8 +330,7 @@ fn describe_quota_wait(project: &ProjectName, reason: &WaitReason) -> Option<Str
 
 /// Replaces the explanation of an unfinished task, which a rehearsal of a restore never advances.
 pub(super) fn for_rehearsal(response: WhyResponse) -> WhyResponse {
-    let unfinished = [TaskState::Waiting, TaskState::Queued, TaskState::Active];
-    if !unfinished.iter().any(|state| state.as_str() == response.state) {
+    if TaskStatus::parse(&response.state).is_none_or(TaskStatus::is_final) {
         return response;
     }
 

@@ -10,6 +10,7 @@ use runyard_pipeline::PreparationStep;
 use runyard_proto::v1::{DerivedItem, LineageNode};
 use runyard_state::entity::{Ancestor, ResolvedSource, Run, Task};
 use runyard_state::{BlobOwner, BlobPart, State};
+use runyard_types::states::VersionStatus;
 use runyard_types::{Digest, Parent, ProjectName, RunName, StageName, TaskKey};
 use tonic::Status;
 
@@ -73,8 +74,8 @@ impl DerivedData {
     fn add_node(&mut self, kind: &str, node: &LineageNode) {
         if node.removal.is_none() {
             let aliases = node.aliases.iter().map(|alias| format!("@{alias}"));
-            let state =
-                (!matches!(node.state.as_str(), "" | "registered")).then(|| node.state.clone());
+            let state = (!node.state.is_empty() && node.state != VersionStatus::Registered)
+                .then(|| node.state.clone());
             self.add(kind, node.id.clone(), Vec::from_iter(aliases.chain(state)).join(", "));
         }
     }

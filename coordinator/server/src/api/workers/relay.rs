@@ -13,6 +13,7 @@ use runyard_requests::audit::AuditRecord;
 use runyard_requests::auth::authentication::Principal;
 use runyard_requests::auth::revocation::ACCESS_RECHECK_INTERVAL;
 use runyard_support::wall_ms;
+use runyard_types::states::AuditResult;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
@@ -72,7 +73,7 @@ impl ExecSession {
             call: "Workers/Open".to_owned(),
             project: self.location.worker.attempt.task.project.to_string(),
             subject: self.target,
-            result: "ok".to_owned(),
+            result: AuditResult::Ok.into(),
             message: format!(
                 "session in {} ended after {duration}: {end_reason}",
                 self.location.worker

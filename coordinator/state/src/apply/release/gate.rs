@@ -355,10 +355,10 @@ fn decision_by_checks(verdict: GateVerdict, inconclusive: Inconclusive) -> GateD
 
 fn describe_decision(decision: GateDecision) -> &'static str {
     match decision {
-        GateDecision::Passed => "passed",
         GateDecision::Waiting => "waits for an approver",
-        GateDecision::Rejected => "rejected",
-        GateDecision::Approved => "approved",
-        GateDecision::Refused => "refused",
+        GateDecision::Passed
+        | GateDecision::Rejected
+        | GateDecision::Approved
+        | GateDecision::Refused => decision.status().as_str(),
     }
 }

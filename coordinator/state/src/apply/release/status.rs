@@ -1,6 +1,7 @@
 //! Says where a release stands, for the history that users see.
 
 use runyard_types::DeploymentName;
+use runyard_types::states::ReleaseState;
 
 use crate::entity::{Deployment, Objection, Release, ReleaseOutcome, Revision, RevisionState};
 use crate::state::State;
@@ -8,9 +9,7 @@ use crate::state::State;
 /// Where a release stands, or how it ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReleaseStatus {
-    /// One of `waiting`, `pending`, `live`, `replaced`, `rolled_back`, `rejected`, `superseded` and
-    /// `stopped`.
-    pub state: &'static str,
+    pub state: ReleaseState,
     /// The reason, or what the release waits for. May be empty.
     pub detail: String,
     /// The revisions that serve or served the release.
@@ -50,13 +49,13 @@ impl State {
             (outcome, _)
                 if is_serving && (scope.is_some() || *outcome == ReleaseOutcome::Released) =>
             {
-                ("live", String::new())
+                (ReleaseState::Live, String::new())
             }
-            (ReleaseOutcome::Superseded(reason), _) => ("superseded", reason.clone()),
-            (_, Some((_, cause))) => ("rolled_back", cause.clone()),
+            (ReleaseOutcome::Superseded(reason), _) => (ReleaseState::Superseded, reason.clone()),
+            (_, Some((_, cause))) => (ReleaseState::RolledBack, cause.clone()),
             (ReleaseOutcome::Open, None) => self.open_status(release),
-            (ReleaseOutcome::Rejected(reason), None) => ("rejected", reason.clone()),
-            (ReleaseOutcome::Stopped(reason), None) => ("stopped", reason.clone()),
+            (ReleaseOutcome::Rejected(reason), None) => (ReleaseState::Rejected, reason.clone()),
+            (ReleaseOutcome::Stopped(reason), None) => (ReleaseState::Stopped, reason.clone()),
             (ReleaseOutcome::Released, None) => {
                 self.unserved_status(release, &deployments, &revisions)
             }
@@ -68,7 +67,7 @@ impl State {
         ReleaseStatus { state, detail, revisions: revisions.collect() }
     }
 
-    fn open_status(&self, release: &Release) -> (&'static str, String) {
+    fn open_status(&self, release: &Release) -> (ReleaseState, String) {
         let wait_reason = self.run_of_release(release).and_then(|run| {
             let stage =
                 run.pipeline.stages.iter().find(|stage| self.waits_for_person(run, stage))?;
@@ -81,7 +80,9 @@ impl State {
             let command = format!("runyard approve {}/{} --reason TEXT", run.name, stage.name);
             Some(format!("{reason}{separator}needs the {} role: `{command}`", role.as_str()))
         });
-        wait_reason.map_or(("pending", String::new()), |wait_reason| ("waiting", wait_reason))
+        wait_reason.map_or((ReleaseState::Pending, String::new()), |wait_reason| {
+            (ReleaseState::Waiting, wait_reason)
+        })
     }
 
     /// Returns the status of a final release that no deployment serves now.
@@ -90,7 +91,7 @@ impl State {
         release: &Release,
         deployments: &[&Deployment],
         revisions: &ReleaseRevisions<'_>,
-    ) -> (&'static str, String) {
+    ) -> (ReleaseState, String) {
         let last_final_move =
             release.alias_key().and_then(|alias| self.alias_targets(alias).settled);
         let has_alias =
@@ -102,13 +103,17 @@ impl State {
             .iter()
             .filter(|deployment| self.awaited_follow_request(deployment).is_some());
         if has_alias && let Some(deployment) = awaiting_approval.next() {
-            return ("waiting", describe(deployment));
+            return (ReleaseState::Waiting, describe(deployment));
         }
         if let Some((deployment, rolling)) =
             revisions.iter().find(|(_, revision)| revision.state.is_rolling())
         {
             return (
-                if rolling.waits_for_person() { "waiting" } else { "pending" },
+                if rolling.waits_for_person() {
+                    ReleaseState::Waiting
+                } else {
+                    ReleaseState::Pending
+                },
                 describe(deployment),
             );
         }
@@ -123,10 +128,10 @@ impl State {
             Some((deployment, last))
                 if last.state == RevisionState::Failed && !has_served(deployment) =>
             {
-                ("stopped", last.reason.clone())
+                (ReleaseState::Stopped, last.reason.clone())
             }
-            None if has_alias => ("live", format!("as {}", release.model)),
-            _ => ("replaced", String::new()),
+            None if has_alias => (ReleaseState::Live, format!("as {}", release.model)),
+            _ => (ReleaseState::Replaced, String::new()),
         }
     }
 }

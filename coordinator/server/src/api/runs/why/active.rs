@@ -6,6 +6,7 @@ use runyard_proto::v1::WhyResponse;
 use runyard_state::State;
 use runyard_state::entity::{Attempt, Liveness, Node, RevisionState, Task, TaskState, WorkerPhase};
 use runyard_support::format_rfc3339;
+use runyard_types::states::TaskStatus;
 use runyard_types::{AttemptKey, DeploymentName, Parent, TimestampMs, WorkerKey};
 
 use super::{WhyContext, approval, describe_wedged_worker, explain_queued};
@@ -45,7 +46,7 @@ pub(super) fn explain(state: &State, ctx: WhyContext<'_>, task: &Task, response:
         })
         .collect();
     if let Some(first) = unreachable_workers.first() {
-        response.state = "unknown".to_owned();
+        response.state = TaskStatus::Unknown.into();
         let others = match unreachable_workers.len() - 1 {
             0 => String::new(),
             1 => "; 1 more of its nodes is not responding".to_owned(),

@@ -36,7 +36,9 @@ fn deploying_run_fixture(devices: u32) -> StateFixture {
 
 #[test]
 fn rehearsal_is_the_reason_only_for_unfinished_tasks() {
-    for (state, is_replaced) in [("waiting", true), ("running", true), ("failed", false)] {
+    for (state, is_replaced) in
+        [("waiting", true), ("running", true), ("unknown", true), ("failed", false)]
+    {
         let response = runyard_proto::v1::WhyResponse { state: state.into(), ..Default::default() };
         assert_eq!(super::for_rehearsal(response).sentence.contains("rehearsal"), is_replaced);
     }
