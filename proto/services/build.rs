@@ -1,6 +1,7 @@
 //! Compiles the `.proto` files without `protoc`, and saves their descriptors for the JSON encoding.
 
-use std::path::PathBuf;
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
 
 use prost::Message as _;
 
@@ -27,6 +28,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(FILES, ["proto"])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
+    write_file_table(&out)?;
 
     // Messages that hold secrets have a custom `Debug` that shows only the length: see
     // `src/hidden.rs`.
@@ -48,4 +50,26 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         std::fs::write(out.join(package), source)?;
     }
     Ok(())
+}
+
+/// Writes the table of `src/descriptors.rs`: for each file, the names that it defines and a
+/// descriptor set with its imports and without comments.
+fn write_file_table(out: &Path) -> Result<(), Box<dyn std::error::Error>> {
+    let mut table = format!("static FILES: [ProtoFile; {}] = [\n", FILES.len());
+    for (index, path) in FILES.into_iter().enumerate() {
+        let mut compiler = protox::Compiler::new(["proto"])?;
+        let set = compiler.include_imports(true).open_file(path)?.file_descriptor_set();
+        std::fs::write(out.join(format!("file-{index}.bin")), set.encode_to_vec())?;
+
+        let file = set.file.iter().find(|file| file.name() == path).ok_or(path)?;
+        let messages = file.message_type.iter().map(|message| message.name());
+        let names: Vec<&str> =
+            messages.chain(file.service.iter().map(|service| service.name())).collect();
+        let package = file.package();
+        writeln!(
+            table,
+            "ProtoFile::new({package:?}, &{names:?}, include_bytes!(\"file-{index}.bin\")),"
+        )?;
+    }
+    Ok(std::fs::write(out.join("files.rs"), table + "];\n")?)
 }

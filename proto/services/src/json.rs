@@ -1,14 +1,11 @@
 //! JSON encoding of messages: proto field names, enums by name, and integers as numbers.
 
-use std::sync::OnceLock;
-
 use prost::Message;
 use prost_reflect::{
-    DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor,
-    SerializeOptions,
+    DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions,
 };
 
-static DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+use crate::descriptors::{find_message, find_service};
 
 /// An error converting a message to or from JSON.
 #[derive(Debug, thiserror::Error)]
@@ -32,20 +29,8 @@ pub enum JsonError {
     },
 }
 
-/// Returns the encoded `FileDescriptorSet` of all packages.
-pub fn descriptor_set() -> &'static [u8] {
-    DESCRIPTORS
-}
-
-fn pool() -> &'static DescriptorPool {
-    static POOL: OnceLock<DescriptorPool> = OnceLock::new();
-    POOL.get_or_init(|| {
-        DescriptorPool::decode(DESCRIPTORS).expect("the build script compiled these descriptors")
-    })
-}
-
 fn descriptor(name: &str) -> Result<MessageDescriptor, JsonError> {
-    pool().get_message_by_name(name).ok_or_else(|| JsonError::UnknownType(name.into()))
+    find_message(name).ok_or_else(|| JsonError::UnknownType(name.into()))
 }
 
 /// Converts `message` to JSON. `name` is its full type name, such as `runyard.v1.Run`.
@@ -67,7 +52,7 @@ impl JsonMethod {
     /// Finds a method by its path, such as `/runyard.v1.Runs/Get`.
     pub fn find(path: &str) -> Option<Self> {
         let (service, name) = path.strip_prefix('/')?.split_once('/')?;
-        let service = pool().get_service_by_name(service)?;
+        let service = find_service(service)?;
         let method = service.methods().find(|method| method.name() == name);
         method.map(Self)
     }

@@ -6,13 +6,15 @@
 
 mod checks;
 mod codec;
+mod descriptors;
 mod hidden;
 mod json;
 mod labels;
 mod unary;
 pub mod unkept_notice;
 
-pub use json::{JsonError, JsonMethod, descriptor_set, from_json, to_json};
+pub use descriptors::descriptor_set;
+pub use json::{JsonError, JsonMethod, from_json, to_json};
 pub use labels::{LABEL_BYTES_MAX, LABELS_BYTES_MAX, LABELS_MAX, label_bytes};
 
 /// The generated code, with modules nested like the proto packages.
