@@ -99,11 +99,12 @@ fn client_for(url: &Url) -> Result<Client, String> {
         builder = builder.no_proxy().pool_max_idle_per_host(0);
     }
 
-    builder = match tls::client_config() {
-        Ok(config) => builder.tls_backend_preconfigured(config),
-        // Plain HTTP needs certificates only for a proxy that uses TLS.
-        Err(_) if url.scheme() == "http" => builder.tls_certs_only([]),
-        Err(cause) => return Err(cause),
+    let is_plain = url.scheme() == "http";
+    // Plain HTTP needs certificates only for a proxy that uses TLS.
+    builder = match (!is_plain || !is_loopback(url)).then(tls::client_config) {
+        Some(Ok(config)) => builder.tls_backend_preconfigured(config),
+        Some(Err(cause)) if !is_plain => return Err(cause),
+        _ => builder.tls_certs_only([]),
     };
     Ok(slot.insert(builder.build().map_err(describe_error)?).clone())
 }

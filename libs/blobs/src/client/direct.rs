@@ -25,17 +25,21 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// A client's connections to the object store, and its memory of whether they work.
 #[derive(Debug)]
 pub struct DirectRoute {
-    http: HttpClients,
+    /// Lazy, because it parses certificates and most clients transfer nothing directly.
+    http: LazyLock<HttpClients>,
     paused_until: Mutex<Option<Instant>>,
 }
 
 impl Default for DirectRoute {
     fn default() -> Self {
-        let bundle = std::env::var("AWS_CA_BUNDLE").ok();
-        let http = bundle.and_then(|path| HttpClients::with_ca_bundle(&path).ok());
-        let http = http.unwrap_or_default().with_connect_timeout(CONNECT_TIMEOUT);
-        Self { http, paused_until: Mutex::new(None) }
+        Self { http: LazyLock::new(http_clients), paused_until: Mutex::new(None) }
     }
+}
+
+fn http_clients() -> HttpClients {
+    let bundle = std::env::var("AWS_CA_BUNDLE").ok();
+    let http = bundle.and_then(|path| HttpClients::with_ca_bundle(&path).ok());
+    http.unwrap_or_default().with_connect_timeout(CONNECT_TIMEOUT)
 }
 
 /// Why one attempt failed. It never contains a URL.
