@@ -1,4 +1,4 @@
-//! Embeds the git commit in the binary, for `runyard version`.
+//! Embeds the git commit in the binary, for `runyard version`, and sets how it is linked.
 //!
 //! The commit is `RUNYARD_COMMIT` if the packager sets it. Otherwise release builds ask git.
 //! Development builds embed no commit, because that would recompile this crate after every commit.
@@ -15,6 +15,13 @@ fn main() {
         Err(_) => String::new(),
     };
     println!("cargo:rustc-env=RUNYARD_COMMIT={}", commit.trim());
+
+    // An unoptimized binary has 700,000 relocations, which cost half of a CLI call or of a shim's
+    // start. A fixed address needs none. Releases keep their random addresses.
+    if !release && std::env::var("TARGET").is_ok_and(|target| target == "x86_64-unknown-linux-gnu")
+    {
+        println!("cargo:rustc-link-arg-bins=-no-pie");
+    }
 }
 
 /// Returns the checked-out commit, with a `-dirty` suffix if tracked files are modified.

@@ -65,9 +65,9 @@ fn pack(payload: &[u8], first_marker: u8) -> Vec<u8> {
 }
 
 /// Returns whether `bytes` is all zeros. Most of a WAL is unwritten and all of it is checked at
-/// every start, so this works in blocks, which is 20 times faster than checking byte by byte.
+/// every start, so this compares blocks with `memcmp`, which is fast in every build profile.
 pub(crate) fn is_zero(bytes: &[u8]) -> bool {
-    bytes.chunks(SECTOR_BYTES).all(|block| block.iter().fold(0, |bits, byte| bits | byte) == 0)
+    bytes.chunks(SECTOR_BYTES).all(|block| block == &[0; SECTOR_BYTES][..block.len()])
 }
 
 /// Returns the payload of `sectors`, including padding.
