@@ -163,7 +163,10 @@ mod tests {
 
     #[tokio::test]
     async fn failed_forward_drains_clients_only_if_leader_is_unresponsive() {
-        assert!(is_served_after_failed_forward(true).await);
-        assert!(!is_served_after_failed_forward(false).await);
+        let are_served = tokio::join!(
+            is_served_after_failed_forward(true),
+            is_served_after_failed_forward(false)
+        );
+        assert_eq!(are_served, (true, false));
     }
 }

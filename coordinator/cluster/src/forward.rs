@@ -198,6 +198,7 @@ mod tests {
     use futures::future::join_all;
     use futures::stream::{pending, repeat_with};
     use http_body_util::BodyExt as _;
+    use runyard_testkit::scaled_timeout;
     use runyard_transport::ca::Ca;
     use runyard_transport::limits::{STREAM_WINDOW_BYTES, server_builder};
     use runyard_transport::{Audience, listen, task};
@@ -297,7 +298,7 @@ mod tests {
                 remaining_bytes = remaining_bytes.saturating_sub(piece.len());
             }
         };
-        tokio::time::timeout(DEADLINE, read).await.expect("it goes on");
+        tokio::time::timeout(scaled_timeout(DEADLINE), read).await.expect("it goes on");
     }
 
     #[tokio::test]
@@ -314,11 +315,14 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(DEADLINE, full).await.expect("all that may be under way");
+        tokio::time::timeout(scaled_timeout(DEADLINE), full)
+            .await
+            .expect("all that may be under way");
         for other in ["/runyard.v1.Blobs/FindMissing", "/runyard.agent.v1.Agent/Heartbeat"] {
             let response_body = fixture.call(other).await.into_body().collect();
-            let response_body =
-                tokio::time::timeout(DEADLINE, response_body).await.expect("it waits for nobody");
+            let response_body = tokio::time::timeout(scaled_timeout(DEADLINE), response_body)
+                .await
+                .expect("it waits for nobody");
             assert_eq!(response_body.expect("an answer").to_bytes(), "heard");
         }
         for _ in 0..STREAM_POOL_SIZE {
@@ -334,7 +338,8 @@ mod tests {
     async fn concurrent_forwarded_streams_share_few_connections() {
         let fixture = ForwarderFixture::open().await;
         let asked = join_all((0..200).map(|_| fixture.call("/runyard.v1.Runs/Logs")));
-        let open = tokio::time::timeout(DEADLINE, asked).await.expect("all are answered");
+        let open =
+            tokio::time::timeout(scaled_timeout(DEADLINE), asked).await.expect("all are answered");
         assert!(open.iter().all(|response| response.status().is_success()));
         let of_users = fixture.seen.connections.lock().expect("nobody panics").clone();
         assert!((1..=STREAM_POOL_SIZE).contains(&of_users.len()), "{} connections", of_users.len());

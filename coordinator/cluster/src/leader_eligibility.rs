@@ -102,7 +102,7 @@ impl LeaderEligibility {
         &self.transport
     }
 
-    /// Transfers leadership whenever this peer has been unable to lead for [`GRACE_PERIOD`] or its WAL
+    /// Transfers leadership whenever this peer has been unable to lead for `GRACE_PERIOD` or its WAL
     /// disk is full. `last_eligible_at` returns when it was last able to lead.
     ///
     /// Does so only if another peer is able to lead: if the file server itself is down, a new

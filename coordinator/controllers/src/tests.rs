@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use runyard_testkit::scaled_timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::testing::TestPeer;
@@ -27,7 +28,9 @@ async fn controller_pass_is_retried_after_panic() {
         stop.cancel();
     };
     let both = async { tokio::join!(passes, second) };
-    tokio::time::timeout(Duration::from_secs(60), both).await.expect("it is made again");
+    tokio::time::timeout(scaled_timeout(Duration::from_secs(60)), both)
+        .await
+        .expect("it is made again");
 }
 
 /// A gate evaluation can take minutes, and no other coordinator can lead while a pass holds the
@@ -44,5 +47,7 @@ async fn f12_controller_pass_is_cancelled_on_leadership_loss() {
     let stop = CancellationToken::new();
     let passes = run("endless", RETRY_INTERVAL, endless, stage.ctx.clone(), stop.clone());
     let deposed = async { tokio::join!(passes, async { stop.cancel() }) };
-    tokio::time::timeout(Duration::from_secs(20), deposed).await.expect("it lets go");
+    tokio::time::timeout(scaled_timeout(Duration::from_secs(20)), deposed)
+        .await
+        .expect("it lets go");
 }

@@ -1,5 +1,6 @@
 //! A test coordinator with real consensus, a real store and the routes, but no listener.
 
+mod audit_log;
 pub(crate) mod listening;
 
 use std::sync::Arc;

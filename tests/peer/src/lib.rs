@@ -59,8 +59,10 @@ impl<C: From<PeerHandles>> TestPeer<C> {
 
     /// Proposes `command` until it is applied.
     pub async fn propose(&self, command: Command) {
-        wait_for_async("the command to be applied", TIMEOUT, async || {
-            let reply = self.handles.replicated.propose(command.clone()).await;
+        // The future is `Send` only if the closure borrows nothing.
+        let replicated = self.handles.replicated.clone();
+        wait_for_async("the command to be applied", TIMEOUT, async move || {
+            let reply = replicated.propose(command.clone()).await;
             reply.map_err(|error| format!("{error:?}"))
         })
         .await;

@@ -270,6 +270,7 @@ mod tests {
     use runyard_state::entity::TaskResult;
     use runyard_state::{Command, FinishAttempt, RemoveNode, STATE_VERSION, SetLiveness};
     use runyard_test_state::StateFixture;
+    use runyard_testkit::scaled_timeout;
     use runyard_types::{NodeName, Outcome};
 
     use super::*;
@@ -328,7 +329,8 @@ mod tests {
         let mut following = pin!(follow_worker_log(&ctx, &plan, &sink));
         assert!(poll!(&mut following).is_pending(), "the log's end is still to come");
         drop(reader);
-        let followed = tokio::time::timeout(Duration::from_secs(20), following).await;
+        let followed =
+            tokio::time::timeout(scaled_timeout(Duration::from_secs(20)), following).await;
         assert!(matches!(followed, Ok(Ok(false))), "{followed:?}");
     }
 
@@ -347,11 +349,11 @@ mod tests {
         };
         let come = async {
             let lost = asked().await;
-            let next = tokio::time::timeout(Duration::from_secs(60), asked()).await;
+            let next = tokio::time::timeout(scaled_timeout(Duration::from_secs(60)), asked()).await;
             let next = next.expect("nobody asks again");
             assert!(ctx.log_tails.claim(&lost).is_none(), "it would tell all twice");
             let _way = ctx.log_tails.claim(&next).expect("somebody reads");
-            // A stage may be silent for a long time.
+            // A stage may be silent for a long time. Elapsed time is the input here.
             let again =
                 tokio::time::timeout(IDLE_TIMEOUT * IDLE_TIMEOUTS_BEFORE_RESEND * 3, asked()).await;
             assert!(again.is_err(), "it was there");

@@ -180,6 +180,7 @@ mod tests {
     use runyard_state::{CancelRun, Command, State};
     use runyard_support::wall_ms;
     use runyard_test_state::{StateFixture, submission, task};
+    use runyard_testkit::wait_for_async;
     use runyard_types::{RunName, Uid};
     use tokio_util::sync::CancellationToken;
     use tonic::Code;
@@ -241,16 +242,15 @@ mod tests {
         assert_eq!(waits.err().expect("nobody has read the archive").code(), Code::Unavailable);
         let stop = CancellationToken::new();
         let found = async {
-            let end = tokio::time::Instant::now() + std::time::Duration::from_secs(60);
-            loop {
-                match ReleasedRun::load(ctx, &view, gate(&run), champion(&run)).await {
-                    Ok(found) => break found,
-                    Err(status) => assert!(tokio::time::Instant::now() < end, "{status}"),
-                }
-            }
-        };
-        let found = async {
-            let found = found.await;
+            let found = wait_for_async(
+                "the archived run",
+                std::time::Duration::from_secs(60),
+                async || {
+                    let loaded = ReleasedRun::load(ctx, &view, gate(&run), champion(&run)).await;
+                    loaded.map_err(|status| status.to_string())
+                },
+            )
+            .await;
             stop.cancel();
             found
         };

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use runyard_testkit::wait_for_async;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::ServerConfig;
@@ -33,12 +33,5 @@ pub(crate) async fn serve(
 }
 
 pub(crate) async fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let end = Instant::now() + DEADLINE;
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(Instant::now() < end, "waited in vain for {what}");
-        sleep(Duration::from_millis(20)).await;
-    }
+    wait_for_async(what, DEADLINE, async || look().ok_or_else(|| "not yet".to_owned())).await
 }

@@ -1,17 +1,15 @@
 //! Tests the detection of state divergence and the halting of diverged peers.
 
-use std::time::Duration;
-
 use runyard_cluster::admin::peer_views;
 use runyard_cluster::join::join;
 use runyard_consensus::RaftRole;
 use runyard_datadir::init::init;
 use runyard_state::entity::TokenKind;
 use runyard_state::{Command, CreateToken, EventKind, STATE_VERSION};
+use runyard_testkit::{wait_for_async, within};
 use runyard_transport::token::JoinToken;
 use runyard_types::{Digest, DurationMs};
 use tempfile::TempDir;
-use tokio::time::{Instant, sleep, timeout};
 
 use crate::context::ServerContext;
 use crate::startup::RunningServer;
@@ -27,16 +25,15 @@ async fn write(
     let (id, name, principal) = (id.to_owned(), "ada".to_owned(), "test".to_owned());
     let ttl = Some(DurationMs(3_600_000));
     let command = Command::CreateToken(CreateToken { id, kind, name, hash, ttl, principal });
-    let end = Instant::now() + DEADLINE;
-    loop {
+    wait_for_async("the command to be committed", DEADLINE, async || {
         for (ctx, _) in peers {
             if ctx.replicated.propose(command.clone()).await.is_ok() {
-                return;
+                return Ok(());
             }
         }
-        assert!(Instant::now() < end, "nobody takes a command");
-        sleep(Duration::from_millis(20)).await;
-    }
+        Err("no peer accepts it".to_owned())
+    })
+    .await;
 }
 
 /// Starts a cluster of three real coordinators in this process.
@@ -82,7 +79,7 @@ async fn check_one_peer_diverging(is_leader: bool) {
     let (odd, started) = (ctx.identity.peer_id, started.take().expect("it runs"));
     ctx.replicated.inject_divergence();
     write(&peers, "one", TokenKind::AgentJoin, Digest::of(b"one")).await;
-    let ended = timeout(DEADLINE, started.wait()).await.expect("it stops");
+    let ended = within("the peer to halt", DEADLINE, started.wait()).await;
     let why = ended.expect_err("not in order").to_string();
     for part in ["at entry ", "diverged from the other", &format!("cluster replace {odd:016x}")] {
         assert!(why.contains(part), "`{part}` is missing in {why}");

@@ -14,6 +14,7 @@ use runyard_proto::v1::{PlanResponse, SubmitRequest, WhyRequest};
 use runyard_state::entity::{ResolvedSource, Task, TaskState};
 use runyard_state::{Command, STATE_VERSION, SetVersion};
 use runyard_test_state::{node, submission};
+use runyard_testkit::scaled_timeout;
 use runyard_transport::task;
 use runyard_types::{CpuMilli, Digest, NodeName, Uid};
 use tokio::sync::mpsc;
@@ -114,7 +115,7 @@ impl LookupFixture {
             if let Some(found) = found.as_ref().filter(|found| is(found)) {
                 return Arc::clone(found);
             }
-            let waited = tokio::time::timeout(LONG, changes.changed()).await;
+            let waited = tokio::time::timeout(scaled_timeout(LONG), changes.changed()).await;
             waited.unwrap_or_else(|_| panic!("waited in vain: {found:?}")).expect("it lives");
         }
     }
@@ -181,7 +182,8 @@ fn found(request: SurveyRequest, holds: &str) -> SurveyReport {
 /// Waits for the next lookup request sent to an agent.
 async fn asked(told: &mut AgentReceiver) -> SurveyRequest {
     loop {
-        let next = tokio::time::timeout(LONG, told.recv()).await.expect("it is asked");
+        let next =
+            tokio::time::timeout(scaled_timeout(LONG), told.recv()).await.expect("it is asked");
         let message = next.expect("the session lives").message;
         if let Some(to_agent::Message::Survey(request)) = message {
             return request;
@@ -304,7 +306,9 @@ async fn matrix_shares_one_mount_lookup_and_cancelled_run_abandons_it() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(LONG, unwanted).await.expect("the agent is told that nobody waits");
+    tokio::time::timeout(scaled_timeout(LONG), unwanted)
+        .await
+        .expect("the agent is told that nobody waits");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -14,6 +14,7 @@ use axum::http::Request;
 use http_body_util::BodyExt as _;
 use runyard_consensus::PeerId;
 use runyard_history::read_model_updater;
+use runyard_testkit::{scaled_timeout, wait_for_async};
 use runyard_types::NodeName;
 use tokio_util::sync::CancellationToken;
 
@@ -211,17 +212,16 @@ async fn search_is_unavailable_until_read_model_catches_up() {
         ),
     );
     let path = format!("/api/v1/events?subject={run}");
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
-    let found = loop {
+    let found = wait_for_async("the event to be indexed", Duration::from_secs(30), async || {
         let answer = stage.get(&path).await;
         if answer.status == 200
             && answer.json()["items"].as_array().is_some_and(|items| !items.is_empty())
         {
-            break answer.json();
+            return Ok(answer.json());
         }
-        assert!(tokio::time::Instant::now() < deadline, "{answer:?}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    };
+        Err(format!("{answer:?}"))
+    })
+    .await;
     assert_eq!(found["items"][0]["kind"], "run.submitted");
     assert_eq!(
         stage.get(&format!("{path}&from={}", found["next"].as_str().expect("a text"))).await.json()
@@ -250,7 +250,7 @@ async fn event_stream_sends_numbered_events_and_ends_on_token_revocation() {
     let mut text = String::new();
     // Use one overall deadline, because keep-alive comments would reset a per-frame timeout
     // forever.
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
+    let deadline = tokio::time::Instant::now() + scaled_timeout(Duration::from_secs(30));
     while !text.contains("event: bookmark") {
         let frame = tokio::time::timeout_at(deadline, body.frame())
             .await

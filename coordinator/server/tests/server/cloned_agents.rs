@@ -1,12 +1,11 @@
 //! F29: tests two agent processes that share one node identity.
 
-use std::time::Duration;
-
 use runyard_proto::agent::{HeartbeatRequest, Phase, Result as Outcome, WorkerReport};
 use runyard_proto::v1::SubmitRequest;
+use runyard_testkit::wait_for_async;
 use tonic::Code;
 
-use crate::common::{Group, Session, hello, report, wait_for};
+use crate::common::{DEADLINE, Group, Session, hello, report};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn f29_a_cloned_agent_is_named_and_cordoned_and_nothing_is_stopped() {
@@ -114,11 +113,12 @@ async fn f29_cloned_agents_worker_reports_are_ignored_while_original_is_alive() 
         session: original.id.clone(),
         ..HeartbeatRequest::default()
     };
-    let copy = Session::open(group.agent(&identity), hello("node-1", 2, 2)).await.expect("open");
+    let mut copy =
+        Session::open(group.agent(&identity), hello("node-1", 2, 2)).await.expect("open");
     copy.report(dead()).await;
     // The original finds out through its heartbeat. It must be back within a second, so it reuses
     // the connection.
-    wait_for("the original to learn of it", async || {
+    wait_for_async("the original to learn of it", DEADLINE, async || {
         let answer = agent.clone().heartbeat(beat.clone()).await.expect("answered").into_inner();
         if answer.known { Err("its session is the newest".to_owned()) } else { Ok(()) }
     })
@@ -131,14 +131,15 @@ async fn f29_cloned_agents_worker_reports_are_ignored_while_original_is_alive() 
     let mut original = Session::open(agent, again).await.expect("open");
     drop(old);
     original.desired(|set| set.workers.iter().any(|worker| worker.started)).await;
-    tokio::time::sleep(Duration::from_secs(6)).await;
+    // The coordinator closes the clone's session when its grace period is over.
+    copy.ended().await;
     assert_eq!(group.run_state("one-1").await, "running", "the copy was believed");
 
     // Once the original is gone for good, the clone is accepted as the node.
     drop((original, copy));
     let copy = Session::open(group.agent(&identity), hello("node-1", 2, 4)).await.expect("open");
     copy.report(dead()).await;
-    wait_for("the run to end", async || match group.run_state("one-1").await {
+    wait_for_async("the run to end", DEADLINE, async || match group.run_state("one-1").await {
         state if state == "failed" => Ok(()),
         state => Err(state),
     })

@@ -17,6 +17,7 @@ use runyard_proto::v1::{
     GetRunRequest, Node, SetUserRequest,
 };
 use runyard_server::{RunningServer, ServerConfig, init, start};
+use runyard_testkit::scaled_timeout;
 use runyard_transport::ca::Ca;
 use runyard_transport::token::{JoinToken, UserToken};
 use runyard_transport::{
@@ -251,6 +252,7 @@ impl Session {
         let Some(to_agent::Message::Welcome(welcome)) = first.message else {
             panic!("a welcome comes first");
         };
+        assert!(welcome.accepts_repeated_hello);
         Ok(Self { id: welcome.session, send, receive })
     }
 
@@ -266,7 +268,7 @@ impl Session {
             }
             panic!("the session ended");
         };
-        tokio::time::timeout(DEADLINE, wait).await.expect("no such set came")
+        tokio::time::timeout(scaled_timeout(DEADLINE), wait).await.expect("no such set came")
     }
 
     /// Waits for the coordinator to end the session, and returns its error status, if any.
@@ -280,7 +282,7 @@ impl Session {
                 }
             }
         };
-        tokio::time::timeout(DEADLINE, wait).await.expect("it never ended")
+        tokio::time::timeout(scaled_timeout(DEADLINE), wait).await.expect("it never ended")
     }
 
     pub(crate) async fn report(&self, worker: WorkerReport) {
@@ -293,6 +295,11 @@ impl Session {
 
     pub(crate) async fn health(&self, health: NodeHealth) {
         self.send_report(Report { health: Some(health), ..Report::default() }).await;
+    }
+
+    pub(crate) async fn repeat_hello(&self, hello: Hello) {
+        let message = FromAgent { message: Some(from_agent::Message::Hello(hello)) };
+        self.send.send(message).await.expect("sent");
     }
 
     async fn send_report(&self, report: Report) {
@@ -308,22 +315,5 @@ pub(crate) fn report(key: &str, phase: Phase) -> WorkerReport {
         key: key.into(),
         phase: phase.into(),
         ..WorkerReport::default()
-    }
-}
-
-/// Polls `look` until it succeeds.
-pub(crate) async fn wait_for<T, F>(what: &str, mut look: impl FnMut() -> F) -> T
-where
-    F: Future<Output = Result<T, String>>,
-{
-    let end = tokio::time::Instant::now() + DEADLINE;
-    loop {
-        match look().await {
-            Ok(found) => return found,
-            Err(last) => {
-                assert!(tokio::time::Instant::now() < end, "waited in vain for {what}: {last}");
-            }
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

@@ -16,6 +16,7 @@ use runyard_proto::v1::{
     SubmitRequest, WhyRequest,
 };
 use runyard_server::{RunningServer, ServerConfig, init, start};
+use runyard_testkit::scaled_timeout;
 use runyard_transport::identity::AgentKey;
 use runyard_transport::token::{JoinToken, UserToken};
 use runyard_transport::{AuthInterceptor, TrustAnchor, connect_agent, connect_user, fetch_ca};
@@ -177,7 +178,7 @@ impl Agent {
             }
             None
         };
-        tokio::time::timeout(DEADLINE, wait)
+        tokio::time::timeout(scaled_timeout(DEADLINE), wait)
             .await
             .unwrap_or_else(|_| panic!("no such set; the last was {last:?}"))
             .expect("the session lives")
@@ -233,7 +234,7 @@ async fn wait_state(runs: &mut RunsClient<Authed>, run: &str, state: &str) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    let waited = tokio::time::timeout(DEADLINE, wait).await;
+    let waited = tokio::time::timeout(scaled_timeout(DEADLINE), wait).await;
     assert!(waited.is_ok(), "{run} is {last}, not {state}");
 }
 
@@ -397,7 +398,7 @@ async fn failure_skips_dependent_stages_and_why_explains_it() {
     let mut coordinator = Coordinator::new(dir.path()).await;
     let mut runs = coordinator.runs().await;
     let run = runs.submit(submission(TWO)).await.expect("submitted").into_inner().run;
-    let waited = tokio::time::timeout(DEADLINE, async {
+    let waited = tokio::time::timeout(scaled_timeout(DEADLINE), async {
         let target = WhyRequest { project: String::new(), target: run.clone() };
         // The task waits for a node only after its inputs are resolved.
         while !runs

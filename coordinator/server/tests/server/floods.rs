@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use runyard_proto::agent::HeartbeatRequest;
 use runyard_proto::v1::StatusRequest;
+use runyard_testkit::scaled_timeout;
 use runyard_transport::{descriptor_limit, limits, task};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::net::{TcpSocket, TcpStream};
@@ -63,7 +64,7 @@ impl Witness {
                     assert!(known.known, "the session was lost");
                     user.status(StatusRequest {}).await.expect("a status");
                 };
-                tokio::time::timeout(DEADLINE, both).await.expect("an answer");
+                tokio::time::timeout(scaled_timeout(DEADLINE), both).await.expect("an answer");
                 worst = worst.max(begun.elapsed());
                 if counted.fetch_add(1, Ordering::Relaxed) % 10 == 9 {
                     (agent, user) = (group.agent(&identity), group.fleet(&group.admin));
@@ -264,7 +265,7 @@ async fn a38_http2_rapid_reset_closes_only_the_offending_connection() {
             // This is far more than the socket buffers hold, so the server has read most of them.
             assert!(stream < 600_000, "300,000 resets on one connection were put up with");
         }
-        let goaway = tokio::time::timeout(DEADLINE, raw.ended).await;
+        let goaway = tokio::time::timeout(scaled_timeout(DEADLINE), raw.ended).await;
         cut += u32::from(goaway.expect("it is closed").expect("no panic") == Some(CALM));
     }
     eprintln!("{cut} connections were told to calm down");
@@ -303,7 +304,8 @@ async fn a38_http2_continuation_flood_closes_connection() {
             frames += 1;
             assert!(frames < 20_000, "160 MB of headers were put up with");
         }
-        let _ = tokio::time::timeout(DEADLINE, raw.ended).await.expect("it is closed");
+        let _ =
+            tokio::time::timeout(scaled_timeout(DEADLINE), raw.ended).await.expect("it is closed");
     }
     witness.check(group, "endless headers").await;
 }

@@ -5,11 +5,12 @@ use runyard_proto::agent::{
     Exit, Hello, Interface, Inventory, JoinRequest, Phase, Result as WorkerResult, WorkerReport,
 };
 use runyard_proto::v1::{GetRunRequest, ListTokensRequest, SubmitRequest, WhyRequest};
+use runyard_testkit::wait_for_async;
 use runyard_transport::AgentKey;
 use runyard_transport::token::JoinToken;
 use tonic::Code;
 
-use crate::common::{Group, Session, hello, report, wait_for};
+use crate::common::{DEADLINE, Group, Session, hello, report};
 
 async fn submit(group: &Group, pipeline: &str) {
     let request = SubmitRequest {
@@ -63,7 +64,7 @@ async fn gang_outcome_comes_from_failed_worker_not_stopped_worker() {
     assert!(set.tombstones[0].reason.contains("exit status 3"), "{set:?}");
     // The stopped worker's clock is behind, so it appears to have ended first.
     sessions[1].report(ended(&keys[1], "cancelled", "asked to stop", 1_000)).await;
-    wait_for("the end", async || match group.run_state("gang-1").await {
+    wait_for_async("the end", DEADLINE, async || match group.run_state("gang-1").await {
         state if state == "failed" => Ok(()),
         state => Err(state),
     })
@@ -103,7 +104,7 @@ async fn node_behind_nat_joins_gang_only_on_shared_named_network() {
         "version: 1\nname: gang\nstages:\n  a: { run: 'true', nodes: 2, cache: false }\n",
     )
     .await;
-    wait_for("the reason in words", async || {
+    wait_for_async("the reason in words", DEADLINE, async || {
         let request = WhyRequest { project: String::new(), target: "gang-1".into() };
         let why = group.runs(&group.admin).why(request).await.expect("an answer").into_inner();
         let says = |words: &str| why.sentence.contains(words);
@@ -139,7 +140,7 @@ async fn invalid_worker_report_does_not_drop_other_reports() {
     let mut reports = strange.to_vec();
     reports.push(ended(key, "", "", 1));
     session.report_all(reports).await;
-    wait_for("the end", async || match group.run_state("one-1").await {
+    wait_for_async("the end", DEADLINE, async || match group.run_state("one-1").await {
         state if state == "succeeded" => Ok(()),
         state => Err(state),
     })

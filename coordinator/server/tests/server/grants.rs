@@ -9,11 +9,12 @@ use runyard_proto::v1::{
     AuditRequest, FindMissingRequest, LocateChunksRequest, LogsRequest, PackStatusRequest,
     PutChunksRequest, ReadChunksRequest, SetEligibilityRequest, SubmitRequest, UploadPackRequest,
 };
+use runyard_testkit::wait_for_async;
 use runyard_transport::{AgentIdentity, ClusterTarget};
 use runyard_types::{Digest, ProjectName};
 use tonic::{Code, Status};
 
-use crate::common::{Group, Session, hello, report, wait_for};
+use crate::common::{DEADLINE, Group, Session, hello, report};
 
 const KEY: &str = "one-1/a.1:0";
 const LOG: &[u8] = b"the model's name is a secret\n";
@@ -134,7 +135,7 @@ async fn a15_agent_can_access_only_blobs_logs_and_workers_of_its_own_tasks() {
     // It can neither read nor write the other node's log.
     let refused = group.agent(&stranger).seal(seal("default", &log)).await.expect_err("not its");
     assert_eq!(refused.code(), Code::PermissionDenied, "{refused:?}");
-    wait_for("a note of it", async || {
+    wait_for_async("a note of it", DEADLINE, async || {
         let (user, call) = ("node node-2".to_owned(), "Agent/Seal".to_owned());
         let asked = AuditRequest { user, call, result: "refused".into(), ..Default::default() };
         group.noted(asked).await.pop().ok_or_else(|| "nothing".to_owned())

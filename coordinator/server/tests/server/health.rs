@@ -5,8 +5,9 @@ use runyard_proto::agent::{
     HeartbeatRequest, Hello, NodeHealth, Phase, Result as WorkerResult, WorkerReport,
 };
 use runyard_proto::v1::{FinalizeRequest, SetEligibilityRequest, SubmitRequest, WhyRequest};
+use runyard_testkit::wait_for_async;
 
-use crate::common::{Group, Session, hello, report, wait_for};
+use crate::common::{DEADLINE, Group, Session, hello, report};
 
 const FULL: &str = "its disk is full: 3 MB free, 256 MB needed in /var/lib/runyard";
 
@@ -49,7 +50,7 @@ async fn f34_a_node_whose_disk_is_full_takes_no_new_work_until_there_is_room() {
     let greeting = Hello { health: Some(health(FULL)), ..hello("node-1", 1, 1) };
     let mut session = Session::open(group.agent(&identity), greeting).await.expect("open");
     submit(&group).await;
-    wait_for("the reason in words", async || match why(&group).await {
+    wait_for_async("the reason in words", DEADLINE, async || match why(&group).await {
         told if told.contains(&format!("not accepting work ({FULL})")) => Ok(()),
         told => Err(told),
     })
@@ -61,7 +62,7 @@ async fn f34_a_node_whose_disk_is_full_takes_no_new_work_until_there_is_room() {
     // An operator's cordon stays in force when the disk recovers.
     set(&group, "cordoned").await;
     session.health(health("")).await;
-    wait_for("the disk to have room", async || match group.node("node-1").await {
+    wait_for_async("the disk to have room", DEADLINE, async || match group.node("node-1").await {
         told if told.health == "ok" => Ok(()),
         told => Err(told.health),
     })
@@ -74,9 +75,11 @@ async fn f34_a_node_whose_disk_is_full_takes_no_new_work_until_there_is_room() {
     session.report(report(&set.workers[0].key, Phase::Running)).await;
     session.desired(|set| set.workers.iter().any(|worker| worker.started)).await;
     session.health(health(FULL)).await;
-    wait_for("the disk to be full again", async || match group.node("node-1").await {
-        told if told.health == FULL => Ok(()),
-        told => Err(told.health),
+    wait_for_async("the disk to be full again", DEADLINE, async || {
+        match group.node("node-1").await {
+            told if told.health == FULL => Ok(()),
+            told => Err(told.health),
+        }
     })
     .await;
     assert_eq!(group.node("node-1").await.workers, [set.workers[0].key.clone()]);
@@ -105,7 +108,7 @@ async fn worker_on_terminating_node_is_evicted_and_retried_elsewhere() {
     let left = WorkerReport { result: Some(left), ..report(&key, Phase::Released) };
     session.report(left).await;
     session.desired(|set| set.workers.is_empty()).await;
-    wait_for("the reason in words", async || match why(&group).await {
+    wait_for_async("the reason in words", DEADLINE, async || match why(&group).await {
         told if told.contains("not accepting work (its pod was told to end)") => Ok(()),
         told => Err(told),
     })
@@ -149,9 +152,11 @@ async fn a40_outdated_agent_finishes_running_work_but_gets_no_new_work() {
         assert!(told.health.contains(part), "`{part}` is missing in {}", told.health);
     }
     submit(&group).await;
-    wait_for("the reason in words", async || match why_not(&group, "one-2").await {
-        told if told.contains("runyard agent upgrade") => Ok(()),
-        told => Err(told),
+    wait_for_async("the reason in words", DEADLINE, async || {
+        match why_not(&group, "one-2").await {
+            told if told.contains("runyard agent upgrade") => Ok(()),
+            told => Err(told),
+        }
     })
     .await;
     // Reconnecting with the same version changes nothing, and running work continues.

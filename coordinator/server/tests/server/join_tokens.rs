@@ -8,11 +8,12 @@ use runyard_proto::v1::{
     CreateTokenRequest, Device, Event, ListTokensRequest, NodeBinding, RevokeTokenRequest,
 };
 use runyard_state::STATE_VERSION;
+use runyard_testkit::wait_for_async;
 use runyard_transport::token::JoinToken;
 use runyard_transport::{AgentKey, RequestKey};
 use tonic::{Code, Status};
 
-use crate::common::{Group, Session, hello, wait_for};
+use crate::common::{DEADLINE, Group, Session, hello};
 
 async fn join(
     group: &Group,
@@ -45,7 +46,7 @@ async fn alarms(group: &Group, token: &JoinToken) -> Vec<Event> {
 }
 
 async fn alarm(group: &Group, token: &JoinToken) -> Event {
-    wait_for("the alarm", async || {
+    wait_for_async("the alarm", DEADLINE, async || {
         alarms(group, token).await.pop().ok_or_else(|| "no event".to_owned())
     })
     .await
@@ -135,7 +136,7 @@ async fn a17_join_token_binding_overrides_agent_reported_attributes() {
 async fn a18_peer_join_token_allows_retry_by_same_peer_and_raises_alarm_for_others() {
     let group = Group::start_first().await;
     // The coordinator becomes the leader shortly after it starts listening.
-    let token: JoinToken = wait_for("a token", async || {
+    let token: JoinToken = wait_for_async("a token", DEADLINE, async || {
         let request = CreateTokenRequest { kind: "peer".into(), ..CreateTokenRequest::default() };
         let made = group.fleet(&group.admin).create_token(request).await;
         made.map(|made| made.into_inner().token).map_err(|status| status.to_string())

@@ -1,18 +1,17 @@
 //! F34: a log that its agent no longer has is closed with a marker for the gap.
 
-use std::time::Duration;
-
 use runyard_blobs::RemoteStore;
 use runyard_blobs::segment::{SegmentRecord, SegmentWriter};
 use runyard_proto::agent::{
     Channel, Exit, Phase, Result as WorkerResult, SealRequest, WorkerReport,
 };
 use runyard_proto::v1::{GetRunRequest, LogRecord, LogsRequest, RemoveNodeRequest, SubmitRequest};
+use runyard_testkit::wait_for_async;
 use runyard_transport::{AgentIdentity, ClusterTarget};
 use runyard_types::ProjectName;
 use tokio_stream::StreamExt;
 
-use crate::common::{Group, Session, hello, report, wait_for};
+use crate::common::{DEADLINE, Group, Session, hello, report};
 
 const KEY: &str = "one-1/a.1:0";
 /// The part of the log that was sealed before the loss.
@@ -45,7 +44,7 @@ async fn ended(group: &Group, identity: &AgentIdentity, exit: Option<Exit>) {
             ..report(KEY, Phase::Released)
         })
         .await;
-    wait_for("the end of the run", async || match state(group).await {
+    wait_for_async("the end of the run", DEADLINE, async || match state(group).await {
         (run, logs) if run == "failed" && logs == "sealing" => Ok(()),
         other => Err(format!("{other:?}")),
     })
@@ -82,7 +81,7 @@ async fn state(group: &Group) -> (String, String) {
 }
 
 async fn sealed(group: &Group) -> Vec<LogRecord> {
-    wait_for("the log to be sealed", async || match state(group).await {
+    wait_for_async("the log to be sealed", DEADLINE, async || match state(group).await {
         (_, logs) if logs == "sealed" => Ok(()),
         other => Err(format!("{other:?}")),
     })
@@ -96,8 +95,8 @@ fn exit() -> Exit {
     Exit { code: Some(1), ..Exit::default() }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn f34_log_lost_by_agent_is_sealed_with_gap_of_known_length() {
+/// Returns a cluster whose agent still has the rest of the log, and the open sessions.
+async fn with_returned_agent() -> (Group, AgentIdentity, [Session; 2]) {
     let group = Group::start().await;
     let identity = group.join("node-1").await;
     ended(&group, &identity, Some(exit())).await;
@@ -106,10 +105,14 @@ async fn f34_log_lost_by_agent_is_sealed_with_gap_of_known_length() {
     let mut keeps = hello("node-1", 1, 3);
     keeps.workers = vec![report(KEY, Phase::Publishing)];
     let kept = Session::open(group.agent(&identity), keeps).await.expect("open");
-    // Wait longer than a session must last before logs are given up.
-    tokio::time::sleep(Duration::from_millis(5_500)).await;
-    assert_eq!(state(&group).await.1, "sealing", "its spool may hold the rest");
-    drop((copy, kept));
+    (group, identity, [copy, kept])
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn f34_log_lost_by_agent_is_sealed_with_gap_of_known_length() {
+    let (intact, _, intact_sessions) = with_returned_agent().await;
+    let (group, identity, sessions) = with_returned_agent().await;
+    drop(sessions);
     // The agent's directory was wiped, so its hello lists no workers.
     let _wiped = Session::open(group.agent(&identity), hello("node-1", 4, 4)).await.expect("open");
     let records = sealed(&group).await;
@@ -118,6 +121,11 @@ async fn f34_log_lost_by_agent_is_sealed_with_gap_of_known_length() {
     let head = HEAD.len() as u64;
     let expected = [(0, HEAD.len(), 0, false), (head, 0, END - head, false), (END, 0, 0, true)];
     assert_eq!(shown, expected);
+
+    // The other cluster's sessions are older, so they too have lasted long enough to give up a log.
+    assert_eq!(state(&intact).await.1, "sealing", "its spool may hold the rest");
+    drop(intact_sessions);
+    intact.stop().await;
     group.stop().await;
 }
 

@@ -7,10 +7,11 @@ use std::time::Duration;
 use runyard_consensus::{OsDisk, RaftConfig, RestoreError, SnapshotSerializer, StateMachine};
 use runyard_server::{ServerConfig, init, start};
 use runyard_state::{Command, Entry, EntryTimestamp, STATE_VERSION, SetVersion};
+use runyard_testkit::scaled_timeout;
 use runyard_types::encode;
 use tokio_util::sync::CancellationToken;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A state machine that collects all entries as raw bytes.
 #[derive(Default)]
@@ -40,11 +41,11 @@ fn append(dir: &Path, entries: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let all = Entries::default();
     let seen = Arc::clone(&all.0);
     let handle = runyard_consensus::start(config, Arc::new(OsDisk), all).expect("started");
-    assert!(handle.wait_ready(PATIENCE));
+    assert!(handle.wait_ready(scaled_timeout(TIMEOUT)));
     for entry in entries {
         let (said, heard) = std::sync::mpsc::channel();
         handle.propose(entry.clone(), Box::new(move |reply| said.send(reply).expect("heard")));
-        heard.recv_timeout(PATIENCE).expect("answered").expect("taken");
+        heard.recv_timeout(scaled_timeout(TIMEOUT)).expect("answered").expect("taken");
     }
     handle.shutdown();
     let seen = seen.lock().expect("no panic");

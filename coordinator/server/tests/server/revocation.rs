@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use runyard_proto::v1::{
     Event, EventsRequest, LogRecord, LogsRequest, RevokeTokenRequest, StatusRequest, SubmitRequest,
 };
+use runyard_testkit::{scaled_timeout, wait_for_async};
 use runyard_transport::token::UserToken;
 use tokio_stream::StreamExt;
 use tonic::{Code, Status, Streaming};
@@ -22,7 +23,7 @@ async fn end<T>(stream: &mut Streaming<T>) -> Status {
             }
         }
     };
-    tokio::time::timeout(DEADLINE, wait).await.expect("the stream is open still")
+    tokio::time::timeout(scaled_timeout(DEADLINE), wait).await.expect("the stream is open still")
 }
 
 async fn open(
@@ -50,7 +51,7 @@ async fn a23_a_revoked_token_ends_its_open_streams() {
     let (mut events, mut logs) = open(&group, &token).await.expect("opened");
     let (mut others, _logs) = open(&group, &group.admin).await.expect("opened");
     // Stay open for longer than the recheck interval, to show that it is the revocation that ends
-    // the streams.
+    // the streams. Elapsed time is the input here.
     let quiet = tokio::time::timeout(Duration::from_millis(1_200), logs.next()).await;
     assert!(quiet.is_err(), "{quiet:?}");
 
@@ -71,7 +72,7 @@ async fn a23_a_revoked_token_ends_its_open_streams() {
         }
         panic!("the admin's stream ended");
     };
-    tokio::time::timeout(DEADLINE, revoked).await.expect("the event comes");
+    tokio::time::timeout(scaled_timeout(DEADLINE), revoked).await.expect("the event comes");
     group.stop().await;
 }
 
@@ -104,8 +105,8 @@ async fn a23_a_token_that_expires_ends_its_open_streams() {
 async fn a23_token_revocation_aborts_upload_in_progress() {
     use runyard_blobs::Chunk;
     use runyard_blobs::pack::PackBuilder;
-    use runyard_proto::v1::UploadPackRequest;
     use runyard_proto::v1::blobs_client::BlobsClient;
+    use runyard_proto::v1::{PackStatusRequest, UploadPackRequest};
     use runyard_transport::AuthInterceptor;
     use tokio_stream::wrappers::ReceiverStream;
 
@@ -123,17 +124,29 @@ async fn a23_token_revocation_aborts_upload_in_progress() {
         index: pack.index,
         data: pack.buffers[0].clone(),
     };
+    let status = PackStatusRequest {
+        project: first.project.clone(),
+        pack: first.pack.clone(),
+        beside: false,
+    };
     send.send(first).await.expect("room");
     let mut blobs =
         BlobsClient::with_interceptor(group.anybody().lazy_channel(), AuthInterceptor::new(&token));
+    let mut observer = blobs.clone();
     let upload = runyard_transport::task::spawn("upload", async move {
         blobs.upload_pack(ReceiverStream::new(receive)).await
     });
-    tokio::time::sleep(Duration::from_millis(700)).await;
+    wait_for_async("the upload to start", DEADLINE, async || {
+        let status = observer.pack_status(status.clone()).await.expect("a status").into_inner();
+        if status.received_bytes > 0 { Ok(()) } else { Err(format!("{status:?}")) }
+    })
+    .await;
     assert!(!upload.is_finished(), "it waits for more");
     let request = RevokeTokenRequest { id: token.id.as_str().into(), ..Default::default() };
     group.fleet(&group.admin).revoke_token(request).await.expect("revoked");
-    let cut = tokio::time::timeout(DEADLINE, upload).await.expect("it is under way still");
+    let cut = tokio::time::timeout(scaled_timeout(DEADLINE), upload)
+        .await
+        .expect("it is under way still");
     let status = cut.expect("no panic").expect_err("cut");
     assert_eq!(status.code(), Code::Unauthenticated, "{status:?}");
     group.stop().await;

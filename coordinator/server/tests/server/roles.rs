@@ -7,12 +7,13 @@ use runyard_proto::v1::{
     ListNodesRequest, ListRunsRequest, ListUsersRequest, RetryRequest, RevokeTokenRequest,
     RollbackRequest, SetUserRequest, StatusRequest, SubmitRequest,
 };
+use runyard_testkit::{scaled_timeout, wait_for_async};
 use runyard_transport::AuthInterceptor;
 use runyard_transport::token::UserToken;
 use tokio_stream::StreamExt as _;
 use tonic::{Code, Status};
 
-use crate::common::{DEADLINE, Group, Session, hello, report, wait_for};
+use crate::common::{DEADLINE, Group, Session, hello, report};
 
 const PLAIN: &str = "version: 1\nname: one\nstages:\n  a: { run: 'true', cache: false }\n";
 const DEPLOYS: &str = "version: 1\nname: two\nstages:\n  a: { run: 'true' }\n  serve:\n    deploy: { name: digits, model: digits@1, run: x }\n    needs: a\n";
@@ -98,7 +99,7 @@ async fn a24_deploy_permission_is_rechecked_when_stage_starts() {
     let ended = report(&set.workers[0].key, Phase::Released);
     session.report(WorkerReport { exit: Some(exit), result: Some(result), ..ended }).await;
     let why = async |expected: &str| {
-        wait_for("the deploy stage to fail", async || {
+        wait_for_async("the deploy stage to fail", DEADLINE, async || {
             let request = GetRunRequest { project: String::new(), run: run.clone() };
             let now = group.runs(&group.admin).get(request).await.expect("the run").into_inner();
             let stage = now.stages.iter().find(|stage| stage.name == "serve").expect("a stage");
@@ -145,7 +146,8 @@ async fn a23_role_removal_closes_open_streams() {
                 }
             }
         };
-        let status = tokio::time::timeout(DEADLINE, end).await.expect("it is open still");
+        let status =
+            tokio::time::timeout(scaled_timeout(DEADLINE), end).await.expect("it is open still");
         assert_eq!(status.code(), code, "{status:?}");
     }
     group.stop().await;
@@ -174,9 +176,11 @@ async fn a22_project_scoped_user_sees_nothing_of_other_projects() {
         ..NodeHealth::default()
     };
     session.health(health).await;
-    wait_for("who has the most of the disk", async || match nodes(&group.admin).await.remove(0) {
-        node if node.health.contains("by one-1/a.1:0") => Ok(()),
-        node => Err(node.health),
+    wait_for_async("who has the most of the disk", DEADLINE, async || {
+        match nodes(&group.admin).await.remove(0) {
+            node if node.health.contains("by one-1/a.1:0") => Ok(()),
+            node => Err(node.health),
+        }
     })
     .await;
     assert_eq!(nodes(&bob).await[0].health, "its disk is full");
@@ -246,7 +250,7 @@ async fn changes_and_denials_are_audited_with_user_address_and_subject() {
         call: call.into(),
         ..Default::default()
     };
-    let refused = wait_for("the refusal", async || {
+    let refused = wait_for_async("the refusal", DEADLINE, async || {
         group.noted(of("bob", "")).await.into_iter().next().ok_or_else(|| "nothing".to_owned())
     })
     .await;
@@ -261,9 +265,11 @@ async fn changes_and_denials_are_audited_with_user_address_and_subject() {
     assert_eq!(refused.token, bob.id.as_str());
     assert!(refused.message.contains("requires the operator role"), "{refused:?}");
     assert_eq!(group.noted(of("bob", "")).await.len(), 1, "the others are counted");
-    let changes = wait_for("the changes", async || match group.noted(of("admin", "user")).await {
-        found if found.len() == 1 => Ok(found),
-        found => Err(format!("{found:?}")),
+    let changes = wait_for_async("the changes", DEADLINE, async || {
+        match group.noted(of("admin", "user")).await {
+            found if found.len() == 1 => Ok(found),
+            found => Err(format!("{found:?}")),
+        }
     })
     .await;
     assert_eq!((changes[0].call.as_str(), changes[0].subject.as_str()), ("Fleet/SetUser", "bob"));

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use runyard_proto::agent::{Exit, Phase, Result as WorkerResult, WorkerReport};
 use runyard_proto::v1::{GetRunRequest, Run, SubmitRequest};
+use runyard_testkit::wait_for_async;
 use tonic::{Code, Status};
 
-use crate::common::{Group, Session, hello, report, wait_for};
+use crate::common::{DEADLINE, Group, Session, hello, report};
 
 fn submission(pipeline: &str) -> SubmitRequest {
     SubmitRequest {
@@ -27,7 +28,7 @@ async fn run(group: &Group, name: &str) -> Run {
 }
 
 async fn wait_state(group: &Group, name: &str, state: &str) {
-    wait_for("the end of the run", async || match run(group, name).await.state {
+    wait_for_async("the end of the run", DEADLINE, async || match run(group, name).await.state {
         now if now == state => Ok(()),
         now => Err(now),
     })
@@ -60,7 +61,7 @@ async fn oversized_result_fails_attempt_with_explanation() {
     let task = run(&group, &name).await.stages[0].tasks[0].clone();
     assert!(task.reason.contains("the task's values ($RUNYARD_OUTPUT): 20971"), "{}", task.reason);
     // The worker's resources are released.
-    wait_for("the release", async || match group.node("node-1").await.workers {
+    wait_for_async("the release", DEADLINE, async || match group.node("node-1").await.workers {
         workers if workers.is_empty() => Ok(()),
         workers => Err(format!("{workers:?}")),
     })

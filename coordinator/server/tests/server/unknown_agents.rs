@@ -2,14 +2,15 @@
 
 use runyard_proto::agent::{Hello, Phase};
 use runyard_proto::v1::{RemoveNodeRequest, StopOrphanRequest};
+use runyard_testkit::wait_for_async;
 use tonic::Code;
 
-use crate::common::{Group, Session, hello, report, wait_for};
+use crate::common::{DEADLINE, Group, Session, hello, report};
 
 const ORPHAN: &str = "old-3/train.1:0";
 
 async fn wait_orphans(group: &Group, expected: &[&str]) {
-    wait_for("the orphans", async || match group.node("node-1").await.orphans {
+    wait_for_async("the orphans", DEADLINE, async || match group.node("node-1").await.orphans {
         orphans if orphans == expected => Ok(()),
         orphans => Err(format!("{orphans:?}")),
     })

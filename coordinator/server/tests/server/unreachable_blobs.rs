@@ -6,10 +6,11 @@ use std::path::Path;
 use runyard_proto::v1::fleet_client::FleetClient;
 use runyard_proto::v1::{AddPeerRequest, StatusRequest, StatusResponse, TransferLeaderRequest};
 use runyard_server::{ServerConfig, enter, start};
+use runyard_testkit::wait_for_async;
 use runyard_transport::{AuthInterceptor, ClusterTarget, TrustAnchor};
 use tokio_util::sync::CancellationToken;
 
-use crate::common::{Authed, Group, wait_for};
+use crate::common::{Authed, DEADLINE, Group};
 
 async fn status(fleet: &FleetClient<Authed>) -> Result<StatusResponse, String> {
     let answer = fleet.clone().status(StatusRequest {}).await;
@@ -18,7 +19,7 @@ async fn status(fleet: &FleetClient<Authed>) -> Result<StatusResponse, String> {
 
 /// Waits until `peer` responds as the leader of `term` or a later term.
 async fn leads(fleet: &FleetClient<Authed>, peer: u64, term: u64) -> StatusResponse {
-    wait_for("another leader", async || match status(fleet).await? {
+    wait_for_async("another leader", DEADLINE, async || match status(fleet).await? {
         status if status.peer == peer && status.term >= term => Ok(status),
         status => Err(format!("{status:?}")),
     })
@@ -41,7 +42,7 @@ async fn f12_leader_without_blob_directory_transfers_leadership() {
     let (shared, moved) = (first.dir().join("shared"), first.dir().join("moved"));
     point(&blobs, &shared);
     let fleet = first.fleet(&first.admin);
-    wait_for("the first one to lead", async || status(&fleet).await).await;
+    wait_for_async("the first one to lead", DEADLINE, async || status(&fleet).await).await;
     // Use exactly two voters, so that the next leader is certain.
     let add = AddPeerRequest { host: "b".into(), two: true };
     let made = fleet.clone().add_peer(add).await.expect("a way in").into_inner();
@@ -62,7 +63,7 @@ async fn f12_leader_without_blob_directory_transfers_leadership() {
     let second = start(config, stop.clone()).await.expect("starts");
     let trust = TrustAnchor::Ca(first.ca.certificate().clone());
     let target = ClusterTarget::for_user(&[second.address.to_string()], trust).expect("a target");
-    wait_for("the second one to vote", async || {
+    wait_for_async("the second one to vote", DEADLINE, async || {
         let status = status(&fleet).await?;
         let votes = status.peers.iter().filter(|peer| peer.role == "voter").count() == 1;
         if votes { Ok(()) } else { Err(format!("{:?}", status.peers)) }

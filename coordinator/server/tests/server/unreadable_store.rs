@@ -2,16 +2,16 @@
 //! delay.
 
 use std::path::Path;
-use std::time::Duration;
 
 use runyard_blobs::{RelPath, RemoteStore, Uploader};
 use runyard_proto::agent::{Exit, Phase, Result as WorkerResult, WorkerReport};
 use runyard_proto::v1::{Output, SubmitRequest};
+use runyard_testkit::wait_for_async;
 use runyard_transport::ClusterTarget;
 use runyard_types::ProjectName;
 use tonic::Code;
 
-use crate::common::{Group, Session, hello, report, wait_for};
+use crate::common::{DEADLINE, Group, Session, hello, report};
 
 const KEY: &str = "one-1/a.1:0";
 
@@ -84,11 +84,19 @@ async fn f41_transient_disk_failure_loses_no_result_or_upload() {
     let refused = group.runs(&group.admin).submit(submission(&tree.root.to_string())).await;
     let refused = refused.expect_err("the store cannot say");
     assert_eq!(refused.code(), Code::Unavailable, "{refused:?}");
-    // Long enough for the report to be ingested, and then retried by the liveness monitor.
-    tokio::time::sleep(Duration::from_millis(1_500)).await;
+    // The liveness controller retries the report in each pass, also while it waits for this node.
+    let other = group.agent(&group.join("node-2").await);
+    drop(Session::open(other, hello("node-2", 1, 1)).await.expect("open"));
+    wait_for_async("node-2 to be unreachable", DEADLINE, async || {
+        match group.node("node-2").await.liveness {
+            liveness if liveness == "ready" => Err(liveness),
+            _ => Ok(()),
+        }
+    })
+    .await;
     assert_eq!(group.run_state("one-1").await, "running");
     show(&packs);
-    wait_for("the end of the run", async || match group.run_state("one-1").await {
+    wait_for_async("the end of the run", DEADLINE, async || match group.run_state("one-1").await {
         state if state == "succeeded" => Ok(()),
         other => Err(other),
     })

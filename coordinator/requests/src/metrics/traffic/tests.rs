@@ -6,6 +6,7 @@ use runyard_support::wall_ms;
 use runyard_test_peer::BarePeer;
 use runyard_test_state::StateFixture;
 use runyard_test_state::deployments::{gateway_report, serving_fixture};
+use runyard_testkit::scaled_timeout;
 use runyard_types::ProjectName;
 use tokio_util::sync::CancellationToken;
 
@@ -110,7 +111,9 @@ async fn next_term_continues_the_stored_history() {
         stop.cancel();
     };
     let both = async { tokio::join!(term, traffic) };
-    tokio::time::timeout(std::time::Duration::from_secs(60), both).await.expect("it is loaded");
+    tokio::time::timeout(scaled_timeout(std::time::Duration::from_secs(60)), both)
+        .await
+        .expect("it is loaded");
 
     let stored = history_file::load(store).expect("it is read");
     assert_eq!(stored.iter().map(|sample| sample.counts.requests).collect::<Vec<_>>(), [7]);

@@ -126,6 +126,7 @@ async fn store_copy(
 #[cfg(test)]
 mod tests {
     use runyard_state::entity::Token;
+    use runyard_testkit::scaled_timeout;
     use tokio::sync::Semaphore;
 
     use super::*;
@@ -144,7 +145,8 @@ mod tests {
         let place = Arc::clone(&places).try_acquire_owned().expect("it is free");
         let mut parts =
             save(stage.ctx.clone(), view, 0, place, Err(Status::unavailable("no hold")));
-        let free = tokio::time::timeout(Duration::from_secs(60), places.acquire()).await;
+        let free =
+            tokio::time::timeout(scaled_timeout(Duration::from_secs(60)), places.acquire()).await;
         drop(free.expect("the next one can have it"));
         let mut last = None;
         while let Some(part) = parts.recv().await {

@@ -181,17 +181,15 @@ async fn cached_task_waits_for_its_producers_upload_or_says_that_it_is_missing()
     };
 
     let note = "the series of t-1/train lack their last points, which its node has not uploaded";
-    assert_eq!(metrics("t-2").await.notes, [note]);
-    for item in compare(&server, targets(&["t-1", "t-2"])).await {
-        assert_eq!(item.notes, [note]);
-    }
-
+    // These requests start last. When they are answered, the others have had time to answer too early.
     let late_upload = async {
-        tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+        assert_eq!(metrics("t-2").await.notes, [note]);
+        for item in compare(&server, targets(&["t-1", "t-2"])).await {
+            assert_eq!(item.notes, [note]);
+        }
         server.propose(upload).await;
     };
-    let (response, items, ()) =
-        tokio::join!(metrics("t-4"), compare(&server, targets(&["t-3", "t-4"])), late_upload);
+    let (response, items, ()) = tokio::join!(biased; metrics("t-4"), compare(&server, targets(&["t-3", "t-4"])), late_upload);
     assert_eq!((response.series[0].points.len(), response.notes.len()), (POINTS as usize, 0));
     for item in items {
         assert_eq!((item.curves[0].count, item.notes.len()), (POINTS as u64, 0));

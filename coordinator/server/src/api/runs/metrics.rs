@@ -260,11 +260,15 @@ mod tests {
     async fn f12_partitioned_coordinator_rejects_metrics_and_plan_requests() {
         let (ctx, _dir) = coordinator(vec![PeerId(1), PeerId(2)]).await;
         let request = MetricsRequest { target: "digits-1".into(), ..Default::default() };
-        let refused = metrics(&ctx, request).await.expect_err("others may know the run");
-        assert_eq!(refused.code(), tonic::Code::Unavailable, "{refused}");
+        let metrics = metrics(&ctx, request);
         let pipeline = "version: 1\nname: one\nstages:\n  a: { run: 'true' }\n".to_owned();
         let request = SubmitRequest { pipeline, ..Default::default() };
-        let refused = plan(&ctx, request).await.expect_err("others may have run it");
-        assert_eq!(refused.code(), tonic::Code::Unavailable, "{refused}");
+        let (metrics, plan) = tokio::join!(metrics, plan(&ctx, request));
+        for refused in [
+            metrics.expect_err("others may know the run"),
+            plan.expect_err("others may have run it"),
+        ] {
+            assert_eq!(refused.code(), tonic::Code::Unavailable, "{refused}");
+        }
     }
 }

@@ -13,6 +13,7 @@ use runyard_state::{
 };
 use runyard_test_forge::{MockForge, MockKind, MockPullRequest, WebhookReceiver};
 use runyard_test_state::{StateFixture, submission, task};
+use runyard_testkit::wait_for_async;
 use runyard_types::{Cause, DurationMs, ProjectName, Uid};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -53,12 +54,8 @@ async fn set_secret(server: &TestServer, name: &str, value: &str) {
 }
 
 async fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    let waiting = async {
-        while !condition() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(25), waiting).await.expect(what);
+    let poll = async || condition().then_some(()).ok_or_else(|| "not yet".to_owned());
+    wait_for_async(what, Duration::from_secs(25), poll).await;
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use runyard_mlflow::JSON_BYTES_MAX;
 use runyard_mlflow::policy::MLFLOW_CALLS;
 use runyard_requests::audit::{self, AuditQuery};
+use runyard_testkit::scaled_timeout;
 
 use super::TestClient::{Admin, Stage, Token};
 use super::*;
@@ -107,7 +108,8 @@ async fn changes_and_refusals_are_audited_but_values_are_not() {
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
     };
-    let records = tokio::time::timeout(std::time::Duration::from_secs(60), read).await;
+    let records =
+        tokio::time::timeout(scaled_timeout(std::time::Duration::from_secs(60)), read).await;
     let expected = [
         format!("stage digits-1/train.1: POST mlflow/runs/create {run}: ok"),
         format!("stage digits-2/train.1: POST mlflow/runs/set-tag {run}: refused"),

@@ -6,6 +6,7 @@ mod non_users;
 mod revocation;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
 use axum::Router;
 use axum::body::Body;
@@ -31,20 +32,19 @@ use crate::web;
 const OWN: &str = "vision";
 const OTHER: &str = "speech";
 
-fn pool() -> DescriptorPool {
-    DescriptorPool::decode(runyard_proto::descriptor_set()).expect("descriptors")
-}
+static DESCRIPTORS: LazyLock<DescriptorPool> =
+    LazyLock::new(|| DescriptorPool::decode(runyard_proto::descriptor_set()).expect("descriptors"));
 
 fn method(rule: &RpcPolicy) -> MethodDescriptor {
     let (service, name) = rule.path[1..].split_once('/').expect("a path of gRPC");
-    let service = pool().get_service_by_name(service).expect("a service");
+    let service = DESCRIPTORS.get_service_by_name(service).expect("a service");
     let found = service.methods().find(|method| method.name() == name);
     found.unwrap_or_else(|| panic!("{} is no method", rule.path))
 }
 
 #[tokio::test]
 async fn a21_access_rules_map_one_to_one_to_rpcs_and_routes() {
-    let methods: BTreeSet<String> = pool()
+    let methods: BTreeSet<String> = DESCRIPTORS
         .services()
         .flat_map(|service| service.methods().collect::<Vec<_>>())
         .map(|method| format!("/{}/{}", method.parent_service().full_name(), method.name()))

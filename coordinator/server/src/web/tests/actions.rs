@@ -95,7 +95,7 @@ async fn actions_need_their_role_and_are_audited_once_under_their_own_name() {
     let cancel = json!({ "run": run, "reason": "typo" });
     assert_eq!(browser.rpc("Runs/Cancel", &browser.server.token, &cancel).await.status, 200);
     expected.push("Runs/Cancel ada ok".to_owned());
-    let records = browser.audit().await;
+    let records = browser.server.audit_records().await;
     let found = records.iter().map(|it| format!("{} {} {}", it.call, it.user, it.result));
     assert_eq!(found.collect::<Vec<_>>(), expected);
     let last = records.last().expect("a record");
@@ -161,7 +161,7 @@ async fn login_code_works_once_with_the_rights_of_its_token() {
         let answer = browser.post("/login", "", &body).await;
         assert_eq!((answer.status, answer.header("set-cookie")), (status, ""), "{body}");
     }
-    let first = browser.audit().await.swap_remove(0);
+    let first = browser.server.audit_records().await.swap_remove(0);
     assert_eq!([first.call, first.user, first.result], ["/login", "bob", "ok"]);
     let mut statuses = Vec::new();
     for guess in 0..100 {

@@ -2,7 +2,6 @@
 
 use axum::Router;
 use axum::http::request::Builder;
-use runyard_requests::audit::{self, AuditQuery, AuditRecord};
 use runyard_state::entity::Role;
 use runyard_state::{Command, Grant, IssueToken, SetUser};
 use runyard_transport::token::UserToken;
@@ -73,28 +72,5 @@ impl TestBrowser {
 
     pub(super) async fn rpc(&self, method: &str, token: &str, body: &Value) -> TestResponse {
         self.post(&format!("/api/v1/rpc/{method}"), token, body).await
-    }
-
-    /// Returns all audit records so far.
-    pub(super) async fn audit(&self) -> Vec<AuditRecord> {
-        // Records are written in order, so once this marker appears all earlier ones have too.
-        let (log, marker) = (&self.server.ctx.audit, ulid::Ulid::generate().to_string());
-        let (call, result) = ("mark".to_owned(), "ok".to_owned());
-        log.record(AuditRecord { call, result, subject: marker.clone(), ..AuditRecord::default() });
-        let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
-        loop {
-            let mut found = Vec::new();
-            let read = audit::read(log.dir(), &AuditQuery::default(), |record| {
-                found.push(record);
-                true
-            });
-            read.expect("it reads");
-            if found.iter().any(|record| record.subject == marker) {
-                found.retain(|record| record.call != "mark");
-                return found;
-            }
-            assert!(tokio::time::Instant::now() < deadline, "{found:?}");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use axum::response::sse::Event;
+use runyard_testkit::scaled_timeout;
 use runyard_web::sse::respond;
 use tokio::sync::mpsc;
 use tonic::Status;
@@ -22,7 +23,7 @@ async fn a23_token_revocation_closes_stalled_sse_stream() {
     let answer = respond(&stage.ctx.replicated, stage.pass(), Box::pin(source), show);
     let answer = answer.expect("it is open");
     stage.revoke().await;
-    let end = tokio::time::timeout(Duration::from_secs(60), is_open.recv()).await;
+    let end = tokio::time::timeout(scaled_timeout(Duration::from_secs(60)), is_open.recv()).await;
     assert_eq!(end.expect("the stream is open still"), None);
     drop(answer);
 }

@@ -6,44 +6,13 @@ use runyard_proto::agent::JoinRequest;
 use runyard_proto::v1::{
     CreateTokenRequest, CreateTokenResponse, RevokeTokenRequest, SetUserRequest, User,
 };
-use runyard_requests::audit::{self, AuditQuery, AuditRecord};
+use runyard_testkit::within;
 
 use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl AccessFixture {
-    /// Returns all audit records so far.
-    async fn noted(&self) -> Vec<AuditRecord> {
-        let audit = &self.stage.ctx.audit;
-        // Records are written in order, so once this marker appears all earlier ones have too.
-        let request = ulid::Ulid::generate().to_string();
-        let (call, result) = ("mark".to_owned(), "ok".to_owned());
-        let subject = request.clone();
-        audit.record(AuditRecord {
-            request: request.clone(),
-            call,
-            result,
-            subject,
-            ..AuditRecord::default()
-        });
-        let deadline = tokio::time::Instant::now() + TIMEOUT;
-        loop {
-            let mut found = Vec::new();
-            let read = audit::read(audit.dir(), &AuditQuery::default(), |record| {
-                found.push(record);
-                true
-            });
-            read.expect("it is read");
-            if found.iter().any(|record| record.request == request) {
-                found.retain(|record| record.call != "mark");
-                return found;
-            }
-            assert!(tokio::time::Instant::now() < deadline, "{found:?}");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    }
-
     /// Sends a unary request that must succeed, and returns its response.
     async fn ask<T: prost::Message + Default>(
         &self,
@@ -67,7 +36,7 @@ async fn repeated_unauthenticated_failures_yield_one_audit_record() {
         let answer = world.send("/runyard.agent.v1.Enrol/Join", &join, None, None).await;
         assert_eq!(code(&answer), Code::InvalidArgument);
     }
-    let noted = world.noted().await;
+    let noted = world.stage.audit_records().await;
     assert_eq!(noted.len(), 1, "{noted:?}");
     assert_eq!((noted[0].call.as_str(), noted[0].result.as_str()), ("Enrol/Join", "failed"));
 }
@@ -76,15 +45,22 @@ async fn repeated_unauthenticated_failures_yield_one_audit_record() {
 async fn request_abandoned_before_authorization_is_not_audited() {
     let world = AccessFixture::new().await;
     let token = world.token(None, "").await;
-    let never = tokio_stream::pending::<Result<Vec<u8>, std::io::Error>>();
+    let (reading, is_reading) = tokio::sync::oneshot::channel();
+    let never = futures::stream::once(async move {
+        reading.send(()).expect("the test waits");
+        std::future::pending::<std::io::Result<Vec<u8>>>().await
+    });
     let request = Request::post("/runyard.v1.Runs/Cancel")
         .header("content-type", "application/grpc")
         .header("authorization", format!("Bearer {token}"))
         .body(Body::from_stream(never))
         .expect("a request");
     let call = world.router.clone().oneshot(request);
-    tokio::time::timeout(Duration::from_millis(200), call).await.expect_err("it waits");
-    assert_eq!(world.noted().await, []);
+    tokio::select! {
+        answer = call => panic!("it did not wait: {answer:?}"),
+        read = within("the body to be read", TIMEOUT, is_reading) => read.expect("it is read"),
+    }
+    assert_eq!(world.stage.audit_records().await, []);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -128,7 +104,7 @@ async fn granted_access_is_audited_without_secrets() {
     let answer = world.router.clone().oneshot(request).await.expect("it answers");
     assert_eq!(answer.status(), 200);
 
-    let noted = world.noted().await;
+    let noted = world.stage.audit_records().await;
     let of = |call: &str| {
         let found = noted.iter().rev().find(|record| record.call == call);
         found.unwrap_or_else(|| panic!("{call} is not in {noted:?}"))
@@ -147,10 +123,10 @@ async fn http_request_without_token_is_rejected_but_not_audited() {
     let world = AccessFixture::new().await;
     let rule = ROUTES.iter().find(|rule| rule.path == "/api/v1/status").expect("a route");
     assert_eq!(world.visit(rule, "", None).await, 401);
-    assert_eq!(world.noted().await, [], "the page asks before anybody has logged in");
+    assert_eq!(world.stage.audit_records().await, [], "the page asks before anybody has logged in");
     let unknown = UserToken::generate().expose();
     assert_eq!(world.visit(rule, "", Some(&unknown)).await, 401);
-    assert_eq!(world.noted().await.len(), 1);
+    assert_eq!(world.stage.audit_records().await.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -164,7 +140,7 @@ async fn submission_is_audited_with_run_name_as_subject() {
     let admin = world.stage.token.clone();
     let made: runyard_proto::v1::SubmitResponse =
         world.ask("/runyard.v1.Runs/Submit", &request, &admin).await;
-    let noted = world.noted().await;
+    let noted = world.stage.audit_records().await;
     let subjects: Vec<&str> = noted.iter().map(|record| record.subject.as_str()).collect();
     assert_eq!(subjects, [made.run.as_str()]);
 }
