@@ -8,16 +8,18 @@
 mod planner;
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use runyard_proto::agent::{CheckRequest, WayCheck, WayReport, to_agent};
+use runyard_leader::soft_state::LeaderSoftState;
+use runyard_proto::agent::{CheckReport, CheckRequest, WayCheck, WayReport, to_agent};
+use runyard_replication::ReplicatedState;
 use runyard_state::Command;
 use runyard_types::{ByteSize, NodeName};
 use tokio_util::sync::CancellationToken;
 
 use self::planner::{NetworkPath, PathProbeResult};
-use crate::context::ConnectivityContext;
+use crate::callbacks::PendingCallbacks;
 
 /// How often to check for due probes.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -32,6 +34,17 @@ const BANDWIDTH_MIN: u64 = 30_000_000;
 /// doing in those milliseconds.
 const DROP_FACTOR: u64 = 4;
 const MEASURABLE_BANDWIDTH_MAX: u64 = 500_000_000;
+
+/// The handles that connectivity probes use.
+#[derive(Debug, Clone)]
+pub struct ConnectivityContext {
+    pub replicated: ReplicatedState,
+    pub soft_state: Arc<LeaderSoftState>,
+    /// Requests waiting for an agent's check report.
+    pub check_reports: Arc<PendingCallbacks<CheckReport>>,
+    /// Results of connectivity probes between nodes.
+    pub connectivity: Arc<ConnectivityMonitor>,
+}
 
 /// This leader's probe results for the network paths between nodes.
 #[derive(Debug, Default)]

@@ -19,7 +19,6 @@ use runyard_tracking::TrackingStore;
 use runyard_types::{Digest, ProjectName};
 
 use crate::callbacks::PendingCallbacks;
-use crate::connectivity::ConnectivityMonitor;
 use crate::exec_tunnel::AgentStream;
 use crate::input_lookup::FingerprintLookups;
 
@@ -51,29 +50,6 @@ impl LeaderContext for ReportContext {
     ) -> Result<Digest, Arc<StoreError>> {
         self.store.merge_trees(project, roots)
     }
-}
-
-/// The handles that mount, image and git lookups use.
-#[derive(Debug, Clone)]
-pub struct InputLookupContext {
-    pub replicated: ReplicatedState,
-    pub soft_state: Arc<LeaderSoftState>,
-    /// Lookups of mount fingerprints and image digests.
-    pub fingerprint_lookups: Arc<FingerprintLookups>,
-    pub identity: Arc<ClusterIdentity>,
-    /// This coordinator's audit log.
-    pub audit: Arc<AuditLog>,
-}
-
-/// The handles that connectivity probes use.
-#[derive(Debug, Clone)]
-pub struct ConnectivityContext {
-    pub replicated: ReplicatedState,
-    pub soft_state: Arc<LeaderSoftState>,
-    /// Requests waiting for an agent's check report.
-    pub check_reports: Arc<PendingCallbacks<CheckReport>>,
-    /// Results of connectivity probes between nodes.
-    pub connectivity: Arc<ConnectivityMonitor>,
 }
 
 /// The handles that log readers use.

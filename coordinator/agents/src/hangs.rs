@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::connectivity;
-use crate::context::ConnectivityContext;
+use crate::connectivity::ConnectivityContext;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Longer than the sum of the agent's own timeouts.

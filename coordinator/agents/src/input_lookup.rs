@@ -10,12 +10,16 @@ mod nodes;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use runyard_leader::soft_state::LeaderSoftState;
 use runyard_pipeline::git_requirements::without_credentials;
+use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::agent::SurveyReport;
+use runyard_replication::ReplicatedState;
+use runyard_requests::audit::AuditLog;
 use runyard_scheduler::Demand;
 use runyard_state::{StageRef, State};
 use runyard_types::{Arch, Digest, ImageRef, ProjectName};
@@ -24,7 +28,18 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub use self::git::GitSubject;
 use crate::callbacks::PendingCallbacks;
-use crate::context::InputLookupContext;
+
+/// The handles that mount, image and git lookups use.
+#[derive(Debug, Clone)]
+pub struct InputLookupContext {
+    pub replicated: ReplicatedState,
+    pub soft_state: Arc<LeaderSoftState>,
+    /// Lookups of mount fingerprints and image digests.
+    pub fingerprint_lookups: Arc<FingerprintLookups>,
+    pub identity: Arc<ClusterIdentity>,
+    /// This coordinator's audit log.
+    pub audit: Arc<AuditLog>,
+}
 
 /// The input that a lookup fingerprints.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

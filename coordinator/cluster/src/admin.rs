@@ -11,8 +11,9 @@ use runyard_proto::peer::RenewRequest;
 use runyard_proto::v1::PeerView;
 use runyard_replication::{ReplicatedState, SKEW_MS_MAX, describe_skew};
 use runyard_requests::grpc_status::proposal_status;
+use runyard_requests::proposals::with_idempotency_key;
 use runyard_state::entity::Peer;
-use runyard_state::{Command, RemovePeer, STATE_VERSION, State};
+use runyard_state::{Command, RemovePeer, STATE_VERSION, SetSettings, State};
 use runyard_support::{VERSION, wall_ms};
 use runyard_types::TimestampMs;
 use runyard_types::states::{DiskStatus, PeerRole};
@@ -21,7 +22,6 @@ use tonic::{Code, Status};
 
 use crate::context::ClusterContext;
 use crate::health::PeerHealth;
-use crate::membership::set_allow_two_voters;
 
 /// A peer counts as silent after this long. Healthy peers send several messages per second.
 const SILENCE_THRESHOLD_MS: u64 = 3_000;
@@ -440,6 +440,31 @@ pub async fn renew_certificates(ctx: &ClusterContext, id: &str) -> Result<u64, S
     })
 }
 
+/// Stores whether the admin allows a cluster with exactly two voters.
+pub async fn set_allow_two_voters(
+    ctx: &ClusterContext,
+    allow: bool,
+    principal: &str,
+) -> Result<(), Status> {
+    let settings =
+        ctx.replicated.linearizable_view().await.map_err(proposal_status)?.state.settings;
+    if settings.allows_two_voters == allow {
+        return Ok(());
+    }
+
+    let command = SetSettings {
+        backups: settings.backups,
+        oldest_agent: settings.oldest_agent,
+        allows_two_voters: allow,
+        expected_revision: settings.revision,
+        principal: principal.to_owned(),
+    };
+    let idempotency_key = None;
+    let command =
+        with_idempotency_key(&ctx.replicated, idempotency_key, Command::SetSettings(command))?;
+    ctx.replicated.propose(command).await.map(drop).map_err(proposal_status)
+}
+
 fn peer_not_found(id: &str) -> Status {
     Status::not_found(format!(
         "coordinator {id} not found in the cluster; list coordinators with `runyard cluster status`"
@@ -507,5 +532,16 @@ mod tests {
             trouble.contains("compare its clock") && !trouble.contains("restart it"),
             "{trouble}"
         );
+    }
+
+    #[tokio::test]
+    async fn command_unknown_to_older_coordinators_is_not_logged_before_finalize() {
+        let stage = TestPeer::new().await;
+        let index = || stage.ctx.replicated.local_view().index;
+        let before = index();
+        let refused =
+            set_allow_two_voters(&stage.ctx, true, "ada").await.expect_err("it is too early");
+        assert!(refused.message().contains("cluster finalize"), "{refused}");
+        assert_eq!(index(), before);
     }
 }

@@ -14,127 +14,28 @@ mod checks;
 mod copying;
 mod following;
 
-use std::net::SocketAddr;
-use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::PoisonError;
+use std::time::Duration;
 
 use runyard_blobs::store::CopyProgress;
 use runyard_datadir::blob_dir::is_same_location;
-use runyard_datadir::shared_blob_dir::{SharedDirSetup, retired_blob_dir};
+use runyard_datadir::shared_blob_dir::retired_blob_dir;
 use runyard_proto::v1::MoveBlobsResponse;
 use runyard_requests::grpc_status;
-use runyard_state::{Command, RecordBlobMove, State};
+use runyard_state::{Command, RecordBlobMove};
 use runyard_transport::task;
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 pub(crate) use self::checks::answer_check;
 pub use self::following::follow_blob_migrations;
+use crate::blob_migration_state::MigrationProgress;
 use crate::context::ClusterContext;
 
 /// Interval between progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// How long after its restart the leader waits for the others, before it reports the move as done.
 const PEER_RESTART_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The state of this coordinator's blob migration, if one is in progress.
-#[derive(Debug)]
-pub struct BlobMigration {
-    data_dir: PathBuf,
-    /// The address on which the coordinator will listen for peers after the migration.
-    peer_listen: SocketAddr,
-    /// Cancelling this stops the coordinator.
-    stop: CancellationToken,
-    started_at: Instant,
-    /// The sequence number of the migration that filled the store in use; 0 if none is recorded.
-    store_number: u64,
-    progress: Mutex<Option<MigrationProgress>>,
-    /// Why this coordinator cannot follow a committed move.
-    follow_failure: Mutex<Option<String>>,
-    wants_restart: AtomicBool,
-}
-
-#[derive(Debug, Clone, Default)]
-struct MigrationProgress {
-    target: String,
-    copied: CopyProgress,
-    /// The error that ended the migration; reported once.
-    failure: Option<String>,
-}
-
-impl BlobMigration {
-    pub fn new(data_dir: PathBuf, peer_listen: SocketAddr, stop: CancellationToken) -> Self {
-        Self {
-            data_dir,
-            peer_listen,
-            stop,
-            started_at: Instant::now(),
-            store_number: 0,
-            progress: Mutex::default(),
-            follow_failure: Mutex::default(),
-            wants_restart: AtomicBool::new(false),
-        }
-    }
-
-    pub fn with_store_number(self, store_number: u64) -> Self {
-        Self { store_number, ..self }
-    }
-
-    /// Records that startup failed to copy the remainder. `startup_failure` holds the target and the error,
-    /// which the next migration request receives.
-    pub fn with_startup_failure(self, startup_failure: Option<(String, String)>) -> Self {
-        let progress = startup_failure.map(|(target, reason)| MigrationProgress {
-            target,
-            failure: Some(reason),
-            ..Default::default()
-        });
-        Self { progress: Mutex::new(progress), ..self }
-    }
-
-    /// Returns whether the coordinator stopped in order to restart.
-    pub fn wants_restart(&self) -> bool {
-        self.wants_restart.load(Ordering::Acquire)
-    }
-
-    /// Returns whether the blobs have left the store that this coordinator has open.
-    pub fn is_open_store_outdated(&self, state: &State) -> bool {
-        state.blob_move.number > self.store_number
-    }
-
-    fn restart(&self) {
-        // A coordinator that is being stopped for another reason stays stopped.
-        if !self.stop.is_cancelled() {
-            self.wants_restart.store(true, Ordering::Release);
-            self.stop.cancel();
-        }
-    }
-
-    fn progress(&self) -> MutexGuard<'_, Option<MigrationProgress>> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Marks a migration as in progress. Returns `false` if one already was.
-    fn begin(&self, target: String) -> bool {
-        let mut progress = self.progress();
-        let is_first = progress.is_none();
-        progress.get_or_insert(MigrationProgress { target, ..Default::default() });
-        is_first
-    }
-
-    /// Returns the setup that reads and writes the markers of a move's target.
-    fn shared_dir_setup<'a>(&'a self, cluster_id: &'a str, move_number: u64) -> SharedDirSetup<'a> {
-        SharedDirSetup {
-            data_dir: &self.data_dir,
-            cluster_id,
-            is_sole_member: true,
-            state_references_blobs: true,
-            migration_number: move_number,
-        }
-    }
-}
 
 /// Runs `work` on a blocking thread. `operation` names it in case it panics.
 async fn run_step<T: Send + 'static>(

@@ -11,7 +11,7 @@ use runyard_requests::audit::AuditLog;
 use runyard_requests::auth::failure_limiter::AuthFailureLimiter;
 use runyard_tracking::TrackingStore;
 
-use crate::blob_migration::BlobMigration;
+use crate::blob_migration_state::BlobMigration;
 use crate::local_health::disks::DiskMonitor;
 use crate::raft_transport::PeerTransport;
 

@@ -8,6 +8,7 @@ pub mod announce;
 pub mod authority_updates;
 pub mod blob_follower;
 pub mod blob_migration;
+pub mod blob_migration_state;
 pub mod certificate_renewal;
 pub mod certificates;
 pub mod client_drain;
@@ -31,7 +32,6 @@ mod rollback_detection;
 pub mod router;
 mod scoped_response;
 pub mod service;
-mod snapshots;
 #[cfg(test)]
 mod testing;
 pub mod versions;

@@ -7,12 +7,9 @@ use runyard_agents::service::welcome_message;
 use runyard_consensus::{MembershipChange, PeerId, ProposeError};
 use runyard_leader::membership::{allows_two_voters, joined_replacement_peers, replaced_peers};
 use runyard_replication::ReplicatedState;
-use runyard_requests::grpc_status::proposal_status;
-use runyard_requests::proposals::with_idempotency_key;
-use runyard_state::{Command, SetSettings};
+use runyard_state::Command;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
-use tonic::Status;
 
 use crate::admin::is_reachable;
 use crate::context::ClusterContext;
@@ -80,31 +77,6 @@ pub async fn run(ctx: ClusterContext, stop: CancellationToken) {
     }
 }
 
-/// Stores whether the admin allows a cluster with exactly two voters.
-pub async fn set_allow_two_voters(
-    ctx: &ClusterContext,
-    allow: bool,
-    principal: &str,
-) -> Result<(), Status> {
-    let settings =
-        ctx.replicated.linearizable_view().await.map_err(proposal_status)?.state.settings;
-    if settings.allows_two_voters == allow {
-        return Ok(());
-    }
-
-    let command = SetSettings {
-        backups: settings.backups,
-        oldest_agent: settings.oldest_agent,
-        allows_two_voters: allow,
-        expected_revision: settings.revision,
-        principal: principal.to_owned(),
-    };
-    let idempotency_key = None;
-    let command =
-        with_idempotency_key(&ctx.replicated, idempotency_key, Command::SetSettings(command))?;
-    ctx.replicated.propose(command).await.map(drop).map_err(proposal_status)
-}
-
 /// Removes each replaced peer whose replacement is in place and reachable.
 async fn remove_replaced_peers(ctx: &ClusterContext) {
     let removals =
@@ -158,21 +130,4 @@ fn next_change(replicated: &ReplicatedState) -> Option<MembershipChange> {
             (true | false, _) => None,
         }
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::TestPeer;
-
-    #[tokio::test]
-    async fn command_unknown_to_older_coordinators_is_not_logged_before_finalize() {
-        let stage = TestPeer::new().await;
-        let index = || stage.ctx.replicated.local_view().index;
-        let before = index();
-        let refused =
-            set_allow_two_voters(&stage.ctx, true, "ada").await.expect_err("it is too early");
-        assert!(refused.message().contains("cluster finalize"), "{refused}");
-        assert_eq!(index(), before);
-    }
 }

@@ -1,6 +1,7 @@
 //! The connections to the other peers, and what this peer has learned about each of them.
 
 mod lanes;
+pub(crate) mod snapshots;
 #[cfg(test)]
 mod tests;
 

@@ -29,8 +29,8 @@ use crate::clock_gossip::ClockGossipReceiver;
 use crate::context::ClusterContext;
 use crate::handshake::PeerHandshakeError;
 use crate::membership::has_left;
-use crate::raft_transport::PeerTransport;
-use crate::{blob_migration, collection_hold, removed_members, rollback_detection, snapshots};
+use crate::raft_transport::{PeerTransport, snapshots};
+use crate::{blob_migration, collection_hold, removed_members, rollback_detection};
 
 /// How long a digest request waits for this peer to reach the leader's index and snapshot its state
 /// there.
@@ -95,158 +95,160 @@ fn refuse(error: &PeerHandshakeError) -> Status {
     }
 }
 
-#[tonic::async_trait]
-impl Peer for PeerService {
-    type SnapshotStream = Pin<Box<dyn Stream<Item = Result<SnapshotChunk, Status>> + Send>>;
+runyard_requests::grpc_service!(
+    impl Peer for PeerService {
+        type SnapshotStream = Pin<Box<dyn Stream<Item = Result<SnapshotChunk, Status>> + Send>>;
+        type AuditStream = ReceiverStream<Result<AuditEntry, Status>>;
+        type HoldCollectionStream = Pin<Box<dyn Stream<Item = Result<CollectionHeld, Status>> + Send>>;
 
-    type AuditStream = ReceiverStream<Result<AuditEntry, Status>>;
 
-    type HoldCollectionStream = Pin<Box<dyn Stream<Item = Result<CollectionHeld, Status>> + Send>>;
 
-    /// Holds up garbage collection of blobs for the calling peer.
-    async fn hold_collection(
-        &self,
-        request: Request<HoldCollectionRequest>,
-    ) -> Result<Response<Self::HoldCollectionStream>, Status> {
-        self.authenticate_peer(&request)?;
-        Ok(Response::new(Box::pin(collection_hold::grant(&self.ctx).await?)))
-    }
 
-    async fn check_blobs(
-        &self,
-        request: Request<CheckBlobsRequest>,
-    ) -> Result<Response<CheckedBlobs>, Status> {
-        self.authenticate_peer(&request)?;
-        blob_migration::answer_check(&self.ctx, request.into_inner().target)
-            .await
-            .map(Response::new)
-    }
-
-    async fn audit(
-        &self,
-        request: Request<AuditRequest>,
-    ) -> Result<Response<Self::AuditStream>, Status> {
-        self.authenticate_peer(&request)?;
-        let entries =
-            stream_dir(self.audit.dir(), self.transport.local_peer().peer, request.get_ref())?;
-        Ok(Response::new(ReceiverStream::new(entries)))
-    }
-
-    async fn deliver(
-        &self,
-        request: Request<Streaming<Envelope>>,
-    ) -> Result<Response<Delivered>, Status> {
-        let peer = self.authenticate_peer(&request)?;
-        let mut envelopes = request.into_inner();
-        let hello =
-            envelopes.message().await?.ok_or_else(|| refuse(&PeerHandshakeError::NoHello))?;
-        self.accept_hello(&hello, peer).map_err(|error| refuse(&error))?;
-        // A peer sends log entries on a second stream, so the first carries everything else.
-        let is_heartbeat_stream = !hello.is_second;
-        if is_heartbeat_stream {
-            // The peer's earlier responses may have been lost with its previous stream, so have
-            // Raft retransmit.
-            self.transport.report_unreachable(peer);
+        /// Holds up garbage collection of blobs for the calling peer.
+        async fn hold_collection(
+            &self,
+            request: Request<HoldCollectionRequest>,
+        ) -> Result<Response<Self::HoldCollectionStream>, Status> {
+            self.authenticate_peer(&request)?;
+            Ok(Response::new(Box::pin(collection_hold::grant(&self.ctx).await?)))
         }
 
-        let mut received = 0;
-        while let Some(envelope) = envelopes.message().await? {
-            // This peer may still be greeting the others at startup. Wait rather than reject,
-            // because the caller would back off.
-            let raft_input = self.transport.wait_for_raft_input_sender().await;
-            let raft_input = raft_input.ok_or_else(|| {
-                Status::unavailable("this coordinator is not participating in consensus")
-            })?;
-            // The caller may have been removed since its hello without knowing it, because no peer
-            // sends it anything.
-            if has_left(&self.replicated, peer) {
-                return Err(refuse(&PeerHandshakeError::Removed { peer }));
-            }
-
-            if is_heartbeat_stream {
-                let committed_index = envelope.kept_index;
-                self.transport.peer_progress().advance_index(peer, committed_index);
-                self.clock_gossip.record_readings(peer, &envelope);
-                self.transport.peer_health().record(peer, &envelope, Instant::now());
-            }
-            raft_input.receive(envelope.message.into());
-            received += 1;
-        }
-
-        // A stream with only a hello is the greeting that a peer sends at startup.
-        if received == 0 {
-            self.transport.notify_peer_started();
-        }
-        Ok(Response::new(Delivered { received }))
-    }
-
-    async fn snapshot(
-        &self,
-        request: Request<SnapshotRequest>,
-    ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let peer = self.authenticate_peer(&request)?;
-        let chunks = snapshots::serve(self.transport.clone(), peer, request.get_ref())?;
-        Ok(Response::new(Box::pin(ReceiverStream::new(chunks))))
-    }
-
-    async fn announce(
-        &self,
-        request: Request<Announcement>,
-    ) -> Result<Response<Announced>, Status> {
-        let peer = self.authenticate_peer(&request)?;
-        // `address` is for other coordinators, and `addresses` are for users and agents.
-        let Announcement { address, addresses, version, state_version } = request.into_inner();
-        let command = SetPeer { peer, address, addresses, version, state_version };
-        self.replicated.propose(Command::SetPeer(command)).await.map_err(proposal_status)?;
-        Ok(Response::new(Announced {}))
-    }
-
-    async fn digest(
-        &self,
-        request: Request<DigestRequest>,
-    ) -> Result<Response<StateDigest>, Status> {
-        self.authenticate_peer(&request)?;
-        let index = request.get_ref().index;
-        let snapshot =
-            timeout(SNAPSHOT_TIMEOUT, self.replicated.consistency_snapshots().take(index))
+        async fn check_blobs(
+            &self,
+            request: Request<CheckBlobsRequest>,
+        ) -> Result<Response<CheckedBlobs>, Status> {
+            self.authenticate_peer(&request)?;
+            blob_migration::answer_check(&self.ctx, request.into_inner().target)
                 .await
-                .ok()
-                .flatten();
-        let snapshot = snapshot.ok_or_else(|| {
-            Status::unavailable(format!("no copy of the state at index {index} is available"))
-        })?;
+                .map(Response::new)
+        }
 
-        let digest = blocking(move || state_digest(&snapshot.state))
-            .await
-            .map_err(runyard_requests::grpc_status::task_failed("compute the state digest"))?;
-        Ok(Response::new(StateDigest {
-            digest: digest.as_bytes().to_vec().into(),
-            version: VERSION.to_owned(),
-        }))
-    }
+        async fn audit(
+            &self,
+            request: Request<AuditRequest>,
+        ) -> Result<Response<Self::AuditStream>, Status> {
+            self.authenticate_peer(&request)?;
+            let entries =
+                stream_dir(self.audit.dir(), self.transport.local_peer().peer, request.get_ref())?;
+            Ok(Response::new(ReceiverStream::new(entries)))
+        }
 
-    async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<Renewed>, Status> {
-        self.authenticate_peer(&request)?;
-        let valid_until_ms =
-            self.identity.certificates.renew().await.map_err(Status::unavailable)?;
-        Ok(Response::new(Renewed { until_ms: valid_until_ms }))
-    }
+        async fn deliver(
+            &self,
+            request: Request<Streaming<Envelope>>,
+        ) -> Result<Response<Delivered>, Status> {
+            let peer = self.authenticate_peer(&request)?;
+            let mut envelopes = request.into_inner();
+            let hello =
+                envelopes.message().await?.ok_or_else(|| refuse(&PeerHandshakeError::NoHello))?;
+            self.accept_hello(&hello, peer).map_err(|error| refuse(&error))?;
+            // A peer sends log entries on a second stream, so the first carries everything else.
+            let is_heartbeat_stream = !hello.is_second;
+            if is_heartbeat_stream {
+                // The peer's earlier responses may have been lost with its previous stream, so have
+                // Raft retransmit.
+                self.transport.report_unreachable(peer);
+            }
 
-    async fn certificates(
-        &self,
-        request: Request<CertificatesRequest>,
-    ) -> Result<Response<ShownCertificates>, Status> {
-        self.authenticate_peer(&request)?;
-        Ok(Response::new(self.identity.certificates.presented()))
-    }
+            let mut received = 0;
+            while let Some(envelope) = envelopes.message().await? {
+                // This peer may still be greeting the others at startup. Wait rather than reject,
+                // because the caller would back off.
+                let raft_input = self.transport.wait_for_raft_input_sender().await;
+                let raft_input = raft_input.ok_or_else(|| {
+                    Status::unavailable("this coordinator is not participating in consensus")
+                })?;
+                // The caller may have been removed since its hello without knowing it, because no peer
+                // sends it anything.
+                if has_left(&self.replicated, peer) {
+                    return Err(refuse(&PeerHandshakeError::Removed { peer }));
+                }
 
-    /// Succeeds if this peer could take over as the leader.
-    async fn reach(&self, request: Request<ReachRequest>) -> Result<Response<Reached>, Status> {
-        self.authenticate_peer(&request)?;
-        if self.transport.can_lead(&self.replicated.raft_status().members.voters) {
-            Ok(Response::new(Reached {}))
-        } else {
-            Err(Status::unavailable("this coordinator is not eligible to lead either"))
+                if is_heartbeat_stream {
+                    let committed_index = envelope.kept_index;
+                    self.transport.peer_progress().advance_index(peer, committed_index);
+                    self.clock_gossip.record_readings(peer, &envelope);
+                    self.transport.peer_health().record(peer, &envelope, Instant::now());
+                }
+                raft_input.receive(envelope.message.into());
+                received += 1;
+            }
+
+            // A stream with only a hello is the greeting that a peer sends at startup.
+            if received == 0 {
+                self.transport.notify_peer_started();
+            }
+            Ok(Response::new(Delivered { received }))
+        }
+
+        async fn snapshot(
+            &self,
+            request: Request<SnapshotRequest>,
+        ) -> Result<Response<Self::SnapshotStream>, Status> {
+            let peer = self.authenticate_peer(&request)?;
+            let chunks = snapshots::serve(self.transport.clone(), peer, request.get_ref())?;
+            Ok(Response::new(Box::pin(ReceiverStream::new(chunks))))
+        }
+
+        async fn announce(
+            &self,
+            request: Request<Announcement>,
+        ) -> Result<Response<Announced>, Status> {
+            let peer = self.authenticate_peer(&request)?;
+            // `address` is for other coordinators, and `addresses` are for users and agents.
+            let Announcement { address, addresses, version, state_version } = request.into_inner();
+            let command = SetPeer { peer, address, addresses, version, state_version };
+            self.replicated.propose(Command::SetPeer(command)).await.map_err(proposal_status)?;
+            Ok(Response::new(Announced {}))
+        }
+
+        async fn digest(
+            &self,
+            request: Request<DigestRequest>,
+        ) -> Result<Response<StateDigest>, Status> {
+            self.authenticate_peer(&request)?;
+            let index = request.get_ref().index;
+            let snapshot =
+                timeout(SNAPSHOT_TIMEOUT, self.replicated.consistency_snapshots().take(index))
+                    .await
+                    .ok()
+                    .flatten();
+            let snapshot = snapshot.ok_or_else(|| {
+                Status::unavailable(format!("no copy of the state at index {index} is available"))
+            })?;
+
+            let digest = blocking(move || state_digest(&snapshot.state))
+                .await
+                .map_err(runyard_requests::grpc_status::task_failed("compute the state digest"))?;
+            Ok(Response::new(StateDigest {
+                digest: digest.as_bytes().to_vec().into(),
+                version: VERSION.to_owned(),
+            }))
+        }
+
+        async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<Renewed>, Status> {
+            self.authenticate_peer(&request)?;
+            let valid_until_ms =
+                self.identity.certificates.renew().await.map_err(Status::unavailable)?;
+            Ok(Response::new(Renewed { until_ms: valid_until_ms }))
+        }
+
+        async fn certificates(
+            &self,
+            request: Request<CertificatesRequest>,
+        ) -> Result<Response<ShownCertificates>, Status> {
+            self.authenticate_peer(&request)?;
+            Ok(Response::new(self.identity.certificates.presented()))
+        }
+
+        /// Succeeds if this peer could take over as the leader.
+        async fn reach(&self, request: Request<ReachRequest>) -> Result<Response<Reached>, Status> {
+            self.authenticate_peer(&request)?;
+            if self.transport.can_lead(&self.replicated.raft_status().members.voters) {
+                Ok(Response::new(Reached {}))
+            } else {
+                Err(Status::unavailable("this coordinator is not eligible to lead either"))
+            }
         }
     }
-}
+);

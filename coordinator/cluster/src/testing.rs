@@ -9,7 +9,7 @@ use runyard_requests::audit::AuditLog;
 use runyard_test_peer::PeerHandles;
 use tokio_util::sync::CancellationToken;
 
-use crate::blob_migration::BlobMigration;
+use crate::blob_migration_state::BlobMigration;
 use crate::context::ClusterContext;
 
 pub(crate) type TestPeer = runyard_test_peer::TestPeer<ClusterContext>;

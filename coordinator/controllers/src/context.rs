@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use runyard_agents::callbacks::PendingCallbacks;
-use runyard_agents::connectivity::ConnectivityMonitor;
-use runyard_agents::context::{ConnectivityContext, InputLookupContext, ReportContext};
-use runyard_agents::input_lookup::FingerprintLookups;
+use runyard_agents::connectivity::{ConnectivityContext, ConnectivityMonitor};
+use runyard_agents::context::ReportContext;
+use runyard_agents::input_lookup::{FingerprintLookups, InputLookupContext};
 use runyard_blobs::BlobStore;
 use runyard_history::context::HistoryContext;
 use runyard_history::read_model::store::ReadModel;

@@ -13,7 +13,7 @@ use runyard_agents::input_lookup::FingerprintLookups;
 use runyard_blobs::BlobStore;
 use runyard_ci::repositories::access::RepositoryAccess;
 use runyard_ci::repositories::monitor::RepositoryMonitor;
-use runyard_cluster::blob_migration::BlobMigration;
+use runyard_cluster::blob_migration_state::BlobMigration;
 use runyard_cluster::context::ClusterContext;
 use runyard_cluster::local_health::disks::DiskMonitor;
 use runyard_cluster::raft_transport::PeerTransport;

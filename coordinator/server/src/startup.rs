@@ -19,7 +19,7 @@ use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
 use runyard_ci::repositories::access::RepositoryAccess;
-use runyard_cluster::blob_migration::BlobMigration;
+use runyard_cluster::blob_migration_state::BlobMigration;
 use runyard_cluster::certificate_renewal::{self, CertificateSubject, ListenerCertificate};
 use runyard_cluster::local_health::disks::DiskMonitor;
 use runyard_cluster::{authority_updates, versions};

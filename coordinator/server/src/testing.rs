@@ -9,7 +9,7 @@ use axum::body::Body;
 use axum::http::{Request, Response};
 use http_body_util::BodyExt as _;
 use runyard_ci::repositories::access::RepositoryAccess;
-use runyard_cluster::blob_migration::BlobMigration;
+use runyard_cluster::blob_migration_state::BlobMigration;
 use runyard_consensus::PeerId;
 use runyard_history::curves::SummaryCache;
 use runyard_history::read_model::store::ReadModel;

@@ -14,7 +14,7 @@ use runyard_types::NodeName;
 use runyard_types::states::AuditResult;
 use tonic::Status;
 
-use crate::context::InputLookupContext;
+use super::InputLookupContext;
 
 /// A git requirement of a run. Runs share no lookups, because their access may differ.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -16,8 +16,7 @@ use runyard_state::State;
 use runyard_types::{Arch, Digest, NodeName};
 use tokio::time::Instant;
 
-use super::{FingerprintSubject, InputFingerprint, LookupQuery, git};
-use crate::context::InputLookupContext;
+use super::{FingerprintSubject, InputFingerprint, InputLookupContext, LookupQuery, git};
 
 /// Timeout between an agent's progress reports, which it sends every two seconds.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(15);

@@ -23,10 +23,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::{CONNECT_TIMEOUT, PeerTransport, locked};
+use super::{CONNECT_TIMEOUT, PeerTransport, locked, snapshots};
 use crate::clock_gossip::ClockGossipSender;
 use crate::handshake::PeerProgress;
-use crate::{health, snapshots};
+use crate::health;
 
 /// Capacity of each send queue; further messages are dropped. Raft's in-flight limit bounds their
 /// total size.

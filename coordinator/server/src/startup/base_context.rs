@@ -7,7 +7,7 @@ use std::time::Instant;
 use arc_swap::ArcSwapOption;
 use runyard_blobs::{BlobStore, StoreError};
 use runyard_ci::repositories::access::RepositoryAccess;
-use runyard_cluster::blob_migration::BlobMigration;
+use runyard_cluster::blob_migration_state::BlobMigration;
 use runyard_cluster::local_health::disks::DiskMonitor;
 use runyard_cluster::raft_transport::PeerTransport;
 use runyard_datadir::directory::ServerIdentity;

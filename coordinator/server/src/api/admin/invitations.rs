@@ -2,8 +2,7 @@
 
 use std::path::Path;
 
-use runyard_cluster::admin::parse_peer_id;
-use runyard_cluster::membership::set_allow_two_voters;
+use runyard_cluster::admin::{parse_peer_id, set_allow_two_voters};
 use runyard_proto::v1::{
     AddPeerRequest, AddPeerResponse, AwaitedPeer, CreateTokenRequest, ReplacePeerRequest,
     RevokeTokenRequest,

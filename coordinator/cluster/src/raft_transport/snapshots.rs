@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::raft_transport::PeerTransport;
+use super::PeerTransport;
 
 /// Bytes per message. An interrupted transfer resumes after the last complete chunk.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -26,7 +26,7 @@ const STALLED_ATTEMPTS_MAX: u32 = 10;
 
 /// Downloads a snapshot that the leader offered. Each attempt resumes where the previous one
 /// stopped, even across a restart of this coordinator.
-pub(crate) async fn fetch(transport: PeerTransport, leader: u64, mut download: SnapshotDownload) {
+pub(super) async fn fetch(transport: PeerTransport, leader: u64, mut download: SnapshotDownload) {
     let (index, bytes) = (download.meta().index, download.meta().bytes);
     let resume = blocking(move || {
         if let Err(error) = download.resume() {
@@ -170,7 +170,7 @@ fn send_chunks(
 
 /// Reports a failed transfer to Raft once `peer` stops fetching an offered snapshot. Until then,
 /// Raft sends that peer nothing else.
-pub(crate) async fn report_when_stalled(transport: PeerTransport, peer: u64) {
+pub(super) async fn report_when_stalled(transport: PeerTransport, peer: u64) {
     let offered_at = Instant::now();
     loop {
         let last_active_at =
