@@ -9,11 +9,13 @@
 
 use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::FileExt as _;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
 use bytes::Bytes;
 use fs_err::{self as fs, File};
+use runyard_transport::task::panic_text;
 use runyard_types::Digest;
 
 use super::StoreError;
@@ -45,6 +47,7 @@ const BATCH_BYTES: usize = 16 << 20;
 
 impl GroupCommit {
     /// Adds `chunks` to the next batch and blocks until `write` has made that batch durable.
+    /// If `write` fails or panics, every caller in the batch gets an error.
     pub(super) fn commit(
         &self,
         chunks: Vec<Chunk>,
@@ -67,7 +70,12 @@ impl GroupCommit {
             state.is_writing = true;
             let (batch, slots) = take_batch(&mut state.waiting);
             drop(state);
-            let result = write(&batch).map_err(Arc::new);
+            let result = catch_unwind(AssertUnwindSafe(|| write(&batch)))
+                .unwrap_or_else(|panic| {
+                    let cause = io::Error::other(format!("panicked: {}", panic_text(&*panic)));
+                    Err(StoreError::io("write", "a batch of chunks")(cause))
+                })
+                .map_err(Arc::new);
 
             state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
             state.is_writing = false;
@@ -292,4 +300,45 @@ fn parse_header(bytes: &[u8], position: usize) -> Option<PackEntry> {
     let offset = u32::try_from(position + HEADER_BYTES).ok()?;
     let id = Digest::from_slice(&header[4..36]).ok()?;
     Some(PackEntry { id, offset, stored_len, raw_len, encoding })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+    use std::time::Duration;
+
+    use runyard_testkit::wait_for;
+
+    use super::*;
+
+    #[test]
+    fn panic_fails_every_put_of_its_batch_and_no_later_one() {
+        const TIMEOUT: Duration = Duration::from_secs(20);
+        let group = Arc::new(GroupCommit::default());
+        let chunks = || vec![Chunk::new(Bytes::from_static(b"data"))];
+
+        // Two puts queue up during a first write, so that they share the second batch.
+        let puts = Mutex::new(Vec::new());
+        let first = group.commit(chunks(), |_| {
+            for group in [group.clone(), group.clone()] {
+                let put = move || group.commit(chunks(), |batch| panic!("{} chunks", batch.len()));
+                puts.lock().unwrap().push(thread::spawn(put));
+            }
+            wait_for("two waiting puts", TIMEOUT, || {
+                let count = group.state.lock().unwrap().waiting.len();
+                (count == 2).then_some(()).ok_or_else(|| count.to_string())
+            });
+            Ok(())
+        });
+        first.expect("the first batch is written");
+
+        for put in puts.into_inner().unwrap() {
+            wait_for("the put to end", TIMEOUT, || {
+                put.is_finished().then_some(()).ok_or_else(String::new)
+            });
+            let error = put.join().expect("no panic").expect_err("nothing was written");
+            assert!(format!("{error:?}").contains("panicked: 2 chunks"), "{error:?}");
+        }
+        group.commit(chunks(), |_| Ok(())).expect("a later put is written");
+    }
 }

@@ -225,8 +225,8 @@ impl ProjectStore {
         batch: &[Chunk],
     ) -> Result<(), StoreError> {
         let mut slot = writer.journal.lock().unwrap_or_else(PoisonError::into_inner);
-        // On error the journal is not put back: its synced part remains readable, but nothing more
-        // is appended.
+        // After an error or a panic, the journal stays in `unconverted`: its synced part remains
+        // readable, but nothing more is appended.
         let (journal, entries) = writer.write_claim.unless_fenced((|| {
             let mut journal = match slot.current.take() {
                 Some(journal) => journal,
@@ -235,22 +235,25 @@ impl ProjectStore {
                     Journal::create(&writer.work_dir, slot.next_number - 1)?
                 }
             };
-            let number = journal.number;
-            let entries = journal.append(batch).inspect_err(|_| slot.unconverted.push(number))?;
+            slot.unconverted.push(journal.number);
+            let entries = journal.append(batch)?;
             Ok((journal, entries))
         })())?;
 
         let file = ChunkFile::Journal { term: writer.write_claim.term(), number: journal.number };
         self.index_chunks(file, &entries);
         if journal.len < JOURNAL_BYTES {
+            slot.unconverted.pop();
             slot.current = Some(journal);
             return Ok(());
         }
 
         // The chunks are already durable, so the put succeeds even if packing fails.
-        if let Err(error) = self.convert_journal(writer, journal.number) {
-            tracing::warn!(%error, "failed to convert full journal to packs; keeping it");
-            slot.unconverted.push(journal.number);
+        match self.convert_journal(writer, journal.number) {
+            Ok(()) => _ = slot.unconverted.pop(),
+            Err(error) => {
+                tracing::warn!(%error, "failed to convert full journal to packs; keeping it")
+            }
         }
         Ok(())
     }
@@ -314,4 +317,39 @@ pub(in crate::store) fn build_packs(
         store(&builder.finish())?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_types::ProjectName;
+
+    use super::*;
+    use crate::store::BlobStore;
+    use crate::testing::noise;
+
+    #[test]
+    fn panic_in_an_append_loses_only_its_own_put_and_leaves_no_journal_behind() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let (store, name) =
+            (BlobStore::open(dir.path()).expect("a store"), ProjectName::default_project());
+        let [earlier, lost, later] = [1, 2, 3].map(|seed| Chunk::new(noise(seed, 100).into()));
+        let put = |chunk: &Chunk| store.put_chunks(&name, vec![chunk.clone()]);
+        put(&earlier).expect("written");
+
+        let (_, writer) = store.project_and_writer(&name).expect("a writer");
+        let path = {
+            let mut slot = writer.journal.lock().unwrap();
+            let journal = slot.current.as_mut().expect("a journal");
+            // The next record's offset overflows.
+            journal.len = u32::MAX.into();
+            journal.path.clone()
+        };
+        put(&lost).expect_err("the append panics");
+        put(&later).expect("written");
+
+        store.flush_journal(&name).expect("flushed");
+        assert!(!path.exists());
+        let is_stored = |chunk: Chunk| store.read_chunk(&name, &chunk.id).is_ok();
+        assert_eq!([earlier, lost, later].map(is_stored), [true, false, true]);
+    }
 }
