@@ -33,6 +33,8 @@ struct FakeState {
     root: Option<Digest>,
     commits: usize,
     fault: ProposalFault,
+    /// The host's method whose next call panics.
+    panicking_method: Option<&'static str>,
     is_over_quota: bool,
     memory_bytes_max: Option<u64>,
     ended: BTreeMap<AttemptKey, AttemptEnd>,
@@ -48,6 +50,11 @@ struct FakeHost {
 }
 
 impl FakeHost {
+    fn panic_if_asked(&self, method: &str) {
+        let asked = self.state().panicking_method.take_if(|name| *name == method);
+        assert!(asked.is_none(), "broken on purpose");
+    }
+
     fn state(&self) -> MutexGuard<'_, FakeState> {
         self.state.lock().expect("no panic")
     }
@@ -55,6 +62,7 @@ impl FakeHost {
 
 impl TrackingHost for FakeHost {
     fn root(&self, _: &ProjectName) -> Option<Digest> {
+        self.panic_if_asked("root");
         self.state().root
     }
 
@@ -65,6 +73,7 @@ impl TrackingHost for FakeHost {
         to: Digest,
     ) -> BoxFuture<'_, Result<(), TrackingError>> {
         Box::pin(async move {
+            self.panic_if_asked("commit");
             self.proposed.notify_waiters();
             let _passed = self.barrier.lock().await;
             let mut state = self.state();

@@ -5,9 +5,11 @@
 //! records the root of the project's committed tree. A run is *abandoned* if it is still open after
 //! its attempt has ended.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use runyard_transport::task::{self, blocking};
 
 use super::cell::{CellState, ProjectCell};
@@ -65,7 +67,7 @@ impl ProjectCell {
             let writes = writes.into_iter().filter(|write| !write.committed.is_closed());
             let (changes, result_senders): (Vec<_>, Vec<_>) =
                 writes.map(|write| (write.apply, write.committed)).unzip();
-            let result = self.commit(&mut committed, changes).await;
+            let result = catch_panic(self.commit(&mut committed, changes)).await;
             result_senders.into_iter().for_each(|sender| drop(sender.send(result.clone())));
         }
     }
@@ -82,7 +84,7 @@ impl ProjectCell {
             state.flushing_points = Arc::new(std::mem::take(&mut state.pending_points));
             Arc::clone(&state.flushing_points)
         };
-        let result = self.store_and_propose(base, points, changes).await;
+        let result = catch_panic(self.store_and_propose(base, points, changes)).await;
 
         let mut state = self.state();
         state.is_proposing = false;
@@ -170,7 +172,7 @@ async fn flush_regularly(cell: Weak<ProjectCell>) {
         let Some(cell) = cell.upgrade().filter(|cell| !cell.buffering.is_closed()) else { return };
 
         // Bringing the snapshot up to date ends the runs whose attempts have ended.
-        cell.if_current(|_, _| ());
+        drop(catch_panic(async { Ok(cell.if_current(|_, _| ())) }).await);
         cell.flush().await;
 
         let mut state = cell.state();
@@ -180,4 +182,16 @@ async fn flush_regularly(cell: Weak<ProjectCell>) {
             return;
         }
     }
+}
+
+/// Logs a panic of `step` and returns it as an error. A task that died would leave its flag in
+/// [`CellState`] set, so that no other would ever start.
+async fn catch_panic<T>(
+    step: impl Future<Output = Result<T, TrackingError>>,
+) -> Result<T, TrackingError> {
+    AssertUnwindSafe(step).catch_unwind().await.unwrap_or_else(|panic| {
+        let panic = task::panic_text(&*panic);
+        tracing::error!(panic, "update of the tracking data panicked");
+        Err(TrackingError::Internal(format!("failed to update the tracking data: {panic}")))
+    })
 }

@@ -1,8 +1,13 @@
 //! Tests of group commit, failed commits, failover and cost.
 
+use std::time::Duration;
+
 use futures::future::join_all;
+use runyard_testkit::within;
 
 use super::*;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[tokio::test]
 async fn reads_and_refused_writes_create_no_root() {
@@ -12,7 +17,7 @@ async fn reads_and_refused_writes_create_no_root() {
         "Default"
     );
     assert!(matches!(test.user.delete_run("none").await, Err(TrackingError::NotFound(_))));
-    assert_eq!(test.user.purge(std::time::Duration::ZERO).await, Ok(0));
+    assert_eq!(test.user.purge(Duration::ZERO).await, Ok(0));
     assert_eq!((test.host.state().root, test.stored_bytes()), (None, 0));
 }
 
@@ -57,6 +62,34 @@ async fn failed_commit_shows_nothing_and_keeps_buffered_points() {
     test.user.log_batch(&id, params(&[("lr", "2")])).await.expect("it was never logged");
     test.collect().await;
     assert_eq!(values(&test.successor(), &id, "loss").await, [0.5]);
+}
+
+#[tokio::test]
+async fn panic_in_a_commit_fails_its_write_and_keeps_later_writes_and_buffered_points() {
+    for method in ["root", "commit"] {
+        let test = TestProject::new();
+        let id = new_run(&test.user).await;
+        test.user.log_batch(&id, metrics(vec![metric("loss", 0, 0.5)])).await.expect("buffered");
+
+        test.host.state().panicking_method = Some(method);
+        test.user.log_batch(&id, params(&[("lr", "1")])).await.expect_err(method);
+
+        let retry = test.user.log_batch(&id, params(&[("lr", "2")]));
+        within("the next write", TIMEOUT, retry).await.expect("it was never logged");
+        assert_eq!(values(&test.successor(), &id, "loss").await, [0.5], "{method}");
+    }
+}
+
+#[tokio::test]
+async fn panic_in_the_flush_timer_does_not_strand_buffered_points() {
+    let test = TestProject::new();
+    let id = new_run(&test.user).await;
+    let proposed = test.host.proposed.notified();
+    test.user.log_batch(&id, metrics(vec![metric("loss", 0, 0.5)])).await.expect("buffered");
+
+    test.host.state().panicking_method = Some("root");
+    within("the points' commit", TIMEOUT, proposed).await;
+    assert_eq!(test.host.state().panicking_method, None);
 }
 
 #[tokio::test]
@@ -140,7 +173,7 @@ async fn quota_stops_users_from_adding_but_not_from_deleting_and_does_not_stop_s
     assert_eq!(test.user.log_batch(&id, metrics(vec![metric("loss", 0, 1.0)])).await, refused);
     assert_eq!(put(&test.user, &ArtifactOwner::Run(id.clone()), "a", b"a").await, refused);
     test.user.delete_run(&id).await.expect("deleted");
-    assert_eq!(test.user.purge(std::time::Duration::ZERO).await, Ok(1));
+    assert_eq!(test.user.purge(Duration::ZERO).await, Ok(1));
     let stage = test.stage("digits-1/train.1");
     put(&stage, &ArtifactOwner::Run(new_run(&stage).await), "a", b"a").await.expect("stored");
 }
@@ -160,7 +193,7 @@ async fn flood_of_runs_stops_at_the_memory_limit_and_running_ones_go_on() {
     }
     stage.log_batch(&id, metrics(vec![metric("loss", 1, 2.0)])).await.expect("a known name");
     test.user.delete_run(&id).await.expect("deleted");
-    test.user.purge(std::time::Duration::ZERO).await.expect("purged");
+    test.user.purge(Duration::ZERO).await.expect("purged");
     new_run(&stage).await;
 }
 
