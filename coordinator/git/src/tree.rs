@@ -66,8 +66,13 @@ impl CommitTree {
             .run_reading_commits(&[commit], repository.git_command(&operation).args(args))
             .await?;
 
+        let records = output.split(|&byte| byte == 0).filter(|record| !record.is_empty());
+        if records.clone().nth(ENTRIES_MAX).is_some() {
+            return Err(too_many_entries());
+        }
+
         let mut entries = BTreeMap::<PathBuf, TreeEntry>::new();
-        for record in output.split(|&byte| byte == 0).filter(|record| !record.is_empty()) {
+        for record in records {
             let refuse = |cause: String| GitError::new(GitErrorKind::Refused, &operation, cause);
             let entry = TreeEntry::parse(record).ok_or_else(|| refuse("invalid entry".into()))?;
 
@@ -77,9 +82,6 @@ impl CommitTree {
             });
             if !is_in_directory || !is_safe(&entry.path) || entries.contains_key(&entry.path) {
                 return Err(refuse(format!("the path {:?} is not allowed", entry.path)));
-            }
-            if entries.len() == ENTRIES_MAX {
-                return Err(too_many_entries());
             }
 
             entries.insert(entry.path.clone(), entry);

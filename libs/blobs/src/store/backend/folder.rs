@@ -206,7 +206,13 @@ impl StoreBackend for FolderBackend {
 
     fn read_range(&self, name: &str, range: Range<u32>) -> Result<Bytes, PackReadError> {
         let mut bytes = self.read_buffers.take(range.len());
-        bytes.resize(range.len(), 0);
+        // `resize` writes one byte at a time in an unoptimized build, which takes longer than the read.
+        bytes.truncate(range.len());
+        while bytes.len() < range.len() {
+            static ZEROS: [u8; 4096] = [0; 4096];
+            bytes.extend_from_slice(&ZEROS[..ZEROS.len().min(range.len() - bytes.len())]);
+        }
+
         self.open(name)
             .and_then(|file| file.file().read_exact_at(&mut bytes, u64::from(range.start)))
             .map_err(|error| self.read_error(name, error.into()))?;

@@ -87,7 +87,13 @@ impl RawColumn {
 
     /// Pads the column to `rows` cells with empty cells of this kind. Never shortens it.
     pub(crate) fn pad_to(&mut self, rows: usize, kind: CellKind) {
-        (self.len()..rows).for_each(|_| self.push(Cell::new(kind, "")));
+        while self.len() < rows {
+            self.push(Cell::new(kind, ""));
+            // In a dictionary-encoded column, the remaining rows share that cell's entry.
+            if let Some(&code) = self.codes.last() {
+                self.codes.resize(rows, code);
+            }
+        }
     }
 
     #[inline(always)]
