@@ -1,5 +1,8 @@
 //! Checks that every recorded verb, alias and flag still exists. The wording of the help may change.
 
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
 use serde::Deserialize;
 
 use crate::cluster::runyard;
@@ -140,9 +143,14 @@ impl Argument {
     }
 }
 
+/// Returns a verb's help page. Releases share most verbs, so each is asked for once.
 fn help(verb: &str) -> Option<String> {
-    let output = runyard(&format!("{verb} --help")).output().expect("the command starts");
-    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+    static PAGES: Mutex<BTreeMap<String, Option<String>>> = Mutex::new(BTreeMap::new());
+    let ask = || {
+        let output = runyard(&format!("{verb} --help")).output().expect("the command starts");
+        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+    };
+    PAGES.lock().expect("no panic").entry(verb.to_owned()).or_insert_with(ask).clone()
 }
 
 /// Splits a long help page into its arguments: clap indents a header by 2 or 6 spaces, and its description by 10.

@@ -41,7 +41,7 @@ fn path_without_container_engines(root: &Path) -> String {
         std::os::unix::fs::symlink("/bin/false", stubs.join(engine)).expect("a link");
     }
 
-    format!("{}:{}", stubs.display(), std::env::var("PATH").expect("a PATH"))
+    format!("{}:{}", stubs.display(), runyard_testkit::path_with_python().display())
 }
 
 /// An unpacked `stored.tar.gz`, and the daemons that run on it.
@@ -49,6 +49,9 @@ fn path_without_container_engines(root: &Path) -> String {
 pub(crate) struct RecordedCluster {
     /// The coordinator's address; empty until it has started.
     pub(crate) address: String,
+    /// The address of the agent's metrics, once it has started.
+    pub(crate) agent_metrics: Option<SocketAddr>,
+    pub(crate) release: Release,
     daemons: Vec<Child>,
     /// Variables for every daemon and command.
     pub(crate) env: Vec<(&'static str, String)>,
@@ -68,6 +71,8 @@ impl RecordedCluster {
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         Self {
             address: String::new(),
+            agent_metrics: None,
+            release: release.clone(),
             daemons: Vec::new(),
             env: vec![("PATH", path_without_container_engines(root.path()))],
             _sweep: ProcessSweeper::of(root.path()),
@@ -85,12 +90,8 @@ impl RecordedCluster {
         cluster
     }
 
-    /// Like `start`, but first finalizes the upgrade if asked to, and collects the blobs of `projects`.
-    pub(crate) fn start_collected(
-        release: &Release,
-        is_finalized: bool,
-        projects: &[&str],
-    ) -> Self {
+    /// Like `start`, but first finalizes the upgrade if asked to, and collects the blobs.
+    pub(crate) fn start_collected(release: &Release, is_finalized: bool) -> Self {
         let mut cluster = Self::unpack(release);
         cluster.reserve_agent();
         cluster.start_server("server");
@@ -98,6 +99,11 @@ impl RecordedCluster {
             cluster.finalize();
         }
 
+        let projects: &[&str] = if release.is_since("0.3.0") {
+            &["hold", "pending", "seeds", "capture", "data"]
+        } else {
+            &["data"]
+        };
         for project in projects {
             cluster.cli(&format!("storage gc --project {project} --grace 0")).exits(0);
             cluster.cli(&format!("storage check --project {project}")).exits(0);
@@ -157,16 +163,14 @@ impl RecordedCluster {
     /// IDs and cgroups, so they would kill each other's.
     ///
     /// Call this before the coordinator starts, or it may declare the node unreachable during the wait.
-    pub(crate) fn reserve_agent(&self) {
+    fn reserve_agent(&self) {
         self.archive.lock().expect("the archive is locked");
     }
 
-    /// Starts the recorded agent and returns the address of its metrics.
+    /// Starts the recorded agent.
     ///
     /// An agent whose certificate has expired renews it by itself, so the age of the recording does not matter.
-    pub(crate) fn start_agent(&mut self) -> SocketAddr {
-        self.reserve_agent();
-
+    fn start_agent(&mut self) {
         // The agent remembers the coordinator's port, which is different in every test run.
         let mut memory: Value = serde_json::from_str(&self.read("agent/agent.json")).expect("JSON");
         memory["addresses"] = [self.address.as_str()].as_slice().into();
@@ -179,7 +183,7 @@ impl RecordedCluster {
              --advertise 127.0.0.1 --gateway 127.0.0.1:0 --metrics {metrics} --cache-age never"
         );
         self.spawn(&arguments, "agent");
-        metrics
+        self.agent_metrics = Some(metrics);
     }
 
     /// Stops the daemons in an orderly way.
@@ -224,6 +228,12 @@ impl RecordedCluster {
             stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
             stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
         }
+    }
+
+    /// Runs a command as the recorded admin, in another working directory than `project`.
+    pub(crate) fn cli_in(&self, dir: &Path, arguments: &str) -> CliOutput {
+        let output = self.command_as(ADMIN, arguments).current_dir(dir).output();
+        CliOutput::new(arguments.to_owned(), output.expect("the command starts"))
     }
 
     /// Runs a command as the recorded admin.
@@ -311,7 +321,7 @@ impl Drop for RecordedCluster {
         if std::thread::panicking() {
             for name in ["server.log", "restored.log", "agent.log"] {
                 if let Ok(log) = fs_err::read_to_string(self.path(name)) {
-                    eprintln!("--- {name}\n{log}");
+                    eprintln!("--- {name} of {}\n{log}", self.release.version);
                 }
             }
         }

@@ -3,18 +3,12 @@
 use std::path::Path;
 
 use crate::cluster::RecordedCluster;
-use crate::release::Release;
 
-#[test]
-fn datasets_sweep_and_checkpoint_are_usable_after_finalize_and_collection() {
-    for release in Release::since("0.2.0") {
-        let cluster = RecordedCluster::start_collected(&release, true, &["data"]);
-
-        assert_datasets_download_with_links(&cluster);
-        assert_new_version_fires_trigger(&cluster);
-        assert_sweep_extends(&cluster);
-        assert_retry_finds_checkpoint_directory(&cluster);
-    }
+pub(crate) fn assert_datasets_sweep_and_checkpoint_are_usable(cluster: &RecordedCluster) {
+    assert_datasets_download_with_links(cluster);
+    assert_new_version_fires_trigger(cluster);
+    assert_sweep_extends(cluster);
+    assert_retry_finds_checkpoint_directory(cluster);
 }
 
 fn assert_datasets_download_with_links(cluster: &RecordedCluster) {

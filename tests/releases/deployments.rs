@@ -4,98 +4,52 @@
 //! quality: 80 for version 1, and 90 for version 2 (85 in the project `alias`).
 
 use crate::cluster::RecordedCluster;
+use crate::parallel::in_parallel;
 use crate::ranker::Ranker;
-use crate::release::Release;
 
 /// The projects with a rollback: one in the snapshot, and one in the log entries after it.
 const ROLLBACK_PROJECTS: [&str; 2] = ["rollback-snapshot", "rollback-log"];
 
-#[test]
-fn cluster_upgraded_in_mid_rollout_finishes_the_rollout() {
-    for release in Release::since("0.2.0") {
-        let cluster = RecordedCluster::start(&release);
-        assert_rollout_is_in_first_step(&cluster);
+pub(crate) fn assert_rollout_finishes_and_rolls_back(cluster: &RecordedCluster) {
+    assert_rollout_finishes(cluster);
 
-        cluster.finalize();
-        assert_rollout_finishes(&cluster);
-
-        let ranker = Ranker::new(&cluster, "rollout");
-        ranker.cli("rollback ranker --reason complaints --yes").exits(0);
-        ranker.assert_live(1, "80");
-    }
+    let ranker = Ranker::new(cluster, "rollout");
+    ranker.cli("rollback ranker --reason complaints --yes").exits(0);
+    ranker.assert_live(1, "80");
 }
 
-#[test]
-fn waiting_deploy_stage_is_approved_after_finalize() {
-    for release in Release::since("0.2.0") {
-        let cluster = RecordedCluster::start(&release);
-        cluster.finalize();
-        assert_approved_stage_deploys(&cluster);
-    }
+pub(crate) fn assert_rolled_back_models_stay_out(cluster: &RecordedCluster) {
+    in_parallel(ROLLBACK_PROJECTS, |project| {
+        assert_rolled_back_model_stays_out(&Ranker::new(cluster, project));
+    });
 }
 
-#[test]
-fn rolled_back_model_stays_out_after_finalize() {
-    for release in Release::since("0.2.0") {
-        let cluster = RecordedCluster::start(&release);
-        cluster.finalize();
+pub(crate) fn assert_rolled_back_models_stay_out_until_fixed(cluster: &RecordedCluster) {
+    in_parallel(ROLLBACK_PROJECTS, |project| {
+        let ranker = Ranker::new(cluster, project);
+        assert_rolled_back_model_stays_out(&ranker);
 
-        for project in ROLLBACK_PROJECTS {
-            let ranker = Ranker::new(&cluster, project);
-            assert_rolled_back_model_stays_out(&ranker);
-
-            ranker.cli("run -f ranker.yaml -p quality=100 -d").exits(0);
-            // This release recorded no sources, so only a person can tell that this is a fix.
-            if release.version == "0.2.0" {
-                ranker.wait_gate_waiting("ranker-5");
-                ranker.cli("gate approve ranker-5 --reason fixed").exits(0);
-            }
-            ranker.wait_succeeded("ranker-5");
-            ranker.assert_live(3, "100");
+        ranker.cli("run -f ranker.yaml -p quality=100 -d").exits(0);
+        // This release recorded no sources, so only a person can tell that this is a fix.
+        if cluster.release.version == "0.2.0" {
+            ranker.wait_gate_waiting("ranker-5");
+            ranker.cli("gate approve ranker-5 --reason fixed").exits(0);
         }
-    }
+        ranker.wait_succeeded("ranker-5");
+        ranker.assert_live(3, "100");
+    });
 }
 
-#[test]
-fn gate_that_waits_for_a_rolled_back_model_is_approved_after_finalize() {
-    for release in Release::since("0.2.0") {
-        let cluster = RecordedCluster::start(&release);
-        cluster.finalize();
-
-        for project in ROLLBACK_PROJECTS {
-            let ranker = Ranker::new(&cluster, project);
-            ranker.cli("gate approve ranker-3 --reason outage").exits(0);
-            ranker.wait_succeeded("ranker-3");
-            ranker.assert_live(ranker.champion(), "90");
-        }
-    }
+pub(crate) fn assert_gates_of_rolled_back_models_are_approved(cluster: &RecordedCluster) {
+    in_parallel(ROLLBACK_PROJECTS, |project| {
+        let ranker = Ranker::new(cluster, project);
+        ranker.cli("gate approve ranker-3 --reason outage").exits(0);
+        ranker.wait_succeeded("ranker-3");
+        ranker.assert_live(ranker.champion(), "90");
+    });
 }
 
-#[test]
-fn api_keys_authorize_and_deployment_follows_its_alias_after_finalize() {
-    for release in Release::since("0.2.0") {
-        let cluster = RecordedCluster::start(&release);
-        cluster.finalize();
-        assert_api_keys_authorize(&cluster);
-        assert_deployment_follows_alias(&cluster);
-    }
-}
-
-#[test]
-fn deployments_continue_before_finalize() {
-    for release in Release::since("0.2.0") {
-        let cluster = RecordedCluster::start(&release);
-        assert_rollout_finishes(&cluster);
-        assert_approved_stage_deploys(&cluster);
-        assert_api_keys_authorize(&cluster);
-        assert_deployment_follows_alias(&cluster);
-        for project in ROLLBACK_PROJECTS {
-            assert_rolled_back_model_stays_out(&Ranker::new(&cluster, project));
-        }
-    }
-}
-
-fn assert_rollout_is_in_first_step(cluster: &RecordedCluster) {
+pub(crate) fn assert_rollout_is_in_first_step(cluster: &RecordedCluster) {
     let ranker = Ranker::new(cluster, "rollout");
     ranker.wait_response(200, "80");
     ranker.wait_response(200, "90");
@@ -106,7 +60,7 @@ fn assert_rollout_is_in_first_step(cluster: &RecordedCluster) {
 }
 
 /// Cuts the first step's hour short. The second step ends by itself.
-fn assert_rollout_finishes(cluster: &RecordedCluster) {
+pub(crate) fn assert_rollout_finishes(cluster: &RecordedCluster) {
     assert_rollout_is_in_first_step(cluster);
 
     let ranker = Ranker::new(cluster, "rollout");
@@ -116,7 +70,7 @@ fn assert_rollout_finishes(cluster: &RecordedCluster) {
     assert_eq!(ranker.json("deploy get ranker")["serving_revision"], 2);
 }
 
-fn assert_approved_stage_deploys(cluster: &RecordedCluster) {
+pub(crate) fn assert_approved_stage_deploys(cluster: &RecordedCluster) {
     let ranker = Ranker::new(cluster, "approval");
     ranker.wait_response(200, "80");
     assert_eq!(ranker.revision_count(), 1);
@@ -134,7 +88,7 @@ fn assert_rolled_back_model_stays_out(ranker: &Ranker) {
     assert!(refusal.contains("rolled back"), "{refusal}");
 
     // An unrelated file changes the code, so the same model is trained again.
-    fs_err::write(ranker.cluster.path("project/README.md"), "Ranks results.\n").expect("written");
+    fs_err::write(ranker.checkout.join("README.md"), "Ranks results.\n").expect("written");
     ranker.cli("run -f ranker.yaml -p quality=90 -d").exits(0);
     ranker.wait_gate_waiting("ranker-4");
 
@@ -142,16 +96,14 @@ fn assert_rolled_back_model_stays_out(ranker: &Ranker) {
     assert_eq!(ranker.revision_count(), 3, "{}", ranker.project);
 }
 
-fn assert_api_keys_authorize(cluster: &RecordedCluster) {
+pub(crate) fn assert_api_keys_authorize_and_deployment_follows_alias(cluster: &RecordedCluster) {
     for name in ["webshop", "mobile"] {
         Ranker::new(cluster, "alias").with_key(name).wait_response(200, "85");
     }
 
     Ranker::new(cluster, "alias").wait_response(401, "key");
     Ranker::new(cluster, "alias").with_key("revoked").wait_response(401, "key");
-}
 
-fn assert_deployment_follows_alias(cluster: &RecordedCluster) {
     let ranker = Ranker::new(cluster, "alias").with_key("webshop");
     ranker.assert_live(2, "85");
 

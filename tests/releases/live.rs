@@ -1,4 +1,4 @@
-//! Starts a release's coordinator and agent directories together, and continues to work with them.
+//! Continues the runs and the deployment that every recording has.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,23 +18,15 @@ struct MetricFamily {
     labels: Vec<String>,
 }
 
-#[test]
-fn recorded_cluster_resumes_its_work_and_runs_new_pipelines() {
-    for release in Release::all() {
-        let mut cluster = RecordedCluster::unpack(&release);
-        cluster.reserve_agent();
-        cluster.start_server("server");
-        let agent_metrics = cluster.start_agent();
-
-        assert_shim_files_are_collected(&cluster);
-        assert_deployment_serves(&cluster, "90");
-        assert_user_token_secret_and_variables(&cluster, &release);
-        assert_shapes(&cluster, &release);
-        assert_metrics(&cluster, &release, agent_metrics);
-        assert_retry_resumes_from_checkpoint(&cluster);
-        assert_recorded_stages_are_cached(&cluster);
-        assert_new_model_is_promoted_and_deployed(&cluster);
-    }
+pub(crate) fn assert_work_resumes_and_new_pipelines_run(cluster: &RecordedCluster) {
+    assert_shim_files_are_collected(cluster);
+    assert_deployment_serves(cluster, "90");
+    assert_user_token_secret_and_variables(cluster, &cluster.release);
+    assert_shapes(cluster, &cluster.release);
+    assert_metrics(cluster, &cluster.release, cluster.agent_metrics.expect("an agent"));
+    assert_retry_resumes_from_checkpoint(cluster);
+    assert_recorded_stages_are_cached(cluster);
+    assert_new_model_is_promoted_and_deployed(cluster);
 }
 
 /// One stage ended while the recorded agent was down. Its exit, log and output are only in the agent's directory.

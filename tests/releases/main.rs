@@ -3,6 +3,7 @@
 //! `README.md` describes the recordings. A failure here means that a promise of `docs/guide/upgrade.md` is
 //! broken, so fix the code and leave the recording as it is.
 
+mod agent_work;
 mod answers;
 mod capture;
 mod cli;
@@ -12,6 +13,7 @@ mod data;
 mod deployments;
 mod gates;
 mod live;
+mod parallel;
 mod promotions;
 mod ranker;
 mod release;
@@ -21,3 +23,5 @@ mod since_0_3;
 mod storage;
 mod stored;
 mod tracking;
+
+runyard_testkit::kill_descendants_on_exit!();

@@ -28,7 +28,7 @@ pub(crate) fn assert_hold_lasts_until_its_source_changes(cluster: &RecordedClust
     assert!(reason.contains("features.sh"), "{reason}");
     ranker.assert_live(1, "80");
 
-    fs_err::write(cluster.path("project/features.sh"), "gain=12\n").expect("written");
+    fs_err::write(ranker.checkout.join("features.sh"), "gain=12\n").expect("written");
     ranker.cli("run -f ranker-hold.yaml -d").exits(0);
     ranker.wait_succeeded("ranker-4");
     ranker.assert_live(3, "92");
@@ -36,12 +36,11 @@ pub(crate) fn assert_hold_lasts_until_its_source_changes(cluster: &RecordedClust
 
 /// The champion's seeds have the qualities 81, 82 and 83.
 pub(crate) fn assert_gate_evaluates_recorded_seeds(cluster: &RecordedCluster) {
-    // With more examples, no evaluation comes from the cache.
-    let file = "project/ranker-seeds.yaml";
-    let pipeline = cluster.read(file).replace("seq 0 199", "seq 0 299");
-    fs_err::write(cluster.path(file), pipeline).expect("written");
-
     let ranker = Ranker::new(cluster, "seeds");
+    // With more examples, no evaluation comes from the cache.
+    let pipeline = cluster.read("project/ranker-seeds.yaml").replace("seq 0 199", "seq 0 299");
+    fs_err::write(ranker.checkout.join("ranker-seeds.yaml"), pipeline).expect("written");
+
     ranker.cli("run -f ranker-seeds.yaml -p quality=90 -d").exits(0);
     ranker.wait_succeeded("ranker-3");
     assert_eq!(ranker.champion(), 3);

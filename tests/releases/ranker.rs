@@ -2,6 +2,8 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::path::PathBuf;
+use std::process::Command;
 
 use runyard_harness::{CliOutput, scaled_timeout, wait_for};
 use serde_json::Value;
@@ -10,15 +12,24 @@ use crate::cluster::{RecordedCluster, TIMEOUT};
 
 /// A client of the pipeline, model and deployment `ranker` in one project.
 pub(crate) struct Ranker<'a> {
-    pub(crate) cluster: &'a RecordedCluster,
+    cluster: &'a RecordedCluster,
     pub(crate) project: &'a str,
+    /// The project's own copy of the pipelines, so that its edits reach no other check.
+    pub(crate) checkout: PathBuf,
     /// The header line with the API key, or nothing.
     key_header: String,
 }
 
 impl<'a> Ranker<'a> {
     pub(crate) fn new(cluster: &'a RecordedCluster, project: &'a str) -> Self {
-        Self { cluster, project, key_header: String::new() }
+        let checkout = cluster.path(&format!("checkout-{project}"));
+        if !checkout.exists() {
+            let copied =
+                Command::new("cp").arg("-a").arg(cluster.path("project")).arg(&checkout).status();
+            assert!(copied.expect("cp starts").success());
+        }
+
+        Self { cluster, project, checkout, key_header: String::new() }
     }
 
     pub(crate) fn with_key(self, name: &str) -> Self {
@@ -31,7 +42,7 @@ impl<'a> Ranker<'a> {
     }
 
     pub(crate) fn cli(&self, arguments: &str) -> CliOutput {
-        self.cluster.cli(&self.in_project(arguments))
+        self.cluster.cli_in(&self.checkout, &self.in_project(arguments))
     }
 
     #[track_caller]

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 
 /// The folder that `record.py` wrote for one release.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Release {
     pub(crate) version: String,
     dir: PathBuf,
@@ -31,14 +31,17 @@ impl Release {
 
     /// Returns the release `first` and all later ones.
     pub(crate) fn since(first: &str) -> Vec<Self> {
+        let mut releases = Self::all();
+        releases.retain(|release| release.is_since(first));
+        assert!(releases.iter().any(|release| release.version == first), "{releases:?}");
+        releases
+    }
+
+    pub(crate) fn is_since(&self, first: &str) -> bool {
         let numbers = |version: &str| -> Vec<u32> {
             version.split('.').map(|part| part.parse().expect("a version number")).collect()
         };
-
-        let mut releases = Self::all();
-        releases.retain(|release| numbers(&release.version) >= numbers(first));
-        assert!(releases.iter().any(|release| release.version == first), "{releases:?}");
-        releases
+        numbers(&self.version) >= numbers(first)
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {

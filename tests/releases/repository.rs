@@ -47,27 +47,22 @@ fn pending_outbox_is_delivered() {
     }
 }
 
-#[test]
-fn repository_starts_a_run_only_for_a_new_commit() {
+pub(crate) fn assert_only_a_new_commit_starts_a_run(cluster: &RecordedCluster) {
     if skip_without(&["git"]) {
         return;
     }
 
-    for release in Release::since("0.2.0") {
-        let cluster = RecordedCluster::start(&release);
-        cluster.finalize();
-        let (forge, receiver) = (connect_forge(&cluster), WebhookReceiver::start());
-        cluster.set_secret("ci", "HOOK_URL", &receiver.url());
+    let (forge, receiver) = (connect_forge(cluster), WebhookReceiver::start());
+    cluster.set_secret("ci", "HOOK_URL", &receiver.url());
 
-        cluster.cli("repos resume ml --project ci").exits(0);
-        // The poll also reports the problem of the last delivery, until one has succeeded.
-        cluster.cli("repos poll ml --project ci");
-        cluster.cli("describe pushed-3 --project ci").exits(5);
+    cluster.cli("repos resume ml --project ci").exits(0);
+    // The poll also reports the problem of the last delivery, until one has succeeded.
+    cluster.cli("repos poll ml --project ci");
+    cluster.cli("describe pushed-3 --project ci").exits(5);
 
-        let commit = forge.add_empty_commit("refs/heads/main");
-        cluster.wait_field("describe pushed-3 --project ci", "/state", "failed");
-        wait_failure_status(&forge, &commit);
-    }
+    let commit = forge.add_empty_commit("refs/heads/main");
+    cluster.wait_field("describe pushed-3 --project ci", "/state", "failed");
+    wait_failure_status(&forge, &commit);
 }
 
 /// Starts a forge with the recorded commits, and gives the repository its address and token.

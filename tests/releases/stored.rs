@@ -5,6 +5,7 @@ use serde_json::Value;
 use crate::answers::{RecordedAnswer, assert_answers};
 use crate::cluster::{ADMIN, RecordedCluster};
 use crate::gates::assert_decisions_recompute;
+use crate::parallel::in_parallel;
 use crate::release::{Release, read_tree};
 
 /// The commands whose answers a restore keeps. It changes others by design: it revokes join tokens, for example.
@@ -30,7 +31,7 @@ const KEPT_BY_RESTORE: &[&str] = &[
 
 #[test]
 fn coordinator_directory_gives_the_recorded_answers_before_and_after_finalize() {
-    for release in Release::all() {
+    in_parallel(Release::all(), |release| {
         let answers: Vec<RecordedAnswer> = release.json("answers.json");
         let mut cluster = RecordedCluster::unpack(&release);
         cluster.start_server("server");
@@ -44,12 +45,12 @@ fn coordinator_directory_gives_the_recorded_answers_before_and_after_finalize() 
         assert_answers(&cluster, &answers[1..]);
         assert_logs_and_outputs(&cluster, &release);
         assert_decisions_recompute(&cluster, &release, &answers);
-    }
+    });
 }
 
 #[test]
 fn backup_verifies_and_restores() {
-    for release in Release::all() {
+    in_parallel(Release::all(), |release| {
         let answers: Vec<RecordedAnswer> = release.json("answers.json");
         let mut cluster = RecordedCluster::unpack(&release);
         let backup = "../state.backup --key ../server/sealing.key";
@@ -78,7 +79,7 @@ fn backup_verifies_and_restores() {
             }
         }
         assert_logs_and_outputs(&cluster, &release);
-    }
+    });
 }
 
 /// Returns a list's item for the project `default`, or the whole answer if it has no such item.
