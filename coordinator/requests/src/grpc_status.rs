@@ -135,6 +135,7 @@ mod tests {
     use runyard_replication::{PublishedState, RaftStateMachine, ReplicatedState};
     use runyard_state::entity::TokenKind;
     use runyard_state::{Command, CreateToken, RevokeToken};
+    use runyard_testkit::{scaled_timeout, wait_for_async};
     use runyard_types::Digest;
 
     use super::*;
@@ -158,15 +159,11 @@ mod tests {
     }
 
     async fn until(replicated: &ReplicatedState, disk: DiskState) {
-        let end = tokio::time::Instant::now() + TIMEOUT;
-        while replicated.raft_status().disk != disk {
-            assert!(
-                tokio::time::Instant::now() < end,
-                "never {disk:?}: {:?}",
-                replicated.raft_status()
-            );
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        wait_for_async(&format!("{disk:?}"), TIMEOUT, async || {
+            let status = replicated.raft_status();
+            (status.disk == disk).then_some(()).ok_or_else(|| format!("{status:?}"))
+        })
+        .await;
     }
 
     #[tokio::test]
@@ -191,14 +188,12 @@ mod tests {
         let machine = RaftStateMachine::new(Arc::clone(&published));
         let handle = runyard_consensus::start(config, Arc::new(disk.clone()), machine);
         let handle = handle.expect("started");
-        assert!(handle.wait_ready(TIMEOUT));
+        assert!(handle.wait_ready(scaled_timeout(TIMEOUT)));
         let replicated = ReplicatedState::new(handle, published);
-        let reserve_exists = async {
-            while disk.bytes("/data/raft/reserve.log".as_ref()).is_err() {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        tokio::time::timeout(TIMEOUT, reserve_exists).await.expect("the next segment is made");
+        wait_for_async("the next segment", TIMEOUT, async || {
+            disk.bytes("/data/raft/reserve.log".as_ref()).map_err(|error| error.to_string())
+        })
+        .await;
 
         // Fill the disk, so that the last segment can be started but the one after it cannot be
         // allocated.

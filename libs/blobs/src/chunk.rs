@@ -188,7 +188,7 @@ mod tests {
             let data = noise(seed, len);
             let chunks = cut_stream(&data, hint);
             prop_assert_eq!(&chunks, &split_into_chunks(data.clone().into()));
-            let joined: Vec<u8> = chunks.iter().flat_map(|c| c.data.to_vec()).collect();
+            let joined: Vec<u8> = chunks.iter().map(|c| &c.data[..]).collect::<Vec<_>>().concat();
             prop_assert_eq!(joined, data);
         }
     }

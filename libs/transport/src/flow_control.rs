@@ -120,6 +120,7 @@ pub async fn copy_and_acknowledge<T>(
 mod tests {
     use std::future::pending;
 
+    use futures::FutureExt as _;
     use tokio::io::{duplex, repeat};
 
     use super::*;
@@ -135,7 +136,8 @@ mod tests {
         let (to, mut sent) = mpsc::channel(1_000);
         let window = FlowWindow::default();
         let sending = send(repeat(7), &window, &to, FlowMessage::Data, pending());
-        tokio::time::timeout(Duration::from_millis(200), sending).await.expect_err("it waits");
+        // The reader and the channel are always ready, so only the window can end this poll.
+        assert!(tokio::task::unconstrained(sending).now_or_never().is_none(), "it waits");
         let mut bytes = 0;
         while let Ok(FlowMessage::Data(piece)) = sent.try_recv() {
             bytes += piece.len();

@@ -223,6 +223,8 @@ pub async fn run_with_timeout<T>(
 mod tests {
     use std::cell::Cell;
 
+    use runyard_testkit::{scaled_timeout, within};
+
     use super::*;
 
     /// A timeout that no expected event reaches, even on a slow machine.
@@ -299,7 +301,7 @@ mod tests {
     #[tokio::test]
     async fn retry_repeats_request_until_it_succeeds() {
         let calls = Cell::new(0);
-        let answer = retry(quick(LONG), || {
+        let answer = retry(quick(scaled_timeout(LONG)), || {
             calls.set(calls.get() + 1);
             let fails = calls.get() < 4;
             async move { if fails { Err(Status::unavailable("not yet")) } else { Ok(7) } }
@@ -313,12 +315,12 @@ mod tests {
         let begun = Instant::now();
         let budget = Duration::from_millis(200);
         let never = retry(quick(budget), || async { Err::<(), _>(Status::unavailable("never")) });
-        let spent = tokio::time::timeout(LONG, never).await.expect("the budget ends it");
+        let spent = within("the end of the budget", LONG, never).await;
         assert_eq!(spent.expect_err("spent").message(), "never");
         assert!(begun.elapsed() > budget * 3 / 4, "{:?}", begun.elapsed());
 
         let calls = Cell::new(0);
-        let refused = retry(quick(LONG), || {
+        let refused = retry(quick(scaled_timeout(LONG)), || {
             calls.set(calls.get() + 1);
             async { Err::<(), _>(Status::not_found("no such run")) }
         });
@@ -330,7 +332,7 @@ mod tests {
     async fn retry_honors_retry_after_from_load_shedding_server() {
         let begun = Instant::now();
         let calls = Cell::new(0);
-        let answer = retry(quick(LONG), || {
+        let answer = retry(quick(scaled_timeout(LONG)), || {
             calls.set(calls.get() + 1);
             let first = calls.get() == 1;
             async move {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use runyard_errors::{CliErrorKind, ExitOutcome};
 use runyard_fake_coordinator::{FakeCoordinator, FakeScript};
 use runyard_output::PrinterOptions;
+use runyard_testkit::within;
 use runyard_transport::retry::not_executed_status;
 use runyard_transport::task;
 use tokio::net::{TcpListener, TcpStream};
@@ -174,8 +175,7 @@ async fn follow_reports_wait_reason_for_queued_run() {
             }
         }
     };
-    let told = tokio::time::timeout(Duration::from_secs(60), told).await;
-    assert_eq!(told.expect("it is told"), "d-1/t");
+    assert_eq!(within("the wait reason", Duration::from_secs(60), told).await, "d-1/t");
 }
 
 #[tokio::test]
@@ -264,6 +264,7 @@ async fn client_waits_for_single_local_coordinator_to_restart() {
     let address = free.local_addr().expect("is bound");
     drop(free);
     drop(task::spawn("late", async move {
+        // Real time is the input: the restart takes this long.
         tokio::time::sleep(Duration::from_millis(300)).await;
         let listener = TcpListener::bind(address).await.expect("it is free");
         while let Ok((mut caller, _)) = listener.accept().await {

@@ -7,6 +7,7 @@ use raft::eraftpb::{
     ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, Entry,
     EntryType, Message, MessageType,
 };
+use runyard_testkit::case_count;
 
 use super::{
     ApplyItem, CoreConfig, InitialState, MembershipChange, RaftCore, RaftInput, RaftOutputs,
@@ -246,11 +247,12 @@ fn live(seed: u64) -> u64 {
 #[test]
 fn fuzzed_raft_messages_do_not_panic_a_peer() {
     let mut heard = 0;
-    for seed in 0..500 {
+    let seeds = case_count(100, 500);
+    for seed in 0..seeds.into() {
         match catch_unwind(AssertUnwindSafe(|| live(seed))) {
             Ok(count) => heard += count,
             Err(_) => panic!("seed {seed}"),
         }
     }
-    assert!(heard > 25_000, "raft has to see most of it: {heard}");
+    assert!(heard as f64 > 50.0 * f64::from(seeds), "raft has to see most of it: {heard}");
 }

@@ -229,6 +229,8 @@ mod tests {
         time::Duration,
     };
 
+    use runyard_testkit::scaled_timeout;
+
     use super::*;
 
     const PATIENCE: Duration = Duration::from_secs(60);
@@ -262,7 +264,7 @@ mod tests {
             let (combiner, (tell, empty_rounds)) = (Combiner::new(), channel());
             let served = combiner.clone();
             let thread = thread::spawn(move || served.serve(TestWorker(tell)));
-            empty_rounds.recv_timeout(PATIENCE).expect("the first round");
+            empty_rounds.recv_timeout(scaled_timeout(PATIENCE)).expect("the first round");
             until(&combiner, |state| state.idle_worker.is_some());
             Self { combiner, thread, empty_rounds }
         }
@@ -274,7 +276,7 @@ mod tests {
     }
 
     fn until(combiner: &Combiner<TestWorker>, holds: impl Fn(&CombinerState<TestWorker>) -> bool) {
-        let stop_waiting_for = Instant::now() + PATIENCE;
+        let stop_waiting_for = Instant::now() + scaled_timeout(PATIENCE);
         while !holds(&combiner.state()) {
             assert!(Instant::now() < stop_waiting_for, "it never comes to that");
             thread::yield_now();
@@ -300,7 +302,7 @@ mod tests {
         served.combiner.enqueue_and_run([telling(&tell)]);
         assert_eq!(told.try_recv(), Ok(thread::current().id()));
         served.combiner.enqueue(telling(&tell));
-        assert_eq!(told.recv_timeout(PATIENCE), Ok(served.thread.thread().id()));
+        assert_eq!(told.recv_timeout(scaled_timeout(PATIENCE)), Ok(served.thread.thread().id()));
         assert_eq!(served.end(), Ok(()));
     }
 
@@ -318,7 +320,7 @@ mod tests {
         let (served, (tell, told)) = (CombinerFixture::new(), channel());
         served.combiner.enqueue_and_run([again(served.combiner.clone(), tell, 10)]);
         assert!(!served.combiner.is_current_thread_in_round());
-        let by = || told.recv_timeout(PATIENCE).expect("it goes on");
+        let by = || told.recv_timeout(scaled_timeout(PATIENCE)).expect("it goes on");
         let rounds_on_this_thread = (0..10).filter(|_| by() == thread::current().id()).count();
         assert_eq!(rounds_on_this_thread, ROUNDS_MAX);
         assert_eq!(served.end(), Ok(()));
@@ -328,17 +330,17 @@ mod tests {
     fn combiner_honors_timer_set_during_caller_round() {
         let served = CombinerFixture::new();
         let at = |after| -> Job { Box::new(move || Some(Instant::now() + after)) };
-        served.combiner.enqueue(at(10 * PATIENCE));
+        served.combiner.enqueue(at(10 * scaled_timeout(PATIENCE)));
         until(&served.combiner, |state| state.wake_at.is_some());
         served.combiner.enqueue_and_run([at(Duration::from_millis(20))]);
-        served.empty_rounds.recv_timeout(PATIENCE).expect("a round by the clock");
+        served.empty_rounds.recv_timeout(scaled_timeout(PATIENCE)).expect("a round by the clock");
         assert_eq!(served.end(), Ok(()));
     }
 
     #[test]
     fn combiner_closed_during_caller_round_stops_after_it() {
         let served = CombinerFixture::new();
-        served.combiner.enqueue(Box::new(|| Some(Instant::now() + 10 * PATIENCE)));
+        served.combiner.enqueue(Box::new(|| Some(Instant::now() + 10 * scaled_timeout(PATIENCE))));
         until(&served.combiner, |state| state.wake_at.is_some());
         let combiner = served.combiner.clone();
         served.combiner.enqueue_and_run([job(move || {
@@ -374,7 +376,8 @@ mod tests {
         // wakeup.
         let mut next = [0; 4];
         for _ in 0..4 * EACH {
-            let (caller, number) = told.recv_timeout(PATIENCE).expect("nothing lies about");
+            let (caller, number) =
+                told.recv_timeout(scaled_timeout(PATIENCE)).expect("nothing lies about");
             assert_eq!(number, next[caller]);
             next[caller] += 1;
         }

@@ -9,7 +9,7 @@ use std::{
         atomic::{AtomicBool, Ordering},
         mpsc,
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use crate::common::{GROUP, Ledger, PEER, config, dir, entry, found, founding};
@@ -17,6 +17,7 @@ use runyard_consensus::{
     DirLock, Disk, DiskFile, LockError, OsDisk, ProposeError, RaftConfig, RaftHandle, RestoreError,
     SnapshotSerializer, StateMachine, init, sim::SimDisk, start,
 };
+use runyard_testkit::{scaled_timeout, wait_for};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -26,6 +27,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 struct Moody {
     disk: SimDisk,
     full: Arc<AtomicBool>,
+    has_refused: Arc<AtomicBool>,
     broken: Arc<AtomicBool>,
 }
 
@@ -33,7 +35,7 @@ impl Moody {
     fn new() -> Self {
         let disk = SimDisk::new();
         found(&disk).expect("founded");
-        Self { disk, full: Arc::default(), broken: Arc::default() }
+        Self { disk, full: Arc::default(), has_refused: Arc::default(), broken: Arc::default() }
     }
 }
 
@@ -47,6 +49,7 @@ impl Disk for Moody {
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
         let name = path.file_name().expect("a file").to_string_lossy();
         if name.starts_with("own-") && self.full.load(Ordering::Relaxed) {
+            self.has_refused.store(true, Ordering::Relaxed);
             return Err(io::ErrorKind::StorageFull.into());
         }
         assert!(!(name.starts_with("reserve") && self.broken.load(Ordering::Relaxed)), "broken");
@@ -72,7 +75,7 @@ impl Disk for Moody {
 fn propose<R: Send + 'static>(handle: &RaftHandle<R>, data: Vec<u8>) -> Result<R, ProposeError> {
     let (answer, answered) = mpsc::channel();
     handle.propose(data, Box::new(move |reply| drop(answer.send(reply))));
-    answered.recv_timeout(PATIENCE).expect("every proposal is answered")
+    answered.recv_timeout(scaled_timeout(PATIENCE)).expect("every proposal is answered")
 }
 
 /// Installs a fatal-error hook. Returns the configuration and a receiver for the error messages.
@@ -94,14 +97,15 @@ fn snapshot_is_retried_after_disk_full_without_new_entry() {
     for number in 0..25 {
         propose(&handle, entry(number)).expect("there is room for entries");
     }
-    std::thread::sleep(Duration::from_millis(300));
+    wait_for("a refused snapshot", PATIENCE, || {
+        disk.has_refused.load(Ordering::Relaxed).then_some(()).ok_or_else(String::new)
+    });
     assert_eq!(handle.status().snapshot_index, 0);
     disk.full.store(false, Ordering::Relaxed);
-    let until = Instant::now() + PATIENCE;
-    while handle.status().snapshot_index == 0 {
-        assert!(Instant::now() < until, "no snapshot: {:?}", handle.status());
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    wait_for("a snapshot", PATIENCE, || {
+        let status = handle.status();
+        (status.snapshot_index > 0).then_some(()).ok_or_else(|| format!("{status:?}"))
+    });
     handle.shutdown();
 }
 
@@ -130,7 +134,7 @@ fn a_panic_while_a_snapshot_is_saved_stops_the_peer() {
         // The peer may stop before the last proposals complete.
         let _ = propose(&handle, entry(number));
     }
-    let why = heard.recv_timeout(PATIENCE).expect("the hook is called");
+    let why = heard.recv_timeout(scaled_timeout(PATIENCE)).expect("the hook is called");
     assert!(why.contains("thread snapshot panicked"), "{why}");
     handle.shutdown();
 }
@@ -145,7 +149,7 @@ fn a_panic_while_a_segment_is_made_stops_the_peer() {
     disk.broken.store(true, Ordering::Relaxed);
     let answers: Vec<_> = (1..200).map(|number| propose(&handle, entry(number))).collect();
     assert_eq!(answers.last(), Some(&Err(ProposeError::Stopped)), "nobody waits for ever");
-    let why = heard.recv_timeout(PATIENCE).expect("the hook is called");
+    let why = heard.recv_timeout(scaled_timeout(PATIENCE)).expect("the hook is called");
     assert!(why.contains("creating a segment"), "{why}");
     handle.shutdown();
 }
@@ -161,7 +165,7 @@ fn directory_lock_works_when_pid_cannot_be_written() {
     let config = || RaftConfig::new(dir.clone(), GROUP, PEER);
     let config = || RaftConfig { segment_bytes: 32 << 10, max_entry_bytes: 8 << 10, ..config() };
     let handle = start(config(), Arc::new(OsDisk), Ledger::default()).expect("started");
-    assert!(handle.wait_ready(PATIENCE));
+    assert!(handle.wait_ready(scaled_timeout(PATIENCE)));
     start(config(), Arc::new(OsDisk), Ledger::default()).expect_err("it is held");
     handle.shutdown();
 }

@@ -10,7 +10,7 @@ use std::{
         mpsc,
     },
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use crate::common::{
@@ -22,6 +22,7 @@ use runyard_consensus::{
     BootstrapConfig, DirLock, Disk, DiskFile, LockError, MembershipChange, PeerId, ProposeError,
     RaftConfig, RaftHandle, RaftRole, init, init_joining, sim::SimDisk, start,
 };
+use runyard_testkit::{scaled_timeout, wait_for};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const PEERS: [PeerId; 3] = [PeerId(1), PeerId(2), PeerId(3)];
@@ -83,7 +84,11 @@ impl DiskFile for SlowFile {
         self.inner.write_at(offset, bytes)
     }
     fn sync(&self) -> io::Result<()> {
-        thread::sleep(Duration::from_millis(self.sync_ms.load(Ordering::Relaxed)));
+        // Real time is the input. A test that lowers the delay also ends the sync in progress.
+        let begun = std::time::Instant::now();
+        while begun.elapsed().as_millis() < self.sync_ms.load(Ordering::Relaxed).into() {
+            thread::sleep(Duration::from_millis(5));
+        }
         self.inner.sync()
     }
     fn preallocate(&self, bytes: u64) -> io::Result<()> {
@@ -121,15 +126,8 @@ impl Group {
     }
 
     fn until<T>(&self, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-        let give_up = Instant::now() + PATIENCE;
-        loop {
-            if let Some(found) = look() {
-                return found;
-            }
-            let all = || self.disks.keys().map(|id| self.peer(*id).status()).collect::<Vec<_>>();
-            assert!(Instant::now() < give_up, "never {what}: {:#?}", all());
-            thread::sleep(Duration::from_millis(5));
-        }
+        let all = || self.disks.keys().map(|id| self.peer(*id).status()).collect::<Vec<_>>();
+        wait_for(what, PATIENCE, || look().ok_or_else(|| format!("{:#?}", all())))
     }
 
     fn leader(&self, other_than: Option<PeerId>) -> PeerId {
@@ -152,12 +150,15 @@ impl Group {
         let (send, receive) = mpsc::channel();
         let done = Box::new(move |reply| send.send(reply).expect("waited for"));
         self.peer(to).propose(entry(number), done);
-        receive.recv_timeout(PATIENCE).expect("an answer")
+        receive.recv_timeout(scaled_timeout(PATIENCE)).expect("an answer")
     }
 }
 
 impl Drop for Group {
     fn drop(&mut self) {
+        for disk in self.disks.values() {
+            disk.sync_ms.store(0, Ordering::Relaxed);
+        }
         // Break the reference cycle that the peers form through their transports.
         let peers = std::mem::take(&mut *self.peers.lock().expect("no panic"));
         drop(peers);
@@ -175,7 +176,6 @@ fn f9_leader_with_slow_disk_transfers_leadership() {
     // The result does not matter. The proposal only causes a write that exposes the slow disk.
     group.peer(slow).propose(entry(1), Box::new(|_| {}));
     group.done(2, Some(slow));
-    group.disks[&slow].sync_ms.store(0, Ordering::Relaxed);
 }
 
 #[test]
@@ -186,14 +186,10 @@ fn f9_follower_with_slow_disk_does_not_block_commits() {
     }
     let (leader, _) = group.done(0, None);
     let slow = PEERS.into_iter().find(|peer| *peer != leader).expect("three peers");
-    group.disks[&slow].sync_ms.store(3_000, Ordering::Relaxed);
-    let begun = Instant::now();
+    group.disks[&slow].sync_ms.store(u64::MAX, Ordering::Relaxed);
     for number in 1..=20 {
         group.done(number, Some(slow));
     }
-    let took = begun.elapsed();
-    group.disks[&slow].sync_ms.store(0, Ordering::Relaxed);
-    assert!(took < Duration::from_secs(30), "{took:?}; a minute if each waits for the slow disk");
 }
 
 #[test]
@@ -206,9 +202,6 @@ fn f9_cluster_keeps_a_leader_when_disks_are_slower_than_election_timeout() {
     }
     for number in 0..4 {
         group.done(number, None);
-    }
-    for disk in group.disks.values() {
-        disk.sync_ms.store(0, Ordering::Relaxed);
     }
 }
 
@@ -260,7 +253,7 @@ fn f19_both_peers_catch_up_when_one_concurrent_snapshot_transfer_is_interrupted(
         let is_first = there.insert(peer);
         news.notify_all();
         let alone = |there: &mut BTreeSet<PeerId>| there.len() < 2;
-        drop(news.wait_timeout_while(there, PATIENCE, alone).expect("no panic"));
+        drop(news.wait_timeout_while(there, scaled_timeout(PATIENCE), alone).expect("no panic"));
         is_first && peer == cut
     }));
     for peer in late {
@@ -291,7 +284,8 @@ fn joining_peer_fetches_snapshot_and_becomes_voter() {
     let (send, receive) = mpsc::channel();
     let done = Box::new(move |changed| send.send(changed).expect("waited for"));
     group.peer(first).change_members(MembershipChange::Add(second), done);
-    let members = receive.recv_timeout(PATIENCE).expect("an answer").expect("changed");
+    let members =
+        receive.recv_timeout(scaled_timeout(PATIENCE)).expect("an answer").expect("changed");
     assert_eq!((members.voters, members.learners), (vec![first.0], vec![second.0]));
     group.until("its vote", || {
         (group.peer(second).status().members.voters == [first.0, second.0]).then_some(())

@@ -10,6 +10,7 @@ use runyard_consensus::{
     RaftConfig, RaftInput,
     sim::{CrashMode, DiskFault, SimDisk},
 };
+use runyard_testkit::case_step;
 
 const ENTRIES: usize = 70;
 
@@ -117,7 +118,7 @@ fn f2_wal_recovers_from_last_record_torn_at_any_byte() {
     let (disk, acked) = unsynced_batch();
     let (bytes, _) = disk.unsynced();
     assert!(bytes > 3 * 512, "the record must have several sectors, it has {bytes} bytes");
-    for count in 0..=bytes {
+    for count in (0..bytes).step_by(case_step(7)).chain([bytes]) {
         let what = format!("{count} of {bytes} bytes written");
         check_after(&disk, &CrashMode::Bytes(count), acked, 3, &what);
     }

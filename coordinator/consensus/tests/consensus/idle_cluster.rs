@@ -12,6 +12,7 @@ use crate::common::{
     wire::{Peers, Wire},
 };
 use runyard_consensus::{PeerId, RaftConfig, init, sim::SimDisk, start};
+use runyard_testkit::wait_for;
 
 const PEERS: [PeerId; 3] = [PeerId(1), PeerId(2), PeerId(3)];
 
@@ -34,13 +35,13 @@ fn idle_peers_wake_only_once_per_heartbeat() {
     // transport thread would wake up too. Waking on every tick would make 3. A busy machine has
     // fewer wakeups, except during elections, which eventually end.
     let tick = RaftConfig::new(dir(), crate::common::GROUP, PEERS[0]).tick;
-    let quiet = (0..60).any(|_| {
+    wait_for("a second with few wakeups", Duration::from_secs(60), || {
         let (before, begun) = (switches(), Instant::now());
         thread::sleep(Duration::from_secs(1));
         let ticks = begun.elapsed().as_secs_f64() / tick.as_secs_f64();
-        (switches() - before) as f64 / ticks < 1.9
+        let rate = (switches() - before) as f64 / ticks;
+        (rate < 1.9).then_some(()).ok_or_else(|| format!("{rate} per tick"))
     });
-    assert!(quiet, "it has no rest");
     // Break the reference cycle that the peers form through their transports.
     let peers = std::mem::take(&mut *peers.lock().expect("no panic"));
     drop(peers);

@@ -10,6 +10,7 @@ use std::{
 
 use crate::common::{Ledger, PEER, assert_prefix, config, entry, founding};
 use runyard_consensus::{OsDisk, RaftConfig, init, start};
+use runyard_testkit::scaled_timeout;
 
 const DIR: &str = "RUNYARD_TEST_KILL_DIR";
 const WINDOW: usize = 16;
@@ -24,7 +25,7 @@ fn child() {
     let published = Arc::default();
     let ledger = Ledger { published: Some(Arc::clone(&published)), ..Ledger::default() };
     let handle = start(config, Arc::new(OsDisk), ledger).expect("started");
-    assert!(handle.wait_ready(PATIENCE), "never ready: {:?}", handle.status());
+    assert!(handle.wait_ready(scaled_timeout(PATIENCE)), "never ready: {:?}", handle.status());
     let (answer, answers) = mpsc::channel();
     let mut next = published.lock().expect("no panic").len();
     let mut propose = || {
@@ -80,7 +81,7 @@ fn f1_kill_9_of_a_real_process_loses_nothing_acknowledged() {
         let published = Arc::default();
         let ledger = Ledger { published: Some(Arc::clone(&published)), ..Ledger::default() };
         let handle = start(config(&dir, PEER), Arc::new(OsDisk), ledger).expect("starts again");
-        assert!(handle.wait_ready(PATIENCE), "never ready: {:?}", handle.status());
+        assert!(handle.wait_ready(scaled_timeout(PATIENCE)), "never ready: {:?}", handle.status());
         let present = assert_prefix(&published.lock().expect("no panic"), "after kill -9");
         assert!(
             (acked..=acked + 2 * WINDOW).contains(&present),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::common::net::{Net, PEERS};
 use runyard_consensus::{MembershipChange, PeerId, ProposeError, RaftInput, RaftRole, ReadError};
+use runyard_testkit::case_count;
 
 /// Returns a cluster that started with one peer and some entries, and has grown to `peers`.
 fn grown(peers: &[PeerId], seed: u64) -> Net {
@@ -260,7 +261,7 @@ fn f14_partial_partition_with_bridge_peer_has_stable_leader() {
 
 #[test]
 fn f18_membership_changes_while_peers_crash_and_messages_are_lost() {
-    for seed in 0..8 {
+    for seed in 0..case_count(2, 8).into() {
         let mut net = Net::of(&PEERS[..1], seed, 0);
         net.propose(0..30);
         net.loss = 10;

@@ -8,7 +8,7 @@ use std::{
         atomic::{AtomicUsize, Ordering},
         mpsc,
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use crate::common::{GROUP, Ledger, PEER, assert_prefix, config, dir, entry, found, founding};
@@ -18,6 +18,7 @@ use runyard_consensus::{
     sim::{CrashMode, DiskFault, SimDisk},
     start,
 };
+use runyard_testkit::{scaled_timeout, wait_for};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -36,14 +37,14 @@ fn run(
 fn on_files(dir: &Path) -> (RaftHandle<usize>, Published) {
     let config = RaftConfig { snapshot_every_entries: 50, ..config(dir, PEER) };
     let (handle, published) = run(config, Arc::new(OsDisk)).expect("started");
-    assert!(handle.wait_ready(PATIENCE), "{:?}", handle.status());
+    assert!(handle.wait_ready(scaled_timeout(PATIENCE)), "{:?}", handle.status());
     (handle, published)
 }
 
 fn propose(handle: &RaftHandle<usize>, data: Vec<u8>) -> Result<usize, ProposeError> {
     let (answer, answered) = mpsc::channel();
     handle.propose(data, Box::new(move |reply| answer.send(reply).expect("somebody waits")));
-    answered.recv_timeout(PATIENCE).expect("every proposal is answered")
+    answered.recv_timeout(scaled_timeout(PATIENCE)).expect("every proposal is answered")
 }
 
 fn until(
@@ -51,20 +52,18 @@ fn until(
     what: &str,
     done: impl Fn(&runyard_consensus::RaftStatus) -> bool,
 ) {
-    let deadline = Instant::now() + PATIENCE;
-    while !done(&handle.status()) {
-        assert!(Instant::now() < deadline, "{what} did not happen: {:?}", handle.status());
-        std::thread::sleep(Duration::from_millis(2));
-    }
+    wait_for(what, PATIENCE, || {
+        let status = handle.status();
+        done(&status).then_some(()).ok_or_else(|| format!("{status:?}"))
+    });
 }
 
 /// Waits until the reserve segment exists and its directory entry is durable.
 fn await_reserve(disk: &SimDisk) {
-    let (deadline, path) = (Instant::now() + PATIENCE, dir().join("reserve.log"));
-    while disk.crash(&CrashMode::KeepNothing).bytes(&path).is_err() {
-        assert!(Instant::now() < deadline, "no reserve was made: {:?}", disk.files());
-        std::thread::sleep(Duration::from_millis(2));
-    }
+    wait_for("the reserve", PATIENCE, || {
+        let durable = disk.crash(&CrashMode::KeepNothing);
+        durable.bytes(&dir().join("reserve.log")).map_err(|_| format!("{:?}", disk.files()))
+    });
 }
 
 #[test]
@@ -105,7 +104,9 @@ fn many_proposers_at_once_share_syncs_and_all_are_answered() {
         handle.propose(data, Box::new(move |reply| answer.send(reply).expect("waited for")));
     }
     let mut replies: Vec<usize> = (0..2_000)
-        .map(|_| answers.recv_timeout(PATIENCE).expect("answered").expect("accepted"))
+        .map(|_| {
+            answers.recv_timeout(scaled_timeout(PATIENCE)).expect("answered").expect("accepted")
+        })
         .collect();
     assert!(replies.is_sorted(), "replies come in the log's order");
     replies.dedup();
@@ -127,6 +128,7 @@ impl Disk for SlowReserve {
     }
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
         if path.ends_with("reserve.tmp") {
+            // Real time is the input: a slow disk.
             std::thread::sleep(Duration::from_millis(10));
         }
         self.0.create(path)
@@ -154,17 +156,21 @@ fn proposals_of_all_sizes_wait_for_the_next_segment_and_keep_their_order() {
     found(&disk).expect("founded");
     let disk = Arc::new(SlowReserve(disk));
     let (handle, published) = run(config(&dir(), PEER), disk).expect("started");
-    assert!(handle.wait_ready(PATIENCE));
+    assert!(handle.wait_ready(scaled_timeout(PATIENCE)));
     let (answer, answers) = mpsc::channel();
     // A segment holds about forty entries and fills up long before the next is allocated. Propose
     // them one at a time, so that each queues behind the earlier ones.
     for number in 0..600 {
         let answer = answer.clone();
         handle.propose(entry(number), Box::new(move |r| answer.send(r).expect("waited for")));
+        // Real time is the input: the pace of the proposals.
         std::thread::sleep(Duration::from_micros(100));
     }
     for number in 0..600 {
-        assert_eq!(answers.recv_timeout(PATIENCE).expect("answered"), Ok(number + 1));
+        assert_eq!(
+            answers.recv_timeout(scaled_timeout(PATIENCE)).expect("answered"),
+            Ok(number + 1)
+        );
     }
     assert_eq!(assert_prefix(&published.lock().expect("no panic"), "in order"), 600);
     handle.shutdown();
@@ -183,7 +189,8 @@ fn a_read_sees_every_write_acknowledged_before_it() {
         handle.read_index(Box::new(move |index| {
             answer.send(index.map(|_| seen.lock().expect("no panic").len())).expect("waited for");
         }));
-        let seen = answered.recv_timeout(PATIENCE).expect("answered").expect("confirmed");
+        let seen =
+            answered.recv_timeout(scaled_timeout(PATIENCE)).expect("answered").expect("confirmed");
         assert!(seen > number);
     }
     handle.shutdown();
@@ -215,7 +222,7 @@ fn reply_callback_within_raft_step_can_shut_down_peer() {
     let ended_here = (0..100).any(|_| {
         let config = RaftConfig { tick: PATIENCE, ..config(&dir(), PEER) };
         let handle = Arc::new(run(config, disk.clone()).expect("the directory is free").0);
-        assert!(handle.wait_ready(PATIENCE));
+        assert!(handle.wait_ready(scaled_timeout(PATIENCE)));
         let last = handle.clone();
         let (ended, has_ended) = mpsc::channel();
         // A follower rejects the proposal immediately.
@@ -224,7 +231,8 @@ fn reply_callback_within_raft_step_can_shut_down_peer() {
             ended.send(std::thread::current().id()).expect("waited for");
         });
         handle.propose(entry(0), done);
-        has_ended.recv_timeout(PATIENCE).expect("it does not wait for itself") == own
+        has_ended.recv_timeout(scaled_timeout(PATIENCE)).expect("it does not wait for itself")
+            == own
     });
     assert!(ended_here);
 }
@@ -240,7 +248,11 @@ fn directory_stays_locked_until_thread_that_shut_down_peer_exits() {
         tell.send(run(config(&path, PEER), Arc::new(OsDisk)).is_ok()).expect("waited for");
     });
     handle.propose(entry(0), done);
-    assert_eq!(told.recv_timeout(PATIENCE), Ok(false), "it may still save a snapshot there");
+    assert_eq!(
+        told.recv_timeout(scaled_timeout(PATIENCE)),
+        Ok(false),
+        "it may still save a snapshot there"
+    );
 }
 
 #[test]
@@ -249,7 +261,7 @@ fn oversized_and_excess_proposals_are_rejected_immediately() {
     found(&disk).expect("founded");
     let config = RaftConfig { max_proposals: 4, ..config(&dir(), PEER) };
     let (handle, _) = run(config, Arc::new(disk)).expect("started");
-    assert!(handle.wait_ready(PATIENCE));
+    assert!(handle.wait_ready(scaled_timeout(PATIENCE)));
     let limit = 8 << 10;
     for data in [vec![], vec![1; limit + 1]] {
         let bytes = data.len();
@@ -267,7 +279,7 @@ fn oversized_and_excess_proposals_are_rejected_immediately() {
     }
     go.send(()).expect("it waits");
     for _ in 0..100 {
-        let reply = answers.recv_timeout(PATIENCE).expect("answered");
+        let reply = answers.recv_timeout(scaled_timeout(PATIENCE)).expect("answered");
         busy += usize::from(reply == Err(ProposeError::Busy));
     }
     assert!((90..=99).contains(&busy), "{busy} refused");
@@ -288,7 +300,7 @@ fn f4_a_failed_sync_calls_the_hook_once_and_acknowledges_nothing() {
         ..config(&dir(), PEER)
     };
     let (handle, _) = run(config, Arc::new(disk.clone())).expect("started");
-    assert!(handle.wait_ready(PATIENCE));
+    assert!(handle.wait_ready(scaled_timeout(PATIENCE)));
     propose(&handle, entry(0)).expect("accepted");
     // Once the reserve exists, nothing else uses the disk, so the next operations belong to the
     // next entry.
@@ -299,7 +311,10 @@ fn f4_a_failed_sync_calls_the_hook_once_and_acknowledges_nothing() {
     assert_eq!(propose(&handle, entry(1)), Err(ProposeError::Stopped));
     let (answer, answered) = mpsc::channel();
     handle.read_index(Box::new(move |index| answer.send(index).expect("waited for")));
-    assert_eq!(answered.recv_timeout(PATIENCE).expect("answered"), Err(ReadError::Stopped));
+    assert_eq!(
+        answered.recv_timeout(scaled_timeout(PATIENCE)).expect("answered"),
+        Err(ReadError::Stopped)
+    );
     assert_eq!(stopped.load(Ordering::SeqCst), 1);
     handle.shutdown();
 }
@@ -310,7 +325,7 @@ fn f8_full_disk_goes_from_reserve_to_read_only_and_recovers_without_restart() {
     found(&disk).expect("founded");
     let config = RaftConfig { snapshot_every_entries: 1_000_000, ..config(&dir(), PEER) };
     let (handle, _) = run(config, Arc::new(disk.clone())).expect("started");
-    assert!(handle.wait_ready(PATIENCE));
+    assert!(handle.wait_ready(scaled_timeout(PATIENCE)));
     await_reserve(&disk);
     disk.set_capacity(Some(disk.used_bytes()));
     let second = dir().join("0000000000000002.log");
@@ -354,7 +369,10 @@ fn entries_are_applied_and_answered_while_a_snapshot_is_written() {
             let (count, begun, go) = (self.count, self.begun.clone(), self.go.clone());
             Box::new(move || {
                 begun.send(()).expect("waited for");
-                go.lock().expect("no panic").recv_timeout(PATIENCE).expect("it may go on");
+                go.lock()
+                    .expect("no panic")
+                    .recv_timeout(scaled_timeout(PATIENCE))
+                    .expect("it may go on");
                 count.to_le_bytes().to_vec()
             })
         }
@@ -371,10 +389,10 @@ fn entries_are_applied_and_answered_while_a_snapshot_is_written() {
         || Held { count: 0, begun: begun.clone(), go: Arc::new(Mutex::new(mpsc::channel().1)) };
     let first = Held { go: Arc::new(Mutex::new(held)), ..machine() };
     let handle = start(settings(), Arc::new(disk.clone()), first).expect("started");
-    assert!(handle.wait_ready(PATIENCE));
+    assert!(handle.wait_ready(scaled_timeout(PATIENCE)));
     assert_eq!(propose(&handle, entry(0)), Ok(1));
     handle.snapshot_now();
-    writing.recv_timeout(PATIENCE).expect("it begins");
+    writing.recv_timeout(scaled_timeout(PATIENCE)).expect("it begins");
     for number in 1..200 {
         assert_eq!(propose(&handle, entry(number)), Ok(number + 1));
     }
@@ -384,7 +402,7 @@ fn entries_are_applied_and_answered_while_a_snapshot_is_written() {
     handle.shutdown();
     // The snapshot holds the state at the time of capture, and the WAL holds the rest.
     let handle = start(settings(), Arc::new(disk), machine()).expect("started");
-    assert!(handle.wait_ready(PATIENCE));
+    assert!(handle.wait_ready(scaled_timeout(PATIENCE)));
     assert_eq!(propose(&handle, entry(200)), Ok(201));
     handle.shutdown();
 }
@@ -417,9 +435,14 @@ fn a_panic_in_the_state_machine_stops_the_peer_instead_of_hanging_it() {
         ..config(&dir(), PEER)
     };
     let handle = start(config, Arc::new(disk), Panics).expect("started");
-    assert!(handle.wait_ready(PATIENCE));
+    assert!(handle.wait_ready(scaled_timeout(PATIENCE)));
     assert_eq!(propose(&handle, vec![1]), Err(ProposeError::Stopped));
-    assert!(heard.recv_timeout(PATIENCE).expect("the hook is called").contains("raft-apply"));
+    assert!(
+        heard
+            .recv_timeout(scaled_timeout(PATIENCE))
+            .expect("the hook is called")
+            .contains("raft-apply")
+    );
     handle.shutdown();
 }
 
@@ -448,8 +471,8 @@ fn older_binary_stops_before_unknown_entry() {
     let older =
         Ledger { stranger: Some(b'!'), published: Some(published.clone()), ..Ledger::default() };
     let handle = start(config, Arc::new(disk.clone()), older).expect("started");
-    assert!(!handle.wait_ready(PATIENCE), "it never has all of the log");
-    let why = heard.recv_timeout(PATIENCE).expect("the hook is called");
+    assert!(!handle.wait_ready(scaled_timeout(PATIENCE)), "it never has all of the log");
+    let why = heard.recv_timeout(scaled_timeout(PATIENCE)).expect("the hook is called");
     assert!(why.contains("cannot apply entry"), "{why}");
     assert!(why.contains("it needs version 2. No data was lost"), "{why}");
     assert_eq!(*published.lock().expect("no panic"), entries[..2], "all before it is applied");
@@ -457,7 +480,7 @@ fn older_binary_stops_before_unknown_entry() {
     handle.shutdown();
 
     let handle = newer();
-    assert!(handle.wait_ready(PATIENCE));
+    assert!(handle.wait_ready(scaled_timeout(PATIENCE)));
     assert_eq!(propose(&handle, entry(3)), Ok(entries.len() + 1), "and whoever can goes on");
     handle.shutdown();
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use runyard_git::Limits;
+use runyard_testkit::within;
 use sha2::{Digest as _, Sha256};
 use tokio::io::AsyncReadExt as _;
 
@@ -66,7 +67,6 @@ async fn dropping_future_kills_helper_that_holds_connection() {
         accepted = listener.accept() => accepted.expect("accepts"),
     };
     let mut request = Vec::new();
-    let closed =
-        tokio::time::timeout(Duration::from_secs(30), connection.read_to_end(&mut request));
-    assert!(closed.await.is_ok());
+    let closed = connection.read_to_end(&mut request);
+    drop(within("the connection to close", Duration::from_secs(30), closed).await);
 }

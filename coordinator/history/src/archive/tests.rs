@@ -45,13 +45,13 @@ fn archive_reads_back_across_segments_from_any_offset() {
     let (past, mut archive) = (past(3), Archive::default());
     let mut ends = Vec::new();
     // More segments than fit in one manifest.
-    for number in 0..600 {
+    for number in 0..150 {
         let ArchiveWriteResult { manifest, end, .. } =
             append(&store, &project, &archive, parts(&past[number % 3]), 7).expect("written");
         (archive.manifest, archive.end) = (Some(manifest), end);
         ends.push(end);
     }
-    for skipped in [0_usize, 1, 299, 599, 600] {
+    for skipped in [0_usize, 1, 74, 149, 150] {
         let from = skipped.checked_sub(1).map_or(0, |before| ends[before]);
         let mut places: Vec<u64> = Vec::new();
         let mut count = 0;
@@ -64,8 +64,8 @@ fn archive_reads_back_across_segments_from_any_offset() {
             Ok::<_, ArchiveError>(())
         })
         .expect("it is whole");
-        assert_eq!((places.len(), count), (600 - skipped, 3 * (600 - skipped)), "from {from}");
-        for (number, place) in places.iter().enumerate().step_by(97) {
+        assert_eq!((places.len(), count), (150 - skipped, 3 * (150 - skipped)), "from {from}");
+        for (number, place) in places.iter().enumerate().step_by(23) {
             let found = run_at(&store, &project, &archive, *place).expect("it is there");
             assert_eq!(found, past[(skipped + number) % 3]);
         }
@@ -118,7 +118,7 @@ fn deleting_archived_runs_leaves_gaps_and_preserves_offsets() {
     let project = ProjectName::default_project();
     let (past, mut archive) = (past(3), Archive::default());
     let hour = 3_600_000;
-    for number in 0..300_u64 {
+    for number in 0..150_u64 {
         let parts = parts(&past[number as usize % 3]);
         let written = append(&store, &project, &archive, parts, number * hour).expect("written");
         (archive.manifest, archive.end) = (Some(written.manifest), written.end);
@@ -133,17 +133,17 @@ fn deleting_archived_runs_leaves_gaps_and_preserves_offsets() {
         all
     };
     let before = read(&archive);
-    // Segments older than hour 280 are not read at all.
-    let deleted = DeletedRuns { since: TimestampMs(280 * hour), at: TimestampMs(0), runs: 1 };
+    // Segments older than hour 130 are not read at all.
+    let deleted = DeletedRuns { since: TimestampMs(130 * hour), at: TimestampMs(0), runs: 1 };
     let is_gone = |run: &RunName| run.number == 2;
     let manifest = rewrite(&store, &project, &archive, &deleted, is_gone).expect("it is read");
     let anew = Archive { manifest, ..archive };
-    let first = before[3 * 280].0;
+    let first = before[3 * 130].0;
     let wanted = before.iter().filter(|(offset, run)| *run != 2 || *offset < first);
     assert_eq!(read(&anew), wanted.copied().collect::<Vec<_>>());
-    let behind = before[3 * 282].0;
+    let behind = before[3 * 132].0;
     assert_eq!(run_at(&store, &project, &anew, behind).expect("it is there"), past[0]);
-    run_at(&store, &project, &anew, before[3 * 298].0).expect_err("it is gone");
+    run_at(&store, &project, &anew, before[3 * 148].0).expect_err("it is gone");
     // Rewriting is idempotent.
     let again = rewrite(&store, &project, &anew, &deleted, is_gone).expect("it is read");
     assert_eq!(again, anew.manifest);

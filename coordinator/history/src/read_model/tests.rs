@@ -119,23 +119,23 @@ fn pagination_has_no_gaps_or_duplicates() {
 
 #[test]
 fn batches_may_end_between_the_events_of_one_entry() {
-    let mut cut = 0;
-    for shift in 0..4 {
-        let (_keep, dir) = dir();
+    let shifted = |shift| {
         let mut world = ReadModelFixture::new();
-        for _ in 0..shift {
-            world.token();
+        (0..shift).for_each(|_| world.token());
+        while world.state.events.size() <= 1_100 {
+            world.history(10);
         }
-        world.history(600);
         let numbers: Vec<_> = world.state.events.keys().copied().collect();
-        assert!(numbers.len() > 1_000, "more than a batch");
-        cut += u32::from(numbers[999].0 == numbers[1_000].0);
-        let model = ReadModel::open(&dir);
-        world.catch_up(&model).expect("it follows");
-        let held = model.events(&world.project, "", (0, 0), 10_000).expect("events").items;
-        assert_eq!(held.iter().map(|event| event.number).collect::<Vec<_>>(), numbers);
-    }
-    assert!(cut > 0, "one of the shifts puts the border inside an entry");
+        (numbers[999].0 == numbers[1_000].0).then_some((world, numbers))
+    };
+    let (world, numbers) =
+        (0..4).find_map(shifted).expect("one of the shifts puts the border inside an entry");
+
+    let (_keep, dir) = dir();
+    let model = ReadModel::open(&dir);
+    world.catch_up(&model).expect("it follows");
+    let held = model.events(&world.project, "", (0, 0), 10_000).expect("events").items;
+    assert_eq!(held.iter().map(|event| event.number).collect::<Vec<_>>(), numbers);
 }
 
 #[test]
@@ -363,6 +363,7 @@ fn briefly_held_lock_does_not_trigger_read_model_rebuild() {
     drop(model);
     let held = store::open(&dir).expect("it opens");
     let late = std::thread::spawn(move || {
+        // Real time is the input: the lock is held this long.
         std::thread::sleep(std::time::Duration::from_millis(100));
         drop(held);
     });

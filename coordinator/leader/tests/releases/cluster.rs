@@ -18,6 +18,7 @@ use runyard_types::{AttemptKey, Cause, Digest, Outcome, WorkerKey, decode, encod
 
 use crate::repository::Repository;
 
+#[derive(Clone)]
 pub(crate) struct Cluster {
     pub(crate) env: StateFixture,
     pub(crate) repository: Repository,

@@ -2,6 +2,7 @@
 
 use runyard_state::entity::{RepositorySettings, RunTrigger, TriggerEvent};
 use runyard_state::{ChangeRepository, Command, RepositoryChange, SubmitRun};
+use runyard_testkit::case_step;
 use runyard_types::DurationMs;
 
 use crate::age::with_two_dataset_versions;
@@ -178,9 +179,11 @@ fn no_combination_of_parameters_brings_back_a_fault() {
         |cluster| cluster.edit("layers.py", "faulty").edit_pipeline("rows@2", "rows@1"),
     ];
 
-    for add_fault in faults {
-        for restored in submissions {
-            for rolled_back in submissions {
+    // The quick sample has every two of the three choices together once.
+    let step = case_step(submissions.len());
+    for (first, add_fault) in faults.into_iter().enumerate() {
+        for (restored, index) in submissions.into_iter().zip(first..) {
+            for rolled_back in submissions.into_iter().skip(index % step).step_by(step) {
                 let mut cluster = with_parameters(with_two_dataset_versions());
                 add_fault(cluster.push_with(restored));
                 cluster.push_with(rolled_back).has_live(3).roll_back();

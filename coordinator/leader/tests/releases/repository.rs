@@ -34,6 +34,7 @@ stages:
       watch: { on-alarm: rollback }
 ";
 
+#[derive(Clone)]
 pub(crate) struct Repository {
     pub(crate) working_tree: Files,
     pub(crate) commits: Vec<Files>,

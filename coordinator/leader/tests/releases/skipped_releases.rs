@@ -1,6 +1,7 @@
 //! Tests a rollback that passes several releases.
 
 use runyard_state::{RevisionStep, SubmitRun};
+use runyard_testkit::case_step;
 
 use crate::cluster::Cluster;
 use crate::rollbacks::{CHANGES, Change, with_unrepeatable_training};
@@ -35,8 +36,10 @@ fn every_way_back_holds_each_kind_of_change() {
     let pairs = [(0, 1), (0, 2), (2, 0), (3, 0), (3, 2), (0, 3)];
 
     let mut released = Vec::new();
-    for (way, roll_back) in ROLLBACKS {
-        for (first, second) in pairs {
+    // The quick sample has every way and every pair.
+    let step = case_step(pairs.len());
+    for (index, (way, roll_back)) in ROLLBACKS.into_iter().enumerate() {
+        for (first, second) in pairs.into_iter().skip(index % step).step_by(step) {
             let mut cluster = Cluster { is_training_repeatable: false, ..Cluster::new() };
             let original = cluster.edit("upstream", "first").push().repository.working_tree.clone();
             changes[second](changes[first](&mut cluster).push()).push().has_live(3);

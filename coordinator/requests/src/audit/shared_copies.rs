@@ -250,6 +250,7 @@ impl AuditLogMirror {
 #[cfg(test)]
 mod tests {
     use runyard_support::wall_ms;
+    use runyard_testkit::wait_for_async;
     use runyard_transport::task;
 
     use super::*;
@@ -293,12 +294,13 @@ mod tests {
                 mirror_audit_log(&audit, AuditLocation::Folder(target_dir.clone()), stop.clone()),
             );
             note(&audit, life);
-            let copied = async {
-                while messages(&target_dir).last().is_none_or(|last| last != life) {
-                    tokio::time::sleep(Duration::from_millis(10)).await;
+            wait_for_async("the copy", Duration::from_secs(60), async || {
+                match messages(&target_dir).last() {
+                    Some(last) if last == life => Ok(()),
+                    other => Err(format!("{other:?}")),
                 }
-            };
-            tokio::time::timeout(Duration::from_secs(60), copied).await.expect("it is copied");
+            })
+            .await;
             note(&audit, &format!("the end of the {life}"));
             // Dropping the log flushes all records.
             drop(audit);

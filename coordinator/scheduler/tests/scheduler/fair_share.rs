@@ -2,6 +2,7 @@
 
 use proptest::prelude::*;
 use runyard_scheduler::{GpuQuota, PreemptionBehavior, account_shares, schedule};
+use runyard_testkit::case_count;
 use runyard_types::{ProjectName, TaskKey};
 
 use crate::backlogs::CASES;
@@ -212,7 +213,7 @@ fn neither_other_work_nor_a_users_own_trials_are_preempted_for_fair_share() {
 proptest! {
     #![proptest_config(ProptestConfig {
         rng_seed: proptest::test_runner::RngSeed::Fixed(1),
-        ..ProptestConfig::with_cases(100)
+        ..ProptestConfig::with_cases(case_count(12, 100))
     })]
 
     /// `settle` panics if preemptions do not come to an end.
@@ -246,7 +247,7 @@ fn mixed_jobs() -> impl Strategy<Value = Vec<MixedJob>> {
 proptest! {
     #![proptest_config(ProptestConfig {
         rng_seed: proptest::test_runner::RngSeed::Fixed(1),
-        ..ProptestConfig::with_cases(30)
+        ..ProptestConfig::with_cases(case_count(4, 30))
     })]
 
     /// `settle` panics if preemptions do not come to an end, and `snapshot` if a node is overfull.

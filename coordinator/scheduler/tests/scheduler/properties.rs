@@ -7,6 +7,7 @@ use runyard_scheduler::{
     Availability, ClusterSnapshot, Demand, Device, Node, PassOptions, PreemptibleAttempt,
     PreemptionCost, SchedulingPlan, WaitReason, WorkerPlacement, explain, preempt, schedule,
 };
+use runyard_testkit::case_count;
 use runyard_types::{
     Arch, AttemptKey, ByteSize, CpuMilli, DeviceMemory, DeviceVersions, GpuRequest, NodeName,
     ProjectName, Resources, TaskKey,
@@ -286,7 +287,7 @@ fn left(cluster: &ClusterSnapshot, gone: &[&PreemptibleAttempt]) -> ClusterSnaps
 proptest! {
     #![proptest_config(ProptestConfig {
         rng_seed: proptest::test_runner::RngSeed::Fixed(1),
-        ..ProptestConfig::with_cases(600)
+        ..ProptestConfig::with_cases(case_count(80, 600))
     })]
 
     #[test]

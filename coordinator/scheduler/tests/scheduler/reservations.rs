@@ -4,6 +4,7 @@ use proptest::prelude::*;
 use runyard_scheduler::{
     DeviceShare, PreemptionBehavior, ReleaseTime, RunningAllocation, SchedulingPlan, schedule,
 };
+use runyard_testkit::case_count;
 use runyard_types::{CpuMilli, GpuShare, TaskKey};
 
 use crate::fleet_model::{FleetModel, HOUR, MINUTE};
@@ -219,7 +220,7 @@ fn run_with(mut fleet: FleetModel, large: &TaskKey, jobs: &[LaterJob]) -> Option
 proptest! {
     #![proptest_config(ProptestConfig {
         rng_seed: proptest::test_runner::RngSeed::Fixed(1),
-        ..ProptestConfig::with_cases(100)
+        ..ProptestConfig::with_cases(case_count(10, 100))
     })]
 
     /// The job needs the whole fleet, so there is no choice of nodes that later work could affect.

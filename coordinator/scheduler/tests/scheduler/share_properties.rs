@@ -6,6 +6,7 @@ use runyard_scheduler::{
     ClusterSnapshot, Demand, Device, DeviceShare, GpuQuota, Node, PassOptions, RunningWorkers,
     WorkerPlacement, check_ever_schedulable, schedule,
 };
+use runyard_testkit::case_count;
 use runyard_types::{ByteSize, CpuMilli, GpuRequest, GpuShare, ProjectName, Resources};
 
 use crate::common::{node_name, task};
@@ -149,7 +150,7 @@ proptest! {
     #![proptest_config(ProptestConfig {
         rng_seed: RngSeed::Fixed(7),
         failure_persistence: None,
-        ..ProptestConfig::with_cases(400)
+        ..ProptestConfig::with_cases(case_count(60, 400))
     })]
 
     #[test]

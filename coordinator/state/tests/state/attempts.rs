@@ -2,6 +2,7 @@
 //! lost nodes are fenced.
 
 use runyard_state::{Command, CommandError, LoseAttempt, StopAttempt, WorkerStep};
+use runyard_testkit::case_step;
 use runyard_types::{Cause, Outcome};
 
 use super::common::{TestEnv, attempt, error, failure, leaving};
@@ -92,7 +93,7 @@ fn f28_duplicate_late_or_out_of_order_worker_steps_are_rejected() {
     use WorkerStep::{Finished, Prepared, Released, Running};
     let all = [Prepared { port: 1 }, Running { port: 2 }, Finished, Released];
     // Try every sequence of four steps. A step is accepted if and only if it moves forward.
-    for order in 0..256_usize {
+    for order in (0..256_usize).step_by(case_step(3)) {
         let mut env = TestEnv::with_nodes(1, 1);
         env.submit(TWO);
         env.resolve();

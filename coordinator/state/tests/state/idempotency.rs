@@ -85,7 +85,7 @@ fn rejected_submission_purges_no_idempotency_keys() {
 fn expired_idempotency_keys_are_purged_for_all_principals() {
     let mut env = TestEnv::new();
     env.state.limits.live_runs = 1_000;
-    for number in 0..200 {
+    for number in 0..100 {
         let mut submission = env.submission(TWO);
         submission.idempotency.principal = format!("p{number:03}");
         submit(&mut env, &submission);

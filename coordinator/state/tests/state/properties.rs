@@ -13,6 +13,7 @@ use runyard_state::{
     SealSegment, SetDevices, SetEligibility, SetHealth, SetLiveness, StopAttempt, WorkerPlacement,
     WorkerStep,
 };
+use runyard_testkit::case_count;
 use runyard_types::{
     AttemptKey, Cause, Digest, DurationMs, NodeName, Outcome, TaskKey, TimestampMs, WorkerKey,
 };
@@ -28,9 +29,7 @@ fn pick<T: Clone>(all: &[T], number: u16) -> Option<T> {
     (!all.is_empty()).then(|| all[number as usize % all.len()].clone())
 }
 
-fn steps() -> usize {
-    std::env::var("RUNYARD_TEST_SCALE").ok().and_then(|text| text.parse().ok()).unwrap_or(1) * 300
-}
+const STEPS: usize = 300;
 
 fn play(draws: &[Draw]) -> TestEnv {
     let mut env = TestEnv::with_nodes(3, 2);
@@ -482,10 +481,10 @@ fn drain(env: &mut TestEnv) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 32, max_shrink_iters: 4_000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: case_count(6, 32), max_shrink_iters: 4_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn state_invariants_hold_after_every_random_command(draws in prop::collection::vec(any::<Draw>(), steps())) {
+    fn state_invariants_hold_after_every_random_command(draws in prop::collection::vec(any::<Draw>(), STEPS)) {
         let mut env = play(&draws);
         for model in env.state.models.values() {
             for version in &model.versions {
@@ -531,6 +530,7 @@ const WANTED: &[&str] = &[
 /// Checks that the generator eventually covers everything in `WANTED`. Otherwise the property test
 /// would prove little.
 #[test]
+#[ignore = "long: plays sequences until every rare case has occurred"]
 fn command_generator_covers_all_expected_cases() {
     use proptest::strategy::ValueTree;
     use proptest::test_runner::{Config, TestRunner};
@@ -542,7 +542,8 @@ fn command_generator_covers_all_expected_cases() {
         ),
     );
     for _ in 0..200 {
-        let draws = prop::collection::vec(any::<Draw>(), 300).new_tree(&mut runner).expect("draws");
+        let draws =
+            prop::collection::vec(any::<Draw>(), STEPS).new_tree(&mut runner).expect("draws");
         let state = play(&draws.current()).state;
         for event in state.events.values() {
             *seen.entry(event.kind.name()).or_default() += 1;

@@ -4,6 +4,7 @@
 use proptest::prelude::*;
 use runyard_state::entity::VersionStatus::{RolledBack, Served};
 use runyard_state::{Command, CommandReply, RevisionOutcome, RevisionStep};
+use runyard_testkit::case_count;
 
 use super::alias_tracking::set_alias;
 use super::common::{TestEnv, cancel, failure};
@@ -312,7 +313,7 @@ fn an_alias_never_moves_to_the_version_of_another_model() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 48, max_shrink_iters: 2_000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: case_count(6, 48), max_shrink_iters: 2_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     /// Applies rollouts, rollbacks and alias moves in random order, and checks the invariants of
     /// rollback status and aliases after each.

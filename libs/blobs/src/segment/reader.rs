@@ -276,6 +276,7 @@ mod tests {
 
     use super::*;
     use crate::segment::SegmentWriter;
+    use crate::testing::noise;
 
     fn segment(from: u64, records: &[SegmentRecord]) -> Bytes {
         let mut writer = SegmentWriter::new(from).expect("zstd has memory");
@@ -304,7 +305,7 @@ mod tests {
         fn segment_records_round_trip_from_any_offset(
             from in 0u64..1 << 40,
             parts in prop::collection::vec(
-                (prop::collection::vec(any::<u8>(), 0..9_000), any::<u64>(), any::<bool>(), prop_oneof![3 => Just(0u64), 1 => 1u64..99_999]),
+                ((any::<u64>(), 0..9_000_usize).prop_map(|(seed, len)| noise(seed, len)), any::<u64>(), any::<bool>(), prop_oneof![3 => Just(0u64), 1 => 1u64..99_999]),
                 0..120),
             cut in 0.0f64..1.1,
         ) {

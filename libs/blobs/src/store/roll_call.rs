@@ -147,6 +147,7 @@ fn is_locked(dir: &Path) -> Result<bool, StoreError> {
 
 #[cfg(test)]
 mod tests {
+    use runyard_testkit::scaled_timeout;
     use runyard_types::ProjectName;
 
     use super::*;
@@ -154,11 +155,11 @@ mod tests {
     use crate::store::{BlobStore, WriteBan, reset_fence};
 
     const BRIEF: RollCall = RollCall { timeout: Duration::ZERO, watches_probes: true };
-    const PATIENT: RollCall = RollCall { timeout: Duration::from_secs(60), watches_probes: true };
 
     /// Runs a patient roll call, and calls `act` until it ends.
     fn run_while(files: StoreFiles, mut act: impl FnMut()) -> Option<StoreUse> {
-        let caller = std::thread::spawn(move || PATIENT.run(&files).expect("asked"));
+        let patient = RollCall { timeout: scaled_timeout(Duration::from_secs(60)), ..BRIEF };
+        let caller = std::thread::spawn(move || patient.run(&files).expect("asked"));
         while !caller.is_finished() {
             act();
             std::thread::sleep(Duration::from_millis(5));

@@ -7,6 +7,7 @@ use runyard_blobs::pack::{Pack, PackBuilder, PackId};
 use runyard_blobs::store::StoreOptions;
 use runyard_blobs::tree::{DirEntry, DirEntryKind, encode_dir};
 use runyard_blobs::{BlobStore, Chunk, StoreError};
+use runyard_testkit::case_step;
 use runyard_types::Digest;
 
 fn open(dir: &Path) -> BlobStore {
@@ -142,7 +143,7 @@ fn f41_corrupt_journal_byte_loses_only_its_own_record() {
     let (path, ends) = journal(dir.path(), &chunks);
     let whole = fs_err::read(path).expect("reads");
     // Corrupt every byte of the first two record headers, and a sample of the rest.
-    for at in (0..150).chain((150..whole.len()).step_by(11)) {
+    for at in (0..150).step_by(case_step(3)).chain((150..whole.len()).step_by(11)) {
         let dir = tempfile::tempdir().expect("a directory");
         fs_err::create_dir_all(packs_dir(dir.path())).expect("creates");
         let mut rotten = whole.clone();

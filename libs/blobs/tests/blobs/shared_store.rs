@@ -2,14 +2,15 @@
 //! acknowledged.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::common::{noise, project};
 use proptest::prelude::*;
 use runyard_blobs::pack::{Pack, PackBuilder};
 use runyard_blobs::store::PackUpload;
 use runyard_blobs::{BlobStore, Chunk, StoreError};
+use runyard_testkit::{case_count, wait_for};
 use runyard_types::{Digest, ProjectName};
+use tokio_util::sync::CancellationToken;
 
 fn share(dir: &Path, peer: u64) -> BlobStore {
     BlobStore::open_shared(dir, peer).expect("the store opens")
@@ -298,7 +299,7 @@ fn act() -> impl Strategy<Value = Act> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: case_count(10, 32), ..ProptestConfig::default() })]
 
     /// Fenced writers are never notified, and keep trying to write.
     #[test]
@@ -369,16 +370,16 @@ proptest! {
 #[test]
 fn f12_writer_takeovers_under_load_lose_no_data() {
     const LEN: usize = 3 << 20;
-    const TERMS: u64 = 8;
+    let terms = u64::from(case_count(4, 8));
     let dir = tempfile::tempdir().expect("a directory");
     let stores = [share(dir.path(), 0), share(dir.path(), 1)];
     // Each coordinator leads two terms in a row.
     let leader = |term: u64| &stores[(term / 2 % 2) as usize];
-    let (is_over, base) = (AtomicBool::new(false), noise(1, LEN));
+    let (is_over, base) = (CancellationToken::new(), noise(1, LEN));
     let write = |store: &BlobStore, who: u64| {
         let (mut data, mut kept) = (base.clone(), Vec::new());
         for n in 0_u64.. {
-            if is_over.load(Ordering::Relaxed) {
+            if is_over.is_cancelled() {
                 break;
             }
             data[..8].copy_from_slice(&(n * 2 + who).to_le_bytes());
@@ -395,29 +396,30 @@ fn f12_writer_takeovers_under_load_lose_no_data() {
         kept
     };
     let acknowledged: Vec<(ProjectName, Digest)> = std::thread::scope(|scope| {
-        let write = &write;
+        let (write, stop_writers) = (&write, is_over.clone().drop_guard());
         let writers = [(&stores[0], 0), (&stores[1], 1)];
         let writers = writers.map(|(store, who)| scope.spawn(move || write(store, who)));
-        for term in 1..=TERMS {
+        for term in 1..=terms {
             let store = leader(term);
             store.take_over_writing(term).expect("takes over");
             // Write several journals' worth, and stop in the middle of one.
             let enough = store.chunk_count(&project()) + 5 + term as usize % 4;
-            while store.chunk_count(&project()) < enough {
-                std::thread::yield_now();
-            }
+            wait_for("more puts", std::time::Duration::from_secs(60), || {
+                let count = store.chunk_count(&project());
+                (count >= enough).then_some(()).ok_or_else(|| format!("{count} of {enough}"))
+            });
         }
-        is_over.store(true, Ordering::Relaxed);
+        drop(stop_writers);
         writers.into_iter().flat_map(|writer| writer.join().expect("it ends")).collect()
     });
-    assert!(acknowledged.len() >= TERMS as usize * 5);
+    assert!(acknowledged.len() >= terms as usize * 5);
     for (project, id) in &acknowledged {
-        let newest = leader(TERMS);
+        let newest = leader(terms);
         newest.read_chunk(project, id).expect("is there");
         newest.put_blob(project, "more").expect("each project is written to");
     }
     let last = share(dir.path(), 9);
-    last.take_over_writing(TERMS + 1).expect("takes over");
+    last.take_over_writing(terms + 1).expect("takes over");
     for (project, id) in &acknowledged {
         last.read_chunk(project, id).expect("is there");
     }

@@ -8,6 +8,7 @@ use runyard_blobs::pack::{Pack, PackBuilder, PackId};
 use runyard_blobs::store::{PackUpload, StoreOptions};
 use runyard_blobs::tree::{TreeBuilder, TreeError};
 use runyard_blobs::{BlobStore, Chunk, StoreError};
+use runyard_testkit::case_step;
 use runyard_types::{Digest, ProjectName};
 
 fn open(dir: &Path) -> BlobStore {
@@ -290,7 +291,8 @@ fn f1_a_crash_at_every_byte_of_a_journal_keeps_what_was_acknowledged() {
     drop(store);
     let whole = fs_err::read(journal()).expect("reads");
     fs_err::remove_file(journal()).expect("removes");
-    for len in 0..=whole.len() {
+    let around_ends = ends.iter().flat_map(|end| [end - 1, *end]);
+    for len in (0..whole.len()).step_by(case_step(13)).chain(around_ends) {
         // The torn record is followed by stale data that differs from what would have been written.
         let old = [!whole.get(len).copied().unwrap_or(0); 40];
         for torn in [&whole[..len], &[&whole[..len], &old[..]].concat()] {

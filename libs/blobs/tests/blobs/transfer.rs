@@ -12,6 +12,7 @@ use runyard_blobs::{
     BlobCache, BlobService, BlobStore, Chunk, Downloader, RemoteStore, TransferError, Uploader,
 };
 use runyard_proto::v1::blobs_server::BlobsServer;
+use runyard_testkit::{case_count, wait_for_async};
 use runyard_types::Digest;
 
 fn runtime() -> tokio::runtime::Runtime {
@@ -22,8 +23,14 @@ fn runtime() -> tokio::runtime::Runtime {
         .expect("runs")
 }
 
+/// Real time is the input: the stat cache trusts no file that changed in the last 20 ms, and a
+/// change time cannot be set.
+async fn outlast_timestamp_tick() {
+    tokio::time::sleep(Duration::from_millis(40)).await;
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 8, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: case_count(4, 8), failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
     fn file_tree_round_trips_through_publish_and_fetch(
         files in prop::collection::btree_map("([e-h]{1,3}/){0,2}[a-d]{1,3}", (0usize..600_000, any::<bool>(), any::<bool>()), 0..10),
@@ -69,7 +76,7 @@ async fn republishing_one_percent_change_reads_and_uploads_little() {
     for n in 0..500 {
         write(&from, &format!("small/{n}"), noise(n, 4_096));
     }
-    tokio::time::sleep(Duration::from_millis(40)).await;
+    outlast_timestamp_tick().await;
     let upload =
         Uploader::new(served.remote.clone()).with_stat_cache(served.dir.path().join("stat"));
     let first = upload.publish_dir(&from, &path("")).await.expect("publishes");
@@ -105,7 +112,7 @@ async fn files_missing_from_store_are_uploaded_despite_stat_cache() {
     let other = serve().await;
     let from = served.dir.path().join("from");
     write(&from, "f", noise(1, 300_000));
-    tokio::time::sleep(Duration::from_millis(40)).await;
+    outlast_timestamp_tick().await;
     let stat = served.dir.path().join("stat");
     let upload = |remote: &RemoteStore| Uploader::new(remote.clone()).with_stat_cache(stat.clone());
     let first = upload(&served.remote).publish_dir(&from, &path("")).await.expect("publishes");
@@ -522,15 +529,10 @@ async fn a12_stalled_chunk_readers_are_disconnected_to_free_capacity() {
     };
     assert_eq!((refused.code(), held.len()), (Code::ResourceExhausted, 128));
     // The stalled clients still hold their streams, but the timeout has released their slots.
-    let answer = tokio::time::timeout(silence + Duration::from_secs(60), async {
-        loop {
-            match ask(&service).await {
-                Ok(answer) => break answer,
-                Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
-            }
-        }
+    let answer = wait_for_async("a free slot", silence + Duration::from_secs(60), async || {
+        ask(&service).await.map_err(|status| status.to_string())
     });
-    let answer = answer.await.expect("there is room again").into_inner();
+    let answer = answer.await.into_inner();
     let all: Vec<_> = answer.collect().await;
     assert_eq!(all.iter().filter(|part| part.is_ok()).count(), chunks.len());
     assert_eq!(all.len(), chunks.len(), "a reader that reads is not cut");

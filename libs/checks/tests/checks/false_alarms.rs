@@ -3,6 +3,7 @@
 //! The tolerance is 0, which is the hardest case: any tolerance only removes alarms.
 
 use runyard_checks::{ColumnRole, compare_tables};
+use runyard_testkit::case_count;
 
 use crate::samples::{Generator, Random, sample};
 
@@ -60,7 +61,7 @@ fn alarm_rate(columns: &[(&str, Generator)], [old_rows, new_rows]: [u64; 2], tri
 fn whole_table_has_under_five_percent_false_alarms() {
     let columns = [&MEASURED[..], &ADVANCING[..]].concat();
     for sizes in [[1, 1], [2, 300], [300, 3], [10, 10], [60, 60], [1001, 100]] {
-        let rate = alarm_rate(&columns, sizes, 40);
+        let rate = alarm_rate(&columns, sizes, case_count(10, 40).into());
         assert!(rate < 0.05, "{sizes:?}: {rate}");
     }
 }

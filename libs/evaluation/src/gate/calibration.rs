@@ -4,6 +4,8 @@ mod populations;
 
 use std::fmt::Write as _;
 
+use runyard_testkit::case_count;
+
 use self::populations::{Draw, Layout, Population};
 use super::default_method::default_estimator;
 use super::named_method::named_estimator;
@@ -154,7 +156,7 @@ fn measure(cases: &[Case], sizes: &[usize], runs: u32) -> (String, Vec<String>) 
 
 #[test]
 fn wrong_passes_stay_at_the_level_in_small_samples() {
-    let (table, excessive) = measure(&promised_cases(), &SIZES[..3], 400);
+    let (table, excessive) = measure(&promised_cases(), &SIZES[..3], case_count(80, 400));
     assert!(excessive.is_empty(), "{excessive:#?}\n{table}");
 }
 

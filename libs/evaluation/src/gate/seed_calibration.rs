@@ -3,6 +3,7 @@
 
 use std::fmt::Write as _;
 
+use runyard_testkit::case_count;
 use runyard_types::SetMetric;
 
 use super::default_method::default_estimator;
@@ -212,13 +213,13 @@ fn measure(
 
 #[test]
 fn unchanged_recipe_is_rarely_better_or_worse_with_any_number_of_seeds() {
-    let (table, keeps_level) = measure(&[MEAN], &SEED_COUNTS, 40, 400);
+    let (table, keeps_level) = measure(&[MEAN], &SEED_COUNTS, 40, case_count(100, 400));
     assert!(keeps_level, "{table}");
 }
 
 #[test]
 fn every_kind_of_metric_keeps_the_level_over_seeds() {
-    let (table, keeps_level) = measure(&CASES, &[(3, 3)], 60, 200);
+    let (table, keeps_level) = measure(&CASES, &[(3, 3)], 60, case_count(80, 200));
     assert!(keeps_level, "{table}");
 }
 
@@ -242,8 +243,7 @@ fn the_simulation_detects_an_interval_that_ignores_seeds() {
 
 /// Prints columns of the table in `docs/reference/gate-methods.md`, and checks their level.
 fn assert_every_metric_keeps_the_level(seed_counts: &[(usize, usize)]) {
-    let scale = std::env::var("RUNYARD_TEST_SCALE").ok().and_then(|text| text.parse().ok());
-    let (examples, runs) = (200, (400.0 * scale.unwrap_or(1.0_f64)) as u32);
+    let (examples, runs) = (200, case_count(400, 400));
 
     let (table, keeps_level) = measure(&CASES, seed_counts, examples, runs);
     let (unequal_table, _) = measure(&[UNEQUAL_SPREAD], seed_counts, examples, runs);

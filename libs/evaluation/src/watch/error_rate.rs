@@ -108,6 +108,8 @@ impl ErrorRate {
 
 #[cfg(test)]
 mod tests {
+    use runyard_testkit::case_count;
+
     use super::*;
     use crate::stats::test_random::Random;
 
@@ -128,14 +130,17 @@ mod tests {
     #[test]
     fn error_rate_at_the_limit_rarely_raises_false_alarm() {
         let mut random = Random::new(23);
-        let crossed = (0..400)
+        let canaries = case_count(100, 400);
+        let crossed = (0..canaries)
             .filter(|_| {
                 let mut state = ErrorRate::new(0.01, 0.01);
                 (0..10_000).any(|_| state.observe(random.chance(0.01)))
             })
             .count();
-        // Allow 1% plus three standard errors for 400 canaries.
-        assert!(crossed <= 9, "{crossed} of 400 at alpha 0.01");
+        // Allow 1% plus three standard errors.
+        let expected = 0.01 * f64::from(canaries);
+        let limit = expected + 3.0 * (0.99 * expected).sqrt();
+        assert!(crossed as f64 <= limit, "{crossed} of {canaries} at alpha 0.01");
     }
 
     #[test]

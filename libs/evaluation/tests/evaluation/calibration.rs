@@ -6,6 +6,7 @@ use runyard_evaluation::stats::{
     Bootstrap, ClusteredMean, Interval, MeanSummary, PairedCounts, RatioOfSums, Resamples,
     mcnemar_mde, mean_mde,
 };
+use runyard_testkit::{case_count, case_step};
 
 struct Random(ChaCha8Rng);
 
@@ -40,12 +41,6 @@ impl Random {
     }
 }
 
-/// Returns the number of simulations: `base` (a few seconds' worth) times `RUNYARD_TEST_SCALE`.
-fn runs(base: u32) -> u32 {
-    let scale = std::env::var("RUNYARD_TEST_SCALE").ok().and_then(|text| text.parse().ok());
-    (f64::from(base) * scale.unwrap_or(1.0_f64)) as u32
-}
-
 /// Returns the largest count within three standard errors of a true rate `p`.
 fn at_most(p: f64, runs: u32) -> u32 {
     let runs = f64::from(runs);
@@ -55,7 +50,7 @@ fn at_most(p: f64, runs: u32) -> u32 {
 #[test]
 fn equal_models_are_rarely_called_worse() {
     let mut random = Random::new(1);
-    let runs = runs(1000);
+    let runs = case_count(200, 1000);
     for n in [50, 200, 1000] {
         let (mut newcombe, mut mid_p) = (0, 0);
         for _ in 0..runs {
@@ -71,7 +66,7 @@ fn equal_models_are_rarely_called_worse() {
 #[test]
 fn a_model_at_the_margin_rarely_passes() {
     // Measures false promotions: the candidate is worse by exactly the margin of 2 points.
-    let runs = runs(1000);
+    let runs = case_count(200, 1000);
     let mut random = Random::new(2);
     for n in [200, 899] {
         let passed = (0..runs)
@@ -83,13 +78,17 @@ fn a_model_at_the_margin_rarely_passes() {
 
 #[test]
 fn equal_models_are_rarely_called_worse_on_numeric_metrics() {
-    let runs = runs(300);
+    let (runs, bca_step) = (case_count(300, 300), case_step(2) as u32);
     let mut random = Random::new(3);
     let (mut by_t, mut by_bca) = (0, 0);
     for run in 0..runs {
         let differences: Vec<f64> = (0..100).map(|_| random.normal()).collect();
         let summary = MeanSummary::of(&differences).expect("values");
         by_t += u32::from(summary.t_interval(0.05).expect("variance").high < 0.0);
+        if !run.is_multiple_of(bca_step) {
+            continue;
+        }
+
         let resamples = Resamples::Seeded { seed: u64::from(run), count: 999 };
         let bootstrap = Bootstrap::of(&RatioOfSums::mean(differences), resamples);
         by_bca += u32::from(bootstrap.interval(0.05).interval.high < 0.0);
@@ -97,12 +96,13 @@ fn equal_models_are_rarely_called_worse_on_numeric_metrics() {
     assert!(by_t <= at_most(0.05, runs), "t: {by_t} of {runs}");
     // Gates use more than 999 resamples by default. Fewer are not enough here: 399 resamples of 60
     // values give a rate of 5.4 to 5.8%.
-    assert!(by_bca <= at_most(0.05, runs), "bca: {by_bca} of {runs}");
+    let bca_runs = runs / bca_step;
+    assert!(by_bca <= at_most(0.05, bca_runs), "bca: {by_bca} of {bca_runs}");
 }
 
 #[test]
 fn confidence_intervals_reach_nominal_coverage() {
-    let runs = runs(2000);
+    let runs = case_count(2000, 2000);
     let mut random = Random::new(4);
     let covers = |interval: Interval, truth: f64| interval.low <= truth && truth <= interval.high;
     let (mut newcombe, mut clustered) = (0, 0);
@@ -125,7 +125,7 @@ fn confidence_intervals_reach_nominal_coverage() {
 
 #[test]
 fn reported_mde_is_detected_with_80_percent_power() {
-    let runs = runs(1500);
+    let runs = case_count(300, 1500);
     // Allow two points plus three standard errors of the simulation.
     let tolerance = 0.02 + 3.0 * (0.16 / f64::from(runs)).sqrt();
     let mut random = Random::new(5);

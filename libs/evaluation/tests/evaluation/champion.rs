@@ -126,12 +126,16 @@ fn every_kind_of_metric_is_paired_by_id_after_the_test_grew_and_shrank() {
         latency(),
         CheckSpec { stat: Stat::Quantile(0.9), ..latency() },
     ];
-    for (check, seeds) in checks.iter().flat_map(|check| [(check, 1), (check, 3)]) {
-        let spec = gate([CheckSpec { margin: Some(0.02), ..check.clone() }]);
-        for (today, candidate, should_wait) in [(50, 70, true), (50, 97, false), (85, 97, false)] {
-            let released = release(rich_model("a", 0..500, 85, seeds));
-            let current = |label, percent| rich_model(label, 100..600, percent, seeds);
-            let record = decide(&spec, released, current("a", today), current("b", candidate));
+    let cases = [(50, 70, true), (50, 97, false), (85, 97, false)];
+    for ((today, candidate, should_wait), seeds) in
+        cases.into_iter().flat_map(|case| [(case, 1), (case, 3)])
+    {
+        let released = release(rich_model("a", 0..500, 85, seeds));
+        let current = |label, percent| rich_model(label, 100..600, percent, seeds);
+        let (champion, candidate) = (current("a", today), current("b", candidate));
+        for check in &checks {
+            let spec = gate([CheckSpec { margin: Some(0.02), ..check.clone() }]);
+            let record = decide(&spec, released.clone(), champion.clone(), candidate.clone());
 
             let report = record.render_text();
             assert_eq!((record.verdict, waits(&record)), (Verdict::Pass, should_wait), "{report}");

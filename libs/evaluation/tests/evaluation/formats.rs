@@ -9,6 +9,7 @@ use runyard_evaluation::results::{
     FlatMetrics, Results, ResultsError, ResultsOptions, ResultsPart, Table, parse, parse_parts,
 };
 use runyard_tables::{FileKind, preview};
+use runyard_testkit::case_step;
 
 /// The table `ROWS` of `../files/generate.py`.
 const CSV: &str = "id,y_true,y_pred,latency,fluent,city\na,1,1,0.1,True,Köln\nb,0,1,2.5,False,Paris\n\
@@ -263,7 +264,9 @@ fn oversized_input_is_refused_by_the_name_of_its_limit() {
 fn damage_to_any_byte_of_a_parquet_file_is_survived() {
     for name in ["pyarrow-pages-1.parquet", "pyarrow-nested.parquet"] {
         let clean = fixture(name);
-        for (at, flipped) in (0..clean.len()).flat_map(|at| [(at, 0x02), (at, 0xff)]) {
+        for (at, flipped) in
+            (0..clean.len()).step_by(case_step(11)).flat_map(|at| [(at, 0x02), (at, 0xff)])
+        {
             let mut bytes = clean.clone();
             bytes[at] ^= flipped;
             // Parquet has no checksum, so a changed value may go unnoticed.

@@ -6,6 +6,7 @@ use proptest::prelude::*;
 use runyard_pipeline::expr::{
     DEPTH_MAX, Env, Expr, ExprErrorKind, Reference, STRING_BYTES_MAX, Status, Template, Type, Value,
 };
+use runyard_testkit::case_count;
 
 #[derive(Default)]
 struct Names {
@@ -280,7 +281,7 @@ fn expression() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 1_000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: case_count(200, 1_000), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn expression_parser_never_panics_on_arbitrary_text(text in "\\PC{0,60}") {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use crate::common::{codes, only, refused, with_stages, with_task};
 use proptest::prelude::*;
 use runyard_pipeline::parse;
+use runyard_testkit::{case_count, scaled_timeout};
 
 /// The timeout for rejecting a file, which usually takes milliseconds. Expanding a bomb before
 /// rejecting it, or taking quadratic time on a 1 MB file, would cost minutes or all memory, so even
@@ -18,7 +19,7 @@ fn refused_unexpanded(source: &str, code: &str) {
     let found = refused(source);
     let took = start.elapsed();
     assert_eq!(found[0].code.as_str(), code, "{found:?}");
-    assert!(took < REFUSED_WITHIN, "it took {took:?}");
+    assert!(took < scaled_timeout(REFUSED_WITHIN), "it took {took:?}");
 }
 
 #[test]
@@ -251,7 +252,7 @@ fn soup() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: case_count(100, 300), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn pipeline_parser_never_panics_on_arbitrary_text(text in "\\PC{0,200}") {

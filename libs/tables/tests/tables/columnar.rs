@@ -5,6 +5,7 @@ use std::sync::Arc;
 use parquet::data_type::Int32Type;
 use parquet::file::writer::SerializedFileWriter;
 use parquet::schema::parser::parse_message_type;
+use runyard_testkit::case_step;
 
 use super::{assert_refused, fixture, gzip, table, try_table};
 
@@ -95,7 +96,9 @@ fn arrow_list_of_more_nulls_than_a_file_can_hold_is_refused() {
 fn damage_to_any_byte_of_an_arrow_file_is_survived() {
     for name in ["types.arrow", "deltas.arrow", "same/lz4.feather"] {
         let clean = fixture(name);
-        for (at, flipped) in (0..clean.len()).zip([0xff, 0x44, 0x01].into_iter().cycle()) {
+        for (at, flipped) in
+            (0..clean.len()).step_by(case_step(11)).zip([0xff, 0x44, 0x01].into_iter().cycle())
+        {
             let mut bytes = clean.clone();
             bytes[at] ^= flipped;
             // Arrow has no checksum, so a changed value may go unnoticed.

@@ -57,7 +57,8 @@ fn latin_1_is_read_with_a_note_but_truncated_utf_8_is_refused() {
 
 #[test]
 fn decimal_commas_depend_on_the_whole_file() {
-    let rows = "1,500;a\n".repeat(200_000);
+    // More than the 1 MiB from which the dialect is guessed.
+    let rows = format!("1,500;{}\n", "a".repeat(100)).repeat(15_000);
     assert_eq!(table("t.csv", format!("x;y\n{rows}1,5;b\n")).rows[0][0], "1.500");
     assert_eq!(table("t.csv", format!("x;y\n{rows}1.5;b\n")).rows[0][0], "1,500");
     assert_eq!(table("t.csv", "x,y\n\"1,5\",a\n").rows[0][0], "1,5");

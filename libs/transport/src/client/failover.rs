@@ -215,11 +215,11 @@ mod tests {
     use std::time::SystemTime;
 
     use runyard_proto::USER_SERVER_NAME;
+    use runyard_testkit::{scaled_timeout, within};
     use rustls::ClientConfig;
     use rustls::pki_types::ServerName;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
-    use tokio::time::timeout;
 
     use super::super::address::DialAddress;
     use super::super::frame_tracker::written::{PREFACE, ping, report};
@@ -264,7 +264,7 @@ mod tests {
             server_names: vec![ServerName::try_from(USER_SERVER_NAME).expect("a name")],
             config: Arc::new(config),
             uses_proxies: false,
-            connect_timeout: limit,
+            connect_timeout: scaled_timeout(limit),
             preferred_index: AtomicUsize::new(0),
             spare_connection: Mutex::default(),
         })
@@ -285,9 +285,9 @@ mod tests {
         let (_stopped, address) = stopped().await;
         dialer.addresses.write().expect("no panic")[0] = address;
         line.write_all(&preface_and_ping()).await.expect("the kernel takes it");
-        let error = timeout(LONG, line.read_u8()).await.expect("it is given up").expect_err("cut");
+        let error = within("the failover", LONG, line.read_u8()).await.expect_err("cut");
         assert_eq!(error.kind(), io::ErrorKind::TimedOut, "{error}");
-        let next = timeout(LONG, dialer.dial()).await.expect("no wait").expect("connected");
+        let next = within("a connection", LONG, dialer.dial()).await.expect("connected");
         assert_eq!(next.address_index, 1);
         second.accept().await.expect("it was the other one that answered");
     }
@@ -301,6 +301,7 @@ mod tests {
         let dialer = dialer(&ca, vec![silent, slow], LONG);
         let slowly = async {
             let (mut caller, _) = front.accept().await.expect("it dials");
+            // Real time is the input: a slow handshake.
             sleep(SLOW).await;
             let mut behind = TcpStream::connect(behind.local_addr()).await.expect("it listens");
             tokio::io::copy_bidirectional(&mut caller, &mut behind).await
@@ -331,9 +332,8 @@ mod tests {
             conn.write_all(b"?").await.expect("written");
             conn.flush().await.expect("sent");
         };
-        let (heard, ()) = timeout(LONG, async { tokio::join!(line.read_u8(), answer) })
-            .await
-            .expect("it answers");
+        let (heard, ()) =
+            within("the answer", LONG, async { tokio::join!(line.read_u8(), answer) }).await;
         assert_eq!(heard.expect("the line stands"), b'?');
     }
 

@@ -208,8 +208,8 @@ mod tests {
         assert_eq!(table.len(), 3);
     }
 
-    #[tokio::test]
-    async fn a38_handshake_burst_from_one_address_does_not_evict_itself() {
+    #[test]
+    fn a38_handshake_burst_from_one_address_does_not_evict_itself() {
         let table = HandshakeLimiter::new(2, 3);
         let mut slots = slots(&table, (0..3).map(|_| "10.0.0.1".into()));
         slots.iter_mut().for_each(HandshakePermit::record_client_hello);
@@ -217,7 +217,9 @@ mod tests {
         slots.push(table.admit(ip("10.0.0.2")).expect("a place for another address"));
         slots[3].record_client_hello();
         assert_eq!(kept(&slots), [false, true, true, true]);
-        tokio::time::sleep(EXPECTED_HANDSHAKE_TIME).await;
+        for handshake in table.lock().by_eviction_order.values_mut() {
+            handshake.started_at -= EXPECTED_HANDSHAKE_TIME;
+        }
         let _late = table.admit(ip("10.0.0.1")).expect("nobody honest takes so long");
         assert_eq!(kept(&slots), [false, false, true, true]);
     }

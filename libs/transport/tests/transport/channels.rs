@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use runyard_proto::agent::JoinRequest;
 use runyard_proto::agent::enrol_client::EnrolClient;
+use runyard_testkit::{scaled_timeout, within};
 use runyard_transport::ca::Ca;
 use runyard_transport::retry::{Backoff, RetryDecision, classify, request_with_timeout, retry};
 use runyard_transport::token::UserToken;
@@ -92,7 +93,7 @@ async fn f12_learned_address_is_shared_by_all_target_clones_for_failover() {
     let dead = dead.to_string();
     let trust = TrustAnchor::Pin(group.ca.pin());
     let target = ClusterTarget::for_user(std::slice::from_ref(&dead), trust).expect("an address");
-    let heartbeats = target.clone().with_connect_timeout(Duration::from_secs(9));
+    let heartbeats = target.clone().with_connect_timeout(scaled_timeout(Duration::from_secs(9)));
     assert!(heartbeats.connect().await.is_err());
     let learned = [dead.clone(), "no address".into(), group.addr.to_string()];
     target.add_addresses(&learned);
@@ -112,8 +113,8 @@ async fn f12_connect_does_not_wait_for_silent_address_when_another_responds() {
     let target =
         ClusterTarget::for_user(&addresses, TrustAnchor::Pin(group.ca.pin())).expect("usable");
     // A client that waited for the first address would exceed the test's timeout.
-    let target = target.with_connect_timeout(LONG * 10);
-    let channel = tokio::time::timeout(LONG, target.connect()).await.expect("it waits for nobody");
+    let target = target.with_connect_timeout(scaled_timeout(LONG) * 10);
+    let channel = within("a connection", LONG, target.connect()).await;
     let channel = channel.expect("one answers");
     assert_eq!(who(channel).await.expect("answered"), "anonymous");
     let alone = ClusterTarget::for_user(&addresses[..1], TrustAnchor::Pin(group.ca.pin()))
@@ -208,7 +209,7 @@ async fn request_times_out_at_its_deadline() {
     let channel = connect_user(&group.addresses(), trust).await.expect("connected");
     let mut client = EnrolClient::new(channel);
     let call = client.join(request_with_timeout(hang(), Duration::from_millis(200)));
-    let call = tokio::time::timeout(LONG, call).await.expect("it is given up");
+    let call = within("the request to fail", LONG, call).await;
     let status = call.expect_err("cut");
     assert_eq!(classify(&status), RetryDecision::Final, "{status:?}");
 }
@@ -241,7 +242,7 @@ async fn f15_a_silent_connection_is_given_up_within_five_seconds() {
     line.send(Line::Silent).expect("the line is there");
     // Default TCP timeouts alone would take about 15 minutes.
     let mut client = EnrolClient::new(channel);
-    let call = tokio::time::timeout(LONG, client.join(hang())).await.expect("it is given up");
+    let call = within("the request to fail", LONG, client.join(hang())).await;
     let status = call.expect_err("silent");
     assert_eq!(classify(&status), RetryDecision::Retry { after: None }, "{status:?}");
 }

@@ -10,6 +10,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use runyard_proto::agent::enrol_client::EnrolClient;
 use runyard_proto::agent::enrol_server::{Enrol, EnrolServer};
 use runyard_proto::agent::{JoinRequest, JoinResponse};
+use runyard_testkit::within;
 use runyard_transport::ca::Ca;
 use runyard_transport::token::UserToken;
 use runyard_transport::{
@@ -147,8 +148,8 @@ pub(crate) fn agent_of(ca: &Ca, node: &str, now: SystemTime) -> AgentIdentity {
 pub(crate) async fn cut_after(mut stream: TlsStream<TcpStream>, begun: Instant) -> Duration {
     let mut buffer = [0; 256];
     loop {
-        let read = tokio::time::timeout(LONG, stream.read(&mut buffer)).await;
-        if matches!(read.expect("never cut"), Ok(0) | Err(_)) {
+        let read = within("the server to close", LONG, stream.read(&mut buffer)).await;
+        if matches!(read, Ok(0) | Err(_)) {
             return begun.elapsed();
         }
     }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 use bytes::Bytes;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
+use runyard_testkit::within;
 use runyard_transport::ca::Ca;
 use runyard_transport::{
     Audience, ClusterTarget, TlsConn, TlsListener, TrustAnchor, limits, listen, task,
@@ -15,7 +16,6 @@ use runyard_transport::{
 use socket2::{SockFilter, SockRef};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
 use tokio_util::sync::CancellationToken;
 
@@ -53,8 +53,8 @@ async fn a_dial_is_left(then: impl AsyncFnOnce(TcpStream, &Group)) {
         accepted = front.accept() => accepted.expect("it dials"),
         answer = who(channel.clone()) => panic!("nobody is there: {answer:?}"),
     };
-    timeout(LONG, then(left, &group)).await.expect("the connection is closed");
-    // Wait, because a request made during a dial or just after it would share its result.
+    within("the connection to close", LONG, then(left, &group)).await;
+    // Real time is the input: a request within 250 ms of a dial's end would share its result.
     tokio::time::sleep(Duration::from_secs(1)).await;
 
     let next = async {
@@ -107,10 +107,28 @@ async fn f15_agent_or_peer_silent_after_tls_handshake_is_disconnected() {
     }
 }
 
+const PREFACE_AND_SETTINGS: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+
+#[tokio::test]
+async fn server_pings_and_disconnects_a_client_that_does_not_answer() {
+    let (listener, user) = port().await;
+    let empty =
+        tower::service_fn(async |_| Ok::<_, Infallible>(http::Response::new(String::new())));
+    let impatient =
+        limits::server_builder().http2_keepalive_timeout(Some(Duration::from_millis(100)));
+    drop(task::spawn("server", impatient.serve_with_incoming(empty, listener)));
+
+    let begun = Instant::now();
+    let mut stream = user.dial().await.expect("connected");
+    stream.write_all(PREFACE_AND_SETTINGS).await.expect("sent");
+    let took = cut_after(stream, begun).await;
+    assert!(took >= limits::SERVER_KEEPALIVE_INTERVAL, "cut for another reason, after {took:?}");
+}
+
 /// The client's kernel acknowledges everything, so the server's TCP stack sees nothing wrong.
 #[tokio::test]
+#[ignore = "long: waits out the server's ping timeout of 10 s"]
 async fn f15_client_that_ignores_pings_is_disconnected() {
-    const PREFACE_AND_SETTINGS: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     let group = Group::start().await;
     let user = ClusterTarget::for_user(&group.addresses(), TrustAnchor::Pin(group.ca.pin()))
         .expect("a target");
@@ -143,8 +161,11 @@ async fn f15_both_ends_of_an_idle_dead_link_time_out() {
     let (its_client, mut server) = dead_link().await;
     // Otherwise the server would receive the client's keepalive probes, and then its reset.
     SockRef::from(its_client.get_ref().0).set_keepalive(false).expect("an option");
-    let ended = timeout(LONG, async { tokio::join!(client.read_u8(), server.read_u8()) }).await;
-    for end in <[_; 2]>::from(ended.expect("both give up")) {
+    let ended = within("both ends to give up", LONG, async {
+        tokio::join!(client.read_u8(), server.read_u8())
+    })
+    .await;
+    for end in <[_; 2]>::from(ended) {
         assert_eq!(end.expect_err("dead").kind(), ErrorKind::TimedOut);
     }
 }
@@ -185,5 +206,5 @@ async fn f15_client_stalled_during_long_response_is_disconnected() {
 
     // The server exits once its last connection is closed.
     stop.cancel();
-    timeout(LONG, server).await.expect("it is given up").expect("no panic").expect("served");
+    within("the server to exit", LONG, server).await.expect("no panic").expect("served");
 }

@@ -1,12 +1,13 @@
 //! A38: tests that connections that stay silent after the handshake are closed, and that idle
 //! connections are limited in number.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use runyard_testkit::wait_for_async;
 use runyard_transport::{
     ClusterTarget, TrustAnchor, connect_agent, limits, raise_descriptor_limit, task,
 };
@@ -76,13 +77,9 @@ async fn a38_user_connection_flood_leaves_capacity_for_agents_and_frees_permits(
     let channel = connect_agent(&group.addresses(), &agent).await.expect("connected");
     assert_eq!(who(channel).await.expect("answered"), "agent gpu-7");
     drop(crowd);
-    let deadline = Instant::now() + LONG;
-    loop {
-        let channel = user.connect().await.expect("connected");
-        if who(channel).await.is_ok_and(|who| who == "anonymous") {
-            break;
-        }
-        assert!(Instant::now() < deadline, "the places never came back");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let name = wait_for_async("a free permit", LONG, async || {
+        who(user.connect().await.expect("connected")).await.map_err(|status| status.to_string())
+    })
+    .await;
+    assert_eq!(name, "anonymous");
 }

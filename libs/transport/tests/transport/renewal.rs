@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use runyard_testkit::scaled_timeout;
 use runyard_transport::ca::AGENT_LIFETIME;
 use runyard_transport::{ClusterTarget, TrustAnchor};
 
@@ -26,7 +27,7 @@ async fn f42_renewed_certificate_is_presented_by_all_target_clones() {
     target.replace_identity(&renewed).expect("shown");
     assert_eq!(who(clone.lazy_channel()).await.expect("answered"), "agent gpu-7");
     assert_eq!(who(open).await.expect("answered"), "expired agent gpu-7", "as it was opened");
-    let patient = target.with_connect_timeout(Duration::from_secs(9));
+    let patient = target.with_connect_timeout(scaled_timeout(Duration::from_secs(9)));
     assert_eq!(who(patient.lazy_channel()).await.expect("answered"), "agent gpu-7");
 
     let user = ClusterTarget::for_user(&group.addresses(), TrustAnchor::Pin(group.ca.pin()))

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 /// Returns the workspace root.
 fn root() -> PathBuf {
@@ -10,21 +11,32 @@ fn root() -> PathBuf {
 }
 
 /// Returns the names of all functions with a test attribute.
-fn tests() -> BTreeSet<String> {
+fn tests() -> &'static BTreeSet<String> {
+    static TESTS: LazyLock<BTreeSet<String>> = LazyLock::new(find_tests);
+    &TESTS
+}
+
+fn find_tests() -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let rooms = ["agent", "cli", "coordinator", "libs", "proto", "tests"];
-    let mut open: Vec<PathBuf> = rooms.iter().map(|room| root().join(room)).collect();
-    while let Some(folder) = open.pop() {
-        for entry in fs_err::read_dir(&folder).expect("a folder").flatten() {
-            let path = entry.path();
-            if path.is_dir() {
-                open.push(path);
-            } else if path.extension().is_some_and(|extension| extension == "rs") {
-                collect(&fs_err::read_to_string(&path).expect("text"), &mut found);
-            }
-        }
+    for path in rooms.iter().flat_map(|room| rust_files(&root().join(room))) {
+        collect(&fs_err::read_to_string(&path).expect("text"), &mut found);
     }
     found
+}
+
+/// Returns the Rust files below `folder`.
+pub(crate) fn rust_files(folder: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in fs_err::read_dir(folder).expect("a folder").flatten() {
+        let path = entry.path();
+        if path.extension().is_some_and(|extension| extension == "rs") {
+            files.push(path);
+        } else if path.is_dir() && !path.ends_with("node_modules") {
+            files.extend(rust_files(&path));
+        }
+    }
+    files
 }
 
 fn collect(text: &str, found: &mut BTreeSet<String>) {

@@ -12,6 +12,7 @@ use runyard_linearizability::runyard::{
 use runyard_linearizability::{
     CheckLimits, Counterexample, Operation, SequentialModel, Verdict, check,
 };
+use runyard_testkit::case_count;
 
 /// With more operations, brute force is too slow.
 const OPERATIONS_MAX: u64 = 7;
@@ -150,7 +151,7 @@ fn explained<M: SequentialModel>(
 #[track_caller]
 fn compare<M: SequentialModel>(model: &M, calls: &[M::Call], answers: &[M::Answer]) {
     let given = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let count = 20_000 * given("RUNYARD_TEST_SCALE").unwrap_or(1);
+    let count = u64::from(case_count(2_000, 20_000));
     let first = given("RUNYARD_TEST_SEED").unwrap_or(1);
     let mut valid = 0;
     for seed in first..first + count {

@@ -4,6 +4,7 @@
 use runyard_simulation::{
     FaultKind, FaultKinds, NOT_GENERATED, SimOptions, SimSummary, has_releases, has_traffic, run,
 };
+use runyard_testkit::case_count;
 
 const STEPS: u64 = 15_000;
 /// Number of seeds that always run, regardless of coverage.
@@ -54,7 +55,7 @@ const TRAFFIC_CASES: [&str; 8] = [
 ];
 
 fn scale() -> u64 {
-    std::env::var("RUNYARD_TEST_SCALE").ok().and_then(|text| text.parse().ok()).unwrap_or(1)
+    case_count(1, 1).into()
 }
 
 /// Returns the coverage counters. Each must be nonzero across all histories, or the test proves
@@ -191,7 +192,8 @@ fn docs_list_the_commands_that_are_not_generated() {
 
 #[test]
 fn one_short_history_replays_identically() {
-    let options = SimOptions { seed: 4_711, steps: 3_000, ..SimOptions::default() };
+    let options =
+        SimOptions { seed: 4_711, steps: case_count(500, 3_000).into(), ..SimOptions::default() };
     assert_eq!(run(options).expect("nothing breaks"), run(options).expect("nothing breaks"));
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use runyard_state::entity::{AliasMove, Model, ModelVersion};
 use runyard_state::{AdvanceRevision, Deploy, Rollback, SetAlias, check_invariants};
+use runyard_testkit::case_count;
 use runyard_types::ModelName;
 
 use super::*;
@@ -230,7 +231,7 @@ fn manual_alias_move_triggers_one_rollout_each_time_it_is_made() {
 
 #[test]
 fn deployment_converges_after_random_user_actions() {
-    for seed in 0..100 {
+    for seed in 0..case_count(12, 100).into() {
         let mut play = DeployFixture::new(seed);
         for wish in 0..12 {
             play.wish();

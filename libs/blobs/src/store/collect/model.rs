@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use runyard_testkit::case_count;
 use runyard_types::ProjectName;
 
 use super::fixture::{SharedBackend, TestTree, begin, project};
@@ -292,19 +293,18 @@ impl Model {
     }
 }
 
-fn seeds(default: u64) -> std::ops::Range<u64> {
-    let scale = std::env::var("RUNYARD_TEST_SCALE").ok().and_then(|text| text.parse().ok());
-    0..default * scale.unwrap_or(1)
+fn seeds(quick: u32, full: u32) -> std::ops::Range<u64> {
+    0..case_count(quick, full).into()
 }
 
 #[test]
 fn collection_never_loses_a_live_chunk_in_a_folder() {
-    seeds(40).try_for_each(|seed| Model::run(SharedBackend::folder(), seed)).expect("safe");
+    seeds(8, 40).try_for_each(|seed| Model::run(SharedBackend::folder(), seed)).expect("safe");
 }
 
 #[test]
 fn collection_never_loses_a_live_chunk_in_a_bucket() {
-    seeds(20).try_for_each(|seed| Model::run(SharedBackend::bucket(), seed)).expect("safe");
+    seeds(3, 20).try_for_each(|seed| Model::run(SharedBackend::bucket(), seed)).expect("safe");
 }
 
 #[test]

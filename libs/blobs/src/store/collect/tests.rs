@@ -75,6 +75,7 @@ fn slow_mark_does_not_shorten_the_grace_period() {
     tree.upload(&store, true);
     let collection = begin(&store, CollectionMode::Thorough);
     let duration = before.elapsed();
+    // Real time is the input: the mark outlasts the grace period.
     std::thread::sleep(duration);
     let report = complete(&store, collection, &[], GracePeriod { duration, ..NO_GRACE });
     assert_eq!(report.packs_deleted, 0);
@@ -89,7 +90,7 @@ fn former_follower_spares_what_an_upload_may_have_used_before_the_takeover() {
     let file = fs_err::File::open(path).expect("opened");
     file.file().set_modified(std::time::UNIX_EPOCH).expect("set");
     store.index_new_packs().expect("scanned");
-    // Leaves the scan outside the grace period.
+    // Real time is the input: it leaves the scan outside the grace period.
     std::thread::sleep(Duration::from_millis(20));
     let placed = Instant::now();
     store.take_over_writing(2).expect("takes over");

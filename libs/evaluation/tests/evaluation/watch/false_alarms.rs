@@ -1,11 +1,12 @@
 //! Revisions that are equal, or differ in accepted ways, rarely raise an alarm.
 
+use runyard_testkit::case_count;
 use runyard_types::WatchSettings;
 
 use super::traffic::{BAD, GOOD, Model, Rollout, everything};
 
-/// Runs 1,000 rollouts of `8 × step` requests at each gateway, and checks the rate of alarms.
-fn check_equal_revisions(settings: &WatchSettings, gateways: u32, step: u32) {
+/// Runs `count` rollouts of `8 × step` requests at each gateway, and checks the rate of alarms.
+fn check_equal_revisions(settings: &WatchSettings, gateways: u32, step: u32, count: u32) {
     let has_alarm = |seed: u32| {
         let mut rollout = Rollout::new(seed.into(), settings, gateways);
         // A shadow step is a comparison at weight 0.5.
@@ -13,25 +14,26 @@ fn check_equal_revisions(settings: &WatchSettings, gateways: u32, step: u32) {
             .into_iter()
             .any(|weight| rollout.step(step, weight, GOOD, GOOD).is_some())
     };
-    let alarms = (0..1_000).filter(|n| (n * gateways..(n + 1) * gateways).any(has_alarm)).count();
-    println!("{alarms} false alarms; {} are allowed", settings.false_alarm_permille);
-    assert!(alarms <= settings.false_alarm_permille.into(), "{alarms} of 1,000");
+    let alarms = (0..count).filter(|n| (n * gateways..(n + 1) * gateways).any(has_alarm)).count();
+    let allowed = count as usize * usize::from(settings.false_alarm_permille) / 1_000;
+    println!("{alarms} false alarms; {allowed} are allowed");
+    assert!(alarms <= allowed, "{alarms} of {count}");
 }
 
 #[test]
-fn at_most_ten_of_1000_equal_rollouts_raise_an_alarm() {
-    check_equal_revisions(&everything(true), 1, 80);
+fn at_most_one_percent_of_equal_rollouts_raise_an_alarm() {
+    check_equal_revisions(&everything(true), 1, 80, case_count(100, 1_000));
 }
 
 #[test]
-fn at_most_ten_of_1000_equal_rollouts_raise_an_alarm_without_tolerance() {
-    check_equal_revisions(&everything(false), 1, 80);
+fn at_most_one_percent_of_equal_rollouts_raise_an_alarm_without_tolerance() {
+    check_equal_revisions(&everything(false), 1, 80, case_count(100, 1_000));
 }
 
 #[test]
 #[ignore = "long: simulates 6 million requests"]
 fn false_alarm_rate_holds_for_long_rollouts_at_two_gateways() {
-    check_equal_revisions(&everything(false), 2, 400);
+    check_equal_revisions(&everything(false), 2, 400, 1_000);
 }
 
 #[test]

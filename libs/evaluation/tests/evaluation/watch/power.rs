@@ -1,6 +1,7 @@
 //! Every signal detects a worse revision, in every phase.
 
 use runyard_evaluation::watch::{SampleRole, SignalKey, WatchValue};
+use runyard_testkit::case_count;
 use runyard_types::WatchSettings;
 
 use super::traffic::{BAD, GOOD, Model, Rollout, everything};
@@ -69,13 +70,13 @@ fn collapse_of_a_thousand_labels_to_one_is_detected() {
 }
 
 #[test]
-fn drift_after_a_million_good_requests_is_detected_soon() {
+fn drift_after_many_good_requests_is_detected_soon() {
     let all = everything(true);
     let settings = WatchSettings { latency: all.latency, ..WatchSettings::default() };
     for weight in [0.5, 1.0] {
         let mut rollout = Rollout::new(1, &settings, 1);
         rollout.step(5_000, 0.0, GOOD, GOOD);
-        assert_eq!(rollout.step(1_000_000, weight, GOOD, GOOD), None);
+        assert_eq!(rollout.step(case_count(50_000, 1_000_000), weight, GOOD, GOOD), None);
         for (model, signal) in [(Model { error_rate: GOOD.error_rate, ..BAD }, 1), (BAD, 0)] {
             let needed = (1..2_000).find(|_| {
                 rollout.step(1, weight, GOOD, model);

@@ -156,6 +156,9 @@ fn a_large_cluster_fits_a_small_terminal_and_says_what_is_left_out() {
     );
     // Nodes that need attention stay visible.
     assert!(text.contains("gpu-02") && text.contains("gpu-03"), "{text}");
+
+    // These are still more nodes than rows.
+    large.nodes.truncate(40);
     for rows in 0..30 {
         let text = large.render_screen(&look(Some(40)), rows, "");
         assert!(text.lines().count() <= rows.max(1), "{rows} rows:\n{text}");
