@@ -71,6 +71,9 @@ pub use runyard_runtime::Account;
 pub use stage_users::StageUsers;
 pub use upgrade::{UpgradeBinary, UpgradeRecord};
 
+#[cfg(test)]
+runyard_testkit::kill_descendants_on_exit!();
+
 /// Moves this process, and thus its future children, into the agent's part of its cgroup. For use
 /// by a process that supervises an agent. Does nothing if there is no such part.
 pub fn join_agent_cgroup() {

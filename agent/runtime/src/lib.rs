@@ -50,6 +50,9 @@ pub use worker::{
     PingResponse, WorkerDir, WorkerDirPool, WorkerDirState, WorkerError, sync_file_system,
 };
 
+#[cfg(test)]
+runyard_testkit::kill_descendants_on_exit!();
+
 /// Runs as a zygote or an exec helper if the command line selects one. Otherwise returns.
 ///
 /// Must be the first thing that `main` does: no thread may have been started, and shims inherit all

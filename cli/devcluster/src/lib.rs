@@ -29,6 +29,9 @@ pub use watch::SupervisorEvent;
 
 use ports::ClusterPorts;
 
+#[cfg(test)]
+runyard_testkit::kill_descendants_on_exit!();
+
 /// The process name of the coordinator.
 pub const COORDINATOR: &str = "coordinator";
 

@@ -140,7 +140,7 @@ mod tests {
         let other = ProcessIdentity { boot_id: "another".into(), ..process.identity.clone() };
         assert!(!other.is_alive());
         process.signal(Signal::SIGKILL);
-        assert!(process.wait(Duration::from_secs(10)));
+        assert!(process.wait(runyard_testkit::scaled_timeout(Duration::from_secs(10))));
         assert!(process.exit_status().is_some_and(|how| how.contains("signal: 9")));
         assert!(!process.identity.is_alive());
     }

@@ -10,3 +10,5 @@ mod prompt;
 mod queries;
 mod releases;
 mod roles;
+
+runyard_testkit::kill_descendants_on_exit!();

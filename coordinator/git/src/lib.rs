@@ -31,3 +31,6 @@ pub use merge::MergeOutcome;
 pub use mirror::{Limits, Mirror};
 pub use remote::Remote;
 pub use url::{UrlKind, check_url};
+
+#[cfg(test)]
+runyard_testkit::kill_descendants_on_exit!();

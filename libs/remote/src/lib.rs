@@ -26,3 +26,6 @@ pub use directory::{pin_directory, verify_directory, verify_directory_at};
 pub use error::{RemoteError, RemoteErrorKind};
 pub use local_copies::LocalCopies;
 pub use manifest::{RemoteFile, RemoteManifest};
+
+#[cfg(test)]
+runyard_testkit::kill_descendants_on_exit!();

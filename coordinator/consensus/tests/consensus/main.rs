@@ -13,3 +13,5 @@ mod membership;
 mod recovery;
 mod replication;
 mod single_peer_threads;
+
+runyard_testkit::kill_descendants_on_exit!();

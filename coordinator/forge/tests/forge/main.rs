@@ -14,6 +14,8 @@ use runyard_forge::{CommitStatus, Forge, ForgeKind, StatusState, default_api_url
 use runyard_test_forge::{MockForge, MockKind, MockPullRequest};
 use runyard_testkit::skip_without;
 
+runyard_testkit::kill_descendants_on_exit!();
+
 /// A mock with pull request 1 from the branch `tune`, and a client for it.
 struct Fixture {
     kind: ForgeKind,

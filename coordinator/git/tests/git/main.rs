@@ -10,3 +10,5 @@ mod limits;
 mod merge;
 mod ssh;
 mod submodules;
+
+runyard_testkit::kill_descendants_on_exit!();

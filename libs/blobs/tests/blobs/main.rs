@@ -8,3 +8,5 @@ mod local_fast_path;
 mod shared_store;
 mod store;
 mod transfer;
+
+runyard_testkit::kill_descendants_on_exit!();
