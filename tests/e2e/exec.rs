@@ -25,7 +25,7 @@ stages:
     env: { COLOUR: teal }
     run: |
       echo here > mark
-      while [ ! -e hold/go ]; do sleep 0.05; done
+      while [ ! -e hold/go ]; do sleep 0.1; done
     inputs: { hold: { from: "mount:HOLD", at: hold } }
 "#;
 
@@ -113,17 +113,9 @@ fn exec_command_ends_with_its_stage_or_its_client() {
     assert!(said.status.code() == Some(69) && told.contains("node-1"), "{told}");
     wait_sleeps("4712", 0);
     cluster.start("node-1");
+    cluster.wait_session("node-1");
 
-    // A restarted agent reconnects once it has found its container engine, which can fail a request.
-    let start_sleep = || cluster.cli_begun(&root, &["exec", &run, "sleep", "4716"]);
-    let mut stays = start_sleep();
-    wait_for("the agent to be back", OVER, || {
-        if stays.try_wait().expect("it was started").is_some() {
-            stays = start_sleep();
-            return Err("`exec` has failed".to_owned());
-        }
-        if sleeps("4716") == 1 { Ok(()) } else { Err("no process yet".to_owned()) }
-    });
+    let stays = begin(&cluster, "4716");
     cluster.hold().release();
     let ended = stays.wait_with_output();
     let said = String::from_utf8_lossy(&ended.stderr).into_owned();
@@ -136,7 +128,7 @@ fn exec_command_ends_with_its_stage_or_its_client() {
 
 #[test]
 fn attach_streams_output_and_reports_how_the_stage_ends() {
-    let script = "      echo begun\n      while [ ! -e hold/go ]; do sleep 0.05; done\n      echo over; exit 5\n";
+    let script = "      echo begun\n      while [ ! -e hold/go ]; do sleep 0.1; done\n      echo over; exit 5\n";
     let (head, tail) = PIPELINE.split_once("      echo here > mark\n").expect("the first line");
     let (_, inputs) = tail.split_once("done\n").expect("the last line");
     let (cluster, run) = running(&format!("{head}{script}{inputs}"));

@@ -20,6 +20,7 @@ pub mod logs;
 pub mod lost_logs;
 mod orphans;
 mod push;
+mod repeated_hello;
 mod secrets;
 pub mod service;
 mod takeover;

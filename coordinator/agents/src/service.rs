@@ -8,6 +8,7 @@
 //! *prefetched* task waits on its node to start as soon as another ends.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -23,7 +24,7 @@ use runyard_proto::agent::agent_server::Agent;
 use runyard_proto::agent::{
     CacheDone, CacheReport, CaptureReceipt, CaptureUpload, CertifyGatewayRequest,
     CertifyGatewayResponse, CheckDone, CheckReport, EnterOutput, FromAgent, HeartbeatRequest,
-    HeartbeatResponse, JoinResponse, KeepFilesRequest, KeepFilesResponse, KeepPlan,
+    HeartbeatResponse, Hello, JoinResponse, KeepFilesRequest, KeepFilesResponse, KeepPlan,
     KeepPlanRequest, MeasureRequest, MeasureResponse, RenewRequest, Report, SealRequest,
     SealResponse, SecretsRequest, SecretsResponse, SurveyDone, SurveyReport, TailChunk, TailDone,
     ToAgent, TrackRequest, Welcome, WorkerReport, from_agent, to_agent,
@@ -48,7 +49,7 @@ use crate::exec_tunnel::AgentStream;
 use crate::tracking_tunnel::{self, TrackResponses};
 use crate::{
     capture_upload, enrol, gateway_certificate, ingest, kept_files, log_sealing, lost_logs, push,
-    secrets, takeover,
+    repeated_hello, secrets, takeover,
 };
 
 /// Size limit for one batch of reports. The resulting commands must fit in one log entry.
@@ -124,302 +125,312 @@ impl AgentService {
 
 type ToAgentStream = Pin<Box<dyn Stream<Item = Result<ToAgent, Status>> + Send>>;
 
-#[tonic::async_trait]
-impl Agent for AgentService {
-    type SessionStream = ToAgentStream;
-    type TrackStream = TrackResponses;
-    type EnterStream = ReceiverStream<Result<WorkerInput, Status>>;
+runyard_requests::grpc_service!(
+    impl Agent for AgentService {
+        type SessionStream = ToAgentStream;
+        type TrackStream = TrackResponses;
+        type EnterStream = ReceiverStream<Result<WorkerInput, Status>>;
 
-    async fn session(
-        &self,
-        request: Request<Streaming<FromAgent>>,
-    ) -> Result<Response<ToAgentStream>, Status> {
-        let node = self.authenticate_node(&request)?;
-        let peer_ip =
-            ConnectInfo::from_request(&request).map(|info| info.peer_addr.ip().to_canonical());
-        let caller = StreamOwner::for_agent_connection(request.extensions())
-            .ok_or_else(|| authentication::certificate_expired_error(&node))?;
 
-        let mut incoming = request.into_inner();
-        let first = incoming.next().await.ok_or_else(|| {
-            Status::invalid_argument("the session ended before its hello message")
-        })??;
-        let Some(from_agent::Message::Hello(hello)) = first.message else {
-            return Err(Status::invalid_argument("a session must begin with a hello message"));
-        };
-        if hello.protocol == 0 {
-            return Err(Status::failed_precondition(
-                "the hello message has no protocol version; upgrade the agent",
-            ));
-        }
+        async fn session(
+            &self,
+            request: Request<Streaming<FromAgent>>,
+        ) -> Result<Response<ToAgentStream>, Status> {
+            let node = self.authenticate_node(&request)?;
+            let peer_ip =
+                ConnectInfo::from_request(&request).map(|info| info.peer_addr.ip().to_canonical());
+            let caller = StreamOwner::for_agent_connection(request.extensions())
+                .ok_or_else(|| authentication::certificate_expired_error(&node))?;
 
-        check_may_open_session(
-            &node,
-            &hello,
-            self.ctx.identity.generation,
-            self.ctx.replicated.local_view().index,
-        )?;
-        let command: NodeHello = convert::node_hello(
-            &self.ctx.replicated.local_view().state,
-            node.clone(),
-            &hello,
-            peer_ip,
-        )?;
-        let listed_workers: BTreeSet<WorkerKey> = command.workers.iter().cloned().collect();
-        self.ctx.soft_state.record_hello(&node);
-        self.ctx
-            .replicated
-            .propose(Command::NodeHello(Box::new(command)))
-            .await
-            .map_err(proposal_status)?;
-
-        let address = peer_ip.as_ref().map_or_else(String::new, ToString::to_string);
-        let process =
-            AgentProcess { nonce: hello.process_nonce, address, boot_id: hello.boot_id.clone() };
-        self.detect_cloned_agents(&node, process).await;
-        let nonce = hello.process_nonce;
-        let rival_session = self.rival_session(&node, nonce);
-
-        let (sender, receiver) = mpsc::channel(32);
-        let capabilities = AgentCapabilities {
-            fingerprints_mounts: hello.surveys,
-            allows_exec: hello.enters,
-            upgrades_itself: hello.upgrades,
-            probes_peers: hello.meets,
-            supports_cache_scopes: hello.cache_scopes,
-            supports_pipeline_v2: hello.pipeline_version >= 2,
-        };
-        let session = self.ctx.soft_state.open_session(&node, sender.clone(), capabilities);
-        self.ctx.soft_state.set_health(&node, hello.health.unwrap_or_default());
-        if let StreamOwner::Agent { not_after_ms: Some(until_ms), .. } = &caller {
-            self.ctx.soft_state.record_session_certificate(&node, *until_ms, hello.authorities);
-        }
-
-        if sender
-            .send(Box::new(welcome_message(&self.ctx.replicated, &self.ctx.identity, session)))
-            .await
-            .is_err()
-        {
-            self.ctx.soft_state.close_session(&node, session);
-            return Err(Status::cancelled("the agent disconnected"));
-        }
-        tracing::info!(%node, session, version = hello.version, "session opened");
-
-        let accepted =
-            AcceptedSession { node, session, nonce, caller, listed_workers, sender, incoming };
-        match rival_session {
-            None => self.start_session(accepted, hello.workers).await,
-            Some(previous_session) => {
-                let service = self.clone();
-                let workers = hello.workers;
-                drop(task::spawn("session-probation", async move {
-                    tracing::info!(node = %accepted.node, session, "previous session belonged to another process; waiting before takeover");
-                    if takeover::wait_out_grace_period(
-                        &service.ctx,
-                        &accepted.node,
-                        session,
-                        &previous_session,
-                    )
-                    .await
-                    {
-                        service.start_session(accepted, workers).await;
-                    }
-                }));
+            let mut incoming = request.into_inner();
+            let first = incoming.next().await.ok_or_else(|| {
+                Status::invalid_argument("the session ended before its hello message")
+            })??;
+            let Some(from_agent::Message::Hello(hello)) = first.message else {
+                return Err(Status::invalid_argument("a session must begin with a hello message"));
+            };
+            if hello.protocol == 0 {
+                return Err(Status::failed_precondition(
+                    "the hello message has no protocol version; upgrade the agent",
+                ));
             }
-        }
-        Ok(Response::new(Box::pin(ReceiverStream::new(receiver).map(|message| Ok(*message)))))
-    }
 
-    async fn heartbeat(
-        &self,
-        request: Request<HeartbeatRequest>,
-    ) -> Result<Response<HeartbeatResponse>, Status> {
-        let node = self.authenticate_node(&request)?;
-        let request = request.into_inner();
-        // A deposed leader must not confirm heartbeats, so use a linearizable read.
-        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+            check_may_open_session(
+                &node,
+                &hello,
+                self.ctx.identity.generation,
+                self.ctx.replicated.local_view().index,
+            )?;
+            let command: NodeHello = convert::node_hello(
+                &self.ctx.replicated.local_view().state,
+                node.clone(),
+                &hello,
+                peer_ip,
+            )?;
+            let listed_workers: BTreeSet<WorkerKey> = command.workers.iter().cloned().collect();
+            self.ctx.soft_state.record_hello(&node);
+            self.ctx
+                .replicated
+                .propose(Command::NodeHello(Box::new(command)))
+                .await
+                .map_err(proposal_status)?;
 
-        let confirm_heartbeat =
-            |session| self.ctx.soft_state.record_confirmed_heartbeat(&view.state, &node, session);
-        let is_known = request.session.parse().is_ok_and(confirm_heartbeat);
-        if is_known {
-            self.ctx.soft_state.set_clock_ahead_ms(&node, request.clock_ahead_ms);
-        }
+            let address = peer_ip.as_ref().map_or_else(String::new, ToString::to_string);
+            let process =
+                AgentProcess { nonce: hello.process_nonce, address, boot_id: hello.boot_id.clone() };
+            self.detect_cloned_agents(&node, process).await;
+            let nonce = hello.process_nonce;
+            let rival_session = self.rival_session(&node, nonce);
 
-        Ok(Response::new(HeartbeatResponse {
-            sent_boottime_ms: request.sent_boottime_ms,
-            known: is_known,
-            now_ms: wall_ms(),
-        }))
-    }
+            let (sender, receiver) = mpsc::channel(32);
+            let capabilities = AgentCapabilities {
+                fingerprints_mounts: hello.surveys,
+                allows_exec: hello.enters,
+                upgrades_itself: hello.upgrades,
+                probes_peers: hello.meets,
+                supports_cache_scopes: hello.cache_scopes,
+                supports_pipeline_v2: hello.pipeline_version >= 2,
+            };
+            let session = self.ctx.soft_state.open_session(&node, sender.clone(), capabilities);
+            self.ctx.soft_state.set_health(&node, hello.health.unwrap_or_default());
+            if let StreamOwner::Agent { not_after_ms: Some(until_ms), .. } = &caller {
+                self.ctx.soft_state.record_session_certificate(&node, *until_ms, hello.authorities);
+            }
 
-    async fn seal(&self, request: Request<SealRequest>) -> Result<Response<SealResponse>, Status> {
-        let node = self.authenticate_node(&request)?;
-        log_sealing::seal(&self.ctx.report_context(), node, request.into_inner())
-            .await
-            .map(Response::new)
-    }
+            if sender
+                .send(Box::new(welcome_message(&self.ctx.replicated, &self.ctx.identity, session)))
+                .await
+                .is_err()
+            {
+                self.ctx.soft_state.close_session(&node, session);
+                return Err(Status::cancelled("the agent disconnected"));
+            }
+            tracing::info!(%node, session, version = hello.version, "session opened");
 
-    async fn plan_kept_files(
-        &self,
-        request: Request<KeepPlanRequest>,
-    ) -> Result<Response<KeepPlan>, Status> {
-        let node = self.authenticate_node(&request)?;
-        kept_files::plan(&self.ctx.report_context(), &node, request.get_ref())
-            .await
-            .map(Response::new)
-    }
-
-    async fn keep_files(
-        &self,
-        request: Request<KeepFilesRequest>,
-    ) -> Result<Response<KeepFilesResponse>, Status> {
-        let node = self.authenticate_node(&request)?;
-        kept_files::record(&self.ctx.report_context(), node, request.into_inner())
-            .await
-            .map(Response::new)
-    }
-
-    async fn secrets(
-        &self,
-        request: Request<SecretsRequest>,
-    ) -> Result<Response<SecretsResponse>, Status> {
-        let node = self.authenticate_node(&request)?;
-        let address = ConnectInfo::from_request(&request).map(|info| info.peer_addr.ip());
-        secrets::deliver(&self.ctx, node, address, request.get_ref()).await.map(Response::new)
-    }
-
-    async fn tail(
-        &self,
-        request: Request<Streaming<TailChunk>>,
-    ) -> Result<Response<TailDone>, Status> {
-        self.authenticate_node(&request)?;
-        let mut chunks = request.into_inner();
-        // If the tail breaks, the reader reopens it.
-        let Some(Ok(first)) = chunks.next().await else { return Ok(Response::new(TailDone {})) };
-
-        if let Some(reader) = self.ctx.log_tails.claim(&first.ticket) {
-            let mut part = first.part;
-            loop {
-                if let Some(part) = part.take()
-                    && reader.send(part).await.is_err()
-                {
-                    break;
+            let accepted = AcceptedSession {
+                node,
+                session,
+                nonce,
+                caller,
+                peer_ip,
+                listed_workers,
+                sender,
+                incoming,
+            };
+            match rival_session {
+                None => self.start_session(accepted, hello.workers).await,
+                Some(previous_session) => {
+                    let service = self.clone();
+                    let workers = hello.workers;
+                    drop(task::spawn("session-probation", async move {
+                        tracing::info!(node = %accepted.node, session, "previous session belonged to another process; waiting before takeover");
+                        if takeover::wait_out_grace_period(
+                            &service.ctx,
+                            &accepted.node,
+                            session,
+                            &previous_session,
+                        )
+                        .await
+                        {
+                            service.start_session(accepted, workers).await;
+                        }
+                    }));
                 }
-                // Cancel-safe: an unread chunk stays in the stream, and `closed` consumes nothing.
-                part = tokio::select! {
-                    chunk = chunks.next() => match chunk {
-                        Some(Ok(chunk)) => chunk.part,
-                        Some(Err(_)) | None => break,
-                    },
-                    // Ending the RPC tells the agent that the reader has disconnected.
-                    () = reader.closed() => break,
-                };
+            }
+            Ok(Response::new(Box::pin(ReceiverStream::new(receiver).map(|message| Ok(*message)))))
+        }
+
+        async fn heartbeat(
+            &self,
+            request: Request<HeartbeatRequest>,
+        ) -> Result<Response<HeartbeatResponse>, Status> {
+            let node = self.authenticate_node(&request)?;
+            let request = request.into_inner();
+            // A deposed leader must not confirm heartbeats, so use a linearizable read.
+            let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+
+            let confirm_heartbeat =
+                |session| self.ctx.soft_state.record_confirmed_heartbeat(&view.state, &node, session);
+            let is_known = request.session.parse().is_ok_and(confirm_heartbeat);
+            if is_known {
+                self.ctx.soft_state.set_clock_ahead_ms(&node, request.clock_ahead_ms);
+            }
+
+            Ok(Response::new(HeartbeatResponse {
+                sent_boottime_ms: request.sent_boottime_ms,
+                known: is_known,
+                now_ms: wall_ms(),
+            }))
+        }
+
+        async fn seal(&self, request: Request<SealRequest>) -> Result<Response<SealResponse>, Status> {
+            let node = self.authenticate_node(&request)?;
+            log_sealing::seal(&self.ctx.report_context(), node, request.into_inner())
+                .await
+                .map(Response::new)
+        }
+
+        async fn plan_kept_files(
+            &self,
+            request: Request<KeepPlanRequest>,
+        ) -> Result<Response<KeepPlan>, Status> {
+            let node = self.authenticate_node(&request)?;
+            kept_files::plan(&self.ctx.report_context(), &node, request.get_ref())
+                .await
+                .map(Response::new)
+        }
+
+        async fn keep_files(
+            &self,
+            request: Request<KeepFilesRequest>,
+        ) -> Result<Response<KeepFilesResponse>, Status> {
+            let node = self.authenticate_node(&request)?;
+            kept_files::record(&self.ctx.report_context(), node, request.into_inner())
+                .await
+                .map(Response::new)
+        }
+
+        async fn secrets(
+            &self,
+            request: Request<SecretsRequest>,
+        ) -> Result<Response<SecretsResponse>, Status> {
+            let node = self.authenticate_node(&request)?;
+            let address = ConnectInfo::from_request(&request).map(|info| info.peer_addr.ip());
+            secrets::deliver(&self.ctx, node, address, request.get_ref()).await.map(Response::new)
+        }
+
+        async fn tail(
+            &self,
+            request: Request<Streaming<TailChunk>>,
+        ) -> Result<Response<TailDone>, Status> {
+            self.authenticate_node(&request)?;
+            let mut chunks = request.into_inner();
+            // If the tail breaks, the reader reopens it.
+            let Some(Ok(first)) = chunks.next().await else { return Ok(Response::new(TailDone {})) };
+
+            if let Some(reader) = self.ctx.log_tails.claim(&first.ticket) {
+                let mut part = first.part;
+                loop {
+                    if let Some(part) = part.take()
+                        && reader.send(part).await.is_err()
+                    {
+                        break;
+                    }
+                    // Cancel-safe: an unread chunk stays in the stream, and `closed` consumes nothing.
+                    part = tokio::select! {
+                        chunk = chunks.next() => match chunk {
+                            Some(Ok(chunk)) => chunk.part,
+                            Some(Err(_)) | None => break,
+                        },
+                        // Ending the RPC tells the agent that the reader has disconnected.
+                        () = reader.closed() => break,
+                    };
+                }
+            }
+            Ok(Response::new(TailDone {}))
+        }
+
+        async fn checked(&self, request: Request<CheckReport>) -> Result<Response<CheckDone>, Status> {
+            self.authenticate_node(&request)?;
+            let report = request.into_inner();
+            let ticket = report.ticket.clone();
+            // If the requester is gone, the report is simply dropped.
+            self.ctx.check_reports.deliver(&ticket, report).await;
+            Ok(Response::new(CheckDone {}))
+        }
+
+        async fn measure(
+            &self,
+            request: Request<MeasureRequest>,
+        ) -> Result<Response<MeasureResponse>, Status> {
+            self.authenticate_node(&request)?;
+            let bytes = request.get_ref().answer_bytes.min(MEASURE_BYTES_MAX) as usize;
+            Ok(Response::new(MeasureResponse { payload: vec![0; bytes].into() }))
+        }
+
+        async fn cached(&self, request: Request<CacheReport>) -> Result<Response<CacheDone>, Status> {
+            self.authenticate_node(&request)?;
+            let report = request.into_inner();
+            let ticket = report.ticket.clone();
+            self.ctx.cache_reports.deliver(&ticket, report).await;
+            Ok(Response::new(CacheDone {}))
+        }
+
+        async fn surveyed(
+            &self,
+            request: Request<SurveyReport>,
+        ) -> Result<Response<SurveyDone>, Status> {
+            self.authenticate_node(&request)?;
+            let report = request.into_inner();
+            let ticket = report.ticket.clone();
+            let unwanted = !self.ctx.fingerprint_lookups.tickets.deliver(&ticket, report).await;
+            Ok(Response::new(SurveyDone { unwanted }))
+        }
+
+        async fn enter(
+            &self,
+            request: Request<Streaming<EnterOutput>>,
+        ) -> Result<Response<Self::EnterStream>, Status> {
+            self.authenticate_node(&request)?;
+            let mut output = request.into_inner();
+            let first = output.message().await?;
+            let first = first.ok_or_else(|| Status::invalid_argument("the request has no ticket"))?;
+
+            let (input, receiver) = mpsc::channel(TUNNEL_INPUT_CAPACITY);
+            let ticket = first.ticket.clone();
+            if self.ctx.exec_tunnels.deliver(&ticket, AgentStream { first, output, input }).await {
+                Ok(Response::new(ReceiverStream::new(receiver)))
+            } else {
+                Err(Status::cancelled("the client that requested the tunnel has disconnected"))
             }
         }
-        Ok(Response::new(TailDone {}))
-    }
 
-    async fn checked(&self, request: Request<CheckReport>) -> Result<Response<CheckDone>, Status> {
-        self.authenticate_node(&request)?;
-        let report = request.into_inner();
-        let ticket = report.ticket.clone();
-        // If the requester is gone, the report is simply dropped.
-        self.ctx.check_reports.deliver(&ticket, report).await;
-        Ok(Response::new(CheckDone {}))
-    }
+        async fn track(
+            &self,
+            request: Request<Streaming<TrackRequest>>,
+        ) -> Result<Response<TrackResponses>, Status> {
+            let node = self.authenticate_node(&request)?;
+            let connection = ConnectInfo::from_request(&request).cloned();
+            tracking_tunnel::serve(self.mlflow_routes.clone(), node, connection, request.into_inner())
+                .await
+                .map(Response::new)
+        }
 
-    async fn measure(
-        &self,
-        request: Request<MeasureRequest>,
-    ) -> Result<Response<MeasureResponse>, Status> {
-        self.authenticate_node(&request)?;
-        let bytes = request.get_ref().answer_bytes.min(MEASURE_BYTES_MAX) as usize;
-        Ok(Response::new(MeasureResponse { payload: vec![0; bytes].into() }))
-    }
+        async fn upload_capture(
+            &self,
+            request: Request<CaptureUpload>,
+        ) -> Result<Response<CaptureReceipt>, Status> {
+            let node = self.authenticate_node(&request)?;
+            capture_upload::receive(&self.ctx.report_context(), &node, request.into_inner())
+                .await
+                .map(Response::new)
+        }
 
-    async fn cached(&self, request: Request<CacheReport>) -> Result<Response<CacheDone>, Status> {
-        self.authenticate_node(&request)?;
-        let report = request.into_inner();
-        let ticket = report.ticket.clone();
-        self.ctx.cache_reports.deliver(&ticket, report).await;
-        Ok(Response::new(CacheDone {}))
-    }
+        async fn certify_gateway(
+            &self,
+            request: Request<CertifyGatewayRequest>,
+        ) -> Result<Response<CertifyGatewayResponse>, Status> {
+            let node = self.authenticate_node(&request)?;
+            let caller = ConnectInfo::from_request(&request).map(|info| info.peer_addr.ip());
+            let caller =
+                caller.ok_or_else(|| Status::internal("the request has no connection info"))?;
+            let response = gateway_certificate::issue(&self.ctx, caller, request.get_ref()).await?;
+            tracing::info!(%node, host = request.get_ref().host, "gateway certificate issued");
+            Ok(Response::new(response))
+        }
 
-    async fn surveyed(
-        &self,
-        request: Request<SurveyReport>,
-    ) -> Result<Response<SurveyDone>, Status> {
-        self.authenticate_node(&request)?;
-        let report = request.into_inner();
-        let ticket = report.ticket.clone();
-        let unwanted = !self.ctx.fingerprint_lookups.tickets.deliver(&ticket, report).await;
-        Ok(Response::new(SurveyDone { unwanted }))
-    }
-
-    async fn enter(
-        &self,
-        request: Request<Streaming<EnterOutput>>,
-    ) -> Result<Response<Self::EnterStream>, Status> {
-        self.authenticate_node(&request)?;
-        let mut output = request.into_inner();
-        let first = output.message().await?;
-        let first = first.ok_or_else(|| Status::invalid_argument("the request has no ticket"))?;
-
-        let (input, receiver) = mpsc::channel(TUNNEL_INPUT_CAPACITY);
-        let ticket = first.ticket.clone();
-        if self.ctx.exec_tunnels.deliver(&ticket, AgentStream { first, output, input }).await {
-            Ok(Response::new(ReceiverStream::new(receiver)))
-        } else {
-            Err(Status::cancelled("the client that requested the tunnel has disconnected"))
+        async fn renew(
+            &self,
+            request: Request<RenewRequest>,
+        ) -> Result<Response<JoinResponse>, Status> {
+            let node = self.identify_node(&request)?;
+            let csr_der = request.into_inner().csr_der;
+            let response = enrol::reissue_certificate(&self.ctx, node.clone(), &csr_der)?;
+            tracing::info!(%node, "certificate renewed");
+            Ok(Response::new(response))
         }
     }
-
-    async fn track(
-        &self,
-        request: Request<Streaming<TrackRequest>>,
-    ) -> Result<Response<TrackResponses>, Status> {
-        let node = self.authenticate_node(&request)?;
-        let connection = ConnectInfo::from_request(&request).cloned();
-        tracking_tunnel::serve(self.mlflow_routes.clone(), node, connection, request.into_inner())
-            .await
-            .map(Response::new)
-    }
-
-    async fn upload_capture(
-        &self,
-        request: Request<CaptureUpload>,
-    ) -> Result<Response<CaptureReceipt>, Status> {
-        let node = self.authenticate_node(&request)?;
-        capture_upload::receive(&self.ctx.report_context(), &node, request.into_inner())
-            .await
-            .map(Response::new)
-    }
-
-    async fn certify_gateway(
-        &self,
-        request: Request<CertifyGatewayRequest>,
-    ) -> Result<Response<CertifyGatewayResponse>, Status> {
-        let node = self.authenticate_node(&request)?;
-        let caller = ConnectInfo::from_request(&request).map(|info| info.peer_addr.ip());
-        let caller =
-            caller.ok_or_else(|| Status::internal("the request has no connection info"))?;
-        let response = gateway_certificate::issue(&self.ctx, caller, request.get_ref()).await?;
-        tracing::info!(%node, host = request.get_ref().host, "gateway certificate issued");
-        Ok(Response::new(response))
-    }
-
-    async fn renew(
-        &self,
-        request: Request<RenewRequest>,
-    ) -> Result<Response<JoinResponse>, Status> {
-        let node = self.identify_node(&request)?;
-        let csr_der = request.into_inner().csr_der;
-        let response = enrol::reissue_certificate(&self.ctx, node.clone(), &csr_der)?;
-        tracing::info!(%node, "certificate renewed");
-        Ok(Response::new(response))
-    }
-}
+);
 
 /// Builds the `Welcome` message, which is sent when a session opens and again when the cluster's
 /// addresses change.
@@ -434,6 +445,7 @@ pub fn welcome_message(
         session: session.to_string(),
         heartbeat_ms: HEARTBEAT_MS,
         addresses: cluster.cluster_addresses(&replicated.local_view().state),
+        accepts_repeated_hello: true,
     };
     ToAgent { message: Some(to_agent::Message::Welcome(welcome)) }
 }
@@ -444,6 +456,7 @@ struct AcceptedSession {
     session: u64,
     nonce: u64,
     caller: StreamOwner,
+    peer_ip: Option<IpAddr>,
     /// The workers for which the agent has any data.
     listed_workers: BTreeSet<WorkerKey>,
     sender: SessionSender,
@@ -468,8 +481,16 @@ impl AgentService {
 
     /// Applies the hello's worker reports, then starts receiving reports and pushing desired sets.
     async fn start_session(&self, accepted: AcceptedSession, workers: Vec<WorkerReport>) {
-        let AcceptedSession { node, session, nonce, caller, listed_workers, sender, incoming } =
-            accepted;
+        let AcceptedSession {
+            node,
+            session,
+            nonce,
+            caller,
+            peer_ip,
+            listed_workers,
+            sender,
+            incoming,
+        } = accepted;
         self.clone_detector().accept_agent_process(&node, nonce);
         if let Err(error) = ingest::ingest_hello(&self.ctx.report_context(), &node, workers).await {
             // The liveness monitor retries them.
@@ -498,7 +519,7 @@ impl AgentService {
         ));
         drop(task::spawn(
             "session-reports",
-            receive_agent_reports(self.ctx.clone(), node, session, caller, incoming),
+            receive_agent_reports(self.ctx.clone(), node, session, caller, peer_ip, incoming),
         ));
     }
 
@@ -512,14 +533,27 @@ impl AgentService {
     }
 }
 
-/// Returns a message's encoded length and its report. Hellos are dropped here so that each agent's
-/// waiting task need not have space for one; they are much larger.
-fn extract_report(message: Result<FromAgent, Status>) -> Result<(usize, Option<Report>), Status> {
-    let message = message?;
-    let bytes = message.encoded_len();
-    match message.message {
-        Some(from_agent::Message::Report(report)) => Ok((bytes, Some(report))),
-        Some(from_agent::Message::Hello(_)) | None => Ok((bytes, None)),
+/// A message on an open session. It is boxed, so that each agent's waiting task stays small.
+enum SessionMessage {
+    Report {
+        report: Box<Report>,
+        length: usize,
+    },
+    Hello(Box<Hello>),
+    /// A message from a newer agent.
+    Unknown,
+}
+
+impl From<FromAgent> for SessionMessage {
+    fn from(message: FromAgent) -> Self {
+        let length = message.encoded_len();
+        match message.message {
+            Some(from_agent::Message::Report(report)) => {
+                Self::Report { report: Box::new(report), length }
+            }
+            Some(from_agent::Message::Hello(hello)) => Self::Hello(Box::new(hello)),
+            None => Self::Unknown,
+        }
     }
 }
 
@@ -529,13 +563,15 @@ async fn receive_agent_reports(
     node: NodeName,
     session: u64,
     caller: StreamOwner,
+    peer_ip: Option<IpAddr>,
     incoming: Streaming<FromAgent>,
 ) {
-    let mut incoming = incoming.map(extract_report);
+    let mut incoming = incoming.map(|message| message.map(SessionMessage::from));
     let mut pending_reports: Vec<Report> = Vec::new();
     let mut last_ingested_at: Option<tokio::time::Instant> = None;
     'session: loop {
         let mut bytes = 0;
+        let mut new_hello = None;
         let mut next = if pending_reports.is_empty() {
             Some(incoming.next().await)
         } else {
@@ -548,10 +584,16 @@ async fn receive_agent_reports(
 
         while let Some(message) = next.take() {
             match message {
-                Some(Ok((length, report))) => {
+                Some(Ok(SessionMessage::Report { report, length })) => {
                     bytes += length;
-                    pending_reports.extend(report);
+                    pending_reports.push(*report);
                 }
+                // A hello ends the batch, so that it is applied in order.
+                Some(Ok(SessionMessage::Hello(hello))) => {
+                    new_hello = Some(hello);
+                    break;
+                }
+                Some(Ok(SessionMessage::Unknown)) => {}
                 Some(Err(error)) => {
                     tracing::info!(%node, session, %error, "session failed");
                     break 'session;
@@ -597,6 +639,13 @@ async fn receive_agent_reports(
         pending_reports
             .extend(Box::pin(ingest::ingest(&ctx.report_context(), &node, report)).await);
         last_ingested_at = Some(tokio::time::Instant::now());
+
+        if let Some(hello) = new_hello
+            && let Err(error) = Box::pin(repeated_hello::apply(&ctx, &node, &hello, peer_ip)).await
+        {
+            tracing::info!(%node, session, %error, "failed to apply repeated hello; ending the session");
+            break;
+        }
     }
 
     // Apply the reports that arrived just before the session ended.

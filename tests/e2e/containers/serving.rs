@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::Stdio;
 
-use runyard_harness::{scored_model_pipeline, scored_model_rows};
+use runyard_harness::{scaled_timeout, scored_model_pipeline, scored_model_rows};
 
 use super::*;
 
@@ -36,7 +36,7 @@ const OWN_COMMAND: &str = r#"CMD ["/bin/sh", "-c", "cp /which $RUNYARD_MODEL; pw
 fn ask(address: &str, path: &str) -> String {
     let ask = || -> std::io::Result<String> {
         let mut stream = TcpStream::connect(address)?;
-        stream.set_read_timeout(Some(Duration::from_secs(30)))?;
+        stream.set_read_timeout(Some(scaled_timeout(Duration::from_secs(30))))?;
         write!(stream, "GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n")?;
         let mut answer = String::new();
         stream.read_to_string(&mut answer)?;
@@ -91,21 +91,14 @@ fn container_revisions_using_the_same_port_run_side_by_side() {
     // A restarted agent still knows the replicas' addresses.
     cluster.kill("node-1");
     cluster.start("node-1");
-    cluster.wait_nodes("ready", 1);
+    cluster.wait_session("node-1");
     serves(&cluster, "second");
-    // The gateway serves from its stored routes before the agent has a session again.
-    wait_for("the forwarded port", OVER, || {
-        let mut forward = cluster.cli_begun(&serve, &["port-forward", "shop@2/replica[0]", "0:80"]);
-        let mut stdout = BufReader::new(forward.stdout.take().expect("piped"));
-        let mut first_line = String::new();
-        stdout.read_line(&mut first_line).expect("a line");
-
-        let local_address = first_line.split(' ').next().expect("an address");
-        match ask(local_address, "/which") {
-            body if body == "second" => Ok(()),
-            body => Err(format!("{body:?} from {first_line:?}")),
-        }
-    });
+    let mut forward = cluster.cli_begun(&serve, &["port-forward", "shop@2/replica[0]", "0:80"]);
+    let mut stdout = BufReader::new(forward.stdout.take().expect("piped"));
+    let mut first_line = String::new();
+    stdout.read_line(&mut first_line).expect("a line");
+    let local_address = first_line.split(' ').next().expect("an address");
+    assert_eq!(ask(local_address, "/which"), "second", "{first_line}");
 
     cluster.cli(&serve, &["rollback", "shop", "--reason", "it is dull"]).exits(0);
     serves(&cluster, "first");

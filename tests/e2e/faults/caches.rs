@@ -13,7 +13,7 @@ const HOLDS: &str = r#"version: 1
 name: holds
 stages:
   work:
-    run: while [ ! -e hold/go ]; do sleep 0.05; done
+    run: while [ ! -e hold/go ]; do sleep 0.1; done
     python: requirements.txt
     inputs: { hold: { from: "mount:HOLD", at: hold } }
 "#;
@@ -29,14 +29,10 @@ stages:
 "#;
 
 /// Runs a `cache` subcommand and returns the only node's entries of `kind`, including what was
-/// pruned. It waits for the agent, which reconnects after a restart to report its container engine.
+/// pruned.
 fn kept(cluster: &Cluster, verb: &[&str], kind: &str) -> Vec<Value> {
-    let report = wait_for("the agent to answer", OVER, || {
-        let said = cluster.cli(cluster.root(), &[&["cache"], verb, &["-o", "json"]].concat());
-        if said.code == Some(0) { Ok(said.json()) } else { Err(said.to_string()) }
-    });
-
-    let items = report["items"][0]["items"].as_array().cloned().unwrap_or_default();
+    let said = cluster.cli(cluster.root(), &[&["cache"], verb, &["-o", "json"]].concat()).exits(0);
+    let items = said.json()["items"][0]["items"].as_array().cloned().unwrap_or_default();
     items.into_iter().filter(|item| item["kind"] == kind).collect()
 }
 
@@ -67,6 +63,7 @@ fn agent_cache_is_pruned_remotely_and_by_age_but_keeps_entries_in_use() {
     // A restarted agent knows which entries its adopted workers need.
     cluster.kill("node-1");
     cluster.start("node-1");
+    cluster.wait_session("node-1");
     let needed = |item: &Value| item["held_by"].as_str().unwrap_or_default().contains(&held);
     let all = kept(&cluster, &["ls"], "environment");
     assert_eq!((all.len(), all.iter().filter(|item| needed(item)).count()), (2, 1), "{all:?}");
@@ -79,7 +76,7 @@ fn agent_cache_is_pruned_remotely_and_by_age_but_keeps_entries_in_use() {
         all,
         "all are newer"
     );
-    kept(&cluster, &["prune", "--yes", "--node", "node-1"], "environment");
+    cluster.cli(cluster.root(), &["cache", "prune", "--yes", "--node", "node-1"]).exits(0);
     let left = kept(&cluster, &["ls"], "environment");
     assert!(left.len() == 1 && needed(&left[0]), "{left:?}");
 
@@ -102,6 +99,7 @@ fn agent_cache_is_pruned_remotely_and_by_age_but_keeps_entries_in_use() {
         entries(cluster.agent_dir("node-1").join("cache/files/objects")).flat_map(entries);
     objects.for_each(|file| age(file, 2));
     cluster.start("node-1");
+    cluster.wait_session("node-1");
     wait_for("only what is needed to be left", OVER, || {
         match ["environment", "files"].map(|kind| kept(&cluster, &["ls"], kind)).concat().as_slice()
         {

@@ -21,6 +21,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
+use super::hello::InventoryChanges;
 use super::{HeartbeatConfig, RequestHandlers, SessionContext, StaticInventory, drain, routes};
 use crate::gpus;
 use crate::health::NodePressure;
@@ -93,13 +94,16 @@ impl CoordinatorSession {
     async fn run_once(&mut self, opened_at: &mut Option<Instant>) -> Result<&'static str, Status> {
         // Subscribe before connecting, so that a concurrent renewal is not missed.
         let mut renewals = self.ctx.client.channels.renewals();
-        let mut engine_changes = self.ctx.containers.changes();
         let channel = self.connect().await?;
 
         let (sender, receiver) = mpsc::channel(OUTGOING_MAX);
+        self.advance_session_counter();
+        let mut inventory_changes = InventoryChanges::new(&self.ctx, self.devices.clone());
+        self.pressure.mark_unchanged();
+        self.upgrade.mark_unchanged();
+        self.ctx.outbox.begin_session();
         let hello = self.build_hello();
-        let has_devices =
-            hello.inventory.as_ref().is_some_and(|inventory| !inventory.devices.is_empty());
+        inventory_changes.mark_reported(&hello);
         let hello = FromAgent { message: Some(from_agent::Message::Hello(hello)) };
         // Does not block: the queue is still empty.
         let _ = sender.send(hello).await;
@@ -119,18 +123,16 @@ impl CoordinatorSession {
         // Must precede this session's heartbeats and desired sets.
         self.ctx.inbox.send_input(CoreInput::Connected).await;
 
+        let (welcome_tx, welcome_rx) = watch::channel(None);
         // Cancel-safe: the first branch to finish ends the session, and the next hello marks every
         // report as unsent again.
         tokio::select! {
-            result = self.handle_messages(&mut incoming, &channel) => result.map(|()| "closed by the coordinator"),
-            result = self.send_reports(sender) => result.map(|()| "report stream ended"),
-            _ = renewals.changed() => Ok("reconnecting with the renewed certificate"),
-            _ = engine_changes.changed() => Ok("reconnecting to report a container engine change"),
-            // The driver may respond only after the hello. Until a cluster's upgrade is finalized,
-            // it accepts new devices only in a hello.
-            () = wait_for_devices(self.devices.clone()), if !has_devices => {
-                Ok("reconnecting to report detected devices")
+            result = self.handle_messages(&mut incoming, &channel, welcome_tx) => {
+                result.map(|()| "closed by the coordinator")
             }
+            result = self.send_reports(sender, inventory_changes, welcome_rx) => result,
+            // Only a new connection can present the new certificate.
+            _ = renewals.changed() => Ok("reconnecting with the renewed certificate"),
             () = self.session_rejected.notified() => {
                 Err(Status::aborted("the coordinator no longer recognizes the session"))
             }
@@ -148,15 +150,17 @@ impl CoordinatorSession {
         connected.map_err(|error| Status::unavailable(error_chain(&error)))
     }
 
-    fn build_hello(&mut self) -> Hello {
-        let ctx = &self.ctx;
+    fn advance_session_counter(&mut self) {
         // A power failure may lose the saved counter; the clock then keeps it increasing.
         self.persisted.session_counter = (self.persisted.session_counter + 1).max(wall_ms());
         self.persisted.addresses = self.target.addresses();
-        if let Err(error) = self.persisted.save(&ctx.paths) {
+        if let Err(error) = self.persisted.save(&self.ctx.paths) {
             tracing::warn!(%error, "failed to save session counter");
         }
+    }
 
+    fn build_hello(&self) -> Hello {
+        let ctx = &self.ctx;
         let applied = ctx.paths.load_desired_set_version();
         Hello {
             node: ctx.config.node.to_string(),
@@ -171,7 +175,7 @@ impl CoordinatorSession {
             protocol: SESSION_PROTOCOL,
             // Supports workers that wait for a predecessor's resources.
             chains: true,
-            health: Some(health(ctx, &mut self.pressure, &mut self.upgrade)),
+            health: Some(health(ctx, &mut self.pressure.clone(), &mut self.upgrade.clone())),
             // Supports mount fingerprints and exec sessions.
             surveys: true,
             enters: true,
@@ -189,10 +193,14 @@ impl CoordinatorSession {
         &self,
         incoming: &mut Streaming<ToAgent>,
         channel: &Channel,
+        latest_welcome: watch::Sender<Option<wire::Welcome>>,
     ) -> Result<(), Status> {
         while let Some(message) = incoming.message().await? {
             match message.message {
-                Some(to_agent::Message::Welcome(welcome)) => self.on_welcome(&welcome, channel),
+                Some(to_agent::Message::Welcome(welcome)) => {
+                    self.on_welcome(&welcome, channel);
+                    latest_welcome.send_replace(Some(welcome));
+                }
                 Some(to_agent::Message::Desired(set)) => self.apply_desired_set(set).await,
                 Some(to_agent::Message::Tail(request)) => self.handlers.tail(request),
                 Some(to_agent::Message::Check(request)) => self.handlers.run_diagnostics(request),
@@ -262,8 +270,14 @@ impl CoordinatorSession {
         ctx.inbox.send_input(CoreInput::Desired(set)).await;
     }
 
-    /// Sends urgent reports immediately, and other reports and telemetry every second.
-    async fn send_reports(&self, sender: mpsc::Sender<FromAgent>) -> Result<(), Status> {
+    /// Sends urgent reports immediately, and other reports and telemetry every second. Repeats the
+    /// hello when the inventory changes, or returns why that takes a new session.
+    async fn send_reports(
+        &self,
+        sender: mpsc::Sender<FromAgent>,
+        mut inventory_changes: InventoryChanges,
+        mut welcome: watch::Receiver<Option<wire::Welcome>>,
+    ) -> Result<&'static str, Status> {
         let ctx = &self.ctx;
         let mut tick = tokio::time::interval(REPORT_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -278,6 +292,13 @@ impl CoordinatorSession {
                 () = ctx.outbox.wait_until_due() => (false, false),
                 () = gateway_changed(&mut gateway_changes) => (false, true),
                 _ = tick.tick() => (true, true),
+                () = inventory_changes.changed() => {
+                    if !accepts_repeated_hello(&mut welcome).await {
+                        return Ok("reconnecting to report the inventory to an older coordinator");
+                    }
+                    send(&sender, from_agent::Message::Hello(self.build_hello())).await?;
+                    continue;
+                }
             };
 
             let mut extra = wire::Report::default();
@@ -316,10 +337,7 @@ impl CoordinatorSession {
                 if frees_unhealthy_device(&report, &ctx.devices.inventory()) {
                     report.devices = gpus::inventory(&ctx.devices);
                 }
-                let message = FromAgent { message: Some(from_agent::Message::Report(report)) };
-                if sender.send(message).await.is_err() {
-                    return Err(Status::unavailable("the coordinator closed the report stream"));
-                }
+                send(&sender, from_agent::Message::Report(report)).await?;
                 next = ctx.outbox.take(is_tick);
             }
         }
@@ -357,13 +375,19 @@ fn health(
     }
 }
 
-/// Waits until the inventory has at least one device.
-async fn wait_for_devices(mut devices: watch::Receiver<Vec<v1::Device>>) {
-    let has_any = devices.wait_for(|inventory| !inventory.is_empty()).await.is_ok();
-    if !has_any {
-        // The GPU monitor has exited, so the agent is stopping.
-        std::future::pending().await
-    }
+async fn send(
+    sender: &mpsc::Sender<FromAgent>,
+    message: from_agent::Message,
+) -> Result<(), Status> {
+    let sent = sender.send(FromAgent { message: Some(message) }).await;
+    sent.map_err(|_| Status::unavailable("the coordinator closed the report stream"))
+}
+
+/// Waits for the welcome. Coordinators up to 0.3.0 silently ignore a repeated hello.
+async fn accepts_repeated_hello(welcome: &mut watch::Receiver<Option<wire::Welcome>>) -> bool {
+    let received = welcome.wait_for(Option::is_some).await;
+    received
+        .is_ok_and(|welcome| welcome.as_ref().is_some_and(|welcome| welcome.accepts_repeated_hello))
 }
 
 async fn gateway_changed(changes: &mut Option<watch::Receiver<u64>>) {

@@ -14,6 +14,7 @@ mod newer_log;
 mod other_version;
 mod read_model;
 mod renewal;
+mod repeated_hello;
 mod revocation;
 mod roles;
 mod size_limits;
