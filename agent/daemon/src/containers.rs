@@ -96,7 +96,7 @@ impl ContainerManager {
         match &result {
             result if *result == *self.engine.borrow() => {}
             Ok(engine) => tracing::info!(engine = engine.describe(), "containers"),
-            Err(EngineUnavailable::Absent) => {}
+            Err(EngineUnavailable::Absent | EngineUnavailable::Disabled) => {}
             Err(error) => tracing::warn!(%error, "container engine unavailable"),
         }
 
@@ -162,7 +162,7 @@ impl ContainerManager {
                 let gpus: Vec<String> = usable.map(|device| device.uuid).collect();
                 summarize_check(&engine, engine.check_start(&gpus), gpus.len())
             }
-            Err(error @ EngineUnavailable::Absent) => {
+            Err(error @ (EngineUnavailable::Absent | EngineUnavailable::Disabled)) => {
                 HostCheck::ok(NAME, format!("none: {error}; only stages with `image:` need one"))
             }
             Err(error @ EngineUnavailable::Broken { .. }) => HostCheck::warn(
@@ -232,7 +232,8 @@ mod tests {
 
     #[test]
     fn container_stage_waits_only_for_first_engine_probe() {
-        let (tell, found) = mpsc::channel();
+        // Without capacity, the result is sent only while the receiver waits for it.
+        let (tell, found) = mpsc::sync_channel(0);
         let why = "no response yet".to_owned();
         let unseen = EngineUnavailable::Broken { program: "podman".to_owned(), reason: why };
         let containers = ContainerManager::new(Err(unseen), Some(found));
@@ -241,11 +242,12 @@ mod tests {
         containers.engine().expect_err("nobody has looked");
         let probed_engine = engine.clone();
         let slow = std::thread::spawn(move || {
-            std::thread::sleep(Duration::from_millis(50));
-            tell.send(Ok(probed_engine)).is_ok()
+            runyard_testkit::wait_for("the stage to wait", PROBE_INTERVAL, || {
+                tell.try_send(Ok(probed_engine.clone())).map_err(|error| error.to_string())
+            });
         });
         assert_eq!(containers.wait_for_engine(), Ok(engine));
-        assert!(slow.join().expect("no panic"), "it was waited for");
+        slow.join().expect("it was waited for");
         let none = ContainerManager::new(Err(EngineUnavailable::Absent), None);
         none.wait_for_engine().expect_err("there is none, and nobody looks");
     }

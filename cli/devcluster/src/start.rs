@@ -219,10 +219,13 @@ impl Cluster {
         Ok(command)
     }
 
-    /// Builds a `runyard` command that inherits no `RUNYARD_*` variables.
+    /// Builds a `runyard` command that inherits no `RUNYARD_*` variable except the choice of the
+    /// container engine.
     fn base_command(&self) -> Command {
         let mut command = Command::new(&self.options.binary);
-        let inherited = std::env::vars_os().map(|(name, _)| name);
+        let inherited = std::env::vars_os()
+            .map(|(name, _)| name)
+            .filter(|name| name != "RUNYARD_CONTAINER_ENGINE");
         for name in inherited.filter(|name| name.to_string_lossy().starts_with("RUNYARD_")) {
             command.env_remove(name);
         }

@@ -146,6 +146,7 @@ impl Podman {
         let text = |path: PathBuf| path.to_str().expect("text").to_owned();
         Cluster::builder(BINARY)
             .agents(agents)
+            .env(runyard_harness::CONTAINER_ENGINE, "")
             .env("CONTAINERS_CONF", text(self.conf()))
             .env("CONTAINERS_STORAGE_CONF", text(self.storage()))
             .env("CONTAINERS_REGISTRIES_CONF", text(self.registries()))

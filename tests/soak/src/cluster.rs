@@ -62,6 +62,9 @@ impl SoakCluster {
         }
         let mut agents_env =
             plan.containers.as_ref().map_or_else(Default::default, |c| c.env.clone());
+        if plan.containers.is_some() {
+            agents_env.insert(runyard_harness::CONTAINER_ENGINE.into(), "podman".into());
+        }
         agents_env.insert("RUNYARD_NVML_LIB".into(), text(library()));
         agents_env.insert(SCENE_VARIABLE.into(), text(own.path().join("{node}.json")));
         // CPU is a share, not a limit, and most stages are idle.

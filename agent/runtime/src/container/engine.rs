@@ -23,7 +23,7 @@ pub(super) const OUTPUT_PREFIX: &str = "runyard:";
 const CONTAINER_PREFIX: &str = "runyard-";
 /// The label on an agent's containers. Its value is the agent's name.
 pub(super) const AGENT_LABEL: &str = "runyard.agent";
-/// The environment variable that restricts the agent to one engine, `podman` or `docker`.
+/// The environment variable that restricts the agent to `podman`, `docker` or `none`.
 const ENGINE_VARIABLE: &str = "RUNYARD_CONTAINER_ENGINE";
 /// Standard locations of podman's init binary, tried before searching `PATH`.
 const INIT_PATHS: [&str; 3] = [
@@ -74,6 +74,9 @@ pub enum EngineUnavailable {
     /// Neither podman nor docker is installed.
     #[error("neither podman nor docker is on the agent's PATH")]
     Absent,
+    /// The operator has turned containers off.
+    #[error("{ENGINE_VARIABLE} is `none`")]
+    Disabled,
     /// An engine is installed but does not work.
     #[error("{program} is not working: {reason}")]
     Broken {
@@ -110,6 +113,10 @@ impl ContainerEngine {
     /// Looks for podman, then docker, and returns the first that works. Docker wins if only it can
     /// pass GPUs. Querying an engine takes a few tenths of a second.
     pub fn find() -> Result<Self, EngineUnavailable> {
+        if is_disabled() {
+            return Err(EngineUnavailable::Disabled);
+        }
+
         let pinned = std::env::var(ENGINE_VARIABLE).unwrap_or_default();
         let allowed = ENGINES.into_iter().filter(|(_, name)| pinned.is_empty() || pinned == *name);
         let mut candidates = allowed.filter_map(|(kind, name)| {
@@ -164,8 +171,13 @@ impl ContainerEngine {
         Some(Self::without_info(kind, program))
     }
 
-    /// Returns all installed engines without querying them, like [`Self::from_command`].
+    /// Returns all installed engines without querying them, like [`Self::from_command`], or none if
+    /// containers are turned off.
     pub fn installed() -> Vec<Self> {
+        if is_disabled() {
+            return Vec::new();
+        }
+
         let installed =
             ENGINES.into_iter().filter_map(|(kind, name)| Some((kind, find_on_path(name)?)));
         installed.map(|(kind, program)| Self::without_info(kind, program)).collect()
@@ -421,7 +433,13 @@ impl ContainerEngine {
             program: self.program.clone(),
             source,
         })?;
-        let outcome = step::run(Command::new(&self.program).args(&arguments), &dev_null, &mut log)?;
+        let mut client = Command::new(&self.program);
+        if arguments.first().is_some_and(|verb| verb == "info") {
+            // `podman info` spends most of its time searching dpkg's database for package names,
+            // which the agent does not use. Without a database, it reports them as unknown.
+            client.env("DPKG_ADMINDIR", "/dev/null");
+        }
+        let outcome = step::run(client.args(&arguments), &dev_null, &mut log)?;
 
         let command = || {
             let first = arguments.iter().take(2).map(|argument| argument.to_string_lossy());
@@ -457,6 +475,10 @@ impl ContainerEngine {
             vulnerable_runtimes: Vec::new(),
         }
     }
+}
+
+fn is_disabled() -> bool {
+    std::env::var_os(ENGINE_VARIABLE).is_some_and(|value| value == "none")
 }
 
 /// Returns the first two numbers of a version such as `20.10.24+dfsg1`. A version without them,
