@@ -50,7 +50,7 @@ pub(super) fn build(
     // import. pip and setuptools take seconds and are rarely imported. Failures are ignored: some
     // packages ship files that do not compile, such as templates or code for other versions.
     let mut compile = Command::new(runner.python());
-    compile.args(["-m", "compileall", "-q", "-j", "0", "-x", "site-packages/(pip|setuptools)/"]);
+    compile.args(["-c", include_str!("precompile.py")]);
     runner.try_run(compile.arg(path.join("lib")), &plan.variables)?;
 
     if account.is_some() {
