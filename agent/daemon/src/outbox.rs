@@ -129,17 +129,21 @@ impl ReportOutbox {
         });
     }
 
-    /// Returns brief reports of all workers for the hello that opens a session, and marks every full
-    /// report as unsent. The brief reports omit results, since a partial result would be mistaken
-    /// for a complete one.
-    pub(crate) fn reports_for_hello(&self) -> Vec<WorkerReport> {
+    /// Marks every report as unsent, for a new session.
+    pub(crate) fn begin_session(&self) {
         self.with_state(|state| {
             state.urgent = state.reports.keys().cloned().collect();
             state.send_now = true;
             state.orphans_changed |= !state.orphans.is_empty();
-            // The leader treats workers missing from the hello as gone.
+            // The leader treats workers missing from the first hello as gone.
             state.final_reports.clear();
+        });
+    }
 
+    /// Returns brief reports of all workers. They omit results, since a partial result would be
+    /// mistaken for a complete one.
+    pub(crate) fn reports_for_hello(&self) -> Vec<WorkerReport> {
+        self.with_state(|state| {
             let brief = |report: &WorkerReport| WorkerReport {
                 project: report.project.clone(),
                 key: report.key.clone(),
@@ -293,6 +297,7 @@ mod tests {
         assert_eq!(first.workers[0].phase, Phase::Released as i32);
         assert_eq!(board.take(false), None);
         assert_eq!(board.take(true).expect("the other").workers[0].detail, "building");
+        board.begin_session();
         let hello = board.reports_for_hello();
         assert_eq!(hello.len(), 2);
         assert!(hello.iter().all(|report| report.phase <= Phase::Publishing as i32));
@@ -314,6 +319,7 @@ mod tests {
         }
         board.update_now(&key(3), |report| report.phase = Phase::Released as i32);
         board.remove(&key(3));
+        board.begin_session();
         assert!(board.reports_for_hello().is_empty());
         assert_eq!(board.take(true), None, "the hello has left it out");
     }
@@ -348,6 +354,16 @@ mod tests {
         // No stale wakeup remains.
         let idle = tokio::time::timeout(COALESCE_DELAY * 5, board.wait_until_due()).await;
         assert!(idle.is_err(), "it was told already");
+    }
+
+    #[test]
+    fn repeated_hello_keeps_the_unsent_release_of_a_removed_worker() {
+        let outbox = ReportOutbox::default();
+        outbox.update_now(&key(1), |report| report.set_phase(Phase::Released));
+        outbox.remove(&key(1));
+
+        assert_eq!(outbox.reports_for_hello(), []);
+        assert_eq!(outbox.take(false).expect("the release").workers[0].phase(), Phase::Released);
     }
 
     #[test]

@@ -88,6 +88,8 @@ pub struct DevicesConfig {
     /// Set if an agent on this host already offers the devices and persists their faults. The fault
     /// records are then read but never modified.
     pub is_read_only: bool,
+    /// Interval between readings of the devices.
+    pub poll_interval: Duration,
 }
 
 impl DevicesConfig {
@@ -108,6 +110,7 @@ impl DevicesConfig {
             health_records_file: None,
             kernel_log: "/dev/kmsg".into(),
             is_read_only: false,
+            poll_interval: Duration::from_secs(1),
         }
     }
 }
@@ -173,11 +176,11 @@ impl DeviceManager {
         let registry = if config.is_read_only { registry.without_persistence() } else { registry };
         let shared = Arc::new(MonitorShared::new(registry));
 
-        let monitor_shared = shared.clone();
+        let (monitor_shared, poll_interval) = (shared.clone(), config.poll_interval);
         std::thread::Builder::new()
             .name("devices".into())
             .spawn(move || {
-                monitor::run(&monitor_shared, source, &events);
+                monitor::run(&monitor_shared, source, &events, poll_interval);
                 monitor_shared.update(|state| state.is_closed = true);
             })
             .map_err(DevicesError::Thread)?;

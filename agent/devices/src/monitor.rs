@@ -15,8 +15,6 @@ use crate::monitor_state::MonitorShared;
 use crate::occupancy::{DeviceOccupants, OccupancyTracker};
 use crate::simulated::SimulatedDevices;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
 /// The source of device data: the real driver or a simulation.
 #[derive(Debug)]
 pub(crate) enum DeviceSource {
@@ -29,6 +27,7 @@ pub(crate) fn run(
     shared: &MonitorShared,
     mut source: DeviceSource,
     inbox: &Receiver<MonitorEvent>,
+    poll_interval: Duration,
 ) {
     let mut next_poll = Instant::now();
     // The response deadline of the poll in flight, if any.
@@ -96,7 +95,7 @@ pub(crate) fn run(
             continue;
         }
 
-        next_poll = Instant::now() + POLL_INTERVAL;
+        next_poll = Instant::now() + poll_interval;
         shared.begin_poll();
         match &mut source {
             DeviceSource::Simulated(devices) => {

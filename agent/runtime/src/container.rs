@@ -23,7 +23,7 @@ pub use command::{
 pub use engine::{ContainerEngine, EngineError, EngineUnavailable};
 pub use exec::{ContainerExec, ExecProcesses};
 pub use host_devices::HostProblem;
-pub use image::{IMAGE_SIZE_TIMEOUT, ImageEntrypoint, ImagePullError};
+pub use image::{ImageEntrypoint, ImagePullError};
 pub use local_images::LocalImageCache;
 pub use start_check::ContainerStartCheck;
 pub use vulnerabilities::VulnerableRuntime;

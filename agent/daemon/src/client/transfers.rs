@@ -128,6 +128,7 @@ impl TransferPool {
 mod tests {
     use std::time::Duration;
 
+    use runyard_testkit::scaled_timeout;
     use tokio::runtime::{Builder, Runtime};
     use tokio::task::JoinSet;
 
@@ -154,7 +155,7 @@ mod tests {
                 let transfers = Arc::clone(&transfers);
                 all.spawn(async move {
                     let work = || async {
-                        // Give every transfer that can get a thread time to take it.
+                        // A slow transfer, so that every other one that can get a thread takes it.
                         tokio::time::sleep(Duration::from_millis(50)).await;
                         blocking(|| "read").await.expect("no panic")
                     };
@@ -163,7 +164,8 @@ mod tests {
             }
             all.join_all().await
         };
-        let done = runtime.block_on(async { tokio::time::timeout(SOON, all).await });
+        let done =
+            runtime.block_on(async { tokio::time::timeout(scaled_timeout(SOON), all).await });
         // Deadlocked transfers would block a normal shutdown.
         runtime.shutdown_background();
         let done = done.expect("they all wait for a thread");
@@ -208,7 +210,8 @@ mod tests {
             };
             tokio::join!(futures::future::join_all(held), others)
         };
-        let done = runtime.block_on(async { tokio::time::timeout(SOON, all).await });
+        let done =
+            runtime.block_on(async { tokio::time::timeout(scaled_timeout(SOON), all).await });
         runtime.shutdown_background();
         assert!(done.is_ok(), "a log waits for data, or one that was cancelled for its place");
     }

@@ -4,13 +4,16 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use runyard_runtime::container::{ContainerEngine, IMAGE_SIZE_TIMEOUT};
+use runyard_runtime::container::ContainerEngine;
 use runyard_support::{error_chain, wall_ms};
 use runyard_types::ImageRef;
 
 use crate::state_dir::replace_file;
+
+/// Timeout for querying an image's size.
+const IMAGE_SIZE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Records which images stages have used. The record survives agent restarts.
 #[derive(Debug)]
@@ -20,6 +23,7 @@ pub(crate) struct ImageTracker {
     last_used_ms: Mutex<BTreeMap<ImageRef, u64>>,
     /// The size in bytes that the engine last reported for each image.
     bytes: Mutex<BTreeMap<ImageRef, u64>>,
+    size_timeout: Duration,
 }
 
 /// The size and last use of an image that stages have used.
@@ -37,7 +41,12 @@ impl ImageTracker {
         let saved = std::fs::read(&file).ok();
         let last_used_ms =
             saved.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
-        Self { file, last_used_ms: Mutex::new(last_used_ms), bytes: Mutex::default() }
+        Self {
+            file,
+            last_used_ms: Mutex::new(last_used_ms),
+            bytes: Mutex::default(),
+            size_timeout: IMAGE_SIZE_TIMEOUT,
+        }
     }
 
     /// Records that a stage is using `image` now.
@@ -65,7 +74,8 @@ impl ImageTracker {
         engine: &ContainerEngine,
         image: &ImageRef,
     ) -> Result<bool, String> {
-        let is_present = engine.image_bytes(image).map_err(|error| error_chain(&error))?.is_some();
+        let bytes = engine.image_bytes(image, self.size_timeout);
+        let is_present = bytes.map_err(|error| error_chain(&error))?.is_some();
         if is_present {
             engine.remove_image(image).map_err(|error| error_chain(&error))?;
         }
@@ -89,7 +99,7 @@ impl ImageTracker {
         for (image, used_ms) in self.last_uses() {
             let started_at = Instant::now();
             // After one timeout, stop querying the engine.
-            match engine_responds.then(|| engine.image_bytes(&image)) {
+            match engine_responds.then(|| engine.image_bytes(&image, self.size_timeout)) {
                 Some(Ok(Some(bytes))) => drop(lock(&self.bytes).insert(image.clone(), bytes)),
                 Some(Ok(None)) => {
                     self.forget(&image);
@@ -99,7 +109,7 @@ impl ImageTracker {
                     tracing::warn!(error = error_chain(&error), "failed to inspect image");
                     // A quick error concerns only this image; a timeout means that the engine
                     // hangs.
-                    engine_responds = started_at.elapsed() < IMAGE_SIZE_TIMEOUT;
+                    engine_responds = started_at.elapsed() < self.size_timeout;
                 }
                 None => {}
             }
@@ -165,7 +175,7 @@ esac
         let says = |name: &str, what: &str| {
             fs_err::write(dir.path().join(name), what).expect("written");
         };
-        let images = ImageTracker::open(file.clone());
+        let mut images = ImageTracker::open(file.clone());
         let all = |images: &ImageTracker| {
             let (all, answers) = images.list_present(&engine);
             let name = |image: &ImageRef| {
@@ -187,7 +197,9 @@ esac
         says("python:3", "trouble");
         assert_eq!(all(&images), (both.clone(), true));
         says("debian:12", "hangs");
+        images.size_timeout = Duration::from_millis(100);
         assert_eq!(all(&images), (both, false));
+        images.size_timeout = IMAGE_SIZE_TIMEOUT;
         says("python:3", "gone");
         says("debian:12", "100");
         assert_eq!(all(&images), (expected_sizes.clone(), true));

@@ -172,6 +172,7 @@ mod tests {
         fn slow(_: &File, _: SyncScope) -> io::Result<()> {
             let now = UNDER_WAY.fetch_add(1, Ordering::SeqCst) + 1;
             MOST.fetch_max(now, Ordering::SeqCst);
+            // A disk that is slower than the callers wait.
             std::thread::sleep(Duration::from_millis(50));
             UNDER_WAY.fetch_sub(1, Ordering::SeqCst);
             Ok(())

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use crate::common::Group;
 use runyard_daemon::{AgentConfig, AgentError};
 use runyard_proto::agent::{Channel, Input, OutputSpec, Phase, WorkerReport, WorkerSpec};
+use runyard_testkit::scaled_timeout;
 use tokio_util::sync::CancellationToken;
 
 fn output(name: &str, path: &str) -> OutputSpec {
@@ -34,7 +35,7 @@ fn reason(report: &WorkerReport) -> (String, String) {
 /// Runs an agent in this process, retrying while its state directory is locked. A child that
 /// another test has just forked shares the previous agent's lock until it execs.
 async fn run_when_free(config: AgentConfig, stop: CancellationToken) -> Result<(), AgentError> {
-    let end = Instant::now() + crate::common::LONG;
+    let end = Instant::now() + scaled_timeout(crate::common::LONG);
     loop {
         match runyard_daemon::run(config.clone(), stop.clone()).await {
             Err(AgentError::StateDirLocked(_)) if Instant::now() < end => {
@@ -186,5 +187,8 @@ async fn a_trivial_worker_starts_at_once_and_touches_no_store() {
     assert_eq!(group.store.chunk_count(&crate::common::project()), 0);
     // A spurious delay would affect every start, including the fastest. A busy machine does not
     // delay them all.
-    assert!(started[0] < Duration::from_millis(500), "something waits where nothing should");
+    assert!(
+        started[0] < scaled_timeout(Duration::from_millis(150)),
+        "something waits where nothing should"
+    );
 }

@@ -1,5 +1,6 @@
 //! Test harness: a scripted coordinator that records what it receives, and agents run as processes.
 
+mod environment;
 mod fake;
 
 use std::path::PathBuf;
@@ -13,6 +14,7 @@ use runyard_proto::agent::agent_server::AgentServer;
 use runyard_proto::agent::enrol_server::EnrolServer;
 use runyard_proto::agent::{Channel, DesiredWorker, Phase, WorkerReport, WorkerSpec};
 use runyard_proto::v1::blobs_server::BlobsServer;
+use runyard_testkit::scaled_timeout;
 use runyard_transport::ca::Ca;
 use runyard_transport::token::JoinToken;
 use runyard_transport::{Audience, limits, listen, task};
@@ -122,7 +124,7 @@ impl Group {
     }
 
     pub(crate) async fn wait<T>(&self, what: &str, mut look: impl FnMut(&Heard) -> Option<T>) -> T {
-        let end = Instant::now() + LONG;
+        let end = Instant::now() + scaled_timeout(LONG);
         let mut changed = self.heard.changed.subscribe();
         loop {
             changed.mark_unchanged();
@@ -130,8 +132,39 @@ impl Group {
                 return found;
             }
             assert!(Instant::now() < end, "waited in vain for {what}: {:#?}", self.heard.reports());
-            let _ = tokio::time::timeout(Duration::from_millis(200), changed.changed()).await;
+            // Some conditions are about files, whose changes are not signalled.
+            let _ = tokio::time::timeout(Duration::from_millis(20), changed.changed()).await;
         }
+    }
+
+    /// Runs a trivial worker to its end. By then the agent has acted on all earlier desired sets.
+    pub(crate) async fn run_marker(&self) {
+        let marker = self.worker("marker", "true");
+        self.heard.want(|set| set.workers.push(marker.clone())).await;
+        self.released(&marker.key).await;
+        self.heard.want(|set| set.workers.retain(|worker| worker.key != marker.key)).await;
+    }
+
+    /// Returns an agent command whose only engine is a fake podman. That creates the file
+    /// `podman-called`, and hangs until the file `podman-responds` exists.
+    pub(crate) fn agent_with_slow_podman(&self) -> Command {
+        const PODMAN: &str = r#"#!/bin/sh
+: >"$0-called"
+while [ -e "$0" ] && [ ! -e "$0-responds" ]; do sleep 0.05; done
+[ "$1" != info ] || echo "runyard:5.0.0 cgroupfs v2 $0-store false"
+"#;
+        let folder = self.folder.path();
+        for (name, script) in [("podman", PODMAN), ("docker", "#!/bin/sh\nexit 1\n")] {
+            std::fs::write(folder.join(name), script).expect("written");
+            let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
+            std::fs::set_permissions(folder.join(name), mode).expect("set");
+        }
+
+        let path = std::env::var("PATH").expect("a PATH");
+        let mut command = Command::new(AGENT);
+        command.env("PATH", format!("{}:{path}", folder.display()));
+        command.env_remove("RUNYARD_CONTAINER_ENGINE");
+        command
     }
 
     /// Waits until a worker is released and returns its report.

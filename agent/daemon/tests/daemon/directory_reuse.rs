@@ -86,7 +86,7 @@ async fn f24_agent_killed_during_directory_reuse_leaks_no_directories() {
         group.heard.want(|set| set.workers = workers.clone()).await;
         group.released(&workers[0].key).await;
         // Kill the agent while some workers are starting, some ending, and some directories
-        // returning to the pool.
+        // returning to the pool. The delay varies that moment.
         group.heard.want(|set| drop(set.workers.drain(..3))).await;
         tokio::time::sleep(Duration::from_millis(round * 3)).await;
         agent.kill();

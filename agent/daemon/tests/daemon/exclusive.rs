@@ -4,11 +4,11 @@
 use std::time::{Duration, Instant};
 
 use crate::common::Group;
-use runyard_proto::agent::{DesiredWorker, Phase};
+use runyard_proto::agent::{DesiredWorker, Phase, Tombstone};
 use runyard_types::{DurationMs, lease_holds};
 
-/// Shorter than a pipeline may request, so that the test takes less than a minute.
-const LEASE_MS: u64 = 15_000;
+/// Shorter than a pipeline may request, because these tests wait it out in real time.
+const LEASE_MS: u64 = 10_000;
 
 fn exclusive(group: &Group) -> DesiredWorker {
     let mut worker = group.worker("migrate", "while :; do sleep 0.1; done");
@@ -45,6 +45,22 @@ async fn f22_exclusive_stage_runs_only_while_heartbeats_are_acked() {
     let (begun, more) = (Instant::now(), holds() * 5 / 4);
     group.wait("its first deadline", |_| (begun.elapsed() > more).then_some(())).await;
     assert_eq!(phase(&group, &worker.key), Phase::Running as i32, "it was given others since");
+
+    let tombstone =
+        Tombstone { project: worker.project, key: worker.key.clone(), ..Tombstone::default() };
+    group.heard.want(|set| set.tombstones = vec![tombstone]).await;
+    group.released(&worker.key).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn f22_exclusive_stage_stops_when_heartbeats_are_no_longer_acked() {
+    let group = Group::start().await;
+    let _agent = group.agent("a");
+    let worker = exclusive(&group);
+    group.heard.want(|set| set.workers = vec![worker.clone()]).await;
+    group.phase(&worker.key, Phase::Running).await;
+    let beats = group.heard.beats();
+    group.wait("renewals", |heard| (heard.beats() > beats + 2).then_some(())).await;
 
     group.heard.set_silent(true);
     let done = group.released(&worker.key).await;

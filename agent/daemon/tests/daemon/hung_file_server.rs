@@ -9,6 +9,7 @@ use runyard_proto::agent::{Phase, Tombstone};
 use runyard_testkit::skip;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: waits out five unanswered stop requests"]
 async fn f33_worker_on_hung_file_server_is_stopped_and_agent_reports_how() {
     let group = Group::start().await;
     let silent = match Silent::mount(&group.folder.path().join("silent")) {

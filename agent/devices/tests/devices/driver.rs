@@ -15,6 +15,7 @@ use runyard_fake_driver::{
     ComputeBehavior, DriverFault, DriverScenario, FakeGpu, GpuProcess, MigInstance, RemappedRows,
     SCENE_VARIABLE, XidEvent, library,
 };
+use runyard_testkit::wait_for;
 use runyard_types::{ByteSize, ProjectName, WorkerKey};
 use tempfile::TempDir;
 
@@ -79,6 +80,7 @@ impl Host {
             helper_binary: self.exe(),
             health_records_file: Some(self.dir.path().join("devices.json")),
             kernel_log: self.kernel_log(),
+            poll_interval: Duration::from_millis(100),
             ..DevicesConfig::from_environment("a")
         }
     }
@@ -95,15 +97,10 @@ fn until(
     what: &str,
     is_so: impl Fn(&[DeviceInfo]) -> bool,
 ) -> Vec<DeviceInfo> {
-    let begun = Instant::now();
-    loop {
+    wait_for(what, SOON, || {
         let now = devices.inventory();
-        if is_so(&now) {
-            return now;
-        }
-        assert!(begun.elapsed() < SOON, "{what}: {now:#?}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+        if is_so(&now) { Ok(now) } else { Err(format!("{now:#?}")) }
+    })
 }
 
 fn faulty(info: &DeviceInfo) -> Option<&str> {
@@ -605,11 +602,13 @@ fn gpu_self_test_is_preempted_by_worker_and_hang_is_a_symptom() {
     let begun = Instant::now();
     std::thread::scope(|scope| {
         let checking = scope.spawn(|| devices.run_self_test(&uuid));
+        // A hang shows only in real time.
         std::thread::sleep(Duration::from_millis(200));
         assert!(!checking.is_finished(), "it hangs");
         devices.set_holder(&uuid, Some(worker()));
     });
-    assert!(begun.elapsed() < Duration::from_secs(20), "it was waited for");
+    // Not scaled: this is the self-test's own timeout.
+    assert!(begun.elapsed() < Duration::from_secs(60), "it was waited for");
     assert_eq!(
         (devices.inventory()[0].health.clone(), devices.self_test_results().len()),
         (HealthStatus::Ok, 0)

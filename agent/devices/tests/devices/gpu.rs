@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use runyard_devices::{DeviceInfo, DeviceManager, DevicesConfig, HealthStatus};
-use runyard_testkit::{AllowedSkip, skip_allowed};
+use runyard_testkit::{AllowedSkip, scaled_timeout, skip_allowed};
 
 const HELPER: &str = env!("CARGO_BIN_EXE_runyard-devices-test");
 /// Number of reading pairs whose means are compared. Single power readings differ because they are
@@ -143,7 +143,7 @@ fn is_near(one: f64, other: f64) -> bool {
 fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !is_so() {
-        assert!(begun.elapsed() < Duration::from_secs(60), "{what}");
+        assert!(begun.elapsed() < scaled_timeout(Duration::from_secs(60)), "{what}");
         std::thread::sleep(Duration::from_secs(1));
     }
 }

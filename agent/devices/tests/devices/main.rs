@@ -3,3 +3,5 @@
 mod docs;
 mod driver;
 mod gpu;
+
+runyard_testkit::kill_descendants_on_exit!();

@@ -22,6 +22,7 @@ use hyper_util::server::conn::auto;
 use runyard_gateway::{
     Gateway, GatewayOptions, ReadinessProbe, Replica, RevisionReport, Route, RouteRevision,
 };
+use runyard_testkit::{scaled_timeout, wait_for_async, within};
 use runyard_transport::task;
 use runyard_types::{DeploymentName, ProjectName, TaskKey};
 use tokio::net::{TcpListener, TcpSocket};
@@ -119,6 +120,14 @@ impl Backend {
         self.stop.cancel();
     }
 
+    /// Waits until a killed backend has closed its sockets, and this runtime has seen that.
+    pub(crate) async fn until_closed(&self) {
+        // The listener and every connection hold the counter.
+        holding::wait_for("the backend to close", || Arc::strong_count(&self.requests) == 1).await;
+        // A task that yields continues only after the runtime has polled its sockets.
+        tokio::task::yield_now().await;
+    }
+
     pub(crate) fn count(&self) -> u64 {
         self.requests.load(Ordering::Relaxed)
     }
@@ -185,7 +194,7 @@ pub(crate) struct Answer {
 
 impl Answer {
     async fn read(response: ResponseFuture) -> Self {
-        let response = tokio::time::timeout(SOON, response).await.expect("in time");
+        let response = within("a response", SOON, response).await;
         let (parts, body) = response.expect("the gateway answers").into_parts();
         let body = body.collect().await.expect("a whole body").to_bytes();
         Self {
@@ -253,8 +262,8 @@ impl Env {
                 return;
             }
             assert!(
-                start.elapsed() < SOON,
-                "not done after {SOON:?}: {:?}",
+                start.elapsed() < scaled_timeout(SOON),
+                "not done: {:?}",
                 self.gateway.reports()
             );
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -299,10 +308,7 @@ impl Env {
         let mut changes = self.gateway.changes();
         let result = act();
         loop {
-            tokio::time::timeout(SOON, changes.changed())
-                .await
-                .expect("a signal")
-                .expect("a gateway");
+            within("a signal", SOON, changes.changed()).await.expect("a gateway");
             if condition() {
                 return result;
             }
@@ -321,15 +327,11 @@ impl Env {
         what: &str,
         wanted: impl Fn(&RevisionReport) -> bool,
     ) -> RevisionReport {
-        let start = Instant::now();
-        loop {
+        let poll = async || {
             let report = self.report(revision);
-            if wanted(&report) {
-                return report;
-            }
-            assert!(start.elapsed() < SOON, "not {what} after {SOON:?}: {report:?}");
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+            if wanted(&report) { Ok(report) } else { Err(format!("{report:?}")) }
+        };
+        wait_for_async(what, SOON, poll).await
     }
 
     pub(crate) async fn until_ready(&self, revision: u32) {

@@ -33,6 +33,16 @@ async fn drain_timeout_releases_a_replica_with_a_stuck_request() {
 
 #[tokio::test]
 async fn no_request_fails_if_replicas_are_killed_as_soon_as_they_are_unused() {
+    kill_unused_replicas(15).await;
+}
+
+#[tokio::test]
+#[ignore = "long: a hundred rollbacks under load"]
+async fn no_request_fails_in_a_hundred_rollbacks() {
+    kill_unused_replicas(100).await;
+}
+
+async fn kill_unused_replicas(rollbacks: u32) {
     let stable = Backend::saying("old").await;
     let alone = revision(1, 1_000, &[stable.address]);
     let (env, is_done) = (Env::serving_one(alone.clone()).await, Cell::new(false));
@@ -43,7 +53,7 @@ async fn no_request_fails_if_replicas_are_killed_as_soon_as_they_are_unused() {
         }
     });
     let cycles = async {
-        for number in 2..102 {
+        for number in 2..2 + rollbacks {
             let new = Backend::saying("new").await;
             let both =
                 vec![revision(1, 0, &[stable.address]), revision(number, 1_000, &[new.address])];

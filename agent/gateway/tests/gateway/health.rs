@@ -1,8 +1,8 @@
 //! Tests the checks of replicas that have been ready.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -34,6 +34,15 @@ struct Server {
     health: AtomicU16,
     predict: AtomicU16,
     warm_ups: AtomicU64,
+    last_probe: Mutex<Option<Instant>>,
+}
+
+impl Server {
+    /// Waits until the gateway has gone on probing for `span`, and so had the chance to give up.
+    async fn until_probed_for(&self, span: Duration) {
+        let end = Some(Instant::now() + span);
+        wait_for("a later probe", || *self.last_probe.lock().expect("no panic") > end).await;
+    }
 }
 
 async fn server() -> (Backend, Arc<Server>) {
@@ -42,6 +51,7 @@ async fn server() -> (Backend, Arc<Server>) {
     let backend = Backend::start(move |_, request| {
         let (server, path) = (Arc::clone(&shared), request.uri().path().to_owned());
         async move {
+            // A stream that is paced in real time, like generated tokens.
             let endless = |chunk: &'static str| {
                 let chunks = futures::stream::repeat(()).then(move |()| async move {
                     sleep(Duration::from_millis(10)).await;
@@ -55,6 +65,7 @@ async fn server() -> (Backend, Arc<Server>) {
                 "/idle-socket" => return pinging(request),
                 "/models" => return with_status(200, "[]"),
                 "/moved" => return with_status(307, ""),
+                "/health" => *server.last_probe.lock().expect("no panic") = Some(Instant::now()),
                 _ => {}
             }
 
@@ -152,6 +163,7 @@ async fn late_probes_are_excused_until_the_request_in_flight_is_given_up() {
     let request = env.begin_on(1).await;
 
     server.health.store(SILENT, Ordering::Relaxed);
+    // The length of the silence is the input. The gateway sends no further probe during it.
     sleep(QUICK.unhealthy_after * 3).await;
     let replica = env.report(1).replicas.remove(0);
     assert!(replica.ready && replica.busy && replica.unhealthy.is_empty(), "{replica:?}");
@@ -172,7 +184,7 @@ async fn streaming_replica_is_not_reported_while_its_probes_and_other_requests_f
     server.predict.store(500, Ordering::Relaxed);
     assert_eq!(env.post("/digits/", "{}").await.status, 500);
     wait_for("a failed probe", || !env.report(1).ready).await;
-    sleep(timing.unhealthy_after * 3 / 2).await;
+    server.until_probed_for(timing.unhealthy_after * 3 / 2).await;
     let replica = env.report(1).replicas.remove(0);
     assert!(replica.busy && replica.unhealthy.is_empty(), "{replica:?}");
 

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use runyard_gateway::RouteRevision;
+use runyard_testkit::scaled_timeout;
 use runyard_types::DurationMs;
 
 use crate::common::holding::blocked;
@@ -52,7 +53,7 @@ async fn queue_timeout_refuses_and_does_not_use_the_warm_revision() {
 #[tokio::test]
 async fn queue_loses_no_request_under_contention() {
     let backend = Backend::saying("served").await;
-    let mut spec = narrow(&backend, SOON.as_millis() as u64);
+    let mut spec = narrow(&backend, scaled_timeout(SOON).as_millis() as u64);
     (spec.traffic.max_concurrency, spec.traffic.max_queue) = (Some(2), None);
     let env = Env::serving_one(spec).await;
     let clients = (0..32).map(|_| async {

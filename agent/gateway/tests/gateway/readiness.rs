@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::common::{Backend, Env, SOON, dead_address, revision, route, with_status};
 use http_body_util::BodyExt as _;
+use runyard_testkit::scaled_timeout;
 
 #[tokio::test]
 async fn a_revision_that_never_gets_ready_gets_no_request_and_is_reported_failed() {
@@ -30,7 +31,7 @@ async fn a_revision_that_never_gets_ready_gets_no_request_and_is_reported_failed
         if report.failed {
             break report;
         }
-        assert!(start.elapsed() < SOON, "not reported: {report:?}");
+        assert!(start.elapsed() < scaled_timeout(SOON), "not reported: {report:?}");
         let _ = tokio::time::timeout(Duration::from_millis(10), changes.changed()).await;
     };
     assert!(!report.ready && report.requests == 0, "{report:?}");

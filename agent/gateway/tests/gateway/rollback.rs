@@ -338,9 +338,8 @@ async fn post_is_retried_only_if_unsent_or_with_retry_post() {
 
     env.gateway.set_routes(vec![canary(old.address, new.address, 1_000)]);
     new.kill();
-    // A refused connection sent nothing, so any POST is retried. The
-    // sleep lets the pool notice its broken idle connections first.
-    tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    new.until_closed().await;
+    // A refused connection sent nothing, so any POST is retried.
     for _ in 0..5 {
         assert_eq!(env.post("/digits/", "{}").await.body, "old");
     }

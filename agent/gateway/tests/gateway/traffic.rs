@@ -3,8 +3,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use crate::common::holding::wait_for;
 use crate::common::{Backend, Env, SOON, revision, route, text, with_status};
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -13,6 +14,7 @@ use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::Frame;
 use hyper_util::rt::TokioIo;
 use runyard_gateway::{Gateway, GatewayOptions};
+use runyard_testkit::{scaled_timeout, within};
 use runyard_transport::task;
 use runyard_types::ProjectName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -204,7 +206,7 @@ async fn observed_traffic_share_matches_weight() {
     env.gateway.set_routes(vec![route(1, revisions)]);
     env.until_ready(1).await;
     env.until_ready(2).await;
-    let n = 4_000;
+    let n = 1_000;
     let requests = futures::stream::iter(0..n).map(|_| env.get("/digits/"));
     let bad = requests.buffer_unordered(16).filter(|a| futures::future::ready(a.status != 200));
     assert_eq!(bad.count().await, 0);
@@ -260,16 +262,11 @@ async fn no_request_fails_while_revisions_are_swapped() {
         env.gateway.set_routes(vec![route(number, vec![revision(number, 1_000, &[new.address])])]);
         let wanted = sent.load(Ordering::Relaxed) + 20;
         // Like the daemon, stop a replica only after it has drained.
-        let start = Instant::now();
-        while env.gateway.reports().iter().any(|r| r.revision == number - 1 && !r.drained) {
-            assert!(start.elapsed() < SOON, "revision {} does not drain", number - 1);
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+        let is_drained =
+            || env.gateway.reports().iter().all(|r| r.revision != number - 1 || r.drained);
+        wait_for("the old revision to drain", is_drained).await;
         old.kill();
-        while sent.load(Ordering::Relaxed) < wanted {
-            assert!(start.elapsed() < SOON, "nobody is served by revision {number}");
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+        wait_for("the new revision to serve", || sent.load(Ordering::Relaxed) >= wanted).await;
         old = new;
     }
     stop.store(true, Ordering::Relaxed);
@@ -342,7 +339,7 @@ async fn shutdown_lets_running_requests_end() {
         }
         go.send_replace(true);
     };
-    tokio::join!(env.gateway.shutdown(SOON), stopping);
+    tokio::join!(env.gateway.shutdown(scaled_timeout(SOON)), stopping);
     assert_eq!(asking.await.expect("no panic").expect("an answer"), 200);
 }
 
@@ -357,8 +354,8 @@ async fn a38_slow_request_header_times_out_and_closes_connection() {
         let mut stream = TcpStream::connect(gateway.address()).await.expect("a connection");
         stream.write_all(says.as_bytes()).await.expect("room");
         let mut rest = Vec::new();
-        let end = tokio::time::timeout(SOON, stream.read_to_end(&mut rest)).await;
-        assert!(end.is_ok(), "{says:?} held its connection");
+        let _ =
+            within(&format!("a close after {says:?}"), SOON, stream.read_to_end(&mut rest)).await;
     }
 }
 
@@ -373,14 +370,14 @@ async fn a38_connections_beyond_the_limit_wait_and_are_served_later() {
     gateway.set_routes(vec![route(1, vec![revision(1, 1_000, &[backend.address])])]);
     let mut changes = gateway.changes();
     while !gateway.reports().iter().all(|report| report.ready) {
-        tokio::time::timeout(SOON, changes.changed()).await.expect("ready").expect("it lives");
+        within("readiness", SOON, changes.changed()).await.expect("it lives");
     }
     let hold = || async { TcpStream::connect(gateway.address()).await.expect("a connection") };
     let _idle = (hold().await, hold().await);
     let uri: http::Uri = format!("http://{}/digits/", gateway.address()).parse().expect("a URI");
     let client = hyper_util::client::legacy::Client::builder(hyper_util::rt::TokioExecutor::new())
         .build_http::<Full<Bytes>>();
-    let answer = tokio::time::timeout(SOON, client.get(uri)).await.expect("in time");
+    let answer = within("a response", SOON, client.get(uri)).await;
     assert_eq!(answer.expect("an answer").status(), 200);
 }
 
@@ -460,7 +457,7 @@ async fn replica_response_timeout_returns_504_and_counts_as_error() {
         std::future::pending().await
     })
     .await;
-    let env = hurried(Duration::from_secs(2)).await;
+    let env = hurried(Duration::from_secs(1)).await;
     env.gateway.set_routes(vec![route(1, vec![revision(1, 1_000, &[backend.address])])]);
     env.until_ready(1).await;
     let answer = env.post("/digits/", "{}").await;

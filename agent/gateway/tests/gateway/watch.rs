@@ -12,6 +12,7 @@ mod websockets;
 use std::time::Instant;
 
 use runyard_gateway::{RevisionReport, Route};
+use runyard_testkit::scaled_timeout;
 use runyard_types::{FieldWatch, WatchSettings};
 
 use crate::common::{Backend, Env, SOON, revision, route};
@@ -75,7 +76,7 @@ async fn until_crossed(env: &Env, number: u32, mut request: impl AsyncFnMut()) -
         if report.rolled_back || !report.alarm.is_empty() {
             return report;
         }
-        assert!(start.elapsed() < SOON, "no test crossed: {report:?}");
+        assert!(start.elapsed() < scaled_timeout(SOON), "no test crossed: {report:?}");
         request().await;
     }
 }

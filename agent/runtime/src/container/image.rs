@@ -14,9 +14,6 @@ use super::engine::{ContainerEngine, EngineError, EngineKind, OUTPUT_PREFIX, las
 /// command. Each is hex-encoded because it may contain any byte.
 const ENTRYPOINT_TEMPLATE: &str = r#"{{printf "%x" .Config.WorkingDir}} {{range .Config.Entrypoint}}{{printf "%x," .}}{{end}}{{range .Config.Cmd}}{{printf "%x," .}}{{end}}"#;
 
-/// Timeout for querying an image's size.
-pub const IMAGE_SIZE_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// An image's default command and working directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImageEntrypoint {
@@ -112,11 +109,15 @@ impl ContainerEngine {
     }
 
     /// Returns an image's size in bytes, or `None` if it is not on this node. Blocks for at most
-    /// [`IMAGE_SIZE_TIMEOUT`].
-    pub fn image_bytes(&self, image: &ImageRef) -> Result<Option<u64>, ImagePullError> {
+    /// `timeout`.
+    pub fn image_bytes(
+        &self,
+        image: &ImageRef,
+        timeout: Duration,
+    ) -> Result<Option<u64>, ImagePullError> {
         let name = image.to_string();
         let arguments = ["image", "inspect", "--format", "{{.Size}}", &name];
-        let lines = match self.run_engine_command(IMAGE_SIZE_TIMEOUT, arguments) {
+        let lines = match self.run_engine_command(timeout, arguments) {
             Ok(lines) => lines,
             Err(error) => {
                 return match self.classify_error(image, &error) {

@@ -12,6 +12,7 @@ use runyard_runtime::spool::{OutputStream, RecordBody, SpoolRecord};
 use runyard_runtime::{
     ExitStatus, Launcher, SpoolLimits, WorkerDir, WorkerDirState, WorkerError, WorkerSpec,
 };
+use runyard_testkit::{path_with_python, scaled_timeout, wait_for};
 
 /// Timeout for anything that a test waits for, long enough for any machine.
 pub(crate) const LONG: Duration = Duration::from_secs(120);
@@ -39,7 +40,7 @@ impl Yard {
         WorkerSpec {
             uid: format!("w{}-{n}", std::process::id()),
             argv: vec!["sh".into(), "-c".into(), script.into()],
-            env: vec![("PATH".into(), std::env::var_os("PATH").expect("a PATH"))],
+            env: vec![("PATH".into(), path_with_python())],
             cwd: self.path().into(),
             spool: SpoolLimits::default(),
             grace_ms: 500,
@@ -61,7 +62,7 @@ impl Yard {
 }
 
 pub(crate) fn ended(worker: &WorkerDir) -> ExitStatus {
-    let state = worker.wait(LONG).expect("a state");
+    let state = worker.wait(scaled_timeout(LONG)).expect("a state");
     assert_eq!(state, WorkerDirState::Released, "{}: {:?}", worker.uid(), worker.live_processes());
     worker.status().expect("readable").expect("a status")
 }
@@ -104,7 +105,7 @@ pub(crate) fn text(worker: &WorkerDir) -> String {
 /// is retried only if it failed after a second or more, when a busy machine or disk delayed the
 /// shim.
 pub(crate) fn heard<T>(call: impl Fn() -> Result<T, WorkerError>) -> T {
-    let end = Instant::now() + LONG;
+    let end = Instant::now() + scaled_timeout(LONG);
     loop {
         let begun = Instant::now();
         match call() {
@@ -129,11 +130,7 @@ pub(crate) fn await_output(worker: &WorkerDir, wanted: &str) {
 }
 
 pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let end = Instant::now() + LONG;
-    while !holds() {
-        assert!(Instant::now() < end, "waited in vain for {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    wait_for(what, LONG, || if holds() { Ok(()) } else { Err("not yet".into()) });
 }
 
 /// Keeps a stage running until the test lets it continue.

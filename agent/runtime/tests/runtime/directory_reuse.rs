@@ -10,6 +10,7 @@ use crate::common::{Yard, ended, kill9, records, text, until};
 use runyard_runtime::{
     LaunchError, WorkerDir, WorkerDirPool, WorkerDirState, WorkerError, WorkerSpec,
 };
+use runyard_testkit::scaled_timeout;
 
 fn inode(worker: &WorkerDir) -> u64 {
     worker.path().metadata().expect("there").ino()
@@ -134,7 +135,9 @@ fn f25_directory_of_lost_or_unstarted_shim_is_not_reused() {
     assert!(matches!(spares.recycle(&worker), Err(WorkerError::Alive { .. })), "it runs");
     kill9(worker.shim_pid().expect("readable").expect("a shim"));
     until("the lock to fall", || !worker.is_alive().expect("looked"));
-    assert!(worker.kill_leftovers(crate::common::LONG).expect("cleaned").is_empty());
+    assert!(
+        worker.kill_leftovers(scaled_timeout(crate::common::LONG)).expect("cleaned").is_empty()
+    );
     spares.recycle(&worker).expect("removed");
     let unstarted = spares.create(&yard.script("true")).expect("a worker");
     spares.recycle(&unstarted).expect("removed");

@@ -9,7 +9,7 @@ use runyard_runtime::Account;
 use runyard_runtime::environment::{
     CacheScope, EnvironmentCache, EnvironmentError, EnvironmentSpec,
 };
-use runyard_testkit::{AllowedSkip, skip, skip_allowed};
+use runyard_testkit::{AllowedSkip, python3, skip, skip_allowed};
 
 /// Writes a wheel without dependencies, whose only module defines `WORD`.
 fn wheel(dir: &Path) {
@@ -23,7 +23,7 @@ with zipfile.ZipFile(name, "w") as z:
     z.writestr(info + "WHEEL", "Wheel-Version: 1.0\nGenerator: t\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
     z.writestr(info + "RECORD", "")
 "#;
-    let status = Command::new("python3").args(["-c", SCRIPT]).arg(dir).status().expect("python3");
+    let status = Command::new(python3()).args(["-c", SCRIPT]).arg(dir).status().expect("python3");
     assert!(status.success());
 }
 
@@ -275,7 +275,7 @@ with zipfile.ZipFile(sys.argv[1] + "/yardling-1.0-py3-none-any.whl", "a") as z:
     z.writestr("seen.pth", "import os; open(os.path.expanduser('~/seen'), 'w').write(' '.join(os.environ))\n")
 "#;
     wheel(root.path());
-    let added = Command::new("python3").args(["-c", SCRIPT]).arg(root.path()).status();
+    let added = Command::new(python3()).args(["-c", SCRIPT]).arg(root.path()).status();
     assert!(added.expect("python3").success());
     let shared = EnvironmentCache::new(root.path().join("cache"));
     let scope = CacheScope { name: "p-1".into(), home: home.clone() };

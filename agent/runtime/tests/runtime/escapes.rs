@@ -7,7 +7,7 @@ use crate::common::freezer::Freezer;
 use crate::common::{LONG, Yard, await_output, heard, keeper, kill9, until};
 use runyard_runtime::cgroup::CgroupLayout;
 use runyard_runtime::{ExitReason, IsolationMode, WorkerDir, WorkerDirState, WorkerSpec};
-use runyard_testkit::{AllowedSkip, skip, skip_allowed};
+use runyard_testkit::{AllowedSkip, scaled_timeout, skip, skip_allowed};
 
 /// Returns the PIDs that have `word` as an argument. This is the only way to find a stage's process
 /// that has cleared its environment.
@@ -52,7 +52,7 @@ fn daemon(word: &str) -> u32 {
 /// Waits until the worker reaches the state `over`, and asserts that the daemon is dead at that
 /// moment.
 fn watch_end(worker: &WorkerDir, over: WorkerDirState, word: &str) {
-    let end = Instant::now() + LONG;
+    let end = Instant::now() + scaled_timeout(LONG);
     loop {
         match worker.state().expect("a state") {
             state if state == over => break,
@@ -193,6 +193,6 @@ fn f25_cleanup_waits_for_empty_pid_namespace_after_shim_and_keeper_are_killed() 
         assert!(!left.is_empty() && !with_word(&word).is_empty(), "{left:?}");
     }
     freezer.set("THAWED");
-    assert!(worker.kill_leftovers(LONG).expect("cleaned").is_empty());
+    assert!(worker.kill_leftovers(scaled_timeout(LONG)).expect("cleaned").is_empty());
     assert_eq!(with_word(&word), Vec::<u32>::new());
 }

@@ -10,7 +10,7 @@ const TRAINING: &str = "
 import signal, sys, time
 
 def save(*_):
-    time.sleep(1)
+    time.sleep(1)  # saving takes real time
     print('saved', flush=True)
     sys.exit()
 

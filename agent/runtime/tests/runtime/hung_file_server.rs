@@ -9,7 +9,7 @@ use crate::common::hung_mount::Silent;
 use crate::common::{LONG, Yard, until};
 use nix::fcntl::{Flock, FlockArg};
 use runyard_runtime::{IsolationMode, WorkerDir, WorkerDirState, WorkerError};
-use runyard_testkit::skip;
+use runyard_testkit::{scaled_timeout, skip};
 
 #[test]
 fn f33_shim_blocked_on_hung_file_server_can_be_killed_cleanly() {
@@ -28,7 +28,10 @@ fn f33_shim_blocked_on_hung_file_server_can_be_killed_cleanly() {
         until("the lock to fall", || !worker.is_alive().expect("looked"));
         assert_eq!(worker.state().expect("a state"), WorkerDirState::Lost { rebooted: false });
         assert_eq!(worker.kill_reason().as_deref(), Some("it was deaf"));
-        assert!(worker.kill_leftovers(LONG).expect("cleaned").is_empty(), "{isolate:?}");
+        assert!(
+            worker.kill_leftovers(scaled_timeout(LONG)).expect("cleaned").is_empty(),
+            "{isolate:?}"
+        );
         assert!(!worker.kill_shim("again").expect("looked"), "it is gone");
         assert_eq!(worker.kill_reason().as_deref(), Some("it was deaf"));
         worker.remove().expect("removed");

@@ -12,7 +12,7 @@ use runyard_runtime::environment::{
     BuildSecrets, BuiltEnvironment, CacheScope, CondaPackages, EnvironmentCache, EnvironmentError,
     EnvironmentSpec, LockedPackage, PackageIndex, UvSources,
 };
-use runyard_testkit::{skip, skip_without};
+use runyard_testkit::{python3, skip, skip_without};
 
 use crate::common::until;
 
@@ -30,7 +30,7 @@ impl IndexedHost {
     fn start(tools: &[&str]) -> Self {
         let root = tempfile::tempdir().expect("a folder");
         let port = root.path().join("port");
-        let mut server = Command::new("python3");
+        let mut server = Command::new(python3());
         server.args(["-c", include_str!("package_index.py")]).arg(&port).arg(PASSWORD);
         let server = server.spawn().expect("python3");
         let mut host = Self { root, server, url: String::new(), variables: Vec::new() };
@@ -38,8 +38,7 @@ impl IndexedHost {
         host.url = format!("http://127.0.0.1:{}", std::fs::read_to_string(port).expect("a port"));
         let bin = host.path("bin");
         std::fs::create_dir(&bin).expect("created");
-        let python = runyard_runtime::environment::find_python(None).expect("python3").path;
-        std::os::unix::fs::symlink(python, bin.join("python3")).expect("linked");
+        std::os::unix::fs::symlink(python3(), bin.join("python3")).expect("linked");
         let path = std::env::var_os("PATH").expect("a PATH");
         for tool in tools {
             let found =
@@ -198,11 +197,16 @@ fn uv_takes_packages_from_the_indexes_that_pip_would() {
 }
 
 #[test]
-fn uv_builds_without_isolation_and_with_secrets() {
+fn uv_builds_without_isolation() {
     if !skip_without(&["uv"]) {
-        let host = IndexedHost::start(&["uv"]);
-        check_builds_without_isolation(&host);
-        check_secrets(&host);
+        check_builds_without_isolation(&IndexedHost::start(&["uv"]));
+    }
+}
+
+#[test]
+fn uv_builds_with_secrets() {
+    if !skip_without(&["uv"]) {
+        check_secrets(&IndexedHost::start(&["uv"]));
     }
 }
 

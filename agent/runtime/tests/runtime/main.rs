@@ -17,3 +17,5 @@ mod read_only;
 mod worker_dir_format;
 mod workers;
 mod zygote;
+
+runyard_testkit::kill_descendants_on_exit!();

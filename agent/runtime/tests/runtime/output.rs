@@ -57,7 +57,7 @@ fn output_pending_at_stage_exit_is_kept_on_slow_disk() {
     gate.open();
     until("the stage to end", || over.exists());
     disk.read_exact(&mut bytes).expect("half of it");
-    // Longer than the shim's drain timeout.
+    // The disk stalls in real time, for longer than the shim's drain timeout.
     std::thread::sleep(Duration::from_secs(3));
     disk.read_to_end(&mut bytes).expect("the rest");
     assert_eq!(ended(&worker).log_end_offset, BYTES + 1);

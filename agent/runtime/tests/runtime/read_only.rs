@@ -6,7 +6,7 @@ use crate::common::{LONG, Yard, await_output, ended, kill9, text, until};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use runyard_runtime::workspace::Workspace;
 use runyard_runtime::{Isolation, IsolationMode, WorkerDirState, WorkerSpec};
-use runyard_testkit::skip;
+use runyard_testkit::{scaled_timeout, skip};
 
 /// A host directory and a workspace with a symlink to it, as an agent prepares them.
 struct Host {
@@ -197,7 +197,7 @@ fn f25_workspace_removal_after_killed_shim_keeps_mounted_host_files() {
         kill9(worker.shim_pid().expect("readable").expect("a shim"));
         until("the lock to fall", || !worker.is_alive().expect("looked"));
         assert_eq!(worker.state().expect("a state"), WorkerDirState::Lost { rebooted: false });
-        let left = worker.kill_leftovers(LONG).expect("cleaned");
+        let left = worker.kill_leftovers(scaled_timeout(LONG)).expect("cleaned");
         assert!(left.is_empty(), "leaked {left:?}");
         worker.remove().expect("removed");
         host.space.remove().expect("removed");

@@ -11,7 +11,7 @@ use runyard_runtime::{
     ExitReason, ExitStatus, IsolationMode, LaunchError, SpoolLimits, WorkerDir, WorkerDirState,
     WorkerSpec,
 };
-use runyard_testkit::skip;
+use runyard_testkit::{scaled_timeout, skip};
 
 #[test]
 fn worker_gets_environment_and_reports_exit_code_and_streams() {
@@ -341,7 +341,7 @@ fn f25_killing_shim_kills_all_stage_processes() {
         kill9(worker.shim_pid().expect("readable").expect("a shim"));
         until("the lock to fall", || !worker.is_alive().expect("looked"));
         assert_eq!(worker.state().expect("a state"), WorkerDirState::Lost { rebooted: false });
-        let left = worker.kill_leftovers(LONG).expect("cleaned");
+        let left = worker.kill_leftovers(scaled_timeout(LONG)).expect("cleaned");
         assert!(left.is_empty(), "{isolate:?}: leaked {left:?}");
         assert!(worker.status().expect("readable").is_none(), "a lost shim never succeeds");
     }
@@ -395,7 +395,7 @@ fn f30_liveness_uses_lock_file_so_reused_pid_is_not_killed() {
     let boot = runyard_runtime::clock::boot_id();
     std::fs::write(&lock, format!("{} {boot} 1\n", foreign.id())).expect("written");
     assert_eq!(worker.state().expect("a state"), WorkerDirState::Lost { rebooted: false });
-    assert!(worker.kill_leftovers(LONG).expect("cleaned").is_empty());
+    assert!(worker.kill_leftovers(scaled_timeout(LONG)).expect("cleaned").is_empty());
     assert!(foreign.try_wait().expect("looked").is_none(), "a foreign process was signalled");
     std::fs::write(&lock, format!("{} 11111111-2222 1\n", foreign.id())).expect("written");
     assert_eq!(worker.state().expect("a state"), WorkerDirState::Lost { rebooted: true });
@@ -492,14 +492,17 @@ fn f34_full_disk_does_not_stop_stage_or_lose_exit_status() {
 fn f35_100_mb_line_is_captured_exactly_with_bounded_shim_memory() {
     let yard = Yard::new();
     let source = yard.path().join("source");
-    let mut noise = Vec::with_capacity(100 << 20);
+    let mut noise = Vec::new();
     let mut x = 0x2545_F491_4F6C_DD1Du64;
-    while noise.len() < 100 << 20 {
+    while noise.len() < 1 << 20 {
         x ^= x << 13;
         x ^= x >> 7;
         x ^= x << 17;
         noise.extend(x.to_le_bytes().map(|b| if b == b'\n' { 0 } else { b }));
     }
+    // An odd period, so that no two buffers or segments have the same content.
+    noise.push(0);
+    let noise = noise.repeat(100);
     std::fs::write(&source, &noise).expect("written");
     let worker = yard.start(&yard.script("cat source; sleep 1000"));
     until("all output", || heard(|| worker.ping()).log_offset == noise.len() as u64);
@@ -520,7 +523,7 @@ fn f35_100_mb_line_is_captured_exactly_with_bounded_shim_memory() {
     heard(|| worker.stop(Duration::ZERO));
     ended(&worker);
     let got = bytes(&records(&worker), Some(OutputStream::Stdout));
-    assert_eq!(blake3::hash(&got), blake3::hash(&noise), "{} bytes came", got.len());
+    assert!(got == noise, "{} bytes came", got.len());
 }
 
 #[test]

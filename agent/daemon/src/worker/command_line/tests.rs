@@ -183,8 +183,11 @@ fn first_failure_of_a_rank_ends_all() {
 fn rank_that_exits_after_a_checkpoint_request_spares_ranks_that_still_save() {
     let command = "case $LOCAL_RANK in 0) sleep 1; echo 'it is saved'; exit 1 ;; \
                    1) touch \"$ASKED\"; exit 1 ;; esac";
-    for spec in [per_gpu(command), torchrun(1, command), torchrun(2, command)] {
-        let spec = WorkerSpec { checkpoints: Some(Checkpoints::default()), ..spec };
-        assert_eq!(run(&spec, &[]).1, "it is saved", "{spec:?}");
-    }
+    // Saving takes real time, so the launchers run side by side.
+    std::thread::scope(|scope| {
+        for spec in [per_gpu(command), torchrun(1, command), torchrun(2, command)] {
+            let spec = WorkerSpec { checkpoints: Some(Checkpoints::default()), ..spec };
+            scope.spawn(move || assert_eq!(run(&spec, &[]).1, "it is saved", "{spec:?}"));
+        }
+    });
 }

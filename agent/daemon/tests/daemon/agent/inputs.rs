@@ -1,8 +1,6 @@
 //! Tests of what a worker is given before it starts: code, inputs, mounts and its Python
 //! environment.
 
-use std::time::Duration;
-
 use runyard_blobs::{RelPath, RemoteStore, Uploader};
 use runyard_proto::agent::{Channel, Input, Phase, Python};
 
@@ -138,7 +136,7 @@ async fn code_and_inputs_are_staged_and_gang_waits_for_start_signal() {
     group.heard.want(|set| set.workers = vec![worker.clone()]).await;
     let prepared = group.phase(&worker.key, Phase::Prepared).await;
     assert!(prepared.port > 0, "rank 0 picks the port");
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    group.run_marker().await;
     assert_eq!(group.heard.report(&worker.key).expect("told").phase, Phase::Prepared as i32);
     // Kill the agent before the gang's go signal. The worker is prepared again, with the port that
     // the gang already knows.

@@ -30,7 +30,8 @@ async fn worker_directory_is_kept_until_metrics_are_uploaded() {
     group.released(&worker.key).await;
     assert_eq!(group.sealed(&worker.key, Channel::Log).await, b"said\n");
     group.heard.want(|set| set.workers.clear()).await;
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    let beats = group.heard.beats();
+    group.wait("later heartbeats", |heard| (heard.beats() > beats + 5).then_some(())).await;
     let left = || folders(&group.state_dir("a").join("spaces"));
     assert_eq!(left(), 1, "removed while its metrics are not in the store");
     group.heard.holds_metrics.send_replace(false);
@@ -145,7 +146,8 @@ async fn stalled_tail_readers_do_not_block_log_sealing() {
         group.heard.ask_for_tail(request).await;
     }
     group.wait("the readers", |heard| (heard.tails_begun() == READERS).then_some(())).await;
-    // Give the tails time to fill the connection.
+    // The readers stall for real time, in which the tails fill the connection. The coordinator cannot
+    // observe that without reading.
     tokio::time::sleep(Duration::from_secs(1)).await;
     std::fs::write(&gate, "").expect("written");
     assert_eq!(group.sealed(&worker.key, Channel::Log).await.len(), BYTES);

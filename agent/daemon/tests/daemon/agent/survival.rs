@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use runyard_daemon::{AgentConfig, AgentError};
 use runyard_proto::agent::{Channel, Phase, Route, RouteReplica, RouteRevision, Tombstone};
+use runyard_testkit::{wait_for_async, within};
 use runyard_transport::task;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -77,10 +78,7 @@ async fn f24_restarted_agent_adopts_running_workers_and_finalizes_exited_ones() 
 #[tokio::test(flavor = "multi_thread")]
 async fn f24_workers_are_adopted_while_the_engine_of_containers_hangs() {
     let group = Group::start().await;
-    let begun = Instant::now();
     let agent = group.agent("a");
-    group.wait("the first hello", |heard| heard.hellos().first().map(drop)).await;
-    let usual = begun.elapsed();
     let gate = group.folder.path().join("gate");
     let until = format!("until [ -e {} ]; do sleep 0.02; done", gate.display());
     let worker = group.worker("train", &until);
@@ -88,22 +86,18 @@ async fn f24_workers_are_adopted_while_the_engine_of_containers_hangs() {
     group.phase(&worker.key, Phase::Running).await;
     agent.kill();
 
-    let engines = group.folder.path().join("engines");
-    std::fs::create_dir(&engines).expect("made");
-    std::fs::write(engines.join("podman"), "#!/bin/sh\nexec sleep 30\n").expect("written");
-    let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
-    std::fs::set_permissions(engines.join("podman"), mode).expect("set");
-    let path = std::env::var("PATH").expect("a PATH");
-    let mut command = std::process::Command::new(common::AGENT);
-    command.env("PATH", format!("{}:{path}", engines.display()));
     group.heard.want(|set| set.workers[0].started = true).await;
-    let begun = Instant::now();
-    let _agent = group.agent_by("a", command);
-    let hello = group.wait("the second hello", |heard| heard.hellos().get(1).cloned()).await;
-    let took = begun.elapsed();
-    assert_eq!(hello.workers.len(), 1, "{hello:?}");
-    // An agent without workers would wait five seconds for the engine.
-    assert!(took < usual + Duration::from_secs(4), "{took:?}, and {usual:?} without workers");
+    // An agent without workers would wait five seconds for the engine. A scaled limit would not
+    // tell the two apart, so a start that a busy machine has delayed is repeated.
+    let _agent = wait_for_async("a quick start", Duration::from_secs(20), async || {
+        let (begun, hellos) = (Instant::now(), group.heard.hellos().len());
+        let agent = group.agent_by("a", group.agent_with_slow_podman());
+        let hello = group.wait("a hello", |heard| heard.hellos().get(hellos).cloned()).await;
+        assert_eq!(hello.workers.len(), 1, "{hello:?}");
+        let took = begun.elapsed();
+        if took < Duration::from_secs(5) { Ok(agent) } else { Err(format!("it took {took:?}")) }
+    })
+    .await;
     std::fs::write(&gate, "").expect("written");
     assert!(group.released(&worker.key).await.result.expect("a result").succeeded);
 }
@@ -137,7 +131,7 @@ async fn f24_uninspectable_shim_is_not_treated_as_lost() {
     let _agent = group.agent("a");
     let hello = group.wait("the second hello", |heard| heard.hellos().get(agents).cloned()).await;
     assert_eq!(hello.workers.len(), 1, "{hello:?}");
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    group.run_marker().await;
     let told = group.heard.report(&worker.key).expect("told");
     assert_eq!(told.phase, Phase::Running as i32, "{told:?}");
     assert!(group.heard.sealed(&worker.key, Channel::Log).is_none_or(|log| !log.complete));
@@ -242,10 +236,11 @@ async fn f34_agent_with_hung_disk_stops_heartbeats_and_workers_keep_running() {
         let mut before = 0;
         while before != group.heard.beats() {
             before = group.heard.beats();
+            // Silence shows only in real time: this is twenty heartbeat intervals.
             tokio::time::sleep(Duration::from_secs(2)).await;
         }
     };
-    tokio::time::timeout(common::LONG, silence).await.expect("it is taken for well for ever");
+    within("the heartbeats to stop", common::LONG, silence).await;
     let written = || std::fs::metadata(&lines).expect("it is there").len();
     let before = written();
     group.wait("the worker to go on", |_| (written() > before).then_some(())).await;
@@ -337,14 +332,8 @@ async fn in_flight_gateway_response_survives_agent_shutdown() {
     let agent = task::spawn("agent", run_when_free(config, stop.clone()));
     let hello = group.wait("a hello", |heard| heard.hellos().pop()).await;
     let gateway = hello.inventory.expect("it has one").gateway;
-    let begun = Instant::now();
-    let mut answer = loop {
-        match ask(&gateway).await {
-            Some(answer) => break answer,
-            None => assert!(begun.elapsed() < common::LONG, "the replica is not ready"),
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    };
+    let request = async || ask(&gateway).await.ok_or_else(|| "no response".to_owned());
+    let mut answer = wait_for_async("the replica", common::LONG, request).await;
     stop.cancel();
     while TcpStream::connect(&gateway).await.is_ok() {
         assert!(!agent.is_finished(), "it ended while an answer was under way");
@@ -385,7 +374,7 @@ async fn agent_announces_host_shutdown_and_exits_after_drain() {
     group.released(&worker.key).await;
     assert!(!agent.is_finished(), "the group has not let go of it yet");
     group.heard.want(|set| (set.workers, set.tombstones) = Default::default()).await;
-    let ended = tokio::time::timeout(common::LONG, agent).await.expect("it ends by itself");
+    let ended = within("the agent to exit", common::LONG, agent).await;
     ended.expect("no panic").expect("an orderly end");
     assert_eq!(group.sealed(&worker.key, Channel::Log).await, b"up\n");
 }

@@ -19,6 +19,7 @@ use runyard_proto::agent::{
     from_agent, to_agent,
 };
 use runyard_proto::v1::WorkerInput;
+use runyard_testkit::within;
 use runyard_transport::ca::{AGENT_LIFETIME, Ca};
 use runyard_transport::token::JoinToken;
 use runyard_transport::{ClientIdentity, ConnectInfo, task};
@@ -42,7 +43,11 @@ struct Inner {
     /// Each worker's reported phases, in order.
     phases: BTreeMap<String, Vec<i32>>,
     sealed: BTreeMap<(String, i32), SealedTo>,
+    /// The hellos that opened a session.
     hellos: Vec<Hello>,
+    repeated_hellos: Vec<Hello>,
+    /// Whether the welcome is that of release 0.3.0.
+    is_old_release: bool,
     devices: Vec<runyard_proto::v1::Device>,
     orphans: Vec<String>,
     /// The `leaving` flag of the latest health report.
@@ -124,6 +129,12 @@ impl Heard {
     }
     pub(crate) fn hellos(&self) -> Vec<Hello> {
         self.look(|inner| inner.hellos.clone())
+    }
+    pub(crate) fn repeated_hellos(&self) -> Vec<Hello> {
+        self.look(|inner| inner.repeated_hellos.clone())
+    }
+    pub(crate) fn act_as_old_release(&self) {
+        self.with(|inner| inner.is_old_release = true);
     }
     pub(crate) fn devices(&self) -> Vec<runyard_proto::v1::Device> {
         self.look(|inner| inner.devices.clone())
@@ -218,8 +229,7 @@ impl Heard {
             if let Some(found) = self.look(|inner| inner.surveyed.iter().find(is_last).cloned()) {
                 return found;
             }
-            let waited = tokio::time::timeout(super::LONG, changed.changed()).await;
-            waited.expect("an answer").expect("its sender is ours");
+            within("an answer", super::LONG, changed.changed()).await.expect("its sender is ours");
         }
     }
 
@@ -342,8 +352,13 @@ impl Agent for Fake {
             inner.sessions.push(send.clone());
             inner.desired.clone()
         });
-        let welcome =
-            Welcome { session: "s".into(), heartbeat_ms: 100, generation: 1, ..Welcome::default() };
+        let welcome = Welcome {
+            session: "s".into(),
+            heartbeat_ms: 100,
+            generation: 1,
+            accepts_repeated_hello: !self.heard.look(|inner| inner.is_old_release),
+            ..Welcome::default()
+        };
         for message in [to_agent::Message::Welcome(welcome), to_agent::Message::Desired(set)] {
             send.send(Ok(ToAgent { message: Some(message) })).await.expect("room");
         }
@@ -352,8 +367,11 @@ impl Agent for Fake {
         drop(task::spawn("fake-session", async move {
             let reading = async {
                 while let Some(Ok(message)) = incoming.next().await {
-                    if let Some(from_agent::Message::Report(report)) = message.message {
-                        heard.take(report);
+                    match message.message.expect("a known message") {
+                        from_agent::Message::Report(report) => heard.take(report),
+                        from_agent::Message::Hello(hello) => {
+                            heard.with(|inner| inner.repeated_hellos.push(hello))
+                        }
                     }
                 }
             };

@@ -1,7 +1,6 @@
 //! Helpers for tests that keep requests in flight.
 
-use std::time::Duration;
-
+use runyard_testkit::wait_for_async;
 use tokio::sync::watch;
 
 use super::{Backend, SOON, with_status};
@@ -20,10 +19,5 @@ pub(crate) async fn blocked(says: &'static str) -> (Backend, watch::Sender<()>) 
 }
 
 pub(crate) async fn wait_for(what: &str, condition: impl Fn() -> bool) {
-    let met = async {
-        while !condition() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    };
-    tokio::time::timeout(SOON, met).await.expect(what);
+    wait_for_async(what, SOON, async || condition().then_some(()).ok_or("not yet".into())).await;
 }

@@ -37,7 +37,8 @@ async fn dead(fault: &'static str) -> Backend {
     .await
 }
 
-/// Polls a status page, and sends a prediction for which it waits only briefly.
+/// Polls a status page, and sends a prediction for which it waits only briefly. The watch counts
+/// a burst of failures as one event, so the clients in this file pause in real time.
 async fn predict(env: &Env, user: u32) {
     env.get("/digits/status").await;
     let request = Request::post(env.uri("/digits/")).header("x-user", user);
@@ -130,7 +131,7 @@ async fn errors_of_a_single_client_are_caught_if_the_predecessor_had_no_traffic(
 
 #[tokio::test]
 async fn smoke_test_does_not_hide_that_the_only_other_client_fails() {
-    for status in [400, 500] {
+    let check = async |status: u16| {
         let env = after_good_revision(&Backend::saying(CAT).await).await;
         let new = Backend::start(move |number, _| async move {
             with_status(if number == 1 { 200 } else { status }, "")
@@ -140,7 +141,8 @@ async fn smoke_test_does_not_hide_that_the_only_other_client_fails() {
         env.send(smoke_test.body(Full::default()).expect("a request")).await;
 
         until_crossed(&env, 2, async || predict(&env, 0).await).await;
-    }
+    };
+    tokio::join!(check(400), check(500));
 }
 
 #[tokio::test]

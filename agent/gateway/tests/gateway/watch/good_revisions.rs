@@ -118,6 +118,7 @@ async fn client_that_leaves_after_the_final_event_has_succeeded() {
 
 #[tokio::test]
 async fn times_are_not_compared_during_the_warm_up() {
+    // The latency is the input.
     let slow = Backend::start(|_, _| async {
         tokio::time::sleep(Duration::from_millis(30)).await;
         with_status(200, CAT)

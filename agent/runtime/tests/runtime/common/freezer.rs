@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use runyard_testkit::{scaled_timeout, wait_for};
+
 /// A freezer cgroup. On drop it is thawed, which delivers the pending signals, and removed.
 pub(crate) struct Freezer(pub(crate) PathBuf);
 
@@ -18,18 +20,17 @@ impl Freezer {
     pub(crate) fn set(&self, state: &str) {
         let file = self.0.join("freezer.state");
         std::fs::write(&file, state).expect("written");
-        let end = Instant::now() + Duration::from_secs(60);
-        while std::fs::read_to_string(&file).expect("readable").trim() != state {
-            assert!(Instant::now() < end, "never {state}");
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        wait_for(state, Duration::from_secs(60), || {
+            let current = std::fs::read_to_string(&file).expect("readable");
+            if current.trim() == state { Ok(()) } else { Err(current) }
+        });
     }
 }
 
 impl Drop for Freezer {
     fn drop(&mut self) {
         let _ = std::fs::write(self.0.join("freezer.state"), "THAWED");
-        let end = Instant::now() + Duration::from_secs(5);
+        let end = Instant::now() + scaled_timeout(Duration::from_secs(5));
         while std::fs::remove_dir(&self.0).is_err() && Instant::now() < end {
             std::thread::sleep(Duration::from_millis(5));
         }
