@@ -5,6 +5,7 @@
 //! | Modules | Step of a request |
 //! |---|---|
 //! | [`rpc_policy`], [`admission`], [`auth`] | Decide whether it reaches its handler |
+//! | [`grpc_service!`] | Calls its handler |
 //! | [`names`] | Resolves what it names |
 //! | [`proposals`], [`new_version`] | Make its change at most once |
 //! | [`grpc_status`], [`http_error`], [`event_view`] | Convert errors and events for its response |
@@ -14,6 +15,7 @@ pub mod admission;
 pub mod audit;
 pub mod auth;
 pub mod event_view;
+pub mod grpc_service;
 pub mod grpc_status;
 pub mod http_error;
 pub mod latency;

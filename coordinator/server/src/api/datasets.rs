@@ -75,180 +75,181 @@ fn parse_in_place(text: String) -> Result<Option<String>, Status> {
     )))
 }
 
-#[tonic::async_trait]
-impl Datasets for DatasetsService {
-    async fn add(
-        &self,
-        request: Request<AddDatasetRequest>,
-    ) -> Result<Response<AddDatasetResponse>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        let AddDatasetRequest { project, name, root, in_place, message, check_only, base_version } =
-            request.into_inner();
-        let (project, name) = parse_names(&project, &name)?;
-        let in_place = parse_in_place(in_place)?;
+runyard_requests::grpc_service!(
+    impl Datasets for DatasetsService {
+        async fn add(
+            &self,
+            request: Request<AddDatasetRequest>,
+        ) -> Result<Response<AddDatasetResponse>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            let AddDatasetRequest { project, name, root, in_place, message, check_only, base_version } =
+                request.into_inner();
+            let (project, name) = parse_names(&project, &name)?;
+            let in_place = parse_in_place(in_place)?;
 
-        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
-        authorization::authorize_dataset_version(&view.state, &principal, &project, &name)?;
-        let checks_base_version = view.state.version_checks_dataset_base();
-        drop(view);
+            let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+            authorization::authorize_dataset_version(&view.state, &principal, &project, &name)?;
+            let checks_base_version = view.state.version_checks_dataset_base();
+            drop(view);
 
-        let new_version = NewVersion {
-            project: &project,
-            root: &root,
-            in_place_location: in_place.clone(),
-            check_only,
-            idempotency_key: principal.idempotency_key,
-        };
-        let command = |content| {
-            Command::AddDatasetVersion(Box::new(AddDatasetVersion {
+            let new_version = NewVersion {
+                project: &project,
+                root: &root,
+                in_place_location: in_place.clone(),
+                check_only,
+                idempotency_key: principal.idempotency_key,
+            };
+            let command = |content| {
+                Command::AddDatasetVersion(Box::new(AddDatasetVersion {
+                    project: project.clone(),
+                    dataset: name.clone(),
+                    content,
+                    in_place,
+                    base: base_version,
+                    message,
+                    principal: principal.name.clone(),
+                }))
+            };
+            let Some((number, existed)) =
+                new_version.add(&self.ctx.replicated, &self.ctx.store, Box::new(command)).await?
+            else {
+                // With `check_only`, nothing is added.
+                let response = AddDatasetResponse { checks_base_version, ..Default::default() };
+                return Ok(Response::new(response));
+            };
+            principal.audit_details.set_subject(format!("{name}@{number}"));
+
+            let view = self.ctx.replicated.local_view();
+            let version =
+                view.state.dataset(&project, &name).and_then(|dataset| dataset.version(number));
+            let triggered = if existed {
+                Vec::new()
+            } else {
+                view::started_pipelines(&view.state, &project, &name)
+            };
+            Ok(Response::new(AddDatasetResponse {
+                version: version.map(view::version),
+                existed,
+                triggered,
+                checks_base_version,
+            }))
+        }
+
+        async fn list(
+            &self,
+            request: Request<ListDatasetsRequest>,
+        ) -> Result<Response<ListDatasetsResponse>, Status> {
+            authentication::request_principal(&self.ctx.replicated, &request)?;
+            let project = names::parse_project(&request.get_ref().project)?;
+            let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+            let datasets = view.state.datasets.values().filter(|dataset| dataset.project == project);
+            let items = datasets.filter_map(|dataset| view::list_item(&view.state, dataset)).collect();
+            Ok(Response::new(ListDatasetsResponse { index: view.index, items }))
+        }
+
+        async fn get(&self, request: Request<GetDatasetRequest>) -> Result<Response<Dataset>, Status> {
+            authentication::request_principal(&self.ctx.replicated, &request)?;
+            let GetDatasetRequest { project, name, selector, before, limit } = request.into_inner();
+            let (project, name) = parse_names(&project, &name)?;
+            let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+            let dataset = find_dataset(&view.state, &project, &name)?;
+
+            if selector.is_empty() {
+                return Ok(Response::new(view::with_version_page(&view.state, dataset, before, limit)));
+            }
+
+            let reference: DatasetRef = format!("{name}@{selector}").parse().map_err(invalid)?;
+            let version = view.state.dataset_version(&project, &reference);
+            let version = version.map_err(|error| Status::not_found(error.to_string()))?;
+            let versions = vec![view::version(version)];
+            let expiry = view::expiry(&view.state, dataset);
+            Ok(Response::new(Dataset { versions, expiry, ..view::summary(&view.state, dataset) }))
+        }
+
+        async fn set_alias(
+            &self,
+            request: Request<SetDatasetAliasRequest>,
+        ) -> Result<Response<Dataset>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            let request = request.into_inner();
+            let (project, name) = parse_names(&request.project, &request.dataset)?;
+            let command = Command::SetDatasetAlias(SetDatasetAlias {
                 project: project.clone(),
                 dataset: name.clone(),
-                content,
-                in_place,
-                base: base_version,
-                message,
-                principal: principal.name.clone(),
-            }))
-        };
-        let Some((number, existed)) =
-            new_version.add(&self.ctx.replicated, &self.ctx.store, Box::new(command)).await?
-        else {
-            // With `check_only`, nothing is added.
-            let response = AddDatasetResponse { checks_base_version, ..Default::default() };
-            return Ok(Response::new(response));
-        };
-        principal.audit_details.set_subject(format!("{name}@{number}"));
+                alias: AliasName::new(&request.alias).map_err(invalid)?,
+                version: (!request.remove).then_some(request.version),
+                principal: principal.name,
+            });
+            propose_idempotent(&self.ctx.replicated, principal.idempotency_key, command).await?;
 
-        let view = self.ctx.replicated.local_view();
-        let version =
-            view.state.dataset(&project, &name).and_then(|dataset| dataset.version(number));
-        let triggered = if existed {
-            Vec::new()
-        } else {
-            view::started_pipelines(&view.state, &project, &name)
-        };
-        Ok(Response::new(AddDatasetResponse {
-            version: version.map(view::version),
-            existed,
-            triggered,
-            checks_base_version,
-        }))
-    }
-
-    async fn list(
-        &self,
-        request: Request<ListDatasetsRequest>,
-    ) -> Result<Response<ListDatasetsResponse>, Status> {
-        authentication::request_principal(&self.ctx.replicated, &request)?;
-        let project = names::parse_project(&request.get_ref().project)?;
-        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
-        let datasets = view.state.datasets.values().filter(|dataset| dataset.project == project);
-        let items = datasets.filter_map(|dataset| view::list_item(&view.state, dataset)).collect();
-        Ok(Response::new(ListDatasetsResponse { index: view.index, items }))
-    }
-
-    async fn get(&self, request: Request<GetDatasetRequest>) -> Result<Response<Dataset>, Status> {
-        authentication::request_principal(&self.ctx.replicated, &request)?;
-        let GetDatasetRequest { project, name, selector, before, limit } = request.into_inner();
-        let (project, name) = parse_names(&project, &name)?;
-        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
-        let dataset = find_dataset(&view.state, &project, &name)?;
-
-        if selector.is_empty() {
-            return Ok(Response::new(view::with_version_page(&view.state, dataset, before, limit)));
+            let view = self.ctx.replicated.local_view();
+            let dataset = find_dataset(&view.state, &project, &name)?;
+            let (from_newest, no_limit) = (0, 0);
+            Ok(Response::new(view::with_version_page(&view.state, dataset, from_newest, no_limit)))
         }
 
-        let reference: DatasetRef = format!("{name}@{selector}").parse().map_err(invalid)?;
-        let version = view.state.dataset_version(&project, &reference);
-        let version = version.map_err(|error| Status::not_found(error.to_string()))?;
-        let versions = vec![view::version(version)];
-        let expiry = view::expiry(&view.state, dataset);
-        Ok(Response::new(Dataset { versions, expiry, ..view::summary(&view.state, dataset) }))
-    }
+        async fn remove(
+            &self,
+            request: Request<RemoveDatasetRequest>,
+        ) -> Result<Response<RemoveDatasetResponse>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            let RemoveDatasetRequest { project, name, version, force } = request.into_inner();
+            let (project, dataset) = parse_names(&project, &name)?;
+            let removal = RemoveDataset { project, dataset, version, principal: principal.name };
+            let command =
+                if force { Command::EraseDataset(removal) } else { Command::RemoveDataset(removal) };
 
-    async fn set_alias(
-        &self,
-        request: Request<SetDatasetAliasRequest>,
-    ) -> Result<Response<Dataset>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        let request = request.into_inner();
-        let (project, name) = parse_names(&request.project, &request.dataset)?;
-        let command = Command::SetDatasetAlias(SetDatasetAlias {
-            project: project.clone(),
-            dataset: name.clone(),
-            alias: AliasName::new(&request.alias).map_err(invalid)?,
-            version: (!request.remove).then_some(request.version),
-            principal: principal.name,
-        });
-        propose_idempotent(&self.ctx.replicated, principal.idempotency_key, command).await?;
-
-        let view = self.ctx.replicated.local_view();
-        let dataset = find_dataset(&view.state, &project, &name)?;
-        let (from_newest, no_limit) = (0, 0);
-        Ok(Response::new(view::with_version_page(&view.state, dataset, from_newest, no_limit)))
-    }
-
-    async fn remove(
-        &self,
-        request: Request<RemoveDatasetRequest>,
-    ) -> Result<Response<RemoveDatasetResponse>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        let RemoveDatasetRequest { project, name, version, force } = request.into_inner();
-        let (project, dataset) = parse_names(&project, &name)?;
-        let removal = RemoveDataset { project, dataset, version, principal: principal.name };
-        let command =
-            if force { Command::EraseDataset(removal) } else { Command::RemoveDataset(removal) };
-
-        match propose_idempotent(&self.ctx.replicated, principal.idempotency_key, command).await? {
-            CommandReply::Version(removed_count) => {
-                Ok(Response::new(RemoveDatasetResponse { removed: removed_count }))
-            }
-            reply => Err(unexpected_reply("remove the dataset", &reply)),
-        }
-    }
-
-    async fn list_triggers(
-        &self,
-        request: Request<ListDataTriggersRequest>,
-    ) -> Result<Response<ListDataTriggersResponse>, Status> {
-        authentication::request_principal(&self.ctx.replicated, &request)?;
-        let project = names::parse_project(&request.get_ref().project)?;
-        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
-
-        let items = view.state.data_triggers_of(&project).map(|(owner, trigger)| {
-            let wait_reason = match owner {
-                TriggerOwner::Submitted(_) => trigger.delay_reason.clone(),
-                TriggerOwner::Repository { repository, .. } => {
-                    let key = (project.clone(), repository.clone());
-                    let is_paused = view
-                        .state
-                        .ci
-                        .repositories
-                        .get(&key)
-                        .is_some_and(|connected| connected.paused);
-                    let problems = self.ctx.repositories.status(&key).problems;
-                    let pause_reason =
-                        is_paused.then(|| format!("repository `{repository}` is paused"));
-                    pause_reason.or_else(|| Some(problems.first()?.error.clone()))
+            match propose_idempotent(&self.ctx.replicated, principal.idempotency_key, command).await? {
+                CommandReply::Version(removed_count) => {
+                    Ok(Response::new(RemoveDatasetResponse { removed: removed_count }))
                 }
-            };
-            view::trigger((&view.state, &project), owner, trigger, &wait_reason.unwrap_or_default())
-        });
-        Ok(Response::new(ListDataTriggersResponse { index: view.index, items: items.collect() }))
-    }
+                reply => Err(unexpected_reply("remove the dataset", &reply)),
+            }
+        }
 
-    async fn remove_trigger(
-        &self,
-        request: Request<RemoveDataTriggerRequest>,
-    ) -> Result<Response<RemoveDataTriggerResponse>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        let request = request.into_inner();
-        let command = Command::RemoveDataTrigger(RemoveDataTrigger {
-            project: names::parse_project(&request.project)?,
-            pipeline: PipelineName::new(&request.pipeline).map_err(invalid)?,
-            principal: principal.name,
-        });
-        propose_idempotent(&self.ctx.replicated, principal.idempotency_key, command).await?;
-        Ok(Response::new(RemoveDataTriggerResponse {}))
+        async fn list_triggers(
+            &self,
+            request: Request<ListDataTriggersRequest>,
+        ) -> Result<Response<ListDataTriggersResponse>, Status> {
+            authentication::request_principal(&self.ctx.replicated, &request)?;
+            let project = names::parse_project(&request.get_ref().project)?;
+            let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+
+            let items = view.state.data_triggers_of(&project).map(|(owner, trigger)| {
+                let wait_reason = match owner {
+                    TriggerOwner::Submitted(_) => trigger.delay_reason.clone(),
+                    TriggerOwner::Repository { repository, .. } => {
+                        let key = (project.clone(), repository.clone());
+                        let is_paused = view
+                            .state
+                            .ci
+                            .repositories
+                            .get(&key)
+                            .is_some_and(|connected| connected.paused);
+                        let problems = self.ctx.repositories.status(&key).problems;
+                        let pause_reason =
+                            is_paused.then(|| format!("repository `{repository}` is paused"));
+                        pause_reason.or_else(|| Some(problems.first()?.error.clone()))
+                    }
+                };
+                view::trigger((&view.state, &project), owner, trigger, &wait_reason.unwrap_or_default())
+            });
+            Ok(Response::new(ListDataTriggersResponse { index: view.index, items: items.collect() }))
+        }
+
+        async fn remove_trigger(
+            &self,
+            request: Request<RemoveDataTriggerRequest>,
+        ) -> Result<Response<RemoveDataTriggerResponse>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            let request = request.into_inner();
+            let command = Command::RemoveDataTrigger(RemoveDataTrigger {
+                project: names::parse_project(&request.project)?,
+                pipeline: PipelineName::new(&request.pipeline).map_err(invalid)?,
+                principal: principal.name,
+            });
+            propose_idempotent(&self.ctx.replicated, principal.idempotency_key, command).await?;
+            Ok(Response::new(RemoveDataTriggerResponse {}))
+        }
     }
-}
+);

@@ -34,21 +34,22 @@ impl ExperimentsService {
     }
 }
 
-#[tonic::async_trait]
-impl Experiments for ExperimentsService {
-    async fn search_runs(
-        &self,
-        request: Request<SearchRunsRequest>,
-    ) -> Result<Response<SearchRunsResponse>, Status> {
-        authentication::request_principal(&self.ctx.replicated, &request)?;
-        search::search(&self.ctx, request.into_inner()).await.map(Response::new)
-    }
+runyard_requests::grpc_service!(
+    impl Experiments for ExperimentsService {
+        async fn search_runs(
+            &self,
+            request: Request<SearchRunsRequest>,
+        ) -> Result<Response<SearchRunsResponse>, Status> {
+            authentication::request_principal(&self.ctx.replicated, &request)?;
+            search::search(&self.ctx, request.into_inner()).await.map(Response::new)
+        }
 
-    async fn compare_runs(
-        &self,
-        request: Request<CompareRunsRequest>,
-    ) -> Result<Response<CompareRunsResponse>, Status> {
-        authentication::request_principal(&self.ctx.replicated, &request)?;
-        compare::compare(&self.ctx, request.into_inner()).await.map(Response::new)
+        async fn compare_runs(
+            &self,
+            request: Request<CompareRunsRequest>,
+        ) -> Result<Response<CompareRunsResponse>, Status> {
+            authentication::request_principal(&self.ctx.replicated, &request)?;
+            compare::compare(&self.ctx, request.into_inner()).await.map(Response::new)
+        }
     }
-}
+);

@@ -89,368 +89,369 @@ fn gate_task<'a>(state: &'a State, project: &str, target: &str) -> Result<&'a Ta
     }
 }
 
-#[tonic::async_trait]
-impl Models for ModelsService {
-    async fn list_models(
-        &self,
-        request: Request<ListModelsRequest>,
-    ) -> Result<Response<ListModelsResponse>, Status> {
-        authentication::request_principal(&self.ctx.replicated, &request)?;
-        let project = names::parse_project(&request.get_ref().project)?;
-        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
-        let items = view::list_items(&view.state, &project);
-        Ok(Response::new(ListModelsResponse { index: view.index, items }))
-    }
-
-    async fn get_model(
-        &self,
-        request: Request<GetModelRequest>,
-    ) -> Result<Response<Model>, Status> {
-        authentication::request_principal(&self.ctx.replicated, &request)?;
-        let request = request.into_inner();
-        let project = names::parse_project(&request.project)?;
-        let name = names::parse_model(&request.name)?;
-
-        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
-        let model = names::find_model(&view.state, &project, &name)?;
-        // A selector names one version. Without it, list the versions numbered below `before`.
-        if request.selector.is_empty() {
-            return Ok(Response::new(view::with_version_page(
-                &view.state,
-                model,
-                request.before,
-                PAGE_BYTES,
-            )));
+runyard_requests::grpc_service!(
+    impl Models for ModelsService {
+        async fn list_models(
+            &self,
+            request: Request<ListModelsRequest>,
+        ) -> Result<Response<ListModelsResponse>, Status> {
+            authentication::request_principal(&self.ctx.replicated, &request)?;
+            let project = names::parse_project(&request.get_ref().project)?;
+            let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+            let items = view::list_items(&view.state, &project);
+            Ok(Response::new(ListModelsResponse { index: view.index, items }))
         }
 
-        let version =
-            view::version(&view.state, model, names::select_version(model, &request.selector)?);
-        Ok(Response::new(Model { versions: vec![version], ..view::summary(model) }))
-    }
+        async fn get_model(
+            &self,
+            request: Request<GetModelRequest>,
+        ) -> Result<Response<Model>, Status> {
+            authentication::request_principal(&self.ctx.replicated, &request)?;
+            let request = request.into_inner();
+            let project = names::parse_project(&request.project)?;
+            let name = names::parse_model(&request.name)?;
 
-    async fn add_model(
-        &self,
-        request: Request<AddModelRequest>,
-    ) -> Result<Response<AddModelResponse>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        versions::add(&self.ctx, principal, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn update_model(
-        &self,
-        request: Request<UpdateModelRequest>,
-    ) -> Result<Response<ModelVersion>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        versions::update(&self.ctx, principal, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn remove_model(
-        &self,
-        request: Request<RemoveModelRequest>,
-    ) -> Result<Response<RemoveModelResponse>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        versions::remove(&self.ctx, principal, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn set_alias(
-        &self,
-        request: Request<SetAliasRequest>,
-    ) -> Result<Response<Model>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        let request = request.into_inner();
-        let project = names::parse_project(&request.project)?;
-        let model = names::parse_model(&request.model)?;
-        let alias = AliasName::new(&request.alias)
-            .map_err(|error| Status::invalid_argument(error.to_string()))?;
-
-        let command = SetAlias {
-            project: project.clone(),
-            model: model.clone(),
-            alias,
-            version: (!request.remove).then_some(request.version),
-            principal: principal.name,
-            override_reason: (!request.override_reason.is_empty())
-                .then_some(request.override_reason),
-            // The alias's own revision counter, which detects a concurrent move.
-            expected_revision: request.expected_revision,
-            task: None,
-        };
-        propose_idempotent(
-            &self.ctx.replicated,
-            principal.idempotency_key,
-            Command::SetAlias(command),
-        )
-        .await?;
-
-        let view = self.ctx.replicated.local_view();
-        let model = view
-            .state
-            .model(&project, &model)
-            .ok_or_else(|| Status::not_found("the model no longer exists"))?;
-        Ok(Response::new(view::model(&view.state, model)))
-    }
-
-    async fn get_gate(
-        &self,
-        request: Request<GetGateRequest>,
-    ) -> Result<Response<GateView>, Status> {
-        authentication::request_principal(&self.ctx.replicated, &request)?;
-        let request = request.into_inner();
-        let ctx = self.ctx.with_archived(&request.project, &request.target).await?;
-        let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
-        let task = gate_task(&view.state, &request.project, &request.target)?;
-        runyard_requests::grpc_status::with_available_store(|| {
-            Response::new(view::gate(&ctx, &view.state, task))
-        })
-    }
-
-    async fn decide_gate(
-        &self,
-        request: Request<DecideGateRequest>,
-    ) -> Result<Response<GateView>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        let request = request.into_inner();
-        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
-        let task = gate_task(&view.state, &request.project, &request.target)?;
-        if request.approve
-            && let Some(advice) = gate_override::advice(&view.state, task)
-        {
-            return Err(Status::failed_precondition(format!(
-                "gate {} is not waiting for approval, because it rejected the candidate; {advice}",
-                task.key
-            )));
-        }
-
-        let run = task.key.run().and_then(|run| view.state.run(&task.key.project, run));
-        let stage = run.and_then(|run| run.pipeline.stage(task.stage.as_ref()?.as_str()));
-        let promote = match (run, stage.map(|stage| &stage.kind)) {
-            (Some(run), Some(StageKind::Gate(gate))) => {
-                gate_promotion(&view.state, run, gate).map_err(Status::failed_precondition)?
+            let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+            let model = names::find_model(&view.state, &project, &name)?;
+            // A selector names one version. Without it, list the versions numbered below `before`.
+            if request.selector.is_empty() {
+                return Ok(Response::new(view::with_version_page(
+                    &view.state,
+                    model,
+                    request.before,
+                    PAGE_BYTES,
+                )));
             }
-            _ => None,
-        };
 
-        let key = task.key.clone();
-        let command = ApproveGate {
-            task: key.clone(),
-            approve: request.approve,
-            principal: principal.name,
-            reason: request.reason,
-            promote,
-        };
-        propose_idempotent(
-            &self.ctx.replicated,
-            principal.idempotency_key,
-            Command::ApproveGate(command),
-        )
-        .await?;
-        self.gate_response(&key)
-    }
-
-    async fn override_gate(
-        &self,
-        request: Request<OverrideGateRequest>,
-    ) -> Result<Response<GateView>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        let request = request.into_inner();
-        // An archived run is looked up too, so that the refusal can name the remedy.
-        let ctx = self.ctx.with_archived(&request.project, &request.target).await?;
-        let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
-        let key = &gate_task(&view.state, &request.project, &request.target)?.key;
-
-        gate_override::propose(&self.ctx, principal, key, request.reason).await?;
-        self.gate_response(key)
-    }
-
-    async fn list_deployments(
-        &self,
-        request: Request<ListDeploymentsRequest>,
-    ) -> Result<Response<ListDeploymentsResponse>, Status> {
-        authentication::request_principal(&self.ctx.replicated, &request)?;
-        let project = names::parse_project(&request.get_ref().project)?;
-
-        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
-        let items = view
-            .state
-            .deployments
-            .values()
-            .filter(|deployment| deployment.project == project && !deployment.is_removed())
-            .map(|deployment| deployment_view::deployment(&self.ctx, &view.state, deployment))
-            .collect();
-        Ok(Response::new(ListDeploymentsResponse { index: view.index, items }))
-    }
-
-    async fn get_deployment(
-        &self,
-        request: Request<GetDeploymentRequest>,
-    ) -> Result<Response<Deployment>, Status> {
-        authentication::request_principal(&self.ctx.replicated, &request)?;
-        let request = request.into_inner();
-        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
-        let mut response =
-            self.deployment_response(&view.state, &request.project, &request.name)?;
-        let deployment = find_deployment(&view.state, &request.project, &request.name)?;
-        response.get_mut().live = live_view::report(&self.ctx.store, deployment).await;
-        Ok(response)
-    }
-
-    async fn get_deployment_traffic(
-        &self,
-        request: Request<GetDeploymentRequest>,
-    ) -> Result<Response<DeploymentTraffic>, Status> {
-        authentication::request_principal(&self.ctx.replicated, &request)?;
-        let request = request.into_inner();
-        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
-        let deployment = find_deployment(&view.state, &request.project, &request.name)?;
-        Ok(Response::new(self.ctx.counters.traffic.last_day(deployment, wall_ms())))
-    }
-
-    async fn list_releases(
-        &self,
-        request: Request<ListReleasesRequest>,
-    ) -> Result<Response<ListReleasesResponse>, Status> {
-        authentication::request_principal(&self.ctx.replicated, &request)?;
-        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
-        releases::list(&view, request.get_ref()).map(Response::new)
-    }
-
-    async fn rollback(
-        &self,
-        request: Request<RollbackRequest>,
-    ) -> Result<Response<Deployment>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        let request = request.into_inner();
-
-        let command = Rollback {
-            project: names::parse_project(&request.project)?,
-            deployment: names::parse_deployment(&request.deployment)?,
-            to: (request.to_revision > 0).then_some(request.to_revision),
-            principal: principal.name,
-            reason: request.reason,
-        };
-        let (project, name) = (command.project.clone(), command.deployment.clone());
-        let reply = propose_idempotent(
-            &self.ctx.replicated,
-            principal.idempotency_key,
-            Command::Rollback(command),
-        )
-        .await?;
-
-        let state = &self.ctx.replicated.local_view().state;
-        let mut response =
-            self.deployment_response(state, &request.project, &request.deployment)?;
-        if let runyard_state::CommandReply::Revision(from) = reply
-            && let Some(deployment) = state.deployment(&project, &name)
-        {
-            let warnings = &mut response.get_mut().warnings;
-            warnings.extend(rollback::changed_inputs_note(deployment, from));
-            warnings.extend(rollback::newer_target_note(deployment, from));
-            if request.to_revision == 0 {
-                warnings.extend(rollback::undone_rollback_note(deployment, from));
-            }
+            let version =
+                view::version(&view.state, model, names::select_version(model, &request.selector)?);
+            Ok(Response::new(Model { versions: vec![version], ..view::summary(model) }))
         }
-        Ok(response)
-    }
 
-    async fn remove_deployment(
-        &self,
-        request: Request<RemoveDeploymentRequest>,
-    ) -> Result<Response<RemoveDeploymentResponse>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        let request = request.into_inner();
-        let command = RemoveDeployment {
-            project: names::parse_project(&request.project)?,
-            deployment: names::parse_deployment(&request.name)?,
-            principal: principal.name,
-        };
-        propose_idempotent(
-            &self.ctx.replicated,
-            principal.idempotency_key,
-            Command::RemoveDeployment(command),
-        )
-        .await?;
-        Ok(Response::new(RemoveDeploymentResponse {}))
-    }
+        async fn add_model(
+            &self,
+            request: Request<AddModelRequest>,
+        ) -> Result<Response<AddModelResponse>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            versions::add(&self.ctx, principal, request.into_inner()).await.map(Response::new)
+        }
 
-    async fn control_rollout(
-        &self,
-        request: Request<ControlRolloutRequest>,
-    ) -> Result<Response<Deployment>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        let request = request.into_inner();
-        rollout::control(&self.ctx, principal, &request).await?;
-        self.deployment_response(
-            &self.ctx.replicated.local_view().state,
-            &request.project,
-            &request.deployment,
-        )
-    }
+        async fn update_model(
+            &self,
+            request: Request<UpdateModelRequest>,
+        ) -> Result<Response<ModelVersion>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            versions::update(&self.ctx, principal, request.into_inner()).await.map(Response::new)
+        }
 
-    async fn scale_deployment(
-        &self,
-        request: Request<ScaleDeploymentRequest>,
-    ) -> Result<Response<Deployment>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        let ScaleDeploymentRequest { project, deployment, replicas } = request.into_inner();
-        let action = DeploymentAction::Scale(replicas);
-        self.control_replicas(principal, &project, &deployment, action).await
-    }
+        async fn remove_model(
+            &self,
+            request: Request<RemoveModelRequest>,
+        ) -> Result<Response<RemoveModelResponse>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            versions::remove(&self.ctx, principal, request.into_inner()).await.map(Response::new)
+        }
 
-    async fn restart_deployment(
-        &self,
-        request: Request<RestartDeploymentRequest>,
-    ) -> Result<Response<Deployment>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        let RestartDeploymentRequest { project, deployment } = request.into_inner();
-        self.control_replicas(principal, &project, &deployment, DeploymentAction::Restart).await
-    }
+        async fn set_alias(
+            &self,
+            request: Request<SetAliasRequest>,
+        ) -> Result<Response<Model>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            let request = request.into_inner();
+            let project = names::parse_project(&request.project)?;
+            let model = names::parse_model(&request.model)?;
+            let alias = AliasName::new(&request.alias)
+                .map_err(|error| Status::invalid_argument(error.to_string()))?;
 
-    async fn add_labels(
-        &self,
-        request: Request<Streaming<AddLabelsRequest>>,
-    ) -> Result<Response<AddLabelsResponse>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        labels::add(&self.ctx, &principal, request.into_inner()).await.map(Response::new)
-    }
+            let command = SetAlias {
+                project: project.clone(),
+                model: model.clone(),
+                alias,
+                version: (!request.remove).then_some(request.version),
+                principal: principal.name,
+                override_reason: (!request.override_reason.is_empty())
+                    .then_some(request.override_reason),
+                // The alias's own revision counter, which detects a concurrent move.
+                expected_revision: request.expected_revision,
+                task: None,
+            };
+            propose_idempotent(
+                &self.ctx.replicated,
+                principal.idempotency_key,
+                Command::SetAlias(command),
+            )
+            .await?;
 
-    async fn list_api_keys(
-        &self,
-        request: Request<ApiKeysRequest>,
-    ) -> Result<Response<ApiKeys>, Status> {
-        authentication::request_principal(&self.ctx.replicated, &request)?;
-        let ApiKeysRequest { project, deployment } = request.into_inner();
-        api_keys::list(&self.ctx, &project, &deployment).await
-    }
+            let view = self.ctx.replicated.local_view();
+            let model = view
+                .state
+                .model(&project, &model)
+                .ok_or_else(|| Status::not_found("the model no longer exists"))?;
+            Ok(Response::new(view::model(&view.state, model)))
+        }
 
-    async fn add_api_key(
-        &self,
-        request: Request<AddApiKeyRequest>,
-    ) -> Result<Response<ApiKeys>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        let request = request.into_inner();
-        let change = api_keys::parse_addition(&self.ctx, &request)?;
-        api_keys::change(&self.ctx, principal, &request.project, &request.deployment, change).await
-    }
+        async fn get_gate(
+            &self,
+            request: Request<GetGateRequest>,
+        ) -> Result<Response<GateView>, Status> {
+            authentication::request_principal(&self.ctx.replicated, &request)?;
+            let request = request.into_inner();
+            let ctx = self.ctx.with_archived(&request.project, &request.target).await?;
+            let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+            let task = gate_task(&view.state, &request.project, &request.target)?;
+            runyard_requests::grpc_status::with_available_store(|| {
+                Response::new(view::gate(&ctx, &view.state, task))
+            })
+        }
 
-    async fn remove_api_key(
-        &self,
-        request: Request<RemoveApiKeyRequest>,
-    ) -> Result<Response<ApiKeys>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        let RemoveApiKeyRequest { project, deployment, name } = request.into_inner();
-        let change = ApiKeyChange::Remove { name: api_keys::key_name(&name)? };
-        api_keys::change(&self.ctx, principal, &project, &deployment, change).await
-    }
+        async fn decide_gate(
+            &self,
+            request: Request<DecideGateRequest>,
+        ) -> Result<Response<GateView>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            let request = request.into_inner();
+            let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+            let task = gate_task(&view.state, &request.project, &request.target)?;
+            if request.approve
+                && let Some(advice) = gate_override::advice(&view.state, task)
+            {
+                return Err(Status::failed_precondition(format!(
+                    "gate {} is not waiting for approval, because it rejected the candidate; {advice}",
+                    task.key
+                )));
+            }
 
-    async fn disable_api_keys(
-        &self,
-        request: Request<ApiKeysRequest>,
-    ) -> Result<Response<ApiKeys>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        let ApiKeysRequest { project, deployment } = request.into_inner();
-        api_keys::change(&self.ctx, principal, &project, &deployment, ApiKeyChange::Disable).await
+            let run = task.key.run().and_then(|run| view.state.run(&task.key.project, run));
+            let stage = run.and_then(|run| run.pipeline.stage(task.stage.as_ref()?.as_str()));
+            let promote = match (run, stage.map(|stage| &stage.kind)) {
+                (Some(run), Some(StageKind::Gate(gate))) => {
+                    gate_promotion(&view.state, run, gate).map_err(Status::failed_precondition)?
+                }
+                _ => None,
+            };
+
+            let key = task.key.clone();
+            let command = ApproveGate {
+                task: key.clone(),
+                approve: request.approve,
+                principal: principal.name,
+                reason: request.reason,
+                promote,
+            };
+            propose_idempotent(
+                &self.ctx.replicated,
+                principal.idempotency_key,
+                Command::ApproveGate(command),
+            )
+            .await?;
+            self.gate_response(&key)
+        }
+
+        async fn override_gate(
+            &self,
+            request: Request<OverrideGateRequest>,
+        ) -> Result<Response<GateView>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            let request = request.into_inner();
+            // An archived run is looked up too, so that the refusal can name the remedy.
+            let ctx = self.ctx.with_archived(&request.project, &request.target).await?;
+            let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+            let key = &gate_task(&view.state, &request.project, &request.target)?.key;
+
+            gate_override::propose(&self.ctx, principal, key, request.reason).await?;
+            self.gate_response(key)
+        }
+
+        async fn list_deployments(
+            &self,
+            request: Request<ListDeploymentsRequest>,
+        ) -> Result<Response<ListDeploymentsResponse>, Status> {
+            authentication::request_principal(&self.ctx.replicated, &request)?;
+            let project = names::parse_project(&request.get_ref().project)?;
+
+            let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+            let items = view
+                .state
+                .deployments
+                .values()
+                .filter(|deployment| deployment.project == project && !deployment.is_removed())
+                .map(|deployment| deployment_view::deployment(&self.ctx, &view.state, deployment))
+                .collect();
+            Ok(Response::new(ListDeploymentsResponse { index: view.index, items }))
+        }
+
+        async fn get_deployment(
+            &self,
+            request: Request<GetDeploymentRequest>,
+        ) -> Result<Response<Deployment>, Status> {
+            authentication::request_principal(&self.ctx.replicated, &request)?;
+            let request = request.into_inner();
+            let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+            let mut response =
+                self.deployment_response(&view.state, &request.project, &request.name)?;
+            let deployment = find_deployment(&view.state, &request.project, &request.name)?;
+            response.get_mut().live = live_view::report(&self.ctx.store, deployment).await;
+            Ok(response)
+        }
+
+        async fn get_deployment_traffic(
+            &self,
+            request: Request<GetDeploymentRequest>,
+        ) -> Result<Response<DeploymentTraffic>, Status> {
+            authentication::request_principal(&self.ctx.replicated, &request)?;
+            let request = request.into_inner();
+            let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+            let deployment = find_deployment(&view.state, &request.project, &request.name)?;
+            Ok(Response::new(self.ctx.counters.traffic.last_day(deployment, wall_ms())))
+        }
+
+        async fn list_releases(
+            &self,
+            request: Request<ListReleasesRequest>,
+        ) -> Result<Response<ListReleasesResponse>, Status> {
+            authentication::request_principal(&self.ctx.replicated, &request)?;
+            let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+            releases::list(&view, request.get_ref()).map(Response::new)
+        }
+
+        async fn rollback(
+            &self,
+            request: Request<RollbackRequest>,
+        ) -> Result<Response<Deployment>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            let request = request.into_inner();
+
+            let command = Rollback {
+                project: names::parse_project(&request.project)?,
+                deployment: names::parse_deployment(&request.deployment)?,
+                to: (request.to_revision > 0).then_some(request.to_revision),
+                principal: principal.name,
+                reason: request.reason,
+            };
+            let (project, name) = (command.project.clone(), command.deployment.clone());
+            let reply = propose_idempotent(
+                &self.ctx.replicated,
+                principal.idempotency_key,
+                Command::Rollback(command),
+            )
+            .await?;
+
+            let state = &self.ctx.replicated.local_view().state;
+            let mut response =
+                self.deployment_response(state, &request.project, &request.deployment)?;
+            if let runyard_state::CommandReply::Revision(from) = reply
+                && let Some(deployment) = state.deployment(&project, &name)
+            {
+                let warnings = &mut response.get_mut().warnings;
+                warnings.extend(rollback::changed_inputs_note(deployment, from));
+                warnings.extend(rollback::newer_target_note(deployment, from));
+                if request.to_revision == 0 {
+                    warnings.extend(rollback::undone_rollback_note(deployment, from));
+                }
+            }
+            Ok(response)
+        }
+
+        async fn remove_deployment(
+            &self,
+            request: Request<RemoveDeploymentRequest>,
+        ) -> Result<Response<RemoveDeploymentResponse>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            let request = request.into_inner();
+            let command = RemoveDeployment {
+                project: names::parse_project(&request.project)?,
+                deployment: names::parse_deployment(&request.name)?,
+                principal: principal.name,
+            };
+            propose_idempotent(
+                &self.ctx.replicated,
+                principal.idempotency_key,
+                Command::RemoveDeployment(command),
+            )
+            .await?;
+            Ok(Response::new(RemoveDeploymentResponse {}))
+        }
+
+        async fn control_rollout(
+            &self,
+            request: Request<ControlRolloutRequest>,
+        ) -> Result<Response<Deployment>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            let request = request.into_inner();
+            rollout::control(&self.ctx, principal, &request).await?;
+            self.deployment_response(
+                &self.ctx.replicated.local_view().state,
+                &request.project,
+                &request.deployment,
+            )
+        }
+
+        async fn scale_deployment(
+            &self,
+            request: Request<ScaleDeploymentRequest>,
+        ) -> Result<Response<Deployment>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            let ScaleDeploymentRequest { project, deployment, replicas } = request.into_inner();
+            let action = DeploymentAction::Scale(replicas);
+            self.control_replicas(principal, &project, &deployment, action).await
+        }
+
+        async fn restart_deployment(
+            &self,
+            request: Request<RestartDeploymentRequest>,
+        ) -> Result<Response<Deployment>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            let RestartDeploymentRequest { project, deployment } = request.into_inner();
+            self.control_replicas(principal, &project, &deployment, DeploymentAction::Restart).await
+        }
+
+        async fn add_labels(
+            &self,
+            request: Request<Streaming<AddLabelsRequest>>,
+        ) -> Result<Response<AddLabelsResponse>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            labels::add(&self.ctx, &principal, request.into_inner()).await.map(Response::new)
+        }
+
+        async fn list_api_keys(
+            &self,
+            request: Request<ApiKeysRequest>,
+        ) -> Result<Response<ApiKeys>, Status> {
+            authentication::request_principal(&self.ctx.replicated, &request)?;
+            let ApiKeysRequest { project, deployment } = request.into_inner();
+            api_keys::list(&self.ctx, &project, &deployment).await
+        }
+
+        async fn add_api_key(
+            &self,
+            request: Request<AddApiKeyRequest>,
+        ) -> Result<Response<ApiKeys>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            let request = request.into_inner();
+            let change = api_keys::parse_addition(&self.ctx, &request)?;
+            api_keys::change(&self.ctx, principal, &request.project, &request.deployment, change).await
+        }
+
+        async fn remove_api_key(
+            &self,
+            request: Request<RemoveApiKeyRequest>,
+        ) -> Result<Response<ApiKeys>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            let RemoveApiKeyRequest { project, deployment, name } = request.into_inner();
+            let change = ApiKeyChange::Remove { name: api_keys::key_name(&name)? };
+            api_keys::change(&self.ctx, principal, &project, &deployment, change).await
+        }
+
+        async fn disable_api_keys(
+            &self,
+            request: Request<ApiKeysRequest>,
+        ) -> Result<Response<ApiKeys>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            let ApiKeysRequest { project, deployment } = request.into_inner();
+            api_keys::change(&self.ctx, principal, &project, &deployment, ApiKeyChange::Disable).await
+        }
     }
-}
+);
 
 impl ModelsService {
     fn deployment_response(

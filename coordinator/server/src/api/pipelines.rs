@@ -32,44 +32,45 @@ impl PipelinesService {
     }
 }
 
-#[tonic::async_trait]
-impl Pipelines for PipelinesService {
-    async fn list(
-        &self,
-        request: Request<ListPipelinesRequest>,
-    ) -> Result<Response<ListPipelinesResponse>, Status> {
-        authentication::request_principal(&self.ctx.replicated, &request)?;
-        let project = names::parse_project(&request.get_ref().project)?;
-        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+runyard_requests::grpc_service!(
+    impl Pipelines for PipelinesService {
+        async fn list(
+            &self,
+            request: Request<ListPipelinesRequest>,
+        ) -> Result<Response<ListPipelinesResponse>, Status> {
+            authentication::request_principal(&self.ctx.replicated, &request)?;
+            let project = names::parse_project(&request.get_ref().project)?;
+            let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
 
-        let ctx = self.ctx.clone();
-        let response = blocking(move || list::list(&ctx, &view, &project));
-        response.await.map(Response::new).map_err(task_failed("list the pipelines"))
-    }
+            let ctx = self.ctx.clone();
+            let response = blocking(move || list::list(&ctx, &view, &project));
+            response.await.map(Response::new).map_err(task_failed("list the pipelines"))
+        }
 
-    async fn get_parameters(
-        &self,
-        request: Request<GetParametersRequest>,
-    ) -> Result<Response<GetParametersResponse>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        parameters::get(&self.ctx, &self.ci, &principal, request.into_inner())
-            .await
-            .map(Response::new)
-    }
+        async fn get_parameters(
+            &self,
+            request: Request<GetParametersRequest>,
+        ) -> Result<Response<GetParametersResponse>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            parameters::get(&self.ctx, &self.ci, &principal, request.into_inner())
+                .await
+                .map(Response::new)
+        }
 
-    async fn start(
-        &self,
-        request: Request<StartRunRequest>,
-    ) -> Result<Response<SubmitResponse>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        start::start(&self.ctx, &self.ci, &principal, request.into_inner()).await.map(Response::new)
-    }
+        async fn start(
+            &self,
+            request: Request<StartRunRequest>,
+        ) -> Result<Response<SubmitResponse>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            start::start(&self.ctx, &self.ci, &principal, request.into_inner()).await.map(Response::new)
+        }
 
-    async fn repeat(
-        &self,
-        request: Request<RepeatRunRequest>,
-    ) -> Result<Response<SubmitResponse>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        start::repeat(&self.ctx, &principal, request.into_inner()).await.map(Response::new)
+        async fn repeat(
+            &self,
+            request: Request<RepeatRunRequest>,
+        ) -> Result<Response<SubmitResponse>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            start::repeat(&self.ctx, &principal, request.into_inner()).await.map(Response::new)
+        }
     }
-}
+);

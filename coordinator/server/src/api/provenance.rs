@@ -32,51 +32,52 @@ impl ProvenanceService {
     }
 }
 
-#[tonic::async_trait]
-impl Provenance for ProvenanceService {
-    async fn trace(
-        &self,
-        request: Request<TraceRequest>,
-    ) -> Result<Response<LineageGraph>, Status> {
-        authentication::request_principal(&self.ctx.replicated, &request)?;
-        let request = request.into_inner();
-        let project = names::parse_project(&request.project)?;
-        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
-        let subject = reference::resolve(&view.state, &project, &request.reference)?;
+runyard_requests::grpc_service!(
+    impl Provenance for ProvenanceService {
+        async fn trace(
+            &self,
+            request: Request<TraceRequest>,
+        ) -> Result<Response<LineageGraph>, Status> {
+            authentication::request_principal(&self.ctx.replicated, &request)?;
+            let request = request.into_inner();
+            let project = names::parse_project(&request.project)?;
+            let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+            let subject = reference::resolve(&view.state, &project, &request.reference)?;
 
-        let trace_task = blocking(move || graph::trace(&view.state, &project, subject, &request));
-        trace_task.await.map(Response::new).map_err(task_failed("trace the lineage"))
+            let trace_task = blocking(move || graph::trace(&view.state, &project, subject, &request));
+            trace_task.await.map(Response::new).map_err(task_failed("trace the lineage"))
+        }
+
+        async fn reproduce(
+            &self,
+            request: Request<ReproduceRequest>,
+        ) -> Result<Response<ReproduceResponse>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            let request = request.into_inner();
+            let project = names::parse_project(&request.project)?;
+
+            let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+            let LineageItem::Data(version) =
+                reference::resolve(&view.state, &project, &request.reference)?
+            else {
+                return Err(Status::invalid_argument(format!(
+                    "`{0}` is a deployment; name a model or dataset version, which `runyard lineage {0}` shows",
+                    request.reference
+                )));
+            };
+
+            let (task, _) = reference::producer_and_root(&view.state, &project, &version)?;
+            reference::check_inputs_remain(&view.state, &project, &version)?;
+            drop(view);
+            reproduce(&self.ctx, principal, &task, version).await.map(Response::new)
+        }
+
+        async fn compare_reproduction(
+            &self,
+            request: Request<CompareReproductionRequest>,
+        ) -> Result<Response<ReproductionReport>, Status> {
+            authentication::request_principal(&self.ctx.replicated, &request)?;
+            comparison::compare(&self.ctx, request.into_inner()).await.map(Response::new)
+        }
     }
-
-    async fn reproduce(
-        &self,
-        request: Request<ReproduceRequest>,
-    ) -> Result<Response<ReproduceResponse>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        let request = request.into_inner();
-        let project = names::parse_project(&request.project)?;
-
-        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
-        let LineageItem::Data(version) =
-            reference::resolve(&view.state, &project, &request.reference)?
-        else {
-            return Err(Status::invalid_argument(format!(
-                "`{0}` is a deployment; name a model or dataset version, which `runyard lineage {0}` shows",
-                request.reference
-            )));
-        };
-
-        let (task, _) = reference::producer_and_root(&view.state, &project, &version)?;
-        reference::check_inputs_remain(&view.state, &project, &version)?;
-        drop(view);
-        reproduce(&self.ctx, principal, &task, version).await.map(Response::new)
-    }
-
-    async fn compare_reproduction(
-        &self,
-        request: Request<CompareReproductionRequest>,
-    ) -> Result<Response<ReproductionReport>, Status> {
-        authentication::request_principal(&self.ctx.replicated, &request)?;
-        comparison::compare(&self.ctx, request.into_inner()).await.map(Response::new)
-    }
-}
+);

@@ -63,116 +63,117 @@ impl RepositoriesService {
     }
 }
 
-#[tonic::async_trait]
-impl Repositories for RepositoriesService {
-    async fn add_repository(
-        &self,
-        request: Request<SetRepositoryRequest>,
-    ) -> Result<Response<Repository>, Status> {
-        let deadline = Instant::now() + RESPONSE_TIMEOUT;
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        let key = change::add(&self.ctx, principal, request.into_inner()).await?;
-        self.poll_and_respond(&key, deadline).await
-    }
-
-    async fn update_repository(
-        &self,
-        request: Request<SetRepositoryRequest>,
-    ) -> Result<Response<Repository>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        let key = change::update(&self.ctx, principal, request.into_inner()).await?;
-        self.ctx.repositories.request_poll(&key);
-        self.details_response(&key).await
-    }
-
-    async fn list_repositories(
-        &self,
-        request: Request<ListRepositoriesRequest>,
-    ) -> Result<Response<ListRepositoriesResponse>, Status> {
-        authentication::request_principal(&self.ctx.replicated, &request)?;
-        let project = names::parse_project(&request.get_ref().project)?;
-        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
-        let repositories = view
-            .state
-            .ci
-            .repositories
-            .iter()
-            .filter(|((repository_project, _), _)| *repository_project == project);
-        let items = repositories
-            .map(|(key, repository)| {
-                view::summary(&view.state, repository, self.ctx.repositories.status(key))
-            })
-            .collect();
-        Ok(Response::new(ListRepositoriesResponse { index: view.index, items }))
-    }
-
-    async fn get_repository(
-        &self,
-        request: Request<RepositoryRequest>,
-    ) -> Result<Response<Repository>, Status> {
-        authentication::request_principal(&self.ctx.replicated, &request)?;
-        let request = request.into_inner();
-        self.details_response(&parse_key(&request.project, &request.name)?).await
-    }
-
-    async fn poll_repository(
-        &self,
-        request: Request<RepositoryRequest>,
-    ) -> Result<Response<Repository>, Status> {
-        let deadline = Instant::now() + RESPONSE_TIMEOUT;
-        authentication::request_principal(&self.ctx.replicated, &request)?;
-        let request = request.into_inner();
-        let key = parse_key(&request.project, &request.name)?;
-
-        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
-        if find(&view.state, &key)?.paused {
-            let (_, name) = &key;
-            return Err(Status::failed_precondition(format!(
-                "cannot poll repository `{name}`: it is paused; an operator can resume it with \
-                 `runyard repos resume {name}`"
-            )));
+runyard_requests::grpc_service!(
+    impl Repositories for RepositoriesService {
+        async fn add_repository(
+            &self,
+            request: Request<SetRepositoryRequest>,
+        ) -> Result<Response<Repository>, Status> {
+            let deadline = Instant::now() + RESPONSE_TIMEOUT;
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            let key = change::add(&self.ctx, principal, request.into_inner()).await?;
+            self.poll_and_respond(&key, deadline).await
         }
-        drop(view);
 
-        self.poll_and_respond(&key, deadline).await
-    }
-
-    async fn pause_repository(
-        &self,
-        request: Request<PauseRepositoryRequest>,
-    ) -> Result<Response<Repository>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        let request = request.into_inner();
-        let key = parse_key(&request.project, &request.name)?;
-
-        if request.paused {
-            change::propose(&self.ctx, principal, &key, RepositoryChange::Pause).await?;
-        } else {
-            change::propose(&self.ctx, principal, &key, RepositoryChange::Resume).await?;
+        async fn update_repository(
+            &self,
+            request: Request<SetRepositoryRequest>,
+        ) -> Result<Response<Repository>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            let key = change::update(&self.ctx, principal, request.into_inner()).await?;
             self.ctx.repositories.request_poll(&key);
+            self.details_response(&key).await
         }
-        self.details_response(&key).await
-    }
 
-    async fn remove_repository(
-        &self,
-        request: Request<RepositoryRequest>,
-    ) -> Result<Response<RemoveRepositoryResponse>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        let request = request.into_inner();
-        let key = parse_key(&request.project, &request.name)?;
-        change::propose(&self.ctx, principal, &key, RepositoryChange::Remove).await?;
-        Ok(Response::new(RemoveRepositoryResponse {}))
-    }
+        async fn list_repositories(
+            &self,
+            request: Request<ListRepositoriesRequest>,
+        ) -> Result<Response<ListRepositoriesResponse>, Status> {
+            authentication::request_principal(&self.ctx.replicated, &request)?;
+            let project = names::parse_project(&request.get_ref().project)?;
+            let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+            let repositories = view
+                .state
+                .ci
+                .repositories
+                .iter()
+                .filter(|((repository_project, _), _)| *repository_project == project);
+            let items = repositories
+                .map(|(key, repository)| {
+                    view::summary(&view.state, repository, self.ctx.repositories.status(key))
+                })
+                .collect();
+            Ok(Response::new(ListRepositoriesResponse { index: view.index, items }))
+        }
 
-    async fn approve_run(
-        &self,
-        request: Request<ApproveRunRequest>,
-    ) -> Result<Response<ApproveRunResponse>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        approve::approve(&self.ctx, principal, request.into_inner()).await.map(Response::new)
+        async fn get_repository(
+            &self,
+            request: Request<RepositoryRequest>,
+        ) -> Result<Response<Repository>, Status> {
+            authentication::request_principal(&self.ctx.replicated, &request)?;
+            let request = request.into_inner();
+            self.details_response(&parse_key(&request.project, &request.name)?).await
+        }
+
+        async fn poll_repository(
+            &self,
+            request: Request<RepositoryRequest>,
+        ) -> Result<Response<Repository>, Status> {
+            let deadline = Instant::now() + RESPONSE_TIMEOUT;
+            authentication::request_principal(&self.ctx.replicated, &request)?;
+            let request = request.into_inner();
+            let key = parse_key(&request.project, &request.name)?;
+
+            let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+            if find(&view.state, &key)?.paused {
+                let (_, name) = &key;
+                return Err(Status::failed_precondition(format!(
+                    "cannot poll repository `{name}`: it is paused; an operator can resume it with \
+                     `runyard repos resume {name}`"
+                )));
+            }
+            drop(view);
+
+            self.poll_and_respond(&key, deadline).await
+        }
+
+        async fn pause_repository(
+            &self,
+            request: Request<PauseRepositoryRequest>,
+        ) -> Result<Response<Repository>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            let request = request.into_inner();
+            let key = parse_key(&request.project, &request.name)?;
+
+            if request.paused {
+                change::propose(&self.ctx, principal, &key, RepositoryChange::Pause).await?;
+            } else {
+                change::propose(&self.ctx, principal, &key, RepositoryChange::Resume).await?;
+                self.ctx.repositories.request_poll(&key);
+            }
+            self.details_response(&key).await
+        }
+
+        async fn remove_repository(
+            &self,
+            request: Request<RepositoryRequest>,
+        ) -> Result<Response<RemoveRepositoryResponse>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            let request = request.into_inner();
+            let key = parse_key(&request.project, &request.name)?;
+            change::propose(&self.ctx, principal, &key, RepositoryChange::Remove).await?;
+            Ok(Response::new(RemoveRepositoryResponse {}))
+        }
+
+        async fn approve_run(
+            &self,
+            request: Request<ApproveRunRequest>,
+        ) -> Result<Response<ApproveRunResponse>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            approve::approve(&self.ctx, principal, request.into_inner()).await.map(Response::new)
+        }
     }
-}
+);
 
 fn parse_key(project: &str, name: &str) -> Result<RepositoryRef, Status> {
     let name = Name::new(name).map_err(|error| Status::invalid_argument(error.to_string()))?;

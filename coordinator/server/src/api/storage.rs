@@ -78,112 +78,114 @@ impl StorageService {
     }
 }
 
-#[tonic::async_trait]
-impl Storage for StorageService {
-    type MeasureStorageStream = JobStream<MeasureStorageResponse>;
-    type ExplainStorageStream = JobStream<ExplainStorageResponse>;
-    type CleanUpRemovedStream = JobStream<CleanUpRemovedResponse>;
-    type CollectStorageStream = JobStream<CollectStorageResponse>;
-    type CheckStorageStream = JobStream<CheckStorageResponse>;
+runyard_requests::grpc_service!(
+    impl Storage for StorageService {
+        type MeasureStorageStream = JobStream<MeasureStorageResponse>;
+        type ExplainStorageStream = JobStream<ExplainStorageResponse>;
+        type CleanUpRemovedStream = JobStream<CleanUpRemovedResponse>;
+        type CollectStorageStream = JobStream<CollectStorageResponse>;
+        type CheckStorageStream = JobStream<CheckStorageResponse>;
 
-    async fn get_retention(
-        &self,
-        request: Request<GetRetentionRequest>,
-    ) -> Result<Response<RetentionPolicy>, Status> {
-        authentication::request_principal(&self.ctx.replicated, &request)?;
-        retention::get(&self.ctx, &request.get_ref().project).await.map(Response::new)
-    }
 
-    async fn set_retention(
-        &self,
-        request: Request<SetRetentionRequest>,
-    ) -> Result<Response<RetentionPolicy>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        retention::set(&self.ctx, principal, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn measure_storage(
-        &self,
-        request: Request<MeasureStorageRequest>,
-    ) -> Result<Response<Self::MeasureStorageStream>, Status> {
-        let (permit, state) = self.admit(&request).await?;
-        let projects = self.projects(&state, &request.get_ref().project)?;
-
-        let job = StorageJob::default();
-        let store = Arc::clone(&self.ctx.store);
-        let work = job.clone().scan(Arc::clone(&self.scan_permits), move |job| {
-            usage::measure(job, &state, &store, &projects)
-        });
-        Ok(job
-            .respond(permit, work, |progress, result| MeasureStorageResponse { progress, result }))
-    }
-
-    async fn explain_storage(
-        &self,
-        request: Request<ExplainStorageRequest>,
-    ) -> Result<Response<Self::ExplainStorageStream>, Status> {
-        let (permit, state) = self.admit(&request).await?;
-        let ExplainStorageRequest { project, target } = request.into_inner();
-        let project = names::parse_project(&project)?;
-        let items = explain::resolve(&self.ctx, &state, &project, &target).await?;
-
-        let job = StorageJob::default();
-        let store = Arc::clone(&self.ctx.store);
-        let work = job.clone().scan(Arc::clone(&self.scan_permits), move |job| {
-            explain::explain(job, &state, &store, &project, items)
-        });
-        Ok(job
-            .respond(permit, work, |progress, result| ExplainStorageResponse { progress, result }))
-    }
-
-    async fn clean_up_removed(
-        &self,
-        request: Request<CleanUpRemovedRequest>,
-    ) -> Result<Response<Self::CleanUpRemovedStream>, Status> {
-        let (permit, state) = self.admit(&request).await?;
-        let CleanUpRemovedRequest { project, target } = request.into_inner();
-        let project = names::parse_project(&project)?;
-        let removed = removal::resolve(&state, &project, &target)?;
-
-        let job = StorageJob::default();
-        let (ctx, scan_permits) = (self.ctx.clone(), Arc::clone(&self.scan_permits));
-        let work = removal::clean_up(job.clone(), ctx, scan_permits, state, project, removed);
-        Ok(job
-            .respond(permit, work, |progress, result| CleanUpRemovedResponse { progress, result }))
-    }
-
-    async fn collect_storage(
-        &self,
-        request: Request<CollectStorageRequest>,
-    ) -> Result<Response<Self::CollectStorageStream>, Status> {
-        let (permit, state) = self.admit(&request).await?;
-        let request = request.into_inner();
-        let projects = self.projects(&state, &request.project)?;
-        if !state.supports_retention() {
-            return Err(Status::failed_precondition(
-                "collection starts only after `runyard cluster finalize`; run that when all \
-                 coordinators are upgraded",
-            ));
+        async fn get_retention(
+            &self,
+            request: Request<GetRetentionRequest>,
+        ) -> Result<Response<RetentionPolicy>, Status> {
+            authentication::request_principal(&self.ctx.replicated, &request)?;
+            retention::get(&self.ctx, &request.get_ref().project).await.map(Response::new)
         }
 
-        let job = StorageJob::default();
-        let work = collect::collect(job.clone(), self.ctx.controller_context(), projects, request);
-        Ok(job
-            .respond(permit, work, |progress, result| CollectStorageResponse { progress, result }))
-    }
+        async fn set_retention(
+            &self,
+            request: Request<SetRetentionRequest>,
+        ) -> Result<Response<RetentionPolicy>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            retention::set(&self.ctx, principal, request.into_inner()).await.map(Response::new)
+        }
 
-    async fn check_storage(
-        &self,
-        request: Request<CheckStorageRequest>,
-    ) -> Result<Response<Self::CheckStorageStream>, Status> {
-        let (permit, state) = self.admit(&request).await?;
-        let projects = self.projects(&state, &request.get_ref().project)?;
+        async fn measure_storage(
+            &self,
+            request: Request<MeasureStorageRequest>,
+        ) -> Result<Response<Self::MeasureStorageStream>, Status> {
+            let (permit, state) = self.admit(&request).await?;
+            let projects = self.projects(&state, &request.get_ref().project)?;
 
-        let job = StorageJob::default();
-        let ctx = self.ctx.clone();
-        let work = job
-            .clone()
-            .scan(Arc::clone(&self.scan_permits), move |job| check::check(job, &ctx, &projects));
-        Ok(job.respond(permit, work, |progress, result| CheckStorageResponse { progress, result }))
+            let job = StorageJob::default();
+            let store = Arc::clone(&self.ctx.store);
+            let work = job.clone().scan(Arc::clone(&self.scan_permits), move |job| {
+                usage::measure(job, &state, &store, &projects)
+            });
+            Ok(job
+                .respond(permit, work, |progress, result| MeasureStorageResponse { progress, result }))
+        }
+
+        async fn explain_storage(
+            &self,
+            request: Request<ExplainStorageRequest>,
+        ) -> Result<Response<Self::ExplainStorageStream>, Status> {
+            let (permit, state) = self.admit(&request).await?;
+            let ExplainStorageRequest { project, target } = request.into_inner();
+            let project = names::parse_project(&project)?;
+            let items = explain::resolve(&self.ctx, &state, &project, &target).await?;
+
+            let job = StorageJob::default();
+            let store = Arc::clone(&self.ctx.store);
+            let work = job.clone().scan(Arc::clone(&self.scan_permits), move |job| {
+                explain::explain(job, &state, &store, &project, items)
+            });
+            Ok(job
+                .respond(permit, work, |progress, result| ExplainStorageResponse { progress, result }))
+        }
+
+        async fn clean_up_removed(
+            &self,
+            request: Request<CleanUpRemovedRequest>,
+        ) -> Result<Response<Self::CleanUpRemovedStream>, Status> {
+            let (permit, state) = self.admit(&request).await?;
+            let CleanUpRemovedRequest { project, target } = request.into_inner();
+            let project = names::parse_project(&project)?;
+            let removed = removal::resolve(&state, &project, &target)?;
+
+            let job = StorageJob::default();
+            let (ctx, scan_permits) = (self.ctx.clone(), Arc::clone(&self.scan_permits));
+            let work = removal::clean_up(job.clone(), ctx, scan_permits, state, project, removed);
+            Ok(job
+                .respond(permit, work, |progress, result| CleanUpRemovedResponse { progress, result }))
+        }
+
+        async fn collect_storage(
+            &self,
+            request: Request<CollectStorageRequest>,
+        ) -> Result<Response<Self::CollectStorageStream>, Status> {
+            let (permit, state) = self.admit(&request).await?;
+            let request = request.into_inner();
+            let projects = self.projects(&state, &request.project)?;
+            if !state.supports_retention() {
+                return Err(Status::failed_precondition(
+                    "collection starts only after `runyard cluster finalize`; run that when all \
+                     coordinators are upgraded",
+                ));
+            }
+
+            let job = StorageJob::default();
+            let work = collect::collect(job.clone(), self.ctx.controller_context(), projects, request);
+            Ok(job
+                .respond(permit, work, |progress, result| CollectStorageResponse { progress, result }))
+        }
+
+        async fn check_storage(
+            &self,
+            request: Request<CheckStorageRequest>,
+        ) -> Result<Response<Self::CheckStorageStream>, Status> {
+            let (permit, state) = self.admit(&request).await?;
+            let projects = self.projects(&state, &request.get_ref().project)?;
+
+            let job = StorageJob::default();
+            let ctx = self.ctx.clone();
+            let work = job
+                .clone()
+                .scan(Arc::clone(&self.scan_permits), move |job| check::check(job, &ctx, &projects));
+            Ok(job.respond(permit, work, |progress, result| CheckStorageResponse { progress, result }))
+        }
     }
-}
+);

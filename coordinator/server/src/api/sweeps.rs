@@ -65,72 +65,73 @@ impl SweepsService {
     }
 }
 
-#[tonic::async_trait]
-impl Sweeps for SweepsService {
-    async fn get_sweep(
-        &self,
-        request: Request<GetSweepRequest>,
-    ) -> Result<Response<Sweep>, Status> {
-        authentication::request_principal(&self.ctx.replicated, &request)?;
-        let GetSweepRequest { project, run, stage } = request.into_inner();
-        let sweep = self.read_sweep(project, run, stage, |_, _, summary| Ok(view::sweep(summary)));
-        sweep.await.map(Response::new)
+runyard_requests::grpc_service!(
+    impl Sweeps for SweepsService {
+        async fn get_sweep(
+            &self,
+            request: Request<GetSweepRequest>,
+        ) -> Result<Response<Sweep>, Status> {
+            authentication::request_principal(&self.ctx.replicated, &request)?;
+            let GetSweepRequest { project, run, stage } = request.into_inner();
+            let sweep = self.read_sweep(project, run, stage, |_, _, summary| Ok(view::sweep(summary)));
+            sweep.await.map(Response::new)
+        }
+
+        async fn extend_sweep(
+            &self,
+            request: Request<ExtendSweepRequest>,
+        ) -> Result<Response<ExtendSweepResponse>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            let ExtendSweepRequest { project, run, stage, trials, gpu_ms } = request.into_inner();
+
+            let caller = principal.clone();
+            let task = self.read_sweep(project, run, stage, move |state, run, summary| {
+                // Reopening a sweep also restarts the stages after it, as a retry does.
+                if summary.task.state.is_final() && run.policy.no_promote.is_none() {
+                    authorization::authorize_pipeline_run(state, &caller, &run.project, &run.pipeline)?;
+                }
+                Ok(summary.task.key.clone())
+            });
+            let task = task.await?;
+
+            let gpu_time = DurationMs(gpu_ms);
+            let command =
+                ExtendSweep { task: task.clone(), trials, gpu_time, principal: principal.name };
+            propose_idempotent(
+                &self.ctx.replicated,
+                principal.idempotency_key,
+                Command::ExtendSweep(command),
+            )
+            .await?;
+
+            let progress = self.progress(&task).await;
+            Ok(Response::new(ExtendSweepResponse { sweep: task.to_string(), progress }))
+        }
+
+        async fn stop_sweep(
+            &self,
+            request: Request<StopSweepRequest>,
+        ) -> Result<Response<StopSweepResponse>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            let StopSweepRequest { project, run, stage, now: immediately } = request.into_inner();
+            let task =
+                self.read_sweep(project, run, stage, |_, _, summary| Ok(summary.task.key.clone()));
+            let task = task.await?;
+
+            let command =
+                StopSweep { task: task.clone(), is_immediate: immediately, principal: principal.name };
+            propose_idempotent(
+                &self.ctx.replicated,
+                principal.idempotency_key,
+                Command::StopSweep(command),
+            )
+            .await?;
+
+            let progress = self.progress(&task).await;
+            Ok(Response::new(StopSweepResponse { sweep: task.to_string(), progress }))
+        }
     }
-
-    async fn extend_sweep(
-        &self,
-        request: Request<ExtendSweepRequest>,
-    ) -> Result<Response<ExtendSweepResponse>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        let ExtendSweepRequest { project, run, stage, trials, gpu_ms } = request.into_inner();
-
-        let caller = principal.clone();
-        let task = self.read_sweep(project, run, stage, move |state, run, summary| {
-            // Reopening a sweep also restarts the stages after it, as a retry does.
-            if summary.task.state.is_final() && run.policy.no_promote.is_none() {
-                authorization::authorize_pipeline_run(state, &caller, &run.project, &run.pipeline)?;
-            }
-            Ok(summary.task.key.clone())
-        });
-        let task = task.await?;
-
-        let gpu_time = DurationMs(gpu_ms);
-        let command =
-            ExtendSweep { task: task.clone(), trials, gpu_time, principal: principal.name };
-        propose_idempotent(
-            &self.ctx.replicated,
-            principal.idempotency_key,
-            Command::ExtendSweep(command),
-        )
-        .await?;
-
-        let progress = self.progress(&task).await;
-        Ok(Response::new(ExtendSweepResponse { sweep: task.to_string(), progress }))
-    }
-
-    async fn stop_sweep(
-        &self,
-        request: Request<StopSweepRequest>,
-    ) -> Result<Response<StopSweepResponse>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        let StopSweepRequest { project, run, stage, now: immediately } = request.into_inner();
-        let task =
-            self.read_sweep(project, run, stage, |_, _, summary| Ok(summary.task.key.clone()));
-        let task = task.await?;
-
-        let command =
-            StopSweep { task: task.clone(), is_immediate: immediately, principal: principal.name };
-        propose_idempotent(
-            &self.ctx.replicated,
-            principal.idempotency_key,
-            Command::StopSweep(command),
-        )
-        .await?;
-
-        let progress = self.progress(&task).await;
-        Ok(Response::new(StopSweepResponse { sweep: task.to_string(), progress }))
-    }
-}
+);
 
 /// Summarizes the sweep in `stage`, or the run's only sweep if `stage` is empty.
 fn find<'a>(state: &'a State, run: &'a Run, stage: &str) -> Result<SweepSummary<'a>, Status> {

@@ -127,56 +127,58 @@ impl WorkersService {
     }
 }
 
-#[tonic::async_trait]
-impl Workers for WorkersService {
-    type OpenStream = Pin<Box<dyn Stream<Item = Result<WorkerOutput, Status>> + Send>>;
+runyard_requests::grpc_service!(
+    impl Workers for WorkersService {
+        type OpenStream = Pin<Box<dyn Stream<Item = Result<WorkerOutput, Status>> + Send>>;
 
-    async fn open(
-        &self,
-        request: Request<Streaming<OpenRequest>>,
-    ) -> Result<Response<Self::OpenStream>, Status> {
-        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        let address = admission::client_ip(request.extensions());
-        let mut incoming = request.into_inner();
-        let first_message = incoming.message().await?;
-        let first_message =
-            first_message.ok_or_else(|| Status::invalid_argument("the request is empty"))?;
 
-        let project = names::parse_project(&first_message.project)?;
-        let location =
-            self.locate_worker(&project, &first_message.target, first_message.rank).await?;
-        let view = self.ctx.replicated.local_view();
-        target::authorize(&view.state, &principal.name, &principal.token_id, &location)?;
+        async fn open(
+            &self,
+            request: Request<Streaming<OpenRequest>>,
+        ) -> Result<Response<Self::OpenStream>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            let address = admission::client_ip(request.extensions());
+            let mut incoming = request.into_inner();
+            let first_message = incoming.message().await?;
+            let first_message =
+                first_message.ok_or_else(|| Status::invalid_argument("the request is empty"))?;
 
-        let action = first_message.errand.unwrap_or_default();
-        let description = match &action.what {
-            Some(What::Exec(exec)) => exec.argv.join(" "),
-            Some(What::Port(port)) => format!("port {port}"),
-            None => {
-                return Err(Status::invalid_argument(
-                    "the request specifies neither a command nor a port",
-                ));
-            }
-        };
+            let project = names::parse_project(&first_message.project)?;
+            let location =
+                self.locate_worker(&project, &first_message.target, first_message.rank).await?;
+            let view = self.ctx.replicated.local_view();
+            target::authorize(&view.state, &principal.name, &principal.token_id, &location)?;
 
-        let permit =
-            self.tunnel_limiter.try_acquire_for_owner(principal.name.clone()).ok_or_else(|| {
-                busy_status(
-                    "too many tunnels into workers are open; close some, or try again in a moment",
-                )
-            })?;
-        principal
-            .audit_details
-            .set_text(format!("{} on node {}: {description}", location.worker, location.node));
-        let agent_stream = self.open_tunnel(&location, action).await?;
+            let action = first_message.errand.unwrap_or_default();
+            let description = match &action.what {
+                Some(What::Exec(exec)) => exec.argv.join(" "),
+                Some(What::Port(port)) => format!("port {port}"),
+                None => {
+                    return Err(Status::invalid_argument(
+                        "the request specifies neither a command nor a port",
+                    ));
+                }
+            };
 
-        let (sender, receiver) = mpsc::channel(OUTGOING_MAX);
-        let session = ExecSession::new(principal, address, first_message.target, location);
-        let ctx = self.ctx.clone();
-        drop(task::spawn("inside", async move {
-            relay(ctx, session, agent_stream, first_message.input, incoming, sender).await;
-            drop(permit);
-        }));
-        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
+            let permit =
+                self.tunnel_limiter.try_acquire_for_owner(principal.name.clone()).ok_or_else(|| {
+                    busy_status(
+                        "too many tunnels into workers are open; close some, or try again in a moment",
+                    )
+                })?;
+            principal
+                .audit_details
+                .set_text(format!("{} on node {}: {description}", location.worker, location.node));
+            let agent_stream = self.open_tunnel(&location, action).await?;
+
+            let (sender, receiver) = mpsc::channel(OUTGOING_MAX);
+            let session = ExecSession::new(principal, address, first_message.target, location);
+            let ctx = self.ctx.clone();
+            drop(task::spawn("inside", async move {
+                relay(ctx, session, agent_stream, first_message.input, incoming, sender).await;
+                drop(permit);
+            }));
+            Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
+        }
     }
-}
+);
