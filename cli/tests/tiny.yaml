@@ -22,5 +22,5 @@ stages:
     deploy:
       name: tiny
       model: tiny@champion
-      run: echo serving; exec python3 -m http.server "$PORT" --bind "$HOST"
+      run: echo serving; exec python3 -S -m http.server "$PORT" --bind "$HOST"
       ready: { path: /, within: 60s }

@@ -12,7 +12,7 @@ use runyard_harness::{
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const PATIENCE: Duration = Duration::from_secs(120);
 /// Longer than a loaded host takes from a promotion to the errors that trigger the rollback.
-const KEEP_WARM: Duration = Duration::from_secs(20);
+const KEEP_WARM: Duration = Duration::from_secs(12);
 
 const SERVED: &str = r#"  serve:
     needs: gate
@@ -20,10 +20,10 @@ const SERVED: &str = r#"  serve:
     deploy:
       name: alone
       model: alone@champion
-      run: python3 serve.py
+      run: python3 -S serve.py
       ready: { path: /ready, within: 1m }
       drain: 1s
-      keep-warm: 20s
+      keep-warm: 12s
 "#;
 
 /// A server that responds with the model's kind. A bad model returns 500 from its tenth request on.
@@ -76,9 +76,12 @@ fn asks_until_back(gateway: SocketAddr, kind: &str) -> u64 {
 }
 
 /// Waits until the coordinator has recorded the rollback of `revision`, and checks its report
-/// against what the test saw.
+/// against what the test saw. The first revision must answer throughout; once it is recorded as
+/// serving, it can no longer be retired.
 fn taken_in(cluster: &Cluster, folder: &Path, revision: usize, errors: u64) {
+    let gateway = cluster.gateway().expect("it has one");
     let shown = wait_for("the rollback", PATIENCE, || {
+        assert_eq!(ask(gateway), (200, "good".to_owned()));
         let said = cluster.cli(folder, &["deploy", "get", "alone", "-o", "json"]);
         if said.code != Some(0) {
             return Err(said.to_string());
@@ -130,17 +133,12 @@ fn failing_promoted_revision_is_rolled_back_with_and_without_coordinator() {
     let promoted = Instant::now();
     cluster.kill(COORDINATOR);
     let errors = asks_until_back(gateway, "worse");
+    // Real time is the input: nothing reports the end of that period without a coordinator.
     std::thread::sleep(KEEP_WARM.saturating_sub(promoted.elapsed()) + Duration::from_millis(500));
     assert_eq!(ask(gateway), (200, "good".to_owned()));
     cluster.start(COORDINATOR);
-    let mut asked = 0;
-    let until = Instant::now() + KEEP_WARM + Duration::from_secs(3);
-    while Instant::now() < until {
-        assert_eq!(ask(gateway), (200, "good".to_owned()), "request {asked} after the return");
-        asked += 1;
-        std::thread::sleep(Duration::from_millis(50));
-    }
     taken_in(&cluster, &folder, 3, errors);
+    assert_eq!(ask(gateway), (200, "good".to_owned()));
     cluster.stop();
 }
 

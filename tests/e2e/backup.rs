@@ -21,7 +21,7 @@ stages:
   work:
     run: |
       echo begun
-      while [ ! -e hold/go ]; do sleep 0.05; done
+      while [ ! -e hold/go ]; do sleep 0.1; done
       mkdir out
       echo done > out/word
     inputs: { hold: { from: "mount:HOLD", at: hold } }

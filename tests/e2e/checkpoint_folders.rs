@@ -88,7 +88,7 @@ fn submit(
     let mut pipeline = format!("version: {version}\nname: train{version}\nstages:\n");
     for (name, kind, more) in stages {
         pipeline += &format!(
-            "  {name}:\n    run: python3 train.py {kind}\n    checkpoint: out/\n    \
+            "  {name}:\n    run: python3 -S train.py {kind}\n    checkpoint: out/\n    \
              resources: {{ cpu: 0.1 }}\n    outputs: {{ model: out }}\n    \
              retry: {{ max: 2, on: failure, backoff: 100ms }}\n    \
              inputs: {{ hold: {{ from: \"mount:HOLD\", at: hold }} }}\n    {more}\n"

@@ -88,20 +88,15 @@ fn log(cluster: &Cluster, target: &str) -> String {
     cluster.cli(cluster.root(), &["logs", target, "--no-follow"]).exits(0).stdout
 }
 
-/// Kills a node's agent and all its shims, as a host crash would.
-fn kill_host(cluster: &mut Cluster, node: &str) {
-    cluster.kill(node);
-    while cluster.kill_shim(node).is_some() {
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
-
 #[test]
 fn training_resumes_elsewhere_from_last_checkpoint_after_host_death() {
-    let mut cluster = Cluster::builder(BINARY).env("RUNYARD_NODE_LOST_AFTER", "5s").start();
+    let mut cluster = Cluster::builder(BINARY)
+        .env("RUNYARD_NODE_UNREACHABLE_AFTER", "5s")
+        .env("RUNYARD_NODE_LOST_AFTER", "5s")
+        .start();
     let (run, hold) = submit(&cluster, "");
     let node = wait_saved(&cluster, &run, 1, "step-5");
-    kill_host(&mut cluster, &node);
+    cluster.kill_host(&node);
     hold.release();
     let over = cluster.wait_over(&run, OVER);
     assert_eq!(over["state"], "succeeded", "{over}");
@@ -201,15 +196,15 @@ fn preempted_stage_is_told_which_output_files_it_has_lost() {
 
 #[test]
 fn training_checkpoints_before_timeout_and_resumes_on_retry() {
-    let cluster = Cluster::builder(BINARY).agents(1).start();
-    let more = "    timeout: 20s\n    retry: { max: 3, on: failure, backoff: 100ms }\n";
+    let cluster = Cluster::shared(BINARY);
+    let more = "    timeout: 12s\n    retry: { max: 3, on: failure, backoff: 100ms }\n";
     let (run, _hold) = submit(&cluster, more);
     let over = cluster.wait_over(&run, OVER);
     assert_eq!(over["state"], "succeeded", "{over}");
     let (first, second) = (&attempts(&over)[0], &attempts(&over)[1]);
     assert_eq!(first["outcome"], "failure", "{over}");
     let why = first["reason"].as_str().unwrap_or_default();
-    assert!(why.contains("before the timeout of 20s") && why.contains("exit status 9"), "{why}");
+    assert!(why.contains("before the timeout of 12s") && why.contains("exit status 9"), "{why}");
     assert_eq!(second["from"]["step"], "step-7", "{over}");
 }
 
@@ -241,8 +236,7 @@ fn rot(folder: &Path, bytes: &[u8]) -> usize {
             continue;
         }
         let held = fs_err::read(&path).unwrap_or_default();
-        let places = held.windows(bytes.len()).enumerate().filter(|(_, seen)| *seen == bytes);
-        for (at, _) in places {
+        for at in memchr::memmem::find_iter(&held, bytes) {
             let file = fs_err::OpenOptions::new().write(true).open(&path).expect("ours");
             file.file().write_all_at(b"M", at as u64).expect("written");
             rotten += 1;

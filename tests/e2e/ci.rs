@@ -21,3 +21,16 @@ mod pushes;
 mod releases;
 mod schedules;
 mod tutorial;
+
+use runyard_harness::Cluster;
+
+const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
+
+/// Starts a cluster with one agent, for a test that cannot use [`shared_cluster`].
+pub(crate) fn start_cluster() -> Cluster {
+    Cluster::builder(BINARY).agents(1).start()
+}
+
+fn shared_cluster() -> Cluster {
+    Cluster::shared(BINARY)
+}

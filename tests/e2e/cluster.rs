@@ -17,13 +17,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
-use runyard_harness::{HaCluster, exclusive_host, wait_for, write_files};
+use runyard_harness::{CliOutput, HaCluster, exclusive_host, wait_for, write_files};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
 /// The number of lines that the stage writes, one every 50 ms. It writes the last after the leader
 /// has changed.
-const LINES: usize = 240;
+const LINES: usize = 120;
 
 const PIPELINE: &str = r#"version: 1
 name: long
@@ -32,9 +32,9 @@ stages:
     run: |
       mkdir out
       i=0
-      while [ $i -lt 239 ]; do i=$((i+1)); echo "line $i of 240"; sleep 0.05; done
-      while [ ! -e hold/go ]; do sleep 0.05; done
-      echo "line 240 of 240"
+      while [ $i -lt 119 ]; do i=$((i+1)); echo "line $i of 120"; sleep 0.05; done
+      while [ ! -e hold/go ]; do sleep 0.1; done
+      echo "line 120 of 120"
       echo done > out/word
     inputs: { hold: { from: "mount:HOLD", at: hold } }
     outputs: { made: out }
@@ -47,7 +47,7 @@ name: copy
 stages:
   copy:
     run: |
-      while [ ! -e hold/go ]; do sleep 0.05; done
+      while [ ! -e hold/go ]; do sleep 0.1; done
       mkdir out
       cp data out/data
     inputs: { hold: { from: "mount:HOLD", at: hold } }
@@ -140,11 +140,17 @@ fn f12_f17_run_log_and_submissions_survive_leader_death() {
         if said.code == Some(0) && is_old && all { Ok(()) } else { Err(said.to_string()) }
     });
     // Reads fall back to stale data without `--stale`. Scripts opt out with `--stale=never`.
+    let caller = group.caller().at(group.address(last));
+    let strict = caller.cli_begun(group.root(), &["ps", "--all", "--stale=never"]);
     let said = group.cli_at(last, &["ps", "--all", "-o", "json"]).exits(0);
     assert!(said.stderr.contains("the cluster has no leader: this output may be up to"), "{said}");
     assert!(said.json()["age_ms"].as_u64().is_some_and(|ms| ms > 0), "{said}");
-    let said = group.cli_at(last, &["ps", "--all", "--stale=never"]);
-    assert!(said.code != Some(0) && said.stdout.is_empty(), "{said}");
+
+    // The strict read began earlier, so it would have fallen back by now. It waits for a leader.
+    group.begin(&next);
+    let said =
+        CliOutput::new("runyard ps --stale=never".into(), strict.wait_with_output()).exits(0);
+    assert!(!said.stderr.contains("this output may be up to"), "{said}");
 }
 
 /// Returns incompressible random bytes that no other test has uploaded.

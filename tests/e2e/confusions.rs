@@ -20,7 +20,7 @@ stages:
 
 #[test]
 fn unkept_files_are_named_once_and_the_suggested_line_keeps_them() {
-    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let cluster = Cluster::shared(BINARY);
     let folder = cluster.folder("code");
     write_files(&folder, &[("runyard.yaml", UNKEPT), (".runyardscratch", "*.tmp\n")]);
     let said = cluster.cli(&folder, &["run"]).exits(0).stderr;
@@ -38,7 +38,7 @@ fn unkept_files_are_named_once_and_the_suggested_line_keeps_them() {
 
 #[test]
 fn lineage_of_a_shared_name_is_ambiguous_only_if_both_have_the_version() {
-    let cluster = Cluster::builder(BINARY).agents(0).start();
+    let cluster = Cluster::shared(BINARY);
     let folder = cluster.folder("wine");
     write_files(&folder, &[("a", "a")]);
     cluster.cli(&folder, &["datasets", "add", "wine", "."]).exits(0);
@@ -56,7 +56,7 @@ fn repos_get_and_triggers_ls_name_the_next_scheduled_run() {
     if skip_without(&["git"]) {
         return;
     }
-    let cluster = Cluster::builder(BINARY).agents(0).start();
+    let cluster = Cluster::shared(BINARY);
     let folder = cluster.folder("ml");
     let file = "version: 2\nname: leap\ntriggers: { schedule: [{ cron: '0 3 29 2 *' }] }\n\
                 stages: { a: { run: 'true' } }\n";

@@ -51,7 +51,7 @@ fn stage_too_large_for_any_node_warns_and_is_rejected_with_strict() {
 
 #[test]
 fn escaping_or_duplicate_outputs_are_rejected_at_submit() {
-    let cluster = Cluster::builder(BINARY).agents(0).start();
+    let cluster = Cluster::shared(BINARY);
     let head = "version: 1\nname: bad\nstages:\n  a:\n    run: \"true\"\n    outputs:\n";
     for (name, outputs, line, part) in [
         ("twice", "      x: one\n      x: two\n", "7", "redefined here"),
@@ -70,7 +70,7 @@ fn escaping_or_duplicate_outputs_are_rejected_at_submit() {
 
 #[test]
 fn missing_symlink_or_pipe_output_fails_stage_and_is_named() {
-    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let cluster = Cluster::shared(BINARY);
     let one = |run: &str| {
         format!(
             "version: 1\nname: out\nstages:\n  a: {{ run: '{run}', outputs: {{ result: out }}, retry: 0 }}\n"
@@ -164,7 +164,7 @@ fn rows(from: u32, to: u32, score: impl Fn(u32) -> &'static str) -> String {
 
 #[test]
 fn a7_untestable_model_is_never_promoted_and_gate_explains_why() {
-    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let cluster = Cluster::shared(BINARY);
     let folder = repository(&cluster, "judged", JUDGED);
     let score = |id: u32| if id.is_multiple_of(10) { "0" } else { "1" };
     write_files(
@@ -202,7 +202,7 @@ fn a7_untestable_model_is_never_promoted_and_gate_explains_why() {
 
 #[test]
 fn gate_uses_and_reports_stored_champion_results_when_allowed() {
-    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let cluster = Cluster::shared(BINARY);
     let allowed = JUDGED.replace("if-none: absolute", "if-none: absolute, stored: allow");
     let folder = repository(&cluster, "judged", &allowed);
     write_files(

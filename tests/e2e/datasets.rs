@@ -77,7 +77,7 @@ fn write_noise(dir: &Path, name: &str, len: usize) -> Vec<u8> {
 #[test]
 fn versions_are_added_compared_pulled_and_removed() {
     let hub = MockHub::start();
-    let cluster = Cluster::builder(BINARY).agents(0).start();
+    let cluster = Cluster::shared(BINARY);
     let variables = vec![("HF_ENDPOINT".into(), hub.endpoint()), ("HF_TOKEN".into(), TOKEN.into())];
     let (user, data) = (DataUser { cluster: &cluster, variables }, cluster.folder("data"));
     write_files(
@@ -193,7 +193,7 @@ fn versions_are_added_compared_pulled_and_removed() {
 
 #[test]
 fn diff_ranks_an_appended_shard_together_with_the_unchanged_files() {
-    let cluster = Cluster::builder(BINARY).agents(0).start();
+    let cluster = Cluster::shared(BINARY);
     let user = DataUser { cluster: &cluster, variables: Vec::new() };
     let shard = |price: &str| format!("price,shop\n{}", format!("{price},a\n").repeat(200));
     let shards = cluster.folder("shards");
@@ -259,7 +259,7 @@ fn data_that_changes_or_does_not_fit_leaves_no_version() {
 
 #[test]
 fn appends_keep_each_others_files_and_dropped_files_are_counted() {
-    let cluster = Cluster::builder(BINARY).agents(0).start();
+    let cluster = Cluster::shared(BINARY);
     let user = DataUser { cluster: &cluster, variables: Vec::new() };
     write_files(&cluster.folder("all"), &[("cats/1", "a"), ("cats/2", "b"), ("dogs/1", "c")]);
     assert_eq!(user.json("datasets add pets all --append")["added_files"], 3);

@@ -67,11 +67,12 @@ fn demo_without_git_submits_its_runs() {
     let programs = folder("demo-path-");
     // An environment links to the path of its interpreter. That must not be in this directory,
     // which a stage's private `/tmp` may hide.
-    let python = Command::new("python3").args(["-c", "import sys; print(sys.executable)"]).output();
-    let Ok(python) = python else { return skip("python3 is not installed") };
-    let python = String::from_utf8_lossy(&python.stdout);
+    let python = runyard_testkit::python3();
+    if !python.is_absolute() {
+        return skip("python3 is not installed");
+    }
     let wrapper = programs.path().join("python3");
-    std::fs::write(&wrapper, format!("#!/bin/sh\nexec '{}' \"$@\"\n", python.trim()))
+    std::fs::write(&wrapper, format!("#!/bin/sh\nexec '{}' \"$@\"\n", python.display()))
         .expect("written");
     std::fs::set_permissions(&wrapper, PermissionsExt::from_mode(0o755)).expect("made executable");
     let path = std::env::var_os("PATH").unwrap_or_default();

@@ -6,7 +6,11 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
-use runyard_harness::{COORDINATOR, Cluster, SeededRng, exclusive_host, skip, wait_for};
+use runyard_harness::{
+    COORDINATOR, Cluster, SeededRng, exclusive_host, scaled_timeout, skip, wait_for,
+};
+
+use crate::random_pause::random_pause;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(300);
@@ -14,7 +18,7 @@ const OVER: Duration = Duration::from_secs(300);
 /// Requests a prediction and returns the raw HTTP response.
 fn predict(gateway: SocketAddr, body: &str) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(gateway)?;
-    stream.set_read_timeout(Some(Duration::from_secs(60)))?;
+    stream.set_read_timeout(Some(scaled_timeout(Duration::from_secs(60))))?;
     write!(
         stream,
         "POST /digits/predict HTTP/1.1\r\nhost: {gateway}\r\ncontent-type: application/json\r\n\
@@ -60,12 +64,12 @@ fn digits_example_is_served_after_every_component_is_killed() {
         began => began.expect("the sweep runs"),
     }
     // The sweep takes several seconds even on a fast host. A live shim may be slow to respond.
-    std::thread::sleep(Duration::from_millis(dice.between(0, 1_500)));
+    random_pause(&mut dice, 0..1_500);
     wait_for("a shim to kill", OVER, || cluster.kill_shim("node-1").ok_or("none answers".into()));
     for victim in [COORDINATOR, "node-1", COORDINATOR] {
-        std::thread::sleep(Duration::from_millis(dice.between(100, 2_000)));
+        random_pause(&mut dice, 100..2_000);
         cluster.kill(victim);
-        std::thread::sleep(Duration::from_millis(dice.between(0, 1_000)));
+        random_pause(&mut dice, 0..1_000);
         cluster.start(victim);
     }
     let over = cluster.wait_over(&run, OVER);

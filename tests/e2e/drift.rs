@@ -33,7 +33,7 @@ stages:
     deploy:
       name: shop
       model: shop@champion
-      run: exec python3 -m http.server "$PORT" --bind "$HOST"
+      run: exec python3 -S -m http.server "$PORT" --bind "$HOST"
       ready: { path: /, within: 60s }
 "#;
 

@@ -38,7 +38,7 @@ fn tracked_files_and_links_reach_stages_and_tails_show_a_bar_once() {
     if runyard_testkit::skip_without(&["git"]) {
         return;
     }
-    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let cluster = Cluster::shared(BINARY);
     let folder = cluster.folder("files");
     let files = [("runyard.yaml", PIPELINE), ("layout.sh", LAYOUT), ("tuned.json", "tracked\n")];
     write_files(&folder, &files);

@@ -59,8 +59,6 @@ fn log(cluster: &Cluster, target: &str) -> String {
 /// Waits until an attempt has saved a checkpoint, and returns the node of its first worker.
 fn wait_for_checkpoint(cluster: &Cluster, run: &str, number: usize) -> String {
     wait_for(&format!("attempt {number} of {run} to save a checkpoint"), OVER, || {
-        // Frequent polling would take the CPU from the training.
-        std::thread::sleep(Duration::from_secs(1));
         let now = cluster.run(run)?;
         let is_over = matches!(now["state"].as_str(), Some("failed" | "error" | "succeeded"));
         assert!(!is_over, "{now}\n{}", log(cluster, run));
@@ -81,10 +79,7 @@ fn drain_then_kill(cluster: &mut Cluster, run: &str) -> [String; 3] {
     cluster.cli(cluster.root(), &["nodes", "uncordon", &node]).exits(0);
 
     let node = wait_for_checkpoint(cluster, run, 2);
-    cluster.kill(&node);
-    while cluster.kill_shim(&node).is_some() {
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    cluster.kill_host(&node);
     cluster.start(&node);
 
     let over = cluster.wait_over(run, OVER);

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use runyard_harness::{Cluster, scaled_timeout, write_files};
+use runyard_harness::{Cluster, scaled_timeout, wait_for, write_files};
 use serde_json::Value;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
@@ -124,16 +124,27 @@ stages:
     nodes: 2
     run: |
       trap '' TERM
-      [ "$NODE_RANK" = 0 ] && { sleep 1; echo "failed $(date +%s%3N)"; exit 1; }
+      if [ "$NODE_RANK" = 0 ]; then
+        while [ ! -e hold/go ]; do sleep 0.1; done
+        echo "failed $(date +%s%3N)"; exit 1
+      fi
       while :; do echo "alive $(date +%s%3N)"; sleep 0.1; done
+    inputs: { hold: { from: "mount:HOLD", at: hold } }
 "#;
 
 #[test]
 fn f43_failed_gang_workers_ignoring_sigterm_are_killed_within_seconds() {
     let cluster = Cluster::builder(BINARY).start();
     let folder = cluster.folder("deaf");
-    write_files(&folder, &[("runyard.yaml", DEAF)]);
-    let over = run(&cluster, &folder);
+    write_files(&folder, &[("runyard.yaml", &cluster.hold().named_in(DEAF))]);
+    cluster.cli(&folder, &["run", "-d"]).exits(0);
+    wait_for("the second worker to ignore SIGTERM", OVER, || {
+        let log = cluster.cli(&folder, &["logs", "deaf-1", "--no-follow"]).stdout;
+        if log.contains("alive") { Ok(()) } else { Err(log) }
+    });
+
+    cluster.hold().release();
+    let over = cluster.wait_over("deaf-1", OVER);
     let said = log(&cluster, &over);
     let last = |word: &str| {
         let times = said.split(word).skip(1).filter_map(|rest| rest.split_whitespace().next());

@@ -48,7 +48,7 @@ fn assert_has(text: &str, parts: &[&str]) {
 
 #[test]
 fn rejected_model_shows_its_checks_and_the_examples_and_slices_that_changed() {
-    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let cluster = Cluster::shared(BINARY);
     let folder = cluster.folder("pets");
     let cli = |args: &[&str], exit| cluster.cli(&folder, args).exits(exit);
     let run = |wrong, exit| {

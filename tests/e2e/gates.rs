@@ -46,9 +46,12 @@ struct Project {
 }
 
 impl Project {
-    /// Starts a cluster. `rest` continues the `eval` stage, and `script` is its command.
+    /// Uses the shared cluster. `rest` continues the `eval` stage, and `script` is its command.
     fn new(rest: &str, script: &str) -> Self {
-        let cluster = Cluster::builder(BINARY).agents(1).start();
+        Self::on(Cluster::shared(BINARY), rest, script)
+    }
+
+    fn on(cluster: Cluster, rest: &str, script: &str) -> Self {
         let folder = cluster.folder("churn");
         write_files(&folder, &[("runyard.yaml", &format!("{TRAIN}{rest}")), ("eval.sh", script)]);
         Self { cluster, folder }

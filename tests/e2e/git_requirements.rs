@@ -22,7 +22,7 @@ stages:
     inputs: { hold: { from: "mount:HOLD", at: hold } }
     run: |
       python -c 'import lib; print("first has", lib.VALUE)'
-      while [ ! -e hold/go ]; do sleep 0.05; done
+      while [ ! -e hold/go ]; do sleep 0.1; done
   second:
     needs: [first]
     secrets: [LIBRARY]

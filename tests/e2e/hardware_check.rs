@@ -45,7 +45,7 @@ impl Machine {
         let script =
             Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/hardware-check/check.py");
         let timeout = scaled_timeout(Duration::from_secs(180)).as_secs().to_string();
-        let mut command = self.podman.told(Command::new("python3"));
+        let mut command = self.podman.told(Command::new(runyard_testkit::python3()));
         command.arg("-B").arg(script).args(["--runyard", BINARY, "--timeout", &timeout]);
         command.args(flags).env("TMPDIR", self.path("tmp"));
         command.env("RUNYARD_CONTAINER_ENGINE", "podman");

@@ -163,7 +163,11 @@ fn missing_or_unsupported_launcher_is_reported_with_a_remedy() {
 fn mpi_handover_refuses_messages_of_another_gang() {
     let modules = Path::new(env!("CARGO_MANIFEST_DIR")).join("../agent/daemon/src/worker/launcher");
     let script = ["-Bc", include_str!("launchers/handover.py")];
-    let output = Command::new("python3").args(script).current_dir(modules).output().unwrap();
+    let output = Command::new(runyard_testkit::python3())
+        .args(script)
+        .current_dir(modules)
+        .output()
+        .unwrap();
     assert_eq!(output.stdout, b"accepted\naccepted\nrefused\nrefused\n", "{output:?}");
 }
 

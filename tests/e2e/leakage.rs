@@ -24,7 +24,7 @@ stages:
 
 #[test]
 fn copied_test_set_is_a_warning_and_shared_rows_stop_the_stage() {
-    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let cluster = Cluster::shared(BINARY);
     let (data, code) = (cluster.folder("data"), cluster.folder("code"));
     let training_rows = "text\nMy card is lost\nTop up\n";
     write_files(&data, &[("train/a.csv", training_rows), ("test/a.csv", "text\nnew\ntop-up?\n")]);

@@ -39,7 +39,7 @@ stages:
     deploy:
       name: shop
       model: tuned@1
-      run: exec python3 -m http.server --bind "$HOST" "$PORT" --directory "$RUNYARD_MODEL"
+      run: exec python3 -S -m http.server --bind "$HOST" "$PORT" --directory "$RUNYARD_MODEL"
       ready: { path: /weights, within: 1m }
 "#;
 

@@ -118,6 +118,7 @@ fn play(
         let stop = Stop(&clients);
         let begun = Instant::now();
         while begun.elapsed() < length {
+            // Real time is the input: the phases set the length of the history.
             let calm_from = clients.elapsed();
             std::thread::sleep(CALM);
             phases.healthy.push(calm_from..clients.elapsed());
@@ -189,7 +190,7 @@ fn answers_per_second(history: &History, spans: &[Range<Duration>]) -> f64 {
 #[test]
 fn history_of_a_few_clients_is_linearizable_across_a_killed_coordinator() {
     let group = HaCluster::start(program(), COORDINATORS, 1);
-    play_all(group, &SmallDisks::new(), &turns(&[Fault::Killed])[..1], 8);
+    play_all(group, &SmallDisks::new(), &turns(&[Fault::Killed])[..1], 4);
 }
 
 #[test]

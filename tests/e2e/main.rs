@@ -53,6 +53,7 @@ mod placement;
 mod power_loss;
 mod python;
 mod queue;
+mod random_pause;
 mod remote_inputs;
 mod rollouts;
 mod secrets;
@@ -69,6 +70,8 @@ mod tracking;
 mod tuning_example;
 mod upgrade;
 mod web_ui;
+
+runyard_testkit::kill_descendants_on_exit!();
 
 /// Returns cargo's directory for test data that is kept between runs.
 ///

@@ -14,7 +14,7 @@ fn run_script(class: &str) {
     let folder = cluster.folder("project");
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
 
-    let mut python = Command::new("python3");
+    let mut python = Command::new(runyard_testkit::python3());
     for (name, value) in cluster.command(&folder, &[]).get_envs() {
         match value {
             Some(value) => python.env(name, value),

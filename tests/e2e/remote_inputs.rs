@@ -268,7 +268,7 @@ fn in_place_version_whose_data_has_changed_is_an_error_that_names_the_object() {
 fn two_stores_are_read_with_their_own_secrets_and_only_new_objects_are_downloaded() {
     let (Some(usual), Some(lab)) = (S3Server::minio(), S3Server::minio()) else { return };
     let (usual_proxy, lab_proxy) = (FaultProxy::start(&usual, 1), FaultProxy::start(&lab, 1));
-    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let cluster = Cluster::shared(BINARY);
     set_s3_secrets(&cluster, &usual_proxy);
     usual.put("rows/a.csv", "usual");
     for (key, content) in [("rows/a.csv", "a"), ("rows/b.csv", "b"), ("rows/c.csv", "c")] {
@@ -313,7 +313,7 @@ fn retry_of_a_fetch_keeps_the_files_that_had_arrived() {
 fn cli_adds_a_changed_prefix_without_downloading_its_unchanged_objects() {
     let Some(s3) = S3Server::minio() else { return };
     let proxy = FaultProxy::start(&s3, 1);
-    let cluster = Cluster::builder(BINARY).agents(0).start();
+    let cluster = Cluster::shared(BINARY);
     let add = |source: &str| {
         let mut add = cluster.command(cluster.root(), &["datasets", "add", "rows", source]);
         let added = add.envs(proxy.variables()).output().expect("it starts");
@@ -344,7 +344,7 @@ fn cli_adds_a_changed_prefix_without_downloading_its_unchanged_objects() {
 #[test]
 fn cli_reads_a_bucket_with_a_saved_profile() {
     let Some(s3) = S3Server::minio() else { return };
-    let cluster = Cluster::builder(BINARY).agents(0).start();
+    let cluster = Cluster::shared(BINARY);
     s3.put("rows/a.csv", "n\n1\n");
     let settings = s3.variables().into_iter().map(|(name, value)| {
         let name = name.to_lowercase().replace("aws_region", "region");
@@ -365,7 +365,7 @@ fn cli_reads_a_bucket_with_a_saved_profile() {
 fn drift_compares_an_s3_input_with_the_objects_on_which_the_champion_was_trained() {
     let Some(s3) = S3Server::minio() else { return };
     let proxy = FaultProxy::start(&s3, 1);
-    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let cluster = Cluster::shared(BINARY);
     set_s3_secrets(&cluster, &proxy);
     let stages = r#"
   train:

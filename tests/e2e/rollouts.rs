@@ -19,7 +19,7 @@ const SERVED: &str = r#"  serve:
     deploy:
       name: shop
       model: shop@champion
-      run: echo "version $RUNYARD_MODEL_VERSION begins"; test "${RUNYARD_TASK%/*}" != shop@2 && exec python3 -u -m http.server --bind "$HOST" "$PORT" --directory "$RUNYARD_MODEL"
+      run: echo "version $RUNYARD_MODEL_VERSION begins"; test "${RUNYARD_TASK%/*}" != shop@2 && exec python3 -S -u -m http.server --bind "$HOST" "$PORT" --directory "$RUNYARD_MODEL"
       ready: { path: /kind, within: 1m }
       drain: 1s
 "#;

@@ -51,7 +51,7 @@ stages:
   wait:
     secrets: HF_TOKEN
     needs: tell
-    run: while [ ! -e hold/go ]; do sleep 0.05; done
+    run: while [ ! -e hold/go ]; do sleep 0.1; done
     inputs: { hold: { from: "mount:HOLD", at: hold } }
 "#;
 
@@ -145,7 +145,7 @@ fn holders(folder: &Path, texts: &[String]) -> Vec<String> {
         } else if kind.is_file() {
             // Ignore a file that has disappeared in the meantime; the search continues elsewhere.
             let bytes = fs_err::read(&path).unwrap_or_default();
-            let has = |text: &String| bytes.windows(text.len()).any(|part| part == text.as_bytes());
+            let has = |text: &String| memchr::memmem::find(&bytes, text.as_bytes()).is_some();
             found.extend(texts.iter().any(has).then(|| path.display().to_string()));
         }
     }
@@ -251,7 +251,7 @@ secrets: KEY
 defaults: { cache: false }
 stages:
   a:
-    run: while [ ! -e hold/go ]; do sleep 0.05; done
+    run: while [ ! -e hold/go ]; do sleep 0.1; done
     inputs: { hold: { from: "mount:HOLD", at: hold } }
   b: { run: 'test -n "$KEY"', secrets: KEY, needs: a }
 "#;
@@ -417,7 +417,7 @@ fn a39_a_submission_beyond_the_quota_is_refused_before_anything_is_sent() {
 
 #[test]
 fn node_certificate_is_renewed_on_demand_without_interrupting_work() {
-    const HELD: &str = "version: 1\nname: held\nstages:\n  a:\n    run: while [ ! -e hold/go ]; do sleep 0.05; done\n    inputs: { hold: { from: \"mount:HOLD\", at: hold } }\n";
+    const HELD: &str = "version: 1\nname: held\nstages:\n  a:\n    run: while [ ! -e hold/go ]; do sleep 0.1; done\n    inputs: { hold: { from: \"mount:HOLD\", at: hold } }\n";
     let cluster = Cluster::builder(BINARY).agents(2).start();
     let folder = cluster.folder("held");
     write_files(&folder, &[("runyard.yaml", &cluster.hold().named_in(HELD))]);
@@ -458,7 +458,7 @@ stages:
       model: shop@1
       run: |
         echo "plain $KEY, digest $(printf %s "$KEY" | sha256sum | cut -d' ' -f1)"
-        exec python3 -u -m http.server --bind "$HOST" "$PORT" --directory "$RUNYARD_MODEL"
+        exec python3 -S -u -m http.server --bind "$HOST" "$PORT" --directory "$RUNYARD_MODEL"
       ready: { path: /rows.csv, within: 2m }
       drain: 1s
 "#;

@@ -1,12 +1,11 @@
 //! Tests that the tasks on a node share one copy of a large input, and that it must fit on the node.
 
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use runyard_harness::{
-    Cluster, ClusterBuilder, SeededRng, skip, wait_for, with_disks, write_files,
-};
+use runyard_harness::{Cluster, ClusterBuilder, skip, wait_for, with_disks, write_files};
 
 use crate::containers::docker::Docker;
 use crate::containers::images::Registry;
@@ -44,15 +43,16 @@ stages:
 
 /// Starts a cluster of one node, which has the dataset `rows`.
 fn start(builder: ClusterBuilder) -> Cluster {
-    let cluster = builder.agents(1).start();
+    let cluster = builder.agents(1).env("RUNYARD_NODE_UNREACHABLE_AFTER", "5s").start();
     let rows = cluster.folder("rows");
     write_files(&rows, &[("tool", "#!/bin/sh\n"), ("part/empty", "")]);
     let executable = std::os::unix::fs::PermissionsExt::from_mode(0o755);
     fs_err::set_permissions(rows.join("tool"), executable).expect("changed");
-    let mut rng = SeededRng::of(1);
+    let mut random = fs_err::File::open("/dev/urandom").expect("it is there");
+    let mut noise = vec![0; FILE_BYTES];
     for name in FILES {
-        let words = (0..FILE_BYTES / 8).flat_map(|_| rng.between(0, u64::MAX >> 1).to_le_bytes());
-        fs_err::write(rows.join(name), Vec::from_iter(words)).expect("written");
+        random.read_exact(&mut noise).expect("read");
+        fs_err::write(rows.join(name), &noise).expect("written");
     }
     cluster.cli(cluster.root(), &["datasets", "add", "rows", "rows"]).exits(0);
     cluster

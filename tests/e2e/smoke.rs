@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use runyard_harness::{COORDINATOR, Cluster, SeededRng, StageBarrier, wait_for, write_files};
 
+use crate::random_pause::random_pause;
+
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
 /// The number of lines that the slow stage writes, one every 40 ms.
@@ -35,7 +37,7 @@ fn repository(cluster: &Cluster) -> PathBuf {
 
 /// Like `repository`, but the first stage does not finish until the test releases it.
 fn held(cluster: &Cluster) -> (PathBuf, StageBarrier) {
-    let waits = "      while [ ! -e hold/go ]; do sleep 0.05; done\n      echo made > out/word\n    \
+    let waits = "      while [ ! -e hold/go ]; do sleep 0.1; done\n      echo made > out/word\n    \
                  inputs: { hold: { from: \"mount:HOLD\", at: hold } }\n";
     let pipeline = PIPELINE.replace("      echo made > out/word\n", waits);
     assert_ne!(pipeline, PIPELINE);
@@ -118,9 +120,9 @@ fn f24_f1_a_run_survives_kills_of_the_coordinator_and_of_its_agent() {
         if number == 2 {
             hold.release();
         }
-        std::thread::sleep(Duration::from_millis(dice.between(50, 400)));
+        random_pause(&mut dice, 50..400);
         cluster.kill(victim);
-        std::thread::sleep(Duration::from_millis(dice.between(0, 300)));
+        random_pause(&mut dice, 0..300);
         cluster.start(victim);
     }
     let over = cluster.wait_over(&run, OVER);
@@ -138,7 +140,7 @@ fn f25_killed_shim_is_an_infrastructure_error_and_is_retried() {
     let (folder, hold) = held(&cluster);
     let run = submit(&cluster, &folder);
     wait_running(&cluster, &run);
-    std::thread::sleep(Duration::from_millis(dice.between(0, 1_000)));
+    random_pause(&mut dice, 0..1_000);
     // A running stage has a live shim, but the shim may be slow to respond.
     wait_for("a shim to kill", OVER, || cluster.kill_shim("node-1").ok_or("none answers".into()));
     hold.release();
@@ -161,7 +163,7 @@ fn run_succeeds_after_whole_cluster_is_killed_and_restarted() {
     let mut cluster = Cluster::builder(BINARY).agents(1).start();
     let folder = repository(&cluster);
     let run = submit(&cluster, &folder);
-    std::thread::sleep(Duration::from_millis(dice.between(0, 1_500)));
+    random_pause(&mut dice, 0..1_500);
     cluster.kill("node-1");
     cluster.kill(COORDINATOR);
     cluster.start(COORDINATOR);
@@ -173,7 +175,7 @@ fn run_succeeds_after_whole_cluster_is_killed_and_restarted() {
 
 #[test]
 fn logs_without_follow_stop_at_the_current_end() {
-    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let cluster = Cluster::shared(BINARY);
     let folder = cluster.folder("busy");
     // The stage never pauses for as long as a reader's poll interval.
     let busy = "version: 1\nname: busy\nstages:\n  a: { run: \"while true; do date; sleep 0.02; done\" }\n";
@@ -198,9 +200,9 @@ fn run_follower_resumes_after_coordinator_restart() {
     wait_for("the run to be there", OVER, || cluster.run("thin-1"));
     wait_running(&cluster, "thin-1");
     for _ in 0..2 {
-        std::thread::sleep(Duration::from_millis(dice.between(50, 500)));
+        random_pause(&mut dice, 50..500);
         cluster.kill(COORDINATOR);
-        std::thread::sleep(Duration::from_millis(dice.between(0, 500)));
+        random_pause(&mut dice, 0..500);
         cluster.start(COORDINATOR);
     }
     hold.release();

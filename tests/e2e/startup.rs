@@ -130,7 +130,7 @@ fn a_second_dev_on_a_directory_is_refused() {
 /// nothing that can inject a bug.
 #[test]
 fn a43_binary_contains_no_bug_injection_symbols() {
-    let Ok(listed) = Command::new("nm").arg(BINARY).output() else {
+    let Ok(listed) = Command::new("nm").args(["--no-sort", BINARY]).output() else {
         return skip("no nm (Debian's `binutils`)");
     };
     let symbols = String::from_utf8_lossy(&listed.stdout);

@@ -137,7 +137,8 @@ fn holds(path: &Path, seed: u8) -> bool {
         Ok(entries) => entries.flatten().any(|entry| holds(&entry.path(), seed)),
         Err(_) => {
             path.is_file()
-                && fs_err::read(path).is_ok_and(|bytes| bytes.windows(64).any(|it| it == needle))
+                && fs_err::read(path)
+                    .is_ok_and(|bytes| memchr::memmem::find(&bytes, needle).is_some())
         }
     }
 }

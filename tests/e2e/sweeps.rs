@@ -73,7 +73,7 @@ stages:
 
 #[test]
 fn sweep_ranks_its_trials_feeds_later_stages_and_is_reused() {
-    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let cluster = Cluster::shared(BINARY);
     let cli = |args: &[&str]| cluster.cli(cluster.root(), args).exits(0);
 
     // Failed trials change neither the run's state nor its exit status.

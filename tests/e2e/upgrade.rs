@@ -16,7 +16,7 @@ const LONG: &str = r#"version: 1
 name: long
 stages:
   work:
-    run: while [ ! -e hold/go ]; do sleep 0.05; done
+    run: while [ ! -e hold/go ]; do sleep 0.1; done
     inputs: { hold: { from: "mount:HOLD", at: hold } }
 "#;
 const SHORT: &str =

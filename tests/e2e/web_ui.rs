@@ -55,6 +55,11 @@ impl WebUi {
     fn start(cluster: &Cluster) -> Option<Self> {
         let mut browser = Browser::start().map_err(skip).ok()?;
         browser.resize(1440, 1000);
+        // Without a GPU, a spinner takes CPU time for as long as a test waits.
+        let media =
+            json!({ "features": [{ "name": "prefers-reduced-motion", "value": "reduce" }] });
+        browser.call("Emulation.setEmulatedMedia", media).expect("animations are off");
+
         let origin = format!("https://{}", cluster.address());
         browser.visit(&format!("{origin}/"));
         browser.wait_for_element("#token");

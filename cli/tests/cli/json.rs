@@ -94,7 +94,6 @@ fn repository(cluster: &Cluster) -> PathBuf {
 fn each_command_prints_one_json_document_with_api_version() {
     let mut cluster = Cluster::builder(BINARY).agents(1).gateway().start();
     let folder = repository(&cluster);
-    cluster.wait_nodes("ready", 1);
     let good = cluster.cli(&folder, &["run", "--wait", "-o", "json"]);
     let run =
         good.json()["run"]["name"].as_str().or(good.json()["name"].as_str()).map(str::to_owned);
@@ -105,10 +104,6 @@ fn each_command_prints_one_json_document_with_api_version() {
     let slow = cluster.cli(&folder, &["run", "-f", "slow.yaml", "-d"]).exits(0);
     let slow = slow.stdout.trim().to_owned();
     cluster.wait_over(&failed, OVER);
-    wait_for("a node's name", OVER, || {
-        let nodes = cluster.cli(&folder, &["nodes", "ls", "-q"]);
-        if nodes.stdout.trim().is_empty() { Err(nodes.to_string()) } else { Ok(()) }
-    });
     let node = cluster.cli(&folder, &["nodes", "ls", "-q"]).stdout.trim().to_owned();
     let ca = cluster.root().join("ca.pem").display().to_string();
     let ca = match std::path::Path::new(&ca).exists() {

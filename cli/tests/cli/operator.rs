@@ -4,7 +4,7 @@
 use std::io::{BufRead as _, BufReader};
 use std::time::Duration;
 
-use runyard_harness::{Cluster, wait_for, write_files};
+use runyard_harness::{Cluster, scaled_timeout, wait_for, write_files};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -16,8 +16,11 @@ const PIPELINE: &str = "version: 1\nname: two\ndefaults: { resources: { cpu: 0.1
 
 #[test]
 fn agent_log_and_host_state_are_available_remotely() {
-    let mut cluster = Cluster::builder(BINARY).agents(2).gpus(1).start();
-    cluster.wait_nodes("ready", 2);
+    let mut cluster = Cluster::builder(BINARY)
+        .agents(2)
+        .gpus(1)
+        .env("RUNYARD_NODE_UNREACHABLE_AFTER", "5s")
+        .start();
     let folder = cluster.folder("repository");
     write_files(&folder, &[("runyard.yaml", PIPELINE)]);
     let run = cluster.cli(&folder, &["run", "--wait-for", "running"]).exits(0).stdout;
@@ -77,7 +80,6 @@ fn agent_log_and_host_state_are_available_remotely() {
 fn run_wait_for_returns_on_state_or_timeout() {
     // One GPU per run, because the long stages never release theirs.
     let cluster = Cluster::builder(BINARY).agents(1).gpus(4).start();
-    cluster.wait_nodes("ready", 1);
     let folder = cluster.folder("repository");
     let fails = PIPELINE.replace("sleep 600", "exit 3");
     write_files(&folder, &[("runyard.yaml", PIPELINE), ("fails.yaml", &fails)]);
@@ -103,7 +105,6 @@ fn run_wait_for_returns_on_state_or_timeout() {
 #[test]
 fn irreversible_commands_prompt_only_on_a_terminal() {
     let mut cluster = Cluster::builder(BINARY).agents(2).start();
-    cluster.wait_nodes("ready", 2);
     let root = cluster.root().to_owned();
     let eve = ["user", "set", "eve", "--role", "viewer", "--all-projects"];
     cluster.cli(&root, &eve).exits(0);
@@ -135,7 +136,6 @@ fn irreversible_commands_prompt_only_on_a_terminal() {
 #[test]
 fn the_logs_of_tasks_that_run_at_once_are_followed_at_once() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
-    cluster.wait_nodes("ready", 1);
     let folder = cluster.folder("repository");
     let both = "version: 1\nname: both\ndefaults: { resources: { cpu: 0.1 } }\nstages:\n  t:\n    \
                 run: echo here; sleep 600\n    matrix: { axes: { n: [0, 1] } }\n";
@@ -148,7 +148,9 @@ fn the_logs_of_tasks_that_run_at_once_are_followed_at_once() {
         lines.map_while(Result::ok).for_each(|line| drop(send.send(line)));
     });
     let mut seen: Vec<String> = (0..2)
-        .map(|_| told.recv_timeout(PATIENCE).expect("a line of each, though none ends"))
+        .map(|_| {
+            told.recv_timeout(scaled_timeout(PATIENCE)).expect("a line of each, though none ends")
+        })
         .collect();
     seen.sort();
     assert_eq!(seen, ["t[0] │ here", "t[1] │ here"]);

@@ -40,7 +40,11 @@ impl Place {
 
     fn run(&self, arguments: &[&str]) -> Output {
         let mut command = Command::new("timeout");
-        command.arg("120");
+        command.arg(
+            runyard_testkit::scaled_timeout(std::time::Duration::from_secs(60))
+                .as_secs()
+                .to_string(),
+        );
         if is_root() {
             let id = NOBODY.to_string();
             command.args(["setpriv", "--reuid", &id, "--regid", &id, "--clear-groups", "--"]);

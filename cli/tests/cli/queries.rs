@@ -120,9 +120,9 @@ fn text(value: &Value, field: &str) -> String {
 
 #[test]
 fn why_explains_failed_task_and_task_on_unreachable_node() {
-    let mut cluster = Cluster::builder(BINARY).agents(1).start();
+    let mut cluster =
+        Cluster::builder(BINARY).agents(1).env("RUNYARD_NODE_UNREACHABLE_AFTER", "5s").start();
     let folder = repository(&cluster, &[("fails.yaml", FAILS), ("slow.yaml", SLOW)]);
-    cluster.wait_nodes("ready", 1);
 
     let failed = submit(&cluster, &folder, "fails.yaml");
     cluster.wait_over(&failed, PATIENCE);
@@ -190,7 +190,6 @@ const SERVES: &str = include_str!("../tiny.yaml");
 fn logs_of_running_replica_are_printed_without_blocking() {
     let mut cluster = Cluster::builder(BINARY).agents(1).gateway().start();
     let folder = repository(&cluster, &[("runyard.yaml", SERVES)]);
-    cluster.wait_nodes("ready", 1);
     let run = submit(&cluster, &folder, "runyard.yaml");
     assert_eq!(cluster.wait_over(&run, PATIENCE)["state"], "succeeded");
     let printed = |flags: &[&str]| -> CliOutput {
@@ -224,7 +223,6 @@ fn deployment_follows_alias_and_skips_unchanged_version() {
     let mut cluster = Cluster::builder(BINARY).agents(1).gateway().start();
     let other = SERVES.replace("weights", "other weights");
     let folder = repository(&cluster, &[("runyard.yaml", SERVES), ("other.yaml", other.as_str())]);
-    cluster.wait_nodes("ready", 1);
     let run = |file: &str| {
         let run = submit(&cluster, &folder, file);
         let over = cluster.wait_over(&run, PATIENCE);
@@ -281,7 +279,6 @@ fn f25_nothing_is_left_of_a_worker_whose_shim_was_killed() {
     let mut cluster = Cluster::builder(BINARY).agents(1).start();
     let slow = SLOW.replace("lost-after: 10m", "retry: { max: 0 }");
     let folder = repository(&cluster, &[("slow.yaml", slow.as_str())]);
-    cluster.wait_nodes("ready", 1);
     let run = submit(&cluster, &folder, "slow.yaml");
     wait_task(&cluster, &run, "running");
     // Live shims are found from directories that change concurrently, so retry if none is found.

@@ -29,7 +29,7 @@ stages:
 
 #[test]
 fn fixed_code_continues_from_the_checkpoint_with_its_curve_lineage_and_cache_key() {
-    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let cluster = Cluster::shared(BINARY);
     let folder = cluster.folder("count");
     let cli = |args: &str| cluster.cli(&folder, &args.split(' ').collect::<Vec<_>>());
     let set_bug = |bug: &str| write_files(&folder, &[("count.sh", &COUNT.replace("BUG", bug))]);

@@ -3,7 +3,8 @@
 use runyard_harness::{skip_without, wait_for, write_files};
 use runyard_test_forge::{MockKind, WebhookReceiver};
 
-use super::mock_forge::{FILE, MAIN, Repository, TIMEOUT, TOKEN, assert_contains, start_cluster};
+use super::mock_forge::{FILE, MAIN, Repository, TIMEOUT, TOKEN, assert_contains};
+use super::start_cluster;
 
 const PIPELINE: &str = r#"version: 2
 name: tune

@@ -3,7 +3,8 @@
 use runyard_harness::skip_without;
 use runyard_test_forge::{MockKind, MockPullRequest};
 
-use super::mock_forge::{FILE, MAIN, Repository, assert_contains, start_cluster};
+use super::mock_forge::{FILE, MAIN, Repository, assert_contains};
+use super::shared_cluster;
 
 const PIPELINE: &str = "version: 2
 name: fair
@@ -39,7 +40,7 @@ fn weakened_test_waits_for_an_operator_and_a_merged_one_is_not_blamed_on_later_p
     if skip_without(&["git"]) {
         return;
     }
-    let cluster = start_cluster();
+    let cluster = shared_cluster();
     let [whole, half, more] = [200, 100, 110].map(evaluation);
     let files = [(FILE, PIPELINE), ("eval.sh", &whole), ("skill.txt", "160")];
     let repository = Repository::connect(&cluster, MockKind::GitHub, "fair", &files);

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use runyard_harness::{Cluster, skip_without, wait_for, write_files};
 
-use super::git_repo::{GitRepo, ended, runs, start_cluster, task};
+use super::git_repo::{GitRepo, ended, runs, task};
+use super::shared_cluster;
 
 const PIPELINE: &str = r#"version: 2
 name: tune
@@ -28,7 +29,7 @@ fn moved_alias_runs_the_default_branch_or_says_why_not() {
     if skip_without(&["git"]) {
         return;
     }
-    let cluster = start_cluster();
+    let cluster = shared_cluster();
     let repo = GitRepo::new(&cluster, "tune");
     repo.commit("first", &[("runyard.yaml", PIPELINE)]);
     repo.push("main");

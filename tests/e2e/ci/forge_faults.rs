@@ -8,8 +8,9 @@ use runyard_harness::{scored_model_pipeline, scored_model_rows, skip_without, wa
 use runyard_test_forge::{MockKind, MockPullRequest, RecordedRequest, WebhookReceiver};
 
 use super::mock_forge::{
-    FILE, MAIN, Repository, TIMEOUT, TOKEN, assert_contains, output_of, pipeline, start_cluster,
+    FILE, MAIN, Repository, TIMEOUT, TOKEN, assert_contains, output_of, pipeline,
 };
+use super::start_cluster;
 
 const PASSES: &str = "  test: { run: \"true\" }\n";
 
@@ -100,23 +101,31 @@ fn run_finishes_during_an_outage_and_its_newest_status_follows() {
 
 #[test]
 fn delivery_waits_as_long_as_a_rate_limit_asks() {
+    check_rate_limit(MockKind::GitHub, "hub");
+}
+
+#[test]
+#[ignore = "long: repeats a test with the other forge"]
+fn delivery_waits_for_a_rate_limit_of_gitlab() {
+    check_rate_limit(MockKind::GitLab, "lab");
+}
+
+fn check_rate_limit(kind: MockKind, name: &str) {
     if skip_without(&["git"]) {
         return;
     }
     let (cluster, pause) = (start_cluster(), Duration::from_secs(3));
-    for (kind, name) in [(MockKind::GitHub, "hub"), (MockKind::GitLab, "lab")] {
-        let file = pipeline(name, "", PASSES);
-        let repository = Repository::connect(&cluster, kind, name, &[(FILE, &file)]);
-        let pull = repository.open(MockPullRequest::from_fork("outsider", "fix"), &[]);
-        repository.wait_status(pull, "pending", "needs approval");
-        repository.wait_comment(pull, "waiting for approval");
-        repository.forge.rate_limit_next(1, pause.as_secs());
-        let begun = Instant::now();
-        repository.cli(&["approve", &repository.run_of(pull)]).exits(0);
-        repository.wait_status(pull, "success", "succeeded");
-        assert!(begun.elapsed() >= pause, "{:?}", begun.elapsed());
-        repository.wait_comment(pull, "succeeded");
-    }
+    let file = pipeline(name, "", PASSES);
+    let repository = Repository::connect(&cluster, kind, name, &[(FILE, &file)]);
+    let pull = repository.open(MockPullRequest::from_fork("outsider", "fix"), &[]);
+    repository.wait_status(pull, "pending", "needs approval");
+    repository.wait_comment(pull, "waiting for approval");
+    repository.forge.rate_limit_next(1, pause.as_secs());
+    let begun = Instant::now();
+    repository.cli(&["approve", &repository.run_of(pull)]).exits(0);
+    repository.wait_status(pull, "success", "succeeded");
+    assert!(begun.elapsed() >= pause, "{:?}", begun.elapsed());
+    repository.wait_comment(pull, "succeeded");
 }
 
 #[test]

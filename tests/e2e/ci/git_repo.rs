@@ -10,11 +10,6 @@ use serde_json::Value;
 
 const RUN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Starts a cluster with one agent.
-pub(super) fn start_cluster() -> Cluster {
-    Cluster::builder(env!("CARGO_BIN_EXE_runyard")).agents(1).start()
-}
-
 /// Runs git in `dir` without the user's settings, and returns its output.
 #[track_caller]
 pub(super) fn git(dir: &Path, args: &[&str]) -> String {

@@ -22,11 +22,11 @@ defaults:
   resources: { cpu: 0.1 }
 stages:
   train:
-    run: python3 train.py
+    run: python3 -S train.py
     outputs: { model: { path: model, type: model } }
   eval:
     evaluates: { model: train.model }
-    run: python3 evaluate.py
+    run: python3 -S evaluate.py
     results: rows.csv
   gate:
     gate:
@@ -40,7 +40,7 @@ stages:
     deploy:
       name: sizes
       model: sizes@champion
-      run: exec python3 -u -m http.server --bind "$HOST" "$PORT" --directory "$RUNYARD_MODEL"
+      run: exec python3 -S -u -m http.server --bind "$HOST" "$PORT" --directory "$RUNYARD_MODEL"
       ready: { path: /threshold, within: 1m }
       drain: 1s
 "#;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use runyard_harness::wait_for;
+use runyard_harness::{scaled_timeout, wait_for};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -120,7 +120,8 @@ impl Gitea {
     pub(crate) fn request(&self, method: &str, path: &str, body: &Value) -> Result<Value, String> {
         let password = if self.token.is_empty() { PASSWORD } else { &self.token };
         let mut curl = Command::new("curl");
-        curl.args(["-qsS", "--noproxy", "*", "--max-time", "120", "-w", "\n%{http_code}"]);
+        let seconds = scaled_timeout(Duration::from_secs(60)).as_secs().to_string();
+        curl.args(["-qsS", "--noproxy", "*", "--max-time", &seconds, "-w", "\n%{http_code}"]);
         curl.args(["-X", method, "-u", &format!("owner:{password}")]);
         if !body.is_null() {
             curl.args(["-H", "content-type: application/json", "-d", &body.to_string()]);
@@ -163,14 +164,14 @@ fn is_root() -> bool {
     nix::unistd::geteuid().is_root()
 }
 
-/// Returns a command for Gitea that dies with the calling thread. Gitea refuses to run as root.
+/// Returns a command for Gitea, which refuses to run as root.
 fn gitea(home: &Path) -> Command {
     let mut command = Command::new("setpriv");
     if is_root() {
         command.args([format!("--reuid={NOBODY}"), format!("--regid={NOBODY}")]);
         command.arg("--clear-groups");
     }
-    command.args(["--pdeathsig=KILL", "gitea", "--config"]).arg(home.join("app.ini"));
+    command.args(["gitea", "--config"]).arg(home.join("app.ini"));
     command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
     command.env("HOME", home).env("USER", "gitea").current_dir(home).stdin(Stdio::null());
     command

@@ -39,7 +39,9 @@ fn comment_and_status_answer_whether_a_change_helps() {
         return;
     }
     let project = Project::start_with(1, &FILES);
-    output_of(Command::new("python3").arg("make_data.py").current_dir(&project.folder));
+    output_of(
+        Command::new(runyard_testkit::python3()).arg("make_data.py").current_dir(&project.folder),
+    );
     project.connect(&["--poll", "1s"]);
     edit(&project, "train.py", TWO_FEATURES, ONE_FEATURE);
     let first = release(&project, "Predict churn from age");

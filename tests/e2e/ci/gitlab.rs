@@ -3,14 +3,15 @@
 use runyard_harness::{skip_without, wait_for};
 use runyard_test_forge::{MockKind, MockPipelineKind, MockPullRequest};
 
-use super::mock_forge::{FILE, Repository, TIMEOUT, pipeline, start_cluster};
+use super::mock_forge::{FILE, Repository, TIMEOUT, pipeline};
+use super::shared_cluster;
 
 #[test]
 fn status_follows_its_run_and_every_later_pipeline_of_the_commit() {
     if skip_without(&["git"]) {
         return;
     }
-    let cluster = start_cluster();
+    let cluster = shared_cluster();
     let file = pipeline("lab", "", "  test: { run: exec sleep 600 }\n");
     let repository = Repository::connect(&cluster, MockKind::GitLab, "lab", &[(FILE, &file)]);
     let forge = &repository.forge;

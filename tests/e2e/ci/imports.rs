@@ -6,7 +6,8 @@ use runyard_harness::{skip_without, wait_for, write_files};
 use runyard_test_forge::{MockKind, MockPullRequest};
 use serde_json::json;
 
-use super::mock_forge::{FILE, Repository, assert_contains, start_cluster};
+use super::mock_forge::{FILE, Repository, assert_contains};
+use super::shared_cluster;
 
 const MAIN_FILE: &str = r#"version: 2
 name: shared
@@ -25,7 +26,7 @@ fn pull_request_that_changes_only_an_imported_gate_runs_and_needs_approval() {
     if skip_without(&["git"]) {
         return;
     }
-    let cluster = start_cluster();
+    let cluster = shared_cluster();
     let main = format!("{MAIN_FILE}triggers: {{ pull_request: {{ paths: 'src/**' }} }}\n");
     let files = [(FILE, main.as_str()), ("ci/stages.yaml", STAGES)];
     let repository = Repository::connect(&cluster, MockKind::GitHub, "shared", &files);
@@ -45,7 +46,7 @@ fn chosen_version_is_pinned_and_changes_neither_the_trigger_nor_other_stages() {
   work: { run: 'true', inputs: { data: "dataset://raw@${{ params.v }}" } }
   other: { run: echo }
 "#;
-    let cluster = start_cluster();
+    let cluster = shared_cluster();
     let (code, data) = (cluster.folder("code"), cluster.folder("raw"));
     let main = format!("{MAIN_FILE}params: {{ v: latest }}\ntriggers: {{ dataset: raw }}\n");
     write_files(&code, &[(FILE, main.as_str()), ("ci/stages.yaml", STAGES)]);

@@ -8,7 +8,8 @@ use runyard_test_forge::{MockKind, MockPullRequest};
 use serde_json::Value;
 
 use super::git_repo::{GitRepo, ended, task};
-use super::mock_forge::{FILE, Repository, assert_contains, pipeline, start_cluster};
+use super::mock_forge::{FILE, Repository, assert_contains, pipeline};
+use super::{shared_cluster, start_cluster};
 use crate::web_ui::user_token;
 
 /// It has no push trigger, so only users start it.
@@ -120,7 +121,7 @@ fn old_tag_stays_behind_after_a_later_run_of_the_default_branch() {
     if skip_without(&["git"]) {
         return;
     }
-    let cluster = start_cluster();
+    let cluster = shared_cluster();
     let repo = GitRepo::new(&cluster, "app");
     let file = "version: 1\nname: app\ntriggers: { schedule: [{ cron: '0 3 29 2 *' }] }\n\
                 stages: { a: { run: 'true', resources: { cpu: 0.1 } } }\n";
@@ -144,7 +145,7 @@ fn fork_runs_only_as_a_repeat_which_leaves_its_status_alone() {
     if skip_without(&["git"]) {
         return;
     }
-    let cluster = start_cluster();
+    let cluster = shared_cluster();
     let stages = "  test: { run: 'exit $RUNYARD_PARAM_CODE' }\nparams: { code: 1 }\n";
     let file = pipeline("hub", "", stages);
     let repository = Repository::connect(&cluster, MockKind::GitHub, "hub", &[(FILE, &file)]);

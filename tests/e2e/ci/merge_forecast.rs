@@ -32,7 +32,7 @@ const EVAL: &str = r#"n=$(cat "$RUNYARD_INPUT_MODEL"/sk*)
 [ "$(cat scaling)" = "$(cat "$RUNYARD_INPUT_MODEL"/sc*)" ] || n=100
 (echo id,y_true,y_pred; for i in $(seq 200); do echo e$i,1,$((i <= n)); done) > rows.csv
 "#;
-const SERVE: &str = r#"exec python3 -m http.server "$PORT" --bind "$HOST""#;
+const SERVE: &str = r#"exec python3 -S -m http.server "$PORT" --bind "$HOST""#;
 
 #[test]
 fn comment_says_what_merging_will_promote_deploy_or_wait_for() {

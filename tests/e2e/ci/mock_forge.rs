@@ -13,10 +13,6 @@ pub(super) const TOKEN: &str = "first-token-5d41402abc4b";
 pub(crate) const FILE: &str = "runyard.yaml";
 pub(super) const MAIN: &str = "refs/heads/main";
 
-pub(crate) fn start_cluster() -> Cluster {
-    Cluster::builder(env!("CARGO_BIN_EXE_runyard")).agents(1).start()
-}
-
 /// Returns the pipeline `name`, with `on_pull` as its pull request trigger.
 pub(crate) fn pipeline(name: &str, on_pull: &str, stages: &str) -> String {
     format!(

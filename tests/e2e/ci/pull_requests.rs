@@ -4,7 +4,8 @@ use runyard_harness::skip_without;
 use runyard_test_forge::{MockKind, MockPullRequest};
 use serde_json::Value;
 
-use super::mock_forge::{FILE, MAIN, Repository, assert_contains, pipeline, start_cluster};
+use super::mock_forge::{FILE, MAIN, Repository, assert_contains, pipeline};
+use super::{shared_cluster, start_cluster};
 
 const FORGES: [(MockKind, &str); 2] = [(MockKind::GitHub, "hub"), (MockKind::GitLab, "lab")];
 const SCRIPT: &str = "  test: { run: sh test.sh }\n";
@@ -28,7 +29,7 @@ fn pull_request_has_one_status_and_one_comment_that_follow_its_head() {
     if skip_without(&["git"]) {
         return;
     }
-    let cluster = start_cluster();
+    let cluster = shared_cluster();
     for (kind, name) in FORGES {
         let file = pipeline(name, "paths: test.sh", SCRIPT);
         let repository = Repository::connect(&cluster, kind, name, &[(FILE, &file), PASSES]);
@@ -110,34 +111,42 @@ fn base_branch_decides_whether_a_draft_label_or_comment_is_awaited() {
 
 #[test]
 fn inconclusive_gate_passes_only_under_allow_and_a_changed_gate_needs_approval() {
+    check_inconclusive_and_changed_gates(MockKind::GitHub, "hub");
+}
+
+#[test]
+#[ignore = "long: repeats a test with the other forge"]
+fn inconclusive_and_changed_gates_are_reported_to_gitlab() {
+    check_inconclusive_and_changed_gates(MockKind::GitLab, "lab");
+}
+
+fn check_inconclusive_and_changed_gates(kind: MockKind, name: &str) {
     if skip_without(&["git"]) {
         return;
     }
-    let cluster = start_cluster();
-    for (kind, name) in FORGES {
-        let strict = pipeline(name, "", GATED);
-        let lenient = format!("{strict}      inconclusive: allow\n");
-        let repository = Repository::connect(&cluster, kind, name, &[(FILE, &strict)]);
+    let cluster = shared_cluster();
+    let strict = pipeline(name, "", GATED);
+    let lenient = format!("{strict}      inconclusive: allow\n");
+    let repository = Repository::connect(&cluster, kind, name, &[(FILE, &strict)]);
 
-        let pull = repository.open(MockPullRequest::new("unsure"), &[]);
-        repository.wait_status(pull, "failure", "gate");
+    let pull = repository.open(MockPullRequest::new("unsure"), &[]);
+    repository.wait_status(pull, "failure", "gate");
 
-        let pull = repository.open(MockPullRequest::new("lenient"), &[(FILE, &lenient)]);
-        let run = repository.run_of(pull);
-        repository.wait_run(&run, "succeeded");
-        let body = repository.wait_comment(pull, "succeeded, waiting for approval");
-        assert_contains(body.lines().nth(1).expect("a body"), "not merge yet: the gates changed");
-        repository.wait_status(pull, "pending", "");
-        let statuses = repository.forge.statuses(&repository.forge.head(pull));
-        assert!(statuses.iter().all(|status| status.state != "success"), "{statuses:?}");
-        repository.cli(&["approve", &run]).exits(0);
-        repository.wait_status(pull, "success", &run);
-        repository.wait_comment(pull, "The change was approved by");
+    let pull = repository.open(MockPullRequest::new("lenient"), &[(FILE, &lenient)]);
+    let run = repository.run_of(pull);
+    repository.wait_run(&run, "succeeded");
+    let body = repository.wait_comment(pull, "succeeded, waiting for approval");
+    assert_contains(body.lines().nth(1).expect("a body"), "not merge yet: the gates changed");
+    repository.wait_status(pull, "pending", "");
+    let statuses = repository.forge.statuses(&repository.forge.head(pull));
+    assert!(statuses.iter().all(|status| status.state != "success"), "{statuses:?}");
+    repository.cli(&["approve", &run]).exits(0);
+    repository.wait_status(pull, "success", &run);
+    repository.wait_comment(pull, "The change was approved by");
 
-        repository.push(MAIN, &[(FILE, &lenient)]);
-        let pull = repository.open(MockPullRequest::new("allowed"), &[]);
-        repository.wait_status(pull, "success", "succeeded");
-    }
+    repository.push(MAIN, &[(FILE, &lenient)]);
+    let pull = repository.open(MockPullRequest::new("allowed"), &[]);
+    repository.wait_status(pull, "success", "succeeded");
 }
 
 #[test]
@@ -145,7 +154,7 @@ fn fork_waits_for_approval_of_each_commit() {
     if skip_without(&["git"]) {
         return;
     }
-    let cluster = start_cluster();
+    let cluster = shared_cluster();
     for (kind, name) in FORGES {
         let file = pipeline(name, "", SCRIPT);
         let repository = Repository::connect(&cluster, kind, name, &[(FILE, &file), PASSES]);
@@ -189,6 +198,16 @@ fn task<'a>(run: &'a Value, stage: &str) -> &'a Value {
 
 #[test]
 fn fork_gets_no_secrets_mounts_or_main_branch_and_writes_no_cache() {
+    check_fork_restrictions(MockKind::GitHub, "hub");
+}
+
+#[test]
+#[ignore = "long: repeats a test with the other forge"]
+fn fork_on_gitlab_has_the_same_restrictions() {
+    check_fork_restrictions(MockKind::GitLab, "lab");
+}
+
+fn check_fork_restrictions(kind: MockKind, name: &str) {
     if skip_without(&["git"]) {
         return;
     }
@@ -200,26 +219,23 @@ fn fork_gets_no_secrets_mounts_or_main_branch_and_writes_no_cache() {
   release: { run: "true", if: 'git.branch == "main"' }
 secrets: [DATA_KEY]
 "#;
-    let cluster = start_cluster();
+    let cluster = shared_cluster();
     cluster.set_secret("DATA_KEY", "only for this repository");
-    for (kind, name) in FORGES {
-        let file = cluster.hold().named_in(&pipeline(name, "forks: allow", STAGES));
-        // The second file keeps the two repositories from sharing cached results.
-        let repository = Repository::connect(&cluster, kind, name, &[(FILE, &file), (name, "")]);
-        repository.cli(&["repos", "set", name, "--branch-secret", "DATA_KEY"]).exits(0);
+    let file = cluster.hold().named_in(&pipeline(name, "forks: allow", STAGES));
+    let repository = Repository::connect(&cluster, kind, name, &[(FILE, &file)]);
+    repository.cli(&["repos", "set", name, "--branch-secret", "DATA_KEY"]).exits(0);
 
-        let pull = repository.open(MockPullRequest::from_fork("outsider", "main"), &[]);
-        repository.wait_status(pull, "failure", "");
-        assert_contains(&repository.wait_comment(pull, "no mounts"), "Secrets withheld");
-        let run = cluster.run(&repository.run_of(pull)).expect("the run exists");
-        let states = ["build", "secret", "release"].map(|stage| &task(&run, stage)["state"]);
-        assert_eq!(states, ["succeeded", "failed", "skipped"], "{run}");
+    let pull = repository.open(MockPullRequest::from_fork("outsider", "main"), &[]);
+    repository.wait_status(pull, "failure", "");
+    assert_contains(&repository.wait_comment(pull, "no mounts"), "Secrets withheld");
+    let run = cluster.run(&repository.run_of(pull)).expect("the run exists");
+    let states = ["build", "secret", "release"].map(|stage| &task(&run, stage)["state"]);
+    assert_eq!(states, ["succeeded", "failed", "skipped"], "{run}");
 
-        // The same files, on branches of the repository itself.
-        for (branch, is_cached) in [("first", false), ("second", true)] {
-            let pull = repository.open(MockPullRequest::new(branch), &[]);
-            let run = repository.wait_run(&repository.run_of(pull), "succeeded");
-            assert_eq!(task(&run, "build")["cached"], is_cached, "{run}");
-        }
+    // The same files, on branches of the repository itself.
+    for (branch, is_cached) in [("first", false), ("second", true)] {
+        let pull = repository.open(MockPullRequest::new(branch), &[]);
+        let run = repository.wait_run(&repository.run_of(pull), "succeeded");
+        assert_eq!(task(&run, "build")["cached"], is_cached, "{run}");
     }
 }

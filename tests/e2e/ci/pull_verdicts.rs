@@ -4,9 +4,8 @@ use runyard_harness::{skip_without, wait_for};
 use runyard_test_forge::{MockKind, MockPullRequest, TOKEN_USER};
 
 use super::git_repo::git;
-use super::mock_forge::{
-    FILE, MAIN, Repository, TIMEOUT, assert_contains, pipeline, start_cluster,
-};
+use super::mock_forge::{FILE, MAIN, Repository, TIMEOUT, assert_contains, pipeline};
+use super::shared_cluster;
 
 /// The model is correct on `skill` percent of the examples.
 const GATED: &str = r#"  train:
@@ -45,7 +44,7 @@ fn base_branch_decides_whether_the_head_the_merge_or_a_conflict_is_judged() {
     if skip_without(&["git"]) {
         return;
     }
-    let cluster = start_cluster();
+    let cluster = shared_cluster();
     let file =
         |on_pull| pipeline("ml", on_pull, "  test: { run: test -e from-base -a -e from-head }\n");
     let first = file("");
@@ -84,7 +83,7 @@ fn new_champion_renews_a_verdict_only_without_training() {
     if skip_without(&["git"]) {
         return;
     }
-    let cluster = start_cluster();
+    let cluster = shared_cluster();
     let file = pipeline("ml", "checkout: merge", GATED);
     let files = [(FILE, file.as_str()), ("skill", "70"), ("recipe", "first")];
     let repository = Repository::connect(&cluster, MockKind::GitHub, "ml", &files);
@@ -117,7 +116,7 @@ fn reopened_pull_request_runs_again_and_every_command_is_answered() {
     if skip_without(&["git"]) {
         return;
     }
-    let cluster = start_cluster();
+    let cluster = shared_cluster();
     let file = pipeline("ml", "", "  test: { run: exec sleep 600 }\n");
     let repository = Repository::connect(&cluster, MockKind::GitHub, "ml", &[(FILE, &file)]);
     let pull = repository.open(MockPullRequest::new("change"), &[]);
@@ -151,7 +150,7 @@ fn merge_queue_gets_the_required_status_but_cannot_weaken_a_gate_or_release() {
     if skip_without(&["git"]) {
         return;
     }
-    let cluster = start_cluster();
+    let cluster = shared_cluster();
     for (kind, name, queue) in [
         (MockKind::GitHub, "hub", "refs/heads/gh-readonly-queue/main/pr-1-0a1b2c"),
         (MockKind::GitLab, "lab", "refs/merge-requests/1/train"),

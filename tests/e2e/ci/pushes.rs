@@ -11,11 +11,12 @@ use std::process::Command;
 use fs_err::os::unix::fs::symlink;
 use runyard_harness::{COORDINATOR, skip_without, write_files};
 
-use super::git_repo::{GitRepo, ended, git, output_of, runs, start_cluster, task};
+use super::git_repo::{GitRepo, ended, git, output_of, runs, task};
+use super::{shared_cluster, start_cluster};
 
 const FILE: &str = "runyard.yaml";
 /// A stage that waits for the cluster's barrier.
-const HELD: &str = r#"    run: while [ ! -e hold/go ]; do sleep 0.05; done
+const HELD: &str = r#"    run: while [ ! -e hold/go ]; do sleep 0.1; done
     inputs: { hold: { from: "mount:HOLD", at: hold } }
 "#;
 const TRIVIAL: &str = "    run: echo done\n";
@@ -68,7 +69,7 @@ fn clean_clone_has_the_same_code_digest_and_shares_the_cache() {
     if skip_without(&["git"]) {
         return;
     }
-    let cluster = start_cluster();
+    let cluster = shared_cluster();
     let (library, repo) = (GitRepo::new(&cluster, "library"), GitRepo::new(&cluster, "app"));
     library.commit("first", &[("words.txt", "from the submodule\n")]);
     library.push("main");
@@ -102,7 +103,7 @@ fn releases_queue_in_order_and_survive_rewritten_history() {
     if skip_without(&["git"]) {
         return;
     }
-    let cluster = start_cluster();
+    let cluster = shared_cluster();
     let repo = GitRepo::new(&cluster, "app");
     repo.commit("first", &[(FILE, &cluster.hold().named_in(&pipeline("{}", HELD)))]);
     repo.push("main");
@@ -171,7 +172,7 @@ fn triggers_filter_pushes_and_pass_their_values_as_text() {
     if skip_without(&["git"]) {
         return;
     }
-    let cluster = start_cluster();
+    let cluster = shared_cluster();
     let repo = GitRepo::new(&cluster, "app");
     let push =
         r#"{ branches: [main, "x*"], tags: "v*", paths: "src/**", params: { size: large } }"#;
@@ -208,7 +209,7 @@ fn commits_that_cannot_run_are_explained() {
     if skip_without(&["git"]) {
         return;
     }
-    let cluster = start_cluster();
+    let cluster = shared_cluster();
     let repo = GitRepo::new(&cluster, "app");
     repo.commit("first", &[("README", "x")]);
     repo.push("main");

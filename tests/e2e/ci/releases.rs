@@ -11,7 +11,7 @@ name: app
 triggers: { push: {} }
 defaults: { resources: { cpu: 0.1 }, retry: 0 }
 stages:
-  train: { run: python3 train.py, outputs: { model: { path: out, type: model } } }
+  train: { run: python3 -S train.py, outputs: { model: { path: out, type: model } } }
   eval: { run: sh eval.sh, evaluates: { model: train.model }, results: rows.csv }
   gate:
     gate:
@@ -23,7 +23,7 @@ stages:
     deploy:
       name: shop
       model: m@champion
-      run: exec python3 -m http.server "$PORT" --bind "$HOST"
+      run: exec python3 -S -m http.server "$PORT" --bind "$HOST"
       rollout: { steps: [100%], hold: 1s }
 "#;
 const TRAIN: &str =

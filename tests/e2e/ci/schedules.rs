@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use runyard_harness::{COORDINATOR, skip_without, wait_for};
 
-use super::git_repo::{GitRepo, ended, runs, start_cluster, task};
+use super::git_repo::{GitRepo, ended, runs, task};
+use super::start_cluster;
 
 const PIPELINE: &str = r#"version: 1
 name: nightly

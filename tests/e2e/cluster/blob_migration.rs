@@ -12,7 +12,7 @@ stages:
   make:
     run: |
       echo begun
-      while [ ! -e hold/go ]; do sleep 0.05; done
+      while [ ! -e hold/go ]; do sleep 0.1; done
       mkdir out
       echo "it was made" > out/word
     inputs: { hold: { from: "mount:HOLD", at: hold } }

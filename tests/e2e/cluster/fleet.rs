@@ -32,7 +32,7 @@ fn change_leader_under(agents: usize, unreachable_after: Duration) {
     fleet.join(&group, agents);
     let leader = group.leader();
     group.kill(&leader);
-    // Wait longer than the unreachable timeout.
+    // Real time is the input: the old leader stays away for longer than the unreachable timeout.
     std::thread::sleep(unreachable_after + Duration::from_secs(3));
     group.begin(&leader);
     // On a busy machine, some agents may have been unreachable for a while.

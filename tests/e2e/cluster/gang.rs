@@ -59,7 +59,7 @@ fn reserved(group: &HaCluster) -> [(u64, usize, usize); 2] {
 #[test]
 fn f43_gang_runs_exactly_once_when_leader_dies_during_preparation() {
     let programs = tempfile::tempdir().expect("a folder");
-    let path = std::env::var("PATH").expect("a PATH");
+    let path = runyard_testkit::path_with_python().into_string().expect("text");
     let path = format!("{}/{{node}}:{path}", programs.path().display());
     let surroundings = HaClusterOptions {
         agents_env: [("PATH".to_owned(), path)].into(),

@@ -14,7 +14,7 @@ stages:
   talk:
     run: |
       echo first
-      while [ ! -e hold/go ]; do sleep 0.05; done
+      while [ ! -e hold/go ]; do sleep 0.1; done
       echo last
     inputs: { hold: { from: "mount:HOLD", at: hold } }
 "#;

@@ -15,7 +15,7 @@ const SERVED: &str = r#"  serve:
     deploy:
       name: shop
       model: shop@champion
-      run: exec python3 -u -m http.server --bind "$HOST" "$PORT" --directory "$RUNYARD_MODEL"
+      run: exec python3 -S -u -m http.server --bind "$HOST" "$PORT" --directory "$RUNYARD_MODEL"
       ready: { path: /kind, within: 1m }
       drain: 1s
 "#;

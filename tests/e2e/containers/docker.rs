@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use runyard_harness::{ProcessSweeper, skip};
+use runyard_harness::{ProcessSweeper, scaled_timeout, skip};
 
 use super::images::Registry;
 use super::podman::found;
@@ -80,7 +80,7 @@ impl Drop for Docker {
     fn drop(&mut self) {
         // Stop the daemon gracefully, because it has mounted its containers' file systems.
         let _ = kill(Pid::from_raw(self.daemon.id().cast_signed()), Signal::SIGTERM);
-        let give_up = Instant::now() + OVER;
+        let give_up = Instant::now() + scaled_timeout(OVER);
         while matches!(self.daemon.try_wait(), Ok(None)) && Instant::now() < give_up {
             std::thread::sleep(Duration::from_millis(50));
         }

@@ -22,7 +22,7 @@ fn container_reads_root_squashed_mount_as_the_stage_user() {
         fs_err::set_permissions(&path, PermissionsExt::from_mode(mode)).expect("changed");
         chown(&path, Some(NOBODY), Some(NOBODY)).expect("given");
     }
-    let mut mount = Command::new("python3");
+    let mut mount = Command::new(runyard_testkit::python3());
     mount.args(["-c", SQUASHED]).arg(&data).arg(&nas).arg(NOBODY.to_string());
     if !mount.status().is_ok_and(|status| status.success()) {
         return skip("no mount can be had here in which root is nobody");

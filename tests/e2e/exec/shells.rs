@@ -12,7 +12,7 @@ fn shell(cluster: &Cluster, folder: &Path, args: &[&str], script: &str) -> CliOu
 
 #[test]
 fn shell_has_its_set_up_and_its_changed_files_are_kept_and_resumed() {
-    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let cluster = Cluster::shared(BINARY);
     cluster.set_secret("API_KEY", "hunter2-hunter2");
     let desk = cluster.folder("desk");
     write_files(&desk, &[("train.py", "lr = 1\n"), ("data/rows", "rows\n")]);
@@ -53,7 +53,7 @@ stages:
 
 #[test]
 fn shell_opens_a_failed_stage_or_one_of_the_local_file() {
-    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let cluster = Cluster::shared(BINARY);
     let desk = cluster.folder("desk");
     write_files(&desk, &[("runyard.yaml", CRASHES), ("code", "old\n")]);
     cluster.cli(&desk, &["run"]).exits(1);
@@ -96,7 +96,7 @@ fn shell_stays_while_its_gpu_is_busy_but_not_for_a_neighbour_or_a_forgotten_forw
 
 #[test]
 fn jupyter_that_is_not_installed_is_an_error_and_releases_the_stage() {
-    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let cluster = Cluster::shared(BINARY);
     let desk = cluster.folder("desk");
     write_files(&desk, &[("notes", "mine\n")]);
     let said = shell(&cluster, &desk, &["--jupyter", "--env", "PATH=/usr/bin:/bin"], "").exits(1);

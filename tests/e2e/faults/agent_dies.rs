@@ -8,6 +8,7 @@ use nix::sys::signal::Signal;
 use runyard_harness::{Cluster, HaCluster, SeededRng, program_copy, scaled_timeout, wait_for};
 
 use super::{BINARY, OVER, log, repository, submit, tasks, wait_running};
+use crate::random_pause::random_pause;
 
 const WORKERS: usize = 20;
 const LINES: usize = 60;
@@ -82,7 +83,7 @@ fn f24_twenty_workers_survive_repeated_agent_kills() {
             upgrade(&cluster, &program);
         }
         cluster.kill("node-1");
-        std::thread::sleep(Duration::from_millis(dice.between(0, 400)));
+        random_pause(&mut dice, 0..400);
         // No worker ends before it is released, and none is replaced while the agent is down. Poll
         // only because a live shim may be slow to respond.
         wait_for("all workers to outlive their agent", OVER, || match cluster.shims("node-1") {
@@ -90,14 +91,14 @@ fn f24_twenty_workers_survive_repeated_agent_kills() {
             alive => Err(format!("{alive} of {WORKERS} live")),
         });
         took.push(start_again(&mut cluster));
-        std::thread::sleep(Duration::from_millis(dice.between(0, 600)));
+        random_pause(&mut dice, 0..600);
     }
     // Kill the agent again while the workers finish: before the kill, while it is down, or after it
     // returns.
     hold.release();
-    std::thread::sleep(Duration::from_millis(dice.between(0, 1_000)));
+    random_pause(&mut dice, 0..1_000);
     cluster.kill("node-1");
-    std::thread::sleep(Duration::from_millis(dice.between(0, 400)));
+    random_pause(&mut dice, 0..400);
     took.push(start_again(&mut cluster));
     took.sort();
     assert!(took[took.len() / 2] <= scaled_timeout(ADOPTED), "they were adopted after {took:?}");

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::net::UdpSocket;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -88,7 +88,6 @@ fn f22_an_exclusive_stage_stops_by_itself_before_its_successor_starts() {
 
     let over = wait_for("other attempts to end", OVER, || {
         listen(&outside, &mut heard);
-        std::thread::sleep(Duration::from_millis(100));
         let now = cluster.run(&run)?;
         if now["state"] == "succeeded" { Ok(now) } else { Err(now.to_string()) }
     });

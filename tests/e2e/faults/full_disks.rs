@@ -147,7 +147,7 @@ stages:
   shout:
     run: |
       echo "the first line"
-      while [ ! -f go ]; do sleep 0.05; done
+      while [ ! -f go ]; do sleep 0.1; done
       head -c 6000000 /dev/zero | tr '\0' x | fold -w 99
       echo "the last line"
 "#;
@@ -276,6 +276,5 @@ fn working_directory(cluster: &Cluster) -> Result<std::path::PathBuf, String> {
             }
         }
     }
-    std::thread::sleep(Duration::from_millis(10));
     Err(format!("no runyard.yaml below {}", spaces.display()))
 }

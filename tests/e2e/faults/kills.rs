@@ -1,6 +1,7 @@
 //! Tests hundreds of randomly timed kills of every process that makes up a stage or an agent.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 
 use runyard_soak::{PodmanConfig, SoakPlan, StopCondition, TOGETHER, run};
 
@@ -15,7 +16,7 @@ const KILLS: u64 = 200;
 
 #[test]
 fn few_random_kills_leak_nothing() {
-    kill_attempts(8);
+    kill_attempts(8, NonZeroUsize::new(4).expect("it is not zero"));
 }
 
 #[test]
@@ -23,11 +24,11 @@ fn few_random_kills_leak_nothing() {
 fn f25_f32_hundreds_of_random_kills_leak_nothing() {
     let _host = exclusive_host();
     let scale = std::env::var("RUNYARD_TEST_SCALE").ok().and_then(|text| text.parse().ok());
-    kill_attempts(KILLS * scale.unwrap_or(1));
+    kill_attempts(KILLS * scale.unwrap_or(1), TOGETHER);
 }
 
 /// Kills this many attempts at random moments, and checks that nothing of them is left on the host.
-fn kill_attempts(kills: u64) {
+fn kill_attempts(kills: u64, together: NonZeroUsize) {
     if skip_without(&["ps"]) {
         return;
     }
@@ -40,5 +41,5 @@ fn kill_attempts(kills: u64) {
         PodmanConfig { image: IMAGE.to_owned(), env }
     });
     let until = StopCondition::Killed(kills);
-    run(&SoakPlan { program: BINARY.into(), containers, until, together: TOGETHER });
+    run(&SoakPlan { program: BINARY.into(), containers, until, together });
 }

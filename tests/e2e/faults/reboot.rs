@@ -59,11 +59,7 @@ fn f30_attempts_running_before_a_reboot_are_reported_lost() {
     };
     let before = node(&cluster)["boot_id"].clone();
 
-    cluster.kill("node-1");
-    while cluster.shims("node-1") > 0 {
-        cluster.kill_shim("node-1");
-        std::thread::sleep(std::time::Duration::from_millis(20));
-    }
+    cluster.kill_host("node-1");
     fs_err::write(&boot, "00000000-0000-4000-8000-000000000001\n").expect("written");
     cluster.start("node-1");
 

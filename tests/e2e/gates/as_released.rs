@@ -41,8 +41,8 @@ stages:
 "#;
 
 /// Returns a project whose first run has released a model that scores 50%.
-fn released(pipeline: &str) -> Project {
-    let project = Project::new("", "");
+fn released(cluster: Cluster, pipeline: &str) -> Project {
+    let project = Project::on(cluster, "", "");
     project.cluster.set_secret("JUDGE_KEY", "a long enough key");
     add_holdout(&project, "500");
     project.run(
@@ -66,7 +66,7 @@ fn add_holdout(project: &Project, size: &str) {
 
 #[test]
 fn baselines_keep_their_own_parts_and_take_todays_test_after_collection_and_a_restart() {
-    let mut project = released(PIPELINE);
+    let mut project = released(Cluster::builder(BINARY).agents(1).start(), PIPELINE);
     let with_bonus = PIPELINE.replace("bonus: 0", "bonus: 1");
     let second =
         project.run(&[("runyard.yaml", &with_bonus), ("prompt", "2"), ("base/skill", "4")], PASSED);
@@ -109,8 +109,10 @@ fn baselines_keep_their_own_parts_and_take_todays_test_after_collection_and_a_re
 fn champion_that_cannot_run_as_released_gets_todays_evaluation_and_the_gate_says_so() {
     let plain = PIPELINE.replace("    seeds: 2\n", "");
     let with_secret = plain.replace("stages:", "secrets: [JUDGE_KEY]\nstages:");
-    let project =
-        released(&with_secret.replace("    matrix:", "    secrets: [JUDGE_KEY]\n    matrix:"));
+    let project = released(
+        Cluster::shared(BINARY),
+        &with_secret.replace("    matrix:", "    secrets: [JUDGE_KEY]\n    matrix:"),
+    );
     project.cluster.cli(&project.folder, &["secrets", "rm", "JUDGE_KEY"]).exits(0);
 
     for (pipeline, reason) in [

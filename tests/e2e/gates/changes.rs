@@ -39,13 +39,28 @@ const TABLE: [(Change, [[Outcome; 2]; 2]); 6] = [
 ];
 
 #[test]
+fn changed_model_or_test_is_released_rejected_or_waits() {
+    // Each pair of outcomes in the table, once.
+    let cases = [(Library, true), (Scoring, true), (Prompt, false), (Architecture, false)];
+    play_table(|change, has_test| cases.contains(&(change, has_test)));
+}
+
+#[test]
+#[ignore = "long: 38 runs that train, judge and serve"]
 fn no_worse_model_goes_live_unasked_and_with_a_declared_test_a_better_one_needs_no_person() {
+    play_table(|_, _| true);
+}
+
+fn play_table(is_selected: impl Fn(Change, bool) -> bool + Copy + Send) {
     let cluster = &Cluster::builder(BINARY).agents(1).gateway().start();
     std::thread::scope(|scope| {
         for (change, [with_test, without]) in TABLE {
             scope.spawn(move || {
-                Case::release_first(cluster, change, true).play(with_test);
-                Case::release_first(cluster, change, false).play(without);
+                for (has_test, outcomes) in [(true, with_test), (false, without)] {
+                    if is_selected(change, has_test) {
+                        Case::release_first(cluster, change, has_test).play(outcomes);
+                    }
+                }
             });
         }
     });
@@ -67,6 +82,10 @@ impl<'a> Case<'a> {
             if is_used {
                 pipeline = pipeline.replace(&format!("# {key}"), key);
             }
+        }
+        if change != Library {
+            // Python starts several times faster without its site packages.
+            pipeline = pipeline.replace("python3 model.py", "python3 -S model.py");
         }
         let ids: String = (0..1000).map(|id| format!("{id}\n")).collect();
         write_files(
@@ -157,7 +176,7 @@ fn require_library(folder: &Path, version: u32) {
             ("RECORD", ""),
         ],
     );
-    let zip = Command::new("python3")
+    let zip = Command::new(runyard_testkit::python3())
         .args(["-m", "zipfile", "-c", &wheel, &info])
         .current_dir(folder)
         .status();

@@ -28,7 +28,7 @@ fn idle_check_finds_miscomputing_gpu_and_reports_it_to_its_last_user() {
     let run = submit(&cluster, "trusting", "while [ ! -e hold/go ]; do sleep 0.1; done");
     wait_attempt(&cluster, &run, 1);
     host.play(|scene| scene.gpus[0].compute = ComputeBehavior::Wrongly);
-    // Hold the GPU long enough that it is checked when the job ends.
+    // Real time is the input: only a job that held its GPU this long is followed by a check.
     std::thread::sleep(Duration::from_secs(3));
     cluster.hold().release();
     let over = cluster.wait_over(&run, OVER);

@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use runyard_harness::{Cluster, ProcessSweeper, skip, wait_for, wait_none_left, write_files};
+use runyard_harness::{
+    Cluster, ProcessSweeper, scaled_timeout, skip, wait_for, wait_none_left, write_files,
+};
 use serde_json::Value;
 
 use super::BINARY;
@@ -142,7 +144,7 @@ impl Drop for Slurm {
         let _ = self.says("scancel", &["--signal=KILL", "--full", "--state=RUNNING"]);
         // A job's supervisor reports its end to the controller, and would retry for an hour if the
         // controller were gone.
-        let give_up = Instant::now() + KILLED;
+        let give_up = Instant::now() + scaled_timeout(KILLED);
         while self.says("squeue", &["--noheader"]).is_ok_and(|jobs| !jobs.is_empty())
             && Instant::now() < give_up
         {

@@ -102,6 +102,7 @@ fn pause_one_agent_and_cut_off_two(pause: Duration) {
             let missed = nodes.iter().filter(|(_, liveness)| liveness == "unreachable").count();
             if missed == 3 { Ok(()) } else { Err(format!("{nodes:?}")) }
         });
+        // Real time is the input: the agent is frozen for at least `pause`.
         std::thread::sleep(pause.saturating_sub(begun.elapsed()));
         group.signal(&still, Signal::SIGCONT);
         let back = Instant::now();

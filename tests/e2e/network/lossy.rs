@@ -12,6 +12,7 @@ use super::{LONG, SHORT, done_in_one_go, hosts, others, repository, start, wait_
 /// The number of flaps, each half a second down and half a second up.
 const FLAPS: usize = 10;
 const FLAP: Duration = Duration::from_millis(500);
+/// How long packets are lost. Like [`FLAP`], this real time is the test's input.
 const LOSSY: Duration = Duration::from_secs(12);
 /// Conditions per link. Two links lie between any two hosts, so 30% of packets are lost and a third
 /// are duplicated.

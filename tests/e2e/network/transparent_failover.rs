@@ -63,7 +63,7 @@ fn f12_f13_leader_loss_does_not_interrupt_model_serving_or_log_following() {
                     let (status, _) = http_get(gateway, "/served/rows.csv");
                     assert_eq!(status, 200, "request {asked}");
                     asked += 1;
-                    std::thread::sleep(Duration::from_millis(10));
+                    std::thread::sleep(Duration::from_millis(50));
                 }
                 asked
             });

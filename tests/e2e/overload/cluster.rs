@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use runyard_harness::{HaCluster, skip};
+use runyard_harness::{HaCluster, scaled_timeout, skip};
 
 use super::*;
 
@@ -30,7 +30,7 @@ impl Threads {
 
 impl Drop for Threads {
     fn drop(&mut self) {
-        let give_up = Instant::now() + Duration::from_secs(5);
+        let give_up = Instant::now() + scaled_timeout(Duration::from_secs(5));
         while std::fs::remove_dir(&self.0).is_err() && Instant::now() < give_up {
             std::thread::sleep(Duration::from_millis(5));
         }

@@ -43,7 +43,7 @@ fn drift_starts_the_pipeline_once_per_cool_down() {
     deploy:
       name: shop
       model: shop@1
-      run: exec python3 server.py
+      run: exec python3 -S server.py
       keep-warm: 0s
       watch: { fields: [label], on-alarm: run, cool-down: 1h }
 "#;

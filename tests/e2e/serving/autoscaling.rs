@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use runyard_harness::scaled_timeout;
+
 use super::fixture::{Shop, TIMEOUT, predict};
 
 /// Keeps three requests in flight for long enough that the leader hears of them.
@@ -34,7 +36,10 @@ fn replicas_scale_from_zero_to_the_maximum_and_back_without_failing_a_request() 
             scope.spawn(|| {
                 while !second_answered.load(Ordering::Relaxed) {
                     let (status, body) = predict(gateway, "sleep=0.3", &[]);
-                    assert!(status == 200 && start.elapsed() < TIMEOUT * 3, "{status} {body}");
+                    assert!(
+                        status == 200 && start.elapsed() < scaled_timeout(TIMEOUT),
+                        "{status} {body}"
+                    );
                     second_answered.fetch_or(body["replica"] == "1", Ordering::Relaxed);
                 }
             });

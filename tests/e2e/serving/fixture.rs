@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use runyard_harness::{CliOutput, Cluster, wait_for, write_files};
+use runyard_harness::{CliOutput, Cluster, scaled_timeout, wait_for, write_files};
 use serde_json::Value;
 
 pub(super) const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
@@ -22,7 +22,7 @@ impl Shop {
     /// Starts a cluster whose pipeline runs `server.py` with these further keys of `deploy:`.
     pub(super) fn start(settings: &[&str]) -> Self {
         let shop = Self::on(Cluster::builder(BINARY).agents(1).gateway().start());
-        shop.configure(&[&["run: exec python3 server.py"], settings].concat());
+        shop.configure(&[&["run: exec python3 -S server.py"], settings].concat());
         shop
     }
 
@@ -30,7 +30,7 @@ impl Shop {
     pub(super) fn with_gpus(gpus: u8, settings: &[&str]) -> Self {
         let shop = Self::on(Cluster::builder(BINARY).agents(1).gpus(gpus.into()).gateway().start());
         shop.configure(
-            &[settings, &["run: exec python3 server.py\n    resources: { gpu: 1 }"]].concat(),
+            &[settings, &["run: exec python3 -S server.py\n    resources: { gpu: 1 }"]].concat(),
         );
         shop
     }
@@ -120,7 +120,7 @@ impl Shop {
 /// body, or else its text.
 pub(super) fn predict(gateway: SocketAddr, query: &str, headers: &[&str]) -> (u16, Value) {
     let mut stream = TcpStream::connect(gateway).expect("the gateway accepts");
-    stream.set_read_timeout(Some(TIMEOUT * 3)).expect("a timeout");
+    stream.set_read_timeout(Some(scaled_timeout(TIMEOUT))).expect("a timeout");
     let fixed = ["host: localhost", "connection: close", "content-length: 0"];
     let headers = [&fixed, headers].concat().join("\r\n");
     let request = format!("POST /shop/predict?{query} HTTP/1.1\r\n{headers}\r\n\r\n");

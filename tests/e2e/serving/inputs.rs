@@ -20,7 +20,7 @@ const STAGES: &str = r#"  train:
       keep-warm: 0s
       run: |
         files=$(find "$RUNYARD_MODEL" "$RUNYARD_INPUT_ADAPTER" base "$RUNYARD_INPUT_INDEX" "$RUNYARD_INPUT_PROMPT" -type f)
-        RUNYARD_PARAM_MODE=$(cat $files) exec python3 server.py
+        RUNYARD_PARAM_MODE=$(cat $files) exec python3 -S server.py
 "#;
 
 #[test]

@@ -23,7 +23,7 @@ const STAGES: &str = r#"  train:
     deploy:
       name: shop
       model: churn@champion
-      run: exec python3 ones.py
+      run: exec python3 -S ones.py
       capture: { to: traffic, every: 1s }
       watch: { on-alarm: rollback }
 "#;

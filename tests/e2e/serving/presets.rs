@@ -36,7 +36,7 @@ fn mlflow_preset_serves_a_saved_model_and_warns_of_other_packages() {
 #[test]
 fn vllm_preset_gets_its_share_its_cache_and_the_extra_arguments() {
     const VLLM: &str = "#!/bin/sh\necho \"vllm got: $* in ${VLLM_CACHE_ROOT##*/}\"\n\
-                        RUNYARD_PARAM_MODE=one exec python3 server.py\n";
+                        RUNYARD_PARAM_MODE=one exec python3 -S server.py\n";
     const STAGE: &str = "  serve:
     resources: { gpu: 0.5 }
     env: { PATH: 'bin:/usr/bin:/bin' }

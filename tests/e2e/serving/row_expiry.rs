@@ -40,7 +40,7 @@ fn alias_postpones_expiry_and_the_lineage_then_shows_it() {
     shop.cli(&["run", "-f", "train.yaml"]).exits(0);
 
     let shortened = "capture: { to: traffic, every: 1s, keep: 1s, key: customer }";
-    shop.configure(&["run: exec python3 server.py", shortened]);
+    shop.configure(&["run: exec python3 -S server.py", shortened]);
     shop.deploy("one");
     shop.cli(&["deploy", "rm", "shop", "--yes"]).exits(0);
     wait_for_text(&shop, &["datasets", "get", "traffic", "-o", "json"], "the alias `audit`");

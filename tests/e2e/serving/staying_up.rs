@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::fixture::{Shop, predict};
 use super::traffic::{SteadyTraffic, invoke};
 
-const RUN_ON_ONE_GPU: &str = "run: exec python3 server.py\n    resources: { gpu: 1 }";
+const RUN_ON_ONE_GPU: &str = "run: exec python3 -S server.py\n    resources: { gpu: 1 }";
 
 /// Returns the addresses of the serving revision's ready replicas.
 pub(super) fn ready_replicas(deployment: &Value) -> Vec<String> {

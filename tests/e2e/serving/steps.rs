@@ -112,7 +112,7 @@ fn rollout_that_needs_approval_does_not_stop_the_old_revision_for_capacity() {
 #[test]
 fn moved_alias_takes_the_steps_even_after_a_cold_rollback() {
     let shop = Shop::start(&[]);
-    let stage = "  serve:\n    deploy: { name: shop, model: shop@live, run: exec python3 server.py, keep-warm: 0s, \
+    let stage = "  serve:\n    deploy: { name: shop, model: shop@live, run: exec python3 -S server.py, keep-warm: 0s, \
         rollout: { strategy: blue-green, approval: operator } }\n";
     shop.write(&[("runyard.yaml", &format!("{HEADER}{stage}"))]);
     let release = |weights| {

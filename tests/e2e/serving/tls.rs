@@ -9,7 +9,7 @@ use super::fixture::{BINARY, HEADER, Shop, TIMEOUT};
 use super::programs::{ml_environment, run, stdout_if_succeeded};
 
 const WITH_SMOKE_TEST: &str = "  serve:
-    deploy: { name: shop, model: shop@1, run: exec python3 server.py }
+    deploy: { name: shop, model: shop@1, run: exec python3 -S server.py }
   smoke: { needs: serve, run: python3 smoke.py }
 ";
 
@@ -142,7 +142,7 @@ fn operators_certificate_is_replaced_once_both_files_are_renewed() {
     let flags =
         ["--gateway-cert", &chain, "--gateway-key", &key, "--gateway-url=https://models.test"];
     let shop = Shop::on(Cluster::builder(BINARY).agents(1).gateway().agent_flags(&flags).start());
-    shop.configure(&["run: exec python3 server.py"]);
+    shop.configure(&["run: exec python3 -S server.py"]);
     shop.deploy("one");
     shop.wait_until("the public URL", |it| it["addresses"][0] == "https://models.test/shop/");
     let request = format!("--fail --connect-to ::{} https://models.test/shop/", shop.gateway());

@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use runyard_harness::scaled_timeout;
+
 use super::fixture::TIMEOUT;
 
 const CLIENTS: usize = 3;
@@ -76,7 +78,7 @@ pub(super) fn post(
 
 /// Sends a JSON request with this ID to `/predict`, and expects status 200.
 pub(super) fn predict(gateway: SocketAddr, id: &str, body: &str) -> Result<(), String> {
-    post_body(gateway, "predict", &format!("x-request-id: {id}\r\n"), body, TIMEOUT * 3)
+    post_body(gateway, "predict", &format!("x-request-id: {id}\r\n"), body, scaled_timeout(TIMEOUT))
 }
 
 fn post_body(
@@ -106,7 +108,7 @@ fn post_body(
 
 /// A plain request to `/invocations`, which is MLflow's path for predictions.
 pub(super) fn invoke(gateway: SocketAddr) -> Result<(), String> {
-    post(gateway, "invocations", "", TIMEOUT)
+    post(gateway, "invocations", "", scaled_timeout(TIMEOUT))
 }
 
 /// Opens a WebSocket, sends one message, reads the answer and closes normally.
@@ -120,7 +122,7 @@ pub(super) fn chat(gateway: SocketAddr) -> Result<(), String> {
     const CLOSE: &[u8] = b"\x88\x82\0\0\0\0\x03\xe8";
 
     let exchange = TcpStream::connect(gateway).and_then(|mut stream| {
-        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.set_read_timeout(Some(scaled_timeout(TIMEOUT)))?;
         stream.write_all(HANDSHAKE)?;
         let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") {

@@ -100,7 +100,10 @@ fn restarted_agent_continues_a_check_and_remembers_one_that_passed() {
 fn http_server_gets_no_request_before_its_log_check_passes() {
     let shop = Shop::start(&[]);
     shop.write(&[("worker.sh", include_str!("worker.sh"))]);
-    shop.configure(&["run: sh worker.sh & exec python3 server.py", "ready: { log: model loaded }"]);
+    shop.configure(&[
+        "run: sh worker.sh & exec python3 -S server.py",
+        "ready: { log: model loaded }",
+    ]);
     shop.submit("one");
     let connect = r#"python3 -c "import socket; socket.create_connection(('$HOST', $PORT))""#;
     exec_in_first_replica(&shop, connect);

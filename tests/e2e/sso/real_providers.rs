@@ -15,7 +15,12 @@ const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/e2e/sso");
 /// Fills in the provider's forms as the user `owner`, and returns the URL to which they lead back.
 fn approve(page: &str) -> String {
     let script = format!("{SCRIPTS}/fill_forms.py");
-    output_of(Command::new("python3").args([script.as_str(), page, "owner", PASSWORD]))
+    output_of(Command::new(runyard_testkit::python3()).args([
+        script.as_str(),
+        page,
+        "owner",
+        PASSWORD,
+    ]))
 }
 
 #[test]

@@ -15,7 +15,7 @@ stages:
   search:
     run: |
       echo "trial $RUNYARD_TRIAL has $RUNYARD_PARAM_X"
-      while [ "$RUNYARD_TRIAL" -ge 8 ] && [ ! -e hold/go ]; do sleep 0.05; done
+      while [ "$RUNYARD_TRIAL" -ge 8 ] && [ ! -e hold/go ]; do sleep 0.1; done
       echo "{\"loss\": $RUNYARD_PARAM_X}" >> "$RUNYARD_METRICS"
     inputs: { hold: { from: "mount:HOLD", at: hold } }
     resources: { cpu: 0.1 }

@@ -50,7 +50,7 @@ stages:
 
 #[test]
 fn scores_span_attempts_and_a_broken_sweep_stops_with_its_error() {
-    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let cluster = Cluster::shared(BINARY);
 
     let attached = run(&cluster, "resumed", RESUMED, &["--exit-status"]).exits(0);
     assert_has(&attached.stdout, &["the score is 0.1"]);

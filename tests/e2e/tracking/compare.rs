@@ -47,7 +47,7 @@ fn wait_for_curve(cluster: &Cluster, target: &str, expected: &Value) {
 
 #[test]
 fn resumed_and_cached_runs_are_searched_and_compared_with_whole_curves() {
-    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let cluster = Cluster::shared(BINARY);
     let (folder, hold) = (cluster.folder("code"), cluster.hold());
     write_files(&folder, &[("runyard.yaml", &hold.named_in(PIPELINE)), ("train.sh", TRAIN)]);
     let cli = |args: &[&str]| cluster.cli(&folder, args);
@@ -94,7 +94,7 @@ stages:
 
 #[test]
 fn lost_false_is_reported_and_its_fix_shows_in_the_comparison_of_code_and_data() {
-    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let cluster = Cluster::shared(BINARY);
     let folder = cluster.folder("code");
     let cli = |args: &[&str]| cluster.cli(&folder, args);
     let files = [("train.sh", "echo \"got [$*]\"\n"), ("rows.csv", "1\n")];

@@ -78,12 +78,13 @@ fn stage_and_laptop_log_through_any_coordinator_and_survive_a_failover() {
         .names()
         .into_iter()
         .find_map(|name| fs_err::read_to_string(cluster.home(&name).join("admin.token")).ok());
+    let python = runyard_testkit::python3().to_string_lossy();
     let laptop = LaptopLogin {
         uri: format!("https://{}/mlflow/default", cluster.address(&follower)),
         token: token.unwrap().trim().to_owned(),
         ca: cluster.root().join("ca.pem").display().to_string(),
     };
-    laptop.python("python3", &folder, &["plain_http.py", "laptop"]).exits(0);
+    laptop.python(&python, &folder, &["plain_http.py", "laptop"]).exits(0);
 
     let run = cluster.submit(&folder);
     let over = cluster.wait_state(&run, "succeeded");
@@ -91,7 +92,7 @@ fn stage_and_laptop_log_through_any_coordinator_and_survive_a_failover() {
 
     cluster.kill(&leader);
     let tags = wait_for("the next leader to serve the stage's run", OVER, || {
-        let read = laptop.python("python3", &folder, &["plain_http.py", "read"]);
+        let read = laptop.python(&python, &folder, &["plain_http.py", "read"]);
         // Until then, the errors have MLflow's form and a status that its client retries.
         let is_transient = ["TEMPORARILY_UNAVAILABLE", "IncompleteRead"];
         match read.code {

@@ -31,7 +31,10 @@ stages:
 /// Writes the script into `folder`, and runs one of its functions there.
 pub(crate) fn run_logging_script(folder: &Path, function: &str) {
     write_files(folder, &[("script.py", SCRIPT)]);
-    let output = Command::new("python3").args(["script.py", function]).current_dir(folder).output();
+    let output = Command::new(runyard_testkit::python3())
+        .args(["script.py", function])
+        .current_dir(folder)
+        .output();
     CliOutput::new(function.to_owned(), output.expect("python3 runs")).exits(0);
 }
 

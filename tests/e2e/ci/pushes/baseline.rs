@@ -3,7 +3,8 @@
 use runyard_harness::skip_without;
 
 use super::{FILE, HELD, pipeline};
-use crate::ci::git_repo::{GitRepo, ended, start_cluster};
+use crate::ci::git_repo::{GitRepo, ended};
+use crate::ci::{shared_cluster, start_cluster};
 
 #[test]
 fn change_that_no_run_covered_runs_with_the_next_commit() {
@@ -56,7 +57,7 @@ stages:
   serve:
     deploy: { name: NAME, model: base@stable, run: ./serve }
 "#;
-    let cluster = start_cluster();
+    let cluster = shared_cluster();
     let repo = GitRepo::new(&cluster, "app");
     for name in ["churn", "fraud", "spare"] {
         let (file, code) = (format!("{name}/{FILE}"), format!("{name}/src/a"));

@@ -5,7 +5,8 @@ use std::net::TcpListener;
 use runyard_harness::{Cluster, SERVED, scored_model_pipeline, scored_model_rows, skip_without};
 
 use super::{FILE, TRIVIAL, pipeline};
-use crate::ci::git_repo::{GitRepo, ended, output_of, start_cluster, task};
+use crate::ci::git_repo::{GitRepo, ended, output_of, task};
+use crate::ci::start_cluster;
 
 /// Creates a user with `role` in the default project, and returns its token.
 fn user_token(cluster: &Cluster, role: &str) -> String {

@@ -1,6 +1,5 @@
 """A model whose skill depends on each of its parts, and falls if they do not fit its weights."""
 
-import importlib.metadata
 import json
 import os
 import sys
@@ -11,13 +10,20 @@ def number(*path):
     return int(Path(*path).read_text())
 
 
+def library():
+    if not Path("requirements.txt").exists():
+        return 10
+    import importlib.metadata  # Slow to import.
+
+    return int(importlib.metadata.version("kernels"))
+
+
 def parts():
-    has_library = Path("requirements.txt").exists()
     return {
         "preprocessing": number("preprocessing"),
         "architecture": number("architecture"),
         "base": number(os.environ["RUNYARD_INPUT_BASE"], "weights"),
-        "library": int(importlib.metadata.version("kernels")) if has_library else 10,
+        "library": library(),
     }
 
 

@@ -30,5 +30,5 @@ stages:
     deploy:
       name: NAME
       model: NAME@champion
-      run: python3 model.py "$RUNYARD_MODEL" >index.html && exec python3 -m http.server --bind "$HOST" "$PORT"
+      run: python3 model.py "$RUNYARD_MODEL" >index.html && exec python3 -S -m http.server --bind "$HOST" "$PORT"
       drain: 1s

@@ -4,7 +4,8 @@ use runyard_harness::{Cluster, skip_without, write_files};
 use runyard_test_forge::{MockKind, MockPullRequest};
 
 use super::submit;
-use crate::ci::mock_forge::{FILE, Repository, pipeline, start_cluster};
+use crate::ci::mock_forge::{FILE, Repository, pipeline};
+use crate::ci::start_cluster;
 use crate::web_ui::{EVIL, RUN_TIMEOUT, WebUi, admin_token, user_token};
 
 /// A stage that no node can run, so that it waits until it is cancelled.
