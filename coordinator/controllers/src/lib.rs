@@ -30,6 +30,9 @@ mod testing;
 mod tests;
 mod upgrade;
 
+#[cfg(test)]
+runyard_testkit::kill_descendants_on_exit!();
+
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 

@@ -18,7 +18,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a condition is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const NAMES: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "chrome"];
-const FLAGS: [&str; 12] = [
+const FLAGS: [&str; 14] = [
     "--remote-debugging-pipe",
     "--headless=new",
     "--no-sandbox",
@@ -30,6 +30,9 @@ const FLAGS: [&str; 12] = [
     "--disable-sync",
     "--no-first-run",
     "--no-default-browser-check",
+    // No page but the test's own, because each has a process.
+    "--no-startup-window",
+    "--disable-features=InitialWebUI,PreloadTopChromeWebUI,WebUIOmniboxPopup,WebUIOmniboxAimPopup,SpareRendererForSitePerProcess",
     // The browser does not trust the cluster's CA. The rest of TLS is unaffected.
     "--ignore-certificate-errors",
 ];
@@ -63,7 +66,6 @@ impl Browser {
             .arg(program)
             .args(FLAGS)
             .arg(format!("--user-data-dir={}", profile.path().join("profile").display()))
-            .arg("about:blank")
             .env("HOME", profile.path())
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -104,7 +106,7 @@ impl Browser {
             message["sessionId"] = json!(self.session);
         }
         self.pipe.send(&message).map_err(|error| format!("{method}: {error}"))?;
-        let give_up = Instant::now() + RESPONSE_TIMEOUT;
+        let give_up = Instant::now() + crate::scaled_timeout(RESPONSE_TIMEOUT);
         loop {
             let left = give_up.saturating_duration_since(Instant::now());
             let answer = self.pipe.receive(left).map_err(|error| format!("{method}: {error}"))?;
@@ -150,7 +152,7 @@ impl Browser {
     /// Panics on timeout, with the page's text in the message.
     #[track_caller]
     pub fn wait_until(&mut self, condition: &str) {
-        let give_up = Instant::now() + RESPONSE_TIMEOUT;
+        let give_up = Instant::now() + crate::scaled_timeout(RESPONSE_TIMEOUT);
         // Catch exceptions: the elements may not exist until the page has loaded.
         let asked = format!(
             "(() => {{ try {{ return Boolean({condition}) }} catch {{ return false }} }})()"

@@ -35,7 +35,10 @@ impl ClusterBuilder {
             gateway: false,
             mounts: Vec::new(),
             flags: Vec::new(),
-            env: BTreeMap::new(),
+            env: BTreeMap::from([
+                (crate::CONTAINER_ENGINE.into(), "none".into()),
+                ("PATH".into(), runyard_testkit::path_with_python().to_string_lossy().into()),
+            ]),
             coordinator_env: BTreeMap::new(),
             coordinator_flags: Vec::new(),
             lasting: None,

@@ -1,7 +1,7 @@
 //! Helpers for CLI invocations and their results.
 
 use std::path::Path;
-use std::process::Output;
+use std::process::{Command, Output};
 
 /// The result of a CLI invocation.
 #[derive(Debug)]
@@ -67,11 +67,23 @@ pub fn write_files(folder: &Path, files: &[(&str, &str)]) {
     }
 }
 
-/// Keeps a command from reading the AWS profiles and the Hugging Face login of the user running the
-/// tests.
-pub(crate) fn hide_saved_logins(command: &mut std::process::Command) {
+/// Returns a command without the `RUNYARD_*` variables, the AWS profiles and the Hugging Face login
+/// of the user running the tests.
+pub(crate) fn isolated_command(binary: &Path) -> Command {
+    let mut command = Command::new(binary);
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with("RUNYARD_") {
+            command.env_remove(name);
+        }
+    }
     for name in ["AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE", "HF_TOKEN_PATH"] {
         command.env(name, "/dev/null");
     }
-    command.env_remove("AWS_PROFILE");
+    command.env_remove("AWS_PROFILE").env("NO_COLOR", "1");
+    command.env("PATH", runyard_testkit::path_with_python());
+    command
 }
+
+/// The variable that selects an agent's container engine. Detection is slow and calls the host's
+/// engines, so the harness sets it to `none`. An empty value turns detection on again.
+pub const CONTAINER_ENGINE: &str = "RUNYARD_CONTAINER_ENGINE";

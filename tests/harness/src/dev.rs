@@ -47,17 +47,12 @@ impl UserHome {
 
     /// Returns a command for the binary, isolated from the settings of the user running the tests.
     pub fn command(&self) -> Command {
-        let mut command = Command::new(&self.binary);
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("RUNYARD_") {
-                command.env_remove(name);
-            }
-        }
+        let mut command = crate::cli::isolated_command(&self.binary);
         command
             .current_dir(&self.folder)
             .env("XDG_CONFIG_HOME", self.folder.join(".config"))
             .env("XDG_CACHE_HOME", &self.cache)
-            .env("NO_COLOR", "1")
+            .env(crate::CONTAINER_ENGINE, "none")
             .stdin(Stdio::null());
         command
     }

@@ -295,7 +295,7 @@ impl HaCluster {
     pub fn begin_host(&self, node: &str, program: &Path, dir: &Path) -> Child {
         let mut command = Command::new(program);
         command.args(["agent", "--supervise", "--grace", "5", "--node", node, "--dir"]).arg(dir);
-        command.args(["--simulate-gpus", "1", "--cpus", "2"]);
+        command.args(["--simulate-gpus", "1", "--cpus", "2"]).env(crate::CONTAINER_ENGINE, "none");
         command.args(["--mount", &self.hold().named_in("HOLD")]).stdin(Stdio::null());
         if !dir.join("identity.pem").exists() {
             let made = self.cli(self.root(), &["token", "create", "agent", "-o", "json"]).exits(0);
@@ -585,15 +585,10 @@ impl CliRunner {
     }
 
     fn command(&self, folder: &Path, args: &[&str]) -> Command {
-        let mut command = Command::new(&self.binary);
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("RUNYARD_") {
-                command.env_remove(name);
-            }
-        }
-        command.args(args).current_dir(folder).stdin(Stdio::null()).env("NO_COLOR", "1");
+        let mut command = crate::cli::isolated_command(&self.binary);
+        command.args(args).current_dir(folder).stdin(Stdio::null());
+        command.env(crate::CONTAINER_ENGINE, "none");
         // Do not read or write the files of the user running the tests.
-        crate::cli::hide_saved_logins(&mut command);
         command.env("XDG_CONFIG_HOME", self.root.join("config"));
         command.env("XDG_CACHE_HOME", self.root.join("cache"));
         if let Some((addresses, token)) = &self.login {

@@ -21,7 +21,7 @@ pub fn http_get(at: SocketAddr, path: &str) -> (u16, String) {
 /// Fails if the connection fails or nothing arrives for two minutes.
 pub fn http_request(at: SocketAddr, path: &str) -> io::Result<(u16, String)> {
     let mut stream = TcpStream::connect(at)?;
-    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+    stream.set_read_timeout(Some(crate::scaled_timeout(REQUEST_TIMEOUT)))?;
     write!(stream, "GET {path} HTTP/1.1\r\nhost: {at}\r\nconnection: close\r\n\r\n")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;

@@ -25,15 +25,15 @@ mod processes;
 mod rng;
 mod s3;
 mod scored_model;
+mod shared_cluster;
 mod test_cluster;
-mod wait;
 
 use runyard_devcluster as cluster;
 
 pub use barrier::StageBarrier;
 pub use browser::Browser;
 pub use builder::ClusterBuilder;
-pub use cli::{CliOutput, write_files};
+pub use cli::{CONTAINER_ENGINE, CliOutput, write_files};
 pub use clock::FakeClocks;
 pub use dev::{DevProcess, UserHome};
 pub use disk::{MountNamespace, SmallDisk, with_disks};
@@ -48,11 +48,12 @@ pub use processes::{
     BackgroundCommand, ProcessSweeper, processes_of, program_copy, wait_none_left,
 };
 pub use rng::SeededRng;
-pub use runyard_testkit::{AllowedSkip, skip, skip_allowed, skip_without};
+pub use runyard_testkit::{
+    AllowedSkip, scaled_timeout, skip, skip_allowed, skip_without, wait_for,
+};
 pub use s3::{FaultProxy, ProxiedRequest, ProxyFaults, S3Object, S3Server};
 pub use scored_model::{SERVED, scored_model_pipeline, scored_model_rows};
 pub use test_cluster::Cluster;
-pub use wait::{scaled_timeout, wait_for};
 
 /// The process name of the coordinator.
 pub const COORDINATOR: &str = cluster::COORDINATOR;

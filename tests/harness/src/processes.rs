@@ -82,7 +82,7 @@ impl ProcessSweeper {
 
 impl Drop for ProcessSweeper {
     fn drop(&mut self) {
-        let give_up = Instant::now() + EXIT_TIMEOUT;
+        let give_up = Instant::now() + crate::scaled_timeout(EXIT_TIMEOUT);
         loop {
             let left = of(&self.0);
             if left.is_empty() || Instant::now() >= give_up {

@@ -30,7 +30,7 @@ pub const SERVED: &str = r#"  serve:
     deploy:
       name: served
       model: served@champion
-      run: exec python3 -u -m http.server --bind "$HOST" "$PORT" --directory "$RUNYARD_MODEL"
+      run: exec python3 -S -u -m http.server --bind "$HOST" "$PORT" --directory "$RUNYARD_MODEL"
       ready: { path: /rows.csv, within: 1m }
 "#;
 

@@ -12,6 +12,7 @@ use tempfile::TempDir;
 
 use crate::builder::chain;
 use crate::host_lock::HostShare;
+use crate::shared_cluster::SharedProject;
 use crate::{BackgroundCommand, CliOutput, ClusterBuilder, StageBarrier, cluster, wait_for};
 
 /// How long nodes may take to reach a state on a busy host.
@@ -22,10 +23,16 @@ const GRACE: Duration = Duration::from_secs(1);
 /// A cluster of real processes, which stop on drop. If the test panics, the directory is kept.
 #[derive(Debug)]
 pub struct Cluster {
-    inner: cluster::Cluster,
     dir: Option<TempDir>,
+    processes: Processes,
     binary: PathBuf,
     _share: HostShare,
+}
+
+#[derive(Debug)]
+enum Processes {
+    Own(Box<cluster::Cluster>),
+    Shared(SharedProject),
 }
 
 impl Cluster {
@@ -34,12 +41,45 @@ impl Cluster {
         ClusterBuilder::new(binary.into())
     }
 
+    /// Returns a new project on a cluster with one agent, which concurrent tests share.
+    ///
+    /// The test must not stop a process, change or list anything outside its project, use a GPU or
+    /// a gateway, depend on free capacity, or leave a stage running.
+    pub fn shared(binary: impl Into<PathBuf>) -> Self {
+        let (binary, share) = (binary.into(), HostShare::acquire());
+        let project = SharedProject::join(&binary);
+        let dir = Some(project.create_dir());
+        Self { processes: Processes::Shared(project), dir, binary, _share: share }
+    }
+
     pub(crate) fn new(inner: cluster::Cluster, dir: TempDir, binary: PathBuf) -> Self {
-        Self { inner, dir: Some(dir), binary, _share: HostShare::acquire() }
+        let processes = Processes::Own(Box::new(inner));
+        Self { processes, dir: Some(dir), binary, _share: HostShare::acquire() }
+    }
+
+    fn inner(&self) -> &cluster::Cluster {
+        match &self.processes {
+            Processes::Own(processes) => processes,
+            Processes::Shared(project) => project.cluster().inner(),
+        }
+    }
+
+    fn inner_mut(&mut self) -> &mut cluster::Cluster {
+        match &mut self.processes {
+            Processes::Own(processes) => processes,
+            Processes::Shared(_) => panic!("a test that controls processes needs its own cluster"),
+        }
+    }
+
+    /// Leaves the directory in place on drop.
+    pub(crate) fn keep_dir(&mut self) {
+        if let Some(dir) = &mut self.dir {
+            dir.disable_cleanup(true);
+        }
     }
 
     pub(crate) fn start_all(&mut self) {
-        if let Err(error) = self.inner.start() {
+        if let Err(error) = self.inner_mut().start() {
             panic!("the cluster does not start: {}", chain(&error));
         }
     }
@@ -63,27 +103,27 @@ impl Cluster {
 
     /// Returns the coordinator's address as `host:port`.
     pub fn address(&self) -> String {
-        self.inner.address()
+        self.inner().address()
     }
 
     /// Returns the gateway's address, if there is a gateway.
     pub fn gateway(&self) -> Option<std::net::SocketAddr> {
-        self.inner.gateway()
+        self.inner().gateway()
     }
 
     /// Returns the coordinator's data directory.
     pub fn coordinator_dir(&self) -> PathBuf {
-        self.inner.layout().coordinator_dir()
+        self.inner().layout().coordinator_dir()
     }
 
     /// Returns a node's data directory.
     pub fn agent_dir(&self, node: &str) -> PathBuf {
-        self.inner.layout().agent_dir(node)
+        self.inner().layout().agent_dir(node)
     }
 
     /// Returns the PID of a process, if it is running.
     pub fn pid(&mut self, name: &str) -> Option<i32> {
-        self.inner.pid(name)
+        self.inner_mut().pid(name)
     }
 
     /// Kills a process with SIGKILL. It stays down until [`Cluster::start`].
@@ -91,7 +131,7 @@ impl Cluster {
     /// # Panics
     /// Panics if it does not exit.
     pub fn kill(&mut self, name: &str) {
-        self.inner.kill(name).unwrap_or_else(|error| panic!("{}", chain(&error)));
+        self.inner_mut().kill(name).unwrap_or_else(|error| panic!("{}", chain(&error)));
     }
 
     /// Stops a process with SIGTERM. It stays down until [`Cluster::start`].
@@ -99,7 +139,7 @@ impl Cluster {
     /// # Panics
     /// Panics if it does not exit.
     pub fn terminate(&mut self, name: &str) {
-        self.inner.terminate(name).unwrap_or_else(|error| panic!("{}", chain(&error)));
+        self.inner_mut().terminate(name).unwrap_or_else(|error| panic!("{}", chain(&error)));
     }
 
     /// Starts a stopped process and waits until it is serving.
@@ -108,20 +148,28 @@ impl Cluster {
     /// Panics if it does not start, with the end of its log in the message.
     #[track_caller]
     pub fn start(&mut self, name: &str) {
-        self.inner.start_process(name).unwrap_or_else(|error| panic!("{}", chain(&error)));
+        self.inner_mut().start_process(name).unwrap_or_else(|error| panic!("{}", chain(&error)));
     }
 
     /// Kills one of a node's shims with SIGKILL and returns its PID, or `None` if no shim is alive.
     pub fn kill_shim(&self, node: &str) -> Option<i32> {
-        let shim = self.inner.shim_pids(node).first().copied()?;
+        let shim = self.inner().shim_pids(node).first().copied()?;
         // The shim was alive, holding its lock, a moment ago.
         let _ = kill(Pid::from_raw(shim), Signal::SIGKILL);
         Some(shim)
     }
 
+    /// Kills a node's agent and all its shims, as a crash of its host would.
+    pub fn kill_host(&mut self, node: &str) {
+        self.kill(node);
+        wait_for("the node's shims to exit", NODES_TIMEOUT, || {
+            self.kill_shim(node).map_or(Ok(()), |pid| Err(format!("{pid} was alive")))
+        });
+    }
+
     /// Returns the number of live shims on a node.
     pub fn shims(&self, node: &str) -> usize {
-        self.inner.shim_pids(node).len()
+        self.inner().shim_pids(node).len()
     }
 
     /// Runs the CLI in `folder` and waits for it to exit.
@@ -138,7 +186,7 @@ impl Cluster {
         BackgroundCommand::new(command.spawn().expect("the binary starts"))
     }
 
-    /// Sets a secret of the default project.
+    /// Sets a secret of the test's project.
     pub fn set_secret(&self, name: &str, value: &str) {
         let path = self.folder("secret-values").join(name);
         fs_err::write(&path, value).expect("the directory is writable");
@@ -168,18 +216,15 @@ impl Cluster {
 
     /// Returns the command that [`cli`](Self::cli) would run, for tests that need to customize it.
     pub fn command(&self, folder: &Path, args: &[&str]) -> Command {
-        let mut command = Command::new(&self.binary);
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("RUNYARD_") {
-                command.env_remove(name);
-            }
-        }
-        command.args(args).current_dir(folder).stdin(Stdio::null()).envs(self.inner.client_env());
+        let mut command = crate::cli::isolated_command(&self.binary);
+        command.args(args).current_dir(folder).stdin(Stdio::null()).envs(self.inner().client_env());
         // Do not read or write the files of the user running the tests.
-        crate::cli::hide_saved_logins(&mut command);
         command.env("XDG_CONFIG_HOME", self.root().join("config"));
         command.env("XDG_CACHE_HOME", self.root().join("cache"));
-        command.env("NO_COLOR", "1");
+        command.env(crate::CONTAINER_ENGINE, "none");
+        if let Processes::Shared(project) = &self.processes {
+            command.env("RUNYARD_PROJECT", &project.name);
+        }
         command
     }
 
@@ -200,6 +245,18 @@ impl Cluster {
                 found if found == count => Ok(()),
                 found => Err(format!("{found} of {}: {nodes}", items.len())),
             }
+        });
+    }
+
+    /// Waits until a restarted agent has a session. Its node may have been ready all along.
+    ///
+    /// # Panics
+    /// Panics if the agent does not respond.
+    #[track_caller]
+    pub fn wait_session(&self, node: &str) {
+        wait_for(&format!("{node} to respond"), NODES_TIMEOUT, || {
+            let said = self.cli(self.root(), &["cache", "ls", "--node", node]);
+            if said.code == Some(0) { Ok(()) } else { Err(said.to_string()) }
         });
     }
 
@@ -229,15 +286,16 @@ impl Cluster {
     /// # Panics
     /// Panics if a process cannot be stopped.
     pub fn stop(&mut self) {
-        self.inner.stop(GRACE).unwrap_or_else(|error| panic!("{}", chain(&error)));
+        self.inner_mut().stop(GRACE).unwrap_or_else(|error| panic!("{}", chain(&error)));
     }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        let stopped = self.inner.stop(GRACE);
-        if let Err(error) = &stopped {
-            eprintln!("warning: {}", chain(error));
+        if let Processes::Own(processes) = &mut self.processes
+            && let Err(error) = processes.stop(GRACE)
+        {
+            eprintln!("warning: {}", chain(&error));
         }
         if std::thread::panicking()
             && let Some(dir) = self.dir.take()

@@ -39,7 +39,7 @@ impl IndexedHost {
         let bin = host.path("bin");
         std::fs::create_dir(&bin).expect("created");
         std::os::unix::fs::symlink(python3(), bin.join("python3")).expect("linked");
-        let path = std::env::var_os("PATH").expect("a PATH");
+        let path = runyard_testkit::path_with_python();
         for tool in tools {
             let found =
                 std::env::split_paths(&path).map(|dir| dir.join(tool)).find(|it| it.exists());
