@@ -101,7 +101,8 @@ fn client_for(url: &Url) -> Result<Client, String> {
 
     let is_plain = url.scheme() == "http";
     // Plain HTTP needs certificates only for a proxy that uses TLS.
-    builder = match (!is_plain || !is_loopback(url)).then(tls::client_config) {
+    let needs_certificates = !is_plain || !is_loopback(url);
+    builder = match needs_certificates.then(tls::client_config) {
         Some(Ok(config)) => builder.tls_backend_preconfigured(config),
         Some(Err(cause)) if !is_plain => return Err(cause),
         _ => builder.tls_certs_only([]),

@@ -155,9 +155,9 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
     let is_host_process = job.spec().image.is_empty();
     let is_trusted = job.spec().cache_scope.is_empty() && !job.is_adopted();
     // A download of a cancelled preparation may still be writing.
-    let was_prepared = matches!(shim, Ok(Some(_)));
+    let was_started = matches!(shim, Ok(Some(_)));
     let is_reusable =
-        ctx.host.isolation.pid_namespace && is_host_process && is_trusted && was_prepared;
+        ctx.host.isolation.pid_namespace && is_host_process && is_trusted && was_started;
 
     let release_shim_dir = |shim: WorkerDir| {
         if is_reusable { ctx.host.shim_pool.recycle(&shim) } else { shim.remove() }

@@ -113,7 +113,7 @@ impl DiskMonitor {
         let (space, _) = last_reading(&self.log)?;
         let rebuilt_ms = self.read_model.as_ref().map_or(0, |model| model.rebuilt_ms());
         Some(DiskRoom {
-            state: state_label(state).into(),
+            state: disk_status(state).into(),
             free_bytes: space.free,
             rebuilt_ms,
             ..DiskRoom::default()
@@ -151,7 +151,7 @@ impl DiskMonitor {
 }
 
 /// Returns the label under which a WAL disk state is reported.
-pub fn state_label(state: DiskState) -> DiskStatus {
+pub fn disk_status(state: DiskState) -> DiskStatus {
     match state {
         DiskState::Ready => DiskStatus::Ok,
         DiskState::Reserve => DiskStatus::Reserve,

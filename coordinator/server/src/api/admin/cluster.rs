@@ -42,7 +42,7 @@ pub(crate) async fn cluster_status(
         now_ms: wall_ms(),
         principal: principal.name,
         page: cluster.web_url.clone(),
-        disk: disks::state_label(consensus.disk).into(),
+        disk: disks::disk_status(consensus.disk).into(),
         started_ms: cluster.started_ms,
         peers: admin::peer_views(&ctx.cluster_context()),
         age_ms: ctx.replicated.staleness_ms(),
