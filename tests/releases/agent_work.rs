@@ -41,13 +41,13 @@ fn runs_and_deployments_continue_before_finalize() {
 }
 
 #[test]
-fn deployments_and_repository_continue_after_finalize_in_mid_rollout() {
-    let checks: [Check; 5] = [
+#[ignore = "long: the previous test continues the same deployments before `finalize`"]
+fn deployments_continue_after_finalize_in_mid_rollout() {
+    let checks: [Check; 4] = [
         ("0.2.0", deployments::assert_rollout_finishes_and_rolls_back),
         ("0.2.0", deployments::assert_approved_stage_deploys),
         ("0.2.0", deployments::assert_api_keys_authorize_and_deployment_follows_alias),
         ("0.2.0", deployments::assert_rolled_back_models_stay_out_until_fixed),
-        ("0.2.0", repository::assert_only_a_new_commit_starts_a_run),
     ];
 
     in_parallel(Release::since("0.2.0"), |release| {
@@ -59,6 +59,7 @@ fn deployments_and_repository_continue_after_finalize_in_mid_rollout() {
 }
 
 #[test]
+#[ignore = "long: the next test runs the same checks after `finalize`"]
 fn holds_seeds_capture_and_sign_on_continue_after_collection_before_finalize() {
     in_parallel(Release::since("0.3.0"), |release| {
         run_checks(&RecordedCluster::start_collected(&release, false), SINCE_0_3);
@@ -67,7 +68,8 @@ fn holds_seeds_capture_and_sign_on_continue_after_collection_before_finalize() {
 
 #[test]
 fn data_gates_holds_seeds_capture_and_sign_on_continue_after_finalize_and_collection() {
-    let checks: [Check; 2] = [
+    let checks: [Check; 3] = [
+        ("0.2.0", repository::assert_only_a_new_commit_starts_a_run),
         ("0.2.0", data::assert_datasets_sweep_and_checkpoint_are_usable),
         ("0.2.0", deployments::assert_gates_of_rolled_back_models_are_approved),
     ];

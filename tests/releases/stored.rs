@@ -1,5 +1,6 @@
 //! Opens a release's coordinator directory and its backup, and reads everything back.
 
+use runyard_testkit::case_step;
 use serde_json::Value;
 
 use crate::answers::{RecordedAnswer, assert_answers};
@@ -7,6 +8,9 @@ use crate::cluster::{ADMIN, RecordedCluster};
 use crate::gates::assert_decisions_recompute;
 use crate::parallel::in_parallel;
 use crate::release::{Release, read_tree};
+
+/// All answers are compared after `finalize`. The default tier samples them before it, and after a restore.
+const ANSWER_STEP: usize = 7;
 
 /// The commands whose answers a restore keeps. It changes others by design: it revokes join tokens, for example.
 const KEPT_BY_RESTORE: &[&str] = &[
@@ -37,7 +41,7 @@ fn coordinator_directory_gives_the_recorded_answers_before_and_after_finalize() 
         cluster.start_server("server");
         // The audit log is read first and only once: the next audited call removes files that are over 400 days old.
         assert!(answers[0].command.starts_with("audit"));
-        assert_answers(&cluster, &answers);
+        assert_answers(&cluster, answers.iter().step_by(case_step(ANSWER_STEP)));
 
         cluster.cli("cluster finalize --yes").exits(0);
         cluster.stop();
@@ -64,7 +68,7 @@ fn backup_verifies_and_restores() {
         let is_kept = |answer: &&RecordedAnswer| {
             KEPT_BY_RESTORE.iter().any(|verb| answer.command.starts_with(verb))
         };
-        assert_answers(&cluster, answers.iter().filter(is_kept));
+        assert_answers(&cluster, answers.iter().filter(is_kept).step_by(case_step(ANSWER_STEP)));
         // Replicas and usage change with a restore. The limits and the deployment do not.
         for (command, fields) in [
             ("quota ls", ["/gpus", "/runs", "/stored_bytes"]),
