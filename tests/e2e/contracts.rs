@@ -92,6 +92,7 @@ fn missing_symlink_or_pipe_output_fails_stage_and_is_named() {
 }
 
 #[test]
+#[ignore = "long: the server's `input_lookup` and the agent's `mounts` tests cover the rules"]
 fn stage_reading_a_mount_is_cached_until_the_mount_changes() {
     let share = tempfile::tempdir().expect("a folder");
     let share = share.path().canonicalize().expect("it is there");
@@ -163,6 +164,7 @@ fn rows(from: u32, to: u32, score: impl Fn(u32) -> &'static str) -> String {
 }
 
 #[test]
+#[ignore = "long: the `gate` tests of the evaluation crate and of the state cover the rules"]
 fn a7_untestable_model_is_never_promoted_and_gate_explains_why() {
     let cluster = Cluster::shared(BINARY);
     let folder = repository(&cluster, "judged", JUDGED);

@@ -26,37 +26,44 @@ fn logs_under(dir: &Path) -> String {
 
 #[test]
 fn wrong_or_expired_credential_is_explained_never_shown_and_loses_nothing() {
+    check_bad_credentials(MockKind::GitHub, "hub");
+}
+
+#[test]
+#[ignore = "long: repeats a test with the other forge"]
+fn bad_credential_for_gitlab_is_explained_and_never_shown() {
+    check_bad_credentials(MockKind::GitLab, "lab");
+}
+
+fn check_bad_credentials(kind: MockKind, name: &str) {
     if skip_without(&["git"]) {
         return;
     }
     let (wrong, renewed) = ("wrong-token-7d793037a076", "second-token-2c26b46b68ff");
     let cluster = start_cluster();
-    let mut printed = String::new();
-    for (kind, name) in [(MockKind::GitHub, "hub"), (MockKind::GitLab, "lab")] {
-        let file = pipeline(name, "", PASSES);
-        let repository = Repository::create(&cluster, kind, name, &[(FILE, &file)]);
-        cluster.set_secret("FORGE", wrong);
-        let refused = repository.add();
-        assert_ne!(refused.code, Some(0), "{refused}");
-        assert_contains(&refused.stderr, "runyard secrets set");
-        cluster.set_secret("FORGE", TOKEN);
-        let added = repository.add().exits(0);
+    let file = pipeline(name, "", PASSES);
+    let repository = Repository::create(&cluster, kind, name, &[(FILE, &file)]);
+    cluster.set_secret("FORGE", wrong);
+    let refused = repository.add();
+    assert_ne!(refused.code, Some(0), "{refused}");
+    assert_contains(&refused.stderr, "runyard secrets set");
+    cluster.set_secret("FORGE", TOKEN);
+    let added = repository.add().exits(0);
 
-        repository.forge.set_token(renewed);
-        repository.push("refs/heads/change", &[]);
-        let pull = repository.forge.open_pull_request(MockPullRequest::new("change"));
-        let polled = repository.cli(&["repos", "poll", name]).exits(1);
-        let shown = repository.cli(&["repos", "get", name]).exits(0);
-        assert_contains(&shown.stdout, "credential");
-        assert_contains(&shown.stdout, "runyard secrets set");
+    repository.forge.set_token(renewed);
+    repository.push("refs/heads/change", &[]);
+    let pull = repository.forge.open_pull_request(MockPullRequest::new("change"));
+    let polled = repository.cli(&["repos", "poll", name]).exits(1);
+    let shown = repository.cli(&["repos", "get", name]).exits(0);
+    assert_contains(&shown.stdout, "credential");
+    assert_contains(&shown.stdout, "runyard secrets set");
 
-        cluster.set_secret("FORGE", renewed);
-        repository.poll();
-        repository.wait_status(pull, "success", &repository.run_of(pull));
-        let comment = repository.wait_comment(pull, "succeeded");
-        let events = repository.cli(&["events", "-o", "json"]).exits(0);
-        printed += &format!("{refused}{added}{polled}{shown}{events}{comment}");
-    }
+    cluster.set_secret("FORGE", renewed);
+    repository.poll();
+    repository.wait_status(pull, "success", &repository.run_of(pull));
+    let comment = repository.wait_comment(pull, "succeeded");
+    let events = repository.cli(&["events", "-o", "json"]).exits(0);
+    let printed = format!("{refused}{added}{polled}{shown}{events}{comment}");
     let logs = logs_under(cluster.root());
     assert_contains(&logs, "failed to poll");
     for token in [wrong, TOKEN, renewed] {
@@ -66,6 +73,7 @@ fn wrong_or_expired_credential_is_explained_never_shown_and_loses_nothing() {
 }
 
 #[test]
+#[ignore = "long: `ci::gitlab` and the outbox's `queue` tests cover the rules"]
 fn run_finishes_during_an_outage_and_its_newest_status_follows() {
     if skip_without(&["git"]) {
         return;
@@ -100,6 +108,7 @@ fn run_finishes_during_an_outage_and_its_newest_status_follows() {
 }
 
 #[test]
+#[ignore = "long: the forge's `failures` and the outbox's `queue` tests cover the rules"]
 fn delivery_waits_as_long_as_a_rate_limit_asks() {
     check_rate_limit(MockKind::GitHub, "hub");
 }
@@ -129,6 +138,7 @@ fn check_rate_limit(kind: MockKind, name: &str) {
 }
 
 #[test]
+#[ignore = "long: `ci::gitea` and the server's `hooks` tests cover the rules"]
 fn only_a_correctly_signed_webhook_starts_a_poll() {
     if skip_without(&["git", "curl"]) {
         return;

@@ -33,8 +33,15 @@ fn status_follows_its_run_and_every_later_pipeline_of_the_commit() {
     forge.update_pull_request(1, |fields| fields.draft = false);
     repository.poll();
     wait_shown("running", "is running");
-    forge.fail_next_status();
+
+    forge.set_down(true);
     repository.cli(&["cancel", &repository.run_of(1)]).exits(0);
+    wait_for("the failed delivery to be shown", TIMEOUT, || {
+        let shown = repository.cli(&["repos", "get", "lab"]).exits(0).stdout;
+        if shown.contains("503") { Ok(()) } else { Err(shown) }
+    });
+    forge.fail_next_status();
+    forge.set_down(false);
     wait_shown("canceled", "");
 
     forge.start_pipeline(1, MockPipelineKind::MergedResults);

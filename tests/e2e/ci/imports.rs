@@ -17,9 +17,10 @@ defaults: { resources: { cpu: 0.1 } }
 
 #[test]
 fn pull_request_that_changes_only_an_imported_gate_runs_and_needs_approval() {
+    // Half of the examples are correct, so `min: 0.5` is inconclusive.
     const STAGES: &str = r#"stages:
   eval:
-    run: (echo example_id,correct; for i in $(seq 40); do echo "e$i,1"; done) > rows.csv
+    run: (echo example_id,correct; for i in $(seq 40); do echo "e$i,$((i % 2))"; done) > rows.csv
     results: rows.csv
   gate: { gate: { results: eval, checks: { correct: { metric: correct, min: 0.5 } } } }
 "#;
@@ -31,9 +32,16 @@ fn pull_request_that_changes_only_an_imported_gate_runs_and_needs_approval() {
     let files = [(FILE, main.as_str()), ("ci/stages.yaml", STAGES)];
     let repository = Repository::connect(&cluster, MockKind::GitHub, "shared", &files);
 
-    let lenient = STAGES.replace("0.5", "0.1");
+    let lenient = STAGES.replace("checks:", "inconclusive: allow, checks:");
     let pull = repository.open(MockPullRequest::new("lenient"), &[("ci/stages.yaml", &lenient)]);
-    repository.wait_comment(pull, "succeeded, waiting for approval");
+    let body = repository.wait_comment(pull, "succeeded, waiting for approval");
+    assert_contains(body.lines().nth(1).expect("a body"), "not merge yet: the gates changed");
+    repository.wait_status(pull, "pending", "");
+    let statuses = repository.forge.statuses(&repository.forge.head(pull));
+    assert!(statuses.iter().all(|status| status.state != "success"), "{statuses:?}");
+    let run = repository.run_of(pull);
+    repository.cli(&["approve", &run]).exits(0);
+    repository.wait_status(pull, "success", &run);
 
     let broken = STAGES.replace("results: rows", "resluts: rows");
     let pull = repository.open(MockPullRequest::new("broken"), &[("ci/stages.yaml", &broken)]);

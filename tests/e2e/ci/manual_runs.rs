@@ -141,6 +141,7 @@ fn old_tag_stays_behind_after_a_later_run_of_the_default_branch() {
 }
 
 #[test]
+#[ignore = "long: the leader's `repeat` and the state's `manual_runs` tests cover the rules"]
 fn fork_runs_only_as_a_repeat_which_leaves_its_status_alone() {
     if skip_without(&["git"]) {
         return;

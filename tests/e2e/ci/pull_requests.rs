@@ -26,51 +26,59 @@ const GATED: &str = r#"  train:
 
 #[test]
 fn pull_request_has_one_status_and_one_comment_that_follow_its_head() {
+    check_status_and_comment(MockKind::GitLab, "lab");
+}
+
+#[test]
+#[ignore = "long: repeats a test with the other forge"]
+fn status_and_comment_follow_the_head_on_github() {
+    check_status_and_comment(MockKind::GitHub, "hub");
+}
+
+fn check_status_and_comment(kind: MockKind, name: &str) {
     if skip_without(&["git"]) {
         return;
     }
     let cluster = shared_cluster();
-    for (kind, name) in FORGES {
-        let file = pipeline(name, "paths: test.sh", SCRIPT);
-        let repository = Repository::connect(&cluster, kind, name, &[(FILE, &file), PASSES]);
-        let push = |files: &[(&str, &str)]| {
-            repository.push("refs/heads/change", files);
-            repository.poll();
-        };
-
-        let pull = repository.open(MockPullRequest::new("change"), &[("README.md", "text")]);
-        repository.wait_status(pull, "success", "no changed file matches `paths`");
-        repository.wait_comment(pull, "skipped");
-        assert!(repository.runs_of(&repository.forge.head(pull)).is_empty());
-        let comment = repository.forge.comments(pull)[0].id;
-
-        push(&[("test.sh", "exec sleep 600\n")]);
-        let older = repository.run_of(pull);
-        repository.wait_comment(pull, &older);
-        let log = "```\n@everyone `whoami`\n/close\n/runyard run\n";
-        push(&[("test.sh", "cat log.txt; exit 3\n"), ("log.txt", log)]);
-        repository.wait_run(&older, "cancelled");
-        repository.wait_status(pull, "failure", "test failed");
-        let body = repository.wait_comment(pull, "@everyone `whoami`");
-        assert_contains(&body, "````text\n```\n@everyone");
-        assert!(!body.contains("\n/runyard"), "{body}");
-
-        push(&[(FILE, &format!("{file}  other: {{ run: x, neds: test }}\n"))]);
-        repository.wait_status(pull, "failure", "");
-        assert_contains(&repository.wait_comment(pull, "neds"), "runyard.yaml:7");
-
-        push(&[(FILE, &file), ("test.sh", "echo fixed\n")]);
-        let run = repository.run_of(pull);
-        let status = repository.wait_status(pull, "success", &run);
-        assert_contains(&status.link.expect("a link"), &run);
-        repository.wait_comment(pull, "| test | succeeded |");
+    let file = pipeline(name, "paths: test.sh", SCRIPT);
+    let repository = Repository::connect(&cluster, kind, name, &[(FILE, &file), PASSES]);
+    let push = |files: &[(&str, &str)]| {
+        repository.push("refs/heads/change", files);
         repository.poll();
-        assert_eq!(repository.run_of(pull), run);
-        let statuses = repository.forge.statuses(&status.commit);
-        assert!(statuses.iter().all(|one| one.context == status.context), "{statuses:?}");
-        assert_eq!(repository.forge.comments(pull)[0].id, comment);
-        assert_eq!(repository.forge.quick_actions(), [""; 0]);
-    }
+    };
+
+    let pull = repository.open(MockPullRequest::new("change"), &[("README.md", "text")]);
+    repository.wait_status(pull, "success", "no changed file matches `paths`");
+    repository.wait_comment(pull, "skipped");
+    assert!(repository.runs_of(&repository.forge.head(pull)).is_empty());
+    let comment = repository.forge.comments(pull)[0].id;
+
+    push(&[("test.sh", "exec sleep 600\n")]);
+    let older = repository.run_of(pull);
+    repository.wait_comment(pull, &older);
+    let log = "```\n@everyone `whoami`\n/close\n/runyard run\n";
+    push(&[("test.sh", "cat log.txt; exit 3\n"), ("log.txt", log)]);
+    repository.wait_run(&older, "cancelled");
+    repository.wait_status(pull, "failure", "test failed");
+    let body = repository.wait_comment(pull, "@everyone `whoami`");
+    assert_contains(&body, "````text\n```\n@everyone");
+    assert!(!body.contains("\n/runyard"), "{body}");
+
+    push(&[(FILE, &format!("{file}  other: {{ run: x, neds: test }}\n"))]);
+    repository.wait_status(pull, "failure", "");
+    assert_contains(&repository.wait_comment(pull, "neds"), "runyard.yaml:7");
+
+    push(&[(FILE, &file), ("test.sh", "echo fixed\n")]);
+    let run = repository.run_of(pull);
+    let status = repository.wait_status(pull, "success", &run);
+    assert_contains(&status.link.expect("a link"), &run);
+    repository.wait_comment(pull, "| test | succeeded |");
+    repository.poll();
+    assert_eq!(repository.run_of(pull), run);
+    let statuses = repository.forge.statuses(&status.commit);
+    assert!(statuses.iter().all(|one| one.context == status.context), "{statuses:?}");
+    assert_eq!(repository.forge.comments(pull)[0].id, comment);
+    assert_eq!(repository.forge.quick_actions(), [""; 0]);
 }
 
 #[test]
@@ -110,6 +118,7 @@ fn base_branch_decides_whether_a_draft_label_or_comment_is_awaited() {
 }
 
 #[test]
+#[ignore = "long: `ci::imports` and the state's `gates` tests cover the rules"]
 fn inconclusive_gate_passes_only_under_allow_and_a_changed_gate_needs_approval() {
     check_inconclusive_and_changed_gates(MockKind::GitHub, "hub");
 }
@@ -151,44 +160,52 @@ fn check_inconclusive_and_changed_gates(kind: MockKind, name: &str) {
 
 #[test]
 fn fork_waits_for_approval_of_each_commit() {
+    check_fork_approvals(MockKind::GitLab, "lab");
+}
+
+#[test]
+#[ignore = "long: repeats a test with the other forge"]
+fn fork_on_github_needs_the_same_approvals() {
+    check_fork_approvals(MockKind::GitHub, "hub");
+}
+
+fn check_fork_approvals(kind: MockKind, name: &str) {
     if skip_without(&["git"]) {
         return;
     }
     let cluster = shared_cluster();
-    for (kind, name) in FORGES {
-        let file = pipeline(name, "", SCRIPT);
-        let repository = Repository::connect(&cluster, kind, name, &[(FILE, &file), PASSES]);
-        let (forge, fork) = (&repository.forge, MockPullRequest::from_fork("outsider", "fix"));
-        let pull = repository.open(fork.clone(), &[]);
-        let assert_waits = || {
-            repository.poll();
-            let run = repository.run_of(pull);
-            repository.wait_comment(pull, &format!("runyard approve {run}"));
-            assert_eq!(cluster.run(&run).expect("the run exists")["state"], "queued");
-            run
-        };
-
-        forge.add_comment(pull, "outsider", false, "/runyard run");
-        let run = assert_waits();
-        repository.wait_status(pull, "pending", "needs approval");
-        forge.add_comment(pull, "maintainer", true, "/runyard run");
+    let file = pipeline(name, "", SCRIPT);
+    let repository = Repository::connect(&cluster, kind, name, &[(FILE, &file), PASSES]);
+    let (forge, fork) = (&repository.forge, MockPullRequest::from_fork("outsider", "fix"));
+    let pull = repository.open(fork.clone(), &[]);
+    let assert_waits = || {
         repository.poll();
-        repository.wait_status(pull, "success", &run);
+        let run = repository.run_of(pull);
+        repository.wait_comment(pull, &format!("runyard approve {run}"));
+        assert_eq!(cluster.run(&run).expect("the run exists")["state"], "queued");
+        run
+    };
 
-        // Both comments were written before the next commit was seen.
-        forge.add_comment(pull, "maintainer", true, &format!("/runyard run {}", forge.head(pull)));
-        forge.add_comment(pull, "maintainer", true, "/runyard run");
-        repository.push(&fork.source_ref(), &[("test.sh", "echo unreviewed\n")]);
-        assert_waits();
-        let run = assert_waits();
-        repository.cli(&["approve", &run]).exits(0);
-        repository.wait_status(pull, "success", &run);
+    forge.add_comment(pull, "outsider", false, "/runyard run");
+    let run = assert_waits();
+    repository.wait_status(pull, "pending", "needs approval");
+    forge.add_comment(pull, "maintainer", true, "/runyard run");
+    repository.poll();
+    repository.wait_status(pull, "success", &run);
 
-        repository.push(MAIN, &[(FILE, &format!("{file}unknown: key\n"))]);
-        repository.push(&fork.source_ref(), &[]);
-        repository.poll();
-        repository.wait_status(pull, "failure", "is invalid on the base branch");
-    }
+    // Both comments were written before the next commit was seen.
+    forge.add_comment(pull, "maintainer", true, &format!("/runyard run {}", forge.head(pull)));
+    forge.add_comment(pull, "maintainer", true, "/runyard run");
+    repository.push(&fork.source_ref(), &[("test.sh", "echo unreviewed\n")]);
+    assert_waits();
+    let run = assert_waits();
+    repository.cli(&["approve", &run]).exits(0);
+    repository.wait_status(pull, "success", &run);
+
+    repository.push(MAIN, &[(FILE, &format!("{file}unknown: key\n"))]);
+    repository.push(&fork.source_ref(), &[]);
+    repository.poll();
+    repository.wait_status(pull, "failure", "is invalid on the base branch");
 }
 
 fn task<'a>(run: &'a Value, stage: &str) -> &'a Value {
@@ -231,6 +248,11 @@ secrets: [DATA_KEY]
     let run = cluster.run(&repository.run_of(pull)).expect("the run exists");
     let states = ["build", "secret", "release"].map(|stage| &task(&run, stage)["state"]);
     assert_eq!(states, ["succeeded", "failed", "skipped"], "{run}");
+
+    // The fork's commit cannot be run as one of the repository itself.
+    let by_hand =
+        cluster.cli(cluster.root(), &["run", "-d", "--ref", &repository.forge.head(pull)]);
+    assert_contains(&by_hand.stderr, "no branch or tag");
 
     // The same files, on branches of the repository itself.
     for (branch, is_cached) in [("first", false), ("second", true)] {

@@ -21,6 +21,7 @@ fn run(project: &Project, wrong: usize, exit: i32) -> serde_json::Value {
 }
 
 #[test]
+#[ignore = "long: `gates::matrix` and the test of an anchor's stored results cover the rules"]
 fn anchor_stops_a_chain_of_promotions_that_are_each_no_worse() {
     let project = Project::new(ANCHORED, COPY_ROWS);
     run(&project, 400, PASSED);

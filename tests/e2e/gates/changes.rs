@@ -40,26 +40,27 @@ const TABLE: [(Change, [[Outcome; 2]; 2]); 6] = [
 
 #[test]
 fn changed_model_or_test_is_released_rejected_or_waits() {
-    // Each pair of outcomes in the table, once.
-    let cases = [(Library, true), (Scoring, true), (Prompt, false), (Architecture, false)];
-    play_table(|change, has_test| cases.contains(&(change, has_test)));
+    // `as_released` and `matrix` cover the other kinds of change.
+    let cluster = &Cluster::builder(BINARY).agents(1).gateway().start();
+    std::thread::scope(|scope| {
+        scope.spawn(move || Case::release_first(cluster, Scoring, true).play([Waits, Rejected]));
+
+        // The gate would wait instead if the champion were evaluated with today's library.
+        let library = Case::release_first(cluster, Library, true);
+        library.run_with(FIRST.0 - 6, Rejected);
+        library.serves(FIRST.1);
+    });
 }
 
 #[test]
 #[ignore = "long: 38 runs that train, judge and serve"]
 fn no_worse_model_goes_live_unasked_and_with_a_declared_test_a_better_one_needs_no_person() {
-    play_table(|_, _| true);
-}
-
-fn play_table(is_selected: impl Fn(Change, bool) -> bool + Copy + Send) {
     let cluster = &Cluster::builder(BINARY).agents(1).gateway().start();
     std::thread::scope(|scope| {
         for (change, [with_test, without]) in TABLE {
             scope.spawn(move || {
                 for (has_test, outcomes) in [(true, with_test), (false, without)] {
-                    if is_selected(change, has_test) {
-                        Case::release_first(cluster, change, has_test).play(outcomes);
-                    }
+                    Case::release_first(cluster, change, has_test).play(outcomes);
                 }
             });
         }
@@ -177,7 +178,7 @@ fn require_library(folder: &Path, version: u32) {
         ],
     );
     let zip = Command::new(runyard_testkit::python3())
-        .args(["-m", "zipfile", "-c", &wheel, &info])
+        .args(["-S", "-m", "zipfile", "-c", &wheel, &info])
         .current_dir(folder)
         .status();
     assert!(zip.expect("python3 starts").success());

@@ -31,7 +31,10 @@ fn run(project: &Project, wrong: usize, split: usize, exit: i32) -> Value {
 fn shards_of_candidate_champion_and_anchor_are_joined_by_example_id() {
     let project = Project::new(SHARDED, COPY_SHARD);
     run(&project, 100, 500, PASSED);
-    run(&project, 50, 600, PASSED);
+    let second = run(&project, 50, 600, PASSED);
+    assert!(tasks(&second, "eval.anchor").is_empty(), "the anchor is the champion: {second}");
+    assert_estimate(condition(&project.record(&second), "anchor_margin"), 0.05);
+
     let third = run(&project, 150, 700, REJECTED);
     for stage in ["eval.champion", "eval.anchor"] {
         let cached: Vec<_> = tasks(&third, stage).iter().map(|task| &task["cached"]).collect();
