@@ -108,13 +108,15 @@ fn stages_resume_from_checkpoints_written_in_place() {
     let cluster = Cluster::builder(BINARY).start();
     let stages = [
         ("trainer", "trainer", "env: { AGAIN: 1 }"),
+        ("shared", "trainer", "nodes: 2"),
+        ("unshared", "lightning", "nodes: 2"),
         ("lightning", "lightning", ""),
         ("accelerate", "accelerate", ""),
         ("torch", "torch", ""),
-        ("shared", "trainer", "nodes: 2"),
-        ("unshared", "lightning", "nodes: 2"),
     ];
-    let (run, hold) = submit(&cluster, 2, &stages);
+    // The agent's `tracker` tests cover the patterns of the last three.
+    let stages = &stages[..runyard_testkit::case_count(3, 6).min(6) as usize];
+    let (run, hold) = submit(&cluster, 2, stages);
     let (old_run, _old_hold) = submit(&cluster, 1, &stages[..1]);
     let log = |stage: &str| {
         let target = format!("{run}/{stage}");
@@ -165,6 +167,9 @@ fn stages_resume_from_checkpoints_written_in_place() {
         ("shared", trainer(2, " checkpoint-2/rng_state_1.pth=2").as_str(), 2),
         ("unshared", lightning, 2),
     ] {
+        if stages.iter().all(|(name, ..)| *name != stage) {
+            continue;
+        }
         let log = log(stage);
         assert_eq!(log.matches(&format!("finds {found}\n")).count(), workers, "{stage}: {log}");
     }

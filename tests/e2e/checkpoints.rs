@@ -116,6 +116,7 @@ fn training_resumes_elsewhere_from_last_checkpoint_after_host_death() {
 }
 
 #[test]
+#[ignore = "long: the leader's `drain` tests and `containers::preemption` cover it"]
 fn drain_lets_training_checkpoint_and_resume_elsewhere() {
     let cluster = Cluster::builder(BINARY).start();
     let (run, _hold) = submit(&cluster, "    retry: 0\n");
@@ -135,6 +136,7 @@ fn drain_lets_training_checkpoint_and_resume_elsewhere() {
 }
 
 #[test]
+#[ignore = "long: the state's `checkpoints` tests and `preempted_stage_is_told_*` cover it"]
 fn preempted_training_resumes_from_its_checkpoint() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let (run, _hold) = submit(&cluster, "    retry: 0\n    resources: { gpu: 2, cpu: 0.5 }\n");

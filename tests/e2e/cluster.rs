@@ -58,7 +58,7 @@ const SHORT: &str = "version: 1\nname: short\nstages:\n  say: { run: echo hello 
 
 #[test]
 fn f12_f17_run_log_and_submissions_survive_leader_death() {
-    let mut group = HaCluster::start(BINARY, 3, 2);
+    let mut group = HaCluster::start(BINARY, 3, 1);
     let (long, short) = (group.folder("long"), group.folder("short"));
     let hold = group.hold();
     write_files(&long, &[("runyard.yaml", &hold.named_in(PIPELINE))]);

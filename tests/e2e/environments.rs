@@ -58,7 +58,7 @@ fn pyproject_and_uv_lock_keep_their_indexes_and_get_the_secret() {
     let scratch = tempfile::tempdir().expect("a folder");
     let port = scratch.path().join("port");
     let mut server = Command::new(runyard_testkit::python3());
-    server.args(["-c", include_str!("../../agent/runtime/tests/runtime/package_index.py")]);
+    server.args(["-S", "-c", include_str!("../../agent/runtime/tests/runtime/package_index.py")]);
     let _server = IndexServer(server.arg(&port).arg(PASSWORD).spawn().expect("python3"));
     let port =
         wait_for("the index", OVER, || fs_err::read_to_string(&port).map_err(|it| it.to_string()));

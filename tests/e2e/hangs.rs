@@ -69,7 +69,7 @@ const RETRY: &str = "hang-after: { after: 5s, then: retry }";
 #[test]
 fn stopped_rank_is_named_and_the_retry_avoids_its_node() {
     let cluster = HaCluster::start(BINARY, 1, 3);
-    let stage = format!("run: python3 plain.py stop-once, nodes: 2, {RETRY}");
+    let stage = format!("run: python3 -S plain.py stop-once, nodes: 2, {RETRY}");
     let run = submit(&cluster, "stopped", &stage);
     cluster.wait_state(&run, "succeeded");
     let attempts = attempts(&cluster, &run);

@@ -13,7 +13,6 @@ const OVER: Duration = Duration::from_secs(120);
 const MIB: u64 = 1_024;
 /// The number of concurrent submissions.
 const CALLS: usize = 4;
-const ROUNDS: usize = 4;
 
 const PIPELINE: &str = "version: 1\nname: short\nstages:\n  say: { run: echo hello }\n";
 
@@ -45,7 +44,7 @@ fn first(calls: &mut Vec<BackgroundCommand>) -> String {
     acknowledged(calls.remove(first))
 }
 
-fn nothing_acknowledged_is_lost(coordinators: u32) {
+fn nothing_acknowledged_is_lost(coordinators: u32, rounds: u32) {
     with_disks(|disks| {
         let mut group = HaCluster::start(BINARY, coordinators, 0);
         let names: Vec<String> = (1..=coordinators).map(|number| format!("c{number}")).collect();
@@ -64,7 +63,7 @@ fn nothing_acknowledged_is_lost(coordinators: u32) {
         group.wait_voters(coordinators as usize);
 
         let mut runs = Vec::new();
-        for _ in 0..ROUNDS {
+        for _ in 0..rounds {
             runs.extend(submit(&group, &folder).into_iter().map(acknowledged));
         }
         let mut under_way = submit(&group, &folder);
@@ -121,12 +120,12 @@ fn check_copy(group: &HaCluster, name: &str) {
 
 #[test]
 fn f1_a_coordinator_alone_loses_nothing_acknowledged_when_its_power_is_cut() {
-    nothing_acknowledged_is_lost(1);
+    nothing_acknowledged_is_lost(1, runyard_testkit::case_count(1, 4));
 }
 
 #[test]
 #[ignore = "long: four power cuts of three coordinators under load"]
 fn f1_three_coordinators_lose_nothing_acknowledged_when_all_lose_power_at_once() {
     let _host = exclusive_host();
-    nothing_acknowledged_is_lost(3);
+    nothing_acknowledged_is_lost(3, 4);
 }

@@ -130,7 +130,7 @@ fn assert_no_mounts(cluster: &Cluster) {
 }
 
 #[test]
-fn eight_trials_share_one_copy_across_an_agent_restart_and_can_change_it() {
+fn trials_share_one_copy_across_an_agent_restart_and_can_change_it() {
     if !nix::unistd::geteuid().is_root() {
         return skip("it needs root");
     }
@@ -141,24 +141,26 @@ fn eight_trials_share_one_copy_across_an_agent_restart_and_can_change_it() {
     }
 
     let bytes_before = node_bytes(&cluster);
-    let first = submit(&cluster, &TRIALS.replace("SEEDS", "1, 2, 3, 4, 5, 6, 7"));
-    wait_loaded(&cluster, &first, 7);
+    let trials = runyard_testkit::case_count(2, 7).min(7) as usize;
+    let seeds: Vec<String> = (1..=trials).map(|seed| seed.to_string()).collect();
+    let first = submit(&cluster, &TRIALS.replace("SEEDS", &seeds.join(", ")));
+    wait_loaded(&cluster, &first, trials);
 
     kill_agent(&mut cluster);
     assert_no_mounts(&cluster);
     cluster.start(NODE);
     cluster.wait_nodes("ready", 1);
     cluster.cli(cluster.root(), &["cache", "prune", "--keep", "0B"]).exits(0);
-    let eighth = submit(&cluster, &TRIALS.replace("SEEDS", "8"));
-    wait_loaded(&cluster, &eighth, 1);
+    let last = submit(&cluster, &TRIALS.replace("SEEDS", "8"));
+    wait_loaded(&cluster, &last, 1);
 
     let ratio = (node_bytes(&cluster) - bytes_before) as f64 / DATASET_BYTES as f64;
-    eprintln!("eight trials take {ratio:.3} times the size of their dataset");
+    eprintln!("{} trials take {ratio:.3} times the size of their dataset", trials + 1);
     assert!(ratio < 1.2, "{ratio}");
     let compare = "cmp -s -n 64 data/linked /dev/zero";
-    cluster.cli(cluster.root(), &["exec", &eighth, "--", "sh", "-c", compare]).exits(1);
+    cluster.cli(cluster.root(), &["exec", &last, "--", "sh", "-c", compare]).exits(1);
 
-    finish(&cluster, &eighth, 1);
+    finish(&cluster, &last, 1);
     assert_eq!(cluster.wait_over(&first, OVER)["state"], "succeeded");
     let described = cluster.cli(cluster.root(), &["describe", &first]).stdout;
     assert!(!described.contains("zeros"), "{described}");

@@ -134,6 +134,7 @@ fn f24_f1_a_run_survives_kills_of_the_coordinator_and_of_its_agent() {
 }
 
 #[test]
+#[ignore = "long: the F25 tests of the agent, the CLI and `containers` cover it"]
 fn f25_killed_shim_is_an_infrastructure_error_and_is_retried() {
     let mut dice = SeededRng::new();
     let cluster = Cluster::builder(BINARY).agents(1).start();
@@ -158,6 +159,7 @@ fn f25_killed_shim_is_an_infrastructure_error_and_is_retried() {
 }
 
 #[test]
+#[ignore = "long: `f24_f1_a_run_survives_*` and the agent's `survival` tests cover it"]
 fn run_succeeds_after_whole_cluster_is_killed_and_restarted() {
     let mut dice = SeededRng::new();
     let mut cluster = Cluster::builder(BINARY).agents(1).start();
@@ -192,6 +194,7 @@ fn logs_without_follow_stop_at_the_current_end() {
 }
 
 #[test]
+#[ignore = "long: the client's `rpc` tests and the F12 tests of `cluster` cover it"]
 fn run_follower_resumes_after_coordinator_restart() {
     let mut dice = SeededRng::new();
     let mut cluster = Cluster::builder(BINARY).agents(1).start();

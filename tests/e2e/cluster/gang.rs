@@ -57,6 +57,7 @@ fn reserved(group: &HaCluster) -> [(u64, usize, usize); 2] {
 }
 
 #[test]
+#[ignore = "long: the state's `gangs` tests and `cluster::f12_f17_run_log_*` cover the rules"]
 fn f43_gang_runs_exactly_once_when_leader_dies_during_preparation() {
     let programs = tempfile::tempdir().expect("a folder");
     let path = runyard_testkit::path_with_python().into_string().expect("text");

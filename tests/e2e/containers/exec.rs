@@ -78,6 +78,7 @@ tar -cf ../ssh.tar .
 "#;
 
 #[test]
+#[ignore = "long: `ssh_and_scp_reach_a_worker` and `exec_runs_in_the_container_*` cover it"]
 fn ssh_gets_into_a_container() {
     let Some(podman) = Podman::here() else { return };
     if found("ssh").is_none() || !Path::new("/usr/sbin/sshd").exists() {

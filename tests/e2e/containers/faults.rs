@@ -28,6 +28,7 @@ fn f31_container_out_of_memory_is_reported_with_peak_usage() {
 }
 
 #[test]
+#[ignore = "long: `child_of_a_shell_gets_grace_period_*` covers both cases"]
 fn stopped_container_gets_sigterm_then_is_killed_after_grace_period() {
     let Some(podman) = Podman::here() else { return };
     let cluster = podman.cluster(1);
@@ -60,10 +61,17 @@ fn child_of_a_shell_gets_grace_period_with_and_without_container() {
 "
         )
     };
-    let stages = stage("process") + &stage("container") + "    image: IMAGE\n";
+    // This container ignores SIGTERM, so it must be killed after the grace period.
+    let deaf = "  deaf:
+    run: trap 'echo heard' TERM; echo ready; while :; do sleep 0.1; done
+    image: IMAGE
+    resources: { cpu: 0.1, memory: 100MB }
+";
+    let stages = stage("process") + &stage("container") + "    image: IMAGE\n" + deaf;
     let run = submit(&cluster, "saving", &stages);
     let both = ["process", "container"].map(|stage| format!("{run}/{stage}"));
     both.iter().for_each(|stage| wait_said(&cluster, stage, "ready"));
+    wait_said(&cluster, &format!("{run}/deaf"), "ready");
     cluster.cli(cluster.root(), &["cancel", &run]).exits(0);
     assert_eq!(cluster.wait_over(&run, OVER)["state"], "cancelled");
     for stage in both {
@@ -71,6 +79,7 @@ fn child_of_a_shell_gets_grace_period_with_and_without_container() {
         let said = cluster.cli(cluster.root(), &["logs", &stage, "--no-follow"]).exits(0).stdout;
         assert!(!said.contains("went on"), "{stage}: {said}");
     }
+    wait_said(&cluster, &format!("{run}/deaf"), "heard");
     wait_none(&podman);
 }
 

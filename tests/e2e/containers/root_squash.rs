@@ -23,7 +23,7 @@ fn container_reads_root_squashed_mount_as_the_stage_user() {
         chown(&path, Some(NOBODY), Some(NOBODY)).expect("given");
     }
     let mut mount = Command::new(runyard_testkit::python3());
-    mount.args(["-c", SQUASHED]).arg(&data).arg(&nas).arg(NOBODY.to_string());
+    mount.args(["-S", "-c", SQUASHED]).arg(&data).arg(&nas).arg(NOBODY.to_string());
     if !mount.status().is_ok_and(|status| status.success()) {
         return skip("no mount can be had here in which root is nobody");
     }

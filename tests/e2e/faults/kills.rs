@@ -15,6 +15,7 @@ use crate::containers::podman::{IMAGE, Podman};
 const KILLS: u64 = 200;
 
 #[test]
+#[ignore = "long: the F24 and F25 tests of the agent and of `containers` cover the kills"]
 fn few_random_kills_leak_nothing() {
     kill_attempts(8, NonZeroUsize::new(4).expect("it is not zero"));
 }

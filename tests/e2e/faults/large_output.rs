@@ -88,6 +88,7 @@ impl Drop for Peaks {
 }
 
 #[test]
+#[ignore = "long: the runtime's F35 test and the `log_sealing` tests cover it"]
 fn binary_output_of_several_segments_is_read_byte_exact() {
     write_and_read_blocks(12);
 }

@@ -214,7 +214,7 @@ fn root_squashed_mount_is_read_as_the_stage_user() {
         chown(&path, Some(user.uid.as_raw()), Some(user.gid.as_raw())).expect("given");
     }
     let mut mount = Command::new(runyard_testkit::python3());
-    mount.args(["-c", SQUASHED]).arg(&data).arg(&nas).arg(user.uid.to_string());
+    mount.args(["-S", "-c", SQUASHED]).arg(&data).arg(&nas).arg(user.uid.to_string());
     if !mount.status().is_ok_and(|status| status.success()) {
         return skip("no mount can be had here in which root is nobody");
     }

@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn cause_is_shown_although_its_victim_exits_first() {
     let cluster = HaCluster::start(BINARY, 1, 2);
-    let folder = repository(&cluster, "raises", "run: python3 plain.py raise, nodes: 2");
+    let folder = repository(&cluster, "raises", "run: python3 -S plain.py raise, nodes: 2");
     let summary = cluster.cli(&folder, &["run"]).exits(1).stderr;
     let node = nodes(&attempts(&cluster, "raises-1")[0])[1].to_owned();
     let heading = format!("raises-1/train.1:1 on {node} failed first");

@@ -60,6 +60,7 @@ fn node_of(task: &Value) -> String {
 }
 
 #[test]
+#[ignore = "long: the state's `lost_nodes` tests and the agent's `survival` tests cover it"]
 fn briefly_paused_agent_keeps_its_work_and_lost_nodes_are_fenced() {
     pause_one_agent_and_cut_off_two(Duration::from_secs(5));
 }
