@@ -2,7 +2,7 @@
 //! The gateway returns to the previous revision, with or without a coordinator.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use runyard_harness::{
@@ -106,9 +106,21 @@ fn taken_in(cluster: &Cluster, folder: &Path, revision: usize, errors: u64) {
     assert!(events.stdout.contains(&affected), "`{affected}` is missing in {events}");
 }
 
-#[test]
-fn failing_promoted_revision_is_rolled_back_with_and_without_coordinator() {
-    let mut cluster = Cluster::builder(BINARY).agents(1).gateway().start();
+/// Asserts that the gate of `alone-3` waits for an approval, because `alone@2` was rolled back.
+fn assert_third_gate_waits(cluster: &Cluster, folder: &Path, reason: &str) {
+    let waiting = wait_for("the gate to wait", PATIENCE, || {
+        let said = cluster.cli(folder, &["gate", "show", "alone-3", "-o", "json"]);
+        if said.stdout.contains("rolled back") { Ok(said.json()) } else { Err(said.to_string()) }
+    });
+    assert_eq!(waiting["decision"], "waiting", "{waiting}");
+    for part in ["alone@2", reason, "runyard gate approve alone-3/gate"] {
+        assert!(waiting["reason"].to_string().contains(part), "{waiting}");
+    }
+}
+
+/// Returns a cluster that serves the good model, its gateway and the pipeline's folder.
+fn serve_good_model() -> (Cluster, SocketAddr, PathBuf) {
+    let cluster = Cluster::builder(BINARY).agents(1).gateway().start();
     let gateway = cluster.gateway().expect("it has one");
     let folder = cluster.folder("repository");
     write_files(
@@ -121,7 +133,30 @@ fn failing_promoted_revision_is_rolled_back_with_and_without_coordinator() {
     );
     deploy(&cluster, &folder, "good");
     assert_eq!(ask(gateway), (200, "good".to_owned()));
+    (cluster, gateway, folder)
+}
 
+#[test]
+fn failing_revision_is_rolled_back_without_a_coordinator_and_stays_out() {
+    let (mut cluster, gateway, folder) = serve_good_model();
+    deploy(&cluster, &folder, "bad");
+    cluster.kill(COORDINATOR);
+    let errors = asks_until_back(gateway, "bad");
+    cluster.start(COORDINATOR);
+    taken_in(&cluster, &folder, 2, errors);
+
+    // A file that the server does not use is no reason to try the model again.
+    write_files(&folder, &[("notes.py", "print('hello')\n")]);
+    cluster.cli(&folder, &["run", "--detach", "-p", "kind=bad"]).exits(0);
+    assert_third_gate_waits(&cluster, &folder, "rolled back");
+    assert_eq!(ask(gateway), (200, "good".to_owned()));
+    cluster.stop();
+}
+
+#[test]
+#[ignore = "long: the leader's `deploy` tests cover the end of the keep-warm period"]
+fn failing_promoted_revision_is_rolled_back_with_and_without_coordinator() {
+    let (mut cluster, gateway, folder) = serve_good_model();
     deploy(&cluster, &folder, "bad");
     let errors = asks_until_back(gateway, "bad");
     taken_in(&cluster, &folder, 2, errors);
@@ -143,6 +178,7 @@ fn failing_promoted_revision_is_rolled_back_with_and_without_coordinator() {
 }
 
 #[test]
+#[ignore = "long: the leader's `releases` tests cover the rules"]
 fn rolled_back_model_stays_out_until_an_operator_gives_a_reason() {
     let mut cluster = Cluster::builder(BINARY).agents(1).gateway().start();
     let gateway = cluster.gateway().expect("it has one");
@@ -171,14 +207,7 @@ fn rolled_back_model_stays_out_until_an_operator_gives_a_reason() {
     // A file that the server does not use is no reason to try the model again.
     write_files(&folder, &[("notes.py", "print('hello')\n")]);
     cli(&["run", "--detach", "-p", "kind=odd"]).exits(0);
-    let waiting = wait_for("the gate to wait", PATIENCE, || {
-        let said = cli(&["gate", "show", "alone-3", "-o", "json"]);
-        if said.stdout.contains("rolled back") { Ok(said.json()) } else { Err(said.to_string()) }
-    });
-    assert_eq!(waiting["decision"], "waiting", "{waiting}");
-    for part in ["alone@2", "odd answers", "runyard gate approve alone-3/gate"] {
-        assert!(waiting["reason"].to_string().contains(part), "{waiting}");
-    }
+    assert_third_gate_waits(&cluster, &folder, "odd answers");
     let refused = cli(&["models", "alias", "alone@staging", "2"]);
     assert!(refused.code != Some(0) && refused.stderr.contains("odd answers"), "{refused}");
     assert_eq!(ask(gateway), (200, "good".to_owned()));

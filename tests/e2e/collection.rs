@@ -134,6 +134,7 @@ fn in_folder(dir: &Path) -> (HaClusterOptions, PathBuf) {
 }
 
 #[test]
+#[ignore = "long: the blob store's `collect` tests and `storage` cover the rules"]
 fn collection_frees_removed_runs_but_not_what_a_new_run_reuses_meanwhile() {
     let dir = tempfile::tempdir().expect("a folder");
     let (options, packs) = in_folder(dir.path());

@@ -22,7 +22,8 @@ fn packs_bypass_the_coordinator_unless_that_is_switched_off() {
         return;
     }
     let Some(s3) = S3Server::minio() else { return };
-    let cluster = Cluster::builder(BINARY).blobs_in(s3.url("blobs"), s3.variables()).start();
+    let cluster =
+        Cluster::builder(BINARY).agents(1).blobs_in(s3.url("blobs"), s3.variables()).start();
     let folder = cluster.folder("direct");
     write_files(&folder, &[("runyard.yaml", PIPELINE)]);
     let cli =

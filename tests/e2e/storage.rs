@@ -34,7 +34,7 @@ fn bytes_of(usage: &Value, kind: &str) -> u64 {
 
 #[test]
 fn retention_frees_outputs_but_keeps_versions_and_check_names_damage() {
-    let cluster = Cluster::builder(BINARY).start();
+    let cluster = Cluster::builder(BINARY).agents(1).start();
     let folder = cluster.folder("keep");
     write_files(&folder, &[("runyard.yaml", PIPELINE), ("fails.yaml", FAILS)]);
     let cli = |line: &str| cluster.cli(&folder, &line.split(' ').collect::<Vec<_>>());

@@ -35,8 +35,8 @@ fn drift_notifies_and_restarts_the_last_good_revision() {
     shop.stop();
 }
 
-#[test]
-fn drift_starts_the_pipeline_once_per_cool_down() {
+/// Sends drifting traffic until its alarm has started a run, and that run has deployed.
+fn redeploy_on_drift() -> Shop {
     let shop = Shop::start(&[]);
     let stages = r#"  serve:
     env: { CAUSE: "${{ trigger.kind }}" }
@@ -54,7 +54,18 @@ fn drift_starts_the_pipeline_once_per_cool_down() {
     shop.send_until("label=dog", EVENTS, "starting pipeline shop");
     shop.wait_until("the new revision", |it| it["revisions"][0]["state"] == "retired");
     shop.assert_prints(&["describe", "shop-2"], "alarm of shop, revision 1");
+    shop
+}
 
+#[test]
+fn drift_starts_the_pipeline() {
+    redeploy_on_drift().stop();
+}
+
+#[test]
+#[ignore = "long: the state's `serving::live` tests cover the cool-down"]
+fn drift_starts_the_pipeline_once_per_cool_down() {
+    let shop = redeploy_on_drift();
     send_baseline(&shop, "dog");
     shop.send_until("label=fish", EVENTS, "no run starts during the cool-down");
     assert!(shop.cluster.run("shop-3").is_err());

@@ -75,6 +75,7 @@ fn idle_revision_gets_no_canary_share_if_its_successor_took_the_only_gpu() {
 }
 
 #[test]
+#[ignore = "long: the leader's `rolling` tests cover the rule"]
 fn revision_that_has_grown_to_fill_the_fleet_can_be_replaced() {
     let shop =
         Shop::with_gpus(2, &["replicas: { max: 2, target-concurrency: 1, scale-down-after: 1h }"]);

@@ -12,6 +12,7 @@ fn ready_replicas(deployment: &Value, revision: usize) -> usize {
 }
 
 #[test]
+#[ignore = "long: the leader's `scaling` and `restarts` tests cover the rules"]
 fn manual_scale_lasts_over_a_restart_and_a_new_revision() {
     let shop = Shop::with_gpus(4, &["keep-warm: 0s"]);
     shop.deploy("one");
@@ -38,6 +39,7 @@ fn manual_scale_lasts_over_a_restart_and_a_new_revision() {
 }
 
 #[test]
+#[ignore = "long: the leader's `evidence` tests and `staying_up` cover the rules"]
 fn revision_is_unproven_until_it_has_answered_and_a_held_rollout_says_why() {
     let shop = Shop::start(&["rollout: { steps: [50%], hold: 1s, min-requests: 5 }"]);
     shop.assert_prints(&["run", "--wait", "-p", "mode=one"], "unproven until");

@@ -9,7 +9,7 @@ const STAGES: &str = r#"  staging:
     deploy: { name: shop-staging, model: shop@live, run: exec python3 -S server.py }
   smoke:
     needs: staging
-    run: python3 -c 'import sys, urllib.request as r; print(r.urlopen(sys.argv[1]).read())' "$RUNYARD_DEPLOYMENT_SHOP_STAGING/predict"
+    run: python3 -S -c 'import sys, urllib.request as r; print(r.urlopen(sys.argv[1]).read())' "$RUNYARD_DEPLOYMENT_SHOP_STAGING/predict"
   production:
     needs: smoke
     approval: operator

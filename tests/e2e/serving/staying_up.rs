@@ -36,18 +36,25 @@ fn scaling_a_restart_and_a_rollout_with_one_spare_gpu_fail_no_request() {
         let ready = ready_replicas(shown);
         ready.len() == 2 && ready.iter().all(|address| !ready_replicas(&scaled).contains(address))
     });
+    shop.assert_prints(&["events", "shop"], "restarted by");
 
     shop.deploy("two");
     shop.assert_prints(&["events", "shop"], "step 1 of 1, 25% of the traffic");
-    shop.wait_until("the proof", |shown| {
+    let proven = shop.wait_until("the proof", |shown| {
         ready_replicas(shown).len() == 2 && shown["revisions"][1]["unproven"] == false
     });
-
+    assert!(proven["revisions"][1]["outcomes"]["success"].as_u64() >= Some(100), "{proven}");
     traffic.assert_none_failed("the changes");
+
+    let too_many = shop.cli(&["deploy", "scale", "shop", "5"]).to_string();
+    for text in ["until `replicas` changes", "warning: there is no capacity for all 5"] {
+        assert!(too_many.contains(text), "{too_many}");
+    }
     shop.stop();
 }
 
 #[test]
+#[ignore = "long: the leader's `evidence` tests and `alarms` cover the cold rollback"]
 fn revision_without_traffic_is_unproven_and_rolled_back_after_the_old_one_has_stopped() {
     let shop = Shop::start(&["rollout: { steps: [50%], hold: 1s }", "keep-warm: 0s"]);
     shop.deploy("one");
@@ -71,6 +78,8 @@ fn signal_without_samples_holds_the_rollout_until_it_is_promoted() {
     shop.deploy("one");
     shop.submit("two");
     shop.send_until("", &["deploy", "get", "shop"], "the watch gets no sample of field misspelled");
+    shop.assert_prints(&["why", "shop-2"], "held because");
+    shop.assert_prints(&["ps", "-o", "json"], "held because");
 
     shop.cli(&["deploy", "promote", "shop"]).exits(0);
     shop.wait_for_mode("two");

@@ -69,6 +69,7 @@ fn file_check_ignores_the_snapshots_copy() {
 }
 
 #[test]
+#[ignore = "long: the agent's `log_search` test and the HTTP server's log check cover it"]
 fn log_check_finds_text_that_spans_writes() {
     only_a_ready_worker_takes_over("log: model loaded", "has not printed `model loaded`");
 }
@@ -105,7 +106,7 @@ fn http_server_gets_no_request_before_its_log_check_passes() {
         "ready: { log: model loaded }",
     ]);
     shop.submit("one");
-    let connect = r#"python3 -c "import socket; socket.create_connection(('$HOST', $PORT))""#;
+    let connect = r#"python3 -S -c "import socket; socket.create_connection(('$HOST', $PORT))""#;
     exec_in_first_replica(&shop, connect);
     assert_eq!(predict(shop.gateway(), "", &[]).0, 503);
 

@@ -70,7 +70,7 @@ fn task_metrics(run: &Value) -> &Value {
 fn stage_and_laptop_log_through_any_coordinator_and_survive_a_failover() {
     let mut cluster = HaCluster::start(BINARY, 3, 1);
     let folder = cluster.folder("code");
-    let pipeline = pipeline("python3 plain_http.py stage");
+    let pipeline = pipeline("python3 -S plain_http.py stage");
     write_files(&folder, &[("runyard.yaml", &pipeline), ("plain_http.py", PLAIN_HTTP)]);
     let leader = cluster.leader();
     let follower = cluster.names().into_iter().find(|name| *name != leader).unwrap();
@@ -84,7 +84,7 @@ fn stage_and_laptop_log_through_any_coordinator_and_survive_a_failover() {
         token: token.unwrap().trim().to_owned(),
         ca: cluster.root().join("ca.pem").display().to_string(),
     };
-    laptop.python(&python, &folder, &["plain_http.py", "laptop"]).exits(0);
+    laptop.python(&python, &folder, &["-S", "plain_http.py", "laptop"]).exits(0);
 
     let run = cluster.submit(&folder);
     let over = cluster.wait_state(&run, "succeeded");
@@ -92,7 +92,7 @@ fn stage_and_laptop_log_through_any_coordinator_and_survive_a_failover() {
 
     cluster.kill(&leader);
     let tags = wait_for("the next leader to serve the stage's run", OVER, || {
-        let read = laptop.python(&python, &folder, &["plain_http.py", "read"]);
+        let read = laptop.python(&python, &folder, &["-S", "plain_http.py", "read"]);
         // Until then, the errors have MLflow's form and a status that its client retries.
         let is_transient = ["TEMPORARILY_UNAVAILABLE", "IncompleteRead"];
         match read.code {

@@ -33,7 +33,7 @@ fn stage_runs_again_after_the_alias_that_it_read_has_moved() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let (folder, model) = (cluster.folder("code"), cluster.folder("model"));
     let pipeline = "version: 2\nname: batch\nconcurrency: { group: one }\nstages:\n  \
-                    score: { run: python3 stage.py score }\n";
+                    score: { run: python3 -S stage.py score }\n";
     write_files(&folder, &[("runyard.yaml", pipeline), ("stage.py", PLAIN_STAGE)]);
     let add_live_version = |weights| {
         write_files(&model, &[("weights", weights)]);
@@ -55,7 +55,7 @@ fn acknowledged_point_of_a_stage_survives_a_crash_of_the_leader() {
     let mut cluster = HaCluster::start(BINARY, 1, 1);
     let folder = cluster.folder("code");
     let pipeline = cluster.hold().named_in(
-        "version: 2\nname: points\nstages:\n  train:\n    run: python3 stage.py outlive_leader\n    \
+        "version: 2\nname: points\nstages:\n  train:\n    run: python3 -S stage.py outlive_leader\n    \
          cache: false\n    inputs: { hold: { from: 'mount:HOLD', at: hold } }\n",
     );
     write_files(&folder, &[("runyard.yaml", &pipeline), ("stage.py", PLAIN_STAGE)]);

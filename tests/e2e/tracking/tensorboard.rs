@@ -17,13 +17,13 @@ name: t
 defaults: { resources: { cpu: 0.1 } }
 stages:
   train:
-    run: python3 script.py train
+    run: python3 -S script.py train
     env: { http_proxy: "http://PROXY" }
     inputs: { hold: { from: "mount:HOLD", at: hold } }
     outputs: { uri: uri }
   later:
     if: train.metrics["accuracy"] >= 0.9 && train.metrics["loss"] <= 0.1
-    run: python3 script.py expired; echo "own server $MLFLOW_TRACKING_URI"
+    run: python3 -S script.py expired; echo "own server $MLFLOW_TRACKING_URI"
     env: { MLFLOW_TRACKING_URI: "file:mlruns", no_proxy: "*" }
     inputs: { uri: train.uri }
 "#;
@@ -32,7 +32,7 @@ stages:
 pub(crate) fn run_logging_script(folder: &Path, function: &str) {
     write_files(folder, &[("script.py", SCRIPT)]);
     let output = Command::new(runyard_testkit::python3())
-        .args(["script.py", function])
+        .args(["-S", "script.py", function])
         .current_dir(folder)
         .output();
     CliOutput::new(function.to_owned(), output.expect("python3 runs")).exits(0);

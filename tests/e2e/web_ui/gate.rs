@@ -4,7 +4,7 @@ use runyard_harness::Cluster;
 use serde_json::json;
 
 use super::audited::assert_audited;
-use super::{BINARY, EVIL, RUN_TIMEOUT, WebUi, hostile_repository, user_token};
+use super::{EVIL, RUN_TIMEOUT, WebUi, hostile_repository, user_token};
 
 /// The model is its own results.
 const PIPELINE: &str = r#"version: 1
@@ -62,22 +62,20 @@ fn drawn(ui: &mut WebUi, check: &str) -> (String, bool) {
     serde_json::from_value(found).expect("a side and a flag")
 }
 
-#[test]
-fn gate_explains_its_verdict_and_only_an_operator_decides_it() {
-    let cluster = Cluster::builder(BINARY).agents(1).start();
-    let Some(mut ui) = WebUi::start(&cluster) else { return };
+/// Checks that a gate explains its verdict and only an operator decides it. Leaves one logged in.
+pub(super) fn check_verdicts_and_decisions(cluster: &Cluster, ui: &mut WebUi) {
     let files = [
         ("runyard.yaml", PIPELINE),
         ("first.csv", &rows(22, |_| false)),
         ("worse.csv", &rows(20, |i| i % 6 == 1)),
         ("unsure.csv", &rows(20, |i| i % 2 == 1 && i < 12)),
     ];
-    let folder = hostile_repository(&cluster, &files);
+    let folder = hostile_repository(cluster, &files);
     cluster.cli(&folder, &["run", "--wait"]).exits(0);
     for rows in ["rows=worse", "rows=unsure"] {
         cluster.cli(&folder, &["run", "-d", "-p", rows]).exits(0);
     }
-    ui.log_in(&user_token(&cluster, "vera", "viewer", "default"));
+    ui.log_in(&user_token(cluster, "vera", "viewer", "default"));
 
     ui.go("/gates/pets-1/gate");
     ui.wait_for_text("pets-1 passes: its accuracy is 98.00%, which meets the minimum of 50%.");
@@ -85,8 +83,8 @@ fn gate_explains_its_verdict_and_only_an_operator_decides_it() {
 
     ui.go("/gates/pets-2");
     ui.wait_for_text("pets-2 fails: its accuracy is 16.67 pt lower than that of pets@1");
-    assert_eq!(drawn(&mut ui, "overall"), ("left".to_owned(), true));
-    assert_eq!(drawn(&mut ui, "latency"), ("right".to_owned(), false));
+    assert_eq!(drawn(ui, "overall"), ("left".to_owned(), true));
+    assert_eq!(drawn(ui, "latency"), ("right".to_owned(), false));
     // 300 examples give this percentile no upper bound.
     ui.wait_for_element(".interval-plot[aria-label$='or more), max 90']");
     ui.wait_for_texts(".condition-slice a", &[EVIL, "north", "west"]);
@@ -107,7 +105,7 @@ fn gate_explains_its_verdict_and_only_an_operator_decides_it() {
     let request = json!({ "target": "pets-3/gate", "approve": true, "reason": "mine" });
     ui.assert_needs_operator("Approve", "Models/DecideGate", &request);
 
-    ui.log_in(&user_token(&cluster, "olga", "operator", "default"));
+    ui.log_in(&user_token(cluster, "olga", "operator", "default"));
     ui.go("/gates/pets-3/gate");
     let command = ui.perform("Reject", Some("too close"));
     assert_eq!(command, "runyard gate reject pets-3/gate '--reason=too close'");
@@ -124,7 +122,7 @@ fn gate_explains_its_verdict_and_only_an_operator_decides_it() {
     assert_eq!(model["aliases"][0]["version"], 2, "{model}");
     assert_eq!(model["versions"][1]["run"], "pets-4", "{model}");
     let entries = ["vera refused pets-3/gate", "olga ok pets-3/gate", "olga ok pets-4/gate"];
-    assert_audited(&cluster, "DecideGate", &entries);
+    assert_audited(cluster, "DecideGate", &entries);
 
     ui.go("/gates/pets-9/gate");
     ui.wait_for_element("[role=alert]");

@@ -142,12 +142,12 @@ fn a33_web_ui_does_not_execute_malicious_names_or_logs() {
     ui.go("/runs/..%2F..%2Fnodes");
     ui.wait_for_element("[role=alert]");
     ui.assert_harmless();
+
+    check_policy_blocks_injected_content(&mut ui);
 }
 
-#[test]
-fn a33_web_ui_content_security_policy_blocks_injected_content() {
-    let cluster = Cluster::builder(BINARY).agents(0).start();
-    let Some(mut ui) = WebUi::start(&cluster) else { return };
+/// Violates the content security policy, so [`WebUi::assert_harmless`] fails afterwards.
+fn check_policy_blocks_injected_content(ui: &mut WebUi) {
     ui.value(
         "window.refused = [];
          document.addEventListener('securitypolicyviolation', (event) => refused.push(event.effectiveDirective));

@@ -66,6 +66,7 @@ fn run_screen_explains_a_failure_and_shows_hostile_text_as_text_in_every_tab() {
     logs::check_logs(&mut ui, &run);
     artifacts::check_previews(&mut ui, &run);
     check_other_tabs(&mut ui, &run);
+    kept_files::check_files_and_resume(&cluster, &mut ui);
     actions::check_cancel_and_retry(&cluster, &mut ui);
 
     let again = submit(&cluster, &folder, &["-p", &word]);

@@ -1,8 +1,8 @@
-//! Tests logging in, the list of runs, and the screens that compare runs and trials.
+//! Tests logging in, the list of runs, and the screens that compare runs, models and trials.
 
 use runyard_harness::{Cluster, write_files};
 
-use super::{BINARY, RUN_TIMEOUT, WebUi, admin_token, compare, user_token};
+use super::{BINARY, RUN_TIMEOUT, WebUi, admin_token, compare, gate, user_token};
 
 /// A run's loss starts at ten times `lr`, falls to `lr`, and ends at twice `lr`.
 const PIPELINE: &str = r#"version: 1
@@ -38,7 +38,7 @@ done
 const NAMES: &str = "tbody .run-name";
 
 #[test]
-fn runs_are_searched_selected_and_compared() {
+fn runs_are_searched_and_compared_and_only_an_operator_decides_a_gate() {
     let mut cluster = Cluster::builder(BINARY).agents(1).start();
     let Some(mut ui) = WebUi::start(&cluster) else { return };
     ui.fill("#token", "runyard_wrong");
@@ -62,6 +62,7 @@ fn runs_are_searched_selected_and_compared() {
     search_and_sort(&mut ui, &cluster);
     select_by_keyboard(&mut ui);
     compare::compare_runs(&mut ui);
+    gate::check_verdicts_and_decisions(&cluster, &mut ui);
     compare::explore_sweep(&mut ui);
 
     // Data that cannot be refreshed stays, with its age.

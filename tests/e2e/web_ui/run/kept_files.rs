@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::artifacts::{check_markdown, hostile_markdown, open_file};
 use super::submit;
-use crate::web_ui::{BINARY, EVIL, RUN_TIMEOUT, WebUi};
+use crate::web_ui::{EVIL, RUN_TIMEOUT, WebUi};
 
 const PIPELINE: &str = r#"version: 2
 name: study
@@ -59,14 +59,11 @@ fn hostile_notebook() -> Value {
     })
 }
 
-#[test]
-fn failed_run_shows_its_partial_notebook_checkpoint_and_code_and_how_to_resume() {
-    let cluster = Cluster::builder(BINARY).agents(1).start();
+pub(super) fn check_files_and_resume(cluster: &Cluster, ui: &mut WebUi) {
     let (folder, notebook) = (cluster.folder("study"), hostile_notebook().to_string());
     let files = [("runyard.yaml", PIPELINE), ("fit.sh", FIT), ("study.ipynb", &notebook)];
     write_files(&folder, &files);
-    let run = submit(&cluster, &folder, &[]);
-    let Some(mut ui) = WebUi::as_admin(&cluster) else { return };
+    let run = submit(cluster, &folder, &[]);
     assert_eq!(cluster.wait_over(&run, RUN_TIMEOUT)["state"], "failed");
 
     ui.go(&format!("/runs/{run}?task=fit"));
@@ -74,31 +71,31 @@ fn failed_run_shows_its_partial_notebook_checkpoint_and_code_and_how_to_resume()
     ui.click_text(".run-kept a", "report");
     ui.wait_for_texts("[aria-label=Artifacts] .chip", &["partial"]);
     ui.wait_for_text("The partial output of fit.1. The attempt did not succeed");
-    check_notebook(&mut ui);
+    check_notebook(ui);
     let download =
         "fetch(document.querySelector('.file-preview a[download]').href).then((it) => it.text())";
     assert_eq!(ui.value(download), notebook);
-    assert_command_downloads(&cluster, &mut ui, "study.ipynb");
+    assert_command_downloads(cluster, ui, "study.ipynb");
 
     for (name, reason) in [("torn.ipynb", "is not valid JSON"), ("vast.ipynb", "larger than 20 MB")]
     {
-        open_file(&mut ui, name);
+        open_file(ui, name);
         ui.wait_for_text(reason);
         assert_eq!(ui.count(".file-preview a[download]"), 1);
     }
 
     ui.click("[aria-label=Artifacts] [title*='· checkpoint ·']");
-    open_file(&mut ui, "step-1");
+    open_file(ui, "step-1");
     ui.wait_for_texts(".file-text", &["weights of step 1"]);
-    assert_command_downloads(&cluster, &mut ui, "state.txt");
+    assert_command_downloads(cluster, ui, "state.txt");
 
     ui.go(&format!("/runs/{run}"));
     ui.click_text("aside a", "Browse the files");
-    open_file(&mut ui, "fit.sh");
+    open_file(ui, "fit.sh");
     ui.wait_for_text("exit 3");
-    assert_command_downloads(&cluster, &mut ui, "fit.sh");
+    assert_command_downloads(cluster, ui, "fit.sh");
 
-    check_resume(&cluster, &mut ui, &folder, &run);
+    check_resume(cluster, ui, &folder, &run);
     ui.assert_harmless();
 }
 
