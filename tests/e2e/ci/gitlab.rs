@@ -44,6 +44,12 @@ fn status_follows_its_run_and_every_later_pipeline_of_the_commit() {
     forge.set_down(false);
     wait_shown("canceled", "");
 
+    // The forge shows the status before the coordinator has its response. Until then, a poll fails.
+    wait_for("the failed delivery to be cleared", TIMEOUT, || {
+        let shown = repository.cli(&["repos", "get", "lab"]).exits(0).stdout;
+        if shown.contains("failed to set the status") { Err(shown) } else { Ok(()) }
+    });
+
     forge.start_pipeline(1, MockPipelineKind::MergedResults);
     repository.poll();
     wait_shown("canceled", "");
