@@ -64,6 +64,10 @@ fn ssh_and_scp_reach_a_worker() {
     if !["ssh", "sshd", "ssh-keygen"].iter().all(|one| found(one).is_ok_and(|is| is.success())) {
         return runyard_harness::skip("OpenSSH's client and server are not installed");
     }
+    if runyard_testkit::skip_without_login_shell() {
+        return;
+    }
+
     let cluster = Cluster::builder(BINARY).agents(1).start();
     cluster.set_secret("API_KEY", "it's \"two\"\n$lines");
     let set_up = "secrets: [API_KEY]\n    env: { PATH: \"/own/bin:/usr/bin:/bin\", COLOUR: teal }";

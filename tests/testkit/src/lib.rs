@@ -13,5 +13,5 @@ pub use cases::{case_count, case_step};
 pub use process::{delegate_to_own_process, test_name};
 pub use python::{path_with_python, python3};
 pub use reaper::start_reaper;
-pub use skip::{AllowedSkip, skip, skip_allowed, skip_without};
+pub use skip::{AllowedSkip, skip, skip_allowed, skip_without, skip_without_login_shell};
 pub use wait::{scaled_timeout, wait_for, wait_for_async, within};

@@ -3,6 +3,8 @@
 use std::fmt::Display;
 use std::io::Write;
 
+use nix::unistd::{User, getuid};
+
 use crate::test_name;
 
 /// When this variable is `1`, [`skip`] fails the test. Child processes inherit it.
@@ -33,6 +35,20 @@ pub fn skip(reason: impl Display) {
     let is_strict = std::env::var_os(STRICT).is_some_and(|value| value == "1");
     assert!(!is_strict, "{STRICT}=1 forbids this skip: {reason}");
     report(reason);
+}
+
+/// Returns `true`, and reports a [`skip`], if sshd would run no command for this user, as for most
+/// service accounts.
+#[must_use = "the test must return if it is skipped"]
+#[track_caller]
+pub fn skip_without_login_shell() -> bool {
+    let user = User::from_uid(getuid()).ok().flatten();
+    let has_shell =
+        user.is_some_and(|user| !user.shell.ends_with("nologin") && !user.shell.ends_with("false"));
+    if !has_shell {
+        skip("this user has no login shell");
+    }
+    !has_shell
 }
 
 /// Returns `true`, and reports a [`skip`], if one of these programs is not on the `PATH`.

@@ -20,7 +20,7 @@ pub fn scaled_timeout(timeout: Duration) -> Duration {
 /// Returns the pause before the next poll. It grows with the time waited and with the duration of a
 /// poll, which may run a program, so that waiting tests leave the CPUs to the others.
 fn poll_interval(waited: Duration, poll_duration: Duration) -> Duration {
-    (waited / 10).max(poll_duration * 2).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
+    (waited / 10).max(poll_duration * 3).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
 }
 
 /// Calls `poll` until it returns a value. Its error describes the current status.

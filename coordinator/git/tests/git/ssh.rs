@@ -4,7 +4,7 @@ use std::os::fd::OwnedFd;
 use std::process::Stdio;
 
 use runyard_git::{Limits, Remote};
-use runyard_testkit::skip_without;
+use runyard_testkit::{skip_without, skip_without_login_shell};
 
 use crate::fixture::*;
 
@@ -46,7 +46,7 @@ async fn start_sshd(dir: &TestDir) -> String {
 
 #[tokio::test]
 async fn ssh_key_works_only_on_own_server_and_changed_host_key_is_refused() {
-    if skip_without(&[SSHD, "ssh", "ssh-keygen"]) {
+    if skip_without(&[SSHD, "ssh", "ssh-keygen"]) || skip_without_login_shell() {
         return;
     }
     let dir = TestDir::new();
