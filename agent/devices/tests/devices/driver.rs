@@ -5,7 +5,6 @@ mod cuda_start;
 mod recovery;
 
 use std::io::Write as _;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -21,7 +20,7 @@ use tempfile::TempDir;
 
 const SOON: Duration = Duration::from_secs(60);
 
-/// A test host whose fake driver follows a `DriverScenario`.
+/// A test host whose fake driver follows a `DriverScenario`. The driver disappears when this is dropped.
 struct Host {
     dir: TempDir,
 }
@@ -35,9 +34,11 @@ impl Host {
         let scene = host.scene();
         let text =
             format!("#!/bin/sh\n{SCENE_VARIABLE}={} exec {helper} \"$@\"\n", scene.display());
-        std::fs::write(host.exe(), text).expect("written");
-        let executable = std::fs::Permissions::from_mode(0o755);
-        std::fs::set_permissions(host.exe(), executable).expect("executable");
+        // Another process writes the file. A child that another test forks would inherit our
+        // descriptor, and running the script would fail with ETXTBSY.
+        let mut write = std::process::Command::new("sh");
+        write.args(["-c", r#"printf %s "$1" >"$0" && chmod 755 "$0""#]).arg(host.exe()).arg(text);
+        assert!(write.status().expect("sh starts").success());
         host
     }
 
@@ -142,7 +143,8 @@ fn supported_driver_metrics_are_read_and_unsupported_ones_are_absent() {
         remapped: None,
         ..FakeGpu::new(1)
     };
-    let devices = Host::new(&DriverScenario::of([full, old])).open();
+    let host = Host::new(&DriverScenario::of([full, old]));
+    let devices = host.open();
     let (infos, samples) = (devices.inventory(), devices.samples());
     assert_eq!((infos.len(), samples.len()), (2, 2));
     let info = &infos[0];
@@ -192,7 +194,8 @@ fn supported_driver_metrics_are_read_and_unsupported_ones_are_absent() {
 fn driver_older_than_510_reports_memory_and_processes() {
     let process = GpuProcess { pid: std::process::id(), memory_bytes: Some(3 << 20) };
     let gpu = FakeGpu { processes: vec![process], ..FakeGpu::new(0) };
-    let devices = Host::new(&DriverScenario { older: true, ..DriverScenario::of([gpu]) }).open();
+    let host = Host::new(&DriverScenario { older: true, ..DriverScenario::of([gpu]) });
+    let devices = host.open();
     let (info, sample) = (&devices.inventory()[0], &devices.samples()[0]);
     assert_eq!(
         (info.memory, sample.memory_used),

@@ -18,7 +18,8 @@ fn pcie_totals_continue_when_driver_counters_wrap() {
 #[test]
 fn nvlink_errors_are_summed_by_link_if_driver_has_no_total() {
     let gpu = FakeGpu { nvlinks: vec![0x11, 0x11], replays_by_link: vec![3, 4], ..FakeGpu::new(0) };
-    let devices = Host::new(&DriverScenario::of([gpu])).open();
+    let host = Host::new(&DriverScenario::of([gpu]));
+    let devices = host.open();
     assert_eq!(devices.samples()[0].nvlink_errors, Some(7));
 }
 
@@ -33,7 +34,8 @@ fn process_that_computes_and_draws_makes_gpu_busy_unless_it_is_small() {
             ..FakeGpu::new(number)
         }
     };
-    let devices = Host::new(&DriverScenario::of([gpu(0, 9 << 30), gpu(1, 200 << 20)])).open();
+    let host = Host::new(&DriverScenario::of([gpu(0, 9 << 30), gpu(1, 200 << 20)]));
+    let devices = host.open();
     let all = devices.inventory();
     assert!(
         matches!(&all[0].health, HealthStatus::Busy(who) if who.starts_with("pid ")),
