@@ -272,7 +272,10 @@ impl Cluster {
     /// Panics on timeout.
     #[track_caller]
     pub fn wait_over(&self, name: &str, patience: Duration) -> serde_json::Value {
+        let timeout = format!("{}s", crate::scaled_timeout(patience).as_secs().max(1));
         wait_for(&format!("the end of {name}"), patience, || {
+            // Cheaper than polling. It fails early if the run or a coordinator is not there yet.
+            self.cli(self.root(), &["watch", name, "--wait-for", "ended", "--timeout", &timeout]);
             let run = self.run(name)?;
             match run["state"].as_str() {
                 Some("succeeded" | "failed" | "error" | "cancelled") => Ok(run),

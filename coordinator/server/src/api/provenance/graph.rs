@@ -12,7 +12,7 @@ use runyard_types::states::RemovalState;
 use runyard_types::{DeploymentName, ProjectName, TaskKey};
 
 /// Maximum number of nodes in each direction, which keeps the response within a message.
-const NODES_MAX: usize = 50_000;
+const NODES_MAX: usize = if cfg!(test) { 5_000 } else { 50_000 };
 
 /// A node of the lineage graph.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
