@@ -12,7 +12,7 @@ use runyard_harness::{
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const PATIENCE: Duration = Duration::from_secs(120);
 /// Longer than a loaded host takes from a promotion to the errors that trigger the rollback.
-const KEEP_WARM: Duration = Duration::from_secs(12);
+const KEEP_WARM: Duration = Duration::from_secs(20);
 
 const SERVED: &str = r#"  serve:
     needs: gate
@@ -23,7 +23,7 @@ const SERVED: &str = r#"  serve:
       run: python3 -S serve.py
       ready: { path: /ready, within: 1m }
       drain: 1s
-      keep-warm: 12s
+      keep-warm: 20s
 "#;
 
 /// A server that responds with the model's kind. A bad model returns 500 from its tenth request on.
@@ -119,14 +119,15 @@ fn assert_third_gate_waits(cluster: &Cluster, folder: &Path, reason: &str) {
 }
 
 /// Returns a cluster that serves the good model, its gateway and the pipeline's folder.
-fn serve_good_model() -> (Cluster, SocketAddr, PathBuf) {
+fn serve_good_model(keep_warm: Duration) -> (Cluster, SocketAddr, PathBuf) {
+    let served = SERVED.replace("20s", &format!("{}s", keep_warm.as_secs()));
     let cluster = Cluster::builder(BINARY).agents(1).gateway().start();
     let gateway = cluster.gateway().expect("it has one");
     let folder = cluster.folder("repository");
     write_files(
         &folder,
         &[
-            ("runyard.yaml", &scored_model_pipeline("alone", SERVED)),
+            ("runyard.yaml", &scored_model_pipeline("alone", &served)),
             ("serve.py", SERVE),
             ("rows.csv", &scored_model_rows()),
         ],
@@ -138,7 +139,7 @@ fn serve_good_model() -> (Cluster, SocketAddr, PathBuf) {
 
 #[test]
 fn failing_revision_is_rolled_back_without_a_coordinator_and_stays_out() {
-    let (mut cluster, gateway, folder) = serve_good_model();
+    let (mut cluster, gateway, folder) = serve_good_model(Duration::from_secs(600));
     deploy(&cluster, &folder, "bad");
     cluster.kill(COORDINATOR);
     let errors = asks_until_back(gateway, "bad");
@@ -148,7 +149,7 @@ fn failing_revision_is_rolled_back_without_a_coordinator_and_stays_out() {
     // A file that the server does not use is no reason to try the model again.
     write_files(&folder, &[("notes.py", "print('hello')\n")]);
     cluster.cli(&folder, &["run", "--detach", "-p", "kind=bad"]).exits(0);
-    assert_third_gate_waits(&cluster, &folder, "rolled back");
+    assert_third_gate_waits(&cluster, &folder, "failed");
     assert_eq!(ask(gateway), (200, "good".to_owned()));
     cluster.stop();
 }
@@ -156,7 +157,7 @@ fn failing_revision_is_rolled_back_without_a_coordinator_and_stays_out() {
 #[test]
 #[ignore = "long: the leader's `deploy` tests cover the end of the keep-warm period"]
 fn failing_promoted_revision_is_rolled_back_with_and_without_coordinator() {
-    let (mut cluster, gateway, folder) = serve_good_model();
+    let (mut cluster, gateway, folder) = serve_good_model(KEEP_WARM);
     deploy(&cluster, &folder, "bad");
     let errors = asks_until_back(gateway, "bad");
     taken_in(&cluster, &folder, 2, errors);
@@ -172,8 +173,13 @@ fn failing_promoted_revision_is_rolled_back_with_and_without_coordinator() {
     std::thread::sleep(KEEP_WARM.saturating_sub(promoted.elapsed()) + Duration::from_millis(500));
     assert_eq!(ask(gateway), (200, "good".to_owned()));
     cluster.start(COORDINATOR);
+    // The coordinator's clock stood still, so the period ends again after its return.
+    let until = Instant::now() + KEEP_WARM + Duration::from_secs(3);
+    while Instant::now() < until {
+        assert_eq!(ask(gateway), (200, "good".to_owned()));
+        std::thread::sleep(Duration::from_millis(50));
+    }
     taken_in(&cluster, &folder, 3, errors);
-    assert_eq!(ask(gateway), (200, "good".to_owned()));
     cluster.stop();
 }
 

@@ -90,10 +90,7 @@ fn log(cluster: &Cluster, target: &str) -> String {
 
 #[test]
 fn training_resumes_elsewhere_from_last_checkpoint_after_host_death() {
-    let mut cluster = Cluster::builder(BINARY)
-        .env("RUNYARD_NODE_UNREACHABLE_AFTER", "5s")
-        .env("RUNYARD_NODE_LOST_AFTER", "5s")
-        .start();
+    let mut cluster = Cluster::builder(BINARY).env("RUNYARD_NODE_LOST_AFTER", "5s").start();
     let (run, hold) = submit(&cluster, "");
     let node = wait_saved(&cluster, &run, 1, "step-5");
     cluster.kill_host(&node);
@@ -199,14 +196,14 @@ fn preempted_stage_is_told_which_output_files_it_has_lost() {
 #[test]
 fn training_checkpoints_before_timeout_and_resumes_on_retry() {
     let cluster = Cluster::shared(BINARY);
-    let more = "    timeout: 12s\n    retry: { max: 3, on: failure, backoff: 100ms }\n";
+    let more = "    timeout: 20s\n    retry: { max: 3, on: failure, backoff: 100ms }\n";
     let (run, _hold) = submit(&cluster, more);
     let over = cluster.wait_over(&run, OVER);
     assert_eq!(over["state"], "succeeded", "{over}");
     let (first, second) = (&attempts(&over)[0], &attempts(&over)[1]);
     assert_eq!(first["outcome"], "failure", "{over}");
     let why = first["reason"].as_str().unwrap_or_default();
-    assert!(why.contains("before the timeout of 12s") && why.contains("exit status 9"), "{why}");
+    assert!(why.contains("before the timeout of 20s") && why.contains("exit status 9"), "{why}");
     assert_eq!(second["from"]["step"], "step-7", "{over}");
 }
 

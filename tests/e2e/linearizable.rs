@@ -188,7 +188,6 @@ fn answers_per_second(history: &History, spans: &[Range<Duration>]) -> f64 {
 }
 
 #[test]
-#[ignore = "long: the simulation and the consensus `replication` tests cover the rules"]
 fn history_of_a_few_clients_is_linearizable_across_a_killed_coordinator() {
     let group = HaCluster::start(program(), COORDINATORS, 1);
     play_all(group, &SmallDisks::new(), &turns(&[Fault::Killed])[..1], 4);

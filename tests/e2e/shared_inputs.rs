@@ -43,7 +43,7 @@ stages:
 
 /// Starts a cluster of one node, which has the dataset `rows`.
 fn start(builder: ClusterBuilder) -> Cluster {
-    let cluster = builder.agents(1).env("RUNYARD_NODE_UNREACHABLE_AFTER", "5s").start();
+    let cluster = builder.agents(1).start();
     let rows = cluster.folder("rows");
     write_files(&rows, &[("tool", "#!/bin/sh\n"), ("part/empty", "")]);
     let executable = std::os::unix::fs::PermissionsExt::from_mode(0o755);

@@ -41,7 +41,7 @@ fn runs_and_deployments_continue_before_finalize() {
 }
 
 #[test]
-#[ignore = "long: the previous test continues the same deployments before `finalize`"]
+#[ignore = "long: the default tests continue the same deployments, and fix a rollback of 0.3.0"]
 fn deployments_continue_after_finalize_in_mid_rollout() {
     let checks: [Check; 4] = [
         ("0.2.0", deployments::assert_rollout_finishes_and_rolls_back),
@@ -68,7 +68,8 @@ fn holds_seeds_capture_and_sign_on_continue_after_collection_before_finalize() {
 
 #[test]
 fn data_gates_holds_seeds_capture_and_sign_on_continue_after_finalize_and_collection() {
-    let checks: [Check; 3] = [
+    let checks: [Check; 4] = [
+        ("0.2.0", deployments::assert_rollout_finishes_and_rolls_back),
         ("0.2.0", repository::assert_only_a_new_commit_starts_a_run),
         ("0.2.0", data::assert_datasets_sweep_and_checkpoint_are_usable),
         ("0.2.0", deployments::assert_gates_of_rolled_back_models_are_approved),

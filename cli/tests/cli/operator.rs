@@ -16,11 +16,7 @@ const PIPELINE: &str = "version: 1\nname: two\ndefaults: { resources: { cpu: 0.1
 
 #[test]
 fn agent_log_and_host_state_are_available_remotely() {
-    let mut cluster = Cluster::builder(BINARY)
-        .agents(2)
-        .gpus(1)
-        .env("RUNYARD_NODE_UNREACHABLE_AFTER", "5s")
-        .start();
+    let mut cluster = Cluster::builder(BINARY).agents(2).gpus(1).start();
     let folder = cluster.folder("repository");
     write_files(&folder, &[("runyard.yaml", PIPELINE)]);
     let run = cluster.cli(&folder, &["run", "--wait-for", "running"]).exits(0).stdout;

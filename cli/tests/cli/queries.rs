@@ -120,8 +120,7 @@ fn text(value: &Value, field: &str) -> String {
 
 #[test]
 fn why_explains_failed_task_and_task_on_unreachable_node() {
-    let mut cluster =
-        Cluster::builder(BINARY).agents(1).env("RUNYARD_NODE_UNREACHABLE_AFTER", "5s").start();
+    let mut cluster = Cluster::builder(BINARY).agents(1).start();
     let folder = repository(&cluster, &[("fails.yaml", FAILS), ("slow.yaml", SLOW)]);
 
     let failed = submit(&cluster, &folder, "fails.yaml");

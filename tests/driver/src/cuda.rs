@@ -52,9 +52,15 @@ extern "C" fn cuDeviceGet(to: *mut c_int, number: c_int) -> c_int {
 #[unsafe(no_mangle)]
 extern "C" fn cuDevicePrimaryCtxRetain(to: *mut *mut c_void, _: c_int) -> c_int {
     match device() {
-        Some(ComputeBehavior::Hangs) => loop {
-            std::thread::sleep(Duration::from_secs(1));
-        },
+        Some(ComputeBehavior::Hangs) => {
+            // Tells the test that the hang has begun.
+            if let Some(scene) = std::env::var_os(crate::SCENE_VARIABLE) {
+                let _ = std::fs::write(std::path::Path::new(&scene).with_extension("hangs"), "");
+            }
+            loop {
+                std::thread::sleep(Duration::from_secs(1));
+            }
+        }
         Some(ComputeBehavior::Fails(code)) => code,
         _ => put(to, memory(8)),
     }

@@ -31,9 +31,9 @@ fn work_remaining_at_drain_deadline_is_rescheduled_elsewhere() {
     let cluster = Cluster::builder(BINARY).start();
     let (run, node) = begin(&cluster);
     let asked = Instant::now();
-    let drain = ["nodes", "drain", &node, "--deadline", "4s", "--wait"];
+    let drain = ["nodes", "drain", &node, "--deadline", "6s", "--wait"];
     let said = cluster.cli(cluster.root(), &drain).exits(0).stderr;
-    assert!(asked.elapsed() >= Duration::from_secs(4), "it had no time: {said}");
+    assert!(asked.elapsed() >= Duration::from_secs(6), "it had no time: {said}");
     assert!(
         said.contains(&format!("waiting for {run}/a.1")) && said.contains("is drained"),
         "{said}"

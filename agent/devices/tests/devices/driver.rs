@@ -605,8 +605,10 @@ fn gpu_self_test_is_preempted_by_worker_and_hang_is_a_symptom() {
     let begun = Instant::now();
     std::thread::scope(|scope| {
         let checking = scope.spawn(|| devices.run_self_test(&uuid));
-        // A hang shows only in real time.
-        std::thread::sleep(Duration::from_millis(200));
+        wait_for("the self-test to hang", SOON, || {
+            std::fs::metadata(host.scene().with_extension("hangs"))
+                .map_err(|error| error.to_string())
+        });
         assert!(!checking.is_finished(), "it hangs");
         devices.set_holder(&uuid, Some(worker()));
     });
