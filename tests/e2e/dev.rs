@@ -10,7 +10,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use runyard_harness::{
-    ProcessSweeper, UserHome, processes_of, wait_for, wait_none_left, write_files,
+    ProcessSweeper, UserHome, free_address, processes_of, wait_for, wait_none_left, write_files,
 };
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
@@ -161,9 +161,7 @@ fn dev_moves_an_existing_cluster_to_the_requested_port() {
     first.child.kill().expect("it lives");
     first.child.wait().expect("it ends");
 
-    let address = TcpListener::bind("127.0.0.1:0")
-        .and_then(|listener| listener.local_addr())
-        .expect("a free port");
+    let address = free_address();
     let _second = dev_on_port(&folder, address.port());
     TcpStream::connect(address).expect("the coordinator listens on the new port");
 

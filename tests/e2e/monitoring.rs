@@ -1,13 +1,12 @@
 //! Tests the bundled Prometheus and Grafana configuration against a running cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
 use runyard_fake_driver::{DriverScenario, FakeGpu, SCENE_VARIABLE, XidEvent, library};
-use runyard_harness::{Cluster, ProcessSweeper, skip, wait_for, write_files};
+use runyard_harness::{Cluster, ProcessSweeper, free_address, skip, wait_for, write_files};
 use serde_json::Value;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
@@ -137,12 +136,6 @@ fn shipped(file: &str) -> String {
     std::fs::read_to_string(Path::new(DEPLOY).join(file)).expect("it is shipped")
 }
 
-/// Returns a local address whose port is currently free.
-fn free_address() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    listener.local_addr().expect("it has one").to_string()
-}
-
 /// A child process that is killed on drop.
 struct Running(Child);
 
@@ -179,7 +172,7 @@ fn ailing_node(cluster: &Cluster) -> Ailing {
     let sweep = ProcessSweeper::of(&dir);
     let gpu = FakeGpu { slowed: Some(0x4), nvlink_kib: Some([1, 1]), ..FakeGpu::new(0) };
     let (scene, scene_file, metrics) =
-        (DriverScenario::of([gpu]), dir.join("scene.json"), free_address());
+        (DriverScenario::of([gpu]), dir.join("scene.json"), free_address().to_string());
     scene.write(&scene_file);
     let mut agent = Command::new(BINARY);
     agent.args(["agent", "--node", "gpu-1", "--cpus", "1", "--metrics", &metrics, "--join"]);
@@ -247,7 +240,7 @@ fn deployment_alerts_fire_only_for_lasting_outages_and_failures() {
 
 #[test]
 fn dashboard_and_alerts_match_series_scraped_by_real_prometheus() {
-    let agent = free_address();
+    let agent = free_address().to_string();
     let cluster = Cluster::builder(BINARY).agents(1).agent_flags(&["--metrics", &agent]).start();
     let folder = cluster.folder("prometheus");
     write_files(&folder, &[("runyard.yaml", &cluster.hold().named_in(PIPELINE))]);
@@ -327,7 +320,7 @@ fn dashboard_and_alerts_match_series_scraped_by_real_prometheus() {
     let checked = promtool(&["check", "config", &path], None).expect("it was there");
     assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
 
-    let address = free_address();
+    let address = free_address().to_string();
     let prometheus = Command::new("prometheus")
         .arg(format!("--config.file={path}"))
         .arg(format!("--storage.tsdb.path={}", folder.join("data").display()))

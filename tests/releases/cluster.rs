@@ -1,7 +1,7 @@
 //! Runs the current binary on a temporary copy of a release's directories.
 
 use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use runyard_harness::{CliOutput, ProcessSweeper, scaled_timeout, wait_for};
+use runyard_harness::{CliOutput, ProcessSweeper, free_address, scaled_timeout, wait_for};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde_json::Value;
@@ -176,8 +176,7 @@ impl RecordedCluster {
         memory["addresses"] = [self.address.as_str()].as_slice().into();
         fs_err::write(self.path("agent/agent.json"), memory.to_string()).expect("written");
 
-        let metrics = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
-        let metrics = metrics.expect("a free port");
+        let metrics = free_address();
         let arguments = format!(
             "agent --node node-1 --simulate-gpus 2 --cpus 4 --memory 4GB --label rack=a1 \
              --advertise 127.0.0.1 --gateway 127.0.0.1:0 --metrics {metrics} --cache-age never"

@@ -24,6 +24,7 @@ use nix::sys::signal::Signal;
 
 pub use error::ClusterError;
 pub use layout::ClusterLayout;
+pub use ports::reserve_address;
 pub use process::{ManagedProcess, ProcessIdentity};
 pub use watch::SupervisorEvent;
 

@@ -1,7 +1,7 @@
-//! Persists the chosen ports, so that a restarted process keeps its address.
+//! Chooses ports and persists them, so that a restarted process keeps its address.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, TcpListener};
+use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
@@ -36,7 +36,37 @@ impl ClusterPorts {
     }
 }
 
-/// Returns a port that is currently free.
-pub(super) fn find_free_port(ip: IpAddr) -> std::io::Result<u16> {
-    Ok(TcpListener::bind((ip, 0))?.local_addr()?.port())
+/// Returns a free address for a server that starts within a minute and sets `SO_REUSEADDR`.
+///
+/// A connection is left in `TIME_WAIT` on the port, so that the kernel does not give it to another
+/// process that asks for any port.
+///
+/// # Errors
+/// Fails if `ip` is not an address of this host, or has no free port.
+pub fn reserve_address(ip: IpAddr) -> std::io::Result<SocketAddr> {
+    let listener = TcpListener::bind((ip, 0))?;
+    let address = listener.local_addr()?;
+    let _client = TcpStream::connect(address)?;
+    // The side that closes first enters `TIME_WAIT`.
+    listener.accept()?.0.shutdown(Shutdown::Both)?;
+    Ok(address)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    #[test]
+    fn reserved_port_is_not_given_out_again_and_a_server_can_listen_on_it() {
+        // Enough that the kernel would pick several ports twice.
+        const COUNT: usize = 500;
+        let reserve = |_| reserve_address(Ipv4Addr::LOCALHOST.into()).expect("a free port");
+        let addresses: BTreeSet<_> = (0..COUNT).map(reserve).collect();
+
+        assert_eq!(addresses.len(), COUNT);
+        TcpListener::bind(addresses.first().expect("an address")).expect("the server listens");
+    }
 }

@@ -187,10 +187,11 @@ impl Cluster {
         let saved_port = self.ports.gateways.get(&agent.name).copied();
         let port = match (configured.port(), saved_port) {
             (0, Some(port)) => port,
-            (0, None) => ports::find_free_port(configured.ip()).map_err(ClusterError::io(
-                "allocate a port on",
-                Path::new(&configured.ip().to_string()),
-            ))?,
+            (0, None) => {
+                ports::reserve_address(configured.ip()).map(|address| address.port()).map_err(
+                    ClusterError::io("allocate a port on", Path::new(&configured.ip().to_string())),
+                )?
+            }
             (port, _) => port,
         };
 

@@ -5,10 +5,12 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use runyard_harness::{HaCluster, HaClusterOptions, http_request, wait_for, write_files};
+use runyard_harness::{
+    HaCluster, HaClusterOptions, free_address, http_request, wait_for, write_files,
+};
 use serde_json::{Value, json};
 
-use super::gitea_server::{Gitea, free_address, output_of};
+use super::gitea_server::{Gitea, output_of};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);

@@ -1,11 +1,11 @@
 //! A real Gitea on loopback, with one user who owns one private repository.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use runyard_harness::{scaled_timeout, wait_for};
+use runyard_harness::{free_address, scaled_timeout, wait_for};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -146,11 +146,6 @@ impl Drop for Gitea {
             eprintln!("Gitea's directory, with its log: {}", self.dir.path().display());
         }
     }
-}
-
-/// Returns a loopback address on which nothing listens, for a server that cannot report its port.
-pub(crate) fn free_address() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).expect("a free port")
 }
 
 /// Runs a command that must succeed, and returns its trimmed output.

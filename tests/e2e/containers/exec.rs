@@ -1,11 +1,10 @@
 //! Tests `exec` and SSH into a stage's container.
 
 use std::io::{BufRead as _, BufReader};
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use runyard_harness::{http_request, skip};
+use runyard_harness::{free_address, http_request, skip};
 
 use super::podman::found;
 use super::*;
@@ -40,8 +39,7 @@ fn exec_runs_in_the_container_not_on_the_host() {
 
 /// Checks that `port-forward` takes a server that an exec session runs for the container's own.
 pub(super) fn forwards_to_a_server_of_an_exec_session(cluster: &Cluster, run: &str) {
-    let free = TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
-    let address = free.expect("a port");
+    let address = free_address();
     let serve = ["exec", run, "--", "httpd", "-f", "-h", "/", "-p", &address.to_string()];
     let _server = cluster.cli_begun(cluster.root(), &serve);
 

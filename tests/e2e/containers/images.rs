@@ -1,6 +1,5 @@
 //! Tests image resolution and pulling.
 
-use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Child, Command, Stdio};
 
@@ -21,9 +20,7 @@ impl Registry {
             runyard_harness::skip("no docker-registry");
             return None;
         };
-        let free = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let address = free.local_addr().expect("an address").to_string();
-        drop(free);
+        let address = runyard_harness::free_address().to_string();
         let dir = podman.dir();
         let config = format!(
             "version: 0.1\nstorage: {{ filesystem: {{ rootdirectory: {} }} }}\nhttp: {{ addr: {address} }}\n",

@@ -1,12 +1,11 @@
 //! Tests the manifests against a real Kubernetes API server, controller manager and scheduler. The
 //! nodes are only API objects; nothing runs on them.
 
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
-use runyard_harness::{exclusive_host, skip, wait_for};
+use runyard_harness::{exclusive_host, free_address, skip, wait_for};
 use serde_json::{Value, json};
 
 use super::release::repository;
@@ -67,7 +66,7 @@ impl Plane {
 
     /// Returns the etcd flags, and records the client address for [`Self::serve`].
     fn store(&self) -> Vec<String> {
-        let (clients, peers) = (free_port(), free_port());
+        let (clients, peers) = (free_address().port(), free_address().port());
         self.write("etcd", &format!("http://127.0.0.1:{clients}"));
         let (clients, peers) = (self.read("etcd"), format!("http://127.0.0.1:{peers}"));
         vec![
@@ -82,7 +81,7 @@ impl Plane {
     }
 
     fn serve(&mut self, api: &Path) {
-        let (port, key) = (free_port(), self.path("key"));
+        let (port, key) = (free_address().port(), self.path("key"));
         let address = format!("https://127.0.0.1:{port}");
         let config = json!({
             "apiVersion": "v1",
@@ -257,11 +256,6 @@ fn program(name: &str) -> Option<PathBuf> {
     let assets = std::env::var_os("KUBEBUILDER_ASSETS").map(PathBuf::from);
     let mut folders = assets.into_iter().chain(std::env::split_paths(&path));
     folders.find_map(|folder| Some(folder.join(name)).filter(|program| program.is_file()))
-}
-
-fn free_port() -> u16 {
-    let free = TcpListener::bind("127.0.0.1:0").expect("a port");
-    free.local_addr().expect("an address").port()
 }
 
 fn name(object: &Value) -> &str {

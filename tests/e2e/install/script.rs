@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use runyard_harness::{exclusive_host, processes_of, skip};
+use runyard_harness::{exclusive_host, free_address, processes_of, skip};
 
 use super::release::{find, release, repository};
 
@@ -111,9 +111,7 @@ fn install_script_rejects_corrupt_release_and_invalid_arguments() {
     let (folder, archive) = (changed.path().display().to_string(), archive.display().to_string());
     let nowhere = format!("{folder}/nowhere");
     let join = "ry1.x@host:7443";
-    // A port that was free a moment ago, so that the download is refused.
-    let closed = std::net::TcpListener::bind("127.0.0.1:0").and_then(|port| port.local_addr());
-    let closed = closed.expect("a free port");
+    let closed = free_address();
     let (http, https) = (format!("http://{closed}/r"), format!("https://{closed}/r"));
     let refused_download = format!("cannot fetch {https}/");
     // The arguments, and the text expected in the error.

@@ -1,12 +1,12 @@
 //! Tests `deploy/slurm` on a one-node Slurm, whose allocations become nodes of a cluster.
 
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use runyard_harness::{
-    Cluster, ProcessSweeper, scaled_timeout, skip, wait_for, wait_none_left, write_files,
+    Cluster, ProcessSweeper, free_address, scaled_timeout, skip, wait_for, wait_none_left,
+    write_files,
 };
 use serde_json::Value;
 
@@ -46,8 +46,7 @@ impl Slurm {
         let user = nix::unistd::User::from_uid(nix::unistd::geteuid()).expect("asked");
         let user = user.expect("this user").name;
         let cpus = std::thread::available_parallelism().expect("told");
-        let ports = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
-        let [control, node] = ports.map(|port| port.local_addr().expect("bound").port());
+        let [control, node] = [(); 2].map(|()| free_address().port());
         let at = dir.display();
         let conf = format!(
             "ClusterName=test\nSlurmctldHost={host}(127.0.0.1)\nSlurmUser={user}\nSlurmdUser={user}\n\

@@ -5,7 +5,8 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 use runyard_harness::{
-    FaultProxy, HaCluster, HaClusterOptions, ProxyFaults, S3Server, wait_for, write_files,
+    FaultProxy, HaCluster, HaClusterOptions, ProxyFaults, S3Server, free_address, wait_for,
+    write_files,
 };
 
 use super::{BINARY, OVER, assert_intact, offline, pin_ports, run_with};
@@ -90,9 +91,7 @@ fn expired_session_server() -> String {
 #[test]
 #[ignore = "long: an unreachable store is retried"]
 fn coordinator_that_cannot_use_its_bucket_says_why_and_changes_nothing() {
-    let (expired, closed) = (expired_session_server(), TcpListener::bind("127.0.0.1:0"));
-    let closed =
-        format!("http://{}", closed.and_then(|port| port.local_addr()).expect("a free port"));
+    let (expired, closed) = (expired_session_server(), format!("http://{}", free_address()));
     for start in [S3Server::minio as fn() -> _, S3Server::garage] {
         let Some(s3) = start() else { continue };
         let dir = tempfile::tempdir().expect("a folder");

@@ -1,9 +1,8 @@
 //! The gateway's TLS, as stock clients see it.
 
-use std::net::TcpListener;
 use std::path::Path;
 
-use runyard_harness::{COORDINATOR, CliOutput, Cluster, skip_without, wait_for};
+use runyard_harness::{COORDINATOR, CliOutput, Cluster, reserve_address, skip_without, wait_for};
 
 use super::fixture::{BINARY, HEADER, Shop, TIMEOUT};
 use super::programs::{ml_environment, run, stdout_if_succeeded};
@@ -16,8 +15,7 @@ const WITH_SMOKE_TEST: &str = "  serve:
 /// Starts a cluster whose gateway has a certificate from the CA in `ca.pem`, and returns its address
 /// too. The gateway cannot use 127.0.0.1, which is the coordinator's.
 fn with_cluster_certificate() -> (Shop, String) {
-    let free = TcpListener::bind("127.0.0.2:0").and_then(|listener| listener.local_addr());
-    let address = free.expect("a free port").to_string();
+    let address = reserve_address([127, 0, 0, 2].into()).expect("a free port").to_string();
     let flags = ["--gateway", &address, "--gateway-tls"];
     let shop = Shop::on(Cluster::builder(BINARY).agents(1).agent_flags(&flags).start());
     save_cluster_ca(&shop);

@@ -20,6 +20,7 @@ mod hosts;
 mod http;
 mod isolated;
 mod network;
+mod ports;
 mod power;
 mod processes;
 mod rng;
@@ -43,6 +44,7 @@ pub use host_lock::{ExclusiveHost, exclusive_host};
 pub use hosts::with_hosts;
 pub use http::{http_get, http_request};
 pub use network::{LinkConditions, TestNetwork, with_network};
+pub use ports::{free_address, reserve_address};
 pub use power::PowerCutDisk;
 pub use processes::{
     BackgroundCommand, ProcessSweeper, processes_of, program_copy, wait_none_left,

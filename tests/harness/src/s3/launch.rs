@@ -1,6 +1,6 @@
 //! Starts MinIO and Garage so that they listen only on loopback and contact no other host.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -9,8 +9,6 @@ use super::client::{ACCESS_KEY, REGION, SECRET_KEY};
 use crate::{BackgroundCommand, wait_for};
 
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// Another process can take a free port before the server binds it.
-const START_ATTEMPTS: usize = 5;
 
 /// Starts MinIO in `dir`, without a bucket.
 pub(super) fn start_minio(dir: &Path) -> (BackgroundCommand, SocketAddr) {
@@ -64,7 +62,7 @@ fn try_garage_admin(dir: &Path, args: &[&str]) -> Result<String, String> {
 }
 
 /// Starts the server that `command` configures for two free addresses, and waits until its log
-/// contains `ready`. Waiting for the log means that no request goes to another process's port.
+/// contains `ready`.
 fn start(
     dir: &Path,
     ready: &str,
@@ -72,26 +70,21 @@ fn start(
 ) -> (BackgroundCommand, SocketAddr) {
     let path = dir.join("server.log");
     let read_log = || fs_err::read_to_string(&path).unwrap_or_default();
-    for _ in 0..START_ATTEMPTS {
-        let [address, spare] = [(); 2]
-            .map(|()| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port"))
-            .map(|listener| listener.local_addr().expect("a bound address"));
-        let log = fs_err::File::create(&path).expect("a log").into_file();
-        let mut command = command(address, spare);
-        command.stderr(log.try_clone().expect("a descriptor")).stdout(log);
-        let mut process = BackgroundCommand::new(command.spawn().expect("setpriv starts"));
-        let is_listening = wait_for("the S3 server to listen", START_TIMEOUT, || {
-            match (read_log(), process.try_wait().expect("the server can be waited for")) {
-                (_, Some(_)) => Ok(false),
-                (log, None) if log.contains(ready) => Ok(true),
-                (log, None) => Err(log),
-            }
-        });
-        if is_listening {
-            return (process, address);
+
+    let [address, spare] = [(); 2].map(|()| crate::free_address());
+    let log = fs_err::File::create(&path).expect("a log").into_file();
+    let mut command = command(address, spare);
+    command.stderr(log.try_clone().expect("a descriptor")).stdout(log);
+    let mut process = BackgroundCommand::new(command.spawn().expect("setpriv starts"));
+    let is_listening = wait_for("the S3 server to listen", START_TIMEOUT, || {
+        match (read_log(), process.try_wait().expect("the server can be waited for")) {
+            (_, Some(_)) => Ok(false),
+            (log, None) if log.contains(ready) => Ok(true),
+            (log, None) => Err(log),
         }
-    }
-    panic!("the S3 server does not start:\n{}", read_log())
+    });
+    assert!(is_listening, "the S3 server does not start:\n{}", read_log());
+    (process, address)
 }
 
 /// Returns a command that inherits no configuration, and that the kernel kills when the calling
