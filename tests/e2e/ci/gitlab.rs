@@ -44,10 +44,10 @@ fn status_follows_its_run_and_every_later_pipeline_of_the_commit() {
     forge.set_down(false);
     wait_shown("canceled", "");
 
-    // The forge shows the status before the coordinator has its response. Until then, a poll fails.
+    // If a recheck of the merge request fell into the outage, only the next poll repeats it.
     wait_for("the failed delivery to be cleared", TIMEOUT, || {
-        let shown = repository.cli(&["repos", "get", "lab"]).exits(0).stdout;
-        if shown.contains("failed to set the status") { Err(shown) } else { Ok(()) }
+        let polled = repository.cli(&["repos", "poll", "lab"]);
+        if polled.code == Some(0) { Ok(()) } else { Err(polled.to_string()) }
     });
 
     forge.start_pipeline(1, MockPipelineKind::MergedResults);

@@ -291,10 +291,22 @@ impl Cluster {
     pub fn stop(&mut self) {
         self.inner_mut().stop(GRACE).unwrap_or_else(|error| panic!("{}", chain(&error)));
     }
+
+    /// Keeps a shared coordinator from calling the port of a mock forge, which another test may get next.
+    fn disconnect_repositories(&self) {
+        let listed = self.cli(self.root(), &["repos", "ls", "-o", "json"]).exits(0).json();
+        for repository in listed["items"].as_array().expect("a list") {
+            self.cli(self.root(), &["repos", "rm", repository["name"].as_str().expect("a name")])
+                .exits(0);
+        }
+    }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        if matches!(self.processes, Processes::Shared(_)) && !std::thread::panicking() {
+            self.disconnect_repositories();
+        }
         if let Processes::Own(processes) = &mut self.processes
             && let Err(error) = processes.stop(GRACE)
         {
