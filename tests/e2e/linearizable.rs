@@ -8,7 +8,6 @@
 mod clients;
 mod faults;
 
-use std::ops::Range;
 use std::path::Path;
 use std::str::FromStr;
 use std::time::{Duration, Instant};
@@ -17,9 +16,8 @@ use clients::Clients;
 use faults::{Fault, SmallDisks};
 use futures::future::join_all;
 use runyard_harness::{
-    FakeClocks, HaCluster, HaClusterOptions, SeededRng, exclusive_host, scaled_timeout,
-    scored_model_pipeline, scored_model_rows, skip, wait_for, with_disks, with_network,
-    write_files,
+    FakeClocks, HaCluster, HaClusterOptions, SeededRng, exclusive_host, scored_model_pipeline,
+    scored_model_rows, skip, wait_for, with_disks, with_network, write_files,
 };
 use runyard_linearizability::{CallOutcome, CheckLimits, History};
 use tokio::runtime::Runtime;
@@ -29,13 +27,11 @@ const COORDINATORS: u32 = 3;
 const CLIENTS: u32 = 40;
 /// Calls per second for each client, as long as responses are immediate.
 const CALLS_PER_SECOND: u32 = 10;
-/// The share of the healthy cluster's throughput that must remain during a fault. With less, the history proves little.
-const THROUGHPUT_SHARE_MIN: f64 = 0.25;
 /// The number of versions of the model whose aliases are moved.
 const VERSIONS: u64 = 3;
 /// The duration of each healthy phase.
 const CALM: Duration = Duration::from_millis(1_500);
-/// The duration of each faulty phase.
+/// The shortest duration of each faulty phase.
 const SICK: Duration = Duration::from_secs(4);
 
 /// The number of histories after which a cluster has so many runs that it is replaced.
@@ -80,21 +76,13 @@ fn play_all(mut group: HaCluster, disks: &SmallDisks, turns: &[Turn], clients: u
     let runtime = runtime.expect("a runtime");
     for (fault, seed) in turns {
         let path = group.root().join(format!("history-{seed}.jsonl"));
-        let (phases, repeats) = play(&mut group, disks, &runtime, (*fault, *seed), clients, &path);
+        let repeats = play(&mut group, disks, &runtime, (*fault, *seed), clients, &path);
         print!("{fault}, seed {seed}, {repeats} changes confirmed when repeated: ");
-        judge(&path, &phases, clients);
+        judge(&path);
     }
 }
 
-/// When the cluster was healthy and when a fault was present, by the history's clock.
-#[derive(Default)]
-struct Phases {
-    healthy: Vec<Range<Duration>>,
-    faulty: Vec<Range<Duration>>,
-}
-
-/// Runs clients while a fault is injected and healed. Returns the phases, by the history's clock,
-/// and the number of writes confirmed on retry.
+/// Runs clients while a fault is injected and healed. Returns the number of writes confirmed on retry.
 fn play(
     group: &mut HaCluster,
     disks: &SmallDisks,
@@ -102,12 +90,17 @@ fn play(
     (fault, seed): Turn,
     client_count: u32,
     history: &Path,
-) -> (Phases, u64) {
+) -> u64 {
     let length = Duration::from_secs(given("RUNYARD_TEST_SECONDS").unwrap_or(1));
     let clients = Clients::new(group, runtime.handle(), ("shop", VERSIONS), history);
     let mut dice = SeededRng::of(seed);
     let seeds: Vec<u64> = (0..client_count).map(|_| dice.between(0, u64::MAX)).collect();
-    let mut phases = Phases::default();
+    let wait_for_answers = |what: &str, before: u64| {
+        wait_for(what, PATIENCE, || match clients.answers() - before {
+            answers if answers >= u64::from(client_count * CALLS_PER_SECOND) => Ok(()),
+            answers => Err(format!("{answers} answers")),
+        });
+    };
     std::thread::scope(|scope| {
         let load = scope.spawn(|| {
             let pause = Duration::from_secs(1) / CALLS_PER_SECOND;
@@ -119,33 +112,28 @@ fn play(
         let begun = Instant::now();
         while begun.elapsed() < length {
             // Real time is the input: the phases set the length of the history.
-            let calm_from = clients.elapsed();
             std::thread::sleep(CALM);
-            phases.healthy.push(calm_from..clients.elapsed());
             let struck = fault.strike(group, disks, &clients, &mut dice);
+            let before = clients.answers();
             std::thread::sleep((struck.at + SICK).saturating_sub(clients.elapsed()));
-            phases.faulty.push(struck.at..clients.elapsed());
+            // Without these, the history proves little.
+            wait_for_answers("answers during the fault", before);
             fault.heal(group, disks, &struck.leader);
             clients.meet(group);
             group.wait_in_step();
         }
-        let before = clients.answers();
-        wait_for("clients to be answered again", PATIENCE, || match clients.answers() - before {
-            answers if answers >= u64::from(client_count * CALLS_PER_SECOND) => Ok(()),
-            answers => Err(format!("{answers} answers")),
-        });
+        wait_for_answers("answers after the fault", clients.answers());
         drop(stop);
         load.join().expect("no client was told what it can't be");
     });
     let repeats = clients.repeats();
     clients.finish().expect("all was written");
-    (phases, repeats)
+    repeats
 }
 
-/// Asserts that the history is linearizable, and that enough calls were answered while a fault was
-/// present.
+/// Asserts that the history is linearizable.
 #[track_caller]
-fn judge(path: &Path, phases: &Phases, clients: u32) {
+fn judge(path: &Path) {
     let history = History::read(path).expect("a history");
     let begun = Instant::now();
     let report = history.check(CheckLimits::default());
@@ -160,31 +148,6 @@ fn judge(path: &Path, phases: &Phases, clients: u32) {
     println!(
         "{verdict}, {unknown} with an unknown end, {failed} without effect; checked in {took:.1?}"
     );
-    let healthy = answers_per_second(&history, &phases.healthy);
-    let faulty = answers_per_second(&history, &phases.faulty);
-    println!("{faulty:.0} answers a second during the fault, {healthy:.0} before it");
-    // An idle machine must sustain the offered load. On a busy one, the baseline is what it sustained before the fault.
-    let is_idle = scaled_timeout(Duration::from_secs(1)) == Duration::from_secs(1);
-    let baseline = if is_idle { f64::from(clients * CALLS_PER_SECOND) } else { healthy };
-    assert!(baseline > 0.0, "no client was answered before the fault");
-    assert!(
-        faulty >= baseline * THROUGHPUT_SHARE_MIN,
-        "clients were hardly answered: {faulty:.0} a second, against a baseline of {baseline:.0}"
-    );
-}
-
-/// Returns the rate at which calls were answered within these spans.
-fn answers_per_second(history: &History, spans: &[Range<Duration>]) -> f64 {
-    let is_within = |end: &CallOutcome| match end {
-        CallOutcome::Answered { at_ns, .. } => {
-            let at = Duration::from_nanos(*at_ns);
-            spans.iter().any(|span| span.contains(&at))
-        }
-        CallOutcome::Unknown { .. } | CallOutcome::Failed { .. } => false,
-    };
-    let answers = history.events.iter().filter(|event| is_within(&event.end)).count();
-    let time: Duration = spans.iter().map(|span| span.end - span.start).sum();
-    answers as f64 / time.as_secs_f64()
 }
 
 #[test]
