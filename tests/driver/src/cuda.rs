@@ -53,7 +53,7 @@ extern "C" fn cuDeviceGet(to: *mut c_int, number: c_int) -> c_int {
 extern "C" fn cuDevicePrimaryCtxRetain(to: *mut *mut c_void, _: c_int) -> c_int {
     match device() {
         Some(ComputeBehavior::Hangs) => {
-            // Tells the test that the hang has begun.
+            // The test waits for this file, which marks the start of the hang.
             if let Some(scene) = std::env::var_os(crate::SCENE_VARIABLE) {
                 let _ = std::fs::write(std::path::Path::new(&scene).with_extension("hangs"), "");
             }
