@@ -1,11 +1,15 @@
 //! Proposes commands idempotently, so that a client can repeat a request whose response was lost.
 
+use std::sync::Arc;
+
 use runyard_replication::ReplicatedState;
-use runyard_state::{Command, CommandReply, IdempotentCommand};
+use runyard_state::{Command, CommandReply, IdempotentCommand, State};
 use runyard_transport::RequestKey;
+use runyard_transport::task::spawn;
+use tokio::sync::Mutex;
 use tonic::Status;
 
-use crate::grpc_status::{proposal_status, refusal_status};
+use crate::grpc_status::{internal, proposal_status, refusal_status};
 
 /// Proposes a request's command. With an idempotency `key`, the command is applied at most once,
 /// and retries get the first response.
@@ -18,6 +22,34 @@ pub async fn propose_idempotent(
         .propose(with_idempotency_key(replicated, key, command)?)
         .await
         .map_err(proposal_status)
+}
+
+/// Serializes the updates whose command replaces a whole value with one derived from the current one,
+/// so that none overwrites another. One lock for each term is enough, because only the leader proposes.
+#[derive(Debug, Clone, Default)]
+pub struct SerialUpdates(Arc<Mutex<()>>);
+
+impl SerialUpdates {
+    /// Proposes the command that `build` derives from a state with all earlier updates. A handler that
+    /// must wait for the network does so first, and checks in `build` that what it read still holds.
+    pub async fn propose(
+        &self,
+        replicated: &ReplicatedState,
+        key: Option<RequestKey>,
+        build: impl FnOnce(&State) -> Result<Command, Status> + Send,
+    ) -> Result<(), Status> {
+        let turn = Arc::clone(&self.0).lock_owned().await;
+        let view = replicated.linearizable_view().await.map_err(proposal_status)?;
+        let command = build(&view.state)?;
+
+        // A proposal is applied even if its client disconnects, so the lock must outlast the request.
+        let replicated = replicated.clone();
+        let proposal = spawn("serial update", async move {
+            let _turn = turn;
+            propose_idempotent(&replicated, key, command).await.map(drop)
+        });
+        proposal.await.map_err(|error| internal(&error))?
+    }
 }
 
 /// Wraps `command` with the idempotency key, if there is one and the state version supports it.

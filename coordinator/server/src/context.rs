@@ -35,6 +35,7 @@ use runyard_requests::auth::context::AuthContext;
 use runyard_requests::auth::failure_limiter::AuthFailureLimiter;
 use runyard_requests::auth::login_codes::LoginCodes;
 use runyard_requests::metrics::counters::EventCounters;
+use runyard_requests::proposals::SerialUpdates;
 use runyard_tracking::TrackingStore;
 use tonic::Status;
 
@@ -42,6 +43,7 @@ use tonic::Status;
 #[derive(Debug, Clone)]
 pub(crate) struct ServerContext {
     pub(crate) replicated: ReplicatedState,
+    pub(crate) updates: SerialUpdates,
     pub(crate) soft_state: Arc<LeaderSoftState>,
     pub(crate) store: Arc<BlobStore>,
     /// What MLflow clients have logged.

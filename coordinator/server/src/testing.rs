@@ -139,6 +139,7 @@ fn server_context(PeerHandles { replicated, store, identity, dir }: PeerHandles)
         replicated,
         soft_state: Arc::new(LeaderSoftState::new()),
         store,
+        updates: Default::default(),
         log_tails: Arc::default(),
         check_reports: Arc::default(),
         cache_reports: Arc::default(),

@@ -132,7 +132,7 @@ async fn add(
     let added = client.write(|client| {
         let (mut repositories, project) = (client.repositories(), client.project);
         let (name, settings) = (name.clone(), Some(settings.clone()));
-        let request = v1::SetRepositoryRequest { project, name, settings };
+        let request = v1::SetRepositoryRequest { project, name, settings, base: None };
         async move { repositories.add_repository(request).await }
     });
     let repository = added.await?;
@@ -205,14 +205,29 @@ async fn set(
 
     let url = url.as_deref().map(settings::resolve_url).transpose()?;
     let client = env.client().await?;
-    let settings = flags.apply(url, get(&client, &name).await?.settings.unwrap_or_default());
-    let changed = client.write(|client| {
-        let (mut repositories, project) = (client.repositories(), client.project);
-        let (name, settings) = (name.clone(), Some(settings.clone()));
-        let request = v1::SetRepositoryRequest { project, name, settings };
-        async move { repositories.update_repository(request).await }
-    });
-    let repository = changed.await?;
+    let mut base = get(&client, &name).await?.settings;
+    let repository = loop {
+        let request = v1::SetRepositoryRequest {
+            project: client.project.clone(),
+            name: name.clone(),
+            settings: Some(flags.clone().apply(url.clone(), base.clone().unwrap_or_default())),
+            base,
+        };
+        let changed = client.write(|client| {
+            let (mut repositories, request) = (client.repositories(), request.clone());
+            async move { repositories.update_repository(request).await }
+        });
+        match changed.await {
+            // If another change came first, apply the flags to its result.
+            Err(error) if error.kind == CliErrorKind::Conflict => {
+                base = get(&client, &name).await?.settings;
+                if base == request.base {
+                    return Err(error);
+                }
+            }
+            result => break result?,
+        }
+    };
 
     env.printer.note(&format!("changed repository {}", escape_controls(&name)));
     let repository = wait_for_poll(&client, env, repository).await?;

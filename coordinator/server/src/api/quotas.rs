@@ -6,7 +6,6 @@ use runyard_proto::v1::{ListQuotasResponse, Quota, SetQuotaRequest};
 use runyard_requests::auth::authentication::Principal;
 use runyard_requests::grpc_status::proposal_status;
 use runyard_requests::names;
-use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::{self, Grants, PROJECT_WEIGHT_MAX};
 use runyard_state::{Command, SetQuota, State};
 use runyard_types::{ByteSize, ProjectName};
@@ -77,9 +76,26 @@ pub(super) async fn set(
     }
 
     let project = names::parse_project(&request.name)?;
-    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
-    let current = view.state.quotas.get(&project).copied().unwrap_or_default();
-    let quota = entity::Quota {
+    let build = |state: &State| {
+        let quota =
+            changed_quota(state.quotas.get(&project).copied().unwrap_or_default(), &request);
+        let (project, principal) = (project.clone(), principal.name);
+        Ok(Command::SetQuota(SetQuota { project, quota, principal }))
+    };
+    ctx.updates.propose(&ctx.replicated, principal.idempotency_key, build).await?;
+
+    let view = ctx.replicated.local_view();
+    // A quota may be set before its project exists, so flag an unknown project instead of rejecting
+    // it.
+    let is_new = !view.state.knows_project(&project) && ctx.store.chunk_count(&project) == 0;
+    Ok(Quota {
+        is_new,
+        ..quota_with_usage(ctx, &view.state, &view.state.gpu_thousandths_held(), &project)
+    })
+}
+
+fn changed_quota(current: entity::Quota, request: &SetQuotaRequest) -> entity::Quota {
+    entity::Quota {
         runs: if request.unlimited_runs { None } else { request.runs.or(current.runs) },
         tasks: if request.unlimited_tasks { None } else { request.tasks.or(current.tasks) },
         stored: if request.unlimited_stored {
@@ -90,19 +106,7 @@ pub(super) async fn set(
         gpus: if request.unlimited_gpus { None } else { request.gpus.or(current.gpus) },
         // The default is not stored, so that setting it again removes the quota.
         weight: request.weight.or(current.weight).filter(|weight| *weight != 1),
-    };
-    let command = SetQuota { project: project.clone(), quota, principal: principal.name };
-    propose_idempotent(&ctx.replicated, principal.idempotency_key, Command::SetQuota(command))
-        .await?;
-
-    let view = ctx.replicated.local_view();
-    // A quota may be set before its project exists, so flag an unknown project instead of rejecting
-    // it.
-    let is_new = !view.state.knows_project(&project) && ctx.store.chunk_count(&project) == 0;
-    Ok(Quota {
-        is_new,
-        ..quota_with_usage(ctx, &view.state, &view.state.gpu_thousandths_held(), &project)
-    })
+    }
 }
 
 #[cfg(test)]
@@ -154,5 +158,9 @@ mod tests {
             assert_eq!(set(Some(2), Some(weight)).await, Err(tonic::Code::InvalidArgument));
         }
         assert_eq!(set(None, Some(1)).await, Ok((Some(4), 1)));
+
+        let (first, second) = tokio::join!(set(Some(5), None), set(None, Some(2)));
+        assert!(first.is_ok() && second.is_ok());
+        assert_eq!(set(None, None).await, Ok((Some(5), 2)), "both concurrent changes are kept");
     }
 }

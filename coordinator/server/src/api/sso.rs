@@ -12,7 +12,6 @@ use runyard_requests::admission::client_ip;
 use runyard_requests::audit::pending_record::AuditDetails;
 use runyard_requests::auth::authentication::Principal;
 use runyard_requests::grpc_status::{internal, proposal_status, refusal_status};
-use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::{SsoAccount, SsoSettings};
 use runyard_state::{ChangeSso, Command, Grant, SsoChange, State};
 use runyard_types::{Digest, DurationMs};
@@ -55,11 +54,39 @@ fn sso_message(state: &State) -> Sso {
 pub(super) async fn set(
     ctx: &ServerContext,
     principal: Principal,
-    mut request: SetSsoRequest,
+    request: SetSsoRequest,
 ) -> Result<Sso, Status> {
-    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
-    let state = &view.state;
-    let current = state.sso.as_ref().map(|stored| &stored.settings);
+    loop {
+        let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+        let settings = discovered_settings(ctx, &view.state, request.clone()).await?;
+        principal.audit_details.set_subject(settings.issuer.clone());
+
+        let mut is_outdated = false;
+        let build = |state: &State| {
+            is_outdated = stored_settings(state) != stored_settings(&view.state);
+            if is_outdated {
+                return Err(Status::aborted("the settings were changed concurrently"));
+            }
+            Ok(command(&principal, SsoChange::Set(Box::new(settings))))
+        };
+        let result = ctx.updates.propose(&ctx.replicated, principal.idempotency_key, build).await;
+        if !is_outdated {
+            return result.map(|()| sso_message(&ctx.replicated.local_view().state));
+        }
+    }
+}
+
+fn stored_settings(state: &State) -> Option<&SsoSettings> {
+    state.sso.as_ref().map(|stored| &stored.settings)
+}
+
+/// Returns the settings of `state` with the request's changes, once the provider has answered.
+async fn discovered_settings(
+    ctx: &ServerContext,
+    state: &State,
+    mut request: SetSsoRequest,
+) -> Result<SsoSettings, Status> {
+    let current = stored_settings(state);
     let has_default_scopes = current.is_none() && request.scopes.is_none();
     let new_secret = request.client_secret.take();
     let mut settings = changed_settings(current, &ctx.identity.web_url, request)?;
@@ -89,8 +116,7 @@ pub(super) async fn set(
     if has_default_scopes && provider.offers_scope("groups") {
         settings.scopes.push("groups".to_owned());
     }
-    principal.audit_details.set_subject(settings.issuer.clone());
-    change(ctx, principal, SsoChange::Set(Box::new(settings))).await
+    Ok(settings)
 }
 
 /// Returns `current` with the request's changes, and without a client secret.
@@ -165,9 +191,14 @@ pub(super) async fn change(
     principal: Principal,
     change: SsoChange,
 ) -> Result<Sso, Status> {
-    let command = Command::ChangeSso(ChangeSso { change, principal: principal.token_id });
-    propose_idempotent(&ctx.replicated, principal.idempotency_key, command).await?;
+    // A concurrent `set` must not bring back settings that this removes.
+    let build = |_: &State| Ok(command(&principal, change));
+    ctx.updates.propose(&ctx.replicated, principal.idempotency_key, build).await?;
     Ok(sso_message(&ctx.replicated.local_view().state))
+}
+
+fn command(principal: &Principal, change: SsoChange) -> Command {
+    Command::ChangeSso(ChangeSso { change, principal: principal.token_id.clone() })
 }
 
 /// Returns the link with which a browser logs in for the holder of the challenge's verifier.
@@ -211,7 +242,13 @@ pub(super) fn finish_login(
 
 #[cfg(test)]
 mod tests {
+    use runyard_proto::v1::fleet_server::Fleet as _;
+    use runyard_state::{STATE_VERSION, SetVersion};
+    use runyard_test_forge::MockIdentityProvider;
+
     use super::*;
+    use crate::api::fleet::FleetService;
+    use crate::testing::TestServer;
 
     #[test]
     fn settings_keep_what_is_not_given_and_refuse_bad_values() {
@@ -230,5 +267,26 @@ mod tests {
             change(SetSsoRequest { url: text(url), ..empty() }).expect_err(url);
         }
         change(SetSsoRequest { login_ttl_ms: Some(u64::MAX), ..empty() }).expect_err("too long");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn concurrent_changes_of_different_settings_are_both_kept() {
+        let (server, provider) = (TestServer::new().await, MockIdentityProvider::start());
+        let version = SetVersion { version: STATE_VERSION, principal: "ada".into() };
+        server.propose(Command::SetVersion(version)).await;
+        let service = FleetService::new(server.ctx.clone());
+        let set = async |request: SetSsoRequest| {
+            service.set_sso(server.request(request)).await.expect("set");
+        };
+        let (text, empty) = (|text: &str| Some(text.to_owned()), SetSsoRequest::default);
+        let (issuer, url) = (text(&provider.issuer()), text("https://localhost"));
+        set(SetSsoRequest { issuer, client_id: text("c"), url, ..empty() }).await;
+
+        tokio::join!(
+            set(SetSsoRequest { groups_claim: text("teams"), ..empty() }),
+            set(SetSsoRequest { login_ttl_ms: Some(5_000), ..empty() }),
+        );
+        let stored = get(&server.ctx).await.expect("read");
+        assert_eq!((stored.groups_claim.as_str(), stored.login_ttl_ms), ("teams", 5_000));
     }
 }

@@ -112,6 +112,7 @@ impl BaseContext {
             soft_state: Arc::new(LeaderSoftState::new().with_timeouts(self.node_timeouts)),
             store: Arc::clone(&self.store),
             tracking: runyard_mlflow::tracking::open(&self.replicated, &self.store),
+            updates: Default::default(),
             log_tails: Arc::default(),
             check_reports: Arc::default(),
             cache_reports: Arc::default(),

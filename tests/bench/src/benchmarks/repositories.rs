@@ -103,7 +103,7 @@ async fn add(client: &BenchClient, forge: &MockForge, number: usize) -> Result<(
         ..Default::default()
     };
     let (project, name) = (PROJECT.into(), format!("r{number}"));
-    let request = v1::SetRepositoryRequest { project, name, settings: Some(settings) };
+    let request = v1::SetRepositoryRequest { project, name, settings: Some(settings), base: None };
     let repository = client.repositories().add_repository(request).await?.into_inner();
     repository.problems.first().map_or(Ok(()), |problem| Err(problem.error.clone().into()))
 }

@@ -9,7 +9,7 @@ use runyard_types::Name;
 use crate::commands::value_parsers::parse_duration;
 
 /// The settings of a repository, other than its URL.
-#[derive(Debug, Default, PartialEq, Eq, clap::Args)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
 pub(super) struct SettingsArgs {
     /// API for pull requests and statuses; gitea also covers Forgejo [default: guessed from the
     /// host name, else none]

@@ -79,6 +79,7 @@ impl DemoContext<'_> {
                 project: project.clone(),
                 name: MODEL.to_owned(),
                 settings: Some(settings.clone()),
+                base: None,
             };
             async move { repositories.add_repository(request).await }
         });

@@ -10,7 +10,6 @@ use runyard_proto::v1::{
 };
 use runyard_requests::auth::authentication::{self, Principal};
 use runyard_requests::grpc_status::{self, proposal_status};
-use runyard_requests::proposals::propose_idempotent;
 use runyard_state::{Command, SetSettings, State, entity};
 use runyard_support::error_chain;
 use runyard_transport::task::blocking;
@@ -64,23 +63,21 @@ pub(crate) async fn set_schedule(
     request: ScheduleBackupsRequest,
 ) -> Result<BackupSchedule, Status> {
     let ScheduleBackupsRequest { every_ms, keep, off } = request;
-    let settings =
-        ctx.replicated.linearizable_view().await.map_err(proposal_status)?.state.settings;
-    let backups = entity::BackupSchedule {
-        every: if off { None } else { every_ms.map(DurationMs).or(settings.backups.every) },
-        keep: keep.unwrap_or(settings.backups.keep),
+    let build = |state: &State| {
+        let settings = state.settings;
+        let backups = entity::BackupSchedule {
+            every: if off { None } else { every_ms.map(DurationMs).or(settings.backups.every) },
+            keep: keep.unwrap_or(settings.backups.keep),
+        };
+        Ok(Command::SetSettings(SetSettings {
+            backups,
+            oldest_agent: settings.oldest_agent,
+            allows_two_voters: settings.allows_two_voters,
+            expected_revision: settings.revision,
+            principal: principal.name,
+        }))
     };
-
-    let expected_revision = settings.revision;
-    let command = SetSettings {
-        backups,
-        oldest_agent: settings.oldest_agent,
-        allows_two_voters: settings.allows_two_voters,
-        expected_revision,
-        principal: principal.name,
-    };
-    propose_idempotent(&ctx.replicated, principal.idempotency_key, Command::SetSettings(command))
-        .await?;
+    ctx.updates.propose(&ctx.replicated, principal.idempotency_key, build).await?;
     Ok(schedule_message(&ctx.replicated.local_view().state))
 }
 

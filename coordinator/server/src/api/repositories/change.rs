@@ -98,7 +98,18 @@ async fn store_settings(
     })?;
     drop(view);
 
-    propose(ctx, principal, &key, change).await?;
+    let build = |state: &State| {
+        if let Some(base) = &request.base
+            && *base != super::view::settings(&find(state, &key)?.settings)
+        {
+            let (_, name) = &key;
+            return Err(Status::aborted(format!(
+                "the settings of repository `{name}` were changed concurrently; read them and try again"
+            )));
+        }
+        Ok(command(&principal, &key, change))
+    };
+    ctx.updates.propose(&ctx.replicated, principal.idempotency_key, build).await?;
     Ok(key)
 }
 

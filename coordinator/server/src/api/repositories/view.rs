@@ -80,7 +80,7 @@ fn blocked_triggers(repository: &Repository) -> Vec<v1::BlockedTrigger> {
     messages.collect()
 }
 
-fn settings(settings: &RepositorySettings) -> v1::RepositorySettings {
+pub(super) fn settings(settings: &RepositorySettings) -> v1::RepositorySettings {
     let name =
         |name: &Option<SecretName>| name.as_ref().map(ToString::to_string).unwrap_or_default();
     let forge = match settings.forge {
