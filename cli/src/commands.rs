@@ -13,6 +13,7 @@ mod admin {
     pub(super) mod cache;
     pub(super) mod cert;
     pub(super) mod cluster;
+    mod dependents;
     pub(super) mod nodes;
     pub(super) mod quota;
     pub(super) mod secrets;
@@ -85,11 +86,13 @@ mod models {
     pub(super) mod deploy;
     pub(super) mod gate;
     pub(super) mod lineage;
+    pub(super) mod pin;
     pub(super) mod registry;
     pub(super) mod releases;
     pub(super) mod reproduce;
     pub(super) mod results;
     pub(super) mod rollback;
+    pub(super) mod unpin;
 }
 
 mod pipelines {
@@ -137,6 +140,7 @@ mod setup {
 mod build_info;
 mod external_ca;
 mod list;
+mod projects;
 mod stdin;
 mod value_parsers;
 
@@ -310,8 +314,12 @@ verbs! {
         Deploy => models::deploy,
         /// Show the release history of a model or a deployment
         Releases => models::releases,
-        /// Roll a deployment back to the previous release or a given revision
+        /// Roll a deployment or a model back to an earlier release
         Rollback => models::rollback,
+        /// Make releases to a deployment or a model wait for an operator, or list the pins
+        Pin => models::pin,
+        /// Remove a pin, and say what will now go out
+        Unpin => models::unpin,
     }
     "Inspect the cluster" {
         /// Show nodes, GPUs, and running and queued work on one screen

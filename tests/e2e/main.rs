@@ -51,6 +51,7 @@ mod onboarding;
 mod overload;
 mod placement;
 mod power_loss;
+mod projects;
 mod python;
 mod queue;
 mod random_pause;

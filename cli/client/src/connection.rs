@@ -194,6 +194,45 @@ fn no_cluster_error(paths: &CliPaths) -> CliError {
     CliError::usage("no cluster is configured").help(help)
 }
 
+/// Returns the selected context, or `None` if there is none or a credentials file is used instead.
+fn selected_context(
+    global: &GlobalArgs,
+    config: &CliConfig,
+    contexts: &ContextStore,
+    env_var: &impl Fn(&str) -> Option<String>,
+) -> Result<Option<Name>> {
+    let requested = global.context.clone().or_else(|| env_var("RUNYARD_CONTEXT"));
+    let name = match (requested, &config.credentials, &config.context) {
+        (Some(name), _, _) => name,
+        (None, Some(_), _) => return Ok(None),
+        (None, None, Some(name)) => name.clone(),
+        (None, None, None) => return Ok(contexts.current()?),
+    };
+    Name::new(&name)
+        .map(Some)
+        .map_err(|error| CliError::usage(format!("invalid context name: {error}")))
+}
+
+/// Returns the selected context and the project that it remembers, unless the command goes to another
+/// cluster. A broken context is reported when a command connects.
+pub(crate) fn remembered_project(
+    global: &GlobalArgs,
+    config: &CliConfig,
+    paths: &CliPaths,
+    env_var: &impl Fn(&str) -> Option<String>,
+) -> Option<(Name, String)> {
+    let contexts = ContextStore::at(&paths.config);
+    let name = selected_context(global, config, &contexts, env_var).ok()??;
+    let project = contexts.project(&name)?;
+    if let Some(address) = global.address.clone().or_else(|| env_var("RUNYARD_ADDRESS")) {
+        let known = contexts.load(&name).ok()?.addresses;
+        if !split_addresses(&address).ok()?.iter().all(|address| known.contains(address)) {
+            return None;
+        }
+    }
+    Some((name, project.to_string()))
+}
+
 /// Loads the selected context or credentials file, if any.
 fn load_stored_credentials(
     global: &GlobalArgs,
@@ -202,27 +241,16 @@ fn load_stored_credentials(
     env_var: &impl Fn(&str) -> Option<String>,
 ) -> Result<Option<StoredCredentials>> {
     let contexts = ContextStore::at(&paths.config);
-    let requested_context = global.context.clone().or_else(|| env_var("RUNYARD_CONTEXT"));
-    let name = match (requested_context, &config.credentials) {
-        (Some(name), _) => name,
-        (None, Some(file)) => {
-            return Ok(Some(StoredCredentials {
-                credentials: CredentialsFile::load(file)?,
-                origin: format!("`{}`", file.display()),
-                context: None,
-                is_from_folder_config: config.has_folder_credentials,
-                is_stopped_dev: config.has_folder_credentials
-                    && runyard_devcluster::is_stopped(file),
-            }));
-        }
-        (None, None) => match (&config.context, contexts.current()?) {
-            (Some(name), _) => name.clone(),
-            (None, Some(name)) => name.to_string(),
-            (None, None) => return Ok(None),
-        },
+    let Some(name) = selected_context(global, config, &contexts, env_var)? else {
+        let Some(file) = &config.credentials else { return Ok(None) };
+        return Ok(Some(StoredCredentials {
+            credentials: CredentialsFile::load(file)?,
+            origin: format!("`{}`", file.display()),
+            context: None,
+            is_from_folder_config: config.has_folder_credentials,
+            is_stopped_dev: config.has_folder_credentials && runyard_devcluster::is_stopped(file),
+        }));
     };
-    let name = Name::new(&name)
-        .map_err(|error| CliError::usage(format!("invalid context name: {error}")))?;
 
     // A context does not record the cluster's directory, so there is nothing to check. An
     // unreachable dev cluster is far more likely to have been stopped than to have just crashed.

@@ -1,15 +1,16 @@
 //! Resolves the cluster, project and output settings of a command.
 //!
 //! Precedence, highest first: flag, environment variable, `./.runyard/config.toml`, the user's
-//! `config.toml`, default.
+//! `config.toml`, the project that the context remembers, default.
 
 use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_output::{OutputFormat, Printer};
 use runyard_proto::v1;
 use runyard_transport::ContextStore;
+use runyard_types::Name;
 
 use crate::config::CliConfig;
-use crate::connection::ConnectionConfig;
+use crate::connection::{ConnectionConfig, remembered_project};
 use crate::discovery::EndpointDiscovery;
 use crate::options::{GlobalArgs, StaleChoice};
 use crate::paths::CliPaths;
@@ -20,6 +21,8 @@ use crate::rpc::{Client, request_once};
 pub struct CommandContext {
     pub printer: Printer,
     pub project: String,
+    /// The context that supplied `project`, if no setting names one.
+    pub project_context: Option<Name>,
     pub paths: CliPaths,
     /// When to accept reads that may be out of date.
     stale: StaleChoice,
@@ -29,6 +32,11 @@ pub struct CommandContext {
 }
 
 impl CommandContext {
+    /// Returns whether the command line names the project.
+    pub fn has_project_flag(&self) -> bool {
+        self.global.project.is_some()
+    }
+
     /// Reads the environment and the config files. Does not connect to the cluster.
     pub fn new(global: &GlobalArgs) -> Result<Self> {
         let paths = CliPaths::from_environment();
@@ -55,12 +63,16 @@ impl CommandContext {
             None => parse_choice("RUNYARD_STALE", var("RUNYARD_STALE"), "stale", None)?,
         };
 
-        let project = global
+        let configured = global
             .project
             .clone()
             .or_else(|| var("RUNYARD_PROJECT"))
-            .or_else(|| config.project.clone())
-            .unwrap_or_else(|| "default".into());
+            .or_else(|| config.project.clone());
+        let (project_context, project) = match configured {
+            Some(project) => (None, Some(project)),
+            None => remembered_project(global, &config, &paths, &var).unzip(),
+        };
+        let project = project.unwrap_or_else(|| "default".into());
         runyard_types::ProjectName::new(&project)
             .map_err(|error| CliError::usage(error.to_string()))?;
 
@@ -74,6 +86,7 @@ impl CommandContext {
         Ok(Self {
             printer,
             project,
+            project_context,
             paths,
             stale,
             global: global.clone(),

@@ -14,7 +14,7 @@ pub struct GlobalArgs {
     /// Context to use [env: RUNYARD_CONTEXT]
     #[arg(long, global = true, value_name = "NAME")]
     pub context: Option<String>,
-    /// Project [env: RUNYARD_PROJECT] [default: default]
+    /// Project; `login` remembers it [env: RUNYARD_PROJECT] [default: default]
     #[arg(long, global = true, value_name = "NAME")]
     pub project: Option<String>,
     /// The cluster's CA certificate, in PEM format [env: RUNYARD_CA]

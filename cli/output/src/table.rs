@@ -190,6 +190,19 @@ impl Table {
         self.rows.push(cells);
     }
 
+    /// Inserts a column before the others, with one of `cells` for each row.
+    pub fn with_first_column(
+        mut self,
+        column: Column,
+        mut cells: impl Iterator<Item = Cell>,
+    ) -> Self {
+        self.columns.insert(0, column);
+        for row in &mut self.rows {
+            row.insert(0, cells.next().unwrap_or_default());
+        }
+        self
+    }
+
     /// Returns whether the table has no rows.
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | [`rpc_policy`], [`admission`], [`auth`] | Decide whether it reaches its handler |
 //! | [`grpc_service!`] | Calls its handler |
-//! | [`names`] | Resolves what it names |
+//! | [`names`], [`projects`] | Resolve what it names |
 //! | [`proposals`], [`new_version`] | Make its change at most once |
 //! | [`grpc_status`], [`http_error`], [`event_view`] | Convert errors and events for its response |
 //! | [`audit`], [`latency`], [`metrics`] | Record it |
@@ -22,5 +22,6 @@ pub mod latency;
 pub mod metrics;
 pub mod names;
 pub mod new_version;
+pub mod projects;
 pub mod proposals;
 pub mod rpc_policy;

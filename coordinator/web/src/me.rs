@@ -1,15 +1,13 @@
 //! Tells the web UI who is logged in, and in which projects.
 
-use std::collections::BTreeSet;
-
 use axum::Json;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use runyard_requests::auth::authentication::authenticate_header;
 use runyard_requests::auth::credentials::credentials;
 use runyard_requests::http_error::API_VERSION;
+use runyard_requests::projects::readable_projects;
 use runyard_state::entity::Role;
-use runyard_types::ProjectName;
 use serde_json::json;
 
 use crate::context::WebContext;
@@ -18,15 +16,11 @@ use crate::json::JsonResult;
 pub(crate) async fn me(State(ctx): State<WebContext>, headers: HeaderMap) -> JsonResult {
     let view = ctx.replicated.local_view();
     let state = &view.state;
-    let default_project = ProjectName::default_project();
     let user = authenticate_header(state, &credentials(&headers)?)?;
 
-    // A project exists as soon as something names it.
-    let mut names: BTreeSet<&ProjectName> = state.projects_with_blobs();
-    names.extend(state.quotas.keys().chain(user.grants.projects.keys()).chain([&default_project]));
-    let projects = names.into_iter().filter_map(|name| {
-        Some(json!({ "name": name.as_str(), "role": user.grants.role_in(Some(name))?.as_str() }))
-    });
+    let projects = readable_projects(state, &user.grants).into_iter();
+    let projects =
+        projects.map(|(name, role)| json!({ "name": name.as_str(), "role": role.as_str() }));
     let role_in_all_projects = user.grants.role_in(None);
 
     Ok(Json(json!({

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use runyard_types::{IdError, Name};
+use runyard_types::{IdError, Name, ProjectName};
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 
@@ -175,6 +175,27 @@ impl ContextStore {
         if change(&mut credentials) { credentials.save(&self.path(name)) } else { Ok(()) }
     }
 
+    /// The project has a file of its own, because older clients refuse a context with unknown keys.
+    fn project_path(&self, name: &Name) -> PathBuf {
+        self.path(name).with_extension("project")
+    }
+
+    /// Returns the project that the context `name` remembers.
+    pub fn project(&self, name: &Name) -> Option<ProjectName> {
+        fs_err::read_to_string(self.project_path(name)).ok()?.trim().parse().ok()
+    }
+
+    /// Makes the context `name` remember `project`, or none.
+    pub fn set_project(&self, name: &Name, project: Option<&str>) -> Result<(), ContextError> {
+        let path = self.project_path(name);
+        match project {
+            Some(project) => write_secret(&path, &format!("{project}\n"))?,
+            None if path.exists() => fs_err::remove_file(path).map_err(SecretFileError::Io)?,
+            None => {}
+        }
+        Ok(())
+    }
+
     /// Deletes the context `name`, and unsets it if it is the current one.
     pub fn remove(&self, name: &Name) -> Result<(), ContextError> {
         let _lock = self.lock();
@@ -192,7 +213,7 @@ impl ContextStore {
         if self.current()?.as_ref() == Some(name) {
             remove_file(self.folder.join("current"))?;
         }
-        Ok(())
+        self.set_project(name, None)
     }
 
     /// Locks the store for writing, so that concurrent updates are not lost. On a file system

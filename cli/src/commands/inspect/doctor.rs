@@ -2,7 +2,9 @@
 //! suggests a remedy for each problem.
 
 mod checks;
+mod deployments;
 mod node;
+mod projects;
 mod triggers;
 
 use runyard_client::{CommandContext, request_once};

@@ -2,9 +2,10 @@
 
 mod search;
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
-use runyard_client::CommandContext;
+use runyard_client::{Client, CommandContext};
 use runyard_errors::{ExitOutcome, Result};
 use runyard_output::{
     Cell, Column, Printable, RenderOptions, Table, describe_sweep_progress, escape_controls,
@@ -16,6 +17,7 @@ use serde_json::Value;
 
 use self::search::SearchArgs;
 use crate::commands::list::IndexedList;
+use crate::commands::projects::{AcrossProjects, list_in_all};
 
 /// Arguments of `runyard ps`.
 #[derive(Debug, clap::Args)]
@@ -23,6 +25,9 @@ pub(crate) struct Args {
     /// Include finished runs
     #[arg(short, long)]
     all: bool,
+    /// List the runs of every project that you can read
+    #[arg(long, conflicts_with_all = ["filters", "search", "sort", "columns", "mlflow"])]
+    all_projects: bool,
     /// Show at most N runs
     #[arg(short = 'n', long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     limit: u32,
@@ -59,6 +64,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 env.printer.warn(&format!("note: {}", escape_controls(note)));
             }
             None
+        } else if args.all_projects {
+            show(&runs_of_all_projects(&client, args.all, args.limit).await?)?;
+            None
         } else {
             let (index, items) = client.list_runs(args.all, args.limit).await?;
             let suggestion = next_command(&items);
@@ -76,6 +84,26 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
         tokio::time::sleep(Duration::from_secs(2)).await;
     }
+}
+
+/// Returns the newest `limit` runs, or all of them if `limit` is 0.
+async fn runs_of_all_projects(
+    client: &Client,
+    all: bool,
+    limit: u32,
+) -> Result<AcrossProjects<RunList>> {
+    let list = list_in_all(client, |client| async move {
+        let (raft_index, items) = client.list_runs(all, limit).await?;
+        Ok(IndexedList { raft_index, items })
+    });
+    let mut list = list.await?;
+    list.items.sort_by_key(|run| Reverse(run.created_ms));
+    if limit > 0 {
+        list.items.truncate(limit as usize);
+    }
+
+    let projects = list.items.iter().map(|run| run.project.clone()).collect();
+    Ok(AcrossProjects { projects, list: RunList { list, all } })
 }
 
 /// Suggests a command for the first run that waits.

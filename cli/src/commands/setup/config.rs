@@ -124,14 +124,21 @@ fn settings(env: &CommandContext) -> Result<Vec<EffectiveSetting>> {
             |_| None,
             "",
         ),
-        resolve(
-            "project",
-            global.project.clone(),
-            "--project",
-            "RUNYARD_PROJECT",
-            |config| config.project.clone(),
-            "default",
-        ),
+        match &env.project_context {
+            Some(context) => EffectiveSetting {
+                name: "project",
+                value: env.project.clone(),
+                source: format!("context `{context}`"),
+            },
+            None => resolve(
+                "project",
+                global.project.clone(),
+                "--project",
+                "RUNYARD_PROJECT",
+                |config| config.project.clone(),
+                "default",
+            ),
+        },
         resolve(
             "color",
             global.color.map(|choice| format!("{choice:?}").to_lowercase()),

@@ -18,7 +18,7 @@ pub(crate) struct Args {
 enum ContextCommand {
     /// List contexts; the current one is marked
     Ls,
-    /// Set the current context
+    /// Set the current context; with --project, also the project that it remembers
     Use {
         /// The context's name, as listed by `context ls`
         name: String,
@@ -47,6 +47,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             let name = Name::new(&name).map_err(|error| CliError::usage(error.to_string()))?;
             contexts.set_current(&name)?;
             env.printer.note(&format!("switched to context `{name}`"));
+            if let Some(project) = &env.flags_and_config().0.project {
+                super::login::remember_project(env, &name, project)?;
+            }
             env.printer
                 .show_if_structured(&json!({ "context": name.to_string(), "current": true }))?;
             if env.paths.local_config.is_some() {

@@ -17,6 +17,8 @@ use runyard_types::Name;
 use rustls::pki_types::CertificateDer;
 
 use super::sso_login::SsoLogin;
+use crate::commands::admin::user::format_grants;
+use crate::commands::projects::has_role_in;
 use crate::commands::stdin;
 
 /// Flags of `login`.
@@ -83,6 +85,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     })
     .await?;
 
+    let is_same_cluster =
+        contexts.load(&name).is_ok_and(|old| old.ca.iter().any(|it| ca.contains(it)));
+    let previous = contexts.project(&name).filter(|_| is_same_cluster).map(|it| it.to_string());
+    let (flags, _) = env.flags_and_config();
+    let project = flags.project.clone().or_else(|| implied_project(previous, &status.grants));
+
     let addresses = updated_addresses(&addresses, &status.peers);
     let ca = updated_authorities(&ca, &status.authorities_der);
     contexts.save(&name, &CredentialsFile { addresses, ca, token: Some(token) })?;
@@ -92,6 +100,18 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         "logged in as {}; switched to context `{name}`",
         escape_controls(&status.principal)
     ));
+    match &project {
+        Some(project) => remember_project(env, &name, project)?,
+        None => contexts.set_project(&name, None)?,
+    }
+    let project = project.or_else(|| configured_project(env)).unwrap_or_else(|| "default".into());
+    if !status.grants.is_empty() && !has_role_in(&status.grants, &project) {
+        env.printer.warn(&format!(
+            "warning: you have no role in project {project}, but are {}; choose a project with \
+             `runyard context use {name} --project NAME`",
+            escape_controls(&format_grants(&status.grants))
+        ));
+    }
     env.printer.show_if_structured(&serde_json::json!({
         "context": name.to_string(), "principal": status.principal,
     }))?;
@@ -100,6 +120,35 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
     env.printer.suggest_command("runyard nodes ls");
     Ok(ExitOutcome::OK)
+}
+
+/// Returns the project of a login without `--project`: the previous one while the user has a role there,
+/// or else the user's only one.
+fn implied_project(previous: Option<String>, grants: &[v1::Grant]) -> Option<String> {
+    previous.filter(|project| has_role_in(grants, project)).or_else(|| match grants {
+        [only] if !only.project.is_empty() => Some(only.project.clone()),
+        _ => None,
+    })
+}
+
+/// Makes `project` the default of the commands that use `context`.
+pub(super) fn remember_project(env: &CommandContext, context: &Name, project: &str) -> Result<()> {
+    ContextStore::at(&env.paths.config).set_project(context, Some(project))?;
+    env.printer.note(&format!("context `{context}` uses project {}", escape_controls(project)));
+    if let Some(other) = configured_project(env).filter(|other| other != project) {
+        env.printer.warn(&format!(
+            "warning: the setting of project {} takes precedence; see `runyard config explain`",
+            escape_controls(&other)
+        ));
+    }
+    Ok(())
+}
+
+/// Returns the project that the environment or a config file sets.
+fn configured_project(env: &CommandContext) -> Option<String> {
+    let (_, config) = env.flags_and_config();
+    let variable = std::env::var("RUNYARD_PROJECT").ok().filter(|name| !name.is_empty());
+    variable.or_else(|| config.project.clone())
 }
 
 /// Returns the first setting that names a context. A token must go to the cluster that other commands use.

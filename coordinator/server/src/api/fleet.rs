@@ -11,20 +11,21 @@ use runyard_proto::v1::{
     CreateLoginCodeResponse, CreateTokenRequest, CreateTokenResponse, FinalizeRequest,
     FinishLoginRequest, FinishLoginResponse, GetNodeRequest, GetSsoRequest, GetUpgradeRequest,
     LabelNodeRequest, ListBackupsRequest, ListBackupsResponse, ListCertificatesRequest,
-    ListCertificatesResponse, ListMaintenanceRequest, ListMaintenanceResponse, ListNodesRequest,
-    ListNodesResponse, ListQuotasRequest, ListQuotasResponse, ListSecretsRequest,
-    ListSecretsResponse, ListTokensRequest, ListTokensResponse, ListUsersRequest,
-    ListUsersResponse, Maintenance, MapSsoGroupRequest, MoveBlobsRequest, MoveBlobsResponse, Node,
-    NodeCacheRequest, NodeCacheResponse, NodesUpgrade, PlanMaintenanceRequest, QueueRequest,
-    QueueResponse, Quota, RemoveNodeRequest, RemoveNodeResponse, RemovePeerRequest,
-    RemoveSecretRequest, RemoveSecretResponse, RemoveSsoRequest, RemoveUserRequest,
-    RemoveUserResponse, ReplacePeerRequest, RevokeTokenRequest, RevokeTokenResponse,
-    RotateAuthorityRequest, RotateAuthorityResponse, RotateCertificateRequest,
-    RotateCertificateResponse, RotateSealingKeyRequest, RotateSealingKeyResponse,
-    ScheduleBackupsRequest, SecretInfo, SetEligibilityRequest, SetQuotaRequest, SetSecretRequest,
-    SetSsoRequest, SetUserRequest, Sso, StatusRequest, StatusResponse, SteerUpgradeRequest,
-    StopOrphanRequest, TaintNodeRequest, TransferLeaderRequest, UpgradeNodesRequest, UsageRequest,
-    UsageResponse, User,
+    ListCertificatesResponse, ListDependentsRequest, ListDependentsResponse,
+    ListMaintenanceRequest, ListMaintenanceResponse, ListNodesRequest, ListNodesResponse,
+    ListProjectsRequest, ListProjectsResponse, ListQuotasRequest, ListQuotasResponse,
+    ListSecretsRequest, ListSecretsResponse, ListTokensRequest, ListTokensResponse,
+    ListUsersRequest, ListUsersResponse, Maintenance, MapSsoGroupRequest, MoveBlobsRequest,
+    MoveBlobsResponse, Node, NodeCacheRequest, NodeCacheResponse, NodesUpgrade,
+    PlanMaintenanceRequest, QueueRequest, QueueResponse, Quota, RemoveNodeRequest,
+    RemoveNodeResponse, RemovePeerRequest, RemoveSecretRequest, RemoveSecretResponse,
+    RemoveSsoRequest, RemoveUserRequest, RemoveUserResponse, ReplacePeerRequest,
+    RevokeTokenRequest, RevokeTokenResponse, RotateAuthorityRequest, RotateAuthorityResponse,
+    RotateCertificateRequest, RotateCertificateResponse, RotateSealingKeyRequest,
+    RotateSealingKeyResponse, ScheduleBackupsRequest, SecretInfo, SetEligibilityRequest,
+    SetQuotaRequest, SetSecretRequest, SetSsoRequest, SetUserRequest, Sso, StatusRequest,
+    StatusResponse, SteerUpgradeRequest, StopOrphanRequest, TaintNodeRequest,
+    TransferLeaderRequest, UpgradeNodesRequest, UsageRequest, UsageResponse, User,
 };
 use runyard_requests::auth::authentication;
 use runyard_state::SsoChange;
@@ -35,7 +36,7 @@ use tonic::{Request, Response, Status};
 use super::admin::backups::{self, CONCURRENT_BACKUPS_MAX};
 use super::admin::{audit, certificates, cluster, invitations, key_rotation};
 use super::nodes::{self, maintenance, upgrades};
-use super::{login_codes, queue, quotas, secrets, sso, usage, users};
+use super::{dependents, login_codes, queue, quotas, secrets, sso, usage, users};
 use crate::context::ServerContext;
 
 /// Implements the `Fleet` gRPC service.
@@ -192,6 +193,21 @@ runyard_requests::grpc_service!(
             request: Request<RemoveUserRequest>,
         ) -> Result<Response<RemoveUserResponse>, Status> {
             users::remove_user(&self.ctx, request).await.map(Response::new)
+        }
+
+        async fn list_projects(
+            &self,
+            request: Request<ListProjectsRequest>,
+        ) -> Result<Response<ListProjectsResponse>, Status> {
+            let grants = authentication::request_principal(&self.ctx.replicated, &request)?.grants;
+            users::list_projects(&self.ctx, &grants).await.map(Response::new)
+        }
+
+        async fn list_dependents(
+            &self,
+            request: Request<ListDependentsRequest>,
+        ) -> Result<Response<ListDependentsResponse>, Status> {
+            dependents::list(&self.ctx, request.into_inner()).await.map(Response::new)
         }
 
         async fn list_secrets(

@@ -1,13 +1,14 @@
 //! The RPCs that manage users, their roles and their tokens.
 
 use runyard_proto::v1::{
-    CreateTokenRequest, CreateTokenResponse, Grant, ListTokensRequest, ListTokensResponse,
-    ListUsersRequest, ListUsersResponse, NodeBinding, RemoveUserRequest, RemoveUserResponse,
-    RevokeTokenRequest, SetUserRequest, TokenInfo, User,
+    CreateTokenRequest, CreateTokenResponse, Grant, ListProjectsResponse, ListTokensRequest,
+    ListTokensResponse, ListUsersRequest, ListUsersResponse, NodeBinding, RemoveUserRequest,
+    RemoveUserResponse, RevokeTokenRequest, SetUserRequest, TokenInfo, User,
 };
 use runyard_requests::auth::authentication::{self, Principal};
 use runyard_requests::grpc_status::{proposal_status, refusal_status};
 use runyard_requests::names;
+use runyard_requests::projects::readable_projects;
 use runyard_requests::proposals::{propose_idempotent, with_idempotency_key};
 use runyard_state::entity::{self, Grants, JoinBinding, Role, Token, TokenKind};
 use runyard_state::{
@@ -78,6 +79,15 @@ fn user_message(user: &entity::User, project: Option<&ProjectName>) -> User {
         sso_subject: user.sso.as_ref().map(|account| account.subject.clone()).unwrap_or_default(),
         sso_login_ms: user.sso.as_ref().map_or(0, |account| account.last_login_at.0),
     }
+}
+
+pub(super) async fn list_projects(
+    ctx: &ServerContext,
+    grants: &Grants,
+) -> Result<ListProjectsResponse, Status> {
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+    let names = readable_projects(&view.state, grants).keys().map(ToString::to_string).collect();
+    Ok(ListProjectsResponse { names })
 }
 
 pub(super) async fn list_users(

@@ -57,7 +57,9 @@ impl DevClusterHandle {
             is_dev: true,
             is_stopped_dev: false,
         };
-        Client::connect(&connection, &env.project).await
+        // The project of a login belongs to another cluster.
+        let project = if env.project_context.is_some() { "default" } else { &env.project };
+        Client::connect(&connection, project).await
     }
 }
 

@@ -149,7 +149,7 @@ async fn check_coordinator(env: &CommandContext, client: &Client, checks: &mut V
     checks.push(check_certificates(&status.ending, status.now_ms));
     checks.extend(status.backups.map(|backups| check_backups(&backups, now_ms)));
     check_nodes(client, checks).await;
-    checks.extend(super::triggers::check(client).await);
+    checks.extend(super::projects::check(client, &status.grants).await);
 }
 
 /// Reports a blob store that this cluster may not write to. Takes the explanation out of `status`, so
