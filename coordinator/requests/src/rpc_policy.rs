@@ -4,6 +4,7 @@
 //! A request without a row is refused, and a test compares the rows with the protobuf descriptors. This module imports
 //! nothing else of this crate.
 
+use CapturedRead::{Files, Replay};
 use Role::{Admin, Operator, Submitter, Viewer};
 use TrafficClass::{Bulk, Control, Download, Stream};
 use runyard_state::entity::Role;
@@ -33,6 +34,8 @@ pub struct RpcPolicy {
     pub audit_fields: &'static [AuditField],
     /// Whether every request is audited, rather than only refusals.
     pub is_audited: bool,
+    /// How the response can contain captured traffic. A request for which it may is audited too.
+    pub captured_read: Option<CapturedRead>,
     /// Whether the request stops work, frees resources or reports status. Such requests are
     /// admitted even when there is no memory for new work.
     pub is_exempt_from_memory_limit: bool,
@@ -47,6 +50,15 @@ pub struct RpcPolicy {
     pub is_for_recovery: bool,
     /// Which connection a follower forwards it on.
     pub traffic: TrafficClass,
+}
+
+/// A way in which users can read a deployment's captured traffic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CapturedRead {
+    /// The response has the content of stored files, or tells where to get it.
+    Files,
+    /// The response quotes the replayed requests of the deployment that is the audit subject.
+    Replay,
 }
 
 /// Which coordinator may answer a request, and from how old a state.
@@ -140,6 +152,7 @@ impl RpcPolicy {
             subject_field: 0,
             audit_fields: &[],
             is_audited: false,
+            captured_read: None,
             is_exempt_from_memory_limit: false,
             is_long_running: false,
             allows_browser: false,
@@ -158,6 +171,9 @@ impl RpcPolicy {
     }
     const fn audited(self) -> Self {
         Self { is_audited: true, ..self }
+    }
+    const fn reads(self, read: CapturedRead) -> Self {
+        Self { captured_read: Some(read), ..self }
     }
     const fn exempt_from_memory_limit(self) -> Self {
         Self { is_exempt_from_memory_limit: true, ..self }
@@ -347,8 +363,35 @@ pub static RPCS: &[RpcPolicy] = &[
         .audit_fields(&[AuditField::Text(3, "reason")]),
     users("/runyard.v1.Models/ListDeployments", Viewer, RoleScope::Project).browser().stale_read(),
     users("/runyard.v1.Models/ListReleases", Viewer, RoleScope::Project).browser().stale_read(),
-    users("/runyard.v1.Models/GetDeployment", Viewer, RoleScope::Project).browser().stale_read(),
+    users("/runyard.v1.Models/GetDeployment", Viewer, RoleScope::Project)
+        .subject_field(2)
+        .reads(Replay)
+        .browser()
+        .stale_read(),
     users("/runyard.v1.Models/GetDeploymentTraffic", Viewer, RoleScope::Project).browser(),
+    users("/runyard.v1.Models/ListPins", Viewer, RoleScope::Project).browser().stale_read(),
+    users("/runyard.v1.Models/Pin", Operator, RoleScope::Project)
+        .browser()
+        .exempt_from_memory_limit()
+        .subject_field(2)
+        .audited()
+        .audit_fields(&[AuditField::Text(3, "reason")]),
+    users("/runyard.v1.Models/Unpin", Operator, RoleScope::Project)
+        .browser()
+        .exempt_from_memory_limit()
+        .subject_field(2)
+        .audited()
+        .audit_fields(&[
+            AuditField::Text(3, "reason"),
+            AuditField::Flag(4, "restore"),
+            AuditField::Flag(5, "dry_run"),
+        ]),
+    users("/runyard.v1.Models/RollbackModel", Operator, RoleScope::Project)
+        .browser()
+        .exempt_from_memory_limit()
+        .subject_field(2)
+        .audited()
+        .audit_fields(&[AuditField::Number(3, "to_version"), AuditField::Text(4, "reason")]),
     users("/runyard.v1.Models/Rollback", Operator, RoleScope::Project)
         .browser()
         .exempt_from_memory_limit()
@@ -461,14 +504,14 @@ pub static RPCS: &[RpcPolicy] = &[
         .traffic(Stream)
         .audited(),
     blob_rpc("/runyard.v1.Blobs/FindMissing", Viewer),
-    blob_rpc("/runyard.v1.Blobs/ReadChunks", Viewer).stale_read().traffic(Download),
-    blob_rpc("/runyard.v1.Blobs/LocateChunks", Viewer).stale_read(),
+    blob_rpc("/runyard.v1.Blobs/ReadChunks", Viewer).reads(Files).stale_read().traffic(Download),
+    blob_rpc("/runyard.v1.Blobs/LocateChunks", Viewer).reads(Files).stale_read(),
     blob_rpc("/runyard.v1.Blobs/PackStatus", Submitter),
     blob_rpc("/runyard.v1.Blobs/UploadPack", Submitter).long_running(),
     blob_rpc("/runyard.v1.Blobs/PutChunks", Submitter),
     blob_rpc("/runyard.v1.Blobs/BeginDirectUpload", Submitter),
     blob_rpc("/runyard.v1.Blobs/FinishDirectUpload", Submitter),
-    blob_rpc("/runyard.v1.Blobs/PresignChunks", Viewer).stale_read(),
+    blob_rpc("/runyard.v1.Blobs/PresignChunks", Viewer).reads(Files).stale_read(),
     // The service checks who owns the worker.
     users("/runyard.v1.Workers/Open", Submitter, RoleScope::Project)
         .traffic(Stream)
@@ -586,6 +629,10 @@ pub static RPCS: &[RpcPolicy] = &[
     RpcPolicy::new("/runyard.v1.Fleet/BeginLogin", CallerKind::Everybody),
     // The service verifies the one-time code.
     RpcPolicy::new("/runyard.v1.Fleet/FinishLogin", CallerKind::Everybody).audited(),
+    users("/runyard.v1.Fleet/ListProjects", Viewer, RoleScope::AnyProject).stale_read(),
+    // Only the leader has the repositories' pipelines. It precedes removals, which are exempt too.
+    users("/runyard.v1.Fleet/ListDependents", Admin, RoleScope::ProjectOrAll(1))
+        .exempt_from_memory_limit(),
     users("/runyard.v1.Fleet/ListSecrets", Submitter, RoleScope::Project).stale_read(),
     users("/runyard.v1.Fleet/SetSecret", Admin, RoleScope::Project).subject_field(2).audited(),
     users("/runyard.v1.Fleet/RemoveSecret", Admin, RoleScope::Project)
@@ -714,7 +761,7 @@ pub static ROUTES: &[RpcPolicy] = &[
     users("/api/v1/datasets", Viewer, RoleScope::Project),
     users("/api/v1/datasets/{dataset}", Viewer, RoleScope::Project),
     users("/api/v1/deployments", Viewer, RoleScope::Project),
-    users("/api/v1/deployments/{deployment}", Viewer, RoleScope::Project),
+    users("/api/v1/deployments/{deployment}", Viewer, RoleScope::Project).reads(Replay),
     users("/api/v1/events", Viewer, RoleScope::Project),
     users("/api/v1/events/stream", Viewer, RoleScope::Project).traffic(Stream),
     users("/api/v1/logs/{*target}", Viewer, RoleScope::Project).traffic(Stream),
@@ -722,10 +769,10 @@ pub static ROUTES: &[RpcPolicy] = &[
     users("/api/v1/log-search/{*target}", Viewer, RoleScope::Project),
     users("/api/v1/log-file/{*target}", Viewer, RoleScope::Project).traffic(Stream),
     users("/api/v1/files", Viewer, RoleScope::Project),
-    users("/api/v1/file", Viewer, RoleScope::Project).traffic(Download),
+    users("/api/v1/file", Viewer, RoleScope::Project).reads(Files).traffic(Download),
     users("/api/v1/logged-models/{run}", Viewer, RoleScope::Project),
-    users("/api/v1/table", Viewer, RoleScope::Project).traffic(Stream),
-    users("/api/v1/gate-diff/{*gate}", Viewer, RoleScope::Project).traffic(Stream),
+    users("/api/v1/table", Viewer, RoleScope::Project).reads(Files).traffic(Stream),
+    users("/api/v1/gate-diff/{*gate}", Viewer, RoleScope::Project).reads(Files).traffic(Stream),
 ];
 
 /// Returns the policy of an RPC or route, by exact path.

@@ -40,6 +40,11 @@ fn requests_become_rows_that_take_labels() {
         assert!(tables.contains(cell), "{cell} is missing in {tables}");
     }
     assert!(!tables.contains("email"), "{tables}");
+
+    wait_for("the audit record of the download", TIMEOUT, || {
+        let audit = shop.cli(&["audit", "--about", "dataset:traffic@", "-o", "json"]).stdout;
+        if audit.contains("Blobs/") { Ok(()) } else { Err(audit) }
+    });
     shop.stop();
 }
 

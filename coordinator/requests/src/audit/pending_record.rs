@@ -107,7 +107,8 @@ pub struct PendingAuditRecord {
     pub details: AuditDetails,
     /// Whether the request was authorized. Nothing is executed before that.
     pub is_authorized: bool,
-    /// The log in which to record a cancelled request, which may still have taken effect.
+    /// Set if the request is audited: the log in which to record it if it is cancelled, because it may
+    /// still have taken effect.
     audit: Option<Arc<AuditLog>>,
 }
 
@@ -141,14 +142,17 @@ impl PendingAuditRecord {
         }
     }
 
-    /// Records the outcome. Refusals are always recorded; other outcomes only for audited RPCs.
+    /// Audits this request, although its policy does not audit every one.
+    pub(crate) fn require(&mut self, audit: &Arc<AuditLog>) {
+        self.audit = Some(Arc::clone(audit));
+    }
+
+    /// Records the outcome. Refusals are always recorded; other outcomes only for audited requests.
     pub fn finish(mut self, audit: &AuditLog, outcome: &AuditOutcome) {
-        self.audit = None;
+        let is_audited = self.audit.take().is_some();
         match outcome {
-            AuditOutcome::Ok if self.policy.is_audited => {
-                audit.record(self.build_record(AuditResult::Ok, ""))
-            }
-            AuditOutcome::Failed(reason) if self.policy.is_audited => {
+            AuditOutcome::Ok if is_audited => audit.record(self.build_record(AuditResult::Ok, "")),
+            AuditOutcome::Failed(reason) if is_audited => {
                 audit.record(self.build_record(AuditResult::Failed, reason))
             }
             AuditOutcome::Refused(reason) => {

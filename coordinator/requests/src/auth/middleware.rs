@@ -11,6 +11,7 @@ use axum::http::header::{AUTHORIZATION, COOKIE, SET_COOKIE};
 use axum::http::{Extensions, HeaderMap, Response, StatusCode, Uri};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::routing::{MethodRouter, any};
+use bytes::Bytes;
 use runyard_support::wall_ms;
 use runyard_transport::{ClientIdentity, ConnectInfo, FairPermit};
 use runyard_types::ProjectName;
@@ -20,6 +21,7 @@ use tonic::{Code, Status};
 
 use super::authentication::{self, Principal, authenticate_header};
 use super::authorization::{AuthzContext, AuthzScope};
+use super::captured_reads::{self, ReadRequest};
 use super::context::AuthContext;
 use super::revocation::{self, StreamOwner};
 use super::split_prefix_body::SplitPrefixBody;
@@ -170,6 +172,8 @@ async fn guard_http_request(
         }
     };
 
+    captured_reads::audit(&ctx, policy, ReadRequest::Http(request.uri()), &mut audit_record);
+
     // Streaming handlers use this to recheck access.
     if let Some(authz) = authz {
         request.extensions_mut().insert(authz);
@@ -264,6 +268,7 @@ async fn authorize_rpc_user(
     audit_record.user.clone_from(&principal.name);
 
     let mut scope = AuthzScope::AnyProject;
+    let mut message = Bytes::new();
     // Protobuf field numbers start at 1, so 0 means none.
     let has_audit_subject = policy.subject_field > 0;
     if policy.conditional_role.is_some()
@@ -272,8 +277,7 @@ async fn authorize_rpc_user(
         || matches!(required.scope, RoleScope::Project | RoleScope::ProjectOrAll(_))
     {
         let body = std::mem::take(request.body_mut());
-        let (message, body) = request_peek::peek_first_message(body).await?;
-        *request.body_mut() = body;
+        (message, *request.body_mut()) = request_peek::peek_first_message(body).await?;
 
         if has_audit_subject {
             audit_record.subject =
@@ -302,7 +306,9 @@ async fn authorize_rpc_user(
         scope = AuthzScope::AllProjects;
     }
 
-    authorize(ctx, principal.token_id, required, scope, audit_record).map(StreamOwner::User)
+    let authz = authorize(ctx, principal.token_id, required, scope, audit_record)?;
+    captured_reads::audit(ctx, policy, ReadRequest::Rpc(&message), audit_record);
+    Ok(StreamOwner::User(authz))
 }
 
 /// Authenticates and authorizes a user's HTTP request.

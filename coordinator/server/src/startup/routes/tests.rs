@@ -390,7 +390,9 @@ fn printed() -> String {
                     (format!("{role}, or an agent with work in the project"), place)
                 }
             };
-            let noted = if rule.is_audited { "yes" } else { "" };
+            let otherwise =
+                rule.captured_read.map_or("", |_| "[with captures](#captured-requests)");
+            let noted = if rule.is_audited { "yes" } else { otherwise };
             text += &format!("| `{}` | {role} | {place} | {noted} |\n", rule.name());
             if let Some(also) = rule.conditional_role {
                 let (role, place) = need(also.required);

@@ -4,9 +4,13 @@ use std::time::Duration;
 
 use runyard_proto::agent::JoinRequest;
 use runyard_proto::v1::{
-    CreateTokenRequest, CreateTokenResponse, RevokeTokenRequest, SetUserRequest, User,
+    CreateTokenRequest, CreateTokenResponse, ReadChunksRequest, RevokeTokenRequest, SetUserRequest,
+    User,
 };
+use runyard_state::entity::Capture;
+use runyard_test_state::deployments::serving_fixture;
 use runyard_testkit::within;
+use runyard_types::{CaptureSettings, ProjectName};
 
 use super::*;
 
@@ -154,4 +158,40 @@ async fn permission_error_suggests_projects_the_user_can_access() {
     let refused = Status::from_header_map(answer.headers()).expect("it is refused");
     let told = refused.message();
     assert!(told.contains("but is submitter in vision (`--project vision`)"), "{told}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reads_of_files_are_audited_only_in_a_project_that_captures() {
+    let (mut state, project) = (serving_fixture().state, ProjectName::default_project());
+    let settings = CaptureSettings::new("traffic".parse().expect("a name"));
+    let key = (project.clone(), settings.to.clone());
+    let capture = Capture::new(project, "digits".parse().expect("a name"), settings);
+    state.captures.insert_mut(key, capture.into());
+    let stage = TestServer::start_with_state(state, tempfile::tempdir().expect("a folder")).await;
+    let router = routes::with_auth(&stage.ctx, routes::services(&stage.ctx));
+    let world = AccessFixture { stage, router, tokens: Mutex::default() };
+
+    let rpcs = ["Blobs/ReadChunks", "Blobs/LocateChunks", "Blobs/PresignChunks"];
+    let paths = ["/api/v1/file", "/api/v1/table"];
+    for project in ["default", OTHER] {
+        // The three requests have the same fields.
+        let request = ReadChunksRequest { project: project.into(), chunks: Vec::new() };
+        for rpc in rpcs {
+            world
+                .send(&format!("/runyard.v1.{rpc}"), &request, Some(&world.stage.token), None)
+                .await;
+        }
+        for path in paths {
+            let query = format!("project={project}&source=dataset:traffic@1&path=a.parquet");
+            world.stage.get(&format!("{path}?{query}")).await;
+        }
+    }
+    // The deployment has no replay to quote.
+    world.stage.get("/api/v1/deployments/digits").await;
+
+    let records = world.stage.audit_records().await;
+    let calls: Vec<&str> = records.iter().map(|record| record.call.as_str()).collect();
+    assert_eq!(calls, [&rpcs[..], &paths[..]].concat());
+    assert!(records.iter().all(|record| record.project == "default" && record.user == "ada"));
+    assert_eq!(records[3].subject, "dataset:traffic@1 a.parquet");
 }
