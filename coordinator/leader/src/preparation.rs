@@ -10,6 +10,7 @@ mod steps;
 mod tests;
 
 pub use consumers::StageOutlooks;
+pub use credentials::is_credential_of;
 pub(crate) use credentials::{credential_names, has_same_credentials};
 pub(crate) use inputs::{commit_variables, hub_snapshot, prepared_source, unprepared_reason};
 pub use references::add_drift_references;

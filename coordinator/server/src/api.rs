@@ -2,6 +2,7 @@
 
 mod admin;
 pub(crate) mod datasets;
+mod dependents;
 pub(crate) mod experiments;
 pub(crate) mod fleet;
 mod login_codes;

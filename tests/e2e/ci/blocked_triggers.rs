@@ -66,10 +66,28 @@ fn invalid_file_and_refused_credential_are_each_reported_once() {
     }
     assert_contains(&notification(1), "polling fails");
     assert_contains(&doctor(), "runyard secrets set FORGE");
+    let elsewhere = repository.cli(&["doctor", "--project", "elsewhere"]).stdout;
+    let finding = elsewhere.lines().find(|line| line.contains(": tune: "));
+    assert!(finding.is_some_and(|line| line.starts_with("! repositories")), "{elsewhere}");
+    assert_contains(&elsewhere, "runyard secrets set FORGE --project ");
 
     repository.forge.set_token(TOKEN);
     repository.cli(&["repos", "poll", "tune"]);
     assert_eq!([&repaired, &unseen].map(|commit| repository.runs_of(commit).len()), [1, 2]);
     let events = repository.cli(&["events", "-o", "json"]).exits(0).stdout;
     assert_eq!(events.matches("trigger.blocked").count(), 2, "{events}");
+
+    // Concurrent changes of different settings are both kept.
+    let changes = [["--poll", "2h"], ["--link", "https://ui.example"]].map(|[flag, value]| {
+        cluster.cli_begun(cluster.root(), &["repos", "set", "tune", flag, value])
+    });
+    for change in changes {
+        assert!(change.wait_with_output().status.success());
+    }
+    let shown = repository.cli(&["repos", "get", "tune", "-o", "json"]).exits(0).stdout;
+    assert!(shown.contains("7200000") && shown.contains("ui.example"), "{shown}");
+
+    let remove = |secret| repository.cli(&["secrets", "rm", secret]).exits(0).stderr;
+    assert_contains(&remove("CHAT"), "of repository tune needs it for notifications");
+    assert_contains(&remove("FORGE"), "repository tune cannot be polled");
 }

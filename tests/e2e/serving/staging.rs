@@ -69,5 +69,10 @@ fn production_gets_only_what_passed_the_smoke_test_and_was_approved() {
     assert!(promote("2").stderr.contains("version 2 is not waiting"));
     promote("3").exits(0);
     shop.wait_until("the moved alias", |deployment| deployment["serving_revision"] == 2);
+
+    shop.assert_prints(&["deploy", "ls", "--all-projects", "-o", "name"], "default/shop-staging");
+    let remove = |name| shop.cli(&["deploy", "rm", name, "--yes"]).exits(0).stderr;
+    assert!(remove("shop").contains("drops the operator's approval"));
+    assert!(!remove("shop-staging").contains("approval"));
     shop.stop();
 }

@@ -10,6 +10,7 @@ use runyard_pipeline::SecretName;
 use runyard_proto::v1;
 use serde_json::json;
 
+use super::dependents;
 use crate::commands::list::{IndexedList, ListItem};
 use crate::commands::stdin;
 
@@ -29,7 +30,7 @@ enum SecretsCommand {
     },
     /// List the names of the project's secrets
     Ls,
-    /// Remove a secret; stages that use it can no longer start
+    /// Remove a secret; stages and replicas that use it can no longer start
     Rm {
         /// Secret name, from `secrets ls`
         name: String,
@@ -40,6 +41,12 @@ enum SecretsCommand {
 
 /// Runs a `runyard secrets` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
+    let dependents_of = |name: &str, is_removal| v1::ListDependentsRequest {
+        project: env.project.clone(),
+        secret: name.to_owned(),
+        user: String::new(),
+        is_removal,
+    };
     match args.verb {
         SecretsCommand::Set { name } => {
             // Validate the name before prompting for the value.
@@ -61,7 +68,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             if runyard_remote::is_source_variable(&name) {
                 env.printer.note("remote inputs use this secret without any `secrets:` entry");
             }
-            env.printer.suggest_command(&next_step);
+            if !dependents::warn(env, &client, dependents_of(&name, /* is_removal */ false)).await {
+                env.printer.suggest_command(&next_step);
+            }
         }
         SecretsCommand::Ls => {
             let client = env.read_only_client().await?;
@@ -73,8 +82,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             env.printer.show(&IndexedList { raft_index: response.index, items: response.items })?;
         }
         SecretsCommand::Rm { name } => {
-            env.confirm(&format!("remove secret {name} from project {}?", env.project))?;
             let client = env.client().await?;
+            dependents::warn(env, &client, dependents_of(&name, /* is_removal */ true)).await;
+            env.confirm(&format!("remove secret {name} from project {}?", env.project))?;
             client
                 .write(|client| {
                     let (mut fleet, project) = (client.fleet(), env.project.clone());

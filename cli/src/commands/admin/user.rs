@@ -6,6 +6,7 @@ use runyard_output::{Cell, Column, RenderOptions, Table};
 use runyard_proto::v1;
 use serde_json::json;
 
+use super::dependents;
 use crate::commands::list::{IndexedList, ListItem};
 
 /// Arguments of `runyard user`.
@@ -126,13 +127,26 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 !user.disabled && !user.grants.is_empty() && user.sso_subject.is_empty();
             // The response to a write has no Raft index.
             env.printer.show(&IndexedList { raft_index: 0, items: vec![user] })?;
+            if disable || role.is_some() {
+                // A user is disabled in all projects.
+                let project = if disable { String::new() } else { request.project };
+                let changed =
+                    v1::ListDependentsRequest { project, user: request.name, ..Default::default() };
+                dependents::warn(env, &client, changed).await;
+            }
             if can_get_token {
                 env.printer.suggest_command(&next_command);
             }
         }
         UserCommand::Rm { name } => {
-            env.confirm(&format!("remove user {name} and revoke all their tokens?"))?;
             let client = env.client().await?;
+            let removal = v1::ListDependentsRequest {
+                user: name.clone(),
+                is_removal: true,
+                ..Default::default()
+            };
+            dependents::warn(env, &client, removal).await;
+            env.confirm(&format!("remove user {name} and revoke all their tokens?"))?;
             client
                 .write(|client| {
                     let (mut fleet, name) = (client.fleet(), name.clone());

@@ -7,14 +7,17 @@ mod replicas;
 mod rollout;
 mod unserved_alias;
 
-use runyard_client::{Client, CommandContext};
+use runyard_client::{Client, CommandContext, request_once};
 use runyard_errors::{ExitOutcome, Result};
 use runyard_output::{Cell, Column, RenderOptions, Table, escape_controls};
 use runyard_proto::v1;
 use serde_json::json;
 
-use crate::commands::inspect::describe::{DeploymentView, describe_failed_rollout, success_cell};
+use crate::commands::inspect::describe::{
+    DeploymentView, describe_failed_rollout, error_count, request_count, state_cell, success_cell,
+};
 use crate::commands::list::{IndexedList, ListItem};
+use crate::commands::projects::{AcrossProjects, list_in_all};
 
 /// Arguments of `runyard deploy`.
 #[derive(Debug, clap::Args)]
@@ -26,7 +29,11 @@ pub(crate) struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum DeployCommand {
     /// List deployments
-    Ls,
+    Ls {
+        /// List the deployments of every project that you can read
+        #[arg(long)]
+        all_projects: bool,
+    },
     /// Show a deployment's revisions, replicas, requests and errors, and its live quality
     Get {
         /// Deployment name
@@ -77,14 +84,19 @@ enum DeployCommand {
 /// Runs a `runyard deploy` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = match &args.verb {
-        DeployCommand::Ls
+        DeployCommand::Ls { .. }
         | DeployCommand::Get { .. }
         | DeployCommand::Keys(keys::KeysCommand::Ls { .. }) => env.read_only_client().await?,
         _ => env.client().await?,
     };
 
     match args.verb {
-        DeployCommand::Ls => env.printer.show(&list(&client).await?)?,
+        DeployCommand::Ls { all_projects: true } => {
+            let list = list_in_all(&client, |client| async move { list(&client).await }).await?;
+            let projects = list.items.iter().map(|item| item.project.clone()).collect();
+            env.printer.show(&AcrossProjects { projects, list })?;
+        }
+        DeployCommand::Ls { all_projects: false } => env.printer.show(&list(&client).await?)?,
         DeployCommand::Get { name } => {
             let view = DeploymentView(get(&client, &name).await?);
             env.printer.show(&view)?;
@@ -107,6 +119,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         DeployCommand::Labels(args) => Box::pin(labels::run(env, &client, args)).await?,
         DeployCommand::Keys(command) => Box::pin(keys::run(env, &client, command)).await?,
         DeployCommand::Rm { name } => {
+            warn_of_dropped_approval(env, &client, &name).await;
             env.confirm(&format!("stop serving {name} and delete its revisions?"))?;
             client
                 .write(|client| {
@@ -123,6 +136,24 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
     }
     Ok(ExitOutcome::OK)
+}
+
+/// Never fails, because a coordinator that is short of memory refuses reads but admits the removal.
+async fn warn_of_dropped_approval(env: &CommandContext, client: &Client, name: &str) {
+    let request = v1::ListDeploymentsRequest { project: client.project.clone() };
+    let approval = match request_once(client.models().list_deployments(request)).await {
+        Ok(list) => match list.items.iter().find(|deployment| deployment.name == name) {
+            Some(found) if !found.required_approval.is_empty() => {
+                format!("the {}'s approval", found.required_approval)
+            }
+            _ => return,
+        },
+        Err(_) => "any approval".to_owned(),
+    };
+    env.printer.warn(&escape_controls(&format!(
+        "warning: removing {name} drops {approval} that its releases require; a later deployment of \
+         this name needs one only if its pipeline has `approval:`"
+    )));
 }
 
 /// Fetches all deployments of the project.
@@ -167,6 +198,7 @@ impl ListItem for v1::Deployment {
             Column::new("LAST ROLLOUT"),
             Column::new("ADDRESS"),
             Column::new("SUCCESS"),
+            Column::wide_only("HEALTH"),
         ];
 
         let mut table =
@@ -180,20 +212,23 @@ impl ListItem for v1::Deployment {
                 serving.map(|revision| format!("{}@{}", deployment.model, revision.model_version));
             table.row([
                 Cell::new(&deployment.name),
-                Cell::state_with_details(&deployment.state, &state_details(deployment, serving)),
+                state_cell(
+                    &deployment.state,
+                    &deployment.health,
+                    &state_details(deployment, serving),
+                ),
                 Cell::new(match deployment.serving_revision {
                     // No revision is serving.
                     0 => String::new(),
                     number => format!("revision {number}"),
                 }),
                 Cell::new(model.unwrap_or_else(|| deployment.model.clone())),
-                Cell::new(
-                    deployment.revisions.iter().map(|revision| revision.requests).sum::<u64>(),
-                ),
-                Cell::new(deployment.revisions.iter().map(|revision| revision.errors).sum::<u64>()),
+                Cell::new(deployment.revisions.iter().map(request_count).sum::<u64>()),
+                Cell::new(deployment.revisions.iter().map(error_count).sum::<u64>()),
                 Cell::new(describe_failed_rollout(deployment).unwrap_or_default()),
                 Cell::new(deployment.addresses.join(",")),
-                serving.map(success_cell).unwrap_or_default(),
+                serving.map(|serving| success_cell(deployment, serving)).unwrap_or_default(),
+                Cell::new(&deployment.health),
             ]);
         }
         table
@@ -208,6 +243,7 @@ fn state_details(deployment: &v1::Deployment, serving: Option<&v1::Revision>) ->
         ready.count() < serving.wanted_replicas as usize
     };
     let details = [
+        (!deployment.pins.is_empty(), "pinned"),
         (serving.is_some_and(is_short), "lacks replicas"),
         (deployment.waiting_release.is_some(), "a release waits"),
         (rollout.is_some_and(|rollout| !rollout.held_reason.is_empty()), "waits for evidence"),

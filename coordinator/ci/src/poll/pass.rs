@@ -190,7 +190,7 @@ impl<'a> Poll<'a> {
     /// Updates the webhooks, the blocked triggers and the warnings from the default branch's files.
     async fn review_default_branch(&mut self) -> Result<(), Problem> {
         let files = self.default_branch_files().await?;
-        self.publish_triggers(&files);
+        self.publish_pipelines(&files);
         // A newer commit that is still being handled may already have recorded its webhooks.
         if self.stale_head_problem.is_none() || self.repository.webhooks.is_empty() {
             self.record_webhooks(&files).await?;
@@ -199,12 +199,12 @@ impl<'a> Poll<'a> {
         self.update_warnings(&files).await
     }
 
-    /// Publishes the name and the triggers of each of the default branch's files.
-    fn publish_triggers(&self, files: &PipelineFiles) {
+    /// Publishes the pipeline of each of the default branch's files.
+    fn publish_pipelines(&self, files: &PipelineFiles) {
         let declared = files.iter().map(|(path, file)| {
             let pipeline = file.valid(path).map(|file| &file.parsed.pipeline);
             let pipeline = pipeline.map_err(|reason| summarize_reason(&reason));
-            (path.clone(), pipeline.map(|it| (it.name.clone(), it.triggers.clone())))
+            (path.clone(), pipeline.map(|it| Arc::new(it.clone())))
         });
         let status = self.ctx.repositories.status_channel(&self.repository_key);
         status.send_modify(|status| status.files = declared.collect());

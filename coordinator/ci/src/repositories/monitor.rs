@@ -4,9 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use runyard_pipeline::{PushGroup, Triggers};
+use runyard_pipeline::{Pipeline, PushGroup};
 use runyard_state::entity::RepositoryRef;
-use runyard_types::PipelineName;
 use tokio::sync::{OwnedMutexGuard, watch};
 
 use super::problem::Problem;
@@ -24,8 +23,8 @@ pub struct RepositoryStatus {
     pub warnings: Vec<Problem>,
     /// The concurrency groups of the default branch's pipelines.
     pub push_groups: Vec<PushGroup>,
-    /// By path, the name and the triggers of each file on the default branch, or why it is invalid.
-    pub files: BTreeMap<String, Result<(PipelineName, Triggers), String>>,
+    /// By path, the pipeline of each file on the default branch, or why it is invalid.
+    pub files: BTreeMap<String, Result<Arc<Pipeline>, String>>,
     /// Held by a poll, or by a user's request that reads the mirror.
     turn: Arc<tokio::sync::Mutex<()>>,
     /// How many polls have been requested.

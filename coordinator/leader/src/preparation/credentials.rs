@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_pipeline::{Input, Preparation, PreparationStep, RemoteSource, SecretName, Source};
 use runyard_state::State;
 use runyard_state::entity::{Run, Task};
+use runyard_types::ProjectName;
 
 use crate::run_policy::{check_secret_not_reserved, may_get_secret};
 
@@ -95,6 +96,25 @@ pub(super) fn remote_source(run: &Run, preparation: &Preparation) -> Option<Remo
         // A dataset version that was registered in place still lies at its original location.
         source => run.pinned.get(&source.to_string())?.in_place.as_ref()?.parse().ok(),
     }
+}
+
+/// Returns whether a new run would read `input` from its remote source with `secret`.
+pub fn is_credential_of(
+    state: &State,
+    project: &ProjectName,
+    input: &Input,
+    secret: &SecretName,
+) -> bool {
+    let is_used_for = |source: &RemoteSource| {
+        let variables = runyard_remote::variables_for(source);
+        variables.iter().any(|name| input.secret_for(name) == secret.as_str())
+    };
+    if let Source::Dataset(reference) = &input.source {
+        let version = state.dataset_version(project, reference).ok();
+        let location = version.and_then(|it| it.in_place.as_ref()?.parse::<RemoteSource>().ok());
+        return location.as_ref().is_some_and(is_used_for);
+    }
+    matches!(&input.source, Source::Remote(source) if is_used_for(source))
 }
 
 /// Returns the secrets that were chosen for a built-in task.

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use runyard_leader::routes::replica_address;
+use runyard_consensus::RaftRole;
+use runyard_leader::deploy::health;
+use runyard_leader::routes::{gateways_keeping_keys, replica_address};
 use runyard_pipeline::git_requirements::without_credentials;
 use runyard_proto::agent::RevisionReport;
 use runyard_proto::v1;
@@ -11,7 +13,6 @@ use runyard_state::entity::{Deployment, Revision, RevisionState, Task};
 use runyard_types::{DurationMs, Protocol};
 
 use crate::context::ServerContext;
-use crate::replica_readiness;
 
 pub(super) fn deployment(
     ctx: &ServerContext,
@@ -40,6 +41,13 @@ pub(super) fn deployment(
         gateway_urls.map(|url| format!("{url}/{path}/")).collect()
     };
 
+    // A follower, which answers stale reads, gets no reports.
+    let verdict = if ctx.replicated.raft_status().role == RaftRole::Leader {
+        health::current_health(&ctx.soft_state, state, ctx.replicated.elapsed(state), deployment)
+    } else {
+        health::recorded_health(deployment)
+    };
+
     v1::Deployment {
         project: deployment.project.to_string(),
         name: deployment.name.to_string(),
@@ -49,6 +57,8 @@ pub(super) fn deployment(
             .map(ToString::to_string)
             .unwrap_or_default(),
         state: state_label.into(),
+        health: verdict.as_ref().map(|verdict| String::from(verdict.health)).unwrap_or_default(),
+        health_reason: verdict.map(|verdict| verdict.reason).unwrap_or_default(),
         serving_revision: deployment.serving.unwrap_or(0),
         revisions: deployment
             .current_revisions()
@@ -66,6 +76,7 @@ pub(super) fn deployment(
         hosts: deployment.hosts().into_iter().cloned().collect(),
         // A follow request asks for approval to serve the version that the alias has moved to.
         rolling_back_from: state.revision_awaiting_rollback(deployment).unwrap_or(0),
+        pins: super::pins::of_deployment(state, deployment),
         waiting_release: state.awaited_follow_request(deployment).map(|request| {
             v1::WaitingRelease {
                 model_version: request.version,
@@ -75,6 +86,9 @@ pub(super) fn deployment(
         }),
         capture: super::capture_view::status(ctx, state, deployment),
         requires_key: deployment.api_keys.is_some(),
+        gateways_keeping_keys: gateways_keeping_keys(&ctx.soft_state, state, deployment),
+        required_approval: (deployment.approval.as_ref())
+            .map_or_else(String::new, |approval| approval.role.as_str().to_owned()),
         live: None,
         warnings: Vec::new(),
     }
@@ -182,7 +196,7 @@ fn revision(
         replicas: replicas()
             .filter(|task| revision.wants_replica(task) || !task.state.is_final())
             .map(|task| {
-                let is_ready = replica_readiness::is_ready(revision, task, &connected_reports);
+                let is_ready = health::is_ready(revision, task, &connected_reports);
                 replica(state, task, is_ready)
             })
             .collect(),

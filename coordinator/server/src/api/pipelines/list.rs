@@ -76,7 +76,8 @@ fn connected_pipeline(
             "the file has not been read from the default branch".clone_into(&mut summary.problem)
         }
         Some(Err(reason)) => summary.problem.clone_from(reason),
-        Some(Ok((name, triggers))) => {
+        Some(Ok(pipeline)) => {
+            let (name, triggers) = (&pipeline.name, &pipeline.triggers);
             let now_ms = wall_ms();
             let schedules = triggers.schedule.iter().filter(|_| !repository.paused);
             summary.next_firing_ms =
