@@ -123,3 +123,27 @@ fn version_starts_a_run_only_with_enough_new_rows_in_its_tables() {
     wait_for_outcome("count-2");
     cluster.stop();
 }
+
+const PUBLISH: &str = r#"version: 3
+name: publish
+defaults: { resources: { cpu: 0.1 } }
+stages:
+  push: { run: 'echo pushed >$RUNYARD_SUMMARY' }
+  lint: { run: 'true', cache: true }
+  value: { needs: push, run: 'echo a=1 >$RUNYARD_OUTPUT' }
+  metric: { run: 'echo ''{"loss": 1}'' >$RUNYARD_METRICS' }
+"#;
+
+#[test]
+fn version_3_reruns_only_the_stage_with_nothing_to_restore() {
+    let cluster = Cluster::shared(env!("CARGO_BIN_EXE_runyard"));
+    let folder = cluster.folder("publish");
+    write_files(&folder, &[("runyard.yaml", PUBLISH)]);
+    for _ in 0..2 {
+        cluster.cli(&folder, &["run", "--wait"]).exits(0);
+    }
+
+    let run = succeeded(&cluster, "publish-2");
+    let cached = ["push", "lint", "value", "metric"].map(|it| task(&run, it)["cached"] == true);
+    assert_eq!(cached, [false, true, true, true], "{run}");
+}

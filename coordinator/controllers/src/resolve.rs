@@ -371,7 +371,9 @@ fn decide_from(
         || *datasets_mention.get_or_init(|| mentions_datasets_library(&*ctx.store, run, stage));
     let sibling_seed = stage.sibling.as_ref().map(|sibling| sibling.seed);
     let verdict = cached.as_ref().map(|entry| {
-        match runyard_stage_cache::reason_to_distrust_data(stage, entry, &uses_datasets) {
+        let reason = runyard_leader::cache_use::reason_to_rerun(run, stage, &entry.result)
+            .or_else(|| runyard_stage_cache::reason_to_distrust_data(stage, entry, &uses_datasets));
+        match reason {
             Some(reason) => RegistryVerdict::Run(reason),
             None => registry.verdict(state, run, sibling_seed, entry, &is_mentioned),
         }

@@ -128,9 +128,11 @@ pub fn missing_test_files<'s>(
         let message =
             format!("`{}` in `test.files` matches no file of the code snapshot", excerpt(pattern));
         cx.error(Code::MissingFile, &span.unwrap_or_default(), message);
-        cx.help(
-            "correct the pattern or the ignore rules; name an input under `test.inputs` instead",
-        );
+        cx.help(if pattern.starts_with('!') {
+            "`test.files` does not support `!`; list only the files of the test"
+        } else {
+            "correct the pattern or the ignore rules; name an input under `test.inputs` instead"
+        });
     }
     cx.finish()
 }

@@ -264,6 +264,7 @@ fn built_in_stage(
         retry: Retry { backoff: RETRY_BACKOFF, ..Retry::default() },
         timeout: None,
         cache: true,
+        reruns_if_empty: false,
         code: Vec::new(),
         python: None,
         image: None,

@@ -324,7 +324,8 @@ schema_maps! {
         retry: Option<RetryOr>,
         /// The timeout for each attempt of stages that do not set `timeout`.
         timeout: Option<Duration>,
-        /// Whether stages reuse cached results. Does not apply to exclusive stages. Default: true.
+        /// Whether stages reuse cached results. Does not apply to exclusive stages. Default: true,
+        /// but from version 3 not for a stage that left no outputs, results or metrics.
         cache: Option<bool>,
         /// Glob patterns for the files whose changes invalidate the cache. Default: all files.
         code: Option<OneOrMany>,
@@ -426,7 +427,7 @@ schema_maps! {
         /// The timeout for each attempt. Default: none.
         timeout: Option<Duration>,
         /// Whether to reuse the result of an identical earlier stage. Default: true, or false for
-        /// an exclusive stage.
+        /// an exclusive stage and, from version 3, for one that left no outputs, results or metrics.
         cache: Option<bool>,
         /// Glob patterns for the files whose changes invalidate the cache. Default: all files.
         code: Option<OneOrMany>,

@@ -29,6 +29,12 @@ pub fn snapshot_warnings(
     for stage in pipeline.stages.iter().filter(is_selected).filter(|it| it.sibling.is_none()) {
         let name = &stage.name;
         warnings.extend(unmatched_code_patterns(stage, paths).into_iter().map(|pattern| {
+            if pattern.starts_with('!') {
+                return format!(
+                    "stage {name}: `code:` does not support `!`, so `{pattern}` excludes nothing; \
+                     list only the files that count, or add the others to .runyardignore"
+                );
+            }
             format!(
                 "stage {name}: the `code:` pattern `{pattern}` matches no file of the code \
                  snapshot, so edits there would not rerun the stage; correct the pattern or the \
@@ -41,6 +47,7 @@ pub fn snapshot_warnings(
             missing_file(stage, paths),
             uncleared_match(stage, paths),
             stale_model(pipeline, stage, paths),
+            skipped_after_rollback(pipeline, stage),
         ];
         let problems = problems.into_iter().flatten().chain(path_warnings(stage));
         warnings.extend(problems.map(|problem| format!("stage {name}: {problem}")));
@@ -61,6 +68,17 @@ pub fn snapshot_warnings(
         }
     }
     warnings
+}
+
+/// Warns of a stage that may exist to publish a model, but is cached when an alias moves back.
+fn skipped_after_rollback(pipeline: &Pipeline, stage: &Stage) -> Option<String> {
+    let alias = pipeline.triggers.model.first().filter(|_| pipeline.version < 3)?;
+    (stage.may_cache_empty_result() && stage.preparation.is_none()).then(|| {
+        format!(
+            "it has no outputs but is cached, so it does not run when {alias} returns to an earlier \
+             version; add `cache: false` if it acts outside Runyard, or switch to `version: 3`"
+        )
+    })
 }
 
 /// Describes the first script that the stage runs but starts without.
@@ -188,6 +206,31 @@ mod tests {
         );
         let pipeline = crate::parse("runyard.yaml", &text).expect("parses").pipeline;
         snapshot_warnings(&pipeline, only, paths, "upgrade")
+    }
+
+    fn warnings_of(text: &str) -> String {
+        let pipeline = crate::parse("runyard.yaml", text).expect("parses").pipeline;
+        snapshot_warnings(&pipeline, &[], &["a.md"], "upgrade").concat()
+    }
+
+    #[test]
+    fn negated_code_pattern_is_called_unsupported() {
+        let text = "version: 2\nname: p\nstages: { a: { run: x, code: ['*', '!*.md'] } }";
+        assert!(warnings_of(text).contains("does not support `!`"));
+    }
+
+    #[test]
+    fn cached_stage_without_outputs_under_a_model_trigger_is_named_before_version_3() {
+        let text = "version: 2\nname: p\ntriggers: { model: [m@live] }\nstages: { a: { run: x } }";
+        assert!(warnings_of(text).contains("`cache: false`"));
+        for (old, new) in [
+            ("version: 2", "version: 3"),
+            ("model: [m@live]", "dataset: [d]"),
+            ("run: x", "run: x, cache: false"),
+            ("run: x", "run: x, outputs: { o: out }"),
+        ] {
+            assert_eq!(warnings_of(&text.replace(old, new)), "", "{new}");
+        }
     }
 
     #[test]

@@ -98,6 +98,10 @@ pub struct Stage {
     pub timeout: Option<DurationMs>,
     /// Whether to reuse an earlier result with the same cache key.
     pub cache: bool,
+    /// Whether the stage runs again if its cached result has nothing to restore. From version 3, this is
+    /// set unless the file says `cache: true`, or declares outputs or results.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reruns_if_empty: bool,
     /// Glob patterns for the snapshot files that count towards the cache key. If empty, all files
     /// count.
     #[serde(default)]
@@ -343,6 +347,12 @@ impl Stage {
             StageKind::Deploy(deploy) => Some(&deploy.run),
             StageKind::Task | StageKind::Evaluation | StageKind::Gate(_) => self.run.as_deref(),
         }
+    }
+
+    /// Returns whether the stage is cached although it declares nothing to restore. Only its run shows
+    /// whether it has metrics or values.
+    pub(crate) fn may_cache_empty_result(&self) -> bool {
+        self.cache && self.kind == StageKind::Task && self.outputs.is_empty() && self.tune.is_none()
     }
 
     /// Returns the parameters under `test:`.

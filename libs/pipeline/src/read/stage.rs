@@ -217,6 +217,9 @@ pub(crate) fn read_stage(
         exclusive::read_exclusive(cx, fields, &mut draft.stage);
         tune::read_sweep(cx, fields, &mut draft);
         seeds::read_seeds(cx, fields, &mut draft);
+        draft.stage.reruns_if_empty = cx.file_version >= 3
+            && explicit.cache.or(inherited.cache).is_none()
+            && draft.stage.may_cache_empty_result();
     }
 
     draft.stage.shell =
@@ -253,6 +256,7 @@ fn empty_stage(name: StageName) -> Stage {
         retry: Retry::default(),
         timeout: None,
         cache: false,
+        reruns_if_empty: false,
         code: Vec::new(),
         python: None,
         image: None,

@@ -33,13 +33,21 @@ pub enum ChangeTopic {
     Checkpoint,
     /// A comparison with a model gets a warning if its evaluation has no `test:`.
     Test,
+    /// A stage with nothing to restore is not cached.
+    Cache,
+    /// Every rollback pins the deployment.
+    Rollback,
 }
 
 /// Describes how one rule changes a stage, or returns `None` if it does not affect the stage.
 type DescribeChange = fn(&Pipeline, &Stage) -> Option<String>;
 
 /// The rules of version 3, one per row.
-const VERSION_3_CHANGES: &[(ChangeTopic, DescribeChange)] = &[(ChangeTopic::Test, missing_test)];
+const VERSION_3_CHANGES: &[(ChangeTopic, DescribeChange)] = &[
+    (ChangeTopic::Test, missing_test),
+    (ChangeTopic::Cache, empty_result),
+    (ChangeTopic::Rollback, rollback_pin),
+];
 
 /// Returns the changes of a pipeline that was upgraded from `from_version`, grouped by stage.
 pub(super) fn stage_changes(pipeline: &Pipeline, from_version: u32) -> Vec<StageChange> {
@@ -70,6 +78,21 @@ fn missing_test(pipeline: &Pipeline, stage: &Stage) -> Option<String> {
     evaluation
         .lacks_test_for(gate)
         .then(|| format!("it gets a warning until `{}` declares its `test:`", evaluation.name))
+}
+
+fn empty_result(_: &Pipeline, stage: &Stage) -> Option<String> {
+    let message = "it runs every time unless it leaves metrics, values, results or a model; \
+                   `cache: true` keeps it cached";
+    stage.reruns_if_empty.then(|| message.to_owned())
+}
+
+fn rollback_pin(_: &Pipeline, stage: &Stage) -> Option<String> {
+    let StageKind::Deploy(deploy) = &stage.kind else { return None };
+    Some(format!(
+        "every rollback of `{0}`, an automatic one too, pins it: nothing goes live until an operator \
+         approves a release or runs `runyard unpin {0}`",
+        deploy.name
+    ))
 }
 
 fn add_version_2_changes(

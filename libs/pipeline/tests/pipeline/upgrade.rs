@@ -91,3 +91,21 @@ fn upgrade_from_version_2_keeps_the_stages_and_their_execution_version() {
     let versions = [accepted(&source).pipeline, old, new].map(|it| it.execution_version());
     assert_eq!(versions, [1, 2, 2]);
 }
+
+#[test]
+fn version_3_lists_uncached_stages_and_pinning_rollbacks() {
+    let source = "version: 2\nname: t\nstages:
+  push: { run: x }
+  lint: { run: x, cache: true }
+  make: { run: x, outputs: { o: out } }
+  serve: { deploy: { name: d, model: m@1, run: x } }
+";
+    let topics = |source: &str| {
+        let changes = upgrade_to("f", source, 3).expect("upgrades").changes;
+        Vec::from_iter(changes.iter().map(|change| format!("{} {:?}", change.stage, change.topic)))
+    };
+
+    assert_eq!(topics(source), ["push Cache", "serve Rollback"]);
+    assert_eq!(topics(&format!("{source}defaults: {{ cache: true }}")), ["serve Rollback"]);
+    assert!(accepted(source).pipeline.stages.iter().all(|stage| !stage.reruns_if_empty));
+}
