@@ -264,13 +264,35 @@ pub(crate) fn quote_cells<S: AsRef<str>>(values: impl IntoIterator<Item = S>) ->
 
 /// Hides the values of cells in a message that may be posted to a forge.
 pub(crate) fn without_cell_values(message: &str) -> String {
+    const VALUE: &str = "“…”";
+    const LIST: &str = "(see `runyard gate show`)";
+
     let mut parts = message.split('“');
     let start = parts.next().unwrap_or_default().to_owned();
-    parts.fold(start, |text, part| text + "“…”" + part.split_once('”').map_or("", |(_, rest)| rest))
+    parts.fold(start, |text, part| {
+        let rest = part.split_once('”').map_or("", |(_, rest)| rest);
+        let before_comma = text.strip_suffix(", ").unwrap_or_default();
+        match before_comma.strip_suffix(VALUE).or_else(|| before_comma.strip_suffix(LIST)) {
+            Some(start) => format!("{start}{LIST}{}", rest.strip_prefix(", …").unwrap_or(rest)),
+            None => text + VALUE + rest,
+        }
+    })
 }
 
 /// Replaces control characters other than newline, so that user-supplied names and IDs cannot
 /// inject terminal escape sequences.
 pub(crate) fn replace_control_chars(text: &str) -> String {
     text.chars().map(|c| if c.is_control() && c != '\n' { '\u{fffd}' } else { c }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hidden_list_of_values_says_where_to_find_them() {
+        let message =
+            format!("the classes are {}; use", quote_cells(["a", "b", "c", "d", "e", "f"]));
+        assert_eq!(without_cell_values(&message), "the classes are (see `runyard gate show`); use");
+    }
 }
