@@ -39,10 +39,12 @@ type EngineProbe = mpsc::Receiver<Result<ContainerEngine, EngineUnavailable>>;
 /// Manages this node's container engine (podman or docker).
 #[derive(Debug)]
 pub(crate) struct ContainerManager {
-    /// The result of the latest probe. Watchers are notified when an engine becomes available.
+    /// The result of the latest probe. Watchers are notified when an engine becomes available or breaks.
     engine: watch::Sender<Result<ContainerEngine, EngineUnavailable>>,
     /// The startup probe, until its result has been received.
     first_probe: Mutex<Option<EngineProbe>>,
+    /// Held during [`Self::find_fault`], because concurrent checks could remove each other's image.
+    fault_check: Mutex<()>,
     /// The images that stages have requested, each with whether it was present then. A task holds
     /// an image's lock while pulling it.
     images: Mutex<BTreeMap<ImageRef, Arc<tokio::sync::Mutex<bool>>>>,
@@ -64,6 +66,7 @@ impl ContainerManager {
         Self {
             engine: watch::Sender::new(engine),
             first_probe: Mutex::new(first_probe),
+            fault_check: Mutex::default(),
             images: Mutex::default(),
             digests: LocalImageCache::default(),
         }
@@ -101,12 +104,41 @@ impl ContainerManager {
         }
 
         self.engine.send_if_modified(|current| {
-            *current = result;
-            current.is_ok()
+            let previous = std::mem::replace(current, result);
+            previous.is_ok() || current.is_ok()
         });
     }
 
-    /// Returns a receiver that is notified when an engine becomes available or its details change.
+    /// Checks the engine after a container did not start, and describes its fault if it has one. The
+    /// node then offers no engine until [`poll_for_engine`] finds it repaired. Blocks.
+    pub(crate) fn find_fault(&self) -> Option<String> {
+        let _guard = self.fault_check.lock().unwrap_or_else(PoisonError::into_inner);
+        let engine = self.engine.borrow().clone();
+        match engine.and_then(|engine| engine.check_without_image()) {
+            Err(fault @ EngineUnavailable::StartsNoContainer(_)) => {
+                self.record_probe(Err(fault.clone()));
+                Some(fault.to_string())
+            }
+            _ => None,
+        }
+    }
+
+    /// Probes again if there is no working engine. Blocks.
+    fn probe_if_unavailable(&self) {
+        let current = self.engine.borrow().clone();
+        match current {
+            Ok(_) => {}
+            // Such an engine may well answer queries, so it must pass the check that it failed.
+            Err(EngineUnavailable::StartsNoContainer(_)) => {
+                if let Ok(engine) = ContainerEngine::find() {
+                    self.record_probe(engine.check_without_image().map(|()| engine));
+                }
+            }
+            Err(_) => self.record_probe(ContainerEngine::find()),
+        }
+    }
+
+    /// Returns a receiver that is notified when an engine becomes available, breaks or changes.
     pub(crate) fn changes(&self) -> watch::Receiver<Result<ContainerEngine, EngineUnavailable>> {
         self.engine.subscribe()
     }
@@ -165,6 +197,11 @@ impl ContainerManager {
             Err(error @ (EngineUnavailable::Absent | EngineUnavailable::Disabled)) => {
                 HostCheck::ok(NAME, format!("none: {error}; only stages with `image:` need one"))
             }
+            Err(error @ EngineUnavailable::StartsNoContainer(_)) => HostCheck::warn(
+                NAME,
+                error.to_string(),
+                "make the engine's `run` work as the agent's user; the agent tests it every 30 s",
+            ),
             Err(error @ EngineUnavailable::Broken { .. }) => HostCheck::warn(
                 NAME,
                 error.to_string(),
@@ -211,18 +248,17 @@ fn pull_failure(error: &ImagePullError) -> WorkerFailure {
     }
 }
 
-/// Probes repeatedly until an engine is available: it may be installed or repaired later, or be
+/// Probes repeatedly while no engine is available: it may be installed or repaired later, or be
 /// slow to respond.
 pub(crate) async fn poll_for_engine(containers: Arc<ContainerManager>) {
     let manager = containers.clone();
     // A probe that was too slow for startup may finish shortly.
     let _ = blocking(move || manager.wait_for_first_probe(PROBE_INTERVAL)).await;
 
-    while containers.engine.borrow().is_err() {
+    loop {
         tokio::time::sleep(PROBE_INTERVAL).await;
-        if let Ok(result) = blocking(ContainerEngine::find).await {
-            containers.record_probe(result);
-        }
+        let manager = containers.clone();
+        let _ = blocking(move || manager.probe_if_unavailable()).await;
     }
 }
 

@@ -34,6 +34,7 @@ mod metric_merge;
 mod mlflow_access;
 mod mlflow_commit;
 mod mlflow_server;
+mod node_faults;
 mod operator_settings;
 mod outcome;
 mod output_files;

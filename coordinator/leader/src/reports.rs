@@ -9,6 +9,7 @@ mod gang_parts;
 pub(crate) mod idle;
 pub mod ingest;
 pub mod kept_files;
+mod node_faults;
 pub mod orphans;
 mod outputs;
 mod pending_reads;

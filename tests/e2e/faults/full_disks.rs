@@ -219,6 +219,48 @@ fn f34_an_agents_full_disk_stops_no_stage_and_heals() {
     });
 }
 
+const WRITER: &str = r#"version: 2
+name: writer
+stages:
+  write: { run: "until [ -f go ] || [[ $PWD = */node-2/* ]]; do sleep 0.1; done; head -c 70000000 /dev/zero >big" }
+"#;
+
+#[test]
+fn full_disk_is_named_and_moves_only_a_stage_that_did_not_fill_it() {
+    with_disks(|disks| {
+        let mut cluster = Cluster::builder(BINARY).agents(2).start();
+        cluster.kill("node-1");
+        let disk = disks.put(&cluster.agent_dir("node-1"), MIB);
+        let _ = fs_err::remove_file(cluster.agent_dir("node-1").join("place"));
+        cluster.start("node-1");
+        cluster.wait_session("node-1");
+        let folder = repository(&cluster, "writer", WRITER);
+        let start_on_node_1 = || {
+            cluster.cli(&folder, &["nodes", "cordon", "node-2"]).exits(0);
+            submit(&cluster, &folder)
+        };
+        let assert_end = |run: &str, state: &str, words: &str| {
+            assert_eq!(cluster.wait_over(run, OVER)["state"], state);
+            let why = cluster.cli(&folder, &["why", run]);
+            assert!(why.stdout.contains(words), "{why}");
+        };
+
+        let run = start_on_node_1();
+        wait_running(&cluster, &run, "write", 1);
+        cluster.cli(&folder, &["nodes", "uncordon", "node-2"]).exits(0);
+        let space = wait_for("its working directory", OVER, || working_directory(&cluster));
+        write_files(&space, &[("go.soon", "")]);
+        disk.fill();
+        fs_err::rename(space.join("go.soon"), space.join("go")).expect("renamed");
+        assert_end(&run, "succeeded", "attempt 1, on node-1: the node's disk was full");
+
+        disk.free();
+        write_files(&folder, &[("go", "")]);
+        assert_end(&start_on_node_1(), "failed", "the stage filled the disk");
+        cluster.stop();
+    });
+}
+
 /// Eviction applies to any kind of cache entry. Here the only reclaimable space is an unused
 /// environment, and the node still accepts work.
 #[test]

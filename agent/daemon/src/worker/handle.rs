@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use runyard_agent_core::WorkerStatus;
 use runyard_blobs::RelPath;
@@ -23,6 +23,7 @@ use super::unsaved_outputs;
 use super::watcher::WorkerEvents;
 use crate::checkpoints::{CheckpointWatcher, CheckpointedWorker};
 use crate::fault::WorkerFailure;
+use crate::host::DiskUsage;
 use crate::metrics::{MergedMetrics, MetricMerger};
 use crate::outbox::ReportOutbox;
 use crate::state_dir::AgentPaths;
@@ -62,6 +63,8 @@ pub(crate) struct WorkerHandle {
     pub(crate) mlflow_writes: AtomicU64,
     /// The MLflow requests whose points the leader has acknowledged from memory.
     pub(crate) uncommitted_points: UncommittedPoints,
+    /// The disk's usage when the worker started. Unset for an adopted worker.
+    pub(super) disk_at_start: OnceLock<DiskUsage>,
     state: Mutex<WorkerHandleState>,
 }
 
@@ -147,6 +150,7 @@ impl WorkerHandle {
             mlflow_requests: Arc::new(Semaphore::new(MLFLOW_REQUESTS_MAX)),
             mlflow_writes: AtomicU64::new(0),
             uncommitted_points: UncommittedPoints::default(),
+            disk_at_start: OnceLock::new(),
             state: Mutex::new(WorkerHandleState {
                 desired,
                 prepared: None,

@@ -13,8 +13,8 @@ use runyard_types::Outcome;
 use super::large_inputs::TreePlacer;
 use super::prepared::PreparedWorker;
 use super::{
-    WorkerContext, WorkerHandle, container, directory, inputs, kept_files, overlays, python_env,
-    snapshot,
+    WorkerContext, WorkerHandle, container, directory, inputs, kept_files, node_faults, overlays,
+    python_env, snapshot,
 };
 use crate::checkpoints;
 use crate::containers::PullRequester;
@@ -71,7 +71,7 @@ pub(crate) async fn prepare(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
         }
         Err(fault) => {
             tracing::info!(worker = %key, reason = fault.reason, "failed to prepare worker");
-            let outcome: Outcome = fault.outcome();
+            let outcome: Outcome = node_faults::explain(ctx, job, fault).await.outcome();
             ctx.inbox.send_input(CoreInput::NotStarted { key, outcome }).await;
         }
     }

@@ -18,8 +18,8 @@ use runyard_types::{ByteSize, Cause, Outcome};
 use super::kept_files::{self, WorkerEnd};
 use super::{
     WorkerContext, WorkerHandle, container, device_usage, directory, gpu_share, hub_cache,
-    logged_error, metric_merge, mlflow_commit, outcome, output_files, output_values, outside_reads,
-    result_files,
+    logged_error, metric_merge, mlflow_commit, node_faults, outcome, output_files, output_values,
+    outside_reads, result_files,
 };
 use crate::checkpoints;
 use crate::fault::WorkerFailure;
@@ -53,7 +53,9 @@ pub(crate) fn try_publish_inline(
 
     let mut report = WorkerReport::default();
     let outcome = determine_outcome(ctx, worker, &spec, was_stop_requested, &mut report).ok()?;
-    if outcome != Outcome::Succeeded && logged_error::is_distributed(&spec) {
+    if outcome != Outcome::Succeeded
+        && (logged_error::is_distributed(&spec) || node_faults::is_possible(ctx, worker))
+    {
         return None;
     }
     if stage_file_sizes(&worker.workspace(&ctx.paths)) != [0; 3] {
@@ -114,7 +116,7 @@ pub(crate) async fn publish(
             if was_stop_requested && let Some(reason) = worker.shim_lost_reason() {
                 report.warning = reason;
             }
-            fault.outcome()
+            node_faults::explain(ctx, worker, fault).await.outcome()
         }
     };
     if let Some(checkpoint_warning) = checkpoint_warning {

@@ -32,6 +32,7 @@ use super::{
 };
 use crate::built_in_stage::BUILT_IN_STAGE_VERB;
 use crate::fault::WorkerFailure;
+use crate::host::DiskUsage;
 use crate::state_dir::AgentPaths;
 use crate::worker_layout;
 
@@ -98,6 +99,10 @@ fn launch(
     ctx.registry.watcher.watch(&shim_dir);
     worker
         .set_environment_pin(prepared.built_environment.take().map(|built| (built.key, built.pin)));
+
+    if let Some(disk) = DiskUsage::measure(&ctx.paths.root) {
+        worker.disk_at_start.get_or_init(|| disk);
+    }
 
     // Release the port so that the stage can bind it.
     drop(prepared);

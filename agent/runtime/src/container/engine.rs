@@ -85,6 +85,9 @@ pub enum EngineUnavailable {
         /// The engine's error message.
         reason: String,
     },
+    /// The engine failed [`ContainerEngine::check_without_image`], with this message.
+    #[error("{}", runyard_types::NodeFault::ContainerEngine.reason(.0))]
+    StartsNoContainer(String),
 }
 
 /// Why an engine command failed.
@@ -200,7 +203,7 @@ impl ContainerEngine {
         }
     }
 
-    fn query_engine_info(kind: EngineKind, program: PathBuf) -> Result<Self, String> {
+    pub(super) fn query_engine_info(kind: EngineKind, program: PathBuf) -> Result<Self, String> {
         let mut engine = Self::without_info(kind, program);
         let template = match kind {
             EngineKind::Podman => {

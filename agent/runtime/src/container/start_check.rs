@@ -4,7 +4,9 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use super::engine::{ContainerEngine, EngineError, EngineKind, OUTPUT_PREFIX, last_line};
+use super::engine::{
+    ContainerEngine, EngineError, EngineKind, EngineUnavailable, OUTPUT_PREFIX, last_line,
+};
 use super::host_devices::{HostDevices, HostProblem};
 
 /// Time allowed for the check. `runyard doctor` waits ten seconds, of which cleanup needs some.
@@ -27,6 +29,46 @@ impl ContainerEngine {
     /// has no network and only runs `/bin/sh -c :`. Blocks for up to nine seconds.
     pub fn check_start(&self, gpus: &[String]) -> ContainerStartCheck {
         self.check_start_on(&HostDevices::inspect(self), gpus)
+    }
+
+    /// Checks whether the engine is broken for every image, by running `/bin/sh` in an empty one. A
+    /// working engine sets up the container, and then reports that the file is missing. Blocks.
+    ///
+    /// # Errors
+    /// Fails only if the engine reports another error. A timeout proves nothing on a busy host.
+    pub fn check_without_image(&self) -> Result<(), EngineUnavailable> {
+        let broken = |reason: &str| {
+            Err(EngineUnavailable::StartsNoContainer(format!("{}: {reason}", self.binary_name())))
+        };
+        let name = Self::check_container_name();
+        let image = format!("localhost/{name}");
+        match self.run_engine_command(TIMEOUT, ["import", "/dev/null", &image]) {
+            Ok(_) => {}
+            Err(EngineError::TimedOut { .. }) => return Ok(()),
+            // A working engine's policy may forbid imports.
+            Err(EngineError::Failed { .. } | EngineError::Step(_)) => {
+                let info = Self::query_engine_info(self.kind, self.program.clone());
+                return info.map_or_else(|reason| broken(&reason), |_| Ok(()));
+            }
+        }
+
+        let mut argv = vec!["run", "--rm", "--pull=never", "--name", &name, "--network=host"];
+        argv.extend(["--security-opt=label=disable", "--entrypoint=/bin/sh", &image]);
+        let outcome = self.run_engine_command(TIMEOUT, argv);
+        // If this fails, only an empty image remains.
+        let _ = self.run_engine_command(TIMEOUT, ["rmi", "--force", &image]);
+        match outcome {
+            Err(EngineError::Failed { output, .. }) if !output.contains("/bin/sh") => {
+                broken(error_line(&output))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check_container_name() -> String {
+        static NEXT_CHECK: AtomicU32 = AtomicU32::new(0);
+        let number = NEXT_CHECK.fetch_add(1, Ordering::Relaxed);
+        Self::container_name(&format!("doctor-{}-{number}", std::process::id()))
     }
 
     fn check_start_on(&self, host: &HostDevices, gpus: &[String]) -> ContainerStartCheck {
@@ -79,7 +121,6 @@ impl ContainerEngine {
 
     /// Runs a container from the newest local image with a shell. Returns `false` if there is none.
     fn start_any_image(&self, options: &[String]) -> Result<bool, EngineError> {
-        static NEXT_CHECK: AtomicU32 = AtomicU32::new(0);
         let started = Instant::now();
         let format = format!("{OUTPUT_PREFIX}{{{{.ID}}}}");
         let listing = self.run_engine_command(TIMEOUT, ["images", "--format", &format])?;
@@ -88,8 +129,7 @@ impl ContainerEngine {
         images.dedup();
 
         for image in images.into_iter().take(IMAGES_MAX) {
-            let number = NEXT_CHECK.fetch_add(1, Ordering::Relaxed);
-            let name = Self::container_name(&format!("doctor-{}-{number}", std::process::id()));
+            let name = Self::check_container_name();
             let mut argv = vec!["run", "--rm", "--pull=never", "--name", &name, "--network=none"];
             argv.extend(["--user=0:0", "--cap-drop=all", "--no-healthcheck"]);
             argv.extend(["--security-opt=no-new-privileges", "--security-opt=label=disable"]);

@@ -7,12 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use runyard_leader::scheduling::placement::{cluster_snapshot, without_allocations};
+use runyard_leader::scheduling::placement::feasible_nodes;
 use runyard_leader::soft_state::AgentCapabilities;
 use runyard_pipeline::git_requirements::is_commit;
 use runyard_proto::agent::{SurveyReport, SurveyRequest, to_agent};
-use runyard_scheduler::{ClusterSnapshot, Demand, PassOptions, schedule};
-use runyard_state::State;
 use runyard_types::{Arch, Digest, NodeName};
 use tokio::time::Instant;
 
@@ -226,26 +224,6 @@ fn candidates(
             let availability = availability_of(&node);
             (node, availability)
         })
-        .collect()
-}
-
-/// Returns the nodes on which the scheduler would place a task with `demand` if they were idle.
-fn feasible_nodes(state: &State, demand: &Demand) -> Vec<NodeName> {
-    // Each worker of a gang reads from its own node, so consider nodes individually.
-    let demand = Demand { nodes: 1, ..demand.clone() };
-    let options = PassOptions { computes_wait_reasons: false, ..PassOptions::default() };
-    let fits_demand = |snapshot: &ClusterSnapshot| {
-        !schedule(snapshot, std::slice::from_ref(&demand), &options).placements.is_empty()
-    };
-
-    let nodes = without_allocations(cluster_snapshot(state)).nodes.into_iter();
-    let single_node_snapshots = nodes.map(|node| ClusterSnapshot {
-        nodes: BTreeMap::from([node]),
-        ..ClusterSnapshot::default()
-    });
-    single_node_snapshots
-        .filter(fits_demand)
-        .flat_map(|snapshot| snapshot.nodes.into_keys())
         .collect()
 }
 

@@ -11,7 +11,7 @@ use runyard_types::{AttemptKey, Cause, Outcome, WorkerKey};
 
 use super::first_failure::{FailureKind, first_failure, rank_error};
 use super::outputs::{CollectOutputsError, WorkerOutputs, collect_outputs};
-use super::{checkpoints, convert, devices, size_limits};
+use super::{checkpoints, convert, devices, node_faults, size_limits};
 use crate::context::LeaderContext;
 use crate::metric_summary::complete_result;
 
@@ -129,15 +129,17 @@ pub(super) fn finish(
         result.rank_error = rank_error(decisive);
     }
 
+    let decisive_rank = final_reports.iter().position(|report| report.key == decisive.key);
+    if let Some(worker) = decisive_rank.and_then(|rank| attempt.workers.get(rank)) {
+        node_faults::excuse_failure(state, &key.attempt.task, &worker.node, &mut outcome);
+    }
+
     size_limits::limit_result(&mut outcome, &mut result);
     Some(FinishAction::Finish(Box::new(FinishAttempt {
         attempt: key.attempt.clone(),
         outcome,
         exit: decisive.exit.as_ref().map(|exit| convert::exit_report(exit, decisive.log_end)),
-        decisive_rank: final_reports
-            .iter()
-            .position(|report| report.key == decisive.key)
-            .map(|rank| rank as u32),
+        decisive_rank: decisive_rank.map(|rank| rank as u32),
         result,
         log_ends: final_reports
             .iter()

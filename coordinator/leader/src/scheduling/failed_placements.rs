@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_state::entity::{Attempt, Task, Worker};
-use runyard_types::{Cause, DurationMs, NodeName, Outcome};
+use runyard_types::{Cause, DurationMs, NodeFault, NodeName, Outcome};
 
 /// Number of consecutive errors on one node after which the whole node is avoided, not just the
 /// devices.
@@ -31,7 +31,7 @@ pub(super) fn hung_nodes(task: &Task, node_count: usize) -> (BTreeSet<NodeName>,
 }
 
 /// Returns the devices (`Some(uuid)`) involved in the task's latest consecutive errors, and
-/// the nodes (`None`) that had at least `ERRORS_TO_AVOID_NODE` of those errors.
+/// the nodes (`None`) that had at least `ERRORS_TO_AVOID_NODE` of those errors, or a [`NodeFault`].
 pub(super) fn failed_placements(task: &Task) -> BTreeSet<(NodeName, Option<String>)> {
     let mut avoided = BTreeSet::new();
     let mut errors: BTreeMap<&NodeName, usize> = BTreeMap::new();
@@ -43,7 +43,7 @@ pub(super) fn failed_placements(task: &Task) -> BTreeSet<(NodeName, Option<Strin
 
         let node_errors = errors.entry(&worker.node).or_default();
         *node_errors += 1;
-        if *node_errors >= ERRORS_TO_AVOID_NODE {
+        if *node_errors >= ERRORS_TO_AVOID_NODE || had_node_fault(attempt) {
             avoided.insert((worker.node.clone(), None));
         }
     }
@@ -57,6 +57,10 @@ fn was_requeued(attempt: &Attempt) -> bool {
 
 fn is_error(attempt: &Attempt) -> bool {
     matches!(attempt.outcome, Some(Outcome::Ended { cause: Cause::Error, .. }))
+}
+
+fn had_node_fault(attempt: &Attempt) -> bool {
+    matches!(&attempt.outcome, Some(Outcome::Ended { reason, .. }) if NodeFault::from_reason(reason).is_some())
 }
 
 /// Returns the worker that caused the attempt's end. The placements of a gang's other workers are

@@ -216,6 +216,26 @@ pub(super) fn connected_cluster(
     fleet
 }
 
+/// Returns the nodes on which the scheduler would place a task with `demand` if they were idle.
+pub fn feasible_nodes(state: &State, demand: &Demand) -> Vec<NodeName> {
+    // Each worker of a gang has its own node, so consider nodes individually.
+    let demand = Demand { nodes: 1, ..demand.clone() };
+    let options = PassOptions { computes_wait_reasons: false, ..PassOptions::default() };
+    let fits_demand = |snapshot: &ClusterSnapshot| {
+        !schedule(snapshot, std::slice::from_ref(&demand), &options).placements.is_empty()
+    };
+
+    let nodes = without_allocations(cluster_snapshot(state)).nodes.into_iter();
+    let single_node_snapshots = nodes.map(|node| ClusterSnapshot {
+        nodes: BTreeMap::from([node]),
+        ..ClusterSnapshot::default()
+    });
+    single_node_snapshots
+        .filter(fits_demand)
+        .flat_map(|snapshot| snapshot.nodes.into_keys())
+        .collect()
+}
+
 /// Returns `fleet` with all allocations removed.
 pub fn without_allocations(mut fleet: ClusterSnapshot) -> ClusterSnapshot {
     for node in fleet.nodes.values_mut() {
@@ -250,7 +270,7 @@ pub(crate) fn without_attempts(
             let Some(worker) = attempt.workers.get(key.rank as usize) else { continue };
             release_devices(entry, key, worker);
             // GPUs on lost nodes do not count against the quota.
-            if node.liveness != Liveness::Lost {
+            if node.liveness != Liveness::Lost && !state.is_abandoned_replica(&task.key, attempt) {
                 release_quota(
                     fleet.gpu_quotas.get_mut(&task.key.project),
                     worker.gpu_thousandths(),

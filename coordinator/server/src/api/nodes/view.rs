@@ -6,7 +6,7 @@ use runyard_state::State;
 use runyard_state::entity::{Eligibility, Node, NodeDevice};
 use runyard_support::{format_utc_minute, wall_ms};
 use runyard_types::states::{EligibilityStatus, HEALTHY};
-use runyard_types::{DurationMs, ProjectName, TimestampMs, WorkerKey};
+use runyard_types::{DurationMs, NodeFault, ProjectName, TimestampMs, WorkerKey};
 
 use crate::context::ServerContext;
 
@@ -190,10 +190,17 @@ pub(crate) fn health(node: &Node, disk_owners: &str, wedged: &[v1::WedgedWorker]
         .unavailable_reason()
         .into_iter()
         .chain(disk_problem)
+        .chain(engine_fault(node).map(str::to_owned))
         .chain(device_problem)
         .chain(wedged_problem);
     let problems: Vec<String> = problems.collect();
     if problems.is_empty() { HEALTHY.to_owned() } else { problems.join("; ") }
+}
+
+/// Returns the fault for which a node's agent has withdrawn its container engine.
+pub(crate) fn engine_fault(node: &Node) -> Option<&str> {
+    let (_, reason) = node.isolation.split_once("; containers: none: ")?;
+    NodeFault::from_reason(reason).map(|_| reason)
 }
 
 /// Returns a warning if a node's clock is skewed.

@@ -4,6 +4,7 @@
 mod active;
 mod approval;
 mod ended;
+mod faults;
 mod holders;
 #[cfg(test)]
 mod tests;
@@ -33,6 +34,7 @@ use runyard_types::states::TaskStatus;
 use runyard_types::{AttemptKey, DurationMs, NodeName, ProjectName, StageName, WorkerKey};
 use tonic::Status;
 
+pub(super) use self::faults::with_store_fault;
 use self::holders::HolderTotals;
 use super::{diagnosis, exclusive};
 use crate::api::nodes::view;
@@ -105,6 +107,8 @@ pub(super) fn why(
         TaskState::Active => active::explain(state, ctx, task, &mut response),
         _ => ended::explain(state, task, &mut response),
     }
+    faults::add_node_faults(state, task, &mut response);
+    response.sentence.extend(approval::describe_pin_choices(state, task));
     if task.sweep().is_some() && !matches!(task.state, TaskState::Waiting | TaskState::Skipped) {
         response.next = format!("runyard sweep show {}", task.key);
     }

@@ -289,3 +289,35 @@ fn why_names_workers_holding_the_cpus() {
     env.queue("t-1/b", Vec::new());
     assert_eq!(ask(&env, "t-1/b").reasons[0].holders, ["t-1/a.1:0"]);
 }
+
+#[test]
+fn failing_store_is_named_for_unfinished_tasks() {
+    use runyard_types::states::DiskStatus;
+    let sentence = |task: &str, status: DiskStatus| {
+        let store = runyard_proto::v1::DiskRoom { state: status.into(), ..Default::default() };
+        let response = WhyResponse { state: task.into(), ..Default::default() };
+        with_store_fault(response, Some(&store)).sentence
+    };
+
+    assert!(sentence("running", DiskStatus::Away).contains("store is unreachable"));
+    assert!(sentence("waiting", DiskStatus::Full).contains("store is full"));
+    assert_eq!(sentence("running", DiskStatus::Ok), "");
+    assert_eq!(sentence("failed", DiskStatus::Away), "");
+}
+
+#[test]
+fn broken_engine_is_named_for_a_task_with_an_image_and_in_the_nodes_health() {
+    let mut env = StateFixture::finalized();
+    let fault = runyard_types::NodeFault::ContainerEngine.reason("podman: no cgroups");
+    for mut command in runyard_test_state::node("n1", &[]) {
+        if let Command::NodeHello(hello) = &mut command {
+            hello.isolation = format!("process; containers: none: {fault}");
+        }
+        env.ok(command);
+    }
+    env.submit("version: 2\nname: t\nstages: { a: { run: x, image: debian }, b: { run: x } }\n");
+
+    assert!(ask(&env, "t-1/a").sentence.ends_with(&format!("\nn1: {fault}")));
+    assert!(!ask(&env, "t-1/b").sentence.contains(&fault));
+    assert_eq!(view::health(env.state.nodes.values().next().expect("a node"), "", &[]), fault);
+}
