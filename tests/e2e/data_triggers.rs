@@ -130,12 +130,12 @@ defaults: { resources: { cpu: 0.1 } }
 stages:
   push: { run: 'echo pushed >$RUNYARD_SUMMARY' }
   lint: { run: 'true', cache: true }
-  value: { needs: push, run: 'echo a=1 >$RUNYARD_OUTPUT' }
-  metric: { run: 'echo ''{"loss": 1}'' >$RUNYARD_METRICS' }
+  value: { run: 'echo a=1 >$RUNYARD_OUTPUT' }
+  metric: { needs: push, run: 'echo ''{"loss": 1}'' >$RUNYARD_METRICS' }
 "#;
 
 #[test]
-fn version_3_reruns_only_the_stage_with_nothing_to_restore() {
+fn version_3_reruns_only_the_stages_with_nothing_to_restore() {
     let cluster = Cluster::shared(env!("CARGO_BIN_EXE_runyard"));
     let folder = cluster.folder("publish");
     write_files(&folder, &[("runyard.yaml", PUBLISH)]);
@@ -145,5 +145,5 @@ fn version_3_reruns_only_the_stage_with_nothing_to_restore() {
 
     let run = succeeded(&cluster, "publish-2");
     let cached = ["push", "lint", "value", "metric"].map(|it| task(&run, it)["cached"] == true);
-    assert_eq!(cached, [false, true, true, true], "{run}");
+    assert_eq!(cached, [false, true, false, true], "{run}");
 }

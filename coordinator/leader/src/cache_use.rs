@@ -27,7 +27,6 @@ pub fn reason_to_rerun(run: &Run, stage: &Stage, cached: &TaskResult) -> Option<
     let is_renewal = run.policy.pull_request().is_some_and(|pull| pull.renews_unasked().is_some());
     let is_empty = cached.trees().next().is_none()
         && cached.metrics.is_empty()
-        && cached.values.is_empty()
         && cached.registry_use().is_none_or(|it| it.registered.is_empty() && it.drafts.is_empty());
 
     (stage.reruns_if_empty && is_empty && !is_renewal).then(|| {

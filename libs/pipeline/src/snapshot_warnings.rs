@@ -73,10 +73,14 @@ pub fn snapshot_warnings(
 /// Warns of a stage that may exist to publish a model, but is cached when an alias moves back.
 fn skipped_after_rollback(pipeline: &Pipeline, stage: &Stage) -> Option<String> {
     let alias = pipeline.triggers.model.first().filter(|_| pipeline.version < 3)?;
-    (stage.may_cache_empty_result() && stage.preparation.is_none()).then(|| {
+    let is_judged = pipeline.stages.iter().any(|other| {
+        matches!(&other.kind, StageKind::Gate(gate) if gate.evaluations().any(|it| *it == stage.name))
+    });
+
+    (stage.may_cache_empty_result() && stage.preparation.is_none() && !is_judged).then(|| {
         format!(
             "it has no outputs but is cached, so it does not run when {alias} returns to an earlier \
-             version; add `cache: false` if it acts outside Runyard, or switch to `version: 3`"
+             version; add `cache: false` if it acts outside Runyard"
         )
     })
 }

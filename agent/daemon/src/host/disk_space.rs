@@ -75,19 +75,16 @@ impl DiskUsage {
     }
 
     /// Returns whether `bytes` in `inodes` files are the main cause of this shortage: at least half of
-    /// what the disk has lost since `before`. Without `before`, it is enough that they would end it.
-    pub(crate) fn is_filled_by(&self, bytes: u64, inodes: u64, before: Option<Self>) -> bool {
+    /// what the disk has lost since `before`.
+    pub(crate) fn is_filled_by(&self, bytes: u64, inodes: u64, before: Self) -> bool {
         let (needed_bytes, needed_inodes) = self.required_free(/* was_short */ false);
         let (taken, free, needed, free_before) = if self.bytes.1 < needed_bytes {
-            (bytes, self.bytes.1, needed_bytes, before.map(|disk| disk.bytes.1))
+            (bytes, self.bytes.1, needed_bytes, before.bytes.1)
         } else {
-            (inodes, self.inodes.1, needed_inodes, before.map(|disk| disk.inodes.1))
+            (inodes, self.inodes.1, needed_inodes, before.inodes.1)
         };
 
-        match free_before {
-            Some(earlier) => earlier >= needed && taken >= earlier.saturating_sub(free) / 2,
-            None => free.saturating_add(taken) >= needed,
-        }
+        free_before >= needed && taken >= free_before.saturating_sub(free) / 2
     }
 
     pub(crate) fn shortage_message(&self, was_short: bool) -> Option<String> {
@@ -114,12 +111,11 @@ mod tests {
     fn files_fill_a_disk_if_they_took_most_of_what_was_free() {
         const GIB: u64 = 1 << 30;
         let disk = |free, inodes| DiskUsage { bytes: (1 << 40, free), inodes: (1_000_000, inodes) };
-        let (before, full) = (Some(disk(100 * GIB, 500_000)), disk(0, 500_000));
+        let (before, full) = (disk(100 * GIB, 500_000), disk(0, 500_000));
 
         assert!(full.is_filled_by(90 * GIB, 1, before));
         assert!(!full.is_filled_by(10 * GIB, 1, before));
-        assert!(!full.is_filled_by(4_096, 1, Some(full)), "it was full already");
-        assert!(full.is_filled_by(GIB, 1, None) && !full.is_filled_by(4_096, 1, None));
+        assert!(!full.is_filled_by(4_096, 1, full), "it was full already");
         assert!(disk(GIB, 0).is_filled_by(0, 400_000, before));
         assert!(!disk(GIB, 0).is_filled_by(99 * GIB, 10, before));
     }

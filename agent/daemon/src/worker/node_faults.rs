@@ -30,7 +30,11 @@ pub(super) async fn explain(
     if failure.cause != Cause::Cancelled
         && let Ok(Some(finding)) = blocking(move || inspect(&ctx, &worker)).await
     {
-        failure.reason = format!("{finding} (the stage ended with: {})", failure.reason);
+        failure.reason = if failure.reason.ends_with(&finding) {
+            finding
+        } else {
+            format!("{finding} (the stage ended with: {})", failure.reason)
+        };
     }
     failure
 }
@@ -49,7 +53,7 @@ fn inspect(ctx: &WorkerContext, worker: &WorkerHandle) -> Option<String> {
     };
     let place = format!("{shortage} in {} on {}", ctx.paths.root.display(), ctx.config.node);
     let (bytes, files) = status.map_or((0, 0), |it| written_since(ctx, worker, it.started_ms));
-    Some(if disk.is_filled_by(bytes, files, worker.disk_at_start.get().copied()) {
+    Some(if worker.disk_at_start.get().is_some_and(|it| disk.is_filled_by(bytes, files, *it)) {
         format!(
             "the stage filled the disk with {}: {place}; write less, or use a node with more space",
             ByteSize(bytes)

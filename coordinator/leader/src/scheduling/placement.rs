@@ -13,7 +13,7 @@ use runyard_scheduler::{
 };
 use runyard_state::entity::{self, Attempt, Eligibility, Liveness};
 use runyard_state::{Command, LendReservation, Placement, State, WorkerPlacement};
-use runyard_types::{Arch, DurationMs, NodeName, ProjectName, TaskKey, WorkerKey};
+use runyard_types::{Arch, DurationMs, NodeFault, NodeName, ProjectName, TaskKey, WorkerKey};
 
 use super::demands::{DemandQueue, demands_including};
 use super::input_space::{add_input_space, truncate_to_input_space};
@@ -216,6 +216,12 @@ pub(super) fn connected_cluster(
     fleet
 }
 
+/// Returns the fault for which a node's agent has withdrawn its container engine.
+pub fn engine_fault(node: &entity::Node) -> Option<&str> {
+    let (_, reason) = node.isolation.split_once("; containers: none: ")?;
+    NodeFault::from_reason(reason).map(|_| reason)
+}
+
 /// Returns the nodes on which the scheduler would place a task with `demand` if they were idle.
 pub fn feasible_nodes(state: &State, demand: &Demand) -> Vec<NodeName> {
     // Each worker of a gang has its own node, so consider nodes individually.
@@ -336,6 +342,11 @@ pub fn devices(
 
 /// Returns the scheduler's view of the cluster. Queue order also needs [`add_sharing_snapshot`].
 pub fn cluster_snapshot(state: &State) -> ClusterSnapshot {
+    // With no working engine left, tasks go to a broken one, so that they end and notify instead of waiting.
+    let has_working_engine = state
+        .nodes
+        .values()
+        .any(|node| node.accepts_new_work() && !node.container_runtime.is_empty());
     let nodes = state
         .nodes
         .values()
@@ -369,7 +380,8 @@ pub fn cluster_snapshot(state: &State) -> ClusterSnapshot {
                 gang_exclusions: gang_exclusions(node),
                 mounts: node.mounts.clone(),
                 input_space: None,
-                has_containers: !node.container_runtime.is_empty(),
+                has_containers: !node.container_runtime.is_empty()
+                    || !has_working_engine && engine_fault(node).is_some(),
                 refuses_forks: false,
                 has_old_agent: false,
                 has_agent_before_0_3: has_agent_before_0_3(node),

@@ -350,7 +350,7 @@ impl Stage {
     }
 
     /// Returns whether the stage is cached although it declares nothing to restore. Only its run shows
-    /// whether it has metrics or values.
+    /// whether it has metrics.
     pub(crate) fn may_cache_empty_result(&self) -> bool {
         self.cache && self.kind == StageKind::Task && self.outputs.is_empty() && self.tune.is_none()
     }

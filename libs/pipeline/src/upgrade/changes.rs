@@ -81,7 +81,7 @@ fn missing_test(pipeline: &Pipeline, stage: &Stage) -> Option<String> {
 }
 
 fn empty_result(_: &Pipeline, stage: &Stage) -> Option<String> {
-    let message = "it runs every time unless it leaves metrics, values, results or a model; \
+    let message = "it runs every time unless it leaves metrics, results or a model; \
                    `cache: true` keeps it cached";
     stage.reruns_if_empty.then(|| message.to_owned())
 }

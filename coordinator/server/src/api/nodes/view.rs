@@ -1,12 +1,13 @@
 //! Converts nodes to response messages.
 
 use runyard_leader::drain::awaited_workers;
+use runyard_leader::scheduling::placement::engine_fault;
 use runyard_proto::v1;
 use runyard_state::State;
 use runyard_state::entity::{Eligibility, Node, NodeDevice};
 use runyard_support::{format_utc_minute, wall_ms};
 use runyard_types::states::{EligibilityStatus, HEALTHY};
-use runyard_types::{DurationMs, NodeFault, ProjectName, TimestampMs, WorkerKey};
+use runyard_types::{DurationMs, ProjectName, TimestampMs, WorkerKey};
 
 use crate::context::ServerContext;
 
@@ -195,12 +196,6 @@ pub(crate) fn health(node: &Node, disk_owners: &str, wedged: &[v1::WedgedWorker]
         .chain(wedged_problem);
     let problems: Vec<String> = problems.collect();
     if problems.is_empty() { HEALTHY.to_owned() } else { problems.join("; ") }
-}
-
-/// Returns the fault for which a node's agent has withdrawn its container engine.
-pub(crate) fn engine_fault(node: &Node) -> Option<&str> {
-    let (_, reason) = node.isolation.split_once("; containers: none: ")?;
-    NodeFault::from_reason(reason).map(|_| reason)
 }
 
 /// Returns a warning if a node's clock is skewed.

@@ -1,12 +1,11 @@
 //! Adds the faults of nodes and of the blob store that affect a task to its explanation.
 
+use runyard_leader::scheduling::placement::engine_fault;
 use runyard_proto::v1::{DiskRoom, WhyResponse};
 use runyard_state::State;
 use runyard_state::entity::{Task, TaskState};
 use runyard_types::states::{DiskStatus, TaskStatus};
 use runyard_types::{NodeFault, Outcome};
-
-use crate::api::nodes::view::engine_fault;
 
 /// Maximum number of nodes whose present faults are named.
 const NODES_MAX: usize = 3;

@@ -319,5 +319,9 @@ fn broken_engine_is_named_for_a_task_with_an_image_and_in_the_nodes_health() {
 
     assert!(ask(&env, "t-1/a").sentence.ends_with(&format!("\nn1: {fault}")));
     assert!(!ask(&env, "t-1/b").sentence.contains(&fault));
+    assert!(
+        cluster_snapshot(&env.state).nodes.values().all(|it| it.has_containers),
+        "the last one"
+    );
     assert_eq!(view::health(env.state.nodes.values().next().expect("a node"), "", &[]), fault);
 }
