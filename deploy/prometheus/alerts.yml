@@ -135,18 +135,24 @@ groups:
           summary: "A deployed model was rolled back."
           remedy: "Run `runyard deploy ls` and `runyard events` to see which model, and why."
 
-  # A coordinator counts a deployment's requests only while it leads, so these rules add up the coordinators' rates.
+  # A coordinator counts a deployment's requests only while it leads, so the rules on requests add up the coordinators' rates.
   - name: runyard-deployments
     rules:
       - alert: RunyardDeploymentDown
-        expr: >-
-          max by (project, deployment) (runyard_deployment_ready_replicas) == 0
-          and max by (project, deployment) (runyard_deployment_wanted_replicas) > 0
+        expr: max by (project, deployment) (runyard_deployment_health{health="down"}) == 1
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "Deployment {{ $labels.deployment }} of project {{ $labels.project }} has no ready replica."
-          remedy: "Run `runyard deploy get {{ $labels.deployment }}` to see its replicas, and `runyard nodes ls` to check the gateways."
+          summary: "Deployment {{ $labels.deployment }} of project {{ $labels.project }} is down."
+          remedy: "Run `runyard why {{ $labels.deployment }}` to see the cause."
+      # A crash loop alternates between down and degraded.
+      - alert: RunyardDeploymentUnhealthy
+        expr: max by (project, deployment) (runyard_deployment_health{health="healthy"}) == 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Deployment {{ $labels.deployment }} of project {{ $labels.project }} has been degraded or down for 15 minutes."
+          remedy: "Run `runyard why {{ $labels.deployment }}` to see the cause."
       # Both rules below ignore up to five failures in five minutes.
       - alert: RunyardDeploymentServerErrors
         expr: >-

@@ -102,7 +102,7 @@ fn a44_running_work_survives_coordinator_loss_and_finishes_after_restore() {
     assert!(verified["opened"] == true && verified["blobs"]["missing"] == 0, "{verified}");
     let restored =
         cli(&group, &["backup", "restore", "copy", "--dir", &dir, "--key", &key]).exits(0);
-    for part in ["replaced secrets have their old values", "runyard user set"] {
+    for part in ["The audit log", "runyard unpin --restore"] {
         assert!(restored.stderr.contains(part), "`{part}` is missing in {restored}");
     }
     group.begin("c1");

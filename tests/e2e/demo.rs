@@ -115,6 +115,7 @@ fn run_to_completion((name, value): (&str, &Path), counts: &[(&str, usize)]) {
         "smallest detectable difference",
         "rejected by the gate; nothing was deployed",
         "rolled back automatically",
+        "digits is pinned, because it was rolled back",
         "the faulty model stayed out",
         "$ runyard releases digits",
         "runyard gate approve digits-5/gate",

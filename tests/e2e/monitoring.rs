@@ -30,7 +30,8 @@ type Series = BTreeMap<String, BTreeSet<String>>;
 
 /// Series that a coordinator lacks, at least initially, while it is alone, nothing is queued or
 /// deployed, and nothing has failed.
-const RARE: [(&str, &[&str]); 8] = [
+const RARE: [(&str, &[&str]); 9] = [
+    ("runyard_deployment_health", &["project", "deployment", "health"]),
     ("runyard_deployment_ready_replicas", &["project", "deployment", "revision"]),
     ("runyard_deployment_wanted_replicas", &["project", "deployment", "revision"]),
     ("runyard_deployment_outcomes_total", &["project", "deployment", "revision", "outcome"]),

@@ -38,6 +38,8 @@ fn login_remembers_its_project_and_lists_span_only_readable_projects() {
     assert_eq!(project(), "speech");
     bob("context use default --project vision").exits(0);
     assert_eq!(project(), "vision");
+    let script = bob("config explain --token-file other").exits(0);
+    assert!(!script.stdout.contains("vision"), "{script}");
     let elsewhere = bob("config explain --address 127.0.0.1:1").exits(0);
     assert!(!elsewhere.stdout.contains("vision"), "{elsewhere}");
 

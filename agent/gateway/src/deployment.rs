@@ -286,6 +286,15 @@ impl Deployment {
         }
     }
 
+    /// Counts a request that no replica could take, for the revision with the largest weight.
+    pub(crate) fn count_unavailable(&self) {
+        let state = self.lock();
+        if let Some(entry) = state.revisions.values().max_by_key(|entry| entry.weight) {
+            entry.revision.slots().outcomes.unavailable += 1;
+            entry.revision.answers().at(Instant::now()).unavailable += 1;
+        }
+    }
+
     /// Explains why no revision can serve requests.
     pub(crate) fn unavailable_reason(&self) -> String {
         let state = self.lock();
@@ -315,6 +324,7 @@ impl Deployment {
             let watch = self.watch.report(number);
             let drained = is_drained(revision, state.drain_timeout, now);
             let replicas = self.replica_reports(revision, now);
+            let recent = revision.answers().sum(now);
             let status = revision.readiness();
             let detail = if is_stalled && !status.failed { STALLED_DETAIL } else { &status.detail };
             let slots = revision.slots();
@@ -329,6 +339,7 @@ impl Deployment {
                 failed: status.failed,
                 requests: slots.requests,
                 outcomes: slots.outcomes,
+                recent,
                 watched_successes: watch.successes,
                 step_successes: watch.step_successes,
                 errors: counters.errors.load(Ordering::Relaxed),

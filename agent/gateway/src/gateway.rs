@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::io;
 use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -20,6 +22,7 @@ use tokio_util::task::TaskTracker;
 use crate::capture::{CaptureSpools, CaptureWriter};
 use crate::deployment::{Deployment, GatewayContext};
 use crate::drain::ReplicasInUse;
+use crate::key_store::{self, KeyStore};
 use crate::latch::LatchError;
 use crate::options::GatewayOptions;
 use crate::proxy::Proxy;
@@ -53,6 +56,15 @@ pub enum GatewayError {
     Threads(#[source] io::Error),
     #[error(transparent)]
     Latch(#[from] LatchError),
+    #[error(
+        "the gateway cannot read {path}; repair it, or remove it to ask only for the API keys that \
+         the cluster knows"
+    )]
+    Keys {
+        path: PathBuf,
+        #[source]
+        source: io::Error,
+    },
 }
 
 /// A running gateway. If it is dropped without [`Gateway::shutdown`], its connections are aborted.
@@ -78,6 +90,7 @@ type DeploymentKey = (ProjectName, DeploymentName);
 struct GatewayInner {
     shared: Arc<GatewayContext>,
     proxy: Arc<Proxy>,
+    keys: KeyStore,
     /// All deployments that are routed or still draining. Modified only by `set_routes`.
     deployments: Mutex<BTreeMap<DeploymentKey, Arc<Deployment>>>,
     replicas_in_use: ReplicasInUse,
@@ -90,6 +103,8 @@ impl Gateway {
         // Blocking is acceptable at startup, because nothing else runs on this gateway yet.
         let seed = RandomState::new().build_hasher().finish();
         let shared = Arc::new(GatewayContext::open(&options, seed)?);
+        let path = options.state_dir.join(key_store::FILE);
+        let keys = KeyStore::open(&path).map_err(|source| GatewayError::Keys { path, source })?;
 
         let address = options.address;
         let listen_error = |source| GatewayError::Listen { address, source };
@@ -102,6 +117,7 @@ impl Gateway {
             upstream: Arc::new(Upstream::new(options.response_timeout)),
             tunnel_tasks: connections.clone(),
             leaving: options.leaving.child_token(),
+            is_removed: AtomicBool::new(false),
         });
 
         let exit = CancellationToken::new();
@@ -118,12 +134,12 @@ impl Gateway {
         });
 
         let (deployments, replicas_in_use) = Default::default();
-        let inner = Arc::new(GatewayInner { shared, proxy, deployments, replicas_in_use });
+        let inner = Arc::new(GatewayInner { shared, proxy, keys, deployments, replicas_in_use });
         let (writers, writers_stop) = (TaskTracker::new(), exit.child_token());
         task::spawn("gateway tick", exit.run_until_cancelled_owned(tick(Arc::clone(&inner))));
         let latches = write_latches(Arc::clone(&inner.shared), writers_stop.clone());
         task::spawn("gateway latches", writers.track_future(latches));
-        let routes = write_routes(Arc::clone(&inner.shared), writers_stop.clone());
+        let routes = write_routes(Arc::clone(&inner), writers_stop.clone());
         task::spawn("gateway routes", writers.track_future(routes));
         let capture_spools = Arc::new(CaptureSpools::new(&options.state_dir));
         let _capture_writer =
@@ -165,6 +181,23 @@ impl Gateway {
     pub fn set_routes(&self, routes: Vec<Route>) {
         let _runtime = self.runtime.enter();
         self.inner.set_routes(routes);
+        self.inner.proxy.is_removed.store(false, Ordering::Relaxed);
+    }
+
+    /// Fails the health check until new routes arrive, because the cluster has said that this node is
+    /// not a member. Requests are still served, but not after a restart.
+    pub fn mark_removed(&self) {
+        if !self.inner.proxy.is_removed.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                "node is not a member of the cluster; failing the gateway's health check"
+            );
+            self.inner.shared.routes.forget_routes();
+        }
+    }
+
+    /// Returns whether the gateway asks for API keys that the cluster has lost in a restore.
+    pub fn keeps_keys(&self, project: &ProjectName, deployment: &DeploymentName) -> bool {
+        self.inner.keys.keeps_keys(project, deployment)
     }
 
     /// Returns the sorted addresses of the replicas that are in a route, or that left it less than
@@ -230,9 +263,10 @@ impl Gateway {
 }
 
 impl GatewayInner {
-    fn set_routes(&self, routes: Vec<Route>) {
+    fn set_routes(&self, received: Vec<Route>) {
         let mut deployments = self.deployments();
-        self.shared.routes.set_routes(&routes);
+        let routes: Vec<Route> = received.iter().map(|route| self.keys.apply(route)).collect();
+        self.shared.routes.set_routes(&received);
         self.shared.capture_queue.set_routes(&routes);
         let routed: BTreeMap<DeploymentKey, Route> = routes
             .into_iter()
@@ -332,16 +366,24 @@ async fn write_latches(shared: Arc<GatewayContext>, stop: CancellationToken) {
     }
 }
 
-/// Stores the routes whenever they change, and renews them periodically and at shutdown.
-async fn write_routes(shared: Arc<GatewayContext>, stop: CancellationToken) {
+/// Stores the routes and keys whenever they change, and renews the routes periodically and at shutdown.
+async fn write_routes(inner: Arc<GatewayInner>, stop: CancellationToken) {
     let mut has_failed = false;
     loop {
-        let changed = shared.routes.wake_writer.notified();
+        let changed = inner.shared.routes.wake_writer.notified();
         let due = tokio::time::timeout(route_store::RENEWAL_INTERVAL, changed);
         let is_last = stop.run_until_cancelled(due).await.is_none();
 
-        let writer = Arc::clone(&shared);
-        let written = task::blocking(move || writer.routes.write()).await;
+        let writer = Arc::clone(&inner);
+        let written = task::blocking(move || {
+            // The routes go first: after a crash, an outdated open route would drop newer keys.
+            let written = writer.shared.routes.write();
+            if let Err(error) = writer.keys.write() {
+                tracing::error!(%error, "failed to store API keys; retrying");
+            }
+            written
+        })
+        .await;
         let error = written.map_err(io::Error::other).and_then(|result| result).err();
         if let Some(error) = error.as_ref().filter(|_| !has_failed) {
             tracing::warn!(%error, "failed to store routes; a restart will need a coordinator");

@@ -12,6 +12,8 @@ use crate::outcome::RequestEnding;
 /// A replica leaves the rotation after this many failed probes in a row. One is enough if its
 /// requests fail too.
 const FAILED_PROBES_MAX: u32 = 3;
+/// A replica is unreachable after this many probes in a row that got no connection.
+const MISSED_CONTACTS_MAX: u32 = 2;
 
 /// Why a replica did not pass a probe.
 #[derive(Debug)]
@@ -21,6 +23,8 @@ pub(crate) struct ProbeFailure {
     pub(crate) is_late: bool,
     /// The connection was refused or reset.
     pub(crate) is_unreachable: bool,
+    /// The connection timed out, or there is no route to the host.
+    pub(crate) is_host_silent: bool,
 }
 
 /// The pace of the checks of running replicas.
@@ -133,6 +137,8 @@ pub(crate) struct HealthRecord {
     /// Since when requests have been in flight without any progress.
     awaited_since: Option<Instant>,
     failed_probes: u32,
+    /// The probes in a row that got no connection, since the last progress.
+    missed_contacts: u32,
     /// The last probe has failed, and not by being late.
     is_probe_refused: bool,
     failing_since: Option<Instant>,
@@ -150,6 +156,7 @@ impl HealthRecord {
         if has_progress || activity.contains(Activity::READ) && self.trusts_reads() {
             self.since_check.0 |= Activity::PROGRESS.0;
             (self.progressed_at, self.awaited_since) = (Some(now), None);
+            self.missed_contacts = 0;
             // A read does not disprove an error, whose probe may be yet to come.
             let has_error = !has_progress && self.since_good_sign.contains(Activity::MODEL_ERROR);
             self.since_good_sign = Activity::MODEL_ERROR.only_if(has_error);
@@ -171,11 +178,25 @@ impl HealthRecord {
         self.since_check.contains(Activity::PROGRESS) && !self.since_check.contains(Activity::ERROR)
     }
 
+    /// Records whether a probe got a connection. A server that `is_starting` refuses connections
+    /// until it has loaded its model, so a refusal then only shows that its host is up.
+    pub(crate) fn record_contact(&mut self, result: &Result<(), ProbeFailure>, is_starting: bool) {
+        let is_missed = result
+            .as_ref()
+            .is_err_and(|failure| failure.is_host_silent || failure.is_unreachable && !is_starting);
+        self.missed_contacts = if is_missed { self.missed_contacts.saturating_add(1) } else { 0 };
+    }
+
+    pub(crate) fn is_unreachable(&self) -> bool {
+        self.missed_contacts >= MISSED_CONTACTS_MAX
+    }
+
     pub(crate) fn record_check(
         &mut self,
         result: Result<(), ProbeFailure>,
         now: Instant,
     ) -> HealthVerdict {
+        self.record_contact(&result, /* is_starting */ false);
         self.is_probe_refused = result.as_ref().is_err_and(|failure| !failure.is_late);
 
         let activity = std::mem::take(&mut self.since_check);
@@ -262,6 +283,31 @@ mod tests {
     fn failing_requests_shorten_the_run_of_failed_probes() {
         assert_eq!(verdicts(false, [Activity::NONE; 3]), [Suspect, Suspect, Failing]);
         assert_eq!(verdicts(false, [Activity::ERROR]), [Failing]);
+    }
+
+    #[test]
+    fn silent_host_is_unreachable_despite_requests_in_flight_until_it_makes_progress() {
+        let (mut record, now) = (HealthRecord::default(), Instant::now());
+        let (none, progress) = (Activity::NONE, Activity::PROGRESS);
+        let probes = [(none, false), (none, false), (none, true), (none, true), (progress, true)];
+        let seen = probes.map(|(activity, is_host_silent)| {
+            record.observe(activity, /* has_requests */ true, now);
+            let late = ProbeFailure::late("GET /", Duration::ZERO);
+            record.record_check(Err(ProbeFailure { is_host_silent, ..late }), now);
+            record.is_unreachable()
+        });
+        assert_eq!(seen, [false, false, false, true, false]);
+    }
+
+    #[test]
+    fn starting_replica_that_refuses_connections_is_not_unreachable() {
+        let refused =
+            Err(ProbeFailure { is_unreachable: true, ..ProbeFailure::definite("no".into()) });
+        for is_starting in [true, false] {
+            let mut record = HealthRecord::default();
+            (0..5).for_each(|_| record.record_contact(&refused, is_starting));
+            assert_eq!(record.is_unreachable(), !is_starting);
+        }
     }
 
     #[test]

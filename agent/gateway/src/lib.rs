@@ -15,6 +15,7 @@
 //! checks.
 
 mod admission;
+mod answer_window;
 mod body;
 mod capture;
 mod concurrency;
@@ -29,6 +30,7 @@ mod grpc;
 mod headers;
 mod health;
 mod hold;
+mod key_store;
 mod keys;
 mod latch;
 mod max_forwards;
@@ -62,6 +64,7 @@ mod warm_up;
 mod watch;
 mod websocket;
 
+pub use answer_window::RecentAnswers;
 pub use capture::{CaptureSpools, SegmentUpload, SpoolName, UploadResult, remove_capture_spools};
 pub use gateway::{Gateway, GatewayError};
 pub use health::HealthTiming;

@@ -25,6 +25,8 @@ pub struct Outcomes {
     pub server_error: u64,
     /// The client left before the end.
     pub abandoned: u64,
+    /// The gateway answered 503, because no replica could take the request.
+    pub unavailable: u64,
 }
 
 impl RequestEnding {
@@ -50,6 +52,6 @@ impl Outcomes {
     }
 
     pub fn total(&self) -> u64 {
-        self.success + self.client_error + self.server_error + self.abandoned
+        self.success + self.client_error + self.server_error + self.abandoned + self.unavailable
     }
 }

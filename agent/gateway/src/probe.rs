@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::io;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, Request, Uri, header};
@@ -18,15 +19,19 @@ use crate::{connection_pool, grpc, upstream};
 
 /// Maximum size of the response to a gRPC health check.
 const HEALTH_RESPONSE_MAX: usize = 4 * 1024;
+/// A probe waits for as long as a server works on a long request. TCP keepalives end that wait if
+/// the host dies meanwhile.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
+const KEEPALIVE_RETRIES: u32 = 3;
 
 impl ProbeFailure {
-    pub(crate) fn late(operation: &str, after: std::time::Duration) -> Self {
+    pub(crate) fn late(operation: &str, after: Duration) -> Self {
         let problem = format!("{operation}: timed out after {} ms", after.as_millis());
-        Self { problem, is_late: true, is_unreachable: false }
+        Self { is_late: true, ..Self::definite(problem) }
     }
 
     pub(crate) fn definite(problem: String) -> Self {
-        Self { problem, is_late: false, is_unreachable: false }
+        Self { problem, is_late: false, is_unreachable: false, is_host_silent: false }
     }
 
     fn from_error(operation: &str, error: &(dyn Error + 'static)) -> Self {
@@ -35,10 +40,15 @@ impl ProbeFailure {
 
         // A server whose accept queue is full lets connections time out.
         let is_late = kinds.clone().any(|kind| kind == io::ErrorKind::TimedOut);
+        let is_host_silent = is_late
+            || kinds.clone().any(|kind| {
+                matches!(kind, io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable)
+            });
         let is_unreachable = kinds.any(|kind| {
             matches!(kind, io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset)
         });
-        Self { problem: format!("{operation}: {}", error_chain(error)), is_late, is_unreachable }
+        let problem = format!("{operation}: {}", error_chain(error));
+        Self { problem, is_late, is_unreachable, is_host_silent }
     }
 }
 
@@ -52,7 +62,11 @@ pub(crate) struct Prober<'a> {
 
 impl<'a> Prober<'a> {
     pub(crate) fn new(spec: &'a RouteRevision, address: &'a str) -> Self {
-        Self { spec, address, client: upstream::hyper_client(spec.grpc) }
+        let mut connector = HttpConnector::new();
+        connector.set_keepalive(Some(KEEPALIVE_INTERVAL));
+        connector.set_keepalive_interval(Some(KEEPALIVE_INTERVAL));
+        connector.set_keepalive_retries(Some(KEEPALIVE_RETRIES));
+        Self { spec, address, client: upstream::hyper_client_with(connector, spec.grpc) }
     }
 
     /// Returns what [`Self::probe`] does, for messages.

@@ -2,6 +2,7 @@
 //! response.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -43,6 +44,8 @@ pub(crate) struct Proxy {
     pub(crate) tunnel_tasks: TaskTracker,
     /// Cancelled when the gateway shuts down, or is about to.
     pub(crate) leaving: CancellationToken,
+    /// The cluster has said that this node is not a member, so the routes get no more updates.
+    pub(crate) is_removed: AtomicBool,
 }
 
 impl Proxy {
@@ -178,6 +181,10 @@ impl Proxy {
         let checked = if self.leaving.is_cancelled() {
             let error = "the gateway is shutting down".to_owned();
             Err(Refusal::unavailable(error, "use another gateway, or try again later".into()))
+        } else if self.is_removed.load(Ordering::Relaxed) {
+            let error =
+                "this gateway's node was removed, or is unknown to a restored cluster".to_owned();
+            Err(Refusal::unavailable(error, "use another gateway, or join the node again".into()))
         } else {
             self.routing_table.load().check_has_routes()
         };

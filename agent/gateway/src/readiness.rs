@@ -42,7 +42,8 @@ impl ReplicaMonitor {
     }
 
     async fn wait_until_ready(&self) {
-        let warm_ups = if self.deployment.gateway_context.routes.is_warm(&self.replica.spec) {
+        let is_warm = self.deployment.gateway_context.routes.is_warm(&self.replica.spec);
+        let warm_ups = if is_warm {
             Ok(Vec::new())
         } else {
             warm_up::parse(&self.revision.spec().readiness_probe.warm_up)
@@ -54,6 +55,7 @@ impl ReplicaMonitor {
                 Err(error) => Err(ProbeFailure::definite(error.to_string())),
                 Ok(warm_ups) => self.probe_and_warm_up(warm_ups).await,
             };
+            self.replica.health(Instant::now()).record_contact(&result, !is_warm);
             let Err(failure) = result else { return };
             self.explain_unready(&failure.problem);
             self.replica.health(Instant::now()).problem = failure.problem;

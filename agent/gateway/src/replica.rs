@@ -161,6 +161,7 @@ impl ReplicaState {
             None => String::new(),
         };
         let (task, attempt) = (self.spec.task.clone(), self.spec.attempt);
-        ReplicaReport { task, attempt, ready: self.is_ready(), unhealthy, busy }
+        let unreachable = health.is_unreachable();
+        ReplicaReport { task, attempt, ready: self.is_ready(), unhealthy, busy, unreachable }
     }
 }

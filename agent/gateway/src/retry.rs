@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use http::{HeaderValue, Response, StatusCode};
 
@@ -31,11 +32,17 @@ pub(crate) async fn send(
 ) -> Result<(Response<UpstreamBody>, RequestAttempt), Refusal> {
     let mut failures = FailedAttempts::default();
     let mut retry_revision = None;
+    let is_preview = matches!(selection, RevisionSelection::Preview(_));
     loop {
         let mut attempt =
             admit(deployment, &request.parts, selection, retry_revision, &failures.replicas)
                 .await
-                .inspect_err(|_| failures.unhide_errors())?;
+                .inspect_err(|_| {
+                    failures.unhide_errors();
+                    if !is_preview {
+                        deployment.count_unavailable();
+                    }
+                })?;
         attempt.spare_tries = failures.spare_tries.unwrap_or(attempt.spare_tries);
         if let Some(recording) = &mut recording {
             recording.record_try(&attempt.revision.spec(), attempt.class);
@@ -79,6 +86,9 @@ pub(crate) async fn send(
         if let Some(failure) = failure {
             attempt.record_failure(failure);
         }
+        if !is_preview {
+            count_answer(&attempt.revision, &result, is_error);
+        }
 
         let number = attempt.revision.number;
         let name = &deployment.name;
@@ -86,6 +96,16 @@ pub(crate) async fn send(
             let message = format!("no response from revision {number} of `{name}`: {error}");
             Refusal::new(error.status(), message)
         });
+    }
+}
+
+fn count_answer(revision: &Revision, result: &SendResult, is_error: bool) {
+    let mut window = revision.answers();
+    let answers = window.at(Instant::now());
+    match result {
+        Err(_) => answers.unanswered += 1,
+        Ok(_) if is_error => answers.server_errors += 1,
+        Ok(_) => answers.served += 1,
     }
 }
 

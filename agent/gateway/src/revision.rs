@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use arc_swap::{ArcSwap, Guard};
 use tokio::sync::Semaphore;
 
+use crate::answer_window::AnswerWindow;
 use crate::replica::ReplicaState;
 use crate::route::{RouteRevision, to_duration, to_ms};
 use crate::slots::ReplicaSlots;
@@ -33,6 +34,8 @@ pub(crate) struct Revision {
     pub(crate) mirror_permits: Arc<Semaphore>,
     pub(crate) counters: RevisionCounters,
     status: Mutex<RevisionReadiness>,
+    /// No other lock is taken while this one is held.
+    answers: Mutex<AnswerWindow>,
 }
 
 #[derive(Debug, Default)]
@@ -82,11 +85,16 @@ impl Revision {
             mirror_permits: Arc::new(Semaphore::new(MIRRORED_MAX)),
             counters: RevisionCounters::default(),
             status: Mutex::default(),
+            answers: Mutex::default(),
         }
     }
 
     pub(crate) fn readiness(&self) -> MutexGuard<'_, RevisionReadiness> {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn answers(&self) -> MutexGuard<'_, AnswerWindow> {
+        self.answers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn slots(&self) -> MutexGuard<'_, ReplicaSlots> {

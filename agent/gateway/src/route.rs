@@ -29,6 +29,12 @@ pub struct Route {
     /// Requests need one of `keys`. If that list is empty, all requests are refused.
     pub requires_key: bool,
     pub keys: Vec<RouteKey>,
+    /// The log index at which a user last disabled the keys, or 0. Indexes also grow across restores.
+    #[serde(default)]
+    pub keys_disabled_index: u64,
+    /// The generation of the cluster that sent the route. Each restore starts a new one.
+    #[serde(default)]
+    pub generation: u64,
     /// Host names that select this deployment and no other.
     pub hosts: Vec<String>,
     /// The number of gateways, which share the false-alarm rate of automatic rollbacks.
@@ -157,6 +163,7 @@ pub struct RevisionReport {
     pub requests: u64,
     /// The requests that have ended.
     pub outcomes: Outcomes,
+    pub recent: crate::RecentAnswers,
     /// The successes that are evidence for the revision, including mirrored copies. Previews,
     /// retries, redirects, health checks and marginal kinds of request are left out.
     pub watched_successes: u64,
@@ -212,6 +219,8 @@ pub struct ReplicaReport {
     pub unhealthy: String,
     /// A restart would interrupt useful work.
     pub busy: bool,
+    /// Its last probes got no connection, and it has made no progress since.
+    pub unreachable: bool,
 }
 
 /// The state of one watched quantity.

@@ -15,6 +15,7 @@ use runyard_types::{DeploymentName, ProjectName};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
+use crate::key_store;
 use crate::route::{Replica, Route};
 
 const FILE: &str = "routes.json";
@@ -52,15 +53,17 @@ struct RouteStoreState {
     is_written: bool,
 }
 
-/// Removes the routes that a gateway has stored in `state_dir`, if there are any.
+/// Removes the routes and API keys that a gateway has stored in `state_dir`, if there are any.
 ///
 /// # Errors
-/// Fails if the file cannot be removed.
+/// Fails if a file cannot be removed.
 pub fn remove_stored_routes(state_dir: &Path) -> io::Result<()> {
-    match fs::remove_file(state_dir.join(FILE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
-    }
+    [FILE, key_store::FILE].into_iter().try_for_each(|file| {
+        match fs::remove_file(state_dir.join(file)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result,
+        }
+    })
 }
 
 impl RouteStore {
@@ -97,6 +100,14 @@ impl RouteStore {
         });
 
         state.contents.routes = Some(routes.to_vec());
+        state.is_written = false;
+        self.wake_writer.notify_one();
+    }
+
+    /// Keeps the next gateway from starting with the current routes.
+    pub(crate) fn forget_routes(&self) {
+        let mut state = self.lock();
+        state.contents.routes = None;
         state.is_written = false;
         self.wake_writer.notify_one();
     }
@@ -146,7 +157,7 @@ impl RouteStore {
     pub(crate) fn write(&self) -> io::Result<()> {
         let changed = {
             let mut state = self.lock();
-            if state.contents.routes.is_none() {
+            if state.contents.routes.is_none() && state.is_written {
                 return Ok(());
             }
             let was_written = std::mem::replace(&mut state.is_written, true);
@@ -172,7 +183,7 @@ impl RouteStore {
     }
 }
 
-fn qualified_name(project: &ProjectName, deployment: &DeploymentName) -> String {
+pub(crate) fn qualified_name(project: &ProjectName, deployment: &DeploymentName) -> String {
     format!("{deployment}@{project}")
 }
 

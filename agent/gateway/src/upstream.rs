@@ -20,7 +20,7 @@ use hyper::body::Incoming;
 use runyard_types::DurationMs;
 
 pub(crate) use self::http1::Http1Exchange;
-pub(crate) use self::http2::hyper_client;
+pub(crate) use self::http2::{hyper_client, hyper_client_with};
 use crate::exchange::RequestAttempt;
 use crate::grpc::GrpcCall;
 use crate::headers;

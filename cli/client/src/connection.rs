@@ -214,7 +214,7 @@ fn selected_context(
 }
 
 /// Returns the selected context and the project that it remembers, unless the command goes to another
-/// cluster. A broken context is reported when a command connects.
+/// cluster or has another token. A broken context is reported when a command connects.
 pub(crate) fn remembered_project(
     global: &GlobalArgs,
     config: &CliConfig,
@@ -224,11 +224,15 @@ pub(crate) fn remembered_project(
     let contexts = ContextStore::at(&paths.config);
     let name = selected_context(global, config, &contexts, env_var).ok()??;
     let project = contexts.project(&name)?;
-    if let Some(address) = global.address.clone().or_else(|| env_var("RUNYARD_ADDRESS")) {
-        let known = contexts.load(&name).ok()?.addresses;
-        if !split_addresses(&address).ok()?.iter().all(|address| known.contains(address)) {
-            return None;
-        }
+    let CredentialsFile { addresses: known, token, .. } = contexts.load(&name).ok()?;
+    let is_other = |text: String| token.is_none_or(|token| token.expose() != text.trim());
+    if global.token_file.is_some() || env_var("RUNYARD_TOKEN").is_some_and(is_other) {
+        return None;
+    }
+    if let Some(address) = global.address.clone().or_else(|| env_var("RUNYARD_ADDRESS"))
+        && !split_addresses(&address).ok()?.iter().all(|address| known.contains(address))
+    {
+        return None;
     }
     Some((name, project.to_string()))
 }

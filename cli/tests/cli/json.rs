@@ -284,6 +284,9 @@ fn each_command_prints_one_json_document_with_api_version() {
         ("deploy keys", vec!["deploy", "keys", "add", "tiny", "web"], 0),
         ("deploy keys", vec!["deploy", "keys", "ls", "tiny"], 0),
         ("rollback", vec!["rollback", "tiny"], 0),
+        ("pin", vec!["pin", "tiny", "--reason", "a freeze"], 0),
+        ("pin", vec!["pin"], 0),
+        ("unpin", vec!["unpin", "tiny"], 0),
         ("deploy rm", vec!["deploy", "rm", "tiny"], 0),
         // The run has logged no metrics.
         ("metrics diff", vec!["metrics", "diff", &run, &run], 5),

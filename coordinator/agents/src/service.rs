@@ -111,6 +111,7 @@ impl AgentService {
         };
 
         let view = self.ctx.replicated.local_view();
+        // A gateway fails its health check after a denial that contains `node NAME`.
         match view.state.nodes.get(node) {
             Some(enrolled) if enrolled.fingerprint == *fingerprint => Ok(node.clone()),
             Some(_) => {

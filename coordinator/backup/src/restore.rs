@@ -27,6 +27,7 @@ use runyard_datadir::restored::{RestoreMode, RestoreRecord};
 use runyard_datadir::store_marker::is_owned_by;
 use runyard_encryption::{EncryptionKey, reencrypt_state};
 use runyard_replication::{PublishedState, RaftStateMachine, encode_state};
+use runyard_state::entity::RepositoryRef;
 use runyard_support::wall_ms;
 use runyard_types::TimestampMs;
 
@@ -99,6 +100,10 @@ pub struct RestoreReport {
     /// Whether the numbers of dataset and model versions skip ahead. If not, they do so once the
     /// upgrade is finalized.
     pub skips_version_numbers: bool,
+    /// Whether triggers' releases wait for an operator. An older state version cannot record that.
+    pub is_pinned: bool,
+    /// The repositories that were paused instead.
+    pub paused_repositories: Vec<RepositoryRef>,
 }
 
 /// Restores the backup at `path` into `dir`, which becomes the data directory of the cluster's
@@ -148,6 +153,10 @@ pub fn restore_as(
     let mut state = reencrypt_state(&key, &summary.cluster_id, loaded.state);
     let surviving_peer = None;
     state.rebootstrap(surviving_peer);
+    state.pin_after_restore();
+    let is_pinned = state.version_has_pins();
+    let must_pause = !is_pinned && mode != RestoreMode::Rehearse;
+    let paused_repositories = if must_pause { state.pause_repositories() } else { Vec::new() };
     state.skip_versions_by_age(TimestampMs(wall_ms()));
     // Forget the last blob store migration: the operator chooses the store, and the migration's
     // target may be what was lost. Keep it only if the backup's coordinator still used the old store,
@@ -185,6 +194,8 @@ pub fn restore_as(
         summary,
         shared_blob_store: blobs.as_ref().map(ToString::to_string),
         skips_version_numbers,
+        is_pinned,
+        paused_repositories,
     })
 }
 

@@ -134,6 +134,9 @@ fn reason_to_run(
         return Some(format!("whose version {name}@{number} has been removed"));
     }
     let may_move_aliases = || state.check_may_change_registry(run, Role::Operator).is_ok();
+    if registry_use.was_pinned && may_move_aliases() {
+        return Some("whose move of an alias a pin held back".to_owned());
+    }
     (registry_use.was_refused && may_move_aliases())
         .then(|| "whose run lacked the role to move an alias".to_owned())
 }

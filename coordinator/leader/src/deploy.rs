@@ -5,6 +5,8 @@ mod capacity;
 mod commands;
 mod evidence;
 mod fit;
+pub mod health;
+pub(crate) mod outage;
 mod readiness;
 mod restart;
 mod rolling;
@@ -60,15 +62,20 @@ pub fn deployment_commands(
 
     for deployment in state.deployments.values() {
         commands.extend(follow_alias_command(state, deployment));
+        commands.extend(outage::report_command(soft_state, state, now, deployment));
+        if !deployment.is_removed() {
+            next_check_ms = next_check_ms.into_iter().chain([outage::CHECK_INTERVAL_MS]).min();
+        }
+
         for revision in deployment.live_revisions() {
             let (command, wait_ms) = next_command(soft_state, now.0, state, deployment, revision);
             commands.extend(command);
             commands
                 .extend(readiness::passed_check_commands(soft_state, state, deployment, revision));
             commands.extend(autoscale::scale_command(soft_state, now, state, deployment, revision));
-            if let Some(replicas) =
-                RunningReplicas::of(soft_state, state, now, deployment, revision)
-            {
+            let replicas = RunningReplicas::of(soft_state, state, now, deployment, revision);
+            commands.extend(replicas.give_up_unreachable());
+            if replicas.is_past_start() {
                 commands.extend(replicas.stop_unhealthy());
                 commands.extend(replicas.replace_next());
             }

@@ -11,6 +11,7 @@ use runyard_types::{DurationMs, Protocol};
 use serde::Serialize;
 
 use crate::agent_release::has_agent_before_0_3;
+use crate::soft_state::LeaderSoftState;
 
 /// The longest default for `watch.warm-up`.
 const WATCH_WARM_UP_MAX: DurationMs = DurationMs(60_000);
@@ -47,6 +48,22 @@ pub fn capture_warning(state: &State) -> Option<String> {
     })
 }
 
+/// Returns the nodes whose gateways still ask for API keys that the deployment lost in a restore.
+pub fn gateways_keeping_keys(
+    soft_state: &LeaderSoftState,
+    state: &State,
+    deployment: &Deployment,
+) -> Vec<String> {
+    let keeps_keys = |node: &&Node| {
+        deployment.api_keys.is_none()
+            && deployment.live_revisions().any(|revision| {
+                let key = (deployment.project.clone(), deployment.name.clone(), revision.number);
+                soft_state.node_revision_report(&node.name, &key).is_some_and(|it| it.keeps_keys)
+            })
+    };
+    gateways(state).filter(keeps_keys).map(|node| node.name.to_string()).collect()
+}
+
 /// Returns the routes of all deployments that take requests.
 pub(crate) fn routes(state: &State) -> Vec<wire::Route> {
     let gateway_count = gateways(state).count() as u32;
@@ -80,6 +97,7 @@ fn route(state: &State, deployment: &Deployment, gateway_count: u32) -> wire::Ro
         drain_ms: serving.map_or(0, |revision| revision.spec.drain_timeout.0),
         requires_key: deployment.api_keys.is_some(),
         keys: keys.collect(),
+        keys_disabled_index: deployment.keys_disabled_index,
         hosts: deployment.hosts().into_iter().cloned().collect(),
         gateways: gateway_count,
         needs_project: state.needs_project_in_url(&deployment.project, &deployment.name),

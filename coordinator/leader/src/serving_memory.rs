@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_types::{DeploymentName, DurationMs, NodeName, ProjectName};
 
+use crate::deploy::outage::DowntimeMeter;
+
 /// Identifies a revision by project, deployment and number.
 pub type RevisionKey = (ProjectName, DeploymentName, u32);
 
@@ -14,6 +16,7 @@ pub(crate) struct ServingMemory {
     /// For each autoscaled revision, when it last needed each number of replicas, on the elapsed
     /// clock.
     pub(crate) replica_needs: BTreeMap<RevisionKey, BTreeMap<u32, DurationMs>>,
+    pub(crate) downtimes: BTreeMap<(ProjectName, DeploymentName), DowntimeMeter>,
 }
 
 impl ServingMemory {

@@ -14,6 +14,7 @@ use runyard_requests::admission;
 use runyard_requests::audit::pending_record::{AuditOutcome, PendingAuditRecord};
 use runyard_requests::auth::authentication;
 use runyard_requests::auth::authorization::{AuthzContext, AuthzScope};
+use runyard_requests::auth::captured_reads::{self, ReadRequest};
 use runyard_requests::auth::context::AuthContext;
 use runyard_types::{NodeName, ProjectName, WorkerKey};
 
@@ -47,6 +48,7 @@ pub(crate) async fn check(
 
     let response = match authorize(&ctx, policy, &request, &mut audit_record) {
         Ok(caller) => {
+            captured_reads::audit(&ctx, &policy.rpc_policy, ReadRequest::Named, &mut audit_record);
             request.extensions_mut().insert(caller.audit.clone());
             request.extensions_mut().insert(caller);
             run_admitted(&ctx, policy, request, next, &mut audit_record).await

@@ -4,7 +4,7 @@
 //! A call without a row is not served, and a test compares the rows with the handlers.
 
 use Role::{Operator, Submitter, Viewer};
-use runyard_requests::rpc_policy::{self, RoleScope, RpcPolicy, TrafficClass};
+use runyard_requests::rpc_policy::{self, CapturedRead, RoleScope, RpcPolicy, TrafficClass};
 use runyard_state::entity::Role;
 
 /// The start of a tracking URI's path that names a project, as in `/mlflow/vision`.
@@ -76,6 +76,13 @@ const fn change(call: &'static str, role: Role) -> MlflowPolicy {
     MlflowPolicy { rpc_policy: RpcPolicy { is_audited: true, ..policy.rpc_policy }, ..policy }
 }
 
+/// A read of a file's content, into which a stage may have copied captured rows.
+const fn download(call: &'static str) -> MlflowPolicy {
+    let mut policy = read(call);
+    policy.rpc_policy.captured_read = Some(CapturedRead::Files);
+    policy
+}
+
 /// The policies of all MLflow calls.
 pub static MLFLOW_CALLS: &[MlflowPolicy] = &[
     read("GET mlflow/server-info"),
@@ -117,7 +124,7 @@ pub static MLFLOW_CALLS: &[MlflowPolicy] = &[
     read("GET mlflow/logged-models/{model_id}/artifacts/directories"),
     read("GET mlflow/artifacts/list"),
     read("GET mlflow-artifacts/artifacts"),
-    read("GET mlflow-artifacts/artifacts/{*path}"),
+    download("GET mlflow-artifacts/artifacts/{*path}"),
     change("PUT mlflow-artifacts/artifacts/{*path}", Submitter).allow_stages().streamed(),
     change("DELETE mlflow-artifacts/artifacts/{*path}", Submitter).allow_stages(),
     // The model registry. The handlers refuse a stage whose owner lacks the role, and make drafts if its run may not promote.

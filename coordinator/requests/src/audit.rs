@@ -10,6 +10,7 @@ pub mod pending_record;
 mod redact;
 pub mod shared_copies;
 pub mod stream;
+pub mod surviving;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -31,6 +32,8 @@ const QUEUE_CAPACITY: usize = 4_096;
 /// Records that arrive within this time are written as one batch. They may be lost if the
 /// coordinator is killed.
 const BATCH_INTERVAL: Duration = Duration::from_millis(10);
+/// The message of the record that counts the dropped ones.
+const DROPPED_MESSAGE: &str = "records were dropped: the disk could not keep up";
 
 /// One line of the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -194,7 +197,7 @@ fn run_writer(
             records.push(AuditRecord {
                 at_ms: wall_ms(),
                 result: AuditResult::Failed.into(),
-                message: "records were dropped: the disk could not keep up".to_owned(),
+                message: DROPPED_MESSAGE.to_owned(),
                 times: dropped,
                 ..AuditRecord::default()
             });

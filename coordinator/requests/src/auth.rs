@@ -6,7 +6,7 @@ mod audit_fields;
 pub mod authentication;
 pub mod authorization;
 pub mod blob_access;
-mod captured_reads;
+pub mod captured_reads;
 pub mod context;
 pub mod credentials;
 pub mod failure_limiter;

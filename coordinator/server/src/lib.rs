@@ -18,7 +18,6 @@ mod ci;
 mod config;
 mod context;
 mod mlflow;
-mod replica_readiness;
 mod sso;
 mod startup;
 #[cfg(test)]
@@ -44,6 +43,8 @@ pub use runyard_datadir::restored::RestoreMode;
 pub use runyard_datadir::shared_blob_dir::SharedBlobDirError;
 pub use runyard_leader::node_timeouts::{NodeTimeoutError, NodeTimeouts};
 pub use runyard_pki::error::CaSetError;
+pub use runyard_requests::audit::AuditRecord;
+pub use runyard_requests::audit::surviving::SurvivingAudit;
 pub use runyard_support::VERSION;
 pub use runyard_web::preview_child_main;
 pub use startup::{RunningServer, ServerError, ShutdownReason, start};

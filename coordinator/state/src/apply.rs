@@ -32,6 +32,7 @@ mod maintenance;
 mod model_version;
 mod node;
 mod orphan;
+mod outage;
 mod outbox;
 mod owner_role;
 mod peer;
@@ -104,9 +105,9 @@ impl State {
         let releases_before = self.version_has_release_policy().then(|| self.releases.clone());
         let outcome = self.dispatch(&mut ctx, command);
         // Whatever starts, ends or holds up a stage or a rollout emits an event, so without one no
-        // release can have changed.
+        // release can have changed. The event of a new pin comes from settling.
         if let Some(before) = releases_before
-            && !ctx.events.is_empty()
+            && (!ctx.events.is_empty() || before.last_pin_id != self.releases.last_pin_id)
         {
             self.settle_releases(&mut ctx, &before);
         }

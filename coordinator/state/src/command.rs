@@ -12,6 +12,7 @@ mod kept_files;
 mod model;
 mod node;
 mod registry;
+mod release_pin;
 mod repository;
 mod retention;
 mod run;
@@ -41,6 +42,7 @@ pub use kept_files::*;
 pub use model::*;
 pub use node::*;
 pub use registry::*;
+pub use release_pin::*;
 pub use repository::*;
 pub use retention::*;
 pub use run::*;
@@ -228,4 +230,7 @@ commands! {
     // Without a login, its user could not free the disk.
     RecordSsoLogin(Box<RecordSsoLogin>) since V5, reserve(true) => state.record_sso_login(ctx, *command);
     OverrideGate(Box<OverrideGate>) since V6, reserve(false) => state.override_gate(ctx, *command);
+    SetPin(SetPin) since V6, reserve(true) => state.set_pin(ctx, command);
+    RollBackAlias(RollBackAlias) since V6, reserve(true) => state.roll_back_alias(ctx, &command);
+    ReportOutage(Box<ReportOutage>) since V6, reserve(true) => state.report_outage(ctx, *command);
 }

@@ -25,12 +25,14 @@ mod metric_summary;
 mod model;
 mod model_rollback;
 mod node;
+mod outage;
 mod outbox;
 mod peer;
 mod provenance;
 mod pull_verdict;
 mod quota;
 mod release;
+mod release_pin;
 mod release_plan;
 mod release_sources;
 mod replay;
@@ -94,8 +96,10 @@ pub use metric_summary::{MetricSummary, ObjectiveRun, ObjectiveSummary};
 pub use model::{
     Alias, AliasMove, Model, ModelNotes, ModelVersion, RemovedModelVersion, SiblingModel,
 };
+pub(crate) use model_rollback::format_utc_minute;
 pub use model_rollback::{ModelRollback, RevisionRef};
 pub use node::{AllocatedResources, Eligibility, Node, NodeDevice, NodeReachability};
+pub use outage::Outage;
 pub use outbox::{OutboxItem, OutboxKey, OutboxMessage};
 pub use peer::{Peer, PendingReplacement};
 pub use provenance::{Ancestor, PinnedVersion, Registration, RegistrationOutcome};
@@ -106,6 +110,7 @@ pub use release::{
     AliasTarget, AliasTargets, FollowRequest, Objection, ObjectionKind, Release, ReleaseKey,
     ReleaseOutcome, ReleaseState, RequiredApproval, RevisionRelease, StageAliasMove,
 };
+pub use release_pin::{PinTarget, ReleasePin};
 pub use release_plan::promoted_alias;
 pub use release_sources::{
     Fingerprint, Overrides, ReleaseSource, ReleaseSources, ServerSources, SourceKind, SourceSet,

@@ -4,10 +4,11 @@
 //! This is not a command and appears in no log. It produces the initial state of the new log.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use runyard_types::{AttemptKey, NodeName, TimestampMs, WorkerKey};
 
-use crate::entity::{BackupStatus, Deployment, Liveness, Peer, Task, TokenKind};
+use crate::entity::{BackupStatus, Deployment, Liveness, Peer, RepositoryRef, Task, TokenKind};
 use crate::state::State;
 
 /// How many run numbers to skip for each pipeline. Runs submitted after the state was saved may
@@ -90,6 +91,19 @@ impl State {
             let skipped = age_ms.saturating_mul(VERSIONS_PER_SECOND) / 1_000;
             self.versions_floor = self.versions_floor.saturating_add(skipped);
         }
+    }
+
+    /// Pauses the repositories that are being polled, and returns them. A restore does this if the state
+    /// version has no pins, because the first poll could release a model that was rolled back.
+    pub fn pause_repositories(&mut self) -> Vec<RepositoryRef> {
+        let polled = self.ci.repositories.iter().filter(|(_, repository)| !repository.paused);
+        let keys: Vec<RepositoryRef> = polled.map(|(key, _)| key.clone()).collect();
+        for key in &keys {
+            if let Some(repository) = self.ci.repositories.get_mut(key) {
+                Arc::make_mut(repository).paused = true;
+            }
+        }
+        keys
     }
 
     /// Marks all ready nodes as unreachable, so that nothing is placed on a node until it has

@@ -467,6 +467,7 @@ impl State {
         }
         task.attempts
             .iter()
+            .filter(|attempt| !self.is_abandoned_replica(&task.key, attempt))
             .find(|attempt| attempt.workers.iter().any(|worker| self.holds_resources(worker)))
     }
 

@@ -146,6 +146,9 @@ pub(crate) const V5: u32 = 5;
 /// * A reference task can run the evaluation of an earlier release, whose run is kept for that.
 /// * A gate waits for an operator if the champion scores worse than at its release.
 /// * An admin can override a gate's rejection.
+/// * Deployments record their outages, which notify, and take the webhooks of a run that creates no revision.
+/// * A replica can be replaced while its node is only unreachable.
+/// * Deployments record when their API keys were last disabled.
 pub(crate) const V6: u32 = 6;
 
 pub(crate) const NEWEST: u32 = V6;

@@ -534,8 +534,28 @@ impl State {
         self.version >= V4
     }
 
+    /// Returns whether a replica can be replaced before its node is lost.
+    pub fn version_replaces_unreachable_replicas(&self) -> bool {
+        self.version >= V6
+    }
+
+    /// Returns whether deployments record when their API keys were disabled.
+    pub fn version_records_disabled_keys(&self) -> bool {
+        self.version >= V6
+    }
+
     /// Returns whether releases record their evaluation, so that the champion is a release.
     pub fn version_records_evaluations(&self) -> bool {
+        self.version >= V6
+    }
+
+    /// Returns whether the outages of deployments are recorded and notify.
+    pub fn version_reports_outages(&self) -> bool {
+        self.version >= V6
+    }
+
+    /// Returns whether releases can be pinned, and aliases rolled back.
+    pub fn version_has_pins(&self) -> bool {
         self.version >= V6
     }
 

@@ -18,8 +18,8 @@ pub use cluster::{
     NodeUpgradeState, PeerRole, UpgradeState, is_healthy,
 };
 pub use releases::{
-    GateStatus, GateVerdict, ReleaseState, RemovalState, ReplayOutcome, ReproductionVerdict,
-    RevisionState, VersionStatus,
+    DeploymentHealth, GateStatus, GateVerdict, ReleaseState, RemovalState, ReplayOutcome,
+    ReproductionVerdict, RevisionState, VersionStatus,
 };
 pub use runs::{
     ApprovalState, FiringState, QueueStatus, RunOutcome, RunState, TaskStatus, TrialStatus,

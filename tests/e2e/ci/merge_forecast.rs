@@ -83,4 +83,8 @@ fn comment_says_what_merging_will_promote_deploy_or_wait_for() {
     repository.cli(&["rollback", "shop"]).exits(0);
     let (_, body) = propose("after", &[("README.md", "more")], "app: succeeded");
     assert_contains(&body, "to app@champion and deploy to shop. Deployment shop was rolled back");
+
+    repository.cli(&["pin", "shop", "--reason", "the sale"]).exits(0);
+    let (_, body) = propose("frozen", &[("README.md", "again")], "app: succeeded");
+    assert_contains(&body, "The release will wait for an operator: shop was pinned");
 }

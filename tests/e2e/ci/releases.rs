@@ -62,6 +62,10 @@ fn rollback_holds_through_collection_and_a_restart_until_the_fix_is_pushed() {
 
     let rollback = cluster.cli(cluster.root(), &["rollback", "shop"]).exits(0).to_string();
     assert!(rollback.contains("m@1") && rollback.contains(&good_commit[..7]), "{rollback}");
+    assert!(
+        rollback.contains("can undo this rollback") && rollback.contains("runyard pin shop"),
+        "{rollback}"
+    );
     cluster.cli(cluster.root(), &["storage", "gc", "--grace", "0"]).exits(0);
     cluster.kill(COORDINATOR);
     cluster.start(COORDINATOR);
@@ -83,5 +87,42 @@ fn rollback_holds_through_collection_and_a_restart_until_the_fix_is_pushed() {
     repo.git(&["checkout", &good_commit]);
     let older = cluster.cli(&repo.work, &["run", "--detach"]).exits(0).stdout;
     wait_for_output(&cluster, &["why", older.trim()], "which has the newer commit");
+    cluster.stop();
+}
+
+#[test]
+fn pin_holds_through_a_restart_until_it_is_removed() {
+    if skip_without(&["git", "python3"]) {
+        return;
+    }
+    let mut cluster = Cluster::builder(env!("CARGO_BIN_EXE_runyard")).agents(1).gateway().start();
+    let repo = GitRepo::new(&cluster, "app");
+    let pipeline = PIPELINE.replace("version: 2", "version: 3");
+    repo.commit(
+        "first",
+        &[("runyard.yaml", &pipeline), ("eval.sh", EVAL), ("train.py", TRAIN), ("layers.py", "")],
+    );
+    repo.push("main");
+    ended(&cluster, &repo.add(&cluster, &[]).run(), "succeeded");
+    let faulty = repo.publish(&cluster, "main", &[("layers.py", "WIDTH=0\n")]).run();
+    ended(&cluster, &faulty, "succeeded");
+    let says = |cluster: &Cluster, args: &[&str], text: &str| {
+        let output = cluster.cli(cluster.root(), args).exits(0).to_string();
+        assert!(output.contains(text), "{output}");
+    };
+
+    says(&cluster, &["rollback", "shop"], "shop is pinned");
+    let formatted = repo.publish(&cluster, "main", &[("layers.py", "WIDTH = 0\n")]).run();
+    wait_for_output(&cluster, &["why", &formatted], "runyard run --only");
+    cluster.cli(cluster.root(), &["storage", "gc", "--grace", "0"]).exits(0);
+    cluster.kill(COORDINATOR);
+    cluster.start(COORDINATOR);
+    says(&cluster, &["unpin", "shop", "--dry-run"], "will go out");
+    says(&cluster, &["deploy", "ls"], "pinned");
+
+    says(&cluster, &["unpin", "shop"], &formatted);
+    ended(&cluster, &formatted, "succeeded");
+    cluster.cli(cluster.root(), &["rollback", "m"]).exits(5);
+    says(&cluster, &["rollback", "m@champion"], "from version 3 to 1");
     cluster.stop();
 }

@@ -2,29 +2,25 @@
 rule_files: [../../../deploy/prometheus/alerts.yml]
 
 tests:
-  # Only a deployment that wants replicas and stays without a ready one is down.
+  # A short restart fires nothing, and a degraded deployment only after a while.
   - interval: 1m
     input_series:
-      - series: 'runyard_deployment_ready_replicas{instance="a",project="p",deployment="down",revision="1"}'
-        values: 2 0x20
-      - series: 'runyard_deployment_wanted_replicas{instance="a",project="p",deployment="down",revision="1"}'
-        values: 2x21
-      - series: 'runyard_deployment_ready_replicas{instance="a",project="p",deployment="restarted",revision="1"}'
-        values: 1 0 0 1x18
-      - series: 'runyard_deployment_wanted_replicas{instance="a",project="p",deployment="restarted",revision="1"}'
-        values: 1x21
-      - series: 'runyard_deployment_ready_replicas{instance="a",project="p",deployment="scaled-to-zero",revision="1"}'
-        values: 0x21
-      - series: 'runyard_deployment_wanted_replicas{instance="a",project="p",deployment="scaled-to-zero",revision="1"}'
+      - series: 'runyard_deployment_health{instance="a",project="p",deployment="down",health="down"}'
+        values: 0 1x20
+      - series: 'runyard_deployment_health{instance="a",project="p",deployment="restarted",health="down"}'
+        values: 0x3 1x3 0x13
+      - series: 'runyard_deployment_health{instance="a",project="p",deployment="degraded",health="healthy"}'
         values: 0x21
     promql_expr_test:
-      - expr: 'count by (alertname, deployment) (ALERTS{alertname=~"RunyardDeployment.*",alertstate="firing"})'
-        eval_time: 4m
-        exp_samples: []
       - expr: 'count by (alertname, deployment) (ALERTS{alertname=~"RunyardDeployment.*",alertstate="firing"})'
         eval_time: 7m
         exp_samples:
           - { labels: '{alertname="RunyardDeploymentDown",deployment="down"}', value: 1 }
+      - expr: 'count by (alertname, deployment) (ALERTS{alertname=~"RunyardDeployment.*",alertstate="firing"})'
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{alertname="RunyardDeploymentDown",deployment="down"}', value: 1 }
+          - { labels: '{alertname="RunyardDeploymentUnhealthy",deployment="degraded"}', value: 1 }
 
   # Server errors count early. Client errors count only if most requests end in them.
   - interval: 1m

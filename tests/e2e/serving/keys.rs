@@ -37,3 +37,38 @@ fn keys_close_a_deployment_until_they_are_disabled() {
     wait_for_status("wrong", 200);
     shop.stop();
 }
+
+#[test]
+fn restore_lists_a_lost_key_and_the_gateway_asks_for_it_until_keys_are_disabled() {
+    let mut shop = Shop::start(&[]);
+    let gateway = shop.gateway();
+    let wait_for_status = |headers: &[&str], wanted: u16| {
+        wait_for("the status", TIMEOUT, || match predict(gateway, "", headers) {
+            (got, _) if got == wanted => Ok(()),
+            other => Err(format!("{other:?}")),
+        });
+    };
+    shop.deploy("one");
+    shop.cli(&["backup", "save", "copy"]).exits(0);
+    let key = shop.cli(&["deploy", "keys", "add", "shop", "web"]).exits(0).stdout;
+    wait_for_status(&[], 401);
+
+    shop.cluster.terminate("coordinator");
+    let (dir, lost) = (shop.cluster.coordinator_dir(), shop.folder.join("lost"));
+    fs_err::rename(&dir, &lost).expect("moved");
+    let restore = ["backup", "restore", "copy", "--dir", dir.to_str().expect("UTF-8")];
+    let flags = ["--key", "lost/sealing.key", "--audit", "lost/audit"];
+    shop.assert_prints(&[&restore[..], &flags[..]].concat(), "Models/AddApiKey shop");
+    fs_err::rename(lost.join("blobs"), dir.join("blobs")).expect("moved");
+    shop.cluster.start("coordinator");
+
+    shop.wait_until("the kept keys", |it| it["gateways_keeping_keys"][0].is_string());
+    assert_eq!(predict(gateway, "", &[]).0, 401);
+    wait_for_status(&[&format!("x-api-key: {}", key.trim())], 200);
+    shop.assert_prints(&["deploy", "keys", "ls", "shop"], "still ask for them");
+    shop.assert_prints(&["doctor"], "lost its API keys");
+
+    shop.cli(&["deploy", "keys", "disable", "shop", "--yes"]).exits(0);
+    wait_for_status(&[], 200);
+    shop.stop();
+}

@@ -119,6 +119,7 @@ fn action(
         25..45 => approvers::answer(state, random),
         45..55 => approvers::answer(state, random)
             .or_else(|| approvers::override_gate(state, repository, random)),
+        55..60 if repository.habits.uses_pins(state) => interventions::use_pins(random),
         55..70 if random.chance(repository.habits.intervention_permille) => {
             interventions::intervene(state, now, random)
         }

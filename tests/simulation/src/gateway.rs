@@ -74,6 +74,8 @@ impl SimGateway {
                         unhealthy: if ready { "" } else { "its health path answers 500" }
                             .to_owned(),
                         busy: false,
+                        // The leader heeds this only while the replica's node is silent.
+                        unreachable: revision.number % 2 == 1,
                     }
                 };
                 let blind_signal = (revision.number == findings.blind).then(|| WatchSignal {

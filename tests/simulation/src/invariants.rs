@@ -233,11 +233,14 @@ pub(crate) fn check_succession(before: &State, after: &State) -> Result<(), Stri
 }
 
 /// Checks that before an attempt is placed, each earlier one is released, or fenced on a lost node.
+/// For a replica, an unreachable node is enough.
 fn check_let_go(state: &State, task: &Task) -> Result<(), String> {
     let Some((_, earlier)) = task.attempts.split_last() else { return Ok(()) };
     let workers = earlier.iter().flat_map(|a| a.workers.iter().map(move |worker| (a, worker)));
     for (attempt, worker) in workers {
-        let lost = state.nodes[&worker.node].liveness == Liveness::Lost;
+        let liveness = state.nodes[&worker.node].liveness;
+        let is_replica = task.key.run().is_none();
+        let lost = liveness == Liveness::Lost || is_replica && liveness == Liveness::Unreachable;
         if lost && worker.phase != WorkerPhase::Released && attempt.stop.is_none() {
             return Err(format!(
                 "{} is placed anew, and nothing tells {} to stop attempt {} when it comes back",

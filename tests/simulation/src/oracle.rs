@@ -9,6 +9,7 @@ mod holds;
 mod ledger;
 mod observation;
 mod passed;
+mod pins;
 mod revisions;
 mod sources;
 mod unchanged;
@@ -19,6 +20,7 @@ use self::holds::HoldCheck;
 use self::ledger::Ledger;
 use self::observation::Observation;
 use self::passed::PassedCheck;
+use self::pins::PinCheck;
 use crate::releases::repository::SimRepository;
 use crate::state_machine::AppliedCommand;
 use crate::summary::ReleaseCounts;
@@ -31,6 +33,7 @@ pub(crate) struct ReleaseOracle {
     passed: PassedCheck,
     champion: ChampionCheck,
     holds: HoldCheck,
+    pins: PinCheck,
     traffic: TrafficOracle,
 }
 
@@ -42,7 +45,7 @@ impl ReleaseOracle {
         repository: &SimRepository,
         counts: &mut ReleaseCounts,
     ) -> Result<(), String> {
-        let Self { ledger, passed, champion, holds, traffic } = self;
+        let Self { ledger, passed, champion, holds, pins, traffic } = self;
         // The checks of the six rules know only the pipelines of the release workload.
         if has_begun(&applied.after) {
             return traffic.check(applied, counts);
@@ -50,6 +53,11 @@ impl ReleaseOracle {
 
         let seen = &Observation::of(applied, repository);
         let rule = |number: u8| move |fault: String| format!("release rule {number}: {fault}");
+
+        // The other checks predict each move of the alias by the rule of files before version 3.
+        if repository.habits.uses_pins(seen.before) {
+            return pins.check(seen, counts).map_err(rule(4));
+        }
 
         ledger.record_runs(seen);
         passed.check(seen, ledger, champion, counts).map_err(rule(1))?;

@@ -176,7 +176,10 @@ impl World {
             )
         });
         let mut hosts: BTreeMap<NodeName, SimAgent> = hosts.collect();
-        let habits = people.as_mut().map(TeamHabits::draw).unwrap_or_default();
+        let habits = people
+            .as_mut()
+            .map(|people| TeamHabits::draw(people, options.seed))
+            .unwrap_or_default();
         for host in hosts.values_mut().filter(|_| people.is_some() || traffic.is_some()) {
             host.gateway = GATEWAYS.contains(&host.name.as_str()).then(SimGateway::default);
         }

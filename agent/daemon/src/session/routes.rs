@@ -13,8 +13,8 @@ use serde::de::DeserializeOwned;
 
 /// Converts the routes of a desired set. A malformed route is logged and skipped so that it does
 /// not break the others.
-pub(crate) fn parse_routes(routes: &[wire::Route]) -> Vec<Route> {
-    let converted = routes.iter().filter_map(|message| match parse_route(message) {
+pub(crate) fn parse_routes(routes: &[wire::Route], generation: u64) -> Vec<Route> {
+    let converted = routes.iter().filter_map(|message| match parse_route(message, generation) {
         Ok(route) => Some(route),
         Err(error) => {
             tracing::warn!(deployment = message.deployment, error, "skipping malformed route");
@@ -24,7 +24,7 @@ pub(crate) fn parse_routes(routes: &[wire::Route]) -> Vec<Route> {
     converted.collect()
 }
 
-fn parse_route(route: &wire::Route) -> Result<Route, String> {
+fn parse_route(route: &wire::Route, generation: u64) -> Result<Route, String> {
     let project = ProjectName::new(&route.project).map_err(|error| error.to_string())?;
     let deployment = DeploymentName::new(&route.deployment).map_err(|error| error.to_string())?;
     let revisions = route.revisions.iter().map(|message| parse_revision(&project, message));
@@ -39,6 +39,8 @@ fn parse_route(route: &wire::Route) -> Result<Route, String> {
         drain_timeout_ms: route.drain_ms,
         requires_key: route.requires_key,
         keys: route.keys.iter().filter_map(parse_key).collect(),
+        keys_disabled_index: route.keys_disabled_index,
+        generation,
         hosts: route.hosts.clone(),
         gateway_count: route.gateways,
         needs_project: route.needs_project,
@@ -116,12 +118,19 @@ pub(crate) fn reports(gateway: &runyard_gateway::Gateway) -> Vec<wire::RevisionR
     let reports = gateway.reports().into_iter().map(|report| wire::RevisionReport {
         project: report.project.to_string(),
         deployment: report.deployment.to_string(),
+        keeps_keys: gateway.keeps_keys(&report.project, &report.deployment),
         revision: report.revision,
         ready: report.ready,
         ready_replicas: report.ready_replicas,
         detail: report.detail,
         requests: report.requests,
         outcomes: outcomes_by_name(report.outcomes).collect(),
+        recent: Some(wire::RecentAnswers {
+            served: report.recent.served,
+            server_errors: report.recent.server_errors,
+            unanswered: report.recent.unanswered,
+            unavailable: report.recent.unavailable,
+        }),
         watched_successes: report.watched_successes,
         step_successes: report.step_successes,
         errors: report.errors,
@@ -145,19 +154,20 @@ pub(crate) fn reports(gateway: &runyard_gateway::Gateway) -> Vec<wire::RevisionR
 }
 
 fn outcomes_by_name(outcomes: Outcomes) -> impl Iterator<Item = (String, u64)> {
-    let Outcomes { success, client_error, server_error, abandoned } = outcomes;
+    let Outcomes { success, client_error, server_error, abandoned, unavailable } = outcomes;
     let counts = [
         ("success", success),
         ("client_error", client_error),
         ("server_error", server_error),
         ("abandoned", abandoned),
+        ("unavailable", unavailable),
     ];
     counts.into_iter().map(|(name, count)| (name.to_owned(), count))
 }
 
 fn replica_health(report: ReplicaReport) -> wire::ReplicaHealth {
-    let ReplicaReport { task, attempt, ready, unhealthy, busy } = report;
-    wire::ReplicaHealth { task: task.to_string(), attempt, ready, unhealthy, busy }
+    let ReplicaReport { task, attempt, ready, unhealthy, busy, unreachable } = report;
+    wire::ReplicaHealth { task: task.to_string(), attempt, ready, unhealthy, busy, unreachable }
 }
 
 fn signal(signal: WatchSignal) -> v1::WatchSignal {

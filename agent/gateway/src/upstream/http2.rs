@@ -24,7 +24,17 @@ pub(crate) fn hyper_client<B>(is_http2: bool) -> Client<HttpConnector, B>
 where
     B: Body<Data: Send> + Send,
 {
-    let mut connector = HttpConnector::new();
+    hyper_client_with(HttpConnector::new(), is_http2)
+}
+
+/// Like [`hyper_client`], with the socket options of `connector`.
+pub(crate) fn hyper_client_with<B>(
+    mut connector: HttpConnector,
+    is_http2: bool,
+) -> Client<HttpConnector, B>
+where
+    B: Body<Data: Send> + Send,
+{
     connector.set_nodelay(true);
     connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
     Client::builder(TokioExecutor::new())

@@ -170,6 +170,8 @@ pub(crate) fn route(serving: u32, revisions: Vec<RouteRevision>) -> Route {
         fallback_revision: serving,
         drain_timeout_ms: 60_000,
         requires_key: false,
+        keys_disabled_index: 0,
+        generation: 1,
         keys: Vec::new(),
         hosts: Vec::new(),
         gateway_count: 1,

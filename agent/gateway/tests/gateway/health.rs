@@ -241,3 +241,16 @@ async fn canary_keeps_its_share_while_a_restarted_replica_misses_its_deadline() 
     assert!(report.ready && !report.failed && report.replicas[1].attempt == 2, "{report:?}");
     assert_eq!(env.get("/digits/").await.body, "new");
 }
+
+#[tokio::test]
+async fn dead_replica_is_reported_as_unreachable_without_traffic_and_a_sick_one_is_not() {
+    let (backend, server) = server().await;
+    let env = serving(checked(&[&backend]), QUICK).await;
+
+    server.health.store(500, Ordering::Relaxed);
+    let report = env.until(1, "out of the rotation", |report| !report.replicas[0].ready).await;
+    assert!(!report.replicas[0].unreachable);
+
+    backend.kill();
+    env.until(1, "unreachable", |report| report.replicas[0].unreachable).await;
+}

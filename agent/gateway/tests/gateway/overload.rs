@@ -39,6 +39,20 @@ async fn full_queue_refuses_at_once_and_queued_request_is_served() {
     }
     let report = env.until(2, "idle", |report| report.concurrency == 0).await;
     assert_eq!((report.requests, report.rejected, report.errors), (2, 1, 0));
+    assert_eq!((report.outcomes.success, report.outcomes.unavailable), (2, 1));
+}
+
+#[tokio::test]
+async fn answers_of_the_gateway_itself_are_counted() {
+    let backend = Backend::saying("served").await;
+    let env = Env::serving_one(revision(2, 1_000, &[backend.address])).await;
+    assert_eq!(env.get("/digits/").await.status, 200);
+    assert_eq!(env.report(2).recent.served, 1);
+
+    backend.kill();
+    backend.until_closed().await;
+    assert_eq!(env.get("/digits/").await.status, 502);
+    assert_eq!(env.report(2).recent.unanswered, 1);
 }
 
 #[tokio::test]

@@ -112,3 +112,49 @@ async fn health_path_passes_only_with_routes_and_before_a_shutdown() {
     leaving.cancel();
     assert_eq!(env.get("/-/health").await.status, 503);
 }
+
+#[tokio::test]
+async fn removed_gateway_fails_its_health_check_also_after_a_restart() {
+    let backend = Backend::saying("hello").await;
+    let env = start_serving(guarded(&backend)).await;
+    env.gateway.mark_removed();
+    assert_eq!(env.get("/-/health").await.status, 503);
+    assert_eq!(env.get_with("/digits/", &KEY).await.body, "hello");
+    env.gateway.set_routes(vec![guarded(&backend)]);
+    assert_eq!(env.get("/-/health").await.status, 200);
+
+    env.gateway.mark_removed();
+    let env = start(stop(env).await, "boot").await;
+    assert_eq!(env.get("/-/health").await.status, 503);
+}
+
+#[tokio::test]
+async fn keys_that_a_restore_lost_are_required_until_a_user_disables_them() {
+    let backend = Backend::saying("hello").await;
+    let open = |generation, keys_disabled_index| Route {
+        requires_key: false,
+        keys: Vec::new(),
+        generation,
+        keys_disabled_index,
+        ..guarded(&backend)
+    };
+    let mut env = start_serving(Route { keys_disabled_index: 7, ..guarded(&backend) }).await;
+    // The backup may lack the whole deployment.
+    env.gateway.set_routes(Vec::new());
+
+    for (boot_id, keys_disabled_index) in [("boot", 0), ("boot", 7), ("another", 7)] {
+        env = start(stop(env).await, boot_id).await;
+        env.gateway.set_routes(vec![open(2, keys_disabled_index)]);
+        env.until_ready(1).await;
+        assert_eq!(env.get("/digits/").await.status, 401);
+        assert_eq!(env.get_with("/digits/", &KEY).await.body, "hello");
+    }
+
+    env.gateway.set_routes(vec![open(2, 8)]);
+    assert_eq!(env.get("/digits/").await.status, 200);
+
+    // A cluster of release 0.3.0 disables keys without an index.
+    env.gateway.set_routes(vec![Route { generation: 2, ..guarded(&backend) }]);
+    env.gateway.set_routes(vec![open(2, 0)]);
+    assert_eq!(env.get("/digits/").await.status, 200);
+}

@@ -1,6 +1,7 @@
 //! `runyard describe`: shows the details of a run, stage, task, node, dataset, model or deployment.
 
 mod capture;
+mod health;
 mod live;
 mod model_version;
 mod node;
@@ -12,11 +13,12 @@ mod sweep;
 mod trigger;
 
 pub(crate) use capture::{describe_rows, describe_skips, exact_duration, exact_percent};
+pub(crate) use health::{state_cell, state_with_health};
 pub(crate) use model_version::{
     ModelVersionView, outdated_field, pending_alias_suffix, version_cell,
 };
 pub(crate) use node::NodeView;
-pub(crate) use outcomes::success_cell;
+pub(crate) use outcomes::{count_cell, success_cell};
 pub(crate) use run_view::{RunView, short_commit};
 pub(crate) use serving::{DeploymentView, ModelView, describe_failed_rollout, failure_verb};
 pub(crate) use sweep::task_rows;

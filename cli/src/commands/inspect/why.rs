@@ -10,8 +10,8 @@ use std::time::Duration;
 use runyard_client::{Client, CommandContext, RunTarget, is_run_name};
 use runyard_errors::{CliErrorKind, ExitOutcome, Result};
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, Table, bytes, count, cpus, escape_controls, glyph,
-    json_of, wrap_text,
+    Cell, Column, Printable, RenderOptions, Table, bytes, count, cpus, escape_controls, json_of,
+    wrap_text,
 };
 use runyard_proto::v1;
 use runyard_types::GpuMilli;
@@ -280,11 +280,9 @@ impl TaskExplanation {
             similar_tasks => format!(" and {similar_tasks} more"),
         };
         let task = escape_controls(&response.task);
-        let mut out = format!(
-            "{} {task}{similar_suffix}: {}\n",
-            glyph(&response.state),
-            escape_controls(&response.state)
-        );
+        let (tone, state) = super::describe::state_with_health(&response.state, &response.health);
+        let mut out =
+            format!("{} {task}{similar_suffix}: {}\n", tone.glyph(), escape_controls(&state));
         let text_width = options.width.map_or(usize::MAX, |width| usize::from(width).max(40) - 2);
         for line in
             response.sentence.lines().flat_map(|line| wrap_text(&escape_controls(line), text_width))

@@ -14,7 +14,7 @@ use runyard_proto::v1;
 use serde_json::json;
 
 use crate::commands::inspect::describe::{
-    DeploymentView, describe_failed_rollout, error_count, request_count, state_cell, success_cell,
+    DeploymentView, count_cell, describe_failed_rollout, state_cell, success_cell,
 };
 use crate::commands::list::{IndexedList, ListItem};
 use crate::commands::projects::{AcrossProjects, list_in_all};
@@ -223,8 +223,8 @@ impl ListItem for v1::Deployment {
                     number => format!("revision {number}"),
                 }),
                 Cell::new(model.unwrap_or_else(|| deployment.model.clone())),
-                Cell::new(deployment.revisions.iter().map(request_count).sum::<u64>()),
-                Cell::new(deployment.revisions.iter().map(error_count).sum::<u64>()),
+                count_cell(&deployment.revisions, |revision| revision.requests),
+                count_cell(&deployment.revisions, |revision| revision.errors),
                 Cell::new(describe_failed_rollout(deployment).unwrap_or_default()),
                 Cell::new(deployment.addresses.join(",")),
                 serving.map(|serving| success_cell(deployment, serving)).unwrap_or_default(),

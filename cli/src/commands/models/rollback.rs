@@ -1,6 +1,6 @@
-//! `runyard rollback`: returns a deployment to a revision that served earlier.
+//! `runyard rollback`: returns a deployment, or a model's alias, to an earlier release.
 
-use runyard_client::CommandContext;
+use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliErrorKind, ExitOutcome, Result};
 use runyard_output::escape_controls;
 use runyard_proto::v1;
@@ -11,10 +11,9 @@ use crate::commands::inspect::describe::DeploymentView;
 /// Arguments of `runyard rollback`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Deployment name
-    #[arg(value_name = "DEPLOYMENT")]
+    /// Deployment, or else MODEL or MODEL@ALIAS
     name: String,
-    /// Revision to roll back to, as `runyard deploy get` lists it; by default that of the last release that differs
+    /// Revision to roll back to, as `runyard deploy get` lists it, or a model's version; by default that of the last release that differs
     #[arg(long, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
     to: u32,
     /// Reason, recorded with the rollback
@@ -25,14 +24,23 @@ pub(crate) struct Args {
 /// Runs `runyard rollback`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
-    let before =
-        super::deploy::get(&client, &args.name).await.map_err(|error| match error.kind {
-            CliErrorKind::NotFound => error.help(
-                "to undo a promotion that deployed nothing, move the alias back: \
-             `runyard models alias MODEL@ALIAS VERSION --override-reason TEXT`",
-            ),
-            _ => error,
-        })?;
+    if args.name.contains('@') {
+        return roll_back_model(args, &client, env).await;
+    }
+    let before = match super::deploy::get(&client, &args.name).await {
+        Err(error) if error.kind == CliErrorKind::NotFound => {
+            // A coordinator up to release 0.3.0 fails that request, and the exit code must stay.
+            let rolled_back = roll_back_model(args, &client, env).await;
+            return rolled_back.map_err(|cause| match cause.kind {
+                CliErrorKind::Failed => {
+                    error.help(format!("rolling back a model of that name failed too: {cause}"))
+                }
+                _ => cause,
+            });
+        }
+        before => before?,
+    };
+
     let request = v1::RollbackRequest {
         project: client.project.clone(),
         deployment: args.name.clone(),
@@ -52,6 +60,21 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
     env.printer.suggest_command(&format!("runyard deploy get {}", args.name));
     Ok(ExitOutcome::OK)
+}
+
+async fn roll_back_model(args: Args, client: &Client, env: &CommandContext) -> Result<ExitOutcome> {
+    let Args { name, to, reason } = args;
+    let request = v1::RollbackModelRequest {
+        project: client.project.clone(),
+        name,
+        to_version: to.into(),
+        reason,
+    };
+    let rolled_back = client.write(|client| {
+        let (mut models, request) = (client.models(), request.clone());
+        async move { models.rollback_model(request).await }
+    });
+    super::pin::report(env, rolled_back.await?)
 }
 
 /// Describes the effect of a rollback by comparing the deployment before and after.

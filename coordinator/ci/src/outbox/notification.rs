@@ -89,6 +89,8 @@ fn configured_ui_url(state: &State, project: &ProjectName, run: Option<&RunName>
 fn slack_text(occasion: NotifyOn, event: &Event, link: &str) -> String {
     let title = match occasion {
         _ if matches!(event.kind, EventKind::TriggerBlocked { .. }) => "Trigger is blocked",
+        _ if matches!(event.kind, EventKind::DeploymentDown { .. }) => "Deployment is down",
+        _ if matches!(event.kind, EventKind::DeploymentRecovered { .. }) => "Deployment recovered",
         NotifyOn::RunFailed => "Run failed",
         NotifyOn::GateWaiting => "Gate is waiting for an approver",
         NotifyOn::GateRejected => "Gate rejected the model",
@@ -117,9 +119,12 @@ fn slack_text(occasion: NotifyOn, event: &Event, link: &str) -> String {
 
 fn json_body(id: &str, occasion: NotifyOn, event: &Event, link: &str) -> Value {
     let since_epoch = Duration::from_millis(event.at.0).min(Duration::from_secs(SECONDS_MAX));
+    // A receiver that acts on `alarm` must not act on its end.
+    let is_recovery = matches!(event.kind, EventKind::DeploymentRecovered { .. });
     json!({
         "id": id,
-        "event": occasion.as_str(),
+        "event": if is_recovery { "recovered" } else { occasion.as_str() },
+        "kind": event.kind.name(),
         "project": event.archive_project().to_string(),
         "subject": event.kind.subject(),
         "message": event.kind.message(),
@@ -171,11 +176,20 @@ mod tests {
     }
 
     #[test]
+    fn recovery_is_no_alarm() {
+        let deployment = "shop".parse().expect("a name");
+        let kind = EventKind::DeploymentRecovered { deployment, reason: String::new() };
+        let body = json_body("msg_1", NotifyOn::Alarm, &Event { kind, ..run_failed("") }, LINK);
+        assert_eq!(body["event"], "recovered");
+    }
+
+    #[test]
     fn json_body_describes_the_event() {
         let event = run_failed("train did not succeed");
         let expected = json!({
             "id": "msg_1",
             "event": "run-failed",
+            "kind": "run.finished",
             "project": "default",
             "subject": "digits-3",
             "message": "failed: train did not succeed",

@@ -282,7 +282,11 @@ impl GateSummary {
     /// Returns why the gate waits for an approver, briefly enough for a commit status.
     pub(super) fn waiting_cause(&self) -> &'static str {
         match self.outcome.objections.first().map(|objection| &objection.kind) {
-            Some(ObjectionKind::RolledBack(_)) => "held by a rollback",
+            Some(ObjectionKind::RolledBack(_) | ObjectionKind::RolledBackWeights(_)) => {
+                "held by a rollback"
+            }
+            Some(ObjectionKind::Pinned { .. }) => "held by a pin",
+            Some(ObjectionKind::FailedTest(_)) => "failed an earlier test",
             Some(ObjectionKind::Older(_)) => "older than the current release",
             Some(ObjectionKind::NotCompared) => "not compared with the champion",
             Some(ObjectionKind::Restores) => "restores an earlier release",

@@ -220,7 +220,7 @@ fn uptime(now: DurationMs, state: &State, attempt: &Attempt) -> DurationMs {
     time_since(now, state, attempt.started_at.unwrap_or(state.clock.wall))
 }
 
-fn time_since(now: DurationMs, state: &State, start: TimestampMs) -> DurationMs {
+pub(super) fn time_since(now: DurationMs, state: &State, start: TimestampMs) -> DurationMs {
     // `state.clock` is the time of the last log entry.
     let since_last_entry = now.0.saturating_sub(state.clock.elapsed.0);
     DurationMs(state.clock.wall.since(start).0.saturating_add(since_last_entry))

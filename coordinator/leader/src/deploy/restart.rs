@@ -1,4 +1,5 @@
-//! Restarts unhealthy replicas, and replaces the replicas that a user restarts or a drain moves.
+//! Restarts unhealthy replicas, and replaces the replicas that are unreachable, that a user restarts or
+//! that a drain moves.
 //!
 //! A healthy replica is replaced by an additional replica that is ready first. Without capacity for
 //! both, the old replica is evicted and starts again, and `apply` warns.
@@ -9,7 +10,9 @@ use runyard_scheduler::Demand;
 use runyard_state::entity::{
     Deployment, Eligibility, Liveness, Node, Revision, RevisionState, Task, TaskState,
 };
-use runyard_state::{Command, EvictAttempt, ReplacementChange, RevisionUpdate, State, StopAttempt};
+use runyard_state::{
+    Command, EvictAttempt, LoseAttempt, ReplacementChange, RevisionUpdate, State, StopAttempt,
+};
 use runyard_support::truncate_with_ellipsis;
 use runyard_types::{AttemptKey, Cause, DurationMs, Protocol};
 
@@ -18,13 +21,17 @@ use super::fit::{has_capacity, settled_fleet};
 use super::readiness::{
     gateway_reports, have_gateways_reported, is_replica_ready, replica_health, worker_report,
 };
+use crate::routes;
 use crate::scheduling::demands::demand;
 use crate::soft_state::LeaderSoftState;
 
 const DETAIL_BYTES_MAX: usize = 500;
 const RESTART_REASON: &str = "restarted on request";
+/// How long a node must be silent before its unreachable replicas are replaced. It gives an agent time
+/// to restart or to find a new leader: its own gateway may be the only one that reaches them.
+const SILENCE_MS_MIN: u64 = 10_000;
 
-/// The replicas of a revision that is past its start.
+/// The replicas of a live revision.
 pub(super) struct RunningReplicas<'a> {
     soft_state: &'a LeaderSoftState,
     state: &'a State,
@@ -64,14 +71,12 @@ impl<'a> RunningReplicas<'a> {
         now: DurationMs,
         deployment: &'a Deployment,
         revision: &'a Revision,
-    ) -> Option<Self> {
-        (revision.state != RevisionState::Starting).then_some(Self {
-            soft_state,
-            state,
-            now,
-            deployment,
-            revision,
-        })
+    ) -> Self {
+        Self { soft_state, state, now, deployment, revision }
+    }
+
+    pub(super) fn is_past_start(&self) -> bool {
+        self.revision.state != RevisionState::Starting
     }
 
     /// Returns the commands that stop the replicas that keep failing their checks.
@@ -92,7 +97,7 @@ impl<'a> RunningReplicas<'a> {
             let attempt = replica.running_attempt()?;
             let views: Vec<_> =
                 reports.iter().filter_map(|report| replica_health(report, replica)).collect();
-            // A replica on a silent node is replaced once the node is lost.
+            // A silent node cannot stop its replica; see `give_up_unreachable`.
             if self.node_of(replica)?.liveness != Liveness::Ready
                 || views.iter().any(|view| view.busy)
             {
@@ -117,6 +122,52 @@ impl<'a> RunningReplicas<'a> {
             }))
         };
         self.wanted().filter_map(stop).collect()
+    }
+
+    /// Returns the commands that let the scheduler replace the replicas that neither the leader nor a
+    /// gateway can reach. Without a gateway's report, a replica stays until its node is lost.
+    pub(super) fn give_up_unreachable(&self) -> Vec<Command> {
+        let Self { soft_state, state, .. } = *self;
+        if !state.version_replaces_unreachable_replicas() {
+            return Vec::new();
+        }
+
+        let give_up = |replica: &Task| {
+            let node =
+                self.node_of(replica).filter(|node| node.liveness == Liveness::Unreachable)?;
+            let silence = soft_state.silence(&node.name);
+            let silent_ms =
+                silence.map_or_else(|| soft_state.leadership_age_ms(), |it| it.silent_ms);
+            if silent_ms < SILENCE_MS_MIN
+                || state.replaceable_tasks.contains_key(&replica.key)
+                || !self.fails_at_every_gateway(replica)
+            {
+                return None;
+            }
+
+            let attempt =
+                AttemptKey { task: replica.key.clone(), number: replica.newest_attempt_number() };
+            let reason =
+                format!("node {} is unreachable, and the replica answers no gateway", node.name);
+            Some(Command::LoseAttempt(LoseAttempt { attempt, reason }))
+        };
+        self.wanted().filter_map(give_up).collect()
+    }
+
+    /// Returns whether there are gateways in contact, and all report the replica as unreachable or
+    /// unhealthy. A gateway that died with the replica's host has left a report that does not count.
+    fn fails_at_every_gateway(&self, replica: &Task) -> bool {
+        let Self { soft_state, state, deployment, revision, .. } = *self;
+        let key = (deployment.project.clone(), deployment.name.clone(), revision.number);
+        let mut in_contact =
+            routes::gateways(state).filter(|node| node.liveness == Liveness::Ready).peekable();
+
+        in_contact.peek().is_some()
+            && in_contact.all(|node| {
+                let report = soft_state.node_revision_report(&node.name, &key);
+                let view = report.as_ref().and_then(|report| replica_health(report, replica));
+                view.is_some_and(|view| view.unreachable || !view.unhealthy.is_empty())
+            })
     }
 
     /// Returns the next command in replacing the replicas that have to go, one at a time.

@@ -3,11 +3,13 @@
 mod alias_following;
 mod evidence;
 mod fleet;
+mod health;
 mod replay;
 mod restarts;
 mod rolling;
 mod scaling;
 mod serving;
+mod unreachable;
 mod urls;
 
 use std::collections::BTreeMap;
@@ -82,11 +84,13 @@ fn deployment(latch: u32, revisions: Vec<Revision>) -> Deployment {
         stopped_for_capacity: None,
         rolling_back_from: None,
         api_keys: None,
+        keys_disabled_index: 0,
         last_alarm_run: None,
         approval: None,
         follow_request: None,
         needs_project_in_url: false,
         live: None,
+        outage: None,
     }
 }
 

@@ -1,6 +1,8 @@
 //! What gateways report about revisions and replicas.
 
 use runyard_proto::agent::RevisionReport;
+use runyard_state::State;
+use runyard_state::entity::Liveness;
 use runyard_types::NodeName;
 
 use super::LeaderSoftState;
@@ -25,6 +27,21 @@ impl LeaderSoftState {
                 .filter(|((revision, _), _)| revision == key)
                 .map(|(_, report)| report.clone())
                 .collect()
+        })
+    }
+
+    /// Returns the reports on a revision of the gateways that are in contact. The last report of a
+    /// dead gateway would call a replica ready for ever, and its session may stay open for a while.
+    pub fn current_reports(&self, state: &State, key: &RevisionKey) -> Vec<RevisionReport> {
+        self.with_inner(|inner| {
+            let is_in_contact = |node: &NodeName| {
+                inner.connections.get(node).is_some_and(|connection| connection.session.is_some())
+                    && state.nodes.get(node).is_some_and(|node| node.liveness == Liveness::Ready)
+            };
+            let reports = inner.revisions.iter();
+            let current =
+                reports.filter(|((revision, node), _)| revision == key && is_in_contact(node));
+            current.map(|(_, report)| report.clone()).collect()
         })
     }
 

@@ -7,6 +7,7 @@ mod cluster;
 mod gate_override;
 mod overlapping_runs;
 mod overrides;
+mod pins;
 mod repository;
 mod rollbacks;
 mod skipped_releases;

@@ -19,9 +19,11 @@ const CHUNKS_FIELD: u32 = 2;
 
 /// The part of a request that says what it reads.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum ReadRequest<'a> {
+pub enum ReadRequest<'a> {
     Rpc(&'a [u8]),
     Http(&'a Uri),
+    /// The audit record already has its subject.
+    Named,
 }
 
 #[derive(Deserialize)]
@@ -31,7 +33,7 @@ struct FileParams {
 }
 
 /// Marks an authorized request for the audit log if its response may contain captured traffic.
-pub(super) fn audit(
+pub fn audit(
     ctx: &AuthContext,
     policy: &RpcPolicy,
     request: ReadRequest<'_>,
@@ -83,6 +85,7 @@ fn requested_files(
             }
             ProtoFieldValue::Number(_) | ProtoFieldValue::Other => None,
         },
+        ReadRequest::Named => None,
         ReadRequest::Http(uri) => {
             let Query(FileParams { source, path }) = Query::try_from_uri(uri).ok()?;
             let root = source.strip_prefix("tree:").and_then(|root| Digest::parse(root).ok());

@@ -172,7 +172,9 @@ async fn guard_http_request(
         }
     };
 
-    captured_reads::audit(&ctx, policy, ReadRequest::Http(request.uri()), &mut audit_record);
+    let read =
+        if path.contains('{') { ReadRequest::Named } else { ReadRequest::Http(request.uri()) };
+    captured_reads::audit(&ctx, policy, read, &mut audit_record);
 
     // Streaming handlers use this to recheck access.
     if let Some(authz) = authz {

@@ -11,7 +11,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use runyard_leader::soft_state::{LeaderSoftState, RevisionKey};
+use runyard_leader::soft_state::RevisionKey;
 use runyard_proto::agent::RevisionReport;
 use runyard_proto::v1;
 use runyard_state::State;
@@ -93,19 +93,6 @@ impl TrafficMeter {
                 measured.history_version += 1;
             }
         }
-    }
-
-    /// Returns the reports on a revision of the gateways that are connected. The last report of a
-    /// dead gateway would call a replica ready for ever.
-    pub fn current_reports(
-        &self,
-        soft_state: &LeaderSoftState,
-        key: &RevisionKey,
-    ) -> Vec<RevisionReport> {
-        let reports = self.lock().revisions.get(key).map(|traffic| traffic.reports.clone());
-        let connected =
-            reports.into_iter().flatten().filter(|(node, _)| soft_state.session(node).is_some());
-        connected.map(|(_, report)| report).collect()
     }
 
     /// Returns the counts of each revision that runs or has recently ended.

@@ -7,6 +7,7 @@ pub(super) mod gate_override;
 mod labels;
 pub(super) mod lineage;
 mod live_view;
+mod pins;
 mod releases;
 mod replay_view;
 mod replicas;
@@ -27,10 +28,11 @@ use runyard_proto::v1::{
     ApiKeys, ApiKeysRequest, ControlRolloutRequest, DecideGateRequest, Deployment,
     DeploymentTraffic, GateView, GetDeploymentRequest, GetGateRequest, GetModelRequest,
     ListDeploymentsRequest, ListDeploymentsResponse, ListModelsRequest, ListModelsResponse,
-    ListReleasesRequest, ListReleasesResponse, Model, ModelVersion, OverrideGateRequest,
-    RemoveApiKeyRequest, RemoveDeploymentRequest, RemoveDeploymentResponse, RemoveModelRequest,
-    RemoveModelResponse, RestartDeploymentRequest, RollbackRequest, ScaleDeploymentRequest,
-    SetAliasRequest, UpdateModelRequest,
+    ListPinsRequest, ListReleasesRequest, ListReleasesResponse, Model, ModelVersion,
+    OverrideGateRequest, PinRequest, Pins, RemoveApiKeyRequest, RemoveDeploymentRequest,
+    RemoveDeploymentResponse, RemoveModelRequest, RemoveModelResponse, RestartDeploymentRequest,
+    RollbackModelRequest, RollbackRequest, ScaleDeploymentRequest, SetAliasRequest, UnpinRequest,
+    UpdateModelRequest,
 };
 use runyard_requests::auth::authentication;
 use runyard_requests::grpc_status::proposal_status;
@@ -125,7 +127,7 @@ runyard_requests::grpc_service!(
 
             let version =
                 view::version(&view.state, model, names::select_version(model, &request.selector)?);
-            Ok(Response::new(Model { versions: vec![version], ..view::summary(model) }))
+            Ok(Response::new(Model { versions: vec![version], ..view::summary(&view.state, model) }))
         }
 
         async fn add_model(
@@ -345,11 +347,35 @@ runyard_requests::grpc_service!(
                 let warnings = &mut response.get_mut().warnings;
                 warnings.extend(rollback::changed_inputs_note(deployment, from));
                 warnings.extend(rollback::newer_target_note(deployment, from));
+                warnings.extend(rollback::other_release_notes(state, deployment, from));
+                warnings.extend(rollback::pin_note(state, deployment));
                 if request.to_revision == 0 {
                     warnings.extend(rollback::undone_rollback_note(deployment, from));
                 }
             }
             Ok(response)
+        }
+
+        async fn rollback_model(&self, request: Request<RollbackModelRequest>) -> Result<Response<Pins>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            pins::roll_back_alias(&self.ctx, principal, request.into_inner()).await.map(Response::new)
+        }
+
+        async fn pin(&self, request: Request<PinRequest>) -> Result<Response<Pins>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            pins::pin(&self.ctx, principal, request.into_inner()).await.map(Response::new)
+        }
+
+        async fn unpin(&self, request: Request<UnpinRequest>) -> Result<Response<Pins>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            pins::unpin(&self.ctx, principal, request.into_inner()).await.map(Response::new)
+        }
+
+        async fn list_pins(&self, request: Request<ListPinsRequest>) -> Result<Response<Pins>, Status> {
+            authentication::request_principal(&self.ctx.replicated, &request)?;
+            let project = names::parse_project(&request.get_ref().project)?;
+            let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+            Ok(Response::new(pins::list(&view.state, &project, Vec::new())))
         }
 
         async fn remove_deployment(

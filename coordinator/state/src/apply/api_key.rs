@@ -60,6 +60,9 @@ impl State {
             }
             ApiKeyChange::Disable => {
                 deployment.api_keys = None;
+                if self.version_records_disabled_keys() {
+                    deployment.keys_disabled_index = ctx.index;
+                }
                 "opened to requests without a key".to_owned()
             }
         };

@@ -1,11 +1,11 @@
 //! Handles attempts on lost nodes. Such an attempt may still be running, so it stays live until a
-//! replacement is placed.
+//! replacement is placed. A replica holds no work, so for it an unreachable node counts as lost.
 
 use runyard_planted::{Bug, planted};
-use runyard_types::{AttemptKey, Cause, NodeName, Outcome, TaskKey};
+use runyard_types::{AttemptKey, Cause, NodeName, Outcome, Parent, TaskKey};
 
 use crate::command::LoseAttempt;
-use crate::entity::Liveness;
+use crate::entity::{Attempt, Liveness};
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
@@ -115,10 +115,28 @@ impl State {
 
     pub(crate) fn is_on_lost_node(&self, key: &AttemptKey) -> bool {
         self.attempt(key).is_some_and(|(_, attempt)| {
-            attempt.workers.iter().any(|worker| {
-                self.nodes.get(&worker.node).is_none_or(|node| node.liveness == Liveness::Lost)
-            })
+            self.is_replica_on_unreachable_node(&key.task, attempt)
+                || attempt.workers.iter().any(|worker| {
+                    self.nodes.get(&worker.node).is_none_or(|node| node.liveness == Liveness::Lost)
+                })
         })
+    }
+
+    /// Returns whether the attempt is a replica that was given up on an unreachable node. Like work on
+    /// a lost node, it neither blocks its replacement nor counts against a quota.
+    pub fn is_abandoned_replica(&self, task: &TaskKey, attempt: &Attempt) -> bool {
+        self.is_replica_on_unreachable_node(task, attempt)
+            && match attempt.outcome {
+                None => self.replaceable_tasks.contains_key(task),
+                Some(_) => attempt.stop.is_some(),
+            }
+    }
+
+    fn is_replica_on_unreachable_node(&self, task: &TaskKey, attempt: &Attempt) -> bool {
+        let mut nodes = attempt.workers.iter().filter_map(|worker| self.nodes.get(&worker.node));
+        self.version_replaces_unreachable_replicas()
+            && matches!(task.parent, Parent::Revision { .. })
+            && nodes.any(|node| node.liveness == Liveness::Unreachable)
     }
 
     /// Returns whether the attempt would be retried if it ended because its node was lost.

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use runyard_pipeline::{Notify, NotifyOn};
-use runyard_types::{DeploymentName, ProjectName};
+use runyard_types::{DeploymentName, ProjectName, TaskKey};
 
 use crate::command::ClearOutbox;
 use crate::entity::{
@@ -33,6 +33,13 @@ impl State {
             | EventKind::StageRejected { .. }
             | EventKind::GateApproved { .. } => None,
             EventKind::StageApprovalRequested { .. } => Some(NotifyOn::ApprovalWaiting),
+            EventKind::AliasWarning { task, .. } => {
+                let registry = self.tasks.get(task).and_then(|task| task.result.registry_use());
+                if !registry.is_some_and(|registry| registry.was_pinned) {
+                    return;
+                }
+                Some(NotifyOn::ApprovalWaiting)
+            }
             EventKind::RunFinished { run, .. } => {
                 let state = self.run(project, run).map(|run| run.state);
                 matches!(state, Some(RunState::Failed | RunState::Error))
@@ -54,10 +61,15 @@ impl State {
             EventKind::RevisionCreated { deployment, revision, .. } => {
                 return self.remember_rollback_webhooks(project, deployment, *revision);
             }
+            EventKind::Pinned { .. } | EventKind::Unpinned { .. } => {
+                return self.queue_all_comments(project);
+            }
             EventKind::RolledBack { deployment, .. } => {
                 return self.notify_deployment(project, deployment, NotifyOn::RolledBack, event);
             }
             EventKind::RevisionAlarm { deployment, .. }
+            | EventKind::DeploymentDown { deployment, .. }
+            | EventKind::DeploymentRecovered { deployment, .. }
             | EventKind::RolloutHeld { deployment, notifies: true, .. }
             | EventKind::RevisionWarning { deployment, notifies: true, .. } => {
                 return self.notify_deployment(project, deployment, NotifyOn::Alarm, event);
@@ -151,6 +163,17 @@ impl State {
         }
     }
 
+    /// Keeps the webhooks of a deploy stage that creates no revision, so that adding `notify:` to a
+    /// pipeline is enough. A run without any silences nothing.
+    pub(super) fn adopt_webhooks(&mut self, task: &TaskKey, deployment: &DeploymentName) {
+        let run = task.run().and_then(|run| self.run(&task.project, run));
+        let webhooks = run.map(|run| run.pipeline.notify.clone()).unwrap_or_default();
+        if self.version_reports_outages() && !webhooks.is_empty() {
+            let key = (task.project.clone(), deployment.clone());
+            self.ci.rollback_webhooks.insert_mut(key, webhooks);
+        }
+    }
+
     /// Notifies the webhooks of the run that last updated the deployment.
     fn notify_deployment(
         &mut self,
@@ -214,6 +237,18 @@ impl State {
 
         let message = OutboxMessage::Comment(pull.checks.values().cloned().collect());
         self.queue(OutboxKey::Comment { repository: repository.clone(), pull_request }, message);
+    }
+
+    /// Queues the comments of the project's pull requests, which say what a merge will wait for.
+    fn queue_all_comments(&mut self, project: &ProjectName) {
+        let repositories = self.ci.repositories.clone();
+        for (key, repository) in repositories.iter().filter(|((owner, _), _)| owner == project) {
+            for (number, pull) in &repository.pull_requests {
+                if pull.checks.values().any(|check| check.run().is_some()) {
+                    self.queue_comment(key, *number);
+                }
+            }
+        }
     }
 
     pub(super) fn queue_reply(

@@ -47,7 +47,14 @@ impl State {
         let mut by_project = BTreeMap::new();
         for node in self.nodes.values().filter(|node| node.liveness != Liveness::Lost) {
             for (worker, thousandths) in node.used.gpu_holdings() {
-                if !node.wedged.contains_key(worker) && is_counted(&worker.attempt.task) {
+                let is_abandoned = node.liveness == Liveness::Unreachable
+                    && self.attempt(&worker.attempt).is_some_and(|(task, attempt)| {
+                        self.is_abandoned_replica(&task.key, attempt)
+                    });
+                if !is_abandoned
+                    && !node.wedged.contains_key(worker)
+                    && is_counted(&worker.attempt.task)
+                {
                     *by_project.entry(&worker.attempt.task.project).or_insert(0) +=
                         u64::from(thousandths);
                 }

@@ -174,7 +174,10 @@ impl State {
         }
     }
 
-    fn registry_use_mut(&mut self, task: &TaskKey) -> Result<&mut RegistryUse, CommandError> {
+    pub(super) fn registry_use_mut(
+        &mut self,
+        task: &TaskKey,
+    ) -> Result<&mut RegistryUse, CommandError> {
         Ok(&mut self.task_mut(task)?.result.mlflow.get_or_insert_default().registry)
     }
 

@@ -4,7 +4,7 @@ use runyard_pipeline::ApproverRole;
 use runyard_types::{Parent, StageName, TaskKey};
 
 use crate::command::DecideStage;
-use crate::entity::{ApprovalDecision, Run, StageApproval, Task, TaskState};
+use crate::entity::{ApprovalDecision, Objection, Run, StageApproval, Task, TaskState};
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
@@ -26,12 +26,15 @@ impl State {
     ) -> Result<(), CommandError> {
         let role = self.tasks.get(key).and_then(|task| self.missing_approval(task));
         let (Parent::Stage { run, stage }, Some(role)) = (&key.parent, role) else { return Ok(()) };
-        let request = StageApproval {
-            role,
-            requested_at: self.clock.wall,
-            decision: None,
-            objections: Vec::new(),
-        };
+        // A pin would otherwise ask for a second approval right after this one.
+        let objections = self
+            .run(&key.project, run)
+            .and_then(|run| Some(self.deploy_pin_objections(run, run.stage_of(key)?)))
+            .unwrap_or_default();
+        let role = if objections.is_empty() { role } else { role.max(ApproverRole::Operator) };
+        let reason = Objection::describe_all(&objections);
+        let request =
+            StageApproval { role, requested_at: self.clock.wall, decision: None, objections };
         self.record_run_asking_approval(key);
 
         let approvals = &mut self.run_mut(&key.project, run)?.approvals;
@@ -41,7 +44,7 @@ impl State {
                 run: run.clone(),
                 stage: stage.clone(),
                 role: role.as_str().to_owned(),
-                reason: String::new(),
+                reason,
             };
             self.emit(ctx, Some(&key.project), event);
         }

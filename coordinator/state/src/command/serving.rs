@@ -81,6 +81,16 @@ pub enum ReplacementChange {
     Fail { reason: String },
 }
 
+/// Records that a deployment is down or has recovered, which notifies. Proposed by the leader.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportOutage {
+    pub project: ProjectName,
+    pub deployment: DeploymentName,
+    pub is_down: bool,
+    /// What the leader observes.
+    pub reason: String,
+}
+
 /// Scales or restarts a deployment at a user's request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlDeployment {

@@ -23,7 +23,7 @@ pub struct CiState {
     pub(crate) notify_secrets: RedBlackTreeSetSync<(ProjectName, SecretName)>,
     /// The webhooks of the run that last deployed each deployment. A rollback may come long after
     /// that run was archived.
-    pub(crate) rollback_webhooks: RedBlackTreeMapSync<(ProjectName, DeploymentName), Vec<Notify>>,
+    pub rollback_webhooks: RedBlackTreeMapSync<(ProjectName, DeploymentName), Vec<Notify>>,
 }
 
 /// Why a run has not started.

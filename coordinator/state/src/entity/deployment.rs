@@ -11,8 +11,8 @@ use runyard_types::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ApiKey, FollowRequest, LiveLook, RequiredApproval, ResolvedInput, RevisionProgress,
-    RevisionRelease,
+    ApiKey, FollowRequest, LiveLook, RequiredApproval, ResolvedInput, ResolvedSource,
+    RevisionProgress, RevisionRelease,
 };
 use crate::compact_types::is_default;
 
@@ -45,6 +45,10 @@ pub struct Deployment {
     /// the deployment does not open it.
     #[serde(rename = "keys", default, skip_serializing_if = "Option::is_none")]
     pub api_keys: Option<BTreeMap<Name, ApiKey>>,
+    /// The log index at which a user last disabled the keys, or 0. By it, gateways tell that decision
+    /// from a restore that has lost the keys.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub keys_disabled_index: u64,
     /// When an alarm last started a run, on the elapsed clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_alarm_run: Option<DurationMs>,
@@ -61,6 +65,9 @@ pub struct Deployment {
     /// The leader's latest look at the captured traffic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub live: Option<Box<LiveLook>>,
+    /// The latest outage that was reported.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outage: Option<Box<super::Outage>>,
 }
 
 impl Deployment {
@@ -76,11 +83,13 @@ impl Deployment {
             stopped_for_capacity: None,
             rolling_back_from: None,
             api_keys: None,
+            keys_disabled_index: 0,
             last_alarm_run: None,
             approval: None,
             follow_request: None,
             needs_project_in_url: false,
             live: None,
+            outage: None,
         }
     }
 
@@ -242,6 +251,16 @@ impl RevisionSpec {
         ModelRef { name: self.model.clone(), at }
     }
 
+    /// Returns the models under `inputs:`, such as adapters, each with its digest.
+    pub fn input_models(&self) -> impl Iterator<Item = (ModelRef, Digest)> {
+        self.inputs.iter().filter_map(|input| input.resolved.model())
+    }
+
+    /// Returns the model and those under `inputs:`, each with its digest.
+    pub fn models(&self) -> impl Iterator<Item = (ModelRef, Digest)> {
+        std::iter::once((self.model_ref(), self.model_root)).chain(self.input_models())
+    }
+
     /// Returns the spec for recreating a revision that has served before. It was already evaluated,
     /// so it skips the replay and the canary phase.
     pub fn for_restart(&self) -> Self {
@@ -250,6 +269,14 @@ impl RevisionSpec {
         spec.options.steps.clear();
         spec.options.replay = None;
         spec
+    }
+}
+
+impl ResolvedInput {
+    /// Returns the reference and the digest of a `model://` input.
+    pub(crate) fn model(&self) -> Option<(ModelRef, Digest)> {
+        let ResolvedSource::Tree(root) = self.source else { return None };
+        Some((self.declared_source.strip_prefix("model://")?.parse().ok()?, root))
     }
 }
 

@@ -6,7 +6,7 @@ use rpds::{RedBlackTreeMapSync, VectorSync};
 use runyard_pipeline::ModelAt;
 use runyard_types::states::VersionStatus;
 use runyard_types::{
-    AliasName, Digest, ModelName, PipelineName, ProjectName, TaskKey, TimestampMs,
+    AliasName, Digest, ModelName, PipelineName, ProjectName, RunName, TaskKey, TimestampMs,
 };
 use serde::{Deserialize, Serialize};
 
@@ -162,6 +162,9 @@ pub struct ModelVersion {
     /// The models that the same training made with further seeds, in the order of the seeds.
     #[serde(default, skip_serializing_if = "is_default")]
     pub siblings: Vec<SiblingModel>,
+    /// The stages, as `PIPELINE/STAGE`, whose last run with this model failed, and that run.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub failed_tests: BTreeMap<String, RunName>,
 }
 
 impl ModelVersion {
@@ -190,6 +193,7 @@ impl ModelVersion {
             described_at: None,
             judged_on: None,
             siblings: Vec::new(),
+            failed_tests: BTreeMap::new(),
         }
     }
 

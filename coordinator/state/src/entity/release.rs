@@ -12,8 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Fingerprint, GateOverride, GateVerdict, ModelRollback, Overrides, ReleaseEvaluation,
-    ReleaseMetric, ReleaseSources, Revision, RevisionRef, RunOrigin, SuspectSources,
+    ReleaseMetric, ReleasePin, ReleaseSources, Revision, RevisionRef, RunOrigin, SuspectSources,
 };
+use crate::compact_types::is_default;
 
 /// Identifies a release by its project, model and number.
 pub type ReleaseKey = (ProjectName, ModelName, u64);
@@ -36,6 +37,14 @@ pub struct ReleaseState {
     /// The highest number given to a run, which counts runs in the order of their submission.
     #[serde(rename = "submissions")]
     pub(crate) last_submission_number: u64,
+    /// The pins by ID. Like the fields below, empty before state version 6.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) pins: RedBlackTreeMapSync<u64, ReleasePin>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) last_pin_id: u64,
+    /// The weights that were rolled back as an alias or as a server's input, with a description.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) alias_rollbacks: RedBlackTreeMapSync<(ProjectName, Digest), String>,
 }
 
 /// What one run, or one person's move of an alias, put forward.
@@ -99,6 +108,8 @@ pub enum ReleaseOutcome {
     Superseded(String),
     /// It stopped short of production for another reason.
     Stopped(String),
+    /// It was released, and its alias was rolled back. A revision's rollback is in `rollbacks`.
+    RolledBack(String),
 }
 
 /// The release that a revision serves.
@@ -112,6 +123,9 @@ pub struct RevisionRelease {
     pub server_code: Option<Fingerprint>,
     /// Whether the pipeline goes on to deploy the model elsewhere.
     pub is_staging: bool,
+    /// Whether the pipeline file has `version: 3` or later, so that a rollback pins.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub pins_on_rollback: bool,
 }
 
 /// Blocks releases with the sources of a rolled-back release until an operator allows them.
@@ -132,6 +146,9 @@ pub(crate) struct RollbackHold {
     /// What `-p` or a trigger set for the rolled-back release. Other runs differ in that without any fix.
     #[serde(default)]
     pub(crate) overrides: Overrides,
+    /// Whether the rollback set a pin instead. The hold then keeps out only the same weights.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) is_weights_only: bool,
 }
 
 /// A reason for which a release needs a person's approval.
@@ -142,6 +159,12 @@ pub struct Objection {
 }
 
 impl Objection {
+    /// Returns the ID of the pin that the objection is about.
+    pub fn pin(&self) -> Option<u64> {
+        let ObjectionKind::Pinned { pin, .. } = self.kind else { return None };
+        Some(pin)
+    }
+
     /// Joins the messages of `objections`.
     pub fn describe_all(objections: &[Self]) -> String {
         Vec::from_iter(objections.iter().map(|objection| objection.message.as_str())).join("; ")
@@ -163,6 +186,12 @@ pub enum ObjectionKind {
     Unapproved(ApproverRole),
     /// The champion scores worse than at its release, and the candidate passed only against that.
     ChampionScoresWorse,
+    /// A pin applies. Going live with this approval ends the pin if `ends_pin` is set.
+    Pinned { pin: u64, ends_pin: bool },
+    /// The release has weights that were rolled back as an alias or as a server's input.
+    RolledBackWeights(Digest),
+    /// The run leaves out this stage, which has failed with its model.
+    FailedTest(StageName),
 }
 
 /// The stage whose `approval:` every release to a deployment needs.

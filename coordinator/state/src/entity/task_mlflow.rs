@@ -45,6 +45,9 @@ pub struct RegistryUse {
     pub drafts: Vec<(ModelName, DraftChange)>,
     /// Whether the task was refused a move of an alias, because its run's owner lacked the role.
     pub was_refused: bool,
+    /// Whether a pin held back its move of an alias, which a cache hit would not make up for.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub was_pinned: bool,
     /// Whether an attempt began before state version 5, which recorded none of this.
     #[serde(skip_serializing_if = "is_default")]
     pub began_unrecorded: bool,

@@ -39,6 +39,9 @@ pub struct RunPolicy {
     /// The aliases to which the gates that a partial run leaves out promote.
     #[serde(default, skip_serializing_if = "is_default")]
     pub omitted_promotions: BTreeSet<ModelRef>,
+    /// The stages between a model and its deploy stages that a partial run leaves out.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub omitted_tests: BTreeSet<runyard_types::StageName>,
     /// Whether a newer release has cancelled the run while it waited for a person.
     #[serde(default, skip_serializing_if = "is_default")]
     pub was_superseded: bool,

@@ -862,6 +862,16 @@ event_kinds! {
         subject: format!("{deployment} revision {revision}"),
         message: message.clone(),
     }
+    DeploymentDown { deployment: DeploymentName, reason: String } => {
+        name: "deployment.down",
+        subject: deployment.to_string(),
+        message: format!("down: {reason}; see `runyard why {deployment}`"),
+    }
+    DeploymentRecovered { deployment: DeploymentName, reason: String } => {
+        name: "deployment.recovered",
+        subject: deployment.to_string(),
+        message: format!("recovered: {reason}"),
+    }
     /// A user or a run scaled or restarted a revision.
     RevisionControlled { deployment: DeploymentName, revision: u32, action: String, by: String } => {
         name: "revision.controlled",
@@ -885,6 +895,17 @@ event_kinds! {
         subject: run.to_string(),
         run: Some(run),
         message: format!("superseded by {by} while it waited for a person"),
+    }
+    /// `target` is a deployment or `MODEL@ALIAS`.
+    Pinned { target: String, message: String } => {
+        name: "release.pinned",
+        subject: target.clone(),
+        message: message.clone(),
+    }
+    Unpinned { target: String, cause: String } => {
+        name: "release.unpinned",
+        subject: target.clone(),
+        message: format!("unpinned {cause}"),
     }
     /// A deployment needs an approval to follow its alias.
     ReleaseWaiting { deployment: DeploymentName, message: String } => {

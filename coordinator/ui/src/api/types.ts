@@ -25,6 +25,8 @@ export interface RpcMethods {
   "Fleet/SetUser": { request: SetUserRequest; response: User };
   "Fleet/RemoveUser": { request: RemoveUserRequest; response: RemoveUserResponse };
   "Fleet/Audit": { request: AuditRequest; response: { items: AuditEntry[] } };
+  "Fleet/ListProjects": { request: ListProjectsRequest; response: ListProjectsResponse };
+  "Fleet/ListDependents": { request: ListDependentsRequest; response: ListDependentsResponse };
   "Fleet/ListSecrets": { request: ListSecretsRequest; response: ListSecretsResponse };
   "Fleet/SetSecret": { request: SetSecretRequest; response: SecretInfo };
   "Fleet/RemoveSecret": { request: RemoveSecretRequest; response: RemoveSecretResponse };
@@ -73,6 +75,10 @@ export interface RpcMethods {
   "Models/GetDeployment": { request: GetDeploymentRequest; response: Deployment };
   "Models/ListReleases": { request: ListReleasesRequest; response: ListReleasesResponse };
   "Models/Rollback": { request: RollbackRequest; response: Deployment };
+  "Models/RollbackModel": { request: RollbackModelRequest; response: Pins };
+  "Models/ListPins": { request: ListPinsRequest; response: Pins };
+  "Models/Pin": { request: PinRequest; response: Pins };
+  "Models/Unpin": { request: UnpinRequest; response: Pins };
   "Models/RemoveDeployment": { request: RemoveDeploymentRequest; response: RemoveDeploymentResponse };
   "Models/ControlRollout": { request: ControlRolloutRequest; response: Deployment };
   "Models/ScaleDeployment": { request: ScaleDeploymentRequest; response: Deployment };
@@ -200,6 +206,7 @@ export interface ApiKeys {
   index: number;
   items: ApiKey[];
   required: boolean;
+  gateways_keeping_keys: string[];
 }
 
 export interface ApiKeysRequest {
@@ -612,6 +619,13 @@ export interface DeleteRequest {
 export interface DeleteResponse {
 }
 
+export interface Dependent {
+  project: string;
+  subject: string;
+  effect: string;
+  remedy: string;
+}
+
 export interface Deployment {
   project: string;
   name: string;
@@ -628,7 +642,12 @@ export interface Deployment {
   waiting_release?: WaitingRelease;
   warnings: string[];
   rolling_back_from: number;
+  health: string;
+  health_reason: string;
+  gateways_keeping_keys: string[];
+  pins: ReleasePin[];
   capture?: CaptureStatus;
+  required_approval: string;
   live?: LiveReport;
 }
 
@@ -1089,6 +1108,17 @@ export interface ListDatasetsResponse {
   items: Dataset[];
 }
 
+export interface ListDependentsRequest {
+  project: string;
+  secret: string;
+  user: string;
+  is_removal: boolean;
+}
+
+export interface ListDependentsResponse {
+  items: Dependent[];
+}
+
 export interface ListDeploymentsRequest {
   project: string;
 }
@@ -1123,6 +1153,10 @@ export interface ListNodesResponse {
   items: Node[];
 }
 
+export interface ListPinsRequest {
+  project: string;
+}
+
 export interface ListPipelinesRequest {
   project: string;
 }
@@ -1132,6 +1166,13 @@ export interface ListPipelinesResponse {
   items: PipelineSummary[];
   repositories: Repository[];
   notes: string[];
+}
+
+export interface ListProjectsRequest {
+}
+
+export interface ListProjectsResponse {
+  names: string[];
 }
 
 export interface ListQuotasRequest {
@@ -1353,6 +1394,7 @@ export interface Model {
   versions: ModelVersion[];
   aliases: Alias[];
   versions_total: number;
+  pins: ReleasePin[];
   next_before: number;
 }
 
@@ -1515,6 +1557,19 @@ export interface PeerView {
   waits_for: string;
 }
 
+export interface PinRequest {
+  project: string;
+  name: string;
+  reason: string;
+}
+
+export interface Pins {
+  items: ReleasePin[];
+  notes: string[];
+  from_version: number;
+  to_version: number;
+}
+
 export interface PipelineSummary {
   name: string;
   repository: string;
@@ -1650,6 +1705,14 @@ export interface ReleaseMetric {
   metric: string;
   value: number;
   is_share: boolean;
+}
+
+export interface ReleasePin {
+  project: string;
+  name: string;
+  from_rollback: boolean;
+  created_ms: number;
+  message: string;
 }
 
 export interface RemoveApiKeyRequest {
@@ -1950,6 +2013,13 @@ export interface RevokeTokenRequest {
 export interface RevokeTokenResponse {
 }
 
+export interface RollbackModelRequest {
+  project: string;
+  name: string;
+  to_version: number;
+  reason: string;
+}
+
 export interface RollbackRequest {
   project: string;
   deployment: string;
@@ -2141,6 +2211,7 @@ export interface SetRepositoryRequest {
   project: string;
   name: string;
   settings?: RepositorySettings;
+  base?: RepositorySettings;
 }
 
 export interface SetSecretRequest {
@@ -2481,6 +2552,14 @@ export interface TriggerDecision {
   reason: string;
 }
 
+export interface UnpinRequest {
+  project: string;
+  name: string;
+  reason: string;
+  restore: boolean;
+  dry_run: boolean;
+}
+
 export interface UpdateModelRequest {
   project: string;
   name: string;
@@ -2575,6 +2654,7 @@ export interface WhyResponse {
   holders_omitted: number;
   hang?: Hang;
   first_failure?: FirstFailure;
+  health: string;
 }
 
 export interface Worker {

@@ -106,6 +106,16 @@ impl ReleaseState {
 }
 
 named_enum! {
+    /// Whether a deployment answers requests, as observed.
+    pub enum DeploymentHealth {
+        Healthy = "healthy",
+        /// It answers, but lacks replicas, fails some requests or has just been down.
+        Degraded = "degraded",
+        Down = "down",
+    }
+}
+
+named_enum! {
     /// The lifecycle state of a revision.
     #[derive(Serialize, Deserialize)]
     #[serde(rename_all = "snake_case")]

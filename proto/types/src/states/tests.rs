@@ -46,6 +46,7 @@ fn every_state_keeps_its_name() {
         "waiting pending live replaced rolled_back rejected superseded stopped"
     );
     assert_names!(RevisionState, "starting canary serving warm retired rolled_back failed");
+    assert_names!(DeploymentHealth, "healthy degraded down");
     assert_names!(ReplayOutcome, "running passed failed inconclusive skipped interrupted");
     assert_names!(Liveness, "joined ready unreachable lost");
     assert_names!(EligibilityStatus, "open cordoned draining drained");

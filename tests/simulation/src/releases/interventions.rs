@@ -1,16 +1,16 @@
 //! Interferes with releases: rollbacks, alias moves, rollout control, scaling, restarts,
 //! cancellation and removal.
 
-use runyard_state::entity::Deployment;
+use runyard_state::entity::{Deployment, PinTarget};
 use runyard_state::{
     AddModelVersion, CancelRun, Command, ControlDeployment, DeploymentAction, RemoveDeployment,
-    Rollback, RolloutAction, SetAlias, State,
+    RollBackAlias, Rollback, RolloutAction, SetAlias, SetPin, State,
 };
 use runyard_types::{AliasName, ProjectName};
 
 use super::approvers::control_rollout;
 use super::developers::upload;
-use super::{ADMIN, CHAMPION, MODEL, name};
+use super::{ADMIN, CHAMPION, MODEL, PRODUCTION, name};
 use crate::random::SimRng;
 
 /// Builds a random intervention, which the state may well refuse.
@@ -40,6 +40,35 @@ pub(crate) fn intervene(state: &State, now: u64, random: &mut SimRng) -> Option<
         99..114 => Some(scale_or_restart(deployment?, random)),
         _ => Some(remove(deployment?)),
     }
+}
+
+/// Builds a pin, its removal, or a rollback of the champion alone.
+pub(crate) fn use_pins(random: &mut SimRng) -> Option<Command> {
+    let (project, principal, reason) =
+        (ProjectName::default_project(), ADMIN.to_owned(), "complaints".to_owned());
+    let alias = format!("{MODEL}@{CHAMPION}").parse().ok()?;
+    let target = match random.below(6) {
+        0..2 => {
+            let to = random.chance(300).then(|| 1 + random.below(4));
+            return Some(Command::RollBackAlias(RollBackAlias {
+                project,
+                alias,
+                to,
+                principal,
+                reason,
+            }));
+        }
+        2 => PinTarget::Alias(alias),
+        3 => PinTarget::Deployment(name("staging")),
+        _ => PinTarget::Deployment(name(PRODUCTION)),
+    };
+    Some(Command::SetPin(SetPin {
+        project,
+        target,
+        is_pinned: random.chance(500),
+        principal,
+        reason,
+    }))
 }
 
 fn scale_or_restart(deployment: &Deployment, random: &mut SimRng) -> Command {

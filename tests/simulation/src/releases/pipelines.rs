@@ -33,6 +33,8 @@ pub(crate) struct TeamHabits {
     uncached_permille: u64,
     /// How many of 1000 opportunities to interfere with a release are taken.
     pub(crate) intervention_permille: u64,
+    /// Whether the team writes `version: 3` and sets pins, once the cluster can.
+    wants_pins: bool,
 }
 
 /// A pipeline file in the repository.
@@ -48,8 +50,9 @@ pub(crate) enum ReleasePipeline {
 }
 
 impl TeamHabits {
-    pub(crate) fn draw(random: &mut SimRng) -> Self {
+    pub(crate) fn draw(random: &mut SimRng, seed: u64) -> Self {
         Self {
+            wants_pins: seed % 7 == 5,
             has_staging: random.chance(500),
             has_approval: random.chance(500),
             lists_server_code: random.chance(700),
@@ -57,6 +60,10 @@ impl TeamHabits {
             intervention_permille: [150, 500, 1_000][random.below(3) as usize],
             uncached_permille: [100, 300, 900][random.below(3) as usize],
         }
+    }
+
+    pub(crate) fn uses_pins(self, state: &State) -> bool {
+        self.wants_pins && state.version_has_pins()
     }
 
     /// Returns the text of a pipeline file whose servers have the variable `WORKERS`.
@@ -140,7 +147,10 @@ impl SimRepository {
             git.ancestry = CommitAncestry::from_log(log, false);
         }
 
-        let text = self.habits.text(pipeline, checkout.files[PIPELINE_FILE]);
+        let mut text = self.habits.text(pipeline, checkout.files[PIPELINE_FILE]);
+        if self.habits.uses_pins(state) {
+            text = text.replacen("version: 2", "version: 3", 1);
+        }
         SubmitRun {
             code_root: Some(checkout.root),
             git,

@@ -15,7 +15,8 @@ const SEEDS_MAX: u64 = 300;
 const RELEASE_SEEDS_MAX: u64 = 1_500;
 
 /// The cases of the release rules that must occur, or the oracle has checked little.
-const RELEASE_CASES: [&str; 24] = [
+const RELEASE_CASES: [&str; 25] = [
+    "approved despite a pin",
     "older release asked for",
     "older gate left the alias",
     "older version not latest",

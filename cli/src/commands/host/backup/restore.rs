@@ -1,11 +1,13 @@
 //! `runyard backup restore`: creates a coordinator's directory from a backup.
 
+mod lost_changes;
+
 use std::path::PathBuf;
 
 use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
 use runyard_output::time;
-use runyard_server::{RestoreCa, RestoreMode};
+use runyard_server::{RestoreCa, RestoreMode, RestoreReport, SurvivingAudit};
 use serde_json::json;
 
 use super::backup_error;
@@ -34,13 +36,17 @@ pub(crate) struct Args {
     /// store nothing and loses the data that it added after the backup
     #[arg(long)]
     take_over: bool,
+    /// Also look for changes after the backup in this `audit` directory of a lost coordinator
+    /// (repeatable). The copies in a shared blob store are always read
+    #[arg(long, value_name = "DIR")]
+    audit: Vec<PathBuf>,
     #[command(flatten)]
     external_ca: ExternalCaArgs,
 }
 
 /// Runs `runyard backup restore`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let Args { file, dir, key, external_ca, new_authority, rehearse, take_over } = args;
+    let Args { file, dir, key, external_ca, new_authority, rehearse, take_over, audit } = args;
     let mode = match (rehearse, take_over) {
         (true, _) => RestoreMode::Rehearse,
         (_, true) => RestoreMode::TakeOver,
@@ -60,6 +66,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         (mode == RestoreMode::Replace).then(|| runyard_server::restored_store_use(&dir)).flatten();
     let (cluster, summary) = (&restored.init, &restored.summary);
     let dir_display = dir.display();
+    let as_of_ms = summary.saved_ms.saturating_sub(summary.staleness_ms);
+    let since_ms = as_of_ms.saturating_sub(lost_changes::MARGIN_MS);
+    let audit = SurvivingAudit::read(restored.shared_blob_store.as_deref(), &audit, since_ms);
 
     let value = json!({
         "group": cluster.cluster_id,
@@ -71,9 +80,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         "from": summary,
         "rehearsal": rehearse,
         "store_in_use": store_use.is_some(),
+        "audit": audit,
     });
     env.printer.show_if_structured(&value)?;
-    let as_of = time(summary.saved_ms.saturating_sub(summary.staleness_ms));
+    let as_of = time(as_of_ms);
     if !env.printer.is_structured_format() {
         let text = format!(
             "cluster      {}\ngeneration   {}\nas of        {}\ndirectory    {dir_display}\npin          \
@@ -88,9 +98,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
 
     if rehearse {
+        env.printer.note(&lost_changes::describe(&audit, as_of_ms));
         env.printer.note(REHEARSAL_NOTE);
     } else {
-        env.printer.warn(&reverted_changes_warning(&as_of));
+        env.printer.warn(&lost_changes::describe(&audit, as_of_ms));
+        env.printer.warn(&triggers_warning(&restored));
     }
     if !rehearse && !restored.skips_version_numbers {
         env.printer.warn(
@@ -130,42 +142,28 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 const REHEARSAL_NOTE: &str = "this is a rehearsal, and stays one: it only reads the blob store, and \
      accepts no agents; start it at an address that the live cluster does not use";
 
-/// The kinds of change that a restore undoes, each with the commands that reapply it.
-const REVERTED_CHANGES: [(&str, &str); 9] = [
-    ("revoked tokens are valid again", "runyard token revoke ID"),
-    (
-        "removed or disabled users are back, with their old roles",
-        "runyard user rm NAME, runyard user set NAME --disable",
-    ),
-    (
-        "replaced secrets have their old values, and removed secrets are back",
-        "runyard secrets set NAME, runyard secrets rm NAME",
-    ),
-    ("quotas have their old values", "runyard quota set PROJECT"),
-    (
-        "retention has its old periods, under which data expires ten minutes after the start",
-        "runyard storage retention",
-    ),
-    (
-        "newer dataset versions are unknown, and removed or erased ones are listed again",
-        "runyard datasets ls, runyard datasets add NAME PATH, runyard datasets rm NAME@VERSION",
-    ),
-    (
-        "removed nodes are back, and newly joined nodes are unknown",
-        "runyard nodes rm NODE, runyard token create agent",
-    ),
-    ("cancelled runs resume", "runyard cancel RUN"),
-    ("aliases and deployments are reverted", "runyard models ls, runyard deploy ls"),
-];
+/// Says what keeps triggers from releasing, and how to end that.
+fn triggers_warning(restored: &RestoreReport) -> String {
+    if restored.is_pinned {
+        return PINNED_NOTE.to_owned();
+    }
 
-fn reverted_changes_warning(as_of: &str) -> String {
-    let lines = REVERTED_CHANGES.iter().map(|(effect, command)| format!("  {effect}: {command}\n"));
-    format!(
-        "The cluster was restored to its state at {as_of}. Once it is running, reapply any later \
-         changes:\n{}See docs/guide/recover.md for details.",
-        lines.collect::<String>()
-    )
+    let mut text = UNPINNED_WARNING.to_owned();
+    if !restored.paused_repositories.is_empty() {
+        text +=
+            "\nThe repositories were paused. Once you have repeated the rollbacks, resume them:";
+    }
+    for (project, name) in &restored.paused_repositories {
+        text += &format!("\n  runyard repos resume {name} --project {project}");
+    }
+    text
 }
+
+const PINNED_NOTE: &str = "Runs that triggers start will release nothing, and wait for approval. Once \
+     you have pinned what was rolled back since the backup, end that with: runyard unpin --restore";
+const UNPINNED_WARNING: &str = "The backup is from before an upgrade was finalized, so it cannot be \
+     pinned. Unfinished runs, and triggers on datasets and models, can still release: check `runyard ps` \
+     and `runyard triggers ls` right after the start.";
 
 /// Returns the steps that users and nodes must take after a restore with a new CA. If the
 /// encryption key was not given (`has_key` is false), projects must also set their secrets again.

@@ -305,11 +305,13 @@ pub(super) async fn keep_faulty_model_out(demo: &DemoContext<'_>) -> Result<Step
     demo.narrator.heading("Step 5 of 5: Keep the faulty model out")?;
     demo.narrator.say(
         "The faulty change has not been reverted, and a colleague edits the README. That run puts \
-         the same\nmodel and server forward, and they pass the checks again. But nothing that was \
-         rolled back has\nchanged, so the release should wait for an operator.",
-    )?;
+         the same\nmodel and server forward, and they pass the checks again. But the rollback has pinned \
+         the deployment,\nso every release should wait for an operator, whatever it changes.",
+)?;
     let revisions_before = demo.deployment().await?.revisions.len();
 
+    ensure(!demo.deployment().await?.pins.is_empty(), || "the rollback set no pin".to_owned())?;
+    demo.show_command(&["pin"]).await?;
     demo.narrator.event(Tone::Active, "edit README.md")?;
     super::files::write_readme(
         &demo.pipeline_file,
@@ -331,7 +333,7 @@ pub(super) async fn keep_faulty_model_out(demo: &DemoContext<'_>) -> Result<Step
     demo.show_command(&["releases", MODEL]).await?;
     Ok(StepSummary {
         title: "unrelated commit",
-        result: "the rollback held; the faulty model stayed out".into(),
+        result: "the rollback's pin held; the faulty model stayed out".into(),
     })
 }
 

@@ -2,14 +2,25 @@
 
 use runyard_output::{Cell, count};
 use runyard_proto::v1;
-use runyard_types::states::RevisionState;
+use runyard_types::states::{DeploymentHealth, RevisionState};
 
 const SUCCESS: &str = "success";
 
-/// Returns the share of requests that ended well. It is empty if no gateway reports an outcome.
-pub(crate) fn success_cell(revision: &v1::Revision) -> Cell {
+/// Sums the revisions' requests or errors, and adds the requests that no replica could take. CSV
+/// leaves those out, as the JSON fields do.
+pub(crate) fn count_cell(revisions: &[v1::Revision], field: fn(&v1::Revision) -> u64) -> Cell {
+    let at_replicas = revisions.iter().map(field).fold(0, u64::saturating_add);
+    let unavailable = revisions.iter().filter_map(|revision| revision.outcomes.get("unavailable"));
+    Cell::with_csv(unavailable.copied().fold(at_replicas, u64::saturating_add), at_replicas)
+}
+
+/// Returns the share of requests that ended well. It is empty if no gateway reports an outcome, and
+/// while the deployment is down, when the share of all its time would mislead.
+pub(crate) fn success_cell(deployment: &v1::Deployment, revision: &v1::Revision) -> Cell {
+    let is_down = deployment.health == DeploymentHealth::Down;
     successes_and_total(revision).map_or_else(Cell::default, |(successes, total)| {
-        Cell::with_csv(percent(successes, total), successes as f64 / total as f64)
+        let text = if is_down { String::new() } else { percent(successes, total) };
+        Cell::with_csv(text, successes as f64 / total as f64)
     })
 }
 

@@ -10,7 +10,7 @@ use runyard_types::states::{ReleaseState, RevisionState, TaskStatus, VersionStat
 use serde_json::Value;
 
 use super::model_version::{format_key_values, version_cell};
-use super::{capture, format_fields, live, outcomes, rollout};
+use super::{capture, format_fields, health, live, outcomes, rollout};
 
 /// Printable details of a model and its versions, given its releases, newest first.
 #[derive(Debug)]
@@ -113,10 +113,17 @@ impl Printable for ModelView {
     fn text(&self, options: &RenderOptions) -> Option<String> {
         let aliases: Vec<String> =
             self.0.aliases.iter().map(|alias| describe_alias(alias, options)).collect();
-        let header =
-            format_fields(&[("model", self.0.name.clone()), ("aliases", aliases.join("; "))]);
+        let header = format_fields(&[
+            ("model", self.0.name.clone()),
+            ("aliases", aliases.join("; ")),
+            ("pinned", describe_pins(&self.0.pins)),
+        ]);
         Some(format!("{header}\n{}", self.table(options).render(options)))
     }
+}
+
+fn describe_pins(pins: &[v1::ReleasePin]) -> String {
+    Vec::from_iter(pins.iter().map(|pin| pin.message.as_str())).join("; ")
 }
 
 fn describe_alias(alias: &v1::Alias, options: &RenderOptions) -> String {
@@ -202,8 +209,13 @@ impl Printable for DeploymentView {
             let commits: Vec<_> = commits.map(|(key, commit)| format!("{key}={commit}")).collect();
             table.row([
                 Cell::new(revision.number),
-                Cell::state_with_details(
+                health::state_cell(
                     &revision.state,
+                    if revision.number == self.0.serving_revision {
+                        self.0.health.as_str()
+                    } else {
+                        ""
+                    },
                     if revision.unproven { "unproven" } else { "" },
                 ),
                 Cell::new(format!("{}@{}", self.0.model, revision.model_version)),
@@ -212,8 +224,8 @@ impl Printable for DeploymentView {
                     revision.weight_permille,
                 ),
                 Cell::new(format!("{ready}/{}", revision.replicas.len())),
-                Cell::new(revision.requests),
-                Cell::new(revision.errors),
+                outcomes::count_cell(std::slice::from_ref(revision), |it| it.requests),
+                outcomes::count_cell(std::slice::from_ref(revision), |it| it.errors),
                 Cell::age(options, revision.created_ms),
                 Cell::new(&revision.reason),
                 // The sequential test's evidence of a regression.
@@ -223,7 +235,7 @@ impl Printable for DeploymentView {
                 Cell::new(commits.join(", ")),
                 // The requests refused because of overload.
                 Cell::new(revision.rejected),
-                outcomes::success_cell(revision),
+                outcomes::success_cell(&self.0, revision),
             ]);
         }
         table
@@ -237,10 +249,13 @@ impl Printable for DeploymentView {
             format!("{}@{}", deployment.model, deployment.alias)
         };
         let waiting = deployment.waiting_release.as_ref().map(|release| release.status.clone());
+        let (state_tone, state) = health::state_with_health(&deployment.state, &deployment.health);
 
         let mut fields = vec![
             ("deployment", deployment.name.clone()),
-            ("state", format!("{} {}", glyph(&deployment.state), deployment.state)),
+            ("state", format!("{} {state}", state_tone.glyph())),
+            ("health", deployment.health_reason.clone()),
+            ("pinned", describe_pins(&deployment.pins)),
             ("follows", alias),
             (
                 "serving",
@@ -263,7 +278,7 @@ impl Printable for DeploymentView {
             ("autoscaling", rollout::describe_autoscaling(deployment).unwrap_or_default()),
             ("addresses", deployment.addresses.join(", ")),
             ("hosts", deployment.hosts.join(", ")),
-            ("API key", if deployment.requires_key { "required" } else { "" }.to_owned()),
+            ("API key", describe_key_requirement(deployment)),
         ];
         if let Some(status) = &deployment.capture {
             fields.extend(capture::capture_fields(status, options));
@@ -299,6 +314,18 @@ impl Printable for DeploymentView {
             "{header}\n{}{watch}{live}{replay}{replicas_title}{replicas}",
             self.table(options).render(options)
         ))
+    }
+}
+
+fn describe_key_requirement(deployment: &v1::Deployment) -> String {
+    match deployment.gateways_keeping_keys.as_slice() {
+        [] if deployment.requires_key => "required".to_owned(),
+        [] => String::new(),
+        nodes => format!(
+            "lost in a restore, but still required on {}; see `runyard deploy keys ls {}`",
+            nodes.join(", "),
+            deployment.name
+        ),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Runs the `runyard doctor` checks of a project in every project that the caller can read.
 
 use runyard_client::{Client, request_once};
+use runyard_errors::{CliErrorKind, Result};
 use runyard_proto::v1::{self, HostCheck};
 
 use crate::commands::projects::{client_for, commands_in_project, has_role_in};
@@ -46,5 +47,30 @@ pub(super) async fn check(client: &Client, grants: &[v1::Grant]) -> Vec<HostChec
 async fn check_project(client: &Client) -> Vec<HostCheck> {
     let (triggers, deployments) =
         tokio::join!(super::triggers::check(client), super::deployments::check(client));
-    [triggers, deployments].concat()
+    [or_warning("triggers", triggers), or_warning("deployments", deployments)].concat()
+}
+
+/// Reports a check that could not be made. The `projects` check reports a missing role.
+fn or_warning(name: &str, checks: Result<Vec<HostCheck>>) -> Vec<HostCheck> {
+    checks.unwrap_or_else(|error| {
+        if error.kind == CliErrorKind::Auth {
+            return Vec::new();
+        }
+        let finding = format!("could not be checked: {}", error.message());
+        vec![HostCheck::warn(name, finding, "run `runyard doctor` again")]
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_errors::CliError;
+
+    use super::*;
+
+    #[test]
+    fn unanswered_check_is_a_warning() {
+        let after = |kind| or_warning("deployments", Err(CliError::new(kind, "no answer")));
+        assert_eq!(after(CliErrorKind::Unreachable)[0].state, "warn");
+        assert!(after(CliErrorKind::Auth).is_empty());
+    }
 }

@@ -1,11 +1,11 @@
 //! The `runyard doctor` checks of the project's repositories and data triggers.
 
 use runyard_client::{Client, request_once};
+use runyard_errors::Result;
 use runyard_proto::v1::{self, HostCheck};
 
-/// Returns no check if the project has no triggers, or the caller may not see them. The earlier
-/// checks report a coordinator that does not answer.
-pub(super) async fn check(client: &Client) -> Vec<HostCheck> {
+/// Returns no check if the project has no triggers.
+pub(super) async fn check(client: &Client) -> Result<Vec<HostCheck>> {
     let (mut repositories, mut datasets) = (client.repositories(), client.datasets());
     let project = || client.project.clone();
     let repositories =
@@ -13,8 +13,7 @@ pub(super) async fn check(client: &Client) -> Vec<HostCheck> {
     let triggers = datasets.list_triggers(v1::ListDataTriggersRequest { project: project() });
     let (repositories, triggers) = tokio::join!(request_once(repositories), request_once(triggers));
 
-    let repositories = repositories.map(|response| response.items).unwrap_or_default();
-    let triggers = triggers.map(|response| response.items).unwrap_or_default();
+    let (repositories, triggers) = (repositories?.items, triggers?.items);
     let mut checks: Vec<HostCheck> = repositories.iter().flat_map(check_repository).collect();
     if checks.is_empty() && !repositories.is_empty() {
         let finding = format!("{} connected, and no trigger is blocked", repositories.len());
@@ -27,7 +26,7 @@ pub(super) async fn check(client: &Client) -> Vec<HostCheck> {
         let remedy = "remove the cause, and submit the pipeline again; see `runyard triggers ls`";
         HostCheck::warn("triggers", finding, remedy)
     }));
-    checks
+    Ok(checks)
 }
 
 /// Fails only if the repository stays out of reach. A fault in its content is a warning.

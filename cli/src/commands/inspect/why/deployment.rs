@@ -1,16 +1,19 @@
 //! `runyard why DEPLOYMENT`: says what serves, what became of newer revisions, and which replicas wait.
 
 use runyard_proto::v1;
-use runyard_types::states::TaskStatus;
+use runyard_types::states::{DeploymentHealth, TaskStatus};
 
 use super::{TaskExplanation, WhyQuery};
 use crate::commands::inspect::describe::failure_verb;
 
-/// Describes the serving revision, the newest other revision if that failed or was rolled back, and
-/// the rollout in progress.
+/// Describes what is unhealthy, the serving revision, the newest other revision if that failed or
+/// was rolled back, and the rollout in progress.
 pub(super) fn explain(deployment: &v1::Deployment) -> TaskExplanation {
     let is_serving = |revision: &&v1::Revision| revision.number == deployment.serving_revision;
     let mut lines = vec![match deployment.revisions.iter().find(is_serving) {
+        Some(serving) if deployment.health == DeploymentHealth::Down => {
+            format!("{} should be serving", label(serving))
+        }
         Some(serving) => {
             let ready = serving.replicas.iter().filter(|replica| replica.ready).count();
             let unproven = if serving.unproven { " and unproven" } else { "" };
@@ -18,14 +21,20 @@ pub(super) fn explain(deployment: &v1::Deployment) -> TaskExplanation {
         }
         None => "no revision is serving".to_owned(),
     }];
+    if !deployment.health.is_empty() && deployment.health != DeploymentHealth::Healthy {
+        lines.insert(0, deployment.health_reason.clone());
+        lines.dedup();
+    }
 
     let newest_other = deployment.revisions.iter().rfind(|revision| !is_serving(revision));
     lines.extend(newest_other.and_then(describe_failure));
+    lines.extend(deployment.pins.iter().map(|pin| pin.message.clone()));
     lines.extend(deployment.rollout.iter().map(|rollout| rollout.status.clone()));
 
     let response = v1::WhyResponse {
         task: deployment.name.clone(),
         state: deployment.state.clone(),
+        health: deployment.health.clone(),
         sentence: lines.join("\n"),
         next: format!("runyard deploy get {}", deployment.name),
         ..Default::default()

@@ -82,6 +82,8 @@ pub(super) async fn run(env: &CommandContext, client: &Client, command: KeysComm
 
 async fn add(env: &CommandContext, client: &Client, new: NewKey) -> Result<()> {
     let NewKey { deployment, name, rate, before_deploy } = new;
+    confirm_replacing_kept_keys(env, client, &deployment).await?;
+
     // A request key is used only as a source of random bytes.
     let key = format!("ryk_{}", RequestKey::generate().digest());
     let request = &v1::AddApiKeyRequest {
@@ -106,6 +108,29 @@ async fn add(env: &CommandContext, client: &Client, new: NewKey) -> Result<()> {
     env.printer.note(&format!(
         "the key is shown only once; requests to {deployment} now need `Authorization: Bearer KEY`"
     ));
+    Ok(())
+}
+
+/// Warns if the new key will lock out the clients of keys that gateways have kept across a restore.
+async fn confirm_replacing_kept_keys(
+    env: &CommandContext,
+    client: &Client,
+    deployment: &str,
+) -> Result<()> {
+    let request =
+        &v1::ApiKeysRequest { project: client.project.clone(), deployment: deployment.to_owned() };
+    let listed = client
+        .read(|client| async move { client.models().list_api_keys(request.clone()).await })
+        .await;
+
+    // The deployment need not exist yet, and the addition reports other errors.
+    if listed.is_ok_and(|keys| !keys.gateways_keeping_keys.is_empty()) {
+        env.printer.warn(&format!(
+            "The new key replaces all keys of {deployment} that gateways have kept across a restore. \
+             Their clients get 401 until they have a new key."
+        ));
+        env.confirm("replace the kept keys?")?;
+    }
     Ok(())
 }
 
@@ -137,7 +162,15 @@ impl Printable for KeyList {
     }
 
     fn table(&self, options: &RenderOptions) -> Table {
-        let empty_message = if self.0.required {
+        let kept = format!(
+            "A restore has lost the keys, but the gateways on {} still ask for them. Any other gateway \
+             is open.\nReplace them all with `runyard deploy keys add`, or open the deployment with \
+             `runyard deploy keys disable`.",
+            self.0.gateways_keeping_keys.join(", ")
+        );
+        let empty_message = if !self.0.gateways_keeping_keys.is_empty() {
+            kept.as_str()
+        } else if self.0.required {
             "No keys, so every request is refused; add one, or use `runyard deploy keys disable`."
         } else {
             "No keys; the deployment is open to every client."

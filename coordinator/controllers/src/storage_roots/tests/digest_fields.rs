@@ -52,6 +52,8 @@ const NOT_ROOTS: &[(&str, &str)] = &[
     ("PullRequestSeen.labels", "the hash of label names"),
     ("RecordedOutput.root", "the run that is reproduced made a version, which keeps it"),
     ("Release.root", "a model version has it, or it only identifies a rejected model"),
+    ("ObjectionKind.RolledBackWeights", "a model version has it"),
+    ("ReleaseState.alias_rollbacks", "a model version has it"),
     ("Repository.started", "the keys of trigger events"),
     ("Repository.started_order", "the keys of trigger events"),
     ("ResolvedSource.Mount", "the fingerprint of a host directory"),

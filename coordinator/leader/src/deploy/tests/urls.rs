@@ -47,8 +47,13 @@ fn host_name_does_not_capture_the_path_of_an_older_deployment() {
         let mut with_host = created("a", "chat", host_claimed_ms);
         let first = &mut with_host.revisions[0];
         first.spec.options.traffic.hosts = vec!["ml.example.com".into()];
-        first.release =
-            Some(RevisionRelease { number: 1, origin: None, server_code: None, is_staging: false });
+        first.release = Some(RevisionRelease {
+            number: 1,
+            origin: None,
+            server_code: None,
+            is_staging: false,
+            pins_on_rollback: false,
+        });
 
         assert_eq!(routes_of([with_host, created("b", "shop", 2)])[0].reserved_names, reserved);
     }

@@ -21,7 +21,11 @@ impl Merge<'_> {
                 let (name, role) = (&stage.name, role.as_str());
                 format!("Stage {name} will then wait for {article} {role}, because {cause}")
             });
-            for sentence in approvals.chain(self.rollback_wait(stage)) {
+            let pins = self.state.pins_on_stage(&self.run, stage).into_iter();
+            let pins = pins
+                .filter(|_| !self.changes_nothing(stage))
+                .map(|pin| format!("The release will wait for an operator: {pin}"));
+            for sentence in pins.chain(approvals).chain(self.rollback_wait(stage)) {
                 if !sentences.contains(&sentence) {
                     sentences.push(sentence);
                 }
@@ -77,9 +81,19 @@ impl Merge<'_> {
     /// holds the merged commit.
     fn rollback_wait(&self, stage: &Stage) -> Option<String> {
         let model = promoted_alias(stage).or_else(|| Some(deploy_of(stage)?.model.clone()))?;
+        let root =
+            self.state.gate_candidate(&self.run, stage).filter(|_| !self.changes_nothing(stage));
+        if root.is_some_and(|root| self.state.are_weights_kept_out(&self.run.project, root)) {
+            return Some(
+                "These weights were rolled back, so they need an operator's approval".to_owned(),
+            );
+        }
+
         let last = (self.state.releases_of(&self.run.project, &model.name))
             .find(|it| it.outcome == ReleaseOutcome::Released || !it.rollbacks.is_empty())?;
-        let deployment = last.rollbacks.keys().next().filter(|_| !self.changes_nothing(stage))?;
+        let mut deployments = last.rollbacks.keys().filter(|_| !self.changes_nothing(stage));
+        let deployment =
+            deployments.find(|it| self.state.has_source_hold(&self.run.project, it))?;
         Some(format!(
             "Deployment {deployment} was rolled back: the release will wait for an operator, unless \
              it changes a source that the rollback suspects"

@@ -4,6 +4,7 @@ use runyard_proto::agent::RevisionReport;
 use serde::{Deserialize, Serialize};
 
 const OUTCOMES: [&str; 4] = ["success", "client_error", "server_error", "abandoned"];
+const UNAVAILABLE: &str = "unavailable";
 /// The upper bounds of the gateways' latency buckets. The last one stands for no bound.
 const LATENCY_BOUNDS_MS: [u32; 14] =
     [1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, u32::MAX];
@@ -17,6 +18,9 @@ pub struct TrafficCounts {
     pub rejected: u64,
     outcomes: [u64; OUTCOMES.len()],
     latency: [u64; LATENCY_BOUNDS_MS.len()],
+    /// A further outcome. The history that release 0.3.0 stored fixes the length of `outcomes`.
+    #[serde(default)]
+    unavailable: u64,
 }
 
 impl TrafficCounts {
@@ -28,7 +32,14 @@ impl TrafficCounts {
         }
 
         let outcomes = OUTCOMES.map(|name| report.outcomes.get(name).copied().unwrap_or(0));
-        Self { requests: report.requests, rejected: report.rejected, outcomes, latency }
+        let unavailable = report.outcomes.get(UNAVAILABLE).copied().unwrap_or(0);
+        Self {
+            requests: report.requests,
+            rejected: report.rejected,
+            outcomes,
+            latency,
+            unavailable,
+        }
     }
 
     /// Returns what one gateway has counted since `previous`. If any counter fell, the gateway has
@@ -48,7 +59,7 @@ impl TrafficCounts {
 
     /// Returns the number of ended requests by outcome.
     pub fn outcomes(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        OUTCOMES.into_iter().zip(self.outcomes)
+        OUTCOMES.into_iter().zip(self.outcomes).chain([(UNAVAILABLE, self.unavailable)])
     }
 
     /// Returns each bucket's upper bound, with the responses whose first byte fell into it.
@@ -57,11 +68,14 @@ impl TrafficCounts {
     }
 
     fn values(&self) -> impl Iterator<Item = u64> + use<> {
-        [self.requests, self.rejected].into_iter().chain(self.outcomes).chain(self.latency)
+        [self.requests, self.rejected, self.unavailable]
+            .into_iter()
+            .chain(self.outcomes)
+            .chain(self.latency)
     }
 
     fn values_mut(&mut self) -> impl Iterator<Item = &mut u64> {
-        let Self { requests, rejected, outcomes, latency } = self;
-        [requests, rejected].into_iter().chain(outcomes).chain(latency)
+        let Self { requests, rejected, outcomes, latency, unavailable } = self;
+        [requests, rejected, unavailable].into_iter().chain(outcomes).chain(latency)
     }
 }

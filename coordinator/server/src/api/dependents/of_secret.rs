@@ -15,7 +15,11 @@ impl DependentSearch<'_> {
         polls: &RepositoryMonitor,
     ) -> Vec<Dependent> {
         let deployments = self.state.deployments.values().filter(|it| it.project == *self.project);
-        let mut found: Vec<_> = deployments.filter_map(|it| self.deployment(it, secret)).collect();
+        let mut found = Vec::new();
+        for deployment in deployments.filter(|deployment| !deployment.is_removed()) {
+            found.extend(self.deployment(deployment, secret));
+            found.extend(self.alarms(deployment, secret));
+        }
 
         for repository in self.repositories() {
             found.extend(self.credential(repository, secret));
@@ -77,6 +81,19 @@ impl DependentSearch<'_> {
             (_, false) => return None,
         };
         Some(self.dependent(&subject, effect, &remedy))
+    }
+
+    /// A deployment keeps the webhooks of its last run, which may have ended long ago.
+    fn alarms(&self, deployment: &Deployment, secret: &SecretName) -> Option<Dependent> {
+        let key = (self.project.clone(), deployment.name.clone());
+        let webhooks = self.state.ci.rollback_webhooks.get(&key)?;
+        webhooks.iter().flat_map(|webhook| webhook.secrets()).find(|name| *name == secret)?;
+        let (effect, remedy) = if self.is_removal {
+            ("needs it to notify of outages and rollbacks", "first deploy with another `notify:`")
+        } else {
+            ("uses the new value for notifications from now on", "")
+        };
+        Some(self.dependent(&format!("deployment {}", deployment.name), effect, remedy))
     }
 
     fn credential(&self, repository: &Repository, secret: &SecretName) -> Option<Dependent> {

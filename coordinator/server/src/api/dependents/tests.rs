@@ -86,3 +86,12 @@ fn only_what_needs_a_lost_role_depends_on_a_user() {
     env.submitter(Role::Operator, true);
     assert_eq!(subjects(&env, "ann", false), all);
 }
+
+#[test]
+fn deployment_depends_on_its_webhooks_after_its_run_has_ended() {
+    let mut env = serving_fixture();
+    let key = env.state.deployments.keys().next().expect("a deployment").clone();
+    let pipeline = runyard_pipeline::parse("runyard.yaml", PIPELINE).expect("valid").pipeline;
+    env.state.ci.rollback_webhooks.insert_mut(key, pipeline.notify);
+    assert!(of_secret(&env, "default", "CHAT", true).contains("digits needs it to notify"));
+}

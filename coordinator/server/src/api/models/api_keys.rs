@@ -1,6 +1,6 @@
 //! Lists and changes the API keys of a deployment.
 
-use runyard_leader::routes::check_gateways_support;
+use runyard_leader::routes::{check_gateways_support, gateways_keeping_keys};
 use runyard_proto::v1;
 use runyard_requests::auth::authentication::Principal;
 use runyard_requests::grpc_status::proposal_status;
@@ -36,7 +36,12 @@ pub(super) async fn list(
         created_ms: key.created_at.0,
     });
     let required = deployment.api_keys.is_some();
-    Ok(Response::new(v1::ApiKeys { index: view.index, items: items.collect(), required }))
+    Ok(Response::new(v1::ApiKeys {
+        index: view.index,
+        items: items.collect(),
+        required,
+        gateways_keeping_keys: gateways_keeping_keys(&ctx.soft_state, &view.state, deployment),
+    }))
 }
 
 /// Validates a request to add a key.
@@ -81,7 +86,29 @@ pub(super) async fn change(
         change,
         principal: principal.name,
     };
+    check_gateways_will_open(ctx, &command)?;
     propose_idempotent(&ctx.replicated, principal.idempotency_key, Command::ChangeApiKeys(command))
         .await?;
-    list(ctx, project, deployment).await
+
+    let mut keys = list(ctx, project, deployment).await?;
+    // The gateways' reports are from before the change.
+    keys.get_mut().gateways_keeping_keys.clear();
+    Ok(keys)
+}
+
+/// Refuses to disable keys if the state version cannot tell the gateways that keep them.
+fn check_gateways_will_open(ctx: &ServerContext, command: &ChangeApiKeys) -> Result<(), Status> {
+    let view = ctx.replicated.local_view();
+    let deployment = view.state.deployment(&command.project, &command.deployment);
+    if command.change == ApiKeyChange::Disable
+        && !view.state.version_records_disabled_keys()
+        && deployment
+            .is_some_and(|it| !gateways_keeping_keys(&ctx.soft_state, &view.state, it).is_empty())
+    {
+        return Err(Status::failed_precondition(
+            "keys that gateways have kept across a restore cannot be disabled until the upgrade is \
+             finalized; run `runyard cluster finalize` first",
+        ));
+    }
+    Ok(())
 }

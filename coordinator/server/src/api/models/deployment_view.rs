@@ -153,7 +153,7 @@ fn revision(
 ) -> v1::Revision {
     let key = (deployment.project.clone(), deployment.name.clone(), revision.number);
     let reports = ctx.soft_state.revision_reports(&key);
-    let connected_reports = ctx.counters.traffic.current_reports(&ctx.soft_state, &key);
+    let connected_reports = ctx.soft_state.current_reports(state, &key);
     let is_live = revision.state.wants_replicas();
     let live_reports = if is_live { reports.as_slice() } else { &[] };
     let replicas = || state.replicas(&deployment.project, &deployment.name, revision.number);

@@ -2,7 +2,63 @@
 
 use std::collections::BTreeSet;
 
-use runyard_state::entity::{Deployment, Revision, RevisionState};
+use runyard_pipeline::ModelAt;
+use runyard_state::State;
+use runyard_state::entity::{Deployment, PinTarget, Revision, RevisionState};
+
+/// Says that the deployment is pinned, or else that a commit can undo its rollback.
+pub(super) fn pin_note(state: &State, deployment: &Deployment) -> Option<String> {
+    let Deployment { project, name, .. } = deployment;
+    let target = PinTarget::Deployment(name.clone());
+    if state.pins_in(project).any(|pin| pin.target == target) {
+        return Some(super::pins::describe_pinned(&target));
+    }
+    (state.version_has_pins() && state.has_source_hold(project, name)).then(|| format!(
+        "a commit or new data can undo this rollback, even if it fixes nothing; to prevent that, run \
+         `runyard pin {name} --reason TEXT`. With `version: 3` in the pipeline file, every rollback pins"
+    ))
+}
+
+/// Says what became of the aliases under the `inputs:` of revision `from`, and names the other
+/// deployments that still serve what its run released.
+pub(super) fn other_release_notes(
+    state: &State,
+    deployment: &Deployment,
+    from: u32,
+) -> Vec<String> {
+    let restored = deployment.rolling_revision().or(deployment.serving_revision());
+    let (Some(bad), Some(good)) = (deployment.revision(from), restored) else { return Vec::new() };
+    let changed = bad.spec.input_models().filter(|input| {
+        matches!(input.0.at, ModelAt::Alias(_))
+            && good.spec.input_models().all(|other| other != *input)
+    });
+    let aliases = changed.filter_map(|(alias, bad_root)| {
+        let version = state.model(&deployment.project, &alias.name)?.version_at(&alias.at)?;
+        Some(if version.root == bad_root {
+            format!(
+                "{alias} stays at version {}; `runyard rollback {alias}` returns it too",
+                version.number
+            )
+        } else {
+            format!("{alias} is now version {}", version.number)
+        })
+    });
+
+    let run_of = |revision: &Revision| revision.task.as_ref()?.run().cloned();
+    let others = state.deployments.values().filter(|it| {
+        it.project == deployment.project
+            && it.name != deployment.name
+            && it.rolling_back_from.is_none()
+    });
+    let others = others.filter_map(|other| {
+        let (run, name) = (run_of(bad)?, &other.name);
+        let mut revisions = other.rolling_revision().into_iter().chain(other.serving_revision());
+        revisions.any(|it| run_of(it).as_ref() == Some(&run)).then(|| {
+            format!("{run} also released to {name}, which keeps that release; `runyard rollback {name}` returns it too")
+        })
+    });
+    aliases.chain(others).collect()
+}
 
 /// Names the inputs that differ between revision `from`, which was just rolled back, and its
 /// replacement. The model and the commit may be the same in both.

@@ -123,6 +123,23 @@ async fn outcomes_of_all_gateways_reach_the_view_the_history_and_the_metrics() {
 }
 
 #[tokio::test]
+async fn health_and_refused_requests_reach_the_view_and_the_metrics() {
+    let mut env = serving_fixture();
+    let mut node = entity::Node::clone(env.state.nodes.values().next().expect("a node"));
+    node.gateway = "127.0.0.1:8080".into();
+    env.state.nodes.insert_mut(node.name.clone(), node.into());
+    let (server, models) = start(env).await;
+    let outcomes = [("unavailable".into(), 52)].into();
+    report(&server, "n1", RevisionReport { ready: false, outcomes, ..gateway_report(0, 0) }).await;
+
+    assert_eq!(get(&server, &models).await.health, "down");
+    let metrics = server.get("/metrics").await.text;
+    for end in [r#"health="down"} 1"#, r#"health="healthy"} 0"#, r#"outcome="unavailable"} 52"#] {
+        assert!(metrics.contains(end), "{end} is missing in {metrics}");
+    }
+}
+
+#[tokio::test]
 async fn signal_is_blind_only_while_no_gateway_has_a_sample() {
     let (server, models) = start(serving_fixture()).await;
     for (node, samples, reason, shown) in

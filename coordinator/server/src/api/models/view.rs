@@ -91,12 +91,13 @@ pub(super) fn with_version_page(
     let older = model.versions.iter().rev().filter(|entry| before == 0 || entry.number < before);
     let older = older.map(|entry| (entry.number, version(state, model, entry)));
     let (versions, next_before) = page(older, usize::MAX, bytes_max);
-    v1::Model { versions, next_before, ..summary(model) }
+    v1::Model { versions, next_before, ..summary(state, model) }
 }
 
 /// Converts a model without its versions.
-pub(super) fn summary(model: &Model) -> v1::Model {
+pub(super) fn summary(state: &State, model: &Model) -> v1::Model {
     v1::Model {
+        pins: super::pins::of_model(state, model),
         project: model.project.to_string(),
         name: model.name.to_string(),
         versions: Vec::new(),

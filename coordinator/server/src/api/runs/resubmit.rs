@@ -170,8 +170,13 @@ fn submission_from_stage(
     let mut submission = full_submission(run);
     (submission.pipeline, submission.cached_upstream) =
         submit::select_stages(submission.pipeline, &selected)?;
-    if ctx.replicated.local_view().state.version_has_release_policy() {
+    let state = &ctx.replicated.local_view().state;
+    if state.version_has_release_policy() {
         submission.policy.note_omitted_stages(&submission.pipeline, &run.pipeline);
+        submission
+            .policy
+            .omitted_tests
+            .extend(state.omitted_tests(&submission.pipeline, &run.pipeline));
     }
     if let Some(root) = run.code_root {
         let listing = content_key::list_snapshot_files(&ctx.store, &run.project, root);

@@ -356,6 +356,7 @@ pub(crate) fn validate_except_secrets(
     let mut ancestry = CommitAncestry::default();
     if view.state.version_has_release_policy() {
         policy.note_omitted_stages(&pipeline, &full_pipeline);
+        policy.omitted_tests = view.state.omitted_tests(&pipeline, &full_pipeline);
         if let Some(log) = &request.commit_log {
             let commits =
                 log.commits.iter().map(|commit| (commit.id.as_str(), commit.committed_ms / 1000));

@@ -409,6 +409,10 @@ fn printed() -> String {
     for policy in runyard_mlflow::policy::MLFLOW_CALLS {
         let [stages, noted] = [policy.allows_stages, policy.rpc_policy.is_audited]
             .map(|is| if is { "yes" } else { "" });
+        let noted = policy
+            .rpc_policy
+            .captured_read
+            .map_or(noted, |_| "[with captures](#captured-requests)");
         let (call, role) = (policy.rpc_policy.path, policy.role.as_str());
         text += &format!("| `{call}` | {role} | {stages} | {noted} |\n");
     }

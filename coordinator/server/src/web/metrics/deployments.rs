@@ -1,13 +1,14 @@
 //! The metrics of deployments, by project, deployment and revision.
 
+use runyard_leader::deploy::health;
 use runyard_leader::soft_state::RevisionKey;
 use runyard_requests::metrics::traffic::counts::TrafficCounts;
 use runyard_state::State;
 use runyard_state::entity::{Deployment, Revision};
 use runyard_telemetry::PrometheusEncoder;
+use runyard_types::states::DeploymentHealth;
 
 use crate::context::ServerContext;
-use crate::replica_readiness;
 
 /// The values of the labels that name a revision.
 struct RevisionLabels([String; 3]);
@@ -40,7 +41,7 @@ pub(super) fn encode_traffic(ctx: &ServerContext, encoder: &mut PrometheusEncode
         family.sample(&labels.pairs(), counts.rejected as f64);
     }
 
-    let help = "Ended requests, by outcome: success, client_error, server_error or abandoned.";
+    let help = "Ended requests, by outcome: success, client_error, server_error, abandoned or unavailable.";
     let mut family = encoder.counter("runyard_deployment_outcomes_total", help);
     for (labels, counts) in &totals {
         let [project, deployment, revision] = labels.pairs();
@@ -72,10 +73,10 @@ pub(super) fn encode_replicas(ctx: &ServerContext, state: &State, encoder: &mut 
         let (project, name) = (&deployment.project, &deployment.name);
         for revision in expected_revisions(deployment) {
             let key = (project.clone(), name.clone(), revision.number);
-            let reports = ctx.counters.traffic.current_reports(&ctx.soft_state, &key);
+            let reports = ctx.soft_state.current_reports(state, &key);
             let ready = state
                 .replicas(project, name, revision.number)
-                .filter(|task| replica_readiness::is_ready(revision, task, &reports));
+                .filter(|task| health::is_ready(revision, task, &reports));
             rows.push((RevisionLabels::new(&key), ready.count(), revision.wanted_replicas()));
         }
     }
@@ -90,6 +91,23 @@ pub(super) fn encode_replicas(ctx: &ServerContext, state: &State, encoder: &mut 
     let mut family = encoder.gauge("runyard_deployment_wanted_replicas", help);
     for (labels, _, wanted) in &rows {
         family.sample(&labels.pairs(), f64::from(*wanted));
+    }
+}
+
+pub(super) fn encode_health(ctx: &ServerContext, state: &State, encoder: &mut PrometheusEncoder) {
+    let help = "1 for a deployment's health, and 0 for the others: healthy, degraded or down.";
+    let mut family = encoder.gauge("runyard_deployment_health", help);
+    let now = ctx.replicated.elapsed(state);
+    for deployment in state.deployments.values() {
+        let Some(verdict) = health::current_health(&ctx.soft_state, state, now, deployment) else {
+            continue;
+        };
+
+        let (project, name) = (deployment.project.as_str(), deployment.name.as_str());
+        for &health in DeploymentHealth::NAMES {
+            let labels = [("project", project), ("deployment", name), ("health", health)];
+            family.sample(&labels, f64::from(health == verdict.health.as_str()));
+        }
     }
 }
 

@@ -144,7 +144,9 @@ impl State {
                     .map(|earlier| earlier.number);
                 match deployment.rollback_successor(number).or(retired) {
                     target @ Some(_)
-                        if target == retired && deployment.rolling_revision().is_some() =>
+                        if target == retired
+                            && deployment.rolling_revision().is_some()
+                            && !deployment.pins_on_rollback(revision) =>
                     {
                         let action =
                             "it serves until the rollout in progress is promoted or rolled back";

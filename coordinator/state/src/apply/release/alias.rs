@@ -51,7 +51,24 @@ impl State {
                 return Ok(CommandReply::Done);
             }
             Ruling::Ask(objections) => {
-                return Err(CommandError::Denied { what: Objection::describe_all(&objections) });
+                if let Some(task) = task {
+                    self.registry_use_mut(task)?.was_pinned = true;
+                }
+                // A stage's call cannot wait. A deploy stage can, and then makes the move.
+                let gate = None;
+                let will_deploy = run.is_some_and(|run| {
+                    !run.release_deploy_stages(&change.model_ref(), gate).is_empty()
+                });
+                let remedy = if will_deploy {
+                    "it moves when this run deploys it"
+                } else {
+                    "unpin it, and move it with `runyard models alias`"
+                };
+                let reason = Objection::describe_all(&objections);
+                let warning = Some(format!("{model}@{alias} was not moved: {reason}; {remedy}"));
+                let version = command.version.filter(|_| will_deploy);
+                self.record_stage_move(ctx, command, StageAliasMove { version, warning });
+                return Ok(CommandReply::Done);
             }
             Ruling::Refuse(message) => return Err(CommandError::Denied { what: message }),
         }

@@ -239,7 +239,9 @@ impl State {
         }
 
         *settled = AliasTarget::of_revision(serving, self.clock.wall);
-        let by = format!("{}, which a rollback keeps out", run.name);
+        let cause =
+            if self.pins_on_move(run, &deploy.model).is_empty() { "rollback" } else { "pin" };
+        let by = format!("{}, which a {cause} keeps out", run.name);
         self.write_alias(
             ctx,
             key,
@@ -258,6 +260,10 @@ impl State {
         good: &Revision,
         by: &str,
     ) {
+        if self.version_has_pins() {
+            self.move_input_aliases_back(ctx, (project, deployment), [bad, good], by);
+        }
+
         let Some(alias) = &bad.spec.alias else { return };
         let has_same_version = good.spec.model_version == bad.spec.model_version;
         // Version numbers of different models are unrelated.

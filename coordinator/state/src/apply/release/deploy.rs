@@ -9,8 +9,8 @@ use runyard_types::{DeploymentName, Protocol, TaskKey};
 use super::DeploymentKey;
 use crate::command::{Deploy, RemoveDeployment};
 use crate::entity::{
-    Deployment, Fingerprint, Revision, RevisionRelease, RevisionSize, RevisionSpec, RevisionState,
-    Task, TaskState, WorkerPhase,
+    Deployment, Fingerprint, PinTarget, Revision, RevisionRelease, RevisionSize, RevisionSpec,
+    RevisionState, Task, TaskState, WorkerPhase,
 };
 use crate::error::CommandError;
 use crate::event::EventKind;
@@ -93,7 +93,12 @@ impl State {
         name: &DeploymentName,
         number: u32,
     ) -> Result<CommandReply, CommandError> {
-        let reason = self.wording().deploy_unchanged(name, number);
+        let mut reason = self.wording().deploy_unchanged(name, number);
+        // A revert has nothing to approve, so its author would not notice the pin.
+        let target = PinTarget::Deployment(name.clone());
+        if self.pins_in(&task.project).any(|pin| pin.target == target) {
+            reason += &format!("; {name} is still pinned, which `{}` ends", target.unpin_command());
+        }
         self.finish_deploy_without_rollout(ctx, task, number, &reason)
     }
 
@@ -108,6 +113,7 @@ impl State {
         size: RevisionSize,
     ) -> Result<CommandReply, CommandError> {
         let run = task.run().map(ToString::to_string).unwrap_or_default();
+        self.adopt_webhooks(task, name);
         let scaling = self.resize_serving_revision(ctx, (&task.project, name), size, &run);
         let capture_change = self.set_capture(ctx, task).map(|change| format!("and {change}"));
         let actions: Vec<String> = scaling.into_iter().chain(capture_change).collect();
@@ -311,6 +317,7 @@ impl State {
         entity.rolling_back_from = None;
         entity.approval = None;
         entity.follow_request = None;
+        entity.outage = None;
         self.stop_capture(project, name);
 
         self.emit(

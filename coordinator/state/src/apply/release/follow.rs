@@ -9,8 +9,8 @@ use super::DeploymentKey;
 use super::policy::{Ruling, ServeCause, approver_role};
 use crate::command::{ControlRollout, RolloutAction};
 use crate::entity::{
-    AliasTarget, Deployment, FollowRequest, Objection, RequiredApproval, RevisionRelease,
-    RevisionSpec, RevisionState,
+    AliasTarget, Deployment, FollowRequest, Objection, PinTarget, RequiredApproval,
+    RevisionRelease, RevisionSpec, RevisionState,
 };
 use crate::error::CommandError;
 use crate::event::EventKind;
@@ -88,6 +88,16 @@ impl State {
 
         let approved = self.follow_request(deployment).filter(|request| request.approver.is_some());
         approved.is_none_or(|request| request.role < required.role).then_some(required)
+    }
+
+    /// Returns the deployment's pins, unless the move was approved. A new pin voids that approval.
+    pub(super) fn follow_pin_objections(&self, deployment: &Deployment) -> Vec<Objection> {
+        let is_approved = self.follow_request(deployment).is_some_and(|it| it.approver.is_some());
+        let target = PinTarget::Deployment(deployment.name.clone());
+        let pins =
+            self.pins_in(&deployment.project).filter(|pin| pin.target == target && !is_approved);
+        let may_end_pin = false;
+        pins.map(|pin| pin.objection(may_end_pin)).collect()
     }
 
     pub(super) fn follow_alias(

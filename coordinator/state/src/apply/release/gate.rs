@@ -4,7 +4,7 @@
 //! checks *reject* a model, and an approver *refuses* it. An *objection* is a reason why the
 //! release policy asks for an approval. A verdict's `record` is the digest of its stored evidence.
 
-use runyard_pipeline::{Inconclusive, StageKind};
+use runyard_pipeline::{Inconclusive, Stage, StageKind};
 use runyard_types::{Outcome, TaskKey};
 
 use super::policy::{AliasCause, AliasChange, Ruling};
@@ -60,6 +60,15 @@ impl State {
         let is_rejected = is_rejected && revert.is_none();
         let mut objections = Vec::from_iter(champion_drop.or(revert));
         objections.extend(self.gate_objections(&key, verdict, is_rejected, sources.as_ref()));
+        if let Some(evaluation) = evaluation.as_ref().filter(|_| !is_rejected)
+            && objections.iter().all(|it| it.pin().is_none())
+        {
+            objections.extend(
+                self.new_evaluation_pin_objections(&run, &key, evaluation.key)
+                    .into_iter()
+                    .flatten(),
+            );
+        }
         let blocker = match &promote {
             Some(promotion) if !self.version_has_release_policy() && !is_rejected => self
                 .describe_blocking_rollback(
@@ -332,13 +341,28 @@ impl State {
     }
 
     /// Returns whether the gate needs a verdict: it has none, or it awaits approval of a verdict
-    /// that a new champion or a new objection has outdated.
+    /// that a new champion, a new objection or the end of a pin has outdated.
     pub fn needs_verdict(&self, gate: &Task) -> bool {
         gate.gate.as_ref().is_none_or(|outcome| {
             outcome.decision == GateDecision::Waiting
                 && (outcome.compared_with() != self.current_champion(&gate.key)
-                    || self.unshown_objection(&gate.key, outcome).is_some())
+                    || self.unshown_objection(&gate.key, outcome).is_some()
+                    || self.waits_for_removed_pin(outcome))
         })
+    }
+
+    /// An overridden gate keeps waiting, because a new verdict would reject its model again.
+    fn waits_for_removed_pin(&self, outcome: &GateOutcome) -> bool {
+        let mut pins = outcome.objections.iter().filter_map(Objection::pin);
+        outcome.overridden.is_none() && pins.any(|pin| !self.releases.pins.contains_key(&pin))
+    }
+}
+
+impl GateOutcome {
+    /// Returns whether the verdict of the gate `stage` needs no person.
+    pub(super) fn passes_by_checks(&self, stage: &Stage) -> bool {
+        let StageKind::Gate(gate) = &stage.kind else { return false };
+        decision_by_checks(self.verdict, gate.inconclusive) == GateDecision::Passed
     }
 }
 

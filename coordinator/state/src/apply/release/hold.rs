@@ -3,6 +3,7 @@
 //! A rollback leaves a *hold* with its *suspects*: the settings, inputs and files of the model and of
 //! its server in which the rolled-back release differed from the restored one. A later release needs
 //! an approval unless it changes one of them. If code is among them, other data alone is not enough.
+//! That is the rule of pipeline files before version 3. In later ones, a rollback sets a pin instead.
 //!
 //! A `root` is the digest of a model's weights. A revision's `task` is the deploy task that created
 //! it; one that a rollback recreated has none.
@@ -14,8 +15,8 @@ use runyard_planted::{Bug, planted};
 use runyard_types::{DeploymentName, Digest, ModelName, ProjectName};
 
 use crate::entity::{
-    Deployment, ModelRollback, Objection, ObjectionKind, Overrides, ReleaseSources, Revision,
-    RollbackHold, SourceSet, SuspectSources,
+    Deployment, ModelRollback, Objection, ObjectionKind, Overrides, PinTarget, ReleaseSources,
+    Revision, RollbackHold, SourceSet, SuspectSources,
 };
 use crate::state::State;
 
@@ -101,6 +102,9 @@ impl RollbackHold {
 
     /// Returns whether the candidate has no change that could be a fix.
     pub(super) fn keeps_out(&self, candidate: Candidate<'_>) -> bool {
+        if self.is_weights_only {
+            return self.blames_model && candidate.root == self.root;
+        }
         !self.is_server_changed(candidate) && !self.is_model_changed(candidate)
             || self.kept_suspects(candidate).is_some()
     }
@@ -155,6 +159,20 @@ impl State {
         let holds =
             self.releases.rollback_holds.iter().filter(move |((owner, _), _)| owner == project);
         holds.map(|(_, hold)| &**hold)
+    }
+
+    /// Returns whether a rollback of the deployment keeps releases out by their sources.
+    pub fn has_source_hold(&self, project: &ProjectName, name: &DeploymentName) -> bool {
+        self.holds_in(project)
+            .any(|hold| hold.rollback.deployment == *name && !hold.is_weights_only)
+    }
+
+    /// Returns whether the weights `root` need an approval, whatever else a release changes.
+    pub fn are_weights_kept_out(&self, project: &ProjectName, root: Digest) -> bool {
+        self.alias_rollback_objection(project, root).is_some()
+            || self
+                .holds_in(project)
+                .any(|it| it.is_weights_only && it.blames_model && it.root == root)
     }
 
     pub(super) fn hold_on(
@@ -250,7 +268,11 @@ impl State {
         });
         let mut model_suspects = SuspectSources::default();
         let mut server_suspects = SuspectSources::default();
-        if let Some(((bad_model, bad_server), (good_model, good_server))) =
+        let pins = deployment.pins_on_rollback(bad);
+        if pins {
+            let (target, is_from_rollback) = (PinTarget::Deployment(deployment.name.clone()), true);
+            self.add_pin(&deployment.project, target, is_from_rollback, rollback.cause.clone());
+        } else if let Some(((bad_model, bad_server), (good_model, good_server))) =
             self.revision_sources(deployment, bad).zip(good_sources)
         {
             server_suspects = SuspectSources::between(bad_server, good_server);
@@ -290,8 +312,11 @@ impl State {
             model_suspects,
             server_suspects,
             overrides: self.overrides_of(deployment, Some(bad)),
+            is_weights_only: pins,
         };
-        self.narrow_to_own_changes(deployment, bad, good, &mut hold);
+        if !pins {
+            self.narrow_to_own_changes(deployment, bad, good, &mut hold);
+        }
         self.releases.rollback_holds.insert_mut(key, Arc::new(hold));
     }
 
@@ -345,6 +370,8 @@ impl State {
             if let ObjectionKind::RolledBack(revision) = objection {
                 self.releases.rollback_holds.remove_mut(&(project.clone(), revision.clone()));
                 self.forget_model_rollback(project, root, revision);
+            } else if let ObjectionKind::RolledBackWeights(root) = objection {
+                self.releases.alias_rollbacks.remove_mut(&(project.clone(), *root));
             }
         }
     }

@@ -122,6 +122,7 @@ impl State {
         let stage =
             run.as_ref().and_then(|run| Some((run, run.stage_of(revision.task.as_ref()?)?)));
         let record = RevisionRelease {
+            pins_on_rollback: false,
             number: release.number,
             origin: self.origin_of_release(&release),
             server_code: None,

@@ -13,7 +13,7 @@ use super::DeploymentKey;
 use super::hold::Candidate;
 use super::required_approval::meets_approval;
 use crate::entity::{
-    GateDecision, GateVerdict, Objection, ObjectionKind, ReleaseOutcome, ReleaseSources,
+    GateDecision, GateVerdict, Objection, ObjectionKind, PinTarget, ReleaseOutcome, ReleaseSources,
     RequiredApproval, RevisionSpec, Role, Run, RunOrigin, RunPolicy, SourceSet, promoted_alias,
 };
 use crate::error::CommandError;
@@ -119,7 +119,18 @@ impl State {
                     "{name} is protected: only its gate or a rollback can move it; an admin can \
                      override this by giving a reason"
                 )),
-                None => Ruling::Allow,
+                None => {
+                    let target = PinTarget::Alias(name.clone());
+                    self.pins_in(project).find(|pin| pin.target == target).map_or(
+                        Ruling::Allow,
+                        |pin| {
+                            Ruling::Refuse(format!(
+                                "cannot set {name}: {pin}; run `{}` first",
+                                target.unpin_command()
+                            ))
+                        },
+                    )
+                }
             },
             AliasCause::Stage(run) => {
                 if self.is_left_to_gate(run, change.model, change.alias) {
@@ -133,7 +144,18 @@ impl State {
                 let newer = holder
                     .and_then(|holder| self.describe_newer_run(project, &run.origin(), &holder));
                 let newer = newer.map(|newer| format!("it was set by {newer}"));
-                rollback.or(newer).map_or(Ruling::Allow, Ruling::Skip)
+                if let Some(reason) = rollback.or(newer) {
+                    return Ruling::Skip(reason);
+                }
+                let pins = self.pins_on_move(run, &name).into_iter();
+                let may_end_pin = false;
+                Ruling::from_objections(
+                    pins.map(|pin| Objection {
+                        message: pin.to_string(),
+                        ..pin.objection(may_end_pin)
+                    })
+                    .collect(),
+                )
             }
             AliasCause::Gate { run, gate, verdict, sources } => {
                 let Some(root) = change.root else { return Ruling::Allow };
@@ -165,6 +187,9 @@ impl State {
                     objections.push(Objection { kind: ObjectionKind::NotCompared, message });
                 }
 
+                let pins = self.pins_on_move(run, &name).into_iter();
+                objections.extend(pins.map(|pin| pin.objection(pin.is_reached_by(run))));
+                objections.extend(self.alias_rollback_objection(project, root));
                 let candidate = Candidate { project, model: change.model, root, sources };
                 let deployment = None;
                 objections.extend(self.rollback_objections(candidate, deployment));
@@ -216,9 +241,11 @@ impl State {
 
                 let required =
                     deployment.and_then(|deployment| self.missing_follow_approval(deployment));
-                Ruling::from_objections(
-                    required.iter().map(|required| unapproved_objection(name, required)).collect(),
-                )
+                let mut objections = Vec::from_iter(
+                    required.iter().map(|required| unapproved_objection(name, required)),
+                );
+                objections.extend(deployment.iter().flat_map(|it| self.follow_pin_objections(it)));
+                Ruling::from_objections(objections)
             }
             ServeCause::DeployStage { run, stage, deploy, sources } => {
                 let mut objections = Vec::new();
@@ -254,12 +281,35 @@ impl State {
                     Candidate { project, model: &spec.model, root: spec.model_root, sources };
                 let approved =
                     self.approved_objections(run, run.upstream(stage).into_iter().chain([stage]));
-                let rollbacks = self.rollback_objections(candidate, Some(name)).into_iter();
-                objections
-                    .extend(rollbacks.filter(|objection| !approved.contains(&objection.kind)));
+                let more = self.deploy_objections(run, stage, deploy, spec).into_iter();
+                let more = more.chain(self.rollback_objections(candidate, Some(name)));
+                objections.extend(more.filter(|objection| !approved.contains(&objection.kind)));
                 Ruling::from_objections(objections)
             }
         }
+    }
+
+    /// Returns the pins on a deploy stage that are not approved, and the objections to those weights of
+    /// `spec` that the deployment does not serve yet.
+    fn deploy_objections(
+        &self,
+        run: &Run,
+        stage: &Stage,
+        deploy: &Deploy,
+        spec: &RevisionSpec,
+    ) -> Vec<Objection> {
+        let deployment = self.deployment(&run.project, &deploy.name);
+        let serving = deployment.and_then(|it| it.serving_or_stopped_for_capacity());
+        let new_models = Vec::from_iter(
+            spec.models().filter(|(_, root)| !serving.is_some_and(|it| it.has_weights(*root))),
+        );
+
+        let mut objections = self.deploy_pin_objections(run, stage);
+        for (model, root) in new_models {
+            objections.extend(self.alias_rollback_objection(&run.project, root));
+            objections.extend(self.failed_test_objections(run, &model, root));
+        }
+        objections
     }
 
     /// Returns an objection if `run` is older than `holder`, the run whose release an alias or a
@@ -444,6 +494,9 @@ pub(super) fn approver_role(objections: &[Objection]) -> ApproverRole {
         ObjectionKind::RolledBack(_)
         | ObjectionKind::Older(_)
         | ObjectionKind::NotCompared
+        | ObjectionKind::Pinned { .. }
+        | ObjectionKind::RolledBackWeights(_)
+        | ObjectionKind::FailedTest(_)
         | ObjectionKind::ChampionScoresWorse
         | ObjectionKind::Restores => ApproverRole::Operator,
     });

@@ -94,6 +94,7 @@ impl State {
             || self.may_serve((project, name), &revision.spec, ServeCause::Rollback)
                 != Ruling::Allow
             || self.is_release_rolled_back(deployment, revision)
+            || self.alias_rollback_objection(project, revision.spec.model_root).is_some()
     }
 
     /// Returns whether the revision's model version has the status `RolledBack`.

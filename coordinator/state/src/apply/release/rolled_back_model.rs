@@ -53,10 +53,12 @@ impl State {
         changed_servers: &[RevisionRef],
     ) -> Option<String> {
         let blocking = self.blocking_rollbacks(project, root);
-        let rollback = blocking
-            .filter(|rollback| !changed_servers.contains(&rollback.revision_ref()))
-            .last()?;
-        self.describe_model_rollback(project, rollback)
+        let rollback =
+            blocking.filter(|rollback| !changed_servers.contains(&rollback.revision_ref())).last();
+        match rollback {
+            Some(rollback) => self.describe_model_rollback(project, rollback),
+            None => Some(self.alias_rollback_objection(project, root)?.message),
+        }
     }
 
     pub(super) fn describe_model_rollback(
@@ -232,6 +234,7 @@ impl State {
     /// Forgets the rollbacks of the model `root`, because a user gave a reason to use it.
     pub(super) fn allow_rolled_back_model(&mut self, project: &ProjectName, root: Digest) {
         self.model_rollbacks.remove_mut(&(project.clone(), root));
+        self.releases.alias_rollbacks.remove_mut(&(project.clone(), root));
         self.stop_blaming_model(project, |hold| hold.root == root);
     }
 

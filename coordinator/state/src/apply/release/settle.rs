@@ -20,12 +20,19 @@ impl State {
     /// Ends the releases that the command has finished, superseded or kept out. `before` is the
     /// release state from before the command.
     pub(crate) fn settle_releases(&mut self, ctx: &mut ApplyContext, before: &ReleaseState) {
+        self.record_test_results(ctx);
         self.end_finished_releases(ctx);
         self.supersede_waiting_runs(ctx);
 
         if !self.releases.rollback_holds.ptr_eq(&before.rollback_holds) {
             self.stop_held_releases(ctx, before);
             self.end_finished_releases(ctx);
+        }
+
+        if !self.releases.pins.ptr_eq(&before.pins) {
+            self.settle_pins(ctx, before);
+            self.end_finished_releases(ctx);
+            self.supersede_waiting_runs(ctx);
         }
 
         for key in &self.releases.runs_asking_approval.clone() {
@@ -171,6 +178,7 @@ impl State {
             self.lift_rollbacks(&release.project, release.root, &approved);
 
             let has_moved = self.finalize_alias_move(ctx, &run, &release);
+            self.end_approved_pins(ctx, &run, &release);
             if !self.is_release_in_use(key) {
                 let current = self.model_at(&release.project, &release.model);
                 if has_moved

@@ -193,6 +193,8 @@ impl State {
             && matches!(last.outcome, ReleaseOutcome::Stopped(_))
             && last.commit == run.git.commit
             && last.root != model.version.root
+// Under a pin, that pair is a hotfix, which an operator must approve.
+&& self.pins_on_stage(run, stage).is_empty()
         {
             return Err(format!(
                 "this run leaves out the gate, and {} has returned from the model of this commit to \
@@ -235,7 +237,9 @@ impl State {
         }
 
         if run.moved_alias_to(reference).is_some() {
-            return is_other_model && settled.by_hand;
+            // A pin can defer the stage's move, and leave an earlier one of a person in place.
+            let is_earlier = self.version_has_pins() && settled.at < run.created_at;
+            return is_other_model && settled.by_hand && !is_earlier;
         }
 
         let mut staged = self.upstream_revisions(run, stage).into_iter();

@@ -39,6 +39,7 @@ impl StageRelease<'_> {
                 .as_ref()
                 .and_then(|sources| sources.servers.get(&deploy.name)?.code),
             is_staging: !run.release_deploy_stages(&deploy.model, Some(stage)).is_empty(),
+            pins_on_rollback: run.pipeline.version >= 3,
         }
     }
 }
@@ -105,7 +106,16 @@ impl State {
         let cause =
             ServeCause::DeployStage { run, stage, deploy, sources: release.sources.as_ref() };
 
-        match (self.may_serve(deployment_key, spec, cause), identical_revision) {
+        let only_scales = identical_revision.is_some() && self.keeps_capture(project, deploy);
+        let ruling = match self.may_serve(deployment_key, spec, cause) {
+            Ruling::Ask(objections)
+                if only_scales && objections.iter().all(|it| it.pin().is_some()) =>
+            {
+                Ruling::Allow
+            }
+            ruling => ruling,
+        };
+        match (ruling, identical_revision) {
             (Ruling::Allow, Some(number))
                 if !self.may_confirm(&release, number) && (keeps_settings || !is_rolling) =>
             {
@@ -154,7 +164,9 @@ impl State {
         }
 
         // A rollback or a failed attempt may have taken the gate's move back.
-        if let Some(recorded) = self.release(&release.key).cloned() {
+        if let Some(recorded) = self.release(&release.key).cloned()
+            && self.may_renew_alias_move(&release)
+        {
             self.add_pending_alias_move(ctx, run, &recorded);
         }
 
@@ -177,6 +189,14 @@ impl State {
 
         self.record_required_approval(run, stage, &deploy.name)?;
         Ok(reply)
+    }
+
+    /// Returns whether no unapproved pin keeps the release's alias where it is. A gate's release heeds
+    /// only the pins at which it will wait, or its alias would not follow what serves.
+    fn may_renew_alias_move(&self, release: &StageRelease<'_>) -> bool {
+        let StageRelease { run, stage, deploy, has_gate, .. } = *release;
+        let pins = self.unapproved_pins(run, stage, self.pins_on_move(run, &deploy.model));
+        pins.iter().all(|pin| has_gate && !pin.is_reached_by(run))
     }
 
     /// Returns whether the release has a gate, or its run has all stages of the pipeline that deployed
@@ -241,6 +261,13 @@ impl State {
             {
                 self.withdraw_alias_move(ctx, &held, run.name.to_string());
             }
+        }
+
+        if objections.iter().any(|objection| objection.pin().is_some())
+            && let Some(held) = self.release(&release.key).cloned()
+        {
+            self.withdraw_stage_alias_move(ctx, run, deploy);
+            self.withdraw_alias_move(ctx, &held, format!("{}, which waits for a pin", run.name));
         }
 
         // The request replaces the last one, so it repeats what that one's approver had accepted.

@@ -52,7 +52,9 @@ impl State {
                 (ReleaseState::Live, String::new())
             }
             (ReleaseOutcome::Superseded(reason), _) => (ReleaseState::Superseded, reason.clone()),
-            (_, Some((_, cause))) => (ReleaseState::RolledBack, cause.clone()),
+            (_, Some((_, cause))) | (ReleaseOutcome::RolledBack(cause), None) => {
+                (ReleaseState::RolledBack, cause.clone())
+            }
             (ReleaseOutcome::Open, None) => self.open_status(release),
             (ReleaseOutcome::Rejected(reason), None) => (ReleaseState::Rejected, reason.clone()),
             (ReleaseOutcome::Stopped(reason), None) => (ReleaseState::Stopped, reason.clone()),

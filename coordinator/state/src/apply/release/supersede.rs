@@ -150,11 +150,11 @@ impl State {
 
         let origin = run.origin();
         let takes_over = |rival: &&Arc<Run>| {
-            (&rival.project, &rival.name.pipeline) == (&run.project, &run.name.pipeline)
+            rival.project == run.project
                 && rival.policy.no_promote.is_none()
                 && rival.cancelled.is_none()
                 && self.describe_newer_run(&run.project, &origin, &rival.origin()).is_some()
-                && remaining.is_subset(&release_targets(rival, every_stage))
+                && self.has_same_targets(run, &remaining, rival)
         };
 
         let groups = (run.policy.groups.iter()).filter_map(|group| {
@@ -196,6 +196,30 @@ impl State {
             origins.into_iter().find(|rival_origin| is_overtaken_by(rival_origin))
         });
         Some(overtaking_origins.collect::<Option<Vec<_>>>()?.pop()?.run.to_string())
+    }
+
+    /// Returns whether `rival` takes the place of `run`, which has yet to change `remaining`.
+    fn has_same_targets(
+        &self,
+        run: &Run,
+        remaining: &BTreeSet<ReleaseTarget>,
+        rival: &Run,
+    ) -> bool {
+        let targets = release_targets(rival, every_stage);
+        // Only one release waits for a pin, so that a hotfix never queues behind another.
+        if self.waits_for_pin(run) {
+            let only_deploys = targets.iter().all(|it| matches!(it, ReleaseTarget::Deployment(_)));
+            return remaining.is_subset(&targets)
+                || only_deploys && !remaining.is_disjoint(&targets);
+        }
+
+        // A repository's pipeline may have been renamed.
+        let triggers = run.policy.trigger.as_ref().zip(rival.policy.trigger.as_ref());
+        let is_later_commit = self.version_has_pins()
+            && triggers.is_some_and(|(own, other)| own.repository == other.repository)
+            && rival.origin().descends_from(&run.origin());
+        (rival.name.pipeline == run.name.pipeline || is_later_commit)
+            && remaining.is_subset(&targets)
     }
 
     fn supersede_run(&mut self, ctx: &mut ApplyContext, run: &Run, newer: &str) {
@@ -263,6 +287,7 @@ impl State {
         // Otherwise an unrelated commit would complete what a person had stopped.
         if let Some(user) = &rolling.progress.paused_by
             && !deployment.is_restart(rolling)
+            && !rolling.is_paused_by_pin()
         {
             let cause = format!("by {newer}, which found it paused by {user}");
             let rollback = ModelRollback::new(name.clone(), number, self.clock.wall, cause);

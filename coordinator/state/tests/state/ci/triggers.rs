@@ -41,6 +41,16 @@ fn a_trigger_key_starts_one_run_even_across_a_restart() {
 }
 
 #[test]
+fn restore_without_pins_pauses_and_names_the_polled_repositories() {
+    let mut env = connected();
+    assert_eq!(env.state.pause_repositories(), [repository()]);
+    assert!(env.state.pause_repositories().is_empty());
+
+    let command = submission(&mut env, ONE, push("main", "c1"));
+    assert!(env.refused(command).contains("paused"));
+}
+
+#[test]
 fn paused_or_removed_repository_starts_no_run() {
     let mut env = connected();
     for (step, words) in [(RepositoryChange::Pause, "paused"), (RepositoryChange::Remove, "ml")] {

@@ -8,11 +8,13 @@ import { links } from "../../router";
 import { Releases } from "../models/Releases";
 import { SubjectHistory } from "../models/shared";
 import { CaptureCard } from "./CaptureCard";
+import { HealthNotice, shownState } from "./Health";
 import { LiveCards } from "./LiveCards";
-import { ErrorRate, ModelLink, Percentile, readyReplicas, RequestCount, SuccessRate, TrafficSplit } from "./parts";
+import { ErrorRate, ModelLink, Percentile, readyReplicas, RequestCount, requestCounts, SuccessRate, TrafficSplit } from "./parts";
 import { failedRollout, revisionToUndo, servingRevision } from "./rollout";
 import { ReplayCard } from "./ReplayCard";
 import { Revisions } from "./Revisions";
+import { PinButton, Pins } from "./Pins";
 import { RollbackButton } from "./Rollback";
 import { RolloutCard } from "./RolloutCard";
 import { TrafficCharts } from "./TrafficCharts";
@@ -24,10 +26,10 @@ export function DeploymentsScreen({ name }: { name: string }) {
   return name ? <DeploymentPage name={name} /> : <DeploymentList />;
 }
 
-function ofServing(render: (revision: Revision) => ComponentChildren): (deployment: Deployment) => ComponentChildren {
+function ofServing(render: (revision: Revision, deployment: Deployment) => ComponentChildren): (deployment: Deployment) => ComponentChildren {
   return (deployment) => {
     const serving = servingRevision(deployment);
-    return serving && render(serving);
+    return serving && render(serving, deployment);
   };
 }
 
@@ -39,6 +41,7 @@ function rolloutProblem(deployment: Deployment): string {
 function mainConcern(deployment: Deployment): string {
   const { rollout, waiting_release } = deployment;
   const serving = servingRevision(deployment);
+  if (deployment.pins.length > 0) return serving?.alarm ? "Alarm, pinned" : "Pinned";
   if (serving?.alarm) return "Alarm";
   if (rollout?.awaits_approval || waiting_release) return "Waiting for approval";
   if (rollout?.held_reason) return "Waiting for evidence";
@@ -47,13 +50,13 @@ function mainConcern(deployment: Deployment): string {
 
 const COLUMNS: Column<Deployment>[] = [
   { key: "name", title: "Deployment", render: (it) => <a href={links.deployment(it.name)}><b>{it.name}</b></a> },
-  { key: "state", title: "State", render: (it) => <StateBadge state={it.state} /> },
+  { key: "state", title: "State", render: (it) => <StateBadge state={shownState(it)} /> },
   { key: "model", title: "Serving", render: ofServing((it) => <ModelLink revision={it} />) },
   { key: "traffic", title: "Traffic", wide: true, render: (it) => <TrafficSplit deployment={it} /> },
   { key: "replicas", title: "Ready", numeric: true, render: ofServing(readyReplicas) },
   { key: "requests", title: "Requests", numeric: true, render: ofServing((it) => <RequestCount revision={it} />) },
   { key: "errors", title: "Errors", numeric: true, render: ofServing((it) => <ErrorRate revision={it} />) },
-  { key: "success", title: "Ended well", numeric: true, render: ofServing((it) => <SuccessRate revision={it} />) },
+  { key: "success", title: "Ended well", numeric: true, render: ofServing((it, { health }) => <SuccessRate revision={it} health={health} />) },
   { key: "p95", title: "p95", numeric: true, render: ofServing((it) => <Percentile revision={it} percent={95} />) },
   { key: "problem", title: "", class: "warn", render: mainConcern },
 ];
@@ -79,17 +82,19 @@ function DeploymentPage({ name }: { name: string }) {
     <Page
       title={name}
       crumbs={[{ label: "Deployments", href: links.deployment() }]}
-      badge={deployment && <StateBadge state={deployment.state} />}
+      badge={deployment && <StateBadge state={shownState(deployment)} />}
       subtitle={deployment && deployment.protocol !== "none" && <Addresses addresses={deployment.addresses} />}
       cli={["deploy", "get", name]}
-      actions={hasEarlier && <RollbackButton deployment={deployment} />}
+      actions={deployment && <><PinButton name={deployment.name} />{hasEarlier && <RollbackButton deployment={deployment} />}</>}
     >
       <Loaded query={query}>
         {(shown) => (
           <>
+            <HealthNotice deployment={shown} />
             {failedRollout(shown) && <Notice>{[rolloutProblem(shown), failedRollout(shown)?.reason].filter(Boolean).join(": ")}</Notice>}
             <AlarmNotice deployment={shown} />
             <UnprovenNotice deployment={shown} />
+            <Pins pins={shown.pins} />
             <WaitingRelease deployment={shown} />
             <ServingStats deployment={shown} />
             <RolloutCard deployment={shown} />
@@ -118,16 +123,17 @@ function ServingStats({ deployment }: { deployment: Deployment }) {
   const follows = deployment.alias && `follows ${deployment.model}@${deployment.alias}`;
   if (!serving) return <Notice>No revision is serving{follows && `; the deployment ${follows}`}.</Notice>;
   const scaling = serving.autoscaling;
+  const counts = requestCounts(serving);
   const restart = serving.replicas_to_restart > 0 && `${serving.replicas_to_restart} still to restart`;
-  const isDown = scaling?.replicas !== 0 && !serving.replicas.some((it) => it.ready);
+  const isDown = deployment.health === "down";
   return (
     <Stats
       items={[
         ["Serving", <ModelLink revision={serving} />, follows],
         ["Replicas ready", <span class={isDown ? "bad" : undefined}>{readyReplicas(serving)}</span>, restart || (scaling && `scales from ${scaling.min} to ${scaling.max}`)],
         ["Requests", <RequestCount revision={serving} />, `to revision ${serving.number}`],
-        ["Ended well", <SuccessRate revision={serving} />, "4xx and abandoned requests do not"],
-        ["Errors", <ErrorRate revision={serving} />, serving.requests > 0 && plural(serving.errors, "failed request")],
+        ["Ended well", <SuccessRate revision={serving} health={deployment.health} />, "4xx and abandoned requests do not"],
+        ["Errors", <ErrorRate revision={serving} />, counts.requests > 0 && plural(counts.errors, "failed request")],
         ["p95 latency", <Percentile revision={serving} percent={95} />, "to the first byte"],
       ]}
     />

@@ -23,20 +23,28 @@ export function Unknown({ why }: { why: string }) {
   return <span class="muted" title={why}>–</span>;
 }
 
+/** Adds the requests that no replica could take. */
+export function requestCounts({ requests, errors, outcomes }: Revision): { requests: number; errors: number } {
+  const unavailable = outcomes.unavailable ?? 0;
+  return { requests: requests + unavailable, errors: errors + unavailable };
+}
+
 export function RequestCount({ revision }: { revision: Revision }) {
   const isCurrent = revision.weight_permille === 0 || isReported(revision);
-  if (isCurrent) return <>{formatCount(revision.requests)}</>;
+  if (isCurrent) return <>{formatCount(requestCounts(revision).requests)}</>;
   const why = "No gateway reports on this revision now";
   return revision.requests > 0 ? <span title={why}>≥ {formatCount(revision.requests)}</span> : <Unknown why={why} />;
 }
 
-export function ErrorRate({ revision: { requests, errors } }: { revision: Revision }) {
+export function ErrorRate({ revision }: { revision: Revision }) {
+  const { requests, errors } = requestCounts(revision);
   if (requests === 0) return <Unknown why="No requests were counted" />;
   const ratio = errors / requests;
   return <span class={ratio >= 0.01 ? "bad" : undefined}>{errors > 0 && ratio < 0.0001 ? "< 0.01%" : formatPercent(ratio, 2)}</span>;
 }
 
-export function SuccessRate({ revision: { outcomes } }: { revision: Revision }) {
+export function SuccessRate({ revision: { outcomes }, health }: { revision: Revision; health: string }) {
+  if (health === "down") return <Unknown why="The deployment is down" />;
   if (total(outcomes) === 0) return <Unknown why="No gateway has reported how a request ended" />;
 
   const counts = Object.entries(outcomes).map(([outcome, count]) => `${outcome.replaceAll("_", " ")}: ${formatCount(count)}`);

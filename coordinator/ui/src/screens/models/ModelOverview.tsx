@@ -4,6 +4,7 @@ import { useQuery, useRpc, type Model, type ModelVersion } from "../../api";
 import { Age, Card, DataTable, EmptyState, ErrorBox, Loaded, Page, StateBadge, type Column } from "../../components";
 import { formatBytes } from "../../format";
 import { links } from "../../router";
+import { Pins } from "../deployments/Pins";
 import { formatValue } from "../gate/figures";
 import { AliasTrend, useChosenAlias } from "./AliasTrend";
 import { LineageCard } from "./Lineage";
@@ -31,6 +32,7 @@ function ModelDetails({ model }: { model: Model }) {
   const traced = alias?.version ?? latestVersion(model)?.version;
   return (
     <>
+      <Pins pins={model.pins} />
       {alias && <AliasTrend model={model} alias={alias} />}
       <VersionTable model={model} />
       <Releases kind="model" name={model.name} />

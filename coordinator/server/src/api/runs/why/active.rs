@@ -171,7 +171,12 @@ fn describe_unreachable_worker(
         Parent::Revision { .. } => true,
     };
 
-    let (fate, capacity_clause) = if will_restart {
+    let may_go_sooner = task.key.run().is_none()
+        && task.running_attempt().is_some()
+        && state.version_replaces_unreachable_replicas();
+    let (fate, capacity_clause) = if may_go_sooner {
+        ("it will be rescheduled", ", or sooner if the gateways report that they cannot reach it,")
+    } else if will_restart {
         ("it will be rescheduled", ", or later when capacity is available,")
     } else {
         ("it will end in an error (its stage allows no more attempts)", "")

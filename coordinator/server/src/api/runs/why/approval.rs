@@ -32,3 +32,33 @@ pub(super) fn explain_awaited_rollout(state: &State, task: &Task) -> Option<(Str
     let sentence = format!("it is waiting for the rollout of {name} to end: {status}{remedy}");
     Some((sentence, format!("runyard deploy get {name}")))
 }
+
+/// Returns the other ways forward for a task that waits for a pin, one on each line.
+pub(super) fn describe_pin_choices(state: &State, task: &Task) -> Option<String> {
+    let run = state.run(&task.key.project, task.key.run()?)?;
+    let objections = state.awaited_objections(run, run.stage_of(&task.key)?);
+    let pin = state
+        .pins_in(&run.project)
+        .find(|pin| objections.iter().any(|it| it.pin() == Some(pin.id)))?;
+
+    if let Some(newer) = state.describe_newer_deployment(run) {
+        return Some(format!("\nit {newer}"));
+    }
+
+    let mut text =
+        format!("\nto let this and later releases go out: `{}`", pin.target.unpin_command());
+    let deploys = run.deploy_stages().filter(|(stage, _)| {
+        state.pins_on_stage(run, stage).contains(&pin)
+            && state.keeps_served_models(&run.project, stage)
+    });
+    if let Some((stage, _)) =
+        deploys.last().filter(|_| !run.policy.is_partial && run.pipeline.stages.len() > 1)
+    {
+        text += &format!(
+            "\nto ship only the server instead, with the pinned model: `runyard run --only {}`, and \
+             approve that run; the pin stays",
+            stage.name
+        );
+    }
+    Some(text)
+}

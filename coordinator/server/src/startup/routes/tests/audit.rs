@@ -194,4 +194,17 @@ async fn reads_of_files_are_audited_only_in_a_project_that_captures() {
     assert_eq!(calls, [&rpcs[..], &paths[..]].concat());
     assert!(records.iter().all(|record| record.project == "default" && record.user == "ada"));
     assert_eq!(records[3].subject, "dataset:traffic@1 a.parquet");
+
+    let artifact =
+        Request::get("/mlflow/default/api/2.0/mlflow-artifacts/artifacts/1/a/artifacts/b")
+            .header("host", HOST)
+            .header("authorization", format!("Bearer {}", world.stage.token));
+    world
+        .router
+        .clone()
+        .oneshot(artifact.body(Body::empty()).expect("a request"))
+        .await
+        .expect("a response");
+    let records = world.stage.audit_records().await;
+    assert!(records.iter().any(|record| record.subject == "1/a/artifacts/b"), "{records:?}");
 }

@@ -1,0 +1,250 @@
+//! Decides whether a deployment is healthy, degraded or down. Everything that shows or reports its
+//! health gets it from here.
+
+use runyard_proto::agent::{RecentAnswers, RevisionReport};
+use runyard_state::State;
+use runyard_state::entity::{Deployment, Liveness, Node, Revision, Task};
+use runyard_support::truncate_with_ellipsis;
+use runyard_types::states::DeploymentHealth;
+use runyard_types::{Cause, DurationMs, Outcome, Protocol};
+
+use super::readiness::{replica_health, time_since};
+use crate::soft_state::LeaderSoftState;
+
+/// How long a new leader waits for the first report of a gateway.
+const FIRST_REPORT_MS: u64 = 15_000;
+/// How long a starting replica may wait for a node.
+const PLACEMENT_TIME: DurationMs = DurationMs(30_000);
+/// The fewest failed requests that outweigh a ready replica.
+const FAILURES_MIN: u64 = 3;
+/// The share of failed requests from which a deployment is degraded.
+const FAILED_PERCENT_MIN: u64 = 5;
+pub(super) const NO_GATEWAY: &str = "no gateway is in contact with the coordinators";
+const NAMED_REPLICAS_MAX: usize = 3;
+const DETAIL_BYTES_MAX: usize = 200;
+
+/// A deployment's health, with what was observed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HealthVerdict {
+    pub health: DeploymentHealth,
+    pub reason: String,
+}
+
+/// What the leader sees of a deployment at one moment.
+#[derive(Debug, Default)]
+pub(super) struct HealthObservation {
+    /// The ready replicas that requests can reach, also those of a canary or a warm revision.
+    pub(super) usable: usize,
+    /// The ready and the wanted replicas of the serving revision.
+    ready: usize,
+    wanted: usize,
+    /// What is wrong with each missing replica, except those that autoscaling is just starting.
+    faults: Vec<String>,
+    /// A rollout, restart or drain is stopping the replicas.
+    pub(super) has_requested_stop: bool,
+    /// Replicas are missing, but none has failed or is late.
+    pub(super) is_starting: bool,
+    scales_to_zero: bool,
+    lacks_gateway: bool,
+    answers: Vec<RecentAnswers>,
+}
+
+/// Returns the health that users see. It is `None` if the deployment has never served, or a new
+/// leader has yet to hear of it.
+pub fn current_health(
+    soft_state: &LeaderSoftState,
+    state: &State,
+    now: DurationMs,
+    deployment: &Deployment,
+) -> Option<HealthVerdict> {
+    let Some(observation) = observe(soft_state, state, now, deployment) else {
+        return recorded_health(deployment);
+    };
+
+    let mut verdict = observation.verdict();
+    if verdict.health == DeploymentHealth::Healthy && deployment.open_outage().is_some() {
+        verdict.health = DeploymentHealth::Degraded;
+        verdict.reason.push_str("; it was down, and has yet to stay up");
+    }
+    Some(verdict)
+}
+
+/// Returns what a coordinator without reports knows: only an outage that a leader has recorded.
+pub fn recorded_health(deployment: &Deployment) -> Option<HealthVerdict> {
+    let reason = format!("as last reported, {}", deployment.open_outage()?.reason);
+    Some(HealthVerdict { health: DeploymentHealth::Down, reason })
+}
+
+impl HealthObservation {
+    pub(super) fn verdict(&self) -> HealthVerdict {
+        let Self { usable, ready, wanted, .. } = *self;
+        let sum = |count: fn(&RecentAnswers) -> u32| -> u64 {
+            self.answers.iter().map(|answers| u64::from(count(answers))).sum()
+        };
+        let (served, unanswered) = (sum(|it| it.served), sum(|it| it.unanswered));
+        let from_gateway = unanswered + sum(|it| it.unavailable);
+        let failed = from_gateway + sum(|it| it.server_errors);
+        let total = failed + served;
+
+        let fails_requests = failed > 0 && failed * 100 >= total * FAILED_PERCENT_MIN;
+        let is_cold = self.scales_to_zero && ready == 0 && self.faults.is_empty();
+        // Overload alone is no outage: the replicas may be busy with long responses.
+        let answers_nothing =
+            served == 0 && unanswered + sum(|it| it.server_errors) >= FAILURES_MIN;
+        let health = if self.lacks_gateway || !is_cold && (usable == 0 || answers_nothing) {
+            DeploymentHealth::Down
+        } else if fails_requests || !self.faults.is_empty() {
+            DeploymentHealth::Degraded
+        } else {
+            DeploymentHealth::Healthy
+        };
+
+        let mut parts = vec![match (is_cold, wanted) {
+            _ if self.lacks_gateway => NO_GATEWAY.to_owned(),
+            (true, 0) => "scaled to zero".to_owned(),
+            (true, _) => "starting from zero".to_owned(),
+            (false, 0) => "no revision is serving".to_owned(),
+            (false, _) => format!("{}/{wanted} replicas ready", ready.min(wanted)),
+        }];
+        parts.extend(self.faults.iter().take(NAMED_REPLICAS_MAX).cloned());
+        if fails_requests {
+            parts.push(format!(
+                "{failed}/{total} recent requests failed, {from_gateway} at the gateway"
+            ));
+        }
+        HealthVerdict { health, reason: parts.join("; ") }
+    }
+}
+
+pub(super) fn observe(
+    soft_state: &LeaderSoftState,
+    state: &State,
+    now: DurationMs,
+    deployment: &Deployment,
+) -> Option<HealthObservation> {
+    let Deployment { project, name, .. } = deployment;
+    let Some(serving) = deployment.serving_revision() else {
+        let has_served = deployment.current_revisions().iter().any(|it| it.state.has_served());
+        let is_starting = is_recreating(state, now, deployment);
+        return has_served.then(|| HealthObservation {
+            has_requested_stop: is_starting,
+            is_starting,
+            ..HealthObservation::default()
+        });
+    };
+
+    let mut seen = HealthObservation {
+        wanted: serving.wanted_replicas() as usize,
+        scales_to_zero: serving.autoscale().is_some_and(|rule| rule.min == 0),
+        ..HealthObservation::default()
+    };
+    let takes_requests = serving.spec.protocol != Protocol::None;
+    let is_usable = |revision: &&Revision| {
+        revision.number == serving.number
+            || deployment.weight_of(revision) > 0
+            || deployment.fallback() == Some(revision.number)
+    };
+
+    for revision in deployment.live_revisions().filter(is_usable) {
+        let key = (project.clone(), name.clone(), revision.number);
+        let reports = soft_state.current_reports(state, &key);
+        let replicas = state.replicas(project, name, revision.number).map(|task| &**task);
+        let (ready, missing): (Vec<&Task>, Vec<&Task>) =
+            replicas.filter(|task| revision.wants_replica(task)).partition(|task| {
+                is_ready(revision, task, &reports)
+                    && (takes_requests || unreachable_node(state, task).is_none())
+            });
+
+        seen.usable += ready.len();
+        seen.answers.extend(reports.iter().filter_map(|report| report.recent));
+        if revision.number != serving.number {
+            continue;
+        }
+
+        seen.ready = ready.len();
+        seen.lacks_gateway = takes_requests && reports.is_empty();
+        if seen.ready < seen.wanted {
+            let is_on_time = |task: &Task| is_starting(state, now, revision, task);
+            seen.is_starting = !seen.lacks_gateway && missing.iter().all(|task| is_on_time(task));
+            seen.has_requested_stop = missing
+                .iter()
+                .any(|task| task.attempts.last().is_some_and(|last| last.stop.is_some()));
+
+            let faulty = missing
+                .into_iter()
+                .filter(|task| revision.autoscale().is_none() || !is_on_time(task));
+            seen.faults = faulty.map(|task| describe_fault(state, task, &reports)).collect();
+        }
+    }
+    (!seen.lacks_gateway || soft_state.leadership_age_ms() >= FIRST_REPORT_MS).then_some(seen)
+}
+
+/// Returns whether a replica takes work, or is in the rotation of one of the reporting gateways.
+pub fn is_ready(revision: &Revision, replica: &Task, reports: &[RevisionReport]) -> bool {
+    let is_in_rotation = |report: &RevisionReport| match report.replicas.as_slice() {
+        // A gateway of release 0.2.0 reports only on the whole revision.
+        [] => report.ready,
+        _ => replica_health(report, replica).is_some_and(|health| health.ready),
+    };
+
+    replica.running_attempt().is_some()
+        && revision.has_passed_ready_check(replica)
+        && (revision.spec.protocol == Protocol::None || reports.iter().any(is_in_rotation))
+}
+
+/// Returns whether a replica that is not ready has not failed, and still has time to start.
+fn is_starting(state: &State, now: DurationMs, revision: &Revision, replica: &Task) -> bool {
+    let live = replica.attempts.last().filter(|last| last.outcome.is_none());
+    let limit = if live.is_some() { revision.spec.ready_within } else { PLACEMENT_TIME };
+    let has_time = replica.queued_at.is_some_and(|at| time_since(now, state, at) < limit);
+
+    (replica.failures, replica.errors) == (0, 0)
+        && live
+            .and_then(|live| live.stop.as_ref())
+            .map_or(has_time, |stop| stop.cause != Cause::Failure)
+        && unreachable_node(state, replica).is_none()
+}
+
+/// Returns whether the serving revision was stopped for a rollout that is going well so far.
+fn is_recreating(state: &State, now: DurationMs, deployment: &Deployment) -> bool {
+    let rolling = deployment.rolling_revision().filter(|it| !deployment.is_restart(it));
+    deployment.stopped_for_capacity.and(rolling).is_some_and(|rolling| {
+        let mut replicas = state.replicas(&deployment.project, &deployment.name, rolling.number);
+        replicas.any(|replica| is_starting(state, now, rolling, replica))
+    })
+}
+
+fn unreachable_node<'a>(state: &'a State, replica: &Task) -> Option<&'a Node> {
+    let attempt = replica.attempts.last().filter(|attempt| attempt.outcome.is_none())?;
+    let node: &Node = state.nodes.get(&attempt.workers.first()?.node)?;
+    (node.liveness != Liveness::Ready).then_some(node)
+}
+
+fn describe_fault(state: &State, replica: &Task, reports: &[RevisionReport]) -> String {
+    let index = replica.replica_index();
+    if let Some(node) = unreachable_node(state, replica) {
+        return format!("replica {index} is on node {}, which is unreachable", node.name);
+    }
+
+    let newest = replica
+        .attempts
+        .last()
+        .and_then(|attempt| Some((&attempt.outcome, &attempt.workers.first()?.node)));
+    let fault = match newest {
+        None | Some((Some(Outcome::Ended { cause: Cause::Cancelled, .. }), _)) => {
+            "waits for a node".to_owned()
+        }
+        Some((Some(Outcome::Ended { reason, .. }), node)) => {
+            format!("ended on node {node}: {reason}")
+        }
+        Some((Some(Outcome::Succeeded), node)) => format!("exited on node {node}"),
+        Some((None, node)) => {
+            let mut checks = reports.iter().filter_map(|report| replica_health(report, replica));
+            match checks.find(|check| !check.unhealthy.is_empty()) {
+                Some(check) => format!("on node {node} fails its checks: {}", check.unhealthy),
+                None => format!("on node {node} is not ready"),
+            }
+        }
+    };
+    format!("replica {index} {}", truncate_with_ellipsis(&fault, DETAIL_BYTES_MAX))
+}

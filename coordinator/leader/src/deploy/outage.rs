@@ -1,0 +1,96 @@
+//! Decides when to report that a deployment is down, and that it has recovered.
+
+use runyard_state::entity::{Deployment, Outage};
+use runyard_state::{Command, ReportOutage, State};
+use runyard_types::DurationMs;
+use runyard_types::states::DeploymentHealth;
+
+use super::health::{HealthObservation, HealthVerdict, NO_GATEWAY, observe};
+use crate::soft_state::LeaderSoftState;
+
+/// How often the health is observed while nothing else wakes the leader.
+pub(super) const CHECK_INTERVAL_MS: u64 = 1_000;
+/// The downtime that makes an outage. It exceeds the 20 seconds over which gateways count answers.
+const DOWN_MS: u64 = 25_000;
+/// The uninterrupted uptime that ends an outage, or forgives a shorter downtime.
+const UP_MS: u64 = 30_000;
+/// An outage that follows a recovery within this time is a relapse.
+const RELAPSE_MS: u64 = 10 * 60_000;
+/// The longest uptime that the end of a relapse needs.
+const RELAPSE_UP_MS_MAX: u64 = 5 * 60_000;
+/// The most time that one observation stands for. A leader that was stalled has seen nothing.
+const STEP_MS_MAX: u64 = 5_000;
+
+/// How long this leader has seen a deployment down and up.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct DowntimeMeter {
+    observed_at: Option<DurationMs>,
+    /// Adds up across the short uptimes of a crash loop.
+    down_ms: u64,
+    up_ms: u64,
+    /// The current downtime began with a requested stop, and nothing has gone wrong since.
+    is_planned: bool,
+    /// A replica has been ready in the current uptime.
+    has_been_usable: bool,
+}
+
+impl DowntimeMeter {
+    fn record(&mut self, seen: &HealthObservation, is_down: bool, now: DurationMs) -> Self {
+        let previous = self.observed_at.replace(now).unwrap_or(now);
+        let step_ms = now.0.saturating_sub(previous.0).min(STEP_MS_MAX);
+        self.is_planned =
+            seen.usable == 0 && seen.is_starting && (self.is_planned || seen.has_requested_stop);
+        self.has_been_usable = !is_down && (self.has_been_usable || seen.usable > 0);
+
+        if is_down {
+            self.down_ms += if self.is_planned { 0 } else { step_ms };
+            self.up_ms = 0;
+        } else {
+            self.up_ms += step_ms;
+        }
+        if self.up_ms >= UP_MS {
+            self.down_ms = 0;
+        }
+        *self
+    }
+}
+
+/// Observes the deployment's health, and returns the report that is due.
+pub(super) fn report_command(
+    soft_state: &LeaderSoftState,
+    state: &State,
+    now: DurationMs,
+    deployment: &Deployment,
+) -> Option<Command> {
+    let key = (deployment.project.clone(), deployment.name.clone());
+    let Some(observation) = observe(soft_state, state, now, deployment) else {
+        soft_state.with_serving_memory(|memory| memory.downtimes.remove(&key));
+        return None;
+    };
+
+    let HealthVerdict { health, reason } = observation.verdict();
+    let is_down = health == DeploymentHealth::Down;
+    let meter = soft_state.with_serving_memory(|memory| {
+        memory.downtimes.entry(key.clone()).or_default().record(&observation, is_down, now)
+    });
+    let is_due = match deployment.open_outage() {
+        None => is_down && meter.down_ms >= DOWN_MS,
+        // A broken deployment that scales to zero has not recovered.
+        Some(outage) => {
+            (meter.has_been_usable || outage.reason == NO_GATEWAY)
+                && meter.up_ms >= required_uptime_ms(outage)
+        }
+    };
+
+    let (project, deployment) = key;
+    (is_due && state.version_reports_outages()).then(|| {
+        Command::ReportOutage(Box::new(ReportOutage { project, deployment, is_down, reason }))
+    })
+}
+
+/// After a relapse, the deployment must stay up clearly longer than it did last time. A slow crash
+/// loop would otherwise notify twice per crash.
+fn required_uptime_ms(outage: &Outage) -> u64 {
+    let relapse = outage.since_previous.filter(|gap| gap.0 < RELAPSE_MS);
+    (UP_MS + relapse.map_or(0, |gap| 2 * gap.0)).min(RELAPSE_UP_MS_MAX)
+}

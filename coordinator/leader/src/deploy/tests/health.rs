@@ -1,0 +1,201 @@
+//! A deployment's health, and the reports of its outages.
+
+use runyard_proto::agent::RecentAnswers;
+use runyard_state::entity::Liveness;
+use runyard_state::{Command, DeploymentAction, ReportOutage, SetLiveness};
+use runyard_types::Cause;
+use runyard_types::states::DeploymentHealth::{self, Degraded, Down, Healthy};
+
+use super::fleet::Fleet;
+use crate::deploy::health::{HealthVerdict, current_health};
+use crate::soft_state::LeaderSoftState;
+
+const FROM_ZERO: &str = "replicas: { min: 0, max: 1, target-concurrency: 1, scale-down-after: 5s }";
+
+fn serving(keys: &str) -> Fleet {
+    let mut fleet = Fleet::with_gpus(&[4]);
+    fleet.deploy("server", keys);
+    fleet
+}
+
+fn verdict(fleet: &Fleet) -> Option<HealthVerdict> {
+    let state = &fleet.env.state;
+    current_health(&fleet.soft_state, state, state.clock.elapsed, fleet.deployment())
+}
+
+#[track_caller]
+fn assert_health(fleet: &Fleet, health: DeploymentHealth, text: &str) {
+    let found = verdict(fleet).expect("a verdict");
+    assert!(found.health == health && found.reason.contains(text), "{found:?}");
+}
+
+/// Returns the numbers of reported outages and recoveries.
+fn reported(fleet: &Fleet) -> [usize; 2] {
+    ["deployment.down", "deployment.recovered"].map(|name| fleet.count_events(name))
+}
+
+/// Lets time pass with one request at the gateway, whose probes pass or fail.
+fn probe_for(fleet: &mut Fleet, seconds: u32, ready: bool) {
+    fleet.tamper = Box::new(move |report| {
+        report.concurrency = 1;
+        report.ready &= ready;
+        report.replicas.iter_mut().for_each(|replica| replica.ready = ready);
+    });
+    fleet.run_for(seconds);
+}
+
+#[test]
+fn outage_and_recovery_are_reported_once_also_across_leaders() {
+    let mut fleet = serving("replicas: 1");
+    probe_for(&mut fleet, 30, false);
+    assert_health(&fleet, Down, "0/1 replicas ready; replica 0 on node n1 is not ready");
+    assert_eq!(reported(&fleet), [1, 0]);
+
+    fleet.soft_state = super::session();
+    fleet.run_for(60);
+    let (project, deployment) = fleet.env.state.deployments.first().unwrap().0.clone();
+    let repeated = ReportOutage { project, deployment, is_down: true, reason: String::new() };
+    assert!(fleet.env.apply(Command::ReportOutage(Box::new(repeated))).outcome.is_err());
+
+    probe_for(&mut fleet, 5, true);
+    assert_health(&fleet, Degraded, "it was down");
+    fleet.run_for(30);
+    assert_health(&fleet, Healthy, "1/1 replicas ready");
+    assert_eq!(reported(&fleet), [1, 1]);
+}
+
+#[test]
+fn crash_loop_does_not_flood_and_short_restarts_are_no_outage() {
+    for (down, up, expected) in [(10, 5, [1, 0]), (40, 90, [2, 1]), (10, 40, [0, 0])] {
+        let mut fleet = serving("replicas: 1");
+        for _ in 0..5 {
+            probe_for(&mut fleet, down, false);
+            probe_for(&mut fleet, up, true);
+        }
+        assert_eq!(reported(&fleet), expected, "down for {down}s, up for {up}s");
+    }
+}
+
+#[test]
+fn answers_count_although_every_replica_is_ready() {
+    let mut fleet = serving("replicas: 1");
+    for ([served, server_errors, unanswered, unavailable], health) in [
+        ([0, 0, 3, 0], Down),
+        ([0, 0, 1, 0], Degraded),
+        ([50, 0, 50, 0], Degraded),
+        ([0, 0, 0, 50], Degraded),
+        ([0, 50, 0, 0], Down),
+        ([1, 50, 0, 0], Degraded),
+        ([99, 0, 1, 0], Healthy),
+    ] {
+        let recent = Some(RecentAnswers { served, server_errors, unanswered, unavailable });
+        fleet.tamper = Box::new(move |report| report.recent = recent);
+        fleet.run_for(1);
+        assert_health(&fleet, health, "1/1 replicas ready");
+    }
+}
+
+#[test]
+fn reason_names_the_node_of_a_missing_replica() {
+    let mut fleet = serving("replicas: 2");
+    fleet.end(fleet.running(1).remove(0).0, Cause::Failure);
+    assert_health(&fleet, Degraded, "1/2 replicas ready; replica 0 ended on node n1: killed");
+
+    probe_for(&mut fleet, 1, false);
+    let (node, liveness) = ("n1".parse().unwrap(), Liveness::Unreachable);
+    fleet.env.ok(Command::SetLiveness(SetLiveness { node, liveness }));
+    assert_health(&fleet, Down, "replica 1 is on node n1, which is unreachable");
+}
+
+#[test]
+fn warm_revision_keeps_the_deployment_up() {
+    let mut fleet = serving("keep-warm: 1h");
+    fleet.deploy("new", "keep-warm: 1h");
+    fleet.end(fleet.running(2).remove(0).0, Cause::Failure);
+    assert_health(&fleet, Degraded, "0/1 replicas ready");
+}
+
+#[test]
+fn first_start_and_new_leader_give_no_verdict() {
+    let mut fleet = Fleet::with_gpus(&[1]);
+    fleet.submit("server", "replicas: 1");
+    probe_for(&mut fleet, 50, false);
+    assert_eq!((verdict(&fleet), reported(&fleet)), (None, [0, 0]));
+
+    probe_for(&mut fleet, 10, true);
+    fleet.soft_state = LeaderSoftState::with_clock(|| 0);
+    assert_eq!(verdict(&fleet), None);
+    fleet.soft_state = LeaderSoftState::with_clock(|| 60_000);
+    assert_health(&fleet, Down, "no gateway is in contact");
+}
+
+#[test]
+fn cold_start_is_no_outage_until_it_fails_and_scaling_to_zero_is_no_recovery() {
+    let mut fleet = serving(FROM_ZERO);
+    fleet.run_for(40);
+    assert_health(&fleet, Healthy, "scaled to zero");
+    probe_for(&mut fleet, 50, false);
+    assert_health(&fleet, Healthy, "starting from zero");
+    assert_eq!(reported(&fleet), [0, 0]);
+
+    fleet.end(fleet.running(1).remove(0).0, Cause::Failure);
+    fleet.run_for(30);
+    fleet.tamper = Box::new(|_| {});
+    fleet.run_for(60);
+    assert_health(&fleet, Degraded, "scaled to zero; it was down");
+    assert_eq!(reported(&fleet), [1, 0]);
+}
+
+#[test]
+fn webhook_that_is_added_without_a_new_revision_hears_of_outages() {
+    let mut fleet = serving("replicas: 1");
+    fleet.deploy("server", "replicas: 1 }\nnotify: { url: HOOK, events: [alarm]");
+    assert_eq!(fleet.deployment().revisions.len(), 1);
+
+    probe_for(&mut fleet, 30, false);
+    probe_for(&mut fleet, 35, true);
+    assert_eq!(fleet.env.state.ci.outbox.size(), 2);
+}
+
+#[test]
+fn planned_stop_on_one_gpu_is_down_but_no_outage_until_the_replica_crashes() {
+    for revision in [1, 2] {
+        let mut fleet = Fleet::with_gpus(&[1]);
+        fleet.deploy("server", "replicas: 1");
+        if revision == 1 {
+            fleet.control(DeploymentAction::Restart).unwrap();
+        } else {
+            fleet.submit("new", "replicas: 1");
+        }
+        fleet.run_until(|fleet| fleet.running(1).is_empty());
+        // A real leader observes after every change, and this one only once a second.
+        let state = &fleet.env.state;
+        crate::deploy::outage::report_command(
+            &fleet.soft_state,
+            state,
+            state.clock.elapsed,
+            fleet.deployment(),
+        );
+        probe_for(&mut fleet, 45, false);
+        assert_health(&fleet, Down, "");
+        assert_eq!(reported(&fleet), [0, 0], "revision {revision}");
+
+        fleet.end(fleet.running(revision).remove(0).0, Cause::Failure);
+        fleet.run_for(30);
+        assert_eq!(reported(&fleet), [1, 0], "revision {revision}");
+    }
+}
+
+#[test]
+fn scaling_to_zero_hides_no_lack_of_capacity_or_of_a_gateway() {
+    let mut fleet = serving(FROM_ZERO);
+    fleet.run_for(20);
+    fleet.soft_state = LeaderSoftState::with_clock(|| 60_000);
+    assert_health(&fleet, Down, "no gateway");
+
+    fleet.soft_state = super::session();
+    fleet.drain("n1", None);
+    probe_for(&mut fleet, 60, true);
+    assert_health(&fleet, Down, "replica 0 waits for a node");
+    assert_eq!(reported(&fleet), [1, 0]);
+}

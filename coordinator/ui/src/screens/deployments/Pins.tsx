@@ -1,0 +1,48 @@
+// The pins that make releases wait, and the buttons that set and remove one.
+
+import { rpc, useRpc, type ReleasePin } from "../../api";
+import { ActionButton, Loaded, Notice } from "../../components";
+
+export function PinButton({ name }: { name: string }) {
+  return (
+    <ActionButton
+      label="Pin"
+      title={`Pin ${name}?`}
+      role="operator"
+      reason="required"
+      cli={(reason) => ["pin", name, `--reason=${reason || "TEXT"}`]}
+      perform={(reason) => rpc("Models/Pin", { name, reason })}
+    >
+      Runs still train and are judged, but each release waits for an operator. A rollout in progress is paused.
+    </ActionButton>
+  );
+}
+
+export function Pins({ pins }: { pins: ReleasePin[] }) {
+  return <>{pins.map((pin) => <PinNotice key={pin.message} pin={pin} />)}</>;
+}
+
+function PinNotice({ pin: { name, message } }: { pin: ReleasePin }) {
+  return (
+    <Notice>
+      <div class="row">
+        <p class="grow"><b>Releases wait for an operator:</b> {message}</p>
+        <ActionButton
+          label="Unpin"
+          title={`Unpin ${name || "this project's triggers"}?`}
+          role="operator"
+          reason="optional"
+          cli={(reason) => ["unpin", name || "--restore", ...(reason ? [`--reason=${reason}`] : [])]}
+          perform={(reason) => rpc("Models/Unpin", { name, restore: !name, reason })}
+        >
+          <UnpinEffects name={name} />
+        </ActionButton>
+      </div>
+    </Notice>
+  );
+}
+
+function UnpinEffects({ name }: { name: string }) {
+  const query = useRpc("Models/Unpin", { name, restore: !name, dry_run: true }, { intervalMs: 0 });
+  return <Loaded query={query}>{({ notes }) => <ul>{notes.map((note) => <li key={note}>{note}</li>)}</ul>}</Loaded>;
+}
