@@ -5,22 +5,21 @@ use runyard_test_forge::WebhookReceiver;
 
 use super::fixture::{Shop, TIMEOUT, predict};
 
-/// Deploys a server that runs only while the file `up` exists, and removes that file.
+/// Deploys a server that starts only with the right password, changes that, and crashes the server.
 fn dead_shop(receiver: &WebhookReceiver) -> Shop {
     let shop = Shop::start(&[]);
-    let up = shop.folder.join("up");
-    let script = format!(
-        "test -e '{0}' || exit 3\npython3 -S server.py &\nwhile test -e '{0}'; do sleep 0.2; done\nkill $!\nexit 3\n",
-        up.display()
-    );
-    shop.write(&[("up", ""), ("serve.sh", &script)]);
-    shop.configure(&["run: exec sh serve.sh\nnotify: { url: HOOK }"]);
+    shop.configure(&["run: test $PASSWORD = right-password && exec python3 -S server.py
+    secrets: [PASSWORD]
+secrets: [PASSWORD]
+notify: { url: HOOK }"]);
+    shop.cluster.set_secret("PASSWORD", "right-password");
     shop.cluster.set_secret("HOOK", &receiver.url());
     shop.deploy("one");
     shop.wait_for_mode("one");
     shop.wait_until("good health", |shown| shown["health"] == "healthy");
 
-    std::fs::remove_file(up).expect("the file exists");
+    shop.cluster.set_secret("PASSWORD", "wrong-password");
+    predict(shop.gateway(), "crash=1", &[]);
     shop
 }
 
@@ -55,7 +54,7 @@ fn outage_and_recovery_notify() {
             let has_arrived = sent.len() == count && sent[count - 1].contains(title);
             has_arrived.then_some(()).ok_or_else(|| sent.join("\n"))
         });
-        shop.write(&[("up", "")]);
+        shop.cluster.set_secret("PASSWORD", "right-password");
     }
     shop.stop();
 }

@@ -1,7 +1,7 @@
 """A model server whose answers depend on the parameter `mode`. SIGTERM ends it at once.
 
 The query can override the mode's behaviour: `?sleep=SECONDS`, `?label=TEXT`. A request with
-`?hold=1` is answered after one with `?release=1`.
+`?hold=1` is answered after one with `?release=1`. `?crash=1` ends the server.
 """
 
 import json
@@ -21,6 +21,8 @@ class Handler(BaseHTTPRequestHandler):
         query = dict(parse_qsl(url.query))
         self.rfile.read(int(self.headers.get("content-length", 0)))
         time.sleep(float(query.get("sleep", 0.15 if MODE == "slow" else 0)))
+        if "crash" in query:
+            os._exit(3)
         if "hold" in query:
             released.wait()
         answer = {"mode": MODE, "label": query.get("label", "cat"), "replica": os.environ["RUNYARD_REPLICA"]}

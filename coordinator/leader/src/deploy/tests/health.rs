@@ -140,7 +140,7 @@ fn cold_start_is_no_outage_until_it_fails_and_scaling_to_zero_is_no_recovery() {
 
     fleet.end(fleet.running(1).remove(0).0, Cause::Failure);
     fleet.run_for(30);
-    fleet.tamper = Box::new(|_| {});
+    fleet.tamper = Box::new(|report| report.replicas.iter_mut().for_each(|it| it.ready = false));
     fleet.run_for(60);
     assert_health(&fleet, Degraded, "scaled to zero; it was down");
     assert_eq!(reported(&fleet), [1, 0]);
@@ -194,8 +194,9 @@ fn scaling_to_zero_hides_no_lack_of_capacity_or_of_a_gateway() {
     assert_health(&fleet, Down, "no gateway");
 
     fleet.soft_state = super::session();
+    fleet.env.wall_step_ms = 1_000;
     fleet.drain("n1", None);
-    probe_for(&mut fleet, 60, true);
+    probe_for(&mut fleet, 65, true);
     assert_health(&fleet, Down, "replica 0 waits for a node");
     assert_eq!(reported(&fleet), [1, 0]);
 }
