@@ -53,6 +53,8 @@ impl ContainerEngine {
         }
 
         let mut argv = vec!["run", "--rm", "--pull=never", "--name", &name, "--network=host"];
+        // Stages use neither the default log driver nor the default capabilities.
+        argv.extend(["--log-driver=none", "--cap-drop=all"]);
         argv.extend(["--security-opt=label=disable", "--entrypoint=/bin/sh", &image]);
         let outcome = self.run_engine_command(TIMEOUT, argv);
         // If this fails, only an empty image remains.
