@@ -489,6 +489,8 @@ fn a26_deployment_gets_its_secrets_and_changed_value_creates_new_revision() {
     // Nothing has changed, so no new revision starts.
     cluster.cli(&serve, &["run", "--wait"]).exits(0);
     assert_eq!(serving(), 2);
+    let rollback = cluster.cli(&serve, &["rollback", "shop", "--to", "1"]).exits(0);
+    assert!(rollback.stderr.contains("revision 1 has the old value of secret KEY"), "{rollback}");
     let values = ["the first value", "the second value"].map(str::to_owned);
     assert_eq!(holders(cluster.root(), &values), [""; 0]);
 }

@@ -146,6 +146,9 @@ pub(crate) const V5: u32 = 5;
 /// * A reference task can run the evaluation of an earlier release, whose run is kept for that.
 /// * A gate waits for an operator if the champion scores worse than at its release.
 /// * An admin can override a gate's rejection.
+/// * Deployments and aliases can be pinned, by a person, a rollback or a restore.
+/// * An alias can be rolled back, alone or with a deployment that reads it.
+/// * A partial run records the tests that it leaves out, and waits for one that failed.
 /// * Deployments record their outages, which notify, and take the webhooks of a run that creates no revision.
 /// * A replica can be replaced while its node is only unreachable.
 /// * Deployments record when their API keys were last disabled.

@@ -91,6 +91,7 @@ fn slack_text(occasion: NotifyOn, event: &Event, link: &str) -> String {
         _ if matches!(event.kind, EventKind::TriggerBlocked { .. }) => "Trigger is blocked",
         _ if matches!(event.kind, EventKind::DeploymentDown { .. }) => "Deployment is down",
         _ if matches!(event.kind, EventKind::DeploymentRecovered { .. }) => "Deployment recovered",
+        _ if matches!(event.kind, EventKind::AliasRolledBack { .. }) => "Model rolled back",
         NotifyOn::RunFailed => "Run failed",
         NotifyOn::GateWaiting => "Gate is waiting for an approver",
         NotifyOn::GateRejected => "Gate rejected the model",

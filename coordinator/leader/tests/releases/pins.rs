@@ -1,7 +1,7 @@
 //! Pins, rollbacks of aliases, and partial runs that leave a test out.
 
 use runyard_state::entity::PinTarget;
-use runyard_state::{Command, RollBackAlias, RolloutAction, SetPin};
+use runyard_state::{Command, RollBackAlias, Rollback, RolloutAction, SetPin};
 
 use crate::cluster::Cluster;
 use crate::team::{alias_move, name, project};
@@ -77,7 +77,7 @@ fn rolled_back() -> Cluster {
 #[test]
 fn every_release_after_a_rollback_waits_until_an_approved_one_is_live() {
     let mut cluster = rolled_back();
-    cluster.train("formatted").has_live(1).says("m-3/gate", "ends the pin");
+    cluster.train("formatted").has_live(1).says("m-3/gate", "ends that pin");
     cluster.fail("m-4/smoke").train("fix").says("m-3/gate", "superseded");
     cluster.approve("m-4/gate").has_live(1).has_pins(1);
 
@@ -112,8 +112,9 @@ fn pin_of_a_person_outlasts_approvals_and_rollbacks() {
 fn hotfix_ships_with_the_pinned_model_and_keeps_the_pin() {
     let mut cluster = rolled_back();
     cluster.edit("codec.py", "hotfix").push().push_only(&["serve"]).has_revisions(2);
-    cluster.says("m-3/gate", "superseded").says("m-4/serve", "keeps the pin");
+    cluster.says("m-3/gate", "superseded").says("m-4/serve", "keeps that pin");
     cluster.approve("m-4/serve").has_revisions(3).has_live(1).has_pins(1);
+    cluster.unpin("m", "the model of m-3 stays out");
 }
 
 #[test]
@@ -245,4 +246,39 @@ fn partial_run_waits_for_a_test_that_failed_until_it_has_passed() {
 
     cluster.clone().approve("m-3/serve").serves(2);
     cluster.push_only(&["smoke"]).push_only(&["serve"]).serves(2);
+}
+
+#[test]
+fn revision_that_a_rollback_restored_on_staging_goes_on_to_production() {
+    let mut cluster = Cluster::live();
+    cluster
+        .upgrade_file()
+        .add_staging()
+        .fail("m-2/smoke")
+        .train("good")
+        .fail("m-3/smoke")
+        .train("bad");
+    let (deployment, principal, reason) = (name("staging"), "ann".into(), String::new());
+    cluster.apply(Command::Rollback(Rollback {
+        project: project(),
+        deployment,
+        to: None,
+        principal,
+        reason,
+    }));
+
+    cluster
+        .train("good")
+        .approve("m-4/gate")
+        .says("m-4/staging", "no change")
+        .has_live(4)
+        .has_pins(0);
+}
+
+#[test]
+fn rollback_of_an_alias_notifies_the_pipeline_that_promoted_it() {
+    let mut cluster = Cluster::new();
+    cluster.edit_pipeline("stages:", "notify: { url: HOOK, on: [rolled-back] }\nstages:");
+    cluster.promote("a").promote("b").apply(alias_rollback(None, ""));
+    assert_eq!(cluster.env.state.ci.outbox.size(), 1);
 }

@@ -348,6 +348,7 @@ runyard_requests::grpc_service!(
                 warnings.extend(rollback::changed_inputs_note(deployment, from));
                 warnings.extend(rollback::newer_target_note(deployment, from));
                 warnings.extend(rollback::other_release_notes(state, deployment, from));
+                warnings.extend(rollback::old_secret_note(state, deployment));
                 warnings.extend(rollback::pin_note(state, deployment));
                 if request.to_revision == 0 {
                     warnings.extend(rollback::undone_rollback_note(deployment, from));

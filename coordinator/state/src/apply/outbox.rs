@@ -64,6 +64,15 @@ impl State {
             EventKind::Pinned { .. } | EventKind::Unpinned { .. } => {
                 return self.queue_all_comments(project);
             }
+            EventKind::AliasRolledBack { model, .. } => {
+                let webhooks = self
+                    .ci
+                    .model_webhooks
+                    .get(&(project.clone(), model.clone()))
+                    .cloned()
+                    .unwrap_or_default();
+                return self.queue_notifications(&webhooks, NotifyOn::RolledBack, event);
+            }
             EventKind::RolledBack { deployment, .. } => {
                 return self.notify_deployment(project, deployment, NotifyOn::RolledBack, event);
             }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync, VectorSync};
 use runyard_pipeline::{Notify, SecretName};
-use runyard_types::{DeploymentName, Name, ProjectName, RunName};
+use runyard_types::{DeploymentName, ModelName, Name, ProjectName, RunName};
 use serde::{Deserialize, Serialize};
 
 use super::{GroupName, OutboxItem, OutboxKey, Repository, RepositoryRef};
@@ -24,6 +24,9 @@ pub struct CiState {
     /// The webhooks of the run that last deployed each deployment. A rollback may come long after
     /// that run was archived.
     pub rollback_webhooks: RedBlackTreeMapSync<(ProjectName, DeploymentName), Vec<Notify>>,
+    /// Likewise, those of the run that last promoted each model. Empty before state version 6.
+    #[serde(default, skip_serializing_if = "crate::compact_types::is_default")]
+    pub(crate) model_webhooks: RedBlackTreeMapSync<(ProjectName, ModelName), Vec<Notify>>,
 }
 
 /// Why a run has not started.

@@ -896,6 +896,11 @@ event_kinds! {
         run: Some(run),
         message: format!("superseded by {by} while it waited for a person"),
     }
+    AliasRolledBack { model: ModelName, alias: String, from: u64, to: u64, cause: String } => {
+        name: "alias.rolled_back",
+        subject: format!("{model}@{alias}"),
+        message: format!("rolled back from version {from} to {to}, and pinned, {cause}"),
+    }
     /// `target` is a deployment or `MODEL@ALIAS`.
     Pinned { target: String, message: String } => {
         name: "release.pinned",

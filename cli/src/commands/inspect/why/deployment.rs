@@ -28,6 +28,12 @@ pub(super) fn explain(deployment: &v1::Deployment) -> TaskExplanation {
 
     let newest_other = deployment.revisions.iter().rfind(|revision| !is_serving(revision));
     lines.extend(newest_other.and_then(describe_failure));
+    if deployment.health == DeploymentHealth::Down && deployment.serving_revision > 0 {
+        let revision = format!("{}@{}", deployment.name, deployment.serving_revision);
+        lines.push(format!(
+            "`runyard logs {revision}` shows its output, and `--previous` that before a crash"
+        ));
+    }
     lines.extend(deployment.pins.iter().map(|pin| pin.message.clone()));
     lines.extend(deployment.rollout.iter().map(|rollout| rollout.status.clone()));
 

@@ -76,7 +76,7 @@ pub(super) async fn unpin(
     match (removed.is_empty(), effects.is_empty()) {
         (true, _) => notes.push(format!("there is no pin on {target}")),
         (false, true) => {
-            notes.push("no release is waiting; the next one that passes will go out".to_owned())
+            notes.push("no release is waiting; this pin will not hold the next one".to_owned())
         }
         (false, false) => notes.extend(effects),
     }

@@ -19,6 +19,25 @@ pub(super) fn pin_note(state: &State, deployment: &Deployment) -> Option<String>
     ))
 }
 
+/// Warns if the replicas that serve again started before one of their secrets was changed.
+pub(super) fn old_secret_note(state: &State, deployment: &Deployment) -> Option<String> {
+    let Deployment { project, name, .. } = deployment;
+    let serving =
+        deployment.serving_revision().filter(|_| deployment.rolling_back_from.is_none())?;
+    let replicas = state.replicas(project, name, serving.number);
+    let oldest = replicas.filter_map(|replica| replica.running_attempt()?.started_at).min()?;
+    let secret = serving.spec.secrets.keys().find(|secret| {
+        state
+            .secrets
+            .get(&(project.clone(), (*secret).clone()))
+            .is_some_and(|it| it.set_at > oldest)
+    })?;
+    Some(format!(
+        "revision {} has the old value of secret {secret}; run `runyard deploy restart {name}`",
+        serving.number
+    ))
+}
+
 /// Says what became of the aliases under the `inputs:` of revision `from`, and names the other
 /// deployments that still serve what its run released.
 pub(super) fn other_release_notes(

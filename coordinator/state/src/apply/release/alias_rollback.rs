@@ -17,6 +17,7 @@ use crate::entity::{
     ReleaseOutcome, Revision, format_utc_minute,
 };
 use crate::error::CommandError;
+use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
@@ -42,6 +43,14 @@ impl State {
         self.allow_rolled_back_model(project, good.root);
         self.keep_out_weights_after(&good, &bad, &cause);
         self.return_alias(ctx, &good, format!("rollback {cause}"));
+        let event = EventKind::AliasRolledBack {
+            model: alias.name.clone(),
+            alias: alias.at.to_string(),
+            from: bad.version,
+            to: good.version.unwrap_or(0),
+            cause: cause.clone(),
+        };
+        self.emit(ctx, Some(project), event);
         let is_from_rollback = true;
         self.add_pin(project, PinTarget::Alias(alias.clone()), is_from_rollback, cause);
         Ok(CommandReply::Version(bad.version))

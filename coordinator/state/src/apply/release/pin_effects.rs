@@ -8,8 +8,8 @@ use runyard_types::ProjectName;
 use super::rollback_target::is_recreated_by_rollback;
 use crate::command::{ControlRollout, RolloutAction};
 use crate::entity::{
-    Deployment, GateDecision, Objection, PinTarget, ReleasePin, ReleaseState, Revision, Role, Run,
-    TaskState, promoted_alias,
+    Deployment, GateDecision, Objection, PinTarget, ReleaseOutcome, ReleasePin, ReleaseState,
+    Revision, Role, Run, TaskState, promoted_alias,
 };
 use crate::event::EventKind;
 use crate::state::{ApplyContext, State};
@@ -227,6 +227,10 @@ impl State {
         let mut lines =
             Vec::from_iter(runs.filter_map(|run| self.describe_unpinned_run(run, target)));
 
+        if lines.is_empty() {
+            lines.extend(self.describe_superseded_model(project, target));
+        }
+
         for deployment in self.deployments_in(project) {
             let name = &deployment.name;
             if let Some(Revision { number, spec, .. }) =
@@ -268,7 +272,26 @@ impl State {
         Some(format!("will not be deployed, because {newer}; start a new run"))
     }
 
-    fn describe_unpinned_run(&self, run: &Run, target: &PinTarget) -> Option<String> {
+    /// Names the last model that waited for the pin of `target`, if a hotfix took its place.
+    fn describe_superseded_model(
+        &self,
+        project: &ProjectName,
+        target: &PinTarget,
+    ) -> Option<String> {
+        let pin = self.pins_in(project).find(|pin| pin.target == *target)?;
+        let gated = self.releases_in(project).filter(|it| {
+            it.gate.is_some() && it.created_at >= pin.at && self.is_pin_on_alias(pin, &it.model)
+        });
+        let last = gated.max_by_key(|release| release.created_at)?;
+        let ReleaseOutcome::Superseded(cause) = &last.outcome else { return None };
+        Some(format!(
+            "the model of {} stays out, because it was superseded ({cause}); a new run releases what the pipeline makes now",
+            last.run.as_ref()?
+        ))
+    }
+
+    /// Says what `run` will do once `target` is unpinned, if that pin applies to it.
+    pub fn describe_unpinned_run(&self, run: &Run, target: &PinTarget) -> Option<String> {
         let remaining = run
             .pipeline
             .stages

@@ -227,7 +227,7 @@ impl ReleasePin {
         let effect = if ends_pin { "ends" } else { "keeps" };
         Objection {
             kind: ObjectionKind::Pinned { pin: self.id, ends_pin },
-            message: format!("{self} (approving this release {effect} the pin)"),
+            message: format!("{self} (approving this release {effect} that pin)"),
         }
     }
 

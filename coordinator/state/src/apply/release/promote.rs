@@ -50,6 +50,11 @@ impl State {
             .unwrap_or_else(|| self.register_promoted_version(ctx, run, gate, promotion));
         self.record_registering_run(run, &RegisterAs::Model(model.clone()));
         self.record_siblings(run, gate, model, version);
+        if self.version_has_pins() {
+            self.ci
+                .model_webhooks
+                .insert_mut((run.project.clone(), model.clone()), run.pipeline.notify.clone());
+        }
         self.record_judged_data(run, gate, Some(Ancestor::Model { name: model.clone(), version }));
 
         if let Some(release) = release.and_then(|key| self.release_mut(key)) {

@@ -262,11 +262,14 @@ impl State {
             let tested_until =
                 tasks.filter(|task| !task.cached).filter_map(|task| task.ended_at).max()?;
 
+            // The stage may have found its revision restored by a rollback of later ones.
+            let staged_at =
+                self.result_task(run, &staging.name)?.ended_at.filter(|_| self.version_has_pins());
             let mut revisions =
                 self.deployment(&run.project, &deploy.name)?.current_revisions().iter();
             let next = revisions.find(|next| {
                 next.number > revision.number
-                    && next.created_at < tested_until
+                    && Some(next.created_at) >= staged_at && next.created_at < tested_until
                     && !matches!(next.state, RevisionState::Starting | RevisionState::Failed)
                     // A revision's `task` is the deploy task that created it.
                     && next.task.as_ref().and_then(|task| task.run()) != Some(&run.name)

@@ -45,8 +45,10 @@ pub(super) fn describe_pin_choices(state: &State, task: &Task) -> Option<String>
         return Some(format!("\nit {newer}"));
     }
 
-    let mut text =
-        format!("\nto let this and later releases go out: `{}`", pin.target.unpin_command());
+    let effect = state.describe_unpinned_run(run, &pin.target)?;
+    // Its causes are in the explanation already.
+    let effect = effect.split(':').next()?;
+    let mut text = format!("\nafter `{}`, {effect}", pin.target.unpin_command());
     let deploys = run.deploy_stages().filter(|(stage, _)| {
         state.pins_on_stage(run, stage).contains(&pin)
             && state.keeps_served_models(&run.project, stage)
@@ -56,7 +58,7 @@ pub(super) fn describe_pin_choices(state: &State, task: &Task) -> Option<String>
     {
         text += &format!(
             "\nto ship only the server instead, with the pinned model: `runyard run --only {}`, and \
-             approve that run; the pin stays",
+             approve that run; it cancels this one, and the pin stays",
             stage.name
         );
     }

@@ -149,7 +149,7 @@ fn describe_outcome(state: &State, task: &Task) -> String {
             GateDecision::Passed => "passed the candidate",
             GateDecision::Rejected => "rejected the candidate",
             GateDecision::Waiting if task.state == TaskState::Cancelled => {
-                "was cancelled while it waited for approval"
+                &format!("was cancelled while it waited for approval ({})", task.reason)
             }
             GateDecision::Waiting => "is waiting for approval",
             GateDecision::Approved if gate.overridden.is_some() => {
