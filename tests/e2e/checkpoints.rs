@@ -83,6 +83,15 @@ fn wait_saved(cluster: &Cluster, run: &str, number: usize, step: &str) -> String
     })
 }
 
+/// Waits for the second attempt. Until then, a process of the first could save another checkpoint.
+#[track_caller]
+fn wait_retried(cluster: &Cluster, run: &str) {
+    wait_for(&format!("{run} to be retried"), OVER, || {
+        let now = cluster.run(run)?;
+        if attempts(&now).len() > 1 { Ok(()) } else { Err(now.to_string()) }
+    });
+}
+
 #[track_caller]
 fn log(cluster: &Cluster, target: &str) -> String {
     cluster.cli(cluster.root(), &["logs", target, "--no-follow"]).exits(0).stdout
@@ -214,6 +223,7 @@ fn f41_corrupt_checkpoint_falls_back_to_the_previous_one() {
     wait_saved(&cluster, &run, 1, "step-6");
     assert_eq!(rot(&cluster.coordinator_dir(), b"mark-6-"), 1, "it lies there as it is");
     cluster.kill_shim("node-1").expect("it runs");
+    wait_retried(&cluster, &run);
     hold.release();
     let over = cluster.wait_over(&run, OVER);
     assert_eq!(over["state"], "succeeded", "{over}");
@@ -255,6 +265,7 @@ fn f43_gang_resumes_from_a_step_that_all_workers_saved() {
         if said.stdout.contains("step-6") { Ok(()) } else { Err(said.to_string()) }
     });
     cluster.kill_shim(&node).expect("it runs");
+    wait_retried(&cluster, &run);
     hold.release();
     let over = cluster.wait_over(&run, OVER);
     assert_eq!(over["state"], "succeeded", "{over}");
