@@ -7,7 +7,7 @@ use runyard_runtime::{ExitReason, IsolationMode, WorkerSpec};
 
 /// A training script that saves its state on SIGTERM.
 const TRAINING: &str = "
-import signal, sys, time
+import os, signal, sys, time
 
 def save(*_):
     time.sleep(1)  # saving takes real time
@@ -15,7 +15,7 @@ def save(*_):
     sys.exit()
 
 signal.signal(signal.SIGTERM, save)
-print('ready', flush=True)
+os.write(1, b'ready\\n')  # the handler's print must not interrupt another
 while True:
     time.sleep(60)
 ";
