@@ -11,8 +11,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use runyard_types::{DeploymentName, ProjectName};
 use serde::{Deserialize, Serialize};
 
-use crate::route::{Route, RouteKey};
-use crate::route_store::qualified_name;
+use crate::route::{Route, RouteKey, qualified_name};
 
 pub(crate) const FILE: &str = "keys.json";
 

@@ -244,3 +244,8 @@ pub(crate) fn to_duration(duration: DurationMs) -> Duration {
 pub(crate) fn to_ms(duration: Duration) -> DurationMs {
     DurationMs(duration.as_millis().try_into().unwrap_or(u64::MAX))
 }
+
+/// Returns the name under which the gateway's files list a deployment.
+pub(crate) fn qualified_name(project: &ProjectName, deployment: &DeploymentName) -> String {
+    format!("{deployment}@{project}")
+}

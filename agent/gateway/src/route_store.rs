@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use crate::key_store;
-use crate::route::{Replica, Route};
+use crate::route::{Replica, Route, qualified_name};
 
 const FILE: &str = "routes.json";
 /// Interval at which a running gateway renews the file's modification time.
@@ -181,10 +181,6 @@ impl RouteStore {
     fn lock(&self) -> MutexGuard<'_, RouteStoreState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-pub(crate) fn qualified_name(project: &ProjectName, deployment: &DeploymentName) -> String {
-    format!("{deployment}@{project}")
 }
 
 /// Reads the file, without its routes if they may be outdated.

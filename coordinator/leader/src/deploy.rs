@@ -6,7 +6,7 @@ mod commands;
 mod evidence;
 mod fit;
 pub mod health;
-pub(crate) mod outage;
+mod outage;
 mod readiness;
 mod restart;
 mod rolling;

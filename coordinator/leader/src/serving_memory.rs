@@ -4,8 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_types::{DeploymentName, DurationMs, NodeName, ProjectName};
 
-use crate::deploy::outage::DowntimeMeter;
-
 /// Identifies a revision by project, deployment and number.
 pub type RevisionKey = (ProjectName, DeploymentName, u32);
 
@@ -17,6 +15,19 @@ pub(crate) struct ServingMemory {
     /// clock.
     pub(crate) replica_needs: BTreeMap<RevisionKey, BTreeMap<u32, DurationMs>>,
     pub(crate) downtimes: BTreeMap<(ProjectName, DeploymentName), DowntimeMeter>,
+}
+
+/// How long this leader has seen a deployment down and up.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct DowntimeMeter {
+    pub(crate) observed_at: Option<DurationMs>,
+    /// Adds up across the short uptimes of a crash loop.
+    pub(crate) down_ms: u64,
+    pub(crate) up_ms: u64,
+    /// The current downtime began with a requested stop, and nothing has gone wrong since.
+    pub(crate) is_planned: bool,
+    /// A replica has been ready in the current uptime.
+    pub(crate) has_been_usable: bool,
 }
 
 impl ServingMemory {

@@ -6,6 +6,7 @@ use runyard_types::DurationMs;
 use runyard_types::states::DeploymentHealth;
 
 use super::health::{HealthObservation, HealthVerdict, NO_GATEWAY, observe};
+use crate::serving_memory::DowntimeMeter;
 use crate::soft_state::LeaderSoftState;
 
 /// How often the health is observed while nothing else wakes the leader.
@@ -20,19 +21,6 @@ const RELAPSE_MS: u64 = 10 * 60_000;
 const RELAPSE_UP_MS_MAX: u64 = 5 * 60_000;
 /// The most time that one observation stands for. A leader that was stalled has seen nothing.
 const STEP_MS_MAX: u64 = 5_000;
-
-/// How long this leader has seen a deployment down and up.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct DowntimeMeter {
-    observed_at: Option<DurationMs>,
-    /// Adds up across the short uptimes of a crash loop.
-    down_ms: u64,
-    up_ms: u64,
-    /// The current downtime began with a requested stop, and nothing has gone wrong since.
-    is_planned: bool,
-    /// A replica has been ready in the current uptime.
-    has_been_usable: bool,
-}
 
 impl DowntimeMeter {
     fn record(&mut self, seen: &HealthObservation, is_down: bool, now: DurationMs) -> Self {

@@ -278,7 +278,7 @@ fn revision_that_a_rollback_restored_on_staging_goes_on_to_production() {
 #[test]
 fn rollback_of_an_alias_notifies_the_pipeline_that_promoted_it() {
     let mut cluster = Cluster::new();
-    cluster.edit_pipeline("stages:", "notify: { url: HOOK, on: [rolled-back] }\nstages:");
+    cluster.edit_pipeline("stages:", "notify: { url: HOOK, events: [rolled-back] }\nstages:");
     cluster.promote("a").promote("b").apply(alias_rollback(None, ""));
     assert_eq!(cluster.env.state.ci.outbox.size(), 1);
 }

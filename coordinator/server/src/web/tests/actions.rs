@@ -12,7 +12,7 @@ use super::*;
 use crate::api::fleet::FleetService;
 
 /// The methods that change something, with a role that is too low and the lowest that is enough.
-const ACTIONS: [(&str, Role, Role); 11] = [
+const ACTIONS: [(&str, Role, Role); 14] = [
     ("Runs/Cancel", Role::Viewer, Role::Submitter),
     ("Runs/Retry", Role::Viewer, Role::Submitter),
     ("Pipelines/Start", Role::Viewer, Role::Submitter),
@@ -21,6 +21,9 @@ const ACTIONS: [(&str, Role, Role); 11] = [
     ("Models/ControlRollout", Role::Viewer, Role::Submitter),
     ("Models/DecideGate", Role::Submitter, Role::Operator),
     ("Models/Rollback", Role::Submitter, Role::Operator),
+    ("Models/RollbackModel", Role::Submitter, Role::Operator),
+    ("Models/Pin", Role::Submitter, Role::Operator),
+    ("Models/Unpin", Role::Submitter, Role::Operator),
     ("Models/ScaleDeployment", Role::Submitter, Role::Operator),
     ("Models/RestartDeployment", Role::Submitter, Role::Operator),
     ("Repositories/ApproveRun", Role::Submitter, Role::Operator),
