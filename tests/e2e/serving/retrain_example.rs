@@ -119,7 +119,7 @@ fn seasonal_drift_retrains_the_model_and_the_live_error_falls() {
     wait_for("a retraining that waits for an operator", TIMEOUT, || {
         example.send(&["8", "--days", "1"]);
         let events = example.cli(&["events", "--limit", "200"]).stdout;
-        if events.contains("newer captured rows do not count") { Ok(()) } else { Err(events) }
+        if events.contains("approver: air-time is pinned") { Ok(()) } else { Err(events) }
     });
 }
 
