@@ -235,7 +235,9 @@ fn new_devices_are_offered_and_lost_devices_are_marked_faulty() {
     let devices = host.open();
     assert_eq!(devices.inventory(), []);
     host.play(&DriverScenario::of([FakeGpu::new(0), FakeGpu::new(1)]));
-    until(&devices, "a driver that is loaded later", |all| all.len() == 2);
+    until(&devices, "a driver that is loaded later", |all| {
+        all.len() == 2 && all.iter().all(|info| info.health == HealthStatus::Ok)
+    });
     let lost = FakeGpu { lost: true, ..FakeGpu::new(0) };
     host.play(&DriverScenario::of([lost, FakeGpu::new(1)]));
     let is_lost = |why: &str| why.starts_with("the driver has lost the device; ");
