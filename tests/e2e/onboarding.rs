@@ -143,7 +143,7 @@ fn user_repository_is_onboarded_then_gated_retried_and_cancelled() {
         assert!(said.stderr.contains(part), "`{part}` is missing in {said}");
     }
     let mount = format!(
-        "stages:\n  sites: {{ run: \"cat there/sites.txt\", inputs: {{ there: {{ from: \"mount:{}\", at: there }} }} }}",
+        "stages:\n  sites: {{ run: \"cat there/sites.txt\", cache: true, inputs: {{ there: {{ from: \"mount:{}\", at: there }} }} }}",
         share.display()
     );
     change(&folder.join("runyard.yaml"), "stages:", &mount);
