@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use runyard_blobs::segment::{Segment, SegmentRecord, SegmentWriter};
 use runyard_proto::v1::LogRecord;
+use runyard_requests::grpc_status::task_failed;
 use runyard_state::entity::Worker;
+use runyard_transport::task::blocking;
 use runyard_types::WorkerKey;
 use tokio::sync::mpsc;
 use tonic::Status;
@@ -95,7 +97,7 @@ impl LiveTail {
     /// Appends the worker's new output. Returns `false` if a limit on time or size stopped it.
     async fn fetch(&mut self, host: &dyn WebHost, key: &WorkerKey) -> Result<bool, Status> {
         let from = self.segments.last().map_or(self.sealed_to, Segment::end);
-        let mut writer = SegmentWriter::new(from).map_err(corrupt_segment)?;
+        let mut records = Vec::new();
         let mut bytes = self.bytes + SEGMENT_OVERHEAD_BYTES;
 
         let (sender, mut receiver) = mpsc::channel(16);
@@ -106,7 +108,7 @@ impl LiveTail {
             {
                 let record: LogRecord = record?;
                 bytes += record.data.len();
-                append(&mut writer, record)?;
+                records.push(record);
             }
             receiver.close();
             Ok::<_, Status>(())
@@ -114,15 +116,27 @@ impl LiveTail {
         let transfer = async { tokio::try_join!(produce, consume) };
         let completion = tokio::time::timeout(FETCH_TIMEOUT, transfer).await.ok().transpose()?;
 
-        if writer.end() > from {
-            self.segments.push(
-                Segment::open(writer.finish().map_err(corrupt_segment)?)
-                    .map_err(corrupt_segment)?,
-            );
+        // Compressing megabytes on a thread of the runtime would delay Raft's heartbeats.
+        let segment = blocking(move || build_segment(from, records)).await;
+        if let Some(segment) = segment.map_err(task_failed("read the log"))?? {
+            self.segments.push(segment);
             self.bytes = bytes;
         }
         Ok(completion.is_some() && bytes < TAIL_BYTES_MAX)
     }
+}
+
+/// Returns the output of `records` after the offset `from`, if there is any.
+fn build_segment(from: u64, records: Vec<LogRecord>) -> Result<Option<Segment>, Status> {
+    let mut writer = SegmentWriter::new(from).map_err(corrupt_segment)?;
+    for record in records {
+        append(&mut writer, record)?;
+    }
+
+    if writer.end() == from {
+        return Ok(None);
+    }
+    Segment::open(writer.finish().map_err(corrupt_segment)?).map(Some).map_err(corrupt_segment)
 }
 
 /// Appends the part of `record` that `writer` lacks. A gap before it counts as dropped output.
