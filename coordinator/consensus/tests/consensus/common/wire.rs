@@ -35,13 +35,18 @@ impl RaftTransport for Wire {
         let (Some(source), own) = (source, self.own) else { return };
         let mut half_way = self.half_way.clone();
         thread::spawn(move || {
+            // The peer ignores the leader's next offer while this download exists.
+            let fail = |download: SnapshotDownload| {
+                drop(download);
+                source.input_sender().report_snapshot_delivery(own, false);
+            };
             while !download.is_complete() {
                 let is_there = download.received_bytes() >= download.meta().bytes / 2;
                 if half_way.take_if(|_| is_there).is_some_and(|half_way| half_way(own)) {
-                    return source.input_sender().report_snapshot_delivery(own, false);
+                    return fail(download);
                 }
                 let Ok(file) = source.snapshot_file(download.meta()) else {
-                    return source.input_sender().report_snapshot_delivery(own, false);
+                    return fail(download);
                 };
                 let piece = file.read(download.received_bytes(), 1_000).expect("read");
                 download.write(&piece).expect("written");
