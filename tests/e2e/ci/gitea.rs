@@ -101,5 +101,11 @@ fn review_and_merge(project: &mut Project, first: String, after_change: impl Fn(
         let tasks = stage["tasks"].as_array().expect("its tasks");
         assert!(tasks.iter().all(|task| task["cached"] == true), "not cached: {stage}");
     }
-    assert_eq!(project.wait_comment(1, ": succeeded"), (id, passed));
+
+    // The forecast is renewed if the release ends before a poll finds the pull request closed.
+    let verdict = |comment: &str| -> String {
+        comment.lines().filter(|line| !line.starts_with("Merging will")).collect()
+    };
+    let (last_id, last) = project.wait_comment(1, ": succeeded");
+    assert_eq!((last_id, verdict(&last)), (id, verdict(&passed)));
 }
