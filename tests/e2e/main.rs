@@ -38,6 +38,7 @@ mod gpus;
 mod hangs;
 mod hardware_check;
 mod http_api;
+mod init_from_run;
 mod install;
 mod kept_files;
 mod launchers;
@@ -56,6 +57,7 @@ mod python;
 mod queue;
 mod random_pause;
 mod remote_inputs;
+mod reuse;
 mod rollouts;
 mod secrets;
 mod serving;
@@ -71,6 +73,7 @@ mod tracking;
 mod tuning_example;
 mod upgrade;
 mod web_ui;
+mod workstation;
 
 runyard_testkit::kill_descendants_on_exit!();
 

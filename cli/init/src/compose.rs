@@ -2,6 +2,7 @@
 
 mod command;
 mod dvc;
+mod from_run;
 mod stages;
 mod triggers;
 mod yaml;
@@ -12,6 +13,7 @@ use std::path::Path;
 use runyard_pipeline::WandbSweep;
 
 pub(super) use dvc::compose as from_dvc;
+pub(super) use from_run::compose as from_run;
 
 use crate::gap::PipelineGap;
 use crate::job::Job;
@@ -134,7 +136,7 @@ impl PipelineHeader<'_> {
         let environment = &self.repository.environment;
         let is_incomplete =
             environment.dependency_file.is_none() || environment.conversion_advice.is_some();
-        if self.needs_python && is_incomplete {
+        if self.needs_python && is_incomplete && !self.repository.is_installed_by_command {
             let message = environment.conversion_advice.as_deref().unwrap_or(
                 "no dependency file was found, so stages use the packages of the node's Python: list them in \
                  requirements.txt and set `defaults: { python: requirements.txt }`",
@@ -161,7 +163,9 @@ impl PipelineHeader<'_> {
         if !self.secrets.is_empty() {
             text.push_str(&format!("\nsecrets: {}\n", yaml::list(self.secrets)));
         }
-        if let Some(file) = environment.dependency_file.as_deref().map(yaml::string) {
+        if let Some(file) = environment.dependency_file.as_deref().map(yaml::string)
+            && !self.repository.is_installed_by_command
+        {
             let python = match &environment.version {
                 Some(version) => {
                     format!("{{ {}: {file}, version: \"{version}\" }}", environment.key())

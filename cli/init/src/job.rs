@@ -4,7 +4,7 @@
 //! what belongs to the user's own host is removed, and a note or a gap says so.
 
 mod arguments;
-mod credentials;
+pub(crate) mod credentials;
 mod host;
 mod kedro;
 mod mlproject;
@@ -44,6 +44,8 @@ pub(crate) struct Job {
     pub(crate) values: Vec<String>,
     /// Whether the command changes its directory, so that its paths cannot be interpreted.
     pub(crate) changes_directory: bool,
+    /// Whether `uv run` starts all of its programs.
+    pub(crate) syncs_with_uv: bool,
     pub(crate) todos: Vec<String>,
     pub(crate) notes: Vec<String>,
 }
@@ -117,6 +119,8 @@ impl Job {
             .iter()
             .for_each(|program| program.use_stage_environment(&finder, &mut edits, self));
         program.read_launcher(self);
+        self.syncs_with_uv = program.syncs_with_uv()
+            && programs.iter().all(|other| other.syncs_with_uv() || other.is_housekeeping());
 
         self.changes_directory =
             programs.iter().any(|program| matches!(program.name, "cd" | "pushd"));

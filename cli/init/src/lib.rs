@@ -2,9 +2,10 @@
 //!
 //! `repository` finds the scripts, the Python environment and the data. `python`, `options`,
 //! `argv`, `dataclass` and `subcommands` extract each script's command-line options, and `role`
-//! classifies them. `switches` finds the defaults of its booleans, `saving` finds its checkpoints,
+//! classifies them. `switches` finds the defaults of its booleans,
 //! and `dvc` reads DVC's files. `job` interprets a command that the user names or the project
 //! declares, with `shell`, and `candidates` lists such commands. `compose` turns the result into YAML.
+//! It also does that for an `observed` run, which needs none of this analysis.
 //!
 //! Invariant: this crate never executes the repository's code and writes no file. What it cannot
 //! determine is a [`PipelineGap`].
@@ -17,13 +18,13 @@ mod dvc;
 mod gap;
 mod ignore;
 mod job;
+mod observed;
 mod options;
 mod paths;
 mod python;
 mod random_text;
 mod repository;
 mod role;
-mod saving;
 mod shell;
 mod subcommands;
 mod switches;
@@ -35,6 +36,7 @@ use runyard_pipeline::{Severity, WandbSweep};
 pub use candidates::Candidates;
 pub use gap::PipelineGap;
 pub use ignore::NAME as IGNORE_FILE_NAME;
+pub use observed::{AdhocSubmission, ObservedPython, ObservedRun};
 pub use repository::DataPath;
 pub use shell::command_from_arguments;
 pub use switches::{ScriptSwitches, SwitchDefault};
@@ -55,6 +57,8 @@ pub struct GeneratedPipeline {
     pub imported: Vec<String>,
     /// The contents of the ignore file; `None` if the repository already has one.
     pub ignore_text: Option<String>,
+    /// The name and contents of a list of packages that belongs beside the pipeline file.
+    pub environment_file: Option<(&'static str, String)>,
     /// The detected scripts, in the order in which they run.
     pub scripts: Vec<DetectedScript>,
     /// The detected data files and directories that the code snapshot excludes.
@@ -118,6 +122,10 @@ pub fn generate_from_command(
 
     let job = Job::read(root, &repository, command)?;
     repository.find_scripts(root, Some(job.script.clone()));
+    let dependency_file = repository.environment.dependency_file.as_deref();
+    repository.is_installed_by_command = job.syncs_with_uv
+        && repository.prepare.is_none()
+        && matches!(dependency_file, Some("uv.lock" | "pyproject.toml"));
     let composed = compose::compose(&repository, Some(&job), name, root);
     if let Err(diagnostics) = runyard_pipeline::parse("runyard.yaml", &composed.text) {
         let errors = diagnostics.iter().filter(|found| found.severity == Severity::Error);
@@ -128,6 +136,21 @@ pub fn generate_from_command(
         ));
     }
     Ok(with_findings(root, repository, composed))
+}
+
+/// Generates a pipeline called `name` that repeats `run` in the repository at the absolute path `root`.
+///
+/// # Errors
+/// Fails, with the cause and the remedy, if the command cannot be written without its credentials.
+pub fn generate_from_run(
+    root: &Path,
+    name: &str,
+    run: &ObservedRun,
+) -> Result<GeneratedPipeline, String> {
+    let (composed, environment_file) = compose::from_run(run, name)?;
+    let generated = with_findings(root, repository::list(root), composed);
+    // The pipeline must get the same code as the run.
+    Ok(GeneratedPipeline { environment_file, ignore_text: None, ..generated })
 }
 
 /// Lists the commands that may train the model of the repository at the absolute path `root`.
@@ -187,6 +210,7 @@ fn with_findings(
         gaps: composed.gaps,
         imported: composed.imported_stages,
         ignore_text,
+        environment_file: None,
         scripts,
         data: repository.data,
     }

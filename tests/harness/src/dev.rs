@@ -52,6 +52,9 @@ impl UserHome {
             .current_dir(&self.folder)
             .env("XDG_CONFIG_HOME", self.folder.join(".config"))
             .env("XDG_CACHE_HOME", &self.cache)
+            .env("XDG_DATA_HOME", self.cache.join("data"))
+            .env_remove("VIRTUAL_ENV")
+            .env_remove("CONDA_PREFIX")
             .env(crate::CONTAINER_ENGINE, "none")
             .stdin(Stdio::null());
         command

@@ -591,6 +591,8 @@ impl CliRunner {
         // Do not read or write the files of the user running the tests.
         command.env("XDG_CONFIG_HOME", self.root.join("config"));
         command.env("XDG_CACHE_HOME", self.root.join("cache"));
+        command.env("XDG_DATA_HOME", self.root.join("user-data"));
+        command.env_remove("VIRTUAL_ENV").env_remove("CONDA_PREFIX");
         if let Some((addresses, token)) = &self.login {
             command.env("RUNYARD_ADDRESS", addresses).env("RUNYARD_TOKEN", token);
             command.env("RUNYARD_CA", self.root.join("ca.pem"));

@@ -221,6 +221,8 @@ impl Cluster {
         // Do not read or write the files of the user running the tests.
         command.env("XDG_CONFIG_HOME", self.root().join("config"));
         command.env("XDG_CACHE_HOME", self.root().join("cache"));
+        command.env("XDG_DATA_HOME", self.root().join("user-data"));
+        command.env_remove("VIRTUAL_ENV").env_remove("CONDA_PREFIX");
         command.env(crate::CONTAINER_ENGINE, "none");
         if let Processes::Shared(project) = &self.processes {
             command.env("RUNYARD_PROJECT", &project.name);

@@ -35,7 +35,7 @@ const PASS_WORDS: &[&str] = &[
 ];
 
 /// Returns `source` with a variable in place of each credential, and adds the secrets to `job`.
-pub(super) fn replace(source: &str, job: &mut Job) -> Result<String, String> {
+pub(crate) fn replace(source: &str, job: &mut Job) -> Result<String, String> {
     let mut edits = Edits::default();
     let commands = parse(source)?;
     for (position, words) in commands.iter().enumerate() {
@@ -111,7 +111,7 @@ fn is_login_argument(before: &[Word], flag: &str, value: &str) -> bool {
 
 /// Adds a secret for the value of the option or variable `flag`, which may be empty, and returns its
 /// name.
-pub(super) fn add_secret(flag: &str, job: &mut Job) -> String {
+pub(crate) fn add_secret(flag: &str, job: &mut Job) -> String {
     let name = variable_suffix(flag.trim_start_matches(['-', '+']));
     // The shell sets `PWD` itself.
     let is_usable = name.len() > 2 && name != "PWD" && SecretName::new(&name).is_ok();
@@ -131,7 +131,7 @@ pub(super) fn add_secret(flag: &str, job: &mut Job) -> String {
 }
 
 /// Returns whether the value of the option or variable `name` is a credential or contains one.
-pub(super) fn is_credential(name: &str, value: &str) -> bool {
+pub(crate) fn is_credential(name: &str, value: &str) -> bool {
     // A URL's query, JSON, or the code of `bash -c` has names and values of its own.
     let is_structured = value.contains(['=', '{']) || value.contains(" --");
     let has_inner_credential =

@@ -1,6 +1,7 @@
-//! `runyard init`: scans a repository and generates a pipeline file, with its gaps marked.
+//! `runyard init`: generates a pipeline file from a run or a repository, with its gaps marked.
 
 mod ask;
+mod from_run;
 
 use std::path::{Path, PathBuf};
 
@@ -16,16 +17,19 @@ use crate::commands::runs::run::pipeline_name_for_dir;
 /// Arguments of `runyard init`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Repository directory
-    #[arg(value_name = "DIR", default_value = ".")]
-    dir: PathBuf,
+    /// Repository directory [default: the current one, or that of --from-run]
+    #[arg(value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// Take the command, the packages and the outputs from what this `runyard run -- COMMAND` did
+    #[arg(long, value_name = "RUN", conflicts_with_all = ["from_wandb", "command"])]
+    from_run: Option<String>,
     /// Name of the pipeline [default: the directory's name]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
     /// Convert this W&B sweep file instead of searching for scripts
     #[arg(long, value_name = "FILE")]
     from_wandb: Option<PathBuf>,
-    /// Overwrite an existing runyard.yaml
+    /// Overwrite an existing runyard.yaml, and the list of packages that --from-run writes
     #[arg(long)]
     force: bool,
     /// Print the file instead of writing it
@@ -41,32 +45,37 @@ pub(crate) struct Args {
 
 /// Runs `runyard init`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let root = fs_err::canonicalize(&args.dir).context(CliErrorKind::NotFound, || {
-        format!("cannot find directory `{}`", args.dir.display())
-    })?;
-    let name = args.name.clone().unwrap_or_else(|| pipeline_name_for_dir(&root));
+    let (run_pipeline, observed) = match &args.from_run {
+        Some(run) => Some(Box::pin(from_run::observe(env, run)).await?).unzip(),
+        None => (None, None),
+    };
+    let dir = match (&args.dir, &observed) {
+        (Some(dir), _) => dir.as_path(),
+        (None, Some(run)) => from_run::directory_of(run)?,
+        (None, None) => Path::new("."),
+    };
+    let root = fs_err::canonicalize(dir)
+        .context(CliErrorKind::NotFound, || format!("cannot find directory `{}`", dir.display()))?;
+    let name = args.name.clone().or(run_pipeline).unwrap_or_else(|| pipeline_name_for_dir(&root));
     runyard_types::PipelineName::new(&name).map_err(|error| {
         CliError::usage(error.to_string()).help("choose another name with --name")
     })?;
 
     let file = root.join(DEFAULT_NAME);
-    let exists = file.symlink_metadata().is_ok();
-    if exists && !args.force && !args.dry_run {
-        return Err(CliError::new(
-            CliErrorKind::Conflict,
-            format!("`{}` already exists", file.display()),
-        )
-        .help("use --force to overwrite it, or --dry-run to print the generated file"));
-    }
+    check_overwrite(&args, &file)?;
 
-    let generated = match &args.from_wandb {
-        Some(path) => runyard_init::generate_from_wandb(&root, &name, &wandb_sweep(env, path)?),
-        None => match ask::training_command(env, &root, &args.command)? {
+    let unusable = |reason: String| {
+        CliError::usage(format!("cannot use the command: {}", escape_controls(&reason)))
+            .help("nothing was written")
+    };
+    let generated = match (&observed, &args.from_wandb) {
+        (Some(run), _) => runyard_init::generate_from_run(&root, &name, run).map_err(unusable)?,
+        (None, Some(path)) => {
+            runyard_init::generate_from_wandb(&root, &name, &wandb_sweep(env, path)?)
+        }
+        (None, None) => match ask::training_command(env, &root, &args.command)? {
             Some(command) => {
-                runyard_init::generate_from_command(&root, &name, &command).map_err(|reason| {
-                    CliError::usage(format!("cannot use the command: {}", escape_controls(&reason)))
-                        .help("nothing was written")
-                })?
+                runyard_init::generate_from_command(&root, &name, &command).map_err(unusable)?
             }
             None => runyard_init::generate(&root, &name),
         },
@@ -78,6 +87,13 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         env.printer.write_stdout(generated.text.as_bytes())?;
     }
     if !args.dry_run {
+        if let Some((name, text)) = &generated.environment_file {
+            let path = root.join(name);
+            check_overwrite(&args, &path)?;
+            files::write_file_atomically(&path, text, 0o644)?;
+            env.printer.note(&format!("✓ wrote {}", relative_path(&path)));
+            from_run::include_in_snapshot(env, &root, name)?;
+        }
         files::write_file_atomically(&file, &generated.text, 0o644)?;
         env.printer.note(&if is_complete {
             format!("✓ wrote {}", relative_path(&file))
@@ -123,8 +139,13 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         env.printer.note(&escape_controls(&format!("  note: {note}")));
     }
 
+    let next = match relative_path(&file) {
+        _ if observed.is_none() => "runyard validate && runyard run".to_owned(),
+        path if path == DEFAULT_NAME => "runyard run".to_owned(),
+        path => format!("runyard run -f {}", runyard_text::shell_quote_if_needed(&path)),
+    };
     if is_complete {
-        env.printer.suggest_command("runyard validate && runyard run");
+        env.printer.suggest_command(&next);
         return Ok(ExitOutcome::OK);
     }
 
@@ -134,8 +155,17 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         let stage = gap.stage.as_ref().map(|stage| format!("{stage}: ")).unwrap_or_default();
         env.printer.warn(&escape_controls(&format!("  - {stage}{}", gap.message)));
     }
-    env.printer.suggest_command("fill in the gaps, then: runyard validate && runyard run");
+    env.printer.suggest_command(&format!("fill in the gaps, then: {next}"));
     Ok(if args.strict { ExitOutcome::of(CliErrorKind::Usage) } else { ExitOutcome::OK })
+}
+
+/// Fails if writing `path` would replace a file without `--force`.
+fn check_overwrite(args: &Args, path: &Path) -> Result<()> {
+    if args.force || args.dry_run || path.symlink_metadata().is_err() {
+        return Ok(());
+    }
+    Err(CliError::new(CliErrorKind::Conflict, format!("`{}` already exists", path.display()))
+        .help("use --force to overwrite it, or --dry-run to print the generated file"))
 }
 
 /// Reads and converts a W&B sweep file. Its errors are printed and fail the command.

@@ -27,6 +27,8 @@ pub(crate) struct PipelineFile {
     pub(crate) text: String,
     pub(crate) pipeline: Pipeline,
     pub(crate) warnings: Vec<Diagnostic>,
+    /// The user's ad hoc command, if the text was generated for one.
+    pub(crate) adhoc: Option<Box<runyard_init::AdhocSubmission>>,
     /// The files that the pipeline references, each with the source location of its reference.
     files: BTreeMap<String, Label>,
 }
@@ -34,7 +36,7 @@ pub(crate) struct PipelineFile {
 impl PipelineFile {
     pub(crate) fn new(path: PathBuf, text: String, parsed: Parsed) -> Self {
         let Parsed { pipeline, warnings, files } = parsed;
-        Self { path, text, pipeline, warnings, files }
+        Self { path, text, pipeline, warnings, adhoc: None, files }
     }
 
     /// Parses the file again if some of `params`, each `NAME=VALUE`, choose a version or resources.

@@ -2,14 +2,17 @@
 //! run.
 
 mod adhoc;
+pub(crate) mod adhoc_history;
 mod attach;
 pub(crate) mod failure_logs;
 mod file_warnings;
 mod git;
+mod host_python;
 mod quota_check;
 mod report;
 mod source;
 mod submission;
+mod unused_gpus;
 mod without_checkout;
 
 use std::time::Duration;
@@ -30,6 +33,8 @@ pub(crate) use source::{AdhocResourceArgs, RunSourceArgs};
 pub(crate) use submission::{UploadEstimate, prepare_plan, prepare_submission};
 
 use super::watch;
+use crate::commands::host::offer_workstation;
+use crate::commands::inspect::open::run_link;
 use crate::commands::pipelines::pipeline_file::PipelineFile;
 use crate::commands::value_parsers::parse_duration;
 
@@ -45,6 +50,8 @@ pub(crate) struct Args {
     source: RunSourceArgs,
     #[command(flatten)]
     without_checkout: without_checkout::WithoutCheckoutArgs,
+    #[command(flatten)]
+    labels: super::label::LabelArgs,
     /// Submit the run and return immediately
     #[arg(short, long, conflicts_with_all = ["wait", "exit_status", "timeout"])]
     detach: bool,
@@ -80,9 +87,11 @@ fn parse_idempotency_key(text: &str) -> Result<Ulid, String> {
 
 /// Runs `runyard run`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
+    Box::pin(offer_workstation(env)).await?;
     let is_local = !args.without_checkout.is_set();
     let file = is_local.then(|| args.source.load_pipeline(env)).transpose()?;
     let client = env.client().await?;
+    unused_gpus::warn(&client, env, &args.source).await;
     let progress = Progress::new(&env.printer);
     let submitting = submit(&client, env, &progress, file.as_ref(), &args);
     let submitted = tokio::select! {
@@ -98,6 +107,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     };
 
     let run = submitted.run.clone();
+    if let Some(link) = run_link(&client, &run).await {
+        progress.print_line(&format!("  {link} (`runyard open` logs in)"));
+    }
     if args.detach {
         progress.clear();
         if env.printer.is_structured_format() {
@@ -124,10 +136,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             attach::AttachOutcome::Detached(exit) => return Ok(exit),
         };
     // The coordinator does not know where the pipeline file is.
-    if let Some(file) = &file
-        && let Some(arguments) = finished_run.resume_command.strip_prefix("runyard run")
-    {
-        finished_run.resume_command = file.command_line("run") + arguments;
+    for command in [&mut finished_run.resume_command, &mut finished_run.reuse_command] {
+        if let Some((file, arguments)) = file.as_ref().zip(command.strip_prefix("runyard run")) {
+            *command = file.command_line("run") + arguments;
+        }
     }
     finish(&client, env, &progress, &args, finished_run).await
 }
@@ -139,6 +151,8 @@ async fn submit(
     file: Option<&PipelineFile>,
     args: &Args,
 ) -> Result<v1::SubmitResponse> {
+    Box::pin(args.labels.check(client)).await?;
+
     let mut uploads = 0;
     let (key, submitted) = loop {
         let Some(file) = file else {
@@ -166,6 +180,11 @@ async fn submit(
         )),
         _ => error,
     })?;
+    Box::pin(args.labels.apply(client, env, &response.run)).await?;
+
+    if let Some(submission) = file.and_then(|file| file.adhoc.as_ref()) {
+        adhoc_history::save(env, &response.uid, submission);
+    }
 
     let warnings: Vec<&String> = match file {
         Some(file) => Vec::from_iter(file.unprinted_warnings(&response.warnings)),
@@ -225,6 +244,10 @@ async fn finish(
         super::artifacts::suggest_partial_outputs(client, env, &run).await;
     }
 
+    if !env.printer.is_machine_readable() {
+        adhoc::suggest_next_command(env, &run).await;
+    }
+
     if args.exit_status
         && let Some(code) = remote_exit_code(&run)
     {
@@ -254,6 +277,7 @@ fn suggested_commands(run: &v1::Run) -> Vec<String> {
         | None => {}
     }
     commands.extend((!run.resume_command.is_empty()).then(|| run.resume_command.clone()));
+    commands.extend((!run.reuse_command.is_empty()).then(|| run.reuse_command.clone()));
     commands
 }
 

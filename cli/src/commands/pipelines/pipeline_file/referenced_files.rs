@@ -112,6 +112,7 @@ mod tests {
     fn file(folder: &Path) -> PipelineFile {
         let parsed = runyard_pipeline::parse("runyard.yaml", TEXT).expect("parses");
         PipelineFile {
+            adhoc: None,
             path: folder.join("runyard.yaml"),
             text: TEXT.into(),
             pipeline: parsed.pipeline,

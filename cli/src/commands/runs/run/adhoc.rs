@@ -3,21 +3,20 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use runyard_client::CommandContext;
 use runyard_errors::{CliError, Result};
+use runyard_init::AdhocSubmission;
 use runyard_pipeline::Pipeline;
-use runyard_text::shell_quote;
+use runyard_proto::v1;
+use runyard_text::{escape_controls, shell_quote, shell_quote_if_needed};
+use runyard_types::states::RunState;
 use serde_json::{Value, json};
 
-use super::RunSourceArgs;
+use super::{RunSourceArgs, adhoc_history, host_python, work_tree_root};
+use crate::commands::pipelines::pipeline_file::DEFAULT_NAME;
 
-/// Returns the text of the pipeline file. It is written as JSON, a subset of YAML, so that no value
-/// can be misinterpreted.
-pub(super) fn pipeline_text(source: &RunSourceArgs, folder: &Path) -> Result<String> {
-    let name = match &source.name {
-        Some(name) => name.clone(),
-        None => pipeline_name_for_dir(folder),
-    };
-
+/// Returns the keys of the stage that the command and its flags give.
+pub(super) fn stage_keys(source: &RunSourceArgs) -> Result<serde_json::Map<String, Value>> {
     let mut stage = serde_json::Map::new();
     stage.insert("run".into(), json!(shell_line(&source.command)));
 
@@ -63,8 +62,7 @@ pub(super) fn pipeline_text(source: &RunSourceArgs, folder: &Path) -> Result<Str
     let mut variables = serde_json::Map::new();
     for variable in &source.variables {
         let (name, value) = split_assignment("--env", "NAME=VALUE", variable)?;
-        // A value is text, but `env:` would evaluate `${{ }}` in it.
-        variables.insert(name.into(), json!(value.replace("${{", "${{ '$' }}{{")));
+        variables.insert(name.into(), literal_variable(value));
     }
     if !variables.is_empty() {
         stage.insert("env".into(), Value::Object(variables));
@@ -80,6 +78,28 @@ pub(super) fn pipeline_text(source: &RunSourceArgs, folder: &Path) -> Result<Str
     if !outputs.is_empty() {
         stage.insert("outputs".into(), Value::Object(outputs));
     }
+    Ok(stage)
+}
+
+/// Returns `value` for `env:`, which would otherwise evaluate `${{ }}` in it.
+fn literal_variable(value: &str) -> Value {
+    json!(value.replace("${{", "${{ '$' }}{{"))
+}
+
+/// Returns the text of the pipeline file. It is written as JSON, a subset of YAML, so that no value
+/// can be misinterpreted.
+pub(super) fn pipeline_text(source: &RunSourceArgs, submission: &AdhocSubmission) -> String {
+    let name = source.name.clone().unwrap_or_else(|| pipeline_name_for_dir(&submission.folder));
+    let mut stage = submission.stage.clone();
+    if let Some(python) = &submission.python {
+        stage.insert("python".into(), json!({ "venv": python.prefix }));
+        stage.insert("run".into(), json!(python.import_line() + &shell_line(&source.command)));
+        for (name, value) in host_python::activation_variables(python) {
+            if let Value::Object(variables) = stage.entry("env").or_insert(json!({})) {
+                variables.entry(name).or_insert(literal_variable(&value));
+            }
+        }
+    }
 
     // An ad hoc command should always run, so disable the cache.
     stage.insert("cache".into(), json!(false));
@@ -91,10 +111,34 @@ pub(super) fn pipeline_text(source: &RunSourceArgs, folder: &Path) -> Result<Str
     }
 
     let mut file = json!({ "version": version, "name": name, "stages": { "main": stage } });
-    if !secrets.is_empty() {
-        file["secrets"] = json!(secrets);
+    if let Some(secrets) = submission.stage.get("secrets") {
+        file["secrets"] = secrets.clone();
     }
-    Ok(format!("{file:#}\n"))
+    format!("{file:#}\n")
+}
+
+/// After an ad hoc run, suggests making a pipeline of it. If it ran in a subdirectory of a repository,
+/// also says how to give it the rest.
+pub(super) async fn suggest_next_command(env: &CommandContext, run: &v1::Run) {
+    let Some(AdhocSubmission { folder, stage, .. }) = adhoc_history::load(env, &run.uid) else {
+        return;
+    };
+    if let Some(root) = work_tree_root(&folder).await.filter(|root| *root != folder)
+        && let Ok(inner) = folder.strip_prefix(&root)
+        && let Some(Value::String(command)) = stage.get("run")
+    {
+        let inner = shell_quote_if_needed(&inner.to_string_lossy());
+        env.printer.note(&escape_controls(&format!(
+            "note: the run had only the directory {inner}; if it reads or writes `../`, start it in \
+             {} with `runyard run -- {}`",
+            root.display(),
+            shell_quote(&format!("cd {inner} && {command}"))
+        )));
+    }
+    if run.state == RunState::Succeeded && !folder.join(DEFAULT_NAME).exists() {
+        let name = escape_controls(&run.name);
+        env.printer.suggest_command(&format!("runyard init --from-run {name}"));
+    }
 }
 
 /// Splits the value of `flag`, which must have the given `form`, at its first `=`.
@@ -161,6 +205,11 @@ mod tests {
     struct SourceParser {
         #[command(flatten)]
         source: RunSourceArgs,
+    }
+
+    fn pipeline_text(source: &RunSourceArgs, folder: &Path) -> Result<String> {
+        let (folder, stage) = (folder.to_owned(), stage_keys(source)?);
+        Ok(super::pipeline_text(source, &AdhocSubmission { folder, stage, python: None }))
     }
 
     fn written(arguments: &[&str]) -> String {

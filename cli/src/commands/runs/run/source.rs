@@ -4,9 +4,10 @@ use std::path::PathBuf;
 
 use runyard_client::CommandContext;
 use runyard_errors::{CliError, Result};
+use runyard_init::AdhocSubmission;
 use runyard_pipeline::Severity;
 
-use super::{adhoc, submission};
+use super::{adhoc, host_python, submission};
 use crate::commands::pipelines::pipeline_file::{self, DiagnosticFormat, PipelineFile};
 
 /// The resources, limits and set-up of an ad hoc stage.
@@ -21,7 +22,8 @@ pub(crate) struct AdhocResourceArgs {
     /// Memory for the stage, such as 32GB
     #[arg(long, value_name = "SIZE")]
     memory: Option<String>,
-    /// Requirements file for the stage's Python environment
+    /// Requirements file for the stage's Python environment; on a workstation, also a virtual or
+    /// conda environment
     #[arg(long, value_name = "FILE")]
     python: Option<PathBuf>,
     /// Stop the stage after this long, such as 2h; required to run on a node with an end time, such
@@ -69,6 +71,10 @@ pub(crate) struct RunSourceArgs {
     /// Start each stage from its last checkpoint in this earlier run
     #[arg(long, value_name = "RUN")]
     pub(super) resume_from: Option<String>,
+    /// Take the results of the stages that --from or --only leaves out from this earlier run, even if
+    /// their code has changed; a release then needs an operator's approval
+    #[arg(long, value_name = "RUN", conflicts_with = "command")]
+    pub(super) reuse: Option<String>,
     /// Let gates judge, but promote and deploy nothing; needs only the submitter role
     #[arg(long)]
     pub(super) no_promote: bool,
@@ -99,7 +105,8 @@ pub(crate) struct RunSourceArgs {
     /// Number of nodes for the command
     #[arg(long, value_name = "N", requires = "command")]
     pub(super) nodes: Option<u32>,
-    /// Requirements file for the command's Python environment
+    /// Requirements file for the command's Python environment; on a workstation, also a virtual or
+    /// conda environment [default there: the active one]
     #[arg(long, value_name = "FILE", requires = "command")]
     pub(super) python: Option<PathBuf>,
     /// Timeout of a script's stage. Not a flag, because `run --timeout` limits how long the client
@@ -217,7 +224,13 @@ impl RunSourceArgs {
         let folder = std::env::current_dir().map_err(|error| {
             CliError::failed("failed to get the current directory").because(error)
         })?;
-        let text = adhoc::pipeline_text(self, &folder)?;
-        pipeline_file::parse(env, PathBuf::from("(command)"), text, DiagnosticFormat::Human)
+        let stage = adhoc::stage_keys(self)?;
+        let python = host_python::select(env, self, &folder)?;
+        let submission = AdhocSubmission { folder, stage, python };
+        let text = adhoc::pipeline_text(self, &submission);
+        let mut file =
+            pipeline_file::parse(env, PathBuf::from("(command)"), text, DiagnosticFormat::Human)?;
+        file.adhoc = Some(Box::new(submission));
+        Ok(file)
     }
 }

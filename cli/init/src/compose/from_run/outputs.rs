@@ -1,0 +1,199 @@
+//! Chooses the outputs that keep the files which a run wrote.
+//!
+//! A stage starts without the snapshot's files at its outputs' paths, and fails if an output is
+//! missing. A path must therefore cover no code, and still match when a number in a name changes.
+
+use std::collections::BTreeSet;
+
+use runyard_pipeline::output_path::{OutputMatcher, literal_dir};
+use runyard_pipeline::variable_suffix;
+use runyard_text::shell_quote_if_needed;
+use serde_json::{Map, Value, json};
+
+use super::super::yaml;
+use crate::job::Job;
+use crate::observed::ObservedRun;
+use crate::repository::{MODEL_EXTENSIONS, folder_of};
+
+const OUTPUTS_MAX: usize = 24;
+/// A name with this many digits is taken to hold a date or a time.
+const TIMESTAMP_DIGITS_MIN: usize = 6;
+/// Files that only keep their directory in git. A stage gets that directory, empty.
+const PLACEHOLDERS: [&str; 3] = [".gitkeep", ".keep", ".gitignore"];
+
+/// Returns the outputs, with those of `declared` that the run confirmed. Also returns a line of shell
+/// code that restores the directories which they take from the snapshot, if there are any.
+pub(super) fn declare(
+    run: &ObservedRun,
+    declared: Option<Value>,
+    job: &mut Job,
+) -> (Map<String, Value>, String) {
+    let mut outputs = declared.and_then(|it| it.as_object().cloned()).unwrap_or_default();
+    outputs.retain(|name, _| {
+        let is_wrong = !run.filled_outputs.contains(name) && !run.written_files.is_empty();
+        job.notes.extend(is_wrong.then(|| format!("the run wrote nothing to its `--out {name}`")));
+        !is_wrong
+    });
+    let declared = Vec::from_iter(outputs.values().filter_map(|it| it["path"].as_str()));
+    let paths = choose_paths(run, &declared, job);
+    let all_paths = declared.iter().copied().chain(paths.iter().map(String::as_str));
+    let mkdir_line =
+        restore_directories(run, &Vec::from_iter(all_paths.map(OutputMatcher::new)), job);
+
+    let mut found = Vec::new();
+    for path in &paths {
+        let matcher = OutputMatcher::new(path);
+        let is_model = run.written_files.iter().any(|it| is_model_file(it) && matcher.covers(it));
+        let parts = path.rsplit('/').next().unwrap_or_default().replace("[0-9]", "");
+        let mut words = parts.split(['.', '*']).chain([literal_dir(path)]);
+        let name = words.find(|word| word.contains(char::is_alphabetic)).unwrap_or_default();
+        let output = if is_model { json!({ "path": path, "type": "model" }) } else { json!(path) };
+        found.push((yaml::identifier(name, "files"), output));
+    }
+    for name in &run.logged_models {
+        found.push((yaml::identifier(name, "logged"), json!({ "logged-model": name })));
+    }
+
+    // An output with the name `model` is one, whatever it holds.
+    let has_one_model = found.iter().filter(|(_, output)| output.is_object()).count() == 1;
+    let taken = outputs.keys().map(String::as_str).chain(["results"]);
+    let mut taken = BTreeSet::from_iter(taken.map(variable_suffix));
+    found.sort_by_key(|(_, output)| !output.is_object());
+    for (name, output) in found {
+        let name = if has_one_model && output.is_object() { "model" } else { &name };
+        outputs.insert(yaml::claim_unique_name(name, &mut taken), output);
+    }
+
+    if outputs.is_empty() && run.gaps.is_empty() {
+        job.todos.push(
+            "the run left no file in its directory, so nothing is kept: make the command save its \
+             model there, and add `outputs: { model: PATH }`"
+                .into(),
+        );
+    }
+    (outputs, mkdir_line)
+}
+
+/// Returns whether `path` is named like a model. Downloaded datasets have the same extensions.
+fn is_model_file(path: &str) -> bool {
+    let is_data = |dir| matches!(dir, "data" | "dataset" | "datasets");
+    let mut extensions = file_name(path).split('.').skip(1);
+    extensions.any(|it| MODEL_EXTENSIONS.contains(&it)) && !folder_of(path).split('/').any(is_data)
+}
+
+/// Returns paths and patterns that cover the written files, and do not overlap `declared`.
+fn choose_paths(run: &ObservedRun, declared: &[&str], job: &mut Job) -> Vec<String> {
+    // The command probably reads a source or configuration file that it rewrites.
+    let is_code = |path: &&str| {
+        let endings = [".py", ".sh", ".ipynb", ".yaml", ".yml", ".toml", ".cfg", ".ini", ".md"];
+        run.code_files.contains(*path) && endings.iter().any(|ending| path.ends_with(ending))
+    };
+    let (rewritten, mut files): (Vec<&str>, Vec<&str>) =
+        run.written_files.iter().map(String::as_str).partition(is_code);
+    if !rewritten.is_empty() {
+        job.notes.push(format!("changes to code are not kept: {}", summarize(&rewritten)));
+    }
+
+    let written = BTreeSet::from_iter(files.iter().copied());
+    let inputs = run.submission.stage.contains_key("inputs").then_some("inputs").into_iter();
+    let others = inputs.chain(declared.iter().copied()).map(|it| it.trim_start_matches("./"));
+    let code = run.code_files.iter().map(String::as_str);
+    let code = code.filter(|it| !written.contains(it) && !PLACEHOLDERS.contains(&file_name(it)));
+    let occupied = BTreeSet::from_iter(code.chain(others).flat_map(prefixes));
+
+    let mut paths: Vec<String> = Vec::new();
+    while let Some(file) = files.first().copied().filter(|_| paths.len() < OUTPUTS_MAX) {
+        let root = prefixes(file).find(|it| !occupied.contains(it)).unwrap_or(file);
+        let mut words = job.run.split(['/', ' ', '=', '\'', '"']);
+        let is_fixed = words.any(|word| word == file_name(root))
+            || run.code_files.contains(root)
+            || run.code_dirs.contains(root);
+        let pattern = if is_fixed { None } else { numbered_pattern(root, &occupied) };
+        let path = pattern.unwrap_or_else(|| escape(root));
+
+        let matcher = OutputMatcher::new(&path);
+        files.retain(|other| *other != file && !matcher.covers(other));
+        paths.retain(|other| !matcher.covers(other));
+        paths.push(path);
+    }
+    if !files.is_empty() {
+        job.todos.push(format!("no output keeps {}: add a pattern for them", summarize(&files)));
+    }
+    paths
+}
+
+/// Returns a pattern for `path` if its name has numbers: the widest that matches nothing in
+/// `occupied`. A timestamp never recurs, so its pattern may also match those of earlier runs.
+fn numbered_pattern(path: &str, occupied: &BTreeSet<&str>) -> Option<String> {
+    let name = file_name(path);
+    let dir = escape(&path[..path.len() - name.len()]);
+    // The digit in `.h5` is no number.
+    let dot = name.rfind('.').filter(|dot| name[dot + 1..].starts_with(char::is_alphabetic));
+    let (stem, extension) = name.split_at(dot.unwrap_or(name.len()));
+    let is_digit = |c: char| c.is_ascii_digit();
+    let (first, last) = (stem.find(is_digit)?, stem.rfind(is_digit)?);
+    let (before, after) = (escape(&stem[..first]), escape(&stem[last + 1..]));
+
+    // Letters next to the digits may belong to a month or a hash.
+    let widest = format!(
+        "{}*{}",
+        before.trim_end_matches(char::is_alphabetic),
+        after.trim_start_matches(char::is_alphabetic)
+    );
+    let separators = stem[first..=last].split(is_digit).filter(|it| !it.is_empty());
+    let numbers = String::from_iter(separators.map(|it| format!("[0-9]*{}", escape(it))));
+    let stems =
+        [widest, format!("{before}[0-9]*{after}"), format!("{before}{numbers}[0-9]*{after}")];
+    let patterns = stems.map(|stem| format!("{dir}{stem}{}", escape(extension)));
+
+    let is_free = |pattern: &&String| {
+        let matcher = OutputMatcher::new(pattern);
+        *pattern != "*" && !occupied.iter().any(|it| matcher.covers(it))
+    };
+    let is_timestamp = stem.matches(is_digit).count() >= TIMESTAMP_DIGITS_MIN;
+    patterns.iter().find(is_free).or(patterns.last().filter(|_| is_timestamp)).cloned()
+}
+
+/// Reports the snapshot's files that `outputs` hide, and returns the `mkdir` line for the directories
+/// that vanish with them although the run wrote there.
+fn restore_directories(run: &ObservedRun, outputs: &[OutputMatcher<'_>], job: &mut Job) -> String {
+    let (hidden, visible): (Vec<&str>, Vec<&str>) =
+        run.code_files.iter().map(String::as_str).partition(|file| {
+            !PLACEHOLDERS.contains(&file_name(file)) && outputs.iter().any(|it| it.covers(file))
+        });
+    if !hidden.is_empty() {
+        job.todos.push(format!(
+            "the run started with {}, but a stage starts without the files at its outputs: if the \
+             command reads them, change `outputs:`",
+            summarize(&hidden)
+        ));
+    }
+
+    let remaining = BTreeSet::from_iter(visible.into_iter().flat_map(prefixes));
+    let used = run.written_files.iter().flat_map(|file| prefixes(file));
+    let lost = used.filter(|dir| run.code_dirs.contains(*dir) && !remaining.contains(dir));
+    let lost = Vec::from_iter(BTreeSet::from_iter(lost).into_iter().map(shell_quote_if_needed));
+    if lost.is_empty() { String::new() } else { format!("mkdir -p -- {}\n", lost.join(" ")) }
+}
+
+/// Replaces the characters that are special in an output's path by `?`, which matches them.
+fn escape(text: &str) -> String {
+    text.replace(|c: char| c.is_control() || "*[]{}\\$~:".contains(c), "?")
+}
+
+fn summarize(paths: &[&str]) -> String {
+    let named = Vec::from_iter(paths.iter().take(3).map(|path| format!("`{path}`")));
+    match paths.len() - named.len() {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
+    }
+}
+
+fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}
+
+/// Returns the directories above `path`, the outermost first, and then `path` itself.
+fn prefixes(path: &str) -> impl Iterator<Item = &str> {
+    path.match_indices('/').map(|(end, _)| &path[..end]).chain([path])
+}

@@ -1,0 +1,97 @@
+use runyard_pipeline::Stage;
+
+use super::*;
+
+fn strings<T: FromIterator<String>>(words: &str) -> T {
+    words.split_whitespace().map(str::to_owned).collect()
+}
+
+/// Returns a run in a virtual environment that started with `code` and wrote `written`.
+fn observed(code: &str, written: &str) -> ObservedRun {
+    let mut run = ObservedRun {
+        name: "net-1".into(),
+        code_files: strings(&format!("train.py {code}")),
+        written_files: strings(written),
+        ..ObservedRun::default()
+    };
+    let dirs =
+        run.code_files.iter().flat_map(|it| it.match_indices('/').map(|(end, _)| &it[..end]));
+    run.code_dirs = dirs.map(str::to_owned).collect();
+    run.submission.stage.insert("run".into(), json!("python train.py --name exp7"));
+    run.submission.python = Some(ObservedPython { version: "3.10".into(), ..Default::default() });
+    run
+}
+
+/// Returns the pipeline, its parsed stage, and the text of the environment file.
+fn generate(run: &ObservedRun) -> (GeneratedPipeline, Stage, String) {
+    let (pipeline, file) = compose(run, "net").expect("is generated");
+    let parsed = runyard_pipeline::parse("runyard.yaml", &pipeline.text).expect(&pipeline.text);
+    (pipeline, parsed.pipeline.stages[0].clone(), file.unwrap_or_default().1)
+}
+
+#[test]
+fn outputs_cover_the_next_runs_files_and_no_code() {
+    for (code, written, expected, gaps) in [
+        ("", "net.h5 loss.png", "loss: loss.png|model: { path: net.h5, type: model }", 0),
+        ("", "data/raw/a.pt out/2026/b.pth", "data: data|model: { path: out, type: model }", 0),
+        ("nets/cnn.py", "nets/best.pt", "model: { path: nets/best.pt, type: model }", 0),
+        ("out/.gitkeep", "out/a out/b", "out: out", 0),
+        ("", "exp7/log", "exp7: exp7", 0),
+        ("", "run_Jan05_a3f/log", "run: \"run_*\"", 0),
+        ("", "20260105-1200/log", "files: \"[0-9]*\"", 0),
+        ("base.pt", "12.pt 9.pt", "model: { path: \"[0-9]*.pt\", type: model }", 0),
+        ("step1.txt", "step2.txt", "step2: step2.txt", 0),
+        ("runs/2025-01/log", "runs/2026-02/log", "runs: \"runs/[0-9]*-[0-9]*\"", 1),
+        ("conf.yaml", "conf.yaml a[b]", "a-b: \"a?b?\"", 0),
+        ("", "", "", 1),
+    ] {
+        let (pipeline, ..) = generate(&observed(code, written));
+        let lines = pipeline.text.lines().skip_while(|line| *line != "    outputs:").skip(1);
+        let lines = Vec::from_iter(BTreeSet::from_iter(lines.map(str::trim)));
+        assert_eq!((lines.join("|").as_str(), pipeline.gaps.len()), (expected, gaps), "{written}");
+    }
+}
+
+#[test]
+fn overwritten_model_is_a_gap_and_its_directory_is_restored() {
+    let (pipeline, stage, _) = generate(&observed("saved/m.pt", "saved/m.pt"));
+    assert_eq!(stage.run.as_deref(), Some("mkdir -p -- saved\npython train.py --name exp7"));
+    assert!(pipeline.gaps[0].message.contains("started with `saved/m.pt`"));
+}
+
+#[test]
+fn flags_carry_over_without_credentials_or_wrong_outputs() {
+    let mut run = observed("", "names/model.pt");
+    let stage = json!({
+        "run": "python train.py --note 'a: #b' --data /mnt/x",
+        "env": { "SEED": "007", "DB_PASSWORD": "swordfish" },
+        "secrets": ["HF_TOKEN"],
+        "resources": { "gpu": "H100:2" },
+        "inputs": { "data": "dataset://digits" },
+        "outputs": { "model": { "path": "out" } },
+    });
+    run.submission.stage = stage.as_object().expect("is a map").clone();
+    run.metrics.insert("val\nacc".into(), 0.5);
+
+    let (GeneratedPipeline { text, gaps, .. }, parsed, _) = generate(&run);
+    assert_eq!(parsed.run.as_deref(), stage["run"].as_str());
+    assert_eq!((parsed.resources.gpu.count, parsed.inputs.len(), parsed.secrets.len()), (2, 1, 2));
+    assert_eq!((parsed.env["SEED"].as_str(), parsed.outputs.len(), gaps.len()), ("007", 1, 2));
+    assert!(text.contains("model: { path: names") && text.contains("val?acc: 0.5"), "{text}");
+    assert!(!text.contains("swordfish"), "{text}");
+}
+
+#[test]
+fn local_versions_get_their_index_or_a_gap() {
+    let mut run = observed("", "m.pt");
+    let python = run.submission.python.as_mut().expect("has one");
+    python.requirements = strings("torch==2.5.1+cpu torch-scatter==2.1+pt25");
+    let (pipeline, _, file) = generate(&run);
+    assert!(file.contains("https://download.pytorch.org/whl/cpu\ntorch==2.5.1+cpu\n"), "{file}");
+    assert!(pipeline.gaps[0].message.contains("build of torch-scatter:"));
+    assert!(pipeline.text.contains("version: \"3.10\""));
+
+    run.submission.python.as_mut().expect("has one").conda_packages = strings("c::python=3.10=h1");
+    let file: Value = serde_saphyr::from_str(&generate(&run).2).expect("is YAML");
+    assert_eq!(file["dependencies"][1]["pip"][1], "torch==2.5.1+cpu");
+}

@@ -1,0 +1,55 @@
+//! Tests the way from an ad hoc command in the active environment to a pipeline.
+
+use std::process::Command;
+
+use runyard_harness::{CliOutput, ProcessSweeper, UserHome, write_files};
+
+const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
+const TRAIN: &str = r#"
+import os, time, net
+assert net.__file__.startswith(os.path.dirname(os.getcwd())), net.__file__
+open("net-%d.pt" % time.time_ns(), "w").write("weights")
+open(os.environ["RUNYARD_METRICS"], "a").write('{"loss": 0.25}\n')
+"#;
+/// Does what `pip install -e .` does for a project with a `src` directory.
+const INSTALL: &str = "python3 -m venv --without-pip venv && home=$PWD && cd venv/lib/*/site-packages \
+                       && echo $home/code/src > net.pth";
+
+#[test]
+#[ignore = "long: builds a Python environment"]
+fn command_in_the_active_environment_becomes_a_pipeline_that_keeps_its_model() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (home, code) = (dir.path(), dir.path().join("code"));
+    let _sweeper = ProcessSweeper::of(home);
+    write_files(
+        &code,
+        &[("tools/train.py", TRAIN), ("src/net.py", ""), (".runyardignore", "*.txt")],
+    );
+    let installed = Command::new("sh").args(["-c", INSTALL]).current_dir(home).status();
+    assert!(installed.expect("sh starts").success());
+
+    let cli = |args: &[&str]| {
+        let mut command = UserHome::new(BINARY, home, home.join("cache")).command();
+        command.args(args).current_dir(&code).env("XDG_DATA_HOME", home.join("data"));
+        command.env("VIRTUAL_ENV", home.join("venv"));
+        CliOutput::new(args.join(" "), command.output().expect("the binary starts"))
+    };
+    let says = |args: &[&str], code, text: &str| {
+        let output = cli(args).exits(code);
+        assert!(output.stderr.contains(text), "no `{text}` from {output}");
+    };
+    says(&["plan", "--", "true"], 3, "warning: the command cannot use the environment");
+    says(&["plan", "--python", "../venv", "--", "true"], 3, "--python FILE");
+
+    cli(&["dev", "--workstation"]).exits(0);
+    says(&["run", "--", "cd tools && python train.py"], 0, "runyard init --from-run code-1");
+    write_files(&code, &[("runyard-requirements.txt", "mine")]);
+    says(&["init", "--from-run", "code-1"], 6, "already exists");
+    cli(&["init", "--from-run", "code-1", "--force", "--strict"]).exits(0);
+    let text = fs_err::read_to_string(code.join("runyard.yaml")).expect("is written");
+    assert!(text.contains("loss: 0.25") && text.contains("requirements: "), "{text}");
+
+    let run = cli(&["run", "-o", "json"]).exits(0).json();
+    assert_eq!(run["stages"][0]["tasks"][0]["outputs"][0]["name"], "model", "{run}");
+    cli(&["dev", "--workstation", "--stop"]).exits(0);
+}
