@@ -9,7 +9,7 @@ use runyard_state::State;
 use runyard_state::entity::{
     Attempt, GateDecision, GateVerdict, ResourceUsage, Run, Task, TaskState,
 };
-use runyard_types::StageName;
+use runyard_types::{ProjectName, StageName};
 
 use crate::gate_results::gate_result;
 use crate::run_outcome::{failed_stages, run_outcome};
@@ -58,6 +58,14 @@ pub(crate) fn archived_run_summary(run: &Run, tasks: &[Arc<Task>]) -> v1::Run {
     let summary = run_summary(&State::default(), run);
     let gate = gate_result(run, first_task);
     v1::Run { outcome: run_outcome(run, first_task).to_owned(), gate, ..summary }
+}
+
+/// Adds the current title and tags to the stored summary of an archived run.
+pub fn with_labels(state: &State, summary: v1::Run) -> v1::Run {
+    let key = ProjectName::new(&summary.project).ok().zip(summary.name.parse().ok());
+    let labels = key.and_then(|(project, name)| state.labels_of(&project, &name));
+    let labels = labels.cloned().unwrap_or_default();
+    v1::Run { title: labels.title, tags: labels.tags, ..summary }
 }
 
 /// Describes the wait if `stage` is a gate that is waiting for manual approval.
@@ -109,11 +117,14 @@ pub fn run_base(state: &State, run: &Run) -> v1::Run {
         state.stage_tasks(&run.project, &run.name, stage).next().map(Arc::as_ref)
     };
     let git = &run.git;
+    let labels = state.labels_of(&run.project, &run.name).cloned().unwrap_or_default();
 
     v1::Run {
         project: run.project.to_string(),
         name: run.name.to_string(),
         uid: run.uid.to_string(),
+        title: labels.title,
+        tags: labels.tags,
         pipeline: run.name.pipeline.to_string(),
         state: run.state.as_str().to_owned(),
         created_ms: run.created_at.0,
@@ -146,6 +157,8 @@ pub fn run_base(state: &State, run: &Run) -> v1::Run {
         reason: run.cancelled.clone().unwrap_or_else(|| describe_failure(run)),
         again: run.resubmits.as_ref().map(ToString::to_string).unwrap_or_default(),
         resumed_from: run.policy.resumes.as_ref().map(|it| it.run.to_string()).unwrap_or_default(),
+        reuses: run.policy.reuses.as_ref().map(|it| it.run.to_string()).unwrap_or_default(),
+        reuse_command: String::new(),
         resume_command: String::new(),
         repeats: (run.policy.manual.as_ref())
             .and_then(|manual| Some(manual.repeats.as_ref()?.to_string()))

@@ -39,6 +39,7 @@ fn dataset_of(data: &Ancestor) -> Option<&DatasetName> {
         Ancestor::Model { .. }
         | Ancestor::Remote { .. }
         | Ancestor::File { .. }
+        | Ancestor::Reused { .. }
         | Ancestor::Checkpoint { .. } => None,
     }
 }

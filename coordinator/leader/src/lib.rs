@@ -5,7 +5,7 @@
 //!
 //! | Subject | Modules |
 //! |---|---|
-//! | Starting a run | [`triggers`], [`run_policy`], [`reproduction`], [`resume`], [`shell`] |
+//! | Starting a run | [`triggers`], [`run_policy`], [`reproduction`], [`resume`], [`reuse`], [`shell`] |
 //! | Whether a task runs, and with which inputs | [`resolve`], [`preparation`], [`content_key`], [`cache_use`], [`cache_trust`], [`sweep`] |
 //! | Where it runs | [`scheduling`], [`input_sizes`] |
 //! | What agents receive | [`push`], [`secrets`], [`routes`] |
@@ -37,6 +37,7 @@ pub mod logs;
 pub mod membership;
 pub mod merge_queue;
 mod metric_summary;
+mod named_files;
 pub mod node_timeouts;
 pub mod old_agents;
 pub mod permissions;
@@ -51,9 +52,11 @@ mod replica_drain;
 pub mod reports;
 pub mod reproduction;
 pub mod requeue;
+mod requirement_files;
 pub mod resolve;
 pub mod resume;
 pub mod retention;
+pub mod reuse;
 pub mod routes;
 pub mod run_policy;
 pub mod scheduling;

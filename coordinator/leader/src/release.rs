@@ -3,7 +3,6 @@
 mod datasets_mentions;
 mod differences;
 mod merge_forecast;
-mod named_files;
 mod overrides;
 mod promotion;
 mod registry_mentions;
@@ -19,4 +18,5 @@ pub use merge_forecast::{MergeForecast, merge_forecast};
 pub use promotion::gate_promotion;
 pub use registry_mentions::mentions_registry;
 pub use snapshots::{CodeSnapshots, NoSnapshots, SnapshotReader};
+pub(crate) use sources::stage_sources;
 pub use sources::{changed_servers, deploy_sources, gate_sources};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_pipeline::{Preparation, Source, Stage, StageKind, TestDefinition};
+use runyard_pipeline::{Preparation, PreparationStep, Source, Stage, StageKind, TestDefinition};
 use runyard_state::entity::{
     Ancestor, ReleasedStage, ResolvedInput, ResolvedSource, Run, StageProgress, Task, TaskState,
 };
@@ -169,7 +169,8 @@ fn check_may_read(
         return Err(format!("its secret {name} no longer exists"));
     }
 
-    for stage in input_stages(released.run, own).chain([own]) {
+    let stages = input_stages(released.run, own);
+    for stage in stages.flat_map(|stage| released.run.executed_definitions(stage)).chain([own]) {
         if let Some(step) = &stage.preparation
             && !has_same_credentials(state, run, released.run, step)
             && !has_fetched(run, step)
@@ -192,7 +193,10 @@ fn check_may_read(
                     .get(&source.to_string())
                     .is_some_and(|pin| pin.in_place.is_some())
         };
-        let reads_outside = stage.inputs.values().any(|input| is_outside(&input.source));
+        // The run has no pins for a reused stage, but only data in place is verified.
+        let reads_outside = stage.inputs.values().any(|input| is_outside(&input.source))
+            || released.run.policy.reuses.is_some()
+                && stage.preparation.as_ref().is_some_and(|it| it.step == PreparationStep::Verify);
         if is_fork && (reads_outside || check_fork_inputs(state, run, stage).is_err()) {
             return Err(format!(
                 "a fork's run may not read the inputs of its stage {}",

@@ -8,6 +8,7 @@ use runyard_state::entity::{Approval, ManualStart, Run, RunPolicy, TriggerEvent}
 use runyard_types::Name;
 
 use crate::publishing_stages::LEFT_OUT_WARNING;
+use crate::reuse::changed_params_warning;
 
 /// Returns `run` as its repeat starts: with `changed_params`, and without the right to promote. Its
 /// code may be older than the newest release, and nothing says that a person wants it back.
@@ -30,16 +31,20 @@ pub fn repeating_run(run: &Run, changed_params: &BTreeMap<String, String>) -> Re
 
     // The stages that the earlier run left out are missing here too.
     let earlier_warnings = run.policy.manual.iter().flat_map(|manual| &manual.warnings);
-    let manual = ManualStart {
+    let mut manual = ManualStart {
         repeats: Some(run.name.clone()),
         has_release_code: run.policy.has_release_code(),
         warnings: earlier_warnings.filter(|it| it.starts_with(LEFT_OUT_WARNING)).cloned().collect(),
     };
+    for (stage, reused) in run.policy.reuses.iter().flat_map(|reuse| &reuse.stages) {
+        manual.warnings.extend(changed_params_warning(stage, reused, &params));
+    }
     let policy = RunPolicy {
         trigger,
         manual: Some(Box::new(manual)),
         no_promote: Some(format!("the run repeats {}", run.name)),
         data_firing: run.policy.data_firing.clone(),
+        reuses: run.policy.reuses.clone(),
         is_partial: run.policy.is_partial,
         omitted_promotions: run.policy.omitted_promotions.clone(),
         ..RunPolicy::default()
@@ -104,7 +109,7 @@ fn resolve_params(
     {
         None => Ok(params),
         Some(name) => Err(format!(
-            "parameter `{name}` chose a version or resources when the run was submitted; start a \
+            "parameter `{name}` chose a version, an image or resources when the run was submitted; start a \
              new run of the file with `-p {name}=VALUE`, from a checkout or with `--ref`"
         )),
     }

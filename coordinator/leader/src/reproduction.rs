@@ -32,7 +32,7 @@ pub fn reproducing_run(
     let mut reproduction = Reproduction {
         version,
         original_run: run.name.clone(),
-        original_policy: RunPolicy { resumes: None, ..run.policy.clone() },
+        original_policy: RunPolicy { resumes: None, reuses: None, ..run.policy.clone() },
         git_commits: BTreeMap::new(),
         trials: BTreeMap::new(),
     };
@@ -40,6 +40,10 @@ pub fn reproducing_run(
     let trial_counts = best_trial_counts(&pipeline);
     let scored_sweeps = sweeps_with_used_score(&pipeline);
     for stage in pipeline.stages.iter_mut().filter(|stage| stage.preparation.is_none()) {
+        if run.policy.reused_stage(&stage.name).is_some() {
+            continue;
+        }
+
         let tasks = match (stage.name == producer, trial_counts.get(&stage.name)) {
             (true, _) => vec![task],
             (false, Some(count)) => best_trials(state, run, &stage.name, *count),
@@ -80,6 +84,7 @@ pub fn reproducing_run(
     rerun.policy = RunPolicy {
         no_promote: Some(format!("the run reproduces {}", reproduction.version)),
         reproduces: Some(Box::new(reproduction)),
+        reuses: run.policy.reuses.clone(),
         resumes: used_checkpoints(state, run, &pipeline).map(Arc::new),
         ..RunPolicy::default()
     };
@@ -146,7 +151,7 @@ fn sweeps_with_used_score(pipeline: &Pipeline) -> BTreeSet<String> {
 }
 
 /// Returns for each sweep how many of its best trials the pipeline uses.
-fn best_trial_counts(pipeline: &Pipeline) -> BTreeMap<StageName, u32> {
+pub(crate) fn best_trial_counts(pipeline: &Pipeline) -> BTreeMap<StageName, u32> {
     let sweeps = pipeline.stages.iter().filter(|stage| stage.tune.is_some());
     let mut counts: BTreeMap<_, _> = sweeps.map(|stage| (stage.name.clone(), 1)).collect();
     for input in pipeline.stages.iter().flat_map(|stage| stage.inputs.values()) {
@@ -157,7 +162,12 @@ fn best_trial_counts(pipeline: &Pipeline) -> BTreeMap<StageName, u32> {
     counts
 }
 
-fn best_trials<'a>(state: &'a State, run: &'a Run, stage: &StageName, count: u32) -> Vec<&'a Task> {
+pub(crate) fn best_trials<'a>(
+    state: &'a State,
+    run: &'a Run,
+    stage: &StageName,
+    count: u32,
+) -> Vec<&'a Task> {
     let Some(summary) = summarize_sweep(state, run, stage, state.clock.wall) else {
         return Vec::new();
     };

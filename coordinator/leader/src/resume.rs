@@ -19,6 +19,7 @@ pub use self::differences::changed_inputs_warning;
 pub(crate) use self::points::EarlierRun;
 pub use self::points::HasTree;
 use self::points::{describe_fallback, is_unfinished, search_point};
+pub(crate) use self::trust::check_origin;
 pub use self::written_files::{ListFiles, missing_files_warning, record_written_files};
 
 /// The checkpoints that a new run inherits.
@@ -49,7 +50,8 @@ pub fn plan_resume(
 
     source.warnings.extend(shell_warning(earlier));
     let mut points = BTreeMap::new();
-    for stage in &new.pipeline.stages {
+    for stage in new.pipeline.stages.iter().filter(|it| new.policy.reused_stage(&it.name).is_none())
+    {
         let stage_points = source.points_for(stage)?;
         if !stage_points.is_empty() {
             let distrust = trust::check(state, earlier, new, stage, &stage_points);

@@ -222,6 +222,8 @@ fn stage_of_ended_task<'a>(run: &'a Run, task: &Task) -> Result<&'a Stage, Strin
 
     if !task.state.is_final() {
         Err(format!("{key} has not ended; once it runs, `runyard shell {key}` enters it"))
+    } else if let Some((_, original)) = run.reuse_of(key) {
+        Err(format!("{key} was reused; `runyard shell {original}` opens the task that ran"))
     } else if task.attempts.is_empty() && !task.cached {
         Err(format!(
             "{key} never started; `runyard shell --stage {}` opens a shell for that stage of the \
@@ -269,7 +271,8 @@ fn output_overlays(stage: &Stage, task: &Task) -> Vec<ShellOverlay> {
     let mut trees: Vec<_> = outputs.map(|(name, tree)| (name, tree, false)).collect();
     for attempt in task.attempts.iter().rev() {
         if trees.is_empty() {
-            let partial = kept_by(attempt, KeptKind::Partial);
+            let partial = kept_by(attempt, KeptKind::Partial)
+                .filter(|kept| kept.name != runyard_proto::unkept_notice::UNDECLARED_FILES);
             trees.extend(
                 partial
                     .filter_map(|kept| Some((&kept.name, kept.tree.as_ref()?, kept.is_directory))),

@@ -53,6 +53,8 @@ mod repository;
 mod resolve;
 mod retention;
 mod retry;
+mod reuse;
+mod run_labels;
 mod secret;
 mod selection;
 mod settings;

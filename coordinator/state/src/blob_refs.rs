@@ -206,22 +206,24 @@ fn visit_ancestors<'a>(
     ancestors: &'a [Ancestor],
     visit: &mut dyn FnMut(BlobRef<'_>),
 ) {
-    for ancestor in ancestors {
-        let (part, digest) = match ancestor {
-            Ancestor::File { path, root } => (BlobPart::File(path), *root),
-            Ancestor::Remote { source, root: Some(root), .. } => (BlobPart::Input(source), *root),
-            // The run that made the version has pinned the versions that it read.
-            // An inherited checkpoint is an input of its task.
-            // A selection is an output of that run.
-            Ancestor::Checkpoint { .. }
-            | Ancestor::Selection(_)
-            | Ancestor::Remote { root: None, .. }
-            | Ancestor::Dataset { .. }
-            | Ancestor::Model { .. } => {
-                continue;
-            }
-        };
+    for (part, digest) in ancestors.iter().filter_map(stored_ancestor) {
         visit(BlobRef { digest, part, kind: StorageKind::Provenance, ..version });
+    }
+}
+
+/// Returns the tree that a version keeps for `ancestor`.
+fn stored_ancestor(ancestor: &Ancestor) -> Option<(BlobPart<'_>, Digest)> {
+    match ancestor {
+        Ancestor::File { path, root } => Some((BlobPart::File(path), *root)),
+        Ancestor::Remote { source, root, .. } => Some((BlobPart::Input(source), (*root)?)),
+        // The run that made the version has pinned the versions that it read.
+        // An inherited checkpoint is an input of its task.
+        // A selection and a reused result are outputs of that run.
+        Ancestor::Checkpoint { .. }
+        | Ancestor::Selection(_)
+        | Ancestor::Reused { .. }
+        | Ancestor::Dataset { .. }
+        | Ancestor::Model { .. } => None,
     }
 }
 
@@ -261,6 +263,19 @@ impl RetentionRules {
 
         let run_blob =
             |kind, root| BlobRef::new(self.project(), BlobOwner::Run(&run.name), kind, root);
+        // Reused results keep what they were made from, as if this run had made them.
+        for reused in run.reused_stages() {
+            let data = reused.made_from.iter().filter_map(|ancestor| match ancestor {
+                Ancestor::Selection(it) if !self.released.has_lost(it) => {
+                    Some((BlobPart::Input(it.dataset.as_str()), it.root))
+                }
+                _ => stored_ancestor(ancestor),
+            });
+            for (part, root) in data.chain(reused.code_root.map(|root| (BlobPart::Code, root))) {
+                let blob = run_blob(StorageKind::Provenance, root).with_lifetime(lifetime);
+                visit(BlobRef { part, ..blob });
+            }
+        }
         // Inherited checkpoints stay for as long as the run can be retried.
         for checkpoint in run.pinned_checkpoints().map(|point| &point.checkpoint) {
             for part in checkpoint.parts.values() {

@@ -42,9 +42,11 @@ mod reproduction;
 mod reservation;
 mod resume;
 mod retention;
+mod reuse;
 mod rollout;
 mod run;
 mod run_env;
+mod run_labels;
 mod run_origin;
 mod secret;
 mod selection;
@@ -127,9 +129,11 @@ pub use reservation::PreemptionReservation;
 pub use resume::{ResumePoint, ResumedTrial, Resumption};
 pub(crate) use retention::ExpiryClock;
 pub use retention::{ClusterRetention, ExpiryMark, RetainedData, RetentionPeriod};
+pub use reuse::{Reuse, ReusedStage};
 pub use rollout::{Alarm, FULL_WEIGHT, MissingEvidence, RevisionProgress};
 pub use run::{GitInfo, ResourceUsage, Run, StageProgress};
 pub use run_env::RunEnv;
+pub use run_labels::RunLabels;
 pub use run_origin::{CommitAncestry, RunOrigin};
 pub use runyard_types::states::{
     GateVerdict, Liveness, ReplayOutcome, RevisionState, RunState, UpgradeState, VersionStatus,

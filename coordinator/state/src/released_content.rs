@@ -7,7 +7,7 @@ use runyard_pipeline::{PreparationStep, Source};
 use runyard_types::{DatasetName, Digest, ProjectName, TimestampMs};
 
 use crate::captured_rows::{RowExpiry, dataset_named_by};
-use crate::entity::{Ancestor, ResolvedSource, Run, Task};
+use crate::entity::{Ancestor, ResolvedSource, Run, Selection, Task};
 use crate::state::State;
 
 /// The released content of one project.
@@ -71,6 +71,12 @@ impl ReleasedContent {
         });
         let captured = pins.chain(inputs).filter(|(source, _)| self.is_captured(source));
         captured.map(|(_, root)| root).collect()
+    }
+
+    /// Returns whether the rows of `selection` have expired or been erased.
+    pub(crate) fn has_lost(&self, selection: &Selection) -> bool {
+        let expiry = self.captured.get(&selection.dataset);
+        expiry.and_then(|it| it.describe_loss(selection.version, Some(selection.rows))).is_some()
     }
 
     /// Returns whether `task` has selected captured rows that have since expired or been erased.

@@ -152,6 +152,11 @@ pub(crate) const V5: u32 = 5;
 /// * Deployments record their outages, which notify, and take the webhooks of a run that creates no revision.
 /// * A replica can be replaced while its node is only unreachable.
 /// * Deployments record when their API keys were last disabled.
+/// * Runs have a title and tags, which the retry of an archived run takes over.
+/// * A shell does not inherit the metrics of its checkpoint.
+/// * A stage's image can depend on parameters and on the run's commit.
+/// * A run can reuse the results of an earlier one. Versions record that, and their release waits for an operator.
+/// * A task's result has its W&B config, and a trial's runs record their TensorBoard directories.
 pub(crate) const V6: u32 = 6;
 
 pub(crate) const NEWEST: u32 = V6;

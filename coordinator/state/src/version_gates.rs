@@ -25,6 +25,7 @@ impl Command {
             Self::DecideGate(gate) if gate.evaluation.is_some() || gate.champion_drop.is_some() => {
                 V6
             }
+            Self::SubmitRun(run) if run.policy.reuses.is_some() => V6,
             Self::AddReferenceTask(add) if add.released.is_some() => V6,
             Self::SubmitRun(run)
                 if run.policy.pull_request().is_some_and(|pull| pull.uses_v5_features()) =>
@@ -551,6 +552,21 @@ impl State {
 
     /// Returns whether the outages of deployments are recorded and notify.
     pub fn version_reports_outages(&self) -> bool {
+        self.version >= V6
+    }
+
+    /// Returns whether a shell gets a checkpoint's files without its metrics.
+    pub(crate) fn version_starts_shells_without_metrics(&self) -> bool {
+        self.version >= V6
+    }
+
+    /// Returns whether a run can reuse the results of an earlier one.
+    pub fn version_reuses_results(&self) -> bool {
+        self.version >= V6
+    }
+
+    /// Returns whether results have W&B's config and the families of TensorBoard directories.
+    pub fn version_records_logger_details(&self) -> bool {
         self.version >= V6
     }
 

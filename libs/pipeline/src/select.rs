@@ -57,6 +57,13 @@ pub(crate) fn data_dependencies(stage: &Stage) -> BTreeSet<StageName> {
     dependencies
 }
 
+/// Returns the data dependencies of `stage`, and the stages whose outputs its `overlap:` compares.
+fn required_stages(stage: &Stage) -> BTreeSet<StageName> {
+    let mut dependencies = data_dependencies(stage);
+    dependencies.extend(stage.compared_inputs().filter_map(|it| it.source.stage()).cloned());
+    dependencies
+}
+
 impl Pipeline {
     /// Returns the stages of a run. Combining `--stage` and `--from` selects their intersection:
     /// the stages between the two. A stage's name selects all its seeds.
@@ -110,11 +117,13 @@ impl Pipeline {
     /// Returns the stages that a run of only `selected` takes from the cache: the
     /// [lenders](Self::lenders), and the stages whose outputs an `overlap:` compares.
     pub fn cached_upstream(&self, selected: &BTreeSet<StageName>) -> BTreeSet<StageName> {
+        self.upstream_of(selected, required_stages)
+    }
+
+    /// Returns the part of the [cached upstream](Self::cached_upstream) that `selected` uses directly.
+    pub fn direct_upstream(&self, selected: &BTreeSet<StageName>) -> BTreeSet<StageName> {
         self.upstream_of(selected, |stage| {
-            let mut dependencies = data_dependencies(stage);
-            dependencies
-                .extend(stage.compared_inputs().filter_map(|it| it.source.stage()).cloned());
-            dependencies
+            if selected.contains(&stage.name) { required_stages(stage) } else { BTreeSet::new() }
         })
     }
 

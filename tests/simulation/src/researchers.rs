@@ -1,12 +1,17 @@
 //! Simulated researchers in several projects. They submit sweeps and stages with GPU shares, extend,
-//! stop, cancel and retry them, and have their projects' weights changed.
+//! stop, cancel, retry and reuse them, and have their projects' weights changed.
 //!
 //! They appear in a quarter of the histories, never with those who serve models. They use their own
 //! RNG, so the other histories are the same as without them.
 
+use std::sync::Arc;
+
+use runyard_leader::release::NoSnapshots;
+use runyard_leader::reuse::{plan_reuse, select_for_reuse};
 use runyard_state::entity::{Quota, Run, RunState};
 use runyard_state::{
     CancelRun, Command, ExtendSweep, IdempotentCommand, RetryRun, SetQuota, State, StopSweep,
+    SubmitRun,
 };
 use runyard_types::{Digest, DurationMs, ProjectName};
 
@@ -74,6 +79,15 @@ fn action(state: &State, now: u64, random: &mut SimRng) -> Option<UserOperation>
             let run = run?.name.clone();
             Command::CancelRun(CancelRun { project, run, reason: String::new(), principal })
         }
+        86..90
+            if live < LIVE_MAX
+                && state.version_reuses_results()
+                && run?.state == RunState::Succeeded =>
+        {
+            let text = research_pipelines::pick(None, random);
+            let submission = submission_of(&text, name, now, random.below(1 << 60));
+            return Some(UserOperation::Submit(Box::new(reusing(state, run?, submission)?)));
+        }
         73..90 => {
             let run = run.filter(|run| run.state != RunState::Succeeded)?.name.clone();
             Command::RetryRun(RetryRun { project, run, stage: None, principal })
@@ -89,4 +103,16 @@ fn action(state: &State, now: u64, random: &mut SimRng) -> Option<UserOperation>
     };
     let key = Digest::of(format!("research {now}").as_bytes());
     Some(UserOperation::Once(Box::new(IdempotentCommand { key, command })))
+}
+
+/// Makes `submission` take its sweep from `earlier`, if both have one.
+fn reusing(state: &State, earlier: &Run, mut submission: SubmitRun) -> Option<SubmitRun> {
+    let selected = ["use-best".parse().ok()?].into();
+    let (stages, _) = select_for_reuse(&mut submission.pipeline, &selected).ok()?;
+    let (pipeline, policy) = (Arc::new(submission.pipeline), submission.policy);
+    let mut run = Run { pipeline, policy, ..earlier.clone() };
+    plan_reuse(&NoSnapshots, (state, earlier), &mut run, &stages, &|_| Ok(true)).ok()?;
+
+    let pipeline = Arc::unwrap_or_clone(run.pipeline);
+    Some(SubmitRun { project: run.project, pipeline, policy: run.policy, ..submission })
 }

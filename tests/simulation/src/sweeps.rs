@@ -31,6 +31,9 @@ pub(crate) fn check_entry(
     for kind in events() {
         let of_trial = |key| u64::from(after.tasks.get(key).is_some_and(|it| it.trial().is_some()));
         match kind {
+            EventKind::TaskRestored { task, .. } => {
+                after.tasks.get(task).map_or(Ok(()), |task| check_winner(after, task, counts))?;
+            }
             EventKind::TaskFinished { task, .. } => {
                 let Some(task) = after.tasks.get(task) else { continue };
                 check_trial_result(after, task, hosts, counts)?;

@@ -36,10 +36,14 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         env.printer.warn(&format!("warning: {}", escape_controls(warning)));
     }
     env.printer.show(&PlanView { response: plan, estimate })?;
-    let verb = match request.resume_from.as_str() {
+    let mut verb = match request.resume_from.as_str() {
         "" => "run".to_owned(),
         earlier => format!("run --resume-from {earlier}"),
     };
+    if !request.reuse.is_empty() {
+        verb += &format!(" --reuse {}", request.reuse);
+        verb.extend(request.only_stages.iter().map(|stage| format!(" --only {stage}")));
+    }
     env.printer.suggest_command(&file.command_line(&verb));
     Ok(ExitOutcome::OK)
 }

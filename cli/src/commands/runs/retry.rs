@@ -58,8 +58,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     if response.tasks.is_empty() {
         env.printer.note("nothing to retry");
     } else {
-        env.printer
-            .note("retrying with the original code; use `runyard run` to include later changes");
+        env.printer.note(&format!(
+            "retrying with the original code; use `runyard run` to include later changes, with \
+             `--from STAGE --reuse {}` to keep the stages before it",
+            target.run
+        ));
         env.printer.suggest_command(&format!("runyard logs {}", target.run));
     }
     Ok(ExitOutcome::OK)

@@ -47,6 +47,13 @@ impl<'a> RunInputs<'a> {
         }
 
         let stages = &self.run.pipeline.lenders(&trainers) | &trainers;
+        for name in &stages {
+            if let Some(reused) = self.run.policy.reused_stage(name) {
+                data.extend(
+                    self.recorded_data(&reused.made_from, &format!("{}/{name}", reused.run)),
+                );
+            }
+        }
         let stages = self.run.pipeline.stages.iter().rev().filter(|it| stages.contains(&it.name));
         let read =
             stages.flat_map(|stage| self.inputs_read(stage).map(move |input| (stage, input)));
@@ -77,8 +84,14 @@ impl<'a> RunInputs<'a> {
         let versions = state.model(&run.project, &model.name).into_iter();
         let version = versions.flat_map(|it| it.versions.iter()).find(|it| it.root == *root);
 
-        let ancestors = version.into_iter().flat_map(|version| &version.made_from);
-        let data = ancestors.take(LISTINGS_MAX).filter_map(|ancestor| {
+        let made_from = version.map_or(&[][..], |version| &version.made_from);
+        self.recorded_data(made_from, &format!("the training of {model}"))
+    }
+
+    /// Returns the stored data among `made_from`, which `reader` has read.
+    fn recorded_data(self, made_from: &[Ancestor], reader: &str) -> Vec<DataInput> {
+        let Self { state, run, .. } = self;
+        let data = made_from.iter().take(LISTINGS_MAX).filter_map(|ancestor| {
             let (source, root) = match ancestor {
                 Ancestor::Dataset { name, version } => {
                     let version = state.dataset(&run.project, name)?.version(*version)?;
@@ -86,13 +99,16 @@ impl<'a> RunInputs<'a> {
                 }
                 Ancestor::File { path, root } => (format!("file:{path}"), *root),
                 Ancestor::Remote { source, root, .. } => (source.clone(), (*root)?),
-                Ancestor::Model { .. } | Ancestor::Checkpoint { .. } | Ancestor::Selection(_) => {
+                Ancestor::Model { .. }
+                | Ancestor::Checkpoint { .. }
+                | Ancestor::Selection(_)
+                | Ancestor::Reused { .. } => {
                     return None;
                 }
             };
             Some(DataInput {
                 files: self.list_tree(root, &[], matches!(ancestor, Ancestor::Dataset { .. }))?,
-                reader: format!("the training of {model}"),
+                reader: reader.to_owned(),
                 name: None,
                 source,
                 is_whole: true,

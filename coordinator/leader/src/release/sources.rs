@@ -15,14 +15,14 @@ use runyard_state::entity::{
 use runyard_state::{StageModel, State};
 use runyard_types::{Digest, Name, StageName, TrafficSettings};
 
-use super::named_files;
 use super::snapshots::CodeSnapshots;
 use crate::captured_inputs::datasets_with_traffic;
 use crate::expressions::TaskEnv;
-use crate::{content_key, stage_spec};
+use crate::{content_key, named_files, stage_spec};
 
 /// Maximum number of a stage's `code:` matches, and of its named files, that are listed one by one.
 const FILES_MAX: usize = 500;
+pub(super) const IMAGE_SOURCE: &str = "`image`";
 pub(super) const RESOURCES_SOURCE: &str = "`resources`";
 
 /// Returns the sources of the release that a gate judges. `None` if it promotes nothing, before
@@ -78,6 +78,16 @@ pub fn deploy_sources(
     // Several stages may deploy to one name.
     sources.servers.insert(deploy.name.clone(), reader.server(stage, deploy)?);
     Some(sources)
+}
+
+/// Returns the sources of a stage's results. `None` if the code snapshot cannot be read.
+pub(crate) fn stage_sources(
+    snapshots: &dyn CodeSnapshots,
+    state: &State,
+    run: &Run,
+    stage: &StageName,
+) -> Option<SourceSet> {
+    SourceReader { snapshots, state, run }.model(stage)
 }
 
 /// Returns the revisions that were rolled back with the model `root` and whose command, image, port, replicas,
@@ -170,6 +180,11 @@ impl SourceReader<'_> {
         for stage in
             stages.filter(|stage| names.contains(&stage.name) && stage.preparation.is_none())
         {
+            if let Some(reused) = run.policy.reused_stage(&stage.name) {
+                sources.0.extend(reused.sources.0.iter().cloned());
+                continue;
+            }
+
             self.add_common(&mut sources, stage);
             StageFiles::read(snapshots, run, run.code_root, stage)?.add_to(&mut sources);
             sources.add(Declared, "`matrix` or `tune`", &(&stage.matrix, &stage.tune));
@@ -273,7 +288,11 @@ impl SourceReader<'_> {
         if !stage.if_false.is_empty() {
             sources.add(Declared, "`if-false`", &stage.if_false);
         }
-        sources.add(Declared, "`image`", &stage.image);
+        match &stage.commit_image {
+            // Without the commit, or every commit would count as a fix of a rolled-back release.
+            Some(template) => sources.add(Declared, IMAGE_SOURCE, template),
+            None => sources.add(Declared, IMAGE_SOURCE, &stage.image),
+        }
         sources.add(Declared, "`python`", &stage.python);
         sources.add(Declared, RESOURCES_SOURCE, &stage.resources);
         // As written, because a value such as `${{ git.commit }}` differs in every run.
@@ -345,13 +364,12 @@ pub(super) fn add_inputs(
     }
 
     for input in &task.inputs {
-        if matches!(input.source, ResolvedSource::Image(_) | ResolvedSource::Git { .. }) {
-            sources.add(
-                Resolved,
-                format!("the version of {}", input.declared_source),
-                &input.source,
-            );
-        }
+        let name = match (&input.source, &stage.commit_image) {
+            (ResolvedSource::Image(_), Some(template)) => &template.0,
+            (ResolvedSource::Image(_) | ResolvedSource::Git { .. }, _) => &input.declared_source,
+            (ResolvedSource::Tree(_) | ResolvedSource::Mount { .. }, _) => continue,
+        };
+        sources.add(Resolved, format!("the version of {name}"), &input.source);
     }
 }
 
@@ -442,10 +460,31 @@ impl StageFiles {
 
 #[cfg(test)]
 mod tests {
+    use runyard_state::entity::ResolvedInput;
     use runyard_test_state::StateFixture;
 
     use super::super::snapshots::NoSnapshots;
     use super::*;
+
+    #[test]
+    fn commit_in_an_image_name_changes_no_source() {
+        let sources = |commit: &str, content: &[u8]| {
+            let mut env = StateFixture::finalized();
+            let file = "version: 2\nname: t\nstages:\n  \
+                        train: { run: x, image: 'r.example/a:${{ git.commit }}' }\n";
+            env.submit_with(file, |run| run.git.commit = commit.into());
+            let run = env.state.runs.values().next().expect("a run").clone();
+            let stage = &run.pipeline.stages[0];
+            let tag = stage.image.as_ref().expect("an image");
+            assert_eq!(tag.to_string(), format!("r.example/a:{commit}"));
+
+            env.queue("t-1/train", vec![ResolvedInput::image(tag.at(Digest::of(content)), tag)]);
+            SourceReader { snapshots: &NoSnapshots, state: &env.state, run: &run }
+                .model(&stage.name)
+        };
+        assert_eq!(sources("aa", b"old"), sources("bb", b"old"));
+        assert_ne!(sources("aa", b"old"), sources("bb", b"new"));
+    }
 
     #[test]
     fn parameter_that_chooses_a_version_is_no_source() {

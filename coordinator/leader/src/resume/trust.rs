@@ -3,7 +3,8 @@
 
 use runyard_pipeline::{SecretName, Stage};
 use runyard_state::State;
-use runyard_state::entity::{ResumePoint, Run};
+use runyard_state::entity::{ResumePoint, Run, RunPolicy};
+use runyard_types::RunName;
 
 use crate::run_policy::may_get_secret;
 
@@ -24,31 +25,42 @@ pub(super) fn check(
 
     let mut warning = None;
     for run in savers.map(|run| &**run).chain([earlier]) {
-        let is_release = run.policy.has_release_code();
-        let Some(trigger) = run.policy.trigger.as_ref().filter(|_| !is_release) else { continue };
-        let origin =
-            format!("{} ran unreleased code of {}", run.name, trigger.git_ref.escape_debug());
+        warning =
+            check_origin(state, (&run.name, &run.policy), "checkpoint", new, stage)?.or(warning);
+    }
+    Ok(warning)
+}
 
-        let is_withheld = |secret: &&SecretName| {
-            trigger.withheld_secrets.contains(*secret)
-                || !may_get_secret(state, &run.project, &run.policy, secret)
-        };
-        if let Some(secret) = stage.secrets.iter().find(is_withheld) {
-            return Err(format!(
-                "{origin} without secret {secret}, which its checkpoint could read in stage {}; \
-                 remove the secret from that stage",
-                stage.name
-            ));
-        }
+/// Like [`check`], for one run, from which `stage` loads `files`: a checkpoint or an output.
+pub(crate) fn check_origin(
+    state: &State,
+    (run, policy): (&RunName, &RunPolicy),
+    files: &str,
+    new: &Run,
+    stage: &Stage,
+) -> Result<Option<String>, String> {
+    let is_release = policy.has_release_code();
+    let Some(trigger) = policy.trigger.as_ref().filter(|_| !is_release) else { return Ok(None) };
+    let origin = format!("{run} ran unreleased code of {}", trigger.git_ref.escape_debug());
 
-        let remedy = match new.policy.no_promote {
-            None => "; pass `--no-promote` unless you trust that code with releases",
-            Some(_) => "",
-        };
-        warning = Some(format!(
-            "{origin}, and loading its checkpoint can execute code in stage {}{remedy}",
+    let is_withheld = |secret: &&SecretName| {
+        trigger.withheld_secrets.contains(*secret)
+            || !may_get_secret(state, &new.project, policy, secret)
+    };
+    if let Some(secret) = stage.secrets.iter().find(is_withheld) {
+        return Err(format!(
+            "{origin} without secret {secret}, which its {files} could read in stage {}; remove \
+             the secret from that stage",
             stage.name
         ));
     }
-    Ok(warning)
+
+    let remedy = match new.policy.no_promote {
+        None => "; pass `--no-promote` unless you trust that code with releases",
+        Some(_) => "",
+    };
+    Ok(Some(format!(
+        "{origin}, and loading its {files} can execute code in stage {}{remedy}",
+        stage.name
+    )))
 }

@@ -9,6 +9,7 @@ mod overlapping_runs;
 mod overrides;
 mod pins;
 mod repository;
+mod reuse;
 mod rollbacks;
 mod skipped_releases;
 mod table;

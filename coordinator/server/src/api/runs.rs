@@ -10,6 +10,7 @@ mod events;
 mod exclusive;
 mod expiry;
 mod kept_files;
+mod label;
 mod late_failures;
 mod list;
 pub(crate) mod logs;
@@ -19,8 +20,10 @@ mod omitted_deploys;
 mod param_usage;
 mod plan;
 pub(crate) mod reproduce;
+mod rerun_commands;
 mod resubmit;
 mod resume;
+mod reuse;
 mod shell;
 pub(crate) mod submit;
 mod test_files;
@@ -36,10 +39,10 @@ use runyard_cluster::follower_reads::STALE_READ_HEADER;
 use runyard_proto::v1::runs_server::Runs;
 use runyard_proto::v1::{
     CancelRequest, CancelResponse, DecideStageRequest, DeleteRequest, DeleteResponse, Event,
-    EventsRequest, GetRunRequest, LineageRequest, LineageResponse, ListRunsRequest,
-    ListRunsResponse, LogRecord, LogsRequest, MetricsRequest, MetricsResponse, PlanResponse,
-    RetryRequest, RetryResponse, Run, StageApproval, SubmitRequest, SubmitResponse, WhyRequest,
-    WhyResponse,
+    EventsRequest, GetRunRequest, LabelRunRequest, LabelRunResponse, LineageRequest,
+    LineageResponse, ListRunsRequest, ListRunsResponse, LogRecord, LogsRequest, MetricsRequest,
+    MetricsResponse, PlanResponse, RetryRequest, RetryResponse, Run, StageApproval, SubmitRequest,
+    SubmitResponse, WhyRequest, WhyResponse,
 };
 use runyard_replication::StateView;
 use runyard_requests::auth::{authentication, authorization};
@@ -231,6 +234,14 @@ runyard_requests::grpc_service!(
                 _ => Vec::new(),
             };
             Ok(Response::new(RetryResponse { tasks, run: name, warnings }))
+        }
+
+        async fn label(
+            &self,
+            request: Request<LabelRunRequest>,
+        ) -> Result<Response<LabelRunResponse>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            label::label(&self.ctx, principal, request.into_inner()).await.map(Response::new)
         }
 
         async fn delete(

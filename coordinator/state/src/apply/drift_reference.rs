@@ -177,7 +177,10 @@ impl State {
                 .and_then(|model| model.recorded_version(*version))
                 .map(|version| &version.made_from),
             Ancestor::Checkpoint { trained_on, .. } => Some(trained_on),
-            Ancestor::Remote { .. } | Ancestor::File { .. } | Ancestor::Selection(_) => None,
+            Ancestor::Remote { .. }
+            | Ancestor::File { .. }
+            | Ancestor::Selection(_)
+            | Ancestor::Reused { .. } => None,
         };
         made_from.map_or(&[], Vec::as_slice)
     }

@@ -70,6 +70,7 @@ impl Run {
         let registered = self.registered.values().filter_map(|output| output.version());
         inputs
             .chain(registered)
+            .chain(self.reused_stages().flat_map(|reused| &reused.made_from).cloned())
             .filter(|ancestor| matches!(ancestor, Ancestor::Dataset { .. }))
             .collect()
     }

@@ -150,6 +150,9 @@ impl State {
         {
             version.principal = run.owner().to_owned();
             version.made_from = self.made_from(run, key);
+            if let Some((reused, _)) = run.reuse_of(key) {
+                version.commit.clone_from(&reused.git.commit);
+            }
             version.mlflow_run = task.result.mlflow_run_of(root);
             let output = task.result.outputs.values().find(|output| output.root == root);
             (version.bytes, version.files) =
@@ -169,6 +172,10 @@ impl State {
         let mut ancestors = BTreeSet::new();
         for stage in run.pipeline.stages.iter().filter(|stage| source_stages.contains(&stage.name))
         {
+            if let Some(reused) = run.policy.reused_stage(&stage.name) {
+                ancestors.extend(reused.made_from.iter().cloned());
+            }
+
             // The tasks of a stage nearly always share their inputs, and a skipped task has none.
             let tasks = self.stage_tasks(&run.project, &run.name, &stage.name);
             let inputs_read: BTreeSet<(&str, Option<Digest>)> = tasks

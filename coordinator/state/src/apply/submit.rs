@@ -10,7 +10,7 @@ use runyard_types::{
 };
 
 use crate::command::{IdempotencyKey, SubmitRun};
-use crate::entity::{Run, RunState, StageProgress, Sweep, SweepRole, Task, TaskState};
+use crate::entity::{Run, RunPolicy, RunState, StageProgress, Sweep, SweepRole, Task, TaskState};
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State, SubmissionRecord};
@@ -19,7 +19,7 @@ impl State {
     pub(crate) fn submit_run(
         &mut self,
         ctx: &mut ApplyContext,
-        command: SubmitRun,
+        mut command: SubmitRun,
     ) -> Result<CommandReply, CommandError> {
         let IdempotencyKey { principal, key: uid, request } = command.idempotency.clone();
         if let Some(record) = self.submissions.get(&(principal.clone(), uid)) {
@@ -44,6 +44,8 @@ impl State {
             None => self.check_concurrency_skip(&command.project, &command.policy)?,
         }
         self.check_key_age(uid)?;
+        self.check_reused_data(&command)?;
+        name_commit_images(&mut command.pipeline, &command.git.commit)?;
         let (task_count, points) = expand_pipeline(&command.pipeline, self.limits.open_tasks)?;
         let pinned = self.resolve_pins(&command.project, &command.pipeline, &command.pinned)?;
         self.check_run_limits(&command.project, task_count)?;
@@ -61,8 +63,14 @@ impl State {
                 .for_each(|stage| stage.resources.gpu.widen_to_whole_device());
         }
         let pipeline = Arc::new(pipeline);
-        let stages =
-            self.create_tasks(&command.project, &name, &pipeline, points, command.priority);
+        let stages = self.create_tasks(
+            &command.project,
+            &name,
+            &pipeline,
+            points,
+            command.priority,
+            &command.policy,
+        );
 
         let mut policy = command.policy;
         if self.version_has_release_policy() && command.resubmits.is_none() {
@@ -108,6 +116,7 @@ impl State {
         self.join_concurrency_groups(&run);
         self.record_triggered_run(&run);
         self.reserve_notify_secrets(&run);
+        self.inherit_run_labels(&run);
 
         let kind = EventKind::RunSubmitted { run: name.clone(), principal: run.principal.clone() };
         self.emit(ctx, Some(&command.project), kind);
@@ -119,6 +128,7 @@ impl State {
 
         self.runs.insert_mut((command.project.clone(), name.clone()), Arc::new(run));
         self.pin_models(&command.project, &name);
+        self.finish_reused_tasks(ctx, &command.project, &name);
         Ok(CommandReply::Run { name, uid, existed: false })
     }
 
@@ -149,11 +159,16 @@ impl State {
         pipeline: &Pipeline,
         points_by_stage: Vec<Vec<Point>>,
         priority: i32,
+        policy: &RunPolicy,
     ) -> BTreeMap<StageName, StageProgress> {
         let mut stages = BTreeMap::new();
         for (stage, points) in pipeline.stages.iter().zip(points_by_stage) {
             let mut waiting = 0;
-            for task in new_tasks(project, run, stage, points, priority) {
+            let tasks = match policy.reused_stage(&stage.name) {
+                Some(reused) => reused.waiting_tasks(run, &stage.name),
+                None => new_tasks(project, run, stage, points, priority).collect(),
+            };
+            for task in tasks {
                 self.tasks.insert_mut(task.key.clone(), Arc::new(task));
                 waiting += 1;
             }
@@ -293,6 +308,26 @@ impl State {
             }
         }
     }
+}
+
+/// Puts `commit` into the images that have `${{ git.commit }}`.
+fn name_commit_images(pipeline: &mut Pipeline, commit: &str) -> Result<(), CommandError> {
+    for Stage { name, image, commit_image, .. } in &mut pipeline.stages {
+        let (Some(image), Some(template)) = (image, commit_image) else { continue };
+        let invalid = |reason| CommandError::Invalid { what: format!("stage {name}: {reason}") };
+        if commit.is_empty() {
+            return Err(invalid(format!(
+                "image `{}` needs a commit, but the run has none; run it from a git repository with \
+                 a commit, or name the tag with a parameter",
+                template.0
+            )));
+        }
+
+        let named = template.at(commit).map_err(|error| invalid(error.to_string()))?;
+        // A reproduction keeps the digest that its original used.
+        *image = image.digest().map(|digest| named.at(digest)).unwrap_or(named);
+    }
+    Ok(())
 }
 
 /// Returns the pipeline's task count and the matrix points of each stage. Fails for a pipeline that

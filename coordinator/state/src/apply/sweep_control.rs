@@ -73,6 +73,11 @@ impl State {
         let (task, sweep) = self.sweep(key)?;
         let (run, tune) =
             self.run_and_tune_of(task).ok_or_else(|| CommandError::not_found("sweep", key))?;
+        if let Some((_, original)) = run.reuse_of(key) {
+            return Err(CommandError::precondition(format!(
+                "cannot extend {key}, which reuses the trials of {original}; extend that sweep"
+            )));
+        }
         let (trials, gpu_time_budget) =
             extended_limits(run, tune, sweep, &command, self.wording())?;
         let run = run.clone();

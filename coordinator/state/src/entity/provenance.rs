@@ -4,7 +4,7 @@
 use std::fmt;
 
 use runyard_pipeline::RegisterAs;
-use runyard_types::{AttemptKey, DatasetName, Digest, ModelName};
+use runyard_types::{AttemptKey, DatasetName, Digest, ModelName, RunName, StageName};
 use serde::{Deserialize, Serialize};
 
 use super::{DatasetVersion, ModelVersion, Selection};
@@ -44,6 +44,13 @@ pub enum Ancestor {
     },
     /// The rows that an input's `rows:` took from a version, which is listed beside it.
     Selection(Box<Selection>),
+    /// A stage of an earlier run, whose results `--reuse` took. Its data is listed beside it.
+    Reused {
+        run: RunName,
+        stage: StageName,
+        /// The commit of that run, or empty.
+        commit: String,
+    },
 }
 
 impl fmt::Display for Ancestor {
@@ -55,6 +62,7 @@ impl fmt::Display for Ancestor {
             Self::Remote { source, pin, .. } => write!(f, "{source} ({pin})"),
             Self::File { path, root } => write!(f, "file:{path} ({})", root.short()),
             Self::Selection(selection) => selection.fmt(f),
+            Self::Reused { run, stage, .. } => write!(f, "reused:{run}/{stage}"),
             Self::Checkpoint { attempt, step, pin, .. } => {
                 write!(f, "checkpoint:{attempt}/{step} ({pin})")
             }

@@ -192,6 +192,8 @@ pub enum ObjectionKind {
     RolledBackWeights(Digest),
     /// The run leaves out this stage, which has failed with its model.
     FailedTest(StageName),
+    /// The release has results that `--reuse` took from an earlier run.
+    Reused,
 }
 
 /// The stage whose `approval:` every release to a deployment needs.

@@ -85,7 +85,7 @@ impl ResumePoint {
     }
 
     /// Returns the checkpoint as a part of a version's lineage.
-    pub(crate) fn ancestor(&self) -> Ancestor {
+    pub fn ancestor(&self) -> Ancestor {
         let first_part = self.checkpoint.parts.values().next();
         Ancestor::Checkpoint {
             attempt: self.attempt.clone(),

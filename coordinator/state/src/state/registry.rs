@@ -85,6 +85,7 @@ impl State {
             }
             Ancestor::Remote { .. }
             | Ancestor::File { .. }
+            | Ancestor::Reused { .. }
             | Ancestor::Checkpoint { .. }
             | Ancestor::Selection(_) => None,
         }

@@ -100,6 +100,8 @@ impl RunView {
 
         let mut pairs = vec![
             ("run", run.name.clone()),
+            ("title", run.title.clone()),
+            ("tags", super::model_version::format_key_values(&run.tags)),
             ("state", format!("{} {}", glyph(&run.state), run.state)),
             ("outcome", run.outcome.clone()),
             ("reason", runyard_output::run_reason_label(run)),
@@ -113,11 +115,13 @@ impl RunView {
             ("again", run.again.clone()),
             ("repeats", run.repeats.clone()),
             ("resumes", run.resumed_from.clone()),
+            ("reuses", run.reuses.clone()),
             ("commit", git_line(&git)),
             ("params", params.join(" ")),
             ("cost", cost.join(", ")),
             ("uid", run.uid.clone()),
             ("resume", run.resume_command.clone()),
+            ("reuse", run.reuse_command.clone()),
         ]);
         format_fields(&pairs)
     }

@@ -168,6 +168,9 @@ impl RunReport {
             let branch = format!("commit {} on {}", short_commit(&git), git.branch);
             facts.push(format!("{} ({})", escape(&branch), escape(&git.subject)));
         }
+        if !run.reuses.is_empty() {
+            facts.push(format!("reuses results of {}", escape(&run.reuses)));
+        }
         if !run.resumed_from.is_empty() {
             facts.push(format!("resumed from {}", escape(&run.resumed_from)));
         }

@@ -18,6 +18,8 @@ use crate::commands::pipelines::ungated_deploys::ungated_deploy_warnings;
 const NO_PROMOTE_STATE_VERSION: u32 = 4;
 /// The first state version in which every coordinator honours `resume_from`.
 const RESUME_STATE_VERSION: u32 = 5;
+/// The first state version in which every coordinator honours `reuse`.
+const REUSE_STATE_VERSION: u32 = 6;
 
 /// Uploads the code and inputs that the run needs, and returns the submit request.
 pub(crate) async fn prepare_submission(
@@ -117,14 +119,18 @@ async fn build_request_without_files(
     let mut resume_from = String::new();
     if let Some(run) = &source.resume_from {
         check_supported("--resume-from", RESUME_STATE_VERSION, state_version(client).await?)?;
-        resume_from = resolve_earlier_run(client, run).await?;
+        resume_from = resolve_earlier_run(client, "--resume-from", run).await?;
+    }
+    let mut reuse = String::new();
+    let mut stages_with_inputs = with_cached_upstream_stages(&file.pipeline, &only_stages);
+    if let Some(run) = &source.reuse {
+        check_supported("--reuse", REUSE_STATE_VERSION, state_version(client).await?)?;
+        reuse = resolve_earlier_run(client, "--reuse", run).await?;
+        stages_with_inputs.clone_from(&only_stages);
     }
 
     let folder = file.folder();
-    let input_paths = file_input_paths(
-        &file.pipeline,
-        &with_cached_upstream_stages(&file.pipeline, &only_stages),
-    );
+    let input_paths = file_input_paths(&file.pipeline, &stages_with_inputs);
     let upgrade_hint = if source.command.is_empty() {
         file.command_line("validate --upgrade")
     } else {
@@ -141,6 +147,13 @@ async fn build_request_without_files(
             v1::Git::default()
         }
     };
+    if git.dirty && file.pipeline.stages.iter().any(|stage| stage.commit_image.is_some()) {
+        warnings.push(
+            "`image:` names the last commit, but there are uncommitted changes: the image either lacks \
+             them, or is built with them under that commit's name; commit them first"
+                .to_owned(),
+        );
+    }
     for warning in warnings {
         env.printer.warn(&format!("warning: {}", escape_controls(&warning)));
     }
@@ -159,6 +172,7 @@ async fn build_request_without_files(
         only_stages,
         priority: source.priority,
         resume_from,
+        reuse,
         tracks_mlflow: source.tracks_mlflow(),
         ..Default::default()
     };
@@ -197,15 +211,14 @@ fn uses_git(pipeline: &Pipeline) -> bool {
     texts.any(|text| fields.iter().any(|field| text.contains(field)))
 }
 
-/// Returns the name of the run that `--resume-from` means.
-async fn resolve_earlier_run(client: &Client, text: &str) -> Result<String> {
+/// Returns the name of the run that the value of `flag` means.
+async fn resolve_earlier_run(client: &Client, flag: &str, text: &str) -> Result<String> {
     let target = client.resolve_target(text).await?;
     if target.subpath.is_empty() {
         return Ok(target.run);
     }
-    Err(CliError::usage(format!("--resume-from takes a whole run, not `{}`", target.key())).help(
-        format!("use --resume-from {}, and select stages with --stage or --only", target.run),
-    ))
+    Err(CliError::usage(format!("{flag} takes a whole run, not `{}`", target.key()))
+        .help(format!("use {flag} {}, and select stages with --stage or --only", target.run)))
 }
 
 async fn state_version(client: &Client) -> Result<u32> {

@@ -10,11 +10,12 @@ use super::RunSourceArgs;
 
 /// The arguments that need a local pipeline file or a command. Those that require a command are
 /// listed too, because clap waives a requirement that conflicts with another argument.
-const LOCAL_FLAGS: [&str; 18] = [
+const LOCAL_FLAGS: [&str; 19] = [
     "stage",
     "from",
     "only",
     "resume_from",
+    "reuse",
     "strict",
     "command",
     "name",

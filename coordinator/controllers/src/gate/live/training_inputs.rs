@@ -68,7 +68,9 @@ fn prefer_selections(mut groups: Vec<Vec<TrainingInput>>) -> Vec<Vec<TrainingInp
 
 fn inputs_in_run(state: &State, version: &ModelVersion) -> Option<Vec<Vec<TrainingInput>>> {
     let task = state.tasks.get(version.task.as_ref()?)?;
-    let run = state.run(&task.key.project, task.key.run()?)?;
+    // A reused task has no inputs.
+    let run =
+        state.run(&task.key.project, task.key.run()?).filter(|it| it.policy.reuses.is_none())?;
     let stage = run.definition_of(task)?;
 
     let inputs_of = |stage: &Stage, task: &Task| -> Vec<TrainingInput> {

@@ -22,6 +22,7 @@ const ROOTS: &[&str] = &[
     "ReleasedStage.code_root",
     "ReplayDetailsBlob.digest",
     "ResolvedSource.Tree",
+    "ReusedStage.code_root",
     "RevisionProgress.training_summary",
     "RevisionSpec.code_root",
     "RevisionSpec.model_root",

@@ -4,6 +4,7 @@ use runyard_pipeline::SearchPoint;
 
 use super::*;
 use crate::content_key::components;
+use crate::reuse::tests::submit_reusing;
 use crate::sweep::trials_to_remember;
 
 impl SweepCluster {
@@ -122,4 +123,23 @@ fn shorter_sweep_runs_its_trials_if_all_of_them_were_stopped() {
     let mut it = remembered_sweep(&text);
     it.submit_next("p-2", &text.replace("trials: 2", "trials: 1"));
     assert_eq!(it.statuses(), "pending");
+}
+
+#[test]
+fn reused_sweep_keeps_its_ranking_and_the_outputs_that_are_read() {
+    let rest = "  mix: { run: x, inputs: { models: s.top(2).model } }\n";
+    let text = file(&format!("{RANDOM}, trials: 4, parallel: 4"), rest);
+    let mut it = SweepCluster::new(&text);
+    for (number, loss) in [(0, 0.3), (1, 0.1), (2, 0.2)] {
+        it.complete(number, loss);
+    }
+    it.crash(3);
+    let (statuses, inputs) = (it.statuses(), it.task("mix").inputs.clone());
+    assert_eq!(inputs.len(), 2);
+
+    submit_reusing(&mut it.env, &text.replace("min }", "max }"), &["mix"], "p-1").expect("it fits");
+    it.run = "p-2";
+    it.settle();
+    assert_eq!((it.statuses(), &it.task("mix").inputs), (statuses, &inputs));
+    assert!(submit_reusing(&mut it.env, &text.replace("(2)", "(3)"), &["mix"], "p-2").is_err());
 }

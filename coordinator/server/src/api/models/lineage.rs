@@ -169,13 +169,17 @@ fn older_events(
 }
 
 fn fill_run(state: &State, run: &Run, version: &ModelVersion, response: &mut LineageResponse) {
-    let git = &run.git;
-    response.run = run.name.to_string();
-    response.principal.clone_from(&run.principal);
-    response.params.clone_from(&run.params);
+    let (name, principal, git, params, code_root) =
+        match version.task.as_ref().and_then(|task| run.reuse_of(task)) {
+            Some((it, _)) => (&it.run, &it.principal, &it.git, &it.params, it.code_root),
+            None => (&run.name, &run.principal, &run.git, &run.params, run.code_root),
+        };
+    response.run = name.to_string();
+    response.principal.clone_from(principal);
+    response.params.clone_from(params);
     // A trial's values override the run's parameters.
     response.params.extend(version.tuned_params.clone());
-    response.code_root = run.code_root.map(|root| root.to_string()).unwrap_or_default();
+    response.code_root = code_root.map(|root| root.to_string()).unwrap_or_default();
     response.git = Some(Git {
         commit: git.commit.clone(),
         branch: git.branch.clone(),
@@ -199,6 +203,13 @@ fn fill_run(state: &State, run: &Run, version: &ModelVersion, response: &mut Lin
         let Some(stage) = run.definition_of(task) else {
             continue;
         };
+        if let Some(reused) = run.policy.reused_stage(&stage.name) {
+            response.data.extend(reused.made_from.iter().map(|data| DataInput {
+                stage: stage.name.to_string(),
+                source: data.to_string(),
+                ..DataInput::default()
+            }));
+        }
         for input in stage.inputs.values() {
             let Some(stage) = input.source.stage() else { continue };
             let tasks = state.stage_tasks(&run.project, &run.name, stage);

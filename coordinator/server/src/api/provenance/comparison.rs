@@ -49,8 +49,12 @@ pub(super) async fn compare(
         original_run,
         ..Default::default()
     };
-    // Skip the built-in stages that prepare inputs.
-    for stage in run.pipeline.stages.iter().filter(|stage| stage.preparation.is_none()) {
+    // The version's own task is in another run if it reused the original.
+    let is_producer =
+        |key: &TaskKey| (run.stage_of(key), key.index) == (run.stage_of(&producer), producer.index);
+    // Skip the built-in stages that prepare inputs, and the stages that did not run again.
+    let stages = run.pipeline.stages.iter().filter(|stage| stage.preparation.is_none());
+    for stage in stages.filter(|stage| run.policy.reused_stage(&stage.name).is_none()) {
         let tasks = view.state.stage_tasks(&project, &run.name, &stage.name);
         // Skip the task that stands for a whole sweep. Its trials are tasks of their own.
         for task in tasks.filter(|task| task.sweep().is_none()) {
@@ -60,7 +64,7 @@ pub(super) async fn compare(
                     &mut report,
                     original,
                     task,
-                    (original.key == producer).then_some(root),
+                    is_producer(&original.key).then_some(root),
                 );
             }
         }

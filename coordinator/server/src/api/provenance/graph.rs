@@ -80,7 +80,10 @@ pub(super) fn made_from<'a>(
             .model(project, name)
             .and_then(|model| Some(&model.recorded_version(*version)?.made_from)),
         Ancestor::Checkpoint { trained_on, .. } => Some(trained_on),
-        Ancestor::Remote { .. } | Ancestor::File { .. } | Ancestor::Selection(_) => None,
+        Ancestor::Remote { .. }
+        | Ancestor::File { .. }
+        | Ancestor::Selection(_)
+        | Ancestor::Reused { .. } => None,
     };
     inputs.map_or(&[][..], Vec::as_slice)
 }
@@ -297,6 +300,12 @@ impl ProjectRecords<'_> {
                 node.name = format!("file:{path}");
                 node.pin = root.to_string();
                 "file"
+            }
+            LineageItem::Data(data @ Ancestor::Reused { run, commit, .. }) => {
+                node.name = data.to_string();
+                node.run = run.to_string();
+                node.commit = commit.clone();
+                "reused"
             }
             LineageItem::Data(Ancestor::Checkpoint { attempt, step, pin, .. }) => {
                 node.name = format!("checkpoint:{attempt}/{step}");

@@ -135,6 +135,7 @@ pub(super) fn producer_and_root(
         }
         Ancestor::Remote { .. }
         | Ancestor::File { .. }
+        | Ancestor::Reused { .. }
         | Ancestor::Checkpoint { .. }
         | Ancestor::Selection(_) => None,
     };

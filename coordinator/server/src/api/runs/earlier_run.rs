@@ -5,10 +5,10 @@ use std::sync::Arc;
 use runyard_proto::v1::SubmitRequest;
 use runyard_requests::names;
 use runyard_state::State;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::submit::{self, BlobRequirement, ValidatedSubmission};
-use super::{resume, shell};
+use super::{rerun_commands, resume, reuse, shell};
 use crate::context::ServerContext;
 
 /// States that include the runs which a request names, even if those are archived.
@@ -18,6 +18,8 @@ pub(super) struct EarlierRuns {
     shell_task: Option<Arc<State>>,
     /// Includes the run `resume_from`.
     resumed: Option<Arc<State>>,
+    /// Includes the run `reuse`.
+    reused: Option<Arc<State>>,
 }
 
 impl EarlierRuns {
@@ -27,6 +29,7 @@ impl EarlierRuns {
         Ok(Self {
             shell_task: state_with(ctx, project, task, "a shell for a task that has ended").await?,
             resumed: state_with(ctx, project, &request.resume_from, "`--resume-from`").await?,
+            reused: state_with(ctx, project, &request.reuse, "`--reuse`").await?,
         })
     }
 }
@@ -63,12 +66,29 @@ pub(super) fn validate(
         None => submit::validate_submission(ctx, request, blobs)?,
     };
 
+    if let Some(state) = &earlier_runs.reused {
+        if request.shell.is_some() {
+            return Err(Status::invalid_argument(
+                "a shell cannot reuse a run; name one of its tasks",
+            ));
+        }
+        let earlier = names::resolve_run(state, &project, &request.reuse)?;
+        reuse::reuse_results(ctx, state, earlier, &mut submission)?;
+    }
     if let Some(state) = &earlier_runs.resumed {
         let earlier = names::resolve_run(state, &project, &request.resume_from)?;
         if request.shell.is_some() {
             shell::resume_changes(ctx, state, earlier, &mut submission)?;
         } else {
-            resume::resume_from(ctx, state, earlier, &mut submission, request)?;
+            resume::resume_from(ctx, state, earlier, &mut submission, request).map_err(
+                |status| {
+                    if status.code() != Code::FailedPrecondition {
+                        return status;
+                    }
+                    let remedy = rerun_commands::reuse_remedy(state, earlier);
+                    Status::failed_precondition(format!("{}{remedy}", status.message()))
+                },
+            )?;
         }
     }
     submission.check_inherited_size()?;

@@ -30,6 +30,7 @@ pub(crate) async fn reproduce(
         Status::failed_precondition(format!("cannot reproduce {version_name}: {reason}"))
     };
 
+    let producer = &original_task(ctx, producer).await?;
     let original_run = producer.run().map(ToString::to_string).unwrap_or_default();
     let view = ctx.with_archived(project.as_str(), &original_run).await?.replicated.local_view();
     let run_and_task = producer
@@ -65,6 +66,16 @@ pub(crate) async fn reproduce(
     };
 
     let stages = new_run.pipeline.stages.iter().filter(|stage| stage.preparation.is_none());
+    let stages = stages.filter(|stage| new_run.policy.reused_stage(&stage.name).is_none());
     let stages = stages.map(|stage| stage.name.to_string()).collect();
     Ok(ReproduceResponse { run, version: version_name, original_run, stages })
+}
+
+/// Returns the task whose result `task` reused, or else `task`.
+async fn original_task(ctx: &ServerContext, task: &TaskKey) -> Result<TaskKey, Status> {
+    let Some(name) = task.run() else { return Ok(task.clone()) };
+    let ctx = ctx.with_archived(task.project.as_str(), &name.to_string()).await?;
+    let view = ctx.replicated.local_view();
+    let reuse = view.state.run(&task.project, name).and_then(|run| run.reuse_of(task));
+    Ok(reuse.map_or(task, |(_, original)| original).clone())
 }

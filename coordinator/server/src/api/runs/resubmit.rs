@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use runyard_leader::content_key;
 use runyard_leader::resume::is_worth_resuming;
+use runyard_leader::reuse::required_trees;
 use runyard_pipeline::{Selection, Stage};
 use runyard_proto::v1::SubmitRequest;
 use runyard_requests::admission::storage_quota;
@@ -16,6 +17,7 @@ use runyard_transport::task::blocking;
 use runyard_types::{Digest, RunName, StageName, Uid};
 use tonic::Status;
 
+use super::rerun_commands::reuse_remedy;
 use super::resume;
 use super::submit::{self, ValidatedSubmission};
 use crate::context::ServerContext;
@@ -120,8 +122,10 @@ pub(crate) fn check_still_stored(ctx: &ServerContext, run: &Run) -> Result<(), S
     });
     let shell_inputs = run.policy.shell.iter().flat_map(|shell| shell.trees());
     let shell_inputs = shell_inputs.map(|(name, root)| (format!("input `{name}`"), root));
+    let reused = run.reused_stages().flat_map(|it| required_trees(&view.state, &run.project, it));
+    let reused = reused.map(|root| ("reused result".to_owned(), root));
 
-    let inputs = files.chain(pinned).chain(checkpoints).chain(shell_inputs);
+    let inputs = files.chain(pinned).chain(checkpoints).chain(shell_inputs).chain(reused);
     for (description, root) in code.into_iter().chain(inputs) {
         if !ctx.store.has_tree(&run.project, root).map_err(grpc_status::store_status)? {
             return Err(Status::failed_precondition(format!(
@@ -186,7 +190,7 @@ fn submission_from_stage(
     }
 
     match submit::describe_uncached_upstream(ctx, &submission, &SubmitRequest::default())? {
-        Some(message) => Err(Status::failed_precondition(message)),
+        Some(message) => Err(Status::failed_precondition(message + &reuse_remedy(state, run))),
         None => Ok(submission),
     }
 }

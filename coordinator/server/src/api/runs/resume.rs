@@ -11,12 +11,12 @@ use runyard_proto::v1::{self, SubmitRequest};
 use runyard_requests::grpc_status;
 use runyard_state::State;
 use runyard_state::entity::{CheckpointRef, ResumePoint, Run, RunState};
-use runyard_text::shell_quote_if_needed;
 use runyard_types::{AttemptKey, StageName, TaskKey};
 use tonic::Status;
 
 use super::kept_files;
 use super::plan::predict::predict;
+use super::rerun_commands::resume_command;
 use super::submit::ValidatedSubmission;
 use crate::context::ServerContext;
 
@@ -28,15 +28,7 @@ pub(super) fn pin_checkpoints(
     earlier: &Run,
     submission: &mut ValidatedSubmission,
 ) -> Result<Vec<(StageName, String)>, Status> {
-    let new_run = Run {
-        pipeline: Arc::new(submission.pipeline.clone()),
-        params: submission.params.clone(),
-        param_readers: submission.param_usage.clone(),
-        files: submission.files.clone(),
-        pinned: submission.pinned.clone(),
-        policy: submission.policy.clone(),
-        ..earlier.clone()
-    };
+    let new_run = submission.as_successor_of(earlier);
     let has_tree =
         |root| ctx.store.has_tree(&earlier.project, root).map_err(grpc_status::store_status);
     let ResumePlan { mut resumption, warnings } = plan_resume(state, earlier, &new_run, &has_tree)?;
@@ -78,6 +70,7 @@ pub(super) fn resume_from(
     for stage in submission.pipeline.stages.iter().filter(is_training) {
         let points = submission.policy.resumes.as_ref().and_then(|it| it.points.get(&stage.name));
         let start = match points {
+            _ if submission.policy.reused_stage(&stage.name).is_some() => continue,
             _ if is_cached(&stage.name) => "is restored from the cache".to_owned(),
             Some(points) => describe_start(stage, points),
             None => "has no checkpoint to resume from, and starts from the beginning".to_owned(),
@@ -127,50 +120,5 @@ pub(super) fn add_to_view(view: &mut v1::Run, state: &State, run: &Run) {
             let separator = if task_view.warning.is_empty() { "" } else { "; " };
             task_view.warning += &format!("{separator}{warning}");
         }
-    }
-}
-
-/// Returns the command that submits `run` again, with today's code, to continue from its checkpoints.
-fn resume_command(run: &Run) -> String {
-    let mut words = vec!["runyard run --resume-from".to_owned(), run.name.to_string()];
-    let file = run.policy.trigger.as_ref().map(|trigger| trigger.file.as_str());
-    if let Some(file) = file.filter(|file| *file != "runyard.yaml") {
-        words.push(format!("-f {}", shell_quote_if_needed(file)));
-    }
-
-    for (name, value) in &run.params {
-        let default = run.pipeline.params.get(name.as_str()).and_then(|it| it.default.as_ref());
-        if default.is_none_or(|default| default.to_string() != *value) {
-            words.push(format!("-p {}", shell_quote_if_needed(&format!("{name}={value}"))));
-        }
-    }
-    if run.policy.is_partial {
-        let stages = run.pipeline.stages.iter().filter(|stage| stage.preparation.is_none());
-        words.extend(stages.map(|stage| format!("--only {}", stage.name)));
-    }
-    words.extend(run.policy.no_promote.as_ref().map(|_| "--no-promote".to_owned()));
-    words.join(" ")
-}
-
-#[cfg(test)]
-mod tests {
-    use runyard_test_state::StateFixture;
-
-    use super::*;
-
-    #[test]
-    fn resume_command_repeats_the_parameters_and_limits_of_the_run() {
-        let mut env = StateFixture::finalized();
-        let file = "version: 2\nname: t\nparams: { lr: 0.1, note: x }\nstages: { a: { run: x } }\n";
-        env.submit_with(file, |run| {
-            run.params = [("lr", "0.1"), ("note", "a b")].map(|(a, b)| (a.into(), b.into())).into();
-            run.policy.no_promote = Some("asked for".into());
-            run.policy.is_partial = true;
-        });
-
-        assert_eq!(
-            resume_command(env.state.runs.values().next().expect("a run")),
-            "runyard run --resume-from t-1 -p 'note=a b' --only a --no-promote"
-        );
     }
 }

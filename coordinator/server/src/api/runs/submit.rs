@@ -2,9 +2,11 @@
 //! are stored, and proposes the run.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use runyard_controllers::sweep::check_earlier_sweeps;
 use runyard_leader::deploy::warnings::deploy_stage_warnings;
+use runyard_leader::reuse::select_for_reuse;
 use runyard_leader::run_policy::concurrency_groups;
 use runyard_leader::scheduling::placement::cluster_snapshot;
 use runyard_leader::shell::{host_in_stage, limit_time, shell_policy};
@@ -19,7 +21,7 @@ use runyard_requests::auth::authorization;
 use runyard_requests::grpc_status::{self, proposal_status, refusal_status};
 use runyard_requests::names;
 use runyard_scheduler::{ClusterSnapshot, check_ever_schedulable};
-use runyard_state::entity::{CommitAncestry, GitInfo, PinnedVersion, RunPolicy, ShellSetup};
+use runyard_state::entity::{CommitAncestry, GitInfo, PinnedVersion, Run, RunPolicy, ShellSetup};
 use runyard_state::{Command, CommandReply, DataTriggerChange, IdempotencyKey, State, SubmitRun};
 use runyard_transport::task::blocking;
 use runyard_types::{Digest, ProjectName, StageName, Uid, encode};
@@ -31,6 +33,7 @@ use super::mlflow_tracking::track_on_request;
 use super::omitted_deploys::omitted_deploy_warnings;
 use super::param_usage::{ParamUsage, param_usage};
 use super::plan::predict::predict;
+use super::rerun_commands::uncached_remedy;
 use super::{data_trigger, shell, test_files};
 use crate::api::secrets;
 use crate::context::ServerContext;
@@ -53,7 +56,7 @@ pub(crate) struct ValidatedSubmission {
     pub(crate) files: BTreeMap<String, Digest>,
     pub(super) param_usage: ParamUsage,
     /// Stages that were not selected but whose results the selected stages need. They must be in
-    /// the cache.
+    /// the cache, or in the run that is reused.
     pub(super) cached_upstream: BTreeSet<StageName>,
     /// The files of the code snapshot.
     pub(super) code_files: Vec<CodeFile>,
@@ -156,9 +159,25 @@ pub(crate) enum BlobRequirement {
 }
 
 impl ValidatedSubmission {
+    /// Returns the run that this would be, for comparison with `earlier`, whose name and code it has.
+    pub(super) fn as_successor_of(&self, earlier: &Run) -> Run {
+        Run {
+            pipeline: Arc::new(self.pipeline.clone()),
+            params: self.params.clone(),
+            param_readers: self.param_usage.clone(),
+            files: self.files.clone(),
+            pinned: self.pinned.clone(),
+            policy: self.policy.clone(),
+            ..earlier.clone()
+        }
+    }
+
     /// Checks that the run's log entry has space for what the run takes over from an earlier one.
     pub(super) fn check_inherited_size(&self) -> Result<(), Status> {
-        if self.policy.resumes.is_none() && self.policy.shell.is_none() {
+        if self.policy.resumes.is_none()
+            && self.policy.reuses.is_none()
+            && self.policy.shell.is_none()
+        {
             return Ok(());
         }
         let bytes = encode(&(&self.pipeline, &self.params, &self.policy)).len();
@@ -168,7 +187,7 @@ impl ValidatedSubmission {
 
         Err(Status::invalid_argument(format!(
             "with the list of what it takes over, the run is {bytes} bytes, over the limit of \
-             {RUN_BYTES_MAX}; resume fewer tasks at a time, or use `runyard retry`"
+             {RUN_BYTES_MAX}; take over fewer tasks at a time, or use `runyard retry`"
         )))
     }
 
@@ -295,6 +314,15 @@ pub(crate) fn validate_except_secrets(
             warnings.extend(hosted.map_err(Status::invalid_argument)?);
             limit_time(&mut pipeline, shell.timeout_ms);
             (pipeline, BTreeSet::new())
+        }
+        (None, selected) if !request.reuse.is_empty() => {
+            let selected = named_stages(&pipeline, selected)?;
+            let (reused, unchecked) =
+                select_for_reuse(&mut pipeline, &selected).map_err(|reason| {
+                    Status::invalid_argument(format!("cannot use `--reuse`: {reason}"))
+                })?;
+            warnings.extend(unchecked);
+            (pipeline, reused)
         }
         (None, []) => (pipeline, BTreeSet::new()),
         (None, selected) => select_stages(pipeline, selected)?,
@@ -464,7 +492,8 @@ fn check_placement(
 
 /// Returns a message if the stage has an image but no node can run containers.
 fn missing_container_support(cluster: &ClusterSnapshot, stage: &Stage) -> Option<String> {
-    let image = stage.image.as_ref()?;
+    let image = stage.image.as_ref()?.to_string();
+    let image = stage.commit_image.as_ref().map_or(&image, |template| &template.0);
     let lacks_runtime = cluster.nodes.values().all(|node| !node.has_containers);
     lacks_runtime.then(|| {
         format!(
@@ -495,10 +524,17 @@ pub(super) fn describe_uncached_upstream(
         .filter_map(|stage| Some((&stage.name, prediction.stages.get(&stage.name)?)))
         .find(|(_, predicted)| !predicted.cached);
 
+    let ValidatedSubmission { project, pipeline, cached_upstream: upstream, .. } = submission;
     Ok(uncached.map(|(name, predicted)| {
+        // A retry has no request to which the flag could be added.
+        let remedy = if request.only_stages.is_empty() {
+            String::new()
+        } else {
+            uncached_remedy(&view.state, project, pipeline, upstream)
+        };
         format!(
             "the selected stages need results of stage {name}, which are not cached ({}); start from that \
-             stage with `--from {name}`{}",
+             stage with `--from {name}`{remedy}{}",
             predicted.reason,
             super::expiry::cache_miss_note(&view.state, &submission.project)
         )
@@ -568,9 +604,7 @@ pub(super) fn select_stages(
     mut pipeline: Pipeline,
     stages: &[String],
 ) -> Result<(Pipeline, BTreeSet<StageName>), Status> {
-    let selection = Selection { only: stages.to_vec(), ..Selection::default() };
-    let selected =
-        pipeline.select(&selection).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let selected = named_stages(&pipeline, stages)?;
     let cached_upstream = pipeline.cached_upstream(&selected);
 
     let mut retained = &selected | &cached_upstream;
@@ -578,6 +612,11 @@ pub(super) fn select_stages(
     pipeline.retain_stages(&retained);
     pipeline.reuse_preparations_of(&cached_upstream);
     Ok((pipeline, cached_upstream))
+}
+
+fn named_stages(pipeline: &Pipeline, names: &[String]) -> Result<BTreeSet<StageName>, Status> {
+    let selection = Selection { only: names.to_vec(), ..Selection::default() };
+    pipeline.select(&selection).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
 fn check_tree(

@@ -82,6 +82,7 @@ pub(crate) fn run(state: &State, soft_state: &LeaderSoftState, run: &Run) -> v1:
     view.stages.iter_mut().for_each(super::unkept_files::keep_first_notice);
     add_usage_and_cost(&mut view, state, run);
     super::resume::add_to_view(&mut view, state, run);
+    view.reuse_command = super::rerun_commands::reuse_command(state, run).unwrap_or_default();
     expiry::mark_expired_outputs(&mut view, state, run);
     view
 }

@@ -91,7 +91,11 @@ impl DerivedData {
         for stage in &run.pipeline.stages {
             let mut pins =
                 stage.inputs.values().filter_map(|input| run.pin_for(&stage.name, &input.source));
-            if pins.any(|pin| self.roots.contains(&pin.root)) {
+            let reused = run.policy.reused_stage(&stage.name);
+            let mut reused_data = reused.into_iter().flat_map(|reused| &reused.made_from);
+            if pins.any(|pin| self.roots.contains(&pin.root))
+                || reused_data.any(|data| self.ids.contains(&data.to_string()))
+            {
                 readers.insert(stage.name.clone());
             }
         }

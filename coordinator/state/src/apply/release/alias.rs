@@ -61,6 +61,8 @@ impl State {
                 });
                 let remedy = if will_deploy {
                     "it moves when this run deploys it"
+                } else if objections.iter().all(|objection| objection.pin().is_none()) {
+                    "an operator can move it with `runyard models alias`"
                 } else {
                     "unpin it, and move it with `runyard models alias`"
                 };

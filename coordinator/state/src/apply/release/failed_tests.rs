@@ -48,7 +48,7 @@ impl State {
     fn record_test_result(&mut self, task: &TaskKey) -> Option<()> {
         // A pull request can change the test, so its result neither blocks nor clears a model.
         let run = self.run_of(task).ok().filter(|run| run.policy.no_promote.is_none())?.clone();
-        let stage = run.stage_of(task)?;
+        let stage = run.stage_of(task).filter(|it| run.policy.reused_stage(&it.name).is_none())?;
         let has_failed = run.stage_state(stage) == TaskState::Failed;
         if !has_failed && run.stage_state(stage) != TaskState::Succeeded {
             return None;

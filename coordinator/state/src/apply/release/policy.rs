@@ -13,8 +13,9 @@ use super::DeploymentKey;
 use super::hold::Candidate;
 use super::required_approval::meets_approval;
 use crate::entity::{
-    GateDecision, GateVerdict, Objection, ObjectionKind, PinTarget, ReleaseOutcome, ReleaseSources,
-    RequiredApproval, RevisionSpec, Role, Run, RunOrigin, RunPolicy, SourceSet, promoted_alias,
+    Ancestor, GateDecision, GateVerdict, Objection, ObjectionKind, PinTarget, ReleaseOutcome,
+    ReleaseSources, RequiredApproval, RevisionSpec, Role, Run, RunOrigin, RunPolicy, SourceSet,
+    promoted_alias,
 };
 use crate::error::CommandError;
 use crate::state::State;
@@ -154,6 +155,7 @@ impl State {
                         message: pin.to_string(),
                         ..pin.objection(may_end_pin)
                     })
+                    .chain(self.reuse_objection(run, change.model, change.root))
                     .collect(),
                 )
             }
@@ -167,11 +169,12 @@ impl State {
                 let is_champion =
                     self.model_at(project, &name).is_some_and(|current| current.root == root)
                         && (other_owner.is_none() || !self.version_records_evaluations());
+                let reuse = reusing_run_objection(run);
                 let mut objections = match self.older_run_objections(run, &name.to_string(), holder)
                 {
                     // The weights stay. Whether the server may change is up to the deploy stage.
                     _ if is_champion && alias.is_some_and(|alias| !alias.is_pending()) => {
-                        return Ruling::Allow;
+                        return Ruling::from_objections(Vec::from_iter(reuse));
                     }
                     Ok(objections) => objections,
                     Err(reason) => return Ruling::Skip(reason),
@@ -189,6 +192,7 @@ impl State {
 
                 let pins = self.pins_on_move(run, &name).into_iter();
                 objections.extend(pins.map(|pin| pin.objection(pin.is_reached_by(run))));
+                objections.extend(reuse);
                 objections.extend(self.alias_rollback_objection(project, root));
                 let candidate = Candidate { project, model: change.model, root, sources };
                 let deployment = None;
@@ -305,11 +309,35 @@ impl State {
         );
 
         let mut objections = self.deploy_pin_objections(run, stage);
+        let mut reused = (new_models.iter())
+            .filter_map(|(model, root)| self.reuse_objection(run, &model.name, Some(*root)));
+        objections.extend(reused.next().or_else(|| reusing_run_objection(run)));
         for (model, root) in new_models {
             objections.extend(self.alias_rollback_objection(&run.project, root));
             objections.extend(self.failed_test_objections(run, &model, root));
         }
         objections
+    }
+
+    /// Returns an objection if `run` reuses results, or if the weights `root` were only ever registered
+    /// from reused results, without a gate that would have asked.
+    fn reuse_objection(
+        &self,
+        run: &Run,
+        model: &ModelName,
+        root: Option<Digest>,
+    ) -> Option<Objection> {
+        reusing_run_objection(run).or_else(|| {
+            let versions = self.model(&run.project, model)?.versions.iter();
+            let messages = versions.filter(|version| Some(version.root) == root).map(|version| {
+                let reused =
+                    version.made_from.iter().find(|it| matches!(it, Ancestor::Reused { .. }));
+                let reused = reused.filter(|_| version.gate.is_none())?;
+                Some(format!("{model}@{} was made from {reused}", version.number))
+            });
+            let message = messages.collect::<Option<Vec<_>>>()?.pop()?;
+            Some(Objection { kind: ObjectionKind::Reused, message })
+        })
     }
 
     /// Returns an objection if `run` is older than `holder`, the run whose release an alias or a
@@ -497,10 +525,21 @@ pub(super) fn approver_role(objections: &[Objection]) -> ApproverRole {
         | ObjectionKind::Pinned { .. }
         | ObjectionKind::RolledBackWeights(_)
         | ObjectionKind::FailedTest(_)
+        | ObjectionKind::Reused
         | ObjectionKind::ChampionScoresWorse
         | ObjectionKind::Restores => ApproverRole::Operator,
     });
     roles.max().unwrap_or(ApproverRole::Operator)
+}
+
+fn reusing_run_objection(run: &Run) -> Option<Objection> {
+    let stages = run.policy.reuses.as_ref()?.stages.iter();
+    let stages = Vec::from_iter(stages.map(|(name, reused)| format!("{}/{name}", reused.run)));
+    let message = format!(
+        "this run reuses the results of {}, which its code did not make",
+        stages.join(", ")
+    );
+    Some(Objection { kind: ObjectionKind::Reused, message })
 }
 
 /// Returns whether the gate rejects a model that is worse than `alias`.

@@ -48,7 +48,8 @@ function graphNode({ id, kind, name, version, aliases, state, pin, run }: Lineag
     case "deployment":
       return { id, title: name, href: links.deployment(name, { revision: version }), detail: `deployment · revision ${version}`, state };
     case "checkpoint":
-      return { id, title: name.replace(/^checkpoint:/, ""), href: run ? links.run(run) : undefined, detail: kind };
+    case "reused":
+      return { id, title: name.replace(/^(checkpoint|reused):/, ""), href: run ? links.run(run) : undefined, detail: kind };
     default:
       return { id, title: name, detail: detail(pin.slice(0, 12)) };
   }

@@ -4,6 +4,7 @@ import { Age, Elapsed, Icon } from "../../components";
 import { formatDuration } from "../../format";
 import { links } from "../../router";
 import { describeTrigger, forgeLinks } from "./origin";
+import { RunTags } from "./RunTags";
 import { sortedEntries } from "./tasks";
 import { formatMoney } from "./usage";
 
@@ -19,8 +20,10 @@ export function Headline({ run }: { run: Run }) {
   const params = sortedEntries(run.params).map(([name, value]) => `${name}=${value}`).join(" ");
   return (
     <>
+      {run.title && <p class="run-subject"><b>{run.title}</b></p>}
       {git?.subject && <p class="run-subject">{git.subject}</p>}
       <ul class="run-meta">
+        {Object.keys(run.tags).length > 0 && <li><RunTags run={run} /></li>}
         {git?.branch && <li><Icon name="branch" /> {git.branch}</li>}
         {git?.commit && (
           <li>
@@ -29,6 +32,7 @@ export function Headline({ run }: { run: Run }) {
           </li>
         )}
         {trigger && <li><ForgeLink url={forge.pullRequest}>{describeTrigger(trigger)}</ForgeLink></li>}
+        {run.reuses && <li>reuses results of <a href={links.run(run.reuses)}>{run.reuses}</a></li>}
         {run.resumed_from && <li>resumed from <a href={links.run(run.resumed_from)}>{run.resumed_from}</a></li>}
         <li>by {run.principal}, <Age ms={run.created_ms} /></li>
         {run.started_ms > 0 && run.ended_ms !== run.started_ms && <li><Icon name="clock" /> <Elapsed startedMs={run.started_ms} endedMs={run.ended_ms} /></li>}

@@ -41,6 +41,11 @@ export function Overview({ run }: { run: Run }) {
       {run.stages.map((it) => <StageApprovalRequest key={it.name} run={run} stage={it} />)}
       <RunNotices run={run} />
       <Explanations run={run} findings={failures} />
+      {run.reuse_command && (
+        <Card class="run-resume">
+          <div class="row">To run your current code on the results of the stages that succeeded: <CliCommand line={run.reuse_command} /></div>
+        </Card>
+      )}
       {run.resume_command && (
         <Card class="run-resume">
           <div class="row">This run left checkpoints. To continue from them with your current code: <CliCommand line={run.resume_command} /></div>

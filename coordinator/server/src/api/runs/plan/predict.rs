@@ -138,6 +138,11 @@ pub(crate) fn predict(
         .stages
         .iter()
         .map(|stage| {
+            if let Some(reused) = submission.policy.reused_stage(&stage.name) {
+                let reason = format!("reused from {}", reused.run);
+                return (stage.name.clone(), StagePrediction { cached: true, reason });
+            }
+
             let prediction = match counts_by_stage.get(&stage.name) {
                 Some(counts) => counts.prediction(),
                 None => StagePrediction {
