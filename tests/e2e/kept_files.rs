@@ -71,6 +71,40 @@ fn failed_stage_leaves_marked_files_that_nothing_takes_for_outputs() {
     });
 }
 
+const MISPLACED: &str = r#"version: 2
+name: t
+defaults: { resources: { cpu: 0.1 } }
+stages:
+  missing: { run: echo a > model.pt, outputs: { model: out } }
+  empty: { run: mkdir out; echo b > model.pt, outputs: { model: out } }
+  stamp: { run: "echo c > model.pt; git rev-parse HEAD || { seq 20; exit 1; }", outputs: { model: out } }
+  test: { run: echo d > model.pt }
+"#;
+
+#[test]
+fn stage_that_lacks_an_output_keeps_what_it_wrote_and_why_explains_it() {
+    let cluster = Cluster::shared(BINARY);
+    let folder = cluster.folder("code");
+    write_files(&folder, &[("runyard.yaml", MISPLACED)]);
+    cluster.cli(&folder, &["run"]).exits(1);
+    let ad_hoc = ["run", "--name", "u", "--", "sh", "-c", "echo e > model.pt"];
+    let said = cluster.cli(&folder, &ad_hoc).exits(0).stderr;
+    assert!(said.contains("runyard artifacts get u-1 --partial"), "{said}");
+
+    for run in ["t-1", "u-1"] {
+        cluster.cli(&folder, &["artifacts", "get", run, "--partial"]).exits(0);
+    }
+    let models = ["t-1/missing", "t-1/empty", "u-1/main"]
+        .map(|task| read(&folder, &format!("{task}/_undeclared.partial/model.pt")));
+    assert_eq!(models.concat(), "a\nb\ne\n");
+    assert!(["test", "stamp"].iter().all(|it| !folder.join("artifacts/t-1").join(it).exists()));
+
+    for (task, advice) in [("t-1/missing", "--partial"), ("t-1/stamp", "git.commit")] {
+        let why = cluster.cli(&folder, &["why", task]).exits(0).stdout;
+        assert!(why.contains(advice), "{why}");
+    }
+}
+
 const LONG: &str = r#"version: 1
 name: long
 stages:

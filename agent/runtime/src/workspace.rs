@@ -8,6 +8,7 @@ mod environment;
 mod fingerprint;
 mod remove;
 
+pub(crate) use environment::git_ceiling;
 pub use environment::{EnvError, GangEnv, StageEnv, host_environment, variable_name};
 pub use fingerprint::WorkspaceFingerprint;
 pub use remove::remove_all;

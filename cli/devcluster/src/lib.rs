@@ -6,6 +6,7 @@
 //! Invariant: this crate knows the `runyard` binary only through its command line and its files.
 
 mod error;
+mod git_barrier;
 mod layout;
 mod ports;
 mod process;
@@ -74,7 +75,8 @@ pub struct AgentOptions {
     pub cpu_milli: Option<u64>,
     /// Memory to offer. `None` offers all.
     pub memory_bytes: Option<u64>,
-    pub simulated_gpus: u32,
+    /// `None` offers the host's real GPUs.
+    pub simulated_gpus: Option<u32>,
     /// The gateway's listen address, if this agent runs one. Port 0 picks a free port, which is
     /// reused on later starts.
     pub gateway: Option<SocketAddr>,
@@ -117,7 +119,7 @@ impl Cluster {
         }
 
         for name in cluster.process_names() {
-            if let Some(process) = ManagedProcess::adopt(&cluster.layout.pid_file(&name)) {
+            if let Some(process) = cluster.layout.running_process(&name) {
                 cluster.processes.insert(name, watch::SupervisedProcess::new(process));
             }
         }
@@ -147,6 +149,16 @@ impl Cluster {
             self.write_credentials()?;
         }
         Ok(adopted)
+    }
+
+    /// Replaces the coordinator and the agents, whose workers keep running. A saved port that
+    /// another program has taken is replaced too.
+    pub fn restart_all(&mut self) -> Result<(), ClusterError> {
+        for name in self.process_names().iter().rev() {
+            self.terminate(name)?;
+        }
+        self.ports.forget_taken(self.options.listen.ip());
+        self.start().map(drop)
     }
 
     /// Returns the names of all processes, in start order.

@@ -90,7 +90,7 @@ impl Cluster {
         command.arg("server").arg("--dir").arg(&dir).arg("--listen").arg(listen.to_string());
         command.args(&self.options.coordinator_flags);
 
-        let mut process = self.spawn(COORDINATOR, command)?;
+        let mut process = self.layout.spawn(COORDINATOR, command)?;
         let pid = process.pid();
         let address = self.wait_until_ready(COORDINATOR, &mut process, || {
             let announcement: CoordinatorAnnouncement =
@@ -134,6 +134,7 @@ impl Cluster {
     fn start_agent(&mut self, agent: &AgentOptions) -> Result<(), ClusterError> {
         let dir = self.layout.agent_dir(&agent.name);
         std::fs::create_dir_all(&dir).map_err(ClusterError::io("create directory", &dir))?;
+        crate::git_barrier::create(&dir).map_err(ClusterError::io("write to", &dir))?;
 
         let mut command = self.command(&agent.name)?;
         command.arg("agent").arg("--dir").arg(&dir).args(["--node", &agent.name]);
@@ -143,8 +144,10 @@ impl Cluster {
         // An environment is locked while it is built or used, so all agents on the host can share
         // the directory.
         command.arg("--environments").arg(&self.options.environments);
-        command.arg("--simulate-gpus").arg(agent.simulated_gpus.to_string());
 
+        if let Some(count) = agent.simulated_gpus {
+            command.arg("--simulate-gpus").arg(count.to_string());
+        }
         if let Some(milli) = agent.cpu_milli {
             command.arg("--cpus").arg(format!("{}.{:03}", milli / 1_000, milli % 1_000));
         }
@@ -169,7 +172,7 @@ impl Cluster {
             command.env("RUNYARD_JOIN", format!("{}@{}", created.token, self.address()));
         }
 
-        let mut process = self.spawn(&agent.name, command)?;
+        let mut process = self.layout.spawn(&agent.name, command)?;
         let identity = dir.join("identity.pem");
         let joined =
             self.wait_until_ready(&agent.name, &mut process, || identity.exists().then_some(()));
@@ -234,13 +237,16 @@ impl Cluster {
         command
     }
 
-    fn spawn(&self, name: &str, mut command: Command) -> Result<ManagedProcess, ClusterError> {
-        let child = command.spawn().map_err(ClusterError::io("start", &self.options.binary))?;
-        let process = ManagedProcess::from_child(child);
-        let text = serde_json::to_string(&process.identity)
-            .expect("a process identity serializes to JSON");
-        replace_file(&self.layout.pid_file(name), &text)?;
-        Ok(process)
+    /// Fails with the end of its log if a process has exited.
+    pub fn check_running(&mut self) -> Result<(), ClusterError> {
+        for (name, supervised) in &mut self.processes {
+            if let Some(exit_status) = supervised.process.exit_status() {
+                let (name, log) = (name.clone(), self.layout.log_file(name));
+                let tail = tail(&log, LOG_TAIL_LINES);
+                return Err(ClusterError::ExitedEarly { name, exit_status, tail, log });
+            }
+        }
+        Ok(())
     }
 
     fn wait_until_ready<T>(

@@ -78,14 +78,7 @@ fn receiver(before: &[PyToken]) -> Option<PyValue> {
 /// Returns the variables that are assigned a path, as in `MODEL = Path("models") / "net.pt"`, each
 /// with its first value.
 pub(super) fn constants(text: &str) -> BTreeMap<String, String> {
-    constants_from_known(text, BTreeMap::new())
-}
-
-/// Like [`constants`], starting from variables whose values are already known.
-pub(super) fn constants_from_known(
-    text: &str,
-    mut constants: BTreeMap<String, String>,
-) -> BTreeMap<String, String> {
+    let mut constants = BTreeMap::new();
     let tokens = tokens(text);
     for (index, pair) in tokens.windows(2).enumerate() {
         let [PyToken::Name(name), PyToken::Punct('=')] = pair else { continue };

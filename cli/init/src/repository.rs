@@ -59,6 +59,8 @@ pub(super) struct Repository {
     pub(super) untracked_data: Vec<String>,
     /// Whether the training is a command of the user, which may read any file.
     pub(super) has_job: bool,
+    /// Whether that command installs the environment, so that `python:` would build it twice.
+    pub(super) is_installed_by_command: bool,
     pub(super) in_git: bool,
     pub(super) default_branch: Option<String>,
     /// Commands that may train the model, if no training script was detected.
@@ -106,8 +108,9 @@ impl Repository {
             |purpose| finder.find(purpose).map_err(|reason| undecided.push(reason)).ok().flatten();
         let prepare = find(ScriptPurpose::Prepare);
         let train = train.or_else(|| find(ScriptPurpose::Train));
-        let eval = find(ScriptPurpose::Eval);
-        let serve = find(ScriptPurpose::Serve);
+        // A file's name does not show that it can load the model of the user's command.
+        let [eval, serve] = [ScriptPurpose::Eval, ScriptPurpose::Serve]
+            .map(|purpose| if self.has_job { None } else { find(purpose) });
 
         (self.prepare, self.train, self.eval, self.serve) = (prepare, train, eval, serve);
         self.ambiguities = undecided;

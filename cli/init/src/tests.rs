@@ -435,10 +435,6 @@ fn model_path_is_found_in_config_file() {
     let (found, text) = commands(&files, &["train", "eval"]);
     assert_eq!(found, expected, "{text}");
     assert!(text.contains("{ from: train.model, at: outputs/run }"), "{text}");
-    // Without the config file, the path that the evaluation reads is used.
-    let (found, text) = commands(&[files[0], files[1], files[3]], &["train", "eval"]);
-    assert_eq!(found, expected, "{text}");
-    assert!(text.contains("writes to `outputs/run/net.pt`, which eval.py reads"), "{text}");
 }
 
 #[test]

@@ -150,6 +150,7 @@ fn desired_worker(
             let mut spec = stage_spec(run, task, attempt, key)?;
             let stage = run.definition_of(task)?;
             stage_spec::set_metric_sources(state, stage, &mut spec);
+            spec.keeps_undeclared_files = stage_spec::keeps_undeclared_files(state, stage);
             spec.objective_rule = crate::metric_summary::objective_rule(state, task, attempt);
             spec.env.extend(crate::deployment_variables::address_variables(state, run, task));
             spec

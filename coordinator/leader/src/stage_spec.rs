@@ -104,6 +104,14 @@ pub(crate) fn rung_rule(stage: &Stage, task: &Task, attempt: &Attempt) -> Option
     Some(RungRule { metric: tune.metric.name.clone(), steps, is_resumed })
 }
 
+/// Returns whether a stage that lacks an output keeps the other files that it wrote. A stage of a
+/// pipeline file that declares no output, such as a test, lacks none.
+pub(crate) fn keeps_undeclared_files(state: &State, stage: &Stage) -> bool {
+    // Every ad hoc command without outputs has this flag, and no stage of a pipeline file has.
+    let is_ad_hoc = stage.tracks_mlflow;
+    state.version_keeps_files() && (is_ad_hoc || !stage.outputs.is_empty())
+}
+
 /// Selects where a stage's worker gets metrics from, in addition to `$RUNYARD_METRICS`.
 pub(crate) fn set_metric_sources(state: &State, stage: &Stage, spec: &mut WorkerSpec) {
     const URI: &str = "MLFLOW_TRACKING_URI";

@@ -450,6 +450,21 @@ mod tests {
     }
 
     #[test]
+    fn git_finds_only_the_repositories_that_the_stage_creates() {
+        let home = tempfile::tempdir().expect("a folder");
+        let space = Workspace::open(&home.path().join("agent/worker"));
+        fs_err::create_dir_all(space.work_dir().join("src")).expect("made");
+        let env = variables(&spec(), &space, &PreparedWorker::default(), &Default::default());
+
+        let script = r#"git init -q "$0" && ! git rev-parse && ! git -C ../.. rev-parse &&
+            git init -q && git -C src rev-parse"#;
+        let mut shell = std::process::Command::new("sh");
+        shell.args(["-c", script]).arg(home.path()).current_dir(space.work_dir());
+        let output = shell.env_clear().envs(env.expect("fine")).output().expect("sh");
+        assert!(output.status.success(), "{output:?}");
+    }
+
+    #[test]
     fn snapshot_sources_precede_stage_pythonpath() {
         let space = Workspace::open(Path::new("/s"));
         let sources = vec!["/s/work/src".into(), "/s/work".into()];

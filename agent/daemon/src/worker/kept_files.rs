@@ -1,5 +1,5 @@
-//! Keeps the files that an ended worker leaves for its user: partial outputs, the changes made in a
-//! shell, W&B's offline runs, and the last checkpoint of a cancelled attempt.
+//! Keeps the files that an ended worker leaves for its user: partial outputs, undeclared files, the
+//! changes made in a shell, W&B's offline runs, and the last checkpoint of a cancelled attempt.
 //!
 //! The worker's result only announces them, and the upload follows it, so that no device waits. The
 //! leader decides what to keep, because only it knows the attempt's outcome and the project's limits.
@@ -59,6 +59,9 @@ pub(super) fn check_quickly(
     let may_fail = !end.has_succeeded || spec.nnodes > 1;
     if spec.shell_host.is_some()
         || may_fail && may_have_outputs(&spec, &worker.workspace(paths))
+        || !end.has_succeeded
+            && unkept::keeps_after_crash(&spec)
+            && !has_no_unkept_files(paths, worker)
         || end.was_stop_requested && spec.checkpoints.is_some()
     {
         return Some(true);
@@ -165,12 +168,19 @@ fn list_sources(paths: &AgentPaths, worker: &WorkerHandle, plan: &KeepPlan) -> V
 
     let (runs, _) = find_wandb_runs(paths, worker, plan.has_succeeded, wandb_runs::ENTRIES_MAX);
     sources.extend(wandb_runs::list(&folder.join(worker_layout::WORKSPACE_DIR), &runs));
+    let exit = worker.read_exit_status(paths).ok().flatten();
+    let has_finished = exit.is_some_and(|exit| exit.code == Some(0));
+    if plan.has_succeeded
+        || plan.keeps_partial && (has_finished || unkept::keeps_after_crash(&spec))
+    {
+        sources.extend(unkept::list_undeclared(&folder, &spec, plan.has_succeeded));
+    }
     sources
 }
 
 fn own_limit(kind: SourceKind, spec: &WorkerSpec) -> Option<ByteLimit> {
     let (bytes, subject) = match kind {
-        SourceKind::Partial => return None,
+        SourceKind::Partial | SourceKind::Undeclared => return None,
         SourceKind::Changes => (spec.shell_host.as_ref()?.changes_bytes_max, "a shell's changes"),
         SourceKind::Wandb => (WANDB_BYTES_MAX, "W&B's runs"),
     };

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::checkpoints;
 use crate::fault::WorkerFailure;
-use crate::metrics::{MetricsTracker, SERIES_BYTES_MAX};
+use crate::metrics::{MetricsTracker, SERIES_FULL_BYTES};
 use crate::mounts;
 use crate::stage_files;
 use crate::state_dir::AgentPaths;
@@ -128,7 +128,7 @@ pub(crate) async fn publish(
     }
 
     let end = WorkerEnd { has_succeeded: outcome == Outcome::Succeeded, was_stop_requested };
-    report.has_files_to_keep = kept_files::check(&ctx.paths, worker, end).await;
+    report.has_files_to_keep |= kept_files::check(&ctx.paths, worker, end).await;
 
     mlflow_commit::commit_points(ctx, worker).await;
     if !report.outputs.is_empty() {
@@ -146,6 +146,7 @@ pub(super) fn merge_final_report(current: &mut WorkerReport, result: WorkerRepor
     current.metrics = result.metrics;
     current.rungs = result.rungs;
     current.objective = result.objective;
+    current.logged_params = result.logged_params;
     current.values = result.values;
     current.summary = result.summary;
     current.warning = result.warning;
@@ -231,7 +232,8 @@ async fn collect_result(
     }
 
     // This comes before the upload, because it often explains a missing output.
-    if let Some(notice) = kept_files::unkept_files_notice(&ctx.paths, worker).await {
+    if let Some((notice, may_upload)) = kept_files::unkept_files_notice(&ctx.paths, worker).await {
+        report.has_files_to_keep = may_upload;
         add_warning(report, notice);
     }
     if has_outputs(&ctx.paths, worker, &spec) {
@@ -337,18 +339,8 @@ async fn read_stage_files(
                     contents.metrics = metrics.latest_values().clone();
                     contents.rungs = metrics.rungs();
                     contents.objective = metrics.objective();
-                    contents.metrics_end = bytes.min(SERIES_BYTES_MAX);
+                    contents.metrics_end = bytes;
                     contents.detail = metrics.skipped_lines_warning().unwrap_or_default();
-                    if bytes > SERIES_BYTES_MAX {
-                        contents.detail = format!(
-                            "$RUNYARD_METRICS is {}, so its series are truncated at {}; the last values \
-                             come from the whole file{}{}",
-                            ByteSize(bytes),
-                            ByteSize(SERIES_BYTES_MAX),
-                            if contents.detail.is_empty() { "" } else { "; " },
-                            contents.detail
-                        );
-                    }
                 }
                 Err(reason) => {
                     contents.detail = format!("failed to read $RUNYARD_METRICS: {reason}")
@@ -402,14 +394,16 @@ async fn add_merged_metrics(
     }
 
     let bytes = report.metrics_end + merged.metric_bytes;
-    if merged.metric_bytes > 0 && bytes > SERIES_BYTES_MAX {
-        let limit = ByteSize(SERIES_BYTES_MAX);
+    if bytes > SERIES_FULL_BYTES {
+        let limit = ByteSize(SERIES_FULL_BYTES);
         add_warning(
             report,
-            format!("the task's curves end after {limit} of points; log less often"),
+            format!(
+                "the task's curves are thinned after {limit}; log less often to keep every point"
+            ),
         );
     }
-    report.metrics_end = bytes.min(SERIES_BYTES_MAX);
+    report.metrics_end = bytes.min(SERIES_FULL_BYTES);
     Ok(())
 }
 

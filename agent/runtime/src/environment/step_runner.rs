@@ -54,6 +54,7 @@ impl StepRunner<'_> {
         name: &str,
     ) -> Result<String, EnvironmentError> {
         command.env_clear().envs(&variables.0).current_dir(self.scratch);
+        command.env("GIT_CEILING_DIRECTORIES", crate::workspace::git_ceiling(self.scratch));
         if let Some(account) = self.host.account() {
             command.uid(account.user.uid).gid(account.user.gid);
         }

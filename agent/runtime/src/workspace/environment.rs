@@ -92,6 +92,7 @@ impl Workspace {
         let mut set = |name: &str, value: OsString| env.insert(name.into(), value);
 
         set("CI", "true".into());
+        set("GIT_CEILING_DIRECTORIES", git_ceiling(&self.work_dir()));
         set("RUNYARD_RUN", stage.run.into());
         set("RUNYARD_STAGE", stage.stage.into());
         set("RUNYARD_TASK", stage.task.into());
@@ -148,6 +149,13 @@ impl Workspace {
         env.entry("PATH".into()).or_insert_with(|| DEFAULT_PATH.into());
         Ok(env.into_iter().collect())
     }
+}
+
+/// Returns the `GIT_CEILING_DIRECTORIES` that keep git from finding a repository above `dir`. It
+/// lists every ancestor, because a process may run git elsewhere in the agent's directory.
+pub(crate) fn git_ceiling(dir: &Path) -> OsString {
+    let ancestors = Vec::from_iter(dir.ancestors().skip(1).map(Path::as_os_str));
+    ancestors.join(std::ffi::OsStr::new(":"))
 }
 
 const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";

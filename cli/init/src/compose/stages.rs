@@ -34,6 +34,8 @@ pub(super) struct PipelineComposer<'a> {
     uploads: BTreeSet<String>,
     text: String,
     notes: Vec<String>,
+    /// The keys that were only inferred, such as `train.outputs`.
+    unconfirmed: Vec<String>,
     /// The gaps (`TODO` comments for the user) that belong to no stage.
     pub(super) pipeline_gaps: Vec<PipelineGap>,
     pub(super) stage_gaps: Vec<PipelineGap>,
@@ -58,6 +60,10 @@ pub(super) struct PipelineComposer<'a> {
 const STAGE_INDENT: usize = 2;
 /// The indentation of a stage's keys.
 const KEY_INDENT: usize = 4;
+
+/// How to replace inferences by what a run really does.
+const OBSERVE_ADVICE: &str =
+    "observe a run: `runyard run -- COMMAND`, then `runyard init --force --from-run RUN`";
 
 /// The output directory for a model that has no directory of its own.
 const DEFAULT_MODEL_DIR: &str = "out";
@@ -91,6 +97,7 @@ impl<'a> PipelineComposer<'a> {
             uploads: BTreeSet::new(),
             text: String::new(),
             notes: Vec::new(),
+            unconfirmed: Vec::new(),
             model_folder: None,
             model_file: None,
             prepared_outputs: Vec::new(),
@@ -108,10 +115,23 @@ impl<'a> PipelineComposer<'a> {
     }
 
     pub(super) fn text(&self) -> String {
-        self.text.trim_start_matches('\n').to_owned()
+        let stages = self.text.trim_start_matches('\n');
+        if self.unconfirmed.is_empty() {
+            return stages.to_owned();
+        }
+        format!(
+            "  # Keys marked as unconfirmed were inferred from source text, and may be wrong.\n  \
+             # To be sure, {OBSERVE_ADVICE}.\n{stages}"
+        )
     }
 
-    pub(super) fn notes(self) -> Vec<String> {
+    pub(super) fn notes(mut self) -> Vec<String> {
+        if !self.unconfirmed.is_empty() {
+            self.notes.push(format!(
+                "unconfirmed, because only inferred from source text: {}. To be sure, {OBSERVE_ADVICE}",
+                self.unconfirmed.join(", ")
+            ));
+        }
         self.notes
     }
 
@@ -187,17 +207,11 @@ impl<'a> PipelineComposer<'a> {
         }
     }
 
-    /// Adds a note on the files that `script` writes and that the stage does not keep.
-    fn note_discarded_files(&mut self, script: &Script, is_kept: impl Fn(&str) -> bool) {
-        let discarded = script.writes.iter().filter(|path| !is_kept(path));
-        let discarded: BTreeSet<String> = discarded.map(|path| format!("`{path}`")).collect();
-        if !discarded.is_empty() {
-            self.notes.push(format!(
-                "{} writes {}, which the stage `{}` discards: add what you need to its `outputs:`",
-                script.path,
-                Vec::from_iter(discarded).join(", "),
-                self.current_stage
-            ));
+    /// Marks the `key` that is written next as an inference. Unlike a gap, it may need no action.
+    fn mark_unconfirmed(&mut self, key: &str) {
+        if !self.is_commented_out {
+            self.write_line("    # Unconfirmed:");
+            self.unconfirmed.push(format!("{}.{key}", self.current_stage));
         }
     }
 
@@ -266,15 +280,14 @@ impl<'a> PipelineComposer<'a> {
             "  # Generates the missing data. Runs again only when its code, inputs or parameters change.",
         );
         self.write_line("  prepare:");
+        self.mark_unconfirmed("run");
         self.write_line(&format!("    run: {}", yaml::command(&command)));
         // The stage's own outputs must not become its inputs.
         let prepared_outputs = std::mem::take(&mut self.prepared_outputs);
         self.write_inputs(script);
-        self.note_discarded_files(script, |path| {
-            prepared_outputs.iter().any(|(_, output)| paths_overlap(output, path))
-        });
         self.prepared_outputs = prepared_outputs;
         self.write_code_patterns(script, &command);
+        self.mark_unconfirmed("outputs");
         self.write_line(&format!("    outputs: {{ {} }}\n", outputs.join(", ")));
     }
 

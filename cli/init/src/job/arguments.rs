@@ -129,7 +129,13 @@ pub(super) fn make_parameters(
         }
     }
 
-    // Without the option on the command line, the script's own default applies.
+    // Without the option on the command line, the script's own default applies. But an unknown flag,
+    // such as `-o`, may be another name of that option.
+    let mut flags =
+        words.iter().filter_map(|word| word.text.split('=').next()).filter(|it| is_flag(it));
+    if flags.any(|flag| job.script.options.iter().all(|option| option.flag != flag)) {
+        return;
+    }
     let is_given = |option: &ScriptOption| has_option(words, &option.flag);
     let default = job.script.options.iter().find_map(|option| match &option.default {
         Some(PyValue::Text(path)) if is_output_path_name(&option.name) && !is_given(option) => {

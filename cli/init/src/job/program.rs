@@ -128,6 +128,14 @@ impl<'a> Program<'a> {
             || matches!(self.name, "kedro" | "papermill" | "make")
     }
 
+    /// Returns whether `uv run` installs the program's packages. With `--no-sync`, it would find none
+    /// in a stage.
+    pub(super) fn syncs_with_uv(&self) -> bool {
+        let runner = &self.words[self.start..self.executable];
+        runner.first().is_some_and(|word| word.text == "uv")
+            && runner.iter().all(|word| word.text != "--no-sync")
+    }
+
     /// Returns whether the program only prints, or arranges files.
     pub(super) fn is_housekeeping(&self) -> bool {
         matches!(
@@ -178,6 +186,11 @@ impl<'a> Program<'a> {
                      have it, or list the packages under `python:` and remove it",
                     first.text
                 ));
+            }
+            if self.syncs_with_uv() {
+                return job.add_note(
+                    "`uv run` installs the project in each run, so the nodes need `uv`".into(),
+                );
             }
             let interpreter =
                 if is_module || executable.text.ends_with(".py") { "python " } else { "" };

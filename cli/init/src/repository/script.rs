@@ -12,7 +12,6 @@ use crate::options::{OptionType, ScriptOption};
 use crate::paths::{is_plain_relative, normalize};
 use crate::python::{PyCall, PyValue, calls, constants, evaluate_path, strings};
 use crate::role::is_output_path_name;
-use crate::saving::trainer_output_dir;
 use crate::subcommands::{ScriptSubcommand, function_source, top_level_options};
 
 /// The result of analysing a script.
@@ -30,6 +29,9 @@ pub(crate) struct Script {
     /// Relative paths written indirectly: by imported repository modules, or as named in the
     /// script's configuration.
     pub(crate) indirect_writes: Vec<String>,
+    /// The `indirect_writes` that arguments or a configuration name. Only these may be the model,
+    /// because the code of an imported module may never run.
+    pub(crate) configured_writes: Vec<String>,
     /// Paths that the script is known to read.
     pub(crate) reads: Vec<String>,
     /// The source of the script, or only of its subcommand's function.
@@ -86,14 +88,15 @@ impl Script {
             pair[0].strip_prefix("--").is_some_and(is_output_path_name)
                 && is_plain_relative(&pair[1])
         });
-        let indirect_writes = output_arguments.map(|pair| normalize(&pair[1])).collect();
+        let configured_writes = output_arguments.map(|pair| normalize(&pair[1])).collect();
         let mut script = Self {
             path: path.to_owned(),
             launch_command: [vec![base_command], passthrough_args].concat().join(" "),
             literals: strings(&text).into_iter().collect(),
             writes: paths_written(command_source, &path_constants),
             reads: paths_read(command_source, &path_constants),
-            indirect_writes,
+            indirect_writes: Vec::new(),
+            configured_writes,
             text: command_source.to_owned(),
             options,
         };
@@ -110,11 +113,12 @@ impl Script {
         }
         // A path that is joined from several literals counts as mentioned too.
         script.literals.extend(script.reads.iter().cloned());
-        script.indirect_writes.extend(trainer_output_dir(command_source));
+        script.configured_writes.extend(trainer_output_dir(command_source, &path_constants));
 
         let configured =
             config::read_paths(finder.root, finder.files, &script, &text, documented_args);
-        script.indirect_writes.extend(configured.written);
+        script.configured_writes.extend(configured.written);
+        script.indirect_writes.extend(script.configured_writes.iter().cloned());
         script.literals.extend(configured.paths);
         script
     }
@@ -280,7 +284,7 @@ fn paths_written(text: &str, path_constants: &BTreeMap<String, String>) -> Vec<S
         let argument = match call.method() {
             // `dump(object, path)`, `torch.save(object, path)`
             "dump" => second().or(call.keyword("filename")),
-            "save" if call.name.contains("torch") || call.positional.len() > 1 => second(),
+            "save" if call.name.contains("torch") => second(),
             "save" | "save_model" | "save_pretrained" | "save_weights" | "save_checkpoint"
             | "to_csv" | "to_json" | "to_parquet" | "savez" | "savetxt" | "write_csv"
             | "write_ndjson" => call.positional.first(),
@@ -305,6 +309,17 @@ fn paths_written(text: &str, path_constants: &BTreeMap<String, String>) -> Vec<S
         }
     }
     paths
+}
+
+/// Returns the `output_dir` of a Hugging Face Trainer.
+fn trainer_output_dir(text: &str, path_constants: &BTreeMap<String, String>) -> Option<String> {
+    let call = calls(text).into_iter().find(|call| {
+        call.method().ends_with("TrainingArguments")
+            || matches!(call.method(), "SFTConfig" | "DPOConfig" | "GRPOConfig")
+    })?;
+    let path =
+        evaluate_path(call.keyword("output_dir").or(call.positional.first())?, path_constants)?;
+    is_plain_relative(&path).then(|| normalize(&path))
 }
 
 /// Returns the path that a method is called on, as in `Path("x").open()` or `OUT.write_text(…)`.

@@ -172,7 +172,7 @@ fn launchers_stay_and_give_the_number_of_gpus() {
         ),
         ("CUDA_VISIBLE_DEVICES=2,3 python -u t.py -n 1", "python -u t.py -n \"$N\"", 2),
         ("CUDA_VISIBLE_DEVICES= python t.py", "python t.py", 0),
-        ("uv run t.py --n 1", "python t.py --n \"$N\"", 1),
+        ("uv run --no-sync t.py --n 1", "python t.py --n \"$N\"", 1),
         ("uv run --extra gpu python t.py --n 1", "uv run --extra gpu python t.py --n \"$N\"", 1),
         (". .venv/bin/activate && .venv/bin/python t.py", "python t.py", 1),
         ("nohup python t.py > log 2>&1 & # go", "nohup python t.py > log 2>&1", 1),

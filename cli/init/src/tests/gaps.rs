@@ -1,6 +1,6 @@
-//! Tests that `init` reports a gap instead of guessing, and of `code:` and `checkpoint:`.
+//! Tests that `init` reports a gap instead of guessing, and of `code:`.
 
-use crate::saving::checkpoint_advice;
+use super::commands::{generated, run_of};
 use crate::tests::{commands, pipeline};
 
 const SAVE: &str = "import joblib\njoblib.dump(model, 'out/model.joblib')\n";
@@ -81,18 +81,6 @@ fn directory_with_code_is_never_an_output() {
 }
 
 #[test]
-fn files_that_no_output_keeps_are_noted() {
-    let train = format!("{SAVE}open('Results/metrics.txt', 'w')\n");
-    let eval = format!("{EVAL}open('report.md', 'w')\n");
-    let text = pipeline(&[("train.py", &train), ("eval.py", &eval), ("Results/metrics.txt", "")]).1;
-    assert!(text.contains("train.py writes `Results/metrics.txt`, which"), "{text}");
-    assert!(text.contains("eval.py writes `report.md`, which"), "{text}");
-
-    let text = pipeline(&[("train.py", "torch.save(net, 'net.pt')")]).1;
-    assert!(!text.contains("discards"), "{text}");
-}
-
-#[test]
 fn key_in_the_default_of_a_detected_script_is_a_gap() {
     let text =
         pipeline(&[("train.py", "p.add_argument('--wandb', default='a1B2c3D4e5F6g7H8i9')\n")]).1;
@@ -146,62 +134,43 @@ fn code_is_omitted_if_training_may_use_the_other_scripts() {
 }
 
 #[test]
-fn checkpoint_directories_of_frameworks_are_found() {
-    let state = "state = {'o': optimizer.state_dict()}\n";
-    for (text, folder, resumes) in [
-        ("TrainingArguments(output_dir=args.out)\ntrainer.train()", Some("given"), false),
-        (
-            "TrainingArguments('r')\nt.train(resume_from_checkpoint=get_last_checkpoint('r'))",
-            Some("r"),
-            true,
-        ),
-        ("TrainingArguments(f'r/{name}')", None, false),
-        (
-            "import lightning\nModelCheckpoint(dirpath='c/')\nt.fit(m, ckpt_path='last')",
-            Some("c"),
-            true,
-        ),
-        ("import lightning\nt.fit(m, ckpt_path=cfg.path)", None, false),
-        ("a.save_state('s')\nif os.listdir('s'): a.load_state('s')", Some("s"), true),
-        (
-            &format!(
-                "{state}P = 'c/last.pt'\ntorch.save(state, P)\nif os.path.exists(P): torch.load(P)"
-            ),
-            Some("c"),
-            true,
-        ),
-        (
-            &format!("{state}torch.save(state, os.path.join(args.out, 'c.pt'))"),
-            Some("given"),
-            false,
-        ),
-        (
-            &format!(
-                "{state}torch.save(state, 'c/l.pt')\ntorch.load('c/l.pt')\nos.path.exists('x')"
-            ),
-            Some("c"),
-            false,
-        ),
-        (&format!("{state}torch.save(state, 'c.pt')"), None, false),
+fn inferred_output_is_unconfirmed_but_no_gap() {
+    let train = "a = TrainingArguments('run')\ntrainer.train()\ntrainer.save_state()\n";
+    let text = generated(&[("train.py", train), ("requirements.txt", "")], "python train.py").1;
+    assert!(text.contains("# Unconfirmed:\n    outputs: { model: { path: run,"), "{text}");
+    assert_eq!(text.matches("--from-run RUN").count(), 2, "in the file and the notes: {text}");
+    assert!(!text.contains("TODO"), "{text}");
+}
+
+#[test]
+fn overridden_default_picture_format_and_path_of_a_module_are_no_output() {
+    for train in [
+        "p.add_argument('--work-dir', '-o', default='out')",
+        "picture.save(name, 'JPEG')",
+        "import export",
     ] {
-        let advice =
-            checkpoint_advice("t.py", text, &[("out".into(), "given".into())]).expect(text);
-        assert_eq!((advice.folder.as_deref(), advice.todo.is_none()), (folder, resumes), "{text}");
-    }
-    for text in
-        ["torch.save(net.state_dict(), 'o/n.pt')", "TrainingArguments('r', save_strategy='no')"]
-    {
-        assert_eq!(checkpoint_advice("t.py", text, &[]), None, "{text}");
+        let files = [("train.py", train), ("export.py", SAVE)];
+        let (parsed, text) = generated(&files, "python train.py -o names");
+        assert!(parsed.stages[0].outputs.is_empty() && text.contains("--from-run"), "{text}");
     }
 }
 
 #[test]
-fn trainer_output_directory_is_the_checkpoint_and_the_model() {
-    let (parsed, text) =
-        pipeline(&[("train.py", "a = TrainingArguments('run')\ntrainer.train()\n")]);
-    let stage = parsed.stage("train").expect("a training");
-    assert_eq!(stage.checkpoint.as_ref().map(|checkpoint| checkpoint.path.as_str()), Some("run"));
-    assert!(text.contains("path: run,") && text.contains("get_last_checkpoint(\"run\")"), "{text}");
+fn working_command_gets_no_evaluation_and_no_gaps_for_data() {
+    let train = format!("{SAVE}p.add_argument('--data_path', default='a.csv')\nM4 = '../m4'\n");
+    let files =
+        [("train.py", train.as_str()), ("utils/evaluation.py", EVAL), ("requirements.txt", "")];
+    let (parsed, text) = generated(&files, "python train.py");
+    assert!(parsed.stages.len() == 1 && !text.contains("TODO"), "{text}");
+}
+
+#[test]
+fn uv_run_stays_and_installs_the_only_environment() {
+    let project = "[project]\ndependencies = []\n[project.scripts]\ndemo = 'demo:main'\n";
+    let files = [("pyproject.toml", project), ("uv.lock", ""), ("src/demo/__init__.py", "")];
+    let (parsed, text) = generated(&files, "uv run demo");
+    assert!(run_of(&parsed) == "uv run demo" && !text.contains("python:"), "{text}");
+    assert!(generated(&files, "uv run demo && python a.py").1.contains("python: uv.lock"));
 }
 
 #[test]

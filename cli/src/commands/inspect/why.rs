@@ -63,9 +63,14 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let omitted = queries.split_off(queries.len().min(EXPLAINED_TASKS_MAX));
 
     for WhyQuery { key, similar_tasks } in queries {
-        let response = client.why(&key).await?;
+        let mut response = client.why(&key).await?;
         let deciding_worker = &response.log;
-        let last_lines = fetch_last_lines(&client, deciding_worker).await;
+        let mut lines = fetch_last_lines(&client, deciding_worker).await;
+        if let Some(line) = lines.iter().rfind(|line| is_missing_repository_error(line)) {
+            let line = runyard_text::shorten(line.trim(), QUOTED_CHARS_MAX);
+            response.sentence.push_str(&format!("\nits log has `{line}`. {GIT_ADVICE}"));
+        }
+        let last_lines = lines.split_off(lines.len().saturating_sub(SHOWN_LINES));
         explanations.push(TaskExplanation { response, last_lines, similar_tasks });
     }
 
@@ -88,9 +93,25 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 }
 
 /// Number of log lines shown for a failed worker.
-const LOG_TAIL_LINES: u64 = 8;
+const SHOWN_LINES: usize = 8;
+/// Number of log lines searched for git's error, which a traceback may follow.
+const LOG_TAIL_LINES: u64 = 100;
 /// Timeout for fetching the log lines, which must not hold up the explanation itself.
 const LOG_TAIL_TIMEOUT: Duration = Duration::from_secs(5);
+
+const QUOTED_CHARS_MAX: usize = 120;
+const GIT_ADVICE: &str = "If that is the cause: a stage runs in a copy of the code without `.git`. \
+    The working directory is the root of that copy. For the commit, add \
+    `env: { COMMIT: \"${{ git.commit }}\" }` to the stage and read $COMMIT; `git.branch` and `git.tag` \
+    work alike";
+
+/// Recognizes the messages of git and GitPython.
+fn is_missing_repository_error(line: &str) -> bool {
+    line.to_ascii_lowercase().contains("not a git repository")
+        || line.contains("InvalidGitRepositoryError")
+        // The branch of the empty repository that hides the checkout under `runyard dev`.
+        || line.contains("refs/heads/not-a-git-repository")
+}
 
 /// Returns the last lines of a worker's log, or none if they are unavailable.
 async fn fetch_last_lines(client: &Client, worker: &str) -> Vec<String> {

@@ -1,4 +1,5 @@
-//! Chooses the files of a source that can be stored and that fit into a limit, the smallest first.
+//! Chooses the files of a source that can be stored and that fit into a limit: the smallest first,
+//! except for undeclared files.
 
 use std::collections::BTreeSet;
 
@@ -80,16 +81,22 @@ fn list_within_limit(
     let SortedEntries { mut files, directory_links, mut unstorable } = sort_entries(&root, source)?;
 
     // A file and the links to it are adjacent, and count once.
-    files.sort();
-    let (mut bytes, mut previous_target) = (0_u64, None);
-    let fitting = files.iter().take_while(|file| {
-        if previous_target.replace(&file.target) != Some(&file.target) {
-            bytes = bytes.saturating_add(file.size);
+    if source.kind != SourceKind::Undeclared {
+        files.sort();
+    }
+    let (mut bytes_left, mut counted_target) = (limit.bytes, None);
+    let (mut paths, mut too_large) = (Vec::new(), Vec::new());
+    for file in &files {
+        let size = if counted_target == Some(&file.target) { 0 } else { file.size };
+        if let Some(rest) = bytes_left.checked_sub(size) {
+            (bytes_left, counted_target) = (rest, Some(&file.target));
+            paths.push(file.path.clone());
+        } else {
+            too_large.push(file);
         }
-        bytes <= limit.bytes
-    });
-    let paths: Vec<RelPath> = fitting.map(|file| file.path.clone()).collect();
-    if let too_large @ [_, ..] = &files[paths.len()..] {
+    }
+    if !too_large.is_empty() {
+        too_large.sort();
         let names: Vec<&RelPath> = too_large.iter().rev().map(|file| &file.path).collect();
         let size = ByteSize(too_large.iter().fold(0, |sum, file| file.size.saturating_add(sum)));
         notes.push(format!("{} left no room for {size}: {}", limit.name, list_files(&names)));

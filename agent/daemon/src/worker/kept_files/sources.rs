@@ -33,6 +33,8 @@ pub(super) const ENVIRONMENT_MARKERS: [&str; 2] = ["pyvenv.cfg", "conda-meta"];
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SourceKind {
     Partial,
+    /// Files outside all outputs. They are listed in the order in which they are wanted.
+    Undeclared,
     Changes,
     Wandb,
 }
@@ -41,7 +43,7 @@ impl SourceKind {
     /// Returns the name in the protocol.
     pub(super) fn as_str(self) -> &'static str {
         match self {
-            Self::Partial => "partial",
+            Self::Partial | Self::Undeclared => "partial",
             Self::Changes => "changes",
             Self::Wandb => "wandb",
         }
@@ -57,7 +59,11 @@ impl FileVersion {
     /// Stands for a file that an earlier shell changed. No file has this version.
     pub(super) const EARLIER_CHANGE: Self = Self(0, 0, 0, 0, 0);
 
-    fn of(file: &Metadata) -> Self {
+    pub(super) fn modified_at(self) -> (i64, i64) {
+        (self.2, self.3)
+    }
+
+    pub(super) fn of(file: &Metadata) -> Self {
         Self(file.ino(), file.len(), file.mtime(), file.mtime_nsec(), file.mode())
     }
 }
@@ -155,6 +161,12 @@ pub(super) fn list(spec: &WorkerSpec, workspace: &Workspace) -> Vec<FileSource> 
     let outputs = spec.outputs.iter().filter(|_| spec.collect_outputs);
     let outputs = outputs.map(|output| list_output(&work, spec, output, &mounts));
     outputs.chain(spec.collect_results.then(|| list_results(spec, workspace))).collect()
+}
+
+/// Returns whether an output is missing, or has only empty files. Blocks.
+pub(super) fn is_output_empty(work: &Path, spec: &WorkerSpec, output: &OutputSpec) -> bool {
+    let files = list_output(work, spec, output, &[]).files;
+    files.iter().all(|(_, FileVersion(_, bytes, ..))| *bytes == 0)
 }
 
 fn list_working_directory(work: &Path, mounts: &[RelPath]) -> FileSource {

@@ -1,4 +1,5 @@
-//! Finds the files that a stage writes in its working directory and that nothing keeps.
+//! Finds the files that a stage writes in its working directory and that no output keeps. If the
+//! stage lacks an output, its model is probably among them, so they become a partial output.
 //!
 //! A file's *stamp* is its size and modification time, and is compared with its stamp at the start. A
 //! recent time cannot identify a new file: archives restore old times, and a short stage ends within one
@@ -17,16 +18,20 @@ use runyard_blobs::RelPath;
 use runyard_blobs::files::{ExcludeFilter, RootDir, resolve_link};
 use runyard_pipeline::output_path::OutputMatcher;
 use runyard_proto::agent::WorkerSpec;
+use runyard_proto::unkept_notice::UNDECLARED_FILES;
 use runyard_runtime::workspace::Workspace;
 use runyard_transport::task::blocking;
 
-use super::sources::{CACHES, ENVIRONMENT_MARKERS};
+use super::sources::{
+    CACHES, ENVIRONMENT_MARKERS, FileSource, FileVersion, SourceKind, is_output_empty,
+};
 use crate::metrics::is_event_file;
 use crate::stage_files;
 use crate::state_dir::AgentPaths;
 use crate::worker::WorkerHandle;
 use crate::worker::file_walk::{WalkEntry, walk};
 use crate::worker::input_plan::destination_of;
+use crate::worker::snapshot::list_files;
 use crate::worker_layout::{START_PATHS_FILE, WORKSPACE_DIR};
 
 /// Gitignore patterns in the working directory, for files that the user does not want.
@@ -34,6 +39,14 @@ const SCRATCH_FILE: &str = ".runyardscratch";
 const SCRATCH_BYTES_MAX: u64 = 16 << 10;
 /// The most entries that one walk visits. The worker's devices wait for it.
 const ENTRIES_MAX: usize = 100_000;
+/// The most entries that the walk before an upload visits. No device waits for it.
+const UPLOAD_ENTRIES_MAX: usize = 10_000_000;
+/// The most undeclared files that a worker keeps.
+const UPLOAD_FILES_MAX: usize = 100_000;
+/// The largest file that is taken for a possible credential.
+const CREDENTIAL_BYTES_MAX: u64 = 64 << 10;
+/// How a logged model's output appears among a worker's fresh paths.
+const LOGGED_MODEL_PREFIX: &str = "logged-model:";
 /// Directories of tools, besides hidden ones and `CACHES`. W&B's runs are synced or kept.
 const TOOL_DIRS: [&str; 2] = ["site-packages", "wandb"];
 const TOOL_ENDINGS: [&str; 3] = [".egg-info", ".lock", ".pyc"];
@@ -57,16 +70,64 @@ pub(in crate::worker) fn has_no_unkept_files(paths: &AgentPaths, worker: &Worker
             .is_none_or(|found| found.files.is_empty() && !found.is_truncated)
 }
 
-/// Returns the notice about the files that a worker's command has left, if there are any.
+/// Returns the notice about the files that a worker's command has left, if there are any, and
+/// whether they may have to be uploaded.
 pub(in crate::worker) async fn unkept_files_notice(
     paths: &AgentPaths,
     worker: &WorkerHandle,
-) -> Option<String> {
+) -> Option<(String, bool)> {
     let (folder, spec) = (worker.folder(paths), worker.spec());
     if !is_checked(&spec) {
         return None;
     }
-    blocking(move || UnkeptSearch::new(&folder, &spec).notice(ENTRIES_MAX)).await.ok()?
+    let search = move || {
+        let search = UnkeptSearch::new(&folder, &spec);
+        // The leader may still fail the attempt.
+        let has_succeeded = false;
+        Some((search.notice(ENTRIES_MAX)?, search.lacks_output(has_succeeded)))
+    };
+    blocking(search).await.ok()?
+}
+
+/// Lists the undeclared files of a worker that lacks an output. Blocks.
+pub(super) fn list_undeclared(
+    folder: &Path,
+    spec: &WorkerSpec,
+    has_succeeded: bool,
+) -> Option<FileSource> {
+    let search = UnkeptSearch::new(folder, spec);
+    let is_wanted = is_checked(spec) && search.lacks_output(has_succeeded);
+    let mut source = is_wanted.then(|| search.list_newest(UPLOAD_FILES_MAX))??;
+    if !spec.secrets.is_empty() {
+        remove_possible_credentials(&mut source);
+    }
+    Some(source)
+}
+
+/// Leaves out small text files, since a command may have written a secret to one. The agent no longer
+/// has the values to look for, and the command may have decoded them.
+fn remove_possible_credentials(source: &mut FileSource) {
+    let is_small_text = |(path, _): &mut (RelPath, FileVersion)| {
+        stage_files::read(&source.root, path.as_str(), CREDENTIAL_BYTES_MAX)
+            .is_ok_and(|bytes| std::str::from_utf8(&bytes).is_ok())
+    };
+    let removed = Vec::from_iter(source.files.extract_if(.., is_small_text).map(|(path, _)| path));
+    if !removed.is_empty() {
+        source.notes.push(format!(
+            "left out {}: small text files may hold the stage's secrets, so only an output keeps them",
+            list_files(&removed)
+        ));
+    }
+}
+
+/// Returns whether undeclared files are kept although the command did not finish. A declared output is
+/// missing after most crashes, which does not suggest that its path is wrong.
+pub(super) fn keeps_after_crash(spec: &WorkerSpec) -> bool {
+    spec.keeps_undeclared_files && spec.outputs.is_empty() && !logs_model(spec)
+}
+
+fn logs_model(spec: &WorkerSpec) -> bool {
+    spec.fresh_paths.iter().any(|path| path.starts_with(LOGGED_MODEL_PREFIX))
 }
 
 /// A shell keeps all of its changes, and only a gang's first worker knows all outputs.
@@ -147,8 +208,58 @@ impl<'a> UnkeptSearch<'a> {
         (!found.files.is_empty()).then(|| notice::describe(self, &found))
     }
 
-    /// Returns `None` if it cannot tell which files are new, or if all are kept.
+    /// Returns whether the worker keeps its undeclared files for lack of an output.
+    fn lacks_output(&self, has_succeeded: bool) -> bool {
+        let spec = self.spec;
+        // Only the leader knows whether a model was logged, and it fails the attempt if not.
+        let is_lacking = if logs_model(spec) { !has_succeeded } else { spec.outputs.is_empty() };
+        spec.keeps_undeclared_files
+            && (is_lacking || spec.outputs.iter().any(|it| is_output_empty(&self.work, spec, it)))
+    }
+
+    /// Lists the written files, the newest first. A command downloads its data before it saves its
+    /// model, so a limit leaves out the data.
+    fn list_newest(&self, files_max: usize) -> Option<FileSource> {
+        let keep_newest = |files: &mut Vec<(RelPath, FileVersion)>| {
+            files.sort_by_key(|(_, version)| std::cmp::Reverse(version.modified_at()));
+            files.truncate(files_max);
+        };
+        let mut source = FileSource::new(SourceKind::Undeclared, UNDECLARED_FILES, &self.work);
+        let mut count = 0;
+        let found = self.visit_written(UPLOAD_ENTRIES_MAX, |path, file| {
+            source.files.push((path.clone(), FileVersion::of(file)));
+            count += 1;
+            if count % files_max == 0 {
+                keep_newest(&mut source.files);
+            }
+        })?;
+        keep_newest(&mut source.files);
+
+        if count > files_max || found.is_truncated {
+            let kept = source.files.len();
+            source
+                .notes
+                .push(format!("there were too many files; left out all but the newest {kept}"));
+        }
+        source.is_directory = true;
+        Some(source)
+    }
+
     fn find(&self, entries_max: usize) -> Option<UnkeptFiles> {
+        let mut files = Vec::new();
+        let found =
+            self.visit_written(entries_max, |path, file| files.push((file.len(), path.clone())))?;
+        files.sort_by(|a, b| b.0.cmp(&a.0).then_with(|| a.1.cmp(&b.1)));
+        Some(UnkeptFiles { files, ..found })
+    }
+
+    /// Passes each written file to `visit`, and returns the other findings. Returns `None` if it
+    /// cannot tell which files are new, or if outputs keep all of them.
+    fn visit_written(
+        &self,
+        entries_max: usize,
+        mut visit: impl FnMut(&RelPath, &Metadata),
+    ) -> Option<UnkeptFiles> {
         if self.kept_paths.iter().any(RelPath::is_empty) {
             return None;
         }
@@ -156,7 +267,6 @@ impl<'a> UnkeptSearch<'a> {
         let start_paths = self.load_start_paths()?;
         let (kept, scratch) = (matchers(&self.kept_paths), self.scratch_filter());
 
-        let mut files = Vec::new();
         let gaps = walk(&root, &RelPath::default(), entries_max, |found| {
             let path = found.path.as_str();
             if kept.iter().any(|matcher| matcher.covers(path))
@@ -172,13 +282,12 @@ impl<'a> UnkeptSearch<'a> {
                 && file.len() > 0
                 && start_paths.get(path) != Some(&stamp(&file))
             {
-                files.push((file.len(), found.path.clone()));
+                visit(&found.path, &file);
             }
             true
         });
 
-        files.sort_by(|a, b| b.0.cmp(&a.0).then_with(|| a.1.cmp(&b.1)));
-        let scratch_error = scratch.err();
+        let (files, scratch_error) = (Vec::new(), scratch.err());
         Some(UnkeptFiles { files, is_truncated: gaps.is_truncated, start_paths, scratch_error })
     }
 

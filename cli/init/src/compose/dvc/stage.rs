@@ -9,8 +9,7 @@ use crate::dvc::{DvcProject, DvcStage, DvcVariable};
 use crate::gap::PipelineGap;
 use crate::options::ScriptOption;
 use crate::paths::is_source_file;
-use crate::repository::{CodeIndex, Repository, is_within, read_text};
-use crate::saving::{self, CheckpointAdvice};
+use crate::repository::{CodeIndex, Repository, is_within};
 
 /// A translated stage.
 #[derive(Debug, Default)]
@@ -135,30 +134,6 @@ impl<'a> DvcImporter<'a> {
         self.write_command(stage, &mut imported);
         self.write_inputs(index, stage, &mut imported);
         self.write_outputs(index, &mut imported);
-
-        for script in &scripts {
-            let text = read_text(self.root, script).unwrap_or_default();
-            let path_arguments = [];
-            let advice = saving::checkpoint_advice(script, &text, &path_arguments);
-            // The script's paths are relative to its working directory, and `dvc.yaml` may override
-            // them. Only a checkpoint directory inside a declared output is certainly right.
-            let is_declared = |folder: &String| {
-                stage.working_dir.is_empty()
-                    && stage.outputs.iter().any(|path| is_within(folder, path))
-            };
-            match advice {
-                Some(CheckpointAdvice { folder: Some(folder), todo }) if is_declared(&folder) => {
-                    imported.write_line(&format!("checkpoint: {}", yaml::string(&folder)));
-                    todo.iter().for_each(|message| imported.add_todo(message));
-                    break;
-                }
-                Some(_) => imported.add_todo(&format!(
-                    "{script} saves checkpoints: to resume after an interruption, declare their directory as \
-                     `checkpoint:` and load from it at the start"
-                )),
-                None => {}
-            }
-        }
 
         let mut needed_paths = scripts;
         needed_paths.extend(stage.dependencies.iter().cloned());

@@ -49,12 +49,10 @@ impl PipelineComposer<'_> {
         self.write_line(&format!("    evaluates: {{ model: {input} }}"));
         self.write_line("    # Fill in the test data and the scoring code, so that the champion runs its own model code:");
         self.write_line("    # test: { inputs: [TEST_DATA], files: [SCORING_SCRIPT] }");
+        self.mark_unconfirmed("run");
         self.write_line(&format!("    run: {}", yaml::command(&command)));
         self.write_inputs(script);
         self.write_code_patterns(script, &command);
-        if !self.is_commented_out {
-            self.note_discarded_files(script, |path| results.as_deref() == Some(path));
-        }
 
         if results_format == ResultsFormat::PerExample
             && let Some(columns) = metric::column_mapping(script)

@@ -227,8 +227,15 @@ impl PipelineComposer<'_> {
             .cloned()
             .collect();
         let written_paths = self.written_paths(script);
+        // A command that the user already runs lacks no data, and an imported module's code may never
+        // run. Without source text, the paths are those that a catalog declares.
+        let is_read = |path: &str| {
+            script.text.is_empty()
+                || !self.repository.has_job && script.source_contains(last_component(path))
+        };
         let missing = self.repository.missing_data.iter().filter(|missing| {
             script.mentions_path(&missing.path)
+                && is_read(&missing.path)
                 && !prepared.iter().any(|(_, path)| *path == missing.path)
                 && !written_paths.iter().any(|path| paths_overlap(path, &missing.path))
         });
@@ -240,6 +247,9 @@ impl PipelineComposer<'_> {
             return;
         }
 
+        if !has_no_inputs {
+            self.mark_unconfirmed("inputs");
+        }
         self.write_line(if has_no_inputs { "    # inputs:" } else { "    inputs:" });
         for (name, path) in &prepared {
             self.write_line(&format!(
@@ -272,19 +282,6 @@ impl PipelineComposer<'_> {
             self.add_todo(KEY_INDENT, &format!(
                 "`{path}` does not exist, but {name} reads it: unless the script downloads it, create it and \
                  uncomment its input"
-            ));
-        }
-
-        let is_outside = |path: &&String| {
-            path.starts_with("../") && is_plain_relative(path.trim_start_matches("../"))
-        };
-        // A script in a subdirectory may resolve such a path against its own location.
-        if !name.contains('/')
-            && let Some(path) = script.literals.iter().find(is_outside)
-        {
-            self.add_todo(KEY_INDENT, &format!(
-                "{name} uses `{path}`, which is outside the working directory of a stage: use a path inside \
-                 it, with an input if the data must exist"
             ));
         }
     }

@@ -4,12 +4,11 @@ use super::super::yaml;
 use super::model_dir::ModelLocation;
 use super::{KEY_INDENT, PipelineComposer, paths_overlap};
 use crate::job::Job;
-use crate::options::{OptionType, ScriptOption};
 use crate::paths::{is_plain_relative, normalize};
 
 impl PipelineComposer<'_> {
     /// Returns where the job writes its model. Unlike for a detected script, no option is added.
-    pub(super) fn job_model_location(&mut self, job: &Job) -> ModelLocation {
+    pub(super) fn job_model_location(&self, job: &Job) -> ModelLocation {
         let Some((name, path)) = &job.model_output else {
             return match job.script.text.is_empty() {
                 true => ModelLocation::default(),
@@ -17,11 +16,10 @@ impl PipelineComposer<'_> {
             };
         };
 
-        let location = match name.ends_with("dir") || !super::looks_like_file(path) {
+        match name.ends_with("dir") || !super::looks_like_file(path) {
             true => ModelLocation { folder: Some(path.clone()), ..ModelLocation::default() },
             false => ModelLocation::at(path),
-        };
-        location.with_argument(&ScriptOption::named(name, OptionType::Text), path.clone())
+        }
     }
 
     /// Writes `run:` and the keys that only a job has, and returns the command.

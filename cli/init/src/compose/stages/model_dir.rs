@@ -1,12 +1,12 @@
 //! Infers where the training script writes its model, and adapts the command so that the model ends
 //! up in one directory.
 
-use super::{DEFAULT_MODEL_DIR, KEY_INDENT, PipelineComposer, last_component, looks_like_file};
+use super::{DEFAULT_MODEL_DIR, PipelineComposer, last_component, looks_like_file};
 use crate::options::ScriptOption;
 use crate::paths::{is_plain_relative, normalize};
 use crate::python::{PyValue, calls};
 use crate::repository::{MODEL_EXTENSIONS, Script};
-use crate::role::{OptionRole, WRITES_MODEL, WRITES_NO_MODEL, role};
+use crate::role::{OptionRole, WRITES_MODEL, role};
 
 /// Where a script writes its model.
 #[derive(Debug, Default)]
@@ -68,9 +68,9 @@ impl ModelLocation {
 }
 
 impl PipelineComposer<'_> {
-    /// Infers the model's location. Tries an output option, the paths that the script writes, the
-    /// paths in its modules and configuration, and finally the path that the evaluation reads.
-    pub(super) fn infer_model_location(&mut self, script: &Script) -> ModelLocation {
+    /// Infers the model's location. Tries an output option, the paths that the script writes, and
+    /// those in its configuration.
+    pub(super) fn infer_model_location(&self, script: &Script) -> ModelLocation {
         let uses_hydra = script.source_contains("hydra.main");
         if uses_hydra && script.source_contains("HydraConfig") {
             return ModelLocation {
@@ -96,7 +96,7 @@ impl PipelineComposer<'_> {
         location
     }
 
-    pub(super) fn infer_model_location_from_paths(&mut self, script: &Script) -> ModelLocation {
+    pub(super) fn infer_model_location_from_paths(&self, script: &Script) -> ModelLocation {
         let is_model = |path: &&String| {
             path.rsplit_once('.')
                 .is_some_and(|(_, extension)| MODEL_EXTENSIONS.contains(&extension))
@@ -122,54 +122,9 @@ impl PipelineComposer<'_> {
             };
         }
 
-        let indirect_write = script
-            .indirect_writes
-            .iter()
-            .find(is_model)
-            .or_else(|| script.indirect_writes.iter().find(is_not_report))
-            .cloned();
-        let path = match indirect_write {
-            Some(path) => path,
-            None => {
-                let Some((path, eval)) = self.model_path_read_by_eval() else {
-                    return ModelLocation::default();
-                };
-                let name = &script.path;
-                self.add_todo(
-                    KEY_INDENT,
-                    &format!("check that {name} writes to `{path}`, which {eval} reads"),
-                );
-                path
-            }
-        };
-
-        ModelLocation::at(&path)
-    }
-
-    /// Returns the path from which the evaluation script reads the model by default, and that
-    /// script's path.
-    fn model_path_read_by_eval(&self) -> Option<(String, String)> {
-        let eval = self.repository.eval.as_ref()?;
-        let has_model_extension = |path: &&str| {
-            path.rsplit_once('.')
-                .is_some_and(|(_, extension)| MODEL_EXTENSIONS.contains(&extension))
-        };
-        let default = eval.options.iter().find_map(|option| match &option.default {
-            Some(PyValue::Text(path)) if role(option, WRITES_NO_MODEL) == OptionRole::Model => {
-                Some(path.as_str())
-            }
-            _ => None,
-        });
-        let first_model_read = || eval.reads.iter().map(String::as_str).find(has_model_extension);
-        let path =
-            default.or_else(first_model_read)?.trim_start_matches("./").trim_end_matches('/');
-
-        // A path in the code snapshot was not written by this run. A bare name may identify a model
-        // that is not a local file.
-        let is_plausible = is_plain_relative(path)
-            && (path.contains('/') || has_model_extension(&path))
-            && !self.repository.snapshot_contains(path);
-        is_plausible.then(|| (path.to_owned(), eval.path.clone()))
+        let configured = || script.configured_writes.iter();
+        let path = configured().find(is_model).or_else(|| configured().find(is_not_report));
+        path.map(|path| ModelLocation::at(path)).unwrap_or_default()
     }
 
     /// Returns all paths that a script writes, whether hard-coded or as option defaults.

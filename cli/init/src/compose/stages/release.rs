@@ -92,7 +92,7 @@ impl PipelineComposer<'_> {
 
         let command = format!("{}{}", command_prefix.unwrap_or_default(), line.text(script));
         let block = format!(
-            "  serve:\n    needs: gate\n    deploy:\n      name: {name}\n      model: {name}@champion\n      \
+            "    deploy:\n      name: {name}\n      model: {name}@champion\n      \
              run: {}\n      ready: {{ path: {}, within: 60s }}\n      \
              rollout: {{ strategy: canary, steps: [20%, 100%], hold: 1m }}\n",
             yaml::command(&command),
@@ -104,12 +104,17 @@ impl PipelineComposer<'_> {
         if readiness_path(script).is_none() {
             self.add_todo(STAGE_INDENT, "no health endpoint was found: set `ready:` to a path that answers GET with status 200");
         }
-        let Some(obstacle) = obstacle else { return self.text.push_str(&block) };
+        let heading = "  serve:\n    needs: gate\n";
+        let Some(obstacle) = obstacle else {
+            self.text.push_str(heading);
+            self.mark_unconfirmed("deploy");
+            return self.text.push_str(&block);
+        };
         self.add_todo(
             STAGE_INDENT,
             &format!("{} {obstacle}; then uncomment the stage `serve`", script.path),
         );
-        self.text.push_str(&comment_out(&block));
+        self.text.push_str(&comment_out(&format!("{heading}{block}")));
     }
 
     /// Returns a command prefix that copies the model to the path hard-coded in the server script,

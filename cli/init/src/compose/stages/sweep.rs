@@ -30,6 +30,9 @@ impl PipelineComposer<'_> {
         let needs_gpu = environment.uses_gpu
             || environment.dependency_file.is_none()
                 && script.is_some_and(|script| script.source_contains("cuda"));
+        if needs_gpu {
+            self.mark_unconfirmed("resources");
+        }
         let gpu = if needs_gpu { "gpu: 1, " } else { "" };
         self.write_line(&format!("    resources: {{ {gpu}cpu: 1 }}"));
 

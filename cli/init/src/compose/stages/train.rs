@@ -2,13 +2,12 @@
 
 use super::super::yaml;
 use super::model_dir::ModelLocation;
-use super::{KEY_INDENT, PipelineComposer, paths_overlap};
+use super::{KEY_INDENT, OBSERVE_ADVICE, PipelineComposer, paths_overlap};
 use crate::job::Job;
 use crate::paths::{is_plain_relative, is_source_file, normalize};
 use crate::python::{PyValue, calls};
 use crate::repository::{Script, is_within};
 use crate::role::WRITES_MODEL;
-use crate::saving::checkpoint_advice;
 
 impl PipelineComposer<'_> {
     /// Writes the stage, and returns its command.
@@ -63,7 +62,6 @@ impl PipelineComposer<'_> {
         };
         self.write_inputs(script);
         self.write_resources(script, job);
-        self.write_checkpoint(script, &location);
         // A user's command may run any file, so it depends on all of them.
         if job.is_none() {
             self.write_code_patterns(script, &command);
@@ -71,8 +69,10 @@ impl PipelineComposer<'_> {
 
         if let Some(path) = location.folder.as_ref().or(lone_file.as_ref()) {
             let path = yaml::string(path);
+            self.mark_unconfirmed("outputs");
             self.write_line(&format!("    outputs: {{ model: {{ path: {path}, type: model }} }}"));
         } else if let Some(name) = logged_model_name(script) {
+            self.mark_unconfirmed("outputs");
             self.write_line(&format!(
                 "    outputs: {{ model: {{ logged-model: {} }} }}",
                 yaml::string(&name)
@@ -93,16 +93,11 @@ impl PipelineComposer<'_> {
                     "cannot determine where {name} writes its model: declare it under `outputs:`; if it is in \
                      Hydra's run directory, set `hydra.run.dir=out`"
                 ),
-                None => format!("cannot determine where {name} writes its model: declare it under `outputs:`"),
+                None => format!("cannot determine where {name} writes its model: declare it under `outputs:`, or {OBSERVE_ADVICE}"),
             });
             self.write_line("    # outputs: { model: { path: out, type: model } }");
         }
 
-        self.note_discarded_files(script, |path| {
-            let output = location.folder.as_ref().or(lone_file.as_ref());
-            output.is_some_and(|output| is_within(path, output))
-                || location.command_suffix.contains(&format!(" mv {path} "))
-        });
         self.model_folder = location.folder;
         self.model_file = location.file;
         command
@@ -116,6 +111,7 @@ impl PipelineComposer<'_> {
         }
         let command =
             format!("{}{}{}", location.command_prefix, line.text(script), location.command_suffix);
+        self.mark_unconfirmed("run");
         self.write_line(&format!("    run: {}", yaml::command(&command)));
 
         if script.options.is_empty() {
@@ -145,6 +141,9 @@ impl PipelineComposer<'_> {
             }),
         ];
         let fields: Vec<String> = fields.into_iter().flatten().collect();
+        if requested.gpus.is_none() && needs_gpu {
+            self.mark_unconfirmed("resources");
+        }
         self.write_line(&format!("    resources: {{ {} }}", fields.join(", ")));
     }
 
@@ -172,33 +171,6 @@ impl PipelineComposer<'_> {
         folder == "."
             || repository.files.paths().any(|path| is_within(path, folder) && is_needed(path))
             || inputs.any(|path| paths_overlap(path, folder) && !is_written(path))
-    }
-
-    fn write_checkpoint(&mut self, script: &Script, location: &ModelLocation) {
-        let path_arguments =
-            location.argument.iter().map(|(option, value)| (option.name.clone(), value.clone()));
-        let Some(advice) =
-            checkpoint_advice(&script.path, &script.text, &path_arguments.collect::<Vec<_>>())
-        else {
-            return;
-        };
-
-        let overlaps_data = |folder: &str| {
-            self.repository.data.iter().any(|data| paths_overlap(&data.path, folder))
-        };
-        match advice.folder {
-            Some(folder) if self.is_in_use(script, &folder) || overlaps_data(&folder) => self.add_todo(
-                KEY_INDENT,
-                &format!(
-                    "`{folder}` holds both checkpoints and code or data: save the checkpoints in a directory \
-                     of their own and declare it as `checkpoint:`"
-                ),
-            ),
-            folder => {
-                advice.todo.iter().for_each(|message| self.add_todo(KEY_INDENT, message));
-                folder.iter().for_each(|path| self.write_line(&format!("    checkpoint: {}", yaml::string(path))));
-            }
-        }
     }
 }
 

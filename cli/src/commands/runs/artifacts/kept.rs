@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use runyard_client::RunTarget;
 use runyard_errors::{CliError, Result};
+use runyard_proto::unkept_notice::UNDECLARED_FILES;
 use runyard_proto::v1;
 use runyard_types::states::TaskStatus;
 
@@ -12,7 +13,8 @@ use runyard_types::states::TaskStatus;
 #[derive(Debug, clap::Args)]
 #[group(multiple = false)]
 pub(super) struct KeptFlags {
-    /// Download what an unsuccessful attempt wrote at its output paths, to STAGE/OUTPUT.partial
+    /// Download what an unsuccessful attempt wrote at its output paths, to STAGE/OUTPUT.partial, and
+    /// the other files of a stage that lacks an output, to STAGE/_undeclared.partial
     #[arg(long, visible_alias = "failed")]
     partial: bool,
     /// Download the newest checkpoint, to STAGE/NAME.checkpoint
@@ -177,7 +179,12 @@ pub(super) fn select(
     // Entries come newest first. A checkpoint's parts have the same time.
     let mut newest = BTreeMap::new();
     entries.retain(|KeptEntry { task, files, .. }| {
-        let name = if names.is_empty() { "" } else { files.name.as_str() };
+        // A later attempt's undeclared files do not hide an earlier one's partial outputs.
+        let name = if names.is_empty() && files.name != UNDECLARED_FILES {
+            ""
+        } else {
+            files.name.as_str()
+        };
         let version = (files.attempt.clone(), files.saved_ms);
         !matches!(kind, KeptKind::Partial | KeptKind::Checkpoint)
             || *newest.entry((task.clone(), name.to_owned())).or_insert(version.clone()) == version

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use runyard_client::{Client, CommandContext, RunTarget};
 use runyard_errors::Result;
 use runyard_output::escape_controls;
-use runyard_proto::v1;
+use runyard_proto::{unkept_notice, v1};
 use runyard_types::states::RunState;
 
 use super::kept::{self, KeptKind};
@@ -22,7 +22,7 @@ pub(super) fn is_uploading(run: &v1::Run, target: &RunTarget) -> bool {
 
 /// Returns `run` once those of its selected tasks that are uploading now have finished that, or after
 /// `timeout`. Without a timeout, it also waits for tasks that have been asked to stop.
-pub(super) async fn for_kept_files(
+pub(crate) async fn for_kept_files(
     client: &Client,
     env: &CommandContext,
     mut run: v1::Run,
@@ -56,17 +56,24 @@ pub(super) async fn for_kept_files(
     Ok(run)
 }
 
-/// Says how to get what the tasks of an unsuccessful run wrote, if anything.
+/// Says how to get a run's partial outputs, if it has any.
 pub(crate) async fn suggest_partial_outputs(client: &Client, env: &CommandContext, run: &v1::Run) {
-    if run.state == RunState::Succeeded {
+    let target = RunTarget { run: run.name.clone(), subpath: String::new() };
+    if run.state == RunState::Succeeded
+        && !kept::tasks(run, &target).any(|task| unkept_notice::announces_upload(&task.warning))
+    {
         return;
     }
-    let target = RunTarget { run: run.name.clone(), subpath: String::new() };
     let waited = for_kept_files(client, env, run.clone(), &target, Some(QUIET_WAIT)).await;
     let run = waited.as_ref().unwrap_or(run);
 
     let name = escape_controls(&run.name);
     let entries = kept::list(run, &target);
+    let mut undeclared =
+        entries.iter().filter(|it| it.files.name == unkept_notice::UNDECLARED_FILES);
+    if let Some(entry) = undeclared.find(|entry| !entry.files.note.is_empty()) {
+        env.printer.warn(&escape_controls(&format!("warning: {}", entry.describe_note())));
+    }
     if entries.iter().any(|entry| entry.is(KeptKind::Partial) && !entry.files.root.is_empty()) {
         env.printer.suggest_command(&format!("runyard artifacts get {name} --partial"));
     } else if is_uploading(run, &target) {

@@ -1,5 +1,6 @@
 //! Lists the files of a task that users can download, but that are not its outputs.
 
+use runyard_proto::unkept_notice::UNDECLARED_FILES;
 use runyard_proto::v1;
 use runyard_state::State;
 use runyard_state::entity::{Attempt, RetainedData, Task};
@@ -72,4 +73,30 @@ pub(super) fn kept_files(state: &State, task: &Task) -> Vec<v1::KeptFiles> {
 /// Returns whether a node may still add to the task's kept files.
 pub(super) fn is_uploading(state: &State, task: &Task) -> bool {
     task.attempts.iter().any(|attempt| state.is_uploading_kept(&task.key, attempt))
+}
+
+/// Says what became of the files that a task wrote outside its outputs, if it kept or may keep any.
+pub(super) fn describe_undeclared(state: &State, task: &Task) -> Option<String> {
+    const SUBJECT: &str = "the files that it wrote outside its outputs";
+    let run = task.key.run()?;
+    let is_undeclared = |kept: &v1::KeptFiles| kept.name == UNDECLARED_FILES;
+    let Some(kept) = kept_files(state, task).into_iter().find(is_undeclared) else {
+        return is_uploading(state, task).then(|| {
+            format!(
+                "its node is still uploading its files; `runyard artifacts ls {run}` lists them"
+            )
+        });
+    };
+
+    Some(match kept.expired {
+        Some(reason) => format!("{SUBJECT} have {reason}"),
+        None if kept.root.is_empty() => format!("{SUBJECT} are not kept: {}", kept.note),
+        None => {
+            let separator = if kept.note.is_empty() { "" } else { "; " };
+            format!(
+                "`runyard artifacts get {run} --partial` downloads {SUBJECT}{separator}{}",
+                kept.note
+            )
+        }
+    })
 }

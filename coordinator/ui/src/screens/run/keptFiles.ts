@@ -23,6 +23,11 @@ const KINDS: Record<string, KeptKind> = {
   logged_model: { label: "logged model", flag: "--logged-models" },
 };
 
+const UNDECLARED: KeptKind = {
+  label: "partial output",
+  explanation: "The stage lacked an output, so the other files that it wrote were kept. No later stage, gate or cache uses them.",
+};
+
 export interface KeptEntry {
   /** The value of the URL parameter `source`. */
   key: string;
@@ -49,7 +54,7 @@ export function keptEntries(task: Task): KeptEntry[] {
   }));
 
   return task.kept.map((files) => {
-    const { label = files.kind, explanation = "" } = entryOf(KINDS, files.kind) ?? {};
+    const { label = files.kind, explanation = "" } = (files.name === "_undeclared" ? UNDECLARED : entryOf(KINDS, files.kind)) ?? {};
     const attempt = isOwn(task, files.attempt) ? shortKey(files.attempt) : files.attempt || shortKey(task.key);
     const origin = attempt + (gangs.has(files.attempt) ? `:${files.rank}` : "");
     return { key: keys.get(files) ?? "", name: files.name || files.kind, kindLabel: label, explanation, origin, files };

@@ -1,11 +1,11 @@
-//! Words the notice about files that are not kept, with the `outputs` that would keep them.
+//! Words the notice about files outside all outputs, with the `outputs` that would keep them.
 
 use runyard_pipeline::output_path::OutputMatcher;
 use runyard_proto::unkept_notice;
 use runyard_text::{escape_controls, shorten};
 use runyard_types::{ByteSize, Name};
 
-use super::{SCRATCH_FILE, UnkeptFiles, UnkeptSearch, is_below, prefixes};
+use super::{LOGGED_MODEL_PREFIX, SCRATCH_FILE, UnkeptFiles, UnkeptSearch, is_below, prefixes};
 
 const NAMED_FILES_MAX: usize = 3;
 const OUTPUTS_MAX: usize = 5;
@@ -14,8 +14,6 @@ const PATH_CHARS_MAX: usize = 120;
 const NAME_CHARS_MAX: usize = 40;
 /// The name of an ad hoc run's only stage.
 const AD_HOC_STAGE: &str = "main";
-/// How a logged model's output appears among a worker's fresh paths.
-const LOGGED_MODEL_PREFIX: &str = "logged-model:";
 
 /// An output that would keep some of the files.
 #[derive(Debug)]
@@ -36,11 +34,19 @@ pub(super) fn describe(search: &UnkeptSearch<'_>, found: &UnkeptFiles) -> String
         (more, true) => details.push_str(&format!(" and at least {more} more")),
     }
 
+    let has_succeeded = true;
+    let are_kept = search.lacks_output(has_succeeded);
+    if are_kept {
+        let run = &search.spec.run;
+        details.push_str(&format!(
+            ". `runyard artifacts get {run} --partial` downloads them until they expire"
+        ));
+    }
     details.push_str(&format!(". {}.", remedy(search, found)));
     if let Some(error) = &found.scratch_error {
         details.push_str(&format!(" `{SCRATCH_FILE}` is ignored: {}.", plain_text(error)));
     }
-    unkept_notice::compose(&details)
+    if are_kept { unkept_notice::compose_kept(&details) } else { unkept_notice::compose(&details) }
 }
 
 /// Makes `text` short, and unable to end a code span or to control a terminal.

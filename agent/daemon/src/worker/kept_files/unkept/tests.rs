@@ -181,3 +181,67 @@ fn worker_that_an_older_agent_prepared_gets_no_notice() {
     fs_err::remove_file(worker.dir.path().join(START_PATHS_FILE)).expect("removed");
     assert_eq!(worker.notice(), "");
 }
+
+fn keeping_spec(outputs: Vec<OutputSpec>) -> WorkerSpec {
+    WorkerSpec { keeps_undeclared_files: true, run: "t-1".into(), outputs, ..WorkerSpec::default() }
+}
+
+#[test]
+fn written_files_are_kept_while_an_output_is_missing_or_empty() {
+    let spec = keeping_spec(vec![output("model", "out")]);
+    let worker = StartedWorker::new(spec, &["train.py", "old.pt"]);
+    worker.write(&["names/model.pt", "old.pt", ".env", "names/.a/b", "__pycache__/a"]);
+    let kept = || {
+        let source = list_undeclared(worker.dir.path(), &worker.spec, true)?;
+        let mut paths = Vec::from_iter(source.files.iter().map(|(path, _)| path.as_str()));
+        paths.sort_unstable();
+        Some(paths.join(" "))
+    };
+    assert_eq!(kept().as_deref(), Some("names/model.pt old.pt"));
+    assert!(worker.notice().contains("`runyard artifacts get t-1 --partial`"));
+
+    worker.write_text("out/model.pt", "");
+    assert!(kept().is_some());
+    worker.write_text("out/model.pt", "weights");
+    assert_eq!(kept(), None);
+    assert!(worker.notice().starts_with("new files are not kept"));
+}
+
+#[test]
+fn stage_with_a_logged_model_keeps_its_files_only_if_it_fails() {
+    let fresh_paths = vec![format!("{LOGGED_MODEL_PREFIX}model")];
+    let worker = StartedWorker::new(WorkerSpec { fresh_paths, ..keeping_spec(Vec::new()) }, &[]);
+    assert!(worker.search().lacks_output(false) && !worker.search().lacks_output(true));
+}
+
+#[test]
+fn downloaded_data_does_not_displace_the_model() {
+    use super::super::selection::{ByteLimit, select};
+
+    let worker = StartedWorker::new(keeping_spec(Vec::new()), &[]);
+    let files = [("data/a", 2), ("data/b", 2), ("data/c", 2), ("runs/a/model.pt", 5), ("dump", 9)];
+    for ((path, bytes), second) in files.into_iter().zip(1..) {
+        worker.write_text(path, &"x".repeat(bytes));
+        let file = fs_err::File::open(worker.search().work.join(path)).expect("opened");
+        let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(second);
+        file.file().set_modified(time).expect("set");
+    }
+
+    let source = worker.search().list_newest(4).expect("listed");
+    let selection = select(source, &ByteLimit { bytes: 6, name: "the quota".into() }, true);
+    let files = selection.listing.expect("a listing").files;
+    assert_eq!(Vec::from_iter(files.iter().map(|file| file.path.as_str())), ["runs/a/model.pt"]);
+    assert_eq!(selection.notes.len(), 2, "{:?}", selection.notes);
+}
+
+#[test]
+fn stage_with_secrets_keeps_no_small_text_files() {
+    let spec = WorkerSpec { secrets: vec!["KEY".into()], ..keeping_spec(Vec::new()) };
+    let worker = StartedWorker::new(spec, &[]);
+    worker.write(&["key.json"]);
+    worker.write_text("trees.json", &"x".repeat(100_000));
+    fs_err::write(worker.search().work.join("model.pkl"), [0x80, 4]).expect("written");
+
+    let source = list_undeclared(worker.dir.path(), &worker.spec, true).expect("listed");
+    assert!(source.files.len() == 2 && source.notes[0].contains("key.json"), "{source:?}");
+}

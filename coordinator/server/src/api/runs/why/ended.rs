@@ -10,7 +10,7 @@ use runyard_types::{AttemptKey, ExitReport, Parent, WorkerKey};
 
 use super::describe_wedged_worker;
 use crate::api::models::gate_override;
-use crate::api::runs::deploy_notes;
+use crate::api::runs::{deploy_notes, kept_files};
 
 /// Returns the task that determined the outcome of these finished tasks: the first to fail, else
 /// the first to be cancelled, else a deploy task whose revision was rolled back, else the task that
@@ -56,6 +56,9 @@ pub(super) fn explain(state: &State, task: &Task, response: &mut WhyResponse) {
     }
     if let Some(note) = deploy_notes::unproven_note(state, task) {
         response.sentence.push_str(&format!("\nits revision is {note}"));
+    }
+    if let Some(note) = kept_files::describe_undeclared(state, task) {
+        response.sentence.push_str(&format!("\n{note}"));
     }
     if is_overtaken(task) {
         response.sentence.push_str(
