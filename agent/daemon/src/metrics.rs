@@ -22,6 +22,8 @@ mod rungs;
 mod stage_file;
 #[cfg(test)]
 mod tests;
+mod thinning;
+mod wandb_config;
 mod wandb_records;
 mod wandb_rows;
 
@@ -35,7 +37,8 @@ pub(crate) use latest::MergedSummary;
 pub(crate) use merger::{MERGED_POINTS_FILE, MetricMerger};
 pub(crate) use mlflow_inbox::{MlflowPoint, MlflowRecord};
 pub(crate) use point::write_gpu_line;
-pub(crate) use stage_file::{MetricsTracker, SERIES_BYTES_MAX, read_metrics_chunk};
+pub(crate) use stage_file::{MetricsTracker, read_metrics_chunk};
+pub(crate) use thinning::{SERIES_FULL_BYTES, SeriesThinner};
 
 use crate::fault::WorkerFailure;
 

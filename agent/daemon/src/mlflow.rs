@@ -95,9 +95,9 @@ async fn forward(
         })?;
         append_record(worker.folder(&ctx.paths), record).await?;
     } else if request.uri.path().ends_with("/runs/create")
-        && let Some(record) = logged_points::from_created_run(&call.response, at_ms)
+        && let Some(record) = logged_points::from_created_run(&call.request, &call.response, at_ms)
     {
-        // The creation time only helps to detect duplicate points, so a failure is ignored.
+        // The record only names the curves and helps to detect duplicates, so a failure is ignored.
         let _ = append_record(worker.folder(&ctx.paths), record).await;
     } else if request.uri.path().ends_with("/runs/update")
         && worker.spec().objective_rule.is_some()

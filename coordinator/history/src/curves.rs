@@ -5,6 +5,7 @@
 
 mod cache;
 mod sample;
+mod sources;
 mod stream;
 mod summary;
 mod task_curves;
@@ -13,5 +14,5 @@ mod tests;
 
 pub use cache::SummaryCache;
 pub use sample::{CurvePoint, CurveSample};
-pub use stream::CurveError;
+pub use stream::{CurveError, metric_name};
 pub use task_curves::{AttemptSelection, Curve, CurveReader, TaskCurves};

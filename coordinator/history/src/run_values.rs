@@ -166,6 +166,12 @@ impl RunValues {
         }
 
         for named_task in stages.iter().flat_map(|tasks| tasks.iter().take(TASKS_LISTED_MAX)) {
+            for (name, value) in &named_task.task.result.logged_params {
+                if named_task.task.param_values.get(name).is_none() {
+                    values.params.insert(&named_task.name, name, value.clone());
+                }
+            }
+
             let key_if_started =
                 named_task.task.attempts.first().map(|_| named_task.task.key.clone());
             let source =
@@ -185,6 +191,10 @@ impl RunValues {
     ) -> Self {
         let stages = representative_tasks(run, tasks);
         let mut values = Self::params_of(Some(run), &stages);
+        // A shell is no experiment, although the stages that it restores have metrics.
+        if run.policy.shell.is_some() {
+            return values;
+        }
 
         for tasks in &stages {
             let mut stage_metrics = ValuesByName::default();

@@ -10,7 +10,7 @@ use runyard_state::State;
 use runyard_state::entity::{
     Attempt, MetricSummary, ObjectiveRun, ObjectiveSummary, Task, TaskResult,
 };
-use runyard_types::{AttemptKey, WorkerKey};
+use runyard_types::{AttemptKey, WorkerKey, encode};
 
 use crate::soft_state::LeaderSoftState;
 
@@ -18,6 +18,8 @@ use crate::soft_state::LeaderSoftState;
 const NAMES_MAX: usize = 1_000;
 /// Maximum total length of their names.
 const NAMES_BYTES_MAX: usize = 64 << 10;
+/// Maximum encoded size of W&B's config. An agent stays well below it.
+const PARAMS_BYTES_MAX: usize = 64 << 10;
 
 /// Returns what a trial's workers must report of its objective, or `None` for any other task.
 pub(crate) fn objective_rule(
@@ -62,7 +64,7 @@ pub(crate) fn checkpoint_summary(
         .then(|| Arc::new(summary))
 }
 
-/// Adds the objective's summary and the inherited last values to the result of an attempt.
+/// Adds the objective's summary, the inherited last values and W&B's config to an attempt's result.
 /// `reports` are those of its workers, by rank.
 pub(crate) fn complete_result(
     state: &State,
@@ -78,6 +80,13 @@ pub(crate) fn complete_result(
     result.objective = objective(state, key, attempt, reports).map(Box::new);
     if let Some(summary) = inherited(attempt) {
         add_missing_values(&mut result.metrics, &summary.last_values);
+    }
+
+    if state.version_records_logger_details()
+        && let Some(report) = reports.iter().find(|report| !report.logged_params.is_empty())
+        && encode(&report.logged_params).len() <= PARAMS_BYTES_MAX
+    {
+        result.logged_params.clone_from(&report.logged_params);
     }
 }
 
@@ -100,7 +109,7 @@ fn objective(
 
     let summary = match reports.iter().find(has_metric) {
         // An agent of release 0.2.0 reports only the last value.
-        Some(report) => report.objective.as_ref().map(from_wire),
+        Some(report) => report.objective.as_ref().map(|summary| from_wire(state, summary)),
         None => inherited(attempt)?.objective.clone(),
     };
     summary.filter(|summary| summary.metric == *metric)
@@ -118,12 +127,13 @@ fn add_missing_values(values: &mut BTreeMap<String, f64>, others: &BTreeMap<Stri
     }
 }
 
-fn from_wire(summary: &wire::ObjectiveSummary) -> ObjectiveSummary {
+fn from_wire(state: &State, summary: &wire::ObjectiveSummary) -> ObjectiveSummary {
     let omitted = summary.runs.len().saturating_sub(ObjectiveSummary::RUNS_MAX);
     let runs = summary.runs[omitted..].iter().map(|run| {
         let wire::ObjectiveRun { id, last, min, max, first_step, last_step, is_finished, .. } =
             *run;
-        ObjectiveRun { id, last, min, max, first_step, last_step, is_finished }
+        let family = if state.version_records_logger_details() { run.family } else { 0 };
+        ObjectiveRun { id, last, min, max, first_step, last_step, is_finished, family }
     });
 
     ObjectiveSummary {
@@ -137,9 +147,19 @@ fn from_wire(summary: &wire::ObjectiveSummary) -> ObjectiveSummary {
 
 fn to_wire(summary: &ObjectiveSummary) -> wire::ObjectiveSummary {
     let runs = summary.runs.iter().map(|run| {
-        let ObjectiveRun { id, last, min, max, first_step, last_step, is_finished } = *run;
+        let ObjectiveRun { id, last, min, max, first_step, last_step, is_finished, family } = *run;
         // Another node's clock says nothing about the order of the next attempt's points.
-        wire::ObjectiveRun { id, last, min, max, first_step, last_step, is_finished, last_ms: 0 }
+        wire::ObjectiveRun {
+            id,
+            last,
+            min,
+            max,
+            first_step,
+            last_step,
+            is_finished,
+            family,
+            last_ms: 0,
+        }
     });
 
     wire::ObjectiveSummary {

@@ -98,7 +98,12 @@ impl Task {
         let of_last_run = objective.and_then(|objective| objective.runs.last()).map(value_of);
         match which {
             CurveScore::Last => self.result.metrics.get(&metric.name).copied().or(of_last_run),
-            CurveScore::Best => of_last_run,
+            // One training may use several TensorBoard directories, such as one for each phase.
+            CurveScore::Best => {
+                let directories = objective?.runs.iter().filter(|run| run.family != 0);
+                let values = directories.map(value_of).filter(|value| value.is_finite());
+                values.min_by(|a, b| metric.loss(*a).total_cmp(&metric.loss(*b))).or(of_last_run)
+            }
         }
     }
 

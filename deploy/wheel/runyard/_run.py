@@ -5,13 +5,25 @@ from __future__ import annotations
 import json
 import math
 import os
-from collections.abc import Generator
+from collections.abc import Generator, Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TypedDict
+from typing import TypedDict, Union
 
 from ._command import Command, Document, options
 from ._errors import RunFailed, RunyardError, error_class, warn
+
+#: Values by name, or one or more texts of the form `NAME` or `NAME=VALUE`.
+Tags = Union[Mapping[str, object], Iterable[str]]
+
+
+def label_options(title: str | None, tags: Tags) -> list[str]:
+    """Returns the flags that set a run's title and tags."""
+    if isinstance(tags, Mapping):
+        if any("=" in name for name in tags):
+            raise ValueError("a tag's name contains `=`; write tags={NAME: VALUE}")
+        tags = [name if value is None else f"{name}={value}" for name, value in tags.items()]
+    return options(title=title, tag=tags if isinstance(tags, str) else list(tags))
 
 
 class MetricPoint(TypedDict):
@@ -23,6 +35,7 @@ class MetricPoint(TypedDict):
     step: int
     at_ms: int
     value: float
+    source: str  # The directory or run that logged it, if the task has several curves of the metric.
 
 
 @dataclass(frozen=True)
@@ -64,6 +77,16 @@ class Run:
     def state(self) -> str:
         """`queued`, `running`, `succeeded`, `failed`, `error` or `cancelled`."""
         return str(self.data["state"])
+
+    @property
+    def title(self) -> str:
+        """The title; empty if the run has none."""
+        return str(self.data["title"])
+
+    @property
+    def tags(self) -> dict[str, str]:
+        """The tags by name. A value may be empty."""
+        return dict(self.data["tags"])
 
     @property
     def params(self) -> dict[str, str]:
@@ -130,6 +153,7 @@ class Run:
                 step=point["step"],
                 at_ms=point["at_ms"],
                 value=float(point["value"]),
+                source=series.get("source", ""),
             )
             for series in found["series"]
             for point in series["points"]
@@ -162,6 +186,12 @@ class Run:
 
         directory = Path(self._command.directory or "")
         return {f"{item['task'].partition('/')[2]}/{item['name']}": directory / item["path"] for item in items}
+
+    def label(self, title: str | None = None, *, tags: Tags = (), remove_tags: Iterable[str] = ()) -> None:
+        """Changes the title, and sets or removes tags. Other tags stay."""
+        removed = options(remove_tag=remove_tags if isinstance(remove_tags, str) else list(remove_tags))
+        self._command.json("label", *label_options(title, tags), *removed, "--", self.name)
+        self._data = None
 
     def cancel(self, reason: str | None = None) -> None:
         """Asks the cluster to cancel the run."""

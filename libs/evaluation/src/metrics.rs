@@ -4,10 +4,12 @@
 //! Each line is an object: `{"loss": 0.1, "step": 3}` or
 //! `{"name": "loss", "value": 0.1, "step": 3}`. `NaN`, `Infinity` and `-Infinity` (as Python writes
 //! them) and numbers outside the range of a double are accepted and passed on, so that the consumer
-//! can report them.
+//! can report them. `{"val": {"loss": 0.1}}` is the metric `val.loss`.
 //!
 //! The metric series that is stored when a worker ends has the same form. The agent adds lines to it
 //! for TensorBoard and MLflow points and for GPU samples, and those carry their own time.
+
+pub mod sources;
 
 use serde_json::{Map, Value};
 
@@ -19,6 +21,12 @@ pub const NAMES_MAX: usize = 1_000;
 pub const NAME_BYTES_MAX: usize = 200;
 /// The key of a point's own time in Unix milliseconds, in a line with `name` and `value`.
 pub const AT_MS_KEY: &str = "_at_ms";
+/// The key of [`Line::source`], in a line with `name` and `value`.
+pub const SOURCE_KEY: &str = "_source";
+/// The key of [`Line::skipped`], in a line with `name` and `value`.
+pub const SKIPPED_KEY: &str = "_skipped";
+/// Maximum number of curves per worker. A metric has one for each of its [`sources`].
+pub const CURVES_MAX: usize = 4 * NAMES_MAX;
 /// The start of the names of GPU samples, such as `runyard/gpu0/utilization`.
 pub const GPU_PREFIX: &str = "runyard/gpu";
 /// Maximum length of a line in bytes, including the newline. Longer lines are skipped and reported.
@@ -41,6 +49,12 @@ pub struct Line {
     pub values: Vec<(String, f64)>,
     /// The reason the line, or its first rejected metric, was skipped.
     pub refused: Option<String>,
+    /// How many of `values`, at their end, come from nested objects.
+    pub nested_values: usize,
+    /// The [source](sources) that logged the point; empty for `$RUNYARD_METRICS`.
+    pub source: String,
+    /// How many points of the curve the agent has thinned out just before this one.
+    pub skipped: u32,
 }
 
 /// Returns whether `name` can be the name of a metric.
@@ -124,6 +138,10 @@ impl Line {
         if let (Some(Value::String(name)), Some(value)) = (object.get("name"), object.get("value"))
         {
             self.at_ms = object.get(AT_MS_KEY).and_then(Value::as_u64);
+            let source = object.get(SOURCE_KEY).and_then(Value::as_str);
+            self.source = source.map(sources::bounded_name).unwrap_or_default();
+            let skipped = object.get(SKIPPED_KEY).and_then(Value::as_u64);
+            self.skipped = skipped.map_or(0, |count| count.try_into().unwrap_or(u32::MAX));
             match parse_number(value) {
                 Some(value) => self.add_metric(name.clone(), value),
                 None => self.refuse("`value` is not a number".into()),
@@ -134,13 +152,35 @@ impl Line {
         object.retain(|name, _| {
             !STEP_KEYS.contains(&name.as_str()) && !TIME_KEYS.contains(&name.as_str())
         });
-        for (name, value) in object {
-            if let Some(value) = parse_number(&value) {
-                self.add_metric(name, value);
+        for (name, value) in &object {
+            if let Some(value) = parse_number(value) {
+                self.add_metric(name.clone(), value);
             }
         }
+
+        let flat_values = self.values.len();
+        object.iter().for_each(|(name, value)| self.add_members(name, value, &object));
+        self.nested_values = self.values.len() - flat_values;
         if self.values.is_empty() {
             self.refuse("no metric with a numeric value".into());
+        }
+    }
+
+    /// Adds the numbers inside `value`, unless the line's `root` object has their dotted names.
+    fn add_members(&mut self, prefix: &str, value: &Value, root: &Map<String, Value>) {
+        let Value::Object(members) = value else { return };
+        // Each member would repeat an overlong name.
+        if prefix.len() > NAME_BYTES_MAX {
+            return self.refuse(format!("a nested name has more than {NAME_BYTES_MAX} bytes"));
+        }
+
+        for (key, member) in members {
+            let name = format!("{prefix}.{key}");
+            match parse_number(member) {
+                Some(_) if root.contains_key(&name) => {}
+                Some(number) => self.add_metric(name, number),
+                None => self.add_members(&name, member, root),
+            }
         }
     }
 
@@ -209,6 +249,13 @@ mod tests {
         ];
         assert_eq!(found.iter().map(line_fields).collect::<Vec<_>>(), expected);
         assert!(found.iter().all(|line| line.refused.is_none()), "{found:?}");
+    }
+
+    #[test]
+    fn nested_numbers_have_dotted_names_and_yield_to_flat_ones() {
+        let line = line(r#"{"val": {"acc": 9, "top": {"1": 0.5}, "set": "a"}, "val.acc": 1}"#);
+        assert_eq!(line.values, [("val.acc".to_owned(), 1.0), ("val.top.1".to_owned(), 0.5)]);
+        assert_eq!((line.nested_values, line.refused), (1, None));
     }
 
     #[test]

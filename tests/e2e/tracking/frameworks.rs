@@ -182,10 +182,16 @@ fn offline_wandb_runs_feed_curves_and_sweeps() {
     let Some(done) = FinishedRun::of(&stages.replace("OFFLINE", offline)) else { return };
 
     let metrics = done.metrics("log").as_object().expect("a map");
-    assert_eq!(metrics.keys().collect::<Vec<_>>(), ["diverged", "flag", "loss", "val.top.1"]);
+    assert_eq!(
+        metrics.keys().collect::<Vec<_>>(),
+        ["diverged", "flag", "loss", "test_acc", "val.top.1"]
+    );
     assert!(metrics["loss"] == 0.25 && metrics["val.top.1"] == 4.0, "{metrics:?}");
     done.wait_for_steps("t-1/log", "loss", &[1, 2, 3, 4]);
     done.wait_for_steps("t-1/synced", "val/loss", &[100, 200, 300]);
+
+    let compared = done.cluster.cli(done.cluster.root(), &["compare", "t-1", "-o", "json"]);
+    assert_eq!(compared.exits(0).json()["items"][0]["summary"]["params"]["optimizer.lr"], "0.1");
 
     let show = ["sweep", "show", "t-1/search", "-o", "json"];
     let sweep = done.cluster.cli(done.cluster.root(), &show).exits(0).json();

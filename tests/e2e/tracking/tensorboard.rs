@@ -104,6 +104,42 @@ fn three_sources_form_one_series_across_an_agent_restart() {
 }
 
 #[test]
+fn tensorboard_directories_are_labelled_curves_that_a_sweep_averages() {
+    const FOLDS: &str = "version: 2
+name: t
+stages:
+  train:
+    run: python3 -S script.py folds
+    tune:
+      metric: { name: loss, goal: min, runs: mean }
+      parameters: { x: { values: [1, 2] } }
+      start-with: [{ x: 1 }, { x: 2 }]
+      trials: 2
+";
+    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let folder = cluster.folder("code");
+    write_files(&folder, &[("runyard.yaml", FOLDS), ("script.py", SCRIPT)]);
+    let cli = |args: &[&str]| cluster.cli(&folder, args).exits(0);
+    cli(&["run", "-d"]);
+    cluster.wait_over("t-1", OVER);
+
+    assert_eq!(cli(&["sweep", "show", "t-1/train", "-o", "json"]).json()["best"]["value"], 0.375);
+    let csv = cli(&["metrics", "t-1", "loss", "-o", "csv"]).stdout;
+    assert!(
+        csv.contains(",0.125,x=1,logs/fold0\n") && csv.contains(",0.625,x=1,logs/fold1\n"),
+        "{csv}"
+    );
+    let compared = &cli(&["compare", "t-1", "-o", "json"]).json()["items"][0];
+    assert_eq!(compared["summary"]["metrics"], json!({ "loss": 0.625 }));
+    assert_eq!(compared["curves"][0]["source"], "logs/fold0");
+
+    write_files(&folder, &[("runyard.yaml", &FOLDS.replace("runs: mean", "summary: best"))]);
+    cli(&["run", "-d"]);
+    cluster.wait_over("t-2", OVER);
+    assert_eq!(cli(&["sweep", "show", "t-2/train", "-o", "json"]).json()["best"]["value"], 0.125);
+}
+
+#[test]
 #[ignore = "long: waits for a GPU sample and an election"]
 fn mlflow_requests_wait_through_a_failover_and_gpus_are_sampled() {
     const STEADY: &str = r#"version: 2

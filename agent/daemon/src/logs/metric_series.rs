@@ -22,7 +22,7 @@ use super::series_queue::{SeriesPosition, SeriesQueue};
 use super::upload::{self, SEGMENT_BYTES, SegmentBuilder, SegmentSealError};
 use crate::fault::WorkerFailure;
 use crate::metrics::{
-    MERGED_POINTS_FILE, MergedSummary, MetricsTracker, SERIES_BYTES_MAX, read_metrics_chunk,
+    MERGED_POINTS_FILE, MergedSummary, MetricsTracker, SERIES_FULL_BYTES, read_metrics_chunk,
 };
 use crate::worker::{self, WorkerHandle};
 
@@ -166,7 +166,7 @@ impl MetricsShipper {
         self.merged.add_to(&mut latest, was_killed);
 
         let rungs = latest.rungs.as_ref().map_or(0, |rungs| rungs.values.len());
-        let end = (self.read_to + self.merged.metric_bytes).min(SERIES_BYTES_MAX);
+        let end = (self.read_to + self.merged.metric_bytes).min(SERIES_FULL_BYTES);
         let update = |report: &mut WorkerReport| {
             // When the worker ends, the whole file is read again; do not overwrite those final
             // values.
@@ -225,6 +225,7 @@ impl MetricsShipper {
     }
 
     async fn seal(&mut self, is_last: bool) -> Result<(), SegmentSealError> {
+        self.queue.flush(wall_ms());
         let (from, end) = (self.queue.start(), self.queue.end());
         self.schedule.record_sealed();
 
@@ -236,8 +237,8 @@ impl MetricsShipper {
             SegmentSealError::OffsetMismatch
         })?;
 
-        // Without merged points, an offset in the series is the same in `$RUNYARD_METRICS`.
-        if end.merged > 0 {
+        // Otherwise an offset in the series is the same in `$RUNYARD_METRICS`.
+        if end.merged > 0 || self.queue.is_thinned() {
             let folder = self.job.folder(&ctx.paths);
             let save =
                 move || end.save(&folder).map_err(|error| WorkerFailure::system_error_from(&error));

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use runyard_blobs::segment::SegmentRecord;
 use serde::{Deserialize, Serialize};
 
-use crate::metrics::SERIES_BYTES_MAX;
+use crate::metrics::{SERIES_FULL_BYTES, SeriesThinner};
 use crate::state_dir::replace_file;
 
 const POSITIONS_FILE: &str = "series-positions";
@@ -60,6 +60,7 @@ pub(super) struct SeriesQueue {
     partial: Vec<u8>,
     /// Whether the series so far ends inside a line of `$RUNYARD_METRICS`.
     is_mid_line: bool,
+    thinner: SeriesThinner,
 }
 
 impl SeriesQueue {
@@ -100,7 +101,7 @@ impl SeriesQueue {
     /// merged lines can follow.
     pub(super) fn finish_stage_file(&mut self, has_more: bool, at_ms: u64) {
         self.queue_stage(self.partial.len(), at_ms);
-        if has_more && std::mem::take(&mut self.is_mid_line) {
+        if (has_more || self.is_thinned()) && std::mem::take(&mut self.is_mid_line) {
             self.queue(Bytes::from_static(b"\n"), at_ms);
         }
     }
@@ -119,7 +120,7 @@ impl SeriesQueue {
 
     /// Returns whether [`Self::push_merged`] may be called now.
     pub(super) fn accepts_merged(&self) -> bool {
-        !self.is_mid_line && self.end.offset < SERIES_BYTES_MAX
+        !self.is_mid_line
     }
 
     /// Queues the next whole lines of the merged points.
@@ -128,10 +129,32 @@ impl SeriesQueue {
         self.queue(lines, at_ms);
     }
 
-    fn queue(&mut self, mut data: Bytes, at_ms: u64) {
-        // Cap the series so that one worker cannot exhaust the store or its readers.
-        let remaining = SERIES_BYTES_MAX.saturating_sub(self.end.offset);
-        data.truncate(usize::try_from(remaining).unwrap_or(usize::MAX));
+    /// Returns whether further lines are thinned, so that one worker cannot exhaust the store or its
+    /// readers.
+    pub(super) fn is_thinned(&self) -> bool {
+        self.end.offset >= SERIES_FULL_BYTES
+    }
+
+    /// Queues the points that thinning has held back, so that the records reach [`Self::end`].
+    pub(super) fn flush(&mut self, at_ms: u64) {
+        for part in self.thinner.take_lines().chunks(PARTIAL_BYTES_MAX) {
+            self.add_record(Bytes::copy_from_slice(part), at_ms);
+        }
+    }
+
+    fn queue(&mut self, data: Bytes, at_ms: u64) {
+        if !self.is_thinned() {
+            return self.add_record(data, at_ms);
+        }
+        for line in data.split_inclusive(|byte| *byte == b'\n') {
+            self.thinner.push(line, at_ms);
+            if self.thinner.is_full(self.end.offset) {
+                self.flush(at_ms);
+            }
+        }
+    }
+
+    fn add_record(&mut self, data: Bytes, at_ms: u64) {
         if !data.is_empty() {
             let offset = self.end.offset;
             self.end.offset += data.len() as u64;
@@ -153,6 +176,38 @@ mod tests {
     fn text(queue: &mut SeriesQueue) -> String {
         let bytes = queue.take().into_iter().flat_map(|record| record.data).collect();
         String::from_utf8(bytes).expect("text")
+    }
+
+    #[test]
+    fn long_series_is_thinned_and_keeps_its_spikes_its_count_and_its_end() {
+        let value = |step| match step {
+            123 => "9",
+            15_000 => "NaN",
+            25_000 => "-9",
+            _ => "1",
+        };
+        let lines = (0..30_000).map(|step| format!(r#"{{"step":{step},"loss":{}}}"#, value(step)));
+        let file = Vec::from_iter(lines).join("\n");
+
+        for (thinned_bytes, points_max) in [(0, 9), (64 << 20, 5)] {
+            let offset = SERIES_FULL_BYTES + thinned_bytes;
+            let mut queue = SeriesQueue::new(SeriesPosition { offset, stage: 0, merged: 0 });
+            queue.push_stage_file(0, file.as_bytes(), 0);
+            queue.finish_stage_file(false, 0);
+            queue.flush(0);
+
+            let (mut steps, mut count) = (Vec::new(), 0);
+            runyard_evaluation::metrics::Lines::default().push(
+                text(&mut queue).as_bytes(),
+                |line| {
+                    count += i64::from(line.skipped) + 1;
+                    assert_eq!(line.step, Some(count - 1));
+                    steps.push(count - 1);
+                },
+            );
+            assert!([123, 15_000, 25_000, 29_999].iter().all(|step| steps.contains(step)));
+            assert!(steps.len() <= points_max, "{steps:?}");
+        }
     }
 
     #[test]

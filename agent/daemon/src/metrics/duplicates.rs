@@ -23,6 +23,8 @@ pub(super) enum PointVerdict {
 /// also there by a hash of its name alone.
 #[derive(Debug, Default)]
 pub(super) struct DuplicateFilter {
+    /// Whether only points of the same source can be duplicates.
+    is_per_source: bool,
     hasher: RandomState,
     recent: HashMap<u64, AcceptedPoint>,
     older: HashMap<u64, AcceptedPoint>,
@@ -37,6 +39,10 @@ struct AcceptedPoint {
 }
 
 impl DuplicateFilter {
+    pub(super) fn per_source() -> Self {
+        Self { is_per_source: true, ..Self::default() }
+    }
+
     /// Judges a point, and remembers it if it is to be kept.
     pub(super) fn check(&mut self, point: &MetricPoint) -> PointVerdict {
         let verdict = self.judge(point);
@@ -47,7 +53,7 @@ impl DuplicateFilter {
     }
 
     fn judge(&self, point: &MetricPoint) -> PointVerdict {
-        let key = self.key(&point.name, point.step);
+        let key = self.key(self.curve(point), point.step);
         let new = AcceptedPoint::from_point(point);
         let Some(old) = self.get(key) else { return PointVerdict::Keep };
 
@@ -58,7 +64,7 @@ impl DuplicateFilter {
         let is_sequential = is_same_writer || !is_concurrent;
         // Step 0 may mean that there are no steps, and then equal values can follow each other.
         let may_repeat = is_same_writer && point.step == 0 && old.at_ms != new.at_ms
-            || is_sequential && self.is_next_pass(&point.name, old, new);
+            || is_sequential && self.is_next_pass(self.curve(point), old, new);
 
         if old.value_bits == new.value_bits && !may_repeat
             || self.get(self.exact_key(key, new)).is_some()
@@ -77,20 +83,20 @@ impl DuplicateFilter {
 
     /// Returns whether the metric has moved on from `old`, and `new` returns to its step later. Two
     /// folds may reach the same value at the same step, and the second then sets the last value.
-    fn is_next_pass(&self, name: &str, old: AcceptedPoint, new: AcceptedPoint) -> bool {
-        let Some(last) = self.get(self.hasher.hash_one(name)) else { return false };
+    fn is_next_pass(&self, curve: (&str, &str), old: AcceptedPoint, new: AcceptedPoint) -> bool {
+        let Some(last) = self.get(self.hasher.hash_one(curve)) else { return false };
         let has_moved_on = (last.at_ms, last.value_bits) != (old.at_ms, old.value_bits);
         has_moved_on && new.at_ms > old.at_ms && new.at_ms >= last.at_ms
     }
 
     /// Remembers a point that was kept.
     pub(super) fn remember(&mut self, point: &MetricPoint) {
-        let key = self.key(&point.name, point.step);
+        let key = self.key(self.curve(point), point.step);
         if let Some(replaced) = self.get(key) {
             self.insert(self.exact_key(key, replaced), replaced);
         }
         self.insert(key, AcceptedPoint::from_point(point));
-        let last_key = self.hasher.hash_one(point.name.as_str());
+        let last_key = self.hasher.hash_one(self.curve(point));
         self.insert(last_key, AcceptedPoint::from_point(point));
     }
 
@@ -98,11 +104,15 @@ impl DuplicateFilter {
     pub(super) fn remember_stage_point(&mut self, name: &str, step: i64) {
         let point =
             AcceptedPoint { writer: PointWriter::default(), at_ms: u64::MAX, value_bits: 0 };
-        self.insert(self.key(name, step), point);
+        self.insert(self.key((name, ""), step), point);
     }
 
-    fn key(&self, name: &str, step: i64) -> u64 {
-        self.hasher.hash_one((name, step))
+    fn curve<'a>(&self, point: &'a MetricPoint) -> (&'a str, &'a str) {
+        (point.name.as_str(), if self.is_per_source { point.source.as_str() } else { "" })
+    }
+
+    fn key(&self, curve: (&str, &str), step: i64) -> u64 {
+        self.hasher.hash_one((curve, step))
     }
 
     /// Returns the key under which a point stays known after another has taken its step.
@@ -141,7 +151,8 @@ mod tests {
     fn verdicts<const N: usize>(points: [(PointWriter, i64, u64, f64); N]) -> [PointVerdict; N] {
         let mut filter = DuplicateFilter::default();
         points.map(|(writer, step, at_ms, value)| {
-            filter.check(&MetricPoint { name: "loss".into(), step, at_ms, value, writer })
+            let source = String::new();
+            filter.check(&MetricPoint { name: "loss".into(), step, at_ms, value, writer, source })
         })
     }
 

@@ -1,5 +1,6 @@
 //! Follows the *event files* that a stage writes: TensorBoard's, and the `.wandb` files of W&B runs.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 
@@ -7,6 +8,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use runyard_blobs::RelPath;
 use runyard_blobs::files::{FileError, RootDir};
+use runyard_evaluation::metrics::sources::{MetricLogger, bounded_name, run_name};
 use runyard_support::{error_chain, wall_ms};
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +16,8 @@ use super::discovery::{FoundEventFile, SearchLimits, find_event_files, is_wandb_
 use super::event_records::{BatchEnd, read_records};
 use super::event_scalars::{Event, metric_name};
 use super::notes::{MergeFault, MergeWarnings, escape_for_message};
-use super::point::{MetricPoint, PointBatch, PointSource, PointWriter};
+use super::point::{MetricPoint, PointBatch, PointWriter};
+use super::wandb_config::add_config;
 use super::wandb_records::read_wandb_records;
 use super::wandb_rows::{WandbRecord, WandbRow};
 
@@ -39,6 +42,22 @@ pub(super) struct EventFile {
     /// Whether it began before the worker: it came with the code, an input or a checkpoint, or the
     /// stage copied or downloaded it.
     is_inherited: bool,
+    /// The source name of its points, once that is known.
+    #[serde(default)]
+    source: Option<String>,
+    /// The step and time of a W&B run's last row, or of its start. Summary values have neither.
+    #[serde(default)]
+    last_row: Option<(i64, u64)>,
+}
+
+/// What a worker's event files have shown apart from points.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct EventFileFindings {
+    /// The config of the W&B runs.
+    pub(super) params: BTreeMap<String, String>,
+    /// The source of each TensorBoard file by a checksum of its first value's event, so that a copy
+    /// in another directory is not another fold.
+    sources: BTreeMap<u32, String>,
 }
 
 /// Adds the new event files in `workspace` to `files`, and updates the paths of those that moved.
@@ -92,13 +111,14 @@ pub(super) struct EventFileRead<'a> {
     pub(super) started_ms: u64,
     /// Whether the stage has ended, so that an incomplete record stays incomplete.
     pub(super) is_final: bool,
+    pub(super) findings: &'a mut EventFileFindings,
     pub(super) notes: &'a mut MergeWarnings,
     pub(super) batch: &'a mut PointBatch,
 }
 
 impl EventFile {
-    pub(super) fn source(&self) -> PointSource {
-        if is_wandb_file(&self.path) { PointSource::Wandb } else { PointSource::TensorBoard }
+    pub(super) fn logger(&self) -> MetricLogger {
+        if is_wandb_file(&self.path) { MetricLogger::Wandb } else { MetricLogger::TensorBoard }
     }
 
     /// Reads a batch of new scalars into `read.batch`. Returns whether more are waiting.
@@ -136,7 +156,7 @@ impl EventFile {
 
         let mut offset = self.offset;
         let mut damaged_at = None;
-        let is_wandb = self.source() == PointSource::Wandb;
+        let is_wandb = self.logger() == MetricLogger::Wandb;
         let on_record = |at, payload: Option<Bytes>| {
             let add = if is_wandb { Self::add_wandb_record } else { Self::add_event };
             if payload.and_then(|payload| add(self, payload, read)).is_none() {
@@ -159,34 +179,88 @@ impl EventFile {
 
     /// Adds the scalars of one event. Returns `None` if it is not an event.
     fn add_event(&mut self, payload: Bytes, read: &mut EventFileRead<'_>) -> Option<()> {
-        let event = Event::decode(payload).ok()?;
+        let event = Event::decode(payload.clone()).ok()?;
         let Some(at_ms) = self.own_event_ms(event.wall_time, read.started_ms) else {
             return Some(());
         };
 
+        if self.source.is_none() && event.summary.is_some() {
+            let source = read.findings.sources.entry(crc32c::crc32c(&payload));
+            self.source = Some(source.or_insert_with(|| self.directory_name()).clone());
+        }
+        let Some(source) = &self.source else { return Some(()) };
+
         let (directory, _) = split(&self.first_path);
         let writer =
-            PointWriter { directory_id: crc32c::crc32c(directory.as_bytes()), ..self.writer() };
+            PointWriter { directory_id: crc32c::crc32c(source.as_bytes()), ..self.writer() };
         let step = event.step;
         let add = |tag: &str, value| {
             let name = metric_name(directory, self.is_nested, tag);
-            read.batch.points.push(MetricPoint { name, step, at_ms, value, writer });
+            let source = source.clone();
+            read.batch.points.push(MetricPoint { name, step, at_ms, value, writer, source });
         };
         event.for_each_scalar(add).ok()
     }
 
+    fn directory_name(&self) -> String {
+        let (mut directory, _) = split(&self.first_path);
+        // `add_hparams` writes a run's results to a subdirectory that is named after the time.
+        let (parent, name) = split(directory);
+        let is_time =
+            name.contains('.') && name.parse().is_ok_and(|it: f64| it >= CLOCK_SECONDS_MIN);
+        if self.is_nested && is_time {
+            directory = parent;
+        }
+        let relative = directory.strip_prefix("work/").unwrap_or(directory);
+        bounded_name(if directory == "work" { "." } else { relative })
+    }
+
+    /// Returns the source name of a W&B run, which keeps its first `title`.
+    fn wandb_source(&mut self, title: &str) -> &str {
+        let (_, file_name) = split(&self.first_path);
+        let id = file_name.trim_start_matches("run-").trim_end_matches(".wandb");
+        self.source.get_or_insert_with(|| run_name("wandb", title, id))
+    }
+
     /// Adds the numbers of one record of a W&B file. Returns `None` if it is not a record.
     fn add_wandb_record(&mut self, payload: Bytes, read: &mut EventFileRead<'_>) -> Option<()> {
-        let record = WandbRecord::decode(payload).ok()?;
+        let mut record = WandbRecord::decode(payload).ok()?;
         if record.finishes_run() {
             read.batch.finished_runs.push(self.writer().id);
         }
 
-        if let Some(WandbRow { step, wall_time, values }) = record.into_row().ok()?
-            && let Some(at_ms) = self.own_event_ms(wall_time, read.started_ms)
-        {
-            let writer = self.writer();
-            let point = |(name, value)| MetricPoint { name, step, at_ms, value, writer };
+        if let Some(run) = record.run.take() {
+            self.wandb_source(&run.display_name);
+            let start = run.start_time.unwrap_or_default();
+            let wall_time = start.seconds as f64 + f64::from(start.nanos) / 1e9;
+            let start_ms = self.own_event_ms(wall_time, read.started_ms);
+            self.last_row = self.last_row.or(start_ms.map(|at_ms| (0, at_ms)));
+            record.config = run.config;
+        }
+        // A run from before the worker's start has no last row.
+        if let Some(update) = record.config.take().filter(|_| self.last_row.is_some()) {
+            add_config(update, &mut read.findings.params, read.notes);
+        }
+
+        let is_summary = record.summary.is_some();
+        let Some(WandbRow { step, wall_time, values }) = record.into_row().ok()? else {
+            return Some(());
+        };
+        self.last_row = if is_summary {
+            self.last_row.map(|(step, at_ms)| (step, at_ms.saturating_add(1)))
+        } else {
+            self.own_event_ms(wall_time, read.started_ms).map(|at_ms| (step, at_ms))
+        };
+        if let Some((step, at_ms)) = self.last_row {
+            let (writer, source) = (self.writer(), self.wandb_source(""));
+            let point = |(name, value)| MetricPoint {
+                name,
+                step,
+                at_ms,
+                value,
+                writer,
+                source: source.to_owned(),
+            };
             read.batch.points.extend(values.into_iter().map(point));
         }
         Some(())

@@ -53,6 +53,16 @@ pub(super) fn wandb_file(payloads: &[Vec<u8>]) -> Vec<u8> {
     file
 }
 
+/// Returns an update of a W&B summary or config, as a script's assignments give it.
+pub(super) fn wandb_update(items: &[(&str, &str)]) -> Option<History> {
+    let item = |&(key, json): &(&str, &str)| HistoryItem {
+        key: key.into(),
+        nested_key: Vec::new(),
+        value_json: json.into(),
+    };
+    Some(History { items: items.iter().map(|it| item(it).encode_to_vec().into()).collect() })
+}
+
 /// Returns the payload of a W&B history row with these keys and JSON values. A dot nests a key.
 pub(super) fn wandb_row(items: &[(&str, &str)]) -> Vec<u8> {
     let encode_item = |(key, json): &(&str, &str)| {
@@ -61,5 +71,5 @@ pub(super) fn wandb_row(items: &[(&str, &str)]) -> Vec<u8> {
         HistoryItem { key: String::new(), nested_key, value_json }.encode_to_vec().into()
     };
     let history = Some(History { items: items.iter().map(encode_item).collect() });
-    WandbRecord { history, exit: None }.encode_to_vec()
+    WandbRecord { history, ..Default::default() }.encode_to_vec()
 }

@@ -37,6 +37,7 @@ pub(crate) struct MergedSummary {
     pub(super) rungs: Option<RungValues>,
     pub(crate) objective: Option<ObjectiveSummary>,
     pub(super) notes: MergeWarnings,
+    pub(super) params: BTreeMap<String, String>,
     /// The length of the file of merged points.
     pub(crate) bytes: u64,
     /// The end of that file's last line that is not a GPU sample.
@@ -66,9 +67,14 @@ impl LatestPoints {
         fits_name_limits(self.by_name.len(), self.name_bytes, name, notes)
     }
 
-    /// Records a point, and returns the step for its line: none as long as the metric has had only
-    /// step 0, so that such points are counted like those of `$RUNYARD_METRICS`.
-    pub(super) fn record(&mut self, point: &MetricPoint) -> Option<i64> {
+    /// Returns the step for a point's line: none as long as the metric has had only step 0, so that
+    /// such points are counted like those of `$RUNYARD_METRICS`.
+    pub(super) fn line_step(&self, point: &MetricPoint) -> Option<i64> {
+        let has_steps = self.by_name.get(&point.name).is_some_and(|latest| latest.has_steps);
+        (has_steps || point.step != 0).then_some(point.step)
+    }
+
+    pub(super) fn record(&mut self, point: &MetricPoint) {
         let is_first = !self.by_name.contains_key(&point.name);
         self.name_bytes += if is_first { point.name.len() } else { 0 };
         let new = || LatestPoint { point: point.clone(), has_steps: false };
@@ -81,7 +87,7 @@ impl LatestPoints {
             latest.point.clone_from(point);
         }
         latest.has_steps |= point.step != 0;
-        let step = latest.has_steps.then_some(point.step);
+        let step = self.line_step(point);
 
         if let Some(rungs) = &mut self.rungs {
             // A first point at step 0 may be followed by real steps, and must not take their rung.
@@ -89,7 +95,6 @@ impl LatestPoints {
             let values = vec![(point.name.clone(), point.value)];
             rungs.add_line(&Line { step, values, ..Line::default() });
         }
-        step
     }
 
     /// Returns a summary with the last values and the rung values.
@@ -124,6 +129,7 @@ impl MergedSummary {
         }
         let objectives = report.objective.take().into_iter().chain(self.objective.clone());
         report.objective = objectives.reduce(combine_summaries);
+        report.logged_params.clone_from(&self.params);
 
         notes.messages(was_killed).map(str::to_owned).collect()
     }

@@ -3,22 +3,23 @@
 use std::cmp::Reverse;
 
 use prost::Message as _;
+use runyard_evaluation::metrics::sources::MetricLogger;
 use runyard_proto::agent::ObjectiveRule;
 
 use super::latest::MergedSummary;
 use super::objective::{ObjectiveTracker, combine_summaries};
-use super::point::{PointBatch, PointSource};
+use super::point::PointBatch;
 
-const SOURCES: [PointSource; 3] =
-    [PointSource::Mlflow, PointSource::Wandb, PointSource::TensorBoard];
+const LOGGERS: [MetricLogger; 3] =
+    [MetricLogger::Mlflow, MetricLogger::Wandb, MetricLogger::TensorBoard];
 
-/// A tracker for each source, or none if the worker is no trial.
+/// A tracker for each logger, or none if the worker is no trial.
 #[derive(Debug)]
-pub(super) struct MergedObjective(Vec<(PointSource, ObjectiveTracker)>);
+pub(super) struct MergedObjective(Vec<(MetricLogger, ObjectiveTracker)>);
 
 impl MergedObjective {
     pub(super) fn new(rule: Option<&ObjectiveRule>) -> Self {
-        let trackers = |rule| SOURCES.map(|source| (source, ObjectiveTracker::new(rule, source)));
+        let trackers = |rule| LOGGERS.map(|logger| (logger, ObjectiveTracker::new(rule, logger)));
         Self(rule.into_iter().flat_map(trackers).collect())
     }
 
@@ -36,9 +37,9 @@ impl MergedObjective {
         }
     }
 
-    pub(super) fn add_batch(&mut self, batch: &PointBatch, source: PointSource) {
-        let Some((_, tracker)) = self.0.iter_mut().find(|(own, _)| *own == source) else { return };
-        batch.points.iter().for_each(|point| tracker.add_point(point, source));
+    pub(super) fn add_batch(&mut self, batch: &PointBatch, logger: MetricLogger) {
+        let Some((_, tracker)) = self.0.iter_mut().find(|(own, _)| *own == logger) else { return };
+        batch.points.iter().for_each(|point| tracker.add_point(point, logger));
         batch.finished_runs.iter().for_each(|id| tracker.finish_run(*id));
     }
 
@@ -49,14 +50,14 @@ impl MergedObjective {
 
         // TensorBoard's latest point may be a placeholder, which its tracker has left out.
         if let [summary] = &summaries[..]
-            && let [run] = &summary.runs[..]
+            && let Some(run) = summary.runs.last()
             && let Some(last_value) = merged.values.get_mut(&summary.metric)
-            && run.id == 0
+            && run.family != 0
         {
             *last_value = run.last;
         }
 
-        // The source that tells the most runs apart comes first.
+        // The logger that tells the most runs apart comes first.
         summaries.sort_by_key(|summary| Reverse(summary.runs.len()));
         merged.objective = summaries.into_iter().reduce(combine_summaries);
         let rungs = trackers().filter_map(ObjectiveTracker::rungs);

@@ -9,19 +9,21 @@ use std::time::{Duration, Instant};
 use fs_err as fs;
 use fs_err::os::unix::fs::OpenOptionsExt as _;
 use runyard_blobs::files::RootDir;
+use runyard_evaluation::metrics::sources::MetricLogger;
 use runyard_proto::agent::{WorkerReport, WorkerSpec};
 use runyard_support::wall_ms;
 use serde::{Deserialize, Serialize};
 
 use super::discovery::{SearchLimits, find_event_files};
 use super::duplicates::{DuplicateFilter, PointVerdict};
-use super::event_files::{self, EventFile, EventFileRead};
+use super::event_files::{self, EventFile, EventFileFindings, EventFileRead};
 use super::latest::{LatestPoints, MergedSummary};
 use super::merged_objective::MergedObjective;
 use super::mlflow_inbox::{INBOX_FILE, MlflowInboxReader};
 use super::notes::{MergeFault, MergeWarnings, escape_for_message};
-use super::point::{MetricPoint, PointBatch, PointSource};
+use super::point::{MetricPoint, PointBatch};
 use super::stage_file::{CHUNK_BYTES, MetricsTracker, read_metrics_chunk};
+use super::wandb_config::mask_long_texts;
 use crate::state_dir::replace_file;
 use crate::worker_layout::WORKSPACE_DIR;
 
@@ -48,6 +50,8 @@ struct MergeProgress {
     /// The read offset in the inbox, the file that holds the stage's MLflow points.
     inbox_offset: u64,
     event_files: Vec<EventFile>,
+    #[serde(default)]
+    findings: EventFileFindings,
     notes: MergeWarnings,
     /// The state of a trial's [`MergedObjective`] at these offsets.
     #[serde(default)]
@@ -71,10 +75,14 @@ pub(crate) struct MetricMerger {
     started_ms: u64,
     /// The stage's `$WANDB_DIR`.
     wandb_dir: Option<String>,
+    has_secrets: bool,
     progress: MergeProgress,
     latest: LatestPoints,
     objective: MergedObjective,
+    /// Selects the points for the task's last values and rungs.
     duplicates: DuplicateFilter,
+    /// Selects the points for the curve of each source.
+    source_duplicates: DuplicateFilter,
     inbox: MlflowInboxReader,
     /// The values and read offset of `$RUNYARD_METRICS`, whose points are not merged.
     stage_file: (MetricsTracker, u64),
@@ -107,10 +115,12 @@ impl MetricMerger {
             folder: folder.to_owned(),
             started_ms,
             wandb_dir: wandb_dir(spec).map(str::to_owned),
+            has_secrets: !spec.secrets.is_empty(),
             progress: MergeProgress::default(),
             latest: LatestPoints::new(spec.rung_rule.as_ref()),
             objective: MergedObjective::new(spec.objective_rule.as_ref()),
             duplicates: DuplicateFilter::default(),
+            source_duplicates: DuplicateFilter::per_source(),
             inbox: MlflowInboxReader::default(),
             stage_file: (MetricsTracker::new(spec), 0),
             next_search: Instant::now(),
@@ -133,7 +143,9 @@ impl MetricMerger {
         };
 
         for line in BufReader::new(file.take(saved.bytes)).split(b'\n') {
-            if let Some(point) = MetricPoint::from_line(&line?) {
+            let Some((point, is_extra)) = MetricPoint::from_line(&line?) else { continue };
+            self.source_duplicates.remember(&point);
+            if !is_extra {
                 self.duplicates.remember(&point);
                 self.latest.record(&point);
             }
@@ -198,6 +210,10 @@ impl MetricMerger {
         let MergeProgress { bytes, metric_bytes, ref notes, .. } = self.progress;
         let mut summary =
             MergedSummary { bytes, metric_bytes, notes: notes.clone(), ..self.latest.summary() };
+        summary.params.clone_from(&self.progress.findings.params);
+        if self.has_secrets {
+            mask_long_texts(&mut summary.params);
+        }
         self.objective.add_to(&mut summary);
         summary
     }
@@ -217,18 +233,24 @@ impl MetricMerger {
             }),
             Err(_) => {}
         }
-        self.merge(&mut batch, PointSource::Mlflow, &mut lines);
+        self.merge(&mut batch, MetricLogger::Mlflow, &mut lines);
 
         let has_metrics = true;
         for index in 0..self.progress.event_files.len() {
             let Some(workspace) = workspace else { break };
-            let MergeProgress { event_files, notes, .. } = &mut self.progress;
+            let MergeProgress { event_files, findings, notes, .. } = &mut self.progress;
             let started_ms = self.started_ms;
-            let mut read =
-                EventFileRead { workspace, started_ms, is_final, notes, batch: &mut batch };
+            let mut read = EventFileRead {
+                workspace,
+                started_ms,
+                is_final,
+                findings,
+                notes,
+                batch: &mut batch,
+            };
             has_more |= event_files[index].read(&mut read);
-            let source = event_files[index].source();
-            self.merge(&mut batch, source, &mut lines);
+            let logger = event_files[index].logger();
+            self.merge(&mut batch, logger, &mut lines);
             if lines.len() >= APPEND_BYTES {
                 self.append(&std::mem::take(&mut lines), has_metrics);
             }
@@ -253,24 +275,31 @@ impl MetricMerger {
         bytes.len() as u64 == CHUNK_BYTES
     }
 
-    fn merge(&mut self, batch: &mut PointBatch, source: PointSource, lines: &mut Vec<u8>) {
-        self.objective.add_batch(batch, source);
+    fn merge(&mut self, batch: &mut PointBatch, logger: MetricLogger, lines: &mut Vec<u8>) {
+        self.objective.add_batch(batch, logger);
 
         let notes = &mut self.progress.notes;
         for point in std::mem::take(batch).points {
             if !self.latest.admits_name(&point.name, notes) {
                 continue;
             }
-            match self.duplicates.check(&point) {
-                PointVerdict::Keep => point.write_line(self.latest.record(&point), lines),
+            let verdict = self.duplicates.check(&point);
+            match verdict {
+                PointVerdict::Keep => self.latest.record(&point),
                 PointVerdict::Duplicate => {}
                 PointVerdict::SharedTag => notes.add(MergeFault::SharedTag, || {
                     format!(
-                        "event files in several directories have different values of `{}` for the same \
-                         steps, and only one was kept per step; give each curve its own tag",
+                        "several TensorBoard directories log `{}` at the same time; each has its \
+                         curve, but the task has only one last value, so use different tags if a \
+                         condition reads it",
                         escape_for_message(&point.name)
                     )
                 }),
+            }
+
+            let is_extra = verdict != PointVerdict::Keep;
+            if self.source_duplicates.check(&point) == PointVerdict::Keep || !is_extra {
+                point.write_line(self.latest.line_step(&point), is_extra, lines);
             }
         }
     }

@@ -13,6 +13,7 @@ use std::path::Path;
 
 use fs_err as fs;
 use fs_err::os::unix::fs::OpenOptionsExt as _;
+use runyard_evaluation::metrics::sources::run_name;
 use serde::{Deserialize, Serialize};
 
 use super::point::{MetricPoint, PointBatch, PointWriter};
@@ -29,6 +30,9 @@ const SETTLE_MS: u64 = 2_000;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MlflowRecord {
     pub(crate) run: String,
+    /// The name that the script gave the run at its creation.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) title: String,
     /// When the request arrived, in Unix milliseconds.
     pub(crate) at_ms: u64,
     pub(crate) points: Vec<MlflowPoint>,
@@ -65,8 +69,8 @@ impl MlflowRecord {
 #[derive(Debug, Default)]
 pub(super) struct MlflowInboxReader {
     offset: u64,
-    /// The time of each run's first record, by the checksum of the run's ID.
-    started_ms: BTreeMap<u32, u64>,
+    /// The time of each run's first record and its source name, by the checksum of the run's ID.
+    runs: BTreeMap<u32, (u64, String)>,
 }
 
 impl MlflowInboxReader {
@@ -88,13 +92,14 @@ impl MlflowInboxReader {
         for (end, record) in records {
             self.offset = end;
             let Some(record) = record else { continue };
-            let writer = self.writer(&record);
+            let (writer, source) = self.writer(&record);
             if end > *merged_to {
                 *merged_to = end;
                 batch.finished_runs.extend(record.finishes_run.then_some(writer.id));
                 batch.points.extend(record.points.into_iter().map(|point| {
                     let MlflowPoint { name, step, at_ms, bits } = point;
-                    MetricPoint { name, step, at_ms, value: f64::from_bits(bits), writer }
+                    let source = source.clone();
+                    MetricPoint { name, step, at_ms, value: f64::from_bits(bits), writer, source }
                 }));
             }
         }
@@ -104,13 +109,15 @@ impl MlflowInboxReader {
     }
 
     /// Identifies the record's run as a source of points. Only event files have a `directory_id`.
-    fn writer(&mut self, record: &MlflowRecord) -> PointWriter {
-        if self.started_ms.len() >= RUNS_MAX {
-            self.started_ms.clear();
+    fn writer(&mut self, record: &MlflowRecord) -> (PointWriter, String) {
+        if self.runs.len() >= RUNS_MAX {
+            self.runs.clear();
         }
         let id = crc32c::crc32c(record.run.as_bytes());
-        let started_ms = *self.started_ms.entry(id).or_insert(record.at_ms);
-        PointWriter { id, directory_id: 0, started_ms }
+        let short_id = record.run.get(..8).unwrap_or(&record.run);
+        let new = || (record.at_ms, run_name("mlflow", &record.title, short_id));
+        let (started_ms, source) = self.runs.entry(id).or_insert_with(new).clone();
+        (PointWriter { id, directory_id: 0, started_ms }, source)
     }
 }
 

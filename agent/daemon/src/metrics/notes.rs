@@ -16,6 +16,7 @@ pub(super) enum MergeFault {
     /// Event files in several directories have different values for the same tag and step.
     SharedTag,
     Unwritable,
+    TooManyParams,
 }
 
 /// One message for each kind of fault that has occurred.

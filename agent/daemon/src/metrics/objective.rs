@@ -1,19 +1,20 @@
 //! Summarizes a trial's *objective*, the metric by which its sweep ranks it, and counts its reports.
 //!
-//! Each source has a tracker of its own, which sees the points before duplicates are dropped. Folds
-//! with equal values thus stay apart, and a point that goes to two sources counts once in each.
+//! Each logger has a tracker of its own, which sees the points before duplicates are dropped. Folds
+//! with equal values thus stay apart, and a point that goes to two loggers counts once in each.
 
 use std::collections::BTreeMap;
 
 use prost::Message;
+use runyard_evaluation::metrics::sources::{self, EarlierCurve, MetricLogger};
 use runyard_proto::agent::{ObjectiveRule, ObjectiveRun, ObjectiveSummary, RungValues};
 
-use super::point::{MetricPoint, PointSource};
+use super::point::MetricPoint;
 
 /// Maximum number of runs in a summary, which is also the coordinator's limit.
 const RUNS_MAX: usize = 256;
 
-/// Tracks the objective in one source. It is a message so that the merger can save it.
+/// Tracks the objective in one logger. It is a message so that the merger can save it.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct ObjectiveTracker {
     #[prost(message, required, tag = "1")]
@@ -29,6 +30,9 @@ pub(super) struct ObjectiveTracker {
     /// This attempt's last point that counted as a report.
     #[prost(message, optional, tag = "5")]
     last_report: Option<CountedReport>,
+    /// The runs of the earlier attempts, as they were at the checkpoint.
+    #[prost(message, repeated, tag = "6")]
+    earlier_runs: Vec<ObjectiveRun>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -43,15 +47,16 @@ struct CountedReport {
 
 impl ObjectiveTracker {
     /// Creates a tracker that continues the curve of the earlier attempts.
-    pub(super) fn new(rule: &ObjectiveRule, source: PointSource) -> Self {
+    pub(super) fn new(rule: &ObjectiveRule, logger: MetricLogger) -> Self {
         let mut summary = rule.earlier.clone().unwrap_or_default();
         summary.metric.clone_from(&rule.metric);
         // What the script writes after several folds is their result, and not part of the last.
-        if source == PointSource::StageFile && summary.runs.len() > 1 {
+        if logger == MetricLogger::StageFile && summary.runs.len() > 1 {
             summary.runs.clear();
             summary.has_omitted_runs = false;
         }
-        Self { summary, rung_reports: rule.rung_reports.clone(), ..Self::default() }
+        let earlier_runs = summary.runs.clone();
+        Self { summary, earlier_runs, rung_reports: rule.rung_reports.clone(), ..Self::default() }
     }
 
     pub(super) fn metric(&self) -> &str {
@@ -59,21 +64,24 @@ impl ObjectiveTracker {
     }
 
     /// Adds a point, if it is one of the objective.
-    pub(super) fn add_point(&mut self, point: &MetricPoint, source: PointSource) {
+    pub(super) fn add_point(&mut self, point: &MetricPoint, logger: MetricLogger) {
         if point.name != self.summary.metric {
             return;
         }
 
-        let run_index = self.run_index(point, source);
+        if logger == MetricLogger::TensorBoard && self.drops_late_placeholder(point) {
+            self.previous_writer = Some(point.writer.id);
+            return;
+        }
+
+        let run_index = self.run_index(point, logger);
         let is_new_writer = self.previous_writer.replace(point.writer.id) != Some(point.writer.id);
         let run = &mut self.summary.runs[run_index];
         let has_steps = run.last_step > 0;
         let is_placeholder = resembles_placeholder(point) && (is_new_writer || has_steps);
 
-        // Lightning writes its placeholders again when it tests or resumes. In other sources, such
-        // a point is more likely a final result without a step.
-        if is_placeholder && has_steps && source == PointSource::TensorBoard {
-            return;
+        if logger == MetricLogger::TensorBoard && has_only_placeholder(run) {
+            run.first_step = point.step;
         }
         if point.at_ms >= run.last_ms || point.step > run.last_step {
             (run.last, run.last_ms) = (point.value, point.at_ms);
@@ -91,6 +99,18 @@ impl ObjectiveTracker {
         }
     }
 
+    /// Lightning writes its placeholders to TensorBoard again when it tests or resumes, often in a new
+    /// directory. Returns whether `point` is one, and removes those that were read ahead of it. In
+    /// other loggers, such a point is more likely a final result without a step.
+    fn drops_late_placeholder(&mut self, point: &MetricPoint) -> bool {
+        let (runs, id) = (&mut self.summary.runs, point.writer.directory_id);
+        if point.step > 0 {
+            runs.retain(|run| !has_only_placeholder(run) || run.last_ms <= point.at_ms);
+        }
+        let precedes = |run: &ObjectiveRun| run.id == id || run.last_ms < point.at_ms;
+        resembles_placeholder(point) && runs.iter().any(|run| run.last_step > 0 && precedes(run))
+    }
+
     /// Records that the script has ended a run as successful.
     pub(super) fn finish_run(&mut self, id: u32) {
         if let Some(run) = self.summary.runs.iter_mut().find(|run| run.id == id) {
@@ -99,21 +119,19 @@ impl ObjectiveTracker {
     }
 
     /// Returns the index of the point's run, which is added if it is new.
-    fn run_index(&mut self, point: &MetricPoint, source: PointSource) -> usize {
-        let id = if source.has_runs() { point.writer.id } else { 0 };
-        let runs = &mut self.summary.runs;
-        if let Some(index) = runs.iter().position(|run| run.id == id) {
+    fn run_index(&mut self, point: &MetricPoint, logger: MetricLogger) -> usize {
+        let is_directory = logger == MetricLogger::TensorBoard;
+        let id = if is_directory { point.writer.directory_id } else { point.writer.id };
+        if let Some(index) = self.summary.runs.iter().position(|run| run.id == id) {
             return index;
         }
 
-        // A resumed script usually opens a new run. That is the next fold only if the last one was
-        // finished, and its steps do not go on.
-        if self.previous_writer.is_none()
-            && let Some(run) = runs.last_mut()
-            && (!run.is_finished || run.first_step < run.last_step.min(point.step))
-        {
-            (run.id, run.is_finished) = (id, false);
-            return runs.len() - 1;
+        let family = if is_directory { sources::family(&point.source) } else { 0 };
+        let continued = self.continued_run(point, is_directory);
+        let runs = &mut self.summary.runs;
+        if let Some(index) = continued {
+            runs[index] = ObjectiveRun { id, family, is_finished: false, ..runs[index] };
+            return index;
         }
 
         if runs.len() >= RUNS_MAX {
@@ -123,12 +141,35 @@ impl ObjectiveTracker {
         let (first_step, last_step) = (point.step, point.step);
         runs.push(ObjectiveRun {
             id,
+            family,
             last: point.value,
             first_step,
             last_step,
             ..Default::default()
         });
         runs.len() - 1
+    }
+
+    /// A resumed script usually opens a new run. Returns the index of the earlier run that the
+    /// point's new one continues, or `None` if it is the next fold.
+    fn continued_run(&self, point: &MetricPoint, is_directory: bool) -> Option<usize> {
+        let runs = &self.summary.runs;
+        let last = runs.last()?;
+        // Nothing marks a TensorBoard directory as finished.
+        if is_directory && last.family != 0 {
+            let curve = |&ObjectiveRun { family, first_step, last_step, .. }: &ObjectiveRun| {
+                EarlierCurve { family, first_step, last_step }
+            };
+            let curves: Vec<_> = self.earlier_runs.iter().map(curve).collect();
+            let id =
+                self.earlier_runs[sources::continued_curve(&curves, &point.source, point.step)?].id;
+            return runs.iter().position(|run| run.id == id && run.last_ms == 0);
+        }
+
+        let goes_on = !last.is_finished || last.first_step < last.last_step.min(point.step);
+        // An agent of release 0.3.0 gave all directories the ID 0.
+        let is_first = runs.iter().all(|run| run.last_ms == 0) || is_directory && last.id == 0;
+        (is_first && goes_on).then_some(runs.len() - 1)
     }
 
     /// Returns whether a point is more than a repetition: by another rank, in a repeated request, or
@@ -167,7 +208,7 @@ impl ObjectiveTracker {
         }
     }
 
-    /// Returns the summary, once this attempt has logged the objective to the source.
+    /// Returns the summary, once this attempt has logged the objective to the logger.
     pub(super) fn summary(&self) -> Option<ObjectiveSummary> {
         let mut summary = self.previous_writer.map(|_| self.summary.clone())?;
         summary.runs.sort_by_key(|run| run.last_ms);
@@ -182,7 +223,7 @@ impl ObjectiveTracker {
     }
 }
 
-/// Adds to `summary` what `other`, the summary of another source, shows of the same curve.
+/// Adds to `summary` what `other`, the summary of another logger, shows of the same curve.
 pub(super) fn combine_summaries(
     mut summary: ObjectiveSummary,
     other: ObjectiveSummary,
@@ -204,6 +245,10 @@ fn widen_extremes(run: &mut ObjectiveRun, min: Option<f64>, max: Option<f64>) {
 /// Lightning logs `hp_metric` as -1 at step 0, and its manual has users log their own metrics as 0.
 fn resembles_placeholder(point: &MetricPoint) -> bool {
     point.step == 0 && (point.value == 0.0 || point.value == -1.0)
+}
+
+fn has_only_placeholder(run: &ObjectiveRun) -> bool {
+    run.last_step == 0 && run.min.is_none() && run.last.is_finite()
 }
 
 #[cfg(test)]

@@ -4,18 +4,19 @@ use std::collections::BTreeMap;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::Path;
 
+use runyard_evaluation::metrics::sources::MetricLogger;
 use runyard_evaluation::metrics::{Line, Lines, NAMES_MAX};
 use runyard_proto::agent::{ObjectiveSummary, RungValues, WorkerSpec};
 
 use super::objective::ObjectiveTracker;
-use super::point::{MetricPoint, PointSource, PointWriter};
+use super::point::{MetricPoint, PointWriter};
 use super::rungs::RungTracker;
 use crate::fault::WorkerFailure;
 use crate::stage_files::open_stage_file;
 
-/// Maximum bytes of a worker's metrics that are stored as a series. The latest values cover the
-/// whole file regardless.
-pub(crate) const SERIES_BYTES_MAX: u64 = 256 << 20;
+/// Nested numbers add names only up to this count, so that a table of classes leaves room for
+/// the metrics after it.
+const NESTED_NAMES_MAX: usize = NAMES_MAX / 2;
 
 /// Maximum bytes of `$RUNYARD_METRICS` that are read at a time.
 pub(super) const CHUNK_BYTES: u64 = 1 << 20;
@@ -55,7 +56,7 @@ impl MetricsTracker {
         let latest = LatestMetrics {
             rungs: spec.rung_rule.as_ref().map(RungTracker::new),
             objective: objective_rule
-                .map(|rule| ObjectiveTracker::new(rule, PointSource::StageFile)),
+                .map(|rule| ObjectiveTracker::new(rule, MetricLogger::StageFile)),
             ..LatestMetrics::default()
         };
         Self { lines: Lines::default(), latest }
@@ -119,17 +120,20 @@ impl LatestMetrics {
             // Lines have no time, so their numbers order them.
             let (step, at_ms, writer) =
                 (line.step.unwrap_or(0), line.number, PointWriter::default());
-            let point = MetricPoint { name: name.clone(), step, at_ms, value: *value, writer };
-            objective.add_point(&point, PointSource::StageFile);
+            let source = String::new();
+            let point =
+                MetricPoint { name: name.clone(), step, at_ms, value: *value, writer, source };
+            objective.add_point(&point, MetricLogger::StageFile);
         }
 
         let mut skip_reason = line.refused;
-        for (name, value) in line.values {
-            if self.values.contains_key(&name) || self.values.len() < NAMES_MAX {
+        let flat_values = line.values.len() - line.nested_values;
+        for (index, (name, value)) in line.values.into_iter().enumerate() {
+            let limit = if index < flat_values { NAMES_MAX } else { NESTED_NAMES_MAX };
+            if self.values.contains_key(&name) || self.values.len() < limit {
                 self.values.insert(name, value);
             } else {
-                skip_reason
-                    .get_or_insert_with(|| format!("there are more than {NAMES_MAX} metrics"));
+                skip_reason.get_or_insert_with(|| format!("there are more than {limit} metrics"));
             }
         }
 
@@ -157,6 +161,14 @@ mod tests {
         let expected = [("acc", 0.5), ("loss", 1.5)];
         assert_eq!(metrics.latest_values(), &expected.map(|(k, v)| (k.to_owned(), v)).into());
         assert_eq!(metrics.skipped_lines_warning(), None);
+    }
+
+    #[test]
+    fn nested_table_leaves_room_for_later_metrics() {
+        let table: String = (0..1_500).map(|n| format!("{{\"f1\": {{\"{n}\": 1}}}}\n")).collect();
+        let metrics = read(&format!("{table}{{\"acc\": 0.5}}"));
+        assert_eq!((metrics.latest_values()["f1.0"], metrics.latest_values()["acc"]), (1.0, 0.5));
+        assert!(metrics.skipped_lines_warning().is_some());
     }
 
     #[test]

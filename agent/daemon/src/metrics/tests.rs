@@ -65,11 +65,23 @@ impl TestWorker {
         MetricMerger::open(self.folder.path(), self.started_ms, spec).expect("opened")
     }
 
-    /// Returns the points as a reader of the series sees them, in the form `NAME@STEP=VALUE`.
+    /// Returns the points that count for last values and rungs, in the form `NAME@STEP=VALUE`.
     fn series(&self, summary: &MergedSummary) -> Vec<String> {
-        let bytes = fs::read(self.folder.path().join(MERGED_POINTS_FILE)).unwrap_or_default();
+        self.points(summary, |line| !line.contains("_extra"))
+    }
+
+    /// Returns the points of one source.
+    fn curves_of(&self, summary: &MergedSummary, source: &str) -> Vec<String> {
+        self.points(summary, |line| line.contains(&format!(r#""_source":"{source}""#)))
+    }
+
+    fn points(&self, summary: &MergedSummary, selects: impl Fn(&str) -> bool) -> Vec<String> {
+        let text =
+            fs::read_to_string(self.folder.path().join(MERGED_POINTS_FILE)).unwrap_or_default();
+        let lines = text[..summary.bytes as usize].split_inclusive('\n');
+        let text: String = lines.filter(|line| selects(line)).collect();
         let mut points = Vec::new();
-        Lines::default().push(&bytes[..summary.bytes as usize], |line| {
+        Lines::default().push(text.as_bytes(), |line| {
             assert!(line.refused.is_none() && line.at_ms.is_some(), "{line:?}");
             let step = line.step.map(|step| format!("@{step}")).unwrap_or_default();
             points.extend(line.values.iter().map(|(name, value)| format!("{name}{step}={value}")));

@@ -1,6 +1,7 @@
-//! Decodes the history rows in a W&B file's records. A *row* is what the script logged for one step.
+//! Decodes a W&B file's records. A *row* is what the script logged for one step, or assigned to the
+//! run's summary.
 //!
-//! The messages are the parts of W&B's `wandb_internal.proto` that rows use.
+//! The messages are the parts of W&B's `wandb_internal.proto` that are read.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +14,35 @@ use serde_json::Value;
 pub(super) struct WandbRecord {
     #[prost(message, optional, tag = "2")]
     pub(super) history: Option<History>,
+    #[prost(message, optional, tag = "3")]
+    pub(super) summary: Option<History>,
+    #[prost(message, optional, tag = "5")]
+    pub(super) config: Option<History>,
+    #[prost(message, optional, tag = "17")]
+    pub(super) run: Option<RunInfo>,
     #[prost(message, optional, tag = "18")]
     pub(super) exit: Option<RunExit>,
 }
 
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct RunInfo {
+    #[prost(message, optional, tag = "4")]
+    pub(super) config: Option<History>,
+    #[prost(string, tag = "8")]
+    pub(super) display_name: String,
+    #[prost(message, optional, tag = "17")]
+    pub(super) start_time: Option<Timestamp>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct Timestamp {
+    #[prost(int64, tag = "1")]
+    pub(super) seconds: i64,
+    #[prost(int32, tag = "2")]
+    pub(super) nanos: i32,
+}
+
+/// The items of a row, or of an update of the summary or the config.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct History {
     /// Encoded [`HistoryItem`]s. They are decoded one at a time, to limit memory.
@@ -58,12 +84,17 @@ impl WandbRecord {
 
     /// Returns the record's row, if it is one.
     pub(super) fn into_row(self) -> Result<Option<WandbRow>, DecodeError> {
-        let Some(history) = self.history else { return Ok(None) };
+        let is_summary = self.summary.is_some();
+        let Some(history) = self.history.or(self.summary) else { return Ok(None) };
         let mut values = Vec::new();
         // Images, tables and histograms are dictionaries with a `_type`. Their sizes are no metrics.
         let mut media_prefixes = BTreeSet::new();
         for item in history.items {
             let HistoryItem { key, nested_key, value_json } = HistoryItem::decode(item)?;
+            // W&B copies each logged row into the summary. The script's own top-level names are in `key`.
+            if is_summary && (nested_key.len() == 1 || key == "_step") {
+                return Ok(None);
+            }
             let name = if key.is_empty() { nested_key.join(".") } else { key };
             match name.strip_suffix("._type") {
                 Some(prefix) => drop(media_prefixes.insert(prefix.to_owned())),
@@ -167,7 +198,7 @@ mod tests {
         #[test]
         fn arbitrary_item_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..60), key in ".{0,9}", json in ".{0,9}") {
             let history = Some(History { items: vec![bytes.into()] });
-            let _ = WandbRecord { history, exit: None }.into_row();
+            let _ = WandbRecord { history, ..Default::default() }.into_row();
             row(&[(key.as_str(), json.as_str())]);
         }
     }

@@ -28,14 +28,21 @@ pub(super) fn from_request(body: &[u8], at_ms: u64) -> Option<MlflowRecord> {
         })
     };
     let points = metrics.iter().map(point).collect::<Option<_>>()?;
-    Some(MlflowRecord { run, at_ms, points, accepted_ms: wall_ms(), finishes_run: false })
+    Some(MlflowRecord { run, at_ms, points, accepted_ms: wall_ms(), ..MlflowRecord::default() })
 }
 
 /// Returns the record of the run in the response to a `runs/create` that arrived at `at_ms`.
-pub(super) fn from_created_run(body: &[u8], at_ms: u64) -> Option<MlflowRecord> {
+pub(super) fn from_created_run(request: &[u8], body: &[u8], at_ms: u64) -> Option<MlflowRecord> {
     let response: Value = serde_json::from_slice(body).ok()?;
     let run = response["run"]["info"]["run_id"].as_str()?.to_owned();
-    Some(MlflowRecord { run, at_ms, ..MlflowRecord::default() })
+
+    // The response has a random name if the request has none.
+    let request: Value = serde_json::from_slice(request).unwrap_or_default();
+    let tags = request["tags"].as_array().into_iter().flatten();
+    let tagged = tags.filter(|tag| tag["key"] == "mlflow.runName").map(|tag| &tag["value"]);
+    let title = tagged.chain([&request["run_name"]]).find_map(Value::as_str);
+    let title = title.unwrap_or_default().to_owned();
+    Some(MlflowRecord { run, title, at_ms, ..MlflowRecord::default() })
 }
 
 /// Returns the record of a `runs/update` request that arrived at `at_ms`, if it ends its run as

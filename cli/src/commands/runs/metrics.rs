@@ -142,6 +142,8 @@ impl Printable for MetricsView {
 
     fn table(&self, _options: &RenderOptions) -> Table {
         let empty_message = "No metrics; stages log them to MLflow or TensorBoard, or write them to $RUNYARD_METRICS.";
+        let has_sources = self.response.series.iter().any(|series| !series.source.is_empty());
+        let source = has_sources.then_some(Column::untruncated("SOURCE"));
         if self.csv {
             let columns = [
                 Column::new("TASK"),
@@ -153,7 +155,7 @@ impl Printable for MetricsView {
             // Only a matrix or a sweep adds a column, so that other runs keep their CSV format.
             let has_labels = self.response.series.iter().any(|series| !series.label.is_empty());
             let label = has_labels.then_some(Column::new("LABEL"));
-            let columns: Vec<Column> = columns.into_iter().chain(label).collect();
+            let columns: Vec<Column> = columns.into_iter().chain(label).chain(source).collect();
             let mut table = Table::new(columns, empty_message);
             for series in &self.response.series {
                 for point in &series.points {
@@ -165,6 +167,7 @@ impl Printable for MetricsView {
                         Cell::new(point.value),
                     ];
                     cells.extend(has_labels.then(|| Cell::new(&series.label)));
+                    cells.extend(has_sources.then(|| Cell::new(&series.source)));
                     table.row(cells);
                 }
             }
@@ -182,12 +185,13 @@ impl Printable for MetricsView {
             Column::wide_only("POINTS"),
         ];
 
-        let mut table = Table::new(columns, empty_message);
+        let mut table =
+            Table::new(Vec::from_iter(columns.into_iter().chain(source)), empty_message);
         for series in &self.response.series {
             let values: Vec<f64> = series.points.iter().map(|point| point.value).collect();
             let finite = || values.iter().copied().filter(|value| value.is_finite());
             let last = series.points.last();
-            table.row([
+            let mut cells = vec![
                 Cell::new(format!("{} {}", series.task, series.label).trim_end()),
                 Cell::new(&series.name),
                 Cell::new(last.map(|point| number(point.value)).unwrap_or_default()),
@@ -196,7 +200,9 @@ impl Printable for MetricsView {
                 Cell::new(finite().reduce(f64::min).map(number).unwrap_or_default()),
                 Cell::new(finite().reduce(f64::max).map(number).unwrap_or_default()),
                 Cell::new(values.len()),
-            ]);
+            ];
+            cells.extend(has_sources.then(|| Cell::new(&series.source)));
+            table.row(cells);
         }
         table
     }

@@ -13,7 +13,7 @@ use super::stream::{CurveError, MetricStream};
 use super::summary::StreamSummary;
 
 /// Part of every file's name. Increment it with every change to summaries or to the parsing of lines.
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
 const BYTES_MAX: u64 = 512 << 20;
 /// The space that a file takes at least.
 const FILE_BYTES_MIN: u64 = 4 << 10;

@@ -44,6 +44,11 @@ impl CurveSample {
         self.shrink_to(capacity);
     }
 
+    /// Counts points that the agent has thinned out.
+    pub(super) fn skip(&mut self, count: u32) {
+        self.count += u64::from(count);
+    }
+
     /// Halves the sample if it exceeds `capacity`.
     pub(super) fn shrink_to(&mut self, capacity: usize) {
         let capacity = capacity.max(Self::CAPACITY_MIN);

@@ -1,5 +1,6 @@
 //! Parses one worker's metric series, as far as it is *sealed*: finalized in the blob store.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use runyard_blobs::manifest_chain::ManifestChainError;
@@ -23,7 +24,7 @@ pub enum CurveError {
 /// The part of an attempt's series that stays in the curve after a later attempt has resumed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct ResumeCut {
-    /// By metric, the step from which later attempts have reported it.
+    /// By series key, the step from which later attempts have reported it.
     pub(super) steps: BTreeMap<String, i64>,
     /// The time after which points without a step are not covered by the checkpoint.
     pub(super) until_ms: u64,
@@ -44,6 +45,24 @@ pub(super) fn is_gpu_metric(name: &str) -> bool {
     name.starts_with(GPU_PREFIX)
 }
 
+/// Splits a series' *key* into its metric and its source. A metric's name has no newline.
+pub(super) fn split_key(key: &str) -> (&str, &str) {
+    key.split_once('\n').unwrap_or((key, ""))
+}
+
+/// Returns the name of the metric whose curve has this key.
+pub fn metric_name(key: &str) -> &str {
+    split_key(key).0
+}
+
+pub(super) fn series_key<'a>(name: &'a str, source: &str) -> Cow<'a, str> {
+    if source.is_empty() || is_gpu_metric(name) {
+        name.into()
+    } else {
+        format!("{name}\n{source}").into()
+    }
+}
+
 /// A worker's metric series, as far as it is sealed.
 #[derive(Debug, Clone)]
 pub(super) struct MetricStream {
@@ -55,21 +74,22 @@ pub(super) struct MetricStream {
 }
 
 impl MetricStream {
-    /// Passes the name, step, time and value of each point in `segments` to `visit_point`, starting at
+    /// Passes the key, line, time and value of each point in `segments` to `visit_point`, starting at
     /// offset `from`, where a line begins. Returns the offset after the last whole line.
     pub(super) fn scan(
         &self,
         store: &BlobStore,
         segments: &[SegmentRef],
         from: u64,
-        mut visit_point: impl FnMut(&str, Option<i64>, u64, f64),
+        mut visit_point: impl FnMut(&str, &Line, u64, f64),
     ) -> Result<u64, CurveError> {
         // The agent has already reported any invalid line.
         let mut visit_line = |line: Line, read_ms: u64| {
             let at_ms = line.at_ms.unwrap_or(read_ms);
             for (name, value) in &line.values {
-                if self.resume_cut.as_ref().is_none_or(|cut| cut.keeps(name, line.step, at_ms)) {
-                    visit_point(name, line.step, at_ms, *value);
+                let key = series_key(name, &line.source);
+                if self.resume_cut.as_ref().is_none_or(|cut| cut.keeps(&key, line.step, at_ms)) {
+                    visit_point(&key, &line, at_ms, *value);
                 }
             }
         };

@@ -6,7 +6,7 @@ use bytes::{Buf as _, BufMut as _};
 use runyard_blobs::BlobStore;
 use runyard_blobs::manifest_chain::segments_from;
 use runyard_blobs::segment::SegmentRef;
-use runyard_evaluation::metrics::NAMES_MAX;
+use runyard_evaluation::metrics::{CURVES_MAX, Line};
 use runyard_types::{Digest, decode, encode};
 use serde::{Deserialize, Serialize};
 
@@ -17,8 +17,6 @@ use super::stream::{CurveError, MetricStream, is_gpu_metric};
 const SERIES_POINTS_MAX: usize = 4_096;
 /// Maximum number of points kept of all series. The more series there are, the fewer each gets.
 pub(super) const POINTS_MAX: usize = 256 << 10;
-/// Maximum number of metrics: an agent's limit for `$RUNYARD_METRICS`, and that for other sources.
-pub(super) const METRIC_NAMES_MAX: usize = 2 * NAMES_MAX;
 /// Maximum number of GPU series.
 const GPU_NAMES_MAX: usize = 256;
 const POINT_BYTES: usize = 32;
@@ -27,6 +25,10 @@ const POINT_BYTES: usize = 32;
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct StreamSummary {
     pub(super) series: BTreeMap<String, CurveSample>,
+    /// Whether the agent has thinned out points.
+    pub(super) is_thinned: bool,
+    /// Whether the stream has more series than the limit.
+    pub(super) has_omitted_series: bool,
     /// How many of `series` are GPU metrics.
     gpu_names: usize,
     /// A digest of the stream's resume cut, which drops the points that a later attempt repeats.
@@ -63,7 +65,15 @@ impl StreamSummary {
         }
 
         let from = self.offset;
-        let add_point = |name: &str, step, at_ms, value| self.push(name, step, at_ms, value);
+        let add_point = |key: &str, line: &Line, at_ms, value| {
+            if line.skipped > 0
+                && let Some(series) = self.series.get_mut(key)
+            {
+                series.skip(line.skipped);
+                self.is_thinned = true;
+            }
+            self.push(key, line.step, at_ms, value);
+        };
         self.offset = stream.scan(store, &segments, from, add_point)?;
         self.read = stream_version;
         self.last_segment = segments.last().cloned();
@@ -79,16 +89,19 @@ impl StreamSummary {
         let is_full = if is_gpu_metric(name) {
             self.gpu_names >= GPU_NAMES_MAX
         } else {
-            self.series.len() - self.gpu_names >= METRIC_NAMES_MAX
+            self.series.len() - self.gpu_names >= CURVES_MAX
         };
         if is_full {
+            self.has_omitted_series = true;
             return;
         }
 
         self.gpu_names += usize::from(is_gpu_metric(name));
         self.series.entry(name.to_owned()).or_default().push(step, at_ms, value, capacity);
-        let capacity = self.capacity();
-        self.series.values_mut().for_each(|series| series.shrink_to(capacity));
+        let new_capacity = self.capacity();
+        if new_capacity < capacity {
+            self.series.values_mut().for_each(|series| series.shrink_to(new_capacity));
+        }
     }
 
     fn capacity(&self) -> usize {

@@ -1,7 +1,7 @@
-//! Joins the series of a task's attempts and workers into one curve per metric.
+//! Joins the series of a task's attempts and workers into one curve per metric and source.
 //!
-//! A *stream* is all that one worker logged, and a *series* is one metric in it. A *sample* is a
-//! bounded selection of points. A stream's *summary* has a sample of each series.
+//! A *stream* is all that one worker logged, and a *series* is one source's metric in it. A *sample*
+//! is a bounded selection of points. A stream's *summary* has a sample of each series.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -15,7 +15,10 @@ use runyard_types::{AttemptKey, RunName, WorkerKey};
 
 use super::cache::SummaryCache;
 use super::sample::CurveSample;
-use super::stream::{CurveError, MetricStream, ResumeCut, is_gpu_metric};
+use super::sources::{CurveLinker, SeriesLink};
+use super::stream::{
+    CurveError, MetricStream, ResumeCut, is_gpu_metric, metric_name, series_key, split_key,
+};
 
 /// A point's time is when the agent read it, which it does once a second. A point that was written
 /// just before a checkpoint may therefore have a time up to this much later.
@@ -53,18 +56,26 @@ pub struct Curve {
     pub sample: CurveSample,
     /// The first step of each attempt but the first.
     pub resumed_at: Vec<i64>,
-    /// The index of each stream that the curve is made of, and what is added to its steps.
-    sources: Vec<(usize, i64)>,
+    /// The directory or run that logged it, if its metric has several curves.
+    pub source: String,
+    /// The series that it is made of: their stream's index, their key, and what is added to their steps.
+    parts: Vec<(usize, String, i64)>,
 }
 
 /// The curves of a task.
 #[derive(Debug, Default)]
 pub struct TaskCurves {
+    /// The curve with the task's last value of a metric has the metric's name as its key. For other
+    /// keys, see [`metric_name`].
     pub metrics: BTreeMap<String, Curve>,
     /// By names such as `gpu0/utilization`, or `rank1/gpu0/utilization` for a gang's other workers.
     pub gpus: BTreeMap<String, Curve>,
     /// Why the series of an attempt are missing. It completes a sentence "the metrics have …".
     pub expiry_reason: Option<String>,
+    /// Whether an agent has thinned out points.
+    pub is_thinned: bool,
+    /// Whether a worker has logged more curves than the limit.
+    pub has_omitted_curves: bool,
     /// Oldest attempt first.
     streams: Vec<MetricStream>,
 }
@@ -102,10 +113,11 @@ impl CurveReader<'_> {
 
         // Read the newest attempt first, because its steps say where the one before it ends.
         let mut series_by_stream = Vec::new();
-        // Where the attempt's series end, because a later attempt resumed from there.
-        let mut cut = None::<ResumeCut>;
+        let mut linker = CurveLinker::default();
+        // When the attempt's series end, because a later attempt resumed from there.
+        let mut cut_ms = None;
         for (state, task, attempt) in chain {
-            let mut streams = streams(task, attempt, selection, cut.as_ref());
+            let mut streams = streams(task, attempt, selection);
             if let Some(reason) = state.log_expiry_reason(&task.key, attempt)
                 && !streams.is_empty()
             {
@@ -113,36 +125,45 @@ impl CurveReader<'_> {
                 streams.clear();
             }
 
-            let mut resume_steps = cut.map(|cut| cut.steps).unwrap_or_default();
             let mut reported_names = BTreeSet::new();
-            for stream in streams {
-                let mut series = self.cache.summary(self.store, &stream)?.series;
+            for mut stream in streams {
+                let mut summary = self.cache.summary(self.store, &stream)?;
                 // As for the task's last values, the lowest rank that reports a metric counts.
-                series.retain(|name, _| is_gpu_metric(name) || reported_names.insert(name.clone()));
-                for (name, sample) in series.iter().filter(|(name, _)| !is_gpu_metric(name)) {
-                    if let Some(lowest) = sample.lowest_step() {
-                        let step = resume_steps.entry(name.clone()).or_insert(lowest);
-                        *step = lowest.min(*step);
-                    }
+                let series = &mut summary.series;
+                series.retain(|key, _| {
+                    is_gpu_metric(key) || !reported_names.contains(metric_name(key))
+                });
+                reported_names.extend(series.keys().map(|key| metric_name(key).to_owned()));
+
+                let links = linker.link(series);
+                if let Some(until_ms) = cut_ms {
+                    let steps = links
+                        .iter()
+                        .filter_map(|(key, link)| Some((key.clone(), link.resume_step?)));
+                    stream.resume_cut = Some(ResumeCut { steps: steps.collect(), until_ms });
+                    summary = self.cache.summary(self.store, &stream)?;
                 }
-                series_by_stream.push((stream, series));
+                curves.is_thinned |= summary.is_thinned;
+                curves.has_omitted_curves |= summary.has_omitted_series;
+                series_by_stream.push((stream, summary.series, links));
             }
 
             let checkpoint =
                 attempt.checkpoints.as_ref().and_then(|progress| progress.resumed_from.as_ref());
             let until_ms = checkpoint
                 .map_or(0, |checkpoint| checkpoint.saved_at.0.saturating_add(READ_DELAY_MS));
-            cut = Some(ResumeCut { steps: resume_steps, until_ms });
+            cut_ms = Some(until_ms);
         }
 
-        for (stream, series) in series_by_stream.into_iter().rev() {
-            curves.append(stream, series);
+        for (stream, series, links) in series_by_stream.into_iter().rev() {
+            curves.append(stream, series, &links);
         }
+        curves.label_sources(&task.result.metrics);
         Ok(curves)
     }
 
     /// Parses the series of `curves` again, for more detail than summaries have. Returns a sample
-    /// of each metric in `names` within `steps`, from which `limit` points can be selected.
+    /// of each curve whose key is in `names` within `steps`, from which `limit` points can be selected.
     pub fn read_detail(
         &self,
         curves: &TaskCurves,
@@ -154,14 +175,12 @@ impl CurveReader<'_> {
             names.iter().map(|name| ((*name).to_owned(), CurveSample::default())).collect();
 
         for (index, stream) in curves.streams.iter().enumerate() {
-            // By name: the sample, and the step that its next point gets if it has none.
+            // By series key: the sample, and the step that its next point gets if it has none.
             let mut stream_samples: BTreeMap<&str, (&mut CurveSample, i64)> = BTreeMap::new();
             for (name, sample) in &mut samples {
-                let sources = curves.metrics.get(name).map_or(&[][..], |curve| &curve.sources);
-                if let Some((_, offset)) =
-                    sources.iter().find(|(stream_index, _)| *stream_index == index)
-                {
-                    stream_samples.insert(name, (sample, *offset));
+                let parts = curves.metrics.get(name).map_or(&[][..], |curve| &curve.parts);
+                if let Some((_, key, offset)) = parts.iter().find(|(stream, ..)| *stream == index) {
+                    stream_samples.insert(key, (sample, *offset));
                 }
             }
             if stream_samples.is_empty() {
@@ -170,9 +189,10 @@ impl CurveReader<'_> {
 
             let project = &stream.worker.attempt.task.project;
             let segments = segments_from(self.store, project, Some(stream.manifest), 0)?;
-            stream.scan(self.store, &segments, 0, |name, step, at_ms, value| {
-                let Some((sample, next_step)) = stream_samples.get_mut(name) else { return };
-                let step = step.unwrap_or(*next_step);
+            stream.scan(self.store, &segments, 0, |key, line, at_ms, value| {
+                let Some((sample, next_step)) = stream_samples.get_mut(key) else { return };
+                *next_step = next_step.saturating_add(line.skipped.into());
+                let step = line.step.unwrap_or(*next_step);
                 *next_step = next_step.saturating_add(1);
                 if steps.contains(&step) {
                     sample.push(Some(step), at_ms, value, limit.saturating_mul(4));
@@ -189,13 +209,50 @@ impl TaskCurves {
         self.streams.iter().map(|stream| stream.bytes).sum()
     }
 
-    fn append(&mut self, stream: MetricStream, series: BTreeMap<String, CurveSample>) {
-        for (name, sample) in series {
-            let device = gpu_curve_name(&name);
+    /// Orders keys by metric, with the curve that has the task's last value last.
+    pub fn display_order(key: &str) -> (String, bool) {
+        let (name, source) = split_key(key);
+        (name.to_owned(), source.is_empty())
+    }
+
+    /// Gives each curve its source and its final key.
+    fn label_sources(&mut self, last_values: &BTreeMap<String, f64>) {
+        let mut by_metric: BTreeMap<String, Vec<Curve>> = BTreeMap::new();
+        for (key, curve) in std::mem::take(&mut self.metrics) {
+            let (name, source) = split_key(&key);
+            let source = if source.is_empty() { "$RUNYARD_METRICS" } else { source }.to_owned();
+            by_metric.entry(name.to_owned()).or_default().push(Curve { source, ..curve });
+        }
+
+        for (name, mut curves) in by_metric {
+            let last_value = last_values.get(&name).map(|value| *value as f32);
+            curves.sort_by_key(|Curve { sample, .. }| {
+                let has_last_value = sample.last().map(|point| point.value as f32) == last_value;
+                (has_last_value, sample.points.first().map(|point| point.at_ms))
+            });
+            if let [only] = &mut curves[..] {
+                only.source.clear();
+            }
+            self.metrics.extend(curves.pop().map(|curve| (name.clone(), curve)));
+            for curve in curves {
+                self.metrics.insert(series_key(&name, &curve.source).into_owned(), curve);
+            }
+        }
+    }
+
+    fn append(
+        &mut self,
+        stream: MetricStream,
+        series: BTreeMap<String, CurveSample>,
+        links: &BTreeMap<String, SeriesLink>,
+    ) {
+        for (key, sample) in series {
+            let Some(link) = links.get(&key) else { continue };
+            let device = gpu_curve_name(&key);
             let curve = match (device, stream.worker.rank) {
                 (Some(device), 0) => self.gpus.entry(device.to_owned()),
                 (Some(device), rank) => self.gpus.entry(format!("rank{rank}/{device}")),
-                (None, _) => self.metrics.entry(name),
+                (None, _) => self.metrics.entry(link.curve.clone()),
             }
             .or_default();
 
@@ -205,7 +262,7 @@ impl TaskCurves {
                 _ => 0,
             };
             curve.resumed_at.extend(previous.map(|_| sample.lowest_step().unwrap_or(offset)));
-            curve.sources.push((self.streams.len(), offset));
+            curve.parts.push((self.streams.len(), key, offset));
             curve.sample.append(&sample, offset);
         }
         self.streams.push(stream);
@@ -225,7 +282,7 @@ fn inherited_point<'a>(
     let oldest = attempts_newest_first(task, selection).last()?;
     oldest.checkpoints.as_ref()?.resumed_from.as_ref().filter(|from| from.is_inherited())?;
     let run = state.run(&task.key.project, task.key.run()?)?;
-    run.inherited_checkpoint(task)
+    run.inherited_checkpoint(task).filter(|_| run.policy.shell.is_none())
 }
 
 /// Returns the attempts that make up a curve, newest first, and the newest one that is missing.
@@ -275,12 +332,7 @@ fn attempts_newest_first(
 }
 
 /// Returns the streams of those of the attempt's workers that have sealed a point, by rank.
-fn streams(
-    task: &Task,
-    attempt: &Attempt,
-    selection: AttemptSelection,
-    cut: Option<&ResumeCut>,
-) -> Vec<MetricStream> {
+fn streams(task: &Task, attempt: &Attempt, selection: AttemptSelection) -> Vec<MetricStream> {
     let key = AttemptKey { task: task.key.clone(), number: attempt.number };
     let workers = attempt.workers.iter().zip(0..);
     workers
@@ -291,7 +343,7 @@ fn streams(
                 manifest: worker.metrics.manifest?,
                 bytes: worker.metrics.sealed_to,
                 is_complete: worker.metrics.complete,
-                resume_cut: cut.cloned(),
+                resume_cut: None,
             })
         })
         .collect()

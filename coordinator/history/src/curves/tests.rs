@@ -4,12 +4,13 @@ use std::ops::RangeInclusive;
 
 use runyard_blobs::BlobStore;
 use runyard_blobs::segment::{SegmentManifest, SegmentRecord, SegmentRef, SegmentWriter};
+use runyard_evaluation::metrics::CURVES_MAX;
 use runyard_state::State;
 use runyard_state::entity::{CheckpointProgress, CheckpointRef, Run, SealProgress, Task};
 use runyard_test_state::{StateFixture, task};
 use runyard_types::{Digest, ProjectName, TimestampMs};
 
-use super::summary::{METRIC_NAMES_MAX, POINTS_MAX, StreamSummary};
+use super::summary::{POINTS_MAX, StreamSummary};
 use super::{AttemptSelection, CurveReader, SummaryCache, TaskCurves};
 
 const ALL: RangeInclusive<i64> = i64::MIN..=i64::MAX;
@@ -271,12 +272,12 @@ fn narrow_range_of_a_long_curve_has_every_point() {
 #[test]
 fn many_series_share_the_size_of_a_summary() {
     let mut summary = StreamSummary::default();
-    for name in 0..METRIC_NAMES_MAX + 10 {
+    for name in 0..CURVES_MAX + 10 {
         let name = name.to_string();
         (0..200).for_each(|step| summary.push(&name, Some(step), 7, step as f64));
     }
     summary.push("runyard/gpu0/utilization", None, 7, 1.0);
-    assert_eq!(summary.series.len(), METRIC_NAMES_MAX + 1);
+    assert_eq!(summary.series.len(), CURVES_MAX + 1);
     let points: usize = summary.series.values().map(|series| series.points.len()).sum();
     assert!(points <= POINTS_MAX, "{points}");
     assert_eq!(StreamSummary::from_bytes(&summary.to_bytes()), Some(summary));
@@ -326,4 +327,64 @@ fn curve_keeps_the_runs_before_a_deleted_one() {
     assert_eq!(fixture.loss(), [(1, 1.0), (2, 1.0), (5, 3.0)]);
     let reason = fixture.read(AttemptSelection::Latest).expiry_reason;
     assert_eq!(reason.as_deref(), Some("been lost with t-2/a"));
+}
+
+fn logged_by(source: &str, steps: RangeInclusive<i64>, value: f64) -> String {
+    let fields = format!(r#""name":"loss","value":{value},"_source":"{source}""#);
+    steps.map(|step| format!("{{{fields},\"step\":{step}}}\n")).collect()
+}
+
+#[test]
+fn each_fold_has_one_curve_across_a_resume() {
+    let mut fixture = CurveFixture::new();
+    fixture.seal(0, 10, &logged_by("120000/a", 1..=2, 1.0));
+    fixture.seal(0, 11, &logged_by("120000/b", 1..=2, 2.0));
+    fixture.retry(Some((1, 11)));
+    fixture.seal(0, 20, &logged_by("130000/b", 2..=2, 3.0));
+    fixture.seal(0, 21, &logged_by("130000/c", 1..=2, 4.0));
+
+    let curves = fixture.read(AttemptSelection::Latest).metrics;
+    let found = curves
+        .iter()
+        .map(|(key, it)| (it.source.as_str(), fixture.points(AttemptSelection::Latest, key)));
+    let expected = [("130000/c", 4.0, 4.0), ("120000/a", 1.0, 1.0), ("130000/b", 2.0, 3.0)];
+    assert_eq!(Vec::from_iter(found), expected.map(|(it, a, b)| (it, vec![(1, a), (2, b)])));
+}
+
+#[test]
+fn values_in_several_loggers_are_one_curve_but_equal_folds_are_two() {
+    let mut fixture = CurveFixture::new();
+    for (source, steps) in [("a", 5..=7), ("wandb:1", 0..=2), ("mlflow:1", 6..=7), ("", 0..=0)] {
+        fixture.seal(0, 10, &logged_by(source, steps, 0.5));
+    }
+    let sources = |fixture: &CurveFixture| {
+        Vec::from_iter(
+            fixture.read(AttemptSelection::Latest).metrics.into_values().map(|it| it.source),
+        )
+    };
+    assert_eq!(sources(&fixture), [""]);
+    assert_eq!(fixture.loss(), [(5, 0.5), (6, 0.5), (7, 0.5)]);
+    fixture.seal(0, 20, &logged_by("b", 5..=7, 0.5));
+    assert_eq!(sources(&fixture), ["b", "a"]);
+}
+
+#[test]
+fn thinned_points_without_a_step_keep_their_positions() {
+    let mut fixture = CurveFixture::new();
+    fixture.seal(0, 10, "{\"loss\":1}\n{\"name\":\"loss\",\"value\":2,\"_skipped\":8}\n");
+    let curves = fixture.read(AttemptSelection::Latest);
+    assert!(curves.is_thinned && curves.metrics["loss"].sample.count() == 10);
+    let detail = fixture.reader().read_detail(&curves, &["loss"], &ALL, 100).expect("readable");
+    for sample in [&curves.metrics["loss"].sample, &detail["loss"]] {
+        assert_eq!(sample.last().map(|point| point.step), Some(9));
+    }
+}
+
+#[test]
+fn new_run_whose_steps_start_over_erases_no_curve() {
+    let mut fixture = CurveFixture::new();
+    fixture.seal(0, 10, &logged_by("wandb:a", 1..=2, 1.0));
+    fixture.retry(Some((1, 10)));
+    fixture.seal(0, 20, &logged_by("wandb:b", 1..=2, 2.0));
+    assert_eq!(fixture.read(AttemptSelection::Latest).metrics.len(), 2);
 }

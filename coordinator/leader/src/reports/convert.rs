@@ -198,6 +198,7 @@ pub(crate) fn task_result(report: &wire::WorkerReport) -> Result<TaskResult, Sta
         summary: report.summary.clone(),
         warning: size_limits::truncate_reason(&report.warning),
         rank_error: None,
+        logged_params: Default::default(),
         objective: None,
         mlflow: None,
         unverified_mounts: report.mounts_unsure.iter().cloned().collect(),

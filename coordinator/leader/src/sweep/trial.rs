@@ -3,7 +3,7 @@
 //! A trial's *point* is its set of hyperparameter values. A *rung* is a training step at which the
 //! early stopping rule compares trials.
 
-use runyard_pipeline::{RunsScore, Tune};
+use runyard_pipeline::{CurveScore, RunsScore, Tune};
 use runyard_state::entity::{EarlierTrial, ObjectiveSummary, Task, TaskState};
 use runyard_tuning::{Trial, TrialOutcome};
 use runyard_types::TimestampMs;
@@ -91,13 +91,17 @@ impl<'a> TrialSummary<'a> {
         }
     }
 
-    /// Says which runs count, if several MLflow or W&B runs reported the metric or should have.
+    /// Says which runs count, if several of them reported the metric or should have.
     /// Otherwise empty.
     pub fn score_note(&self, tune: &Tune) -> String {
-        let runs = self.task.objective(&tune.metric).map_or(0, |objective| objective.runs.len());
+        let runs = self.task.objective(&tune.metric).map_or(&[][..], |objective| &objective.runs);
+        let (has_directories, runs) = (runs.iter().any(|run| run.family != 0), runs.len());
         match tune.metric.runs {
             RunsScore::Mean if runs == 1 => "only 1 run".to_owned(),
             _ if runs < 2 => String::new(),
+            RunsScore::Last if has_directories && tune.metric.summary == CurveScore::Best => {
+                format!("best of {runs} runs")
+            }
             RunsScore::Last => format!("last of {runs} runs"),
             RunsScore::Mean => format!("mean of {runs} runs"),
         }

@@ -55,8 +55,9 @@ impl SweepSummary<'_> {
         };
         (metric.runs == RunsScore::Last && self.trials.iter().any(has_several_runs)).then(|| {
             format!(
-                "trials report `{}` in several MLflow runs or W&B runs, and only a trial's last run \
-                 counts; to average them, as for folds, add `runs: mean` to `tune.metric`",
+                "trials report `{}` in several MLflow runs, W&B runs or TensorBoard directories, and \
+                 only one per trial counts; to average them, as for folds, add `runs: mean` \
+                 to `tune.metric`",
                 metric.name
             )
         })

@@ -69,8 +69,8 @@ impl Task {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct ObjectiveSummary {
     pub metric: String,
-    /// The MLflow or W&B runs that reported the metric, the latest last. A curve from another source
-    /// is one run.
+    /// The TensorBoard directories, MLflow runs or W&B runs that reported the metric, the latest
+    /// last. A curve from `$RUNYARD_METRICS` is one run.
     pub runs: Vec<ObjectiveRun>,
     /// Whether there were more than [`Self::RUNS_MAX`] runs, so that the earliest are missing.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -100,6 +100,9 @@ pub struct ObjectiveRun {
     /// Whether the script had ended the run as successful.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_finished: bool,
+    /// A checksum of a TensorBoard directory's path without timestamps; 0 for any other run.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub family: u32,
 }
 
 impl ObjectiveRun {

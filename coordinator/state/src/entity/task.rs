@@ -188,6 +188,9 @@ pub struct TaskResult {
     /// recorded while it runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mlflow: Option<Box<super::TaskMlflow>>,
+    /// The config of the task's W&B runs.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub logged_params: BTreeMap<String, String>,
 }
 
 impl DefaultRef for TaskResult {
@@ -202,6 +205,7 @@ impl DefaultRef for TaskResult {
             rungs: None,
             objective: None,
             rank_error: None,
+            logged_params: BTreeMap::new(),
             mlflow: None,
         };
         &EMPTY

@@ -79,3 +79,8 @@ test("a band widens the y axis, breaks at a gap, and reaches the edge where it i
   traceBand(frame, series, { moveTo: (_, y) => outlines.push([y]), lineTo: (_, y) => outlines.at(-1)?.push(y) });
   assert.deepEqual(outlines.map((tops) => [Math.min(...tops), Math.max(...tops)]), [[4, 6], [0, 8]]);
 });
+
+test("folds of one task have their own labels and colours", () => {
+  const [panel] = metricPanels([testRun("run-1", ["a", "b"].map((source) => testCurve("loss", [1, 2], { source })))]);
+  assert.deepEqual(panel!.curves.map(({ label, colorIndex }) => [label, colorIndex]), [["train a", 0], ["train b", 1]]);
+});

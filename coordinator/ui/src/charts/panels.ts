@@ -15,7 +15,7 @@ export interface PanelCurve {
   label: string;
   /** The target that it belongs to. */
   target: string;
-  /** The position in the palette: its target's among several targets, and otherwise its task's. */
+  /** The position in the palette: its target's among several targets, and otherwise that of its task and source. */
   colorIndex: number;
   /** The time of its task's first point. */
   originMs: number;
@@ -28,13 +28,13 @@ export interface Panel {
   isScalar: boolean;
 }
 
-/** Returns how to name a target: a run by its name, and an MLflow run by its label. */
+/** Returns how to name a target: a run by its name and title, and an MLflow run by its label. */
 export function targetLabel({ summary }: ComparedRun): string {
-  return (summary?.mlflow ? summary.label : "") || (summary?.target ?? "");
+  return (summary?.mlflow ? summary.label : "") || [summary?.target, summary?.title].filter(Boolean).join(" ");
 }
 
 function taskLabel(curve: MetricCurve): string {
-  return [curve.task.split("/").slice(1).join("/"), curve.label].filter(Boolean).join(" ");
+  return [curve.task.split("/").slice(1).join("/"), curve.label, curve.source].filter(Boolean).join(" ");
 }
 
 function labelledCurves(items: ComparedRun[], kind: "curves" | "gpu_curves"): PanelCurve[] {
@@ -42,7 +42,8 @@ function labelledCurves(items: ComparedRun[], kind: "curves" | "gpu_curves"): Pa
     const all = [...item.curves, ...item.gpu_curves];
     const origins = new Map<string, number>();
     for (const { task, times_ms } of all) origins.set(task, times_ms.reduce((a, b) => Math.min(a, b), origins.get(task) ?? Infinity));
-    const tasks = [...origins.keys()];
+    const colorKey = ({ task, source }: MetricCurve) => `${task} ${source}`;
+    const colorKeys = [...new Set(all.map(colorKey))];
     const nameCounts = new Map<string, number>();
     for (const { name } of item[kind]) nameCounts.set(name, (nameCounts.get(name) ?? 0) + 1);
     return item[kind].map((curve) => {
@@ -51,7 +52,7 @@ function labelledCurves(items: ComparedRun[], kind: "curves" | "gpu_curves"): Pa
         curve,
         label: items.length === 1 ? detail || targetLabel(item) : `${targetLabel(item)} ${detail}`.trim(),
         target: item.summary?.target ?? "",
-        colorIndex: items.length === 1 ? tasks.indexOf(curve.task) : itemIndex,
+        colorIndex: items.length === 1 ? colorKeys.indexOf(colorKey(curve)) : itemIndex,
         originMs: origins.get(curve.task) ?? 0,
       };
     });

@@ -9,6 +9,7 @@ export function testCurve(name: string, values: number[], fields: Partial<Metric
     key: name,
     task: "run-1/train",
     label: "",
+    source: "",
     steps: values.map((_, index) => index),
     times_ms: values.map((_, index) => 5000 + 1000 * index),
     values,

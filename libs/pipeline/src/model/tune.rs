@@ -126,7 +126,7 @@ pub enum CurveScore {
     Best,
 }
 
-/// How a trial is scored if several of its MLflow or W&B runs report the metric.
+/// How a trial is scored if several TensorBoard directories, MLflow or W&B runs report the metric.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RunsScore {

@@ -83,8 +83,8 @@ schema_maps! {
         goal: TuneGoal,
         /// Which value of its curve is a trial's score. Default: `last`.
         summary: Option<CurveScore>,
-        /// How a trial is scored if several of its MLflow or W&B runs, such as folds, report the
-        /// metric. Default: `last`.
+        /// How a trial is scored if several of its TensorBoard directories, MLflow runs or W&B
+        /// runs, such as folds, report the metric. Default: `last`.
         runs: Option<RunsScore>,
     }
     struct Hyperparameter {

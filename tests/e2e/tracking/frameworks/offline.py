@@ -8,11 +8,12 @@ import wandb
 
 
 def log():
-    with wandb.init() as run:
+    with wandb.init(config={"optimizer": {"lr": 0.1}}) as run:
         for step in range(1, 5):
             ignored = {"text": "x" * 40_000, "histogram": wandb.Histogram([1, 2, 3]), "none": None}
             numbers = {"loss": 1 / step, "val": {"top": {"1": step}}, "diverged": float("nan"), "flag": True}
             run.log(ignored | numbers, step=step)
+        run.summary["test_acc"] = 0.875
 
 
 def synced():

@@ -87,6 +87,12 @@ def train():
     append("runs", event("loss", 2, 0.1) + event("loss", 3, 0.0)[:20])
 
 
+def folds():
+    """The trial with the better mean has the worse last fold."""
+    for fold, loss in enumerate({"1": [0.125, 0.625], "2": [1.0, 0.5]}[os.environ["RUNYARD_PARAM_X"]]):
+        append(f"logs/fold{fold}", event("loss", 1, loss, at=time.time() + fold))
+
+
 def expired():
     try:
         call("runs/create", {"experiment_id": "0"}, pathlib.Path(os.environ["RUNYARD_INPUT_URI"], "uri").read_text())

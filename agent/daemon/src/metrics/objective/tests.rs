@@ -1,7 +1,7 @@
 //! Tests the summary of an objective and the count of its reports.
 
 use super::super::point::PointWriter;
-use super::PointSource::{Mlflow, StageFile, TensorBoard};
+use super::MetricLogger::{Mlflow, StageFile, TensorBoard};
 use super::*;
 
 /// A point's writer, step and value.
@@ -10,16 +10,20 @@ type Logged = (u32, i64, f64);
 /// Tracks points that are logged one after another. A writer starts with its first point.
 fn track(
     earlier: Option<ObjectiveSummary>,
-    source: PointSource,
+    logger: MetricLogger,
     points: &[Logged],
 ) -> ObjectiveTracker {
     let rule = ObjectiveRule { metric: "loss".into(), rung_reports: vec![1, 3], earlier };
-    let mut tracker = ObjectiveTracker::new(&rule, source);
+    let mut tracker = ObjectiveTracker::new(&rule, logger);
     let mut starts_ms = BTreeMap::new();
     for (at_ms, (id, step, value)) in (100..).zip(points.iter().copied()) {
         let started_ms = *starts_ms.entry(id).or_insert(at_ms);
         let writer = PointWriter { id, directory_id: 0, started_ms };
-        tracker.add_point(&MetricPoint { name: "loss".into(), step, at_ms, value, writer }, source);
+        let source = "runs".to_owned();
+        tracker.add_point(
+            &MetricPoint { name: "loss".into(), step, at_ms, value, writer, source },
+            logger,
+        );
     }
     tracker
 }
@@ -51,7 +55,7 @@ fn non_finite_values_and_placeholders_are_no_extremes() {
 }
 
 #[test]
-fn each_mlflow_run_is_a_fold_but_event_files_are_one_curve() {
+fn each_mlflow_run_is_a_fold_but_event_files_of_a_directory_are_one_curve() {
     let folds = [(1, 0, 0.9), (2, 0, 0.9), (3, 0, 0.7)];
     assert_eq!(runs(&track(None, Mlflow, &folds)), [0.9, 0.9, 0.7].map(|it| (it, Some(it))));
     assert_eq!(runs(&track(None, TensorBoard, &folds)), [(0.7, Some(0.7))]);

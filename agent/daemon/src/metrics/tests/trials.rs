@@ -19,7 +19,7 @@ impl TestWorker {
             at_ms,
             points,
             accepted_ms: wall_ms(),
-            finishes_run: false,
+            ..Default::default()
         };
         record.append(self.folder.path()).expect("appended");
     }
@@ -70,4 +70,51 @@ fn placeholder_after_the_training_is_not_a_trials_last_value() {
     worker.append(EVENTS, &worker.event(5, "loss", 0.5));
     worker.append("work/test.tfevents", &scalar_record(worker.started_ms + 9_000, 0, "loss", 0.0));
     assert_eq!(worker.merger_of(&trial_spec()).finish().values["loss"], 0.5);
+}
+
+impl TestWorker {
+    /// Logs `loss` at `steps` to a TensorBoard directory, `second` seconds after the start.
+    fn log_to_directory(&self, directory: &str, second: u64, steps: &[i64], value: f32) {
+        for step in steps {
+            let at_ms = self.started_ms + second * 1_000 + step.unsigned_abs();
+            self.append(
+                &format!("work/{directory}/a.tfevents"),
+                &scalar_record(at_ms, *step, "loss", value),
+            );
+        }
+    }
+}
+
+fn scores(summary: &MergedSummary) -> Vec<f64> {
+    summary.objective.iter().flat_map(|it| &it.runs).map(|run| run.last).collect()
+}
+
+#[test]
+fn directories_are_folds_but_copies_placeholders_and_hparams_are_not() {
+    let worker = TestWorker::new();
+    worker.log_to_directory("a", 1, &[1, 2], 0.25);
+    worker.log_to_directory("b", 1, &[1, 2], 0.75);
+    worker.merger_of(&trial_spec()).poll(&[]);
+    worker.log_to_directory("copy_of_a", 1, &[1, 2], 0.25);
+    worker.log_to_directory("b/1798751409.25", 2, &[0], 0.5);
+    worker.log_to_directory("version_1", 3, &[0], -1.0);
+
+    let summary = worker.merger_of(&trial_spec()).finish();
+    assert_eq!(scores(&summary), [0.25, 0.5]);
+    assert_eq!(worker.curves_of(&summary, "a"), ["loss@1=0.25", "loss@2=0.25"]);
+    assert_eq!(worker.curves_of(&summary, "b"), ["loss@1=0.75", "loss@2=0.75", "loss@0=0.5"]);
+}
+
+#[test]
+fn timestamped_directory_continues_its_fold_after_a_resume() {
+    let (first, second, mut spec) = (TestWorker::new(), TestWorker::new(), trial_spec());
+    first.log_to_directory("120000/fold0", 1, &[1, 2], 0.25);
+    first.log_to_directory("120000/fold1", 2, &[1], 9.0);
+    let mut earlier = first.merger_of(&spec).finish().objective.expect("a summary");
+    earlier.runs.iter_mut().for_each(|run| run.last_ms = 0);
+    spec.objective_rule.as_mut().expect("a rule").earlier = Some(earlier);
+
+    second.log_to_directory("130000/fold1", 1, &[2], 0.5);
+    second.log_to_directory("130000/fold2", 2, &[1, 2], 0.75);
+    assert_eq!(scores(&second.merger_of(&spec).finish()), [0.25, 0.5, 0.75]);
 }

@@ -1,6 +1,9 @@
 //! Tests the merger on the files of W&B runs.
 
-use super::super::fixtures::{wandb_file, wandb_row};
+use prost::Message as _;
+
+use super::super::fixtures::{wandb_file, wandb_row, wandb_update};
+use super::super::wandb_rows::{RunInfo, Timestamp, WandbRecord};
 use super::*;
 
 const RUN_FILE: &str = "wandb/offline-run-20260101_120000-abcd1234/run-abcd1234.wandb";
@@ -53,4 +56,36 @@ fn wandb_dir_is_searched_wherever_it_is_in_the_workspace() {
         assert!(!has_no_sources(worker.folder.path(), &spec, 32));
         assert_eq!(worker.series(&worker.merger_of(&spec).finish()), ["loss@1=0.5"], "{wandb_dir}");
     }
+}
+
+#[test]
+fn summary_and_config_are_read_unless_the_run_is_old() {
+    let worker = TestWorker::new();
+    for (path, second, name) in [(RUN_FILE, 1, "new"), ("old/run-1.wandb", -9, "old")] {
+        let start_time =
+            Some(Timestamp { seconds: worker.started_ms as i64 / 1_000 + second, nanos: 0 });
+        let config = wandb_update(&[
+            ("_wandb", "1"),
+            ("HF_TOKEN", r#""hf_12345""#),
+            (name, r#"{"kind": "adam"}"#),
+        ]);
+        let run = Some(RunInfo { config, display_name: name.into(), start_time });
+        let row = WandbRecord::decode(&worker.row("_step", second + 1, "0.5")[..]).expect("a row");
+        let records = [
+            WandbRecord { run, ..Default::default() },
+            WandbRecord { summary: row.history.clone(), ..Default::default() },
+            row,
+            WandbRecord { summary: wandb_update(&[(name, "0.875")]), ..Default::default() },
+        ];
+        worker.append(&format!("work/{path}"), &wandb_file(&records.map(|it| it.encode_to_vec())));
+    }
+
+    let spec = WorkerSpec { secrets: vec!["TOKEN".into()], ..WorkerSpec::default() };
+    let summary = worker.merger_of(&spec).finish();
+    assert_eq!(worker.curves_of(&summary, "new wandb:abcd1234"), ["loss@2=0.5", "new@2=0.875"]);
+    assert!(summary.values.keys().eq(["loss", "new"]));
+    assert_eq!(
+        summary.params,
+        [("HF_TOKEN".into(), "***".into()), ("new.kind".into(), "adam".into())].into()
+    );
 }

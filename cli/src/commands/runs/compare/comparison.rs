@@ -3,6 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_proto::v1::{CompareRunsResponse, ComparedRun, MetricCurve, Point};
+use runyard_text::shorten;
+
+/// Maximum length of a title in column headings and legends.
+const TITLE_CHARS_MAX: usize = 40;
 
 /// The answer to `runyard compare`.
 pub(super) struct RunComparison {
@@ -28,11 +32,15 @@ impl RunCurve<'_> {
 }
 
 impl RunComparison {
-    /// Returns each run's name. An MLflow run has its label, unless another run has the same.
+    /// Returns each run's name and title. An MLflow run has its label, unless another has the same.
     pub(super) fn labels(&self) -> Vec<String> {
         let summaries = || self.response.items.iter().map(|item| item.summary.as_ref());
         let labels = summaries().map(|summary| {
             let Some(run) = summary else { return String::new() };
+            if !run.title.is_empty() {
+                return format!("{} {}", run.target, shorten(&run.title, TITLE_CHARS_MAX));
+            }
+
             let label_uses = summaries().flatten().filter(|other| other.label == run.label).count();
             let has_name = run.mlflow.is_some() && !run.label.is_empty() && label_uses == 1;
             // `target` is the name by which commands address the run.
@@ -64,10 +72,11 @@ impl RunComparison {
         for (index, ComparedRun { summary, curves, .. }) in self.response.items.iter().enumerate() {
             for curve in curves {
                 let last = summary.as_ref().and_then(|run| run.metrics.get(&curve.key)).copied();
+                let own_last = curve.last.filter(|_| !curve.source.is_empty());
                 groups.entry(group(curve)).or_default().push(RunCurve {
                     run_index: index,
                     curve,
-                    last_value: last,
+                    last_value: own_last.map(|point| point.value).or(last),
                 });
             }
         }

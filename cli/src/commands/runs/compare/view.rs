@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::changes::{self, Markup};
 use super::chart;
 use super::comparison::{RunComparison, RunCurve};
+use crate::commands::inspect::describe::format_key_values;
 
 /// Maximum number of charts unless metrics are named.
 const CHARTS_MAX: usize = 4;
@@ -47,7 +48,8 @@ impl Printable for RunComparison {
                 vec![Cell::new(&run.target), Cell::new(&run.label), Cell::state(&run.state)];
             cells.extend(params.iter().map(|(_, values)| Cell::new(values[index].unwrap_or(""))));
             for curves in metrics.values() {
-                let run_curve = curves.iter().find(|run_curve| run_curve.run_index == index);
+                // Of a task's curves of one metric, the last has the task's last value.
+                let run_curve = curves.iter().rfind(|run_curve| run_curve.run_index == index);
                 let extremes = run_curve.map_or([None; 2], |run_curve| {
                     [run_curve.curve.lowest, run_curve.curve.highest]
                 });
@@ -56,6 +58,9 @@ impl Printable for RunComparison {
             }
             table.row(cells);
         }
+        let summaries = self.response.items.iter().flat_map(|item| &item.summary);
+        table.add_column_if_used("TITLE", summaries.map(|run| run.title.clone()).collect());
+        table.add_column_if_used("TAGS", self.tags());
         table
     }
 
@@ -93,7 +98,11 @@ impl RunComparison {
     /// Returns the runs' states and the parameters that differ, or with `-o wide` all of them.
     fn params_table(&self, options: &RenderOptions) -> Table {
         let labels = self.labels();
-        let params = self.params(options.wide);
+        let tags = self.tags();
+        let mut params = self.params(options.wide);
+        if tags.iter().any(|tags| !tags.is_empty()) {
+            params.insert(0, ("tags", tags.iter().map(|tags| Some(tags.as_str())).collect()));
+        }
         let state = |index: usize| {
             let summary = self.response.items[index].summary.as_ref();
             match summary.and_then(|summary| summary.run.as_ref()) {
@@ -131,6 +140,12 @@ impl RunComparison {
         table
     }
 
+    /// Returns the tags of each target that is a whole run.
+    fn tags(&self) -> Vec<String> {
+        let runs = self.response.items.iter().map(|item| item.summary.as_ref()?.run.as_ref());
+        runs.map(|run| run.map(|run| format_key_values(&run.tags)).unwrap_or_default()).collect()
+    }
+
     fn metrics_table(&self) -> Table {
         let labels = self.labels();
         let metrics = self.curves_by(|curve| &curve.key);
@@ -154,7 +169,10 @@ impl RunComparison {
         {
             table.row([
                 Cell::new(key),
-                Cell::new(&labels[run_curve.run_index]),
+                Cell::new(
+                    format!("{} {}", labels[run_curve.run_index], run_curve.curve.source)
+                        .trim_end(),
+                ),
                 number_cell(run_curve.last_value),
                 number_cell(run_curve.best().map(|best| best.value)),
                 Cell::new(run_curve.best().map(|best| best.step.to_string()).unwrap_or_default()),
@@ -205,6 +223,7 @@ fn titled_chart(
             labels[run_curve.run_index].clone(),
             task.to_owned(),
             run_curve.curve.label.clone(),
+            run_curve.curve.source.clone(),
         ];
         words.retain(|word| !word.is_empty());
         let steps: Vec<String> =

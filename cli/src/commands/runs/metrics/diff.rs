@@ -164,7 +164,7 @@ mod tests {
     fn series(task: &str, name: &str, values: &[f64]) -> v1::Series {
         let points = values.iter().map(|value| v1::Point { value: *value, ..Default::default() });
         let (task, name, label) = (task.into(), name.into(), String::new());
-        v1::Series { task, name, points: points.collect(), label }
+        v1::Series { task, name, points: points.collect(), label, source: String::new() }
     }
 
     #[test]

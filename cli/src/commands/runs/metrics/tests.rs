@@ -18,6 +18,7 @@ fn response() -> v1::MetricsResponse {
             task: "digits-1/train".into(),
             name: "loss".into(),
             label: String::new(),
+            source: String::new(),
             points: vec![point(0, 2.0), point(1, f64::NAN), point(2, 0.5)],
         }],
         devices: vec![v1::DeviceSeries {

@@ -100,6 +100,8 @@ fn shorten_keys(items: &mut [ComparedRun]) {
 
 fn repeated_names(item: &ComparedRun) -> BTreeSet<String> {
     let mut seen = BTreeSet::new();
-    let names = item.curves.iter().map(|curve| &curve.name);
+    // One task may have several curves of a metric.
+    let pairs = BTreeSet::from_iter(item.curves.iter().map(|curve| (&curve.name, &curve.task)));
+    let names = pairs.into_iter().map(|(name, _)| name);
     names.filter(|name| !seen.insert(*name)).cloned().collect()
 }

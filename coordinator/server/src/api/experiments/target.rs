@@ -129,6 +129,18 @@ impl CurveTarget {
                 format!("the series of earlier attempts of {} have {reason}", source.key)
             }
         }));
+        if curves.is_thinned {
+            notes.push(format!(
+                "the series of {} were too long and are thinned; their spikes and last points are kept",
+                source.key
+            ));
+        }
+        if curves.has_omitted_curves {
+            notes.push(format!(
+                "{} logged too many curves, and the later ones are left out; log fewer metrics or runs",
+                source.key
+            ));
+        }
         if missing_upload(state, source, selection, TimestampMs(wall_ms())).is_some() {
             notes.push(format!(
                 "the series of {} lack their last points, which its node has not uploaded",

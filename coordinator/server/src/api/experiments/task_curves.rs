@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_history::curves::{AttemptSelection, CurveSample};
+use runyard_history::curves::{AttemptSelection, CurveSample, TaskCurves, metric_name};
 use runyard_history::run_values::{NamedTask, RunValues, qualified_name, representative_tasks};
 use runyard_history::search::SearchRow;
 use runyard_pipeline::Goal;
@@ -97,8 +97,10 @@ fn may_have_curves(task: &Task) -> bool {
 /// Describes a target, without its parameters and metrics.
 fn target_summary(state: &State, target: &ResolvedTarget<'_>, run: Option<&Run>) -> ExperimentRun {
     let created_ms = run.map_or(0, |run| run.created_at.0);
+    let labels = run.and_then(|run| state.labels_of(&run.project, &run.name));
     let base_summary = |target: String, state: &str| ExperimentRun {
         target,
+        title: labels.map(|labels| labels.title.clone()).unwrap_or_default(),
         state: state.to_owned(),
         created_ms,
         ..ExperimentRun::default()
@@ -168,10 +170,15 @@ impl ComparedRunBuilder<'_> {
         } else {
             BTreeMap::new()
         };
-        let names: BTreeSet<&String> =
-            curves.metrics.keys().chain(reported_values.keys()).collect();
-        let requested_curves =
-            || curves.metrics.iter().filter(|(name, _)| query.wants_points(&named_task.name, name));
+        let keys: BTreeSet<&String> = curves.metrics.keys().chain(reported_values.keys()).collect();
+        let mut keys = Vec::from_iter(keys);
+        keys.sort_by_cached_key(|key| TaskCurves::display_order(key));
+        let requested_curves = || {
+            curves
+                .metrics
+                .iter()
+                .filter(|(key, _)| query.wants_points(&named_task.name, metric_name(key)))
+        };
         let limit =
             query.points_per_curve(query.points_max / self.task_count, requested_curves().count());
 
@@ -188,20 +195,21 @@ impl ComparedRunBuilder<'_> {
         let with_task =
             |curve| MetricCurve { task: task.key.to_string(), label: task.label.clone(), ..curve };
         let objective = target.state().run_and_tune_of(task).map(|(_, tune)| &tune.metric);
-        for name in names {
+        for key in keys {
+            let name = metric_name(key);
             if !query.is_requested_by_name(&named_task.name, name) && !self.admit_curve() {
                 continue;
             }
 
-            let mut curve = match curves.metrics.get(name) {
+            let mut curve = match curves.metrics.get(key) {
                 Some(curve) => {
                     let points = if query.wants_points(&named_task.name, name) {
-                        detail.get(name).unwrap_or(&curve.sample).select(&steps, limit)
+                        detail.get(key).unwrap_or(&curve.sample).select(&steps, limit)
                     } else {
                         Vec::new()
                     };
-                    let resumed_at = curve.resumed_at.clone();
-                    MetricCurve { resumed_at, ..curve_message(name, &curve.sample, points) }
+                    let (resumed_at, source) = (curve.resumed_at.clone(), curve.source.clone());
+                    MetricCurve { resumed_at, source, ..curve_message(name, &curve.sample, points) }
                 }
                 None => {
                     let at_ms = task.ended_at.map_or(0, |at| at.0);

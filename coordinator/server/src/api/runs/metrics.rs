@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use runyard_history::curves::{AttemptSelection, TaskCurves};
+use runyard_history::curves::{AttemptSelection, TaskCurves, metric_name};
 use runyard_proto::v1::{DeviceSeries, DeviceUse, MetricsRequest, MetricsResponse, Point, Series};
 use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_requests::names;
@@ -80,9 +80,18 @@ fn read_metrics(target: &CurveTarget, request: &MetricsRequest) -> Result<Metric
                 request.target
             )));
         }
-        for (name, points) in series {
-            let label = task.label.clone();
-            response.series.push(Series { task: task.key.to_string(), name, points, label });
+        let mut series = Vec::from_iter(series);
+        series.sort_by_cached_key(|(key, _)| TaskCurves::display_order(key));
+        for (key, points) in series {
+            let (name, label) = (metric_name(&key).to_owned(), task.label.clone());
+            let source = curves.metrics.get(&key).map(|it| it.source.clone()).unwrap_or_default();
+            response.series.push(Series {
+                task: task.key.to_string(),
+                name,
+                points,
+                label,
+                source,
+            });
         }
     }
 
@@ -95,8 +104,8 @@ fn read_metrics(target: &CurveTarget, request: &MetricsRequest) -> Result<Metric
     Ok(response)
 }
 
-fn is_requested(request: &MetricsRequest, name: &String) -> bool {
-    request.names.is_empty() || request.names.contains(name)
+fn is_requested(request: &MetricsRequest, key: &str) -> bool {
+    request.names.is_empty() || request.names.iter().any(|name| name == metric_name(key))
 }
 
 /// How many points each requested series of a task may have.
