@@ -95,3 +95,48 @@ fn pyproject_and_uv_lock_keep_their_indexes_and_get_the_secret() {
         );
     }
 }
+
+#[test]
+#[ignore = "long: installs packages"]
+fn setup_py_project_reruns_and_rebuilds_only_for_what_it_depends_on() {
+    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let folder = cluster.folder("repository");
+    // Returns the plan, and the line that the stage printed if it ran.
+    let run = |files: &[(&str, &str)]| {
+        write_files(&folder, files);
+        let plan = cluster.cli(&folder, &["plan"]).exits(0).stdout;
+        let name = cluster.cli(&folder, &["run", "-d"]).exits(0).stdout.trim().to_owned();
+        let run = cluster.wait_over(&name, OVER);
+        assert_eq!(run["state"], "succeeded", "{run}");
+        let line = (run["stages"][0]["tasks"][0]["cached"] != true).then(|| {
+            let log = cluster.cli(&folder, &["logs", &name, "--no-follow"]).exits(0).stdout;
+            log.split_once("shop:").and_then(|it| it.1.lines().next()).expect(&log).to_owned()
+        });
+        (plan, line)
+    };
+    let pipeline = "version: 3\nname: shop\nstages:\n  train: { python: requirements.txt, \
+                    code: ['lib/**'], cache: true, run: python -m shop }\n";
+    let setup = "from setuptools import setup\nsetup(name='shop', package_dir={'': 'lib'}, \
+                 install_requires=open('deps.txt').readlines(), \
+                 extras_require={'all': ['shop[web]'], 'web': ['idna'], 'bad': ['six<1']})";
+    let code = "import sys, six, idna\nprint('shop: first', six.__version__, sys.prefix)";
+
+    let (_, first) = run(&[
+        ("runyard.yaml", pipeline),
+        ("requirements.txt", "-e .[all]"),
+        ("setup.py", setup),
+        ("deps.txt", "six==1.16.0"),
+        ("lib/shop.py", code),
+    ]);
+    let (plan, line) = run(&[("prompt.txt", "Be brief.")]);
+    assert!(line.is_none() && !plan.contains("prompt.txt"), "{plan}");
+    let (_, line) = run(&[("lib/shop.py", &code.replace("first", "second"))]);
+    assert_eq!(line, Some(first.expect("it ran").replace("first", "second")));
+
+    let (plan, line) = run(&[("deps.txt", "six==1.17.0")]);
+    assert!(line.expect("it ran").contains("1.17.0") && plan.contains("deps.txt"), "{plan}");
+    let (plan, _) = run(&[("requirements.txt", "-e .[web]")]);
+    assert!(plan.contains("requirements.txt") && !plan.contains("gone"), "{plan}");
+    let (plan, _) = run(&[("runyard.yaml", &pipeline.replace("version: 3", "version: 2"))]);
+    assert!(plan.contains("prompt.txt"), "{plan}");
+}

@@ -1,6 +1,7 @@
 //! Resolves a stage's Python environment: reads what to build from the code's requirements, or
 //! finds an existing one on the host.
 
+mod build_backend;
 mod build_variables;
 mod conda_file;
 mod cuda_check;
@@ -24,6 +25,7 @@ use runyard_runtime::environment::{
 };
 use runyard_support::error_chain;
 
+pub(crate) use self::build_backend::{BACKEND_SCRIPT, add_setup_projects};
 pub(crate) use self::build_variables::secret_names;
 pub(crate) use self::cuda_check::cuda_mismatch;
 use self::requirements::Requirements;

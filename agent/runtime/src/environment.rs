@@ -20,6 +20,7 @@ mod pip_config;
 mod plan;
 mod pyenv;
 mod scope;
+mod script;
 mod spec;
 mod step_runner;
 mod tool;

@@ -31,6 +31,7 @@ use tonic::Status;
 
 use self::built_in::BuiltInResolver;
 use self::git::GitResolver;
+use self::images::ChosenImages;
 use self::mounts::{FingerprintStatus, MountPolicy};
 use self::previous_inputs::CacheKeyHistory;
 use self::selected_files::SelectedFiles;
@@ -110,12 +111,16 @@ pub fn dry_run(
         .filter(|(project, name, _)| *project == run.project && *name == run.name);
     let mut history = CacheKeyHistory::default();
     let mut git = GitResolver::for_plan(files);
+    let mut images = ChosenImages::default();
     let mut built_in = BuiltInResolver::default();
     let mut selected = SelectedFiles::default();
 
     for (project, name, stage_name) in stages {
         let Some(stage) = run.pipeline.stage(stage_name.as_str()) else { continue };
-        let mut code = Some(content_key::code_files_in_listing(files, stage, run.pipeline.version));
+        let first_task = state.stage_tasks(project, name, stage_name).next();
+        let previous = first_task.and_then(|task| history.get(ctx, &task.key)).unwrap_or_default();
+        let mut code =
+            Some(content_key::planned_code_files(&ctx.store, run, files, stage, &previous));
         let (registry_mention, datasets_mention) = (OnceCell::new(), OnceCell::new());
         let waiting = state.stage_tasks(project, name, stage_name);
         for task in waiting.filter(|task| task.state == TaskState::Waiting) {
@@ -127,6 +132,7 @@ pub fn dry_run(
                 git: &mut git,
                 built_in: &mut built_in,
                 selected: &mut selected,
+                images: &mut images,
                 mounts: MountPolicy::AssumeUnchanged,
             };
 
@@ -164,6 +170,7 @@ fn resolutions(
     let mut items = Vec::new();
     let mut requeue = Requeue::OnChange;
     let mut git = GitResolver::default();
+    let mut images = ChosenImages::default();
     let mut built_in = BuiltInResolver::default();
     let mut selected = SelectedFiles::default();
 
@@ -191,6 +198,7 @@ fn resolutions(
                 git: &mut git,
                 built_in: &mut built_in,
                 selected: &mut selected,
+                images: &mut images,
                 mounts: MountPolicy::AskAgent,
             };
             // An outage of the store must neither fail the task nor count as a cache miss.
@@ -246,6 +254,7 @@ struct ResolveContext<'a, 'f> {
     built_in: &'a mut BuiltInResolver,
     /// The digests of the files that inputs' patterns select.
     selected: &'a mut SelectedFiles,
+    images: &'a mut ChosenImages,
     mounts: MountPolicy,
 }
 
@@ -291,7 +300,7 @@ fn decide_from(
     let mounts = resolvers.mounts;
     let registry_mention = resolvers.registry_mention;
     let datasets_mention = resolvers.datasets_mention;
-    let ResolveContext { code, history, git, built_in, selected, .. } = resolvers;
+    let ResolveContext { code, history, git, built_in, selected, images, .. } = resolvers;
     if let Some(preparation) = &stage.preparation {
         let resolution =
             built_in.resolve(ctx, history, mounts, (state, run, stage, task), preparation)?;
@@ -317,8 +326,9 @@ fn decide_from(
     if let Some(image) = &stage.image
         && run.released_stage(task).is_none()
     {
-        let (input, image_status) = images::resolve(ctx, history, mounts, state, run, task, image)
-            .map_err(|reason| (Cause::Error, reason))?;
+        let (input, image_status) =
+            images::resolve(ctx, history, images, mounts, (state, run, stage, task), image)
+                .map_err(|reason| (Cause::Error, reason))?;
         if image_status == FingerprintStatus::InProgress {
             return Ok(ResolveDecision::Later);
         }

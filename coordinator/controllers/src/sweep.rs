@@ -188,7 +188,16 @@ impl SweepStore for ProjectSweepStore {
     fn code_files(&self, run: &Run, stage: &Stage) -> Option<BTreeMap<String, String>> {
         let version = run.pipeline.version;
         match (&self.listing, run.code_root) {
-            (Some(files), _) => Some(content_key::code_files_in_listing(files, stage, version)),
+            (Some(files), _) => {
+                let no_previous_key = Default::default();
+                Some(content_key::planned_code_files(
+                    &self.store,
+                    run,
+                    files,
+                    stage,
+                    &no_previous_key,
+                ))
+            }
             (None, Some(root)) => {
                 content_key::code_files(&self.store, &self.project, root, stage, version).ok()
             }

@@ -13,6 +13,8 @@ use runyard_state::entity::{ResolvedInput, ResolvedSource, Run, Task};
 use runyard_types::{Digest, ImageRef, ProjectName};
 use serde::{Deserialize, Serialize};
 
+use crate::git_requirements::with_texts;
+use crate::requirement_files::{included, may_be_included};
 use crate::stage_spec;
 
 /// Increment this when a change to how stages run affects their outputs.
@@ -132,8 +134,48 @@ pub fn code_files(
     root: Digest,
     stage: &Stage,
     pipeline_version: u32,
-) -> Result<BTreeMap<String, String>, StoreError> {
-    Ok(code_files_in_listing(&list_snapshot_files(store, project, root)?, stage, pipeline_version))
+) -> Result<BTreeMap<String, String>, String> {
+    let files = list_snapshot_files(store, project, root).map_err(|error| error.to_string())?;
+    let (digests, error) = with_texts(store, project, &files, |read| {
+        code_files_by_content(&files, stage, pipeline_version, read)
+    });
+    error.map_or(Ok(digests), Err)
+}
+
+/// Like [`code_files`], for a plan, whose snapshot is not uploaded. Requirements that the store
+/// lacks are assumed to include the same files as in the `previous` key.
+pub fn planned_code_files(
+    store: &BlobStore,
+    run: &Run,
+    files: &[CodeFile],
+    stage: &Stage,
+    previous: &CacheKeyInputs,
+) -> BTreeMap<String, String> {
+    let (mut digests, error) = with_texts(store, &run.project, files, |read| {
+        code_files_by_content(files, stage, run.pipeline.version, read)
+    });
+    if error.is_some() {
+        let was_in_key = |path: &str| previous.0.contains_key(&format!("{FILE_PREFIX}{path}"));
+        digests.extend(select_files(files, stage, was_in_key));
+    }
+    digests
+}
+
+fn code_files_by_content(
+    files: &[CodeFile],
+    stage: &Stage,
+    pipeline_version: u32,
+    read: &mut dyn FnMut(&str) -> Option<String>,
+) -> BTreeMap<String, String> {
+    // Without `code:`, every file counts.
+    let follows_includes = pipeline_version >= 3 && !stage.code.is_empty();
+    let Some(python) = stage_spec::python_environment(stage).filter(|_| follows_includes) else {
+        return code_files_in_listing(files, stage, pipeline_version);
+    };
+
+    let paths = Vec::from_iter(files.iter().map(|file| file.path.as_str()));
+    let requirements = included(&python.requirements_path, &paths, read);
+    select_files(files, stage, |path| requirements.contains(path))
 }
 
 /// Lists the files of a code snapshot.
@@ -151,18 +193,30 @@ pub fn list_snapshot_files(
     Ok(tree.files.iter().map(file).collect())
 }
 
-/// Like `code_files`, but takes a file listing, for a snapshot that is not in the store.
+/// Like `code_files`, but recognizes requirements by their names, as versions 1 and 2 do.
 pub fn code_files_in_listing(
     files: &[CodeFile],
     stage: &Stage,
     pipeline_version: u32,
 ) -> BTreeMap<String, String> {
-    let patterns = &stage.code;
     let requirements = stage_spec::python_environment(stage).map(|python| python.requirements_path);
     // `uv.toml` selects package indexes. Version 1 pipelines omit it, so their keys stay valid.
     let reads_uv_settings = pipeline_version >= 2
         && requirements.as_ref().is_some_and(|requirements_path| !requirements_path.is_empty());
 
+    select_files(files, stage, |path| {
+        reads_uv_settings && path.rsplit('/').next() == Some("uv.toml")
+            || requirements.as_deref().is_some_and(|it| may_be_included(it, path))
+    })
+}
+
+/// Returns the digests of the stage's code, test and requirements.
+fn select_files(
+    files: &[CodeFile],
+    stage: &Stage,
+    is_requirement: impl Fn(&str) -> bool,
+) -> BTreeMap<String, String> {
+    let patterns = &stage.code;
     // The pipeline file has been validated, so the patterns compile.
     let globs = PathPatterns::lenient(PatternDialect::Code, patterns);
     let test_files = stage.test.as_ref().map(test_file_patterns);
@@ -179,10 +233,7 @@ pub fn code_files_in_listing(
             patterns.is_empty() && !is_pipeline_file
                 || globs.matches(path)
                 || test_files.as_ref().is_some_and(|test_files| test_files.matches(path))
-                || reads_uv_settings && path.rsplit('/').next() == Some("uv.toml")
-                || requirements.as_deref().is_some_and(|requirements_path| {
-                    may_affect_requirements(requirements_path, path)
-                })
+                || is_requirement(path)
         })
         .map(|file| {
             let mut hash = Digest::of(&[u8::from(file.executable)]).to_string();
@@ -197,24 +248,6 @@ pub fn code_files_in_listing(
 /// Compiles the patterns of `test.files`.
 pub fn test_file_patterns(test: &TestDefinition) -> PathPatterns {
     PathPatterns::lenient(PatternDialect::Code, &Vec::from_iter(test.files.iter().cloned()))
-}
-
-/// Returns whether the file at `path` may affect the Python environment: it is the requirements
-/// file at `requirements_path`, or a file that this may include.
-///
-/// This goes by name only, because `runyard plan` sends no file contents. A false positive causes
-/// an extra run, whereas a false negative would restore a result from a different environment.
-fn may_affect_requirements(requirements_path: &str, path: &str) -> bool {
-    let folder_len = |path: &str| path.rfind('/').map_or(0, |slash| slash + 1);
-    let (folder, name) = path.split_at(folder_len(path));
-    let requirements_folder = &requirements_path[..folder_len(requirements_path)];
-
-    let is_project_file = ["pyproject.toml", "setup.py", "setup.cfg"].contains(&name);
-    let is_requirements_list = name.ends_with(".txt") || name.ends_with(".in");
-    path == requirements_path
-        || is_project_file
-        || is_requirements_list
-            && (requirements_folder.starts_with(folder) || path.contains("requirements"))
 }
 
 /// Name of the component that holds the container image.
@@ -385,7 +418,7 @@ mod tests {
             ("data/words.txt", false),
             ("reqs/build.py", false),
         ] {
-            assert_eq!(may_affect_requirements("reqs/dev.txt", path), counts, "{path}");
+            assert_eq!(may_be_included("reqs/dev.txt", path), counts, "{path}");
         }
     }
 

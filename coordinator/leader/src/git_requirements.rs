@@ -61,12 +61,26 @@ pub fn unpinned_in_snapshot(
     files: &[CodeFile],
     stage: &Stage,
 ) -> Result<BTreeSet<String>, String> {
+    let paths: Vec<&str> = files.iter().map(|file| file.path.as_str()).collect();
+    match with_texts(store, project, files, |read| unpinned_in_stage(stage, &paths, read)) {
+        (keys, None) => Ok(keys),
+        (_, Some(error)) => Err(error),
+    }
+}
+
+/// Calls `search` with a function that returns the text of one of `files`. Returns its result, and
+/// a message if the store could not supply a file.
+pub(crate) fn with_texts<T>(
+    store: &BlobStore,
+    project: &ProjectName,
+    files: &[CodeFile],
+    search: impl FnOnce(&mut dyn FnMut(&str) -> Option<String>) -> T,
+) -> (T, Option<String>) {
     let source = store.chunk_source(project);
     let mut read_error = None;
     let mut bytes_left = BYTES_MAX;
-    let paths: Vec<&str> = files.iter().map(|file| file.path.as_str()).collect();
 
-    let keys = unpinned_in_stage(stage, &paths, &mut |path| {
+    let found = search(&mut |path| {
         let mut bytes = Vec::new();
         for id in &files.iter().find(|file| file.path == path)?.chunks {
             let Some(chunk) = Digest::parse(id).ok().and_then(|id| source.chunk(&id).ok()) else {
@@ -78,7 +92,7 @@ pub fn unpinned_in_snapshot(
         }
         decode(&bytes)
     });
-    read_error.map_or(Ok(keys), Err)
+    (found, read_error)
 }
 
 /// Decodes what the agent accepts: UTF-8, or UTF-16 with a byte order mark.
@@ -123,15 +137,28 @@ fn unpinned_in_stage(
     paths: &[&str],
     read: &mut dyn FnMut(&str) -> Option<String>,
 ) -> BTreeSet<String> {
-    let Some(path) = requirements_file(stage) else { return BTreeSet::new() };
+    let mut keys = BTreeSet::new();
+    if let Some(path) = requirements_file(stage) {
+        walk_requirements(&path, paths, read, |text| keys.extend(find_unpinned(text)));
+    }
+    keys
+}
+
+/// Passes the requirements in the file `path`, and in all that it includes, to `visit`. Returns the
+/// paths of those files, existing or not. A local project's is that of its `pyproject.toml`.
+pub(crate) fn walk_requirements(
+    path: &str,
+    paths: &[&str],
+    read: &mut dyn FnMut(&str) -> Option<String>,
+    mut visit: impl FnMut(&str),
+) -> BTreeSet<String> {
     let is_conda = path.ends_with(".yml") || path.ends_with(".yaml");
     // pip resolves project paths against its working directory, which conda sets to the file's.
-    let base = if is_conda { folder_of(&path) } else { "" };
+    let base = if is_conda { folder_of(path) } else { "" };
 
     // Each file's path, with the extras requested from it.
-    let mut pending_files = vec![(resolve_path("", &path), BTreeSet::new())];
+    let mut pending_files = vec![(resolve_path("", path), BTreeSet::new())];
     let mut seen = BTreeSet::new();
-    let mut keys = BTreeSet::new();
     let mut workspaces = UvWorkspaces::new(paths);
     while seen.len() < FILES_MAX
         && let Some(file) = pending_files.pop()
@@ -154,10 +181,10 @@ fn unpinned_in_stage(
         }
 
         let text = text.replace("\\\r\n", "").replace("\\\n", "");
-        keys.extend(find_unpinned(&text));
+        visit(&text);
         pending_files.extend(text.lines().filter_map(|line| referenced_file(line, folder, base)));
     }
-    keys
+    seen.into_iter().map(|(path, _)| path).collect()
 }
 
 /// Returns the file that lists the stage's requirements, unless they are locked or it has none.
@@ -196,7 +223,7 @@ fn referenced_file(line: &str, folder: &str, base: &str) -> Option<(String, BTre
     ))
 }
 
-fn folder_of(path: &str) -> &str {
+pub(crate) fn folder_of(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(folder, _)| folder)
 }
 

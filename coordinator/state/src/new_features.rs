@@ -73,6 +73,9 @@ pub(crate) fn v6_feature(pipeline: &Pipeline) -> Option<&'static str> {
     }
     pipeline.stages.iter().find_map(|stage| match &stage.kind {
         StageKind::Gate(gate) if gate.against_results.is_some() => Some("`against: { results }`"),
+        _ if stage.commit_image.is_some() || !stage.chosen_by.image.is_empty() => {
+            Some("`${{ }}` in `image:`")
+        }
         _ => stage.test.as_ref().map(|_| "an evaluation with `test:`"),
     })
 }

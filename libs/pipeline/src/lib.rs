@@ -72,7 +72,7 @@ pub use model::{
     CheckLimit, ColumnType, DataCheck, DatasetAt, DatasetRef, HubRepoKind, RegisterAs,
     RemoteSource, RemoteSourceError, ValueRange, VersionRefError,
 };
-pub use model::{ChoosingParams, Sibling, TestDefinition};
+pub use model::{ChoosingParams, CommitImage, Sibling, TestDefinition};
 pub use model::{DriftBaseline, DriftCheck, ReferenceSlot};
 pub use model::{OverlapCheck, OverlapMatch, OverlapSide};
 pub use model::{Preparation, PreparationStep, RecordedOutput, RecordedPreparation};

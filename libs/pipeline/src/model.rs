@@ -3,6 +3,7 @@
 
 mod approval;
 mod checkpoint;
+mod commit_image;
 mod data;
 mod data_check;
 mod dataset;
@@ -28,6 +29,7 @@ mod tune;
 
 pub use approval::ApproverRole;
 pub use checkpoint::{Checkpoint, Notice};
+pub use commit_image::CommitImage;
 pub use data::{Collect, Input, ModelAt, ModelRef, Output, Source};
 pub use data_check::{CheckLimit, ColumnType, DataCheck, ValueRange};
 pub use dataset::{DatasetAt, DatasetRef, RegisterAs, VersionRefError};

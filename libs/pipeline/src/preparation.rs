@@ -268,6 +268,7 @@ fn built_in_stage(
         code: Vec::new(),
         python: None,
         image: None,
+        commit_image: None,
         env: BTreeMap::new(),
         secrets: BTreeSet::new(),
         args: None,

@@ -438,6 +438,7 @@ schema_maps! {
         /// combined with `python` or `image`.
         conda: Option<String>,
         /// The container image to run the command in, such as `python:3.12` or `NAME@sha256:...`.
+        /// May contain `${{ params.NAME }}` and `${{ git.commit }}`.
         image: Option<String>,
         /// Environment variables. Values may contain `${{ expressions }}`.
         env: Option<BTreeMap<String, Scalar>>,

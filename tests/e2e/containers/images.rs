@@ -159,3 +159,46 @@ fn missing_image_error_names_image_and_registry() {
         assert!(said.contains(&format!("not found in {}", registry.address)), "{said}");
     }
 }
+
+#[test]
+fn image_of_a_commit_is_resolved_after_its_build_and_kept_for_a_retry() {
+    let Some(podman) = Podman::here() else { return };
+    let Some(registry) = Registry::start(&podman) else { return };
+    let cluster = podman.cluster(1);
+    let folder = cluster.folder("repository");
+    let text = r#"version: 3
+name: built
+params: { flavour: cpu }
+stages:
+  build:
+    inputs: { hold: { from: "mount:HOLD", at: hold } }
+    run: echo building; until [ -e hold/go ]; do sleep 0.1; done
+  train:
+    needs: build
+    image: REGISTRY/${{ params.flavour }}:${{ git.commit }}
+    matrix: { part: [skipped, used] }
+    if: matrix.part == 'used'
+    run: echo "try $(cat /which)"; exit 1
+"#;
+    let text = cluster.hold().named_in(&text.replace("REGISTRY", &registry.address));
+    write_files(&folder, &[("runyard.yaml", &text)]);
+    let start = || cluster.cli(&folder, &["run", "-d", "-p", "flavour=gpu"]);
+    let refused = start();
+    assert!(refused.stderr.contains("needs a commit"), "{refused}");
+
+    let script = "git init -q && git add . && git -c user.name=a -c user.email=a@example.org \
+                  commit -qm first && git rev-parse HEAD";
+    let git = Command::new("sh").args(["-c", script]).current_dir(&folder).output().expect("git");
+    let tag = format!("gpu:{}", String::from_utf8_lossy(&git.stdout).trim());
+    let name = start().exits(0).stdout.trim().to_owned();
+    wait_said(&cluster, &name, "building");
+    registry.push(&podman, &tag, "old");
+    cluster.hold().release();
+    cluster.wait_over(&name, OVER);
+
+    registry.push(&podman, &tag, "new");
+    cluster.cli(&folder, &["retry", &name]).exits(0);
+    let run = cluster.wait_over(&name, OVER);
+    let log = cluster.cli(&folder, &["logs", &name, "--no-follow"]).stdout;
+    assert!(log.contains("try old") && !log.contains("try new"), "{log}\n{run}");
+}

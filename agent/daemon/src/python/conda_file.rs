@@ -66,7 +66,10 @@ pub(super) fn read(work: &Path, path: &str) -> Result<Requirements, String> {
     }
 
     let mut requirements = reader.finish()?;
-    if packages.is_empty() && requirements.spec.requirements.is_empty() {
+    if packages.is_empty()
+        && requirements.spec.requirements.is_empty()
+        && requirements.setup_projects.is_empty()
+    {
         return Err("`dependencies` lists no package".into());
     }
     requirements.spec.conda = Some(CondaPackages { channels, packages });

@@ -11,7 +11,7 @@ use super::snapshot_reader::lookup;
 #[derive(Debug, Deserialize)]
 pub(super) struct Project {
     #[serde(default)]
-    name: String,
+    pub(super) name: String,
     #[serde(default)]
     dependencies: Vec<String>,
     #[serde(default, rename = "optional-dependencies")]
@@ -47,6 +47,10 @@ impl Project {
                 _ => Vec::new(),
             };
         Ok(project)
+    }
+
+    pub(super) fn has_dynamic_extras(&self) -> bool {
+        self.dynamic.iter().any(|field| field == "optional-dependencies")
     }
 
     /// Returns the requirements files that hold the dynamic dependencies, relative to the project.

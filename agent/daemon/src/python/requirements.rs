@@ -9,14 +9,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use runyard_runtime::environment::{EnvironmentSpec, UvSources, requirement_name};
+use runyard_runtime::environment::{
+    EnvironmentSpec, UvSources, normalize_package_name, requirement_name,
+};
 use toml::{Table, Value};
 
 use super::pyproject::Project;
 use super::requirement_lines::{
     folder_of, local_project, logical_lines, option_value, resolve_path,
 };
-use super::snapshot_reader::{SnapshotReader, text_of};
+use super::snapshot_reader::{SnapshotReader, lookup, strings, text_of};
 use super::uv_settings::{DependencySource, UvSettings, is_outside_snapshot};
 
 /// Maximum number of files and projects in one stage's requirements, which bounds the recursion.
@@ -33,6 +35,24 @@ pub(crate) struct Requirements {
     pub(crate) variables: BTreeMap<String, String>,
     /// Describes what the files ask for but `spec` lacks, so that other packages may be installed.
     pub(crate) problems: Vec<String>,
+    /// The projects whose dependencies `spec` still lacks.
+    pub(crate) setup_projects: Vec<SetupProject>,
+    /// The normalized names of the snapshot's projects, as far as they are known.
+    pub(super) project_names: BTreeSet<String>,
+}
+
+/// A project whose dependencies only its [build backend](super::build_backend) knows.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct SetupProject {
+    pub(super) folder: String,
+    pub(super) extras: Vec<String>,
+    /// The entries of `[build-system]`.
+    pub(super) build_requires: Vec<String>,
+    pub(super) backend: Option<String>,
+    pub(super) backend_path: Vec<String>,
+    /// Whether a failure of the backend fails the stage. It does not for a project that shows no
+    /// sign of dependencies, which release 0.3.0 ran without asking.
+    pub(super) needs_backend: bool,
 }
 
 /// Reads the requirements file or `pyproject.toml` at `path` in the snapshot `code_dir`. An error
@@ -211,24 +231,60 @@ impl<'a> RequirementsReader<'a> {
 
     fn add_dependencies(&mut self, folder: &str, extras: &[&str]) -> Result<(), String> {
         let file = resolve_path(folder, "pyproject.toml")?;
-        let has_file = |name: &str| self.files.root.join(folder).join(name).exists();
-        if has_file("pyproject.toml") {
-            let text = self.files.text(&file)?;
-            let project = Project::parse(&text).map_err(|reason| format!("`{file}`: {reason}"))?;
-            let requirement_files =
-                project.requirement_files().map_err(|reason| format!("`{file}`: {reason}"))?;
-            for list in requirement_files {
-                self.add_file(&resolve_path(folder, list)?, RequirementsKind::Requirements)?;
+        let mut setup_files =
+            vec![resolve_path(folder, "setup.py")?, resolve_path(folder, "setup.cfg")?];
+        setup_files.retain(|path| self.files.has(path));
+        let has_setup = !setup_files.is_empty();
+        let in_file = |reason| format!("`{file}`: {reason}");
+
+        let table = self.files.optional_toml(&file)?;
+        let needs_backend = match &table {
+            Some(table) if has_setup && !table.contains_key("project") => true,
+            Some(_) => {
+                let project = Project::parse(&self.files.text(&file)?).map_err(in_file)?;
+                self.collected.project_names.insert(normalize_package_name(&project.name));
+                let lists = project.requirement_files();
+                let is_computed = has_setup && lists.is_err();
+                if !is_computed {
+                    for list in lists.map_err(in_file)? {
+                        self.add_file(
+                            &resolve_path(folder, list)?,
+                            RequirementsKind::Requirements,
+                        )?;
+                    }
+                }
+                self.add_with_sources(folder, &project, extras)?;
+
+                let computes_extras =
+                    has_setup && !extras.is_empty() && project.has_dynamic_extras();
+                if !is_computed && !computes_extras {
+                    return Ok(());
+                }
+                is_computed
             }
-            self.add_with_sources(folder, &project, extras)?;
-        } else if has_file("setup.py") || has_file("setup.cfg") {
-            self.check_legacy_project(folder)?;
-        } else {
-            return Err(format!(
-                "no Python project in `{folder}`: found neither pyproject.toml nor setup.py; package files \
-                 from the code snapshot cannot be installed"
-            ));
-        }
+            None if has_setup => setup_files.iter().any(|path| {
+                self.files.text(path).ok().is_none_or(|text| text.contains("install_requires"))
+            }),
+            None => {
+                return Err(format!(
+                    "no Python project in `{folder}`: found neither pyproject.toml nor setup.py; package files \
+                     from the code snapshot cannot be installed"
+                ));
+            }
+        };
+
+        let table = table.unwrap_or_default();
+        let setting = |key: &str| {
+            Vec::from_iter(strings(lookup(&table, &["build-system", key])).map(str::to_owned))
+        };
+        self.collected.setup_projects.push(SetupProject {
+            folder: folder.to_owned(),
+            extras: extras.iter().map(|extra| (*extra).to_owned()).collect(),
+            build_requires: setting("requires"),
+            backend: setting("build-backend").pop(),
+            backend_path: setting("backend-path"),
+            needs_backend,
+        });
         Ok(())
     }
 
@@ -321,21 +377,5 @@ impl<'a> RequirementsReader<'a> {
         if !self.collected.problems.contains(&problem) {
             self.collected.problems.push(problem);
         }
-    }
-
-    /// Checks a project without `pyproject.toml`. Finding its dependencies would mean running its
-    /// code, so it is accepted only if it declares none. Many such projects list everything in the
-    /// requirements file.
-    fn check_legacy_project(&mut self, folder: &str) -> Result<(), String> {
-        for name in ["setup.py", "setup.cfg"] {
-            let file = resolve_path(folder, name)?;
-            if self.files.has(&file) && self.files.text(&file)?.contains("install_requires") {
-                return Err(format!(
-                    "`{file}` declares dependencies that cannot be read without running it; list them in \
-                     the requirements or in a pyproject.toml"
-                ));
-            }
-        }
-        Ok(())
     }
 }

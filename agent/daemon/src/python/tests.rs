@@ -91,15 +91,12 @@ fn unresolvable_requirements_are_rejected_with_name_and_remedy() {
         ("gone.txt", "-r missing.txt\n"),
         ("wheel.txt", "./wheels/x-1-py3-none-any.whl\n"),
         ("links.txt", "--find-links wheels\n"),
-        ("old.txt", "-e old\n"),
-        ("old/setup.py", "setup(install_requires=['numpy'])"),
     ]);
     for (list, part) in [
         ("up.txt", "outside the code snapshot"),
         ("gone.txt", "missing.txt"),
         ("wheel.txt", "package files"),
         ("links.txt", "publish them to an index"),
-        ("old.txt", "old/setup.py"),
         ("none.txt", "none.txt"),
     ] {
         let why = read(code.path(), list).expect_err(list);
@@ -378,4 +375,43 @@ fn requirements_come_from_the_model_only_on_request() {
     assert_eq!(own.ok(), Some(model.path().join("requirements.txt")));
     let missing = locate("$RUNYARD_MODEL/conda.yaml").expect_err("no such file");
     assert!(missing.reason.contains("the model has no `conda.yaml`"), "{}", missing.reason);
+}
+
+#[test]
+fn setup_py_dependencies_come_from_the_backend_without_local_projects() {
+    let code = snapshot(&[
+        ("e.yml", "dependencies: [python=3.12, numpy, pip: [--pre, torch, '-e .[gpu]', ./tools]]"),
+        ("setup.py", ""),
+        ("pyproject.toml", "[build-system]\nrequires = ['cython']"),
+        ("src/kernel.cu", ""),
+        ("tools/pyproject.toml", "[project]\nname = 'Our_Tools'"),
+    ]);
+    let mut found = conda_file::read(code.path(), "e.yml").expect("read");
+    let mut run = |spec: &EnvironmentSpec, request: &str| {
+        assert_eq!(spec.requirements, "--pre\ncython\npackaging\nwheel\n");
+        assert_eq!(spec.conda.as_ref().expect("conda").packages, ["python=3.12"]);
+        assert!(request.contains(r#"["gpu"]"#), "{request}");
+        let metadata =
+            r#"{"dependencies": ["our-tools", "x@ git+https://h/x"], "source_dirs": ["lib"]}"#;
+        Ok(if request.contains("metadata") { metadata } else { "{}" }.to_owned())
+    };
+
+    let warnings = add_setup_projects(&mut found, &Python::default(), code.path(), &mut run);
+    assert!(warnings.expect("added")[0].contains("git+https://h/x@HEAD has moved"));
+    assert_eq!(found.spec.requirements, "--pre\ntorch\nx@ git+https://h/x\n");
+    assert_eq!(found.source_dirs, ["tools", "lib"]);
+}
+
+#[test]
+fn failing_setup_py_fails_the_stage_only_if_it_declares_dependencies() {
+    for (text, is_accepted) in [("setup()", true), ("setup(install_requires=x)", false)] {
+        let code = snapshot(&[("setup.py", text)]);
+        let mut found = from_text(code.path(), "-e .").expect("read");
+        let added = add_setup_projects(&mut found, &Python::default(), code.path(), &mut |_, _| {
+            let [key, step, status, tail] = ["", "", "", "NameError"].map(str::to_owned);
+            Err(EnvironmentError::Step { key, step, status, tail })
+        });
+        assert_eq!(added.is_ok(), is_accepted);
+        assert!(format!("{added:?}").contains("NameError"), "{added:?}");
+    }
 }

@@ -15,8 +15,8 @@ use runyard_transport::task::blocking;
 use super::{WorkerContext, WorkerHandle, cache_scope, secrets};
 use crate::fault::WorkerFailure;
 use crate::python::{
-    ResolvedPythonEnv, apply_stage_settings, build_failure, cuda_mismatch, host_environment,
-    locate_requirements, read_requirements, secret_names,
+    BACKEND_SCRIPT, ResolvedPythonEnv, add_setup_projects, apply_stage_settings, build_failure,
+    cuda_mismatch, host_environment, locate_requirements, read_requirements, secret_names,
 };
 
 /// Minimum interval between progress reports of a build.
@@ -35,7 +35,7 @@ pub(super) async fn environment(
     let mut environment = match python.venv.clone() {
         venv if venv.is_empty() => {
             let (python, root) = locate_requirements(python, work_dir, model)?;
-            from_cache(ctx, job, &python, root).await?
+            from_cache(ctx, job, &python, root, workspace.tmp()).await?
         }
         venv => blocking(move || host_environment(&venv, &work_dir)).await??,
     };
@@ -59,14 +59,15 @@ fn refuse_or_warn(job: &WorkerHandle, problem: String) -> Result<String, WorkerF
     }
 }
 
-/// Provides the environment that the files in `root` describe.
+/// Provides the environment that the files in `root` describe. `scratch` is for temporary files.
 async fn from_cache(
     ctx: &Arc<WorkerContext>,
     job: &Arc<WorkerHandle>,
     python: &Python,
     root: PathBuf,
+    scratch: PathBuf,
 ) -> Result<ResolvedPythonEnv, WorkerFailure> {
-    let (owned_ctx, worker, python, owned_root) =
+    let (owned_ctx, worker, settings, owned_root) =
         (ctx.clone(), job.clone(), python.clone(), root.clone());
     let (environments, mut requirements) = blocking(move || -> Result<_, WorkerFailure> {
         let build_user = owned_ctx.stage_user(&worker);
@@ -75,29 +76,38 @@ async fn from_cache(
         let environments = owned_ctx.stores.environments.clone().with_build_user(build_user);
         // A fork's code gets a scope, which keeps its environment apart from those of other runs.
         let environments = environments.with_scope(cache_scope::open(&owned_ctx, &worker)?);
-        let mut requirements = read_requirements(&environments, &python, &owned_root)?;
-        apply_stage_settings(&mut requirements.spec, &python, &worker.spec());
+        let mut requirements = read_requirements(&environments, &settings, &owned_root)?;
+        apply_stage_settings(&mut requirements.spec, &settings, &worker.spec());
         Ok((environments, requirements))
     })
     .await??;
     let problems = std::mem::take(&mut requirements.problems).into_iter();
-    let notices =
+    let mut notices =
         problems.map(|problem| refuse_or_warn(job, problem)).collect::<Result<Vec<_>, _>>()?;
 
-    let names = secret_names(&requirements.spec, &job.spec());
-    let mut build_secrets = None;
-    if !names.is_empty() {
-        let stage_secrets = secrets::fetch(&ctx.client.channels, job).await?;
-        let values = stage_secrets
-            .pairs()
-            .iter()
-            .filter(|(name, _)| names.contains(name))
-            .cloned()
-            .collect();
-        build_secrets =
-            Some(BuildSecrets { project: job.key.attempt.task.project.to_string(), values });
+    if !requirements.setup_projects.is_empty() {
+        let secrets = build_secrets(ctx, job, &requirements.spec).await?;
+        let environments = environments.clone().with_secrets(secrets);
+        let (ctx, job, python, root) = (ctx.clone(), job.clone(), python.clone(), root.clone());
+        (requirements, notices) = blocking(move || -> Result<_, WorkerFailure> {
+            let mut run = |spec: &EnvironmentSpec, request: &str| {
+                environments.run_script(
+                    spec,
+                    BACKEND_SCRIPT,
+                    request,
+                    &scratch,
+                    progress(&ctx, &job),
+                )
+            };
+            let add = || add_setup_projects(&mut requirements, &python, &root, &mut run);
+            notices.extend(cache_scope::confine_build(&ctx, &job, add)??);
+            apply_stage_settings(&mut requirements.spec, &python, &job.spec());
+            Ok((requirements, notices))
+        })
+        .await??;
     }
 
+    let build_secrets = build_secrets(ctx, job, &requirements.spec).await?;
     let (ctx, job) = (ctx.clone(), job.clone());
     blocking(move || {
         let mut built =
@@ -118,15 +128,27 @@ async fn from_cache(
     .await?
 }
 
-/// Gets an environment from the cache, and reports the progress if it must be built.
-fn build(
-    ctx: &WorkerContext,
-    job: &WorkerHandle,
-    environments: &EnvironmentCache,
+/// Fetches the secrets that the build of `spec` uses, if there are any.
+async fn build_secrets(
+    ctx: &Arc<WorkerContext>,
+    job: &Arc<WorkerHandle>,
     spec: &EnvironmentSpec,
-) -> Result<BuiltEnvironment, WorkerFailure> {
+) -> Result<Option<BuildSecrets>, WorkerFailure> {
+    let names = secret_names(spec, &job.spec());
+    if names.is_empty() {
+        return Ok(None);
+    }
+
+    let stage_secrets = secrets::fetch(&ctx.client.channels, job).await?;
+    let values =
+        stage_secrets.pairs().iter().filter(|(name, _)| names.contains(name)).cloned().collect();
+    Ok(Some(BuildSecrets { project: job.key.attempt.task.project.to_string(), values }))
+}
+
+/// Returns the function that reports a build's output, and cancels the build with its worker.
+fn progress(ctx: &WorkerContext, job: &WorkerHandle) -> impl FnMut(&str) -> ControlFlow<()> {
     let mut last_report: Option<Instant> = None;
-    let progress = |line: &str| {
+    move |line: &str| {
         let line = line.trim();
         // An empty line only signals liveness, so it is reported only as the first update.
         if last_report.is_none_or(|at| !line.is_empty() && at.elapsed() >= PROGRESS_INTERVAL) {
@@ -143,8 +165,17 @@ fn build(
         } else {
             ControlFlow::Continue(())
         }
-    };
+    }
+}
 
+/// Gets an environment from the cache, and reports the progress if it must be built.
+fn build(
+    ctx: &WorkerContext,
+    job: &WorkerHandle,
+    environments: &EnvironmentCache,
+    spec: &EnvironmentSpec,
+) -> Result<BuiltEnvironment, WorkerFailure> {
+    let progress = progress(ctx, job);
     let built = cache_scope::confine_build(ctx, job, || environments.get_or_build(spec, progress))?;
     let built = built.map_err(|error| build_failure(&error))?;
 

@@ -2,28 +2,34 @@
 //! attempts get the same image. The digest is part of the task's cache key (content key). An agent
 //! looks it up, on a node that meets the *lookup demand*.
 
+use std::collections::BTreeMap;
+
 use runyard_agents::input_lookup::{FingerprintSubject, LookupStatus};
 use runyard_leader::content_key;
 use runyard_leader::scheduling::demands::demand;
 use runyard_pipeline::Source;
 use runyard_scheduler::Demand;
-use runyard_state::State;
 use runyard_state::entity::{ResolvedInput, ResolvedSource, Run, Task};
+use runyard_state::{RunRef, State};
 use runyard_types::{CpuMilli, ImageRef, Parent, Resources};
 
+use super::WaitingTask;
 use super::mounts::{FingerprintStatus, MountPolicy};
 use super::previous_inputs::CacheKeyHistory;
 use crate::context::ControllerContext;
+
+/// The digests of each run's tags, one per architecture. Includes those that were chosen in this pass
+/// and are not in the state yet, because the lookups of two stages may have different results.
+pub(super) type ChosenImages = BTreeMap<(RunRef, ImageRef), Vec<ResolvedInput>>;
 
 /// Returns the task's image as a resolved input, with the status of its digest. On error, returns
 /// the reason why the lookup failed.
 pub(super) fn resolve(
     ctx: &ControllerContext,
     history: &mut CacheKeyHistory,
+    chosen: &mut ChosenImages,
     mount_policy: MountPolicy,
-    state: &State,
-    run: &Run,
-    task: &Task,
+    (state, run, definition, task): WaitingTask<'_>,
     image: &ImageRef,
 ) -> Result<(ResolvedInput, FingerprintStatus), String> {
     let input =
@@ -31,7 +37,12 @@ pub(super) fn resolve(
     if image.digest().is_some() {
         return Ok((input(image.clone(), None), FingerprintStatus::Known));
     }
-    if let Some(resolved) = resolved_in_run(state, run, task, image) {
+
+    let key = ((run.project.clone(), run.name.clone()), image.clone());
+    let chosen = chosen.entry(key).or_insert_with(|| resolved_in_run(state, run, image));
+    let arch = task.resources.constraints.as_ref().and_then(|constraints| constraints.arch);
+    let fits = |it: &&ResolvedInput| arch.is_none() || it.arch.is_none() || it.arch == arch;
+    if let Some(resolved) = chosen.iter().find(fits) {
         return Ok((resolved.clone(), FingerprintStatus::Known));
     }
 
@@ -66,36 +77,33 @@ pub(super) fn resolve(
         demand,
     ) {
         LookupStatus::Found(lookup) => {
-            Ok((input(image.at(lookup.digest), lookup.arch), FingerprintStatus::Known))
+            let resolved = input(image.at(lookup.digest), lookup.arch);
+            chosen.push(resolved.clone());
+            Ok((resolved, FingerprintStatus::Known))
         }
         LookupStatus::Underway => Ok((input(image.clone(), None), FingerprintStatus::InProgress)),
+        LookupStatus::Unknown(reason) if definition.commit_image.is_some() => Err(format!(
+            "failed to resolve image {image}: {reason}; if a stage builds it, list that stage under \
+             `needs:`, and run it for this commit"
+        )),
         LookupStatus::Unknown(reason) => Err(format!("failed to resolve image {image}: {reason}")),
     }
 }
 
-/// Returns the image that another stage of the run has already resolved for the same name.
-fn resolved_in_run<'a>(
-    state: &'a State,
-    run: &Run,
-    task: &Task,
-    image: &ImageRef,
-) -> Option<&'a ResolvedInput> {
+/// Returns the images that the run's stages have already resolved for the same name.
+fn resolved_in_run(state: &State, run: &Run, image: &ImageRef) -> Vec<ResolvedInput> {
     let name = image.to_string();
-    let required_arch =
-        task.resources.constraints.as_ref().and_then(|constraints| constraints.arch);
-    let stages = run.pipeline.stages.iter().filter(|stage| stage.image.as_ref() == Some(image));
+    let is_same_image = |input: &&ResolvedInput| {
+        matches!(input.source, ResolvedSource::Image(_)) && input.declared_source == name
+    };
 
-    // All tasks of a stage have the same image, so check only the first.
-    let mut tasks =
-        stages.filter_map(|stage| state.stage_tasks(&run.project, &run.name, &stage.name).next());
-    tasks.find_map(|task| {
-        let is_same_image = |input: &&ResolvedInput| {
-            matches!(input.source, ResolvedSource::Image(_))
-                && input.declared_source == name
-                && (required_arch.is_none() || input.arch.is_none() || input.arch == required_arch)
-        };
-        task.inputs.iter().find(is_same_image)
-    })
+    // All tasks of a stage have the same image, but some may have been skipped.
+    let stages = run.pipeline.stages.iter().filter(|stage| stage.image.as_ref() == Some(image));
+    let resolved = stages.filter_map(|stage| {
+        let mut tasks = state.stage_tasks(&run.project, &run.name, &stage.name);
+        tasks.find_map(|task| task.inputs.iter().find(is_same_image))
+    });
+    resolved.cloned().collect()
 }
 
 /// Returns the lookup demand for a locally built image, which must be identical on every node that

@@ -8,7 +8,8 @@ use runyard_state::entity::{Overrides, Run};
 use runyard_types::Name;
 
 use super::sources::{
-    RESOURCES_SOURCE, SourceReader, StageFiles, file_source, input_source, parameter_source,
+    IMAGE_SOURCE, RESOURCES_SOURCE, SourceReader, StageFiles, file_source, input_source,
+    parameter_source,
 };
 
 impl SourceReader<'_> {
@@ -36,6 +37,9 @@ impl SourceReader<'_> {
         for stage in &run.pipeline.stages {
             if stage.chosen_by.resources.iter().any(|name| overridden.contains(name)) {
                 values.insert(RESOURCES_SOURCE.to_owned());
+            }
+            if !stage.chosen_by.image.is_disjoint(&overridden) {
+                values.insert(IMAGE_SOURCE.to_owned());
             }
             if stage.chosen_by.versions.iter().any(|name| overridden.contains(name)) {
                 let inputs = stage.inputs.values().map(|input| &input.source);

@@ -82,7 +82,7 @@ pub struct Param {
     pub help: Option<String>,
 }
 
-/// The parameters that choose a stage's input versions and resources.
+/// The parameters that choose a stage's input versions, resources and image.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChoosingParams {
     /// Those that choose the version of a dataset or model.
@@ -90,18 +90,20 @@ pub struct ChoosingParams {
     pub versions: BTreeSet<Name>,
     #[serde(default)]
     pub resources: BTreeSet<Name>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub image: BTreeSet<Name>,
 }
 
 impl ChoosingParams {
     pub fn is_empty(&self) -> bool {
-        self.versions.is_empty() && self.resources.is_empty()
+        self.names().next().is_none()
     }
 
     pub fn contains(&self, name: &Name) -> bool {
-        self.versions.contains(name) || self.resources.contains(name)
+        self.names().any(|it| it == name)
     }
 
     pub fn names(&self) -> impl Iterator<Item = &Name> {
-        self.versions.union(&self.resources)
+        self.versions.union(&self.resources).chain(&self.image)
     }
 }

@@ -6,7 +6,7 @@ use runyard_types::{DurationMs, ImageRef, Launch, Name, Resources, StageName};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    ApproverRole, Checkpoint, ChoosingParams, Deploy, Gate, Hang, Idle, Input, Output,
+    ApproverRole, Checkpoint, ChoosingParams, CommitImage, Deploy, Gate, Hang, Idle, Input, Output,
     OverlapCheck, Preparation, SecretName, Sibling, TestDefinition, Tune,
 };
 
@@ -111,6 +111,9 @@ pub struct Stage {
     /// The container image to run in; `None` runs the stage as a host process.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<ImageRef>,
+    /// Set if `image` depends on the commit. Until a run is created, `image` has zeros in its place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit_image: Option<CommitImage>,
     /// The stage's environment variables. Values may contain `${{ }}`; see
     /// [`expr::Template`](crate::expr::Template).
     #[serde(default)]
@@ -158,7 +161,7 @@ pub struct Stage {
     /// Whether the stage gets a tracking URI although its file has version 1. Set for ad hoc commands.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub tracks_mlflow: bool,
-    /// The parameters whose values went into `inputs` and `resources` when the file was parsed.
+    /// The parameters whose values went into `inputs`, `resources` and `image` when the file was parsed.
     #[serde(default, skip_serializing_if = "ChoosingParams::is_empty")]
     pub chosen_by: ChoosingParams,
     /// The files that the stage's pipeline imports, relative to the main file's directory. Like that

@@ -1,16 +1,34 @@
 //! Parses `image:`, the container image that a stage runs in.
 
-use runyard_types::ImageRef;
+use std::collections::BTreeSet;
+
+use runyard_types::{ImageRef, Name};
 
 use crate::codes::Code;
+use crate::model::CommitImage;
 use crate::read::context::{MapFields, ReadContext};
+use crate::read::param_choices::choose_image;
 use crate::yaml::YamlNode;
 
+/// The value of `image:`, with its parameters substituted.
+#[derive(Debug, Clone)]
+pub(crate) struct DeclaredImage {
+    pub(super) reference: ImageRef,
+    pub(super) by_commit: Option<CommitImage>,
+    pub(super) params: BTreeSet<Name>,
+}
+
 /// Parses `image:`.
-pub(crate) fn read_image(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<ImageRef> {
+pub(crate) fn read_image(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<DeclaredImage> {
     let text = cx.text(node, "`image`")?;
-    match ImageRef::parse(text) {
-        Ok(image) => Some(image),
+    let (text, params) = choose_image(cx, &node.span, text)?;
+
+    let template = CommitImage(text);
+    match template.at(&"0".repeat(40)) {
+        Ok(reference) => {
+            let by_commit = template.0.contains(CommitImage::EXPRESSION).then_some(template);
+            Some(DeclaredImage { reference, by_commit, params })
+        }
         Err(error) => {
             cx.error(Code::BadImage, &node.span, error.to_string());
             cx.help("use a reference such as `python:3.12` or `ghcr.io/org/tool@sha256:…`");

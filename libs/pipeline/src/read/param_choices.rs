@@ -1,4 +1,4 @@
-//! Substitutes the parameters that choose an input's version or a stage's resources.
+//! Substitutes the parameters that choose an input's version or a stage's resources or image.
 //!
 //! The values go in while the file is read, so they are checked like written ones, and a parsed
 //! pipeline has only concrete versions and resources.
@@ -10,7 +10,7 @@ use runyard_types::Name;
 
 use crate::codes::Code;
 use crate::diagnostic::{Severity, excerpt};
-use crate::model::{DatasetAt, Param, Source};
+use crate::model::{CommitImage, DatasetAt, Param, Source};
 use crate::params::{check_value, parse_value};
 use crate::read::context::ReadContext;
 use crate::read::draft::{PipelineDraft, StagePart};
@@ -18,6 +18,13 @@ use crate::yaml::{YamlNode, YamlValue};
 
 /// Maximum length of a value with its parameters substituted.
 const VALUE_BYTES_MAX: usize = 256;
+
+/// The kind of value in which parameters are substituted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ChosenValue {
+    VersionOrResources,
+    Image,
+}
 
 /// The parameters that can be substituted, and where that has been done.
 #[derive(Debug, Default)]
@@ -90,7 +97,7 @@ pub(super) fn choose_version(
     }
 
     let mut params = BTreeSet::new();
-    let source = substitute(cx, span, text, &mut params)?;
+    let source = substitute(cx, span, text, ChosenValue::VersionOrResources, &mut params)?;
     cx.choices.version_params.extend(params);
     Some(source)
 }
@@ -115,6 +122,19 @@ pub(super) fn choose_resources(
     Some((resources, params))
 }
 
+/// Returns `image:` with its parameters substituted, and their names. `${{ git.commit }}` stays.
+pub(super) fn choose_image(
+    cx: &mut ReadContext<'_>,
+    span: &Range<usize>,
+    text: &str,
+) -> Option<(String, BTreeSet<Name>)> {
+    let mut params = BTreeSet::new();
+    if !text.contains("${{") {
+        return Some((text.to_owned(), params));
+    }
+    Some((substitute(cx, span, text, ChosenValue::Image, &mut params)?, params))
+}
+
 /// Substitutes in every scalar below `node`, whose depth the YAML reader has limited.
 fn substitute_all(
     cx: &mut ReadContext<'_>,
@@ -123,7 +143,7 @@ fn substitute_all(
 ) -> Option<()> {
     match &mut node.value {
         YamlValue::Text(text) if text.contains("${{") => {
-            *text = substitute(cx, &node.span, text, params)?;
+            *text = substitute(cx, &node.span, text, ChosenValue::VersionOrResources, params)?;
         }
         YamlValue::List(items) => {
             for item in items {
@@ -145,17 +165,32 @@ fn substitute(
     cx: &mut ReadContext<'_>,
     span: &Range<usize>,
     text: &str,
+    chosen: ChosenValue,
     params: &mut BTreeSet<Name>,
 ) -> Option<String> {
     let mut values = BTreeMap::new();
     let mut parts = text.split("${{");
     let mut result = parts.next().unwrap_or_default().to_owned();
     for part in parts {
+        if let Some((expression, rest)) = part.split_once("}}")
+            && (chosen, expression.trim()) == (ChosenValue::Image, "git.commit")
+        {
+            result.extend([CommitImage::EXPRESSION, rest]);
+            continue;
+        }
+
         let reference = part
             .split_once("}}")
             .and_then(|(expression, rest)| Some((param_name(expression)?, rest)));
         let Some((name, rest)) = reference else {
-            let message = "only `${{ params.NAME }}` can choose a version or resources";
+            let message = match chosen {
+                ChosenValue::VersionOrResources => {
+                    "only `${{ params.NAME }}` can choose a version or resources"
+                }
+                ChosenValue::Image => {
+                    "only `${{ params.NAME }}` and `${{ git.commit }}` can choose an image"
+                }
+            };
             cx.error(Code::Interpolation, span, message);
             cx.help("they are the same for all tasks of a stage; to compare several, start several runs");
             return None;
@@ -205,8 +240,9 @@ fn value_of(cx: &mut ReadContext<'_>, span: &Range<usize>, name: &Name) -> Optio
     let param = declared.as_ref()?;
 
     let Some(default) = &param.default else {
-        let message =
-            format!("parameter `{name}` chooses a version or resources, but has no default");
+        let message = format!(
+            "parameter `{name}` chooses a version, an image or resources, but has no default"
+        );
         cx.error(Code::BadParameter, span, message);
         cx.help("give it one, such as `latest` for a version; the file is checked with it");
         return None;
@@ -239,8 +275,8 @@ fn reject_varied_params(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
             && choosing.contains(name)
         {
             let message = format!(
-                "`{name}` cannot vary between tasks, because parameter `{name}` chooses a version \
-                 or resources for the whole run"
+                "`{name}` cannot vary between tasks, because parameter `{name}` chooses a version, \
+                 an image or resources for the whole run"
             );
             cx.error(Code::BadParameter, span, message);
             cx.help(format!("rename it here, or start one run for each value with `-p {name}=…`"));

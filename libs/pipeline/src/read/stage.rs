@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use runyard_types::{DurationMs, ImageRef, Launch, Name, Resources, StageName, Taint};
+use runyard_types::{DurationMs, Launch, Name, Resources, StageName, Taint};
 
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
@@ -71,7 +71,7 @@ struct CommonSettings {
     cache: Option<bool>,
     code: Option<Vec<String>>,
     python: Option<Python>,
-    image: Option<ImageRef>,
+    image: Option<image::DeclaredImage>,
     env: BTreeMap<String, String>,
     shell: Option<String>,
     args: Option<DeclaredArgs>,
@@ -165,12 +165,17 @@ pub(crate) fn read_stage(
 
     // A stage's own `python`, `conda` or `image` replaces the default environment, whichever kind that is.
     let has_explicit_environment = explicit.python.is_some() || explicit.image.is_some();
-    let environment = if has_explicit_environment {
+    let (python, image) = if has_explicit_environment {
         (explicit.python, explicit.image)
     } else {
         (inherited.python.clone(), inherited.image.clone())
     };
-    (stage.python, stage.image) = environment;
+    stage.python = python;
+    if let Some(image) = image.filter(|_| fields.get("gate").is_none()) {
+        stage.image = Some(image.reference);
+        stage.commit_image = image.by_commit;
+        stage.chosen_by.image = image.params;
+    }
 
     stage.priority = explicit.priority.or(inherited.priority).unwrap_or_default();
     stage.env = inherited.env.clone();
@@ -190,7 +195,7 @@ pub(crate) fn read_stage(
             draft.stage.kind = StageKind::Gate(gate);
         }
         draft.stage.env.clear();
-        (draft.stage.python, draft.stage.image) = (None, None);
+        draft.stage.python = None;
     } else if let Some(node) = fields.get("deploy") {
         reject_disallowed_keys(cx, fields, "deploy", DEPLOY_KEYS);
         read_stage_secrets(cx, fields, &mut draft);
@@ -260,6 +265,7 @@ fn empty_stage(name: StageName) -> Stage {
         code: Vec::new(),
         python: None,
         image: None,
+        commit_image: None,
         env: BTreeMap::new(),
         secrets: BTreeSet::new(),
         args: None,

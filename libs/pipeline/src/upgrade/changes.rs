@@ -33,7 +33,7 @@ pub enum ChangeTopic {
     Checkpoint,
     /// A comparison with a model gets a warning if its evaluation has no `test:`.
     Test,
-    /// A stage with nothing to restore is not cached.
+    /// A stage with nothing to restore is not cached, and fewer files count as requirements.
     Cache,
     /// Every rollback pins the deployment.
     Rollback,
@@ -46,6 +46,7 @@ type DescribeChange = fn(&Pipeline, &Stage) -> Option<String>;
 const VERSION_3_CHANGES: &[(ChangeTopic, DescribeChange)] = &[
     (ChangeTopic::Test, missing_test),
     (ChangeTopic::Cache, empty_result),
+    (ChangeTopic::Cache, included_requirements),
     (ChangeTopic::Rollback, rollback_pin),
 ];
 
@@ -84,6 +85,13 @@ fn empty_result(_: &Pipeline, stage: &Stage) -> Option<String> {
     let message = "it runs every time unless it leaves metrics, results or a model; \
                    `cache: true` keeps it cached";
     stage.reruns_if_empty.then(|| message.to_owned())
+}
+
+fn included_requirements(_: &Pipeline, stage: &Stage) -> Option<String> {
+    let message = "a `.txt`, `.in` or project file is in its cache key only if its requirements \
+                   include it, so it may run once more; add any other that it reads to `code:`";
+    (stage.run.is_some() && stage.cache && stage.python.is_some() && !stage.code.is_empty())
+        .then(|| message.to_owned())
 }
 
 fn rollback_pin(_: &Pipeline, stage: &Stage) -> Option<String> {

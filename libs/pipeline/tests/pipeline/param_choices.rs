@@ -124,3 +124,21 @@ stages:
         assert_eq!(changed.changed_gates(&base).len(), changed_gates, "{new}");
     }
 }
+
+#[test]
+fn image_takes_parameters_and_the_commit() {
+    let file = "version: 3\nname: t\nparams: { cuda: cu12 }\n\
+                defaults: { image: 'r.example/a:${{ params.cuda }}-${{git.commit}}' }\nstages:\n  \
+                a: { run: x }\n  b: { deploy: { name: d, model: m@champion } }\n";
+    for stage in with_param(file, "cuda", "cu13").expect("valid").pipeline.stages {
+        let image = stage.commit_image.expect("it has the commit").at("abc").expect("valid");
+        assert_eq!(image.to_string(), "r.example/a:cu13-abc");
+        assert!(stage.chosen_by.contains(&name("cuda")));
+    }
+
+    let has_error = |file: &str, value, code| {
+        with_param(file, "cuda", value).expect_err("invalid").iter().any(|it| it.code == code)
+    };
+    assert!(has_error(file, "two words", Code::BadImage));
+    assert!(has_error(&file.replace("git.commit", "git.branch"), "x", Code::Interpolation));
+}

@@ -16,5 +16,5 @@ export function changedParams(parameters: Parameter[], edits: Edits): [name: str
 /** Says what a parameter accepts. */
 export function describeParameter({ kind, min, max, help, fixed }: Parameter): string {
   const limits = [kind, min !== undefined && `at least ${min}`, max !== undefined && `at most ${max}`].filter(Boolean).join(", ");
-  return [help, fixed ? "It chose a version or resources, so a repeat keeps it" : limits].filter(Boolean).join(" · ");
+  return [help, fixed ? "It chose a version, an image or resources, so a repeat keeps it" : limits].filter(Boolean).join(" · ");
 }

@@ -15,14 +15,14 @@ const FOLDERS_MAX: usize = 16;
 
 /// The files that a command uses, and the parameter variables that they or the command name.
 #[derive(Debug, Default)]
-pub(super) struct NamedFiles {
-    pub(super) files: BTreeSet<String>,
-    pub(super) variables: BTreeSet<String>,
+pub(crate) struct NamedFiles {
+    pub(crate) files: BTreeSet<String>,
+    pub(crate) variables: BTreeSet<String>,
 }
 
 /// Starts from the files that `command` names and from `roots`, and follows Python imports and
 /// paths. `paths` lists the snapshot, and `read` returns a file's text.
-pub(super) fn find(
+pub(crate) fn find(
     command: &str,
     roots: &[String],
     paths: &BTreeSet<&str>,
