@@ -113,6 +113,7 @@ mod runs {
     mod batch;
     pub(super) mod cancel;
     pub(super) mod compare;
+    pub(super) mod label;
     pub(super) mod logs;
     pub(super) mod metrics;
     pub(super) mod plan;
@@ -231,6 +232,8 @@ verbs! {
         /// use `runyard run --repeat RUN -p KEY=VALUE`.
         #[command(visible_alias = "rerun")]
         Retry => runs::retry,
+        /// Change the title and tags of runs
+        Label => runs::label,
         /// Permanently delete finished runs
         #[command(visible_alias = "delete")]
         Rm => runs::rm,
@@ -246,7 +249,7 @@ verbs! {
     "Get started and write pipelines" {
         /// Run an end-to-end demo on a temporary local cluster
         Demo => host::demo,
-        /// Run a small development cluster on this host
+        /// Run a cluster on this host: for development, or with its GPUs (--workstation)
         Dev => host::dev,
         /// Generate a runyard.yaml for this repository
         Init => pipelines::init,

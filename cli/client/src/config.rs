@@ -99,6 +99,7 @@ mod tests {
         CliPaths {
             config: dir.join("user"),
             cache: dir.join("cache"),
+            data: dir.join("data"),
             local_config: Some(dir.join("local")),
         }
     }

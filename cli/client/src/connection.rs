@@ -13,6 +13,9 @@ use crate::config::CliConfig;
 use crate::files;
 use crate::options::GlobalArgs;
 use crate::paths::CliPaths;
+use crate::workstation;
+
+pub(crate) const NO_CLUSTER_MESSAGE: &str = "no cluster is configured";
 
 /// The settings needed to connect to a cluster.
 #[derive(Clone)]
@@ -27,8 +30,8 @@ pub struct ConnectionConfig {
     pub context: Option<Name>,
     /// Whether `runyard dev` wrote these settings.
     pub is_dev: bool,
-    /// Whether that dev cluster appears to be stopped. If so, a refused connection to this host is
-    /// not retried.
+    /// Whether that dev cluster or the workstation appears to be stopped. If so, a refused
+    /// connection to this host is not retried.
     pub is_stopped_dev: bool,
 }
 
@@ -106,6 +109,11 @@ impl ConnectionConfig {
         Ok(connection)
     }
 
+    /// Returns whether these settings are the context of `runyard dev --workstation`.
+    pub fn is_workstation(&self) -> bool {
+        self.context.as_ref().is_some_and(|name| name.as_str() == workstation::CONTEXT)
+    }
+
     /// Ensures that a cluster named by a directory's config file receives only the token in its own
     /// credentials file. Fails if the user supplied another.
     fn reject_foreign_token(
@@ -179,7 +187,7 @@ struct StoredCredentials {
 /// Builds the error for when no cluster is configured.
 fn no_cluster_error(paths: &CliPaths) -> CliError {
     let mut help =
-        "start one with `runyard dev`, or log in with `runyard login HOST:PORT --pin SHA256`"
+        "start one with `runyard dev --workstation`, or log in with `runyard login HOST:PORT --pin SHA256`"
             .to_owned();
     let context_names = ContextStore::at(&paths.config).list().unwrap_or_default();
     let context_names: Vec<String> = context_names.iter().map(ToString::to_string).collect();
@@ -191,7 +199,7 @@ fn no_cluster_error(paths: &CliPaths) -> CliError {
         ));
     }
 
-    CliError::usage("no cluster is configured").help(help)
+    CliError::usage(NO_CLUSTER_MESSAGE).help(help)
 }
 
 /// Returns the selected context, or `None` if there is none or a credentials file is used instead.
@@ -258,7 +266,8 @@ fn load_stored_credentials(
 
     // A context does not record the cluster's directory, so there is nothing to check. An
     // unreachable dev cluster is far more likely to have been stopped than to have just crashed.
-    let is_stopped = name.as_str() == "dev";
+    let is_stopped = name.as_str() == "dev"
+        || (name.as_str() == workstation::CONTEXT && workstation::is_stopped(paths));
     Ok(Some(StoredCredentials {
         credentials: contexts.load(&name)?,
         origin: format!("context `{name}`"),

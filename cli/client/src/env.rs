@@ -10,11 +10,12 @@ use runyard_transport::ContextStore;
 use runyard_types::Name;
 
 use crate::config::CliConfig;
-use crate::connection::{ConnectionConfig, remembered_project};
+use crate::connection::{ConnectionConfig, NO_CLUSTER_MESSAGE, remembered_project};
 use crate::discovery::EndpointDiscovery;
 use crate::options::{GlobalArgs, StaleChoice};
 use crate::paths::CliPaths;
 use crate::rpc::{Client, request_once};
+use crate::workstation;
 
 /// The resolved settings and the printer of one CLI command.
 #[derive(Debug)]
@@ -142,6 +143,18 @@ impl CommandContext {
         ConnectionConfig::resolve(&self.global, &self.config, &self.paths, |name| {
             std::env::var(name).ok().filter(|value| !value.is_empty())
         })
+    }
+
+    /// Returns whether no flag, variable or file selects a cluster.
+    pub fn has_no_cluster(&self) -> bool {
+        self.connection().is_err_and(|error| error.message() == NO_CLUSTER_MESSAGE)
+    }
+
+    /// Returns whether the selected cluster is the user's workstation on this host, whose stages
+    /// see the user's files.
+    pub fn is_workstation(&self) -> bool {
+        self.connection().is_ok_and(|connection| connection.is_workstation())
+            && workstation::layout(&self.paths).credentials_file().exists()
     }
 
     /// Connects to the selected cluster and starts endpoint discovery.

@@ -13,6 +13,7 @@ pub mod files;
 mod options;
 mod paths;
 mod rpc;
+pub mod workstation;
 
 pub use config::CliConfig;
 pub use connection::{ConnectionConfig, parse_user_token, read_ca, split_addresses};

@@ -1,14 +1,16 @@
-//! Locates the CLI's configuration and cache directories.
+//! Locates the CLI's configuration, cache and data directories.
 
 use std::path::{Path, PathBuf};
 
-/// The CLI's configuration and cache directories.
+/// The CLI's configuration, cache and data directories.
 #[derive(Debug, Clone)]
 pub struct CliPaths {
     /// `$XDG_CONFIG_HOME/runyard`.
     pub config: PathBuf,
     /// `$XDG_CACHE_HOME/runyard`.
     pub cache: PathBuf,
+    /// `$XDG_DATA_HOME/runyard`.
+    pub data: PathBuf,
     /// The `.runyard` directory in the working directory or its nearest ancestor that has one.
     pub local_config: Option<PathBuf>,
 }
@@ -22,8 +24,10 @@ impl CliPaths {
         let home = absolute_path_var("HOME").unwrap_or_else(|| PathBuf::from("/"));
         let config = absolute_path_var("XDG_CONFIG_HOME").unwrap_or_else(|| home.join(".config"));
         let cache = absolute_path_var("XDG_CACHE_HOME").unwrap_or_else(|| home.join(".cache"));
+        let data = absolute_path_var("XDG_DATA_HOME").unwrap_or_else(|| home.join(".local/share"));
         let local = std::env::current_dir().ok().and_then(|dir| find_local_config_dir(&dir));
-        Self { config: config.join("runyard"), cache: cache.join("runyard"), local_config: local }
+        let [config, cache, data] = [config, cache, data].map(|base| base.join("runyard"));
+        Self { config, cache, data, local_config: local }
     }
 }
 

@@ -30,6 +30,15 @@ impl ClusterPorts {
         }
     }
 
+    /// Forgets the ports that are in use on `ip`. The cluster's own processes must be stopped.
+    pub(super) fn forget_taken(&mut self, ip: IpAddr) {
+        let is_free = |port: u16| TcpListener::bind((ip, port)).is_ok();
+        self.gateways.retain(|_, port| is_free(*port));
+        if !is_free(self.coordinator) {
+            (self.coordinator, self.has_coordinator_moved) = (0, true);
+        }
+    }
+
     pub(super) fn save(&self, path: &Path) -> Result<(), ClusterError> {
         let text = serde_json::to_string(self).expect("names and numbers serialize to JSON");
         replace_file(path, &text)

@@ -2,12 +2,14 @@
 //! children.
 
 use std::path::Path;
-use std::process::Child;
+use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
+
+use super::{ClusterError, ClusterLayout, replace_file};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -48,6 +50,28 @@ impl ProcessIdentity {
     }
 }
 
+impl ClusterLayout {
+    /// Spawns `command`, and records it as the process `name`.
+    pub fn spawn(&self, name: &str, mut command: Command) -> Result<ManagedProcess, ClusterError> {
+        let child =
+            command.spawn().map_err(ClusterError::io("start", Path::new(command.get_program())))?;
+        let mut process = ManagedProcess::from_child(child);
+        let text = serde_json::to_string(&process.identity)
+            .expect("a process identity serializes to JSON");
+        // Nothing could stop an unrecorded process later.
+        replace_file(&self.pid_file(name), &text)
+            .inspect_err(|_| process.signal(Signal::SIGKILL))?;
+        Ok(process)
+    }
+
+    /// Returns the process that was recorded as `name`, if it is still running.
+    pub fn running_process(&self, name: &str) -> Option<ManagedProcess> {
+        let text = fs_err::read(self.pid_file(name)).ok()?;
+        let identity: ProcessIdentity = serde_json::from_slice(&text).ok()?;
+        identity.is_alive().then_some(ManagedProcess { identity, child: None, exit_status: None })
+    }
+}
+
 impl ManagedProcess {
     /// Wraps a newly spawned child.
     pub fn from_child(child: Child) -> Self {
@@ -60,12 +84,6 @@ impl ManagedProcess {
             boot_id: boot_id(),
         });
         Self { identity, child: Some(child), exit_status: None }
-    }
-
-    /// Adopts the process that another supervisor recorded in `path`, if it is still running.
-    pub(crate) fn adopt(path: &Path) -> Option<Self> {
-        let identity: ProcessIdentity = serde_json::from_slice(&fs_err::read(path).ok()?).ok()?;
-        identity.is_alive().then_some(Self { identity, child: None, exit_status: None })
     }
 
     pub fn pid(&self) -> i32 {

@@ -24,6 +24,7 @@ use runyard_proto::v1::HostCheck;
 
 pub(crate) use self::allocator::limit_malloc_arenas;
 pub(crate) use self::child_process::run_if_child_process;
+pub(super) use self::dev::workstation::offer_workstation;
 
 /// The name of this build in `runyard version`.
 pub(super) const BUILD: &str = "full";

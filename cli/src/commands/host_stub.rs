@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use runyard_client::CommandContext;
 use runyard_errors::{CliError, Result};
 use runyard_proto::v1::HostCheck;
 
@@ -57,6 +58,15 @@ pub(crate) fn limit_malloc_arenas() {}
 
 pub(super) fn full_binary() -> Result<PathBuf> {
     Err(client_build_error("`nodes upgrade` without `--to FILE`"))
+}
+
+pub(super) async fn offer_workstation(env: &CommandContext) -> Result<()> {
+    if env.has_no_cluster() && !env.printer.is_machine_readable() {
+        env.printer.note(
+            "this client build can only log in to a cluster; starting one needs the full binary, on Linux",
+        );
+    }
+    Ok(())
 }
 
 pub(super) async fn doctor_checks() -> Vec<HostCheck> {

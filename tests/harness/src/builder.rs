@@ -119,7 +119,7 @@ impl ClusterBuilder {
             name: format!("node-{number}"),
             cpu_milli: Some(self.cpu_milli),
             memory_bytes: None,
-            simulated_gpus: self.gpus,
+            simulated_gpus: Some(self.gpus),
             gateway: (self.gateway && number == 1).then_some(any_port),
             mounts: self.mounts.iter().chain([&held]).cloned().collect(),
             flags: self.flags.clone(),

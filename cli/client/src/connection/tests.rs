@@ -23,6 +23,7 @@ fn setup() -> ConnectionFixture {
     let paths = CliPaths {
         config: dir.path().join("user"),
         cache: dir.path().join("cache"),
+        data: dir.path().join("data"),
         local_config: Some(dir.path().join("local")),
     };
     let contexts = ContextStore::at(&paths.config);

@@ -9,6 +9,7 @@ use tonic::transport::Channel;
 
 use super::retry::{RETRY_POLICY, retry_pause};
 use crate::connection::ConnectionConfig;
+use crate::workstation;
 
 /// A channel, and the endpoints to redial when its connection is lost.
 pub(super) type DialedChannel = (Channel, ClusterTarget);
@@ -74,6 +75,10 @@ fn explain_dial_error(connection: &ConnectionConfig, error: DialError) -> CliErr
     let error = CliError::from(error);
     let message = format!("{} (from {})", error.message(), connection.origin);
     let error = error.with_message(message);
+    // Another cluster may have taken a stopped workstation's port.
+    if connection.is_workstation() {
+        return error.help(workstation::START_HELP);
+    }
     if error.kind != CliErrorKind::Unreachable || !is_local_cluster(connection) {
         return error;
     }

@@ -1,25 +1,25 @@
-//! `runyard dev`: runs a coordinator and agents on this host until Ctrl-C.
+//! `runyard dev`: runs a coordinator and agents on this host until Ctrl-C, or in the background.
 
 pub(crate) mod handle;
 pub(super) mod local_config;
+mod shutdown;
+pub(super) mod workstation;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use runyard_client::{Client, CommandContext, is_finished, retry};
-use runyard_devcluster::{AgentOptions, Cluster, ClusterOptions, SupervisorEvent};
-use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
-use runyard_output::escape_controls;
+use runyard_client::{Client, CommandContext, retry};
+use runyard_devcluster::{AgentOptions, Cluster, ClusterOptions};
+use runyard_errors::{CliErrorKind, ErrorContext as _, ExitOutcome, Result};
 use runyard_proto::v1;
 use tokio_util::sync::CancellationToken;
 
 use super::signals;
 use crate::commands::inspect::open::LoginLink;
-use handle::{DevClusterHandle, wait_for_ready_nodes};
+use handle::{DevClusterHandle, describe_node, wait_for_ready_nodes};
+use workstation::{WorkstationAction, WorkstationSettings};
 
-/// How often the processes are checked.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the nodes may take to become ready.
 const NODES_READY_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long cancelled runs may take to finish at shutdown.
@@ -27,12 +27,16 @@ const RUN_CANCEL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Minimum CPU that each agent offers, in thousandths of a core, however few the host has. A stage
 /// requests one core by default and must fit next to a serving replica.
 const CPU_MILLI_MIN: u64 = 2_000;
-/// Grace period between SIGTERM and SIGKILL for workers at shutdown.
-pub(crate) const GRACE: Duration = Duration::from_secs(5);
 
 /// Flags of `dev`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
+    /// Run in the background with this host's real GPUs, on free ports, with the state in
+    /// $XDG_DATA_HOME/runyard/workstation; upgrades a workstation that is running
+    #[arg(long, conflicts_with_all = ["dir", "agents", "gpus"])]
+    workstation: bool,
+    #[command(flatten)]
+    action: WorkstationAction,
     /// The cluster's directory
     #[arg(long, value_name = "DIR", default_value = ".runyard/dev")]
     dir: PathBuf,
@@ -56,6 +60,13 @@ pub(crate) struct Args {
 
 /// Runs `runyard dev`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
+    if args.workstation {
+        let (port, gateway_port, mounts) = (args.port, args.gateway_port, canonical_mounts(&args)?);
+        let settings = WorkstationSettings { port, gateway_port, mounts };
+        Box::pin(workstation::run(&args.action, settings, env)).await?;
+        return Ok(ExitOutcome::OK);
+    }
+
     let stop = signals::stop_on_signals(/* allows_forced_exit */ false)?;
     let options = cluster_options(&args, env)?;
     create_ignored_dir(&args.dir)?;
@@ -63,7 +74,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let handle = DevClusterHandle::open(options).await?;
     let outcome = supervise(&handle, &args, env, &stop).await;
     // Stop the processes even after an error.
-    let stopped = shut_down(&handle, env).await;
+    env.printer.note("\nstopping runs, agents, replicas and the coordinator");
+    let stopped = shutdown::shut_down(&handle, env, RUN_CANCEL_TIMEOUT).await;
     outcome?;
     stopped?;
     env.printer.note("cluster stopped; run `runyard dev` here again to resume from this state");
@@ -102,68 +114,7 @@ async fn supervise(
         wait_for_ready_nodes(&client, usize::from(args.agents), NODES_READY_TIMEOUT).await?;
     local_config::write(handle, env).await?;
     describe_cluster(handle, &client, env, &nodes, &adopted).await?;
-
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return Ok(()),
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
-        }
-        for event in handle.with(Cluster::restart_crashed).await? {
-            env.printer.warn(&match event {
-                SupervisorEvent::Died { name, exit_status: cause, pause: delay } => {
-                    format!("✗ {name} died ({cause}); restarting in {} ms", delay.as_millis())
-                }
-                SupervisorEvent::Restarted { name } => format!("✓ {name} restarted"),
-                SupervisorEvent::Failed { name, error } => {
-                    format!("✗ {name} failed to start: {error}")
-                }
-            });
-        }
-    }
-}
-
-/// Cancels the runs, then stops the processes.
-async fn shut_down(handle: &DevClusterHandle, env: &CommandContext) -> Result<()> {
-    env.printer.note("\nstopping runs, agents, replicas and the coordinator");
-    if let Ok(Ok(client)) = tokio::time::timeout(Duration::from_secs(2), handle.client(env)).await
-        && let Err(error) = tokio::time::timeout(RUN_CANCEL_TIMEOUT, cancel_runs(&client, env))
-            .await
-            .unwrap_or_else(|_| {
-                Err(CliError::failed("timed out waiting for runs to stop; killing them"))
-            })
-    {
-        env.printer.warn(&format!("warning: {}", error.message()));
-    }
-    handle.try_with(|cluster| cluster.stop(GRACE)).await?;
-    Ok(())
-}
-
-/// Cancels all active runs and waits for them to finish.
-async fn cancel_runs(client: &Client, env: &CommandContext) -> Result<()> {
-    let (include_finished, no_limit) = (false, 0);
-    let listing = client.list_runs(include_finished, no_limit);
-    let (_, runs) =
-        tokio::time::timeout(Duration::from_secs(3), listing).await.map_err(|_| {
-            CliError::new(CliErrorKind::Unreachable, "the coordinator is not responding")
-        })??;
-    for run in runs.iter().filter(|run| !is_finished(&run.state)) {
-        let cancelled = client.write(|client| {
-            let mut runs = client.runs();
-            let request = v1::CancelRequest {
-                project: client.project,
-                run: run.name.clone(),
-                reason: "`runyard dev` was stopped".into(),
-            };
-            async move { runs.cancel(request).await }
-        });
-        cancelled.await?;
-        env.printer.note(&format!("{}: cancelled", escape_controls(&run.name)));
-    }
-
-    for run in runs {
-        client.wait_for_run(&run.name, /* timeout */ None).await?;
-    }
-    Ok(())
+    handle.restart_crashed_until(stop, env).await
 }
 
 async fn describe_cluster(
@@ -191,14 +142,7 @@ async fn describe_cluster(
         text.push_str(&format!("gateway      http://{gateway}/DEPLOYMENT/\n"));
     }
     for node in nodes {
-        text.push_str(&format!(
-            "node         {}: {} CPU{}, {}, {}\n",
-            escape_controls(&node.name),
-            runyard_output::number(node.cpu_milli as f64 / 1_000.0),
-            if node.cpu_milli == 1_000 { "" } else { "s" },
-            runyard_output::bytes(node.memory_bytes),
-            runyard_output::count(node.devices.len() as u64, "simulated GPU")
-        ));
+        text.push_str(&format!("node         {}\n", describe_node(node, "simulated GPU")));
     }
     text.push_str(&format!("directory    {}\n", root.display()));
 
@@ -229,15 +173,19 @@ async fn describe_cluster(
     Ok(())
 }
 
-fn cluster_options(args: &Args, env: &CommandContext) -> Result<ClusterOptions> {
-    let binary = super::full_binary()?;
-    let has_saved_ports = args.dir.join("ports.json").exists();
+fn canonical_mounts(args: &Args) -> Result<Vec<PathBuf>> {
     let mounts = args.mounts.iter().map(|mount| {
         fs_err::canonicalize(mount).context(CliErrorKind::NotFound, || {
             format!("--mount: cannot find `{}`", mount.display())
         })
     });
-    let mounts = mounts.collect::<Result<Vec<_>>>()?;
+    mounts.collect()
+}
+
+fn cluster_options(args: &Args, env: &CommandContext) -> Result<ClusterOptions> {
+    let binary = super::full_binary()?;
+    let has_saved_ports = args.dir.join("ports.json").exists();
+    let mounts = canonical_mounts(args)?;
 
     let gateway = local_address(args.gateway_port, 7480, has_saved_ports);
     let mut agents = agent_options(args.agents.into(), args.gpus, Some(gateway), &mounts);
@@ -275,7 +223,7 @@ pub(crate) fn agent_options(
             name: format!("node-{number}"),
             cpu_milli: Some(cpus * 1_000 / count),
             memory_bytes: Some(memory),
-            simulated_gpus: gpus,
+            simulated_gpus: Some(gpus),
             gateway: if number == 1 { gateway } else { None },
             mounts: mounts.to_vec(),
             flags: Vec::new(),

@@ -4,7 +4,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use runyard_client::{Client, CommandContext};
+use runyard_client::{Client, CommandContext, request_once};
 use runyard_errors::{ExitOutcome, Result};
 use runyard_output::{count, escape_controls};
 use runyard_proto::v1;
@@ -12,6 +12,8 @@ use serde_json::json;
 
 /// How long to wait for the launcher to fail. It may be the browser itself, which keeps running.
 const LAUNCH_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a run's link may wait for the leader's address.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Arguments of `runyard open`.
 #[derive(Debug, clap::Args)]
@@ -61,7 +63,7 @@ async fn route(client: &Client, name: &str) -> Result<String> {
 pub(crate) struct LoginLink {
     pub(crate) url: String,
     /// The web UI's address, without the code.
-    page: String,
+    pub(crate) page: String,
     ttl_ms: u64,
 }
 
@@ -73,19 +75,34 @@ impl LoginLink {
             async move { fleet.create_login_code(v1::CreateLoginCodeRequest {}).await }
         });
         let v1::CreateLoginCodeResponse { code, ttl_ms, page } = created.await?;
-
-        // The client's own address also works through a tunnel. Of several, any may be down, whereas
-        // the leader has just answered.
-        let page = match client.addresses().as_slice() {
-            [address] => format!("https://{address}/"),
-            _ => format!("https://{}", escape_controls(page.trim_start_matches("https://"))),
-        };
+        let page = page_address(client, &page);
         Ok(Self { url: url(&page, &client.project, &code, route), page, ttl_ms })
     }
 
     /// Says for how long the link works.
     pub(crate) fn validity_note(&self) -> String {
         format!("the link logs in once, within {}", count(self.ttl_ms / 60_000, "minute"))
+    }
+}
+
+/// Returns the link to a run's page, which holds no credential, or `None` if no leader answers.
+pub(crate) async fn run_link(client: &Client, run: &str) -> Option<String> {
+    let mut leader_page = String::new();
+    if client.addresses().len() != 1 {
+        let mut fleet = client.fleet();
+        let status = request_once(fleet.status(v1::StatusRequest {}));
+        leader_page = tokio::time::timeout(STATUS_TIMEOUT, status).await.ok()?.ok()?.page;
+    }
+    let (project, run) = (percent_encoded(&client.project), percent_encoded(run));
+    Some(format!("{}?project={project}#/runs/{run}", page_address(client, &leader_page)))
+}
+
+/// Returns the web UI's address. The client's own address also works through a tunnel. Of several,
+/// any may be down, whereas the leader has just answered.
+fn page_address(client: &Client, leader_page: &str) -> String {
+    match client.addresses().as_slice() {
+        [address] => format!("https://{address}/"),
+        _ => format!("https://{}", escape_controls(leader_page.trim_start_matches("https://"))),
     }
 }
 

@@ -1,14 +1,19 @@
 //! An async wrapper around `Cluster`. Its methods block, so each call runs on a blocking thread.
 
+use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use runyard_client::{Client, CommandContext, ConnectionConfig, retry};
-use runyard_devcluster::{Cluster, ClusterError, ClusterOptions};
+use runyard_devcluster::{Cluster, ClusterError, ClusterOptions, SupervisorEvent};
 use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_proto::v1;
 use runyard_transport::CredentialsFile;
 use runyard_transport::task::{BlockingError, blocking};
 use runyard_types::states::Liveness;
+use tokio_util::sync::CancellationToken;
+
+/// How often the processes are checked.
+const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(200);
 
 /// A shared handle that serializes access to a local cluster.
 #[derive(Debug, Clone)]
@@ -47,20 +52,62 @@ impl DevClusterHandle {
     /// Connects a client with the admin token.
     pub(crate) async fn client(&self, env: &CommandContext) -> Result<Client> {
         let path = self.with(|cluster| cluster.layout().credentials_file()).await?;
-        let credentials = CredentialsFile::load(&path)?;
-        let connection = ConnectionConfig {
-            addresses: credentials.addresses,
-            ca: credentials.ca,
-            token: credentials.token,
-            origin: format!("`{}`", path.display()),
-            context: None,
-            is_dev: true,
-            is_stopped_dev: false,
-        };
-        // The project of a login belongs to another cluster.
-        let project = if env.project_context.is_some() { "default" } else { &env.project };
-        Client::connect(&connection, project).await
+        admin_client(&path, env).await
     }
+
+    /// Restarts crashed processes until `stop` is cancelled.
+    pub(super) async fn restart_crashed_until(
+        &self,
+        stop: &CancellationToken,
+        env: &CommandContext,
+    ) -> Result<()> {
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => return Ok(()),
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
+            }
+            for event in self.with(Cluster::restart_crashed).await? {
+                env.printer.warn(&match event {
+                    SupervisorEvent::Died { name, exit_status: cause, pause: delay } => {
+                        format!("✗ {name} died ({cause}); restarting in {} ms", delay.as_millis())
+                    }
+                    SupervisorEvent::Restarted { name } => format!("✓ {name} restarted"),
+                    SupervisorEvent::Failed { name, error } => {
+                        format!("✗ {name} failed to start: {error}")
+                    }
+                });
+            }
+        }
+    }
+}
+
+/// Connects with a local cluster's credentials file.
+pub(super) async fn admin_client(path: &Path, env: &CommandContext) -> Result<Client> {
+    let credentials = CredentialsFile::load(path)?;
+    let connection = ConnectionConfig {
+        addresses: credentials.addresses,
+        ca: credentials.ca,
+        token: credentials.token,
+        origin: format!("`{}`", path.display()),
+        context: None,
+        is_dev: true,
+        is_stopped_dev: false,
+    };
+    // The project of a login belongs to another cluster.
+    let project = if env.project_context.is_some() { "default" } else { &env.project };
+    Client::connect(&connection, project).await
+}
+
+/// Describes a node's resources in one line. `gpu_noun` names its kind of GPU.
+pub(super) fn describe_node(node: &v1::Node, gpu_noun: &str) -> String {
+    format!(
+        "{}: {} CPU{}, {}, {}",
+        runyard_output::escape_controls(&node.name),
+        runyard_output::number(node.cpu_milli as f64 / 1_000.0),
+        if node.cpu_milli == 1_000 { "" } else { "s" },
+        runyard_output::bytes(node.memory_bytes),
+        runyard_output::count(node.devices.len() as u64, gpu_noun)
+    )
 }
 
 /// Lists all nodes.

@@ -19,15 +19,18 @@ pub(super) async fn write(handle: &DevClusterHandle, env: &CommandContext) -> Re
     let credentials = handle.with(|cluster| cluster.layout().credentials_file()).await?;
     write_folder_config(Path::new(""), &credentials, env)?;
 
-    let name =
-        Name::new("dev").context(CliErrorKind::Internal, || "invalid context name".into())?;
-    let saved =
-        ContextStore::at(&env.paths.config).save(&name, &CredentialsFile::load(&credentials)?);
-    if let Err(error) = saved {
+    if let Err(error) = save_context("dev", &credentials, env) {
         // Not fatal: with a read-only home directory, the local config file still works.
-        env.printer.warn(&format!("warning: failed to save context `dev`: {error}"));
+        env.printer.warn(&format!("warning: failed to save context `dev`: {}", error.message()));
     }
     Ok(())
+}
+
+/// Saves the file `credentials` as the context `name`.
+pub(super) fn save_context(name: &str, credentials: &Path, env: &CommandContext) -> Result<Name> {
+    let name = Name::new(name).context(CliErrorKind::Internal, || "invalid context name".into())?;
+    ContextStore::at(&env.paths.config).save(&name, &CredentialsFile::load(credentials)?)?;
+    Ok(name)
 }
 
 /// Makes commands in and below `dir` use the cluster of the file `credentials`.

@@ -27,7 +27,7 @@ pub(super) async fn run_all(env: &CommandContext) -> Vec<HostCheck> {
     let connection = match env.connection() {
         Ok(connection) => connection,
         Err(error) => {
-            let remedy = "start a cluster with `runyard dev`, or log in with `runyard login HOST:PORT --pin SHA256`";
+            let remedy = "start a cluster with `runyard dev --workstation`, or log in with `runyard login HOST:PORT --pin SHA256`";
             checks.push(match error.kind {
                 CliErrorKind::Usage => HostCheck::warn("cluster", error.message(), remedy),
                 _ => HostCheck::fail(
