@@ -28,6 +28,8 @@ impl Table {
             .collect();
         let set_metrics = self.describe_set_metrics();
         let has_metrics = !self.metrics.is_empty() || !set_metrics.is_empty();
+        let mut notes = self.advice(has_metrics, pair.as_ref());
+        notes.extend(other.and_then(|other| self.check_row_order(other).err()));
 
         Description {
             examples: self.len(),
@@ -39,7 +41,7 @@ impl Table {
             set_metrics,
             slices: self.slice_value_counts(),
             ignored: self.notes.ignored.clone(),
-            notes: self.advice(has_metrics, pair.as_ref()),
+            notes,
             pair,
         }
     }

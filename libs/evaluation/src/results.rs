@@ -32,6 +32,7 @@ mod predictions;
 mod raw;
 mod recorded;
 mod roles;
+mod row_numbers;
 mod rows;
 mod scores;
 mod seed_column;

@@ -30,7 +30,8 @@ enum ResultsCommand {
         /// The results files of one evaluation (CSV, TSV, JSON or Parquet), or a flat metrics.json
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
-        /// Column that holds the example IDs, if it does not have one of the usual names
+        /// Column that holds the example IDs, if it does not have one of the usual names, or
+        /// `row-number` to pair rows by their position
         #[arg(long, value_name = "COLUMN")]
         id: Option<String>,
         /// Column that has a role, such as y_true=gold, like `columns:` in runyard.yaml

@@ -190,6 +190,7 @@ impl<'a> SharedResults<'a> {
 
 /// Checks that equal IDs mean equal examples.
 fn ensure_same_examples(then: &Table, now: &Table, has_same_data: bool) -> Result<(), String> {
+    then.check_row_order(now)?;
     let shared = || then.shared_examples(now);
     if shared().next().is_none() {
         return Err("the two tests have no example ID in common".into());

@@ -49,6 +49,7 @@ pub(crate) fn comparable_tables<'a>(
         ));
     }
 
+    candidate_table.check_row_order(baseline_table)?;
     if candidate_table.ids != baseline_table.ids {
         return Err(describe_unmatched_examples(
             candidate,
@@ -150,4 +151,28 @@ fn describe_unmatched_examples(
         describe_side(&candidate.label, candidate_table, baseline_table),
         describe_side(&baseline.label, baseline_table, candidate_table)
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::results::{ResultsOptions, parse};
+
+    #[test]
+    fn row_numbers_need_equal_counts_and_labels_even_for_stored_results() {
+        let side = |rows: &str| {
+            let options = ResultsOptions { id: Some("row-number".into()), ..Default::default() };
+            let text = format!("y_true,y_pred\n{rows}");
+            let results = Ok(parse(&[("a.csv", text.as_bytes())], &options).expect("rows"));
+            Side { label: "a".into(), model: "a".into(), evaluation_key: String::new(), results }
+        };
+        let candidate = side("a,a\na,b\nb,b\n");
+        let refusal = |rows: &str| {
+            comparable_tables(&candidate, &side(rows), Tolerance::EvaluationAndTargets).err()
+        };
+
+        assert_eq!(refusal("a,b\na,a\nb,a\n"), None);
+        assert!(refusal("a,a\nb,b\na,b\n").expect("reordered").contains("first in row 2"));
+        assert!(refusal("a,a\na,b\n").expect("shorter").contains("3 and 2 rows"));
+    }
 }

@@ -84,6 +84,7 @@ impl<'a> Diff<'a> {
         baseline: &'a Table,
         check: &'a CheckSpec,
     ) -> Result<Self, DiffError> {
+        candidate.check_row_order(baseline).map_err(DiffError)?;
         if candidate.ids != baseline.ids {
             return Err(DiffError("the two results cover different examples".to_owned()));
         }

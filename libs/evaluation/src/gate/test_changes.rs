@@ -45,6 +45,11 @@ impl ExampleDifferences {
             Err(_) => return Err("the results cannot be read".into()),
         };
 
+        // After an insertion or a deletion, a row's number no longer identifies its example.
+        if before.len() != now.len() && before.check_row_order(now).is_err() {
+            return Ok(Self { dropped: counts.before, added: now.len() as u64, ..counts });
+        }
+
         let is_same_model = !current.model.is_empty() && earlier.model == current.model;
         let metrics = if is_same_model { shared_metrics(before, now, spec) } else { Vec::new() };
 

@@ -56,8 +56,8 @@ pub enum ResultsError {
     /// No ID column was found.
     #[error(
         "{file}: no id column found. Add a column named example_id (or id, doc_id, sample_id), or specify \
-         one with `results: {{ files: …, id: COLUMN }}`. Rows are never matched by order. Columns: \
-         {columns}"
+         one with `results: {{ files: …, id: COLUMN }}`. If every model has the examples in the same \
+         order, use `id: row-number` (`--id row-number` in `results check`). Columns: {columns}"
     )]
     NoId {
         /// The file's name.

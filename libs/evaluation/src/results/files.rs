@@ -12,6 +12,7 @@ use super::id_rules::IdRules;
 use super::lm_eval;
 use super::options::ResultsOptions;
 use super::raw::RawTable;
+use super::row_numbers::add_row_numbers;
 use super::table::Table;
 
 /// The results that an evaluation produced.
@@ -129,6 +130,7 @@ impl<'a> ResultsReader<'a> {
             tables.iter_mut().for_each(|table| formats::add_partitions(table, self.options));
         }
         tables.extend(lm_eval::tables(self.lm_eval_samples)?);
+        add_row_numbers(&mut tables, self.options)?;
 
         let (names, metrics): (Vec<String>, Vec<FlatMetrics>) = self.flat_files.into_iter().unzip();
         let flat_files: Vec<_> = names.iter().map(String::as_str).zip(metrics).collect();

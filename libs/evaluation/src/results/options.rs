@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ResultsOptions {
-    /// The ID column. If unset, the conventional names are tried.
+    /// The ID column, or `row-number` for each row's position. If unset, the conventional names are tried.
     pub id: Option<String>,
     /// How error rows (rows without an answer) are treated.
     pub error_rows: ErrorRows,

@@ -94,7 +94,11 @@ fn label_strength(text: &str) -> Option<LabelStrength> {
     labels.into_iter().find(|(labels, _)| has_word(labels)).map(|(_, strength)| strength)
 }
 
-fn is_strong_label(text: &str) -> bool {
+pub(super) fn is_total_label(text: &str) -> bool {
+    label_strength(text) == Some(LabelStrength::Total)
+}
+
+pub(super) fn is_strong_label(text: &str) -> bool {
     label_strength(text).is_some_and(|strength| strength != LabelStrength::Statistic)
 }
 
@@ -102,7 +106,7 @@ fn is_strong_label(text: &str) -> bool {
 fn totals_without_id<'a>(raw: &'a RawTable, ids: &RawColumn) -> BTreeMap<usize, &'a str> {
     let with_label = |row: usize| {
         let mut texts = raw.columns.values().map(|cells| cells.get(row).trimmed());
-        Some((row, texts.find(|text| label_strength(text) == Some(LabelStrength::Total))?))
+        Some((row, texts.find(|text| is_total_label(text))?))
     };
     (0..raw.rows).filter(|row| ids.get(*row).is_blank()).filter_map(with_label).collect()
 }

@@ -28,7 +28,7 @@ schema_maps! {
         /// the working directory. Default: the files in `$RUNYARD_RESULTS`.
         files: Option<OneOrMany>,
         /// The column that holds the example ID. Default: `example_id`, `id`, `doc_id` or
-        /// `sample_id`.
+        /// `sample_id`. `row-number` pairs the rows of one file by their position.
         id: Option<String>,
         /// How to treat rows marked in the `error` column: count them as wrong (`zero`), exclude
         /// them up to a limit (`drop <= 10%`; `drop` alone allows 5%), or reject the results
