@@ -127,6 +127,10 @@ codes! {
         "A `dataset` or `model` trigger starts a run for each new version, but a parameter makes the \
          pipeline read another one. Make `latest`, or the watched alias, the parameter's default. A run \
          that is submitted with another value leaves the pipeline's trigger as it is.";
+    LiteralPlus = "RY0124", "`+` does not repeat in a pattern",
+        "In GitHub Actions, `[0-9]+` matches one or more digits. Here `+` is an ordinary character, so \
+         `v[0-9]+` does not match `v1`. Write `v[0-9]*.[0-9]*.[0-9]*`. Because `*` matches any text, add \
+         `\"!*-*\"` to leave out tags such as `v1.2.3-rc1`. Write `[+]` for a plus sign.";
     UnknownStage = "RY0201", "unknown stage",
         "A `needs` entry or a reference names a stage that is not defined in the file.";
     Cycle = "RY0202", "dependency cycle",

@@ -23,7 +23,7 @@ pub(crate) struct Args {
     file: Option<PathBuf>,
     /// Treat warnings as errors, except those about version 1, the code snapshot, the paths that a stage
     /// writes, parameters that a script would not get, a deploy stage that does not need its gate,
-    /// captured labels, the parameters of pull requests, and the repository's other files
+    /// captured labels, the parameters of pull requests, `+` in a pattern, and the repository's other files
     #[arg(long)]
     strict: bool,
     /// Rewrite an older file as version 2, or that of --to, and list what changes in each stage
@@ -55,10 +55,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
     let no_stage_filter: &[String] = &[];
     let missing_input_severity = Severity::Warning;
-    let (param_warnings, mut findings): (Vec<_>, Vec<_>) = file
+    let (advisory_findings, mut findings): (Vec<_>, Vec<_>) = file
         .findings(no_stage_filter, missing_input_severity)
         .into_iter()
-        .partition(|finding| finding.code == Code::ParamsNotComparable);
+        .partition(|finding| matches!(finding.code, Code::ParamsNotComparable | Code::LiteralPlus));
     // `--strict` does not count the warnings about format version 1, so that it keeps accepting the
     // files that it accepted before there was a version 2.
     let strict_warnings = if args.strict { findings.len() } else { 0 };
@@ -91,7 +91,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         snapshot_warnings(&file, no_stage_filter, &file.command_line("validate --upgrade"));
     advisories.extend(ungated_deploy_warnings(&file.pipeline, no_stage_filter));
     advisories.extend(file.pipeline.untrusted_label_warnings(&BTreeSet::new()));
-    advisories.extend(param_warnings.iter().map(|Diagnostic { message, code, .. }| {
+    advisories.extend(advisory_findings.iter().map(|Diagnostic { message, code, .. }| {
         format!("{message}; see `runyard explain {code}`")
     }));
     let trigger_findings = triggers::inspect(&file).await;

@@ -23,6 +23,7 @@ pub(super) struct CheckTally<'a> {
     unique_key: UniqueKey<'a>,
     distribution: TableDistribution,
     failures: Vec<String>,
+    warnings: Vec<String>,
     /// Whether a file could not be read. Totals would then be misleading.
     is_incomplete: bool,
 }
@@ -45,6 +46,7 @@ impl<'a> CheckTally<'a> {
             unique_key: UniqueKey::new(&check.unique),
             distribution: TableDistribution::default(),
             failures: Vec::new(),
+            warnings: Vec::new(),
             is_incomplete: false,
         }
     }
@@ -101,12 +103,20 @@ impl<'a> CheckTally<'a> {
         let mut problems =
             ranges.get(name).map_or_else(Vec::new, |range| column.range_problems(range));
         problems.extend(values.get(name).and_then(|list| column.values_problem(list)));
+        if let Some(warning) = values.get(name).and_then(|list| column.values_warning(list)) {
+            self.warnings.push(format!(
+                "{}: column {} {warning}",
+                one_line(&file.name),
+                quoted(name)
+            ));
+        }
         problems
     }
 
     /// Adds the failures to `report`, or else a line that says what passed. Returns the distribution
     /// of the files if the check has a `drift`, and they could all be read.
     pub(super) fn finish(mut self, report: &mut CheckReport) -> Option<TableDistribution> {
+        report.warnings.append(&mut self.warnings);
         if self.is_incomplete {
             report.failures.append(&mut self.failures);
             return None;

@@ -19,6 +19,8 @@ pub(super) struct AllowedValues<'a> {
     numbers: Vec<f64>,
     first_violation: Option<(String, Position)>,
     violations: u64,
+    /// The first cell that is allowed only without its surrounding spaces.
+    first_padded: Option<(String, Position)>,
 }
 
 impl<'a> AllowedValues<'a> {
@@ -28,7 +30,7 @@ impl<'a> AllowedValues<'a> {
 
         let mut numbers: Vec<f64> = list.iter().filter_map(|item| plain_number(item)).collect();
         numbers.sort_by(f64::total_cmp);
-        Self { list, texts, numbers, first_violation: None, violations: 0 }
+        Self { list, texts, numbers, first_violation: None, violations: 0, first_padded: None }
     }
 
     pub(super) fn add(&mut self, value: Value<'_>, position: Position) {
@@ -36,6 +38,23 @@ impl<'a> AllowedValues<'a> {
             self.violations += 1;
             self.first_violation.get_or_insert_with(|| (quoted(value.text), position));
         }
+    }
+
+    /// Notes a cell whose `value` has lost surrounding spaces. Other readers trim only numbers.
+    pub(super) fn note_padding(&mut self, cell_text: &str, value: Value<'_>, position: Position) {
+        let is_padded = value.number.is_none() && cell_text.len() > value.text.len();
+        if is_padded && self.allows(value) && !self.texts.contains(cell_text) {
+            self.first_padded.get_or_insert_with(|| (quoted(cell_text), position));
+        }
+    }
+
+    /// Describes the first cell that is allowed only after trimming, if there is one.
+    pub(super) fn warning(&self) -> Option<String> {
+        let (text, position) = self.first_padded.as_ref()?;
+        Some(format!(
+            "passes `values` only after trimming: {position} has {text}, which pandas and Python's \
+             csv read as another value; remove the spaces"
+        ))
     }
 
     fn allows(&self, value: Value<'_>) -> bool {

@@ -60,6 +60,9 @@ impl<'a> ColumnProfile<'a> {
         if is_quoted_na(cell) {
             self.quoted_nas.get_or_insert((position, 0)).1 += 1;
         } else if let Some(value) = Value::of(cell, self.declared_type) {
+            for allowed in &mut self.allowed_values {
+                allowed.note_padding(cell.text, value, position);
+            }
             self.add_value(value, position);
         }
     }
@@ -166,6 +169,10 @@ impl<'a> ColumnProfile<'a> {
             Some(format!("must be {requirement}, but {position} has {}", format_number(value)))
         });
         problems.collect()
+    }
+
+    pub(crate) fn values_warning(&self, list: &[String]) -> Option<String> {
+        self.allowed_values.iter().find(|allowed| allowed.list == list)?.warning()
     }
 
     pub(crate) fn values_problem(&self, list: &[String]) -> Option<String> {

@@ -66,3 +66,12 @@ fn json_table_that_another_check_recognizes_is_searched_for_repeats() {
     let report = check(&[("a.json", rows)], "{ unique: id }, { columns: [n] }");
     assert!(report.failures.concat().contains("must be unique, but `7`"), "{report:?}");
 }
+
+#[test]
+fn label_that_passes_only_after_trimming_gets_a_warning() {
+    let checks = "{ values: { label: [cat, dog], size: [3] } }";
+    let report = check(&[("a.csv", "size,label\r\n 3,dog\r\n3,cat \r\n")], checks);
+    assert_eq!((report.failures.len(), report.warnings.len()), (0, 1), "{report:?}");
+    let start = "a.csv: column `label` passes `values` only after trimming: line 3 has `cat `";
+    assert!(report.warnings[0].starts_with(start), "{report:?}");
+}

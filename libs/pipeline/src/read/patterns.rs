@@ -47,6 +47,7 @@ fn read_pattern(cx: &mut ReadContext<'_>, node: &YamlNode, key: &str) -> Option<
     {
         ("it is a full ref".to_owned(), "remove `refs/heads/` or `refs/tags/`")
     } else {
+        warn_of_plus(cx, node, key, text);
         return Some(text.to_owned());
     };
 
@@ -54,4 +55,40 @@ fn read_pattern(cx: &mut ReadContext<'_>, node: &YamlNode, key: &str) -> Option<
     cx.error(Code::BadGlob, &node.span, message);
     cx.help(help);
     None
+}
+
+/// Warns of a `+` that GitHub Actions would read as "one or more". `c++` cannot mean that.
+fn warn_of_plus(cx: &mut ReadContext<'_>, node: &YamlNode, key: &str, pattern: &str) {
+    let repeats = |(at, _): (usize, &str)| {
+        let (before, after) = (&pattern[..at], &pattern[at + 1..]);
+        let is_in_class = before.rfind('[') > before.rfind(']');
+        let follows_item = before.ends_with(|c: char| c == ']' || c.is_alphanumeric());
+        follows_item && !is_in_class && !after.starts_with('+')
+    };
+    if pattern.match_indices('+').any(repeats) {
+        let message = format!(
+            "in the `{key}` pattern `{}`, `+` matches only a plus sign, unlike in GitHub Actions",
+            excerpt(pattern)
+        );
+        cx.warn(Code::LiteralPlus, &node.span, message);
+        cx.help("write `[0-9]*` for a digit and any text after it, or `[+]` for a plus sign");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plus_warns_only_where_github_would_repeat() {
+        let warns = |pattern: &str| {
+            let text = format!(
+                "version: 2\nname: t\ntriggers: {{ push: {{ tags: ['{pattern}'] }} }}\nstages: {{ a: {{ run: x }} }}"
+            );
+            let parsed = crate::parse("runyard.yaml", &text).expect("valid");
+            parsed.warnings.iter().any(|warning| warning.code == Code::LiteralPlus)
+        };
+        assert_eq!(["v[0-9]+.[0-9]+", "v1+"].map(warns), [true; 2]);
+        assert_eq!(["c++/*", "v1[a+]x", r"v1\+x", "v*+cu12"].map(warns), [false; 4]);
+    }
 }
