@@ -91,3 +91,11 @@ fn parameter_is_listed_per_task_only_if_its_values_differ() {
     assert_eq!(listed(&values), ["lr=1e-3", "seed=9007199254740992", "a:seed=9007199254740993"]);
     assert_eq!(values.params.get("a:lr"), ["0.001"]);
 }
+
+#[test]
+fn shell_has_no_score() {
+    let (mut run, mut tasks) = submitted("  a: { run: x }\n");
+    report(&mut tasks[0], "loss", 0.25);
+    run.policy.shell = Some(Default::default());
+    assert_eq!(listed(&values(&run, &tasks)), ["lr=0.5"]);
+}

@@ -56,6 +56,10 @@ impl State {
         let hour_costs = self.hour_costs(&placement.workers, &shares);
         let own_checkpoint = checkpoint.as_ref().and_then(|newest| queued_task.checkpoint(newest));
         let resumed = inherited.map(|point| &point.checkpoint).or(own_checkpoint);
+        let run = key.task.run().and_then(|run| self.run(&key.task.project, run));
+        let is_shell = run.is_some_and(|run| run.policy.shell.is_some());
+        let resumed =
+            resumed.filter(|_| !(is_shell && self.version_starts_shells_without_metrics()));
         let inherited_metrics = resumed.and_then(|checkpoint| checkpoint.metrics.clone());
         let resuming_from = |checkpoint| {
             Box::new(CheckpointProgress {
