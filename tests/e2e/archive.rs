@@ -98,6 +98,14 @@ fn archived_run_is_reported_the_same_as_before_archiving() {
         if said.json()["runs"] == 1 { Ok(()) } else { Err(said.to_string()) }
     });
     assert_eq!(told(&group, &run), live);
+    group.cli(group.root(), &["label", &run, "--title", "first draft", "--tag", "old"]).exits(0);
+    let lists: [&[&str]; 3] = [&["ps", "-a"], &["ps", "--where", "tags = old"], &["compare", &run]];
+    for call in lists {
+        let output = group.cli(group.root(), call).exits(0);
+        assert!(output.stdout.contains("first draft"), "{output}");
+    }
+    group.cli(group.root(), &["label", &run, "--title", "", "--remove-tag", "old"]).exits(0);
+
     // An archived run is immutable: a retry creates a new run and does not repeat the stages that
     // succeeded.
     let again = group.cli(group.root(), &["retry", &run]).exits(0).stdout.trim().to_owned();

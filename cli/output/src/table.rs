@@ -190,6 +190,14 @@ impl Table {
         self.rows.push(cells);
     }
 
+    /// Appends a column with one text for each row, unless all of them are empty.
+    pub fn add_column_if_used(&mut self, title: &'static str, texts: Vec<String>) {
+        if texts.iter().any(|text| !text.is_empty()) {
+            self.columns.push(Column::new(title));
+            self.rows.iter_mut().zip(texts).for_each(|(row, text)| row.push(Cell::new(text)));
+        }
+    }
+
     /// Inserts a column before the others, with one of `cells` for each row.
     pub fn with_first_column(
         mut self,

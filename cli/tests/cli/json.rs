@@ -327,6 +327,7 @@ fn each_command_prints_one_json_document_with_api_version() {
         ("nodes stop-orphan", vec!["nodes", "stop-orphan", &node, "d-1/train.1:0"], 5),
         ("nodes drain", vec!["nodes", "drain", &node], 0),
         ("nodes rm", vec!["nodes", "rm", &node, "--force"], 0),
+        ("label", vec!["label", "@last", "--tag", "best"], 0),
         ("rm", vec!["rm", "none-1", "--yes"], 5),
     ] {
         seen.insert(verb.to_owned());

@@ -254,6 +254,10 @@ pub static RPCS: &[RpcPolicy] = &[
         .subject_field(2)
         .audited()
         .audit_fields(&[AuditField::Text(3, "stage")]),
+    users("/runyard.v1.Runs/Label", Submitter, RoleScope::Project)
+        .subject_field(2)
+        .audited()
+        .audit_fields(&[AuditField::Text(3, "title"), AuditField::Flag(6, "check_only")]),
     users("/runyard.v1.Runs/Delete", Operator, RoleScope::Project).subject_field(2).audited(),
     users("/runyard.v1.Runs/Why", Viewer, RoleScope::Project).browser().stale_read(),
     users("/runyard.v1.Runs/Lineage", Viewer, RoleScope::Project).browser().stale_read(),

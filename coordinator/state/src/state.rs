@@ -23,8 +23,8 @@ use crate::compact_types::is_default;
 use crate::entity::{
     Archive, Attempt, BackupStatus, BlobMoveStatus, CaBundle, Capture, CiState, ClusterRetention,
     ClusterSettings, DataTriggers, Dataset, Deployment, EncryptionKeyChain, Liveness, Maintenance,
-    Model, ModelRollback, Node, Peer, PreemptionReservation, Quota, ReleaseState, Run, Secret, Sso,
-    Task, Token, Upgrade, UsageLedger, User, Worker, WorkerPhase,
+    Model, ModelRollback, Node, Peer, PreemptionReservation, Quota, ReleaseState, Run, RunLabels,
+    Secret, Sso, Task, Token, Upgrade, UsageLedger, User, Worker, WorkerPhase,
 };
 use crate::error::CommandError;
 use crate::event::{Event, EventKind, EventNumber};
@@ -190,6 +190,10 @@ pub struct State {
     /// The archive metadata of each project.
     #[serde(default)]
     pub archives: RedBlackTreeMapSync<ProjectName, Arc<Archive>>,
+    /// The titles and tags of the runs that have any, including archived runs.
+    #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
+    pub(crate) run_labels:
+        RedBlackTreeMapSync<ProjectName, RedBlackTreeMapSync<RunName, RunLabels>>,
     /// The highest run number assigned for each pipeline.
     #[serde(rename = "numbers")]
     pub(crate) run_numbers: RedBlackTreeMapSync<(ProjectName, PipelineName), u64>,
@@ -285,6 +289,7 @@ impl Default for State {
             events_floor: (0, 0),
             newest_lost_event: (0, 0),
             archives: RedBlackTreeMapSync::new_sync(),
+            run_labels: RedBlackTreeMapSync::new_sync(),
             run_numbers: RedBlackTreeMapSync::new_sync(),
             run_numbers_floor: 0,
             revisions_floor: 0,

@@ -107,7 +107,7 @@ async fn search(ctx: &WebContext, filter: RunFilter) -> JsonResult {
     let live_run = |name: &str| view.state.run(&project, &name.parse().ok()?);
     let items = rows.iter().filter_map(|row| match live_run(&row.name) {
         Some(run) => Some(run_summary::run_summary(&view.state, run)),
-        None => row.summary(),
+        None => Some(run_summary::with_labels(&view.state, row.summary()?)),
     });
     let response = ListRunsResponse {
         index: view.index,

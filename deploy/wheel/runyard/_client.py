@@ -11,7 +11,7 @@ from typing import Any
 from ._command import Command, Document, options
 from ._errors import NotFound, warn
 from ._registry import Datasets, Models
-from ._run import Run
+from ._run import Run, Tags, label_options
 
 
 class Client:
@@ -31,10 +31,13 @@ class Client:
         no_cache: bool = False,
         no_promote: bool = False,
         resume_from: str | None = None,
+        title: str | None = None,
+        tags: Tags = (),
     ) -> Run:
         """Submits a pipeline with its code, and returns without waiting. The options are those of `runyard run`."""
         assignments = [_assignment(name, value) for name, value in (params or {}).items()]
         flags = options(file=file, param=assignments, stage=stage, no_cache=bool(no_cache), no_promote=bool(no_promote))
+        flags += label_options(title, tags)
         command = self._command.pinned()
         submitted = command.json("run", "--detach", *flags, *options(resume_from=resume_from))
         warn(*submitted["notes"])

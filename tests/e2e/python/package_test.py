@@ -93,6 +93,18 @@ class Package(unittest.TestCase):
             rejected.download("model", into="-a b")
         self.assertRaises(runyard.NotFound, runyard.get_run, "reviews")
 
+    def test_title_and_tags(self):
+        file = pipeline("titled", "run: 'true'")
+        self.assertRaisesRegex(runyard.RunyardError, "invalid tag name", runyard.run, file, tags="a b")
+        run = runyard.run(file, title="--wider", tags=["draft", "data=v1"])
+        self.assertEqual((run.name, run.title, run.tags), ("titled-1", "--wider", {"draft": "", "data": "v1"}))
+        self.assertEqual(runyard.runs("tags = data and tags != draft"), [])
+
+        run.label(tags={"data": "v2"}, remove_tags="draft")
+        found = runyard.runs("title ~ WIDER and tags = data and tags != draft and tags.data = v2")
+        self.assertEqual([item.tags for item in found], [{"data": "v2"}])
+        self.assertEqual(runyard.call("compare", "titled-1/only")["items"][0]["summary"]["title"], "--wider")
+
     def test_gate_of_a_cancelled_run_is_not_pending(self):
         file = Path("stopped/runyard.yaml")
         file.parent.mkdir()

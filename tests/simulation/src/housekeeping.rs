@@ -9,11 +9,11 @@ use runyard_state::entity::{
 };
 use runyard_state::{
     ApiKeyChange, BindToken, ChangeApiKeys, Command, CreateToken, DataTriggerChange, DeleteRun,
-    ExpireData, Grant, IssueToken, KeepFiles, KeepStep, LabelNode, ModelNotes, PackList,
+    ExpireData, Grant, IssueToken, KeepFiles, KeepStep, LabelNode, LabelRun, ModelNotes, PackList,
     RaiseTokenAlarm, RecordBackup, RecordBlobMove, RecordStorageUsage, RemoveDataTrigger,
-    RemoveDataset, RemoveModelVersion, RemoveUser, RevokeToken, RewriteArchive, SetDatasetAlias,
-    SetDevices, SetHealth, SetRetention, SetSettings, SetTrackingRoot, SetUnreachableNodes,
-    SetUser, State, UpdateModelVersion,
+    RemoveDataset, RemoveModelVersion, RemoveUser, RevokeToken, RewriteArchive, RunLabelChange,
+    SetDatasetAlias, SetDevices, SetHealth, SetRetention, SetSettings, SetTrackingRoot,
+    SetUnreachableNodes, SetUser, State, UpdateModelVersion,
 };
 use runyard_types::{ByteSize, Digest, DurationMs, ProjectName};
 
@@ -97,13 +97,25 @@ fn keep_files(state: &State, random: &mut SimRng) -> Option<Command> {
 
 /// Builds a random administrative command.
 pub(crate) fn administer(state: &State, now: u64, random: &mut SimRng) -> Option<Command> {
-    match random.below(5) {
+    match random.below(6) {
         0 => Some(change_access(now, random)),
         1 => change_registry(state, now, random),
         2 => change_node(state, random),
         3 => use_sso(state, now, random),
+        4 => label_run(state, random),
         _ => Some(change_cluster(state, random)),
     }
+}
+
+/// Labels a run that may be live, archived or deleted.
+fn label_run(state: &State, random: &mut SimRng) -> Option<Command> {
+    let (project, mut run) = (*random.pick(&Vec::from_iter(state.runs.keys()))?).clone();
+    run.number = run.number.saturating_sub(random.below(3)).max(1);
+    let text = (random.below(3) > 0).then(|| "wider".to_owned());
+    let title = Some(text.clone().unwrap_or_default());
+    let change = RunLabelChange { title, tags: [("model".to_owned(), text)].into() };
+    state.changed_labels(&project, Some(&run), &change).ok()?;
+    Some(Command::LabelRun(LabelRun { project, run, change }))
 }
 
 fn change_access(now: u64, random: &mut SimRng) -> Command {

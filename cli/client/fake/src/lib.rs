@@ -197,6 +197,12 @@ impl Runs for FakeService {
     ) -> Result<Response<StageApproval>, Status> {
         unimplemented_rpc()
     }
+    async fn label(
+        &self,
+        _: Request<LabelRunRequest>,
+    ) -> Result<Response<LabelRunResponse>, Status> {
+        unimplemented_rpc()
+    }
     async fn delete(&self, _: Request<DeleteRequest>) -> Result<Response<DeleteResponse>, Status> {
         unimplemented_rpc()
     }

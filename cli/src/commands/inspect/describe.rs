@@ -15,7 +15,7 @@ mod trigger;
 pub(crate) use capture::{describe_rows, describe_skips, exact_duration, exact_percent};
 pub(crate) use health::{state_cell, state_with_health};
 pub(crate) use model_version::{
-    ModelVersionView, outdated_field, pending_alias_suffix, version_cell,
+    ModelVersionView, format_key_values, outdated_field, pending_alias_suffix, version_cell,
 };
 pub(crate) use node::NodeView;
 pub(crate) use outcomes::{count_cell, success_cell};

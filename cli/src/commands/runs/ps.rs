@@ -16,6 +16,7 @@ use runyard_types::states::{RunState, TaskStatus};
 use serde_json::Value;
 
 use self::search::SearchArgs;
+use crate::commands::inspect::describe::format_key_values;
 use crate::commands::list::IndexedList;
 use crate::commands::projects::{AcrossProjects, list_in_all};
 
@@ -160,7 +161,8 @@ fn run_table<'a>(
     ];
 
     let mut table = Table::new(columns, empty_message);
-    for run in runs {
+    let runs = Vec::from_iter(runs);
+    for run in &runs {
         let has_ended =
             |stage: &&v1::Stage| TaskStatus::parse(&stage.state).is_some_and(TaskStatus::is_final);
         let ended_stages = run.stages.iter().filter(has_ended).count();
@@ -178,7 +180,14 @@ fn run_table<'a>(
             Cell::new(&run.uid),
         ]);
     }
+    add_label_columns(&mut table, &runs);
     table
+}
+
+/// Adds the titles and tags of `runs`, which are the table's rows.
+fn add_label_columns(table: &mut Table, runs: &[&v1::Run]) {
+    table.add_column_if_used("TITLE", runs.iter().map(|run| run.title.clone()).collect());
+    table.add_column_if_used("TAGS", runs.iter().map(|run| format_key_values(&run.tags)).collect());
 }
 
 /// Returns the progress of a run's running sweeps, followed by its reason.

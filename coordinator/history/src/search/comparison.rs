@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::time::UNIX_EPOCH;
 
-use runyard_search::FieldValue;
+use runyard_search::{Comparator, FieldValue};
 use runyard_state::entity::TriggerKind;
 use runyard_support::truncate_with_ellipsis;
 use runyard_types::states::RunState;
@@ -87,6 +87,13 @@ impl FieldComparison {
 
     /// Returns whether the comparison holds for any of the field's values in `row`.
     pub(super) fn holds(&self, row: &SearchRow, now_ms: u64) -> bool {
+        // `tags != draft` means that the run lacks that tag, not that it has another.
+        if self.field == RunField::TagNames
+            && self.operator == FilterOperator::Compare(Comparator::NotEqual)
+        {
+            return row.tags().all(|(name, _)| *name != self.text);
+        }
+
         self.field.values(row, now_ms).into_iter().any(|value| match self.operator {
             FilterOperator::Compare(comparator) => comparator.accepts(self.order(value)),
             FilterOperator::Contains => {

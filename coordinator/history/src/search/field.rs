@@ -19,6 +19,8 @@ pub(super) enum RunField {
     Age,
     Duration,
     Pipeline,
+    Title,
+    TagNames,
     Branch,
     Commit,
     Message,
@@ -47,6 +49,8 @@ const PIPELINE_FIELDS: &[(&str, RunField)] = &[
     ("message", RunField::Message),
     ("pr", RunField::PullRequest),
     ("trigger", RunField::Trigger),
+    ("title", RunField::Title),
+    ("tags", RunField::TagNames),
 ];
 const MLFLOW_FIELDS: &[(&str, RunField)] =
     &[("experiment", RunField::Experiment), ("task", RunField::Task), ("parent", RunField::Parent)];
@@ -66,14 +70,14 @@ impl RunField {
             (_, "") => {}
             ("params" | "param", key) => return Ok(Self::Param(key.to_owned())),
             ("metrics" | "metric", key) => return Ok(Self::Metric(key.to_owned())),
-            ("tags" | "tag", key) if is_mlflow => return Ok(Self::Tag(key.to_owned())),
+            ("tags" | "tag", key) => return Ok(Self::Tag(key.to_owned())),
             _ => {}
         }
         if let Some((_, field)) = named_fields.clone().find(|(name, _)| *name == text) {
             return Ok(field.clone());
         }
 
-        let groups = &["params", "metrics", "tags"][..if is_mlflow { 3 } else { 2 }];
+        let groups = ["params", "metrics", "tags"];
         let names = named_fields.map(|(name, _)| *name);
         let short_text = truncate_with_ellipsis(text, 100);
         let suggestion = match key {
@@ -133,6 +137,8 @@ impl RunField {
                 number((started > 0).then(|| ended.saturating_sub(started)))
             }
             Self::Pipeline => text(run.map(|run| &run.pipeline)),
+            Self::Title => text(Some(&summary.title)),
+            Self::TagNames => row.tags().map(|(name, _)| FieldValue::Text(name)).collect(),
             Self::Branch => text(git.map(|git| &git.branch)),
             Self::Commit => text(git.map(|git| &git.commit)),
             Self::Message => text(git.map(|git| &git.subject)),
@@ -153,8 +159,8 @@ impl RunField {
                 row.values.metrics.get(key).into_iter().copied().map(FieldValue::Number).collect()
             }
             Self::Tag(key) => {
-                let value = mlflow.and_then(|info| info.tags.get(key));
-                Vec::from_iter(value.map(|value| FieldValue::Text(value)))
+                let tag = row.tags().find(|(name, _)| *name == key);
+                Vec::from_iter(tag.map(|(_, value)| FieldValue::Text(value)))
             }
         }
     }

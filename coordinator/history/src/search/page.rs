@@ -220,8 +220,7 @@ impl NameCounts {
         };
         row.values.params_by_key().for_each(|(key, _)| add(&mut self.params, &key));
         row.values.metrics_by_key().for_each(|(key, _)| add(&mut self.metrics, &key));
-        let tags = row.message.mlflow.iter().flat_map(|info| info.tags.keys());
-        tags.for_each(|key| add(&mut self.tags, key));
+        row.tags().for_each(|(key, _)| add(&mut self.tags, key));
     }
 
     /// Returns the error for a field that none of the counted runs has.

@@ -18,6 +18,7 @@ impl SearchRow {
     pub fn of_run(run: v1::Run, values: RunValues) -> Self {
         let message = v1::ExperimentRun {
             target: run.name.clone(),
+            title: run.title.clone(),
             state: run.state.clone(),
             created_ms: run.created_ms,
             ended_ms: run.ended_ms,
@@ -37,12 +38,21 @@ impl SearchRow {
         }
     }
 
-    /// Returns whether the run's name, branch, commit, commit message or user contains `lowercase_text`.
+    /// Returns the tags of the pipeline run or the MLflow run.
+    pub(super) fn tags(&self) -> impl Iterator<Item = (&String, &String)> {
+        let mlflow_tags = self.message.mlflow.iter().flat_map(|info| &info.tags);
+        self.message.run.iter().flat_map(|run| &run.tags).chain(mlflow_tags)
+    }
+
+    /// Returns whether the run's name, title, tags, branch, commit, commit message or user contains
+    /// `lowercase_text`.
     pub(super) fn contains(&self, lowercase_text: &str) -> bool {
         let message = &self.message;
         let git = message.run.iter().flat_map(|run| &run.git);
-        [&message.target, &message.label]
+        let tags = message.run.iter().flat_map(|run| &run.tags);
+        [&message.target, &message.label, &message.title]
             .into_iter()
+            .chain(tags.flat_map(|(key, value)| [key, value]))
             .chain(git.flat_map(|git| [&git.branch, &git.commit, &git.subject]))
             .chain(message.run.iter().map(|run| &run.principal))
             .chain(message.mlflow.iter().flat_map(|info| [&info.user, &info.experiment]))

@@ -118,7 +118,7 @@ fn mistakes_are_errors_with_a_remedy() {
         ("branch = 'é", "a closing quote"),
         ("branch =", "expected a value at its end"),
         ("(branch = a)", "expected a field"),
-        ("tags.a = 1", "unknown field"),
+        ("tags.a = 1", "no run has the tag `a`"),
         (&"é".repeat(3_000), "longer than 4096 bytes"),
     ] {
         let error = filtered(filter).expect_err(filter).to_string();

@@ -6,7 +6,7 @@ use runyard_types::{ProjectName, RunName};
 
 use crate::blob_lifetime::RetentionRules;
 use crate::command::{DeleteRun, RewriteArchive};
-use crate::entity::{Archive, DeletedRuns};
+use crate::entity::{Archive, DeletedRuns, RunLabels};
 use crate::error::CommandError;
 use crate::event::{Event, EventKind, EventNumber};
 use crate::state::{ApplyContext, CommandReply, State};
@@ -81,6 +81,7 @@ impl State {
         });
         self.archives.insert_mut(project.clone(), Arc::new(archive));
 
+        self.set_run_labels(&project, &name, RunLabels::default());
         self.remove_events_of_run(&project, &name);
         // Event numbering continues after this event, so the numbers of the removed events are not
         // reused.

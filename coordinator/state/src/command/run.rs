@@ -59,6 +59,23 @@ pub struct CancelRun {
     pub principal: String,
 }
 
+/// Changes the title and tags of a run, which may be archived.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LabelRun {
+    pub project: ProjectName,
+    pub run: RunName,
+    pub change: RunLabelChange,
+}
+
+/// A change to a run's title and tags.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunLabelChange {
+    /// `None` keeps the title.
+    pub title: Option<String>,
+    /// `None` removes a tag.
+    pub tags: BTreeMap<String, Option<String>>,
+}
+
 /// Reruns the tasks of a finished run that did not succeed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetryRun {

@@ -33,6 +33,7 @@ mod retention;
 mod retries;
 mod rollbacks;
 mod rolled_back_models;
+mod run_labels;
 mod runs;
 mod seals;
 mod seeds;

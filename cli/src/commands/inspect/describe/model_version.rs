@@ -12,7 +12,7 @@ use super::{ModelView, format_fields};
 pub(crate) struct ModelVersionView(pub(crate) ModelView);
 
 /// Formats tags or parameters as `KEY=VALUE KEY`.
-pub(super) fn format_key_values(pairs: &std::collections::BTreeMap<String, String>) -> String {
+pub(crate) fn format_key_values(pairs: &std::collections::BTreeMap<String, String>) -> String {
     let pair = |(key, value): (&String, &String)| {
         if value.is_empty() { key.clone() } else { format!("{key}={value}") }
     };

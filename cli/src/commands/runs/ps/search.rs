@@ -6,7 +6,7 @@ use runyard_output::{Cell, Column, Printable, RenderOptions, Table, duration, js
 use runyard_proto::v1;
 use serde_json::{Value, json};
 
-use super::run_table;
+use super::{add_label_columns, run_table};
 
 const PAGE_SIZE: u32 = 1_000;
 
@@ -17,7 +17,8 @@ pub(super) struct SearchArgs {
     /// main'; implies --all
     #[arg(long = "where", value_name = "FILTER")]
     filters: Vec<String>,
-    /// Show the runs whose name, branch, commit, commit message or user contains TEXT; implies --all
+    /// Show the runs whose name, title, tags, branch, commit, commit message or user contains TEXT;
+    /// implies --all
     #[arg(long, value_name = "TEXT")]
     search: Option<String>,
     /// Sort by these fields, such as `metrics.loss`, or `-metrics.acc` for the highest first;
@@ -168,6 +169,9 @@ impl Printable for FoundRuns {
                 _ => field_cell(field, item.columns.get(field).map_or("", String::as_str), options),
             }));
             table.row(cells);
+        }
+        if !self.has_chosen_columns {
+            add_label_columns(&mut table, &Vec::from_iter(items.iter().flat_map(|item| &item.run)));
         }
         table
     }

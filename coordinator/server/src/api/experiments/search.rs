@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use runyard_history::read_model::error::ReadModelError;
+use runyard_history::run_summary::with_labels;
 use runyard_history::run_values::RunValues;
 use runyard_history::search::{RunSearch, SearchError, SearchRow};
 use runyard_proto::v1::{SearchRunsRequest, SearchRunsResponse};
@@ -129,8 +130,10 @@ impl ProjectRuns<'_> {
         read_model.visit_archived_runs(self.project, |row| {
             // `target` is the run's name.
             // The read model may have runs that were deleted, or archived after this state.
-            if row.message.target.parse().is_ok_and(|name| archive.has(&name)) {
-                self.offer(row, search);
+            if row.message.target.parse().is_ok_and(|name| archive.has(&name))
+                && let Some(run) = row.message.run
+            {
+                self.offer(SearchRow::of_run(with_labels(self.state, run), row.values), search);
             }
             if search.needs_finished_runs() {
                 ControlFlow::Continue(())

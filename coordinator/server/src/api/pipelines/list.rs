@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_ci::repositories::monitor::RepositoryStatus;
+use runyard_history::run_summary::with_labels;
 use runyard_proto::v1::{self, ListPipelinesResponse, PipelineSummary};
 use runyard_replication::StateView;
 use runyard_state::State;
@@ -142,7 +143,11 @@ fn add_recent_runs(
     let summary = |name: RunName| -> Option<v1::Run> {
         match state.run(project, &name) {
             Some(run) => Some(listed_run(state, run)),
-            None => ctx.read_model.archived_summary(project, &name.to_string()).ok()?,
+            None => {
+                let summary =
+                    ctx.read_model.archived_summary(project, &name.to_string()).ok()??;
+                Some(with_labels(state, summary))
+            }
         }
     };
 

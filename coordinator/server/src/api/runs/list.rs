@@ -61,7 +61,8 @@ pub(super) async fn page(
         let archived_runs = rows.iter().filter_map(|row| {
             let is_deleted = view.state.is_deleted(&project, &row.name.parse().ok()?);
             let sort_key = Reverse((row.created_ms, Uid::parse(&row.uid)?));
-            (!is_deleted).then_some((sort_key, row.summary()?))
+            (!is_deleted)
+                .then_some((sort_key, run_summary::with_labels(&view.state, row.summary()?)))
         });
         runs.extend(archived_runs);
     }

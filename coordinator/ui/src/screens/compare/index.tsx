@@ -10,6 +10,7 @@ import { Card, DataTable, EmptyState, Icon, Loaded, numberOrText, Page, Segmente
 import { columnFormat, entryOf, plural } from "../../format";
 import { links, runOf, useListParam, useParam } from "../../router";
 import { seriesColor } from "../../theme";
+import { RunTags } from "../run/RunTags";
 import { differingParams } from "../runs/fields";
 import { comparedMetrics, paramNames, type ComparedMetric } from "./table";
 
@@ -66,6 +67,7 @@ function RunCell({ row: { item, run, index } }: { row: Row }) {
       />
       <a class="truncate" href={run.mlflow ? links.mlflow(run.target) : links.run(runOf(run.target))}><b>{targetLabel(item)}</b></a>
       {run.state !== "succeeded" && <StateIcon state={run.run?.outcome || run.state} />}
+      {run.run && <RunTags run={run.run} />}
       <span class="truncate grow muted" title={detail}>{detail}</span>
     </div>
   );

@@ -5,6 +5,7 @@ import { Age, Elapsed, EmptyState, Icon, StateBadge, toneOf, type Column } from 
 import { formatNumber } from "../../format";
 import { links } from "../../router";
 import { runReason } from "../run/reason";
+import { RunTags } from "../run/RunTags";
 import { GateCell } from "./GateCell";
 import { FilterLink, RunSearch } from "./RunSearch";
 
@@ -37,10 +38,11 @@ function RunCell({ run }: { run: Run }) {
     <div class="two-lines">
       <div class="truncate">
         <a class="run-name" href={links.run(run.name)}>{run.name}</a>
-        <span title={run.git?.subject}>{run.git?.subject}</span>
+        <span title={run.title || run.git?.subject}>{run.title || run.git?.subject}</span>
       </div>
       <div class="second-line">
         <StageMarks run={run} />
+        <RunTags run={run} />
         <span class="truncate" title={note}>{note}</span>
       </div>
     </div>
