@@ -91,7 +91,7 @@ const COMMAND_HINTS: [(&[&str], &str); 8] = [
         "`runyard nodes ls` lists nodes, `runyard top` shows their GPUs",
     ),
     (
-        &["drain", "cordon", "uncordon", "taint", "label", "scontrol"],
+        &["drain", "cordon", "uncordon", "taint", "scontrol"],
         "use `runyard nodes drain NODE`; `runyard nodes --help` lists all node commands",
     ),
     (&["maintenance"], "`runyard nodes maintenance` schedules maintenance windows"),
