@@ -191,3 +191,9 @@ fn old_model_is_removed_first_unless_training_starts_from_it() {
     let text = pipeline(&[("train.py", &format!("{saves}m = joblib.load('model.pkl')\n"))]).1;
     assert!(text.contains("mv model.pkl") && !text.contains("rm -f"), "{text}");
 }
+
+#[test]
+fn model_of_a_named_command_is_not_moved() {
+    let (parsed, text) = generated(&[("t.py", "joblib.dump(m, 'm.pkl')")], "python t.py");
+    assert!(run_of(&parsed) == "python t.py" && text.contains("path: m.pkl,"), "{text}");
+}

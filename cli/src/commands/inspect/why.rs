@@ -68,7 +68,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         let mut lines = fetch_last_lines(&client, deciding_worker).await;
         if let Some(line) = lines.iter().rfind(|line| is_missing_repository_error(line)) {
             let line = runyard_text::shorten(line.trim(), QUOTED_CHARS_MAX);
-            response.sentence.push_str(&format!("\nits log has `{line}`. {GIT_ADVICE}"));
+            response.sentence.push_str(&format!("\nits log has `{line}`\n{GIT_ADVICE}"));
         }
         let last_lines = lines.split_off(lines.len().saturating_sub(SHOWN_LINES));
         explanations.push(TaskExplanation { response, last_lines, similar_tasks });
@@ -78,6 +78,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         .iter()
         .map(|explanation| explanation.response.next.clone())
         .find(|next_command| !next_command.is_empty());
+    let reuse_command = fetch_reuse_command(&client, explanations.first()).await;
     env.printer.show(&ExplanationList(explanations))?;
     if let Some(first) = omitted.first() {
         let omitted_tasks: usize = omitted.iter().map(|query| query.similar_tasks + 1).sum();
@@ -86,7 +87,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             first.key
         ));
     }
-    if let Some(next_command) = next_command {
+    for next_command in next_command.into_iter().chain(reuse_command) {
         env.printer.suggest_command(&escape_controls(&next_command));
     }
     Ok(ExitOutcome::OK)
@@ -100,7 +101,7 @@ const LOG_TAIL_LINES: u64 = 100;
 const LOG_TAIL_TIMEOUT: Duration = Duration::from_secs(5);
 
 const QUOTED_CHARS_MAX: usize = 120;
-const GIT_ADVICE: &str = "If that is the cause: a stage runs in a copy of the code without `.git`. \
+const GIT_ADVICE: &str = "if that is the cause: a stage runs in a copy of the code without `.git`. \
     The working directory is the root of that copy. For the commit, add \
     `env: { COMMIT: \"${{ git.commit }}\" }` to the stage and read $COMMIT; `git.branch` and `git.tag` \
     work alike";
@@ -152,6 +153,16 @@ struct WhyQuery {
 /// Returns the tasks to explain for the run, stage or task that `name` selects.
 async fn run_queries(client: &Client, name: &str) -> Result<Vec<WhyQuery>> {
     waiting_tasks(client, &client.resolve_target(name).await?).await
+}
+
+/// Returns the command that runs a fix of the explained failure on its run's other results.
+async fn fetch_reuse_command(
+    client: &Client,
+    explained: Option<&TaskExplanation>,
+) -> Option<String> {
+    let failed = explained.filter(|it| it.response.state == TaskStatus::Failed)?;
+    let (run, _) = failed.response.task.split_once('/')?;
+    Some(client.get_run(run).await.ok()?.reuse_command).filter(|command| !command.is_empty())
 }
 
 /// Returns the waiting tasks of a run or stage, or the target itself if no task is waiting.

@@ -39,6 +39,9 @@ impl PipelineComposer<'_> {
         if job.notebook_output.is_some() && !self.repository.environment.has_papermill {
             self.add_todo(KEY_INDENT, "add `papermill` and `ipykernel` to the stage's packages");
         }
+        if !suffix.is_empty() {
+            self.mark_unconfirmed("run");
+        }
         self.write_line(&format!("    run: {}", yaml::script(&command, KEY_INDENT + 2)));
 
         if !job.secrets.is_empty() {

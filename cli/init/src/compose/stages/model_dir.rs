@@ -23,6 +23,8 @@ pub(super) struct ModelLocation {
     pub(super) command_suffix: String,
     /// The file that the suffix moves into the directory.
     pub(super) moved_file: Option<String>,
+    /// The file or directory that the suffix moves.
+    pub(super) moved_path: Option<String>,
 }
 
 impl ModelLocation {
@@ -53,6 +55,7 @@ impl ModelLocation {
         Self {
             folder: Some(DEFAULT_MODEL_DIR.into()),
             file: looks_like_file(path).then(|| path.to_owned()),
+            moved_path: Some(path.to_owned()),
             moved_file: looks_like_file(path).then(|| path.to_owned()),
             command_suffix: format!(
                 " && mkdir -p {DEFAULT_MODEL_DIR} && mv {path} {DEFAULT_MODEL_DIR}/"

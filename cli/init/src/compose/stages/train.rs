@@ -19,6 +19,14 @@ impl PipelineComposer<'_> {
             Some(job) => self.job_model_location(job),
             None => self.infer_model_location(script),
         };
+        // No stage needs a job's model in a directory, and a failed `mv` would cost the training. But an
+        // output would hide a copy in the snapshot, from which the training may start.
+        if let Some(path) = location.moved_path.take()
+            && job.is_some()
+            && !self.repository.snapshot_contains(&path)
+        {
+            location = ModelLocation { folder: Some(path), ..ModelLocation::default() };
+        }
         let conflicting_folder =
             location.folder.clone().filter(|folder| self.is_in_use(script, folder));
         // Where the directory cannot be an output, the model's own file can.

@@ -5,7 +5,10 @@ use runyard_proto::unkept_notice;
 use runyard_text::{escape_controls, shorten};
 use runyard_types::{ByteSize, Name};
 
-use super::{LOGGED_MODEL_PREFIX, SCRATCH_FILE, UnkeptFiles, UnkeptSearch, is_below, prefixes};
+use super::{
+    LOGGED_MODEL_PREFIX, SCRATCH_FILE, UnkeptFiles, UnkeptSearch, is_below, is_output_empty,
+    prefixes,
+};
 
 const NAMED_FILES_MAX: usize = 3;
 const OUTPUTS_MAX: usize = 5;
@@ -39,7 +42,7 @@ pub(super) fn describe(search: &UnkeptSearch<'_>, found: &UnkeptFiles) -> String
     if are_kept {
         let run = &search.spec.run;
         details.push_str(&format!(
-            ". `runyard artifacts get {run} --partial` downloads them until they expire"
+            ". `runyard artifacts get {run} --partial` downloads them until they expire, by default after 14 days"
         ));
     }
     details.push_str(&format!(". {}.", remedy(search, found)));
@@ -67,6 +70,18 @@ fn remedy(search: &UnkeptSearch<'_>, found: &UnkeptFiles) -> String {
     let (outputs, is_complete) = suggest_outputs(search, found, &taken_names);
     if outputs.is_empty() {
         return "To keep them, write them to a directory that the stage's `outputs` name".into();
+    }
+
+    // With one more output, this one would still be missing.
+    if spec.keeps_undeclared_files
+        && let Some(empty) = spec.outputs.iter().find(|it| is_output_empty(&search.work, spec, it))
+    {
+        let paths = Vec::from_iter(outputs.iter().map(|output| output.path.as_str()));
+        return format!(
+            "If they belong in the output `{}`, change its path to `{}`",
+            empty.name,
+            paths.join("` or `")
+        );
     }
 
     // A single entry fits both a block and a flow mapping.

@@ -199,6 +199,7 @@ fn written_files_are_kept_while_an_output_is_missing_or_empty() {
     };
     assert_eq!(kept().as_deref(), Some("names/model.pt old.pt"));
     assert!(worker.notice().contains("`runyard artifacts get t-1 --partial`"));
+    assert!(worker.notice().contains("output `model`, change its path to `names` or `old.pt`"));
 
     worker.write_text("out/model.pt", "");
     assert!(kept().is_some());
