@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use runyard_harness::{CliOutput, ProcessSweeper, UserHome, write_files};
+use runyard_harness::{CliOutput, Cluster, ProcessSweeper, UserHome, write_files};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const TRAIN: &str = r#"
@@ -14,6 +14,17 @@ open(os.environ["RUNYARD_METRICS"], "a").write('{"loss": 0.25}\n')
 /// Does what `pip install -e .` does for a project with a `src` directory.
 const INSTALL: &str = "python3 -m venv --without-pip venv && home=$PWD && cd venv/lib/*/site-packages \
                        && echo $home/code/src > net.pth";
+
+#[test]
+fn other_cluster_warns_of_the_active_environment_and_refuses_a_named_one() {
+    let (cluster, dir) = (Cluster::shared(BINARY), tempfile::tempdir().expect("a directory"));
+    for (line, code) in [("plan -- true", 0), ("plan --python . -- true", 3)] {
+        let mut command = cluster.command(dir.path(), &Vec::from_iter(line.split(' ')));
+        let output = command.env("VIRTUAL_ENV", dir.path()).output().expect("the binary starts");
+        let output = CliOutput::new(line.into(), output).exits(code);
+        assert!(output.stderr.contains("--python FILE"), "{output}");
+    }
+}
 
 #[test]
 #[ignore = "long: builds a Python environment"]
@@ -38,8 +49,7 @@ fn command_in_the_active_environment_becomes_a_pipeline_that_keeps_its_model() {
         let output = cli(args).exits(code);
         assert!(output.stderr.contains(text), "no `{text}` from {output}");
     };
-    says(&["plan", "--", "true"], 3, "warning: the command cannot use the environment");
-    says(&["plan", "--python", "../venv", "--", "true"], 3, "--python FILE");
+    assert!(!cli(&["run", "--", "true"]).exits(3).stderr.contains("--python"));
 
     cli(&["dev", "--workstation"]).exits(0);
     says(&["run", "--", "cd tools && python train.py"], 0, "runyard init --from-run code-1");

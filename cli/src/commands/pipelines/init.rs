@@ -17,8 +17,9 @@ use crate::commands::runs::run::pipeline_name_for_dir;
 /// Arguments of `runyard init`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Repository directory [default: the current one, or that of --from-run]
-    #[arg(value_name = "DIR")]
+    /// Repository directory; --from-run defaults to the run's instead
+    #[arg(value_name = "DIR", default_value = ".")]
+    #[arg(default_value_if("from_run", clap::builder::ArgPredicate::IsPresent, None))]
     dir: Option<PathBuf>,
     /// Take the command, the packages and the outputs from what this `runyard run -- COMMAND` did
     #[arg(long, value_name = "RUN", conflicts_with_all = ["from_wandb", "command"])]

@@ -32,6 +32,8 @@ pub(super) fn select(
     let Some(prefix) = prefix else { return Ok(None) };
     let prefix = fs_err::canonicalize(&prefix).unwrap_or(prefix);
 
+    // Without a cluster, its error is the only useful message.
+    env.connection()?;
     if !env.is_workstation() {
         let problem = format!(
             "the command cannot use the environment `{}`, because the cluster is not this host's \
