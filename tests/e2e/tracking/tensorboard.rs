@@ -90,14 +90,18 @@ fn three_sources_form_one_series_across_an_agent_restart() {
         assert!(log.contains(line), "`{line}` is missing:\n{log}");
     }
     let train = first_task(&run, "train");
-    let last = json!({ "accuracy": 0.9, "loss": 0.1, "own": 2.0, "validation/loss": 0.7 });
+    let last =
+        json!({ "accuracy": 0.9, "loss": 0.1, "own": 2.0, "val.own": 3.0, "validation/loss": 0.7 });
     assert_eq!(train["metrics"], last);
     let truncated = "`runs/events.out.tfevents.1.host` is truncated";
-    assert!(train["warning"].as_str().is_some_and(|it| it.contains(truncated)), "{train}");
+    for warning in [truncated, "skipped 1 line of $RUNYARD_METRICS: line 3"] {
+        assert!(train["warning"].as_str().is_some_and(|it| it.contains(warning)), "{train}");
+    }
     let whole = json!({
         "accuracy": [[1, 0.5], [2, 0.9]],
         "loss": [[1, 0.9], [2, 0.1]],
         "own": [[1, 1.0], [2, 2.0]],
+        "val.own": [[0, 3.0]],
         "validation/loss": [[2, 0.7]],
     });
     wait_for_curves(&cluster, "t-1/train", &whole);

@@ -74,7 +74,9 @@ pub(super) fn discover(
         entries_max: usize::MAX,
         files_max: FILES_MAX,
     };
-    let (discovered, mut is_complete) = find_event_files(workspace, limits);
+    let (mut discovered, mut is_complete) = find_event_files(workspace, limits);
+    // The results that `add_hparams` writes to a subdirectory come after the curve.
+    discovered.sort_by_key(|file| file.is_nested);
 
     for FoundEventFile { path, inode, is_nested } in discovered {
         let path = path.as_str().to_owned();

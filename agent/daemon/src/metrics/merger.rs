@@ -212,7 +212,7 @@ impl MetricMerger {
             MergedSummary { bytes, metric_bytes, notes: notes.clone(), ..self.latest.summary() };
         summary.params.clone_from(&self.progress.findings.params);
         if self.has_secrets {
-            mask_long_texts(&mut summary.params);
+            mask_long_texts(&mut summary.params, &mut summary.notes);
         }
         self.objective.add_to(&mut summary);
         summary

@@ -17,6 +17,7 @@ pub(super) enum MergeFault {
     SharedTag,
     Unwritable,
     TooManyParams,
+    MaskedParams,
 }
 
 /// One message for each kind of fault that has occurred.

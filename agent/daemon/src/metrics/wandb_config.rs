@@ -19,10 +19,15 @@ const SECRET_BYTES_MIN: usize = 8;
 
 /// Hides each value that could contain a secret. Scripts often pass all their arguments as the
 /// config, and the agent keeps no secrets to compare with.
-pub(super) fn mask_long_texts(params: &mut BTreeMap<String, String>) {
+pub(super) fn mask_long_texts(params: &mut BTreeMap<String, String>, notes: &mut MergeWarnings) {
     for value in params.values_mut() {
         if value.len() >= SECRET_BYTES_MIN && value.parse::<f64>().is_err() {
             *value = "***".to_owned();
+            notes.add(MergeFault::MaskedParams, || {
+                "longer texts in `wandb.config` are hidden because the stage has secrets; to compare \
+                 runs by one, declare it in `params`"
+                    .to_owned()
+            });
         }
     }
 }

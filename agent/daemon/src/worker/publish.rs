@@ -340,7 +340,7 @@ async fn read_stage_files(
                     contents.rungs = metrics.rungs();
                     contents.objective = metrics.objective();
                     contents.metrics_end = bytes;
-                    contents.detail = metrics.skipped_lines_warning().unwrap_or_default();
+                    contents.warning = metrics.skipped_lines_warning().unwrap_or_default();
                 }
                 Err(reason) => {
                     contents.detail = format!("failed to read $RUNYARD_METRICS: {reason}")
@@ -376,6 +376,9 @@ async fn read_stage_files(
     report.values = contents.values;
     report.summary = contents.summary;
     report.detail = contents.detail;
+    if !contents.warning.is_empty() {
+        add_warning(report, contents.warning);
+    }
     output_error.map_or(Ok(()), |reason| Err(WorkerFailure::user_failure(reason)))
 }
 

@@ -18,7 +18,7 @@ use super::Client;
 
 /// Timeout of a single attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
-/// Timeout of an attempt for which the coordinator reads a whole tree, of up to millions of files.
+/// Timeout of an attempt for which the coordinator reads millions of files or metric points.
 const SLOW_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(600);
 /// The backoff delays and the total time budget for retries.
 pub(super) const RETRY_POLICY: Backoff = Backoff {
@@ -48,9 +48,7 @@ impl Client {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let client = self.with_idempotency_key();
-        let schedule =
-            RetrySchedule { attempt_timeout: SLOW_ATTEMPT_TIMEOUT, ..RetrySchedule::default() };
-        retry_on_schedule(schedule, || call(client.clone())).await
+        retry_on_schedule(RetrySchedule::slow(), || call(client.clone())).await
     }
 
     fn with_idempotency_key(&self) -> Self {
@@ -147,6 +145,10 @@ impl Default for RetrySchedule {
 }
 
 impl RetrySchedule {
+    pub(super) fn slow() -> Self {
+        Self { attempt_timeout: SLOW_ATTEMPT_TIMEOUT, ..Self::default() }
+    }
+
     /// Retries transient errors for `budget` from now.
     pub(super) fn with_budget(budget: Duration) -> Self {
         Self {

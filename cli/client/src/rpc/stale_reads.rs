@@ -50,10 +50,10 @@ impl ReadPhase {
         Self { client: client.stale_if_leaderless(), leader_wait_start: None }
     }
 
-    fn schedule(&self) -> RetrySchedule {
+    fn schedule(&self, last_schedule: fn() -> RetrySchedule) -> RetrySchedule {
         match self.leader_wait_start {
             Some(_) => RetrySchedule::with_budget(LEADER_WAIT_TIMEOUT),
-            None => RetrySchedule::default(),
+            None => last_schedule(),
         }
     }
 
@@ -81,18 +81,42 @@ impl Client {
 
     /// Sends a read-only request, with retries and the stale-read fallback. `call` must use the
     /// client passed to it.
-    pub async fn read<T, F, C>(&self, mut call: C) -> Result<T>
+    pub fn read<T, F, C>(&self, call: C) -> impl Future<Output = Result<T>>
+    where
+        C: FnMut(Self) -> F,
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        self.read_in_phases(RetrySchedule::default, call)
+    }
+
+    /// Like [`Self::read`], for a request that can take the coordinator minutes.
+    pub fn read_slow<T, F, C>(&self, call: C) -> impl Future<Output = Result<T>>
+    where
+        C: FnMut(Self) -> F,
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        self.read_in_phases(RetrySchedule::slow, call)
+    }
+
+    async fn read_in_phases<T, F, C>(
+        &self,
+        last_schedule: fn() -> RetrySchedule,
+        mut call: C,
+    ) -> Result<T>
     where
         C: FnMut(Self) -> F,
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let mut phase = ReadPhase::first(self);
         loop {
-            let error =
-                match retry_on_schedule(phase.schedule(), || call(phase.client.clone())).await {
-                    Ok(message) => return Ok(message),
-                    Err(error) => error,
-                };
+            let error = match retry_on_schedule(phase.schedule(last_schedule), || {
+                call(phase.client.clone())
+            })
+            .await
+            {
+                Ok(message) => return Ok(message),
+                Err(error) => error,
+            };
             phase.advance(error).await?;
         }
     }

@@ -108,7 +108,7 @@ async fn fetch_metrics(
     points_max: u32,
 ) -> Result<v1::MetricsResponse> {
     client
-        .read(|client| {
+        .read_slow(|client| {
             let mut runs = client.runs();
             let request = v1::MetricsRequest {
                 project: client.project,

@@ -96,7 +96,9 @@ pub fn continued_curve(earlier: &[EarlierCurve], source: &str, step: i64) -> Opt
     let mut relatives = earlier.iter().enumerate().rev().filter(|(_, it)| it.family == family);
     if let Some((index, curve)) = relatives.next() {
         let is_whole_fold = relatives.next().is_some_and(|(_, it)| it.last_step <= curve.last_step);
-        return (goes_on(curve) || !is_whole_fold).then_some(index);
+        // Lightning restores its step, so only another training starts over.
+        let restores_step = source.contains("version_") && curve.first_step < curve.last_step;
+        return (goes_on(curve) || !(is_whole_fold || restores_step)).then_some(index);
     }
 
     // A generated name may also contain the host's.
@@ -126,7 +128,7 @@ mod tests {
         assert_eq!(continued(&[("exp", 5)], "exp2", 4), Some(0));
         assert_eq!(continued(&[("wandb:a", 5)], "wandb:b", 0), Some(0));
         assert_eq!(continued(&[("120000/a", 5), ("120000/b", 5)], "130000/a", 6), Some(0));
-        assert_eq!(continued(&[("version_0", 5), ("version_1", 2)], "version_2", 1), Some(1));
+        assert_eq!(continued(&[("version_0", 5), ("version_1", 2)], "version_2", 3), Some(1));
     }
 
     #[test]
@@ -135,7 +137,8 @@ mod tests {
         assert_eq!(continued(&[("fold0", 1)], "fold1", 2), None);
         assert_eq!(continued(&[("fold0_120000", 5)], "fold1_130000", 1), None);
         assert_eq!(continued(&[("a mlflow:1", 5)], "b mlflow:2", 1), None);
-        assert_eq!(continued(&[("version_0", 5), ("version_1", 5)], "version_2", 1), None);
+        assert_eq!(continued(&[("120000", 5), ("130000", 5)], "140000", 1), None);
+        assert_eq!(continued(&[("version_0", 5)], "version_1", 1), None);
     }
 
     #[test]

@@ -80,7 +80,7 @@ def train():
         print('{"own": 1, "step": 1}\n{"own": 2,', end="", file=own, flush=True)
         while not is_released():
             pass
-        print('"step": 2}', end="", file=own)
+        print('"step": 2}\n{"own": 3,}\n{"val": {"own": 3}}', end="", file=own)
     call("runs/log-metric", first)
     call("runs/log-metric", point(run, "accuracy", 2, 0.9))
     append("logs/validation", event("loss", 2, 0.7))
