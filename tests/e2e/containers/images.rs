@@ -176,8 +176,6 @@ stages:
   train:
     needs: build
     image: REGISTRY/${{ params.flavour }}:${{ git.commit }}
-    matrix: { part: [skipped, used] }
-    if: matrix.part == 'used'
     run: echo "try $(cat /which)"; exit 1
 "#;
     let text = cluster.hold().named_in(&text.replace("REGISTRY", &registry.address));

@@ -73,6 +73,7 @@ def ask(request, scratch):
     return {"name": metadata["Name"], "dependencies": dependencies(metadata, request["extras"]), "source_dirs": source_dirs}
 
 
+sys.tracebacklimit = 1  # the frames of the backend would hide the cause
 result_path = os.path.abspath("result")
 with tempfile.TemporaryDirectory(dir=os.getcwd()) as scratch:
     try:

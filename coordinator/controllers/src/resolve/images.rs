@@ -97,7 +97,7 @@ fn resolved_in_run(state: &State, run: &Run, image: &ImageRef) -> Vec<ResolvedIn
         matches!(input.source, ResolvedSource::Image(_)) && input.declared_source == name
     };
 
-    // All tasks of a stage have the same image, but some may have been skipped.
+    // All tasks of a stage have the same image, but some may not be resolved.
     let stages = run.pipeline.stages.iter().filter(|stage| stage.image.as_ref() == Some(image));
     let resolved = stages.filter_map(|stage| {
         let mut tasks = state.stage_tasks(&run.project, &run.name, &stage.name);
