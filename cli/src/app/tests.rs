@@ -186,6 +186,8 @@ fn the_manual_lists_the_variables_that_the_code_reads_and_no_others() {
     }
     // Used only by tests, to fix the clock.
     code.remove("RUNYARD_NOW_MS");
+    // Read only by the tests' GPU driver.
+    code.remove("RUNYARD_FAKE_DRIVER");
     // Read only at build time.
     code.remove("RUNYARD_COMMIT");
     // Read only by debug builds, for work on the web UI.

@@ -12,8 +12,7 @@ pub(super) async fn warn(client: &Client, env: &CommandContext, source: &RunSour
         && let Ok(nodes) = request_once(client.fleet().list_nodes(v1::ListNodesRequest {})).await
         && nodes.items.iter().any(|node| !node.devices.is_empty())
     {
-        env.printer.warn(
-            "warning: this run gets no GPU; add `--gpus 1` before `--` for one, or `--gpus 0` if it needs none",
-        );
+        env.printer
+            .warn("warning: this run gets no GPU; add `--gpus 1` before `--` if it needs one");
     }
 }
