@@ -57,8 +57,10 @@ fn setup_files(
     // A path may be computed, as in `HERE / "base.txt"` or `f"{extra}.txt"`, so its end is enough.
     // Plugins such as pbr read their requirements without naming them.
     // A pattern that the script does not expand itself, as in `package_data`, keeps its `*`.
-    let punctuation = if text.contains("glob(") { "_-." } else { "_-.*" };
-    let words = text.split(|c: char| !c.is_alphanumeric() && !punctuation.contains(c));
+    let words = text.lines().flat_map(|line| {
+        let punctuation = if line.contains("glob(") { "_-." } else { "_-.*" };
+        line.split(move |c: char| !c.is_alphanumeric() && !punctuation.contains(c))
+    });
     let endings = BTreeSet::from_iter(words.filter(|word| is_list(word)));
     let is_named = |path: &str| {
         path.starts_with(folder) && path.contains("requirements")
@@ -110,7 +112,7 @@ mod tests {
             ("pins.txt", ""),
             ("prompt.txt", ""),
             ("env.yml", "dependencies: [pip: [-e ./old]]"),
-            ("old/setup.py", "import extras\nopen(HERE / 'lists' / 'a.txt'), open('README.md')"),
+            ("old/setup.py", "import extras\nopen(HERE / 'lists' / 'a.txt'), glob('README.md')"),
             ("old/extras.py", "import train"),
             ("old/setup.cfg", "[options.package_data]\nold = *.txt"),
             ("old/lists/a.txt", "-r b.txt"),
