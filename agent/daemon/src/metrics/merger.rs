@@ -23,7 +23,7 @@ use super::mlflow_inbox::{INBOX_FILE, MlflowInboxReader};
 use super::notes::{MergeFault, MergeWarnings, escape_for_message};
 use super::point::{MetricPoint, PointBatch};
 use super::stage_file::{CHUNK_BYTES, MetricsTracker, read_metrics_chunk};
-use super::wandb_config::mask_long_texts;
+use super::wandb_config::omit_long_texts;
 use crate::state_dir::replace_file;
 use crate::worker_layout::WORKSPACE_DIR;
 
@@ -212,7 +212,7 @@ impl MetricMerger {
             MergedSummary { bytes, metric_bytes, notes: notes.clone(), ..self.latest.summary() };
         summary.params.clone_from(&self.progress.findings.params);
         if self.has_secrets {
-            mask_long_texts(&mut summary.params, &mut summary.notes);
+            omit_long_texts(&mut summary.params, &mut summary.notes);
         }
         self.objective.add_to(&mut summary);
         summary

@@ -17,7 +17,7 @@ pub(super) enum MergeFault {
     SharedTag,
     Unwritable,
     TooManyParams,
-    MaskedParams,
+    OmittedParams,
 }
 
 /// One message for each kind of fault that has occurred.

@@ -17,18 +17,17 @@ const PARAMS_BYTES_MAX: usize = 16 << 10;
 /// The length of the shortest secret.
 const SECRET_BYTES_MIN: usize = 8;
 
-/// Hides each value that could contain a secret. Scripts often pass all their arguments as the
+/// Removes each value that could contain a secret. Scripts often pass all their arguments as the
 /// config, and the agent keeps no secrets to compare with.
-pub(super) fn mask_long_texts(params: &mut BTreeMap<String, String>, notes: &mut MergeWarnings) {
-    for value in params.values_mut() {
-        if value.len() >= SECRET_BYTES_MIN && value.parse::<f64>().is_err() {
-            *value = "***".to_owned();
-            notes.add(MergeFault::MaskedParams, || {
-                "longer texts in `wandb.config` are hidden because the stage has secrets; to compare \
-                 runs by one, declare it in `params`"
-                    .to_owned()
-            });
-        }
+pub(super) fn omit_long_texts(params: &mut BTreeMap<String, String>, notes: &mut MergeWarnings) {
+    let count = params.len();
+    params.retain(|_, value| value.len() < SECRET_BYTES_MIN || value.parse::<f64>().is_ok());
+    if params.len() < count {
+        notes.add(MergeFault::OmittedParams, || {
+            "longer texts in `wandb.config` are left out because the stage has secrets; to compare \
+             runs by one, declare it in `params`"
+                .to_owned()
+        });
     }
 }
 

@@ -84,8 +84,5 @@ fn summary_and_config_are_read_unless_the_run_is_old() {
     let summary = worker.merger_of(&spec).finish();
     assert_eq!(worker.curves_of(&summary, "new wandb:abcd1234"), ["loss@2=0.5", "new@2=0.875"]);
     assert!(summary.values.keys().eq(["loss", "new"]));
-    assert_eq!(
-        summary.params,
-        [("HF_TOKEN".into(), "***".into()), ("new.kind".into(), "adam".into())].into()
-    );
+    assert_eq!(summary.params, [("new.kind".into(), "adam".into())].into());
 }
