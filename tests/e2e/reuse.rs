@@ -26,6 +26,7 @@ fn fixed_stage_runs_on_the_earlier_model_which_no_later_run_restores() {
     write_files(&folder, &[("runyard.yaml", PIPELINE), ("rows.csv", "a\n")]);
     write_files(&folder, &[("train.sh", "echo old weights > model"), ("pack.sh", "exit 1")]);
     says("run -p lr=0.2", 1, &["runyard run --from pack --reuse mend-1 -p lr=0.2"]);
+    says("why mend-1", 0, &["runyard run --from pack --reuse mend-1"]);
 
     let pack = "tee packed < inputs/model/model";
     write_files(&folder, &[("train.sh", "echo new weights > model"), ("pack.sh", pack)]);

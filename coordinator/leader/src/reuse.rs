@@ -117,7 +117,11 @@ fn check_stage(earlier: &Run, pipeline: &Pipeline, name: &StageName) -> Result<(
     let before = before.filter(|stage| stage.run.is_some() && stage.shell_host.is_none());
     let before = before.ok_or_else(|| format!("it did not run a stage {name}"))?;
     if !earlier.stages.get(name).is_some_and(|progress| progress.is_success()) {
-        return Err(format!("its stage {name} has not succeeded"));
+        return Err(format!(
+            "its stage {name} has not succeeded; `runyard artifacts get {}/{name} --partial` downloads \
+             any files that it left, for a `file:` input",
+            earlier.name
+        ));
     }
     if pipeline.stage(name.as_str()).is_some_and(|now| {
         (now.tune.is_some(), now.matrix.is_some(), now.seed)
@@ -179,7 +183,9 @@ pub fn plan_reuse(
                     .extend(check_origin(state, origin, "output", new, reader).map_err(refusal)?);
             }
         }
-        warnings.extend(changed_params_warning(name, &reused, &new.params));
+        if new.pipeline.stage(name.as_str()).is_some_and(|stage| stage.sibling.is_none()) {
+            warnings.extend(changed_params_warning(name, &reused, &new.params));
+        }
         reuse.stages.insert(name.clone(), reused);
     }
 

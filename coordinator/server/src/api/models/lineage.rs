@@ -206,6 +206,7 @@ fn fill_run(state: &State, run: &Run, version: &ModelVersion, response: &mut Lin
         if let Some(reused) = run.policy.reused_stage(&stage.name) {
             response.data.extend(reused.made_from.iter().map(|data| DataInput {
                 stage: stage.name.to_string(),
+                name: "origin".to_owned(),
                 source: data.to_string(),
                 ..DataInput::default()
             }));

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use runyard_leader::reuse::can_reuse;
 use runyard_pipeline::{Pipeline, Selection, Stage, StageKind};
 use runyard_state::State;
-use runyard_state::entity::Run;
+use runyard_state::entity::{GateVerdict, Run};
 use runyard_text::shell_quote_if_needed;
 use runyard_types::{ProjectName, StageName};
 
@@ -58,8 +58,10 @@ fn stages_to_run_again(state: &State, run: &Run) -> Option<(Vec<String>, BTreeSe
     for stage in user_stages(&run.pipeline) {
         let progress = run.stages.get(&stage.name)?;
         let is_broken = progress.failed + progress.error + progress.cancelled > 0;
-        let has_verdict =
-            || state.result_task(run, &stage.name).is_some_and(|it| it.gate.is_some());
+        let has_verdict = || {
+            let outcome = state.result_task(run, &stage.name).and_then(|it| it.gate.as_ref());
+            outcome.is_some_and(|it| it.verdict != GateVerdict::CannotTest)
+        };
         let starts = match &stage.kind {
             StageKind::Task if is_broken => {
                 vec![stage.sibling.as_ref().map_or(&stage.name, |sibling| &sibling.of)]
