@@ -8,7 +8,7 @@ mod kept_list;
 mod wait;
 
 pub(crate) use kept_list::describe_kept_files;
-pub(crate) use wait::suggest_partial_outputs;
+pub(crate) use wait::{for_kept_files, suggest_partial_outputs};
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

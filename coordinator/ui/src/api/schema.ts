@@ -111,6 +111,7 @@ export const METHODS = {
   "Runs/Cancel": ["CancelResponse", true, false],
   "Runs/Retry": ["RetryResponse", true, false],
   "Runs/DecideStage": ["StageApproval", true, false],
+  "Runs/Label": ["LabelRunResponse", true, false],
   "Runs/Delete": ["DeleteResponse", true, false],
   "Runs/Why": ["WhyResponse", true, false],
   "Runs/Lineage": ["LineageResponse", true, false],

@@ -110,6 +110,7 @@ export interface RpcMethods {
   "Runs/Cancel": { request: CancelRequest; response: CancelResponse };
   "Runs/Retry": { request: RetryRequest; response: RetryResponse };
   "Runs/DecideStage": { request: DecideStageRequest; response: StageApproval };
+  "Runs/Label": { request: LabelRunRequest; response: LabelRunResponse };
   "Runs/Delete": { request: DeleteRequest; response: DeleteResponse };
   "Runs/Why": { request: WhyRequest; response: WhyResponse };
   "Runs/Lineage": { request: LineageRequest; response: LineageResponse };
@@ -804,6 +805,7 @@ export interface ExperimentRun {
   run?: Run;
   mlflow?: MlflowRunInfo;
   columns: Record<string, string>;
+  title: string;
 }
 
 export interface ExtendSweepRequest {
@@ -1009,6 +1011,20 @@ export interface LabelNodeRequest {
   name: string;
   add: string[];
   remove: string[];
+}
+
+export interface LabelRunRequest {
+  project: string;
+  run: string;
+  title?: string;
+  tags: Record<string, string>;
+  remove_tags: string[];
+  check_only: boolean;
+}
+
+export interface LabelRunResponse {
+  title: string;
+  tags: Record<string, string>;
 }
 
 export interface LineageGraph {
@@ -1364,6 +1380,7 @@ export interface MetricCurve {
   highest?: Point;
   lower_is_better?: boolean;
   resumed_at: number[];
+  source: string;
 }
 
 export interface MetricsRequest {
@@ -2100,12 +2117,16 @@ export interface Run {
   registered: Record<string, string>;
   alias_warnings: string[];
   outcome: string;
+  reuses: string;
+  reuse_command: string;
   resumed_from: string;
   resume_command: string;
   code_expired?: string;
   repeats: string;
   gate?: GateResult;
   start_warnings: string[];
+  title: string;
+  tags: Record<string, string>;
 }
 
 export interface RunChanges {
@@ -2167,6 +2188,7 @@ export interface Series {
   name: string;
   points: Point[];
   label: string;
+  source: string;
 }
 
 export interface SetAliasRequest {
@@ -2382,6 +2404,7 @@ export interface SubmitRequest {
   code_files: CodeFile[];
   no_promote: boolean;
   commit_log?: CommitLog;
+  reuse: string;
   resume_from: string;
   shell?: ShellRequest;
   tracks_mlflow: boolean;
