@@ -14,7 +14,7 @@ from ._command import Command, Document, options
 from ._errors import RunFailed, RunyardError, error_class, warn
 
 #: Values by name, or one or more texts of the form `NAME` or `NAME=VALUE`.
-Tags = Union[Mapping[str, object], Iterable[str]]
+Tags = Union[Mapping[str, object], Iterable[str]]  # noqa: UP007 (evaluated, and Python 3.9 lacks `|`)
 
 
 def label_options(title: str | None, tags: Tags) -> list[str]:

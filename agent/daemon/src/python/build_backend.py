@@ -1,14 +1,23 @@
 """Asks a project's build backend (PEP 517) for its metadata. See build_backend.rs."""
 
-import email, functools, importlib, json, os, shutil, sys, tempfile
+import email
+import functools
+import importlib
+import json
+import os
+import shutil
+import sys
+import tempfile
+from email.message import Message
+from typing import Any
 
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 
-def mirror(source, target):
+def mirror(workspace: str, copy: str) -> None:
     """Copies the workspace, since a backend writes into it. Links what is too large to be code."""
-    pending, entries_left = [(source, target)], 5000
+    pending, entries_left = [(workspace, copy)], 5000
     for source, target in pending:
         is_link = os.path.islink(source)
         if not is_link and os.path.isdir(source):
@@ -24,11 +33,13 @@ def mirror(source, target):
         os.symlink(source, target)
 
 
-def observe_source_dirs(found):
+def observe_source_dirs(found: "list[str]") -> None:
     """Makes setuptools add the directories that have the project's packages to `found`."""
     from setuptools import Distribution
 
-    def run_commands(self, original=Distribution.run_commands):
+    original = Distribution.run_commands
+
+    def run_commands(self: Distribution) -> None:
         original(self)
         for package, folder in sorted({"": ".", **(self.package_dir or {})}.items()):
             parents = [".." for part in package.split(".") if part]
@@ -37,7 +48,7 @@ def observe_source_dirs(found):
     Distribution.run_commands = run_commands
 
 
-def dependencies(metadata, extras):
+def dependencies(metadata: Message, extras: "list[str]") -> "list[str]":
     found, extras = set(), [""] + extras
     for extra in extras:
         for line in metadata.get_all("Requires-Dist", []):
@@ -52,7 +63,7 @@ def dependencies(metadata, extras):
     return sorted(found)
 
 
-def ask(request, scratch):
+def ask(request: "dict[str, Any]", scratch: str) -> "dict[str, object]":
     mirror(request["root"], scratch + "/code")
     os.chdir(os.path.join(scratch, "code", request["folder"]))
     # A snapshot has no git history to take a version from.
@@ -64,7 +75,7 @@ def ask(request, scratch):
     if request["hook"] == "requires":
         return {"dependencies": getattr(backend, "get_requires_for_build_wheel", list)()}
 
-    source_dirs = []
+    source_dirs: list[str] = []
     if "setuptools" in sys.modules:
         observe_source_dirs(source_dirs)
     output = tempfile.mkdtemp(dir=scratch)

@@ -51,7 +51,8 @@ pub(super) fn select(
         CliError::usage(format!("failed to run `{}/bin/python`", prefix.display()))
             .because(escape_controls(&cause))
             .help(
-                "activate a working environment, or name one or a requirements file with --python",
+                "activate a working environment with Python 3.6 or later, or name one or a \
+                 requirements file with --python",
             )
     })?;
     let choice = format!("● using the environment {} (Python {})", python.prefix, python.version);
