@@ -160,6 +160,15 @@ fn missing_image_error_names_image_and_registry() {
     }
 }
 
+/// Commits the files of `folder`, which need not be a repository yet, and returns the commit.
+pub(super) fn commit_all(folder: &std::path::Path) -> String {
+    let script = "git init -q && git add . && git -c user.name=a -c user.email=a@example.org \
+                  commit -qm change && git rev-parse HEAD";
+    let git = Command::new("sh").args(["-c", script]).current_dir(folder).output().expect("git");
+    assert!(git.status.success(), "{git:?}");
+    String::from_utf8_lossy(&git.stdout).trim().to_owned()
+}
+
 #[test]
 fn image_of_a_commit_is_resolved_after_its_build_and_kept_for_a_retry() {
     let Some(podman) = Podman::here() else { return };
@@ -184,10 +193,7 @@ stages:
     let refused = start();
     assert!(refused.stderr.contains("needs a commit"), "{refused}");
 
-    let script = "git init -q && git add . && git -c user.name=a -c user.email=a@example.org \
-                  commit -qm first && git rev-parse HEAD";
-    let git = Command::new("sh").args(["-c", script]).current_dir(&folder).output().expect("git");
-    let tag = format!("gpu:{}", String::from_utf8_lossy(&git.stdout).trim());
+    let tag = format!("gpu:{}", commit_all(&folder));
     let name = start().exits(0).stdout.trim().to_owned();
     wait_said(&cluster, &name, "building");
     registry.push(&podman, &tag, "old");

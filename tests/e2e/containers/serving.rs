@@ -29,7 +29,7 @@ const RUN: &str = r#"
         cp /which "$RUNYARD_MODEL" && echo "a key of ${#KEY}, $KEY, at $HOST:$PORT"
         exec httpd -f -p "$PORT" -h "$RUNYARD_MODEL"
 "#;
-const OWN_IMAGE: &str = "localhost/served:latest";
+const COMMIT_IMAGE: &str = "localhost/served:${{ git.commit }}";
 const OWN_COMMAND: &str = r#"CMD ["/bin/sh", "-c", "cp /which $RUNYARD_MODEL; pwd; exec httpd -f -p 80 -h $RUNYARD_MODEL"]"#;
 
 /// Returns the body of the response to a GET request, or an empty string if there is no response.
@@ -59,7 +59,6 @@ fn serves(cluster: &Cluster, which: &str) {
 #[test]
 fn container_revisions_using_the_same_port_run_side_by_side() {
     let Some(podman) = Podman::here() else { return };
-    podman.import_with(OWN_IMAGE, "second", &["WORKDIR /etc", OWN_COMMAND]);
     let mut cluster = podman.builder(1).gateway().start();
     let (model, serve) = (cluster.folder("model"), cluster.folder("serve"));
     write_files(
@@ -72,17 +71,19 @@ fn container_revisions_using_the_same_port_run_side_by_side() {
     set.stdin.take().expect("piped").write_all(b"owl feather").expect("written");
     assert!(set.wait().expect("it ends").success());
 
-    write_files(
-        &serve,
-        &[("runyard.yaml", &(SERVE.replace("NAMED", IMAGE) + RUN.trim_start_matches('\n')))],
-    );
-    cluster.cli(&serve, &["run", "--wait"]).exits(0);
+    // Each commit has its own image, so the rollback must restore the first one's.
+    let release = |run: &str, which: &str, changes: &[&str]| {
+        write_files(&serve, &[("runyard.yaml", &(SERVE.replace("NAMED", COMMIT_IMAGE) + run))]);
+        let image = format!("localhost/served:{}", images::commit_all(&serve));
+        podman.import_with(&image, which, changes);
+        cluster.cli(&serve, &["run", "--wait"]).exits(0);
+    };
+    release(RUN.trim_start_matches('\n'), "first", &[]);
     serves(&cluster, "first");
     let log = cluster.cli(&serve, &["logs", "shop@1/replica[0]", "--no-follow"]);
     assert!(log.stdout.contains("a key of 11, ***, at 0.0.0.0:80"), "{log}");
 
-    write_files(&serve, &[("runyard.yaml", &SERVE.replace("NAMED", OWN_IMAGE))]);
-    cluster.cli(&serve, &["run", "--wait"]).exits(0);
+    release("", "second", &["WORKDIR /etc", OWN_COMMAND]);
     serves(&cluster, "second");
     let log = cluster.cli(&serve, &["logs", "shop@2/replica[0]", "--no-follow"]);
     assert!(log.stdout.contains("/etc"), "its image has a folder of its own: {log}");
