@@ -23,6 +23,6 @@ export function testCurve(name: string, values: number[], fields: Partial<Metric
 }
 
 export function testRun(target: string, curves: MetricCurve[], gpu_curves: MetricCurve[] = []): ComparedRun {
-  const summary = { target, label: "", state: "succeeded", created_ms: 0, ended_ms: 0, params: {}, metrics: {}, columns: {} };
+  const summary = { target, label: "", title: "", state: "succeeded", created_ms: 0, ended_ms: 0, params: {}, metrics: {}, columns: {} };
   return { summary, curves, gpu_curves, notes: [], mlflow_runs: [] };
 }
