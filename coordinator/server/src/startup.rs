@@ -9,6 +9,7 @@ mod leadership;
 mod peer_listener;
 mod recovery;
 mod rehearsal;
+mod request_body;
 pub(crate) mod routes;
 mod running_server;
 
@@ -164,6 +165,7 @@ async fn try_start(
     };
     start_background_tasks(&base, config.dir, certificate, &tracker, &stop);
 
+    let router = router.layer(axum::middleware::map_request(request_body::read_ahead));
     let stopping = stop.clone();
     let serving = task::spawn("serve", async move {
         server_builder()
