@@ -1,6 +1,7 @@
 //! Startup and shutdown of the agent: creates the components and spawns their tasks.
 
 mod components;
+mod git_barrier;
 mod host_setup;
 
 use std::sync::Arc;

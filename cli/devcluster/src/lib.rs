@@ -6,7 +6,6 @@
 //! Invariant: this crate knows the `runyard` binary only through its command line and its files.
 
 mod error;
-mod git_barrier;
 mod layout;
 mod ports;
 mod process;

@@ -134,7 +134,6 @@ impl Cluster {
     fn start_agent(&mut self, agent: &AgentOptions) -> Result<(), ClusterError> {
         let dir = self.layout.agent_dir(&agent.name);
         std::fs::create_dir_all(&dir).map_err(ClusterError::io("create directory", &dir))?;
-        crate::git_barrier::create(&dir).map_err(ClusterError::io("write to", &dir))?;
 
         let mut command = self.command(&agent.name)?;
         command.arg("agent").arg("--dir").arg(&dir).args(["--node", &agent.name]);

@@ -90,13 +90,18 @@ impl HostServices {
         let file_cache = BlobCache::open_untrimmed(&paths.cached_files(), config.cache_bytes)?;
         let input_sharing =
             InputSharing::probe(&file_cache, &worker_dirs.join(".probe"), &isolation, users);
+        let workspace_pool = WorkspacePool::open(&worker_dirs, users.has_separate_users())
+            .map_err(AgentError::io("read directory", &worker_dirs))?;
+        // After opening the pool, which cleans up hidden directories.
+        if let Err(error) = super::git_barrier::create(&worker_dirs) {
+            tracing::warn!(%error, "stages may find the git repository around the agent's directory");
+        }
         Ok(Self {
             processes: ProcessHost {
                 launcher,
                 shim_pool: WorkerDirPool::open(&shim_dirs)
                     .map_err(AgentError::io("read directory", &shim_dirs))?,
-                workspace_pool: WorkspacePool::open(&worker_dirs, users.has_separate_users())
-                    .map_err(AgentError::io("read directory", &worker_dirs))?,
+                workspace_pool,
                 isolation,
             },
             file_cache,
