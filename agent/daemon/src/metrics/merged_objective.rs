@@ -7,6 +7,7 @@ use runyard_evaluation::metrics::sources::MetricLogger;
 use runyard_proto::agent::ObjectiveRule;
 
 use super::latest::MergedSummary;
+use super::notes::{MergeFault, escape_for_message};
 use super::objective::{ObjectiveTracker, combine_summaries};
 use super::point::PointBatch;
 
@@ -57,7 +58,18 @@ impl MergedObjective {
             *last_value = run.last;
         }
 
-        // The logger that tells the most runs apart comes first.
+        if let Some(directory) = trackers().find_map(|it| it.ambiguous_directory.as_ref()) {
+            merged.notes.add(MergeFault::AmbiguousFold, || {
+                format!(
+                    "after the resume, the steps start over in the new TensorBoard directory `{}`, \
+                     which counts as the rest of the interrupted run. If it is another fold, the \
+                     trial's value lacks one: give each fold a fixed directory, such as `logs/fold1`",
+                    escape_for_message(directory)
+                )
+            });
+        }
+
+        // The logger that distinguishes the most runs comes first.
         summaries.sort_by_key(|summary| Reverse(summary.runs.len()));
         merged.objective = summaries.into_iter().reduce(combine_summaries);
         let rungs = trackers().filter_map(ObjectiveTracker::rungs);

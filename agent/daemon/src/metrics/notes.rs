@@ -18,6 +18,8 @@ pub(super) enum MergeFault {
     Unwritable,
     TooManyParams,
     OmittedParams,
+    /// After a resume, a new directory may be the interrupted fold or the next one.
+    AmbiguousFold,
 }
 
 /// One message for each kind of fault that has occurred.

@@ -33,6 +33,9 @@ pub(super) struct ObjectiveTracker {
     /// The runs of the earlier attempts, as they were at the checkpoint.
     #[prost(message, repeated, tag = "6")]
     earlier_runs: Vec<ObjectiveRun>,
+    /// A new directory that was joined to an earlier run although its steps started over.
+    #[prost(string, optional, tag = "7")]
+    pub(super) ambiguous_directory: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -130,6 +133,9 @@ impl ObjectiveTracker {
         let continued = self.continued_run(point, is_directory);
         let runs = &mut self.summary.runs;
         if let Some(index) = continued {
+            if is_directory && point.step <= runs[index].first_step {
+                self.ambiguous_directory = Some(point.source.clone());
+            }
             runs[index] = ObjectiveRun { id, family, is_finished: false, ..runs[index] };
             return index;
         }

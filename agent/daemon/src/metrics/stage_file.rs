@@ -14,7 +14,7 @@ use super::rungs::RungTracker;
 use crate::fault::WorkerFailure;
 use crate::stage_files::open_stage_file;
 
-/// Nested numbers add names only up to this count, so that a table of classes leaves room for
+/// Nested numbers add names only up to this count, so that a table of classes leaves space for
 /// the metrics after it.
 const NESTED_NAMES_MAX: usize = NAMES_MAX / 2;
 

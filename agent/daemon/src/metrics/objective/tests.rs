@@ -94,3 +94,32 @@ fn reports_are_counted_once_across_ranks_and_resumes() {
     let no_steps = track(None, StageFile, &[(0, 0, 0.9), (0, 0, 0.9)]);
     assert_eq!(rungs(&track(inherited(&no_steps), StageFile, &[(0, 0, 0.3)])), [(3, 0.3)]);
 }
+
+#[test]
+fn new_directory_whose_steps_start_over_after_a_resume_gives_a_warning() {
+    use super::super::{
+        latest::MergedSummary, merged_objective::MergedObjective, point::PointBatch,
+    };
+
+    for (directory_id, step, warnings) in [(7, 1, 1), (7, 3, 0), (0, 1, 0)] {
+        let earlier = inherited(&track(None, TensorBoard, &[(1, 1, 0.5), (1, 2, 0.4)]));
+        let rule = ObjectiveRule { metric: "loss".into(), rung_reports: Vec::new(), earlier };
+        let writer = PointWriter { id: 2, directory_id, started_ms: 200 };
+        let source = "runs130000".to_owned();
+        let mut batch = PointBatch::default();
+        batch.points.push(MetricPoint {
+            name: "loss".into(),
+            step,
+            at_ms: 200,
+            value: 0.3,
+            writer,
+            source,
+        });
+
+        let (mut objective, mut summary) =
+            (MergedObjective::new(Some(&rule)), MergedSummary::default());
+        objective.add_batch(&batch, TensorBoard);
+        objective.add_to(&mut summary);
+        assert_eq!(summary.notes.messages(false).count(), warnings, "{directory_id}, step {step}");
+    }
+}
