@@ -37,7 +37,7 @@ pub struct ObservedPython {
     pub source_dirs: Vec<String>,
     /// The console scripts of those projects, each with its `MODULE:FUNCTION`.
     pub project_scripts: BTreeMap<String, String>,
-    /// The absolute paths of editable code that the snapshot cannot stand in for.
+    /// The absolute paths of editable code that the snapshot cannot replace.
     pub live_paths: Vec<String>,
 }
 

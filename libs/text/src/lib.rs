@@ -2,11 +2,13 @@
 //!
 //! Invariant: this crate does no I/O and depends on no other.
 
+mod globs;
 mod markdown;
 mod redraws;
 mod sanitise;
 mod shell;
 
+pub use globs::numbered_name_globs;
 pub use markdown::{
     break_links, code_block, disarm_commands, escape_markdown, escape_markdown_keeping_code,
     markdown_facts, markdown_table,

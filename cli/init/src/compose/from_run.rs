@@ -31,7 +31,8 @@ pub(crate) fn compose(
     report_host_dependencies(python, &mut job)?;
 
     let environment_file = environment::declare(run, &mut stage, &mut job);
-    let (outputs, mkdir_line) = outputs::declare(run, stage.remove("outputs"), &mut job);
+    let outputs::DeclaredOutputs { outputs, mkdir_line, guesses } =
+        outputs::declare(run, stage.remove("outputs"), &mut job);
     let import_line = python.map(ObservedPython::import_line).unwrap_or_default();
 
     let run_name = yaml::comment_text(&run.name);
@@ -54,6 +55,12 @@ pub(crate) fn compose(
         let key = flow(&json!({ "venv": python.prefix }));
         text += "    # If that environment cannot be built, use the run's own. It is only on its host, and its\n";
         text += &format!("    # packages are not in the cache key:\n    # python: {key}\n");
+    }
+    for guess in guesses {
+        text += &format!(
+            "    # Unconfirmed, inferred from file names: {}\n",
+            yaml::comment_text(&guess)
+        );
     }
     if !outputs.is_empty() {
         text += "    outputs:\n";

@@ -254,7 +254,7 @@ impl<'a> UnkeptSearch<'a> {
     }
 
     /// Passes each written file to `visit`, and returns the other findings. Returns `None` if it
-    /// cannot tell which files are new, or if outputs keep all of them.
+    /// cannot determine which files are new, or if outputs keep all of them.
     fn visit_written(
         &self,
         entries_max: usize,

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use runyard_pipeline::output_path::{OutputMatcher, literal_dir};
 use runyard_pipeline::variable_suffix;
-use runyard_text::shell_quote_if_needed;
+use runyard_text::{numbered_name_globs, shell_quote_if_needed};
 use serde_json::{Map, Value, json};
 
 use super::super::yaml;
@@ -21,13 +21,20 @@ const TIMESTAMP_DIGITS_MIN: usize = 6;
 /// Files that only keep their directory in git. A stage gets that directory, empty.
 const PLACEHOLDERS: [&str; 3] = [".gitkeep", ".keep", ".gitignore"];
 
-/// Returns the outputs, with those of `declared` that the run confirmed. Also returns a line of shell
-/// code that restores the directories which they take from the snapshot, if there are any.
+pub(super) struct DeclaredOutputs {
+    pub(super) outputs: Map<String, Value>,
+    /// Shell code that restores the directories which the outputs take from the snapshot, if any.
+    pub(super) mkdir_line: String,
+    /// The assumptions that rest only on file names.
+    pub(super) guesses: Vec<String>,
+}
+
+/// Returns the outputs, with those of `declared` that the run confirmed.
 pub(super) fn declare(
     run: &ObservedRun,
     declared: Option<Value>,
     job: &mut Job,
-) -> (Map<String, Value>, String) {
+) -> DeclaredOutputs {
     let mut outputs = declared.and_then(|it| it.as_object().cloned()).unwrap_or_default();
     outputs.retain(|name, _| {
         let is_wrong = !run.filled_outputs.contains(name) && !run.written_files.is_empty();
@@ -41,6 +48,7 @@ pub(super) fn declare(
         restore_directories(run, &Vec::from_iter(all_paths.map(OutputMatcher::new)), job);
 
     let mut found = Vec::new();
+    let mut guesses = Vec::new();
     for path in &paths {
         let matcher = OutputMatcher::new(path);
         let is_model = run.written_files.iter().any(|it| is_model_file(it) && matcher.covers(it));
@@ -48,6 +56,8 @@ pub(super) fn declare(
         let mut words = parts.split(['.', '*']).chain([literal_dir(path)]);
         let name = words.find(|word| word.contains(char::is_alphabetic)).unwrap_or_default();
         let output = if is_model { json!({ "path": path, "type": "model" }) } else { json!(path) };
+        guesses.extend(is_model.then(|| format!("`{path}` holds a model")));
+        guesses.extend(path.contains('*').then(|| format!("the numbers in `{path}` may change")));
         found.push((yaml::identifier(name, "files"), output));
     }
     for name in &run.logged_models {
@@ -71,7 +81,7 @@ pub(super) fn declare(
                 .into(),
         );
     }
-    (outputs, mkdir_line)
+    DeclaredOutputs { outputs, mkdir_line, guesses }
 }
 
 /// Returns whether `path` is named like a model. Downloaded datasets have the same extensions.
@@ -125,32 +135,13 @@ fn choose_paths(run: &ObservedRun, declared: &[&str], job: &mut Job) -> Vec<Stri
 /// Returns a pattern for `path` if its name has numbers: the widest that matches nothing in
 /// `occupied`. A timestamp never recurs, so its pattern may also match those of earlier runs.
 fn numbered_pattern(path: &str, occupied: &BTreeSet<&str>) -> Option<String> {
-    let name = file_name(path);
-    let dir = escape(&path[..path.len() - name.len()]);
-    // The digit in `.h5` is no number.
-    let dot = name.rfind('.').filter(|dot| name[dot + 1..].starts_with(char::is_alphabetic));
-    let (stem, extension) = name.split_at(dot.unwrap_or(name.len()));
-    let is_digit = |c: char| c.is_ascii_digit();
-    let (first, last) = (stem.find(is_digit)?, stem.rfind(is_digit)?);
-    let (before, after) = (escape(&stem[..first]), escape(&stem[last + 1..]));
-
-    // Letters next to the digits may belong to a month or a hash.
-    let widest = format!(
-        "{}*{}",
-        before.trim_end_matches(char::is_alphabetic),
-        after.trim_start_matches(char::is_alphabetic)
-    );
-    let separators = stem[first..=last].split(is_digit).filter(|it| !it.is_empty());
-    let numbers = String::from_iter(separators.map(|it| format!("[0-9]*{}", escape(it))));
-    let stems =
-        [widest, format!("{before}[0-9]*{after}"), format!("{before}{numbers}[0-9]*{after}")];
-    let patterns = stems.map(|stem| format!("{dir}{stem}{}", escape(extension)));
-
+    let patterns = numbered_name_globs(&escape(path))?;
     let is_free = |pattern: &&String| {
         let matcher = OutputMatcher::new(pattern);
         *pattern != "*" && !occupied.iter().any(|it| matcher.covers(it))
     };
-    let is_timestamp = stem.matches(is_digit).count() >= TIMESTAMP_DIGITS_MIN;
+    let is_timestamp =
+        file_name(path).bytes().filter(u8::is_ascii_digit).count() >= TIMESTAMP_DIGITS_MIN;
     patterns.iter().find(is_free).or(patterns.last().filter(|_| is_timestamp)).cloned()
 }
 

@@ -53,6 +53,14 @@ fn outputs_cover_the_next_runs_files_and_no_code() {
 }
 
 #[test]
+fn only_guesses_from_file_names_are_unconfirmed() {
+    for (written, guesses) in [("loss.png", 0), ("net.pt", 1), ("net-7.pt", 2)] {
+        let text = generate(&observed("", written)).0.text;
+        assert_eq!(text.matches("# Unconfirmed").count(), guesses, "{text}");
+    }
+}
+
+#[test]
 fn overwritten_model_is_a_gap_and_its_directory_is_restored() {
     let (pipeline, stage, _) = generate(&observed("saved/m.pt", "saved/m.pt"));
     assert_eq!(stage.run.as_deref(), Some("mkdir -p -- saved\npython train.py --name exp7"));

@@ -2,7 +2,7 @@
 
 use runyard_pipeline::output_path::OutputMatcher;
 use runyard_proto::unkept_notice;
-use runyard_text::{escape_controls, shorten};
+use runyard_text::{escape_controls, numbered_name_globs, shorten};
 use runyard_types::{ByteSize, Name};
 
 use super::{
@@ -128,7 +128,7 @@ fn suggest_outputs(
         let is_taken = |name: &str| {
             taken_names.contains(&name) || outputs.iter().any(|output| output.name == name)
         };
-        let name = output_name(&path, is_taken);
+        let name = output_name(&path.replace("[0-9]", ""), is_taken);
         outputs.push(SuggestedOutput { name, path });
     }
     is_complete &= files.is_empty();
@@ -154,20 +154,12 @@ fn is_plain(path: &str) -> bool {
 /// Returns `run-*.pt` for `run-12_03.pt`, unless that matches something else than new files. The next
 /// run may use other numbers, and would fail for a missing output.
 fn numbered_pattern(search: &UnkeptSearch<'_>, found: &UnkeptFiles, path: &str) -> Option<String> {
-    let (dir, name) = path.split_at(path.rfind('/').map_or(0, |slash| slash + 1));
-    // The digit in `.h5` is no number.
-    let is_extension = |dot: &usize| name[dot + 1..].starts_with(|c: char| c.is_alphabetic());
-    let (stem, extension) =
-        name.split_at(name.rfind('.').filter(is_extension).unwrap_or(name.len()));
-    let is_digit = |c: char| c.is_ascii_digit();
-    let (before, after) = (&stem[..stem.find(is_digit)?], &stem[stem.rfind(is_digit)? + 1..]);
-
-    let pattern = format!("{dir}{before}*{after}{extension}");
-    let matcher = OutputMatcher::new(&pattern);
-    let declared = search.kept_paths.iter().chain(&search.input_paths).map(|it| it.as_str());
-    let mut others = found.start_paths.keys().map(String::as_str).chain(declared);
-    let is_safe = pattern != "*" && !others.any(|other| matcher.covers(other));
-    is_safe.then_some(pattern)
+    numbered_name_globs(path)?.into_iter().find(|pattern| {
+        let matcher = OutputMatcher::new(pattern);
+        let declared = search.kept_paths.iter().chain(&search.input_paths).map(|it| it.as_str());
+        let mut others = found.start_paths.keys().map(String::as_str).chain(declared);
+        pattern != "*" && !others.any(|other| matcher.covers(other))
+    })
 }
 
 /// Derives a valid and unused output name from `path`.

@@ -124,13 +124,13 @@ fn unusual_names_stay_text() {
 }
 
 #[test]
-fn numbers_become_a_pattern_unless_it_matches_code() {
+fn numbers_become_a_pattern_that_matches_no_code() {
     let spec = WorkerSpec { stage: "main".into(), ..WorkerSpec::default() };
     let worker = StartedWorker::new(spec, &["data-old.csv"]);
     worker.write(&["net-1_0.5.h5", "net-2.h5", "data-1.csv"]);
 
     let notice = worker.notice();
-    assert_eq!(additions(&notice), [r#"outputs: { net: "net-*.h5", data-1: data-1.csv }"#]);
+    assert_eq!(additions(&notice), [r#"outputs: { net: "net-*.h5", data: "data-[0-9]*.csv" }"#]);
     assert!(notice.contains("or `--out 'net=net-*.h5' --out "), "{notice}");
 
     let worker = StartedWorker::new(WorkerSpec::default(), &[]);
