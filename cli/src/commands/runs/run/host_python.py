@@ -112,7 +112,7 @@ def add_package(info: str) -> None:
 for path in entries(join(prefix, "conda-meta"), ".json"):
     package = json.loads(read(path))
     channel = dirname(dirname(package.get("url") or "")) or package.get("channel") or "defaults"
-    channel = re.sub(r"/t/[^/]+", "", without_login(channel)).replace("https://conda.anaconda.org/", "")
+    channel = re.sub(r"/t/[^/]+", "", without_login(channel))
     channels.add(channel)
     conda.add(f"{channel}::{package['name']}={package['version']}={package['build']}")
     infos = re.findall(r"^.*?\.(?:dist-info|egg-info|egg)\b", "\n".join(package.get("files", [])), re.MULTILINE)

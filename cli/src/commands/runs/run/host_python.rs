@@ -15,7 +15,7 @@ const PROBE: &str = include_str!("host_python.py");
 const REMEDY: &str = "list its packages in a file, as with `pip freeze` or `conda env export`, and pass \
                       `--python FILE`";
 
-/// Returns the environment that `--python` names, or else the active one, and tells the user.
+/// Returns the environment that `--python` names, or else the active one, and prints the choice.
 /// Only the workstation can use one.
 pub(super) fn select(
     env: &CommandContext,
@@ -178,13 +178,13 @@ mod tests {
         write(
             "conda-meta/numpy.json",
             r#"{"name": "numpy", "version": "1", "build": "b", "files": ["SITE/numpy.dist-info/RECORD"],
-                "url": "https://conda.anaconda.org/t/token/lab/linux-64/numpy.conda"}"#,
+                "url": "https://conda.example/t/token/lab/linux-64/numpy.conda"}"#,
         );
 
         let python = observe(&prefix, &folder).expect("is observed");
         assert_eq!(python.requirements, ["plain-name==1", "tool @ git+https://h/t@c"]);
         assert_eq!(python.private_packages, ["tool"]);
-        assert_eq!(python.conda_packages, ["lab::numpy=1=b"]);
+        assert_eq!(python.conda_packages, ["https://conda.example/lab::numpy=1=b"]);
         assert_eq!(python.source_dirs, ["src"]);
         assert_eq!(python.live_paths, [root.join("other").display().to_string()]);
         assert_eq!(named_environment(&prefix.join("bin/python3")), Some(prefix));
