@@ -25,6 +25,7 @@ mod resubmit;
 mod resume;
 mod reuse;
 mod shell;
+pub(super) mod submission_limits;
 pub(crate) mod submit;
 mod test_files;
 mod unkept_files;

@@ -20,7 +20,7 @@ use runyard_transport::task::blocking;
 use runyard_types::{Digest, ProjectName, Uid};
 use tonic::Status;
 
-use crate::api::runs::submit::{check_priority, check_size};
+use crate::api::runs::submission_limits::{check_priority, check_size};
 use crate::api::runs::{check_code_retained, check_still_stored, full_submission};
 use crate::context::ServerContext;
 

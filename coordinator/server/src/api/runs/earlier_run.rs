@@ -8,7 +8,7 @@ use runyard_state::State;
 use tonic::{Code, Status};
 
 use super::submit::{self, BlobRequirement, ValidatedSubmission};
-use super::{rerun_commands, resume, reuse, shell};
+use super::{rerun_commands, resume, reuse, shell, submission_limits};
 use crate::context::ServerContext;
 
 /// States that include the runs which a request names, even if those are archived.
@@ -60,7 +60,7 @@ pub(super) fn validate(
     let project = names::parse_project(&request.project)?;
     let mut submission = match request.shell.as_ref().zip(earlier_runs.shell_task.as_ref()) {
         Some((shell, state)) => {
-            submit::check_priority(request.priority)?;
+            submission_limits::check_priority(request.priority)?;
             shell::submission_for_task(ctx, state, &project, shell)?
         }
         None => submit::validate_submission(ctx, request, blobs)?,
