@@ -98,7 +98,7 @@ fn logger(key: &str) -> MetricLogger {
     MetricLogger::of(split_key(key).1)
 }
 
-/// Removes each series whose values another logger has too, unless that tells fewer folds apart.
+/// Removes each series whose values another logger has too, unless that distinguishes fewer folds.
 fn without_copies(mut series: Vec<KeyedSeries<'_>>) -> Vec<KeyedSeries<'_>> {
     series.sort_by_cached_key(|(key, sample)| (sample.count(), logger(key)));
     let mut by_logger: BTreeMap<MetricLogger, Vec<KeyedSeries<'_>>> = BTreeMap::new();

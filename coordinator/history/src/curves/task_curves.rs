@@ -58,7 +58,7 @@ pub struct Curve {
     pub resumed_at: Vec<i64>,
     /// The directory or run that logged it, if its metric has several curves.
     pub source: String,
-    /// The series that it is made of: their stream's index, their key, and what is added to their steps.
+    /// The series that it is made of: their stream's index, their key, and their step offset.
     parts: Vec<(usize, String, i64)>,
 }
 

@@ -94,7 +94,7 @@ fn definitions_and_params(run: &Run, name: &StageName) -> (Vec<Stage>, BTreeMap<
     )
 }
 
-/// Returns `task` as one that was restored. Its content key remains that of the code which ran.
+/// Returns `task`, marked as restored. Its content key remains that of the code which ran.
 fn copy_of(run: &Run, task: &Task) -> Task {
     let own_attempt =
         task.attempts.last().map(|it| AttemptKey { task: task.key.clone(), number: it.number });

@@ -30,9 +30,9 @@ pub struct ReusedStage {
     pub code_root: Option<Digest>,
     /// The parameters of the stage, and of those whose results it used.
     pub params: BTreeMap<String, String>,
-    /// Tells how far that run's code is trusted, and has no other effect.
+    /// Determines how far that run's code is trusted, and has no other effect.
     pub policy: RunPolicy,
-    /// The stage and those that made or fetched its inputs, as they ran. They tell who may read it.
+    /// The stage and those that made or fetched its inputs, as they ran. They determine who may read it.
     pub definitions: Vec<Stage>,
     /// The finished tasks under their original keys, without attempts and inputs.
     pub tasks: Vec<Task>,

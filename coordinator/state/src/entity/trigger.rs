@@ -48,7 +48,7 @@ pub struct RunPolicy {
     /// The checkpoints of an earlier run from which the tasks start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resumes: Option<Arc<Resumption>>,
-    /// The results of an earlier run that stand in for some stages.
+    /// The results of an earlier run that replace some stages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reuses: Option<Arc<super::Reuse>>,
     /// Set for a run that `runyard shell` started.
