@@ -44,7 +44,8 @@ pub(crate) async fn seal(
         let segment = Digest::from_slice(&request.segment)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         ctx.store.check_caught_up().map_err(grpc_status::store_status)?;
-        if !ctx.store.find_missing(&project, &[segment]).is_empty() {
+        let missing = ctx.store.try_find_missing(&project, &[segment]);
+        if !missing.map_err(grpc_status::store_status)?.is_empty() {
             return Err(Status::failed_precondition(format!(
                 "segment {} is not in the store",
                 segment.short()

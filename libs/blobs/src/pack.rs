@@ -44,6 +44,12 @@ const HEADER_BYTES: usize = 8;
 const ENTRY_BYTES: usize = 32 + 4 + 4 + 4 + 1;
 const FOOTER_BYTES: usize = 4 + 4 + 4 + 2 + 6;
 
+/// Returns the size of a pack whose chunks have a total stored size of `entry_bytes`.
+pub(crate) fn pack_size(chunk_count: u32, entry_bytes: u32) -> u64 {
+    (HEADER_BYTES + chunk_count as usize * ENTRY_BYTES + FOOTER_BYTES) as u64
+        + u64::from(entry_bytes)
+}
+
 /// An error reading or verifying a pack or chunk.
 #[derive(Debug, thiserror::Error)]
 pub enum PackError {

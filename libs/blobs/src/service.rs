@@ -250,7 +250,8 @@ impl Blobs for BlobService {
         let project = self.authorize(&metadata, &extensions, &request.project, BlobAccess::Read)?;
         let ids = parse_digests(&request.chunks)?;
 
-        let missing = self.store.find_missing(&project, &ids);
+        let store = self.store.clone();
+        let missing = task_result(blocking(move || store.try_find_missing(&project, &ids)).await)?;
         let missing = missing.iter().map(|id| Bytes::copy_from_slice(id.as_bytes())).collect();
         Ok(Response::new(FindMissingResponse { missing }))
     }
@@ -288,10 +289,15 @@ impl Blobs for BlobService {
         let (metadata, extensions, request) = request.into_parts();
         let project = self.authorize(&metadata, &extensions, &request.project, BlobAccess::Read)?;
 
+        let (store, ids) = (self.store.clone(), parse_digests(&request.chunks)?);
+        let lookup = blocking(move || {
+            let located = ids.iter().map_while(|id| store.locate_chunk_file(&project, id));
+            Ok::<Vec<_>, StoreError>(located.collect())
+        });
+
         let mut response = LocateChunksResponse::default();
         let mut entries = Vec::new();
-        for id in parse_digests(&request.chunks)? {
-            let Some((path, entry)) = self.store.locate_chunk_file(&project, &id) else { break };
+        for (path, entry) in task_result(lookup.await)? {
             let path = path.to_string_lossy();
             // A tree's chunks are usually adjacent, so comparing with the last file is enough.
             if response.files.last().is_none_or(|last| *last != path) {
@@ -510,6 +516,8 @@ fn store_status(error: &StoreError) -> Status {
         StoreError::Fenced { .. }
         | StoreError::ReadOnly(_)
         | StoreError::CatchingUp
+        | StoreError::IndexRebuilding
+        | StoreError::IndexAccess { .. }
         | StoreError::Pending
         | StoreError::Overloaded => Status::unavailable(text),
         StoreError::Bucket(_) => {

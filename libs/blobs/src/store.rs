@@ -1,4 +1,4 @@
-//! The coordinator's blob store. Each project has a set of packs, an in-memory chunk index,
+//! The coordinator's blob store. Each project has a set of packs, a chunk index,
 //! and the entries of the stage cache, which are called action objects.
 //!
 //! ```text
@@ -36,10 +36,12 @@ mod format;
 mod import;
 mod index;
 mod journal;
+mod large_trees;
 mod local;
 mod location;
 mod location_copy;
 mod locator;
+mod lookups;
 mod pack_name;
 mod parallel;
 mod partial_uploads;
@@ -49,6 +51,7 @@ mod project;
 mod read_windows;
 mod reads;
 mod roll_call;
+mod selection_digest;
 mod stage_cache;
 #[cfg(test)]
 mod test_bucket;
@@ -59,8 +62,9 @@ mod upload;
 pub use availability::unless_unavailable;
 pub use backend::{StoredFile, WriteBan};
 pub use collect::{
-    ChunkSet, ChunkWalk, CollectError, CollectReport, Collection, CollectionGuard, CollectionMode,
-    CollectionPause, CollectionPermit, GracePeriod, PackAudit, PackProblem, RootShape, WalkError,
+    ChunkMarks, ChunkSet, ChunkWalk, CollectError, CollectReport, Collection, CollectionGuard,
+    CollectionMode, CollectionPause, CollectionPermit, GracePeriod, PackAudit, PackProblem,
+    RootShape, SpillingSet, WalkError,
 };
 pub use direct::{DIRECT_URL_TTL, DirectUpload};
 pub use fence::{last_writer_term, reset_fence};
@@ -113,6 +117,14 @@ pub enum StoreError {
     /// This coordinator leads, but does not yet know everything that the store holds.
     #[error("the coordinator is still reading the blob store after a change of leader; try again")]
     CatchingUp,
+    /// The chunk index was found damaged. No data is lost.
+    #[error(
+        "the coordinator is rebuilding its chunk index from the blob store; try again, and see its log if this lasts"
+    )]
+    IndexRebuilding,
+    /// The chunk index cannot be accessed, usually because the local disk is full.
+    #[error("cannot use the chunk index in {dir}: {reason}; check that disk and its free space")]
+    IndexAccess { dir: PathBuf, reason: String },
     /// The call would have had to wait for the bucket. See [`BlobStore::without_waiting`].
     #[error("the data is still being transferred to or from the blob store's bucket; try again")]
     Pending,
@@ -230,7 +242,7 @@ impl StoreError {
     /// caller should retry later.
     pub fn is_transient(&self) -> bool {
         matches!(self, Self::Io { .. } | Self::Bucket(_) | Self::Fenced { .. } | Self::Overloaded)
-            || matches!(self, Self::ReadOnly(_))
+            || matches!(self, Self::ReadOnly(_) | Self::IndexRebuilding | Self::IndexAccess { .. })
             || self.is_pending()
     }
 

@@ -87,7 +87,7 @@ pub(super) async fn set(
     let view = ctx.replicated.local_view();
     // A quota may be set before its project exists, so flag an unknown project instead of rejecting
     // it.
-    let is_new = !view.state.knows_project(&project) && ctx.store.chunk_count(&project) == 0;
+    let is_new = !view.state.knows_project(&project) && ctx.store.stored_bytes(&project) == 0;
     Ok(Quota {
         is_new,
         ..quota_with_usage(ctx, &view.state, &view.state.gpu_thousandths_held(), &project)

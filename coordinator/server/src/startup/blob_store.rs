@@ -17,7 +17,7 @@ use runyard_state::State;
 use super::ServerError;
 use crate::config::ServerConfig;
 
-/// The data directory's subdirectory for partial uploads to a bucket and for caches of it.
+/// The data directory's subdirectory for the chunk index, and for a bucket's partial uploads and caches.
 const SCRATCH_DIR: &str = "blob-cache";
 
 /// Returns the shared store to start with, or `None` if the coordinator has its own.
@@ -50,7 +50,8 @@ pub(super) fn open(
         let local_dir = directory::local_blob_dir(data_dir);
         setup.check_local_blob_dir(&local_dir)?;
         return Ok((
-            BlobStore::open(&local_dir).map_err(store_error(&local_dir))?,
+            BlobStore::open_standalone(&local_dir, &data_dir.join(SCRATCH_DIR))
+                .map_err(store_error(&local_dir))?,
             setup.migration_number,
         ));
     };
@@ -97,7 +98,8 @@ fn open_for_rehearsal(
         setup.adopt_for_reading(&files)?;
     }
     let location = files.location().to_string();
-    BlobStore::open_read_only_at(files).map_err(store_error(location.as_ref()))
+    BlobStore::open_read_only_with(files, Some(&setup.data_dir.join(SCRATCH_DIR)))
+        .map_err(store_error(location.as_ref()))
 }
 
 fn store_error(dir: &Path) -> impl FnOnce(StoreError) -> ServerError + use<> {

@@ -22,6 +22,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 
+use super::pack_name::PackListing;
 use super::{BlobLocation, StoreError};
 use crate::pack::{PackEntry, PackError, PackId};
 pub(super) use bucket::BucketBackend;
@@ -116,6 +117,9 @@ pub(super) trait StoreBackend: Debug + Send + Sync {
     /// Returns the names of a directory's files and subdirectories, which can be much cheaper than
     /// [`Self::list`].
     fn names(&self, dir: &str) -> Result<Vec<String>, StoreError>;
+
+    /// Lists a directory of packs. Without `needs_metadata`, sizes and times may be zero.
+    fn list_packs(&self, dir: &str, needs_metadata: bool) -> Result<PackListing, StoreError>;
 
     /// Fails if the files in `dir` may appear to be missing although they are not lost, for example
     /// because a file system is not mounted.

@@ -103,6 +103,7 @@ impl BlobStore {
         etag: &str,
     ) -> Result<u64, StoreError> {
         let (project, writer) = self.project_and_writer(project)?;
+        project.index.wait_for_capacity()?;
         let name = PackName::parse(ticket).filter(|name| name.id == pack);
         let open_upload = name.and_then(|name| open_uploads(&writer).remove_entry(&name));
         let (Some(bucket), Some((name, upload))) = (project.files.backend.as_bucket(), open_upload)
@@ -118,7 +119,6 @@ impl BlobStore {
             .unless_fenced(project.complete_and_verify(bucket, name, &upload, etag))
         {
             Ok(entries) => {
-                project.cache_pack_index(name, &entries);
                 project.index_written_pack(name, &entries);
                 Ok(entries.len() as u64)
             }

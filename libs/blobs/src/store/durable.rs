@@ -105,16 +105,36 @@ pub(super) type DirListing = Vec<(String, PathBuf)>;
 
 /// Lists `dir`. A missing directory counts as empty.
 pub(super) fn list(dir: &Path) -> Result<DirListing, StoreError> {
-    let read = || -> io::Result<DirListing> {
-        let entries = match fs::read_dir(dir) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            entries => entries?,
-        };
-        let name_and_path =
-            |entry: fs::DirEntry| (entry.file_name().to_string_lossy().into_owned(), entry.path());
-        entries.map(|entry| entry.map(name_and_path)).collect()
+    list_matching(dir, |_| true)
+}
+
+/// Lists the entries of `dir` whose name `matches`.
+pub(super) fn list_matching(
+    dir: &Path,
+    matches: impl Fn(&str) -> bool,
+) -> Result<DirListing, StoreError> {
+    let mut listing = Vec::new();
+    visit_entries(dir, |name, entry| {
+        listing.extend(matches(name).then(|| (name.to_owned(), entry.path())));
+        Ok(())
+    })?;
+    Ok(listing)
+}
+
+/// Passes each entry of `dir` and its name to `visit`. A missing directory counts as empty.
+pub(super) fn visit_entries(
+    dir: &Path,
+    mut visit: impl FnMut(&str, &fs::DirEntry) -> io::Result<()>,
+) -> Result<(), StoreError> {
+    let visited = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+        Ok(mut entries) => entries.try_for_each(|entry| {
+            let entry = entry?;
+            visit(&entry.file_name().to_string_lossy(), &entry)
+        }),
     };
-    read().map_err(StoreError::io("list", dir))
+    visited.map_err(StoreError::io("list", dir))
 }
 
 /// Marks a step at which a test can kill or interrupt the writer.

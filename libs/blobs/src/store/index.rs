@@ -1,340 +1,252 @@
-//! The in-memory index from chunk digests to their locations in the store.
+//! The index from chunk digests to their locations in the store. It is a cache of the packs' own
+//! indexes, on the coordinator's disk.
+//!
+//! The database says only what a pack contains, which never changes. The catalog in memory says which
+//! packs exist, and learns that from the store alone. A stale database thus never claims a chunk.
+//!
+//! Several files may hold a chunk. The newest pack with an intact copy *serves* it.
 //!
 //! Every lookup that can tell a caller "the store has this chunk" also records the time. Collection
-//! removes a chunk only under the index's write lock, and only if it was not used recently.
+//! removes a chunk only under the catalog's lock, and only if it was not used recently.
 
+mod catalog;
+mod database;
+mod directory;
+mod loader;
+mod pack_uses;
+mod partitions;
+mod record;
 mod removal;
+mod store_index;
+#[cfg(test)]
+mod tests;
 mod use_time;
 
-use std::collections::hash_map::Entry as Slot;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::path::PathBuf;
+use std::sync::{Arc, MutexGuard};
 
 use runyard_types::Digest;
 
-use super::PackName;
-use crate::pack::{ChunkEncoding, PackEntry, PackId};
+use super::{PackFile, PackName, StoreError};
+use crate::pack::{PackEntry, PackId};
+use catalog::{Catalog, JournalChunk, PackRecords, ProjectCatalog};
+pub(super) use catalog::{ChunkFile, PackSource};
+pub(super) use loader::PackLoader;
+use record::{ProjectTag, Record};
+pub(super) use store_index::{READ_BATCH_PACKS, StoreIndex};
 pub(super) use use_time::UseTime;
 
-/// A file that holds chunks. A journal collects small writes until there are enough for a pack.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum ChunkFile {
-    Pack(PackName),
-    /// A journal of this process, identified by the term in which it was created (0 if standalone)
-    /// and its number in that term.
-    Journal {
-        term: u64,
-        number: u64,
-    },
-}
+/// The number of chunks that are looked up under one lock.
+const LOOKUP_BATCH: usize = 1_024;
+/// Uploads wait for the database while the buffer has this multiple of its usual size.
+const UPLOAD_BUFFER_FACTOR: usize = 4;
+/// The number of chunks that a project's journals may hold whatever the other projects have.
+const JOURNAL_CHUNKS_MIN: usize = 1_024;
 
-impl ChunkFile {
-    fn is_journal(self) -> bool {
-        matches!(self, Self::Journal { .. })
-    }
-}
+/// The locked catalog, and all records of each requested chunk.
+type LockedRecords<'a> = (MutexGuard<'a, Catalog>, Vec<Vec<Record>>);
 
-/// A chunk's location and last use. Kept to 24 bytes, because there is one per chunk of the project.
+/// A project's chunk index. A lookup may read the local disk. If that fails, the error is transient.
 #[derive(Debug)]
-struct ChunkLocation {
-    /// The position of the chunk's file in `ChunkIndex::files`.
-    file_number: u32,
-    offset: u32,
-    stored_len: u32,
-    /// The uncompressed length. The highest bit is set if the chunk is compressed.
-    raw_len: u32,
-    /// A [`UseTime`]. It is atomic, so that lookups need only the read lock.
-    last_use: AtomicU64,
-}
-
-const COMPRESSED_FLAG: u32 = 1 << 31;
-
-impl ChunkLocation {
-    fn new(file_number: u32, entry: &PackEntry, last_use: UseTime) -> Self {
-        let compressed = if entry.encoding == ChunkEncoding::Zstd { COMPRESSED_FLAG } else { 0 };
-        Self {
-            file_number,
-            offset: entry.offset,
-            stored_len: entry.stored_len,
-            raw_len: entry.raw_len | compressed,
-            last_use: AtomicU64::new(last_use.0),
-        }
-    }
-
-    fn record_use(&self) {
-        // The index's lock orders this before any removal.
-        self.last_use.fetch_max(UseTime::now().0, Ordering::Relaxed);
-    }
-
-    fn last_use(&self) -> UseTime {
-        UseTime(self.last_use.load(Ordering::Relaxed))
-    }
-
-    /// Points to another copy of the chunk, and corrects the index's total size in `bytes`.
-    fn move_to(&mut self, file_number: u32, entry: &PackEntry, bytes: &mut u64) {
-        *bytes = *bytes + u64::from(entry.stored_len) - u64::from(self.stored_len);
-        *self = Self::new(file_number, entry, self.last_use());
-    }
-}
-
-/// What the index knows about a file.
-#[derive(Debug)]
-struct IndexedFile {
-    file: ChunkFile,
-    indexed_at: UseTime,
-    /// Total stored size of a pack's entries, or `None` if its index could not be read.
-    entry_bytes: Option<u64>,
-    /// Whether some of its chunks are served from other files.
-    has_duplicates: bool,
-    /// Whether some of its chunks may be absent from the index, because they are corrupt or were
-    /// collected with another pack. Its other chunks are still served.
-    is_partial: bool,
-}
-
-/// A project's chunk index.
-#[derive(Debug, Default)]
 pub(super) struct ChunkIndex {
-    chunks: HashMap<Digest, ChunkLocation>,
-    /// Total stored size of the chunks, counting each once.
-    bytes: u64,
-    /// The files by number. The numbers in `free_numbers` are unused.
-    files: Vec<IndexedFile>,
-    free_numbers: Vec<u32>,
-    packs: BTreeMap<PackName, u32>,
-    journals: HashMap<ChunkFile, u32>,
-    /// Packs that collection has removed from the index, but not deleted yet.
-    evicted: BTreeSet<PackName>,
-    /// How often this process has become the store's writer, so that a garbage collection of an
-    /// earlier term changes nothing.
-    takeover_count: u64,
+    store: Arc<StoreIndex>,
+    /// A position in `Catalog::projects`.
+    project: usize,
+    tag: ProjectTag,
 }
 
 impl ChunkIndex {
-    /// Adds a file's chunks. A known chunk keeps its location, except that a pack takes precedence
-    /// over a journal, because journals are deleted.
-    pub(super) fn add(&mut self, file: ChunkFile, entries: &[PackEntry]) {
-        let number = self.register_file(file);
-        let now = UseTime::now();
-        let mut has_duplicates = false;
-        for entry in entries {
-            match self.chunks.entry(entry.id) {
-                Slot::Vacant(slot) => {
-                    slot.insert(ChunkLocation::new(number, entry, now));
-                    self.bytes += u64::from(entry.stored_len);
-                }
-                Slot::Occupied(slot) => {
-                    let location = slot.into_mut();
-                    if self.files[location.file_number as usize].file.is_journal()
-                        && !file.is_journal()
-                    {
-                        location.move_to(number, entry, &mut self.bytes);
-                    } else {
-                        location.record_use();
-                        has_duplicates |= location.file_number != number;
-                    }
-                }
-            }
-        }
-
-        let indexed_file = &mut self.files[number as usize];
-        indexed_file.has_duplicates |= has_duplicates;
-        indexed_file.entry_bytes = indexed_file.entry_bytes.max(Some(stored_bytes(entries)));
+    pub(super) fn new(store: &Arc<StoreIndex>, name: &str, source: Arc<dyn PackSource>) -> Self {
+        let mut catalog = store.catalog();
+        let project = catalog.project_number(name);
+        catalog.projects[project].source = Some(source);
+        Self { store: Arc::clone(store), project, tag: catalog.projects[project].tag }
     }
 
-    /// Adds all chunks of a newly written or discovered file, which may replace a corrupt one.
-    pub(super) fn add_intact_file(&mut self, file: ChunkFile, entries: &[PackEntry]) {
-        let number = self.register_file(file) as usize;
-        self.files[number].is_partial = false;
-        self.files[number].has_duplicates = false;
-        self.add(file, entries);
+    /// Returns whether an earlier process has indexed packs that [`Self::confirm_packs`] has not
+    /// checked yet.
+    pub(super) fn has_unconfirmed_packs(&self) -> bool {
+        self.with_project(|project| !project.unconfirmed.is_empty())
     }
 
-    /// Adds the intact copy of a chunk that was found corrupt elsewhere, unless `pack` has left the
-    /// index since it was read.
-    pub(super) fn add_copy(&mut self, pack: PackName, entry: PackEntry) {
-        if self.knows_pack(pack) {
-            self.add(ChunkFile::Pack(pack), &[entry]);
+    /// Takes over those packs of an earlier process that have the right size in the sorted `listed`.
+    pub(super) fn confirm_packs(&self, listed: &[PackFile]) {
+        self.store.catalog().confirm(self.project, listed);
+    }
+
+    /// Adds a newly written pack, which may replace a corrupt one. Does no I/O. Chunks that only move
+    /// out of journals keep their last use.
+    pub(super) fn add_pack(&self, pack: PackName, entries: &[PackEntry]) {
+        let mut catalog = self.store.catalog();
+        let journal_chunks = &catalog.projects[self.project].journal_chunks;
+        let last_uses =
+            entries.iter().map(|entry| Some(journal_chunks.get(&entry.id)?.last_use)).collect();
+        catalog.add_pack(self.project, pack, entries, last_uses);
+        drop(catalog);
+        self.store.sync_in_background();
+    }
+
+    /// Applies backpressure to uploads: waits or fails if the database does not keep up.
+    pub(super) fn wait_for_capacity(&self) -> Result<(), StoreError> {
+        if self.store.catalog().buffer.len() < UPLOAD_BUFFER_FACTOR * self.store.buffer_records {
+            return Ok(());
         }
+        // This fails during a rebuild, which can take minutes.
+        drop(self.lock_with_records(&[])?);
+        self.store.sync()
     }
 
     /// Records a pack as unreadable, so that it is not scanned repeatedly.
-    pub(super) fn add_damaged_pack(&mut self, pack: PackName) {
-        let number = self.register_file(ChunkFile::Pack(pack));
-        self.files[number as usize].is_partial = true;
+    pub(super) fn add_damaged_pack(&self, pack: PackName) {
+        let mut catalog = self.store.catalog();
+        let number = catalog.register(self.project, pack, &[], PackRecords::Unreadable);
+        catalog.reveal(number);
+    }
+
+    pub(super) fn add_journal_chunks(&self, file: ChunkFile, entries: &[PackEntry]) {
+        self.with_project(|project| {
+            let last_use = UseTime::now();
+            for &entry in entries {
+                project.remove_journal_chunk(&entry.id);
+                project.journal_chunks.insert(entry.id, JournalChunk { file, entry, last_use });
+                project.bytes += u64::from(entry.stored_len);
+            }
+        });
+    }
+
+    /// Returns whether the project's journal should become a pack, to free the memory of its entries.
+    pub(super) fn has_too_many_journal_chunks(&self) -> bool {
+        let catalog = self.store.catalog();
+        let count = |project: &ProjectCatalog| project.journal_chunks.len();
+        count(&catalog.projects[self.project]) > JOURNAL_CHUNKS_MIN
+            && catalog.projects.iter().map(count).sum::<usize>() > self.store.buffer_records
     }
 
     /// Removes chunks that are only in journals. All journals have been converted to packs by now,
     /// so such chunks are lost.
-    pub(super) fn drop_journal_only_chunks(&mut self) {
-        if !self.journals.is_empty() {
-            let journals = self.journals.drain().map(|(_, number)| number).collect();
-            self.drop_files(&journals);
+    pub(super) fn drop_journal_only_chunks(&self) {
+        self.with_project(|project| {
+            for chunk in std::mem::take(&mut project.journal_chunks).into_values() {
+                project.bytes -= u64::from(chunk.entry.stored_len);
+                project.removal_count += 1;
+            }
+        });
+    }
+
+    /// Returns the file that serves a chunk, and the chunk's entry. Records a use.
+    pub(super) fn find(&self, id: &Digest) -> Result<Option<(ChunkFile, PackEntry)>, StoreError> {
+        let (mut catalog, records) = self.lock_with_records(&[*id])?;
+        catalog.record_use(self.project, id, &records[0]);
+        Ok(catalog.serving_copy(self.project, id, &records[0]))
+    }
+
+    /// Returns the chunks that the project lacks, and records a use of the others. Many `ids` are
+    /// much faster if they are sorted.
+    pub(super) fn missing(&self, ids: &[Digest]) -> Result<Vec<Digest>, StoreError> {
+        let mut missing = Vec::new();
+        for ids in ids.chunks(LOOKUP_BATCH) {
+            let (mut catalog, records) = self.lock_with_records(ids)?;
+            for (id, records) in ids.iter().zip(&records) {
+                match catalog.serving_copy(self.project, id, records) {
+                    Some(_) => catalog.record_use(self.project, id, records),
+                    None => missing.push(*id),
+                }
+            }
+        }
+        Ok(missing)
+    }
+
+    /// Returns all copies of a chunk in packs, newest first, including those that were found corrupt.
+    pub(super) fn copies(&self, id: &Digest) -> Result<Vec<(PackName, PackEntry)>, StoreError> {
+        let (catalog, records) = self.lock_with_records(&[*id])?;
+        let copy =
+            |record: &Record| Some((catalog.pack_of(self.project, record)?.name, record.entry()));
+        Ok(records[0].iter().rev().filter_map(copy).collect())
+    }
+
+    /// Stops serving a chunk from `file`, where it was found corrupt. The file is then reported as
+    /// absent, so that it can be uploaded again.
+    pub(super) fn remove_corrupt_chunk(&self, id: &Digest, file: ChunkFile) {
+        let mut catalog = self.store.catalog();
+        let project = &mut catalog.projects[self.project];
+        project.removal_count += 1;
+        if project.journal_chunks.get(id).is_some_and(|chunk| chunk.file == file) {
+            project.remove_journal_chunk(id);
+        } else if let ChunkFile::Pack(pack) = file
+            && let Some(&number) = project.packs.get(&pack)
+        {
+            catalog.corrupt.entry(number).or_default().insert(*id);
         }
     }
 
-    /// Returns the file that holds a chunk, and the chunk's entry. Records a use.
-    pub(super) fn find(&self, id: &Digest) -> Option<(ChunkFile, PackEntry)> {
-        let location = self.chunks.get(id)?;
-        location.record_use();
-
-        let encoding = if location.raw_len & COMPRESSED_FLAG == 0 {
-            ChunkEncoding::Raw
-        } else {
-            ChunkEncoding::Zstd
-        };
-        let entry = PackEntry {
-            id: *id,
-            offset: location.offset,
-            stored_len: location.stored_len,
-            raw_len: location.raw_len & !COMPRESSED_FLAG,
-            encoding,
-        };
-        Some((self.files[location.file_number as usize].file, entry))
-    }
-
-    /// Returns whether the project has a chunk. Records a use.
-    pub(super) fn contains(&self, id: &Digest) -> bool {
-        self.chunks.get(id).inspect(|location| location.record_use()).is_some()
-    }
-
-    /// Removes a chunk that was found corrupt in `file`, unless it has moved since. The file is
-    /// then reported as absent, so that it can be uploaded again.
-    pub(super) fn remove_corrupt_chunk(&mut self, id: &Digest, file: ChunkFile) {
-        if let Slot::Occupied(slot) = self.chunks.entry(*id)
-            && self.files[slot.get().file_number as usize].file == file
-        {
-            let removed = slot.remove();
-            self.bytes -= u64::from(removed.stored_len);
-            self.files[removed.file_number as usize].is_partial = true;
+    /// Records that a copy is intact, in case it was found corrupt before.
+    pub(super) fn restore_copy(&self, id: &Digest, pack: PackName) {
+        let mut catalog = self.store.catalog();
+        if let Some(&number) = catalog.projects[self.project].packs.get(&pack) {
+            catalog.corrupt.entry(number).and_modify(|ids| _ = ids.remove(id));
         }
     }
 
     /// Returns whether a pack's index has been read or found corrupt.
     pub(super) fn knows_pack(&self, pack: PackName) -> bool {
-        self.packs.contains_key(&pack)
+        self.with_project(|project| project.packs.contains_key(&pack))
     }
 
     /// Returns whether all chunks of a stored pack are in the index.
     pub(super) fn is_intact(&self, pack: PackName) -> bool {
-        self.packs.get(&pack).is_some_and(|number| !self.files[*number as usize].is_partial)
+        let catalog = self.store.catalog();
+        let number = catalog.projects[self.project].packs.get(&pack);
+        number.is_some_and(|number| catalog.is_intact(*number))
     }
 
     /// Returns the name of an intact copy of the pack `id`.
     pub(super) fn pack_name(&self, id: PackId) -> Option<PackName> {
-        let copies = self.packs.range(PackName::plain(id)..).take_while(|(name, _)| name.id == id);
-        copies.map(|(name, _)| *name).find(|name| self.is_intact(*name))
+        let catalog = self.store.catalog();
+        let names = PackName::plain(id)..=PackName { id, generation: u64::MAX };
+        let mut copies = catalog.projects[self.project].packs.range(names);
+        copies.find(|(_, number)| catalog.is_intact(**number)).map(|(name, _)| *name)
     }
 
-    /// Returns whether the project has an intact copy of the pack `id`.
-    pub(super) fn has_pack(&self, id: PackId) -> bool {
-        self.pack_name(id).is_some()
+    /// Returns all packs, sorted.
+    pub(super) fn packs(&self) -> Vec<PackName> {
+        self.with_project(|project| project.packs.keys().copied().collect())
     }
 
-    pub(super) fn packs(&self) -> impl Iterator<Item = PackName> {
-        self.packs.keys().copied()
-    }
-
-    pub(super) fn chunk_count(&self) -> usize {
-        self.chunks.len()
-    }
-
-    /// Returns the total stored size of the chunks, counting each once.
+    /// Returns the total stored size of the chunks, counting every copy.
     pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+        self.with_project(|project| project.bytes)
     }
 
-    /// Returns a file's number, adding the file if it is new.
-    fn register_file(&mut self, file: ChunkFile) -> u32 {
-        let existing_number = match file {
-            ChunkFile::Pack(pack) => self.packs.get(&pack),
-            ChunkFile::Journal { .. } => self.journals.get(&file),
-        };
-        if let Some(number) = existing_number {
-            return *number;
+    /// Returns a directory on the coordinator's own disk, for temporary files without a name.
+    pub(super) fn temp_dir(&self) -> Result<PathBuf, StoreError> {
+        self.store.dir.path().map(PathBuf::from).map_err(|error| self.store.access_error(error))
+    }
+
+    fn with_project<T>(&self, access: impl FnOnce(&mut ProjectCatalog) -> T) -> T {
+        access(&mut self.store.catalog().projects[self.project])
+    }
+
+    fn lock_with_records(&self, ids: &[Digest]) -> Result<LockedRecords<'_>, StoreError> {
+        let bounds: Vec<_> = ids.iter().map(|id| Record::bounds(self.tag, id, id)).collect();
+        let (catalog, mut found) = self.store.read(|| {
+            let mut found: Vec<Vec<Record>> = Vec::with_capacity(ids.len());
+            while let Some(next) = bounds.get(found.len()) {
+                let row = self.store.chunk_row(next.start().key())?;
+                let rest = bounds[found.len()..].iter();
+                for chunk in rest.take_while(|chunk| row.keys.contains(&chunk.start().key())) {
+                    let start = row.records.partition_point(|record| record < chunk.start());
+                    let end = row.records.partition_point(|record| record <= chunk.end());
+                    found.push(row.records[start..end].to_vec());
+                }
+            }
+            Ok(found)
+        })?;
+
+        for (records, chunk) in found.iter_mut().zip(bounds) {
+            records.extend(catalog.buffer.range(chunk));
+            records.sort_unstable();
+            records.dedup();
         }
-
-        let indexed_at = UseTime::now();
-        let indexed_file = IndexedFile {
-            file,
-            indexed_at,
-            entry_bytes: None,
-            has_duplicates: false,
-            is_partial: false,
-        };
-        let number = match self.free_numbers.pop() {
-            Some(number) => {
-                self.files[number as usize] = indexed_file;
-                number
-            }
-            None => {
-                self.files.push(indexed_file);
-                u32::try_from(self.files.len() - 1).expect("a store has far fewer than 2^32 packs")
-            }
-        };
-
-        match file {
-            ChunkFile::Pack(pack) => {
-                self.evicted.remove(&pack);
-                self.packs.insert(pack, number)
-            }
-            ChunkFile::Journal { .. } => self.journals.insert(file, number),
-        };
-        number
-    }
-
-    /// Removes the chunks that are served from the files with these numbers, and frees the numbers.
-    fn drop_files(&mut self, numbers: &BTreeSet<u32>) {
-        self.chunks.retain(|_, location| !numbers.contains(&location.file_number));
-        self.bytes = self.chunks.values().map(|location| u64::from(location.stored_len)).sum();
-        self.free_numbers.extend(numbers);
-    }
-}
-
-fn stored_bytes(entries: &[PackEntry]) -> u64 {
-    entries.iter().map(|entry| u64::from(entry.stored_len)).sum()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn entry(name: &[u8], stored: u32) -> PackEntry {
-        let (id, encoding) = (Digest::of(name), ChunkEncoding::Raw);
-        PackEntry { id, offset: 0, stored_len: stored, raw_len: stored, encoding }
-    }
-
-    fn pack(name: &[u8]) -> PackName {
-        PackName::plain(PackId::for_pack_index(name))
-    }
-
-    #[test]
-    fn index_size_counts_each_chunk_once() {
-        let journal = |number| ChunkFile::Journal { term: 0, number };
-        let mut index = ChunkIndex::default();
-        index.add(journal(1), &[entry(b"a", 10), entry(b"b", 20), entry(b"a", 10)]);
-        assert_eq!(index.bytes(), 30);
-        // The pack compresses chunk `a` better than the journal did.
-        let pack = ChunkFile::Pack(pack(b"one"));
-        index.add(pack, &[entry(b"a", 4), entry(b"c", 5)]);
-        assert_eq!(index.bytes(), 29);
-        index.drop_journal_only_chunks();
-        assert_eq!(index.bytes(), 9);
-        index.remove_corrupt_chunk(&Digest::of(b"a"), pack);
-        index.remove_corrupt_chunk(&Digest::of(b"a"), pack);
-        assert_eq!(index.bytes(), 5);
-    }
-
-    #[test]
-    fn pack_whose_chunk_was_collected_with_another_pack_can_be_uploaded_again() {
-        let (first, second, entries) = (pack(b"first"), pack(b"second"), [entry(b"a", 10)]);
-        let mut index = ChunkIndex::default();
-        index.add(ChunkFile::Pack(first), &entries);
-        index.add(ChunkFile::Pack(second), &entries);
-        assert!(index.has_pack(second.id));
-        assert!(index.evict(first, &entries, |_, _| false));
-        assert!(!index.contains(&entries[0].id) && !index.has_pack(second.id));
-        // A reader that was repairing the chunk must not bring the evicted pack back.
-        index.add_copy(first, entries[0]);
-        assert_eq!((index.chunk_count(), index.evicted_packs()), (0, vec![first]));
+        Ok((catalog, found))
     }
 }

@@ -15,21 +15,22 @@ use super::collect::GuardSet;
 use super::durable::{create_dir_durably, list};
 use super::fence::{self, FenceOwner, WriteClaim, fenced_write_error};
 use super::format::{self, StoreFormat, lock};
-use super::index::ChunkFile;
+use super::index::StoreIndex;
+use super::large_trees::LargeTreeChecks;
 use super::parallel::try_map_parallel;
 use super::prefetch::Prefetcher;
 use super::project::{ProjectStore, ProjectWriter};
 use super::upload::new_verifier;
-use super::{
-    BlobLocation, ChunkLocator, LocatedChunk, PackStatus, PackUpload, StoreError, StoreFiles,
-};
+use super::{BlobLocation, PackStatus, PackUpload, StoreError, StoreFiles};
 use crate::chunk::Chunk;
-use crate::pack::{PackEntry, PackId};
+use crate::pack::PackId;
 
 /// The number of pack indexes that are requested from a bucket at once.
 const BUCKET_OPEN_THREADS: usize = 32;
 /// The number of projects in a bucket that are scanned at once.
 const BUCKET_PROJECT_THREADS: usize = 4;
+/// The number of new chunks, over all projects, at which the index writes them to its database.
+const INDEX_BUFFER_CHUNKS: usize = 65_536;
 
 /// Limits of a store.
 #[derive(Debug, Clone, Copy)]
@@ -73,6 +74,7 @@ pub struct BlobStore {
     /// This coordinator's peer ID if the store is shared, or `None` if it is standalone.
     peer: Option<u64>,
     projects: RwLock<HashMap<ProjectName, Arc<ProjectStore>>>,
+    pub(super) index: Arc<StoreIndex>,
     claim_state: RwLock<ClaimState>,
     /// Serializes scans for data written by other coordinators.
     scan_lock: Mutex<()>,
@@ -85,6 +87,7 @@ pub struct BlobStore {
     /// What currently protects data from garbage collection, or holds it up.
     pub(super) guards: GuardSet,
     pub(super) prefetcher: Prefetcher,
+    pub(super) large_trees: LargeTreeChecks,
 }
 
 #[derive(Debug, Default)]
@@ -97,20 +100,43 @@ struct ClaimState {
     catching_up: Option<u64>,
 }
 
+fn open_index(scratch: Option<&Path>) -> Arc<StoreIndex> {
+    // Up to release 0.3, each project of a bucket had copies of its packs' indexes.
+    for (_, project) in scratch.and_then(|dir| list(&dir.join("projects")).ok()).unwrap_or_default()
+    {
+        let _ = fs::remove_dir_all(project.join("indexes"));
+    }
+    StoreIndex::open(scratch.map(|dir| dir.join("index")), INDEX_BUFFER_CHUNKS)
+}
+
+impl Drop for BlobStore {
+    fn drop(&mut self) {
+        self.index.close();
+    }
+}
+
 impl BlobStore {
     /// Opens or creates the store in `dir` with the default limits.
     pub fn open(dir: impl AsRef<Path>) -> Result<Self, StoreError> {
         Self::open_with(dir.as_ref(), StoreOptions::default())
     }
 
-    /// Opens or creates the store in `dir`: takes its lock, recovers from any crash and rebuilds
-    /// the index.
+    /// Opens or creates the store in `dir`: takes its lock, recovers from any crash and builds a
+    /// temporary index.
     pub fn open_with(dir: &Path, options: StoreOptions) -> Result<Self, StoreError> {
-        let (scratch, peer) = (None, None);
-        let store = Self::new(StoreFiles::folder(dir), scratch, options, peer)?;
-        store.lock()?;
-        store.begin_writing(WriteClaim::standalone(&store.files, &store.dir))?;
-        Ok(store)
+        Self::new(StoreFiles::folder(dir), None, options, None)?.into_standalone()
+    }
+
+    /// Like [`Self::open`], and keeps the index in the private local directory `scratch`.
+    pub fn open_standalone(dir: &Path, scratch: &Path) -> Result<Self, StoreError> {
+        Self::new(StoreFiles::folder(dir), Some(scratch), StoreOptions::default(), None)?
+            .into_standalone()
+    }
+
+    fn into_standalone(self) -> Result<Self, StoreError> {
+        self.lock()?;
+        self.begin_writing(WriteClaim::standalone(&self.files, &self.dir))?;
+        Ok(self)
     }
 
     /// Opens the shared store in `dir` as cluster member `peer`.
@@ -123,8 +149,8 @@ impl BlobStore {
 
     /// Like [`Self::open_shared`], for either kind of location.
     ///
-    /// For a bucket, the private local directory `scratch` holds partial uploads and caches. It may
-    /// be deleted while the store is closed.
+    /// The private local directory `scratch` holds the index, and for a bucket also partial uploads
+    /// and caches. It may be deleted while the store is closed.
     pub fn open_at(files: StoreFiles, peer: u64, scratch: &Path) -> Result<Self, StoreError> {
         Self::new(files, Some(scratch), StoreOptions::default(), Some(peer))
     }
@@ -137,6 +163,14 @@ impl BlobStore {
 
     /// Like [`Self::open_read_only`], for either kind of location.
     pub fn open_read_only_at(files: StoreFiles) -> Result<Self, StoreError> {
+        Self::open_read_only_with(files, None)
+    }
+
+    /// Like [`Self::open_read_only_at`], and keeps the index in `scratch` if that is given.
+    pub fn open_read_only_with(
+        files: StoreFiles,
+        scratch: Option<&Path>,
+    ) -> Result<Self, StoreError> {
         let dir = files.location().folder().map(Path::to_owned);
         if let Some(dir) = &dir {
             fs::metadata(dir).map_err(StoreError::io("access", dir))?;
@@ -144,7 +178,8 @@ impl BlobStore {
 
         let writer = fence::highest_owner(&files)?;
         let peer = writer.map(|writer| writer.peer);
-        let store = Self::new(files, None, StoreOptions::default(), peer)?;
+        let mut store = Self::new(files, None, StoreOptions::default(), peer)?;
+        store.index = open_index(scratch);
 
         let writer_dir =
             writer.zip(dir).map(|(writer, dir)| fence::writers_dir(&dir).join(writer.to_string()));
@@ -178,11 +213,13 @@ impl BlobStore {
             options,
             peer,
             projects: RwLock::default(),
+            index: open_index(scratch),
             claim_state: RwLock::default(),
             scan_lock: Mutex::default(),
             lock: OnceLock::new(),
             guards: GuardSet::default(),
             prefetcher: Prefetcher::default(),
+            large_trees: LargeTreeChecks::default(),
         })
     }
 
@@ -411,6 +448,7 @@ impl BlobStore {
         })?;
         claim.check_not_fenced()?;
         claim.remove_earlier_writers(&earlier_dirs);
+        self.index.forget_unconfirmed_packs();
 
         let mut claim_state = self.claim_state.write().unwrap_or_else(PoisonError::into_inner);
         if claim.is_shared() && claim.term() <= claim_state.resigned_term {
@@ -455,6 +493,7 @@ impl BlobStore {
             name,
             peer,
             &self.options,
+            &self.index,
         ))
     }
 
@@ -486,24 +525,6 @@ impl BlobStore {
             }
         };
         Ok((project, writer))
-    }
-
-    /// Returns the chunks among `chunks` that the project lacks, in the same order.
-    pub fn find_missing(&self, project: &ProjectName, chunks: &[Digest]) -> Vec<Digest> {
-        match self.existing_project(project) {
-            Some(project) if self.check_caught_up().is_ok() => project.missing(chunks),
-            _ => chunks.to_vec(),
-        }
-    }
-
-    /// Returns the number of chunks in the project.
-    pub fn chunk_count(&self, project: &ProjectName) -> usize {
-        self.existing_project(project).map_or(0, |project| project.chunk_count())
-    }
-
-    /// Returns the size of the project's chunks on disk, in bytes.
-    pub fn stored_bytes(&self, project: &ProjectName) -> u64 {
-        self.existing_project(project).map_or(0, |project| project.stored_bytes())
     }
 
     /// Returns how much of a pack has been received.
@@ -574,41 +595,5 @@ impl BlobStore {
     pub fn flush_journal(&self, project: &ProjectName) -> Result<(), StoreError> {
         let (project, writer) = self.project_and_writer(project)?;
         project.flush_journals(&writer)
-    }
-
-    /// Returns the path of the file that holds a chunk, and the chunk's entry. Returns `None`
-    /// for a bucket.
-    pub fn locate_chunk_file(
-        &self,
-        project: &ProjectName,
-        id: &Digest,
-    ) -> Option<(PathBuf, PackEntry)> {
-        let dir = self.location().folder()?;
-        let project = self.existing_project(project)?;
-        let (file, entry) = project.locate(id)?;
-        Some((dir.join(project.file_name(file)), entry))
-    }
-
-    /// Returns the pack locations of the chunks of the tree at `root`. Chunks that are still in a
-    /// journal are omitted.
-    pub fn locate(&self, project: &ProjectName, root: Digest) -> Result<ChunkLocator, StoreError> {
-        let tree = self.tree(project, root)?;
-        let mut locator = ChunkLocator { version: 1, ..ChunkLocator::default() };
-        let Some(project) = self.existing_project(project) else { return Ok(locator) };
-
-        for chunk in tree.all_chunks() {
-            let (file, entry) = project.locate(&chunk).ok_or(StoreError::NotFound(chunk))?;
-            if let ChunkFile::Pack(pack) = file {
-                let located =
-                    LocatedChunk { chunk, offset: entry.offset, length: entry.stored_len };
-                locator.packs.entry(pack.id.to_string()).or_default().push(located);
-            }
-        }
-
-        locator
-            .packs
-            .values_mut()
-            .for_each(|chunks_in_pack| chunks_in_pack.sort_by_key(|chunk| chunk.offset));
-        Ok(locator)
     }
 }

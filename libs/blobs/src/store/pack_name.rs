@@ -33,6 +33,42 @@ pub struct PackFile {
     pub modified: SystemTime,
 }
 
+/// The packs and markers in a directory, without their names as text, which take far more memory.
+#[derive(Debug, Default)]
+pub(super) struct PackListing {
+    packs: Vec<PackFile>,
+    markers: Vec<PackFile>,
+}
+
+impl PackListing {
+    /// Adds a file, if it is a pack or a marker.
+    pub(super) fn add(&mut self, file_name: &str, size: u64, modified: SystemTime) {
+        let file = |name| PackFile { name, size, modified };
+        self.packs.extend(PackName::from_file_name(file_name).map(file));
+        self.markers.extend(PackName::from_marker_name(file_name).map(file));
+    }
+
+    /// Returns the packs that are part of the store, sorted by name. Also returns the direct uploads
+    /// without a marker and the markers without a pack, each with the name of its file.
+    pub(super) fn pair(self) -> (Vec<PackFile>, Vec<(String, PackFile)>) {
+        let Self { mut packs, mut markers } = self;
+        for files in [&mut packs, &mut markers] {
+            files.sort_unstable_by_key(|file| file.name);
+            files.dedup_by_key(|file| file.name);
+        }
+        let is_unpaired = |file: &PackFile, others: &[PackFile]| {
+            file.name.is_direct_upload()
+                && others.binary_search_by_key(&file.name, |other| other.name).is_err()
+        };
+
+        let unverified = packs.extract_if(.., |pack| is_unpaired(pack, &markers));
+        let mut unpaired: Vec<_> = unverified.map(|pack| (pack.name.file_name(), pack)).collect();
+        markers.retain(|marker| is_unpaired(marker, &packs));
+        unpaired.extend(markers.iter().map(|marker| (marker.name.verified_marker_name(), *marker)));
+        (packs, unpaired)
+    }
+}
+
 impl PackName {
     /// Returns the name that consists of the ID alone.
     pub const fn plain(id: PackId) -> Self {
@@ -60,9 +96,10 @@ impl PackName {
         let Some((id, generation)) = text.split_once('-') else {
             return PackId::parse(text).map(Self::plain);
         };
+        let is_canonical = (id.len(), generation.len()) == (64, 16)
+            && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f' | b'-'));
         let generation = u64::from_str_radix(generation, 16).ok()?;
-        let name = Self { id: PackId::parse(id)?, generation };
-        (name.to_string() == text).then_some(name)
+        (is_canonical && generation != 0).then_some(Self { id: PackId::parse(id)?, generation })
     }
 
     pub(super) fn file_name(self) -> String {

@@ -40,7 +40,8 @@ impl BlobStore {
             return Ok(Vec::new());
         };
 
-        let located: Vec<_> = chunks.iter().map_while(|id| project.locate(id)).collect();
+        let located = chunks.iter().map_while(|id| project.locate(id).transpose());
+        let located = located.collect::<Result<Vec<_>, _>>()?;
         let mut windows = Vec::new();
         let mut url_count = 0;
         for window in plan_windows(&located) {

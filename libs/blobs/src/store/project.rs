@@ -3,9 +3,9 @@
 //! A `PackId` identifies a pack's content, and a `PackName` one stored copy of it.
 
 mod action_mirror;
-mod index_cache;
 mod opening;
 mod pack_files;
+mod pack_reader;
 mod reading;
 mod scanning;
 mod writing;
@@ -20,12 +20,12 @@ use runyard_types::{Digest, ProjectName};
 use super::actions::ActionCache;
 use super::backend::is_missing;
 use super::fence::{FenceOwner, WRITERS_DIR};
-use super::index::{ChunkFile, ChunkIndex};
+use super::index::{ChunkFile, ChunkIndex, StoreIndex};
 use super::partial_uploads::partial_upload_path;
 use super::{PackName, PackStatus, StoreError, StoreFiles, StoreOptions};
 use crate::pack::{PackEntry, PackId};
 use action_mirror::ActionMirror;
-use index_cache::PackIndexCache;
+use pack_reader::PackIndexReader;
 pub(super) use writing::{ProjectWriter, build_packs};
 
 #[derive(Debug)]
@@ -43,7 +43,8 @@ pub(super) struct ProjectStore {
     packs_path: PathBuf,
     uploads_dir: PathBuf,
     options: StoreOptions,
-    pub(super) index: RwLock<ChunkIndex>,
+    pub(super) index: ChunkIndex,
+    pack_reader: Arc<PackIndexReader>,
     /// Set when packs were found whose directory entries may not be durable yet, because their
     /// writer may not have fsynced the directory.
     has_unsynced_packs: AtomicBool,
@@ -52,8 +53,7 @@ pub(super) struct ProjectStore {
     /// The writer of the last term in which this process wrote, if any.
     writer: RwLock<Option<Arc<ProjectWriter>>>,
     pub(super) stage_cache: Mutex<ActionCache>,
-    /// These two exist only for a bucket with a scratch directory.
-    index_cache: Option<PackIndexCache>,
+    /// Exists only for a bucket with a scratch directory.
     stage_cache_mirror: Option<ActionMirror>,
 }
 
@@ -66,19 +66,27 @@ impl ProjectStore {
         name: &ProjectName,
         peer: u64,
         options: &StoreOptions,
+        index: &Arc<StoreIndex>,
     ) -> Self {
         let dir = store_dir.join("projects").join(name.as_str());
+        let packs_dir = format!("projects/{name}/packs");
+        let pack_reader = Arc::new(PackIndexReader {
+            files: files.clone(),
+            packs_dir: packs_dir.clone(),
+            threads: options.scan_threads,
+        });
         Self {
             files: files.clone(),
             store_dir: store_dir.to_owned(),
             name: name.clone(),
             peer,
-            packs_dir: format!("projects/{name}/packs"),
+            packs_dir,
             actions_dir: format!("projects/{name}/actions"),
             packs_path: dir.join("packs"),
             uploads_dir: dir.join("uploads"),
             options: *options,
-            index: RwLock::default(),
+            index: ChunkIndex::new(index, name.as_str(), pack_reader.clone()),
+            pack_reader,
             has_unsynced_packs: AtomicBool::new(false),
             writer_creation_lock: Mutex::default(),
             writer: RwLock::default(),
@@ -86,7 +94,6 @@ impl ProjectStore {
                 dir.join("actions"),
                 options.stage_cache_bytes_max,
             )),
-            index_cache: has_scratch.then(|| PackIndexCache { dir: dir.join("indexes") }),
             stage_cache_mirror: has_scratch.then(ActionMirror::default),
         }
     }
@@ -108,59 +115,32 @@ impl ProjectStore {
 
     /// Returns whether the project has an intact copy of the pack.
     pub(super) fn has_pack(&self, pack: PackId) -> bool {
-        self.index.read().unwrap_or_else(PoisonError::into_inner).has_pack(pack)
-    }
-
-    fn pack_name(&self, pack: PackId) -> Option<PackName> {
-        self.index.read().unwrap_or_else(PoisonError::into_inner).pack_name(pack)
-    }
-
-    /// Returns whether this copy's index has been read or found corrupt.
-    fn knows_pack(&self, pack: PackName) -> bool {
-        self.index.read().unwrap_or_else(PoisonError::into_inner).knows_pack(pack)
-    }
-
-    fn index_chunks(&self, file: ChunkFile, entries: &[PackEntry]) {
-        self.index.write().unwrap_or_else(PoisonError::into_inner).add(file, entries);
+        self.index.pack_name(pack).is_some()
     }
 
     /// Indexes a newly written pack, which may replace a corrupt one.
     pub(super) fn index_written_pack(&self, pack: PackName, entries: &[PackEntry]) {
-        let file = ChunkFile::Pack(pack);
-        if self.knows_pack(pack) {
-            self.drop_cached_file(file);
+        if self.index.knows_pack(pack) {
+            self.drop_cached_file(ChunkFile::Pack(pack));
         }
-        self.index.write().unwrap_or_else(PoisonError::into_inner).add_intact_file(file, entries);
+        self.index.add_pack(pack, entries);
     }
 
-    pub(super) fn contains(&self, id: &Digest) -> bool {
-        self.index.read().unwrap_or_else(PoisonError::into_inner).contains(id)
+    pub(super) fn missing(&self, ids: &[Digest]) -> Result<Vec<Digest>, StoreError> {
+        self.index.missing(ids)
     }
 
-    pub(super) fn missing(&self, ids: &[Digest]) -> Vec<Digest> {
-        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
-        ids.iter().filter(|id| !index.contains(id)).copied().collect()
-    }
-
-    pub(super) fn chunk_count(&self) -> usize {
-        self.index.read().unwrap_or_else(PoisonError::into_inner).chunk_count()
-    }
-
-    pub(super) fn stored_bytes(&self) -> u64 {
-        self.index.read().unwrap_or_else(PoisonError::into_inner).bytes()
-    }
-
-    pub(super) fn locate(&self, id: &Digest) -> Option<(ChunkFile, PackEntry)> {
-        self.index.read().unwrap_or_else(PoisonError::into_inner).find(id)
+    pub(super) fn locate(&self, id: &Digest) -> Result<Option<(ChunkFile, PackEntry)>, StoreError> {
+        self.index.find(id)
     }
 
     /// Returns the number of chunks in a pack, or `None` if the project has no intact copy of it.
     pub(super) fn pack_chunk_count(&self, pack: PackId) -> Result<Option<u64>, StoreError> {
-        let Some(name) = self.pack_name(pack) else { return Ok(None) };
+        let Some(name) = self.index.pack_name(pack) else { return Ok(None) };
         match self.read_pack_index(name)? {
             Ok(entries) => Ok(Some(entries.len() as u64)),
             // It has just been compacted.
-            Err(error) if is_missing(&error) && !self.knows_pack(name) => Ok(None),
+            Err(error) if is_missing(&error) && !self.index.knows_pack(name) => Ok(None),
             Err(source) => {
                 let reason = "it is no longer readable".into();
                 Err(StoreError::BadPack { pack, reason, source: Some(source) })
@@ -169,11 +149,11 @@ impl ProjectStore {
     }
 
     pub(super) fn pack_status(&self, pack: PackId) -> Result<PackStatus, StoreError> {
-        if let Some(name) = self.pack_name(pack) {
+        if let Some(name) = self.index.pack_name(pack) {
             let file = self.pack_file(name);
             match self.files.backend.size(&file)? {
                 Some(received_bytes) => return Ok(PackStatus { complete: true, received_bytes }),
-                None if self.knows_pack(name) => {
+                None if self.index.knows_pack(name) => {
                     let path = self.files.location().display_path(&file);
                     return Err(StoreError::io("read", path)(std::io::ErrorKind::NotFound.into()));
                 }

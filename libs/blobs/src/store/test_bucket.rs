@@ -197,8 +197,15 @@ impl ObjectStore for FaultyServer {
         paths.then(delete).boxed()
     }
 
-    fn list(&self, _: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        unreachable!("the store does not use it")
+    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
+        let (server, prefix) = (self.clone(), prefix.cloned());
+        let objects = async move {
+            futures::stream::iter(match server.list_with_delimiter(prefix.as_ref()).await {
+                Ok(listed) => listed.objects.into_iter().map(Ok).collect::<Vec<_>>(),
+                Err(error) => vec![Err(error)],
+            })
+        };
+        futures::stream::once(objects).flatten().boxed()
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {

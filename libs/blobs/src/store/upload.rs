@@ -218,10 +218,10 @@ impl PackUpload {
             return Err(prefer_fenced(StoreError::UploadGap { pack: self.pack, received, offset }));
         };
 
+        self.project.index.wait_for_capacity()?;
         let _naming = self.writer.write_claim.lock_pack_naming();
         let name = self.writer.write_claim.name_pack(self.pack);
         self.writer.write_claim.unless_fenced(self.persist(&mut partial, name))?;
-        self.project.cache_pack_index(name, &entries);
         self.project.index_written_pack(name, &entries);
         Ok(entries.len() as u64)
     }

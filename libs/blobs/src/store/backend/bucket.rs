@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use fs_err as fs;
+use futures::TryStreamExt as _;
 use object_store::multipart::MultipartStore;
 use object_store::path::Path as ObjectPath;
 use object_store::signer::Signer;
@@ -22,6 +23,7 @@ use super::waiting_threads::{WaitPermit, WaitingThreads};
 use super::{CoalescingLimits, DirContents, PackReadError, StoreBackend, StoredFile, WriteOptions};
 use crate::pack::{PackEntry, PackError, PackId, encode_index, read_index_via_ranges, verify_pack};
 use crate::store::format::FORMAT_FILE;
+use crate::store::pack_name::PackListing;
 use crate::store::{BlobLocation, PackName, StoreError};
 
 const CACHE_BYTES: usize = 48 << 20;
@@ -243,6 +245,21 @@ impl StoreBackend for BucketBackend {
     fn names(&self, dir: &str) -> Result<Vec<String>, StoreError> {
         let DirContents { files, dirs } = self.list(dir)?;
         Ok(files.into_iter().map(|file| file.name).chain(dirs).collect())
+    }
+
+    fn list_packs(&self, dir: &str, _: bool) -> Result<PackListing, StoreError> {
+        self.request("list", dir, |server, path| async move {
+            let (mut listing, depth) = (PackListing::default(), path.parts().count() + 1);
+            let mut objects = server.list(Some(&path));
+            while let Some(object) = objects.try_next().await? {
+                if let Some(name) = object.location.filename()
+                    && object.location.parts().count() == depth
+                {
+                    listing.add(name, object.size, object.last_modified.into());
+                }
+            }
+            Ok(listing)
+        })
     }
 
     fn check_reachable(&self, _: &str) -> Result<(), StoreError> {

@@ -15,8 +15,9 @@ use crate::blocks::BlockPool;
 use crate::files::write_slices;
 use crate::pack::{COALESCED_READ_BYTES_MAX, PackEntry, PackError, PackId, read_index};
 use crate::store::durable::{
-    TEMP_PREFIX, create_dir_durably, fill_atomic, list, remove, rename, sync_dir,
+    TEMP_PREFIX, create_dir_durably, fill_atomic, list, remove, rename, sync_dir, visit_entries,
 };
+use crate::store::pack_name::PackListing;
 use crate::store::{BlobLocation, StoreError};
 
 /// Maximum number of pack and journal files kept open for reading.
@@ -135,6 +136,28 @@ impl StoreBackend for FolderBackend {
 
     fn names(&self, dir: &str) -> Result<Vec<String>, StoreError> {
         Ok(list(&self.dir.join(dir))?.into_iter().map(|(name, _)| name).collect())
+    }
+
+    fn list_packs(&self, dir: &str, needs_metadata: bool) -> Result<PackListing, StoreError> {
+        let mut listing = PackListing::default();
+        visit_entries(&self.dir.join(dir), |name, entry| {
+            if !needs_metadata {
+                listing.add(name, 0, std::time::UNIX_EPOCH);
+                return Ok(());
+            }
+            let metadata = match entry.metadata() {
+                Ok(metadata) if metadata.is_symlink() => fs::metadata(entry.path()),
+                metadata => metadata,
+            };
+            match metadata {
+                Ok(metadata) if metadata.is_dir() => {}
+                Ok(metadata) => listing.add(name, metadata.len(), metadata.modified()?),
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+            Ok(())
+        })?;
+        Ok(listing)
     }
 
     fn check_reachable(&self, dir: &str) -> Result<(), StoreError> {

@@ -10,6 +10,7 @@ use super::{
     BucketBackend, CoalescingLimits, DirContents, PackReadError, StoreBackend, WriteOptions,
 };
 use crate::pack::{PackEntry, PackId};
+use crate::store::pack_name::PackListing;
 use crate::store::{BlobLocation, StoreError};
 
 /// Why a process must not write to a store. A ban lasts until the process ends.
@@ -72,6 +73,10 @@ impl StoreBackend for BannableBackend {
 
     fn names(&self, dir: &str) -> Result<Vec<String>, StoreError> {
         self.inner.names(dir)
+    }
+
+    fn list_packs(&self, dir: &str, needs_metadata: bool) -> Result<PackListing, StoreError> {
+        self.inner.list_packs(dir, needs_metadata)
     }
 
     fn check_reachable(&self, dir: &str) -> Result<(), StoreError> {

@@ -15,7 +15,7 @@ use super::scanning::ScanRole;
 use super::{ProjectStore, ProjectWriter};
 use crate::store::StoreError;
 use crate::store::durable::{
-    DirListing, TEMP_PREFIX, create_dir_durably, list, remove, rename, sync_dir,
+    DirListing, TEMP_PREFIX, create_dir_durably, list, list_matching, remove, rename, sync_dir,
 };
 use crate::store::fence::{self, FenceOwner, WriteClaim};
 use crate::store::index::ChunkFile;
@@ -54,14 +54,14 @@ impl ProjectStore {
         let writer_dir =
             writer.map(|writer| fence::writers_dir(&self.store_dir).join(writer.to_string()));
         // Scan journals before packs, because data only moves from journals to packs.
-        for journal in self.leftover_journals(&list(&self.packs_path)?, writer_dir.as_slice())? {
+        for journal in self.leftover_journals(&self.list_unfinished()?, writer_dir.as_slice())? {
             let is_standalone = journal.path.parent() == Some(&self.packs_path);
             let term = if is_standalone { 0 } else { writer.map_or(0, |writer| writer.term) };
             match read_journal(&journal.path) {
                 Err(StoreError::Io { source, .. }) if is_file_deleted(&source) => {}
                 recovered => {
                     let file = ChunkFile::Journal { term, number: journal.number };
-                    self.index_chunks(file, &recovered?.entries);
+                    self.index.add_journal_chunks(file, &recovered?.entries);
                 }
             }
         }
@@ -94,14 +94,14 @@ impl ProjectStore {
         }
 
         // Scan journals before packs, because data only moves from journals to packs.
-        let packs_listing = list(&self.packs_path)?;
+        let packs_listing = self.list_unfinished()?;
         let journals = self.leftover_journals(&packs_listing, earlier_dirs)?;
         for journal in &journals {
             reject_newer_journal_format(&journal.path)?;
         }
 
         let role = if claim.is_shared() { ScanRole::Leader } else { ScanRole::Standalone };
-        self.index.write().unwrap_or_else(PoisonError::into_inner).begin_term();
+        self.index.begin_term();
         self.scan(role, threads)?;
 
         let mut has_vanished_journal = false;
@@ -118,7 +118,7 @@ impl ProjectStore {
             sync_dir(&self.packs_path)?;
             self.has_unsynced_packs.store(false, Ordering::Release);
         }
-        self.index.write().unwrap_or_else(PoisonError::into_inner).drop_journal_only_chunks();
+        self.index.drop_journal_only_chunks();
         self.sweep_unfinished(&packs_listing, claim)?;
 
         self.fetch_stage_cache()?;
@@ -136,6 +136,13 @@ impl ProjectStore {
             ProjectWriter::new(claim.clone(), work_dir, uploads_dir, self.options, next_journal);
         let mut current = self.writer.write().unwrap_or_else(PoisonError::into_inner);
         Ok(current.insert(Arc::new(writer)).clone())
+    }
+
+    /// Lists the journals and temporary files in the packs directory.
+    fn list_unfinished(&self) -> Result<DirListing, StoreError> {
+        list_matching(&self.packs_path, |name| {
+            name.ends_with(JOURNAL_SUFFIX) || name.starts_with(TEMP_PREFIX)
+        })
     }
 
     /// Returns the journals of a standalone coordinator, which are in the packs directory, and

@@ -1,17 +1,14 @@
 //! Reads a project's chunks, singly or in spans of adjacent chunks.
 
-use std::sync::PoisonError;
-
 use bytes::Bytes;
 use runyard_types::Digest;
 
 use super::ProjectStore;
 use crate::pack::{PackEntry, decode_stored_chunk};
+use crate::store::StoreError;
 use crate::store::backend::PackReadError;
 use crate::store::index::ChunkFile;
 use crate::store::journal::journal_name;
-use crate::store::parallel::try_map_parallel;
-use crate::store::{PackName, StoreError};
 
 /// Maximum size of a span's chunks after decompression, unless it has only one.
 const SPAN_RAW_BYTES_MAX: u64 = 16 << 20;
@@ -36,7 +33,7 @@ impl ProjectStore {
     ) -> Result<Bytes, StoreError> {
         let mut last_failed_file = None;
         let file = loop {
-            let (file, entry) = self.locate(id).ok_or(StoreError::NotFound(*id))?;
+            let (file, entry) = self.locate(id)?.ok_or(StoreError::NotFound(*id))?;
             let failure = match self.read_at(file, &entry) {
                 Ok(data) => return Ok(data),
                 Err(failure) => failure,
@@ -51,7 +48,7 @@ impl ProjectStore {
                 }
                 PackReadError::Damaged(error)
                     if is_repeated
-                        && self.locate(id).is_some_and(|(current, _)| current == file) =>
+                        && self.locate(id)?.is_some_and(|(current, _)| current == file) =>
                 {
                     let path = self.files.location().display_path(&self.file_name(file));
                     tracing::error!(chunk = %id, path = %path.display(), %error, "stored chunk is corrupt");
@@ -63,17 +60,7 @@ impl ProjectStore {
             }
         };
 
-        // Search before updating the index: the chunk is not known to be lost while another pack is
-        // temporarily unreadable.
-        let intact_copy = self.find_intact_copy(id, file)?;
-        // The store may have become unreachable in the meantime.
-        self.check_reachable()?;
-
-        let mut index = self.index.write().unwrap_or_else(PoisonError::into_inner);
-        index.remove_corrupt_chunk(id, file);
-        let (pack, entry, data) = intact_copy.ok_or(StoreError::Corrupt(*id))?;
-        index.add_copy(pack, entry);
-        Ok(data)
+        self.read_other_copy(id, file)
     }
 
     /// Fails if the packs are unreachable, for example because their directory is not mounted. They
@@ -116,11 +103,11 @@ impl ProjectStore {
     /// it.
     fn locate_span(&self, ids: &[Digest]) -> Vec<(ChunkFile, PackEntry)> {
         let span_limits = self.files.backend.run_limits();
-        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
 
         let mut span: Vec<(ChunkFile, PackEntry)> = Vec::new();
         let mut raw_bytes = 0_u64;
-        for (file, entry) in ids.iter().map_while(|id| index.find(id)) {
+        // A failed lookup ends the span. The read of that chunk alone then reports it.
+        for (file, entry) in ids.iter().map_while(|id| self.locate(id).ok()?) {
             raw_bytes += u64::from(entry.raw_len);
             if let (Some((span_file, first)), Some((_, last))) = (span.first(), span.last()) {
                 let gap = entry.offset.checked_sub(last.offset + last.stored_len);
@@ -154,46 +141,33 @@ impl ProjectStore {
         Ok(decode_stored_chunk(entry, stored)?)
     }
 
-    /// Searches the indexes of all other packs for an intact copy of a chunk. Slow, so it is used
-    /// only after corruption is found.
-    fn find_intact_copy(
-        &self,
-        id: &Digest,
-        corrupt_file: ChunkFile,
-    ) -> Result<Option<(PackName, PackEntry, Bytes)>, StoreError> {
-        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
-        let packs: Vec<PackName> =
-            index.packs().filter(|pack| ChunkFile::Pack(*pack) != corrupt_file).collect();
-        drop(index);
-
-        let copy_in = |pack: PackName| {
-            let entries = self.read_pack_index(pack)?.unwrap_or_default();
-            let Some(entry) = entries.into_iter().find(|entry| entry.id == *id) else {
-                return Ok(None);
-            };
+    /// Reads a chunk that is corrupt in `corrupt_file` from another pack, and removes the corrupt
+    /// copies from the index.
+    fn read_other_copy(&self, id: &Digest, corrupt_file: ChunkFile) -> Result<Bytes, StoreError> {
+        let mut corrupt_files = vec![corrupt_file];
+        let mut intact_copy = Ok(None);
+        let copies = self.index.copies(id)?.into_iter();
+        for (pack, entry) in copies.filter(|(pack, _)| ChunkFile::Pack(*pack) != corrupt_file) {
             match self.read_at(ChunkFile::Pack(pack), &entry) {
-                Ok(data) => Ok(Some((pack, entry, data))),
-                Err(PackReadError::Damaged(_)) => Ok(None),
-                Err(PackReadError::Unavailable(error)) => Err(error),
-            }
-        };
-
-        // One unreadable file says nothing about the others, but an unreachable bucket does.
-        let results =
-            try_map_parallel(&packs, self.options.scan_threads, |pack| match copy_in(*pack) {
-                Err(error @ StoreError::Bucket(_)) => Err(error),
-                copy => Ok(copy),
-            })?;
-
-        let mut read_error = None;
-        for copy in results {
-            match copy {
-                Ok(None) => {}
-                Ok(copy) => return Ok(copy),
-                Err(error) => read_error = Some(error),
+                Ok(data) => {
+                    self.index.restore_copy(id, pack);
+                    intact_copy = Ok(Some(data));
+                    break;
+                }
+                Err(PackReadError::Damaged(_)) => corrupt_files.push(ChunkFile::Pack(pack)),
+                // One unreadable file says nothing about the others, but an unreachable bucket does.
+                Err(PackReadError::Unavailable(error @ StoreError::Bucket(_))) => {
+                    return Err(error);
+                }
+                Err(PackReadError::Unavailable(error)) => intact_copy = Err(error),
             }
         }
-        read_error.map_or(Ok(None), Err)
+
+        // The chunk is not known to be lost while a copy or the whole store is unreadable.
+        let intact_copy = intact_copy?;
+        self.check_reachable()?;
+        corrupt_files.into_iter().for_each(|file| self.index.remove_corrupt_chunk(id, file));
+        intact_copy.ok_or(StoreError::Corrupt(*id))
     }
 
     /// Drops the cached file handle or blocks, so that the next read goes to the file itself.

@@ -1,14 +1,13 @@
 //! Brings a project's index up to date with its stored packs.
 
 use std::path::Path;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 use super::ProjectStore;
 use crate::pack::PackError;
 use crate::store::backend::is_missing;
 use crate::store::durable::rename;
-use crate::store::parallel::try_map_parallel;
+use crate::store::index::{ChunkFile, PackLoader, READ_BATCH_PACKS};
 use crate::store::{PackName, StoreError};
 
 /// Maximum number of listings in one scan, if packs keep vanishing before they can be read.
@@ -34,27 +33,30 @@ impl ProjectStore {
     pub(super) fn scan(&self, role: ScanRole, threads: usize) -> Result<(), StoreError> {
         let mut listed = Vec::new();
         for _ in 0..LISTINGS_MAX {
-            listed = self.list_pack_names()?;
+            listed = self.list_and_confirm_packs()?;
             // The chunks of a pack that was just compacted are in a pack that is not listed yet.
             if self.index_new_packs(&listed, role, threads)? {
                 break;
             }
         }
 
-        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
-        let has_vanished = index.packs().any(|pack| listed.binary_search(&pack).is_err());
-        drop(index);
-        if has_vanished {
+        if self.index.packs().iter().any(|pack| listed.binary_search(pack).is_err()) {
             self.check_reachable()?;
-            self.drop_vanished_packs(&listed)?;
-        }
-
-        if let Some(cache) = &self.index_cache
-            && (has_vanished || role != ScanRole::Reader)
-        {
-            cache.retain(&listed);
+            self.drop_vanished_packs(&listed);
         }
         Ok(())
+    }
+
+    /// Returns the names of the stored packs, sorted. The first listing also decides which of the
+    /// packs that an earlier process indexed still count.
+    fn list_and_confirm_packs(&self) -> Result<Vec<PackName>, StoreError> {
+        let needs_sizes = self.index.has_unconfirmed_packs();
+        let (files, _) = self.files.backend.list_packs(&self.packs_dir, needs_sizes)?.pair();
+        if needs_sizes {
+            self.has_unsynced_packs.store(true, Ordering::Release);
+            self.index.confirm_packs(&files);
+        }
+        Ok(files.iter().map(|file| file.name).collect())
     }
 
     /// Returns whether all new packs still existed.
@@ -64,35 +66,38 @@ impl ProjectStore {
         role: ScanRole,
         threads: usize,
     ) -> Result<bool, StoreError> {
-        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         let is_known = |pack: &PackName| match role {
-            ScanRole::Reader => index.knows_pack(*pack),
-            ScanRole::Leader | ScanRole::Standalone => index.is_intact(*pack),
+            ScanRole::Reader => self.index.knows_pack(*pack),
+            ScanRole::Leader | ScanRole::Standalone => self.index.is_intact(*pack),
         };
         let new_packs: Vec<PackName> =
             listed.iter().copied().filter(|pack| !is_known(pack)).collect();
-        drop(index);
 
-        let indexes = try_map_parallel(&new_packs, threads, |pack| self.read_pack_index(*pack));
-        let indexes = indexes.map_err(|error| match error {
-            StoreError::Io { path, source, .. } => StoreError::Unreadable { path, source },
-            error => error,
-        })?;
-        if indexes.iter().any(Result::is_err) {
-            self.check_reachable()?;
-        }
-
-        let mut all_exist = true;
-        for (pack, entries) in new_packs.into_iter().zip(indexes) {
-            match entries {
-                Ok(entries) => {
-                    self.has_unsynced_packs.store(true, Ordering::Release);
-                    self.index_written_pack(pack, &entries);
+        let mut loader = PackLoader::new(&self.index);
+        let (mut all_exist, mut corrupt) = (true, Vec::new());
+        for packs in new_packs.chunks(READ_BATCH_PACKS) {
+            let indexes = match self.pack_reader.read_all(packs, threads) {
+                Ok(indexes) => indexes,
+                // The next scan need not read the earlier packs again.
+                Err(error) => return loader.finish().and(Err(error)),
+            };
+            for (&pack, entries) in packs.iter().zip(indexes) {
+                match entries {
+                    Ok(entries) => {
+                        self.has_unsynced_packs.store(true, Ordering::Release);
+                        if self.index.knows_pack(pack) {
+                            self.drop_cached_file(ChunkFile::Pack(pack));
+                        }
+                        loader.add(pack, &entries)?;
+                    }
+                    Err(error) if is_missing(&error) => all_exist = false,
+                    Err(error) => corrupt.push((pack, error)),
                 }
-                Err(error) if is_missing(&error) => all_exist = false,
-                Err(error) => self.record_corrupt_pack(pack, role, &error),
             }
         }
+        loader.finish()?;
+
+        corrupt.iter().for_each(|(pack, error)| self.record_corrupt_pack(*pack, role, error));
         Ok(all_exist)
     }
 
@@ -103,7 +108,7 @@ impl ProjectStore {
         }
         tracing::error!(path = %path.display(), %error, "pack is corrupt");
         if role == ScanRole::Reader {
-            self.index.write().unwrap_or_else(PoisonError::into_inner).add_damaged_pack(pack);
+            self.index.add_damaged_pack(pack);
         }
     }
 }

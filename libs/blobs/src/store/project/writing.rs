@@ -2,7 +2,7 @@
 //!
 //! A writer is *fenced* once another coordinator has become the writer.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
@@ -191,8 +191,11 @@ impl ProjectStore {
             }
         }
 
+        // A second copy does no harm, so small writes continue while the index is being rebuilt.
+        let ids: Vec<_> = chunks.iter().map(|chunk| chunk.id).collect();
+        let missing: HashSet<_> = self.missing(&ids).unwrap_or(ids).into_iter().collect();
         let new_chunks: Vec<Chunk> =
-            chunks.into_iter().filter(|chunk| !self.contains(&chunk.id)).collect();
+            chunks.into_iter().filter(|chunk| missing.contains(&chunk.id)).collect();
         if new_chunks.is_empty() {
             return writer.write_claim.check_not_fenced().map_err(Arc::new);
         }
@@ -241,8 +244,8 @@ impl ProjectStore {
         })())?;
 
         let file = ChunkFile::Journal { term: writer.write_claim.term(), number: journal.number };
-        self.index_chunks(file, &entries);
-        if journal.len < JOURNAL_BYTES {
+        self.index.add_journal_chunks(file, &entries);
+        if journal.len < JOURNAL_BYTES && !self.index.has_too_many_journal_chunks() {
             slot.unconverted.pop();
             slot.current = Some(journal);
             return Ok(());

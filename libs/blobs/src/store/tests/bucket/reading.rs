@@ -36,7 +36,9 @@ fn restart_tree_walk_and_large_file_need_few_requests() {
     // The index of the many small chunks is longer than the first request for it.
     for (term, reads) in [(2, 3), (3, 0)] {
         bucket.requests();
-        bucket.open_on(2, "restarted").take_over_writing(term).expect("takes over");
+        let store = bucket.open_on(2, "restarted");
+        store.take_over_writing(term).expect("takes over");
+        store.index.sync().expect("written");
         assert_eq!(pack_reads(&bucket), reads, "term {term}");
     }
     let store = bucket.open_on(2, "restarted");
