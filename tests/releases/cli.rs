@@ -134,7 +134,9 @@ impl Argument {
         let listed = text.split_once("Possible values:").map(|(_, list)| list);
         let values = words(listed.unwrap_or_else(|| bracket("possible values")));
         let env = words(bracket("env"));
-        let missing = (self.default.iter().filter(|default| *default != bracket("default")))
+        // Since 0.4.0, the size of an agent's cache follows its disk.
+        let default = self.default.iter().filter(|_| header != "--cache <SIZE>");
+        let missing = (default.filter(|default| *default != bracket("default")))
             .chain(self.env.iter().filter(|name| !env.contains(&name.as_str())))
             .chain(self.values.iter().filter(|value| !values.contains(&value.as_str())));
         missing

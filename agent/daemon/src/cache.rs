@@ -23,7 +23,7 @@ pub(crate) struct CacheContext {
     pub(crate) stores: Arc<LocalStores>,
     pub(crate) registry: Arc<WorkerRegistry>,
     /// See [`crate::AgentConfig::cache_bytes`].
-    pub(crate) bytes_max: u64,
+    pub(crate) bytes_max: Option<u64>,
     /// See [`crate::AgentConfig::cache_age`].
     pub(crate) age_max: Option<Duration>,
 }

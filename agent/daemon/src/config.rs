@@ -81,8 +81,9 @@ pub struct AgentConfig {
     /// Host directories under which `mount:` inputs are allowed.
     pub mounts: Vec<PathBuf>,
     /// Size limit in bytes for the cache of inputs and code. Python environments and framework
-    /// caches share a separate limit of the same size.
-    pub cache_bytes: u64,
+    /// caches share a separate limit of the same size. With `None`, the first follows the disk, and the
+    /// second is 20 GiB.
+    pub cache_bytes: Option<u64>,
     /// Code, inputs, environments and images are evicted after being unused for this long. `None`
     /// disables eviction by age.
     pub cache_age: Option<Duration>,
@@ -137,7 +138,7 @@ impl AgentConfig {
             stage_users: StageUsers::default(),
             available_until_ms: 0,
             mounts: Vec::new(),
-            cache_bytes: 20 << 30,
+            cache_bytes: None,
             cache_age: Some(DEFAULT_CACHE_AGE),
             environments: None,
             workers_cgroup: None,

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use runyard_blobs::client::ProgressCallback;
+use runyard_blobs::client::{FetchCounter, ProgressCallback};
 use runyard_blobs::files::FileError;
 use runyard_blobs::{
     BlobCache, Downloader, PublishedTree, RemoteStore, TransferError, TransferProgress, Uploader,
@@ -30,6 +30,9 @@ pub(crate) struct WorkerBlobs {
     pub(crate) key: WorkerKey,
     pub(crate) client: Arc<CoordinatorClient>,
     pub(crate) cache: Arc<BlobCache>,
+    /// Whether what the worker writes may stay in `cache`.
+    pub(crate) may_cache_uploads: bool,
+    pub(crate) fetch_counter: Arc<FetchCounter>,
     /// Cancels uploads when the agent stops.
     pub(crate) stop: CancellationToken,
 }
@@ -43,7 +46,20 @@ impl WorkerBlobs {
     pub(crate) fn downloader(&self, label: &str) -> Downloader {
         Downloader::new(self.remote_store())
             .with_cache(self.cache.clone())
+            .with_counter(self.fetch_counter.clone())
             .with_progress(progress_logger(&self.key, label))
+    }
+
+    /// Like [`Self::retry_until_stored`], and keeps the files on this node for later tasks.
+    pub(crate) async fn retry_until_stored_and_cache<W>(
+        &self,
+        label: &str,
+        publish: W,
+    ) -> Result<PublishedTree, WorkerFailure>
+    where
+        W: AsyncFnOnce(Uploader) -> Result<PublishedTree, TransferError> + Clone + Send + 'static,
+    {
+        self.upload(label, publish, self.may_cache_uploads).await
     }
 
     /// Retries an upload until it succeeds. Waits out a cluster outage indefinitely, but a failing
@@ -57,9 +73,23 @@ impl WorkerBlobs {
     where
         W: AsyncFnOnce(Uploader) -> Result<PublishedTree, TransferError> + Clone + Send + 'static,
     {
+        self.upload(label, publish, /* fills_cache */ false).await
+    }
+
+    async fn upload<W>(
+        &self,
+        label: &str,
+        publish: W,
+        fills_cache: bool,
+    ) -> Result<PublishedTree, WorkerFailure>
+    where
+        W: AsyncFnOnce(Uploader) -> Result<PublishedTree, TransferError> + Clone + Send + 'static,
+    {
         let mut failing_since: Option<Instant> = None;
         loop {
             let uploader = Uploader::new(self.remote_store());
+            let uploader =
+                if fills_cache { uploader.with_cache(self.cache.clone()) } else { uploader };
             let attempt = publish.clone();
             let result = self
                 .client

@@ -1,8 +1,10 @@
 //! The blob client: uploads files and downloads trees.
 
+mod chunk_batch;
 mod direct;
 mod download;
 mod download_lane;
+mod fetch_counter;
 mod local_fast_path;
 mod pack_codec;
 mod packer;
@@ -14,10 +16,13 @@ mod shared_tree;
 
 pub use direct::DirectRoute;
 pub use download::{Downloader, FetchedTree};
+pub use fetch_counter::{FetchCounter, FetchCounts};
 pub use publish::{MeasuredFile, MeasuredTree, PublishedTree, Uploader};
 pub use remote::RemoteStore;
 pub use retry::TransferRetryPolicy;
-pub use shared_tree::{LARGE_TREE_BYTES_MIN, SharedTree};
+pub use shared_tree::{ReuseScope, SharedTree};
+
+pub use crate::cache::LARGE_TREE_BYTES_MIN;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

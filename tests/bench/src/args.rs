@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::ValueEnum;
 
 /// Benchmarks Runyard against comparable systems and hardware limits
-#[derive(Debug, clap::Parser)]
+#[derive(Debug, Clone, clap::Parser)]
 #[command(name = "runyard-bench")]
 pub(crate) struct Args {
     /// Benchmarks to run
@@ -15,6 +15,9 @@ pub(crate) struct Args {
     /// The binary to measure, built with --release
     #[arg(long, value_name = "PATH", default_value = "target/release/runyard")]
     pub(crate) runyard: PathBuf,
+    /// The binary of an earlier release, for `gpu-busy`
+    #[arg(long, value_name = "PATH")]
+    pub(crate) earlier: Option<PathBuf>,
     /// A Python interpreter with `hyperqueue` installed
     #[arg(long, value_name = "PATH", default_value = "python3", env = "RUNYARD_BENCH_HQ")]
     pub(crate) hq: PathBuf,
@@ -43,6 +46,12 @@ pub(crate) struct Args {
     /// Number of files, for `many-files`
     #[arg(long, value_name = "N", default_value_t = 1_000_000)]
     pub(crate) many_files: u64,
+    /// Number of files, for `cached-start`
+    #[arg(long, value_name = "N", default_value_t = 200_000)]
+    pub(crate) input_files: u64,
+    /// Stored terabytes, for `large-store`; may be a fraction, and may be repeated
+    #[arg(long, value_name = "TB", default_values_t = [1.0, 10.0])]
+    pub(crate) terabytes: Vec<f64>,
     /// Number of runs, for `compare`
     #[arg(long, value_name = "N", default_value_t = 100)]
     pub(crate) compared_runs: usize,
@@ -132,6 +141,10 @@ pub(crate) enum Benchmark {
     Datasets,
     /// Memory of `runyard datasets` with a million files
     ManyFiles,
+    /// Memory and restart time of a coordinator with terabytes in its store
+    LargeStore,
+    /// An agent's CPU time to start a task on many cached files
+    CachedStart,
     /// `runyard lineage` over 10,000 versions
     Lineage,
     /// Drawing the curves of 100 long runs, compared with reading them from `mlflow server`
@@ -170,6 +183,8 @@ pub(crate) enum Benchmark {
     Fleet,
     /// CPU time of the agent and shim, compared with that of their stage
     Overhead,
+    /// The part of the time in which a GPU behind a slow link runs commands, compared with --earlier
+    GpuBusy,
     /// Throughput and latency of the gateway, compared with nginx; wrk must be on the PATH
     Gateway,
     /// Failed requests during cycles of deploy and rollback

@@ -1,6 +1,7 @@
 //! The benchmarks, one module per row of the results table.
 
 mod blobs;
+mod cached_start;
 mod commit;
 mod compare;
 mod container;
@@ -10,8 +11,10 @@ mod fairness;
 mod fleet;
 mod follower;
 mod gateway;
+mod gpu_busy;
 mod group;
 mod idle;
+mod large_store;
 mod latency;
 mod lineage;
 mod log_latency;
@@ -49,6 +52,8 @@ pub(crate) async fn run(args: &Args) -> ExitCode {
         Benchmark::S3,
         Benchmark::Datasets,
         Benchmark::ManyFiles,
+        Benchmark::LargeStore,
+        Benchmark::CachedStart,
         Benchmark::Lineage,
         Benchmark::Compare,
         Benchmark::Search,
@@ -68,6 +73,7 @@ pub(crate) async fn run(args: &Args) -> ExitCode {
         Benchmark::Fair,
         Benchmark::Fleet,
         Benchmark::Overhead,
+        Benchmark::GpuBusy,
         Benchmark::Repositories,
         Benchmark::Gateway,
         Benchmark::Rollouts,
@@ -101,6 +107,8 @@ async fn one(row: Benchmark, args: &Args) -> Result<(), BenchError> {
         Benchmark::S3 => object_store::measure(args).await,
         Benchmark::Datasets => datasets::measure_speed(args).await,
         Benchmark::ManyFiles => datasets::measure_memory(args).await,
+        Benchmark::CachedStart => cached_start::measure(args).await,
+        Benchmark::LargeStore => large_store::measure(args).await,
         Benchmark::Tracking => tracking::measure(args).await,
         Benchmark::Compare => compare::measure(args).await,
         Benchmark::Search => search::measure(args).await,
@@ -115,6 +123,7 @@ async fn one(row: Benchmark, args: &Args) -> Result<(), BenchError> {
         Benchmark::Container => container::measure(args).await,
         Benchmark::Fair => fairness::measure(args).await,
         Benchmark::Overhead => overhead::measure(args).await,
+        Benchmark::GpuBusy => gpu_busy::measure(args).await,
         Benchmark::Repositories => repositories::measure(args).await,
         Benchmark::Gateway => gateway::measure(args).await,
         Benchmark::Rollouts => rollouts::measure(args).await,

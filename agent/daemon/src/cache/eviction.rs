@@ -11,6 +11,9 @@ use super::{CacheContext, frameworks};
 use crate::host::file_system_device;
 use crate::worker::FrameworkCaches;
 
+/// The limit of environments and framework caches, unless the agent is given one.
+const DEFAULT_LIMIT_BYTES: u64 = 20 << 30;
+
 /// An environment, framework cache or image. These are few and are evicted one by one; code and
 /// input files are many and are pruned by size.
 #[derive(Debug)]
@@ -79,7 +82,8 @@ pub(crate) fn enforce_limits(ctx: &CacheContext) {
     let caches = frameworks::list(ctx, with_sizes).into_iter();
     let caches =
         caches.map(|cache| (cache.used_ms, cache.bytes, EvictionCandidate::Frameworks(cache.name)));
-    shrink(environments.chain(caches).collect(), ctx.bytes_max, |candidate| candidate.remove(ctx));
+    let limit = ctx.bytes_max.unwrap_or(DEFAULT_LIMIT_BYTES);
+    shrink(environments.chain(caches).collect(), limit, |candidate| candidate.remove(ctx));
 }
 
 /// Removes entries, given as (last use, bytes, entry), until they fit into `limit`. An entry that

@@ -78,7 +78,7 @@ fn list_and_prune(ctx: &CacheContext, prune: Option<CachePrune>) -> NodeCacheRes
     }));
     items.extend(prune_images(ctx, rule));
     items.retain(|item| item.bytes > 0);
-    NodeCacheResponse { items, limit_bytes: ctx.bytes_max }
+    NodeCacheResponse { items, limit_bytes: ctx.stores.files.limit() }
 }
 
 fn prune_files(ctx: &CacheContext, rule: PruneRule) -> CacheItem {

@@ -61,7 +61,11 @@ pub(crate) async fn watch_pressure(
         let ctx = cache.clone();
         let was_full = !shortage.is_empty();
         // The disk may hang.
-        let measured = blocking(move || disk_full_reason(&ctx.paths.root, was_full)).await;
+        let measured = blocking(move || {
+            ctx.stores.files.trim();
+            disk_full_reason(&ctx.paths.root, was_full)
+        })
+        .await;
         // Update only on a transition, so the message keeps the figures from that moment.
         if let Ok(Some(new_shortage)) = measured
             && !eviction.evict_before_reporting(&cache, new_shortage.is_empty(), was_full)

@@ -59,6 +59,9 @@ impl WorkerContext {
             key: job.key.clone(),
             client: self.client.clone(),
             cache: self.stores.files.clone(),
+            // Whatever is made from captured rows may contain them.
+            may_cache_uploads: job.spec().uncached_roots.is_empty(),
+            fetch_counter: job.fetch_counter.clone(),
             stop: self.tasks.stop.clone(),
         }
     }

@@ -133,7 +133,6 @@ pub(crate) async fn clean_up_directories(
         let removed = blocking(move || {
             for job in &jobs {
                 remove(&cleanup_ctx, job);
-                drop(job.take_shared_files());
             }
             drop(token);
         });
@@ -145,6 +144,8 @@ pub(crate) async fn clean_up_directories(
 
 /// Deletes a worker's directories, or returns them to the pools if that is safe. Blocks.
 fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
+    // They are released last, when the workspace's links to them are gone.
+    let shared_files = job.take_shared_files();
     let shim = job.open_shim_dir(&ctx.paths);
     let folder = job.folder(&ctx.paths);
     // The worker's unique name, under its key in the log.
@@ -163,6 +164,7 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
         if is_reusable { ctx.host.shim_pool.recycle(&shim) } else { shim.remove() }
     };
     match shim.and_then(|shim| shim.map(release_shim_dir).transpose()) {
+        Ok(_) if is_reusable => shared_files.iter().for_each(|files| files.keep_layouts()),
         Ok(_) => {}
         // The next agent start checks both directories again.
         Err(error @ WorkerError::Alive { .. }) => {

@@ -8,7 +8,9 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use runyard_agent_core::WorkerStatus;
 use runyard_blobs::RelPath;
 use runyard_blobs::cache::SharedFiles;
+use runyard_blobs::client::FetchCounter;
 use runyard_devices::WorkerDeviceUsage;
+use runyard_devices::health::WorkloadImpact;
 use runyard_proto::agent as wire;
 use runyard_runtime::environment::EnvironmentPin;
 use runyard_runtime::workspace::{Workspace, WorkspaceFingerprint};
@@ -19,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::gpu_attribution::ShareState;
 use super::prepared::PreparedWorker;
+use super::stall_timer::PreparationTimer;
 use super::unsaved_outputs;
 use super::watcher::WorkerEvents;
 use crate::checkpoints::{CheckpointWatcher, CheckpointedWorker};
@@ -39,8 +42,10 @@ pub(crate) struct WorkerHandle {
     pub(crate) key: WorkerKey,
     /// The worker's name on this host, which its directories, cgroups and container have.
     pub(crate) unique_name: String,
+    pub(super) stall_timer: PreparationTimer,
     /// Cancels the preparation.
     pub(crate) cancel_prepare: CancellationToken,
+    pub(crate) fetch_counter: Arc<FetchCounter>,
     /// Cancelled if the worker is asked to stop after it has ended. Publishing then skips slow
     /// steps that are not part of the result.
     pub(crate) skip_optional_steps: CancellationToken,
@@ -65,6 +70,8 @@ pub(crate) struct WorkerHandle {
     pub(crate) uncommitted_points: UncommittedPoints,
     /// The disk's usage when the worker started. Unset for an adopted worker.
     pub(super) disk_at_start: OnceLock<DiskUsage>,
+    /// Set once the worker has left its devices, which may then belong to another.
+    pub(crate) device_record: OnceLock<DeviceRecord>,
     state: Mutex<WorkerHandleState>,
 }
 
@@ -102,6 +109,14 @@ pub(crate) struct AdoptedWorker {
     pub(crate) device_usage: WorkerDeviceUsage,
 }
 
+/// What happened on a worker's devices while it held them.
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
+pub(crate) struct DeviceRecord {
+    pub(super) usage: WorkerDeviceUsage,
+    /// The most severe device fault, with its description.
+    pub(super) fault: Option<(WorkloadImpact, String)>,
+}
+
 /// The durability of the output that a finished worker left only on the local disk.
 #[derive(Debug, Default)]
 enum OutputDurability {
@@ -137,7 +152,9 @@ impl WorkerHandle {
             key,
             events,
             unique_name,
+            stall_timer: PreparationTimer::default(),
             cancel_prepare,
+            fetch_counter: Arc::default(),
             // Not a child of the agent's stop token: after a stop, the next agent process collects
             // the result again.
             skip_optional_steps: CancellationToken::new(),
@@ -151,6 +168,7 @@ impl WorkerHandle {
             mlflow_writes: AtomicU64::new(0),
             uncommitted_points: UncommittedPoints::default(),
             disk_at_start: OnceLock::new(),
+            device_record: OnceLock::new(),
             state: Mutex::new(WorkerHandleState {
                 desired,
                 prepared: None,

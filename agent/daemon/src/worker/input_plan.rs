@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use runyard_blobs::{RelPath, Tree};
+use runyard_blobs::{RelPath, TreeListing};
 use runyard_proto::agent::Input;
 
 use crate::fault::WorkerFailure;
@@ -19,7 +19,7 @@ pub(super) struct PlannedInput {
     /// side by side in one.
     pub(super) shared_folder: Option<RelPath>,
     /// The input's listing. `None` for a mount.
-    pub(super) tree: Option<Tree>,
+    pub(super) tree: Option<TreeListing>,
     /// The name in its tree of an input that is a single file and is placed under another name.
     pub(super) renamed_from: Option<RelPath>,
 }
@@ -27,7 +27,7 @@ pub(super) struct PlannedInput {
 impl PlannedInput {
     /// Places a tree, or a mount if there is none. A tree of one file, requested at a path with the
     /// same extension (`at: data/train.csv`), becomes that file. Any other becomes a directory.
-    pub(super) fn new(input: &Input, mut tree: Option<Tree>) -> Result<Self, WorkerFailure> {
+    pub(super) fn new(input: &Input, mut tree: Option<TreeListing>) -> Result<Self, WorkerFailure> {
         let destination = destination_of(input)?;
         let (parent, name) = destination.parent_and_name().unwrap_or_default();
         let extension = |name: &str| Path::new(name).extension().map(|e| e.to_owned());

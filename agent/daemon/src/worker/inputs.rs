@@ -5,11 +5,12 @@
 
 use std::path::{Path, PathBuf};
 
-use runyard_blobs::{RelPath, Tree};
+use runyard_blobs::{Downloader, RelPath, TreeListing};
 use runyard_pipeline::{IncludeFilter, ReferenceSlot};
 use runyard_proto::agent::{Input, OutputSpec, WorkerSpec};
 use runyard_runtime::workspace::Workspace;
 use runyard_transport::task::blocking;
+use runyard_types::ProjectName;
 
 use super::input_plan::{PlannedInput, destination_of};
 use super::large_inputs::TreePlacer;
@@ -20,8 +21,8 @@ use crate::stage_files::reject_symlink_in_path;
 use crate::worker_blobs::{fetch_failure, parse_root_digest};
 use crate::worker_layout;
 
-/// An input of at least this size is reported to the leader, which then prefers this node for it.
-const LARGE_INPUT_BYTES: u64 = 64 << 20;
+/// A prefetch displaces no file that was used this recently, since a following stage may need it.
+const RECENT_USE_MS: u64 = 10 * 60_000;
 
 /// The inputs placed in a workspace.
 #[derive(Debug, Default)]
@@ -41,13 +42,9 @@ pub(super) async fn plan(
     let mut planned = Vec::new();
     for input in &spec.inputs {
         let tree = if input.mount.is_empty() {
-            let label = format!("input `{}`", input.name);
-            let listed = ctx
-                .blobs(job)
-                .downloader(&label)
-                .tree(parse_root_digest(&label, &input.root)?)
-                .await;
-            Some(included(listed.map_err(|error| fetch_failure(&label, &error))?, input)?)
+            let tree = list(&ctx.blobs(job).downloader(&label_of(input)), input).await?;
+            job.fetch_counter.announce(tree.bytes());
+            Some(tree)
         } else {
             reject_output_in_mount(input, &spec.outputs)?;
             None
@@ -57,8 +54,32 @@ pub(super) async fn plan(
     Ok(planned)
 }
 
+/// Downloads an input of a waiting task into the cache. Returns `false` if there is no space for it.
+pub(crate) async fn prefetch_input(
+    ctx: &WorkerContext,
+    project: &ProjectName,
+    input: &Input,
+) -> Result<bool, WorkerFailure> {
+    let downloader =
+        Downloader::new(ctx.client.remote_store(project)).with_cache(ctx.stores.files.clone());
+    let tree = list(&downloader, input).await?;
+    let used_before_ms = runyard_support::wall_ms().saturating_sub(RECENT_USE_MS);
+    let fetched = downloader.prefetch(&tree, used_before_ms).await;
+    fetched.map_err(|error| fetch_failure(&label_of(input), &error))
+}
+
+fn label_of(input: &Input) -> String {
+    format!("input `{}`", input.name)
+}
+
+async fn list(downloader: &Downloader, input: &Input) -> Result<TreeListing, WorkerFailure> {
+    let label = label_of(input);
+    let listed = downloader.listing(parse_root_digest(&label, &input.root)?).await;
+    included(listed.map_err(|error| fetch_failure(&label, &error))?, input)
+}
+
 /// Reduces an input's listing to the files that its `include` selects.
-fn included(mut tree: Tree, input: &Input) -> Result<Tree, WorkerFailure> {
+fn included(mut tree: TreeListing, input: &Input) -> Result<TreeListing, WorkerFailure> {
     if input.include.is_empty() {
         return Ok(tree);
     }
@@ -110,13 +131,6 @@ pub(super) async fn place(
             let (root, files) = (root.clone(), plan.files(&workspace.work_dir()));
             blocking(move || hub_cache::link_snapshot(&root, &hub, &files)).await??;
         }
-        if let Some(bytes) =
-            plan.tree.as_ref().map(Tree::bytes).filter(|bytes| *bytes >= LARGE_INPUT_BYTES)
-        {
-            ctx.outbox.update_later(&job.key, |report| {
-                report.large_inputs.insert(input.root.clone(), bytes);
-            });
-        }
 
         // For the outputs of a matrix, the stage gets the one directory that they share.
         let entry = (
@@ -151,6 +165,7 @@ async fn check_version_unchanged(
     job: &WorkerHandle,
     input: &Input,
 ) -> Result<(), WorkerFailure> {
+    let _scan_has_own_timeout = job.stall_timer.pause();
     if input.version.is_empty()
         || !has_changed(&ctx.mount_scanner, ctx.stage_user(job), input).await
     {
@@ -167,7 +182,7 @@ async fn check_version_unchanged(
 async fn fetch(
     placer: &mut TreePlacer<'_>,
     plan: &PlannedInput,
-    tree: &Tree,
+    tree: &TreeListing,
     destination: &RelPath,
     work: &Path,
 ) -> Result<PathBuf, WorkerFailure> {

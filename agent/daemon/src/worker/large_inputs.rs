@@ -4,10 +4,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use runyard_blobs::TreeListing;
 use runyard_blobs::cache::SharedFiles;
-use runyard_blobs::client::{LARGE_TREE_BYTES_MIN, SharedTree};
+use runyard_blobs::client::{LARGE_TREE_BYTES_MIN, ReuseScope, SharedTree};
 use runyard_blobs::files::PlaceholderLayer;
-use runyard_blobs::{RelPath, Tree};
 use runyard_pipeline::Preparation;
 use runyard_proto::agent::WorkerSpec;
 use runyard_runtime::WorkspaceOverlay;
@@ -29,7 +29,7 @@ pub(super) struct TreePlacer<'a> {
     /// Present once there has been a large tree.
     shared: Option<Arc<SharedFiles>>,
     /// Present once there is a placeholder.
-    layer: Option<Arc<PlaceholderLayer>>,
+    layer: Option<PlaceholderLayer>,
 }
 
 impl<'a> TreePlacer<'a> {
@@ -41,7 +41,7 @@ impl<'a> TreePlacer<'a> {
     pub(super) async fn place(
         &mut self,
         label: &str,
-        tree: &Tree,
+        tree: &TreeListing,
         dest: &Path,
     ) -> Result<(), WorkerFailure> {
         if self.job.spec().uncached_roots.contains(&tree.root.to_string()) {
@@ -60,24 +60,39 @@ impl<'a> TreePlacer<'a> {
             return self.copy(label, tree, dest, free_bytes / 2 >= tree.bytes()).await;
         };
 
+        // The worker that holds the lock has a timeout of its own.
+        let waiting = self.job.stall_timer.pause();
         let download_lock = stores.input_sharing.lock_download(tree.root).await;
-        let taken = SharedTree::take_cached(tree, shared).await;
+        drop(waiting);
+        let downloader = self.ctx.blobs(self.job).downloader(label);
+        let taken = SharedTree::take_cached(tree, shared, downloader).await;
         let shared_tree = taken.map_err(|error| fetch_failure(label, &error))?;
         self.evict_for(shared_tree.missing_bytes()).await?;
-        let downloaded = shared_tree.download(self.ctx.blobs(self.job).downloader(label)).await;
-        downloaded.map_err(|error| fetch_failure(label, &error))?;
+        shared_tree.download().await.map_err(|error| fetch_failure(label, &error))?;
         drop(download_lock);
 
         let layer = match method {
             SharingMethod::Reflinks => None,
             SharingMethod::Overlay => Some(self.layer().map_err(|it| fetch_failure(label, &it))?),
         };
-        shared_tree.place(dest, layer).await.map_err(|error| fetch_failure(label, &error))
+        let scope = self.job.spec().image.is_empty().then(|| ReuseScope {
+            project: self.job.key.attempt.task.project.to_string(),
+            owner: self
+                .ctx
+                .stage_user(self.job)
+                .map(|account| (account.user.uid, account.user.gid)),
+        });
+        let placed = shared_tree.place(dest, layer.as_ref(), scope).await;
+        placed.map_err(|error| fetch_failure(label, &error))
     }
 
     /// Returns whether the input only saves a fetch some downloads, and the disk has no space for it.
     /// Placement does not count such an input.
-    pub(super) async fn omits(&self, name: &str, tree: &Tree) -> Result<bool, WorkerFailure> {
+    pub(super) async fn omits(
+        &self,
+        name: &str,
+        tree: &TreeListing,
+    ) -> Result<bool, WorkerFailure> {
         let is_optional = name == Preparation::PREVIOUS_FILES && is_fetch(&self.job.spec());
         Ok(is_optional && self.evict_for(tree.bytes()).await? < tree.bytes())
     }
@@ -96,18 +111,18 @@ impl<'a> TreePlacer<'a> {
     async fn copy(
         &self,
         label: &str,
-        tree: &Tree,
+        tree: &TreeListing,
         dest: &Path,
         fills_cache: bool,
     ) -> Result<(), WorkerFailure> {
         let downloader = self.ctx.blobs(self.job).downloader(label);
         let downloader = if fills_cache { downloader } else { downloader.without_filling_cache() };
-        let fetched = downloader.fetch_tree(tree, &RelPath::default(), dest).await;
-        fetched.map(drop).map_err(|error| fetch_failure(label, &error))
+        let fetched = downloader.fetch_listing(tree, dest).await;
+        fetched.map_err(|error| fetch_failure(label, &error))
     }
 
     /// Returns how the worker can share `tree` at `dest`.
-    fn method(&self, tree: &Tree, dest: &Path) -> Option<SharingMethod> {
+    fn method(&self, tree: &TreeListing, dest: &Path) -> Option<SharingMethod> {
         let (spec, stores) = (self.job.spec(), &self.ctx.stores);
         let method = if spec.image.is_empty() {
             stores.input_sharing.method_for_processes()
@@ -125,14 +140,14 @@ impl<'a> TreePlacer<'a> {
         method.filter(|method| *method == SharingMethod::Reflinks || !excludes_overlay)
     }
 
-    fn layer(&mut self) -> std::io::Result<Arc<PlaceholderLayer>> {
+    fn layer(&mut self) -> std::io::Result<PlaceholderLayer> {
         if let Some(layer) = &self.layer {
             return Ok(layer.clone());
         }
 
         let folder = self.job.folder(&self.ctx.paths);
         let layer = PlaceholderLayer::create(&folder, &folder.join(WORKSPACE_DIR))?;
-        Ok(self.layer.insert(Arc::new(layer)).clone())
+        Ok(self.layer.insert(layer).clone())
     }
 
     /// Evicts unused files until `bytes` fit on the disk, because the scheduler has counted them as

@@ -4,8 +4,8 @@ use std::net::TcpListener;
 use std::sync::Arc;
 
 use runyard_agent_core::CoreInput;
-use runyard_blobs::RelPath;
 use runyard_proto::agent as wire;
+use runyard_runtime::STALL_TIMEOUT;
 use runyard_runtime::workspace::Workspace;
 use runyard_transport::task::blocking;
 use runyard_types::Outcome;
@@ -13,8 +13,8 @@ use runyard_types::Outcome;
 use super::large_inputs::TreePlacer;
 use super::prepared::PreparedWorker;
 use super::{
-    WorkerContext, WorkerHandle, container, directory, inputs, kept_files, node_faults, overlays,
-    python_env, snapshot,
+    WorkerContext, WorkerHandle, container, directory, download_progress, inputs, kept_files,
+    node_faults, overlays, python_env, snapshot,
 };
 use crate::checkpoints;
 use crate::containers::PullRequester;
@@ -63,6 +63,7 @@ pub(crate) async fn prepare(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     let prepared = tokio::select! {
         prepared = materialise_workspace(ctx, job) => prepared,
         () = job.cancel_prepare.cancelled() => Err(cancelled),
+        failure = cancel_when_stalled(ctx, job) => Err(failure),
     };
 
     match prepared {
@@ -77,6 +78,27 @@ pub(crate) async fn prepare(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     }
 }
 
+/// Waits until the preparation has made no progress for [`STALL_TIMEOUT`], and then cancels it.
+async fn cancel_when_stalled(ctx: &WorkerContext, job: &WorkerHandle) -> WorkerFailure {
+    let progress = || {
+        // The leader lifts its own limit only for a worker that has a report.
+        ctx.outbox.update_later(&job.key, |report| report.set_phase(wire::Phase::Preparing));
+        // An outage of the cluster does not count.
+        ctx.client.connected.borrow().then(|| job.fetch_counter.read().steps)
+    };
+    job.stall_timer.expired(STALL_TIMEOUT, progress).await;
+    job.cancel_prepare.cancel();
+
+    let report = ctx.outbox.get(&job.key).filter(|report| !report.detail.is_empty());
+    let step = report.map(|report| format!(" ({})", report.detail)).unwrap_or_default();
+    WorkerFailure::system_error(format!(
+        "the preparation on {} made no progress for {} min{step}; check that node's disks, its mounts \
+         and its connection to the blob store",
+        ctx.config.node,
+        STALL_TIMEOUT.as_secs() / 60
+    ))
+}
+
 async fn materialise_workspace(
     ctx: &Arc<WorkerContext>,
     job: &Arc<WorkerHandle>,
@@ -84,6 +106,10 @@ async fn materialise_workspace(
     let spec = job.spec();
     let folder = job.folder(&ctx.paths);
     let desired = job.desired();
+    // A prefetch must not slow a worker that holds devices, nor hold the files that a worker waits for.
+    let has_data = !spec.inputs.is_empty() || spec.serve.is_some() || spec.checkpoints.is_some();
+    let pause = (has_data || !spec.devices.is_empty()).then(|| ctx.client.prefetches.pause());
+
     let old_shim =
         job.open_shim_dir(&ctx.paths).map_err(|error| WorkerFailure::system_error_from(&error))?;
     let pooled = match old_shim {
@@ -109,17 +135,22 @@ async fn materialise_workspace(
     let mut prepared = if needs_fetching(&spec) {
         let fetch = {
             let (ctx, job, workspace) = (ctx.clone(), job.clone(), workspace.clone());
-            move || async move { fetch_all(&ctx, &job, &workspace).await }
+            let waiting_for_permit = job.stall_timer.pause();
+            move || async move {
+                drop(waiting_for_permit);
+                fetch_all(&ctx, &job, &workspace).await
+            }
         };
-        ctx.client.transfers.run_data_transfer(&job.cancel_prepare, fetch).await.map_err(
-            |error| {
-                WorkerFailure::system_error(format!("failed to fetch the code and inputs: {error}"))
-            },
-        )??
+        let transfer = ctx.client.transfers.run_data_transfer(&job.cancel_prepare, fetch);
+        download_progress::report_during(ctx, job, transfer).await.map_err(|error| {
+            WorkerFailure::system_error(format!("failed to fetch the code and inputs: {error}"))
+        })??
     } else {
         PreparedWorker::default()
     };
 
+    // Packages and images are downloads too, for which only a worker with devices has precedence.
+    let _pause = pause.filter(|_| !spec.devices.is_empty());
     if let Some(python) = &spec.python {
         let model = prepared.model.as_deref();
         let environment = python_env::environment(ctx, job, python, &workspace, model).await?;
@@ -146,6 +177,7 @@ async fn materialise_workspace(
         let (key, cancel) = (job.key.clone(), job.cancel_prepare.clone());
         let requester = PullRequester { key, cancel, outbox: ctx.outbox.clone() };
         let containers = &ctx.stores.containers;
+        let _pull_has_own_timeout = job.stall_timer.pause();
         containers.ensure_image(&ctx.stores.images, &requester, &image).await?;
         if spec.command.is_empty() && spec.argv.is_empty() {
             prepared.entrypoint = Some(containers.image_entrypoint(&requester, &image).await?);
@@ -178,10 +210,11 @@ async fn fetch_all(
     if !spec.code_root.is_empty() {
         let downloader = ctx.blobs(job).downloader("code").on_blocking_thread();
         let work = workspace.work_dir();
-        let listed = downloader.tree(parse_root_digest("code", &spec.code_root)?).await;
+        let listed = downloader.listing(parse_root_digest("code", &spec.code_root)?).await;
         let mut code = listed.map_err(|error| fetch_failure("code", &error))?;
         prepared.snapshot_changes = snapshot::select(&mut code, &spec, &planned);
-        let fetched = downloader.fetch_tree(&code, &RelPath::default(), &work).await;
+        job.fetch_counter.announce(code.bytes());
+        let fetched = downloader.fetch_listing(&code, &work).await;
         fetched.map_err(|error| fetch_failure("code", &error))?;
     }
 
@@ -194,8 +227,9 @@ async fn fetch_all(
         let model = job.folder(&ctx.paths).join(worker_layout::MODEL_DIR);
         let label = format!("model {} version {}", serve.model, serve.model_version);
         let root = parse_root_digest(&label, &serve.model_root)?;
-        let listed = ctx.blobs(job).downloader(&label).tree(root).await;
+        let listed = ctx.blobs(job).downloader(&label).listing(root).await;
         let tree = listed.map_err(|error| fetch_failure(&label, &error))?;
+        job.fetch_counter.announce(tree.bytes());
         placer.place(&label, &tree, &model).await?;
         prepared.model = Some(model);
     }

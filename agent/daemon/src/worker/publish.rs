@@ -19,7 +19,7 @@ use super::kept_files::{self, WorkerEnd};
 use super::{
     WorkerContext, WorkerHandle, container, device_usage, directory, gpu_share, hub_cache,
     logged_error, metric_merge, mlflow_commit, node_faults, outcome, output_files, output_values,
-    outside_reads, result_files,
+    outside_reads, result_files, streamed_inputs,
 };
 use crate::checkpoints;
 use crate::fault::WorkerFailure;
@@ -45,6 +45,7 @@ pub(crate) fn try_publish_inline(
     let spec = worker.spec();
     if spec.checkpoints.is_some()
         || hub_cache::has_cache(&spec.inputs)
+        || streamed_inputs::has_any(&spec)
         || !worker.uncommitted_points.is_empty()
         || outside_reads::is_possible(ctx, worker)
     {
@@ -212,6 +213,10 @@ async fn collect_result(
         let reason = "asked to stop just as it finished; outputs were not collected";
         return Err(WorkerFailure { cause: Cause::Cancelled, reason: reason.into() });
     }
+    for warning in streamed_inputs::check_after_exit(ctx, worker, was_stop_requested).await? {
+        report.has_misread_inputs = true;
+        add_warning(report, warning);
+    }
     if was_stop_requested {
         return Ok(());
     }
@@ -266,7 +271,8 @@ fn determine_outcome(
     report: &mut WorkerReport,
 ) -> Result<Outcome, WorkerFailure> {
     // Report device usage even if the shim was lost.
-    report.used = device_usage::to_wire(&ctx.devices, &ctx.config.node, worker);
+    let devices = device_usage::device_record(&ctx.devices, worker);
+    report.used = device_usage::to_wire(&devices.usage, &ctx.config.node, worker);
     if let Some(reason) = worker.shim_lost_reason() {
         return Err(WorkerFailure::system_error(format!("shim lost: {reason}")));
     }
@@ -291,7 +297,7 @@ fn determine_outcome(
     report.log_end = status.log_end_offset;
     report.started_ms = status.started_ms;
 
-    let device_error = ctx.devices.workload_impact(&worker.key);
+    let device_error = devices.fault;
     let mut outcome = outcome::outcome(&status, spec, was_stop_requested);
     if !was_stop_requested {
         outcome = gpu_share::adjust_outcome(outcome, &ctx.paths, worker, status.ended_ms);
@@ -507,7 +513,7 @@ async fn upload_output(
         let publish = async move |uploader: Uploader| {
             uploader.with_scan_options(options).publish_dir(&work, &path).await
         };
-        return ctx.blobs(worker).retry_until_stored(label, publish).await;
+        return ctx.blobs(worker).retry_until_stored_and_cache(label, publish).await;
     }
 
     let (work_dir, output) = (work.clone(), output.clone());
@@ -530,7 +536,7 @@ async fn upload_output(
         };
         uploader.publish(blocking(scan).await??).await
     };
-    ctx.blobs(worker).retry_until_stored(label, publish).await
+    ctx.blobs(worker).retry_until_stored_and_cache(label, publish).await
 }
 
 /// Makes `uploader` store each results file once, so that a link such as `latest.csv` does not

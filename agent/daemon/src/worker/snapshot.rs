@@ -6,7 +6,8 @@
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
-use runyard_blobs::{ChunkRef, RelPath, Tree, TreeFile};
+use runyard_blobs::tree::ContentRef;
+use runyard_blobs::{FileEntry, RelPath, TreeListing};
 use runyard_pipeline::output_path::{self, OutputMatcher};
 use runyard_pipeline::{PathPatterns, PatternDialect};
 use runyard_proto::agent::WorkerSpec;
@@ -33,7 +34,7 @@ pub(super) struct SnapshotChanges {
 
 /// Removes from `snapshot` what the stage must start without.
 pub(super) fn select(
-    snapshot: &mut Tree,
+    snapshot: &mut TreeListing,
     spec: &WorkerSpec,
     inputs: &[PlannedInput],
 ) -> SnapshotChanges {
@@ -43,7 +44,7 @@ pub(super) fn select(
     }
     changes.remove_fresh_paths(snapshot, spec, inputs);
 
-    let Tree { dirs, files, links, .. } = snapshot;
+    let TreeListing { dirs, files, links, .. } = snapshot;
     links.retain(|link| {
         dirs.contains(&link.target) || files.iter().any(|file| file.path == link.target)
     });
@@ -53,7 +54,7 @@ pub(super) fn select(
 /// Removes the entries that an input replaces. Returns a notice if the stage gets other content
 /// than the snapshot had.
 fn remove_replaced(
-    snapshot: &mut Tree,
+    snapshot: &mut TreeListing,
     input: &PlannedInput,
     pipeline_version: u32,
 ) -> Option<String> {
@@ -67,7 +68,7 @@ fn remove_replaced(
     // Paths at or below which nothing stays, and paths that must be free for a directory.
     let mut replaced = HashSet::new();
     let mut dirs: HashSet<String> = ancestors(folder).map(str::to_owned).collect();
-    let mut content: HashMap<String, &[ChunkRef]> = HashMap::new();
+    let mut content: HashMap<String, ContentRef> = HashMap::new();
     // In version 1, a directory input is merged with the snapshot's other files there.
     let is_mount = input.tree.is_none();
     if pipeline_version >= 2 || is_mount {
@@ -76,8 +77,7 @@ fn remove_replaced(
     }
     let overlaps = folder.is_empty() || snapshot.dirs.contains(&input.folder);
     if overlaps && let Some(tree) = &input.tree {
-        content
-            .extend(tree.files.iter().map(|file| (full_path(&file.path), file.chunks.as_slice())));
+        content.extend(tree.files.iter().map(|file| (full_path(&file.path), file.chunks)));
         replaced.extend(tree.links.iter().map(|link| full_path(&link.path)));
         dirs.extend(tree.dirs.iter().map(full_path));
     }
@@ -90,8 +90,7 @@ fn remove_replaced(
     snapshot.dirs.retain(|dir| !is_replaced(dir));
     snapshot.links.retain(|link| !conflicts(&link.path));
     let removed = snapshot.files.extract_if(.., |file| conflicts(&file.path));
-    let differs =
-        |file: &TreeFile| content.get(file.path.as_str()) != Some(&file.chunks.as_slice());
+    let differs = |file: &FileEntry| content.get(file.path.as_str()) != Some(&file.chunks);
     let removed: Vec<_> = removed.filter(differs).map(|file| file.path).collect();
 
     let name = &input.name;
@@ -101,7 +100,12 @@ fn remove_replaced(
 
 impl SnapshotChanges {
     /// Removes the entries at the stage's fresh paths: where its outputs, results and checkpoints go.
-    fn remove_fresh_paths(&mut self, tree: &mut Tree, spec: &WorkerSpec, inputs: &[PlannedInput]) {
+    fn remove_fresh_paths(
+        &mut self,
+        tree: &mut TreeListing,
+        spec: &WorkerSpec,
+        inputs: &[PlannedInput],
+    ) {
         let mut paths = HashSet::new();
         let mut globs = Vec::new();
         for pattern_text in &spec.fresh_paths {
@@ -188,7 +192,7 @@ impl SnapshotChanges {
 }
 
 /// Returns whether a fresh path is an output's pattern, and not the name of something in `snapshot`.
-fn is_output_pattern(path: &str, snapshot: &Tree, spec: &WorkerSpec) -> bool {
+fn is_output_pattern(path: &str, snapshot: &TreeListing, spec: &WorkerSpec) -> bool {
     let is_checkpoint = |path: &RelPath| {
         spec.checkpoints
             .as_ref()

@@ -122,9 +122,10 @@ struct AgentRunArgs {
     #[arg(long = "mount", value_name = "DIR")]
     mounts: Vec<PathBuf>,
     /// Size limit of the code and input cache; Python environments and framework caches share a
-    /// separate limit of the same size
-    #[arg(long, value_name = "SIZE", value_parser = parse_size, default_value = "20GiB")]
-    cache: ByteSize,
+    /// separate limit of the same size. By default, the first is half of the disk space that other
+    /// files leave, and the second is 20GiB
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    cache: Option<ByteSize>,
     /// Evict cached code, inputs, Python environments and stage images that have been unused for
     /// this long: a duration, or `never`
     #[arg(long, value_name = "AGE", value_parser = parse_duration_or_never, default_value = "90d")]
@@ -302,7 +303,7 @@ fn build_config(args: AgentRunArgs) -> Result<AgentConfig> {
     config.metrics = args.metrics;
     config.gpu_check_interval = args.gpu_checks.0;
     config.mounts = args.mounts;
-    config.cache_bytes = args.cache.get();
+    config.cache_bytes = args.cache.map(|size| size.0);
     config.cache_age = args.cache_age.0;
     config.environments = args.environments;
     config.workers_cgroup = args.workers_cgroup.map(check_cgroup_name).transpose()?;

@@ -13,8 +13,17 @@ impl BlobCache {
     /// A shared object counts as in use, but leaves the cache. Its data then ends with the last
     /// workspace that has a link to it.
     pub fn erase(&self, chunks: &HashSet<Digest>) -> (u64, u64) {
+        let mut erased = self.lock().objects_with_lists();
+        erased.retain(|id| {
+            self.read_list(id).is_none_or(|list| list.iter().any(|it| chunks.contains(&it.id)))
+        });
+
         let mut state = self.lock();
-        let mut erased = state.objects_with(chunks);
+        let open = erased.iter().filter(|id| state.open_partials.contains(id));
+        let open_bytes: u64 =
+            open.filter_map(|id| self.object_path(id).metadata().ok()).map(|file| file.len()).sum();
+        erased.extend(chunks);
+        erased.retain(|id| state.has(id));
         let (pinned, unpinned): (Vec<Digest>, Vec<Digest>) =
             erased.iter().partition(|id| state.is_pinned(id));
         let (removed_bytes, pinned_bytes) = (state.bytes_of(&unpinned), state.bytes_of(&pinned));
@@ -24,7 +33,7 @@ impl BlobCache {
         let evicted_files = self.move_evicted_to_temp(&state, erased);
         drop(state);
         unlink(evicted_files);
-        (removed_bytes, pinned_bytes)
+        (removed_bytes, pinned_bytes + open_bytes)
     }
 }
 

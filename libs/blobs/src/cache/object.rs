@@ -1,10 +1,8 @@
-//! Handles for reading and writing a single cached object.
+//! Reads a single cached object.
 //!
 //! An *object* is a file of concatenated chunks. If it has several, its *list* file names them.
 
-use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -12,8 +10,9 @@ use bytes::Bytes;
 use fs_err::{self as fs, File};
 use runyard_types::Digest;
 
-use super::{BlobCache, CacheError};
+use super::{BlobCache, CacheError, object_id};
 use crate::chunk::ChunkRef;
+use crate::tree::ContentRef;
 
 /// A cached object that is protected from eviction until this handle is dropped.
 #[derive(Debug)]
@@ -54,7 +53,7 @@ impl PinnedObject {
     }
 
     /// Copies the object into the empty file `dest` and verifies it against `chunks`. Uses a
-    /// reflink if `try_reflink` is set.
+    /// reflink if `try_reflink` is set. `on_bytes` gets the size of each finished chunk.
     ///
     /// On error the caller must remove the file, so that no unverified data remains. An unreadable
     /// object is removed from the cache so that it is fetched again.
@@ -63,6 +62,7 @@ impl PinnedObject {
         chunks: &[ChunkRef],
         dest: &std::fs::File,
         try_reflink: bool,
+        on_bytes: &dyn Fn(u64),
     ) -> Result<(), CacheError> {
         let object = self.open().inspect_err(|_| self.cache.drop_object(&self.id))?;
         let path = self.cache.object_path(&self.id);
@@ -71,6 +71,7 @@ impl PinnedObject {
         // After a reflink, verify the destination: those are the bytes that the stage will see.
         let source = if is_reflinked { dest } else { object.file() };
         self.read_verified(source, chunks, |data, offset| {
+            on_bytes(data.len() as u64);
             if is_reflinked {
                 return Ok(());
             }
@@ -78,10 +79,23 @@ impl PinnedObject {
         })
     }
 
-    /// Verifies the object against `chunks`, and removes it from the cache if that fails.
-    pub(super) fn verify(&self, chunks: &[ChunkRef]) -> Result<(), CacheError> {
-        let object = self.open().inspect_err(|_| self.cache.drop_object(&self.id))?;
-        self.read_verified(object.file(), chunks, |_, _| Ok(()))
+    /// Verifies that the object has `content`, and returns its modification time from before that.
+    pub(super) fn verify(
+        &self,
+        content: &ContentRef,
+        on_bytes: &dyn Fn(u64),
+    ) -> Option<SystemTime> {
+        let chunks = match content.list_levels {
+            0 => vec![ChunkRef { id: content.id, len: content.size.try_into().ok()? }],
+            _ => self.cache.read_list(&self.id).filter(|list| object_id(list) == self.id)?,
+        };
+        let object = self.open().ok()?;
+        let modified = object.metadata().ok()?.modified().ok()?;
+        let verified = self.read_verified(object.file(), &chunks, |data, _| {
+            on_bytes(data.len() as u64);
+            Ok(())
+        });
+        verified.ok().map(|()| modified)
     }
 
     /// Reads `source`, which is the object or a reflink of it, and passes each verified chunk and its
@@ -114,7 +128,7 @@ impl PinnedObject {
     }
 
     /// Removes the object from the cache as corrupt.
-    pub(crate) fn discard(self) {
+    pub(crate) fn discard(&self) {
         self.cache.drop_object(&self.id);
     }
 }
@@ -122,55 +136,5 @@ impl PinnedObject {
 impl Drop for PinnedObject {
     fn drop(&mut self) {
         self.cache.lock().unpin(&self.id);
-    }
-}
-
-/// Writes a new object. Dropping the writer without committing discards the data.
-#[derive(Debug)]
-pub struct ObjectWriter {
-    cache: Arc<BlobCache>,
-    temp: PathBuf,
-    file: Option<File>,
-    size: u64,
-}
-
-impl ObjectWriter {
-    pub(super) fn new(cache: Arc<BlobCache>, size: u64) -> Result<Self, CacheError> {
-        let temp = cache.temp_path();
-        // Construct `Self` first, so that its `Drop` releases the reserved space if the file cannot
-        // be created.
-        let mut this = Self { cache, temp, file: None, size };
-        let file = File::options().read(true).write(true).create_new(true).open(&this.temp);
-        this.file = Some(file.map_err(CacheError::io("create", &this.temp))?);
-        Ok(this)
-    }
-
-    /// Appends bytes that the caller has verified.
-    pub fn write(&mut self, data: &[u8]) -> Result<(), CacheError> {
-        let file = self.file.as_mut().expect("the file is open until commit");
-        file.write_all(data).map_err(CacheError::io("write", &self.temp))
-    }
-
-    /// Appends several buffers that the caller has verified.
-    pub(crate) fn write_slices(&mut self, data: &[Bytes]) -> Result<(), CacheError> {
-        let file = self.file.as_mut().expect("the file is open until commit");
-        crate::files::write_slices(file, data).map_err(CacheError::io("write", &self.temp))
-    }
-
-    pub(crate) fn file(&self) -> Option<&std::fs::File> {
-        self.file.as_ref().map(File::file)
-    }
-
-    /// Adds the written data to the cache as the object that consists of `chunks`.
-    pub fn commit(mut self, chunks: &[ChunkRef]) -> Result<(), CacheError> {
-        self.file = None;
-        self.cache.insert(&mut self.cache.lock(), &self.temp, chunks, self.size)
-    }
-}
-
-impl Drop for ObjectWriter {
-    fn drop(&mut self) {
-        self.cache.lock().release_reservation(self.size);
-        let _ = fs::remove_file(&self.temp);
     }
 }

@@ -4,29 +4,42 @@ use std::collections::HashSet;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
 
 use fs_err as fs;
 use runyard_types::Digest;
 
-use super::{BlobCache, CacheError, object_id, unlink};
+use super::{BlobCache, CacheError, ObjectWriter, PlacedLayout, content_id, unlink};
+use crate::chunk::ChunkRef;
 use crate::files::{PlaceholderLayer, reflink_file};
-use crate::tree::TreeFile;
+use crate::tree::ContentRef;
 
 const DIGEST_BYTES: usize = 32;
+/// An object is verified again after this long, since a disk can corrupt it without a trace.
+const VERIFIED_AGE_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 /// The objects that one workspace shares with the cache. Until this is dropped, they are not evicted,
 /// and do not count towards the cache's limit. Its methods block, and so does dropping it.
 ///
-/// An object is verified when the first workspace takes it, and not again while any has it.
+/// An object is verified when it is taken, unless this process has recently written or verified it and
+/// its size and modification time are still the same.
 #[derive(Debug)]
 pub struct SharedFiles {
     cache: Arc<BlobCache>,
     ids: Mutex<HashSet<Digest>>,
+    layouts: Mutex<Vec<PlacedLayout>>,
+    /// The cache's count of lost shares before the first object was taken.
+    lost_shares: u64,
 }
 
 impl SharedFiles {
     pub fn new(cache: Arc<BlobCache>) -> Self {
-        Self { cache, ids: Mutex::default() }
+        let mut state = cache.lock();
+        // The objects that it takes count as used at this time.
+        state.next_use_ms();
+        let lost_shares = state.lost_shares;
+        drop(state);
+        Self { cache, ids: Mutex::default(), layouts: Mutex::default(), lost_shares }
     }
 
     /// Takes the objects again that [`Self::save`] listed in `list`, if it exists.
@@ -34,8 +47,7 @@ impl SharedFiles {
         let shared = Self::new(cache);
         let saved = fs::read(list).unwrap_or_default();
         for id in saved.chunks(DIGEST_BYTES).filter_map(|id| Digest::from_slice(id).ok()) {
-            // The host may have crashed since.
-            shared.take(id, /* is_verified */ false);
+            shared.take(id);
         }
         shared
     }
@@ -46,46 +58,91 @@ impl SharedFiles {
         fs::write(list, ids)
     }
 
-    pub(crate) fn cache(&self) -> &BlobCache {
+    /// Moves the workspace's trees of many placeholders into the cache, for later workspaces. No process
+    /// of the stage may be left.
+    pub fn keep_layouts(&self) {
+        for layout in self.layouts().drain(..) {
+            self.cache.keep_layout(&layout, self.ids().clone(), self.lost_shares);
+        }
+    }
+
+    pub(crate) fn layouts(&self) -> MutexGuard<'_, Vec<PlacedLayout>> {
+        self.layouts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn cache(&self) -> &Arc<BlobCache> {
         &self.cache
     }
 
-    /// Takes the object with the content of `file`. Returns `false` unless it is cached and intact.
-    pub(crate) fn take_cached(&self, file: &TreeFile) -> bool {
-        let Some(pinned) = self.cache.pin(&file.chunks) else { return false };
-        let id = object_id(&file.chunks);
-        let is_verified = self.cache.lock().is_verified(&id);
-        (is_verified || pinned.verify(&file.chunks).is_ok()) && self.take(id, true)
+    /// Takes the object with `content`. Returns `false` unless it is cached and intact. `on_bytes` gets
+    /// the size of each chunk that had to be read.
+    pub(crate) fn take_cached(&self, content: &ContentRef, on_bytes: &dyn Fn(u64)) -> bool {
+        let (id, mut ids) = (content_id(content), self.ids());
+        if !ids.insert(id) {
+            return true;
+        }
+
+        let is_unchanged = |verified: SystemTime| {
+            let file = std::fs::metadata(self.cache.object_path(&id));
+            file.is_ok_and(|file| {
+                file.len() == content.size && file.modified().ok() == Some(verified)
+            }) && verified.elapsed().is_ok_and(|age| age < VERIFIED_AGE_MAX)
+        };
+        let taken = self.cache.lock().share(&id);
+        let is_intact = taken.is_some_and(|verified| {
+            verified.is_some_and(is_unchanged) || self.verify(&id, content, on_bytes)
+        });
+        if !is_intact {
+            ids.remove(&id);
+        }
+        is_intact
     }
 
-    /// Moves a verified download of `file` from `temp` into the cache, and takes it.
-    pub(crate) fn take_downloaded(&self, file: &TreeFile, temp: &Path) -> Result<(), CacheError> {
-        let id = object_id(&file.chunks);
-        let mut ids = self.ids();
-        let mut state = self.cache.lock();
-        // If another download came first, its object is as new as this one.
-        self.cache.insert(&mut state, temp, &file.chunks, file.size)?;
-        if ids.insert(id) {
-            state.share(&id, /* is_verified */ true);
+    /// Verifies an object, and removes it from the cache if that fails.
+    fn verify(&self, id: &Digest, content: &ContentRef, on_bytes: &dyn Fn(u64)) -> bool {
+        let Some(pinned) = self.cache.pin_object(id) else { return false };
+        let mtime = pinned.verify(content, on_bytes);
+        match mtime {
+            Some(_) => self.cache.lock().set_verified(id, mtime),
+            None => pinned.discard(),
         }
+        mtime.is_some()
+    }
+
+    /// Commits a verified download as the object `id`, and takes it.
+    pub(crate) fn take_downloaded(
+        &self,
+        writer: ObjectWriter,
+        id: Digest,
+        chunks: &[ChunkRef],
+    ) -> Result<(), CacheError> {
+        let mut ids = self.ids();
+        // If another transfer came first, its object is as new as this one.
+        writer.commit_as(id, chunks, !ids.contains(&id))?;
+        ids.insert(id);
         Ok(())
     }
 
-    fn take(&self, id: Digest, is_verified: bool) -> bool {
+    /// Takes an object without verifying it.
+    pub(crate) fn take(&self, id: Digest) -> bool {
         let mut ids = self.ids();
-        ids.contains(&id) || self.cache.lock().share(&id, is_verified).is_some() && ids.insert(id)
+        ids.contains(&id) || self.cache.lock().share(&id).is_some() && ids.insert(id)
     }
 
-    /// Gives the empty file `dest` the content of `file`, which has been taken: as a placeholder of
-    /// `layer`, or without one as a reflink.
+    /// Gives the empty file `dest` a `content` that has been taken: as a placeholder of `layer`, or
+    /// without one as a reflink.
     pub(crate) fn place(
         &self,
-        file: &TreeFile,
+        content: &ContentRef,
         mut dest: &std::fs::File,
         layer: Option<&PlaceholderLayer>,
     ) -> io::Result<()> {
-        let object = self.cache.object_path(&object_id(&file.chunks));
-        let is_shared = match layer.map(|layer| layer.attach(dest, &object, file.size)) {
+        if content.size == 0 {
+            return Ok(());
+        }
+
+        let object = self.cache.object_path(&content_id(content));
+        let is_shared = match layer.map(|layer| layer.attach(dest, &object, content.size)) {
             // Thousands of files are equal, which in practice are small ones.
             Some(Err(error)) if error.kind() == ErrorKind::TooManyLinks => false,
             Some(attached) => attached.map(|()| true)?,
@@ -110,7 +167,7 @@ impl Drop for SharedFiles {
         }
 
         let mut state = self.cache.lock();
-        let evicted = ids.into_iter().filter(|id| state.unshare(id)).collect();
+        let evicted = state.unshare(ids);
         let evicted_files = self.cache.move_evicted_to_temp(&state, evicted);
         drop(state);
         unlink(evicted_files);
@@ -146,20 +203,33 @@ mod tests {
     use super::*;
     use crate::chunk::Chunk;
     use crate::testing::noise;
-    use crate::tree::RelPath;
 
     const LIMIT: u64 = 10_000;
 
     /// Downloads a file of `len` bytes for `shared`.
-    fn download(shared: &SharedFiles, seed: u64, len: usize) -> TreeFile {
+    fn download(shared: &SharedFiles, seed: u64, len: usize) -> ContentRef {
         let chunk = Chunk::new(noise(seed, len).into());
-        let temp = CacheTempDir::new(shared.cache()).expect("creates");
-        fs::write(temp.path().join("file"), &chunk.data).expect("writes");
-        let path = RelPath::parse("file").expect("a path");
-        let chunks = vec![chunk.reference()];
-        let file = TreeFile { path, executable: false, size: len as u64, chunks };
-        shared.take_downloaded(&file, &temp.path().join("file")).expect("takes");
-        file
+        let chunks = [chunk.reference()];
+        let writer = shared.cache.download_writer(&chunk.id, &chunks, /* is_limited */ false);
+        let mut writer = writer.expect("opens").expect("no limit");
+        writer.write(&chunk.data).expect("writes");
+        shared.take_downloaded(writer, chunk.id, &chunks).expect("takes");
+        ContentRef { size: len as u64, list_levels: 0, id: chunk.id }
+    }
+
+    #[test]
+    fn later_workspace_reads_an_object_again_only_if_it_was_modified() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let cache = BlobCache::open(dir.path(), LIMIT).expect("opens");
+        let next = || SharedFiles::new(cache.clone());
+        let file = download(&next(), 1, 1_000);
+        assert!(next().take_cached(&file, &|_| panic!("it was read again")));
+
+        let object = std::fs::File::create(cache.object_path(&file.id)).expect("opens");
+        object.set_len(1_000).expect("writes");
+        // The write may fall within the same tick of the file clock.
+        object.set_modified(SystemTime::now()).expect("sets");
+        assert!(!next().take_cached(&file, &|_| ()) && cache.bytes() == 0);
     }
 
     #[test]
@@ -168,7 +238,7 @@ mod tests {
         let cache = BlobCache::open(dir.path(), LIMIT).expect("opens");
         let [first, second] = [(); 2].map(|()| SharedFiles::new(cache.clone()));
         let large = download(&first, 1, 30_000);
-        assert!(second.take_cached(&large));
+        assert!(second.take_cached(&large, &|_| ()));
         let code = Chunk::new(noise(2, 4_000).into());
         cache.put(&code).expect("puts");
         assert_eq!((cache.bytes(), cache.idle_bytes()), (34_000, 4_000));
@@ -186,15 +256,15 @@ mod tests {
         let running = SharedFiles::new(BlobCache::open(&cache_dir, LIMIT).expect("opens"));
         let (intact, torn) = (download(&running, 1, 30_000), download(&running, 2, 30_000));
         running.save(&list).expect("saves");
-        let torn_path = running.cache.object_path(&object_id(&torn.chunks));
+        let torn_path = running.cache.object_path(&torn.id);
         fs::write(torn_path, [0; 30_000]).expect("writes");
         std::mem::forget(running);
 
-        let cache = BlobCache::open_untrimmed(&cache_dir, LIMIT).expect("opens");
+        let cache = BlobCache::open_untrimmed(&cache_dir, Some(LIMIT)).expect("opens");
         let _adopted = SharedFiles::load(cache.clone(), &list);
         cache.trim();
         let next = SharedFiles::new(cache);
-        assert!(next.take_cached(&intact) && !next.take_cached(&torn));
+        assert!(next.take_cached(&intact, &|_| ()) && !next.take_cached(&torn, &|_| ()));
     }
 
     #[test]
@@ -204,8 +274,8 @@ mod tests {
         let running = SharedFiles::new(cache.clone());
         let file = download(&running, 1, 1_000);
 
-        assert_eq!(cache.erase(&HashSet::from([file.chunks[0].id])), (0, 1_000));
+        assert_eq!(cache.erase(&HashSet::from([file.id])), (0, 1_000));
         drop(running);
-        assert!(cache.bytes() == 0 && !cache.object_path(&file.chunks[0].id).exists());
+        assert!(cache.bytes() == 0 && !cache.object_path(&file.id).exists());
     }
 }

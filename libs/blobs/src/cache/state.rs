@@ -3,11 +3,17 @@
 //! An *object* is one cached file: a single chunk, or the concatenation of several.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::time::SystemTime;
 
 use runyard_support::wall_ms;
 use runyard_types::Digest;
 
 use crate::chunk::ChunkRef;
+
+/// How many chunks of an object are indexed, to find it from another version of its file.
+const ANCHORS_MAX: usize = 8;
+/// How long a partial object waits for a retry before it counts towards the limit.
+const RETRY_WAIT_MS: u64 = 3_600_000;
 
 /// Usage statistics of a cache.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -29,15 +35,18 @@ struct CachedObject {
     pins: u32,
     /// How many of the pins are those of workspaces that share the object.
     shares: u32,
-    /// Whether the object has been verified, and shared without a break since.
-    is_verified: bool,
-    /// The object's chunks. Empty for a single-chunk object.
-    chunks: Vec<Digest>,
+    /// The file's modification time when this process wrote or verified it.
+    verified_mtime: Option<SystemTime>,
+    /// The keys of evenly spaced chunks. `None` unless the object has a list file.
+    anchors: Option<Box<[u64]>>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct BlobCacheState {
-    limit: u64,
+    /// `None` if the limit follows the disk.
+    fixed_limit: Option<u64>,
+    /// The cache's bytes plus the disk's free bytes, when they were last measured.
+    capacity: u64,
     bytes: u64,
     /// Total bytes of pinned objects.
     pinned: u64,
@@ -50,23 +59,46 @@ pub(super) struct BlobCacheState {
     objects: HashMap<Digest, CachedObject>,
     /// Unpinned objects, ordered by last use.
     idle: BTreeSet<(u64, Digest)>,
-    /// Maps each chunk of a multi-chunk object to its object ID, offset and length.
-    chunk_locations: HashMap<Digest, (Digest, u64, u32)>,
+    /// The object that each anchor belongs to.
+    anchors: HashMap<u64, Digest>,
+    /// The partial objects that are being written. They are not among `objects`.
+    pub(super) open_partials: HashSet<Digest>,
+    /// The size and time of recent partial objects. Only pruning evicts them, since they may be larger than
+    /// the limit.
+    recent_partials: HashMap<Digest, (u64, u64)>,
+    /// How many objects were removed while they were shared, because they were erased or corrupt.
+    pub(super) lost_shares: u64,
+}
+
+fn anchor_key(chunk: &ChunkRef) -> u64 {
+    u64::from_le_bytes(*chunk.id.as_bytes().first_chunk().expect("a digest has 32 bytes"))
 }
 
 impl BlobCacheState {
-    pub(super) fn new(limit: u64) -> Self {
-        Self {
-            limit,
-            bytes: 0,
-            pinned: 0,
-            shared: 0,
-            reserved: 0,
-            latest_use_ms: 0,
-            objects: HashMap::new(),
-            idle: BTreeSet::new(),
-            chunk_locations: HashMap::new(),
+    pub(super) fn new(fixed_limit: Option<u64>) -> Self {
+        Self { fixed_limit, capacity: u64::MAX, ..Self::default() }
+    }
+
+    /// Returns the limit of the unshared bytes. By default they take no more than they leave free, so
+    /// they shrink as tasks fill the disk.
+    pub(super) fn limit(&self) -> u64 {
+        self.fixed_limit.unwrap_or(self.capacity.saturating_sub(self.shared) / 2)
+    }
+
+    pub(super) fn set_free_space(&mut self, mut free_bytes: u64, free_inodes: u64) {
+        // Small files exhaust the inodes first.
+        let count = self.objects.len() as u64;
+        if free_inodes < count {
+            free_bytes = free_bytes.min(self.bytes / count * free_inodes);
         }
+        self.capacity = self.bytes.saturating_add(free_bytes);
+    }
+
+    /// Returns by how much `extra_bytes` more would exceed the limit.
+    pub(super) fn excess_bytes(&self, extra_bytes: u64) -> u64 {
+        let partial_bytes: u64 = self.recent_partials.values().map(|(bytes, _)| bytes).sum();
+        (self.bytes - self.shared - partial_bytes + self.reserved + extra_bytes)
+            .saturating_sub(self.limit())
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -84,19 +116,20 @@ impl BlobCacheState {
         self.latest_use_ms
     }
 
+    /// Adds an idle object. The `list` of a partial object is empty.
     pub(super) fn add(&mut self, id: Digest, bytes: u64, used_ms: u64, list: Option<&[ChunkRef]>) {
         self.forget(&id);
-
-        let mut offset = 0;
-        let list = list.unwrap_or_default();
-        for chunk in list {
-            self.chunk_locations.insert(chunk.id, (id, offset, chunk.len));
-            offset += u64::from(chunk.len);
+        if list.is_some_and(<[ChunkRef]>::is_empty) {
+            self.recent_partials.insert(id, (bytes, used_ms));
         }
 
-        let chunks = list.iter().map(|chunk| chunk.id).collect();
+        let anchors: Option<Box<[u64]>> = list.map(|list| {
+            list.iter().step_by(list.len().div_ceil(ANCHORS_MAX).max(1)).map(anchor_key).collect()
+        });
+        self.anchors.extend(anchors.iter().flatten().map(|key| (*key, id)));
+
         let object =
-            CachedObject { bytes, used_ms, pins: 0, shares: 0, is_verified: false, chunks };
+            CachedObject { bytes, used_ms, pins: 0, shares: 0, verified_mtime: None, anchors };
         self.objects.insert(id, object);
         self.idle.insert((used_ms, id));
         self.bytes += bytes;
@@ -106,16 +139,29 @@ impl BlobCacheState {
         self.objects.contains_key(id)
     }
 
-    pub(super) fn find_chunk(&self, chunk: &ChunkRef) -> Option<(Digest, u64)> {
-        if self.objects.contains_key(&chunk.id) {
-            return Some((chunk.id, 0));
+    /// Returns an object that probably contains `chunk`, if that is an object or an anchor.
+    pub(super) fn find_chunk(&self, chunk: &ChunkRef) -> Option<Digest> {
+        if self.has(&chunk.id) {
+            Some(chunk.id)
+        } else {
+            self.anchors.get(&anchor_key(chunk)).copied()
         }
-        let &(object, offset, len) = self.chunk_locations.get(&chunk.id)?;
-        (len == chunk.len).then_some((object, offset))
+    }
+
+    /// Marks an object as used, and returns its size.
+    pub(super) fn touch(&mut self, id: &Digest) -> Option<u64> {
+        let bytes = self.objects.get(id)?.bytes;
+        self.pin_at(id, wall_ms().max(self.latest_use_ms));
+        self.unpin(id);
+        Some(bytes)
     }
 
     pub(super) fn pin(&mut self, id: &Digest) -> Option<()> {
         let now = self.next_use_ms();
+        self.pin_at(id, now)
+    }
+
+    fn pin_at(&mut self, id: &Digest, now: u64) -> Option<()> {
         let object = self.objects.get_mut(id)?;
         self.idle.remove(&(object.used_ms, *id));
         if object.pins == 0 {
@@ -139,77 +185,77 @@ impl BlobCacheState {
         }
     }
 
-    /// Pins an object for a workspace that shares it.
-    pub(super) fn share(&mut self, id: &Digest, is_verified: bool) -> Option<()> {
-        self.pin(id)?;
+    /// Pins an object for a workspace that shares it. Returns its `verified_mtime`.
+    pub(super) fn share(&mut self, id: &Digest) -> Option<Option<SystemTime>> {
+        self.pin_at(id, self.latest_use_ms)?;
         let object = self.objects.get_mut(id)?;
         if object.shares == 0 {
             self.shared += object.bytes;
         }
         object.shares += 1;
-        object.is_verified |= is_verified;
-        Some(())
+        Some(object.verified_mtime)
     }
 
-    /// Undoes [`Self::share`]. Returns whether this evicted the object, because it is larger than the
-    /// limit and would displace all others first.
-    pub(super) fn unshare(&mut self, id: &Digest) -> bool {
+    /// Undoes [`Self::share`]. Evicts and returns the objects that are larger than the limit, and would
+    /// displace all others first.
+    pub(super) fn unshare(&mut self, ids: HashSet<Digest>) -> Vec<Digest> {
         let now = self.next_use_ms();
-        let Some(object) = self.objects.get_mut(id).filter(|object| object.shares > 0) else {
-            return false;
-        };
-        object.shares -= 1;
-        if object.shares == 0 {
-            self.shared -= object.bytes;
-            object.is_verified = false;
-        }
-        if object.pins > 0 {
-            object.used_ms = now;
+        let mut released = Vec::new();
+        for id in ids {
+            let Some(object) = self.objects.get_mut(&id).filter(|object| object.shares > 0) else {
+                continue;
+            };
+            object.shares -= 1;
+            if object.shares == 0 {
+                self.shared -= object.bytes;
+            }
+            if object.pins > 0 {
+                object.used_ms = now;
+            }
+            if object.pins <= 1 {
+                released.push((id, object.bytes));
+            }
+            self.unpin(&id);
         }
 
-        let is_evicted = object.pins <= 1 && object.bytes > self.limit;
-        self.unpin(id);
-        if is_evicted {
-            self.forget(id);
-        }
-        is_evicted
+        let limit = self.limit();
+        let oversized = released.into_iter().filter(|(_, bytes)| *bytes > limit);
+        oversized.map(|(id, _)| id).inspect(|id| self.forget(id)).collect()
     }
 
-    pub(super) fn is_verified(&self, id: &Digest) -> bool {
-        self.objects.get(id).is_some_and(|object| object.is_verified)
+    pub(super) fn set_verified(&mut self, id: &Digest, mtime: Option<SystemTime>) {
+        if let Some(object) = self.objects.get_mut(id) {
+            object.verified_mtime = mtime;
+        }
     }
 
     pub(super) fn forget(&mut self, id: &Digest) {
         let Some(object) = self.objects.remove(id) else { return };
         self.idle.remove(&(object.used_ms, *id));
+        self.recent_partials.remove(id);
         self.bytes -= object.bytes;
         if object.pins > 0 {
             self.pinned -= object.bytes;
         }
         if object.shares > 0 {
             self.shared -= object.bytes;
+            self.lost_shares += 1;
         }
 
-        for chunk in object.chunks {
-            if self.chunk_locations.get(&chunk).is_some_and(|(owner, ..)| owner == id) {
-                self.chunk_locations.remove(&chunk);
+        for key in object.anchors.iter().flatten() {
+            if self.anchors.get(key) == Some(id) {
+                self.anchors.remove(key);
             }
         }
     }
 
-    /// Reserves `size` bytes for a new object. Returns the evicted objects, or `None` if the object
-    /// cannot fit.
-    pub(super) fn reserve(&mut self, size: u64) -> Option<Vec<Digest>> {
-        if size > self.limit / 2 {
-            return None;
+    /// Reserves `size` bytes for a new object. Returns `false` if eviction cannot make it fit.
+    pub(super) fn reserve(&mut self, size: u64) -> bool {
+        let fits = size <= self.limit() / 2 && self.excess_bytes(size) <= self.idle_bytes();
+        if fits {
+            self.reserved += size;
         }
-        if self.pinned.saturating_sub(self.shared) + self.reserved + size > self.limit {
-            return None;
-        }
-
-        let evicted = self.evict_to_fit(size);
-        self.reserved += size;
-        Some(evicted)
+        fits
     }
 
     pub(super) fn release_reservation(&mut self, size: u64) {
@@ -243,12 +289,9 @@ impl BlobCacheState {
         (usage, evicted.collect())
     }
 
-    /// Returns the objects that have one of `chunks`.
-    pub(super) fn objects_with(&self, chunks: &HashSet<Digest>) -> Vec<Digest> {
-        let matching = self.objects.iter().filter(|(id, object)| {
-            chunks.contains(*id) || object.chunks.iter().any(|chunk| chunks.contains(chunk))
-        });
-        matching.map(|(id, _)| *id).collect()
+    pub(super) fn objects_with_lists(&self) -> Vec<Digest> {
+        let listed = self.objects.iter().filter(|(_, object)| object.anchors.is_some());
+        listed.map(|(id, _)| id).chain(&self.open_partials).copied().collect()
     }
 
     pub(super) fn is_pinned(&self, id: &Digest) -> bool {
@@ -264,15 +307,59 @@ impl BlobCacheState {
         ids.iter().filter_map(|id| self.objects.get(id)).map(|object| object.bytes).sum()
     }
 
-    /// Evicts unpinned objects from the index until `extra_bytes` more fit. Returns their IDs.
-    pub(super) fn evict_to_fit(&mut self, extra_bytes: u64) -> Vec<Digest> {
+    /// Evicts unpinned objects from the index until the rest fits. Returns their IDs.
+    pub(super) fn evict_to_fit(&mut self) -> Vec<Digest> {
+        self.recent_partials
+            .retain(|_, (_, used_ms)| wall_ms().saturating_sub(*used_ms) < RETRY_WAIT_MS);
         let mut evicted = Vec::new();
-        while self.bytes - self.shared + self.reserved + extra_bytes > self.limit
-            && let Some(&(_, id)) = self.idle.first()
+        while self.excess_bytes(/* extra_bytes */ 0) > 0
+            && let Some(&(_, id)) =
+                self.idle.iter().find(|(_, id)| !self.recent_partials.contains_key(id))
         {
             self.forget(&id);
             evicted.push(id);
         }
         evicted
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn default_limit_shrinks_as_other_files_fill_the_disk() {
+        let mut state = BlobCacheState::new(None);
+        let ids = Vec::from_iter((0..10).map(|n| Digest::of(&[n])));
+        ids.iter().zip(0..).for_each(|(id, used_ms)| state.add(*id, 100, used_ms, None));
+        let mut evicted_at = |free_bytes, free_inodes| {
+            state.set_free_space(free_bytes, free_inodes);
+            state.evict_to_fit()
+        };
+
+        assert!(evicted_at(1_000, u64::MAX).is_empty());
+        assert_eq!(evicted_at(600, u64::MAX), ids[..2]);
+        assert_eq!(evicted_at(1 << 40, 4), ids[2..4]);
+    }
+
+    #[test]
+    fn recent_partial_object_may_exceed_the_limit_and_displaces_nothing() {
+        let mut state = BlobCacheState::new(Some(100));
+        let [old, other, recent] = [1, 2, 3].map(|n| Digest::of(&[n]));
+        state.add(old, 1_000, 0, Some(&[]));
+        state.add(other, 100, 1, None);
+        state.add(recent, 1_000, wall_ms(), Some(&[]));
+        assert_eq!(state.evict_to_fit(), [old]);
+        assert_eq!(state.plan_prune(u64::MAX, 0).1, [other, recent]);
+    }
+
+    #[test]
+    fn index_of_an_object_does_not_grow_with_its_chunks() {
+        let chunk = |n: u32| ChunkRef { id: Digest::of(&n.to_le_bytes()), len: 1 };
+        let (mut state, id) = (BlobCacheState::new(None), Digest::of(b"large"));
+        state.add(id, 10_000, 0, Some(&Vec::from_iter((0..10_000).map(chunk))));
+        assert_eq!(state.anchors.len(), ANCHORS_MAX);
+        state.forget(&id);
+        assert!(state.anchors.is_empty());
     }
 }

@@ -1,5 +1,10 @@
 //! Downloads a tree into a directory, using the local cache if there is one.
 
+mod batches;
+mod listing;
+
+pub(super) use batches::batches;
+
 use std::collections::HashMap;
 use std::io::Write as _;
 use std::path::Path;
@@ -10,13 +15,14 @@ use bytes::Bytes;
 use runyard_transport::task::blocking;
 use runyard_types::Digest;
 use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 
 use super::download_lane::{DownloadContext, DownloadJob, FailedDownload, LanePlan};
-use super::{ProgressCallback, ProgressMeter, RemoteStore, TransferError};
+use super::{FetchCounter, ProgressCallback, ProgressMeter, RemoteStore, TransferError};
 use crate::cache::{BlobCache, object_id};
 use crate::chunk::Chunk;
 use crate::files::{FileError, RootDir, check_name_clashes, reflink_file};
-use crate::tree::{RelPath, Tree, TreeFile, TreeLimits, TreeLink, TreeWalk};
+use crate::tree::{RelPath, Tree, TreeFile, TreeLimits, TreeLink};
 
 /// Number of files written concurrently. A lane is one chunk stream and the thread that writes it.
 const LANES: usize = 2;
@@ -55,6 +61,7 @@ pub struct Downloader {
     may_block: bool,
     limits: TreeLimits,
     on_progress: Option<ProgressCallback>,
+    pub(super) counter: Arc<FetchCounter>,
 }
 
 impl std::fmt::Debug for Downloader {
@@ -74,6 +81,7 @@ impl Downloader {
             may_block: false,
             limits,
             on_progress: None,
+            counter: Arc::default(),
         }
     }
 
@@ -83,6 +91,7 @@ impl Downloader {
     /// cost a second copy, and reading from the cache would be no cheaper.
     #[must_use]
     pub fn with_cache(mut self, cache: Arc<BlobCache>) -> Self {
+        self = self.for_disk_of(&cache.dir);
         self.cache = Some(cache);
         self
     }
@@ -108,6 +117,13 @@ impl Downloader {
         self
     }
 
+    /// Adds its work to `counter`.
+    #[must_use]
+    pub fn with_counter(mut self, counter: Arc<FetchCounter>) -> Self {
+        self.counter = counter;
+        self
+    }
+
     /// Reports progress to the callback `on_progress`.
     #[must_use]
     pub fn with_progress(mut self, on_progress: ProgressCallback) -> Self {
@@ -115,24 +131,12 @@ impl Downloader {
         self
     }
 
-    /// Fetches the structure of the tree at `root`, without file contents.
-    pub async fn tree(&self, root: Digest) -> Result<Tree, TransferError> {
-        let mut walk = TreeWalk::new(root, self.limits);
-        loop {
-            let needed_ids = walk.needed_chunks();
-            if needed_ids.is_empty() {
-                return Ok(walk.finish());
-            }
-            walk.supply_chunks(&self.fetch_nodes(needed_ids).await?)?;
-        }
-    }
-
     /// Writes the tree at `root` into the directory `dest`, creating it if necessary.
     ///
     /// Fails if a file already exists, or the disk would take two names for the same. After an error,
     /// the caller must remove what was written; it contains only verified data.
     pub async fn fetch(&self, root: Digest, dest: &Path) -> Result<FetchedTree, TransferError> {
-        let (tree, dir) = (self.tree(root).await?, dest.to_owned());
+        let (tree, dir) = (self.clone().for_disk_of(dest).tree(root).await?, dest.to_owned());
         let check = move || check_name_clashes(&dir, tree.entry_paths()).map(|()| tree);
         let tree = blocking(check).await??;
         self.fetch_tree(&tree, &RelPath::default(), dest).await
@@ -160,38 +164,16 @@ impl Downloader {
         dirs: Vec<RelPath>,
         dest: &Path,
     ) -> Result<FetchedTree, TransferError> {
-        let file_count = files.len() as u64;
         let bytes = files.iter().map(|file| file.size).sum();
-        let meter = ProgressMeter::new(file_count, bytes, self.on_progress.clone());
-
-        let first_chunk = files.iter().find_map(|file| file.chunks.first());
-        let remote = match first_chunk {
-            Some(chunk) if bytes >= LOCAL_READ_BYTES_MIN => {
-                self.remote.for_download(&chunk.id).await
-            }
-            _ => self.remote.clone().without_local_fast_path(),
-        };
-        let context = self
-            .prepare_destination(dest, dirs, remote.may_use_local_fast_path(), meter.clone())
-            .await?;
-
+        self.counter.begin(bytes);
+        let (remote, context) = self.prepare(files, dirs, dest).await?;
+        let context = Arc::new(context);
         for files in files.chunks(ROUND_FILES) {
-            let failed =
-                self.run_round(&remote, jobs_for(files), &context, self.cache.as_ref()).await?;
-
-            // Retry without the cache or the local fast path. The store then reads the chunks
-            // itself, so it detects corruption and may find another copy.
-            let retry_jobs = failed.into_iter().map(|failed| failed.job).collect();
-            let remote = remote.clone().without_local_fast_path();
-            if let Some(FailedDownload { job, chunk }) =
-                self.run_round(&remote, retry_jobs, &context, None).await?.into_iter().next()
-            {
-                let (path, _executable) = &job.destinations[0];
-                return Err(TransferError::Corrupt { chunk, path: path.to_string() });
-            }
+            self.run_jobs(&remote, jobs_for(files), &context).await?;
         }
 
-        Ok(FetchedTree { files: file_count, bytes, fetched_bytes: meter.progress().wire_bytes })
+        let fetched_bytes = context.meter.progress().wire_bytes;
+        Ok(FetchedTree { files: files.len() as u64, bytes, fetched_bytes })
     }
 
     /// Appends the rest of `file` to its copy in `dest`, which must consist of its first
@@ -244,6 +226,26 @@ impl Downloader {
         Ok(if is_short && self.may_block { work() } else { blocking(work).await? })
     }
 
+    async fn run_jobs(
+        &self,
+        remote: &RemoteStore,
+        jobs: Vec<DownloadJob>,
+        context: &Arc<DownloadContext>,
+    ) -> Result<(), TransferError> {
+        let failed = self.run_round(remote, jobs, context, self.cache.as_ref()).await?;
+
+        // Retry without the cache or the local fast path. The store then reads the chunks
+        // itself, so it detects corruption and may find another copy.
+        let retry_jobs = failed.into_iter().map(|failed| failed.job).collect();
+        let remote = remote.clone().without_local_fast_path();
+        match self.run_round(&remote, retry_jobs, context, None).await?.into_iter().next() {
+            Some(FailedDownload { job, chunk }) => {
+                Err(TransferError::Corrupt { chunk, path: job.path.to_string() })
+            }
+            None => Ok(()),
+        }
+    }
+
     /// Runs `jobs` in parallel lanes, reusing chunks from `cache` if given. Returns the jobs that must
     /// be retried.
     async fn run_round(
@@ -253,7 +255,9 @@ impl Downloader {
         context: &Arc<DownloadContext>,
         cache: Option<&Arc<BlobCache>>,
     ) -> Result<Vec<FailedDownload>, TransferError> {
-        let sizes = || jobs.iter().flat_map(|job| job.destinations.iter().map(|_| job.size));
+        let sizes = || {
+            jobs.iter().flat_map(|job| std::iter::repeat_n(job.size, job.destinations.len().max(1)))
+        };
         let is_short = sizes().count() <= SHORT_STEP_ENTRIES_MAX
             && sizes().sum::<u64>() <= SHORT_STEP_BYTES_MAX;
 
@@ -265,23 +269,35 @@ impl Downloader {
             let reading = remote.read_chunks_via_fast_path(plan.chunks_to_fetch.clone(), chunks_tx);
             // A writer that waits for chunks must not block the thread that reads them.
             let is_short = is_short && plan.chunks_to_fetch.is_empty();
-            let context = context.clone();
-            let writing =
-                async { self.run_step(is_short, move || context.run(plan, chunks_rx)).await? };
+            let (context, cancel) = (context.clone(), CancellationToken::new());
+            let _cancel_on_drop = cancel.clone().drop_guard();
+            let writing = async {
+                self.run_step(is_short, move || context.run(plan, chunks_rx, &cancel)).await?
+            };
             let ((), failed) = futures::try_join!(reading, writing)?;
             Ok::<_, TransferError>(failed)
         });
         Ok(futures::future::try_join_all(lanes).await?.into_iter().flatten().collect())
     }
 
-    async fn prepare_destination(
+    /// Creates `dirs` in `dest`, and chooses the route to the store for `files`.
+    async fn prepare(
         &self,
-        dest: &Path,
+        files: &[&TreeFile],
         dirs: Vec<RelPath>,
-        has_local_fast_path: bool,
-        meter: Arc<ProgressMeter>,
-    ) -> Result<Arc<DownloadContext>, TransferError> {
-        let (dest, cache) = (dest.to_owned(), self.cache.clone());
+        dest: &Path,
+    ) -> Result<(RemoteStore, DownloadContext), TransferError> {
+        let bytes = files.iter().map(|file| file.size).sum();
+        let meter = ProgressMeter::new(files.len() as u64, bytes, self.on_progress.clone());
+        let first_chunk = files.iter().find_map(|file| file.chunks.first());
+        let remote = match first_chunk {
+            Some(chunk) if bytes >= LOCAL_READ_BYTES_MIN => {
+                self.remote.for_download(&chunk.id).await
+            }
+            _ => self.remote.clone().without_local_fast_path(),
+        };
+
+        let (dest, cache, counter) = (dest.to_owned(), self.cache.clone(), self.counter.clone());
         let may_fill_cache = self.may_fill_cache;
         self.run_step(dirs.len() <= SHORT_STEP_ENTRIES_MAX, move || {
             let dest = RootDir::create(&dest)?;
@@ -290,8 +306,12 @@ impl Downloader {
             }
 
             let can_reflink = cache.as_ref().is_some_and(|cache| can_reflink(cache, &dest));
-            let fills_cache = may_fill_cache && (can_reflink || !has_local_fast_path);
-            Ok(Arc::new(DownloadContext { dest, cache, can_reflink, fills_cache, meter }))
+            let fills_cache = may_fill_cache && (can_reflink || !remote.may_use_local_fast_path());
+            let shared = None;
+            Ok((
+                remote,
+                DownloadContext { dest, cache, can_reflink, fills_cache, shared, meter, counter },
+            ))
         })
         .await?
     }
@@ -312,6 +332,7 @@ impl Downloader {
             (nodes, missing)
         };
         let (mut nodes, mut missing) = self.run_step(is_short, read_cached).await?;
+        self.counter.step();
 
         for _ in 0..NODE_TRIES {
             if missing.is_empty() {
@@ -331,6 +352,7 @@ impl Downloader {
                         continue;
                     }
                     nodes.insert(id, data.clone());
+                    self.counter.step();
                     self.cache_tree_node(Chunk { id, data }).await?;
                 }
                 Ok(corrupt)
@@ -359,8 +381,8 @@ impl Downloader {
 
 /// Creates the links of `tree` at or below `path`. They must come last, so that nothing is written
 /// while one exists.
-pub(super) async fn create_links(
-    tree: &Tree,
+pub(super) async fn create_links<C>(
+    tree: &Tree<C>,
     path: &RelPath,
     dest: &Path,
 ) -> Result<(), TransferError> {
@@ -379,9 +401,8 @@ fn jobs_for(files: &[&TreeFile]) -> Vec<DownloadJob> {
     let mut jobs = Vec::<DownloadJob>::new();
     let mut positions = HashMap::new();
     for file in files {
-        let position = *positions.entry(object_id(&file.chunks)).or_insert_with(|| {
-            let destinations = Vec::with_capacity(1);
-            jobs.push(DownloadJob { chunks: file.chunks.clone(), size: file.size, destinations });
+        let position = *positions.entry(object_id(&file.chunks)).or_insert_with_key(|id| {
+            jobs.push(DownloadJob::new(*id, (*file).clone()));
             jobs.len() - 1
         });
         jobs[position].destinations.push((file.path.clone(), file.executable));
@@ -390,7 +411,7 @@ fn jobs_for(files: &[&TreeFile]) -> Vec<DownloadJob> {
 }
 
 /// Returns the tree's directories above, at and below `path`, parents before children.
-pub(super) fn dirs_to_create(tree: &Tree, path: &RelPath) -> Vec<RelPath> {
+pub(super) fn dirs_to_create<C>(tree: &Tree<C>, path: &RelPath) -> Vec<RelPath> {
     let is_on_path = |dir: &RelPath| {
         let (dir, path) = (dir.as_str(), path.as_str());
         let is_within = |inner: &str, outer: &str| {
@@ -414,7 +435,8 @@ fn distribute_across_lanes(jobs: Vec<DownloadJob>) -> Vec<Vec<DownloadJob>> {
     const FILE_OVERHEAD_BYTES: u64 = 32 << 10;
     const LARGE_BYTES: u64 = 1 << 20;
 
-    let cost = |job: &DownloadJob| job.size + FILE_OVERHEAD_BYTES * job.destinations.len() as u64;
+    let cost =
+        |job: &DownloadJob| job.size + FILE_OVERHEAD_BYTES * job.destinations.len().max(1) as u64;
     let load_per_lane = jobs.iter().map(cost).sum::<u64>().div_ceil(LANES as u64);
     let mut lanes: Vec<(u64, Vec<DownloadJob>)> = (0..LANES).map(|_| (0, Vec::new())).collect();
 
@@ -447,7 +469,7 @@ fn can_reflink(cache: &Arc<BlobCache>, dest: &RootDir) -> bool {
         let name = RelPath::parse(".runyard-probe").ok()?;
         let executable = false;
         let dest_file = dest.create_file(&name, executable).ok()?;
-        let reflink_result = reflink_file(cached_file.file()?, &dest_file);
+        let reflink_result = reflink_file(cached_file.file(), &dest_file);
         dest.remove_file(&name).ok()?;
         // Other errors may be transient, or depend on the destination.
         if reflink_result

@@ -2,14 +2,16 @@
 //! unchanged files are not even read.
 //!
 //! The pipeline is: readers (blocking) → missing-chunk queries → packer (blocking) → uploads.
-//! Bounded queues between the steps provide backpressure.
+//! Bounded queues between the steps provide backpressure. Memory grows with the number of files, but
+//! not with their sizes.
 
 mod measure;
 mod nodes;
+mod unchanged;
 
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -18,9 +20,12 @@ use runyard_types::Digest;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+use self::unchanged::find_unchanged;
+use super::chunk_batch::{ChunkBatch, TreeNodes};
 use super::packer::{UploadUnit, pack_for_upload};
 use super::reader::{ChunkedFile, ReadQueue};
 use super::{ProgressCallback, ProgressMeter, RemoteStore, TransferError};
+use crate::cache::{BlobCache, LARGE_TREE_BYTES_MIN};
 use crate::chunk::Chunk;
 use crate::files::{
     FileError, FileListing, RootDir, ScanLimits, ScanOptions, SkippedEntry, StatCache, scan_code,
@@ -37,6 +42,11 @@ const READER_THREADS: usize = 2;
 const FIND_MISSING_CONCURRENCY: usize = 8;
 /// Maximum packs in flight, so that one is transferred while another is fsynced.
 const UPLOAD_CONCURRENCY: usize = 6;
+/// The number of recent chunks that are remembered to skip duplicates. It exceeds what can be in
+/// flight, so the store knows the earlier ones.
+const SEEN_CHUNKS_MAX: usize = 450_000;
+/// Maximum size of a code snapshot. The coordinator holds its chunk lists in memory for cache keys.
+const CODE_BYTES_MAX: u64 = 1_536 << 30;
 
 /// The result of publishing a tree.
 #[derive(Debug, Clone)]
@@ -55,6 +65,14 @@ pub struct PublishedTree {
     pub skipped: Vec<SkippedEntry>,
 }
 
+/// A tree whose chunks are all stored or on their way.
+struct ChunkedTree {
+    root: Digest,
+    files: Vec<ChunkedFile>,
+    /// The number of leading `files` that were not read.
+    unchanged_files: usize,
+}
+
 /// Uploads files to a project's blob store.
 #[derive(Clone)]
 pub struct Uploader {
@@ -62,6 +80,7 @@ pub struct Uploader {
     limits: ScanLimits,
     options: ScanOptions,
     stat_cache: Option<PathBuf>,
+    cache: Option<Arc<BlobCache>>,
     rejects_changes: bool,
     on_progress: Option<ProgressCallback>,
 }
@@ -80,6 +99,7 @@ impl Uploader {
             limits: ScanLimits::default(),
             options: ScanOptions::default(),
             stat_cache: None,
+            cache: None,
             rejects_changes: false,
             on_progress: None,
         }
@@ -104,6 +124,13 @@ impl Uploader {
     #[must_use]
     pub fn with_stat_cache(mut self, file: PathBuf) -> Self {
         self.stat_cache = Some(file);
+        self
+    }
+
+    /// Keeps the files of a large tree in `cache`, if there is space for all of them.
+    #[must_use]
+    pub fn with_cache(mut self, cache: Arc<BlobCache>) -> Self {
+        self.cache = Some(cache);
         self
     }
 
@@ -159,8 +186,15 @@ impl Uploader {
 
     /// Publishes the code in `dir`, as [`scan_code`] lists it.
     pub async fn snapshot_code(&self, dir: &Path) -> Result<PublishedTree, TransferError> {
+        self.publish(self.list_code(dir).await?).await
+    }
+
+    async fn list_code(&self, dir: &Path) -> Result<FileListing, TransferError> {
         let (dir, limits) = (dir.to_owned(), self.limits);
-        self.publish(blocking(move || scan_code(&dir, limits)).await??).await
+        let listing = blocking(move || scan_code(&dir, limits)).await??;
+        listing
+            .check_tree_limits(&TreeLimits { bytes: CODE_BYTES_MAX, ..TreeLimits::default() })?;
+        Ok(listing)
     }
 
     /// Publishes the files in `listing`.
@@ -179,130 +213,110 @@ impl Uploader {
             listing.bytes(),
             self.on_progress.clone(),
         );
-        let (unchanged, to_read) = self.split_unchanged(&listing, &meter).await?;
-        let unchanged_files = unchanged.len() as u64;
 
         let (chunks_tx, chunks_rx) = mpsc::channel(8);
         let (missing_tx, missing_rx) = mpsc::channel(4);
         let (units_tx, units_rx) = mpsc::channel(2);
-        let tree_node_ids = OnceLock::new();
+        let nodes = Arc::new(TreeNodes::default());
         let packing = async { blocking(move || pack_for_upload(missing_rx, &units_tx)).await? };
-        let reading =
-            self.read_files(&listing, unchanged, to_read, &meter, chunks_tx, &tree_node_ids);
-        let filtering = self.filter_missing(chunks_rx, missing_tx, &tree_node_ids);
+        let reading = self.read_files(&listing, &meter, chunks_tx, &nodes);
+        let filtering = self.filter_missing(chunks_rx, missing_tx, &nodes);
         let sending = self.upload_units(units_rx, &meter);
-        let ((chunked_files, root), new_bytes, (), ()) =
-            futures::try_join!(reading, filtering, packing, sending)?;
+        let (tree, new_bytes, (), ()) = futures::try_join!(reading, filtering, packing, sending)?;
 
         Ok(PublishedTree {
-            root,
-            bytes: chunked_files
-                .iter()
-                .flat_map(|file| &file.chunks)
-                .map(|chunk| u64::from(chunk.len))
-                .sum(),
-            files: chunked_files.len() as u64,
+            root: tree.root,
+            bytes: content_bytes(&tree.files),
+            files: tree.files.len() as u64,
             uploaded_bytes: meter.progress().wire_bytes,
             new_bytes,
-            unchanged_files,
+            unchanged_files: tree.unchanged_files as u64,
             skipped: listing.skipped.clone(),
         })
     }
 
-    /// Splits the listing into unchanged files whose chunks are all in the store, and the positions
-    /// of the files that must be read.
-    async fn split_unchanged(
-        &self,
-        listing: &Arc<FileListing>,
-        meter: &ProgressMeter,
-    ) -> Result<(Vec<ChunkedFile>, Vec<usize>), TransferError> {
-        let Some(cache_path) = self.stat_cache.clone() else {
-            return Ok((Vec::new(), (0..listing.files.len()).collect()));
-        };
-
-        let shared_listing = listing.clone();
-        let (mut unchanged, mut to_read) = blocking(move || {
-            let cache = StatCache::load(&cache_path);
-            let (mut unchanged, mut to_read) = (Vec::new(), Vec::new());
-            for (index, scanned) in shared_listing.files.iter().enumerate() {
-                match cache.get(&scanned.path, &scanned.stat).map(Box::from) {
-                    Some(chunks) => {
-                        unchanged.push(ChunkedFile { index, chunks, is_cacheable: true })
-                    }
-                    None => to_read.push(index),
-                }
-            }
-            (unchanged, to_read)
-        })
-        .await?;
-
-        let mut ids: Vec<Digest> =
-            unchanged.iter().flat_map(|file| &file.chunks).map(|chunk| chunk.id).collect();
-        ids.sort_unstable();
-        ids.dedup();
-        let missing: HashSet<Digest> = self.remote.find_missing(&ids).await?.into_iter().collect();
-        let has_missing_chunk =
-            |file: &mut ChunkedFile| file.chunks.iter().any(|chunk| missing.contains(&chunk.id));
-        to_read.extend(unchanged.extract_if(.., has_missing_chunk).map(|file| file.index));
-
-        let bytes = unchanged.iter().map(|file| listing.files[file.index].stat.size).sum();
-        let wire_bytes = 0;
-        meter.add(unchanged.len() as u64, bytes, wire_bytes);
-        Ok((unchanged, to_read))
-    }
-
-    /// Reads the files in `to_read`, updates the stat cache and builds the tree. Sends both file
-    /// chunks and tree nodes to `chunks_tx`, and sets `tree_node_ids` before the first node.
+    /// Reads the files that have changed, updates the stat cache and builds the tree. Sends both file
+    /// chunks and tree nodes to `chunks_tx`.
     async fn read_files(
         &self,
         listing: &Arc<FileListing>,
-        unchanged: Vec<ChunkedFile>,
-        to_read: Vec<usize>,
         meter: &Arc<ProgressMeter>,
         chunks_tx: mpsc::Sender<Vec<Chunk>>,
-        tree_node_ids: &OnceLock<HashSet<Digest>>,
-    ) -> Result<(Vec<ChunkedFile>, Digest), TransferError> {
+        nodes: &Arc<TreeNodes>,
+    ) -> Result<ChunkedTree, TransferError> {
+        let (mut files, mut stat_cache) = (Vec::new(), None);
+        if let Some(path) = self.stat_cache.clone() {
+            let cache = Arc::new(blocking(move || StatCache::load(&path)).await?);
+            stat_cache = Some(cache.clone());
+            let (listing, nodes) = (listing.clone(), nodes.clone());
+            files = find_unchanged(&self.remote, listing, cache, nodes, chunks_tx.clone()).await?;
+        }
+        let unchanged_files = files.len();
+        meter.add(unchanged_files as u64, content_bytes(&files), /* wire_bytes */ 0);
+
+        let mut to_read = Vec::from_iter(0..listing.files.len());
+        to_read.retain(|index| files.binary_search_by_key(index, |file| file.index).is_err());
         let reader_count = READER_THREADS.min(to_read.len());
-        let queue = ReadQueue::new(listing.clone(), to_read, self.rejects_changes, meter.clone());
+        let file_cache = self.cache_with_space(listing.bytes()).await;
+        let queue = ReadQueue::new(
+            listing.clone(),
+            to_read,
+            self.rejects_changes,
+            meter.clone(),
+            nodes.clone(),
+            stat_cache.clone(),
+            file_cache.clone(),
+        );
         let reading = (0..reader_count).map(|_| {
             let (queue, chunks_tx) = (queue.clone(), chunks_tx.clone());
             async { blocking(move || queue.run(&chunks_tx)).await? }
         });
-        let mut chunked_files = unchanged;
-        chunked_files.extend(futures::future::try_join_all(reading).await?.into_iter().flatten());
+        files.extend(futures::future::try_join_all(reading).await?.into_iter().flatten());
 
-        let listing = listing.clone();
-        let cache_path = self.stat_cache.clone();
-        let (chunked_files, tree) = blocking(move || {
-            if reader_count > 0
-                && let Some(cache_path) = cache_path
-            {
-                save_stat_cache(&cache_path, &listing, &chunked_files);
+        let (listing, nodes) = (listing.clone(), nodes.clone());
+        blocking(move || {
+            if let Some(cache) = stat_cache.filter(|_| reader_count > 0) {
+                let unchanged = files[..unchanged_files].iter();
+                let kept: HashSet<&str> =
+                    unchanged.map(|file| listing.files[file.index].path.as_str()).collect();
+                cache.save(|path| kept.contains(path));
             }
-            build_tree(&listing, &chunked_files).map(|tree| (chunked_files, tree))
-        })
-        .await??;
 
-        tree_node_ids.get_or_init(|| tree.chunks.iter().map(|chunk| chunk.id).collect());
-        for batch in tree.chunks.chunks(64) {
-            chunks_tx.send(batch.to_vec()).await.map_err(|_| TransferError::Aborted)?;
-        }
-        Ok((chunked_files, tree.root))
+            let BuiltTree { root, mut chunks } = build_tree(&listing, &files)?;
+            let mut batch = ChunkBatch::new(&chunks_tx);
+            nodes.add(&mut chunks, &mut batch)?;
+            nodes.flush(&mut batch)?;
+            if let Some(cache) = file_cache {
+                cache.record_tree(root, files.iter().map(|file| file.content));
+            }
+            Ok(ChunkedTree { root, files, unchanged_files })
+        })
+        .await?
+    }
+
+    async fn cache_with_space(&self, bytes: u64) -> Option<Arc<BlobCache>> {
+        let cache = self.cache.clone().filter(|_| bytes >= LARGE_TREE_BYTES_MIN)?;
+        blocking(move || cache.make_space(bytes, /* used_before_ms */ u64::MAX).then_some(cache))
+            .await
+            .ok()?
     }
 
     /// Deduplicates `chunks_rx` and forwards those that the store lacks to `missing_tx`. Returns
-    /// their size, without that of `tree_node_ids`.
+    /// their size, without that of `nodes`.
     async fn filter_missing(
         &self,
         chunks_rx: mpsc::Receiver<Vec<Chunk>>,
         missing_tx: mpsc::Sender<Vec<Chunk>>,
-        tree_node_ids: &OnceLock<HashSet<Digest>>,
+        nodes: &TreeNodes,
     ) -> Result<u64, TransferError> {
-        let mut seen: HashSet<Digest> = HashSet::new();
+        let (mut seen, mut seen_before) = (HashSet::<Digest>::new(), HashSet::<Digest>::new());
         let queries = ReceiverStream::new(chunks_rx).ready_chunks(4).map(|batches| {
             let mut new_chunks: Vec<Chunk> = batches.into_iter().flatten().collect();
             let read_bytes = total_bytes(&new_chunks);
-            new_chunks.retain(|chunk| seen.insert(chunk.id));
+            if seen.len() >= SEEN_CHUNKS_MAX {
+                seen_before = std::mem::take(&mut seen);
+            }
+            new_chunks.retain(|chunk| seen.insert(chunk.id) && !seen_before.contains(&chunk.id));
             async move {
                 let ids: Vec<Digest> = new_chunks.iter().map(|chunk| chunk.id).collect();
                 let missing = self.remote.find_missing(&ids).await?;
@@ -320,10 +334,7 @@ impl Uploader {
         while let Some(new_chunks) = queries.next().await {
             let new_chunks = new_chunks?;
             for chunk in &new_chunks {
-                if !tree_node_ids
-                    .get()
-                    .is_some_and(|tree_node_ids| tree_node_ids.contains(&chunk.id))
-                {
+                if !nodes.added().contains_key(&chunk.id) {
                     new_bytes += chunk.data.len() as u64;
                 }
             }
@@ -352,16 +363,8 @@ impl Uploader {
     }
 }
 
-/// Replaces the stat cache. A failure is only logged: the next publish reads the files again.
-fn save_stat_cache(file: &Path, listing: &FileListing, chunked_files: &[ChunkedFile]) {
-    let mut cache = StatCache::default();
-    for chunked in chunked_files.iter().filter(|file| file.is_cacheable) {
-        let scanned = &listing.files[chunked.index];
-        cache.record(&scanned.path, scanned.stat, &chunked.chunks);
-    }
-    if let Err(error) = cache.save(file) {
-        tracing::warn!(path = %file.display(), %error, "failed to write stat cache");
-    }
+fn content_bytes(files: &[ChunkedFile]) -> u64 {
+    files.iter().map(|file| file.content.size).sum()
 }
 
 fn build_tree(
@@ -374,7 +377,7 @@ fn build_tree(
     }
     for entry in files_in_tree(listing, chunked_files) {
         let (path, file) = entry?;
-        builder.add_file(&path, listing.files[file.index].executable, &file.chunks)?;
+        builder.add_content(&path, listing.files[file.index].executable, file.content)?;
     }
     for link in &listing.links {
         builder

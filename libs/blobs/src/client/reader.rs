@@ -5,28 +5,25 @@ use std::time::SystemTime;
 
 use tokio::sync::mpsc;
 
+use super::chunk_batch::{BATCH_BYTES, BATCH_CHUNKS, ChunkBatch, TreeNodes};
 use super::{ProgressMeter, TransferError};
 use crate::blocks::BlockPool;
-use crate::chunk::{BLOCK_BYTES, Chunk, ChunkRef, Chunker};
-use crate::files::{FileError, FileListing, FileStat};
+use crate::cache::{BlobCache, UploadCopy};
+use crate::chunk::{BLOCK_BYTES, Chunk, Chunker};
+use crate::files::{FileError, FileListing, FileStat, StatCache};
+use crate::tree::{ContentBuilder, ContentRef, LIST_ENTRIES_MAX};
 
-/// Chunks are forwarded in batches of about this many bytes.
-const BATCH_BYTES: usize = 1 << 20;
-const BATCH_CHUNKS: usize = 512;
 /// Free blocks retained for reuse until publishing ends (32 MiB in total).
 const FREE_BLOCKS: usize = 16;
 /// How much a file may grow between being listed and being read.
 const GROWTH_BYTES: u64 = 64 << 20;
 
-/// The chunks of a listed file.
+/// The content of a listed file.
 #[derive(Debug)]
 pub(super) struct ChunkedFile {
     /// The file's position in its listing.
     pub(super) index: usize,
-    pub(super) chunks: Box<[ChunkRef]>,
-    /// Whether the file still had its listed metadata after it was read, and any later change would
-    /// change that metadata.
-    pub(super) is_cacheable: bool,
+    pub(super) content: ContentRef,
 }
 
 /// A queue of files shared by several reader threads.
@@ -38,6 +35,10 @@ pub(super) struct ReadQueue {
     /// Whether a file that differs from the listing is an error.
     rejects_changes: bool,
     meter: Arc<ProgressMeter>,
+    nodes: Arc<TreeNodes>,
+    stat_cache: Option<Arc<StatCache>>,
+    /// Gets a copy of each file.
+    cache: Option<Arc<BlobCache>>,
     blocks: BlockPool,
 }
 
@@ -47,10 +48,13 @@ impl ReadQueue {
         unread: Vec<usize>,
         rejects_changes: bool,
         meter: Arc<ProgressMeter>,
+        nodes: Arc<TreeNodes>,
+        stat_cache: Option<Arc<StatCache>>,
+        cache: Option<Arc<BlobCache>>,
     ) -> Arc<Self> {
         let unread = Mutex::new(unread.into_iter());
         let blocks = BlockPool::new(BLOCK_BYTES, FREE_BLOCKS);
-        Arc::new(Self { listing, unread, rejects_changes, meter, blocks })
+        Arc::new(Self { listing, unread, rejects_changes, meter, nodes, stat_cache, cache, blocks })
     }
 
     /// Reads files until the queue is empty, sending their chunks to `out`.
@@ -58,7 +62,7 @@ impl ReadQueue {
         &self,
         out: &mpsc::Sender<Vec<Chunk>>,
     ) -> Result<Vec<ChunkedFile>, TransferError> {
-        let mut batch = ChunkBatch { out, chunks: Vec::new(), bytes: 0 };
+        let mut batch = ChunkBatch::new(out);
         let mut chunked_files = Vec::new();
         loop {
             let claimed = self.claim();
@@ -117,14 +121,27 @@ impl ReadQueue {
         let content = shared.as_ref().unwrap_or(&file);
         let chunker = Chunker::with_pool(content, metadata.len(), self.blocks.clone());
         let mut chunker = chunker.map_err(io_error)?;
-        let mut chunks = Vec::new();
+        let stat_cache =
+            self.stat_cache.as_ref().filter(|_| scanned.stat.would_show_changes_after(read_at));
+        let (mut builder, mut chunks, mut lists) =
+            (ContentBuilder::default(), Vec::new(), Vec::new());
+        // A placeholder's content is in the cache already.
+        let mut copy = UploadCopy::new(self.cache.as_ref().filter(|_| shared.is_none()));
         while let Some(chunk) = chunker.next_chunk().map_err(io_error)? {
             if chunker.read_bytes() > scanned.stat.size.saturating_add(GROWTH_BYTES) {
                 return Err(TransferError::Growing(scanned.path.to_string()));
             }
+            if chunks.len() == LIST_ENTRIES_MAX {
+                if let Some(cache) = stat_cache {
+                    cache.record(&scanned.path, scanned.stat, &chunks);
+                }
+                builder.extend(&std::mem::take(&mut chunks), &mut lists);
+                self.nodes.add(&mut lists, batch)?;
+            }
             chunks.push(chunk.reference());
             let (files, bytes, wire_bytes) = (0, chunk.data.len() as u64, 0);
             self.meter.add(files, bytes, wire_bytes);
+            copy.push(&chunk);
             batch.push(chunk)?;
         }
 
@@ -132,33 +149,14 @@ impl ReadQueue {
         if self.rejects_changes && !is_unchanged {
             return Err(changed_error("modified"));
         }
-        let is_cacheable = is_unchanged && scanned.stat.would_show_changes_after(read_at);
-        Ok(ChunkedFile { index, chunks: chunks.into(), is_cacheable })
-    }
-}
-
-struct ChunkBatch<'a> {
-    out: &'a mpsc::Sender<Vec<Chunk>>,
-    chunks: Vec<Chunk>,
-    bytes: usize,
-}
-
-impl ChunkBatch<'_> {
-    fn push(&mut self, chunk: Chunk) -> Result<(), TransferError> {
-        self.bytes += chunk.data.len();
-        self.chunks.push(chunk);
-        if self.bytes >= BATCH_BYTES || self.chunks.len() >= BATCH_CHUNKS {
-            self.flush()?;
+        if is_unchanged && let Some(cache) = stat_cache {
+            cache.record(&scanned.path, scanned.stat, &chunks);
         }
-        Ok(())
-    }
 
-    fn flush(&mut self) -> Result<(), TransferError> {
-        self.bytes = 0;
-        let chunks = std::mem::take(&mut self.chunks);
-        if chunks.is_empty() {
-            return Ok(());
-        }
-        self.out.blocking_send(chunks).map_err(|_| TransferError::Aborted)
+        copy.finish();
+        builder.extend(&chunks, &mut lists);
+        let content = builder.finish(&mut lists)?;
+        self.nodes.add(&mut lists, batch)?;
+        Ok(ChunkedFile { index, content })
     }
 }

@@ -10,6 +10,7 @@ use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr, lgetxattr, lsetxattr};
@@ -32,10 +33,12 @@ const CONTENTS_DIR: &str = ".shared";
 
 /// The contents of one workspace's placeholders, as hard links. They stay valid whatever happens to
 /// the cache, and are deleted with the workspace.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct PlaceholderLayer {
     parent: PathBuf,
-    next_number: AtomicU64,
+    /// The directory in the lower layer that gets the links.
+    section: String,
+    next_number: Arc<AtomicU64>,
 }
 
 impl PlaceholderLayer {
@@ -49,7 +52,37 @@ impl PlaceholderLayer {
 
         // In the overlay, this file hides the lower layer's directory of the same name.
         fs_err::write(workspace.join(CONTENTS_DIR), "")?;
-        Ok(Self { parent: parent.to_owned(), next_number: AtomicU64::new(0) })
+        Ok(Self {
+            parent: parent.to_owned(),
+            section: CONTENTS_DIR.into(),
+            next_number: Arc::default(),
+        })
+    }
+
+    /// Returns a handle whose links go to a new directory, so that they can be moved together.
+    pub(crate) fn add_section(&self) -> io::Result<Self> {
+        let added = Self {
+            parent: self.parent.clone(),
+            section: self.next_name(),
+            next_number: Arc::default(),
+        };
+        fs_err::create_dir(added.contents_dir()).map(|()| added)
+    }
+
+    pub(crate) fn section(&self) -> &str {
+        &self.section
+    }
+
+    pub(crate) fn contents_dir(&self) -> PathBuf {
+        self.lower_dir().join(&self.section)
+    }
+
+    pub(crate) fn parent(&self) -> &Path {
+        &self.parent
+    }
+
+    fn next_name(&self) -> String {
+        format!("{}/{}", self.section, self.next_number.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Returns whether a layer was created in `parent`.
@@ -72,8 +105,7 @@ impl PlaceholderLayer {
     pub fn attach(&self, placeholder: &File, content: &Path, size: u64) -> io::Result<()> {
         // Each placeholder gets a link of its own. The kernel would take two placeholders whose
         // content has only one link for the same file.
-        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        let name = format!("{CONTENTS_DIR}/{number}");
+        let name = self.next_name();
         fs_err::hard_link(content, self.lower_dir().join(&name))?;
 
         fsetxattr(placeholder, REDIRECT, format!("/{name}").as_bytes(), XattrFlags::empty())?;

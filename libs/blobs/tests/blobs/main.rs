@@ -3,8 +3,10 @@
 mod common;
 mod corruption;
 mod direct_transfers;
+mod large_versions;
 mod links;
 mod local_fast_path;
+mod node_cache;
 mod shared_store;
 mod store;
 mod transfer;

@@ -124,7 +124,7 @@ fn with_dvc(
 }
 
 /// Writes `files` files of random bytes.
-fn generate(dir: &Path, files: u64, file_bytes: u64) -> Result<(), BenchError> {
+pub(super) fn generate(dir: &Path, files: u64, file_bytes: u64) -> Result<(), BenchError> {
     let mut random = BufReader::with_capacity(1 << 20, File::open("/dev/urandom")?);
     for index in 0..files {
         let parent = dir.join(format!("part-{:04}", index / FILES_PER_DIR));

@@ -1,6 +1,5 @@
 use std::collections::BTreeSet;
 
-use runyard_blobs::Chunk;
 use runyard_blobs::tree::TreeLink;
 use runyard_proto::agent::{Checkpoints, Input, Python};
 use runyard_types::Digest;
@@ -12,21 +11,21 @@ fn path(text: &str) -> RelPath {
 }
 
 /// Builds a tree from words of the form `PATH` or `PATH=CONTENT`.
-fn tree(words: &str) -> Tree {
+fn tree(words: &str) -> TreeListing {
     let file = |word: &str| {
         let (name, content) = word.split_once('=').unwrap_or((word, "old"));
-        let chunks = vec![Chunk::new(content.as_bytes().to_vec().into()).reference()];
-        TreeFile { path: path(name), executable: false, size: 3, chunks }
+        let chunks = ContentRef { size: 3, list_levels: 0, id: Digest::of(content.as_bytes()) };
+        FileEntry { path: path(name), executable: false, size: 3, chunks }
     };
     let mut files: Vec<_> = words.split(' ').map(file).collect();
     files.sort_by(|a, b| a.path.cmp(&b.path));
     let paths: Vec<_> = files.iter().map(|file| file.path.clone()).collect();
     let mut dirs: Vec<_> = parents(&paths).into_iter().map(path).collect();
     dirs.sort();
-    Tree { root: Digest::of(b""), dirs, files, links: Vec::new(), nodes: BTreeSet::new() }
+    TreeListing { root: Digest::of(b""), dirs, files, links: Vec::new(), nodes: BTreeSet::new() }
 }
 
-fn input(at: &str, tree: Option<Tree>) -> PlannedInput {
+fn input(at: &str, tree: Option<TreeListing>) -> PlannedInput {
     let input = Input { name: "data".into(), at: at.into(), ..Input::default() };
     PlannedInput::new(&input, tree).expect("valid")
 }
