@@ -1,6 +1,7 @@
 //! Tests remote inputs, in-place dataset versions and checks, with MinIO and a mock of the Hub.
 
 pub(crate) mod hub;
+mod streaming;
 
 use std::path::PathBuf;
 use std::time::Duration;

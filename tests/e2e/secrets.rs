@@ -113,7 +113,8 @@ fn set(cluster: &Cluster, name: &str, value: &str) -> (Option<i32>, String) {
 fn ask(cluster: &Cluster, node: &str, worker: &str) -> Result<SecretsResponse, Status> {
     let identity = cluster.agent_dir(node).join("identity.pem");
     let identity = AgentIdentity::load(&identity).expect("an identity");
-    let request = SecretsRequest { project: "default".into(), worker: worker.into() };
+    let request =
+        SecretsRequest { project: "default".into(), worker: worker.into(), input: String::new() };
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(async {
         let target = ClusterTarget::for_agent(&[cluster.address()], &identity).expect("a target");
@@ -409,6 +410,8 @@ fn a39_a_submission_beyond_the_quota_is_refused_before_anything_is_sent() {
     ] {
         assert!(refused.stderr.contains(part), "`{part}` is missing in {refused}");
     }
+    let refused = cli(&["datasets", "add", "large", "data"]).exits(1);
+    assert!(refused.stderr.contains("for this version; nothing was uploaded"), "{refused}");
     assert_eq!(stored(), before, "nothing is half done");
     // An equally large file is accepted if it takes little storage.
     fs_err::write(folder.join("data"), vec![7; 150 << 20]).expect("written");

@@ -16,6 +16,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use runyard_blobs::tree::{TreeLimits, TreeSize};
 use runyard_pipeline::{
     IncludeFilter, Input, Preparation, PreparationStep, Source, variable_suffix,
 };
@@ -80,22 +81,29 @@ fn run(definition: &Path) -> Result<(), WorkerFailure> {
             let manifest = manifest.map_err(remote_error)?;
             warn(unmatched_patterns())?;
 
-            let folder = Path::new(Preparation::MANIFEST);
-            fs_err::create_dir(folder).map_err(host_error)?;
-            fs_err::write(folder.join(RemoteManifest::FILE_NAME), manifest.to_bytes())
-                .map_err(host_error)?;
+            write_listing(&preparation, &manifest)?;
             write_output_value(Preparation::PIN_VALUE, &manifest.content_id())?;
             format!("pinned at {}", manifest.content_id())
         }
         PreparationStep::Verify => {
-            let manifest = read_manifest()?;
+            let mut manifest = read_manifest()?;
             runtime.block_on(client.verify(&manifest, include)).map_err(remote_error)?;
-            manifest.files.iter().for_each(|file| _ = filter.matches(&file.path));
+            manifest.files.retain(|file| filter.matches(&file.path));
+            write_listing(&preparation, &manifest)?;
             warn(unmatched_patterns())?;
             format!("{source} is unchanged")
         }
         PreparationStep::Fetch => {
-            runtime.block_on(fetch(&client, &read_manifest()?, include)).map_err(remote_error)?
+            let manifest = read_manifest()?;
+            let files = manifest.files.iter().filter(|file| filter.matches(&file.path));
+            let size = TreeSize::of_files(files.map(|file| (file.path.as_str(), file.size)));
+            size.check(&TreeLimits::default()).map_err(|error| {
+                WorkerFailure::user_failure(format!(
+                    "cannot store {source}: {error}; select fewer files with `include`, or set \
+                     `fetch: false`"
+                ))
+            })?;
+            runtime.block_on(fetch(&client, &manifest, include)).map_err(remote_error)?
         }
         PreparationStep::Check => check::run_checks(&preparation.input, &client, &runtime)?,
         PreparationStep::Overlap => overlap::find_overlap(&preparation)?,
@@ -104,6 +112,20 @@ fn run(definition: &Path) -> Result<(), WorkerFailure> {
 
     log(&summary);
     Ok(())
+}
+
+/// Reports the size of the selected files, and writes their manifest if it is the stage's output.
+fn write_listing(
+    preparation: &Preparation,
+    manifest: &RemoteManifest,
+) -> Result<(), WorkerFailure> {
+    write_output_value(Preparation::BYTES_VALUE, &manifest.total_bytes().to_string())?;
+    let Some(folder) = preparation.output().map(Path::new) else { return Ok(()) };
+
+    let is_streamed = preparation.input.streamed;
+    let bytes = if is_streamed { manifest.to_bytes_with_urls() } else { manifest.to_bytes() };
+    fs_err::create_dir(folder).map_err(host_error)?;
+    fs_err::write(folder.join(RemoteManifest::FILE_NAME), bytes).map_err(host_error)
 }
 
 /// Returns a client that sees only the secrets of the input's connection, if it has one.
@@ -221,7 +243,9 @@ fn remote_error(error: &RemoteError, input: &Input) -> WorkerFailure {
         RemoteErrorKind::Denied => WorkerFailure::user_failure(format!(
             "{error}. A run's credentials are the project's secrets: `runyard secrets set {secret}`"
         )),
-        RemoteErrorKind::Disk => WorkerFailure::system_error(error.to_string()),
+        RemoteErrorKind::Disk => WorkerFailure::system_error(format!(
+            "{error}. With `fetch: false`, a stage reads a bucket or the Hub without a copy"
+        )),
         // Unlike the coordinator and the CLI, a stage does not get AWS_CA_BUNDLE.
         _ if error.is_transient() => WorkerFailure::system_error(
             error.to_string().replace("AWS_CA_BUNDLE", "the agent's SSL_CERT_FILE"),

@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `run` | Startup and shutdown; gives each subsystem its context |
 //! | `session`, `reconciler` | Receive desired sets and requests; execute the state machine's effects |
-//! | `health`, `diagnostics`, `cache`, `readiness`, `stacks`, `exec`, `logs`, `mlflow`, `capture_upload` | Services that act on the workers and the host |
+//! | `health`, `diagnostics`, `cache`, `readiness`, `stacks`, `exec`, `logs`, `mlflow`, `capture_upload`, `input_prefetch` | Services that act on the workers and the host |
 //! | `worker` | The worker registry and each step of a worker's life cycle |
 //! | `checkpoints`, `metrics`, `python` | Save and restore checkpoints, read and merge metrics, resolve Python environments |
 //! | `config`, `upgrade`, `stores`, `input_sharing`, `containers`, `mounts`, `gpus`, `gateway_tls` | Settings and resources of the node |
@@ -36,11 +36,13 @@ mod gpus;
 mod health;
 mod host;
 mod inbox;
+mod input_prefetch;
 mod input_sharing;
 mod logs;
 mod metrics;
 mod mlflow;
 mod mounts;
+mod object_check;
 mod outbox;
 mod python;
 mod readiness;
@@ -66,6 +68,7 @@ pub use config::{AgentConfig, AgentPhase};
 pub use error::AgentError;
 pub use gateway_tls::{GatewayCertificate, GatewayTlsError, GatewayUrl};
 pub use host::{SyncFile, SyncScope, host_memory_bytes};
+pub use object_check::{OBJECT_CHECK_VERB, object_check_main};
 pub use run::run;
 pub use runyard_runtime::Account;
 pub use stage_users::StageUsers;

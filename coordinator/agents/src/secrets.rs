@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use runyard_leader::reports::convert;
-use runyard_leader::secrets::delivery::secrets_for_worker;
+use runyard_leader::secrets::delivery::{secrets_for_input_check, secrets_for_worker};
 use runyard_proto::agent::{SecretsRequest, SecretsResponse};
 use runyard_requests::audit::AuditRecord;
 use runyard_requests::grpc_status::proposal_status;
@@ -14,7 +14,8 @@ use tonic::Status;
 
 use crate::context::SessionContext;
 
-/// Returns the secrets that the worker's stage declares, and records the access in the audit log.
+/// Returns the secrets that the worker's stage declares, or that the check of a streamed input needs,
+/// and records the access in the audit log.
 pub(crate) async fn deliver(
     ctx: &SessionContext,
     node: NodeName,
@@ -28,7 +29,10 @@ pub(crate) async fn deliver(
         let key = ctx.identity.encryption_key_for_state(&view.state);
         key.map_err(|error| Status::internal(error_chain(&error)))
     };
-    let delivery = secrets_for_worker(&view.state, &node, &worker, key);
+    let delivery = match request.input.as_str() {
+        "" => secrets_for_worker(&view.state, &node, &worker, key),
+        input => secrets_for_input_check(&view.state, &node, (&worker, input), key),
+    };
 
     let (result, message) = match &delivery {
         Ok(secrets) => {

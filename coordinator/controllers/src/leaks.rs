@@ -30,7 +30,7 @@ pub(crate) fn warn_of_leak(
         return;
     }
 
-    let leaks = leaks_of(RunInputs { store, state, run }, stage, inputs);
+    let leaks = leaks_of(RunInputs { store, state, run, compares_objects: false }, stage, inputs);
     for leak in leaks.into_iter().filter(|leak| leak.kind != LeakKind::HeldOutInput) {
         if let Some(input) = inputs.iter_mut().find(|input| input.name == leak.test_input) {
             let warnings = [leak.message].into_iter().chain(input.warning.take());
@@ -47,7 +47,7 @@ pub(crate) fn remarks(
     run: &Run,
     evaluation: &Stage,
 ) -> Vec<Remark> {
-    let run_inputs = RunInputs { store, state, run };
+    let run_inputs = RunInputs { store, state, run, compares_objects: false };
     // A stage with `seeds:` may make other data for each seed.
     let siblings = run.pipeline.siblings_of(&evaluation.name).map(|(_, sibling)| sibling);
     let leaks = std::iter::once(evaluation).chain(siblings).find_map(|stage| {
@@ -89,7 +89,12 @@ pub(crate) fn remarks(
 fn leaks_of(run_inputs: RunInputs<'_>, stage: &Stage, inputs: &[ResolvedInput]) -> Vec<Leak> {
     let mut leaks = run_inputs.period_leaks(stage);
     if leaks.iter().all(|leak| leak.kind == LeakKind::Champion) {
-        leaks.splice(..0, file_leak(run_inputs, stage, inputs));
+        let mut declared = run_inputs.run.pipeline.stages.iter().flat_map(|it| it.inputs.values());
+        let by_objects = (declared.any(|input| input.streamed))
+            .then_some(RunInputs { compares_objects: true, ..run_inputs });
+        let comparisons = std::iter::once(run_inputs).chain(by_objects);
+        let found = comparisons.filter_map(|run_inputs| file_leak(run_inputs, stage, inputs));
+        leaks.splice(..0, found.min_by_key(|leak| leak.kind));
     }
     leaks
 }

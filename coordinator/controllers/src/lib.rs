@@ -17,7 +17,7 @@ pub mod gate;
 mod leaks;
 mod liveness;
 mod new_rows;
-mod placement;
+pub mod placement;
 mod quotas;
 pub mod reencrypt;
 mod replay;

@@ -1,6 +1,6 @@
 //! The placement controller: proposes placements for queued tasks.
 
-mod input_sizes;
+pub mod input_sizes;
 
 use std::time::Instant;
 

@@ -6,3 +6,8 @@ use runyard_state::entity::Node;
 pub fn has_agent_before_0_3(node: &Node) -> bool {
     ["0.1.", "0.2."].iter().any(|release| node.version.starts_with(release))
 }
+
+/// Returns whether the node's agent is of release 0.3 or older.
+pub(crate) fn has_agent_before_0_4(node: &Node) -> bool {
+    has_agent_before_0_3(node) || node.version.starts_with("0.3.")
+}

@@ -254,6 +254,10 @@ fn stage_spec(
     let inputs = task.inputs.iter().filter(|input| input.name != ResumePoint::INPUT_NAME);
     let inputs = inputs.map(|input| stage_spec::describe_input(stage, &task.env, input));
     spec.inputs = inputs.filter_map(wire_input).collect();
+    for input in &mut spec.inputs {
+        let declared = stage.inputs.get(input.name.as_str());
+        input.lists_bucket_objects = declared.is_some_and(|it| it.is_streamed_from_bucket());
+    }
 
     let is_rank_zero = key.rank == 0;
     spec.outputs = stage
@@ -334,6 +338,11 @@ fn checkpoints(
         let other_ranks = checkpoint.parts.iter().filter(|(rank, _)| **rank != key.rank);
         let parts = other_ranks.map(|(_, part)| part).chain(checkpoint.parts.get(&key.rank));
         message.roots = parts.map(|part| part.root.to_string()).collect();
+
+        message.own_shards.clone_from(&rule.own_shards);
+        let point = run.inherited_checkpoint(task).zip(run.definition_of(task));
+        message.is_resized = resume_from.is_some_and(|reference| reference.is_inherited())
+            && point.is_some_and(|(point, stage)| point.is_resized_by(stage));
     }
     message
 }

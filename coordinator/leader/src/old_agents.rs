@@ -72,6 +72,17 @@ fn stage_task_needs_agent_0_3(state: &State, run: &Run, task: &Task) -> bool {
             && (!shell::shell_files(run, task).is_empty() || shell::replaces_command(run, task))
 }
 
+/// Returns whether the task uses features that an agent of release 0.3.0 lacks.
+pub(crate) fn needs_agent_0_4(state: &State, task: &TaskKey) -> bool {
+    let run = task.run().and_then(|run| state.run(&task.project, run));
+    let stage = run.zip(state.tasks.get(task)).and_then(|(run, task)| run.definition_of(task));
+    stage.is_some_and(|stage| {
+        let prepared = stage.preparation.iter().map(|built_in| &built_in.input);
+        stage.inputs.values().chain(prepared).any(|input| input.streamed)
+            || state.restores_own_shards(task)
+    })
+}
+
 /// Returns whether a revision's Python environment is built from a file of its model.
 pub(crate) fn has_model_environment(spec: &RevisionSpec) -> bool {
     let python = spec.python.as_ref();

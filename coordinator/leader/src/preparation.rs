@@ -4,6 +4,7 @@
 mod consumers;
 mod credentials;
 mod inputs;
+mod objects;
 mod references;
 mod steps;
 #[cfg(test)]
@@ -11,8 +12,10 @@ mod tests;
 
 pub use consumers::StageOutlooks;
 pub use credentials::is_credential_of;
-pub(crate) use credentials::{credential_names, has_same_credentials};
+pub(crate) use credentials::{bucket_credentials, credential_names, has_same_credentials};
+pub use inputs::listed_bytes;
 pub(crate) use inputs::{commit_variables, hub_snapshot, prepared_source, unprepared_reason};
+pub use objects::pinned_objects;
 pub use references::add_drift_references;
 pub(crate) use references::remove_drift_checks;
 pub use steps::{

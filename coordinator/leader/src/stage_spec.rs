@@ -249,9 +249,9 @@ pub fn include_patterns<'a>(stage: &'a Stage, input: &str) -> &'a [String] {
         }
         _ => stage.inputs.get(input),
     };
-    // The tree of a remote input has only the selected files.
+    // The tree of a remote input has only the selected files, and that of a streamed one lists them.
     declared
-        .filter(|input| !matches!(input.source, Source::Remote(_)))
+        .filter(|input| !input.streamed && !matches!(input.source, Source::Remote(_)))
         .map_or(&[], |input| &input.include)
 }
 

@@ -34,6 +34,7 @@ pub(crate) struct DemandShape<'a> {
     is_fork: bool,
     needs_new_agent: bool,
     needs_agent_0_3: bool,
+    needs_agent_0_4: bool,
     /// The nodes, or devices by UUID, on which the task has just failed.
     avoid: &'a BTreeSet<(NodeName, Option<String>)>,
     cached_inputs: &'a BTreeMap<NodeName, ByteSize>,
@@ -63,6 +64,7 @@ impl<'a> DemandShape<'a> {
             is_fork: demand.is_fork,
             needs_new_agent: demand.needs_new_agent,
             needs_agent_0_3: demand.needs_agent_0_3,
+            needs_agent_0_4: demand.needs_agent_0_4,
             avoid: &demand.avoid,
             cached_inputs: &demand.cached_inputs,
             large_inputs: &demand.large_inputs,
@@ -103,6 +105,7 @@ pub(crate) struct DemandClass {
     pub(crate) needs_new_agent: bool,
     /// Whether the node's agent must be newer than release 0.2.0.
     pub(crate) needs_agent_0_3: bool,
+    pub(crate) needs_agent_0_4: bool,
     /// Nodes whose end time comes before the task is certain to have finished.
     pub(crate) ending_too_soon: BTreeSet<usize>,
     /// Nodes whose maintenance window starts before the task is expected to finish.
@@ -189,6 +192,7 @@ impl DemandClass {
             // An old agent would not hold a worker to its share.
             needs_new_agent: demand.needs_new_agent || gpu.share.is_some(),
             needs_agent_0_3: demand.needs_agent_0_3,
+            needs_agent_0_4: demand.needs_agent_0_4,
             ending_too_soon: view
                 .end_times
                 .iter()

@@ -91,6 +91,8 @@ pub struct Node {
     pub has_old_agent: bool,
     /// Whether the node's agent is of release 0.1 or 0.2.
     pub has_agent_before_0_3: bool,
+    /// Whether the node's agent is of release 0.3 or older.
+    pub has_agent_before_0_4: bool,
     /// The CPU architecture, or `None` if unknown.
     pub arch: Option<Arch>,
     /// Taints, each of which excludes the tasks that do not tolerate it.

@@ -157,6 +157,7 @@ fn order_and_amount(blocker: Option<Blocker>, availability: &Availability) -> (u
         Some(Blocker::ShareOfInstance) => (33, 0),
         Some(Blocker::ShareTooLarge(capacity)) => (34, capacity),
         Some(Blocker::InputSpace(bytes)) => (35, bytes),
+        Some(Blocker::InputsTooLarge(bytes)) => (36, bytes),
     }
 }
 
@@ -250,6 +251,10 @@ fn to_wait_reason(
         Blocker::InputSpace(_) => WaitReason::InputSpace {
             requested: total_size(&demand.large_inputs),
             available: ByteSize(group.available),
+        },
+        Blocker::InputsTooLarge(_) => WaitReason::InputsTooLarge {
+            requested: total_size(&demand.large_inputs),
+            capacity: ByteSize(group.available),
         },
         Blocker::Avoided => WaitReason::Avoided,
         Blocker::DevicesBusy(_) => match group.part {

@@ -34,6 +34,8 @@ pub struct Demand {
     pub needs_new_agent: bool,
     /// Whether the task uses features that an agent of release 0.2.0 lacks.
     pub needs_agent_0_3: bool,
+    /// Whether the task uses features that an agent of release 0.3.0 lacks.
+    pub needs_agent_0_4: bool,
     /// Nodes (`None`) and devices (`Some(uuid)`) on which the task has just failed. They are reused
     /// only if no other open node could run the task, even when empty. The nodes are allowed again
     /// first, and the devices only as a last resort.
@@ -98,6 +100,7 @@ impl Demand {
             is_fork: false,
             needs_new_agent: false,
             needs_agent_0_3: false,
+            needs_agent_0_4: false,
             avoid: BTreeSet::new(),
             cached_inputs: BTreeMap::new(),
             large_inputs: Vec::new(),

@@ -19,6 +19,8 @@ pub struct LargeInput {
 pub struct InputSpace {
     /// Includes what the node can evict from its cache.
     pub free: ByteSize,
+    /// The most that can be free once all of its workers have ended, if that is known.
+    pub capacity: Option<ByteSize>,
     /// Whether host processes share one copy of an input.
     pub processes_share: bool,
     pub containers_share: bool,
@@ -48,6 +50,16 @@ impl InputSpace {
     pub fn shortage(&self, inputs: &[LargeInput], is_container: bool) -> Option<u64> {
         let lacking_bytes = self.needed_bytes(inputs, is_container).saturating_sub(self.free.get());
         (lacking_bytes > 0).then(|| total_size(inputs).get() - lacking_bytes)
+    }
+
+    /// Returns the capacity if a worker's inputs exceed it, so that waiting cannot help.
+    pub(crate) fn exceeded_capacity(
+        &self,
+        inputs: &[LargeInput],
+        is_container: bool,
+    ) -> Option<u64> {
+        let capacity = self.capacity?.get();
+        (self.needed_bytes(inputs, is_container) > capacity).then_some(capacity)
     }
 
     fn needed_bytes(&self, inputs: &[LargeInput], is_container: bool) -> u64 {

@@ -36,6 +36,7 @@ struct NodeShape {
     refuses_forks: bool,
     has_old_agent: bool,
     has_agent_before_0_3: bool,
+    has_agent_before_0_4: bool,
     host_kind: usize,
     /// Each device's kind and free thousandths.
     devices: Vec<(usize, u32)>,
@@ -67,6 +68,7 @@ impl NodeShape {
             refuses_forks: node.refuses_forks,
             has_old_agent: node.has_old_agent,
             has_agent_before_0_3: node.has_agent_before_0_3,
+            has_agent_before_0_4: node.has_agent_before_0_4,
             host_kind: node.host_kind,
             devices,
         })
@@ -127,6 +129,7 @@ impl NodeGroups {
             refuses_forks: false,
             has_old_agent: false,
             has_agent_before_0_3: false,
+            has_agent_before_0_4: false,
             host_kind: 0,
             devices: Vec::new(),
         };

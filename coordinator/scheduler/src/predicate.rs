@@ -50,6 +50,8 @@ pub(crate) enum Blocker {
     /// The inputs do not fit on the disk. Holds how many of their bytes would. It does not count as
     /// transient, because nothing says how much space a worker frees when it ends.
     InputSpace(u64),
+    /// The inputs would not fit even without other workers. Holds the capacity in bytes.
+    InputsTooLarge(u64),
     Reserved,
     /// The demand excludes the node, or too many of its devices.
     Avoided,
@@ -174,6 +176,7 @@ fn for_each_blocker(
         (class.is_fork && node.refuses_forks).then_some(Blocker::Fork),
         (class.needs_new_agent && node.has_old_agent).then_some(Blocker::OldAgent),
         (class.needs_agent_0_3 && node.has_agent_before_0_3).then_some(Blocker::OldAgent),
+        (class.needs_agent_0_4 && node.has_agent_before_0_4).then_some(Blocker::OldAgent),
         class.host_mismatches[node.host_kind].map(|mismatch| match mismatch {
             HostMismatch::Arch => Blocker::Arch,
             HostMismatch::Label => Blocker::Unlabelled,
@@ -182,10 +185,11 @@ fn for_each_blocker(
         class.ending_too_soon.contains(&node_index).then_some(Blocker::EndsTooSoon),
         class.maintenance_too_soon.contains(&node_index).then_some(Blocker::MaintenanceTooSoon),
         (*node.availability != Availability::Open).then_some(Blocker::NotOpen),
-        node.input_space
-            .as_ref()
-            .and_then(|space| space.shortage(&class.large_inputs, class.needs_container))
-            .map(Blocker::InputSpace),
+        node.input_space.as_ref().and_then(|space| {
+            let fitting_bytes = space.shortage(&class.large_inputs, class.needs_container)?;
+            let capacity = space.exceeded_capacity(&class.large_inputs, class.needs_container);
+            Some(capacity.map_or(Blocker::InputSpace(fitting_bytes), Blocker::InputsTooLarge))
+        }),
         (class.avoid_nodes.contains(&node_index)
             || devices.suitable >= class.device_count
                 && devices.suitable - devices.avoided < class.device_count)

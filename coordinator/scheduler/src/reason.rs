@@ -79,6 +79,11 @@ pub enum WaitReason {
         requested: ByteSize,
         available: ByteSize,
     },
+    /// The nodes' disks could not hold the task's inputs even without other tasks.
+    InputsTooLarge {
+        requested: ByteSize,
+        capacity: ByteSize,
+    },
     /// The nodes have no working Podman or Docker.
     Container,
     /// The nodes' agents are too old to run code from a fork.
@@ -274,6 +279,12 @@ impl fmt::Display for WaitReason {
                 "disk space for at most {available} of the task's {requested} of inputs; wait for \
                  other tasks to end, free space (`runyard cache prune`), or take fewer files \
                  (`include:`)"
+            ),
+            Self::InputsTooLarge { requested, capacity } => write!(
+                f,
+                "disk space for at most {capacity} of the task's {requested} of inputs, even when \
+                 idle; stream them from a bucket (`fetch: false`), take fewer files (`include:`), or \
+                 free or add disk space"
             ),
             Self::Container => f.write_str("no podman or docker to run the image"),
             Self::Fork => f.write_str("agent too old for a fork's run (`runyard nodes upgrade`)"),

@@ -59,6 +59,7 @@ pub(crate) struct NodeState<'a> {
     pub(crate) has_old_agent: bool,
     /// Whether the agent is too old to build a Python environment from a file of a model.
     pub(crate) has_agent_before_0_3: bool,
+    pub(crate) has_agent_before_0_4: bool,
     pub(crate) host_kind: usize,
     pub(crate) allocations: &'a [WorkerAllocation],
     /// Whether the node is being or has been freed for a waiting demand by preemption.
@@ -193,6 +194,7 @@ impl<'a> ClusterView<'a> {
                     refuses_forks: node.refuses_forks,
                     has_old_agent: node.has_old_agent,
                     has_agent_before_0_3: node.has_agent_before_0_3,
+                    has_agent_before_0_4: node.has_agent_before_0_4,
                     host_kind: host_kinds.intern(HostAttributes::from_node(node)),
                     allocations: &node.allocations,
                     is_promised: false,

@@ -73,8 +73,12 @@ pub(crate) fn v6_feature(pipeline: &Pipeline) -> Option<&'static str> {
     }
     pipeline.stages.iter().find_map(|stage| match &stage.kind {
         StageKind::Gate(gate) if gate.against_results.is_some() => Some("`against: { results }`"),
+        _ if stage.inputs.values().any(|input| input.streamed) => Some("`fetch: false`"),
         _ if stage.commit_image.is_some() || !stage.chosen_by.image.is_empty() => {
             Some("`${{ }}` in `image:`")
+        }
+        _ if stage.checkpoint.as_ref().is_some_and(|rule| !rule.own_shards.is_empty()) => {
+            Some("`own-shards`")
         }
         _ => stage.test.as_ref().map(|_| "an evaluation with `test:`"),
     })

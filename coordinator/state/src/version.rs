@@ -157,6 +157,10 @@ pub(crate) const V5: u32 = 5;
 /// * A stage's image can depend on parameters and on the run's commit.
 /// * A run can reuse the results of an earlier one. Versions record that, and their release waits for an operator.
 /// * A task's result has its W&B config, and a trial's runs record their TensorBoard directories.
+/// * A stage's `checkpoint` can have `own-shards`.
+/// * An attempt with GPUs can give up its allocation when its processes have exited. Usage records the
+///   time for which GPUs were held without running.
+/// * An input can have `fetch: false`. Lineage then records its pin without a copy.
 pub(crate) const V6: u32 = 6;
 
 pub(crate) const NEWEST: u32 = V6;

@@ -19,6 +19,7 @@ mod registration;
 mod secrets;
 mod seeds;
 mod sizes;
+mod streamed_inputs;
 mod sweeps;
 mod test_definitions;
 mod variables;
@@ -48,6 +49,7 @@ pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Optio
     sizes::check(cx, &draft);
     variables::check(cx, &draft);
     launchers::check(cx, &draft);
+    streamed_inputs::check(cx, &draft);
     overlap::resolve(cx, &mut draft);
 
     let order = graph::dependency_order(cx, &draft)?;

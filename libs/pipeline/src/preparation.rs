@@ -123,6 +123,8 @@ fn promotes_model_of(gate: &Stage, deploy: &Stage) -> bool {
 fn required_steps(input: &Input, in_place_location: Option<&str>) -> Vec<PreparationStep> {
     let mut steps = match in_place_location {
         _ if input.rows.is_some() => vec![PreparationStep::Select],
+        None if input.streamed => vec![PreparationStep::Pin],
+        Some(_) if input.streamed => vec![PreparationStep::Verify],
         None if matches!(input.source, Source::Remote(_)) => {
             vec![PreparationStep::Pin, PreparationStep::Fetch]
         }

@@ -173,19 +173,26 @@ impl BucketSource {
     }
 
     /// Checks that the pinned objects can still be fetched. Only those that a listing does not
-    /// confirm take a request each.
+    /// confirm take a request each. Returns the names of those that can be read only by version.
     pub(crate) async fn verify(
         &self,
         manifest: &RemoteManifest,
         files: Vec<&RemoteFile>,
-    ) -> Result<(), RemoteError> {
+    ) -> Result<Vec<String>, RemoteError> {
         let is_same = |a: &RemoteFile, b: &RemoteFile| (a.size, &a.etag) == (b.size, &b.etag);
         let mut unconfirmed = BTreeMap::new();
         for file in files {
             unconfirmed.insert(file.path.as_str(), file);
         }
 
-        if !manifest.is_file {
+        if manifest.is_file {
+            // After an error, the request for the pinned version decides.
+            match retrying(|| self.head(&self.key, None)).await {
+                Ok(current) => unconfirmed.retain(|_, pinned| !is_same(pinned, &current)),
+                Err(error) if error.is_transient() => return Err(error),
+                Err(_) => {}
+            }
+        } else {
             let with_versions = false;
             let mut listing = BucketListing::new(&self.client, &self.prefix, with_versions);
             while let Some(page) = listing.next_page().await? {
@@ -215,7 +222,8 @@ impl BucketSource {
         stream::iter(0..unconfirmed.len())
             .map(Ok)
             .try_for_each_concurrent(CONCURRENT_REQUESTS_MAX, check)
-            .await
+            .await?;
+        Ok(unconfirmed.iter().map(|file| manifest.display_name_of(&file.path)).collect())
     }
 }
 

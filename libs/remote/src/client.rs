@@ -255,11 +255,22 @@ impl RemoteClient {
         manifest: &RemoteManifest,
         include: &[String],
     ) -> Result<(), RemoteError> {
-        let verifying: BoxFuture<'_, Result<(), RemoteError>> = Box::pin(async move {
+        self.superseded_objects(manifest, include).await.map(drop)
+    }
+
+    /// Returns the names of the pinned objects that were overwritten or deleted, but can still be read
+    /// by version. Fails like [`Self::verify`].
+    pub async fn superseded_objects(
+        &self,
+        manifest: &RemoteManifest,
+        include: &[String],
+    ) -> Result<Vec<String>, RemoteError> {
+        let verifying: BoxFuture<'_, Result<Vec<String>, RemoteError>> = Box::pin(async move {
             let files = selected_files(manifest, include)?;
             if manifest.source.starts_with(MOUNT_SCHEME) {
                 let manifest = manifest.clone();
-                return blocking(move || verify_directory(&manifest)).propagate_panic().await;
+                blocking(move || verify_directory(&manifest)).propagate_panic().await?;
+                return Ok(Vec::new());
             }
 
             let SourceClient::Bucket(source) = self.open(manifest).await? else {

@@ -42,6 +42,8 @@ pub struct RemoteFile {
 }
 
 impl RemoteManifest {
+    /// Size limit of an in-place version's manifest, which the coordinator reads into memory.
+    pub const BYTES_MAX: u64 = 512 << 20;
     /// The name of a manifest in a tree.
     pub const FILE_NAME: &str = "manifest.json";
 
@@ -70,6 +72,35 @@ impl RemoteManifest {
     /// Returns the canonical JSON form.
     pub fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("strings and numbers can be serialized")
+    }
+
+    /// Returns the JSON form for a stage that reads the files itself. Each file also has its `url`,
+    /// which on the Hub names the commit. [`Self::from_bytes`] reads this form too.
+    pub fn to_bytes_with_urls(&self) -> Vec<u8> {
+        #[derive(Serialize)]
+        struct FileWithUrl<'a> {
+            url: String,
+            #[serde(flatten)]
+            file: &'a RemoteFile,
+        }
+        #[derive(Serialize)]
+        struct ManifestWithUrls<'a> {
+            source: &'a str,
+            revision: Option<&'a str>,
+            is_file: bool,
+            files: Vec<FileWithUrl<'a>>,
+        }
+
+        let revision = self.revision.as_deref();
+        let url = |path: &str| match revision {
+            Some(commit) => format!("{}@{commit}/{path}", self.location()),
+            None => self.display_name_of(path),
+        };
+        let files =
+            self.files.iter().map(|file| FileWithUrl { url: url(&file.path), file }).collect();
+        let manifest =
+            ManifestWithUrls { source: &self.source, revision, is_file: self.is_file, files };
+        serde_json::to_vec(&manifest).expect("strings and numbers can be serialized")
     }
 
     /// Parses a manifest, and checks that its paths stay inside a directory.

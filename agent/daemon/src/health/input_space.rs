@@ -17,13 +17,14 @@ pub(crate) fn measure_input_space(ctx: &CacheContext) -> Option<InputSpace> {
     });
     let counted_workers = counted_workers.collect();
     let evictable_bytes = ctx.stores.files.idle_bytes();
-    let free_bytes =
-        DiskUsage::measure(&ctx.paths.root)?.spare_bytes().saturating_add(evictable_bytes);
+    let disk = DiskUsage::measure(&ctx.paths.root)?;
+    let free_bytes = disk.spare_bytes().saturating_add(evictable_bytes);
 
     let (sharing, engine) = (&ctx.stores.input_sharing, ctx.stores.containers.engine());
     let dropped_bits = (u64::BITS - free_bytes.leading_zeros()).saturating_sub(SIGNIFICANT_BITS);
     Some(InputSpace {
         free_bytes: free_bytes >> dropped_bits << dropped_bits,
+        disk_bytes: disk.total_bytes(),
         processes_share: sharing.method_for_processes().is_some(),
         containers_share: engine.is_ok_and(|it| sharing.method_for_containers(&it).is_some()),
         needs_overlay: sharing.needs_overlay(),

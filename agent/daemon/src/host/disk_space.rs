@@ -57,6 +57,10 @@ impl DiskUsage {
         )
     }
 
+    pub(crate) fn total_bytes(&self) -> u64 {
+        self.bytes.0
+    }
+
     /// Returns the bytes that can be written without causing a shortage.
     pub(crate) fn spare_bytes(&self) -> u64 {
         let (needed_bytes, _) = self.required_free(/* was_short */ false);

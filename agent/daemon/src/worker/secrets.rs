@@ -60,9 +60,25 @@ pub(super) async fn fetch(
         return Ok(WorkerSecrets::default());
     }
 
+    let secrets = fetch_for_input(channels, job, "").await?;
+    match names.iter().find(|name| !secrets.0.iter().any(|(received, _)| received == *name)) {
+        Some(name) => Err(WorkerFailure::system_error(format!(
+            "the coordinator did not return secret {name}"
+        ))),
+        None => Ok(secrets),
+    }
+}
+
+/// Fetches the credentials of a streamed input, or the stage's secrets if `input` is empty.
+pub(super) async fn fetch_for_input(
+    channels: &AgentChannels,
+    job: &WorkerHandle,
+    input: &str,
+) -> Result<WorkerSecrets, WorkerFailure> {
     let request = SecretsRequest {
         project: job.key.attempt.task.project.to_string(),
         worker: job.key.to_string(),
+        input: input.to_owned(),
     };
     let response = retry::retry(RETRY_BACKOFF, || {
         let (mut client, request) = (AgentClient::new(channels.unary()), request.clone());
@@ -78,13 +94,7 @@ pub(super) async fn fetch(
         })?;
         secrets.0.push((secret.name, value));
     }
-
-    match names.iter().find(|name| !secrets.0.iter().any(|(received, _)| received == *name)) {
-        Some(name) => Err(WorkerFailure::system_error(format!(
-            "the coordinator did not return secret {name}"
-        ))),
-        None => Ok(secrets),
-    }
+    Ok(secrets)
 }
 
 /// Classifies an error. A rejection by the cluster is for the user to fix; an unreachable cluster

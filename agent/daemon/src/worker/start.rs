@@ -28,7 +28,7 @@ use super::private_caches::{WorkerPaths, make_private};
 use super::secrets::{self, WorkerSecrets};
 use super::{
     FrameworkCaches, WorkerContext, WorkerHandle, cache_scope, container, gateway_ca, hub_cache,
-    launcher, ranks, ready_files,
+    launcher, ranks, ready_files, streamed_inputs,
 };
 use crate::built_in_stage::BUILT_IN_STAGE_VERB;
 use crate::fault::WorkerFailure;
@@ -64,6 +64,7 @@ async fn fetch_secrets_and_launch(
     ctx: &Arc<WorkerContext>,
     worker: &Arc<WorkerHandle>,
 ) -> Result<(), WorkerFailure> {
+    streamed_inputs::check_before_start(ctx, worker).await?;
     let secrets = secrets::fetch(&ctx.client.channels, worker).await?;
     let (handle, context) = (worker.clone(), ctx.clone());
     blocking(move || launch(&context, &handle, &secrets)).await?

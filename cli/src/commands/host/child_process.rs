@@ -25,6 +25,11 @@ pub(crate) fn run_if_child_process() -> Option<ExitCode> {
             let definition = args.next().unwrap_or_default();
             runyard_daemon::built_in_stage_main(definition.as_ref())
         }
+        runyard_daemon::OBJECT_CHECK_VERB => {
+            keep_memory_private();
+            runyard_transport::install_crypto();
+            runyard_daemon::object_check_main()
+        }
         _ => return None,
     };
     Some(ExitCode::from(code))

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use runyard_blobs::BlobStore;
+use runyard_leader::preparation::pinned_objects;
 use runyard_leader::stage_spec::include_patterns;
 use runyard_pipeline::{
-    HubRepoKind, IncludeFilter, Output, RegisterAs, RemoteSource, Source, Stage, StageKind,
+    HubRepoKind, IncludeFilter, Input, Output, RegisterAs, RemoteSource, Source, Stage, StageKind,
 };
 use runyard_state::State;
 use runyard_state::entity::{Ancestor, ResolvedInput, ResolvedSource, Run};
@@ -22,6 +23,9 @@ pub(super) struct RunInputs<'a> {
     pub(super) store: &'a BlobStore,
     pub(super) state: &'a State,
     pub(super) run: &'a Run,
+    /// Whether files are identified by the ETags or hashes in their manifests. That is all that is
+    /// known of a streamed input.
+    pub(super) compares_objects: bool,
 }
 
 impl<'a> RunInputs<'a> {
@@ -167,6 +171,8 @@ impl<'a> RunInputs<'a> {
     fn list(self, stage: &Stage, input: &ResolvedInput) -> Option<DataInput> {
         let declared = stage.inputs.get(input.name.as_str())?;
         let files = match &input.source {
+            _ if self.compares_objects => self.list_objects(stage, declared)?,
+            _ if declared.streamed => return None,
             ResolvedSource::Tree(root) => {
                 let include = include_patterns(stage, &input.name);
                 self.list_tree(*root, include, self.is_dataset(&declared.source))?
@@ -193,6 +199,21 @@ impl<'a> RunInputs<'a> {
         })
     }
 
+    /// Lists the pinned objects of a remote or in-place input that may hold examples.
+    fn list_objects(self, stage: &Stage, input: &Input) -> Option<Vec<DataFile>> {
+        let mut objects = pinned_objects(self.store, (self.state, self.run, stage), input)?;
+        objects.retain(|object| match role_of(&object.path) {
+            FileRole::Description => false,
+            FileRole::Examples => object.size > 0,
+            FileRole::Unknown => object.size > 0 && self.is_dataset(&input.source),
+        });
+        let files = Vec::from_iter(objects.into_iter().map(|object| DataFile {
+            content: Digest::of(&encode(&(object.size, &object.etag, &object.sha256))),
+            path: object.path,
+        }));
+        (!files.is_empty()).then_some(files)
+    }
+
     /// Lists the selected files that may hold examples, if they are a dataset's or most of them look so.
     fn list_tree(
         self,
@@ -200,7 +221,7 @@ impl<'a> RunInputs<'a> {
         include: &[String],
         is_dataset: bool,
     ) -> Option<Vec<DataFile>> {
-        let tree = self.store.tree(&self.run.project, root).ok()?;
+        let tree = self.store.listing(&self.run.project, root).ok()?;
         let filter = IncludeFilter::new(include).ok()?;
 
         let (mut files, mut example_bytes, mut unknown_bytes) = (Vec::new(), 0, 0);
@@ -210,8 +231,7 @@ impl<'a> RunInputs<'a> {
                 FileRole::Examples => example_bytes += file.size,
                 FileRole::Unknown => unknown_bytes += file.size,
             }
-            let chunks: Vec<_> = file.chunks.iter().map(|chunk| chunk.id).collect();
-            let content = Digest::of(&encode(&chunks));
+            let content = Digest::of(&encode(&(file.chunks.id, file.size)));
             files.push(DataFile { path: file.path.as_str().to_owned(), content });
         }
         (!files.is_empty() && (is_dataset || example_bytes >= unknown_bytes)).then_some(files)

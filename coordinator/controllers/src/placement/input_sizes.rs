@@ -32,7 +32,7 @@ pub(super) async fn measure(ctx: &ControllerContext, inputs: Vec<InputFiles>) {
 
 /// Sums the sizes of the selected files. Reads only directories, and one at a time, because a whole
 /// listing with its chunks can take gigabytes.
-fn size(store: &BlobStore, input: &InputFiles) -> Result<u64, String> {
+pub fn size(store: &BlobStore, input: &InputFiles) -> Result<u64, String> {
     let filter = (!input.include.is_empty()).then(|| IncludeFilter::new(&input.include));
     let filter = filter.transpose()?;
     let source = store.chunk_source(&input.project);

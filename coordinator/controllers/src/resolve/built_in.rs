@@ -11,14 +11,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_blobs::BlobStore;
 use runyard_leader::preparation::{
-    PreparationReadiness, PreparationWork, StageOutlooks, add_drift_references,
+    PreparationReadiness, PreparationWork, StageOutlooks, add_drift_references, listed_bytes,
     preparation_readiness, reason_not_to_run, task_with_same_fetch,
 };
 use runyard_leader::resolve::ResolveFailure;
+use runyard_leader::scheduling::input_space::largest_disk;
 use runyard_pipeline::{IncludeFilter, Input, Preparation, PreparationStep};
 use runyard_state::Resolution;
 use runyard_state::entity::{TaskResult, TaskState};
-use runyard_types::{Cause, Digest, ProjectName, RunName};
+use runyard_types::{ByteSize, Cause, Digest, ProjectName, RunName};
 
 use self::previous_fetch::FetchSeries;
 use super::WaitingTask;
@@ -116,6 +117,18 @@ impl BuiltInResolver {
             return Ok(Some(Resolution::Restore { content_key: key, inputs, result, reason }));
         }
 
+        if step == PreparationStep::Fetch
+            && let Some(size) = listed_bytes(state, run, stage, &preparation.input).map(ByteSize)
+            && let Some(disk) = largest_disk(&ctx.soft_state, state).filter(|disk| *disk < size)
+        {
+            let reason = format!(
+                "{} has {size} and fits no node, because the largest disk has {disk}; stream it from \
+                 a bucket or the Hub (`fetch: false`), or take fewer files (`include:`)",
+                preparation.input.source
+            );
+            return Err((Cause::Failure, reason));
+        }
+
         // The fingerprint tells the stages that use a mount whether it is still what was verified.
         if step == PreparationStep::Verify
             && mount_policy.fill_fingerprints(ctx, history, state, task, &mut inputs)
@@ -166,7 +179,7 @@ fn has_selected_files(
     store.has_tree(project, root).unwrap_or(false)
         && (input.include.is_empty()
             || store
-                .tree(project, root)
+                .listing(project, root)
                 .is_ok_and(|tree| tree.files.iter().any(|file| filter.matches(file.path.as_str()))))
 }
 

@@ -51,6 +51,27 @@ pub(super) fn credentials_env_for(
     input: &Input,
     source: &RemoteSource,
 ) -> Result<BTreeMap<String, String>, String> {
+    let granted = granted_secrets(state, run, input, source)?;
+    let names = granted.iter().map(SecretName::as_str).collect::<Vec<_>>().join(" ");
+    Ok((!names.is_empty()).then(|| (CREDENTIALS_VARIABLE.to_owned(), names)).into_iter().collect())
+}
+
+/// Returns the secrets with which `run` reads `input` from a bucket. Fails like [`credentials_env`].
+pub(crate) fn bucket_credentials(
+    state: &State,
+    run: &Run,
+    input: &Input,
+) -> Result<Vec<SecretName>, String> {
+    let any_bucket = RemoteSource::S3 { bucket: String::new(), key: String::new() };
+    granted_secrets(state, run, input, &any_bucket)
+}
+
+fn granted_secrets(
+    state: &State,
+    run: &Run,
+    input: &Input,
+    source: &RemoteSource,
+) -> Result<Vec<SecretName>, String> {
     let variables = runyard_remote::variables_for(source);
     let candidates: Vec<_> = variables.iter().map(|name| input.secret_for(name)).collect();
     let existing = candidates.iter().filter_map(|name| SecretName::new(name).ok());
@@ -85,8 +106,7 @@ pub(super) fn credentials_env_for(
         }
     }
 
-    let names = granted.iter().map(SecretName::as_str).collect::<Vec<_>>().join(" ");
-    Ok((!names.is_empty()).then(|| (CREDENTIALS_VARIABLE.to_owned(), names)).into_iter().collect())
+    Ok(granted)
 }
 
 /// Returns where a built-in stage's input lies, if that is on a server outside the cluster.

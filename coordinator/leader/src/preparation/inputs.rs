@@ -57,6 +57,9 @@ pub(crate) fn prepared_source(
     if input.rows.is_some() {
         return state.selected_root(run, stage, input).map(ResolvedSource::Tree);
     }
+    if input.streamed {
+        return manifest_root(state, run, stage, input).map(ResolvedSource::Tree);
+    }
     if let Some(fetch) = step_task(state, run, stage, input, PreparationStep::Fetch) {
         return output_root(fetch, Preparation::FILES).map(ResolvedSource::Tree);
     }
@@ -66,6 +69,36 @@ pub(crate) fn prepared_source(
         None => Some(ResolvedSource::Tree(pinned.root)),
         Some(_) => verified_mount(state, run, stage, input),
     }
+}
+
+/// Returns the tree with the manifest of a remote or in-place input of `stage`. That of a fetched
+/// in-place version also lists the files that `include` leaves out.
+pub(super) fn manifest_root(
+    state: &State,
+    run: &Run,
+    stage: &Stage,
+    input: &Input,
+) -> Option<Digest> {
+    let listing = listing_task(state, run, stage, input)?;
+    match run.pinned.get(&input.source.to_string()) {
+        Some(version) if !input.streamed => Some(version.root),
+        _ => output_root(listing, Preparation::MANIFEST),
+    }
+}
+
+/// Returns the size in bytes of a remote or in-place input of `stage`, once it has been listed.
+pub fn listed_bytes(state: &State, run: &Run, stage: &Stage, input: &Input) -> Option<u64> {
+    listing_task(state, run, stage, input)?
+        .result
+        .values
+        .get(Preparation::BYTES_VALUE)?
+        .parse()
+        .ok()
+}
+
+fn listing_task<'a>(state: &'a State, run: &Run, stage: &Stage, input: &Input) -> Option<&'a Task> {
+    let mut steps = [PreparationStep::Pin, PreparationStep::Verify].into_iter();
+    steps.find_map(|step| step_task(state, run, stage, input, step))
 }
 
 /// Returns the mount of a dataset version that was registered in place (not uploaded), with the
@@ -103,7 +136,7 @@ pub(crate) fn hub_snapshot(
     name: &str,
 ) -> Option<HubSnapshot> {
     let Source::Remote(RemoteSource::HuggingFace { kind, repo, revision }) =
-        &stage.inputs.get(name)?.source
+        &stage.inputs.get(name).filter(|input| !input.streamed)?.source
     else {
         return None;
     };

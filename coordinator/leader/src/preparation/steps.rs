@@ -84,6 +84,9 @@ pub fn preparation_readiness(
         let is_empty = inputs.is_empty();
         key = Digest::of(&encode(&("rows", key, selector, optional, source, is_empty)));
     }
+    if preparation.input.streamed {
+        key = Digest::of(&encode(&("streamed", key)));
+    }
 
     let uses_cache = match preparation.step {
         PreparationStep::Pin | PreparationStep::Verify => {

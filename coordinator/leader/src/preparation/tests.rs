@@ -324,3 +324,53 @@ fn previous_fetch_is_kept_only_until_the_new_one_ends() {
     succeed(&mut env, "p-1/data.fetch", "files");
     assert!(!is_kept(&env));
 }
+
+const STREAMED: &str =
+    "  a: { run: x, inputs: { copy: SOURCE, list: { from: SOURCE, fetch: false } } }\n";
+
+#[test]
+fn streamed_input_has_its_own_pin_no_fetch_and_needs_a_new_agent() {
+    let mut env = cluster();
+    submit(&mut env, "p", STREAMED);
+    assert!(run_of(&env, "p-1/a").pipeline.stage("list.fetch").is_none());
+    assert_ne!(work(&env, "p-1/copy.pin").key, work(&env, "p-1/list.pin").key);
+
+    let needs_new_agent = |key: &str| crate::old_agents::needs_agent_0_4(&env.state, &task(key));
+    assert_eq!(["p-1/copy.pin", "p-1/list.pin", "p-1/a"].map(needs_new_agent), [false, true, true]);
+}
+
+#[test]
+fn only_the_node_that_streams_an_input_gets_its_credentials_and_a_fork_gets_none() {
+    use tonic::{Code, Status};
+
+    let mut env = cluster();
+    set_secrets(&mut env, &["AWS_SECRET_ACCESS_KEY", "OTHER"]);
+    submit(&mut env, "p", "  a: { run: x, inputs: { list: { from: SOURCE, fetch: false } } }\n");
+    pin(&mut env, "p-1/list.pin");
+    env.queue("p-1/a", Vec::new());
+    let worker = runyard_types::WorkerKey { attempt: env.place("p-1/a", &["n1"]), rank: 0 };
+
+    for (node, input, expected) in [
+        ("n2", "list", Code::PermissionDenied),
+        ("n1", "other", Code::FailedPrecondition),
+        ("n1", "list", Code::Unimplemented),
+    ] {
+        let (node, key) = (node.parse().expect("a name"), || Err(Status::unimplemented("granted")));
+        let secrets = crate::secrets::delivery::secrets_for_input_check(
+            &env.state,
+            &node,
+            (&worker, input),
+            key,
+        );
+        assert_eq!(secrets.err().map(|status| status.code()), Some(expected));
+    }
+
+    let count = |env: &StateFixture| {
+        let run = run_of(env, "p-1/a");
+        let input = &run.pipeline.stage("a").expect("a stage").inputs["list"];
+        bucket_credentials(&env.state, run, input).map(|names| names.len())
+    };
+    assert_eq!(count(&env), Ok(1));
+    env.mark_as_fork("p-1");
+    assert_eq!(count(&env), Ok(0));
+}

@@ -72,6 +72,29 @@ pub(super) fn truncate_to_input_space(
     placements.truncate(first_misfit.unwrap_or(usize::MAX));
 }
 
+/// Returns the most disk space that the node can have for inputs once its workers have ended, if that
+/// is known. Nothing says how much a worker frees, so a busy node counts with its whole disk.
+pub fn input_capacity(soft_state: &LeaderSoftState, node: &entity::Node) -> Option<ByteSize> {
+    let report = soft_state.input_space(&node.name)?;
+    if node.workers.is_empty() && report.counted_workers.is_empty() {
+        return Some(ByteSize(report.free_bytes));
+    }
+    (report.disk_bytes > 0).then_some(ByteSize(report.disk_bytes))
+}
+
+/// Returns the size of the cluster's largest disk, if every live node has reported its own.
+pub fn largest_disk(soft_state: &LeaderSoftState, state: &State) -> Option<ByteSize> {
+    let mut largest = None;
+    for node in state.nodes.values() {
+        if matches!(node.liveness, entity::Liveness::Lost | entity::Liveness::Joined) {
+            continue;
+        }
+        let report = soft_state.input_space(&node.name).filter(|report| report.disk_bytes > 0)?;
+        largest = largest.max(Some(ByteSize(report.disk_bytes)));
+    }
+    largest
+}
+
 /// Returns the space that the node's agent has reported, less the inputs of the workers that the report
 /// does not count yet.
 fn input_space(
@@ -82,6 +105,7 @@ fn input_space(
     let report = soft_state.input_space(&node.name)?;
     let mut space = InputSpace {
         free: ByteSize(report.free_bytes),
+        capacity: input_capacity(soft_state, node),
         processes_share: report.processes_share,
         containers_share: report.containers_share,
         needs_overlay: report.needs_overlay,
@@ -141,7 +165,7 @@ fn large_inputs(
 }
 
 /// Returns the roots of the task's inputs and of the model that it serves, each with its `include`.
-fn trees<'s>(state: &'s State, key: &TaskKey) -> Vec<(Digest, &'s [String])> {
+pub(super) fn trees<'s>(state: &'s State, key: &TaskKey) -> Vec<(Digest, &'s [String])> {
     let root = |input: &ResolvedInput| match input.source {
         // The agent restores a checkpoint by other means.
         ResolvedSource::Tree(root) if input.name != ResumePoint::INPUT_NAME => Some(root),
@@ -266,6 +290,7 @@ mod tests {
             let counted = is_counted.then(|| WorkerName { project, key: worker.to_string() });
             let input_space = Some(wire::InputSpace {
                 free_bytes: free_gib * GIB,
+                disk_bytes: 0,
                 processes_share: true,
                 containers_share: true,
                 needs_overlay: false,

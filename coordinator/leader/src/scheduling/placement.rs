@@ -16,11 +16,14 @@ use runyard_state::{Command, LendReservation, Placement, State, WorkerPlacement}
 use runyard_types::{Arch, DurationMs, NodeFault, NodeName, ProjectName, TaskKey, WorkerKey};
 
 use super::demands::{DemandQueue, demands_including};
+use super::input_prefetch::input_prefetches;
 use super::input_space::{add_input_space, truncate_to_input_space};
+use super::locality::{add_cached_inputs, keep_ranks};
 use super::preempt::{self, PREEMPTION_INTERVAL};
 use super::prefetch::{self, PREFETCH_TIMEOUT};
 use super::running_workers::running_workers;
 use super::sharing::add_sharing_snapshot;
+use crate::agent_release::has_agent_before_0_4;
 use crate::old_agents::{has_agent_before_0_3, mark_old_agents};
 use crate::requeue::Requeue;
 use crate::soft_state::LeaderSoftState;
@@ -53,6 +56,7 @@ pub fn place_queued_tasks(
     let has_prefetched = state.nodes.values().any(|node| !node.prefetch_successors.is_empty());
     if state.queued_tasks.is_empty() && state.replaceable_tasks.is_empty() && !has_prefetched {
         soft_state.set_queue_memory(QueueMemory::default());
+        soft_state.set_input_prefetches(BTreeMap::new());
         return (Vec::new(), Requeue::Idle);
     }
 
@@ -85,6 +89,7 @@ pub fn place_queued_tasks(
             );
         }
     }
+    soft_state.set_input_prefetches(input_prefetches(soft_state, state, &plan));
     soft_state.set_queue_memory(plan.queue_memory);
 
     let mut preemption_check = None;
@@ -118,7 +123,7 @@ fn add_inputs(
     nodes: &mut BTreeMap<NodeName, Node>,
     queue: &mut DemandQueue,
 ) {
-    soft_state.prefer_input_nodes(state, &mut queue.demands);
+    add_cached_inputs(soft_state, state, &mut queue.demands);
     let unmeasured_tasks = add_input_space(soft_state, state, nodes, &mut queue.demands);
     if !unmeasured_tasks.is_empty() {
         queue.demands.retain(|demand| !unmeasured_tasks.contains(&demand.key));
@@ -173,6 +178,9 @@ fn plan_placements(
     let reserved_nodes: Vec<NodeName> =
         being_freed.flat_map(|demand| demand.promised_nodes.iter().cloned()).collect();
 
+    for placement in &mut plan.placements {
+        keep_ranks(state, &placement.task, &mut placement.workers, |worker| &worker.node);
+    }
     let mut placements: Vec<Placement> = std::mem::take(&mut plan.placements)
         .into_iter()
         .map(|placement| Placement {
@@ -266,7 +274,7 @@ pub(crate) fn without_attempts(
         let Some(entry) = fleet.nodes.get_mut(&node.name) else { continue };
         for key in &node.workers {
             let Some((task, attempt)) = state.attempt(&key.attempt) else { continue };
-            let frees_nothing = attempt.is_prefetched() || node.wedged.contains_key(key);
+            let frees_nothing = !attempt.has_allocation() || node.wedged.contains_key(key);
             if frees_nothing || !is_removed(&task.key, attempt) {
                 continue;
             }
@@ -385,6 +393,7 @@ pub fn cluster_snapshot(state: &State) -> ClusterSnapshot {
                 refuses_forks: false,
                 has_old_agent: false,
                 has_agent_before_0_3: has_agent_before_0_3(node),
+                has_agent_before_0_4: has_agent_before_0_4(node),
                 arch: Arch::of_platform(&node.platform),
                 taints: node.all_taints().into_iter().cloned().collect(),
                 labels: node.all_labels(),

@@ -13,6 +13,7 @@ use runyard_types::{NodeName, Parent, ProjectName, WorkerKey};
 use tonic::Status;
 
 use crate::permissions::check_owner_may_submit;
+use crate::preparation::bucket_credentials;
 use crate::run_policy::{check_secret_not_reserved, may_get_secret};
 use crate::{launcher, stage_spec};
 
@@ -35,6 +36,44 @@ pub fn secrets_for_worker(
     let mut secrets = decrypt_secrets(&key, state, &worker.attempt.task.project, worker, &names)?;
     // A key that only this attempt's workers share, if they need one.
     secrets.extend(launcher::gang_key(state, &worker.attempt, &key));
+    Ok(secrets)
+}
+
+/// Returns the secrets with which a node checks the objects of its worker's streamed `input`: those
+/// with which the run pins it, named without the connection's prefix. The check follows the command,
+/// so they are available until the attempt ends.
+///
+/// # Errors
+/// Fails if the worker is not on this node, has ended or has no such input, and if its run may not get
+/// the secrets.
+pub fn secrets_for_input_check(
+    state: &State,
+    node: &NodeName,
+    (worker, input): (&WorkerKey, &str),
+    key: impl FnOnce() -> Result<Arc<EncryptionKey>, Status>,
+) -> Result<Vec<Secret>, Status> {
+    let Some((attempt, _)) = state.worker(worker).filter(|(_, found)| found.node == *node) else {
+        return Err(Status::permission_denied(format!("node {node} has no worker {worker}")));
+    };
+    let task = &worker.attempt.task;
+    let find_input = || {
+        let run = state.run(&task.project, task.run()?)?;
+        let input = run.definition_of(state.tasks.get(task)?)?.inputs.get(input)?;
+        let is_active = attempt.outcome.is_none() && attempt.stop.is_none();
+        (is_active && input.is_streamed_from_bucket()).then_some((run, input))
+    };
+    let (run, input) = find_input().ok_or_else(|| {
+        Status::failed_precondition(format!("worker {worker} is not streaming this input"))
+    })?;
+
+    check_owner_may_submit(state, run).map_err(Status::failed_precondition)?;
+    let names = bucket_credentials(state, run, input).map_err(Status::failed_precondition)?;
+    let names = BTreeSet::from_iter(names);
+    let mut secrets = decrypt_secrets(&*key()?, state, &task.project, worker, &names)?;
+    let prefix = input.secret_for("");
+    for secret in &mut secrets {
+        secret.name = secret.name.strip_prefix(&prefix).unwrap_or(&secret.name).to_owned();
+    }
     Ok(secrets)
 }
 

@@ -61,3 +61,14 @@ fn input_in_use_needs_no_space_and_the_reason_counts_it() {
     assert!(reason.contains("at most 41 GB of the task's 50 GB"), "{reason}");
     assert!(plan.reservations.is_empty(), "waiting for the disk keeps nobody from the node");
 }
+
+#[test]
+fn reason_advises_waiting_only_if_an_idle_node_could_hold_the_inputs() {
+    for (gb, can_wait) in [(40, true), (400, false)] {
+        let busy = InputSpace { capacity: Some(ByteSize(100 * GB)), ..space(1, true) };
+        let plan = trials(Some(busy), &[input("rows", gb)], false);
+        let reason = plan.waiting[0].reasons[0].reason.to_string();
+        assert_eq!(reason.contains("wait"), can_wait, "{reason}");
+        assert_eq!(reason.contains("`fetch: false`"), !can_wait, "{reason}");
+    }
+}

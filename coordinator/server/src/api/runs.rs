@@ -11,6 +11,7 @@ mod exclusive;
 mod expiry;
 mod kept_files;
 mod label;
+mod large_inputs;
 mod late_failures;
 mod list;
 pub(crate) mod logs;

@@ -248,6 +248,8 @@ impl State {
                 let task = pin_stage.and_then(|stage| self.result_task(run, &stage.name));
                 let pin = task.and_then(|task| task.result.values.get(Preparation::PIN_VALUE));
                 let pin = pin.cloned().unwrap_or_default();
+                // The tree of a streamed input is a list of the data, not a copy.
+                let root = root.filter(|_| stage.inputs.get(input).is_none_or(|it| !it.streamed));
                 Some(Ancestor::Remote { source: source.to_string(), pin, root })
             }
             Source::File(path) => Some(Ancestor::File { path: path.clone(), root: root? }),

@@ -104,6 +104,14 @@ fn resolve_side(
         return None;
     }
 
+    if input.streamed {
+        let message =
+            format!("`overlap` needs a copy of `{}`, which has `fetch: false`", excerpt(reference));
+        cx.error(Code::BadReference, &side.span, message);
+        cx.help("compare an input that is fetched, or an output with the columns to compare");
+        return None;
+    }
+
     Some(OverlapSide {
         reference: reference.to_owned(),
         input: Input { at: None, checks: Vec::new(), ..input.clone() },

@@ -128,6 +128,10 @@ pub struct Input {
     /// Whether the input is an empty folder, and no error, while `rows` finds nothing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub optional: bool,
+    /// Whether the input has `fetch: false`: the stage gets a list of the pinned objects, and reads
+    /// them itself.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub streamed: bool,
 }
 
 impl Input {
@@ -141,7 +145,13 @@ impl Input {
             connection: None,
             rows: None,
             optional: false,
+            streamed: false,
         }
+    }
+
+    /// Returns whether the stage reads objects that can change while it runs. A hub commit cannot.
+    pub fn is_streamed_from_bucket(&self) -> bool {
+        self.streamed && !matches!(self.source, Source::Remote(RemoteSource::HuggingFace { .. }))
     }
 
     /// Returns what the input's `drift` checks compare it with, sorted and without duplicates.

@@ -87,6 +87,8 @@ impl Preparation {
     pub const PREVIOUS_FILES: &str = "previous_files";
     /// The key under which a pin stage reports what it found, such as a commit or an ETag.
     pub const PIN_VALUE: &str = "pin";
+    /// The key under which a pin or verify stage reports the size of the selected files, in bytes.
+    pub const BYTES_VALUE: &str = "bytes";
     /// The key under which a check stage that has passed says what it did. Releases up to 0.2.0, whose
     /// checks skipped files, report none.
     pub const CHECKED_VALUE: &str = "checked";
@@ -120,6 +122,7 @@ impl Preparation {
     pub fn output(&self) -> Option<&'static str> {
         match self.step {
             PreparationStep::Pin => Some(Self::MANIFEST),
+            PreparationStep::Verify if self.input.streamed => Some(Self::MANIFEST),
             PreparationStep::Fetch | PreparationStep::Select => Some(Self::FILES),
             PreparationStep::Verify | PreparationStep::Check | PreparationStep::Overlap => None,
         }
@@ -131,6 +134,7 @@ impl Preparation {
             && self.input.source == input.source
             && self.input.include == input.include
             && self.input.connection == input.connection
+            && self.input.streamed == input.streamed
             && (self.input.rows, self.input.optional) == (input.rows, input.optional)
             && (self.step != PreparationStep::Check || self.input.checks == input.checks)
     }

@@ -101,12 +101,38 @@ fn read_input(
     Some(Input {
         rows,
         optional,
+        streamed: read_streamed(cx, fields, &source),
         connection: read_connection(cx, fields, &source),
         source,
         at: workspace_path,
         include: include.unwrap_or_default(),
         checks: checks.unwrap_or_default(),
     })
+}
+
+/// Parses `fetch:`, and returns whether it is false.
+fn read_streamed(cx: &mut ReadContext<'_>, fields: MapFields<'_>, source: &Source) -> bool {
+    let Some(entry) = fields.entry("fetch") else { return false };
+    if !matches!(
+        source,
+        Source::Dataset(_)
+            | Source::Remote(RemoteSource::S3 { .. } | RemoteSource::HuggingFace { .. })
+    ) {
+        let message = "`fetch` is only allowed with `s3://`, `hf://` and `dataset://`";
+        cx.error(Code::KeyOutOfPlace, &entry.key_span, message);
+        return false;
+    }
+
+    let is_streamed = cx.boolean(&entry.node, "`fetch`") == Some(false);
+    for key in ["checks", "rows"] {
+        if is_streamed && let Some(entry) = fields.entry(key) {
+            let message =
+                format!("`{key}` needs a copy of the data, but the input has `fetch: false`");
+            cx.error(Code::KeyOutOfPlace, &entry.key_span, message);
+            cx.help(format!("move `{key}` to a second input that fetches a part of the data"));
+        }
+    }
+    is_streamed
 }
 
 /// Parses an input's source (`from:`).

@@ -59,6 +59,10 @@ schema_maps! {
         /// source or an in-place dataset, such as `LAB` for `LAB_AWS_ENDPOINT_URL`. See
         /// [Remote inputs](remote-inputs.md#several-servers-or-accounts). Default: no prefix.
         connection: Option<String>,
+        /// With `false`, an `s3://` or `hf://` source or a dataset that is in place in a bucket is
+        /// pinned but not copied, and the stage gets a list of its objects. See
+        /// [Remote inputs](remote-inputs.md#inputs-that-are-not-fetched). Default: true.
+        fetch: Option<bool>,
         /// The labelled rows to take from a captured dataset. See [Row selection](row-selection.md).
         /// Default: the dataset's files as they are.
         rows: Option<RowsOr>,

@@ -131,3 +131,28 @@ fn data_triggers_are_parsed_without_duplicates() {
     assert_eq!(triggers.model[0].to_string(), "base@champion");
     assert!(!triggers.is_empty());
 }
+
+#[test]
+fn fetch_false_is_refused_where_files_are_needed() {
+    assert!(input("{ from: 's3://bucket/a/', fetch: false }").streamed);
+    assert_eq!(input("{ from: 's3://bucket/a/', fetch: true }"), input("'s3://bucket/a/'"));
+
+    for (keys, expected) in [
+        ("run: x, inputs: { i: { from: 'file:a', fetch: false } }", "`fetch` is only allowed"),
+        ("run: x, inputs: { i: { STREAMED, checks: { min-rows: 1 } } }", "`checks` needs a copy"),
+        ("run: x, inputs: { i: { STREAMED, rows: labelled } }", "`rows` needs a copy"),
+        ("run: x, results: r.csv, evaluates: { i: { STREAMED } }", "cannot have `fetch: false`"),
+        (
+            "inputs: { i: { STREAMED } }, deploy: { name: d, model: 'm@1', run: x }",
+            "cannot have `fetch: false`",
+        ),
+        (
+            "run: x, inputs: { i: { STREAMED }, t: 'file:t' }, overlap: { train: i, test: t, on: id }",
+            "`overlap` needs a copy",
+        ),
+    ] {
+        let keys = keys.replace("STREAMED", "from: 'dataset://d', fetch: false");
+        let error = only(&format!("version: 2\nname: p\nstages:\n  a: {{ {keys} }}\n"));
+        assert!(error.contains(expected), "{keys}: {error}");
+    }
+}

@@ -81,7 +81,9 @@ fn inputs_in_run(state: &State, version: &ModelVersion) -> Option<Vec<Vec<Traini
             let is_expired = origin.as_ref().is_some_and(|it| has_expired(state, &run.project, it));
             let is_selection = matches!(origin, Some(Ancestor::Selection(_)));
             let label = match origin {
-                _ if matches!(declared.source, Source::Model(_)) => return None,
+                _ if declared.streamed || matches!(declared.source, Source::Model(_)) => {
+                    return None;
+                }
                 Some(origin @ (Ancestor::Dataset { .. } | Ancestor::Selection(_))) => {
                     origin.to_string()
                 }
@@ -173,7 +175,7 @@ pub(super) fn list_tables(
                  set `keep-for-models` in `capture`"
             ));
         }
-        let tree = store.tree(project, input.root).map_err(|_| {
+        let tree = store.listing(project, input.root).map_err(|_| {
             format!("the model's training data ({label}) is no longer stored; train it again")
         })?;
         let filter = IncludeFilter::new(&input.include)?;

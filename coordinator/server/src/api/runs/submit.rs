@@ -28,6 +28,7 @@ use runyard_types::{Digest, ProjectName, StageName, Uid, encode};
 use tonic::Status;
 
 use super::earlier_run::{self, EarlierRuns};
+use super::large_inputs::{check_streamed_versions, oversized_input_warnings};
 use super::late_failures::late_failure_warnings;
 use super::mlflow_tracking::track_on_request;
 use super::omitted_deploys::omitted_deploy_warnings;
@@ -325,6 +326,7 @@ pub(crate) fn validate_except_secrets(
         .map_err(Status::failed_precondition)?;
     let pinned = ctx.replicated.local_view().state.resolve_pins(&project, &pipeline, pins);
     let pinned = pinned.map_err(|refusal| refusal_status(&refusal))?;
+    check_streamed_versions(&pipeline, &pinned).map_err(Status::invalid_argument)?;
     // Adds the built-in stages that fetch remote inputs and check data.
     // `in_place` is the bucket or mount of a dataset that is not in the blob store.
     pipeline.add_preparation_stages(|source| pinned.get(&source.to_string())?.in_place.as_deref());
@@ -339,6 +341,7 @@ pub(crate) fn validate_except_secrets(
     let files = check_file_inputs(ctx, &project, &pipeline, request, blobs)?;
 
     warnings.extend(check_placement(&view.state, &project, &pipeline, request.strict)?);
+    warnings.extend(oversized_input_warnings(ctx, &project, &pipeline, &pinned, &files));
     warnings.extend(late_failure_warnings(&view.state, &project, &pipeline, !request.no_promote));
 
     let code_files = match (code_root, blobs) {
