@@ -1,11 +1,14 @@
 //! Reads commits, differences and single files from a bare repository.
 
+use std::path::{Path, PathBuf};
+
 use crate::error::{GitError, GitErrorKind};
 use crate::store::BareRepository;
-use crate::tree::{CommitTree, EntryKind, TreeEntry};
+use crate::tree::{EntryKind, TreeEntry, list_recursively};
 
 /// The file mode of a submodule in a tree.
 const SUBMODULE_MODE: &str = "160000";
+const DIRECTORY_MODE: &str = "040000";
 
 /// A commit's metadata. Text that is not UTF-8 is converted lossily.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -139,12 +142,31 @@ impl BareRepository {
     }
 
     pub(crate) async fn list_paths(&self, commit: &str) -> Result<Vec<String>, GitError> {
-        let tree = CommitTree::list(self, commit).await?;
-        let entries = tree.entries.values().filter(|entry| entry.kind != EntryKind::Directory);
-        let paths = entries.flat_map(|entry| {
-            listed_paths(&entry.path.to_string_lossy(), entry.kind == EntryKind::Submodule)
-        });
+        // Each push to the default branch comes here, so this reads no file's size and sorts nothing.
+        let output = list_recursively(self, commit, &["--end-of-options", commit]).await?;
+        let output = String::from_utf8_lossy(&output);
+        let entries = output.split('\0').filter_map(|record| record.split_once('\t'));
+        let paths = entries
+            .filter(|(header, _)| !header.starts_with(DIRECTORY_MODE))
+            .flat_map(|(header, path)| listed_paths(path, header.starts_with(SUBMODULE_MODE)));
         Ok(paths.collect())
+    }
+
+    pub(crate) async fn list_directory(
+        &self,
+        commit: &str,
+        dir: &Path,
+    ) -> Result<Vec<(PathBuf, bool)>, GitError> {
+        let command = self.git_command(format!("list {dir:?} at commit {commit}"));
+        let command = command.args(["ls-tree", "-l", "-z", "--end-of-options", commit]);
+        let output = self.run_reading_commits(&[commit], command.args([dir.join("./")])).await?;
+
+        let entries = output.split(|&byte| byte == 0).filter_map(|record| {
+            let entry = TreeEntry::parse(record)?;
+            let is_dir = matches!(entry.kind, EntryKind::Directory | EntryKind::Submodule);
+            Some((PathBuf::from(entry.path.file_name()?), is_dir))
+        });
+        Ok(entries.collect())
     }
 
     pub(crate) async fn read_file(

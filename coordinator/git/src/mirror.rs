@@ -177,6 +177,16 @@ impl Mirror {
         self.read(&[commit], self.repository.list_paths(commit)).await
     }
 
+    /// Returns the names in a directory of a commit, each with whether it is a directory or a
+    /// submodule. Empty if the commit has no such directory.
+    pub async fn list_directory(
+        &self,
+        commit: &str,
+        dir: &Path,
+    ) -> Result<Vec<(PathBuf, bool)>, GitError> {
+        self.read(&[commit], self.repository.list_directory(commit, dir)).await
+    }
+
     /// Returns the paths that differ, with both paths of a rename. A submodule is listed as `PATH`
     /// and as `PATH/`. Fails if a commit is absent.
     pub async fn changed_paths(&self, old: &str, new: &str) -> Result<Vec<String>, GitError> {
@@ -203,6 +213,20 @@ impl Mirror {
         commit: &str,
         trusted_commit: Option<&str>,
     ) -> Result<Checkout, GitError> {
+        self.checkout_paths(commit, trusted_commit, &[PathBuf::new()]).await
+    }
+
+    /// Like [`Self::checkout`], but may leave out what is not at or below one of `paths`. These are
+    /// relative to the root, may pass through `..`, symlinks and submodules, and need not exist.
+    ///
+    /// A symlink in the checkout resolves as in a full one. If it leads elsewhere, a file there has
+    /// its content, but a directory may lack entries.
+    pub async fn checkout_paths(
+        &self,
+        commit: &str,
+        trusted_commit: Option<&str>,
+        paths: &[PathBuf],
+    ) -> Result<Checkout, GitError> {
         check_commit_ids(&[commit, trusted_commit.unwrap_or(commit)])?;
         let connector = self.connector()?;
 
@@ -210,8 +234,9 @@ impl Mirror {
         let dir = self.repository.dir.clone();
         disk_io(move || remove_unused_submodule_caches(&dir)).await?;
 
+        let bytes_max = self.limits.bytes_max;
         let checkout =
-            check_out(&connector, &self.repository, commit, trusted_commit, self.limits.bytes_max);
+            check_out(&connector, &self.repository, commit, trusted_commit, paths, bytes_max);
         with_timeout(self.limits.fetch_timeout, "check out the commit", Box::pin(checkout)).await
     }
 

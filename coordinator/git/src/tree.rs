@@ -25,6 +25,7 @@ pub(crate) enum EntryKind {
 #[derive(Clone, Debug)]
 pub(crate) struct TreeEntry {
     pub(crate) kind: EntryKind,
+    pub(crate) mode: u32,
     pub(crate) id: String,
     pub(crate) bytes: u64,
     pub(crate) path: PathBuf,
@@ -46,11 +47,12 @@ impl TreeEntry {
         // The size is `-` for a directory, and `BAD` for a blob that a damaged mirror has lost.
         let bytes = size.parse().unwrap_or(0);
         let path = OsStr::from_bytes(&path[1..]).into();
-        is_object_id(id).then(|| Self { kind, id: id.to_owned(), bytes, path })
+        let mode = u32::from_str_radix(mode, 8).ok()?;
+        is_object_id(id).then(|| Self { kind, mode, id: id.to_owned(), bytes, path })
     }
 }
 
-/// All entries of one commit. Each path is unique, and its parents are directories of this tree,
+/// The entries of one commit. Each path is unique, and its parents are directories of this tree,
 /// so no path leads through a symlink or out of the checkout.
 pub(crate) struct CommitTree {
     pub(crate) commit: String,
@@ -59,17 +61,18 @@ pub(crate) struct CommitTree {
 
 impl CommitTree {
     pub(crate) async fn list(repository: &BareRepository, commit: &str) -> Result<Self, GitError> {
-        let operation = format!("list the files of commit {commit}");
-        // With `-t`, a tree that repeats empty directories also reaches the limit on output.
-        let args = ["ls-tree", "-r", "-t", "-l", "-z", "--end-of-options", commit];
-        let output = repository
-            .run_reading_commits(&[commit], repository.git_command(&operation).args(args))
-            .await?;
+        Self::list_tree(repository, commit, commit).await
+    }
 
+    /// Lists the tree `id`, which is that of `commit` or a pruned copy.
+    pub(crate) async fn list_tree(
+        repository: &BareRepository,
+        commit: &str,
+        id: &str,
+    ) -> Result<Self, GitError> {
+        let operation = format!("list the files of commit {commit}");
+        let output = list_recursively(repository, commit, &["-l", "--end-of-options", id]).await?;
         let records = output.split(|&byte| byte == 0).filter(|record| !record.is_empty());
-        if records.clone().nth(ENTRIES_MAX).is_some() {
-            return Err(too_many_entries());
-        }
 
         let mut entries = BTreeMap::<PathBuf, TreeEntry>::new();
         for record in records {
@@ -116,7 +119,23 @@ impl CommitTree {
     }
 }
 
-fn is_safe(path: &Path) -> bool {
+/// Returns the records of `git ls-tree` with `args`, each of which ends with a zero byte.
+pub(crate) async fn list_recursively(
+    repository: &BareRepository,
+    commit: &str,
+    args: &[&str],
+) -> Result<Vec<u8>, GitError> {
+    let command = repository.git_command(format!("list the files of commit {commit}"));
+    // With `-t`, a tree that repeats empty directories also reaches the limit on output.
+    let command = command.args(["ls-tree", "-r", "-t", "-z"]).args(args);
+    let output = repository.run_reading_commits(&[commit], command).await?;
+    if output.split_inclusive(|&byte| byte == 0).nth(ENTRIES_MAX).is_some() {
+        return Err(too_many_entries());
+    }
+    Ok(output)
+}
+
+pub(crate) fn is_safe(path: &Path) -> bool {
     let mut names = path.as_os_str().as_bytes().split(|&byte| byte == b'/');
     names.all(|name| !matches!(name, b"" | b"." | b"..") && !name.eq_ignore_ascii_case(b".git"))
 }

@@ -7,10 +7,15 @@ use crate::checkout::Checkout;
 use crate::disk::disk_io;
 use crate::error::GitError;
 use crate::process::GitCommand;
+use crate::prune::TreePruner;
 use crate::remote::Connector;
+use crate::selection::PathSelection;
 use crate::store::{BareRepository, CHECKOUTS_DIR};
-use crate::tree::{CheckoutSize, CommitTree};
+use crate::tree::{CheckoutSize, CommitTree, EntryKind};
 use crate::url::GitUrl;
+
+/// The most partial checkouts to try before the whole commit is checked out.
+const PARTIAL_ROUNDS_MAX: usize = 4;
 
 /// One repository's part of a checkout: the top-level repository or a submodule.
 pub(crate) struct WorkTree {
@@ -31,31 +36,62 @@ pub(crate) struct CheckoutWriter<'a> {
     pub(crate) checkout: Checkout,
     pub(crate) size: CheckoutSize,
     pub(crate) submodule_count: usize,
+    selection: &'a PathSelection,
+    /// The symlinks written so far, relative to the checkout's root.
+    links: Vec<PathBuf>,
 }
 
+/// Checks out `paths`. Where a symlink leads is known only once it is written, so a checkout whose
+/// links leave the selection is repeated with a larger one.
 pub(crate) async fn check_out(
     connector: &Connector,
     repository: &BareRepository,
     commit: &str,
     trusted_commit: Option<&str>,
+    paths: &[PathBuf],
     bytes_max: u64,
 ) -> Result<Checkout, GitError> {
-    let parent = repository.dir.join(CHECKOUTS_DIR);
-    let checkout = disk_io(move || Checkout::create(&parent)).await?;
-    let root = WorkTree {
-        repository: repository.clone(),
-        url: connector.url.clone(),
-        commit: commit.to_owned(),
-        trusted_commit: trusted_commit.map(str::to_owned),
-        dir: checkout.path().to_owned(),
-        submodule_depth: 0,
-    };
+    let mut selection = PathSelection::default().extended(paths, &[], |_| None);
+    let mut rounds = 0;
+    loop {
+        let parent = repository.dir.join(CHECKOUTS_DIR);
+        let checkout = disk_io(move || Checkout::create(&parent)).await?;
+        let root = WorkTree {
+            repository: repository.clone(),
+            url: connector.url.clone(),
+            commit: commit.to_owned(),
+            trusted_commit: trusted_commit.map(str::to_owned),
+            dir: checkout.path().to_owned(),
+            submodule_depth: 0,
+        };
 
-    let size = CheckoutSize::new(bytes_max);
-    let mirror_dir = &repository.dir;
-    let mut writer = CheckoutWriter { connector, mirror_dir, checkout, size, submodule_count: 0 };
-    writer.write(&root).await?;
-    Ok(writer.checkout)
+        let mut writer = CheckoutWriter {
+            connector,
+            mirror_dir: &repository.dir,
+            checkout,
+            size: CheckoutSize::new(bytes_max),
+            submodule_count: 0,
+            selection: &selection,
+            links: Vec::new(),
+        };
+        writer.write(&root).await?;
+
+        let CheckoutWriter { checkout, links, .. } = writer;
+        let (paths, dir) = (paths.to_vec(), root.dir);
+        let (complete, needed) = disk_io(move || {
+            let read_link = |path: &Path| fs_err::read_link(dir.join(path)).ok();
+            let needed = selection.clone().extended(&paths, &links, read_link);
+            // An incomplete checkout is deleted here, where that may block.
+            Ok(((needed == selection).then_some(checkout), needed))
+        })
+        .await?;
+        if let Some(checkout) = complete {
+            return Ok(checkout);
+        }
+
+        rounds += 1;
+        selection = if rounds < PARTIAL_ROUNDS_MAX { needed } else { PathSelection::everything() };
+    }
 }
 
 impl CheckoutWriter<'_> {
@@ -65,8 +101,16 @@ impl CheckoutWriter<'_> {
         work_tree: &'a WorkTree,
     ) -> Pin<Box<dyn Future<Output = Result<(), GitError>> + Send + 'a>> {
         Box::pin(async move {
-            let tree = CommitTree::list(&work_tree.repository, &work_tree.commit).await?;
+            let WorkTree { repository, commit, .. } = work_tree;
+            let root = self.checkout.path().to_owned();
+            let prefix = work_tree.dir.strip_prefix(&root).map_err(GitError::disk)?;
+            let selection = self.selection;
+            let mut pruner = TreePruner { repository, commit, selection, directories: Vec::new() };
+            let tree_id = pruner.prune(commit, prefix).await?;
+
+            let tree = CommitTree::list_tree(repository, commit, &tree_id).await?;
             self.size.add_tree(&tree)?;
+            self.links.extend(tree.of_kind(EntryKind::Symlink).map(|link| prefix.join(&link.path)));
 
             let index = self.index_file(work_tree);
             let dir = work_tree.dir.clone();
@@ -78,9 +122,16 @@ impl CheckoutWriter<'_> {
             // Attributes such as `ident` can make files larger than their blobs.
             let command = self
                 .git_command(work_tree, format!("check out commit {}", work_tree.commit))
-                .args(["read-tree", "--reset", "-u", "--no-recurse-submodules", &work_tree.commit])
+                .args(["read-tree", "--reset", "-u", "--no-recurse-submodules", &tree_id])
                 .limit_dir_growth(&dir, self.size.bytes_max);
-            work_tree.repository.run_reading_commits(&[&work_tree.commit], command).await?;
+            repository.run_reading_commits(&[commit], command).await?;
+
+            // Git creates no empty directory, but a symlink may lead through one that was emptied.
+            let pruned = pruner.directories;
+            disk_io(move || {
+                pruned.iter().try_for_each(|dir| fs_err::create_dir_all(root.join(dir)))
+            })
+            .await?;
 
             self.write_lfs_files(work_tree, &tree).await?;
             self.write_submodules(work_tree, &tree).await

@@ -20,7 +20,7 @@ mod syscalls;
 mod vectored_write;
 
 pub use checkout::{Checkout, CheckoutOptions, PendingDownloads, STAGING_DIR};
-pub use code_snapshot::{scan_checkout, scan_code};
+pub use code_snapshot::{checkout_filter, scan_checkout, scan_code};
 pub use gaps::FileOrigin;
 pub use link_target::resolve_link;
 pub use name_clashes::check_name_clashes;
@@ -32,7 +32,8 @@ pub use scan::{
     scan_user_path_excluding,
 };
 pub use scan_options::{ExcludeFilter, LinkPolicy, ScanOptions};
-pub use stat_cache::{FileStat, StatCache};
+pub use stat_cache::FileStat;
+pub(crate) use stat_cache::StatCache;
 pub use syscalls::reflink_file;
 
 pub(crate) use syscalls::start_writeback;
@@ -80,7 +81,7 @@ pub enum FileError {
     )]
     NameClash { first: String, second: String },
     /// A limit was exceeded.
-    #[error("{path} exceeds the limit of {limit} {unit}")]
+    #[error("{path} exceeds the limit of {}", crate::tree::describe_limit(*.limit, .unit))]
     TooLarge { path: PathBuf, unit: &'static str, limit: u64 },
     /// An input or output does not exist.
     #[error("`{0}` does not exist in {1}")]

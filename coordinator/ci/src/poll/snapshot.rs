@@ -1,21 +1,24 @@
-//! Stores the code and the `file:` inputs of a checkout, as `runyard run` would upload them.
+//! Checks out and stores the code and the `file:` inputs of a commit, as `runyard run` would upload them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use runyard_blobs::files::{
-    FileError, FileListing, FileOrigin, ScanLimits, scan_checkout, scan_user_path,
+    FileError, FileListing, FileOrigin, ScanLimits, checkout_filter, scan_checkout, scan_user_path,
 };
 use runyard_blobs::store::ImportError;
 use runyard_blobs::{BlobStore, RelPath};
+use runyard_git::{Checkout, Mirror};
 use runyard_pipeline::{Code, Diagnostic, Severity, Source, snapshot_warnings};
 use runyard_support::{error_chain, truncate_with_ellipsis};
+use runyard_transport::task::blocking;
 use runyard_types::{Digest, ProjectName};
 
 use super::files::ValidFile;
 use super::pass::Failure;
 use crate::repositories::problem::Problem;
 
+const IGNORE_FILE: &str = ".runyardignore";
 /// Limits on a run's warnings, which are kept in the replicated state.
 const WARNINGS_MAX: usize = 8;
 const WARNING_BYTES_MAX: usize = 500;
@@ -30,6 +33,43 @@ pub(super) struct Snapshot {
     pub(super) warnings: Vec<String>,
 }
 
+/// Checks out what [`store`] reads for the pipeline file at `path`. Its imports are already part of
+/// its text.
+pub(super) async fn check_out(
+    mirror: &Mirror,
+    (commit, trusted_commit): (&str, Option<&str>),
+    path: &str,
+    file: &ValidFile,
+) -> Result<Checkout, Failure> {
+    let folder = folder_of(path);
+    let mut paths: Vec<PathBuf> = folder.ancestors().map(|dir| dir.join(IGNORE_FILE)).collect();
+    let ignore_files = mirror.checkout_paths(commit, trusted_commit, &paths).await?;
+    let entries = mirror.list_directory(commit, folder).await?;
+
+    let owned_folder = folder.to_owned();
+    let code = blocking(move || code_paths(ignore_files.path(), owned_folder, &entries));
+    paths.extend(code.await.map_err(Problem::transient)??);
+    paths.extend(file_inputs(file).map(|name| folder.join(name)));
+    Ok(mirror.checkout_paths(commit, trusted_commit, &paths).await?)
+}
+
+/// Returns `folder`, or if the ignore files in the checkout `root` exclude some of its `entries`, the
+/// others.
+fn code_paths(
+    root: &Path,
+    folder: PathBuf,
+    entries: &[(PathBuf, bool)],
+) -> Result<Vec<PathBuf>, Failure> {
+    check_ignore_files(root)?;
+    // Storing the snapshot reports a missing folder or an invalid ignore file.
+    let Some(dir) = resolve_inside(root, &root.join(&folder)) else { return Ok(vec![folder]) };
+    let Ok(includes) = checkout_filter(&dir) else { return Ok(vec![folder]) };
+
+    let included = entries.iter().filter(|(name, is_dir)| includes(name, *is_dir));
+    let included: Vec<PathBuf> = included.map(|(name, _)| folder.join(name)).collect();
+    Ok(if included.len() == entries.len() { vec![folder] } else { included })
+}
+
 /// Stores what the pipeline file at `path` in `checkout` needs. Blocks.
 pub(super) fn store(
     store: &BlobStore,
@@ -39,7 +79,7 @@ pub(super) fn store(
     file: &ValidFile,
 ) -> Result<Snapshot, Failure> {
     let root = fs_err::canonicalize(checkout).map_err(Problem::transient)?;
-    let folder = root.join(Path::new(path).parent().unwrap_or(Path::new("")));
+    let folder = root.join(folder_of(path));
     check_ignore_files(&root)?;
 
     let import = |listing: Result<FileListing, FileError>| {
@@ -58,11 +98,9 @@ pub(super) fn store(
         })
     };
 
-    let inputs = file.parsed.pipeline.stages.iter().flat_map(|stage| stage.inputs.values());
     let mut files = BTreeMap::new();
     let mut warnings = Vec::new();
-    for input in inputs {
-        let Source::File(name) = &input.source else { continue };
+    for name in file_inputs(file) {
         if files.contains_key(name) {
             continue;
         }
@@ -92,6 +130,16 @@ pub(super) fn store(
     ));
 
     Ok(Snapshot { code_root, files, warnings: limit_warnings(&warnings) })
+}
+
+fn folder_of(path: &str) -> &Path {
+    Path::new(path).parent().unwrap_or(Path::new(""))
+}
+
+fn file_inputs(file: &ValidFile) -> impl Iterator<Item = &String> {
+    let inputs = file.parsed.pipeline.stages.iter().flat_map(|stage| stage.inputs.values());
+    inputs
+        .filter_map(|input| if let Source::File(name) = &input.source { Some(name) } else { None })
 }
 
 fn limit_warnings(warnings: &[String]) -> Vec<String> {
@@ -125,7 +173,7 @@ fn check_ignore_files(root: &Path) -> Result<(), Failure> {
             if kind.is_dir() && name != ".git" {
                 dirs.push(path);
             } else if kind.is_symlink()
-                && name == ".runyardignore"
+                && name == IGNORE_FILE
                 && resolve_inside(root, &path).is_none()
             {
                 return Err(Failure::invalid(format!(

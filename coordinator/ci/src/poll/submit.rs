@@ -152,7 +152,9 @@ impl Poll<'_> {
             .map_err(|status| Problem::transient(status.message()))?;
 
         let _permit = self.transfer_permits.acquire().await;
-        let checkout = self.mirror.checkout(&commit.id, request.trusted_commit).await?;
+        let commits = (commit.id.as_str(), request.trusted_commit);
+        let checkout =
+            snapshot::check_out(&self.mirror, commits, &trigger.file, request.file).await?;
         let git = v1::Git {
             commit: trigger.commit.clone(),
             branch: request.branch.clone(),

@@ -135,7 +135,7 @@ impl Poll<'_> {
             other_files: Vec::new(),
         };
         let paths = match self.mirror.list_paths(&findings.commit).await {
-            // The commit cannot run either, and its triggers report that.
+            // The commit is too large to inspect. If it cannot run either, its triggers report that.
             Err(error) if error.is_permanent() => return Ok(findings),
             paths => paths?,
         };

@@ -9,6 +9,7 @@ use sha2::{Digest as _, Sha256};
 use crate::credentials::delegate_with_programs;
 use crate::fixture::*;
 use crate::http_server::HttpServer;
+use crate::partial::check_out_paths;
 
 /// Stores `content` as an LFS object and commits its pointer as `name`.
 fn commit_lfs(repo: &TestRepo, name: &str, content: &str) -> String {
@@ -39,6 +40,23 @@ async fn lfs_files_of_local_repository_and_submodule_equal_clone() {
         ["data/excluded.bin", "untracked.txt"].map(Path::new)
     );
     dir.assert_equals_clone(&checkout, &top, &["-c", "filter.lfs.process=git-lfs filter-process"]);
+}
+
+#[tokio::test]
+async fn partial_checkout_needs_only_its_own_lfs_objects() {
+    if skip_without(&["git-lfs"]) {
+        return;
+    }
+    let dir = TestDir::new();
+    let repo = dir.repo("a");
+    repo.write(".lfsconfig", "[lfs]\nfetchexclude = app/excluded.bin\n");
+    commit_lfs(&repo, "web/video.bin", "never pushed");
+    commit_lfs(&repo, "app/excluded.bin", "never pushed");
+    fs_err::remove_dir_all(repo.0.join(".git/lfs")).expect("removes");
+    let commit = commit_lfs(&repo, "app/a.bin", "weights");
+
+    let checkout = check_out_paths(&dir.mirror(&repo.url(), None), &commit, &["app"]).await;
+    assert_eq!(read(&checkout, "app/a.bin"), "weights");
 }
 
 #[tokio::test]

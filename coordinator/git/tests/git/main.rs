@@ -8,6 +8,7 @@ mod http_server;
 mod lfs;
 mod limits;
 mod merge;
+mod partial;
 mod ssh;
 mod submodules;
 

@@ -35,6 +35,17 @@ pub fn scan_checkout(dir: &Path, limits: ScanLimits) -> Result<FileListing, File
     scan(dir, limits, CodeSource::Commit)
 }
 
+/// Returns a function that says whether [`scan_checkout`] takes an entry of the canonical path `dir`,
+/// given its name and whether it is a directory. Only the ignore files in and above `dir` are read.
+pub fn checkout_filter(dir: &Path) -> Result<impl Fn(&Path, bool) -> bool, FileError> {
+    let mut rules = IgnoreRules::inherited_by(dir, CodeSource::Commit, &mut Vec::new())?;
+    rules.enter(dir, &mut Vec::new())?;
+    Ok(move |name: &Path, is_dir: bool| {
+        let path = dir.join(name);
+        if is_dir { rules.for_subdirectory(&path).is_some() } else { rules.includes_file(&path) }
+    })
+}
+
 fn scan(dir: &Path, limits: ScanLimits, source: CodeSource) -> Result<FileListing, FileError> {
     let mut listing = FileListing::new(RootDir::open(dir)?);
     let list_error =
