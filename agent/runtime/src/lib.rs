@@ -25,6 +25,7 @@ mod secrets;
 mod shim;
 mod spec;
 pub mod spool;
+mod stall;
 mod status;
 mod step;
 mod sys;
@@ -44,6 +45,7 @@ pub use processes::{
 };
 pub use shim::with_read_only_paths;
 pub use spec::{CgroupLimits, IsolationMode, SpecError, SpoolLimits, UnixUser, WorkerSpec};
+pub use stall::STALL_TIMEOUT;
 pub use status::{ExitReason, ExitStatus, StatusError};
 pub use terminal::PtyMaster;
 pub use worker::{

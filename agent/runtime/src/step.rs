@@ -10,12 +10,14 @@ use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::Instant;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
 use crate::processes;
+use crate::stall::{CommandActivity, STALL_TIMEOUT};
 
 /// Interval in milliseconds between checks for cancellation.
 pub(crate) const CANCEL_POLL_MS: u16 = 100;
@@ -45,7 +47,7 @@ pub(crate) enum StepOutcome {
 }
 
 /// Runs a command in its own process group and passes each output line to `log`, or periodically an
-/// empty line while there is no output.
+/// empty line while there is no output. Kills a command that is idle for [`STALL_TIMEOUT`].
 ///
 /// `lock` becomes the command's stdin. If this process is killed, the lock on whatever the command
 /// builds thus stays held until the command has exited too.
@@ -72,13 +74,13 @@ pub(crate) fn run(
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
 
     let mut lines = LineSplitter { log, partial_line: Vec::new(), tail: VecDeque::new() };
-    let streamed = stream_output(reader, &mut lines);
+    let streamed = stream_output(child.id(), reader, &mut lines);
     if !matches!(streamed, Ok(ControlFlow::Continue(()))) {
         kill_command_process_group(&mut child);
     }
 
     let status = child.wait().map_err(step_error("wait for"))?;
-    Ok(match streamed.map_err(step_error("read the output of"))? {
+    Ok(match streamed.map_err(step_error("finish running"))? {
         ControlFlow::Break(()) => StepOutcome::Cancelled,
         ControlFlow::Continue(()) => {
             StepOutcome::Exited(status, lines.tail.make_contiguous().join("\n"))
@@ -87,6 +89,7 @@ pub(crate) fn run(
 }
 
 fn stream_output<L>(
+    pid: u32,
     mut reader: io::PipeReader,
     lines: &mut LineSplitter<'_, L>,
 ) -> io::Result<ControlFlow<()>>
@@ -94,6 +97,7 @@ where
     L: FnMut(&str) -> ControlFlow<()>,
 {
     let mut bytes = [0; LINE_MAX];
+    let mut activity = CommandActivity::new(pid, Instant::now());
     loop {
         let mut fds = [PollFd::new(reader.as_fd(), PollFlags::POLLIN)];
         let ready = match poll(&mut fds, PollTimeout::from(CANCEL_POLL_MS)) {
@@ -101,6 +105,17 @@ where
             Err(nix::errno::Errno::EINTR) => continue,
             Err(error) => return Err(error.into()),
         };
+
+        if ready > 0 {
+            activity.record_output(Instant::now());
+        } else if activity.has_stalled(Instant::now()) {
+            let message = format!(
+                "it has not printed, computed or transferred anything for {} min; check that this \
+                 node can reach the servers that it uses",
+                STALL_TIMEOUT.as_secs() / 60
+            );
+            return Err(io::Error::new(io::ErrorKind::TimedOut, message));
+        }
 
         let flow = match ready {
             0 => (lines.log)(""),

@@ -6,6 +6,7 @@
 mod approval;
 mod color;
 mod csv;
+mod download_lines;
 mod error;
 mod glyph;
 mod items;

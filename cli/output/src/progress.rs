@@ -10,6 +10,7 @@ use runyard_types::states::TaskStatus;
 use tokio::time::Instant;
 
 use crate::approval::{describe_approval, stages_awaiting_approval};
+use crate::download_lines::DownloadLines;
 use crate::progress_choice::ProgressChoice;
 use crate::stage_summary::{
     describe_wait, further_gate_check_lines, summarize_stage, truncate_wait_line,
@@ -95,6 +96,7 @@ impl Progress {
             progress: self.clone(),
             bars: Vec::new(),
             last_summaries: BTreeMap::new(),
+            download_lines: DownloadLines::default(),
             run: v1::Run::default(),
             drawn_at: Instant::now(),
             wait_reason: None,
@@ -141,6 +143,7 @@ pub struct StageProgressBars {
     bars: Vec<ProgressBar>,
     /// The summary last shown for each stage, or for a sweep its coarser `milestone_key`.
     last_summaries: BTreeMap<String, String>,
+    download_lines: DownloadLines,
     /// The run's latest state, retained so that elapsed times can be redrawn.
     run: v1::Run,
     /// When the display was last drawn.
@@ -344,6 +347,12 @@ impl StageProgressBars {
                 further_gate_check_lines(stage).for_each(|line| self.progress.print_line(&line));
             }
             self.last_summaries.insert(stage.name.clone(), change_key);
+        }
+
+        for stage in &run.stages {
+            if let Some(line) = self.download_lines.due_line(stage, Instant::now()) {
+                self.progress.print_line(&line);
+            }
         }
     }
 }

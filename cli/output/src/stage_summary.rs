@@ -1,5 +1,7 @@
 //! Formats short summaries of stages.
 
+use std::cmp::Reverse;
+
 use runyard_proto::v1;
 use runyard_types::states::{TaskStatus, WorkerStatus};
 
@@ -45,10 +47,7 @@ pub(super) fn summarize_stage(stage: &v1::Stage, now_ms: u64) -> String {
         if !nodes.is_empty() {
             summary.push_str(&format!(" on {}", nodes.join(", ")));
         }
-        let is_preparing = |worker: &&v1::Worker| {
-            worker.phase == WorkerStatus::Preparing && !worker.detail.is_empty()
-        };
-        if let Some(worker) = attempt.workers.iter().find(is_preparing) {
+        if let Some(worker) = slowest_preparing_worker(&attempt.workers) {
             // In plain mode every change prints a line, so omit details such as pip's output.
             let short_detail = if now_ms > 0 { None } else { worker.detail.split(": ").next() };
             summary.push_str(&format!(
@@ -75,6 +74,19 @@ pub(super) fn summarize_stage(stage: &v1::Stage, now_ms: u64) -> String {
         summary.push_str(&format!(": {}", escape_controls(reason)));
     }
     summary
+}
+
+/// Returns a worker that reports a step of its preparation: the one with most left to fetch, or else
+/// the first.
+pub(super) fn slowest_preparing_worker<'a>(
+    workers: impl IntoIterator<Item = &'a v1::Worker>,
+) -> Option<&'a v1::Worker> {
+    workers
+        .into_iter()
+        .filter(|worker| worker.phase == WorkerStatus::Preparing && !worker.detail.is_empty())
+        .min_by_key(|worker| {
+            Reverse(worker.download.map(|it| it.total_bytes.saturating_sub(it.done_bytes)))
+        })
 }
 
 /// Returns what a stage of data checks did, if they passed.

@@ -189,6 +189,7 @@ runyard_requests::grpc_service!(
                 allows_exec: hello.enters,
                 upgrades_itself: hello.upgrades,
                 probes_peers: hello.meets,
+                watches_preparation: hello.watches_preparation,
                 supports_cache_scopes: hello.cache_scopes,
                 supports_pipeline_v2: hello.pipeline_version >= 2,
             };

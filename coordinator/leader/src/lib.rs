@@ -42,6 +42,7 @@ pub mod node_timeouts;
 pub mod old_agents;
 pub mod permissions;
 pub mod preparation;
+mod preparation_timeout;
 pub mod publishing_stages;
 pub mod push;
 pub mod release;

@@ -5,12 +5,13 @@
 
 use runyard_proto::agent::Phase;
 use runyard_state::entity::{Liveness, Node, WorkerPhase};
-use runyard_state::{Command, LoseAttempt, SetLiveness, State, StopAttempt};
-use runyard_types::{Cause, DurationMs, NodeName, Parent, WorkerKey};
+use runyard_state::{Command, LoseAttempt, SetLiveness, State};
+use runyard_types::{DurationMs, NodeName, Parent, WorkerKey};
 
 use crate::drain;
 use crate::node_timeouts::NodeTimeouts;
-use crate::reports::{checkpoints, idle, ingest};
+use crate::preparation_timeout::stop_timed_out_gangs;
+use crate::reports::{checkpoints, exit, idle, ingest};
 use crate::scheduling::{gangs, maintenance};
 use crate::soft_state::{LeaderSoftState, RevisionKey};
 use crate::upgrade;
@@ -24,8 +25,6 @@ const READY_AGAIN_MS: u64 = 2_000;
 /// Attempts at least this old get a longer timeout before they are declared lost.
 const OLD_ATTEMPT_MS: u64 = 3_600_000;
 const OLD_ATTEMPT_LOST_AFTER_MS: u64 = 1_800_000;
-/// Timeout for all workers of a gang to be prepared.
-const GANG_PREPARE_MS_MAX: u64 = 1_800_000;
 /// Number of a deployment's newest revisions whose gateway statistics are retained after they end.
 const REVISIONS_SHOWN: u32 = 8;
 
@@ -57,7 +56,7 @@ pub fn liveness_commands(
 
     commands.extend(maintenance::due_commands(state, now));
     commands.extend(drain::due_evictions(soft_state, state, now));
-    commands.extend(stop_timed_out_gangs(state, now));
+    commands.extend(stop_timed_out_gangs(soft_state, state, now));
     commands.extend(upgrade::due_commands(soft_state, state, now));
     commands.extend(gangs::stop_survivors_command(soft_state, state, now));
     commands
@@ -83,33 +82,6 @@ fn needs_gateway_reports(state: &State, (project, name, number): &RevisionKey) -
 
     let newest = deployment.revisions.last().map_or(0, |last| last.number);
     revision.state.wants_replicas() || number.saturating_add(REVISIONS_SHOWN) > newest
-}
-
-/// Stops gangs whose workers were not all prepared in time, because the prepared workers hold their
-/// devices idle.
-fn stop_timed_out_gangs(state: &State, now: DurationMs) -> impl Iterator<Item = Command> + '_ {
-    state.unsettled_attempts.iter().filter_map(move |key| {
-        let (_, attempt) = state.attempt(key)?;
-        // An attempt with a `predecessor` is waiting for that attempt's allocation instead.
-        let is_preparing = attempt.outcome.is_none()
-            && !attempt.may_start
-            && attempt.predecessor.is_none()
-            && attempt.stop.is_none();
-        let is_overdue = attempt.allocation_time(state.clock, now).0 > GANG_PREPARE_MS_MAX;
-
-        (is_preparing && is_overdue).then(|| {
-            let reason = format!(
-                "timed out after {} min waiting for the gang to be prepared",
-                GANG_PREPARE_MS_MAX / 60_000
-            );
-            Command::StopAttempt(StopAttempt {
-                attempt: key.clone(),
-                cause: Cause::Error,
-                reason,
-                requeue: false,
-            })
-        })
-    })
 }
 
 /// Returns the workers, with their nodes, whose reports have not reached the state, for example
@@ -138,8 +110,11 @@ pub fn unapplied_reports<'a>(
                 checkpoints::has_new_checkpoint_info(state, &worker_key, attempt, &report);
             let has_idle_change =
                 idle::idle_status_command(state, &worker_key, attempt, &report).is_some();
+            let has_new_exit =
+                report.has_exited && exit::exit_command(soft_state, state, key, attempt).is_some();
 
             if has_ended
+                || has_new_exit
                 || is_released
                 || has_advanced
                 || has_device_fault
@@ -292,7 +267,7 @@ fn lost_after(state: &State, timeouts: NodeTimeouts, key: &WorkerKey) -> Option<
 
 #[cfg(test)]
 mod tests {
-    use runyard_state::{ReportWorkers, STATE_VERSION, SetVersion, WorkerStep};
+    use runyard_state::{STATE_VERSION, SetVersion};
     use runyard_test_state::StateFixture;
 
     use super::*;
@@ -461,39 +436,5 @@ mod tests {
         assert!(judged().is_some(), "it was never heard");
         soft_state.record_hello(&node.name);
         assert_eq!(judged(), None);
-    }
-
-    #[test]
-    fn f43_a_gang_that_is_not_prepared_in_time_is_stopped() {
-        let mut env = StateFixture::new();
-        env.state.version = STATE_VERSION;
-        env.node("n1", &[]);
-        env.node("n2", &[]);
-        env.submit(
-            "version: 1\nname: gang\nstages:\n  a: { run: 'true', nodes: 2 }\n  b: { run: 'true' }\n",
-        );
-        env.queue("gang-1/a", Vec::new());
-        env.queue("gang-1/b", Vec::new());
-        let gang = env.place("gang-1/a", &["n1", "n2"]);
-        env.place("gang-1/b", &["n1"]);
-        // This machine's clock is months ahead of the state's, which must not trigger the timeout.
-        assert_eq!(stop_timed_out_gangs(&env.state, env.state.clock.elapsed).count(), 0);
-        env.pass(GANG_PREPARE_MS_MAX);
-        // Only the gang times out. The single worker waits for no others.
-        let late: Vec<_> = stop_timed_out_gangs(&env.state, env.state.clock.elapsed).collect();
-        let [Command::StopAttempt(stop)] = late.as_slice() else { panic!("{late:?}") };
-        assert_eq!((&stop.attempt, stop.cause), (&gang, Cause::Error));
-        assert!(
-            stop.reason.contains("after 30 min waiting for the gang to be prepared"),
-            "{}",
-            stop.reason
-        );
-        for (rank, node) in [(0, "n1"), (1, "n2")] {
-            let key = WorkerKey { attempt: gang.clone(), rank };
-            let node = node.parse().expect("a name");
-            let items = vec![(key, WorkerStep::Prepared { port: 0 })];
-            env.ok(Command::ReportWorkers(ReportWorkers { node, items }));
-        }
-        assert_eq!(stop_timed_out_gangs(&env.state, env.state.clock.elapsed).count(), 0, "it goes");
     }
 }

@@ -13,10 +13,9 @@ use std::fmt;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use runyard_proto::agent::{RevisionReport, WorkerReport};
-use runyard_scheduler::{Demand, QueueMemory};
-use runyard_state::State;
-use runyard_types::{Digest, NodeName, ProjectName, WorkerKey};
+use runyard_proto::agent::{InputPrefetch, RevisionReport, WorkerReport};
+use runyard_scheduler::QueueMemory;
+use runyard_types::{NodeName, ProjectName, WorkerKey};
 use tokio::sync::watch;
 
 use self::sessions::AgentConnection;
@@ -32,6 +31,8 @@ use crate::serving_memory::ServingMemory;
 struct SoftStateInner {
     connections: BTreeMap<NodeName, AgentConnection>,
     workers: BTreeMap<WorkerKey, WorkerReport>,
+    /// When each worker was first reported as prepared.
+    prepared_at_ms: BTreeMap<WorkerKey, u64>,
     revisions: BTreeMap<(RevisionKey, NodeName), RevisionReport>,
     next_session: u64,
     /// When each rate-limited operation last ran, by name.
@@ -66,6 +67,8 @@ pub struct LeaderSoftState {
     timeouts: NodeTimeouts,
     /// A counter that advances with every report, to wake the controllers.
     pub report_counter: watch::Sender<u64>,
+    /// What each node should download for waiting tasks, according to the last scheduling pass.
+    input_prefetches: watch::Sender<BTreeMap<NodeName, InputPrefetch>>,
 }
 
 impl Default for LeaderSoftState {
@@ -84,7 +87,13 @@ impl LeaderSoftState {
     pub fn with_clock(age_ms: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         let age = LeaderClock(Box::new(age_ms));
         let timeouts = NodeTimeouts::DEFAULT;
-        Self { inner: Mutex::default(), age, timeouts, report_counter: watch::Sender::new(0) }
+        Self {
+            inner: Mutex::default(),
+            age,
+            timeouts,
+            report_counter: watch::Sender::new(0),
+            input_prefetches: watch::Sender::new(BTreeMap::new()),
+        }
     }
 
     /// Replaces the default liveness timeouts.
@@ -111,23 +120,11 @@ impl LeaderSoftState {
         self.with_inner(|inner| {
             inner.connections.remove(node);
             inner.orphans.remove(node);
+            inner.input_locations.remove(node);
             inner.serving.replicas_in_use.remove(node);
             inner.revisions.retain(|(_, gateway), _| gateway != node);
             inner.project_grants.retain(|(owner, _)| owner != node);
         });
-    }
-
-    /// Records the large inputs that a worker has put into its node's cache.
-    pub(crate) fn record_large_inputs(&self, node: &NodeName, inputs: &BTreeMap<String, u64>) {
-        for (root, bytes) in inputs {
-            let Ok(root) = Digest::parse(root) else { continue };
-            self.with_inner(|inner| inner.input_locations.record(node, root, *bytes));
-        }
-    }
-
-    /// Makes `demands` prefer the nodes that have their large inputs.
-    pub(crate) fn prefer_input_nodes(&self, state: &State, demands: &mut [Demand]) {
-        self.with_inner(|inner| inner.input_locations.set_preferred_nodes(state, demands));
     }
 
     pub(crate) fn queue_memory(&self) -> QueueMemory {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use runyard_agent_core::{CoreInput, DecodedDesiredSet, parse_desired_set};
+use runyard_blobs::client::LARGE_TREE_BYTES_MIN;
 use runyard_devices::{DeviceInfo, HealthStatus};
 use runyard_proto::agent as wire;
 use runyard_proto::agent::agent_client::AgentClient;
@@ -69,6 +70,7 @@ pub(crate) async fn run(mut session: CoordinatorSession) {
         let result = session.run_once(&mut opened_at).await;
         session.ctx.client.connected.send_replace(false);
         session.heartbeat_config.send_replace(None);
+        session.ctx.client.prefetches.replace(Vec::new());
 
         failures = consecutive_failures(failures, opened_at.as_ref().map(Instant::elapsed));
         match result {
@@ -196,6 +198,7 @@ impl CoordinatorSession {
             meets: true,
             // Supports separate caches for the runs of forks.
             cache_scopes: true,
+            watches_preparation: true,
             pipeline_version: 2,
         }
     }
@@ -213,6 +216,9 @@ impl CoordinatorSession {
                     latest_welcome.send_replace(Some(welcome));
                 }
                 Some(to_agent::Message::Desired(set)) => self.apply_desired_set(set).await,
+                Some(to_agent::Message::InputPrefetch(list)) => {
+                    self.ctx.client.prefetches.replace(list.trees);
+                }
                 Some(to_agent::Message::Tail(request)) => self.handlers.tail(request),
                 Some(to_agent::Message::Check(request)) => self.handlers.run_diagnostics(request),
                 Some(to_agent::Message::Cache(request)) => self.handlers.cache(request),
@@ -296,6 +302,7 @@ impl CoordinatorSession {
         let (mut pressure, mut upgrade) = (self.pressure.clone(), self.upgrade.clone());
         let mut gateway_changes = ctx.gateway.as_deref().map(runyard_gateway::Gateway::changes);
         let mut reported_revisions = Vec::new();
+        let mut reported_trees = None;
 
         loop {
             // Cancel-safe: each branch only observes.
@@ -344,6 +351,15 @@ impl CoordinatorSession {
                 report.gateway = extra.gateway;
             }
 
+            // The leader places the readers of an output as soon as it has the result.
+            if is_tick || next.as_ref().is_some_and(has_large_output) {
+                let trees = Some(cached_trees(ctx));
+                if trees != reported_trees {
+                    next.get_or_insert_default().cached_trees.clone_from(&trees);
+                    reported_trees = trees;
+                }
+            }
+
             while let Some(mut report) = next {
                 if frees_unhealthy_device(&report, &ctx.devices.inventory()) {
                     report.devices = gpus::inventory(&ctx.devices);
@@ -355,6 +371,16 @@ impl CoordinatorSession {
     }
 }
 
+fn has_large_output(report: &wire::Report) -> bool {
+    let mut outputs = report.workers.iter().flat_map(|worker| &worker.outputs);
+    outputs.any(|output| output.bytes >= LARGE_TREE_BYTES_MIN)
+}
+
+fn cached_trees(ctx: &SessionContext) -> wire::CachedTrees {
+    let trees = ctx.cache.cached_trees().into_iter();
+    wire::CachedTrees { bytes: trees.map(|(root, bytes)| (root.to_string(), bytes)).collect() }
+}
+
 /// Returns whether `report` is about to free a device that may be faulty. The leader must learn of
 /// the fault by then, since other tasks are waiting for the device.
 fn frees_unhealthy_device(report: &wire::Report, devices: &[DeviceInfo]) -> bool {
@@ -363,7 +389,8 @@ fn frees_unhealthy_device(report: &wire::Report, devices: &[DeviceInfo]) -> bool
     report.workers.iter().any(|worker| {
         // `struck` describes a device fault that hit the worker.
         let had_device_fault = !worker.struck.is_empty();
-        had_device_fault || (has_faulty_device && worker.phase() == wire::Phase::Released)
+        let frees_devices = worker.has_exited || worker.phase() == wire::Phase::Released;
+        had_device_fault || (has_faulty_device && frees_devices)
     })
 }
 
@@ -452,6 +479,9 @@ mod tests {
             DeviceInfo { health: HealthStatus::Faulty("XID 94".into()), ..DeviceInfo::default() };
         let devices = [well.clone(), ill];
         assert!(frees_unhealthy_device(&report(wire::Phase::Released, ""), &devices));
+        let mut exited = report(wire::Phase::Publishing, "");
+        exited.workers[0].has_exited = true;
+        assert!(frees_unhealthy_device(&exited, &devices));
         assert!(
             !frees_unhealthy_device(&report(wire::Phase::Running, ""), &devices),
             "it keeps its device"

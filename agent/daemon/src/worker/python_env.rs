@@ -149,6 +149,8 @@ async fn build_secrets(
 fn progress(ctx: &WorkerContext, job: &WorkerHandle) -> impl FnMut(&str) -> ControlFlow<()> {
     let mut last_report: Option<Instant> = None;
     move |line: &str| {
+        // Even a silent build counts as progress: its commands are killed if they are idle.
+        job.fetch_counter.step();
         let line = line.trim();
         // An empty line only signals liveness, so it is reported only as the first update.
         if last_report.is_none_or(|at| !line.is_empty() && at.elapsed() >= PROGRESS_INTERVAL) {

@@ -235,6 +235,9 @@ impl ContainerEngine {
     fn classify_error(&self, image: &ImageRef, error: &EngineError) -> ImagePullError {
         let message = match error {
             EngineError::Failed { output, .. } => last_line(output).to_owned(),
+            EngineError::Step(step) if step.source.kind() == std::io::ErrorKind::TimedOut => {
+                format!("{step}: {}", step.source)
+            }
             other => other.to_string(),
         };
         let registry = image.registry().to_owned();

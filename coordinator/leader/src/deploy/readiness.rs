@@ -1,12 +1,15 @@
 //! The readiness of a revision, from its gateways' probes and its agents' checks.
 
 use runyard_proto::agent::{ReplicaHealth, RevisionReport, WorkerReport};
-use runyard_state::entity::{Attempt, Deployment, Liveness, Revision, Task, TaskState};
+use runyard_state::entity::{
+    Attempt, Deployment, Liveness, Revision, Task, TaskState, WorkerPhase,
+};
 use runyard_state::{Command, RevisionUpdate, State};
 use runyard_support::truncate_with_ellipsis;
 use runyard_types::{AttemptKey, DurationMs, Protocol, TimestampMs, WorkerKey};
 
 use super::commands::update_command;
+use crate::preparation_timeout::unwatched_reason;
 use crate::routes;
 use crate::soft_state::LeaderSoftState;
 
@@ -14,6 +17,8 @@ use crate::soft_state::LeaderSoftState;
 /// not replace a working revision.
 const UNCHECKED_UPTIME: DurationMs = DurationMs(5_000);
 const DETAIL_BYTES_MAX: usize = 500;
+/// The attempts of a replica that count as progress, so that a loop of failures ends its rollout.
+const PROGRESSING_ATTEMPTS_MAX: u32 = 3;
 
 /// Returns the commands that record newly passed checks.
 pub(super) fn passed_check_commands(
@@ -214,6 +219,36 @@ pub(super) fn unplaced_for(
         .map(|task| queued_since(task))
         .collect();
     Some(time_since(now, state, queued?.into_iter().max()?))
+}
+
+/// Returns the time since a replica of the revision was last placed, prepared, started or ended. It is
+/// zero while an agent watches one's preparation.
+pub(super) fn time_without_progress(
+    soft_state: &LeaderSoftState,
+    now: DurationMs,
+    state: &State,
+    deployment: &Deployment,
+    revision: &Revision,
+) -> Option<DurationMs> {
+    state
+        .replicas(&deployment.project, &deployment.name, revision.number)
+        .filter(|task| revision.wants_replica(task))
+        .flat_map(|task| task.attempts.iter().map(move |attempt| (task, attempt)))
+        .filter(|(_, attempt)| attempt.number <= PROGRESSING_ATTEMPTS_MAX)
+        .map(|(task, attempt)| {
+            let key = AttemptKey { task: task.key.clone(), number: attempt.number };
+            match attempt.started_at.or(attempt.ended_at) {
+                Some(at) => time_since(now, state, at),
+                None if attempt.workers.iter().all(|it| it.phase != WorkerPhase::Placed) => {
+                    DurationMs(soft_state.prepared_for_ms(&WorkerKey { attempt: key, rank: 0 }))
+                }
+                None if unwatched_reason(soft_state, state, &key, attempt).is_none() => {
+                    DurationMs::ZERO
+                }
+                None => attempt.allocation_time(state.clock, now),
+            }
+        })
+        .min()
 }
 
 fn uptime(now: DurationMs, state: &State, attempt: &Attempt) -> DurationMs {

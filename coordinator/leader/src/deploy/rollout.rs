@@ -17,10 +17,9 @@ use super::commands::{advance_command, report_command, update_command};
 use super::readiness::can_retire_warm_revision;
 use super::rolling::RollingReplacement;
 use super::{autoscale, evidence, readiness};
+use crate::preparation_timeout::PREPARE_MS_MAX;
 use crate::soft_state::LeaderSoftState;
 
-/// Time allowed for a revision to be placed and prepared, in addition to `ready: within`.
-const PREPARE_MS_MAX: u64 = 30 * 60_000;
 const POLL_MS: u64 = 1_000;
 /// Time for a route to reach the gateways, and for their next report to return.
 const REPORT_DELAY_MS: u64 = 3_000;
@@ -279,7 +278,11 @@ impl ObservedRevision<'_> {
 
     /// Returns whether the revision has waited too long for a replica to become ready.
     fn is_late(&self) -> bool {
-        self.elapsed_ms > self.revision.spec.ready_within.0.saturating_add(PREPARE_MS_MAX)
+        let Self { soft_state, state, deployment, revision, now, elapsed_ms, .. } = *self;
+        let limit_ms = revision.spec.ready_within.0.saturating_add(PREPARE_MS_MAX);
+        elapsed_ms > limit_ms
+            && readiness::time_without_progress(soft_state, now, state, deployment, revision)
+                .is_none_or(|idle| idle.0 > limit_ms)
     }
 
     /// Returns why a revision that is rolling out cannot go on.

@@ -4,6 +4,7 @@ mod alias_following;
 mod evidence;
 mod fleet;
 mod health;
+mod preparation;
 mod replay;
 mod restarts;
 mod rolling;

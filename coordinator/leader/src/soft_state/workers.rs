@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_proto::agent::WorkerReport;
+use runyard_proto::agent::{Phase, WorkerReport};
 use runyard_types::{NodeName, ProjectName, WorkerKey};
 
 use super::LeaderSoftState;
@@ -14,6 +14,9 @@ const ORPHANS_MAX: usize = 1_000;
 impl LeaderSoftState {
     pub(crate) fn set_worker_report(&self, key: WorkerKey, report: WorkerReport) {
         self.with_inner(|inner| {
+            if report.phase() == Phase::Prepared {
+                inner.prepared_at_ms.entry(key.clone()).or_insert_with(|| self.leadership_age_ms());
+            }
             // Phases only advance: a stale report must not erase a result.
             let is_stale =
                 inner.workers.get(&key).is_some_and(|current| current.phase > report.phase);
@@ -28,9 +31,18 @@ impl LeaderSoftState {
         self.with_inner(|inner| inner.workers.get(key).cloned())
     }
 
+    /// Returns for how long this leader has known a prepared worker to be so.
+    pub(crate) fn prepared_for_ms(&self, key: &WorkerKey) -> u64 {
+        let since_ms = self.with_inner(|inner| inner.prepared_at_ms.get(key).copied());
+        self.leadership_age_ms().saturating_sub(since_ms.unwrap_or(0))
+    }
+
     /// Drops the reports of the workers that `keep` rejects.
     pub(crate) fn retain_worker_reports(&self, keep: impl Fn(&WorkerKey) -> bool) {
-        self.with_inner(|inner| inner.workers.retain(|key, _| keep(key)));
+        self.with_inner(|inner| {
+            inner.workers.retain(|key, _| keep(key));
+            inner.prepared_at_ms.retain(|key, _| keep(key));
+        });
     }
 
     /// Records a worker that a node has but the state does not know.
@@ -87,7 +99,7 @@ mod tests {
 
     #[test]
     fn f28_out_of_order_worker_report_does_not_erase_result() {
-        use runyard_proto::agent::{Phase, Result};
+        use runyard_proto::agent::Result;
         let live = LeaderSoftState::new();
         let key = WorkerKey::parse(&ProjectName::default_project(), "a-1/b.1:0").expect("a key");
         let result = Some(Result { succeeded: true, ..Result::default() });

@@ -282,6 +282,9 @@ fn describe_attempt(attempt: &v1::Attempt, options: &RenderOptions) -> String {
         } else if !worker.devices.is_empty() {
             facts.push(count(worker.devices.len() as u64, "GPU"));
         }
+        if worker.download.is_some() {
+            facts.push(escape_controls(&worker.detail));
+        }
         if worker.log_bytes > 0 {
             facts.push(format!("log {}", bytes(worker.log_bytes)));
         }

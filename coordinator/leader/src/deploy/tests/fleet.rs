@@ -234,7 +234,7 @@ impl Fleet {
         self.fewest_ready = self.fewest_ready.min(ready);
     }
 
-    fn lead(&mut self) {
+    pub(super) fn lead(&mut self) {
         let state = self.env.state.clone();
         let now = state.clock.elapsed;
         let no_file = |_: &_, _, _: &str| Err(String::new());

@@ -385,6 +385,10 @@ fn worker(
             .as_ref()
             .map_or(worker.log.sealed_to, |report| report.log_end.max(worker.log.sealed_to)),
         log_sealed_bytes: worker.log.sealed_to,
+        download: report
+            .as_ref()
+            .filter(|report| report.phase() == Phase::Preparing && attempt.outcome.is_none())
+            .and_then(|report| report.download),
         detail: worker
             .wedged
             .clone()

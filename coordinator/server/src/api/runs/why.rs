@@ -6,6 +6,7 @@ mod approval;
 mod ended;
 mod faults;
 mod holders;
+mod preparing;
 #[cfg(test)]
 mod tests;
 
@@ -137,7 +138,7 @@ fn cluster_snapshot_with_holders(state: &State, grants: &Grants) -> ClusterSnaps
 
         let allocations = node.workers.iter().filter_map(|worker| {
             let (task, attempt) = state.attempt(&worker.attempt)?;
-            (!attempt.is_prefetched()).then(|| WorkerAllocation {
+            attempt.has_allocation().then(|| WorkerAllocation {
                 name: visible_name(worker),
                 cpu: task.resources.cpu,
                 memory: task.resources.memory,

@@ -33,7 +33,6 @@ export function Explanation({ run, finding: { target, stage, task, alike } }: { 
   const why = data && isFinal(data) === isFinal(subject) ? data : undefined;
   const attempt = task?.attempts.at(-1);
   const worker = hasFailed(subject) ? why?.log : state === "running" ? defaultWorker(attempt)?.key : undefined;
-  const step = state === "starting" && attempt?.workers.find(({ detail }) => detail)?.detail;
   const earlier = !isFinal(subject) && task?.attempts.findLast(({ outcome }) => outcome && outcome !== "succeeded");
   // The heading has the outcome, and the line about the attempt has the exit code.
   const sentence = why?.sentence.replace(/^it (failed|ended in an infrastructure error): (exit status (\d+)\n(?=.*exit code \3\b))?/, "") ?? subject.reason;
@@ -50,7 +49,7 @@ export function Explanation({ run, finding: { target, stage, task, alike } }: { 
         {worker && <a class={hasFailed(subject) ? "button primary" : "button"} href={links.logs(worker)}>Open the log</a>}
         {hasFailed(subject) && canRetry(run) && !stage.name.includes(".") && <RetryButton run={run} stage={stage.name} />}
       </div>
-      {sentence && <p><Message text={sentence} />{step && <span class="muted"> ({step})</span>}</p>}
+      {sentence && <p><Message text={sentence} /></p>}
       {error && <p class="muted">No further explanation is available: {error.message}</p>}
       {why && <WaitDetails why={why} />}
       {worker && <LogTail worker={worker} count={hasFailed(subject) ? FAILURE_LINES : PROGRESS_LINES} />}

@@ -9,7 +9,7 @@ use runyard_support::format_rfc3339;
 use runyard_types::states::TaskStatus;
 use runyard_types::{AttemptKey, DeploymentName, Parent, TimestampMs, WorkerKey};
 
-use super::{WhyContext, approval, describe_wedged_worker, explain_queued};
+use super::{WhyContext, approval, describe_wedged_worker, explain_queued, preparing};
 use crate::api::runs::exclusive;
 
 pub(super) fn explain(state: &State, ctx: WhyContext<'_>, task: &Task, response: &mut WhyResponse) {
@@ -69,6 +69,7 @@ pub(super) fn explain(state: &State, ctx: WhyContext<'_>, task: &Task, response:
 
     response.sentence =
         describe_wedged_worker(state, task, attempt).unwrap_or_else(|| describe_progress(attempt));
+    response.sentence.extend(preparing::describe_steps(ctx.soft_state, &key, attempt));
     if let Some(problem) = describe_connectivity_problem(state, task, attempt) {
         response.sentence +=
             &format!("; its workers may hang waiting for each other, because {problem}");
@@ -202,6 +203,14 @@ fn describe_progress(attempt: &Attempt) -> String {
             "it is waiting on {nodes} for the resources of {}",
             attempt.predecessor.as_ref().map(ToString::to_string).unwrap_or_default()
         );
+    }
+    if attempt.exited_at.is_some() {
+        let gpus = if attempt.is_freed() {
+            "its GPUs are free"
+        } else {
+            "it keeps its GPUs, because an earlier upload has not ended or disk space is short"
+        };
+        return format!("it has exited and is uploading its result from {nodes}; {gpus}");
     }
 
     match attempt.started_at {
