@@ -23,7 +23,7 @@ pub use options::{GlobalArgs, StaleChoice};
 pub use paths::CliPaths;
 pub use rpc::{
     AuthChannel, Client, ExecControlSender, ExecStream, LogStream, RunTarget, RunUpdate,
-    RunUpdateStream, UploadedTree, data_transfer_error, gate_exit_outcome, is_finished,
-    is_retryable, is_run_name, is_run_waiting, new_idempotency_key, request_once, retry, retry_for,
-    retry_if_not_executed, source_size,
+    RunUpdateStream, StorageQuota, UploadedTree, data_transfer_error, gate_exit_outcome,
+    is_finished, is_retryable, is_run_name, is_run_waiting, new_idempotency_key, request_once,
+    retry, retry_for, retry_if_not_executed, source_size,
 };

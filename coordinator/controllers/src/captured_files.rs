@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use runyard_blobs::tree::{ChunkSource, ContentReader, read_file};
-use runyard_blobs::{BlobStore, StoreError, Tree, TreeFile};
+use runyard_blobs::tree::{ChunkSource, ContentReader};
+use runyard_blobs::{BlobStore, FileEntry, StoreError, TreeListing};
 use runyard_requests::grpc_status::{store_status, task_failed};
 use runyard_tables::TableFile;
 use runyard_transport::task::blocking;
@@ -20,7 +20,7 @@ const WHOLE_FILE_BYTES_MAX: u64 = 64 << 20;
 pub(crate) struct CapturedFiles {
     store: Arc<BlobStore>,
     project: ProjectName,
-    pub(crate) tree: Tree,
+    pub(crate) tree: TreeListing,
 }
 
 /// Lists the files of the version whose tree is `root`.
@@ -43,7 +43,7 @@ impl CapturedFiles {
         project: &ProjectName,
         root: Digest,
     ) -> Result<Self, StoreError> {
-        let tree = store.tree(project, root)?;
+        let tree = store.listing(project, root)?;
         Ok(Self { store: Arc::clone(store), project: project.clone(), tree })
     }
 
@@ -51,7 +51,7 @@ impl CapturedFiles {
     pub(crate) fn read(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
         let source = self.store.chunk_source(&self.project);
         let file = self.tree.files.iter().find(|file| file.path.as_str() == name);
-        file.map(|file| read_file(&source, file, WHOLE_FILE_BYTES_MAX)).transpose()
+        file.map(|file| file.read(&source, WHOLE_FILE_BYTES_MAX)).transpose()
     }
 }
 
@@ -59,10 +59,10 @@ impl CapturedFiles {
 pub(crate) fn table(
     store: &Arc<BlobStore>,
     project: &ProjectName,
-    file: &TreeFile,
+    file: &FileEntry,
 ) -> TableFile<'static> {
     let source = ProjectChunks { store: Arc::clone(store), project: project.clone() };
-    let reader = ContentReader::of_chunks(&file.chunks);
+    let reader = ContentReader::new(file.chunks);
     TableFile::Shared(stored_table(Arc::new(source), reader, file.size))
 }
 

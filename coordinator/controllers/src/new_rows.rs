@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use runyard_blobs::store::unless_unavailable;
-use runyard_blobs::tree::{Tree, TreeFile};
+use runyard_blobs::tree::{FileEntry, TreeListing};
 use runyard_leader::requeue::Requeue;
 use runyard_pipeline::Notify;
 use runyard_replication::ProposalError;
@@ -93,8 +93,8 @@ async fn count_added_rows(
 ) -> Result<Result<u64, String>, Status> {
     let (store, owned_project) = (Arc::clone(&ctx.store), project.clone());
     let list = move || {
-        let base = base_root.and_then(|root| store.tree(&owned_project, root).ok());
-        (base, store.tree(&owned_project, root).map_err(|error| error.to_string()))
+        let base = base_root.and_then(|root| store.listing(&owned_project, root).ok());
+        (base, store.listing(&owned_project, root).map_err(|error| error.to_string()))
     };
     let listed = blocking(move || unless_unavailable(list)).await;
     let listed = listed.map_err(task_failed("list a dataset"))?.ok_or_else(store_unavailable)?;
@@ -117,22 +117,21 @@ async fn count_added_rows(
 #[derive(Debug)]
 struct ChangedTables<'a> {
     /// The tables whose content the base does not have under any name.
-    added: Vec<&'a TreeFile>,
+    added: Vec<&'a FileEntry>,
     /// The base's files at the paths of those.
-    replaced: Vec<&'a TreeFile>,
+    replaced: Vec<&'a FileEntry>,
     /// Whether the change may have rows in another form, such as images or an unknown format.
     may_hide_rows: bool,
 }
 
 impl<'a> ChangedTables<'a> {
-    fn between(base: Option<&'a Tree>, tree: &'a Tree) -> Self {
-        let content = |file: &TreeFile| Vec::from_iter(file.chunks.iter().map(|chunk| chunk.id));
-        let kind = |file: &TreeFile| FileKind::of_path(file.path.as_str());
+    fn between(base: Option<&'a TreeListing>, tree: &'a TreeListing) -> Self {
+        let kind = |file: &FileEntry| FileKind::of_path(file.path.as_str());
         let base_files = base.map_or(&[][..], |base| &base.files[..]);
-        let base_contents = BTreeSet::from_iter(base_files.iter().map(content));
+        let base_contents = BTreeSet::from_iter(base_files.iter().map(|file| file.chunks));
 
         let mut added =
-            Vec::from_iter(tree.files.iter().filter(|it| !base_contents.contains(&content(it))));
+            Vec::from_iter(tree.files.iter().filter(|it| !base_contents.contains(&it.chunks)));
         let may_hide_rows = !tree.files.iter().any(|file| kind(file).may_be_table())
             || added
                 .iter()

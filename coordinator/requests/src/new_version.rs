@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use runyard_blobs::tree::read_file;
-use runyard_blobs::{BlobStore, StoreError, Tree};
+use runyard_blobs::{BlobStore, StoreError, TreeListing};
 use runyard_remote::RemoteManifest;
 use runyard_replication::ReplicatedState;
 use runyard_state::{Command, CommandReply, VersionContent};
@@ -15,9 +14,6 @@ use tonic::Status;
 use crate::admission::storage_quota::check_storage_quota;
 use crate::grpc_status::{self, proposal_status, refusal_status};
 use crate::proposals::{already_applied, propose_idempotent};
-
-/// Size limit of an in-place version's manifest, which is read into memory.
-const MANIFEST_BYTES_MAX: u64 = 512 << 20;
 
 /// A request to make an uploaded tree a version.
 #[derive(Debug)]
@@ -93,7 +89,7 @@ fn measure(
         )));
     }
 
-    let tree = store.tree(project, root).map_err(tree_read_error)?;
+    let tree = store.listing(project, root).map_err(tree_read_error)?;
     let (bytes, files) = match in_place {
         Some(location) => measure_manifest(store, project, &tree, location)?,
         None => (tree.bytes(), tree.files.len() as u64),
@@ -107,7 +103,7 @@ fn measure(
 fn measure_manifest(
     store: &BlobStore,
     project: &ProjectName,
-    tree: &Tree,
+    tree: &TreeListing,
     location: &str,
 ) -> Result<(u64, u64), Status> {
     let invalid = |reason: String| {
@@ -121,7 +117,8 @@ fn measure_manifest(
         [only_file] if only_file.path.as_str() == RemoteManifest::FILE_NAME => only_file,
         _ => return Err(invalid(format!("the tree must hold only {}", RemoteManifest::FILE_NAME))),
     };
-    let bytes = read_file(&store.chunk_source(project), file, MANIFEST_BYTES_MAX)
+    let bytes = file
+        .read(&store.chunk_source(project), RemoteManifest::BYTES_MAX)
         .map_err(tree_read_error)?;
     let manifest =
         RemoteManifest::from_bytes(&bytes).map_err(|error| invalid(error.to_string()))?;

@@ -26,4 +26,4 @@ pub use client::{
 };
 pub use service::{BlobAccess, BlobAuthorizer, BlobService, BlobTraffic};
 pub use store::{BlobStore, StoreError};
-pub use tree::{RelPath, Tree, TreeFile, TreeLink};
+pub use tree::{FileEntry, RelPath, Tree, TreeFile, TreeLink, TreeListing};

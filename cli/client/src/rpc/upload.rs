@@ -163,10 +163,8 @@ impl Client {
         let remote = &self.remote_store()?;
         let failure_message = format!("failed to download {description}");
         let to_cli_error = |error| transfer_error(error, &failure_message);
-        let tree = Downloader::new(remote.clone())
-            .tree(parse_root_digest(root)?)
-            .await
-            .map_err(to_cli_error)?;
+        let downloader = Downloader::new(remote.clone());
+        let tree = downloader.listing(parse_root_digest(root)?).await.map_err(to_cli_error)?;
         if tree.bytes() > bytes_max {
             let limit = runyard_output::bytes(bytes_max);
             return Err(CliError::failed(format!(
@@ -176,7 +174,7 @@ impl Client {
         }
 
         let mut files = Vec::new();
-        for file in &tree.files {
+        for file in downloader.expand_files(&tree.files).await.map_err(to_cli_error)? {
             let ids: Vec<Digest> = file.chunks.iter().map(|chunk| chunk.id).collect();
             let chunks = stream::iter(ids).map(|id| async move { remote.get_blob(&id).await });
             let mut chunks = chunks.buffered(CONCURRENT_READS);

@@ -6,10 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use runyard_blobs::files::{Checkout, ExcludedEntries, FileError, FileListing, check_name_clashes};
-use runyard_blobs::{Downloader, PublishedTree, RelPath, TransferError, Tree, TreeFile};
+use runyard_blobs::tree::TreeError;
+use runyard_blobs::{
+    Downloader, FileEntry, PublishedTree, RelPath, TransferError, Tree, TreeListing,
+};
 use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_output::{Progress, bytes, count};
-use runyard_types::Digest;
 
 use super::Client;
 use super::upload::{bar_updater, parse_root_digest, stat_cache_file, transfer_error};
@@ -44,17 +46,27 @@ impl Client {
         let scan = || tokio::task::block_in_place(scan).map_err(|error| to_cli_error(error.into()));
         let listing = Arc::new(scan()?);
 
-        let bar = progress.byte_bar("uploading");
-        let mut uploader = runyard_blobs::Uploader::new(self.remote_store()?)
-            .rejecting_changes()
-            .with_progress(bar_updater(&bar));
+        let mut uploader = runyard_blobs::Uploader::new(self.remote_store()?).rejecting_changes();
         if let Some(path) = path {
             let files = count(listing.files.len() as u64, "file");
             progress.print_line(&format!("● reading {files}, {}", bytes(listing.bytes())));
             uploader = uploader.with_stat_cache(paths.data_stat_cache(path));
         }
 
-        let published = uploader.publish(listing.clone()).await;
+        // Only the compressed size of new data counts, and measuring it requires reading the files.
+        if let Ok(Some(quota)) = self.storage_quota().await
+            && listing.bytes() > quota.free_bytes()
+        {
+            let bar = progress.byte_bar("measuring");
+            let measurer = uploader.clone().with_progress(bar_updater(&bar));
+            let measured = Box::pin(measurer.measure(listing.clone())).await;
+            bar.finish();
+            let needed = measured.map_err(to_cli_error)?.packed_bytes;
+            quota.check(needed, "this version", "leave out files with --exclude")?;
+        }
+
+        let bar = progress.byte_bar("uploading");
+        let published = uploader.with_progress(bar_updater(&bar)).publish(listing.clone()).await;
         bar.finish();
         let published = published.map_err(to_cli_error)?;
         listing.check_unchanged(&scan()?).map_err(|error| to_cli_error(error.into()))?;
@@ -69,25 +81,27 @@ impl Client {
     }
 
     /// Fetches the listing of a tree.
-    pub async fn tree_listing(&self, root: &str) -> Result<Tree> {
-        let listing = Downloader::new(self.remote_store()?).tree(parse_root_digest(root)?).await;
+    pub async fn tree_listing(&self, root: &str) -> Result<TreeListing> {
+        let listing = Downloader::new(self.remote_store()?).listing(parse_root_digest(root)?).await;
         listing.map_err(|error| data_transfer_error(error, "failed to list the version's files"))
     }
 
-    /// Returns the chunks of `files` that the store lacks.
-    pub async fn missing_chunks(&self, files: &[TreeFile]) -> Result<BTreeSet<Digest>> {
-        let ids: Vec<_> =
-            files.iter().flat_map(|file| &file.chunks).map(|chunk| chunk.id).collect();
-        let missing = self.remote_store()?.find_missing(&ids).await;
-        missing
-            .map(BTreeSet::from_iter)
-            .map_err(|error| data_transfer_error(error, "failed to look up the version's files"))
+    /// Fetches the chunk lists of the files in `listing`, for a download to `dest`.
+    pub async fn expand_listing(&self, listing: TreeListing, dest: &Path) -> Result<Tree> {
+        let tree = Downloader::new(self.remote_store()?).for_disk_of(dest).expand(listing).await;
+        tree.map_err(|error| data_transfer_error(error, "failed to list the version's files"))
+    }
+
+    /// Returns those of `files` that the store has completely.
+    pub async fn stored_files(&self, files: &[FileEntry]) -> Result<Vec<FileEntry>> {
+        let stored = Downloader::new(self.remote_store()?).stored_files(files).await;
+        stored.map_err(|error| data_transfer_error(error, "failed to look up the version's files"))
     }
 
     /// Writes `files` below the empty directory `dest`.
     pub async fn fetch_files(
         &self,
-        files: &[&TreeFile],
+        files: &[FileEntry],
         dest: &Path,
         progress: &Progress,
     ) -> Result<()> {
@@ -99,7 +113,11 @@ impl Client {
 
         self.download(progress, "failed to download the files", async |downloader| {
             check_name_clashes(dest, files.iter().map(|file| file.path.as_str()))?;
-            downloader.fetch_files(files, dirs.into_iter().collect(), dest).await.map(drop)
+            let files = downloader.expand_files(files).await?;
+            downloader
+                .fetch_files(&Vec::from_iter(&files), dirs.into_iter().collect(), dest)
+                .await
+                .map(drop)
         })
         .await
     }
@@ -178,6 +196,11 @@ pub fn data_transfer_error(error: TransferError, failure_message: &str) -> CliEr
         TransferError::File(
             FileError::NotRegularFile { .. } | FileError::BadLink { .. } | FileError::HardLink(_),
         ) => (Usage, "replace it with a copy, or leave it out with --exclude"),
+        TransferError::File(FileError::TooLarge { .. })
+        | TransferError::Tree(TreeError::TooLarge { .. }) => (
+            Usage,
+            "select fewer files, split the data into several datasets, or pack small files into archives",
+        ),
         TransferError::File(FileError::NameClash { .. }) => {
             return transfer_error(error, failure_message);
         }

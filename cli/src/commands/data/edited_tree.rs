@@ -3,16 +3,16 @@
 use std::collections::HashSet;
 
 use runyard_blobs::tree::{BuiltTree, TreeBuilder, TreeError};
-use runyard_blobs::{RelPath, Tree};
+use runyard_blobs::{RelPath, TreeListing};
 use runyard_errors::{CliError, Result};
 use runyard_output::escape_controls;
 
 /// Returns `base` without the paths for which `is_removed` is true, and with the files of
 /// `appended`, which replace those of the same path. `is_removed` sees every path of `base`.
 pub(super) fn edited_tree(
-    base: &Tree,
+    base: &TreeListing,
     is_removed: &dyn Fn(&str) -> bool,
-    appended: Option<&Tree>,
+    appended: Option<&TreeListing>,
 ) -> Result<BuiltTree> {
     let replaced: HashSet<&RelPath> = appended.into_iter().flat_map(leaves).collect();
     let is_kept = |path: &RelPath| !is_removed(path.as_str()) && !replaced.contains(path);
@@ -49,17 +49,17 @@ pub(super) fn edited_tree(
 }
 
 /// Returns the paths of the files and links.
-fn leaves(tree: &Tree) -> impl Iterator<Item = &RelPath> {
+fn leaves(tree: &TreeListing) -> impl Iterator<Item = &RelPath> {
     tree.files.iter().map(|file| &file.path).chain(tree.links.iter().map(|link| &link.path))
 }
 
 fn add_leaves(
     builder: &mut TreeBuilder,
-    tree: &Tree,
+    tree: &TreeListing,
     is_taken: &dyn Fn(&RelPath) -> bool,
 ) -> Result<(), TreeError> {
     for file in tree.files.iter().filter(|file| is_taken(&file.path)) {
-        builder.add_file(&file.path, file.executable, &file.chunks)?;
+        builder.add_content(&file.path, file.executable, file.chunks)?;
     }
     for link in tree.links.iter().filter(|link| is_taken(&link.path)) {
         builder.add_link(&link.path, &link.target)?;
@@ -69,7 +69,8 @@ fn add_leaves(
 
 #[cfg(test)]
 mod tests {
-    use runyard_blobs::{ChunkRef, TreeFile, TreeLink};
+    use runyard_blobs::tree::ContentRef;
+    use runyard_blobs::{FileEntry, TreeLink};
     use runyard_types::Digest;
 
     use super::*;
@@ -78,14 +79,14 @@ mod tests {
         RelPath::parse(text).expect("a path")
     }
 
-    fn tree(dirs: &[&str], files: &[(&str, &str)]) -> Tree {
-        let file = |(name, content): &(&str, &str)| TreeFile {
+    fn tree(dirs: &[&str], files: &[(&str, &str)]) -> TreeListing {
+        let file = |(name, content): &(&str, &str)| FileEntry {
             path: path(name),
             executable: false,
             size: 1,
-            chunks: vec![ChunkRef { id: Digest::of(content.as_bytes()), len: 1 }],
+            chunks: ContentRef { id: Digest::of(content.as_bytes()), size: 1, list_levels: 0 },
         };
-        Tree {
+        TreeListing {
             root: Digest::of(b"root"),
             dirs: dirs.iter().copied().map(path).collect(),
             files: files.iter().map(file).collect(),

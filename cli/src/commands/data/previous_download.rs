@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use runyard_blobs::{PublishedTree, Tree, TreeFile};
+use runyard_blobs::{FileEntry, PublishedTree, TreeListing};
 use runyard_client::Client;
 use runyard_errors::Result;
 use runyard_remote::RemoteManifest;
@@ -34,7 +34,7 @@ pub(super) struct IncrementalDownload {
     /// `None` for a single file.
     record_path: Option<PathBuf>,
     /// The files of the last download that are unchanged and still stored.
-    unchanged: Option<Tree>,
+    unchanged: Option<TreeListing>,
 }
 
 impl IncrementalDownload {
@@ -51,7 +51,7 @@ impl IncrementalDownload {
         Self { pinned, record_path, unchanged }
     }
 
-    pub(super) fn unchanged_files(&self) -> &[TreeFile] {
+    pub(super) fn unchanged_files(&self) -> &[FileEntry] {
         self.unchanged.as_ref().map_or(&[], |tree| &tree.files)
     }
 
@@ -88,7 +88,11 @@ impl IncrementalDownload {
     }
 }
 
-async fn find_unchanged(client: &Client, pinned: &RemoteManifest, record: &Path) -> Option<Tree> {
+async fn find_unchanged(
+    client: &Client,
+    pinned: &RemoteManifest,
+    record: &Path,
+) -> Option<TreeListing> {
     let record: DownloadRecord = serde_json::from_slice(&fs_err::read(record).ok()?).ok()?;
     let previous: BTreeMap<_, _> =
         record.manifest.files.iter().map(|file| (&file.path, file)).collect();
@@ -98,8 +102,7 @@ async fn find_unchanged(client: &Client, pinned: &RemoteManifest, record: &Path)
     // The version may have been removed since, or belong to another project or cluster.
     let mut tree = client.tree_listing(&record.root).await.ok()?;
     tree.files.retain(|file| unchanged.contains(file.path.as_str()));
-    let missing = client.missing_chunks(&tree.files).await.ok()?;
-    tree.files.retain(|file| !file.chunks.iter().any(|chunk| missing.contains(&chunk.id)));
+    tree.files = client.stored_files(&tree.files).await.ok()?;
 
     // Each file brings its directories back.
     tree.dirs.clear();

@@ -42,6 +42,14 @@ pub(crate) struct PulledVersion<'v> {
     pub(crate) in_place_location: &'v str,
 }
 
+/// Applies `--include`. Without it, empty directories and links stay as they are.
+fn selected<C: Clone>(mut tree: Tree<C>, args: &PullArgs, filter: &IncludeFilter) -> Tree<C> {
+    if !args.include.is_empty() {
+        tree.retain_files(|path| filter.matches(path));
+    }
+    tree
+}
+
 /// Downloads `version`, and prints the result.
 pub(crate) async fn pull(
     client: &Client,
@@ -51,15 +59,17 @@ pub(crate) async fn pull(
 ) -> Result<()> {
     let reference = format!("{}@{}", version.name, version.number);
     let filter = IncludeFilter::new(&args.include).map_err(CliError::usage)?;
-    let (mut tree, manifest) = match version.in_place_location {
-        "" => (client.tree_listing(version.root).await?, None),
+    let (tree, manifest) = match version.in_place_location {
+        "" => {
+            let listing = selected(client.tree_listing(version.root).await?, &args, &filter);
+            (client.expand_listing(listing, &args.into).await?, None)
+        }
         location => {
             let manifest = read_manifest(client, version.root, location).await?;
-            (listing_of(&manifest)?, Some(manifest))
+            (selected(listing_of(&manifest)?, &args, &filter), Some(manifest))
         }
     };
     if !args.include.is_empty() {
-        tree.retain_files(|path| filter.matches(path));
         if tree.files.is_empty() {
             return Err(CliError::not_found(format!("--include selects no file of {reference}"))
                 .help("patterns follow gitignore: `*.csv` matches at any depth, and `train/` a directory"));

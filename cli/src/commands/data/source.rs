@@ -1,5 +1,6 @@
 //! The data of a new version: where it comes from, and its upload.
 
+use std::collections::HashSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -8,8 +9,9 @@ use runyard_blobs::files::{
     ExcludedEntries, FileListing, RootDir, STAGING_DIR, ScanLimits, scan_paths,
     scan_user_path_excluding,
 };
-use runyard_blobs::{PublishedTree, RelPath};
-use runyard_client::{Client, CommandContext};
+use runyard_blobs::tree::{TreeLimits, TreeSize};
+use runyard_blobs::{FileEntry, PublishedTree, RelPath};
+use runyard_client::{Client, CommandContext, data_transfer_error};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
 use runyard_output::{Progress, bytes, count, escape_controls};
 use runyard_pipeline::{IncludeFilter, RemoteSource};
@@ -129,15 +131,26 @@ impl DataSource {
         }
     }
 
-    /// Lists, hashes or downloads the data, as its kind requires.
+    /// Lists, hashes or downloads the data, as its kind requires. `kept` are the files to which it is
+    /// appended.
     pub(crate) async fn prepare(
         self,
         client: &Client,
         env: &CommandContext,
         progress: &Progress,
+        kept: &[&FileEntry],
     ) -> Result<PreparedData> {
         match self {
-            Self::Local { path, exclude } => prepare_local(path, exclude),
+            Self::Local { path, exclude } => {
+                // The upload checks the new files alone, and reports a scan that fails.
+                let scan = || scan_user_path_excluding(&path, ScanLimits::default(), &exclude);
+                if !kept.is_empty()
+                    && let Ok(listing) = tokio::task::block_in_place(scan)
+                {
+                    check_version_size(kept, listing.file_sizes().collect())?;
+                }
+                prepare_local(path, exclude)
+            }
             Self::Remote { source, include } => {
                 let filter = IncludeFilter::new(&include).map_err(CliError::usage)?;
                 let pinned = remote_client(progress).pin_selected(&source, &filter).await;
@@ -148,6 +161,10 @@ impl DataSource {
                 {
                     env.printer.warn(&format!("warning: {}", escape_controls(&warning)));
                 }
+                check_version_size(
+                    kept,
+                    manifest.files.iter().map(|it| (&*it.path, it.size)).collect(),
+                )?;
                 prepare_download(client, manifest, &env.paths.cache, progress).await
             }
             Self::InPlaceBucket(source) => {
@@ -166,6 +183,15 @@ impl DataSource {
             }
         }
     }
+}
+
+/// Fails if a version cannot hold the `added` paths and sizes, and the `kept` files at other paths.
+fn check_version_size<'a>(kept: &[&'a FileEntry], added: Vec<(&'a str, u64)>) -> Result<()> {
+    let replaced: HashSet<&str> = added.iter().map(|(path, _)| *path).collect();
+    let kept = kept.iter().map(|file| (file.path.as_str(), file.size));
+    let size = TreeSize::of_files(kept.filter(|(path, _)| !replaced.contains(path)).chain(added));
+    size.check(&TreeLimits::default())
+        .map_err(|error| data_transfer_error(error.into(), "no version was added"))
 }
 
 fn prepare_local(path: PathBuf, exclude: Vec<String>) -> Result<PreparedData> {
@@ -237,9 +263,15 @@ fn prepare_in_place(manifest: RemoteManifest, mount: Option<&Path>) -> Result<Pr
     };
     let placeholders = tokio::task::block_in_place(|| describe_placeholders(&sizes, &open));
 
+    let encoded = manifest.to_bytes();
+    if encoded.len() as u64 > RemoteManifest::BYTES_MAX {
+        let error = format!("the list of the files exceeds {}", bytes(RemoteManifest::BYTES_MAX));
+        return Err(CliError::usage(error).help("name a narrower location"));
+    }
+
     let dir = temporary_dir()?;
     let path = dir.path().join(RemoteManifest::FILE_NAME);
-    fs_err::write(&path, manifest.to_bytes())
+    fs_err::write(&path, encoded)
         .context(CliErrorKind::Failed, || "failed to write the manifest".into())?;
     let files = PreparedFiles::Manifest { _dir: dir, placeholders };
     Ok(PreparedData { origin: manifest.source, refuses_placeholders: false, path, files })
@@ -386,6 +418,16 @@ fn describe_excluded(excluded: &ExcludedEntries) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn append_beyond_the_size_limit_is_refused_unless_it_replaces_files() {
+        let (path, size) = (RelPath::parse("old").expect("a path"), 60 << 40);
+        let chunks = runyard_blobs::tree::ContentRef { size, list_levels: 2, id: Digest::of(b"") };
+        let old = FileEntry { path, executable: false, size, chunks };
+        check_version_size(&[&old], vec![("old", 5 << 40)]).expect("it fits");
+        let error = check_version_size(&[&old], vec![("new", 5 << 40)]).expect_err("65 TiB");
+        assert!(error.render().contains("64 TiB"), "{}", error.render());
+    }
 
     fn parse(text: &str, in_place: bool, include: &[&str], exclude: &[&str]) -> Result<DataSource> {
         let owned = |patterns: &[&str]| patterns.iter().map(ToString::to_string).collect();

@@ -223,7 +223,7 @@ impl TaskLog<'_> {
                 let message = "a logged model is incomplete in the blob store".to_owned();
                 return Err(TrackingError::Internal(message));
             }
-            let tree = store.tree(self.project, root)?;
+            let tree = store.listing(self.project, root)?;
             let (bytes, files) = (tree.bytes(), tree.files.len() as u64);
             Ok(OutputRoot { root, kind: "model".to_owned(), bytes, files })
         })

@@ -40,7 +40,7 @@ async fn find_warning(ctx: &ReportContext, finish: &FinishAttempt) -> Option<Str
         (Arc::clone(&ctx.store), finish.attempt.clone(), finish.result.clone());
     let comparison = blocking(move || {
         let list_files = |root| {
-            let tree = store.tree(&key.task.project, root).ok()?;
+            let tree = store.listing(&key.task.project, root).ok()?;
             Some(Vec::from_iter(tree.files.iter().map(|file| file.path.to_string())))
         };
         missing_files_warning(&state, &key, &result, &list_files)

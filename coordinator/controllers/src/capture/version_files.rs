@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use runyard_blobs::chunk::split_into_chunks;
-use runyard_blobs::tree::TreeBuilder;
-use runyard_blobs::{BlobStore, Chunk, RelPath, TreeFile};
+use runyard_blobs::tree::{ContentRef, TreeBuilder};
+use runyard_blobs::{BlobStore, Chunk, FileEntry, RelPath};
 use runyard_capture::record::{DropFields, RequestRecord, filter_segment};
 use runyard_capture::{
     CaptureError, Join, JoinReport, Labels, PeriodFile, RECENT_FILE, RowCounts, SCHEMA_FILE,
@@ -34,7 +34,7 @@ pub(super) struct VersionFiles<'a> {
     store: &'a Arc<BlobStore>,
     capture: &'a Capture,
     base: Option<CapturedFiles>,
-    files: BTreeMap<String, TreeFile>,
+    files: BTreeMap<String, FileEntry>,
     pub(super) schema: Schema,
     rows: u64,
     labelled: u64,
@@ -88,7 +88,7 @@ impl<'a> VersionFiles<'a> {
         self.files = kept;
         self.has_expired_files = !expired.is_empty();
 
-        let count = |file: &TreeFile| count_rows(self.table(file)).ok();
+        let count = |file: &FileEntry| count_rows(self.table(file)).ok();
         let (rows, labelled) = with_available_store(|| {
             match expired.values().map(count).collect::<Option<Vec<_>>>().map(sum_counts) {
                 Some((rows, labelled)) => {
@@ -208,7 +208,7 @@ impl<'a> VersionFiles<'a> {
         let mut builder = TreeBuilder::new();
         for file in self.files.values() {
             builder
-                .add_file(&file.path, file.executable, &file.chunks)
+                .add_content(&file.path, file.executable, file.chunks)
                 .map_err(|error| internal(&error))?;
         }
         let tree = builder.finish().map_err(|error| internal(&error))?;
@@ -227,12 +227,12 @@ impl<'a> VersionFiles<'a> {
         Ok(Some((content, current)))
     }
 
-    fn row_files(&self) -> Vec<TreeFile> {
+    fn row_files(&self) -> Vec<FileEntry> {
         let files = self.files.values();
         files.filter(|file| file_span(file.path.as_str()).is_some()).cloned().collect()
     }
 
-    fn table(&self, file: &TreeFile) -> TableFile<'static> {
+    fn table(&self, file: &FileEntry) -> TableFile<'static> {
         captured_files::table(self.store, &self.capture.project, file)
     }
 
@@ -243,11 +243,13 @@ impl<'a> VersionFiles<'a> {
     fn put(&mut self, name: &str, bytes: Vec<u8>) -> Result<(), Status> {
         let path = RelPath::parse(name).map_err(|error| internal(&error))?;
         let size = bytes.len() as u64;
-        let chunks = split_into_chunks(bytes.into());
-        let references = chunks.iter().map(Chunk::reference).collect();
+        let mut chunks = split_into_chunks(bytes.into());
+        let references = Vec::from_iter(chunks.iter().map(Chunk::reference));
+        let content =
+            ContentRef::from_chunks(&references, &mut chunks).map_err(|error| internal(&error))?;
         self.store.put_chunks(&self.capture.project, chunks).map_err(shared_store_status)?;
 
-        let file = TreeFile { path, executable: false, size, chunks: references };
+        let file = FileEntry { path, executable: false, size, chunks: content };
         self.files.insert(name.to_owned(), file);
         Ok(())
     }

@@ -46,7 +46,7 @@ impl RecordedResults {
         (options, sources): (&ResultsOptions, &[ResultsSource]),
     ) -> Option<Self> {
         let part = |source: &ResultsSource| {
-            let tree = store.tree(project, Digest::parse(&source.root).ok()?).ok()?;
+            let tree = store.listing(project, Digest::parse(&source.root).ok()?).ok()?;
             Some(JobPart { source: source.clone(), files: job_files(&tree, &source.prefix) })
         };
         let parts = sources.iter().map(part).collect::<Option<_>>()?;

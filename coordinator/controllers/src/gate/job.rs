@@ -6,7 +6,7 @@
 
 use std::io::Read;
 
-use runyard_blobs::ChunkRef;
+use runyard_blobs::tree::ContentRef;
 use runyard_evaluation::gate::{
     Against, GateInput, GateSpec, ReleasedResults, ResultsSource, ResultsSources, SiblingSources,
     Siblings, Side, Verdict, decide_with_release,
@@ -83,7 +83,7 @@ pub(super) struct JobFile {
     pub(super) size: u64,
     /// Where the coordinator finds the contents. The child does not need this.
     #[serde(skip)]
-    pub(super) chunks: Vec<ChunkRef>,
+    pub(super) content: Option<ContentRef>,
 }
 
 /// The child's output.
@@ -313,7 +313,7 @@ mod tests {
             let (name, size) = (format!("{shard}/rows.csv"), text.len() as u64);
             JobPart {
                 source: ResultsSource { task: format!("{label}/{shard}"), ..Default::default() },
-                files: vec![JobFile { name, size, chunks: Vec::new() }],
+                files: vec![JobFile { name, size, content: None }],
             }
         };
         let parts = vec![part("a"), part("b")];

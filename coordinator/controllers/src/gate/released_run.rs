@@ -162,7 +162,8 @@ fn with_test_files(
         patterns.matches(path) || inputs.iter().any(|input| Path::new(path).starts_with(input))
     };
 
-    let (mut own, mut test_files) = (store.tree(project, released)?, store.tree(project, current)?);
+    let (mut own, mut test_files) =
+        (store.listing(project, released)?, store.listing(project, current)?);
     own.files.retain(|file| !is_test(file.path.as_str()));
     own.links.retain(|link| !is_test(link.path.as_str()));
     test_files.retain_files(is_test);

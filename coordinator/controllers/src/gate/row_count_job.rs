@@ -4,7 +4,7 @@
 use std::io::Read;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use runyard_blobs::tree::TreeFile;
+use runyard_blobs::tree::FileEntry;
 use runyard_requests::grpc_status::store_unavailable;
 use runyard_tables::{Cell, Column, Contents, Position, ReadOptions, RowSink, Stop, TableFile};
 use runyard_types::ProjectName;
@@ -22,14 +22,14 @@ pub(crate) type RowCount = Result<Option<u64>, String>;
 pub(crate) async fn count_rows(
     ctx: &ControllerContext,
     project: &ProjectName,
-    files: &[&TreeFile],
+    files: &[&FileEntry],
 ) -> Result<Result<Vec<RowCount>, String>, Status> {
     let job = Vec::from_iter(files.iter().map(|file| (file.path.to_string(), file.size)));
-    let chunks = Vec::from_iter(files.iter().flat_map(|file| &file.chunks).copied());
+    let contents = Vec::from_iter(files.iter().map(|file| file.chunks));
 
     let awaits_store = AtomicBool::new(false);
     let input =
-        stream_files(&ctx.store, project, job_header(&job, job.len()), chunks, &awaits_store);
+        stream_files(&ctx.store, project, job_header(&job, job.len()), contents, &awaits_store);
     match count_in_child(&ctx.identity.executable, input).await {
         Ok(counts) => Ok(Ok(counts)),
         Err(_) if awaits_store.load(Ordering::Relaxed) => Err(store_unavailable()),

@@ -1,5 +1,5 @@
 //! Lists the results files of an evaluation's tasks, and streams their contents from the store.
-//! The coordinator holds one chunk of them at a time.
+//! The coordinator holds one piece of them at a time.
 //!
 //! A *job* is the work of the gate's child process, and a *part* is one task's results files.
 
@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt as _};
+use runyard_blobs::BlobStore;
 use runyard_blobs::store::unless_unavailable;
-use runyard_blobs::tree::{ChunkSource as _, Tree};
-use runyard_blobs::{BlobStore, ChunkRef};
+use runyard_blobs::tree::{ContentReader, ContentRef, TreeListing};
 use runyard_evaluation::gate::ResultsSource;
 use runyard_requests::grpc_status::{store_unavailable, task_failed};
 use runyard_state::entity::{OutputRoot, Task, TaskState};
@@ -22,6 +22,8 @@ use super::job::{GateJob, JobFile, JobPart};
 
 /// Maximum size of one model's results files, in bytes.
 const ROWS_BYTES_MAX: u64 = 256 << 20;
+/// The size of the pieces in which files are passed to the child.
+const PIECE_BYTES: u64 = 256 << 10;
 /// The name of the output that holds an evaluation's results.
 pub(super) const RESULTS_OUTPUT: &str = "results";
 
@@ -70,7 +72,7 @@ pub(super) fn list(store: &BlobStore, tasks: &[&Task]) -> Result<Vec<JobPart>, S
 fn part(store: &BlobStore, task: &Task) -> Result<JobPart, String> {
     let root = results(task)?.root;
     let tree = store
-        .tree(&task.key.project, root)
+        .listing(&task.key.project, root)
         .map_err(|error| format!("failed to read the results of {}: {error}", task.key))?;
     // The other tasks' rows would hide that this task wrote none.
     if tree.files.is_empty() && task.key.index.is_some() {
@@ -92,11 +94,11 @@ fn part(store: &BlobStore, task: &Task) -> Result<JobPart, String> {
 }
 
 /// Lists the files of a results tree, with `prefix` before each path.
-pub(super) fn job_files(tree: &Tree, prefix: &str) -> Vec<JobFile> {
+pub(super) fn job_files(tree: &TreeListing, prefix: &str) -> Vec<JobFile> {
     let files = tree.files.iter().map(|file| JobFile {
         name: format!("{prefix}{}", file.path),
-        size: file.chunks.iter().map(|chunk| u64::from(chunk.len)).sum(),
-        chunks: file.chunks.clone(),
+        size: file.size,
+        content: Some(file.chunks),
     });
     files.collect()
 }
@@ -119,39 +121,43 @@ pub(super) fn child_input<'a>(
     job: &GateJob,
     awaits_store: &'a AtomicBool,
 ) -> impl Stream<Item = Result<Bytes, String>> + use<'a> {
-    let chunks = job.files().flat_map(|file| &file.chunks).copied().collect();
-    stream_files(store, project, job.to_header(), chunks, awaits_store)
+    let contents = job.files().filter_map(|file| file.content).collect();
+    stream_files(store, project, job.to_header(), contents, awaits_store)
 }
 
-/// Like [`child_input`], for any job's header and the chunks of its files.
+/// Like [`child_input`], for any job's header and the contents of its files.
 pub(super) fn stream_files<'a>(
     store: &'a Arc<BlobStore>,
     project: &'a ProjectName,
     header: Result<Vec<u8>, String>,
-    chunks: Vec<ChunkRef>,
+    contents: Vec<ContentRef>,
     awaits_store: &'a AtomicBool,
 ) -> impl Stream<Item = Result<Bytes, String>> + use<'a> {
-    let contents = stream::iter(chunks).then(move |chunk| {
-        let (store, project) = (Arc::clone(store), project.clone());
-        async move {
-            awaits_store.store(true, Ordering::Relaxed);
-            let read = move || unless_unavailable(|| read_chunk(&store, &project, chunk));
-            let bytes = blocking(read).await.unwrap_or_else(|error| Some(Err(error.to_string())));
-            awaits_store.store(bytes.is_none(), Ordering::Relaxed);
+    let pieces = stream::iter(contents).flat_map(move |content| {
+        stream::try_unfold(
+            (ContentReader::new(content), 0),
+            move |(mut reader, offset)| async move {
+                if offset >= content.size {
+                    return Ok::<_, String>(None);
+                }
 
-            let bytes = bytes.unwrap_or_else(|| Err("the blob store is unavailable".to_owned()));
-            bytes.map_err(|error| format!("failed to read the blob store: {error}"))
-        }
+                let (store, project) = (Arc::clone(store), project.clone());
+                let read = move || {
+                    let piece = reader.read(&store.chunk_source(&project), offset, PIECE_BYTES);
+                    piece.map(|piece| (piece, reader)).map_err(|error| error.to_string())
+                };
+                awaits_store.store(true, Ordering::Relaxed);
+                let outcome = blocking(move || unless_unavailable(read)).await;
+                let outcome = outcome.unwrap_or_else(|error| Some(Err(error.to_string())));
+                awaits_store.store(outcome.is_none(), Ordering::Relaxed);
+
+                let (piece, reader) = outcome
+                    .unwrap_or_else(|| Err("the blob store is unavailable".to_owned()))
+                    .map_err(|error| format!("failed to read the blob store: {error}"))?;
+                Ok(Some((Bytes::from(piece), (reader, offset + PIECE_BYTES))))
+            },
+        )
     });
 
-    stream::iter([header.map(Bytes::from)]).chain(contents)
-}
-
-fn read_chunk(store: &BlobStore, project: &ProjectName, chunk: ChunkRef) -> Result<Bytes, String> {
-    let bytes = store.chunk_source(project).chunk(&chunk.id).map_err(|error| error.to_string())?;
-    // The child splits its input by the listed sizes.
-    if bytes.len() != chunk.len as usize {
-        return Err(format!("the length of chunk {} does not match the chunk list", chunk.id));
-    }
-    Ok(bytes)
+    stream::iter([header.map(Bytes::from)]).chain(pieces.boxed())
 }

@@ -233,8 +233,8 @@ async fn count_examples(
 
     let awaits_store = AtomicBool::new(false);
     let header = job_header(&job, job.files().count());
-    let chunks = job.files().flat_map(|file| &file.chunks).copied().collect();
-    let input = stream_files(&ctx.store, project, header, chunks, &awaits_store);
+    let contents = job.files().filter_map(|file| file.content).collect();
+    let input = stream_files(&ctx.store, project, header, contents, &awaits_store);
     match compare_in_child(&ctx.identity.executable, input).await {
         Err(_) if awaits_store.load(Ordering::Relaxed) => Err(store_unavailable()),
         counted => Ok(counted.or_else(without_files)),

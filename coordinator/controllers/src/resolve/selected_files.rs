@@ -5,12 +5,12 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use runyard_blobs::{BlobStore, Tree};
+use runyard_blobs::{BlobStore, StoreError};
 use runyard_leader::resolve::ResolveFailure;
 use runyard_leader::stage_spec::include_patterns;
 use runyard_pipeline::{IncludeFilter, PreparationStep, Stage};
 use runyard_state::entity::{ResolvedInput, ResolvedSource, Run};
-use runyard_types::{Cause, Digest, ProjectName, encode};
+use runyard_types::{Cause, Digest, ProjectName};
 
 /// The selections that one pass has computed, by tree and patterns.
 #[derive(Debug, Default)]
@@ -93,26 +93,19 @@ impl SelectedFiles {
             Entry::Occupied(known) => return Ok(Some(known.into_mut())),
             Entry::Vacant(slot) => slot,
         };
-        let mut tree = store.tree(project, *root).map_err(|error| {
+        let read_failure = |error: StoreError| {
             (Cause::Error, format!("failed to list input `{}`: {error}", input.name))
-        })?;
+        };
+        let mut tree = store.listing(project, *root).map_err(read_failure)?;
         let filter = IncludeFilter::new(include).map_err(|reason| input_failure(input, &reason))?;
         tree.retain_files(|path| filter.matches(path));
 
-        let digest = (!tree.files.is_empty()).then(|| listing_digest(&tree));
+        let digest = (!tree.files.is_empty()).then(|| store.selection_digest(project, tree));
+        let digest = digest.transpose().map_err(read_failure)?;
         Ok(Some(slot.insert(Selection { digest, filter })))
     }
 }
 
 fn input_failure(input: &ResolvedInput, reason: &str) -> ResolveFailure {
     (Cause::Failure, format!("input `{}` ({}): {reason}", input.name, input.declared_source))
-}
-
-fn listing_digest(tree: &Tree) -> Digest {
-    let links: Vec<_> =
-        tree.links.iter().map(|link| (link.path.as_str(), link.target.as_str())).collect();
-    tree.files.iter().fold(Digest::of(&encode(&links)), |digest, file| {
-        let chunks: Vec<_> = file.chunks.iter().map(|chunk| chunk.id).collect();
-        Digest::of(&encode(&(digest, file.path.as_str(), file.executable, chunks)))
-    })
 }

@@ -2,56 +2,29 @@
 //!
 //! A listing's `symlink_copies` are the copies that replace symlinks in the stored tree.
 
-use std::collections::HashMap;
-
 use super::{FileError, FileListing};
-use crate::chunk::{CHUNK_MIN_AVG_MAX_BYTES, UNSPLIT_FILE_BYTES_MAX};
-use crate::tree::{DIR_BYTES_MAX, RelPath, TreeError, TreeLimits};
-
-/// Size of a file's entry in a directory node, without its name.
-const FILE_ENTRY_BYTES: u64 = 44;
+use crate::tree::{RelPath, TreeError, TreeLimits, TreeSize};
 
 impl FileListing {
-    /// Fails if the tree is certain to exceed `limits`, which its readers would find only after the
-    /// whole upload.
+    /// Iterates over the tree's files and copies, with their paths in the tree and their sizes.
+    pub fn file_sizes(&self) -> impl Iterator<Item = (&str, u64)> {
+        let files = self.files.iter().map(|file| (&file.path, file));
+        let files = files.filter(|(path, _)| !self.link_targets_outside_tree.contains(*path));
+        let copies = self.symlink_copies.iter().filter_map(|copy| {
+            let target = self.files.binary_search_by(|file| file.path.cmp(&copy.target)).ok()?;
+            Some((&copy.path, &self.files[target]))
+        });
+        files.chain(copies).map(|(path, file)| (self.text_in_tree(path), file.stat.size))
+    }
+
+    /// Fails if the tree would exceed `limits`, which its readers would find only after the upload.
     pub(crate) fn check_tree_limits(&self, limits: &TreeLimits) -> Result<(), TreeError> {
-        let too_large = |unit, limit| Err(TreeError::TooLarge { unit, limit });
-        let files = || {
-            self.files.iter().filter(|file| !self.link_targets_outside_tree.contains(&file.path))
-        };
-        let paths = || {
-            files().map(|file| &file.path).chain(self.symlink_copies.iter().map(|copy| &copy.path))
-        };
-
-        let tree_path_len = |path: &RelPath| match self.stripped_prefix.as_str().len() {
-            0 => path.as_str().len() as u64,
-            prefix => path.as_str().len().saturating_sub(prefix + 1) as u64,
-        };
-        let path_bytes: u64 = paths().chain(&self.dirs).map(tree_path_len).sum();
-        if path_bytes > limits.path_bytes {
-            return too_large("bytes of total path length", limits.path_bytes);
+        let mut size = TreeSize::of_files(self.file_sizes());
+        self.dirs.iter().for_each(|dir| size.add_dir(self.text_in_tree(dir)));
+        for link in &self.links {
+            size.add_link(self.text_in_tree(&link.path), self.text_in_tree(&link.target));
         }
-
-        let sizes = files().map(|file| file.stat.size);
-        let large_sizes = sizes.filter(|size| *size > UNSPLIT_FILE_BYTES_MAX as u64);
-        let [.., max_chunk_bytes] = CHUNK_MIN_AVG_MAX_BYTES;
-        let chunks: u64 = large_sizes.map(|size| size.div_ceil(max_chunk_bytes as u64)).sum();
-        let entries = (paths().count() + self.dirs.len()) as u64;
-        if entries + chunks > limits.entries {
-            return too_large("files, directories and chunks", limits.entries);
-        }
-
-        if path_bytes + entries * FILE_ENTRY_BYTES > DIR_BYTES_MAX {
-            let mut node_bytes: HashMap<&str, u64> = HashMap::new();
-            for path in paths().map(RelPath::as_str) {
-                let (dir, name) = path.rsplit_once('/').unwrap_or(("", path));
-                *node_bytes.entry(dir).or_default() += FILE_ENTRY_BYTES + name.len() as u64;
-            }
-            if node_bytes.values().any(|bytes| *bytes > DIR_BYTES_MAX) {
-                return too_large("bytes per directory node", DIR_BYTES_MAX);
-            }
-        }
-        Ok(())
+        size.check(limits)
     }
 
     /// Fails with [`FileError::Changed`] unless `later`, a new scan of the same path, lists the same
@@ -120,7 +93,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         fs_err::create_dir_all(dir.path().join(".git/objects")).expect("creates");
         let file = fs_err::File::create(dir.path().join("sparse")).expect("creates");
-        file.set_len(10 * CHUNK_MIN_AVG_MAX_BYTES[2] as u64).expect("extends");
+        file.set_len(10 << 20).expect("extends");
         let listing = scan_user_path_excluding(dir.path(), ScanLimits::default(), &[".git".into()]);
         let listing = listing.expect("lists");
         assert_eq!((listing.excluded.count, listing.excluded.examples[0].as_str()), (1, ".git"));
@@ -128,6 +101,6 @@ mod tests {
             let limits = TreeLimits { entries, path_bytes, ..TreeLimits::default() };
             listing.check_tree_limits(&limits).is_ok()
         };
-        assert!(fits(11, 6) && !fits(10, 6) && !fits(11, 5));
+        assert!(fits(1, 6) && !fits(0, 6) && !fits(1, 5));
     }
 }

@@ -10,7 +10,7 @@ use nix::sys::stat::{FileStat as RawStat, SFlag};
 
 use super::root_dir::errno_error;
 use super::{FileError, FileStat, LinkPolicy, RootDir, ScanOptions, links, resolve_link};
-use crate::tree::{RelPath, TreeLink, check_name};
+use crate::tree::{RelPath, TreeLimits, TreeLink, check_name};
 
 /// Limits on the size of a listing.
 #[derive(Debug, Clone, Copy)]
@@ -25,7 +25,8 @@ pub struct ScanLimits {
 
 impl Default for ScanLimits {
     fn default() -> Self {
-        Self { entries: 10_000_000, bytes: 16 << 40, depth: 128 }
+        let TreeLimits { entries, bytes, depth, .. } = TreeLimits::default();
+        Self { entries, bytes, depth }
     }
 }
 
@@ -126,12 +127,16 @@ impl FileListing {
 
     /// Converts a path in the listing to its path in the tree.
     pub(crate) fn path_in_tree(&self, path: &RelPath) -> Result<RelPath, FileError> {
+        Ok(RelPath::parse(self.text_in_tree(path))?)
+    }
+
+    pub(super) fn text_in_tree<'a>(&'a self, path: &'a RelPath) -> &'a str {
         if let Some(name) = &self.single_file_name {
-            return Ok(name.clone());
+            return name.as_str();
         }
         let rest =
             path.as_str().strip_prefix(self.stripped_prefix.as_str()).unwrap_or(path.as_str());
-        Ok(RelPath::parse(rest.trim_start_matches('/'))?)
+        rest.trim_start_matches('/')
     }
 
     /// Returns the paths that the files, copies and links have in the tree, sorted.

@@ -1,15 +1,21 @@
 //! Caches the chunks of previously read files. A file whose inode, size and timestamps are
 //! unchanged is assumed to have the same chunks.
 
-use std::io::{BufWriter, Write as _};
-use std::path::Path;
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter, ErrorKind, Read as _, Seek as _, Write};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use bytes::{Buf as _, BufMut as _, Bytes};
+use bytes::{Buf as _, BufMut as _};
+use crc32c::{Crc32cReader, Crc32cWriter};
 use nix::sys::stat::FileStat as RawStat;
+use runyard_types::Digest;
+use tempfile::SpooledTempFile;
 
 use crate::chunk::ChunkRef;
-use crate::tree::RelPath;
+use crate::tree::{LIST_ENTRIES_MAX, REF_BYTES, RelPath, decode_refs, encode_refs};
 
 /// The metadata used to detect changes to a file without reading it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,121 +73,203 @@ fn has_ticked(changed_at_ns: i64, read_at: SystemTime) -> bool {
 
 /// The metadata and chunks of previously read files below one root.
 ///
-/// The entries stay encoded, which takes half the memory of a map. The file is the magic number, the
-/// entries sorted by path, and their CRC-32C.
+/// The chunks stay on disk, because a terabyte has ten million. The file is the magic number, the
+/// entries, and their CRC-32C. A large file has several entries, in order. Their paths end with a NUL,
+/// so that earlier releases never take one of them for the whole file.
 ///
 /// ```text
 /// entry = path_len:u32 body_len:u32 path body
 /// body  = stat:40 (digest:32 len:u32)*
 /// ```
-#[derive(Debug, Clone, Default)]
-pub struct StatCache {
-    bytes: Vec<u8>,
-    /// Offsets in `bytes` of the entries from the file, sorted by path.
-    loaded: Vec<usize>,
-    /// Offsets of the entries that were recorded since.
-    recorded: Vec<usize>,
+#[derive(Debug)]
+pub(crate) struct StatCache {
+    path: PathBuf,
+    /// The file as it was loaded, and its parts, sorted by key and offset.
+    loaded: Option<(File, Vec<PartLocation>)>,
+    /// The entries that were recorded since, or why they were lost.
+    recorded: Mutex<Result<BufWriter<SpooledTempFile>, ErrorKind>>,
 }
 
 const MAGIC: &[u8; 8] = b"RYSTAT\x02\x00";
 const STAT_BYTES: usize = 40;
+/// The size above which recorded entries move to an unnamed file.
+const RECORDED_BYTES_MAX: usize = 8 << 20;
 
-/// The parts of an encoded entry.
-struct EncodedEntry<'a> {
-    encoded: &'a [u8],
+/// Up to [`LIST_ENTRIES_MAX`] consecutive chunks of a file, encoded.
+struct FilePart<'a> {
     path: &'a [u8],
-    body: &'a [u8],
+    stat: [u8; STAT_BYTES],
+    chunks: &'a [u8],
 }
 
-impl<'a> EncodedEntry<'a> {
-    fn parse(bytes: &'a [u8]) -> Option<Self> {
-        let mut rest = bytes;
-        let (path_len, body_len) = (rest.try_get_u32_le().ok()?, rest.try_get_u32_le().ok()?);
-        let (path, rest) = rest.split_at_checked(path_len as usize)?;
-        let (body, rest) = rest.split_at_checked(body_len as usize)?;
-        Some(Self { encoded: &bytes[..bytes.len() - rest.len()], path, body })
+/// Where the chunks of a [`FilePart`] are in the cache file.
+#[derive(Debug)]
+struct PartLocation {
+    key: Digest,
+    offset: u64,
+    len: usize,
+    data_bytes: u64,
+}
+
+impl FilePart<'_> {
+    fn key(&self) -> Digest {
+        Digest::of(&[self.path, &self.stat].concat())
     }
 
-    fn at(bytes: &'a [u8], offset: usize) -> Self {
-        Self::parse(&bytes[offset..]).expect("entries are checked when they are loaded")
+    fn data_bytes(&self) -> u64 {
+        let (chunks, _) = self.chunks.as_chunks::<REF_BYTES>();
+        chunks.iter().map(|&[.., a, b, c, d]| u64::from(u32::from_le_bytes([a, b, c, d]))).sum()
+    }
+
+    fn write(&self, out: &mut impl Write) -> io::Result<()> {
+        let file_size = (&self.stat[16..]).get_u64_le();
+        let suffix: &[u8] = if self.data_bytes() == file_size { b"" } else { b"\0" };
+        for len in [self.path.len() + suffix.len(), STAT_BYTES + self.chunks.len()] {
+            out.write_all(&(len as u32).to_le_bytes())?;
+        }
+        [self.path, suffix, &self.stat, self.chunks].iter().try_for_each(|it| out.write_all(it))
     }
 }
 
 impl StatCache {
-    /// Loads a cache file. Returns an empty cache if the file is missing, corrupt or of another
-    /// version.
-    pub fn load(path: &Path) -> Self {
-        fs_err::read(path).ok().and_then(Self::decode).unwrap_or_default()
+    /// Opens a cache file. The cache is empty if the file is missing, corrupt or of another version.
+    pub(crate) fn load(path: &Path) -> Self {
+        let loaded = File::open(path).and_then(|file| {
+            let mut parts = Vec::new();
+            read_parts(&file, |part, offset| {
+                let (len, data_bytes) = (part.chunks.len(), part.data_bytes());
+                parts.push(PartLocation { key: part.key(), offset, len, data_bytes });
+                Ok(())
+            })?;
+            parts.sort_unstable_by_key(|part| (part.key, part.offset));
+            Ok((file, parts))
+        });
+
+        let dir = path.parent().unwrap_or(Path::new("."));
+        let recorded = fs_err::create_dir_all(dir)
+            .map(|()| BufWriter::new(tempfile::spooled_tempfile_in(RECORDED_BYTES_MAX, dir)))
+            .map_err(|error| error.kind());
+        Self { path: path.to_owned(), loaded: loaded.ok(), recorded: Mutex::new(recorded) }
     }
 
-    fn decode(mut bytes: Vec<u8>) -> Option<Self> {
-        let (entries, crc) = bytes.strip_prefix(MAGIC)?.split_last_chunk::<4>()?;
-        if *crc != crc32c::crc32c(entries).to_le_bytes() {
-            return None;
-        }
-        bytes.truncate(bytes.len() - 4);
+    /// Returns a file's chunks in parts, if the cache file had them for the same `stat`. A part is
+    /// `None` if it cannot be read.
+    pub(crate) fn get(
+        &self,
+        path: &RelPath,
+        stat: &FileStat,
+    ) -> Option<impl Iterator<Item = Option<Vec<ChunkRef>>>> {
+        let (file, parts) = self.loaded.as_ref()?;
+        let key =
+            FilePart { path: path.as_str().as_bytes(), stat: stat.to_bytes(), chunks: &[] }.key();
+        let parts = &parts[parts.partition_point(|part| part.key < key)..];
+        let parts = &parts[..parts.iter().take_while(|part| part.key == key).count()];
 
-        let mut loaded = Vec::new();
-        let mut offset = MAGIC.len();
-        while offset < bytes.len() {
-            loaded.push(offset);
-            offset += EncodedEntry::parse(&bytes[offset..])?.encoded.len();
-        }
-        Some(Self { bytes, loaded, recorded: Vec::new() })
+        let data_bytes = parts.iter().fold(0, |sum: u64, part| sum.saturating_add(part.data_bytes));
+        let read = move |part: &PartLocation| {
+            let mut chunks = vec![0; part.len];
+            file.read_exact_at(&mut chunks, part.offset).ok()?;
+            decode_refs(&chunks.into())
+        };
+        (!parts.is_empty() && data_bytes == stat.size).then(|| parts.iter().map(read))
     }
 
-    /// Replaces the cache file atomically. The latest entry for each path is kept.
-    pub fn save(&self, path: &Path) -> std::io::Result<()> {
-        let entry = |offset: &usize| EncodedEntry::at(&self.bytes, *offset);
-        let mut offsets = [self.loaded.as_slice(), &self.recorded].concat();
-        offsets.sort_by_key(|offset| (entry(offset).path, std::cmp::Reverse(*offset)));
-        offsets.dedup_by_key(|offset| entry(offset).path);
+    /// Returns whether the cache file had exactly `chunks` for a file.
+    pub(crate) fn has(&self, path: &RelPath, stat: &FileStat, chunks: &[ChunkRef]) -> bool {
+        let rest = self.get(path, stat).and_then(|mut parts| {
+            parts.try_fold(chunks, |rest, part| rest.strip_prefix(part?.as_slice()))
+        });
+        rest.is_some_and(|rest| rest.is_empty())
+    }
 
-        if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
-            fs_err::create_dir_all(dir)?;
-        }
-        let temp = path.with_extension(format!("tmp-{}", std::process::id()));
-        let write = || {
-            let mut file = BufWriter::new(fs_err::File::create(&temp)?);
-            let mut crc = 0;
-            file.write_all(MAGIC)?;
-            for EncodedEntry { encoded, .. } in offsets.iter().map(entry) {
-                crc = crc32c::crc32c_append(crc, encoded);
-                file.write_all(encoded)?;
+    /// Records a file's next chunks for `save`. They count only if all of its chunks get recorded. The
+    /// caller must have checked that a later change to the file would also change `stat`.
+    pub(crate) fn record(&self, path: &RelPath, stat: FileStat, chunks: &[ChunkRef]) {
+        let (path, stat) = (path.as_str().as_bytes(), stat.to_bytes());
+        let mut recorded = self.recorded.lock().unwrap_or_else(PoisonError::into_inner);
+        for chunks in chunks.chunks(LIST_ENTRIES_MAX).chain(chunks.is_empty().then_some(chunks)) {
+            let Ok(out) = &mut *recorded else { return };
+            if let Err(error) = (FilePart { path, stat, chunks: &encode_refs(chunks) }).write(out) {
+                *recorded = Err(error.kind());
             }
+        }
+    }
+
+    /// Replaces the cache file atomically with the recorded files, and the loaded ones for whose paths
+    /// `is_kept` is true. A failure is only logged: the files are then read again.
+    pub(crate) fn save(&self, is_kept: impl Fn(&str) -> bool) {
+        let temp = self.path.with_extension(format!("tmp-{}", std::process::id()));
+        let write = || -> io::Result<()> {
+            let mut recorded = self.recorded.lock().unwrap_or_else(PoisonError::into_inner);
+            let recorded = recorded.as_mut().map_err(|kind| *kind)?;
+            let mut file = BufWriter::new(fs_err::File::create(&temp)?);
+            file.write_all(MAGIC)?;
+
+            let mut entries = Crc32cWriter::new(&mut file);
+            if let Some((loaded, _)) = &self.loaded {
+                read_parts(loaded, |part, _| match str::from_utf8(part.path) {
+                    Ok(path) if is_kept(path) => part.write(&mut entries),
+                    _ => Ok(()),
+                })?;
+            }
+            recorded.rewind()?;
+            io::copy(recorded.get_mut(), &mut entries)?;
+
+            let crc = entries.crc32c();
             file.write_all(&crc.to_le_bytes())?;
             file.flush()?;
-            fs_err::rename(&temp, path)
+            fs_err::rename(&temp, &self.path)
         };
-        write().inspect_err(|_| drop(fs_err::remove_file(&temp)))
-    }
 
-    /// Returns a file's chunks if `stat` matches the metadata that the cache file had for it.
-    pub fn get(&self, path: &RelPath, stat: &FileStat) -> Option<Vec<ChunkRef>> {
-        let entry = |offset: &usize| EncodedEntry::at(&self.bytes, *offset);
-        let path_bytes = path.as_str().as_bytes();
-        let index =
-            self.loaded.binary_search_by(|offset| entry(offset).path.cmp(path_bytes)).ok()?;
-        let chunks = entry(&self.loaded[index]).body.strip_prefix(&stat.to_bytes())?;
-        let mut chunks = crate::tree::decode_refs(&Bytes::copy_from_slice(chunks))?;
-        chunks.shrink_to_fit();
-        Some(chunks)
-    }
-
-    /// Records a file for the next `save`. The caller must have checked that a later change to the
-    /// file would also change `stat`.
-    pub(crate) fn record(&mut self, path: &RelPath, stat: FileStat, chunks: &[ChunkRef]) {
-        let path = path.as_str().as_bytes();
-        let chunks = crate::tree::encode_refs(chunks);
-        let Ok(body_len) = u32::try_from(STAT_BYTES + chunks.len()) else { return };
-
-        self.recorded.push(self.bytes.len());
-        self.bytes.put_u32_le(u32::try_from(path.len()).expect("paths are at most 3,000 bytes"));
-        self.bytes.put_u32_le(body_len);
-        for part in [path, &stat.to_bytes(), &chunks] {
-            self.bytes.extend_from_slice(part);
+        if let Err(error) = write() {
+            drop(fs_err::remove_file(&temp));
+            tracing::warn!(path = %self.path.display(), %error, "failed to write stat cache");
         }
     }
+}
+
+/// Passes each part of a cache file to `visit`, with the offset of its chunks. The parts are valid
+/// only if this succeeds.
+fn read_parts(
+    mut file: &File,
+    mut visit: impl FnMut(FilePart<'_>, u64) -> io::Result<()>,
+) -> io::Result<()> {
+    let invalid = || io::Error::from(ErrorKind::InvalidData);
+    let end = file.metadata()?.len().saturating_sub(4);
+    let (mut magic, mut crc) = ([0; 8], [0; 4]);
+    file.read_exact_at(&mut crc, end)?;
+    file.rewind()?;
+    file.read_exact(&mut magic)?;
+
+    let mut entries = Crc32cReader::new(BufReader::new(file));
+    let mut offset = MAGIC.len() as u64;
+    while offset < end {
+        let (mut lengths, mut stat) = ([0; 8], [0; STAT_BYTES]);
+        entries.read_exact(&mut lengths)?;
+        let path_len = u16::try_from((&lengths[..]).get_u32_le()).map_err(|_| invalid())?;
+        let body_len = (&lengths[4..]).get_u32_le() as usize;
+        let mut path = vec![0; path_len.into()];
+        entries.read_exact(&mut path)?;
+        entries.read_exact(&mut stat)?;
+        offset += (lengths.len() + path.len() + STAT_BYTES) as u64;
+
+        // Earlier releases wrote a file of any size as one entry.
+        let path = path.strip_suffix(b"\0").unwrap_or(&path);
+        let mut unread = body_len.checked_sub(STAT_BYTES).ok_or_else(invalid)?;
+        loop {
+            let mut chunks = vec![0; unread.min(LIST_ENTRIES_MAX * REF_BYTES)];
+            entries.read_exact(&mut chunks)?;
+            visit(FilePart { path, stat, chunks: &chunks }, offset)?;
+            offset += chunks.len() as u64;
+            unread -= chunks.len();
+            if unread == 0 {
+                break;
+            }
+        }
+    }
+
+    let is_valid = magic == *MAGIC && offset == end && entries.crc32c().to_le_bytes() == crc;
+    if is_valid { Ok(()) } else { Err(invalid()) }
 }
 
 #[cfg(test)]
@@ -189,7 +277,6 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use runyard_types::Digest;
 
     #[test]
     fn stat_within_timestamp_granularity_is_not_trusted() {
@@ -209,20 +296,54 @@ mod tests {
     fn stat_cache_round_trips_and_loads_empty_if_corrupt() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("deep/stat");
-        let stat = FileStat { dev: 1, ino: 2, size: 3, modified_ns: 4, changed_ns: 5 };
-        let path = RelPath::parse("a/b").expect("a path");
-        let chunks = [ChunkRef { id: Digest::of(b"x"), len: 3 }];
-        let mut cache = StatCache::default();
-        cache.record(&RelPath::parse("z").expect("a path"), stat, &[]);
-        cache.record(&path, stat, &[]);
-        cache.record(&path, stat, &chunks);
-        cache.save(&file).expect("saves");
-        let again = StatCache::load(&file);
-        assert_eq!(again.get(&path, &stat), Some(chunks.to_vec()));
-        assert_eq!(again.get(&path, &FileStat { ino: 9, ..stat }), None);
-        let mut bytes = fs_err::read(&file).expect("reads");
-        *bytes.last_mut().expect("not empty") ^= 1;
-        fs_err::write(&file, bytes).expect("writes");
-        assert_eq!(StatCache::load(&file).get(&path, &stat), None);
+        let [large, partial, empty] =
+            ["a/b", "c", "d"].map(|it| RelPath::parse(it).expect("a path"));
+        let (stat, chunks) = large_file();
+        let empty_stat = FileStat { size: 0, ..stat };
+
+        let cache = StatCache::load(&file);
+        cache.record(&large, stat, &chunks[..10]);
+        cache.record(&partial, stat, &chunks[..10]);
+        cache.record(&empty, empty_stat, &[]);
+        cache.record(&large, stat, &chunks[10..]);
+        cache.save(|_| true);
+
+        let cache = StatCache::load(&file);
+        assert!(cache.has(&large, &stat, &chunks) && cache.has(&empty, &empty_stat, &[]));
+        assert!(!cache.has(&large, &FileStat { ino: 9, ..stat }, &chunks));
+        assert!(cache.get(&partial, &stat).is_none());
+        cache.save(|path| path == "a/b");
+        let cache = StatCache::load(&file);
+        assert!(cache.has(&large, &stat, &chunks) && !cache.has(&empty, &empty_stat, &[]));
+
+        let bytes = fs_err::read(&file).expect("reads");
+        assert_eq!(&bytes[16..20], b"a/b\0", "earlier releases must not find a part");
+        for position in [0, 11, 15, 100, bytes.len() - 1] {
+            let mut flipped = bytes.clone();
+            flipped[position] ^= 1;
+            for damaged in [&flipped[..], &bytes[..position]] {
+                fs_err::write(&file, damaged).expect("writes");
+                assert!(StatCache::load(&file).get(&large, &stat).is_none(), "{position}");
+            }
+        }
+    }
+
+    #[test]
+    fn large_entry_of_an_earlier_release_is_read_in_parts() {
+        let (stat, chunks) = large_file();
+        let body = [&stat.to_bytes()[..], &encode_refs(&chunks)].concat();
+        let entry = [&[1, 0, 0, 0][..], &(body.len() as u32).to_le_bytes(), b"a", &body].concat();
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let crc = crc32c::crc32c(&entry).to_le_bytes();
+        fs_err::write(file.path(), [&MAGIC[..], &entry, &crc].concat()).expect("writes");
+
+        let (cache, path) = (StatCache::load(file.path()), RelPath::parse("a").expect("a path"));
+        assert!(cache.has(&path, &stat, &chunks));
+        assert_eq!(cache.get(&path, &stat).map(Iterator::count), Some(2));
+    }
+
+    fn large_file() -> (FileStat, Vec<ChunkRef>) {
+        let chunks = (0..5_000_u32).map(|n| ChunkRef { id: Digest::of(&n.to_le_bytes()), len: 1 });
+        (FileStat { dev: 1, ino: 2, size: 5_000, modified_ns: 4, changed_ns: 5 }, chunks.collect())
     }
 }

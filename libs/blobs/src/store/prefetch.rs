@@ -49,7 +49,10 @@ impl Drop for EnclosingStore {
 pub(super) enum BackgroundJob {
     ReadChunk(Digest),
     ReadTree(Digest),
+    ListTree(Digest),
+    HashSelection(Digest),
     CheckTree(Digest),
+    CheckLargeTree(Digest),
     WriteTree(Digest),
     WriteStageCacheEntry(Digest),
 }
@@ -60,6 +63,8 @@ pub(super) struct Prefetcher {
     jobs: Mutex<BackgroundJobs>,
     chunks: Mutex<PrefetchedChunks>,
     finished: watch::Sender<()>,
+    /// The outcomes of [`BlobStore::selection_digest`].
+    pub(super) selections: Mutex<HashMap<JobKey, Result<Digest, StoreError>>>,
 }
 
 type JobKey = (ProjectName, BackgroundJob);
@@ -154,10 +159,9 @@ impl BlobStore {
     /// cache do not wait for a bucket meanwhile. What would have to wait fails with
     /// [`StoreError::Pending`] and continues in the background, so that a later call succeeds.
     ///
-    /// A directory is read as usual.
+    /// A directory is read as usual, except that a large tree is checked in the background too.
     pub fn without_waiting<T>(self: &Arc<Self>, work: impl FnOnce() -> T) -> T {
-        let store = self.raw_files().is_bucket().then(|| Arc::clone(self));
-        let _enclosing = EnclosingStore(NON_WAITING_STORE.replace(store));
+        let _enclosing = EnclosingStore(NON_WAITING_STORE.replace(Some(Arc::clone(self))));
         work()
     }
 
@@ -171,8 +175,13 @@ impl BlobStore {
         self.prefetcher.finished.send_replace(());
     }
 
-    /// Returns this store if the current thread must not wait for it.
+    /// Returns this store if the current thread must not wait for its bucket.
     pub(super) fn non_waiting_handle(&self) -> Option<Arc<Self>> {
+        self.control_loop_handle().filter(|store| store.raw_files().is_bucket())
+    }
+
+    /// Returns this store if the current thread is within [`Self::without_waiting`].
+    pub(super) fn control_loop_handle(&self) -> Option<Arc<Self>> {
         NON_WAITING_STORE
             .with_borrow(|store| store.clone().filter(|current| std::ptr::eq(&**current, self)))
     }

@@ -10,9 +10,12 @@ use runyard_types::{Digest, ProjectName};
 
 use super::availability::note_if_transient;
 use super::blocking::run_blocking;
+use super::large_trees::SMALL_TREE_CHUNKS_MAX;
 use super::prefetch::BackgroundJob;
 use super::{BlobStore, StoreError};
-use crate::tree::{BuiltTree, ChunkSource, Tree, TreeLimits, is_tree_complete, merge};
+use crate::tree::{
+    BuiltTree, ChunkSource, Tree, TreeLimits, TreeListing, is_tree_complete, merge, read_listing,
+};
 
 /// A `ChunkSource` that reads from one project of a store.
 #[derive(Debug, Clone, Copy)]
@@ -67,7 +70,7 @@ impl ProjectReader<'_> {
         let from_store = || project.read_refreshing(id, &|| store.refresh_index(&project));
         // The index decides whether the project has the chunk, and records its use.
         let from_memory = || {
-            let (file, entry) = project.locate(id).ok_or_else(not_found)?;
+            let (file, entry) = project.locate(id)?.ok_or_else(not_found)?;
             let data = store.prefetcher.get(id).or_else(|| project.read_cached(file, &entry));
             Ok::<_, StoreError>(data)
         };
@@ -87,11 +90,28 @@ impl ProjectReader<'_> {
         Tree::walk(self, root, TreeLimits::default())
     }
 
-    fn has_tree(&self, root: Digest) -> Result<bool, StoreError> {
-        let Some(project) = self.store.existing_project(self.project) else { return Ok(false) };
-        match is_tree_complete(self, root, TreeLimits::default(), |id| project.contains(id)) {
-            Err(StoreError::NotFound(_) | StoreError::Corrupt(_)) => Ok(false),
-            result => result,
+    /// Returns whether the tree is complete, or `None` if it is large.
+    fn has_small_tree(&self, root: Digest) -> Result<Option<bool>, StoreError> {
+        let Some(project) = self.store.existing_project(self.project) else {
+            return Ok(Some(false));
+        };
+        if self.store.large_trees.contains(self.project, root) {
+            return Ok(None);
+        }
+
+        let mut ids = Vec::new();
+        let is_small = is_tree_complete(self, root, TreeLimits::default(), |id| {
+            ids.push(*id);
+            ids.len() <= SMALL_TREE_CHUNKS_MAX
+        });
+        match is_small {
+            Ok(true) => {
+                ids.sort_unstable();
+                Ok(Some(project.missing(&ids)?.is_empty()))
+            }
+            Ok(false) => Ok(None),
+            Err(StoreError::NotFound(_) | StoreError::Corrupt(_)) => Ok(Some(false)),
+            Err(error) => Err(error),
         }
     }
 }
@@ -161,7 +181,14 @@ impl BlobStore {
         StoreSource { store: self, project }
     }
 
-    /// Reads the structure of the tree at `root`, without file contents.
+    /// Reads the directories of the tree at `root`.
+    pub fn listing(&self, project: &ProjectName, root: Digest) -> Result<TreeListing, StoreError> {
+        self.read_or_prefetch(project, BackgroundJob::ListTree(root), move |reader| {
+            read_listing(reader, root, TreeLimits::default())
+        })
+    }
+
+    /// Like [`Self::listing`], with all chunk lists. Use it only for code: a terabyte takes 400 MB.
     pub fn tree(&self, project: &ProjectName, root: Digest) -> Result<Tree, StoreError> {
         self.read_or_prefetch(project, BackgroundJob::ReadTree(root), move |reader| {
             reader.tree(root)
@@ -172,7 +199,7 @@ impl BlobStore {
     /// data.
     ///
     /// Each node is read and verified once; file data is only looked up in the index. A corrupt
-    /// chunk counts as missing.
+    /// chunk counts as missing. For terabytes, this takes minutes.
     ///
     /// # Errors
     /// Fails if the tree is malicious or expands beyond the walk limits. Also fails if a node is
@@ -180,9 +207,13 @@ impl BlobStore {
     /// uploaded again.
     pub fn has_tree(&self, project: &ProjectName, root: Digest) -> Result<bool, StoreError> {
         self.check_caught_up()?;
-        self.read_or_prefetch(project, BackgroundJob::CheckTree(root), move |reader| {
-            reader.has_tree(root)
-        })
+        let job = BackgroundJob::CheckTree(root);
+        match self.read_or_prefetch(project, job, move |reader| reader.has_small_tree(root))? {
+            Some(is_complete) => Ok(is_complete),
+            None => {
+                run_blocking(|| self.has_large_tree(project, root)).inspect_err(note_if_transient)
+            }
+        }
     }
 
     /// Stores the union of several trees and returns its root. The result is durable on return.
@@ -196,8 +227,8 @@ impl BlobStore {
         roots: &[Digest],
     ) -> Result<Digest, Arc<StoreError>> {
         self.check_caught_up()?;
-        let trees: Result<Vec<Tree>, StoreError> =
-            roots.iter().map(|root| self.tree(project, *root)).collect();
+        let trees: Result<Vec<TreeListing>, StoreError> =
+            roots.iter().map(|root| self.listing(project, *root)).collect();
         self.merge_listings(project, &trees?)
     }
 
@@ -205,7 +236,7 @@ impl BlobStore {
     pub fn merge_listings(
         &self,
         project: &ProjectName,
-        trees: &[Tree],
+        trees: &[TreeListing],
     ) -> Result<Digest, Arc<StoreError>> {
         let BuiltTree { root, chunks, .. } = merge(trees).map_err(StoreError::from)?;
 

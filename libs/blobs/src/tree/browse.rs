@@ -9,11 +9,15 @@ use runyard_types::Digest;
 use super::content::decode_chunk_list;
 use super::node::{TreeNode, decode_large_dir, decode_node};
 use super::walk::malformed;
-use super::{ChunkSource, ContentRef, DirEntry, DirEntryKind, RelPath, TreeError};
-use crate::chunk::ChunkRef;
+use super::{
+    ChunkBudget, ChunkSource, ContentRef, DirEntry, DirEntryKind, RelPath, TreeError, TreeLimits,
+    for_each_chunk_list,
+};
 
 /// Maximum encoded size of the directories that one browser holds: about two million entries.
 const LISTING_BYTES_MAX: u64 = 128 << 20;
+/// The number of chunks above which a reader forgets those that it has passed: about 25 GB of data.
+const KNOWN_CHUNKS_MAX: usize = if cfg!(test) { 1_000 } else { 1 << 18 };
 
 /// What a path names, after following links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,6 +118,8 @@ pub struct ContentReader {
     lists: VecDeque<(Digest, u8)>,
     /// The known chunks, each with the offset of its end.
     chunks: Vec<(u64, Digest)>,
+    /// The offset before which chunks have been forgotten.
+    known_from: u64,
     /// The offset and data of the chunk that was read last.
     current: (u64, Bytes),
 }
@@ -124,21 +130,7 @@ impl ContentReader {
             0 => (VecDeque::new(), vec![(content.size, content.id)]),
             list_levels => (VecDeque::from([(content.id, list_levels)]), Vec::new()),
         };
-        Self { content, lists, chunks, current: (0, Bytes::new()) }
-    }
-
-    /// Creates a reader of the file that consists of `chunks`.
-    pub fn of_chunks(chunks: &[ChunkRef]) -> Self {
-        let mut size = 0;
-        let ends = chunks.iter().map(|chunk| {
-            size += u64::from(chunk.len);
-            (size, chunk.id)
-        });
-        let chunks = ends.collect();
-
-        // The ID only names the file in errors.
-        let id = Digest::of(&[]);
-        Self { chunks, ..Self::new(ContentRef { size, list_levels: 0, id }) }
+        Self { content, lists, chunks, known_from: 0, current: (0, Bytes::new()) }
     }
 
     /// Returns `length` bytes from `offset`, or fewer at the end of the file.
@@ -165,12 +157,12 @@ impl ContentReader {
     }
 
     /// Returns the digests of the file's chunks, in order.
-    pub fn into_chunk_ids<S: ChunkSource>(mut self, source: &S) -> Result<Vec<Digest>, S::Error> {
-        while !self.lists.is_empty() {
-            self.load_list(source)?;
-        }
-        // No chunk is stored for an empty file.
-        Ok(self.chunks.into_iter().filter(|(end, _)| *end > 0).map(|(_, id)| id).collect())
+    pub fn into_chunk_ids<S: ChunkSource>(self, source: &S) -> Result<Vec<Digest>, S::Error> {
+        let (mut ids, mut budget) = (Vec::new(), ChunkBudget::new(TreeLimits::default().entries));
+        for_each_chunk_list(source, self.content, &mut budget, |list| {
+            ids.extend(list.iter().map(|chunk| chunk.id));
+        })?;
+        Ok(ids)
     }
 
     fn chunk_at<S: ChunkSource>(
@@ -178,7 +170,15 @@ impl ContentReader {
         source: &S,
         offset: u64,
     ) -> Result<(u64, Bytes), S::Error> {
+        if offset < self.known_from {
+            *self = Self::new(self.content);
+        }
         while self.chunks.last().is_none_or(|(end, _)| *end <= offset) {
+            if self.chunks.len() > KNOWN_CHUNKS_MAX {
+                // The last chunk's end is the next one's start.
+                self.chunks.drain(..self.chunks.len() - 1);
+                self.known_from = self.chunks[0].0;
+            }
             self.load_list(source)?;
         }
 

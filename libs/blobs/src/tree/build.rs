@@ -45,9 +45,19 @@ impl TreeBuilder {
         executable: bool,
         chunks: &[ChunkRef],
     ) -> Result<(), TreeError> {
+        let content = ContentRef::from_chunks(chunks, &mut self.chunk_lists)?;
+        self.add_content(path, executable, content)
+    }
+
+    /// Like [`Self::add_file`], for content whose chunk lists are stored separately.
+    pub fn add_content(
+        &mut self,
+        path: &RelPath,
+        executable: bool,
+        content: ContentRef,
+    ) -> Result<(), TreeError> {
         let (dir, name) =
             path.parent_and_name().ok_or_else(|| TreeError::Duplicate(path.to_string()))?;
-        let content = ContentRef::from_chunks(chunks, &mut self.chunk_lists)?;
         let entries_by_name = &mut self.root.ensure_dir(&dir)?.0;
         match entries_by_name.insert(name.to_owned(), PendingDirEntry::File { executable, content })
         {

@@ -25,7 +25,7 @@ impl RelPath {
     }
 }
 
-impl Tree {
+impl<C> Tree<C> {
     /// Checks that every link points to a file or directory. The entries must be sorted.
     pub(super) fn check_links(&self) -> Result<(), TreeError> {
         let exists = |target: &RelPath| {

@@ -1,13 +1,13 @@
 //! Merges several trees into one.
 
-use super::{BuiltTree, RelPath, Tree, TreeBuilder, TreeError};
+use super::{BuiltTree, RelPath, TreeBuilder, TreeError, TreeListing};
 
 /// Merges trees. Directories with the same path are combined, and so are identical links. Any other
 /// path must not exist in another tree.
 ///
 /// # Errors
 /// Returns [`TreeError::Clash`] with a path at which two trees conflict.
-pub fn merge(trees: &[Tree]) -> Result<BuiltTree, TreeError> {
+pub fn merge(trees: &[TreeListing]) -> Result<BuiltTree, TreeError> {
     let mut builder = TreeBuilder::new();
     for (tree_index, tree) in trees.iter().enumerate() {
         let to_clash = |error, path: &RelPath| match error {
@@ -26,7 +26,7 @@ pub fn merge(trees: &[Tree]) -> Result<BuiltTree, TreeError> {
             builder.add_dir(dir).map_err(|error| to_clash(error, dir))?;
         }
         for file in &tree.files {
-            let added = builder.add_file(&file.path, file.executable, &file.chunks);
+            let added = builder.add_content(&file.path, file.executable, file.chunks);
             added.map_err(|error| to_clash(error, &file.path))?;
         }
         for link in &tree.links {
@@ -39,7 +39,7 @@ pub fn merge(trees: &[Tree]) -> Result<BuiltTree, TreeError> {
 }
 
 /// Returns whether `tree` has an entry at `path`, or a file or link at one of its ancestors.
-fn is_taken(tree: &Tree, path: &RelPath) -> bool {
+fn is_taken(tree: &TreeListing, path: &RelPath) -> bool {
     let is_ancestor = |file: &RelPath| {
         path.as_str().strip_prefix(file.as_str()).is_some_and(|rest| rest.starts_with('/'))
     };

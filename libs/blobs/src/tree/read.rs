@@ -1,26 +1,53 @@
 //! Reads trees and files from a synchronous chunk source.
 
+use std::cell::RefCell;
 use std::collections::HashMap;
 
 use bytes::Bytes;
 use runyard_types::Digest;
 
-use super::{RelPath, Tree, TreeError, TreeFile, TreeLimits, TreeWalk};
+use super::{
+    ChunkBudget, ChunkSource, ContentReader, FileEntry, RelPath, Tree, TreeError, TreeFile,
+    TreeLimits, TreeListing, TreeWalk,
+};
 
-/// A synchronous source of verified chunks.
-pub trait ChunkSource {
-    /// The error returned when a chunk cannot be read.
-    type Error: From<TreeError>;
-    /// Returns a chunk's data.
-    fn chunk(&self, id: &Digest) -> Result<Bytes, Self::Error>;
+/// Reads each chunk from its source only once.
+struct CachingSource<'a, S>(&'a S, RefCell<HashMap<Digest, Bytes>>);
+
+impl<S: ChunkSource> ChunkSource for CachingSource<'_, S> {
+    type Error = S::Error;
+
+    fn chunk(&self, id: &Digest) -> Result<Bytes, S::Error> {
+        let mut cached = self.1.borrow_mut();
+        let data = cached.get(id).cloned().map_or_else(|| self.0.chunk(id), Ok)?;
+        cached.insert(*id, data.clone());
+        Ok(data)
+    }
 }
 
-/// Reads the structure of the tree at `root`, without file contents.
+/// Reads the directories and the chunk lists of the tree at `root`.
 pub fn read_tree<S: ChunkSource>(
     source: &S,
     root: Digest,
     limits: TreeLimits,
 ) -> Result<Tree, S::Error> {
+    let mut listing = read_listing(source, root, limits)?;
+    let mut budget = ChunkBudget::new(limits.entries);
+    budget.spend(listing.entry_paths().count())?;
+
+    let lists = CachingSource(source, RefCell::default());
+    let files = listing.files.iter().map(|file| file.expand(&lists, &mut budget));
+    let files = files.collect::<Result<_, _>>()?;
+    listing.nodes.extend(lists.1.into_inner().into_keys());
+    Ok(listing.with_files(files))
+}
+
+/// Reads only the directories of the tree at `root`.
+pub fn read_listing<S: ChunkSource>(
+    source: &S,
+    root: Digest,
+    limits: TreeLimits,
+) -> Result<TreeListing, S::Error> {
     let mut walk = TreeWalk::new(root, limits);
     loop {
         let needed_ids = walk.needed_chunks();
@@ -42,13 +69,7 @@ pub fn read_file<S: ChunkSource>(
     file: &TreeFile,
     bytes_max: u64,
 ) -> Result<Vec<u8>, S::Error> {
-    if file.size > bytes_max {
-        return Err(TreeError::TooLarge {
-            unit: "bytes per file read into memory",
-            limit: bytes_max,
-        }
-        .into());
-    }
+    check_fits_in_memory(file.size, bytes_max)?;
 
     let mut out = Vec::new();
     for part in &file.chunks {
@@ -60,6 +81,21 @@ pub fn read_file<S: ChunkSource>(
         out.extend_from_slice(&chunk);
     }
     Ok(out)
+}
+
+impl FileEntry {
+    /// Reads the whole file into memory. Fails if it is larger than `bytes_max`.
+    pub fn read<S: ChunkSource>(&self, source: &S, bytes_max: u64) -> Result<Vec<u8>, S::Error> {
+        check_fits_in_memory(self.size, bytes_max)?;
+        ContentReader::new(self.chunks).read(source, 0, self.size)
+    }
+}
+
+fn check_fits_in_memory(size: u64, limit: u64) -> Result<(), TreeError> {
+    if size > limit {
+        return Err(TreeError::TooLarge { unit: "bytes per file read into memory", limit });
+    }
+    Ok(())
 }
 
 impl Tree {
@@ -209,6 +245,26 @@ mod tests {
         let limits = TreeLimits { entries: 10_000, ..TreeLimits::default() };
         let error = Tree::walk(&memory, node, limits).expect_err("it has 2^60 directories");
         assert!(error.to_string().contains("exceeds the limit of 10000"), "{error}");
+    }
+
+    #[test]
+    fn ten_terabytes_are_listed_without_chunk_lists_and_expanded_only_within_the_limit() {
+        let (mut builder, mut lists) = (TreeBuilder::new(), Vec::new());
+        let chunks = vec![ChunkRef { id: Digest::of(b"x"), len: 100_000 }; 100_000];
+        let content = ContentRef::from_chunks(&chunks, &mut lists).expect("it fits");
+        for n in 0..1_000 {
+            builder.add_content(&path(&n.to_string()), false, content).expect("no duplicate");
+        }
+        let built = builder.finish().expect("encodes");
+        let mut memory = MemorySource::default();
+        memory.add(built.chunks);
+
+        let limits = TreeLimits { entries: 10_000, ..TreeLimits::default() };
+        let listing = read_listing(&memory, built.root, limits).expect("reads");
+        assert_eq!(listing.bytes(), 10_000_000_000_000);
+        assert_eq!(crate::tree::merge(&[listing]).expect("merges").root, built.root);
+        memory.add(lists);
+        assert!(matches!(read_tree(&memory, built.root, limits), Err(TreeError::TooLarge { .. })));
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use super::{Tree, TreeFile};
 
-impl Tree {
+impl<C: Clone> Tree<C> {
     /// Keeps the files whose paths are selected, and the directories above them. `root` and `nodes`
     /// still describe the whole tree.
     ///
@@ -48,7 +48,7 @@ mod tests {
         let file =
             |text| TreeFile { path: path(text), executable: false, size: 1, chunks: Vec::new() };
         let link = |(from, to)| TreeLink { path: path(from), target: path(to) };
-        let mut tree = Tree {
+        let mut tree: Tree = Tree {
             root: Digest::of(b"root"),
             dirs: ["keep", "keep/deep", "other"].map(path).into(),
             files: ["keep/deep/a", "other/b"].map(file).into(),

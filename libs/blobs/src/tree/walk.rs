@@ -1,5 +1,5 @@
-//! A sans-I/O tree reader. In each round the walk lists the chunks that it needs, and the caller
-//! supplies them from a store or a connection.
+//! A sans-I/O reader of a tree's directories. In each round the walk lists the chunks that it needs,
+//! and the caller supplies them from a store or a connection.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -14,7 +14,7 @@ use crate::chunk::ChunkRef;
 /// Limits on a tree's expanded size, so that a small malicious tree cannot expand without bound.
 #[derive(Debug, Clone, Copy)]
 pub struct TreeLimits {
-    /// Maximum total number of files, directories and chunks.
+    /// Maximum total number of files and directories, and of chunks if they are held in memory.
     pub entries: u64,
     /// Maximum total size of all files in bytes.
     pub bytes: u64,
@@ -34,32 +34,45 @@ impl Default for TreeLimits {
     }
 }
 
+impl TreeLimits {
+    /// Returns how many files, directories and chunks a stored tree with `bytes` of data may have.
+    /// The chunker never makes chunks small enough to reach it.
+    pub fn entries_with_chunks(&self, bytes: u64) -> u64 {
+        self.entries.saturating_add(bytes / (32 << 10))
+    }
+}
+
+/// A tree as its directories describe it. Its size in memory does not depend on its files' sizes.
+pub type TreeListing = Tree<ContentRef>;
+/// A file of a [`TreeListing`]. Files with equal content have equal `chunks`.
+pub type FileEntry = TreeFile<ContentRef>;
+
 /// A file in a tree.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TreeFile {
+pub struct TreeFile<C = Vec<ChunkRef>> {
     pub path: RelPath,
     pub executable: bool,
     /// Size in bytes.
     pub size: u64,
-    /// The file's chunks, in order.
-    pub chunks: Vec<ChunkRef>,
+    /// The file's chunks, in order, or a reference to them.
+    pub chunks: C,
 }
 
 /// The complete structure of a tree, without file contents.
 #[derive(Debug, Clone)]
-pub struct Tree {
+pub struct Tree<C = Vec<ChunkRef>> {
     pub root: Digest,
     /// All directories except the root, parents before children.
     pub dirs: Vec<RelPath>,
     /// All files, sorted by path.
-    pub files: Vec<TreeFile>,
+    pub files: Vec<TreeFile<C>>,
     /// All symbolic links, sorted by path.
     pub links: Vec<TreeLink>,
-    /// The digests of all directory nodes and chunk lists.
+    /// The digests of the directory nodes. [`Tree::walk`] adds those of the chunk lists.
     pub nodes: BTreeSet<Digest>,
 }
 
-impl Tree {
+impl<C> Tree<C> {
     /// Returns the total size of all files in bytes.
     pub fn bytes(&self) -> u64 {
         self.files.iter().map(|file| file.size).sum()
@@ -73,12 +86,12 @@ impl Tree {
     }
 
     /// Returns the file at `path`, if any.
-    pub fn file(&self, path: &RelPath) -> Option<&TreeFile> {
+    pub fn file(&self, path: &RelPath) -> Option<&TreeFile<C>> {
         self.files.binary_search_by(|file| file.path.cmp(path)).ok().map(|index| &self.files[index])
     }
 
     /// Iterates over the files at or below `path`. The empty path matches all files.
-    pub fn files_below<'a>(&'a self, path: &'a RelPath) -> impl Iterator<Item = &'a TreeFile> {
+    pub fn files_below<'a>(&'a self, path: &'a RelPath) -> impl Iterator<Item = &'a TreeFile<C>> {
         self.files.iter().filter(move |file| {
             path.is_empty()
                 || file.path == *path
@@ -90,6 +103,13 @@ impl Tree {
         })
     }
 
+    /// Replaces the files with another form of them.
+    pub fn with_files<D>(self, files: Vec<TreeFile<D>>) -> Tree<D> {
+        Tree { root: self.root, dirs: self.dirs, files, links: self.links, nodes: self.nodes }
+    }
+}
+
+impl Tree {
     /// Returns the set of all the tree's chunks: nodes, lists and file data.
     pub fn all_chunks(&self) -> BTreeSet<Digest> {
         let files = self.files.iter().flat_map(|file| file.chunks.iter().map(|chunk| chunk.id));
@@ -97,18 +117,11 @@ impl Tree {
     }
 }
 
-/// The entry whose content is being resolved.
+/// The place of an indirect directory, which is too large for a single chunk.
 #[derive(Debug)]
-enum ContentOwner {
-    File {
-        path: RelPath,
-        executable: bool,
-    },
-    /// An indirect directory (one too large for a single chunk), whose data must be fetched too.
-    Dir {
-        path: RelPath,
-        depth: usize,
-    },
+struct DirPosition {
+    path: RelPath,
+    depth: usize,
 }
 
 #[derive(Debug)]
@@ -118,9 +131,9 @@ enum PendingFetch {
         depth: usize,
         node: Digest,
     },
-    /// Chunk lists still to be read. All of `parts` are `list_levels` levels above the data.
+    /// Unread chunk lists of an indirect directory. `parts` are `list_levels` levels above the data.
     Lists {
-        owner: ContentOwner,
+        owner: DirPosition,
         content: ContentRef,
         parts: Vec<ChunkRef>,
         list_levels: u8,
@@ -138,7 +151,7 @@ enum PendingFetch {
 #[derive(Debug)]
 pub struct TreeWalk {
     limits: TreeLimits,
-    tree: Tree,
+    tree: TreeListing,
     pending: Vec<PendingFetch>,
     entries: u64,
     bytes: u64,
@@ -185,7 +198,7 @@ impl TreeWalk {
                     match decode_node(bytes).map_err(malformed(node))? {
                         TreeNode::Entries(entries) => self.add_entries(&path, depth, entries)?,
                         TreeNode::Indirect(content) => {
-                            self.request_content(ContentOwner::Dir { path, depth }, content)?;
+                            self.request_content(DirPosition { path, depth }, content)?;
                         }
                     }
                 }
@@ -218,7 +231,7 @@ impl TreeWalk {
     }
 
     /// Returns the tree. Call only once no more chunks are needed.
-    pub fn finish(self) -> Tree {
+    pub fn finish(self) -> TreeListing {
         debug_assert!(self.pending.is_empty(), "the walk is not finished");
         self.tree
     }
@@ -258,7 +271,8 @@ impl TreeWalk {
                         let limit = self.limits.bytes;
                         return Err(TreeError::TooLarge { unit: "bytes", limit });
                     }
-                    self.request_content(ContentOwner::File { path, executable }, content)?;
+                    let size = content.size;
+                    self.tree.files.push(TreeFile { path, executable, size, chunks: content });
                 }
             }
         }
@@ -267,13 +281,11 @@ impl TreeWalk {
 
     fn request_content(
         &mut self,
-        owner: ContentOwner,
+        owner: DirPosition,
         content: ContentRef,
     ) -> Result<(), TreeError> {
         let invalid = malformed(content.id);
-        if let ContentOwner::Dir { .. } = owner
-            && content.size > DIR_BYTES_MAX
-        {
+        if content.size > DIR_BYTES_MAX {
             return Err(TreeError::TooLarge {
                 unit: "bytes per directory node",
                 limit: DIR_BYTES_MAX,
@@ -292,7 +304,7 @@ impl TreeWalk {
 
     fn resolve(
         &mut self,
-        owner: ContentOwner,
+        owner: DirPosition,
         content: ContentRef,
         parts: Vec<ChunkRef>,
         list_levels: u8,
@@ -307,14 +319,8 @@ impl TreeWalk {
             return Err(malformed(content.id)("chunk lengths do not add up to the size"));
         }
 
-        match owner {
-            ContentOwner::File { path, executable } => {
-                self.tree.files.push(TreeFile { path, executable, size, chunks: parts });
-            }
-            ContentOwner::Dir { path, depth } => {
-                self.pending.push(PendingFetch::IndirectDir { path, depth, content, parts });
-            }
-        }
+        let DirPosition { path, depth } = owner;
+        self.pending.push(PendingFetch::IndirectDir { path, depth, content, parts });
         Ok(())
     }
 
@@ -347,6 +353,9 @@ pub(super) fn malformed(node: Digest) -> impl Fn(&'static str) -> TreeError {
     move |reason| TreeError::Malformed { node, reason }
 }
 
-fn supplied_chunk(chunks: &HashMap<Digest, Bytes>, id: Digest) -> Result<Bytes, TreeError> {
+pub(super) fn supplied_chunk(
+    chunks: &HashMap<Digest, Bytes>,
+    id: Digest,
+) -> Result<Bytes, TreeError> {
     chunks.get(&id).cloned().ok_or_else(|| malformed(id)("chunk was not supplied"))
 }

@@ -45,6 +45,9 @@ pub(crate) fn write(dir: &Path, name: &str, data: impl AsRef<[u8]>) {
     fs_err::write(path, data).expect("writes");
 }
 
+/// The server claims to have every chunk whose digest ends like this.
+pub(crate) const GENERATED_ID_SUFFIX: &[u8; 24] = b"a chunk without any data";
+
 /// The faults to inject.
 #[derive(Default)]
 pub(crate) struct Faults {
@@ -86,8 +89,9 @@ struct Faulty {
 impl Blobs for Faulty {
     async fn find_missing(
         &self,
-        request: Request<FindMissingRequest>,
+        mut request: Request<FindMissingRequest>,
     ) -> Result<Response<FindMissingResponse>, Status> {
+        request.get_mut().chunks.retain(|id| !id.ends_with(GENERATED_ID_SUFFIX));
         self.inner.find_missing(request).await
     }
     async fn pack_status(

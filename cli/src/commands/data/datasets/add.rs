@@ -93,10 +93,12 @@ pub(super) async fn run(args: AddArgs, env: &CommandContext) -> Result<()> {
     // Let the coordinator refuse the request before anything is uploaded.
     let location = path.unwrap_or_default();
     let checked = send(/* root */ String::new(), &location, /* base_version */ None).await?;
-    let edit = VersionEdit { client: &client, name: &name, remove: &remove };
+    let mut edit = VersionEdit { client: &client, name: &name, remove: &remove, first_base: None };
     if is_edit {
         require_base_version_check(&checked)?;
-        edit.base().await?;
+        if let Some(base) = edit.base().await? {
+            edit.first_base = Some(client.tree_listing(&base.root).await?);
+        }
     }
 
     if is_edit && let Some(warning) = lost_partition_warning(&location) {
@@ -108,7 +110,7 @@ pub(super) async fn run(args: AddArgs, env: &CommandContext) -> Result<()> {
         None => (edit.apply(env, /* appended_root */ None, &send_edit).await?, None),
         Some(source) => {
             let progress = Progress::new(&env.printer);
-            let mut data = source.prepare(&client, env, &progress).await?;
+            let mut data = source.prepare(&client, env, &progress, &edit.kept_files()?).await?;
             // Without --append, released scripts may rely on such files being accepted.
             data.refuses_placeholders = is_edit && !allow_placeholders;
             let register = async |root: String| {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_blobs::{Tree, TreeFile};
+use runyard_blobs::{FileEntry, TreeListing};
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_output::{count, escape_controls};
@@ -20,6 +20,8 @@ pub(super) struct VersionEdit<'e> {
     pub(super) name: &'e str,
     /// The `--remove` patterns.
     pub(super) remove: &'e [String],
+    /// The listing of the version that was the latest before the upload.
+    pub(super) first_base: Option<TreeListing>,
 }
 
 impl VersionEdit<'_> {
@@ -43,6 +45,13 @@ impl VersionEdit<'_> {
             }
             base => Ok(base),
         }
+    }
+
+    /// Returns the files of `first_base` that are not removed.
+    pub(super) fn kept_files(&self) -> Result<Vec<&FileEntry>> {
+        let filter = IncludeFilter::new(self.remove).map_err(CliError::usage)?;
+        let files = self.first_base.iter().flat_map(|base| &base.files);
+        Ok(files.filter(|it| self.remove.is_empty() || !filter.matches(it.path.as_str())).collect())
     }
 
     /// Adds the version, with the files of the stored tree `appended_root`. `send` gets the new root
@@ -70,14 +79,17 @@ impl VersionEdit<'_> {
             let root = match &base {
                 None => appended_root.unwrap_or_default().to_owned(),
                 Some(base) => {
-                    let listing = self.client.tree_listing(&base.root).await?;
+                    let listing = match &self.first_base {
+                        Some(first) if first.root.to_string() == base.root => first,
+                        _ => &self.client.tree_listing(&base.root).await?,
+                    };
                     // A filter without patterns selects every file.
                     let is_removed = |path: &str| !self.remove.is_empty() && filter.matches(path);
-                    let tree = edited_tree(&listing, &is_removed, appended.as_ref())?;
+                    let tree = edited_tree(listing, &is_removed, appended.as_ref())?;
                     self.client.upload_tree_nodes(&tree).await?;
                     duplicates = appended
                         .as_ref()
-                        .and_then(|appended| duplicates_warning(&listing, &is_removed, appended));
+                        .and_then(|appended| duplicates_warning(listing, &is_removed, appended));
                     tree.root.to_string()
                 }
             };
@@ -108,19 +120,18 @@ impl VersionEdit<'_> {
 /// Returns a warning if appended files have the content of files that stay under other names, as after
 /// an export that chooses random names.
 fn duplicates_warning(
-    base: &Tree,
+    base: &TreeListing,
     is_removed: &dyn Fn(&str) -> bool,
-    appended: &Tree,
+    appended: &TreeListing,
 ) -> Option<String> {
-    let content = |file: &TreeFile| Vec::from_iter(file.chunks.iter().map(|chunk| chunk.id));
     let replaced: BTreeSet<_> = appended.files.iter().map(|file| &file.path).collect();
     let staying = base.files.iter().filter(|file| {
         file.size > 0 && !replaced.contains(&file.path) && !is_removed(file.path.as_str())
     });
-    let staying: BTreeMap<_, _> = staying.map(|file| (content(file), &file.path)).collect();
+    let staying: BTreeMap<_, _> = staying.map(|file| (file.chunks, &file.path)).collect();
 
     let mut duplicates =
-        appended.files.iter().filter_map(|file| Some((&file.path, staying.get(&content(file))?)));
+        appended.files.iter().filter_map(|file| Some((&file.path, staying.get(&file.chunks)?)));
     let (new_path, old_path) = duplicates.next()?;
     Some(escape_controls(&format!(
         "the version has the content of {} twice, such as `{new_path}`, which equals `{old_path}`; to \

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_blobs::{Tree, TreeFile, TreeLink};
+use runyard_blobs::{FileEntry, TreeLink, TreeListing};
 use runyard_checks::TableSummary;
 use runyard_client::Client;
 use runyard_errors::Result;
@@ -12,14 +12,14 @@ use crate::commands::data::remote::read_manifest;
 
 /// The files of a version.
 pub(in crate::commands::data) enum VersionListing {
-    Stored(Tree),
+    Stored(TreeListing),
     /// The data stays in its bucket or mount, and only this manifest is stored.
     InPlace(RemoteManifest),
 }
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum ListedFile<'l> {
-    Stored(&'l TreeFile),
+    Stored(&'l FileEntry),
     Link(&'l TreeLink),
     InPlace(&'l RemoteFile),
 }

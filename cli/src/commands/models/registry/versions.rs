@@ -84,7 +84,7 @@ pub(super) async fn add(args: AddArgs, env: &CommandContext) -> Result<()> {
     send(/* root */ String::new(), /* origin */ "", /* check_only */ true).await?;
 
     let progress = Progress::new(&env.printer);
-    let data = source.prepare(&client, env, &progress).await?;
+    let data = source.prepare(&client, env, &progress, /* kept */ &[]).await?;
     let register = async |root| send(root, &data.origin, /* check_only */ false).await;
     let (response, upload) = data.upload_and_register(&client, env, &progress, register).await?;
 

@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use runyard_client::{Client, CommandContext, retry, source_size};
-use runyard_errors::{CliError, Result};
-use runyard_output::{Progress, bytes};
-use runyard_proto::v1;
+use runyard_client::{Client, CommandContext, source_size};
+use runyard_errors::Result;
+use runyard_output::Progress;
 
 /// Fails if the code in `folder`, or one of the `file:` inputs, would exceed the project's storage
 /// quota.
@@ -17,22 +16,8 @@ pub(super) async fn check(
     folder: &Path,
     inputs: &BTreeSet<String>,
 ) -> Result<()> {
-    let quotas = retry(|| {
-        let mut fleet = client.fleet();
-        async move { fleet.list_quotas(v1::ListQuotasRequest {}).await }
-    })
-    .await?;
-    let quota = quotas.items.into_iter().find(|quota| quota.name == client.project);
-    // `stored_bytes` is the quota's limit, if it has one.
-    let Some((used, limit)) =
-        quota.and_then(|quota| Some((quota.stored_bytes_used, quota.stored_bytes?)))
-    else {
-        return Ok(());
-    };
-
-    // If the quota is already used up, let the coordinator reject the upload: its error says whom
-    // to ask.
-    if used >= limit || source_size(folder, inputs)? <= limit - used {
+    let Some(quota) = client.storage_quota().await? else { return Ok(()) };
+    if source_size(folder, inputs)? <= quota.free_bytes() {
         return Ok(());
     }
 
@@ -44,18 +29,6 @@ pub(super) async fn check(
         let input = client.measure_input(folder, path, &env.paths, progress).await?;
         needed = needed.max(input.packed_bytes);
     }
-    if needed <= limit - used {
-        return Ok(());
-    }
-
-    let project = &client.project;
-    let (needed, used, limit) = (bytes(needed), bytes(used), bytes(limit));
-    Err(CliError::failed(format!(
-        "storage quota exceeded: project {project} uses {used} of its {limit} in the blob store and needs \
-         {needed} more for new code and inputs; nothing was uploaded"
-    ))
-    .help(format!(
-        "ask an admin to raise the quota with `runyard quota set {project} --stored SIZE`, or find large \
-         uploads with `runyard plan` and exclude code files in .runyardignore"
-    )))
+    let remedy = "find large uploads with `runyard plan` and exclude code files in .runyardignore";
+    quota.check(needed, "new code and inputs", remedy)
 }

@@ -44,10 +44,10 @@ impl LiveJob {
         project: &ProjectName,
     ) -> Result<Result<Answer, String>, Status> {
         let files = self.files();
-        let chunks = files.iter().flat_map(|file| &file.chunks).copied().collect();
+        let contents = files.iter().filter_map(|file| file.content).collect();
         let awaits_store = AtomicBool::new(false);
         let header = job_header(self, files.len());
-        let input = stream_files(&ctx.store, project, header, chunks, &awaits_store);
+        let input = stream_files(&ctx.store, project, header, contents, &awaits_store);
 
         match look_in_child(&ctx.identity.executable, input).await {
             Err(_) if awaits_store.load(Ordering::Relaxed) => Err(store_unavailable()),

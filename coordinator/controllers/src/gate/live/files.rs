@@ -1,6 +1,6 @@
 //! Chooses the files that a job reads, so that its work is bounded however many there are.
 
-use runyard_blobs::{Tree, TreeFile};
+use runyard_blobs::{FileEntry, TreeListing};
 use runyard_capture::file_span;
 
 use crate::gate::job::JobFile;
@@ -42,17 +42,18 @@ pub(super) fn spread(count: usize) -> impl Iterator<Item = usize> {
     (0..range).map(reversed).filter(move |index| *index < count)
 }
 
-pub(super) fn job_file(file: &TreeFile) -> JobFile {
-    JobFile {
-        name: file.path.as_str().to_owned(),
-        size: file.chunks.iter().map(|chunk| u64::from(chunk.len)).sum(),
-        chunks: file.chunks.clone(),
-    }
+pub(super) fn job_file(file: &FileEntry) -> JobFile {
+    JobFile { name: file.path.as_str().to_owned(), size: file.size, content: Some(file.chunks) }
 }
 
 /// Returns the files of a captured version that may have rows from `since_ms` on, the newest first.
-pub(super) fn traffic_files(tree: &Tree, since_ms: u64, labelled_until_ms: u64) -> Vec<JobFile> {
-    let with_end = |file: &TreeFile| Some((file_span(file.path.as_str())?.last_ms, job_file(file)));
+pub(super) fn traffic_files(
+    tree: &TreeListing,
+    since_ms: u64,
+    labelled_until_ms: u64,
+) -> Vec<JobFile> {
+    let with_end =
+        |file: &FileEntry| Some((file_span(file.path.as_str())?.last_ms, job_file(file)));
     let files = tree.files.iter().filter_map(with_end).filter(|(end, _)| *end >= since_ms);
     choose_traffic(files.collect(), labelled_until_ms, TRAFFIC_BUDGET)
 }

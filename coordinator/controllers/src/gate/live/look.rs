@@ -186,7 +186,7 @@ impl<'a> Look<'a> {
 
     async fn read_traffic(
         &self,
-        tree: &runyard_blobs::Tree,
+        tree: &runyard_blobs::TreeListing,
         quality: Option<QualityTask>,
         drift: Option<DriftTask>,
     ) -> Result<Result<TrafficAnswer, String>, Status> {

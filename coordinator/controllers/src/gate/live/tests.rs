@@ -19,7 +19,7 @@ use crate::gate::job::JobFile;
 const START_MS: u64 = 1_800_000_000_000;
 
 fn file(name: &str, size: usize) -> JobFile {
-    JobFile { name: name.to_owned(), size: size as u64, chunks: Vec::new() }
+    JobFile { name: name.to_owned(), size: size as u64, content: None }
 }
 
 fn settings() -> CaptureSettings {

@@ -102,7 +102,7 @@ async fn check_binaries(
 
             let root = Digest::parse(&root)
                 .map_err(|error| Status::invalid_argument(error.to_string()))?;
-            let tree = store.tree(&project, root).map_err(|error| {
+            let tree = store.listing(&project, root).map_err(|error| {
                 if error.is_transient() {
                     return runyard_requests::grpc_status::store_status(error);
                 }

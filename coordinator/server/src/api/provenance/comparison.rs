@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_blobs::{BlobStore, Tree};
+use runyard_blobs::{BlobStore, TreeListing};
 use runyard_proto::v1::{
     CompareReproductionRequest, ComparedMetric, ComparedOutput, ReproductionReport,
 };
@@ -204,7 +204,7 @@ fn mounts(task: &Task) -> BTreeMap<&str, Option<Digest>> {
 /// Names the files that differ. The verdict rests on the digests, so it stands if a tree is
 /// unreadable.
 fn list_changed_files(store: &BlobStore, project: &ProjectName, output: &mut ComparedOutput) {
-    let tree = |root: &str| store.tree(project, Digest::parse(root).ok()?).ok();
+    let tree = |root: &str| store.listing(project, Digest::parse(root).ok()?).ok();
     let (Some(original), Some(reproduced)) = (tree(&output.original_root), tree(&output.root))
     else {
         return;
@@ -214,7 +214,7 @@ fn list_changed_files(store: &BlobStore, project: &ProjectName, output: &mut Com
     output.changed_files = changed.into_iter().take(CHANGED_FILES_MAX).map(str::to_owned).collect();
 }
 
-fn changed_files<'a>(original: &'a Tree, reproduced: &'a Tree) -> BTreeSet<&'a str> {
+fn changed_files<'a>(original: &'a TreeListing, reproduced: &'a TreeListing) -> BTreeSet<&'a str> {
     let mut unmatched: BTreeMap<_, _> =
         original.files.iter().map(|file| (file.path.as_str(), file)).collect();
     let mut changed = BTreeSet::new();

@@ -34,7 +34,7 @@ pub(super) fn pin_checkpoints(
     let ResumePlan { mut resumption, warnings } = plan_resume(state, earlier, &new_run, &has_tree)?;
 
     let list_files = |root| {
-        let tree = ctx.store.tree(&earlier.project, root).ok()?;
+        let tree = ctx.store.listing(&earlier.project, root).ok()?;
         Some(Vec::from_iter(tree.files.iter().map(|file| file.path.to_string())))
     };
     record_written_files(state, earlier, &mut resumption, &list_files);

@@ -1,11 +1,9 @@
 //! Publishes a tree that was put together from files which the store already has.
 
-use std::sync::OnceLock;
-
 use runyard_transport::task::blocking;
 use tokio::sync::mpsc;
 
-use super::{ProgressMeter, TransferError, Uploader, pack_for_upload};
+use super::{ProgressMeter, TransferError, TreeNodes, Uploader, pack_for_upload};
 use crate::tree::BuiltTree;
 
 impl Uploader {
@@ -16,7 +14,7 @@ impl Uploader {
         let (chunks_tx, chunks_rx) = mpsc::channel(8);
         let (missing_tx, missing_rx) = mpsc::channel(4);
         let (units_tx, units_rx) = mpsc::channel(2);
-        let tree_node_ids = OnceLock::new();
+        let nodes = TreeNodes::default();
 
         let listing = async move {
             for batch in tree.chunks.chunks(64) {
@@ -24,7 +22,7 @@ impl Uploader {
             }
             Ok::<(), TransferError>(())
         };
-        let filtering = self.filter_missing(chunks_rx, missing_tx, &tree_node_ids);
+        let filtering = self.filter_missing(chunks_rx, missing_tx, &nodes);
         let packing = async { blocking(move || pack_for_upload(missing_rx, &units_tx)).await? };
         let sending = self.upload_units(units_rx, &meter);
         futures::try_join!(listing, filtering, packing, sending).map(drop)

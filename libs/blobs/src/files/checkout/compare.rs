@@ -47,8 +47,8 @@ impl DirectoryDifference {
         options: &CheckoutOptions,
     ) -> Result<Self, FileError> {
         let mut difference = Self { is_dest_empty: true, ..Self::default() };
-        let cache = options.stat_cache.as_deref().map(StatCache::load).unwrap_or_default();
-        let mut comparer = FileComparer { dest, cache, is_cache_dirty: false };
+        let cache = options.stat_cache.as_deref().map(StatCache::load);
+        let mut comparer = FileComparer { dest, cache, recorded: BTreeSet::new() };
         let mut is_equal = vec![false; tree.files.len()];
 
         // Each directory comes with whether the tree has it too.
@@ -125,11 +125,8 @@ impl DirectoryDifference {
             (0..is_equal.len()).filter(|index| !is_equal[*index]).collect();
         difference.extra_files.sort();
 
-        if comparer.is_cache_dirty
-            && let Some(file) = &options.stat_cache
-            && let Err(error) = comparer.cache.save(file)
-        {
-            tracing::warn!(path = %file.display(), %error, "failed to write stat cache");
+        if let Some(cache) = comparer.cache.filter(|_| !comparer.recorded.is_empty()) {
+            cache.save(|path| !comparer.recorded.contains(path));
         }
         Ok(difference)
     }
@@ -138,8 +135,8 @@ impl DirectoryDifference {
 /// Compares local files with a tree's, and records the equal ones in a stat cache.
 struct FileComparer<'d> {
     dest: &'d RootDir,
-    cache: StatCache,
-    is_cache_dirty: bool,
+    cache: Option<StatCache>,
+    recorded: BTreeSet<String>,
 }
 
 impl FileComparer<'_> {
@@ -151,14 +148,17 @@ impl FileComparer<'_> {
         if stat.size != file.size || (raw_stat.st_mode & 0o100 != 0) != file.executable {
             return false;
         }
-        if self.cache.get(&file.path, &stat).is_some_and(|chunks| chunks == file.chunks) {
+        if self.cache.as_ref().is_some_and(|cache| cache.has(&file.path, &stat, &file.chunks)) {
             return true;
         }
 
         let is_equal = verified_prefix(self.dest, file) == Some((file.chunks.len(), file.size));
-        if is_equal && stat.would_show_changes_after(read_at) {
-            self.cache.record(&file.path, stat, &file.chunks);
-            self.is_cache_dirty = true;
+        if is_equal
+            && stat.would_show_changes_after(read_at)
+            && let Some(cache) = &self.cache
+        {
+            cache.record(&file.path, stat, &file.chunks);
+            self.recorded.insert(file.path.as_str().to_owned());
         }
         is_equal
     }

@@ -137,7 +137,7 @@ impl<'a> TableReader<'a> {
         }
 
         let files = tables.iter().filter_map(|change| match change.files[side] {
-            Some(ListedFile::Stored(file)) => Some(file),
+            Some(ListedFile::Stored(file)) => Some(file.clone()),
             _ => None,
         });
         self.client.fetch_files(&files.collect::<Vec<_>>(), dir, self.progress).await

@@ -72,6 +72,24 @@ fn calls_without_waiting_return_while_the_bucket_hangs_and_succeed_afterwards() 
 }
 
 #[test]
+fn selection_is_hashed_in_the_background_and_a_lost_chunk_list_is_a_definite_error() {
+    let bucket = TestBucket::new();
+    let (mut builder, parts) = (TreeBuilder::new(), [1, 2].map(|seed| chunk(seed, 9).reference()));
+    builder.add_file(&RelPath::parse("a").expect("a path"), false, &parts).expect("a new path");
+    let (tree, earlier) = (builder.finish().expect("a tree"), leader(&bucket, 1));
+    earlier.put_chunks(&project(), tree.chunks).expect("stored");
+    let mut listing = earlier.listing(&project(), tree.root).expect("listed");
+    let expected = earlier.selection_digest(&project(), listing.clone()).expect("hashed");
+
+    let store = Arc::new(leader(&bucket, 2));
+    let hash = |listing: &crate::TreeListing| store.selection_digest(&project(), listing.clone());
+    assert!(store.without_waiting(|| hash(&listing)).expect_err("not known yet").is_pending());
+    assert_eq!(decide_eventually(&store, || hash(&listing).ok()), Some(expected));
+    listing.files[0].chunks.id = Digest::of(b"lost");
+    assert_eq!(decide_eventually(&store, || hash(&listing).ok()), None);
+}
+
+#[test]
 fn decision_is_discarded_after_a_transient_error_but_not_after_a_definite_one() {
     let bucket = TestBucket::new();
     let root = put_tree(&leader(&bucket, 1), 1);
