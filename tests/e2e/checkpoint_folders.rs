@@ -196,3 +196,53 @@ fn drain_lets_a_stage_without_a_handler_complete_its_save() {
     assert_eq!(over["state"], "succeeded", "{over}");
     assert_eq!(log(), "first\nsecond\n");
 }
+
+/// Prints what it finds, and saves the next step unless that is the third.
+const SHARDED: &str = r#"cd checkpoints
+echo "rank $NODE_RANK finds" $(cat step-*/* 2>/dev/null) .
+step=$(( $(ls | wc -l) + 1 ))
+[ $step = 3 ] && exit
+mkdir tmp-save; echo "shard-$step-$NODE_RANK" > "tmp-save/shard-$NODE_RANK.pt"
+[ "$NODE_RANK" = 0 ] && echo "model-$step" > tmp-save/model.pt
+mv tmp-save "step-$step"
+sleep 600
+"#;
+
+#[test]
+fn nodes_restore_only_their_own_shards_until_the_gang_is_resized() {
+    let cluster = Cluster::builder(BINARY).start();
+    let folder = cluster.folder("sharded");
+    let submit = |nodes: u32, flags: &[&str]| {
+        let pipeline = format!(
+            "version: 2\nname: sharded\nstages:\n  train:\n    run: sh train.sh\n    \
+             nodes: {nodes}\n    checkpoint: {{ own-shards: 'shard-*' }}\n"
+        );
+        write_files(&folder, &[("runyard.yaml", &pipeline), ("train.sh", SHARDED)]);
+        cluster.cli(&folder, &[&["run", "-d"], flags].concat()).exits(0).stdout.trim().to_owned()
+    };
+    let cancel_after = |run: &str, step: &str| {
+        wait_for(step, OVER, || {
+            let now = cluster.run(run)?;
+            let has_saved = task(&now, "train")["attempts"][0]["saved"]["step"] == step;
+            has_saved.then_some(()).ok_or(now.to_string())
+        });
+        cluster.cli(&folder, &["cancel", run]).exits(0);
+        cluster.wait_over(run, OVER);
+    };
+    let assert_logged = |run: &str, line: &str| {
+        wait_for(line, OVER, || {
+            let log = cluster.cli(&folder, &["logs", run, "--no-follow"]).stdout;
+            log.contains(line).then_some(()).ok_or(log)
+        });
+    };
+
+    let first = submit(2, &[]);
+    cancel_after(&first, "step-1");
+    let second = submit(2, &["--resume-from", &first]);
+    cancel_after(&second, "step-2");
+    assert_logged(&second, "rank 0 finds model-1 shard-1-0 .");
+    assert_logged(&second, "rank 1 finds model-1 shard-1-1 .");
+
+    let resized = submit(1, &["--resume-from", &second]);
+    assert_logged(&resized, "finds model-1 shard-1-0 shard-1-1 model-2 shard-2-0 shard-2-1 .");
+}

@@ -215,7 +215,7 @@ async fn publish(
         };
         published.inspect_err(|error| upload_warning.report(error))
     };
-    let tree = ctx.blobs.retry_until_stored(&label, publish).await?;
+    let tree = ctx.blobs.retry_until_stored_and_cache(&label, publish).await?;
     if pinned.is_none() && !dir.is_unchanged(checkpoint) {
         return Err(changed());
     }

@@ -350,5 +350,6 @@ pub(crate) fn configure_worker(run: &Run, stage: &Stage, task: &Task, spec: &mut
     spec.collect_results = false;
     if let Some(checkpoints) = &mut spec.checkpoints {
         checkpoints.keep = 0;
+        checkpoints.own_shards.clear();
     }
 }

@@ -554,6 +554,9 @@ schema_maps! {
         /// Whether a gang's checkpoint has a part from `all` workers or only from the `first`.
         /// Default: `all`.
         from: Option<From>,
+        /// Patterns for the files that each node of a gang restores only if it wrote them, such as
+        /// `"*_optim_states.pt"`. Default: every node restores all files.
+        own_shards: Option<OneOrMany>,
     }
     struct Idle {
         /// How long one of the stage's GPUs must stay below the utilization threshold. At least

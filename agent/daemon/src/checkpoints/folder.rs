@@ -10,6 +10,7 @@ mod manifest;
 mod names;
 mod open_files;
 mod scan;
+mod shards;
 mod state_rules;
 mod store;
 mod tracker;
@@ -19,6 +20,7 @@ mod watcher;
 
 pub(crate) use lost_outputs::lost_outputs_warning;
 pub(super) use lost_outputs::record_lost_outputs;
+pub(super) use shards::ShardRule;
 pub(crate) use watcher::FolderWatcher;
 
 use std::path::Path;
@@ -44,20 +46,29 @@ pub(super) fn may_be_checkpoint(name: &str) -> bool {
 #[derive(Debug, Default)]
 pub(super) struct RestoredSnapshot {
     roots: Vec<Digest>,
+    shards: ShardRule,
     manifest: FolderManifest,
 }
+
+/// The path under which several workers saved different shards.
+#[derive(Debug)]
+pub(super) struct ShardConflict(pub(super) String);
 
 /// Downloads a snapshot into the directory `folder`. `roots` has one tree for each worker that
 /// saved a part of it.
 pub(super) async fn restore(
     downloader: &Downloader,
     roots: Vec<Digest>,
+    shards: ShardRule,
     folder: &Path,
     worker_dir: &Path,
-) -> Result<RestoredSnapshot, TransferError> {
-    let Some(stored) = store::load(downloader, &roots, worker_dir).await? else {
-        return Ok(RestoredSnapshot::default());
+) -> Result<Result<RestoredSnapshot, ShardConflict>, TransferError> {
+    let Some(stored) = store::load(downloader, &roots, &shards, worker_dir).await? else {
+        return Ok(Ok(RestoredSnapshot::default()));
     };
+    if let Some(path) = stored.conflict {
+        return Ok(Err(ShardConflict(path)));
+    }
 
     let destination = folder.to_owned();
     let manifest = stored.manifest;
@@ -68,5 +79,5 @@ pub(super) async fn restore(
     let folder = folder.to_owned();
     let finish = move || store::restore_metadata(&folder, &manifest).map(|()| manifest);
     let manifest = blocking(finish).await.map_err(|_| TransferError::Aborted)??;
-    Ok(RestoredSnapshot { roots, manifest })
+    Ok(Ok(RestoredSnapshot { roots, shards, manifest }))
 }

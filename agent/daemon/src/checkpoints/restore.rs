@@ -11,9 +11,10 @@ use runyard_blobs::tree::Tree;
 use runyard_blobs::{RelPath, TransferError};
 use runyard_proto::agent::Checkpoints;
 use runyard_transport::task::blocking;
+use runyard_types::escape_invisible;
 
 use super::CheckpointContext;
-use super::folder::{self, FolderWatcher, RestoredSnapshot};
+use super::folder::{self, FolderWatcher, RestoredSnapshot, ShardConflict, ShardRule};
 use super::{CheckpointDir, CheckpointWatcher, saves_folder};
 use crate::fault::WorkerFailure;
 use crate::stage_files::reject_symlink_in_path;
@@ -94,8 +95,18 @@ async fn restore_checkpoint_files(
         checkpoints.roots.iter().map(|root| parse_root_digest(label, root)).collect();
     let roots = roots.map_err(local_failure)?;
     if saves_folder(&ctx.spec()) {
-        let restored = Box::pin(folder::restore(&downloader, roots, folder, &ctx.worker_dir)).await;
-        return restored.map_err(|error| transfer_failure(&error));
+        let patterns = checkpoints.own_shards.clone();
+        let shards = ShardRule { patterns, is_resized: checkpoints.is_resized };
+        let restoring = folder::restore(&downloader, roots, shards, folder, &ctx.worker_dir);
+        let restored = Box::pin(restoring).await.map_err(|error| transfer_failure(&error))?;
+        return restored.map_err(|ShardConflict(path)| {
+            local_failure(WorkerFailure::user_failure(format!(
+                "cannot restore {label} on another number of nodes or GPUs: its workers saved \
+                 different shards as `{}`; resume with the earlier numbers, or exclude the file from \
+                 `own-shards` if its newest version is enough",
+                escape_invisible(&path, 200)
+            )))
+        });
     }
 
     let mut trees = Vec::new();

@@ -66,7 +66,9 @@ pub(super) fn ingest_checkpoints(
             ctx.soft_state().worker_report(&worker(rank)).unwrap_or_default()
         }
     });
-    let parts = gang_parts::newest_checkpoint(&reports.collect::<Vec<_>>()).unwrap_or_default();
+    let needs_all = state.restores_own_shards(&key.attempt.task);
+    let parts =
+        gang_parts::newest_checkpoint(&reports.collect::<Vec<_>>(), needs_all).unwrap_or_default();
     parts.iter().zip(0..).all(|(part, rank)| {
         record_new_checkpoints(
             ctx,
@@ -265,7 +267,7 @@ pub fn checkpoint_warning(
         return None;
     }
     if leader_pairs_parts(state, key, attempt) {
-        return gang_parts::unpaired_warning(reports)
+        return gang_parts::unpaired_warning(reports, state.restores_own_shards(&key.task))
             .map(|warning| size_limits::truncate_reason(&warning));
     }
 

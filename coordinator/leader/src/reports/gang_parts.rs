@@ -1,5 +1,7 @@
 //! Pairs the parts that a gang's workers saved into one checkpoint, under version 2 of the pipeline
 //! file. Each agent sees only its own worker's directory, and some workers write nothing.
+//!
+//! With `needs_all`, such a worker is waited for. It may hold restored shards that no other part has.
 
 use runyard_proto::agent::{SavedCheckpoint, WorkerReport};
 
@@ -11,7 +13,10 @@ const UNPAIRED_WARNING_MS: u64 = 60_000;
 
 /// Returns the parts, by rank, of the newest checkpoint that all workers have saved. All parts have
 /// the name and time of the first worker's.
-pub(super) fn newest_checkpoint(reports: &[WorkerReport]) -> Option<Vec<SavedCheckpoint>> {
+pub(super) fn newest_checkpoint(
+    reports: &[WorkerReport],
+    needs_all: bool,
+) -> Option<Vec<SavedCheckpoint>> {
     let first_worker = reports.first()?;
     first_worker.checkpoints.iter().rev().find_map(|first_part| {
         let renamed = |part: &SavedCheckpoint| SavedCheckpoint {
@@ -21,7 +26,7 @@ pub(super) fn newest_checkpoint(reports: &[WorkerReport]) -> Option<Vec<SavedChe
         };
         let other_parts = reports[1..]
             .iter()
-            .map(|worker| matching_part(first_worker, first_part, worker).map(renamed));
+            .map(|worker| matching_part(first_worker, first_part, worker, needs_all).map(renamed));
         [Some(first_part.clone())].into_iter().chain(other_parts).collect()
     })
 }
@@ -32,6 +37,7 @@ fn matching_part<'a>(
     first_worker: &WorkerReport,
     first_part: &'a SavedCheckpoint,
     worker: &'a WorkerReport,
+    needs_all: bool,
 ) -> Option<&'a SavedCheckpoint> {
     if let Some(same_step) = worker.checkpoints.iter().rfind(|part| part.step == first_part.step) {
         return Some(same_step);
@@ -39,8 +45,9 @@ fn matching_part<'a>(
 
     let status = worker.checkpoint_status.as_ref()?;
     // `unwritten_until_ms` is a time by which the worker had written nothing, or 0 once it has.
-    if status.unwritten_until_ms
-        >= first_worker.checkpoints.first()?.saved_ms.saturating_add(UNWRITTEN_MS)
+    if !needs_all
+        && status.unwritten_until_ms
+            >= first_worker.checkpoints.first()?.saved_ms.saturating_add(UNWRITTEN_MS)
     {
         return Some(first_part);
     }
@@ -54,12 +61,14 @@ fn matching_part<'a>(
 }
 
 /// Returns a warning if the first worker keeps saving checkpoints that another worker does not.
-pub(super) fn unpaired_warning(reports: &[WorkerReport]) -> Option<String> {
+pub(super) fn unpaired_warning(reports: &[WorkerReport], needs_all: bool) -> Option<String> {
     let first_worker = reports.first()?;
     reports.iter().enumerate().skip(1).find_map(|(rank, worker)| {
         let newest_first = first_worker.checkpoints.iter().rev();
         let oldest = newest_first
-            .take_while(|first_part| matching_part(first_worker, first_part, worker).is_none())
+            .take_while(|first_part| {
+                matching_part(first_worker, first_part, worker, needs_all).is_none()
+            })
             .last()?;
         let behind_ms = first_worker.checkpoints.last()?.saved_ms.saturating_sub(oldest.saved_ms);
         (behind_ms >= UNPAIRED_WARNING_MS).then(|| {
@@ -95,7 +104,7 @@ mod tests {
     }
 
     fn roots(first: &WorkerReport, second: WorkerReport) -> Vec<String> {
-        let parts = newest_checkpoint(&[first.clone(), second]).unwrap_or_default();
+        let parts = newest_checkpoint(&[first.clone(), second], false).unwrap_or_default();
         parts.into_iter().map(|part| part.root).collect()
     }
 
@@ -111,6 +120,7 @@ mod tests {
         let first = report(&[("a", 1_000), ("b", 12_000)], 0, 0);
         assert_eq!(roots(&first, report(&[], 5_000, 0)), [""; 0], "it may be about to write");
         assert_eq!(roots(&first, report(&[], 11_000, 0)), ["tree 12000", "tree 12000"]);
+        assert_eq!(newest_checkpoint(&[first, report(&[], 11_000, 0)], /* needs_all */ true), None);
     }
 
     #[test]
@@ -125,9 +135,9 @@ mod tests {
     fn worker_that_stopped_saving_is_named_in_a_warning() {
         let second = report(&[("a", 1)], 0, 0);
         let slow = report(&[("a", 1), ("b", 100_000)], 0, 0);
-        assert_eq!(unpaired_warning(&[slow, second.clone()]), None);
+        assert_eq!(unpaired_warning(&[slow, second.clone()], false), None);
         let first = report(&[("a", 1), ("b", 100_000), ("c", 200_000)], 0, 0);
-        let warning = unpaired_warning(&[first, second]).expect("a warning");
+        let warning = unpaired_warning(&[first, second], false).expect("a warning");
         assert!(warning.contains("`b`") && warning.contains("worker 1"), "{warning}");
     }
 }

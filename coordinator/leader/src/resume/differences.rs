@@ -25,7 +25,7 @@ pub(super) fn settings(run: &Run, stage: &Stage) -> BTreeMap<String, String> {
         (format!("parameter {name}"), text)
     });
 
-    let gang = [("nodes", stage.nodes), ("GPUs per node", stage.resources.gpu.count)];
+    let gang = ResumePoint::gang_settings(stage);
     let numbers = gang.into_iter().chain(stage.seed.map(|seed| ("seed", seed)));
     params.chain(numbers.map(|(name, number)| (name.to_owned(), number.to_string()))).collect()
 }

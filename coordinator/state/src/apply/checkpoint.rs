@@ -168,7 +168,7 @@ impl State {
     }
 
     /// Returns the checkpoint of an earlier run from which a task starts until it has one of its own.
-    pub(super) fn inherited_point<'a>(&'a self, task: &Task) -> Option<&'a ResumePoint> {
+    pub fn inherited_point<'a>(&'a self, task: &Task) -> Option<&'a ResumePoint> {
         self.run(&task.key.project, task.key.run()?)?.inherited_checkpoint(task)
     }
 
@@ -188,6 +188,11 @@ impl State {
     pub fn stage_checkpoint_config(&self, key: &TaskKey) -> Option<&pipeline::Checkpoint> {
         let run = self.runs.get(&(key.project.clone(), key.run()?.clone()))?;
         run.definition_of(self.tasks.get(key)?)?.checkpoint.as_ref()
+    }
+
+    /// Returns whether each of the task's workers restores only the shards that it wrote.
+    pub fn restores_own_shards(&self, key: &TaskKey) -> bool {
+        self.stage_checkpoint_config(key).is_some_and(|config| !config.own_shards.is_empty())
     }
 
     /// Returns the number of parts in each of the attempt's checkpoints, or 0 if its stage saves

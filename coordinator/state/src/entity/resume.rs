@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use runyard_pipeline::Stage;
 use runyard_types::{AttemptKey, RunName, StageName};
 use serde::{Deserialize, Serialize};
 
@@ -63,6 +64,17 @@ impl ResumePoint {
     /// Names the checkpoint for users, such as `checkpoint last.pt of digits-3/train.1`.
     pub fn label(&self) -> String {
         format!("checkpoint {} of {}", self.checkpoint.step, self.attempt)
+    }
+
+    /// Returns the size of a stage's gang, by the names in `settings`.
+    pub fn gang_settings(stage: &Stage) -> [(&'static str, u32); 2] {
+        [("nodes", stage.nodes), ("GPUs per node", stage.resources.gpu.count)]
+    }
+
+    /// Returns whether `stage` has another number of nodes or GPUs than the task that saved this point.
+    pub fn is_resized_by(&self, stage: &Stage) -> bool {
+        let mut sizes = Self::gang_settings(stage).into_iter();
+        sizes.any(|(name, number)| self.settings.get(name) != Some(&number.to_string()))
     }
 
     /// Returns the inputs of a task that starts from this point: one for each part.

@@ -21,6 +21,9 @@ pub struct Checkpoint {
     /// first worker only.
     #[serde(default = "collect_all")]
     pub from: Collect,
+    /// Patterns for the files that only the worker that wrote them restores, relative to `path`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub own_shards: Vec<String>,
 }
 
 impl Checkpoint {
@@ -42,6 +45,7 @@ impl Default for Checkpoint {
             signal: Notice::Usr1,
             grace: DurationMs(300_000),
             from: collect_all(),
+            own_shards: Vec::new(),
         }
     }
 }

@@ -3,6 +3,7 @@
 use crate::codes::Code;
 use crate::model::{Checkpoint, Collect, Notice};
 use crate::read::context::{MapShape, ReadContext};
+use crate::read::data_checks::read_file_patterns;
 use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
@@ -48,6 +49,20 @@ pub(super) fn read_checkpoint(cx: &mut ReadContext<'_>, node: &YamlNode) -> Opti
     }
     if let Some(node) = fields.get("from") {
         checkpoint.from = cx.choice(node, "`from`", COLLECT_CHOICES)?;
+    }
+    if let Some(node) = fields.get("own-shards") {
+        checkpoint.own_shards = read_file_patterns(cx, node, "`own-shards`");
+        if cx.file_version < 2 {
+            cx.error(Code::NeedsNewerVersion, &node.span, "`own-shards` requires `version: 2`");
+            cx.help("`runyard validate --upgrade` raises the version and lists what changes");
+        } else if checkpoint.from == Collect::First {
+            cx.error(
+                Code::KeyOutOfPlace,
+                &node.span,
+                "`own-shards` needs a part from every worker",
+            );
+            cx.help("remove `from: first`, which saves only the first worker's files");
+        }
     }
 
     Some(checkpoint)

@@ -34,7 +34,7 @@ pub(super) fn read_file_patterns(
             cx.error(Code::Interpolation, &item.span, "`${{ }}` is not allowed here");
         } else if let Err(message) = IncludeFilter::new(&[text.to_owned()]) {
             cx.error(Code::BadGlob, &item.span, message);
-            cx.help("write patterns relative to the input, such as `train/` or `\"*.parquet\"`");
+            cx.help("write relative patterns, such as `train/` or `\"*.parquet\"`");
         } else {
             patterns.push(text.to_owned());
         }

@@ -93,3 +93,12 @@ fn stage_paths_relate_to_the_snapshot() {
     assert_eq!(fresh_paths(&stage), ["out", "rows-*.csv"]);
     assert_eq!(unmatched_code_patterns(&stage, &["src/a/b.c", "train.py"]), ["scr/**", "tr"]);
 }
+
+#[test]
+fn own_shards_need_version_2_and_a_part_from_every_worker() {
+    let file = |keys: &str| with_task(&format!("nodes: 2\ncheckpoint: {{ own-shards: {keys} }}"));
+    assert!(clean(&version_2(&file("'rank-*'"))).to_canonical_json().contains("rank-*"));
+    assert!(only(&file("'rank-*'")).contains("`version: 2`"));
+    assert_eq!(codes(&version_2(&file("'rank-*', from: first"))), ["RY0112"]);
+    assert_eq!(codes(&version_2(&file("'a['"))), ["RY0115"]);
+}

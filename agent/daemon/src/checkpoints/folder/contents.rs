@@ -99,6 +99,9 @@ pub(super) fn snapshot_contents<'a>(
         }
     }
     manifest.links = links;
+
+    let is_unchanged = |path: &&String| manifest.files.get(*path) == saved.files.get(*path);
+    manifest.copies = saved.copies.iter().filter(is_unchanged).cloned().collect();
     manifest.normalize();
     manifest
 }

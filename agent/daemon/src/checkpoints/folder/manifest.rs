@@ -55,6 +55,9 @@ pub(super) struct FolderManifest {
     /// Files of the stage's outputs that are not in the snapshot, by their paths in the working directory.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) unsaved_outputs: BTreeSet<String>,
+    /// The files that this worker restored from another worker's part, and has not changed.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) copies: BTreeSet<String>,
 }
 
 impl FolderManifest {

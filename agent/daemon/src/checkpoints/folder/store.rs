@@ -15,6 +15,7 @@ use runyard_blobs::{
 use runyard_types::Digest;
 
 use super::manifest::{FolderManifest, MANIFEST_FILE, ancestors};
+use super::shards::{SelectedFiles, ShardRule};
 
 /// The directory into which manifests are downloaded, within the worker's directory.
 const SCRATCH: &str = "checkpoint-manifest";
@@ -24,6 +25,8 @@ const SCRATCH: &str = "checkpoint-manifest";
 pub(super) struct StoredSnapshot {
     pub(super) tree: Tree,
     pub(super) manifest: FolderManifest,
+    /// See [`SelectedFiles::conflict`].
+    pub(super) conflict: Option<String>,
 }
 
 /// Fetches and merges the trees and manifests of a snapshot. `roots` has one tree for each worker
@@ -31,6 +34,7 @@ pub(super) struct StoredSnapshot {
 pub(super) async fn load(
     downloader: &Downloader,
     roots: &[Digest],
+    shards: &ShardRule,
     worker_dir: &Path,
 ) -> Result<Option<StoredSnapshot>, TransferError> {
     let mut trees = Vec::new();
@@ -38,10 +42,14 @@ pub(super) async fn load(
     let scratch = worker_dir.join(SCRATCH);
     let name = relative(MANIFEST_FILE)?;
     for root in roots {
-        let tree = downloader.tree(*root).await?;
+        // A listing has no chunk lists, which the other workers' shards would mostly account for.
+        let tree = downloader.listing(*root).await?;
+        let mut manifest_only = tree.clone();
+        manifest_only.retain_files(|path| path == MANIFEST_FILE);
+        let manifest_only = downloader.expand(manifest_only).await?;
         // Remove the previous part's manifest, if any.
         let _ = std::fs::remove_file(scratch.join(MANIFEST_FILE));
-        downloader.fetch_tree(&tree, &name, &scratch).await?;
+        downloader.fetch_tree(&manifest_only, &name, &scratch).await?;
         let bytes = fs_err::read(scratch.join(MANIFEST_FILE)).map_err(|source| {
             TransferError::Io { operation: "read the checkpoint's manifest", source }
         })?;
@@ -50,7 +58,8 @@ pub(super) async fn load(
         trees.push(tree);
     }
 
-    let (manifest, sources) = FolderManifest::merge(&parts);
+    let content = |index: usize, path: &str| Some(trees[index].file(&relative(path).ok()?)?.chunks);
+    let SelectedFiles { manifest, sources, conflict } = shards.select(&parts, content);
     let mut files = Vec::new();
     for (path, index) in sources {
         let file = trees[index].file(&relative(&path)?);
@@ -60,19 +69,20 @@ pub(super) async fn load(
     let Some(mut tree) = trees.pop() else { return Ok(None) };
     tree.files = files;
     tree.dirs = manifest.dirs.iter().map(|dir| relative(dir)).collect::<Result<_, _>>()?;
-    Ok(Some(StoredSnapshot { tree, manifest }))
+    Ok(Some(StoredSnapshot { tree: downloader.expand(tree).await?, manifest, conflict }))
 }
 
 /// Uploads the files in `listing`, and stores a tree that has them and the other files of
 /// `manifest`, which are taken from `previous`.
 pub(super) async fn store(
     remote: &RemoteStore,
+    uploader: Uploader,
     downloader: &Downloader,
     listing: FileListing,
     manifest: &FolderManifest,
     previous: Option<&Tree>,
 ) -> Result<PublishedTree, TransferError> {
-    let mut published = Uploader::new(remote.clone()).publish(listing).await?;
+    let mut published = uploader.publish(listing).await?;
     let uploaded = downloader.tree(published.root).await?;
 
     let mut builder = TreeBuilder::new();

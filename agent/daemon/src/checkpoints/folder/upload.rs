@@ -6,6 +6,7 @@ use runyard_blobs::{PublishedTree, TransferError, Uploader};
 use runyard_types::Digest;
 
 use super::capture::CapturedSnapshot;
+use super::shards::ShardRule;
 use super::store;
 use crate::checkpoints::CheckpointContext;
 use crate::checkpoints::restore::is_checkpoint_lost;
@@ -19,6 +20,7 @@ pub(super) async fn publish(
     step: &str,
     captured: &CapturedSnapshot,
     previous_roots: Vec<Digest>,
+    shards: ShardRule,
 ) -> Result<Option<PublishedTree>, WorkerFailure> {
     let label = format!("checkpoint {step}");
     let remote = ctx.blobs.remote_store();
@@ -29,11 +31,12 @@ pub(super) async fn publish(
     let previous_lost = Arc::new(OnceLock::new());
     let lost_flag = previous_lost.clone();
 
-    let publish = async move |_: Uploader| {
-        let stored = match store::load(&downloader, &previous_roots, &worker_dir).await {
+    let publish = async move |uploader: Uploader| {
+        let stored = match store::load(&downloader, &previous_roots, &shards, &worker_dir).await {
             Ok(previous) => {
                 let previous = previous.map(|previous| previous.tree);
-                store::store(&remote, &downloader, listing, &manifest, previous.as_ref()).await
+                store::store(&remote, uploader, &downloader, listing, &manifest, previous.as_ref())
+                    .await
             }
             Err(error) => Err(error),
         };
@@ -45,7 +48,7 @@ pub(super) async fn publish(
         stored.inspect_err(|error| warning.report(error))
     };
 
-    match ctx.blobs.retry_until_stored(&label, publish).await {
+    match ctx.blobs.retry_until_stored_and_cache(&label, publish).await {
         Err(_) if previous_lost.get().is_some() => Ok(None),
         published => published.map(Some),
     }

@@ -21,6 +21,7 @@ use super::capture::CapturedSnapshot;
 use super::lost_outputs::unsaved_outputs;
 use super::manifest::FolderManifest;
 use super::scan::{FolderScan, FolderScanner};
+use super::shards::ShardRule;
 use super::tracker::{FolderSnapshot, FolderTracker, GangPosition, IncompleteSave};
 use super::upload::publish;
 use super::verdict::WriterState;
@@ -46,6 +47,9 @@ const INDEX_FILE: &str = "snapshots";
 struct SnapshotIndex {
     /// The parts of the last snapshot that was saved or restored.
     roots: Vec<Digest>,
+    /// The rule by which the restored parts were merged.
+    #[serde(default)]
+    shards: ShardRule,
     /// The step, root, size and time of the latest snapshots, oldest first.
     saved: Vec<(String, Digest, u64, u64)>,
 }
@@ -79,7 +83,8 @@ impl FolderWatcher {
         path: RelPath,
         restored: RestoredSnapshot,
     ) -> Self {
-        let index = SnapshotIndex { roots: restored.roots, saved: Vec::new() };
+        let index =
+            SnapshotIndex { roots: restored.roots, shards: restored.shards, saved: Vec::new() };
         let watcher = Self::new(ctx, path, index, restored.manifest);
         watcher.persist(&ctx.worker_dir);
         watcher
@@ -220,7 +225,8 @@ impl FolderWatcher {
         });
         let Some(captured) = captured.await?? else { return Ok(false) };
 
-        let mut upload = Box::pin(publish(ctx, &step, &captured, self.index.roots.clone()));
+        let (roots, shards) = (self.index.roots.clone(), self.index.shards.clone());
+        let mut upload = Box::pin(publish(ctx, &step, &captured, roots, shards));
         // Keep scanning, since the tracker learns from every save. Cancel-safe: the upload is only
         // borrowed.
         let published = loop {
