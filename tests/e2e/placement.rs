@@ -38,6 +38,37 @@ fn wait_why(cluster: &Cluster, run: &str, part: &str) {
 }
 
 #[test]
+fn node_prefetches_the_input_of_a_waiting_task_of_another_project() {
+    const BYTES: usize = 2 << 20;
+    let cluster = Cluster::builder(BINARY).agents(1).gpus(1).start();
+    let folder = cluster.folder("prefetch");
+    let write = |keys: &str| {
+        let stage = format!("{{ resources: {{ gpu: 1 }}, {keys} }}");
+        let text = format!("version: 2\nname: p\nstages:\n  a: {stage}\n");
+        write_files(&folder, &[("runyard.yaml", &text)]);
+    };
+    write("run: sleep 600");
+    let running = submit(&cluster, &folder);
+    wait_for("the GPU to be taken", OVER, || {
+        let run = cluster.run(&running)?;
+        (node_of(&run) == "node-1").then_some(()).ok_or(run.to_string())
+    });
+
+    write("run: wc -c rows.bin, inputs: { rows: 'file:rows.bin' }");
+    write_files(&folder, &[("rows.bin", &"x".repeat(BYTES))]);
+    let waiting = cluster.cli(&folder, &["run", "-d", "--project", "other"]).exits(0).stdout;
+    wait_for("the input in the cache", OVER, || {
+        let listed = cluster.cli(&folder, &["cache", "ls", "-o", "json"]).json();
+        let mut items = listed["items"][0]["items"].as_array().into_iter().flatten();
+        let is_cached = items.any(|item| item["bytes"].as_u64() >= Some(BYTES as u64));
+        is_cached.then_some(()).ok_or(listed.to_string())
+    });
+
+    cluster.cli(&folder, &["cancel", &running]).exits(0);
+    cluster.cli(&folder, &["watch", waiting.trim(), "--project", "other"]).exits(0);
+}
+
+#[test]
 fn tainted_node_accepts_only_stages_that_tolerate_it() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let taint = |text: &str| cluster.cli(cluster.root(), &["nodes", "taint", "node-1", text]);

@@ -1,6 +1,7 @@
 //! The connections through which every part of the agent calls the coordinators.
 
 mod channels;
+mod prefetch_queue;
 mod transfers;
 
 use runyard_blobs::RemoteStore;
@@ -10,6 +11,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 pub(crate) use channels::AgentChannels;
+use prefetch_queue::PrefetchQueue;
 use transfers::TransferPool;
 
 /// The gRPC channels to the coordinators, and the limits on concurrent blob transfers.
@@ -17,6 +19,7 @@ use transfers::TransferPool;
 pub(crate) struct CoordinatorClient {
     pub(crate) channels: AgentChannels,
     pub(crate) transfers: TransferPool,
+    pub(crate) prefetches: PrefetchQueue,
     /// Whether a session is open. Only the session sets it.
     pub(crate) connected: watch::Sender<bool>,
 }
@@ -27,6 +30,7 @@ impl CoordinatorClient {
         Self {
             channels: AgentChannels::new(target),
             transfers: TransferPool::new(Handle::current()),
+            prefetches: PrefetchQueue::new(),
             connected: watch::Sender::new(false),
         }
     }

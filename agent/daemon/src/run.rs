@@ -205,6 +205,7 @@ fn start_services(
         let uploads = capture_upload::run(gateway.capture_spools(), agent.client.clone());
         tasks.spawn_io("capture-upload", uploads);
     }
+    tasks.spawn("input-prefetch", crate::input_prefetch::run(agent.worker_context()));
     tasks.spawn_io("mlflow", mlflow::serve(agent.mlflow_context(), mlflow_listener));
 
     tasks.spawn("containers", worker::remove_stray_containers(registry.clone(), paths.clone()));

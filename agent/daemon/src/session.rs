@@ -14,6 +14,7 @@ mod stream;
 
 use std::sync::Arc;
 
+use runyard_blobs::BlobCache;
 use runyard_devices::DeviceManager;
 use runyard_gateway::Gateway;
 
@@ -39,6 +40,7 @@ pub(crate) struct SessionContext {
     pub(crate) paths: AgentPaths,
     pub(crate) host: Arc<ProcessHost>,
     pub(crate) containers: Arc<ContainerManager>,
+    pub(crate) cache: Arc<BlobCache>,
     pub(crate) devices: Arc<DeviceManager>,
     pub(crate) gateway: Option<Arc<Gateway>>,
     pub(crate) registry: Arc<WorkerRegistry>,

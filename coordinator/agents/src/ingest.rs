@@ -45,6 +45,7 @@ pub(crate) fn merge_reports(reports: impl IntoIterator<Item = Report>) -> Report
         }
         merged.revisions.extend(report.revisions);
         merged.gateway = report.gateway.or(merged.gateway);
+        merged.cached_trees = report.cached_trees.or(merged.cached_trees);
         merged.health = report.health.or(merged.health);
         if !report.orphans.is_empty() {
             merged.orphans = report.orphans;
@@ -79,6 +80,10 @@ pub async fn ingest(ctx: &ReportContext, node: &NodeName, mut report: Report) ->
     let devices = std::mem::take(&mut report.devices);
     if let Some(gateway) = report.gateway.take() {
         ctx.soft_state.set_replicas_in_use(node, gateway.replicas_in_use);
+    }
+    // Before the workers' results, which queue the tasks that read their outputs.
+    if let Some(trees) = report.cached_trees.take() {
+        ctx.soft_state.set_cached_trees(node, &trees);
     }
     // Count before any wait. Overtaken by a newer session's report, this one would look like a
     // restart of the gateway.

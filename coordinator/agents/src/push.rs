@@ -5,16 +5,18 @@ use std::time::Duration;
 use runyard_leader::old_agents::{hide_serving_features, refuse_unstarted_workers};
 use runyard_leader::push::PushState;
 use runyard_leader::soft_state::SessionSender;
-use runyard_proto::agent::{ToAgent, to_agent};
+use runyard_proto::agent::{InputPrefetch, ToAgent, to_agent};
 use runyard_types::NodeName;
 
 use crate::context::SessionContext;
 
-/// Sends the node its full desired set whenever it changes. Changes made while the connection is
-/// busy are coalesced.
+/// Sends the node its full desired set, and the inputs to prefetch, whenever they change. Changes made
+/// while the connection is busy are coalesced.
 pub(crate) async fn push_desired(ctx: SessionContext, node: NodeName, sender: SessionSender) {
     let mut changes = ctx.replicated.watch();
     let mut push_state = PushState::default();
+    let mut prefetches = ctx.soft_state.watch_input_prefetches();
+    let mut sent_prefetch = InputPrefetch::default();
     let session =
         ctx.soft_state.session(&node).filter(|session| session.sender.same_channel(&sender));
     let capabilities = session.map(|session| session.capabilities).unwrap_or_default();
@@ -37,12 +39,21 @@ pub(crate) async fn push_desired(ctx: SessionContext, node: NodeName, sender: Se
                 .send(Box::new(ToAgent { message: Some(to_agent::Message::Desired(desired_set)) }));
         }
 
+        let prefetch = prefetches.borrow_and_update().get(&node).cloned().unwrap_or_default();
+        if prefetch != sent_prefetch {
+            sent_prefetch.clone_from(&prefetch);
+            // An agent before release 0.4.0 ignores this message.
+            let message = Some(to_agent::Message::InputPrefetch(prefetch));
+            let Ok(()) = sender.send(Box::new(ToAgent { message })).await else { return };
+        }
+
         let delay = push_state
             .recheck_at_ms
             .map(|until_ms| Duration::from_millis(until_ms.saturating_sub(now_ms)));
         tokio::select! {
             // Cancel-safe: no branch consumes data.
             changed = changes.changed() => if changed.is_err() { return },
+            changed = prefetches.changed() => if changed.is_err() { return },
             () = sleep_or_wait_forever(delay) => {}
             () = sender.closed() => return,
         }

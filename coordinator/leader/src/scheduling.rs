@@ -3,7 +3,9 @@
 pub mod demands;
 mod failed_placements;
 pub(crate) mod gangs;
+mod input_prefetch;
 pub mod input_space;
+mod locality;
 pub(crate) mod maintenance;
 pub mod placement;
 mod preempt;

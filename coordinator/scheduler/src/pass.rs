@@ -9,6 +9,8 @@ mod reservations;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use runyard_types::NodeName;
+
 use self::reservations::PriorityReservations;
 use crate::accounts::FairAccounts;
 use crate::backfill::ResourceHold;
@@ -17,7 +19,7 @@ use crate::class::{DemandClass, DemandShape};
 use crate::fair_order::{FairOrder, QueueEntry, by_priority_and_age};
 use crate::node_groups::NodeGroups;
 use crate::quota::QuotaTracker;
-use crate::reserve::relax_avoidance_if_infeasible;
+use crate::reserve::{fits_when_idle, relax_avoidance_if_infeasible};
 use crate::score::TypicalWorkload;
 use crate::view::ClusterView;
 use crate::{
@@ -264,10 +266,27 @@ impl<'a> SchedulingPass<'a> {
         self.placements.iter().find(|placement| placement.task == *task)
     }
 
+    /// Returns the nodes that could fit the first waiting demand, if it needs all of them.
+    fn only_nodes_of_first(&self) -> Option<Vec<NodeName>> {
+        let class = self.class_of(*self.waiting.first()?);
+        let fitting =
+            (0..self.view.nodes.len()).filter(|&it| fits_when_idle(&self.view, it, class));
+        let names = fitting.map(|node_index| self.view.nodes[node_index].name.clone());
+        let nodes: Vec<NodeName> = names.take(class.gang_size + 1).collect();
+        (nodes.len() == class.gang_size).then_some(nodes)
+    }
+
     pub(crate) fn into_plan(self, waiting: Vec<WaitingDemand>) -> SchedulingPlan {
         // The queue memory is what the next pass needs to know of this one.
         let (reservations, memory) = (self.reservations(), self.queue_memory());
-        SchedulingPlan { placements: self.placements, waiting, reservations, queue_memory: memory }
+        let only_nodes_of_first = self.only_nodes_of_first().unwrap_or_default();
+        SchedulingPlan {
+            placements: self.placements,
+            waiting,
+            reservations,
+            only_nodes_of_first,
+            queue_memory: memory,
+        }
     }
 }
 

@@ -17,6 +17,9 @@ pub struct SchedulingPlan {
     /// The reservations of the first waiting demands, and of demands whose preemption is in
     /// progress.
     pub reservations: Vec<Reservation>,
+    /// The nodes on which the first waiting demand will run, if no others could ever fit it. It may
+    /// have no reservation, for example because it waits for its project's quota.
+    pub only_nodes_of_first: Vec<NodeName>,
     /// What the next pass must remember of this one: its [`crate::SharingSnapshot::queue_memory`].
     pub queue_memory: QueueMemory,
 }

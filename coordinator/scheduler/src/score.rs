@@ -25,8 +25,12 @@ const FRAGMENT_WEIGHT: i64 = 64;
 /// The weight for a task whose inputs are cached on some node. With the full weight, a hundredth of
 /// a device would outweigh downloading all inputs.
 const FRAGMENT_WEIGHT_WITH_INPUTS: i64 = 4;
-/// Having all inputs cached offsets half a node of free capacity.
+/// Having all inputs cached offsets at least half a node of free capacity.
 const LOCALITY_WEIGHT: i64 = 500;
+/// For a task with devices, which would be idle during the download, each GiB adds this much. From
+/// `LOCALITY_GIB_MAX` on, locality outweighs any difference in fit.
+const LOCALITY_WEIGHT_PER_GIB: i64 = 100;
+const LOCALITY_GIB_MAX: u64 = 15;
 /// Keeps tasks that need no devices off nodes that have some, unless no other node fits.
 const DEVICE_NODE_PENALTY: i64 = 2_000;
 
@@ -77,7 +81,9 @@ pub(crate) fn cost_from(
 
     let most_cached = class.cached_bytes.values().copied().max().unwrap_or(0);
     let cached_here = class.cached_bytes.get(&node_index).copied().unwrap_or(0);
-    let locality = thousandths(cached_here, most_cached) * LOCALITY_WEIGHT / 1_000;
+    let gib = if class.device_count == 0 { 0 } else { (most_cached >> 30).min(LOCALITY_GIB_MAX) };
+    let locality_weight = LOCALITY_WEIGHT + LOCALITY_WEIGHT_PER_GIB * gib as i64;
+    let locality = thousandths(cached_here, most_cached) * locality_weight / 1_000;
 
     let weight = if most_cached == 0 { FRAGMENT_WEIGHT } else { FRAGMENT_WEIGHT_WITH_INPUTS };
     packing + weight * (workload.fragmented_capacity(&free) - fragments_before) / 1_000 + leftover

@@ -9,6 +9,7 @@ use crate::secrets::SetSecretCall;
 
 /// A message to a coordinator.
 #[derive(Debug, Clone)]
+#[expect(clippy::large_enum_variant, reason = "messages from agents are frequent and short-lived")]
 pub(crate) enum ToPeer {
     /// A Raft message from another coordinator.
     Raft(Vec<u8>),

@@ -147,6 +147,7 @@ impl Components {
 
     pub(super) fn session_context(&self) -> SessionContext {
         SessionContext {
+            cache: self.stores.files.clone(),
             config: self.config.clone(),
             paths: self.paths.clone(),
             host: self.host.clone(),

@@ -1,6 +1,7 @@
 //! Tests the scheduling decisions for a given state.
 
 mod gpu_shares;
+mod locality;
 mod sharing;
 
 use std::collections::BTreeMap;

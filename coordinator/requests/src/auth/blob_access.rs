@@ -14,8 +14,8 @@ use tonic::{Extensions, Status};
 use super::authentication::{authenticate_metadata, certificate_expired_error};
 use crate::admission::storage_quota::check_storage_quota;
 
-/// Checks that the caller may access a project's blobs. A node must have work in the project. A
-/// user's role has already been checked by the auth middleware.
+/// Checks that the caller may access a project's blobs. A node must have work in the project, or
+/// read for a task that waits for it. A user's role has already been checked by the auth middleware.
 pub fn check_blob_access(
     replicated: &ReplicatedState,
     soft_state: &LeaderSoftState,
@@ -45,7 +45,9 @@ pub fn check_blob_access(
         let is_fetching_upgrade = project.as_str() == PROGRAMS_PROJECT
             && access == BlobAccess::Read
             && is_downloading_binary(&view.state, node);
-        if has_work || is_fetching_upgrade {
+        let is_prefetching =
+            || access == BlobAccess::Read && soft_state.is_prefetching(node, project);
+        if has_work || is_fetching_upgrade || is_prefetching() {
             return Ok(());
         }
         return Err(Status::permission_denied(format!(
