@@ -220,7 +220,7 @@ fn follow(ctx: &Arc<WorkerContext>, log_ctx: &Arc<LogContext>, handle: &Arc<Work
 
 fn hold_devices(ctx: &WorkerContext, handle: &WorkerHandle) {
     let spec = handle.spec();
-    if spec.devices.is_empty() {
+    if spec.devices.is_empty() || handle.device_record.get().is_some() {
         return;
     }
 
@@ -239,14 +239,6 @@ fn hold_devices(ctx: &WorkerContext, handle: &WorkerHandle) {
             &earlier_usage,
         );
         ctx.registry.hold_device(uuid.clone(), &handle.key);
-    }
-}
-
-/// Releases the devices that the worker actually holds. A worker that ended before the agent
-/// restarted holds none, although its spec lists some.
-fn release_devices(ctx: &WorkerContext, key: &WorkerKey) {
-    for uuid in ctx.registry.release_devices(key) {
-        ctx.devices.release(&uuid, key);
     }
 }
 
@@ -288,7 +280,7 @@ fn queue_status(
 ) {
     let is_replica = handle.is_some_and(|handle| handle.spec().serve.is_some());
     if status.phase == ReportedPhase::Released {
-        release_devices(ctx, key);
+        worker::release_devices(ctx, key);
     } else if let Some(handle) = handle {
         hold_devices(ctx, handle);
     }

@@ -3,6 +3,7 @@
 //! * `worker`: the desired spec.
 //! * `report`: the collected result, if collecting it again would be costly.
 //! * `uses`: the device usage.
+//! * `device-record`: the final usage and faults of its devices.
 //! * `baseline`: the files that the stage started with, where they could be taken for its own.
 //! * `start-paths`: all paths that the stage started with, to find the files that nothing keeps.
 //! * `space/`: the workspace.
@@ -30,3 +31,5 @@ pub(crate) const SAVE_REQUESTED_MARKER: &str = "doors/save-requested";
 pub(crate) const OOM_MARKER: &str = "oom";
 /// The model that a replica serves, inside [`WORKSPACE_DIR`].
 pub(crate) const MODEL_DIR: &str = "space/model";
+/// The worker's usage and faults of its devices. It exists once the worker has left them.
+pub(crate) const DEVICE_RECORD_FILE: &str = "device-record";

@@ -68,7 +68,7 @@ pub enum HealthAction {
 
 /// How a symptom affects the workload that holds the device. Variants are in order of increasing
 /// severity.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum WorkloadImpact {
     /// The workload is not affected.
     Unaffected,

@@ -139,6 +139,9 @@ fn drain_action(soft_state: &LeaderSoftState, state: &State, key: &WorkerKey) ->
     if attempt.stop.is_some() {
         return DrainAction::Keep("it is stopping");
     }
+    if attempt.exited_at.is_some() {
+        return DrainAction::Keep("it has exited and is uploading its result");
+    }
     if attempt.started_at.is_none() || state.stage_checkpoint_config(&task.key).is_some() {
         return DrainAction::Evict;
     }

@@ -3,6 +3,7 @@
 pub mod checkpoints;
 pub mod convert;
 pub mod devices;
+pub(crate) mod exit;
 mod finish;
 mod first_failure;
 mod gang_parts;

@@ -19,6 +19,7 @@ mod delete_run;
 mod drift_reference;
 mod erase;
 mod exclusive;
+mod exit;
 mod finish;
 mod hang;
 mod idempotency;

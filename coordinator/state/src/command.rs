@@ -234,4 +234,5 @@ commands! {
     SetPin(SetPin) since V6, reserve(true) => state.set_pin(ctx, command);
     RollBackAlias(RollBackAlias) since V6, reserve(true) => state.roll_back_alias(ctx, &command);
     ReportOutage(Box<ReportOutage>) since V6, reserve(true) => state.report_outage(ctx, *command);
+    RecordExit(RecordExit) since V6, reserve(true) => state.record_exit(&command);
 }

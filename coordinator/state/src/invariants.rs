@@ -54,6 +54,11 @@ fn check_allocations(state: &State, violations: &mut Vec<StateViolation>) {
                     attempt: AttemptKey { task: task.key.clone(), number: attempt.number },
                     rank: rank as u32,
                 };
+                workers.entry(worker.node.clone()).or_default().insert(key.clone());
+                if attempt.is_freed() {
+                    continue;
+                }
+
                 let allocated = allocations.entry(worker.node.clone()).or_default();
                 // A prefetched attempt holds nothing until it inherits an allocation.
                 if attempt.predecessor.is_none() {
@@ -80,8 +85,6 @@ fn check_allocations(state: &State, violations: &mut Vec<StateViolation>) {
                         worker.gpu_share, task.resources.gpu.share
                     )));
                 }
-
-                workers.entry(worker.node.clone()).or_default().insert(key);
             }
         }
     }

@@ -570,6 +570,11 @@ impl State {
         self.version >= V6
     }
 
+    /// Returns whether attempts record their exit, and usage the GPU time outside their commands.
+    pub fn version_records_exits(&self) -> bool {
+        self.version >= V6
+    }
+
     /// Returns whether releases can be pinned, and aliases rolled back.
     pub fn version_has_pins(&self) -> bool {
         self.version >= V6

@@ -398,7 +398,7 @@ impl SimAgent {
 
     fn carry_out(&mut self, effect: CoreEffect, random: &mut SimRng, wishes: &mut AgentOutput) {
         let spec = match &effect {
-            CoreEffect::Prepare(key) => self.spec(key),
+            CoreEffect::Prepare(key) | CoreEffect::Publish { key, .. } => self.spec(key),
             _ => None,
         };
         let is_short = spec.is_some_and(|spec| SHORT.contains(&spec.command.as_str()));
@@ -406,6 +406,8 @@ impl SimAgent {
         let goes_on = rule.is_some_and(|rule| !rule.step.is_empty());
         let port = if spec.is_some_and(|spec| spec.serve.is_some()) { PORT } else { 0 };
         let has_secrets = spec.is_some_and(|spec| !spec.secrets.is_empty());
+        let has_gpus = spec.is_some_and(|spec| !spec.devices.is_empty() && spec.serve.is_none());
+        let upload_ms_max = if has_gpus && random.chance(200) { 15_000 } else { 500 };
         let is_rotten = goes_on && random.chance(100);
         let Some(memory) = &mut self.memory else { return };
         let fails = random.chance(20);
@@ -447,7 +449,7 @@ impl SimAgent {
             CoreEffect::Start(key) => {
                 wishes.later.push((random.between(1, 50), HostEvent::Spawn(key)));
             }
-            // In the simulation, results are collected almost immediately anyway.
+            // A simulated upload has no optional steps.
             CoreEffect::Follow(_) | CoreEffect::ExpeditePublish(_) => {}
             CoreEffect::Orphans(keys) => memory.orphans = keys,
             CoreEffect::Stop { key, grace_ms } => {
@@ -465,7 +467,7 @@ impl SimAgent {
                         failure(Cause::Error, "the host went down")
                     }
                 };
-                soon(5, 500, CoreInput::Published { key, outcome });
+                soon(5, upload_ms_max, CoreInput::Published { key, outcome });
             }
             CoreEffect::CloseLog(key) => drop(memory.closing.insert(key)),
             CoreEffect::Remove(key) => {

@@ -42,12 +42,17 @@ pub(crate) fn check_devices<'a>(
     Ok(())
 }
 
-/// Counts a worker that has just started, if its device has other holders.
+/// Counts a worker that has just started, if its device has other holders or an earlier one uploads.
 pub(crate) fn count_start(state: &State, key: &WorkerKey, counts: &mut ResearchCounts) {
     let Some((_, worker)) = state.worker(key) else { return };
     let Some((node, uuid)) = state.nodes.get(&worker.node).zip(worker.devices.first()) else {
         return;
     };
+    let mut others = node.workers.iter().filter_map(|other| state.worker(other));
+    counts.beside_upload += u64::from(
+        others.any(|(attempt, other)| attempt.is_freed() && other.devices.contains(uuid)),
+    );
+
     let neighbours = || node.used.sharers(uuid).filter(|(other, _)| *other != key);
     if neighbours().next().is_some() {
         counts.shared += 1;

@@ -163,7 +163,9 @@ pub(crate) fn check_touched(
         }
         if let EventKind::AttemptPlaced { nodes, .. } = &event.kind {
             check_let_go(state, known)?;
-            check_devices(state, nodes.iter().flat_map(|node| &state.nodes[node].workers))?;
+            let is_freed = |key: &WorkerKey| state.worker(key).is_some_and(|(it, _)| it.is_freed());
+            let workers = nodes.iter().flat_map(|node| &state.nodes[node].workers);
+            check_devices(state, workers.filter(|key| !is_freed(key)))?;
         }
         for attempt in &known.attempts {
             for (rank, worker) in attempt.workers.iter().enumerate() {
@@ -174,7 +176,7 @@ pub(crate) fn check_touched(
                     },
                     rank: rank as u32,
                 };
-                let held = worker.phase != WorkerPhase::Released;
+                let held = worker.phase != WorkerPhase::Released && !attempt.is_freed();
                 let node = &state.nodes[&worker.node];
                 for uuid in &worker.devices {
                     if held != node.used.holders(uuid).any(|(holder, _)| *holder == key) {

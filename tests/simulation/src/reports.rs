@@ -1,6 +1,6 @@
 //! Builds an agent's reports on its host and workers, using the real protocol messages.
 
-use runyard_agent_core::WorkerStatus;
+use runyard_agent_core::{ReportedPhase, WorkerStatus};
 use runyard_proto::agent::{Exit, Hello, Inventory, SavedCheckpoint, WorkerReport, WorkerSpec};
 use runyard_proto::v1::{Device, Output};
 use runyard_types::{Digest, WorkerKey};
@@ -16,6 +16,11 @@ use crate::random::SimRng;
 const STEP_MS: u64 = 5_000;
 
 impl SimAgent {
+    /// Returns whether this is the one agent that is a version behind.
+    fn is_older(&self) -> bool {
+        self.name.as_str() == "n4"
+    }
+
     pub(crate) fn hello(&self) -> Hello {
         let device = |index| Device {
             index,
@@ -44,8 +49,7 @@ impl SimAgent {
             inventory: Some(inventory),
             workers: self.reports(),
             protocol: 1,
-            // One agent is a version behind.
-            chains: self.name.as_str() != "n4",
+            chains: !self.is_older(),
             pipeline_version: 2,
             ..Hello::default()
         }
@@ -69,6 +73,7 @@ impl SimAgent {
             return report;
         };
         report.log_end = process.bytes;
+        report.has_exited = status.phase == ReportedPhase::Publishing && !self.is_older();
         report.checkpoints.clone_from(&process.saved);
         if let Some(training) = &process.training {
             let is_complete = !process.alive && process.end == ProcessExit::Success;

@@ -231,6 +231,8 @@ pub struct ResearchCounts {
     pub shared_by_memory: u64,
     /// Such workers with a neighbour from another project.
     pub shared_by_projects: u64,
+    /// Workers that started on a device whose earlier holder was still uploading.
+    pub beside_upload: u64,
 }
 
 impl ResearchCounts {
@@ -249,6 +251,7 @@ impl ResearchCounts {
         self.shared += other.shared;
         self.shared_by_memory += other.shared_by_memory;
         self.shared_by_projects += other.shared_by_projects;
+        self.beside_upload += other.beside_upload;
     }
 }
 

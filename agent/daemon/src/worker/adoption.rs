@@ -13,7 +13,7 @@ use runyard_support::error_chain;
 use runyard_types::{ProjectName, WorkerKey};
 
 use super::handle::{AdoptedWorker, open_shim_dir, unique_worker_name};
-use super::{WorkerContext, directory, publish, ready_files};
+use super::{WorkerContext, device_handover, directory, publish, ready_files};
 use crate::state_dir::{AgentPaths, is_non_worker_dir};
 use crate::worker_layout::SHARED_FILES_LIST;
 
@@ -144,6 +144,7 @@ fn adopt(
         was_running: is_running,
         device_usage: directory::load_device_usage(path),
     });
+    device_handover::restore_record(&handle, path);
     if let Some(shim_dir) = &shim_dir {
         ctx.registry.watcher.watch(shim_dir);
     }

@@ -10,7 +10,7 @@ use runyard_proto::v1;
 use runyard_transport::task::blocking;
 use runyard_types::NodeName;
 
-use super::handle::AdoptedWorker;
+use super::handle::{AdoptedWorker, DeviceRecord};
 use super::{WorkerHandle, WorkerRegistry, directory};
 use crate::state_dir::AgentPaths;
 
@@ -68,30 +68,36 @@ fn current_usage(devices: &DeviceManager, worker: &WorkerHandle) -> WorkerDevice
     }
 }
 
+/// Returns the usage and faults of a worker's devices until it left them, or until now.
+pub(super) fn device_record(devices: &DeviceManager, worker: &WorkerHandle) -> DeviceRecord {
+    // Read these first: the worker may be leaving its devices, and sets its record before that.
+    let (usage, fault) = (current_usage(devices, worker), devices.workload_impact(&worker.key));
+    worker.device_record.get().cloned().unwrap_or(DeviceRecord { usage, fault })
+}
+
 /// Returns a worker's device usage as protocol messages.
 pub(super) fn to_wire(
-    devices: &DeviceManager,
+    usage: &WorkerDeviceUsage,
     node: &NodeName,
     worker: &WorkerHandle,
 ) -> Vec<v1::DeviceUse> {
-    let messages =
-        current_usage(devices, worker).summaries().into_iter().map(|usage| v1::DeviceUse {
-            worker: worker.key.to_string(),
-            node: node.to_string(),
-            device: usage.uuid,
-            time_ms: usage.held_time.0,
-            unread_ms: usage.unsampled_time.0,
-            utilization_ratio: usage.utilization_ratio,
-            // Consecutive equal intervals of the time held. NaN means unknown.
-            utilization_parts: usage
-                .utilization_buckets
-                .into_iter()
-                .map(|part| part.unwrap_or(f64::NAN))
-                .collect(),
-            memory_peak_bytes: usage.memory_peak.map(|bytes| bytes.get()),
-            energy_joules: usage.energy_joules,
-            slowed_ms: usage.throttled_time.map(|throttled| throttled.0),
-            share_thousandths: worker.spec().gpu_share.map(|share| share.thousandths),
-        });
+    let messages = usage.summaries().into_iter().map(|usage| v1::DeviceUse {
+        worker: worker.key.to_string(),
+        node: node.to_string(),
+        device: usage.uuid,
+        time_ms: usage.held_time.0,
+        unread_ms: usage.unsampled_time.0,
+        utilization_ratio: usage.utilization_ratio,
+        // Consecutive equal intervals of the time held. NaN means unknown.
+        utilization_parts: usage
+            .utilization_buckets
+            .into_iter()
+            .map(|part| part.unwrap_or(f64::NAN))
+            .collect(),
+        memory_peak_bytes: usage.memory_peak.map(|bytes| bytes.get()),
+        energy_joules: usage.energy_joules,
+        slowed_ms: usage.throttled_time.map(|throttled| throttled.0),
+        share_thousandths: worker.spec().gpu_share.map(|share| share.thousandths),
+    });
     messages.collect()
 }

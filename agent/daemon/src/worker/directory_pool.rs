@@ -16,7 +16,7 @@ use fs_err::os::unix::fs::OpenOptionsExt as _;
 use runyard_runtime::workspace::{Workspace, WorkspaceFingerprint};
 
 use crate::state_dir::is_non_worker_dir;
-use crate::worker_layout::{SPEC_FILE, START_PATHS_FILE, WORKSPACE_DIR};
+use crate::worker_layout::{DEVICE_RECORD_FILE, SPEC_FILE, START_PATHS_FILE, WORKSPACE_DIR};
 
 /// Number of directories created at startup.
 const SPARES_MIN: usize = 16;
@@ -118,6 +118,7 @@ impl WorkspacePool {
     fn return_to_pool(&self, folder: &Path, original: &WorkspaceFingerprint) -> bool {
         // If this fails, the file counts as unexpected.
         let _ = std::fs::remove_file(folder.join(START_PATHS_FILE));
+        let _ = std::fs::remove_file(folder.join(DEVICE_RECORD_FILE));
         // With `never_reuses`: another stage of the same user may still have one of its subdirectories
         // open.
         if self.never_reuses || !has_only_spec_and_workspace(folder).unwrap_or(false) {

@@ -74,7 +74,11 @@ fn has_unstarted_container(ctx: &WorkerContext, worker: &WorkerHandle) -> bool {
 
 /// Returns the bytes and the number of the files that the worker has changed since `started_ms`, which
 /// leaves out its code and inputs. The bytes include its log.
-fn written_since(ctx: &WorkerContext, worker: &WorkerHandle, started_ms: u64) -> (u64, u64) {
+pub(super) fn written_since(
+    ctx: &WorkerContext,
+    worker: &WorkerHandle,
+    started_ms: u64,
+) -> (u64, u64) {
     let (mut bytes, mut files) = (bytes_on_disk(&worker.shim_path(&ctx.paths)), 0);
     let Ok(root) = RootDir::open(&worker.folder(&ctx.paths)) else { return (bytes, files) };
 

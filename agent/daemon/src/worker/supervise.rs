@@ -11,7 +11,7 @@ use runyard_runtime::{LeftoverProcess, WorkerDir, WorkerDirState};
 use runyard_support::error_chain;
 use runyard_transport::task::{BlockingTask, blocking};
 
-use super::{WorkerContext, WorkerHandle, container, device_release};
+use super::{WorkerContext, WorkerHandle, container, device_handover};
 use crate::fault::WorkerFailure;
 
 /// Interval between polls without a notification. Notifications are only hints, and the kernel may
@@ -102,12 +102,11 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
         container::remove_with_retries(ctx, job).await;
     }
     job.set_finished();
-    if !job.spec().devices.is_empty() {
-        device_release::wait_until_devices_free(ctx, job).await;
-    }
+    device_handover::leave_devices(ctx, job).await;
 
     ctx.outbox.update_later(&job.key, |report| report.wedged.clear());
     ctx.inbox.send_input(CoreInput::Ended { key: job.key.clone() }).await;
+    device_handover::report_exit(ctx, job).await;
 }
 
 fn worker_lost_reason(shim_dir: &WorkerDir) -> String {

@@ -111,6 +111,7 @@ impl UsageView {
             ratio_cell(item.utilization),
             ratio_cell(Some(measured)),
             hours_cell(item.cpu_ms),
+            item.held_gpu_ms.map_or_else(|| Cell::with_csv("unknown", ""), hours_cell),
         ]);
         cells
     }
@@ -143,8 +144,8 @@ impl Printable for UsageView {
 
     fn table(&self, _options: &RenderOptions) -> Table {
         let mut columns = self.grouping_keys(Column::new("PROJECT"), Column::new("USER"));
-        columns
-            .extend(["GPU-HOURS", "UTILIZATION", "MEASURED", "CPU-HOURS"].map(Column::untruncated));
+        let amounts = ["GPU-HOURS", "UTILIZATION", "MEASURED", "CPU-HOURS", "HELD-GPU-HOURS"];
+        columns.extend(amounts.map(Column::untruncated));
         let mut table = Table::new(columns, "Nothing ran in this period.");
         for item in &self.response.items {
             table.row(self.cells(item, item.hidden.then_some(OTHER_PROJECTS)));
@@ -170,13 +171,14 @@ mod tests {
         let used = |user: &str, measured_gpu_ms, utilization| v1::Usage {
             user: user.into(),
             gpu_ms: 36_000_000,
+            held_gpu_ms: Some(5_400_000),
             measured_gpu_ms,
             utilization,
             ..Default::default()
         };
         let items = vec![
             used("ada\u{1b}[2J", 18_000_000, Some(0.8)),
-            v1::Usage { hidden: true, ..used("", 0, None) },
+            v1::Usage { hidden: true, held_gpu_ms: None, ..used("", 0, None) },
         ];
         let total = Some(v1::Usage { gpu_ms: 72_000_000, ..used("", 18_000_000, Some(0.8)) });
         let response = v1::UsageResponse { items, total, ..Default::default() };
@@ -187,10 +189,13 @@ mod tests {
             .lines()
             .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
             .collect();
-        assert!(rows[1].ends_with("10.00 80% 50% 0") && !text.contains('\u{1b}'), "{text}");
-        assert_eq!(rows[2..], ["(other projects) 10.00 unknown 0% 0", "(total) 20.00 80% 25% 0"]);
+        assert!(rows[1].ends_with("10.00 80% 50% 0 1.50") && !text.contains('\u{1b}'), "{text}");
+        assert_eq!(
+            rows[2..],
+            ["(other projects) 10.00 unknown 0% 0 unknown", "(total) 20.00 80% 25% 0 1.50"]
+        );
         let csv = view.table(&options).csv();
-        assert_eq!(csv.lines().last(), Some("(other projects),10,,0,0"));
+        assert_eq!(csv.lines().last(), Some("(other projects),10,,0,0,"));
         assert_eq!(view.json().expect("json")["items"][1]["utilization"], Value::Null);
     }
 

@@ -16,7 +16,7 @@ use runyard_types::{AttemptKey, Cause, NodeName, Outcome, WorkerKey};
 
 use super::finish::{FinishAction, finish, inputs_matched, is_cancelled};
 use super::pending_reads::PendingReads;
-use super::{checkpoints, convert, idle, kept_files, size_limits};
+use super::{checkpoints, convert, exit, idle, kept_files, size_limits};
 use crate::context::LeaderContext;
 use crate::session;
 use crate::soft_state::LeaderSoftState;
@@ -82,8 +82,6 @@ pub fn ingest_reports(
 
         // Lets the node access the project's blobs.
         ctx.soft_state().grant_project(node, &key.attempt.task.project);
-        // `large_inputs` are those that the worker has put into its node's cache.
-        ctx.soft_state().record_large_inputs(node, &report.large_inputs);
         ctx.soft_state().set_worker_report(key.clone(), report.clone());
 
         // A prefetched worker has run, so its predecessors are gone. Their final reports arrive in
@@ -112,7 +110,13 @@ pub fn ingest_reports(
         }
         ingested.commands.extend(idle::idle_status_command(&view.state, &key, attempt, &report));
 
-        if !ingest_results(ctx, &view.state, &key, attempt, worker, &report, &mut ingested) {
+        let is_ingested =
+            ingest_results(ctx, &view.state, &key, attempt, worker, &report, &mut ingested);
+        if report.phase >= Phase::Publishing as i32 && !ingested.finished.contains(&key.attempt) {
+            let exit = exit::exit_command(ctx.soft_state(), &view.state, &key.attempt, attempt);
+            ingested.commands.extend(exit);
+        }
+        if !is_ingested {
             // Do not release the worker either. The liveness monitor ingests this report again.
             continue;
         }

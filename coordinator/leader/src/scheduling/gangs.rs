@@ -60,7 +60,7 @@ fn without_attempt(fleet: &ClusterSnapshot, task: &Task, attempt: &Attempt) -> C
     let key = AttemptKey { task: task.key.clone(), number: attempt.number };
     for (rank, worker) in (0..).zip(&attempt.workers) {
         let is_unkillable = worker.wedged.is_some();
-        if worker.phase == WorkerPhase::Released || is_unkillable {
+        if worker.phase == WorkerPhase::Released || is_unkillable || attempt.is_freed() {
             continue;
         }
         let Some(node) = fleet.nodes.get_mut(&worker.node) else { continue };

@@ -114,6 +114,7 @@ fn preemptible_attempt(state: &State, now: DurationMs, task: &Task) -> Option<Pr
     let is_preemptible = matches!(task.key.parent, Parent::Stage { .. })
         && attempt.outcome.is_none()
         && attempt.stop.is_none()
+        && attempt.exited_at.is_none()
         && attempt.predecessor.is_none()
         && attempt
             .workers

@@ -11,9 +11,9 @@ pub(super) fn running_workers(state: &State) -> Vec<RunningWorkers> {
     let mut by_size: BTreeMap<_, Vec<RunningWorkers>> = BTreeMap::new();
     let nodes = state.nodes.values().filter(|node| !node.devices.is_empty());
     for worker in nodes.flat_map(|node| &node.workers) {
-        let Some((task, _)) = state.attempt(&worker.attempt) else { continue };
+        let Some((task, attempt)) = state.attempt(&worker.attempt) else { continue };
         let resources = &task.resources;
-        if resources.gpu.count == 0 {
+        if resources.gpu.count == 0 || attempt.is_freed() {
             continue;
         }
 

@@ -53,7 +53,7 @@ pub(super) fn remove_stopping(state: &State, now: DurationMs, sharing: &mut Shar
         let is_counted =
             |attempt: &&Attempt| attempt.outcome.is_none() && attempt.predecessor.is_none();
         let Some(attempt) = task.attempts.last().filter(is_counted) else { continue };
-        if !is_stopping(attempt) {
+        if !is_stopping(attempt) || attempt.is_freed() {
             continue;
         }
 
@@ -87,7 +87,7 @@ fn allocations(
     let lenders = lenders_by_borrower(state);
     let allocation = |node: &Node, key: &WorkerKey| {
         let (task, attempt) =
-            state.attempt(&key.attempt).filter(|(_, attempt)| !attempt.is_prefetched())?;
+            state.attempt(&key.attempt).filter(|(_, attempt)| attempt.has_allocation())?;
         let worker = attempt.workers.get(key.rank as usize)?;
         let is_wedged = node.wedged.contains_key(key);
         let devices = node.devices.iter().enumerate();

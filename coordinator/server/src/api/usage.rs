@@ -58,6 +58,7 @@ fn report(
         *groups.entry((project, if by_user { user } else { String::new() })).or_default() += usage;
     }
 
+    let row = |usage| usage_row(state, usage);
     let visible_rows =
         groups.into_iter().map(|((project, user), usage)| Usage { project, user, ..row(usage) });
     let mut items: Vec<Usage> = visible_rows.collect();
@@ -75,12 +76,13 @@ fn report(
     })
 }
 
-fn row(usage: UsageTotals) -> Usage {
+fn usage_row(state: &State, usage: UsageTotals) -> Usage {
     // `measured_ms` is the part of `gpu_ms` for which a driver reported utilization.
-    let UsageTotals { gpu_ms, measured_ms, busy_ms, cpu_ms } = usage;
+    let UsageTotals { gpu_ms, held_ms, measured_ms, busy_ms, cpu_ms } = usage;
     Usage {
         gpu_ms,
         gpu_hours: gpu_ms as f64 / HOUR_MS,
+        held_gpu_ms: state.version_records_exits().then_some(held_ms),
         measured_gpu_ms: measured_ms,
         // Spreading an attempt over days rounds the two amounts separately.
         utilization: (measured_ms > 0).then(|| (busy_ms as f64 / measured_ms as f64).min(1.0)),

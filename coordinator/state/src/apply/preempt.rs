@@ -200,7 +200,8 @@ impl State {
         let holds_resources = |victim: &AttemptKey| {
             let attempt = self.attempt(victim).map(|(_, attempt)| attempt);
             attempt.is_some_and(|attempt| {
-                attempt.workers.iter().any(|worker| self.holds_resources(worker))
+                !attempt.is_freed()
+                    && attempt.workers.iter().any(|worker| self.holds_resources(worker))
             })
         };
         reservation.victims.iter().any(holds_resources)

@@ -155,6 +155,7 @@ impl State {
         }
 
         let resources = self.task_mut(&key.attempt.task)?.resources.clone();
+        let is_freed = self.attempt(&key.attempt).is_some_and(|(_, attempt)| attempt.is_freed());
         let mut node_name = None;
         self.update_worker(key, |worker| {
             worker.phase = WorkerPhase::Released;
@@ -166,7 +167,7 @@ impl State {
         if let Some(node_name) = node_name {
             let node = self.node_mut(&node_name)?;
             node.wedged.remove(key);
-            if node.workers.remove(key) {
+            if node.workers.remove(key) && !is_freed {
                 node.used.release_devices(key);
                 if !self.pass_allocation_to_successor(&node_name, &key.attempt) {
                     let node = self.node_mut(&node_name)?;

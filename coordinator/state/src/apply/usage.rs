@@ -1,7 +1,8 @@
 //! Records the usage of each attempt when it ends, and answers queries that add the live attempts.
 //!
 //! Fair share counts an attempt from its placement, because its devices are unavailable to others
-//! from then on. Reports count it from its start, as the GPU time and cost of its run do.
+//! from then on. Reports count it from its start to its exit, as the GPU time and cost of its run do,
+//! and the rest of its allocation as *held* time.
 //!
 //! An *account* is a project and a user. *Decayed* usage counts for less the older it is.
 
@@ -56,6 +57,9 @@ impl State {
                 let used = self.decayed_usage_of(task, attempt, now);
                 sum.gpu_ms = sum.gpu_ms.saturating_add(used.gpu_ms);
                 sum.cpu_ms = sum.cpu_ms.saturating_add(used.cpu_ms);
+                if attempt.is_freed() {
+                    continue;
+                }
                 for worker in attempt.workers.iter().filter(is_held) {
                     sum.gpu_thousandths_held += worker.gpu_thousandths();
                     sum.cpu_milli_held += task.resources.cpu.0;
@@ -83,9 +87,7 @@ impl State {
         }
 
         for (task, attempt) in self.live_attempts() {
-            if let Some(period) =
-                RunningPeriod::for_attempt(task, attempt, now.max(self.clock.wall))
-            {
+            for period in self.usage_periods(task, attempt, now.max(self.clock.wall)) {
                 *by_account.entry(self.usage_account(&task.key)).or_default() +=
                     period.between(from.0, period.end);
             }
@@ -115,14 +117,35 @@ impl State {
 
         let account = self.usage_account(&key.task);
         let recent = self.decayed_usage_of(task, attempt, self.clock.elapsed);
-        let period = RunningPeriod::for_attempt(task, attempt, self.clock.wall);
+        let periods = self.usage_periods(task, attempt, self.clock.wall);
         self.usage.add_recent(&account, recent);
-        if let Some(period) = period {
+        for period in periods {
             self.usage.add_to_days(&account, &period);
         }
     }
 
-    /// Returns the attempts that have an allocation and have not ended, in the order of their keys.
+    /// Returns an attempt's periods before, during and after its command, until `end`.
+    fn usage_periods(&self, task: &Task, attempt: &Attempt, end: TimestampMs) -> Vec<UsagePeriod> {
+        let held = |start: TimestampMs, end: TimestampMs| {
+            let (held_ms, _) = allocated_ms(task, attempt, end.since(start).0);
+            let totals = UsageTotals { held_ms, ..UsageTotals::default() };
+            (held_ms > 0 && self.version_records_exits()).then_some(UsagePeriod {
+                start: start.0,
+                end: end.0,
+                totals,
+            })
+        };
+
+        let exit = attempt.exited_at.unwrap_or(end);
+        let periods = [
+            held(attempt.placed_at, attempt.started_at.unwrap_or(exit)),
+            UsagePeriod::running(task, attempt, exit),
+            held(exit, attempt.freed_at.unwrap_or(end)),
+        ];
+        periods.into_iter().flatten().collect()
+    }
+
+    /// Returns the attempts that got an allocation and have not ended, in the order of their keys.
     fn live_attempts(&self) -> impl Iterator<Item = (&Task, &Attempt)> {
         self.active_tasks.iter().filter_map(|key| {
             let task = self.tasks.get(key)?;
@@ -132,11 +155,12 @@ impl State {
         })
     }
 
-    /// Returns the decayed usage of an attempt that has held its allocation until `now`.
+    /// Returns the decayed usage at `now` of an attempt that has not ended earlier.
     fn decayed_usage_of(&self, task: &Task, attempt: &Attempt, now: DurationMs) -> DecayingUsage {
-        let ms = decayed_length_ms(attempt.allocation_time(self.clock, now));
+        let at = attempt.freed_at_elapsed.unwrap_or(now);
+        let ms = decayed_length_ms(attempt.allocation_time(self.clock, at));
         let (gpu_ms, cpu_ms) = allocated_ms(task, attempt, ms);
-        DecayingUsage { at: now, gpu_ms, cpu_ms }
+        DecayingUsage { at, gpu_ms, cpu_ms }.as_of(now)
     }
 }
 
@@ -176,7 +200,7 @@ impl UsageLedger {
         }
     }
 
-    fn add_to_days(&mut self, account: &UsageAccount, period: &RunningPeriod) {
+    fn add_to_days(&mut self, account: &UsageAccount, period: &UsagePeriod) {
         let since = self.since.get_or_insert(TimestampMs(period.start)).0;
         let last_day = period.end / USAGE_DAY.0;
         // Earlier days would be dropped below anyway.
@@ -211,16 +235,16 @@ impl UsageLedger {
     }
 }
 
-/// The wall time from an attempt's start to its end, and its usage in that time.
-struct RunningPeriod {
+/// A span of wall time, and an attempt's usage in it.
+struct UsagePeriod {
     start: u64,
     end: u64,
     totals: UsageTotals,
 }
 
-impl RunningPeriod {
+impl UsagePeriod {
     /// Returns `None` if the attempt has not run for any time.
-    fn for_attempt(task: &Task, attempt: &Attempt, end: TimestampMs) -> Option<Self> {
+    fn running(task: &Task, attempt: &Attempt, end: TimestampMs) -> Option<Self> {
         let start = attempt.started_at.filter(|start| *start < end)?;
         let length = end.since(start).0;
         let (gpu_ms, cpu_ms) = allocated_ms(task, attempt, length);
@@ -255,6 +279,7 @@ impl RunningPeriod {
         let part = |total: u64| usage_until(total, to).saturating_sub(usage_until(total, from));
         UsageTotals {
             gpu_ms: part(self.totals.gpu_ms),
+            held_ms: part(self.totals.held_ms),
             measured_ms: part(self.totals.measured_ms),
             busy_ms: part(self.totals.busy_ms),
             cpu_ms: part(self.totals.cpu_ms),
@@ -282,9 +307,9 @@ mod tests {
         (runyard_types::ProjectName::default_project(), format!("user-{number}"))
     }
 
-    fn whole_days(first: u64, count: u64) -> RunningPeriod {
+    fn whole_days(first: u64, count: u64) -> UsagePeriod {
         let totals = UsageTotals { gpu_ms: count * USAGE_DAY.0, ..UsageTotals::default() };
-        RunningPeriod { start: first * USAGE_DAY.0, end: (first + count) * USAGE_DAY.0, totals }
+        UsagePeriod { start: first * USAGE_DAY.0, end: (first + count) * USAGE_DAY.0, totals }
     }
 
     #[test]

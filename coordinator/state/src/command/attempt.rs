@@ -61,6 +61,14 @@ pub enum WorkerStep {
     },
 }
 
+/// Records that no process of an attempt with GPUs remains, although it has no result yet.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordExit {
+    pub attempt: AttemptKey,
+    /// Whether other tasks may have its GPUs, CPUs and memory now. If not, a later command may say so.
+    pub frees_allocation: bool,
+}
+
 /// Ends an attempt with a result. No other command records an attempt's result.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FinishAttempt {

@@ -19,6 +19,16 @@ pub struct Attempt {
     /// When the attempt received its allocation.
     pub placed_at: TimestampMs,
     pub started_at: Option<TimestampMs>,
+    /// When the processes of all workers had exited. Recorded only for an attempt with GPUs whose
+    /// result came later.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exited_at: Option<TimestampMs>,
+    /// When the exited attempt gave up its allocation. Its workers stay on their nodes to upload.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub freed_at: Option<TimestampMs>,
+    /// `freed_at` on the elapsed clock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub freed_at_elapsed: Option<DurationMs>,
     pub ended_at: Option<TimestampMs>,
     /// Whether the workers may start the stage, because the whole gang is prepared or there is only
     /// one worker.
@@ -88,6 +98,16 @@ impl Attempt {
         self.predecessor.is_some() && self.outcome.is_none() && !self.is_released()
     }
 
+    /// Returns whether the attempt gave up its GPUs, CPUs and memory before its workers' release.
+    pub fn is_freed(&self) -> bool {
+        self.freed_at.is_some()
+    }
+
+    /// Returns whether the attempt's unreleased workers hold resources on their nodes.
+    pub fn has_allocation(&self) -> bool {
+        !self.is_prefetched() && !self.is_freed()
+    }
+
     /// Returns whether all workers have released their devices, or are known to have lost them with
     /// their node.
     pub fn is_released(&self) -> bool {
@@ -104,10 +124,10 @@ impl Attempt {
         }
     }
 
-    /// Returns the resources used until `now`, or until the attempt ended. CPU time and energy are
+    /// Returns the resources used until `now`, or until the attempt exited. CPU time and energy are
     /// known only after the end.
     pub fn resource_usage(&self, now: TimestampMs) -> ResourceUsage {
-        let end = self.ended_at.unwrap_or(now);
+        let end = self.exited_at.or(self.ended_at).unwrap_or(now);
         let thousandths: u64 = self.workers.iter().map(Worker::gpu_thousandths).sum();
         let ran_ms = end.since(self.started_at.unwrap_or(end)).0;
 

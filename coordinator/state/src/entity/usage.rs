@@ -54,6 +54,10 @@ pub struct UsageTotals {
     /// GPU time in milliseconds of a whole GPU.
     #[serde(skip_serializing_if = "is_default")]
     pub gpu_ms: u64,
+    /// The time for which GPUs were held before commands started and after they exited. It is not
+    /// part of `gpu_ms`, and is 0 before state version 6.
+    #[serde(skip_serializing_if = "is_default")]
+    pub held_ms: u64,
     /// The part of `gpu_ms` for which a driver reported utilization.
     #[serde(skip_serializing_if = "is_default")]
     pub measured_ms: u64,
@@ -68,6 +72,7 @@ pub struct UsageTotals {
 impl std::ops::AddAssign for UsageTotals {
     fn add_assign(&mut self, other: Self) {
         self.gpu_ms = self.gpu_ms.saturating_add(other.gpu_ms);
+        self.held_ms = self.held_ms.saturating_add(other.held_ms);
         self.measured_ms = self.measured_ms.saturating_add(other.measured_ms);
         self.busy_ms = self.busy_ms.saturating_add(other.busy_ms);
         self.cpu_ms = self.cpu_ms.saturating_add(other.cpu_ms);

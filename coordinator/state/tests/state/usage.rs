@@ -1,11 +1,11 @@
 //! Tests the usage record: decayed usage for fair share, daily totals, and project weights.
 
 use runyard_state::entity::{DeviceUse, Quota, REPLICA_USER, RecentUsage, TaskResult, UsageTotals};
-use runyard_state::{Command, DeleteRun, EntryTimestamp, SetQuota};
+use runyard_state::{Command, DeleteRun, EntryTimestamp, RecordExit, SetQuota};
 use runyard_types::{DurationMs, Outcome, TimestampMs, encode};
 
 use super::archive::archive;
-use super::common::{START_MS, TestEnv, project};
+use super::common::{START_MS, TestEnv, attempt, project};
 use super::deployments::serve;
 
 const HOUR: u64 = 3_600_000;
@@ -107,6 +107,42 @@ fn long_attempt_is_spread_over_its_days_and_outlives_its_run() {
     env.state.rebootstrap(None);
     check(&env);
     assert!(recent(&env, 0).gpu_ms > 0);
+}
+
+#[test]
+fn time_before_the_start_and_after_the_exit_is_held_time_until_the_gpus_are_freed() {
+    let exit = |frees_allocation| {
+        Command::RecordExit(RecordExit { attempt: attempt(ATTEMPT), frees_allocation })
+    };
+    let mut env = TestEnv::with_nodes(1, 2);
+    env.finalize();
+    env.submit("version: 1\nname: one\nstages: { train: { run: x, resources: { gpu: 2 } } }\n");
+    env.resolve();
+    env.place("one-1/train", &["n1"]);
+    env.pass(HOUR);
+    assert_near(totals(&env, 0).held_ms, 2 * HOUR);
+    assert!(env.refused(exit(true)).contains("is not running on GPUs"));
+
+    env.run_worker(&format!("{ATTEMPT}:0"));
+    env.pass(4 * HOUR);
+    env.ok(exit(false));
+    env.pass(2 * HOUR);
+    env.ok(exit(true));
+    assert!(env.refused(exit(true)).contains("is not running on GPUs"));
+    let when_freed = recent(&env, 0);
+    assert_eq!((when_freed.gpu_thousandths_held, when_freed.cpu_milli_held), (0, 0));
+
+    env.restart();
+    env.pass(DAY);
+    let check = |env: &TestEnv| {
+        assert_near(totals(env, 0).gpu_ms, 8 * HOUR);
+        assert_near(totals(env, 0).held_ms, 6 * HOUR);
+        assert_near(recent(env, 0).gpu_ms, when_freed.gpu_ms / 2);
+    };
+    check(&env);
+    finish(&mut env, Vec::new());
+    check(&env);
+    assert_near(env.run("one-1").stages.values().map(|it| it.spent.device_ms).sum(), 8 * HOUR);
 }
 
 fn sampled(busy_permille: Option<u16>) -> DeviceUse {

@@ -61,7 +61,7 @@ fn scale() -> u64 {
 
 /// Returns the coverage counters. Each must be nonzero across all histories, or the test proves
 /// little.
-fn met(total: &SimSummary) -> [(&'static str, u64); 51] {
+fn met(total: &SimSummary) -> [(&'static str, u64); 52] {
     [
         ("coordinators crashed", total.coordinator_crashes),
         ("elections", total.elections),
@@ -114,6 +114,7 @@ fn met(total: &SimSummary) -> [(&'static str, u64); 51] {
         ("devices shared", total.research.shared),
         ("devices shared by memory", total.research.shared_by_memory),
         ("devices shared between projects", total.research.shared_by_projects),
+        ("devices reused during an upload", total.research.beside_upload),
     ]
 }
 

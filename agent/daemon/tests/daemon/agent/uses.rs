@@ -1,9 +1,9 @@
-//! Tests that a worker's GPU usage accumulates across agent restarts.
+//! Tests that a worker's GPU usage accumulates across agent restarts, and ends with its exit.
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use runyard_daemon::AgentConfig;
-use runyard_proto::agent::Phase;
+use runyard_proto::agent::{Input, Phase, Tombstone};
 use runyard_transport::task;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
@@ -60,4 +60,52 @@ async fn worker_gpu_usage_survives_agent_restart_and_shim_loss() {
     assert!(used.energy_joules >= Some(1e9), "{used:?}");
     stop.cancel();
     again.await.expect("no panic").expect("an orderly end");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exited_worker_leaves_its_gpu_to_the_next_also_after_an_agent_restart() {
+    let group = Group::start().await;
+    // The check of this sparse file delays the result as a long upload would.
+    let data = group.nas().join("data");
+    std::fs::create_dir_all(&data).expect("made");
+    std::fs::File::create(data.join("large")).expect("made").set_len(8 << 40).expect("sparse");
+    let agent = group.agent("a");
+    let device = group.wait("its device", |heard| heard.devices().first().cloned()).await;
+    let mut first = group.worker("first", "true");
+    spec(&mut first).devices = vec![device.uuid.clone()];
+    spec(&mut first).inputs = vec![Input {
+        name: "data".into(),
+        mount: data.display().to_string(),
+        mount_digest: "0".repeat(64),
+        mount_content: true,
+        ..Input::default()
+    }];
+    group.heard.want(|set| set.workers = vec![first.clone()]).await;
+    let exit =
+        || group.wait("its exit", |heard| heard.report(&first.key).filter(|it| it.has_exited));
+    let report = exit().await;
+    assert!(report.result.is_none() && !report.is_disk_short, "{report:?}");
+
+    let mut next = group.worker("next", "sleep 600");
+    spec(&mut next).devices = vec![device.uuid.clone()];
+    group.heard.want(|set| set.workers.push(next.clone())).await;
+    group.phase(&next.key, Phase::Running).await;
+    agent.kill();
+    group.heard.forget();
+    let _agent = group.agent("a");
+    exit().await;
+    let restarted_ms = runyard_support::wall_ms();
+    let is_new = |it: &runyard_proto::v1::Device| {
+        it.uuid == device.uuid && it.last.as_ref().is_some_and(|last| last.at_ms > restarted_ms)
+    };
+    let sampled =
+        group.wait("a new sample", |heard| heard.devices().into_iter().find(is_new)).await;
+    assert_eq!(sampled.held_by, next.key);
+
+    for worker in [&first, &next] {
+        let (project, key) = (worker.project.clone(), worker.key.clone());
+        let stop = Tombstone { project, key, ..Tombstone::default() };
+        group.heard.want(|set| set.tombstones.push(stop)).await;
+        group.released(&worker.key).await;
+    }
 }

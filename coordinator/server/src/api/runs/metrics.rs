@@ -182,7 +182,7 @@ fn add_last_values(
 /// Returns the last minute of samples for each device that a task currently holds. Only the last
 /// sample has all fields.
 fn device_series(ctx: &ServerContext, task: &Task) -> Vec<DeviceSeries> {
-    let attempt = task.attempts.last().filter(|attempt| attempt.outcome.is_none());
+    let attempt = task.attempts.last().filter(|it| it.outcome.is_none() && !it.is_freed());
     let workers = attempt.into_iter().flat_map(|attempt| &attempt.workers);
 
     let mut series = Vec::new();

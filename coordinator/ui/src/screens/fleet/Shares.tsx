@@ -87,6 +87,7 @@ const USAGE_COLUMNS: Column<Usage>[] = [
   { key: "project", title: "Project", render: (it) => <b>{it.hidden ? OTHER_PROJECTS : it.project}</b> },
   { key: "user", title: "User", wide: true, render: (it) => it.user },
   { key: "gpu", title: "GPU-hours", numeric: true, sort: (it) => it.gpu_ms, render: (it) => hours(it.gpu_ms) },
+  { key: "held", title: "Held, not running", numeric: true, sort: (it) => it.held_gpu_ms, render: (it) => it.held_gpu_ms !== undefined && hours(it.held_gpu_ms) },
   {
     key: "utilization",
     title: "GPU utilization",

@@ -37,9 +37,8 @@ impl<'a> HolderTotals<'a> {
         }
 
         for worker in &node.workers {
-            // A prefetched attempt still waits for another one's resources, and holds none.
             let holding_attempt =
-                state.attempt(&worker.attempt).filter(|(_, attempt)| !attempt.is_prefetched());
+                state.attempt(&worker.attempt).filter(|(_, attempt)| attempt.has_allocation());
             let Some((task, _)) = holding_attempt else { continue };
             if contended.lacks_cpu && task.resources.cpu.get() > 0 {
                 self.holder(&task.key).cpu_milli += task.resources.cpu.get();
