@@ -62,7 +62,7 @@ impl BenchCluster {
         let token = std::fs::read_to_string(root.join("server/admin.token"))?.trim().to_owned();
         let mut cluster = Self { dir, root, runyard, server, agents: Vec::new(), address, token };
         for n in 0..agents {
-            let child = cluster.agent(&format!("node-{n}"), offer, &[], log)?;
+            let child = cluster.agent(&format!("node-{n}"), offer, &cluster.address, &[], log)?;
             cluster.agents.push(child);
         }
         cluster.wait_for_nodes(agents).await?;
@@ -71,7 +71,15 @@ impl BenchCluster {
 
     /// Adds a node that runs a gateway, with room for replicas that are still draining.
     pub(crate) async fn add_gateway(&mut self, address: SocketAddr) -> Result<(), BenchError> {
-        let child = self.agent("gateway", (32, 0), &["--gateway", &address.to_string()], "warn")?;
+        let flags = ["--gateway", &address.to_string()];
+        let child = self.agent("gateway", (32, 0), &self.address, &flags, "warn")?;
+        self.agents.push(child);
+        self.wait_for_nodes(self.agents.len()).await
+    }
+
+    /// Adds a node with one CPU and one simulated GPU that reaches the coordinator through `link`.
+    pub(crate) async fn add_gpu_node(&mut self, link: SocketAddr) -> Result<(), BenchError> {
+        let child = self.agent("gpu", (1, 1), &link.to_string(), &[], "warn")?;
         self.agents.push(child);
         self.wait_for_nodes(self.agents.len()).await
     }
@@ -79,6 +87,23 @@ impl BenchCluster {
     /// Returns the state directory of the gateway that `add_gateway` has started.
     pub(crate) fn gateway_dir(&self) -> PathBuf {
         self.root.join("gateway/gateway")
+    }
+
+    pub(crate) fn server_dir(&self) -> PathBuf {
+        self.root.join("server")
+    }
+
+    pub(crate) fn kill_server(&mut self) -> std::io::Result<()> {
+        self.server.kill()?;
+        self.server.wait().map(drop)
+    }
+
+    /// Starts the killed coordinator at its former address, and returns its process ID at once.
+    pub(crate) fn spawn_server(&mut self) -> Result<u32, BenchError> {
+        let mut command = Command::new(&self.runyard);
+        command.args(["server", "--listen", &self.address, "--dir"]).arg(self.server_dir());
+        self.server = daemon(command, &self.root.join("server.log"), "warn")?;
+        Ok(self.server.id())
     }
 
     /// Connects a client.
@@ -128,6 +153,7 @@ impl BenchCluster {
         &self,
         name: &str,
         (cpus, gpus): (usize, usize),
+        coordinator: &str,
         flags: &[&str],
         log: &str,
     ) -> Result<Child, BenchError> {
@@ -147,7 +173,7 @@ impl BenchCluster {
             .args(["--node", name, "--advertise", "127.0.0.1", "--cpus", &cpus.to_string()])
             .args(["--simulate-gpus", &gpus.to_string()])
             .args(flags)
-            .env("RUNYARD_JOIN", format!("{token}@{}", self.address));
+            .env("RUNYARD_JOIN", format!("{token}@{coordinator}"));
         daemon(command, &self.root.join(format!("{name}.log")), log)
     }
 

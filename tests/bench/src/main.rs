@@ -17,6 +17,7 @@ mod payload;
 mod processes;
 mod serving;
 mod stats;
+mod throttled_link;
 
 use std::process::ExitCode;
 
