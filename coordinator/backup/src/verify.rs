@@ -5,7 +5,7 @@ use std::path::Path;
 
 use runyard_blobs::segment::SegmentManifest;
 use runyard_blobs::store::StoreFiles;
-use runyard_blobs::tree::{TreeLimits, is_tree_complete};
+use runyard_blobs::tree::TreeLimits;
 use runyard_blobs::{BlobStore, StoreError};
 use runyard_consensus::StateMachine as _;
 use runyard_datadir::blob_dir::parse_location;
@@ -210,11 +210,7 @@ fn has_tree_of_any_size(
         path_bytes: unlimited,
         ..Default::default()
     };
-    let has_chunk = |chunk: &Digest| store.find_missing(project, &[*chunk]).is_empty();
-    match is_tree_complete(&store.chunk_source(project), root, limits, has_chunk) {
-        Err(StoreError::NotFound(_) | StoreError::Corrupt(_)) => Ok(false),
-        result => result,
-    }
+    Ok(store.find_missing_in_tree(project, root, limits)?.is_none())
 }
 
 fn is_stored(
@@ -225,7 +221,7 @@ fn is_stored(
 ) -> Result<bool, StoreError> {
     match kind {
         BlobShape::Tree => has_tree_of_any_size(store, project, digest),
-        BlobShape::Blob => Ok(store.find_missing(project, &[digest]).is_empty()),
+        BlobShape::Blob => Ok(store.try_find_missing(project, &[digest])?.is_empty()),
         BlobShape::Manifest => {
             // A log's manifests form a chain, in which `before` names the next older one.
             let mut next = Some(digest);
@@ -239,7 +235,7 @@ fn is_stored(
                 let Ok(manifest) = SegmentManifest::decode(&bytes) else { return Ok(false) };
                 let segments: Vec<Digest> =
                     manifest.segments.iter().map(|segment| segment.digest).collect();
-                if !store.find_missing(project, &segments).is_empty() {
+                if !store.try_find_missing(project, &segments)?.is_empty() {
                     return Ok(false);
                 }
                 next = manifest.before;

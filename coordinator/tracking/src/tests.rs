@@ -155,7 +155,7 @@ impl TestProject {
             let packs = collection.evict().expect("evicted");
             self.blobs.delete_condemned(&project(), &packs).expect("deleted");
         }
-        collection.finish();
+        collection.finish().expect("finished");
     }
 
     fn stored_bytes(&self) -> u64 {

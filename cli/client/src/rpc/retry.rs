@@ -20,6 +20,8 @@ use super::Client;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout of an attempt for which the coordinator reads millions of files or metric points.
 const SLOW_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(600);
+/// Timeout of a write for which the coordinator may check every chunk of the largest possible tree.
+const SLOW_WRITE_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 /// The backoff delays and the total time budget for retries.
 pub(super) const RETRY_POLICY: Backoff = Backoff {
     base: Duration::from_millis(50),
@@ -48,7 +50,8 @@ impl Client {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let client = self.with_idempotency_key();
-        retry_on_schedule(RetrySchedule::slow(), || call(client.clone())).await
+        let schedule = RetrySchedule { attempt_timeout: SLOW_WRITE_TIMEOUT, ..Default::default() };
+        retry_on_schedule(schedule, || call(client.clone())).await
     }
 
     fn with_idempotency_key(&self) -> Self {

@@ -7,7 +7,8 @@ use runyard_proto::v1;
 use runyard_types::states::{ApprovalState, GateStatus, GateVerdict, RunState, TaskStatus};
 use tokio::time::Instant;
 
-use super::{Client, RunUpdate, retry};
+use super::retry::{RetrySchedule, retry_on_schedule};
+use super::{Client, RunUpdate};
 
 /// Maximum number of runs requested per page.
 const PAGE_SIZE: u32 = 1_000;
@@ -20,7 +21,13 @@ pub fn is_finished(state: &str) -> bool {
 impl Client {
     /// Submits a run. The request's idempotency key makes retries safe.
     pub async fn submit(&self, request: v1::SubmitRequest) -> Result<v1::SubmitResponse> {
-        retry(|| {
+        // The coordinator checks that files, checkpoints and outputs of any size are complete.
+        let has_only_code = request.files.is_empty()
+            && request.resume_from.is_empty()
+            && request.reuse.is_empty()
+            && request.shell.as_ref().is_none_or(|shell| shell.task.is_empty());
+        let schedule = if has_only_code { RetrySchedule::default() } else { RetrySchedule::slow() };
+        retry_on_schedule(schedule, || {
             let (mut runs, request) = (self.runs(), request.clone());
             async move { runs.submit(request).await }
         })

@@ -84,7 +84,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
 /// Starts the run and returns its name.
 async fn start(client: &Client, env: &CommandContext, args: &Args) -> Result<String> {
-    let started = client.write(|client| {
+    let started = client.write_slow(|client| {
         let mut provenance = client.provenance();
         let request =
             v1::ReproduceRequest { project: client.project, reference: args.reference.clone() };

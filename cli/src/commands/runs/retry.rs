@@ -24,7 +24,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         run: target.run.clone(),
         stage: target.stage().unwrap_or_default().to_owned(),
     };
-    let retried = client.write(|client| {
+    let retried = client.write_slow(|client| {
         let (mut runs, request) = (client.runs(), request.clone());
         async move { runs.retry(request).await }
     });

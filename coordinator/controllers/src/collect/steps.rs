@@ -91,7 +91,8 @@ pub(super) async fn run(
         .await?;
         if !has_batch {
             let report = blocking(move || collection.finish()).await;
-            return report.map_err(grpc_status::task_failed(OPERATION));
+            let report = report.map_err(grpc_status::task_failed(OPERATION))?;
+            return report.map_err(collect_error_status);
         }
         pause_point::wait("copied").await;
 

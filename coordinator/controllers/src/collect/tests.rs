@@ -65,7 +65,7 @@ async fn new_leader_finishes_deletions_and_earlier_term_cannot_condemn() {
     condemned::finish_deletions(ctx).await;
     let condemned = condemned::by_project(&ctx.replicated.local_view().state);
     assert_eq!(condemned, [(project.clone(), vec![name])], "the takeover still needs the record");
-    ctx.store.unindex_condemned_packs(&condemned).expect("dropped");
+    ctx.store.unindex_condemned_packs(&condemned);
     ctx.store.finish_catching_up(term);
     assert_eq!(ctx.store.find_missing(&project, &[blob]), [blob]);
     condemned::finish_deletions(ctx).await;

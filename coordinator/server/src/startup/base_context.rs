@@ -83,7 +83,11 @@ impl BaseContext {
         let condemned = runyard_controllers::collect::condemned::by_project(&view.state);
         drop(view);
         takeover?;
-        self.run_on_store(move |store| store.unindex_condemned_packs(&condemned)).await?;
+        let unindexed = self.run_on_store(move |store| {
+            store.unindex_condemned_packs(&condemned);
+            Ok(())
+        });
+        unindexed.await?;
 
         tracing::info!(term, ?state_after, ?blobs_after, "took over as leader");
         Ok(self.ctx())

@@ -22,6 +22,7 @@ mod error;
 #[cfg(test)]
 mod fixture;
 mod guards;
+mod inventory;
 #[cfg(test)]
 mod model;
 mod plan;
@@ -32,22 +33,10 @@ mod vanished;
 mod walk;
 
 pub use audit::{PackAudit, PackProblem};
-pub use chunk_set::ChunkSet;
+pub use chunk_set::{ChunkMarks, ChunkSet, SpillingSet};
 pub use collection::{CollectReport, Collection, CollectionMode, GracePeriod};
 pub use error::CollectError;
 pub(super) use guards::GuardSet;
 pub use guards::{CollectionGuard, CollectionPause, CollectionPermit};
+pub(super) use inventory::INDEX_BATCH_LEN;
 pub use walk::{ChunkWalk, RootShape, WalkError};
-
-use std::sync::{PoisonError, RwLockReadGuard, RwLockWriteGuard};
-
-use super::index::ChunkIndex;
-use super::project::ProjectStore;
-
-fn read_lock_index(project: &ProjectStore) -> RwLockReadGuard<'_, ChunkIndex> {
-    project.index.read().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn write_lock_index(project: &ProjectStore) -> RwLockWriteGuard<'_, ChunkIndex> {
-    project.index.write().unwrap_or_else(PoisonError::into_inner)
-}

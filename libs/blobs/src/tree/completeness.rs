@@ -2,8 +2,8 @@
 //!
 //! A few nodes that each reference the next one twice expand to millions of paths. This check reads
 //! each distinct node and list once and computes the expanded size arithmetically, without building
-//! any path. Its cost is therefore proportional to what was uploaded, and it rejects the same
-//! oversized trees as a walk.
+//! any path. Its cost is therefore proportional to what was uploaded. It holds one chunk list at a
+//! time.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
@@ -18,15 +18,19 @@ use super::walk::{DIR_BYTES_MAX, malformed};
 use super::{ChunkSource, ContentRef, DirEntry, DirEntryKind, RelPath, TreeError, TreeLimits};
 use crate::chunk::ChunkRef;
 
+/// After this many chunk lists, only long ones are remembered. A short one is cheap to read again.
+const REMEMBERED_LISTS_MAX: usize = 100_000;
+const LONG_LIST_ENTRIES: u64 = 256;
+
 /// Returns whether all data of the tree at `root` is present. Reads nodes and lists from `source`,
-/// and looks up file chunks with `has_chunk`.
+/// and looks up file chunks with `has_chunk`, which is not called again once it returns `false`.
 ///
 /// Like [`super::read_tree`], fails if the expanded tree exceeds `limits` or a link dangles.
 pub fn is_tree_complete<S: ChunkSource>(
     source: &S,
     root: Digest,
     limits: TreeLimits,
-    has_chunk: impl Fn(&Digest) -> bool,
+    has_chunk: impl FnMut(&Digest) -> bool,
 ) -> Result<bool, S::Error> {
     let check = CompletenessCheck {
         source,
@@ -35,6 +39,7 @@ pub fn is_tree_complete<S: ChunkSource>(
         lists: HashMap::new(),
         link_targets: BTreeSet::new(),
         entries_read: 0,
+        files_read: SubtreeTotals::default(),
         has_missing_chunk: false,
     };
     check.run(root)
@@ -78,8 +83,12 @@ impl SubtreeTotals {
 
     fn check(&self, limits: &TreeLimits) -> Result<(), TreeError> {
         let too_large = |unit, limit| Err(TreeError::TooLarge { unit, limit });
-        if self.paths.saturating_add(self.list_entries) > limits.entries {
-            return too_large("files, directories and chunks", limits.entries);
+        if self.paths > limits.entries {
+            return too_large("files and directories", limits.entries);
+        }
+        let entries_max = limits.entries_with_chunks(self.bytes);
+        if self.paths.saturating_add(self.list_entries) > entries_max {
+            return too_large("files, directories and chunks", entries_max);
         }
         if self.bytes > limits.bytes {
             return too_large("bytes", limits.bytes);
@@ -120,13 +129,15 @@ struct CompletenessCheck<'a, S, H> {
     /// The totals of the chunk lists read so far, by digest and number of list levels.
     lists: HashMap<(Digest, u8), ListTotals>,
     link_targets: BTreeSet<RelPath>,
-    /// Number of directory and list entries read so far.
+    /// Number of entries read so far, of directories and of the chunk lists of directories.
     entries_read: u64,
+    /// The sizes and list entries of the files read so far, which stop an oversized tree early.
+    files_read: SubtreeTotals,
     /// Whether a file chunk was found to be missing.
     has_missing_chunk: bool,
 }
 
-impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
+impl<S: ChunkSource, H: FnMut(&Digest) -> bool> CompletenessCheck<'_, S, H> {
     fn run(mut self, root: Digest) -> Result<bool, S::Error> {
         let mut totals_by_node: HashMap<Digest, SubtreeTotals> = HashMap::new();
         let mut frames = vec![self.open_frame(root, 0)?];
@@ -235,6 +246,9 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
                     let component_len = name.len() as u64 + 1;
                     frame.totals.add_path(component_len, component_len);
                     let list_entries = self.check_file(&content)?;
+                    if self.has_missing_chunk {
+                        break;
+                    }
                     frame.totals.list_entries =
                         frame.totals.list_entries.saturating_add(list_entries);
                     frame.totals.bytes = frame.totals.bytes.saturating_add(content.size);
@@ -254,8 +268,9 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
             return Ok(0);
         }
 
+        self.files_read.bytes = self.files_read.bytes.saturating_add(content.size);
         let totals = self.check_list(content.id, content.list_levels)?;
-        if totals.bytes != content.size {
+        if totals.bytes != content.size && !self.has_missing_chunk {
             return Err(malformed(content.id)("chunk lengths do not add up to the size").into());
         }
         Ok(totals.list_entries)
@@ -268,7 +283,13 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
 
         let refs = self.read_list(id)?;
         let mut totals = ListTotals { bytes: 0, list_entries: refs.len() as u64 };
+        self.files_read.list_entries += totals.list_entries;
+        self.files_read.check(&self.limits)?;
+
         for part in refs {
+            if self.has_missing_chunk {
+                break;
+            }
             if list_levels > 1 {
                 // The recursion is bounded: a file's lists are at most two levels deep.
                 let inner = self.check_list(part.id, list_levels - 1)?;
@@ -280,7 +301,9 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
             }
         }
 
-        self.lists.insert((id, list_levels), totals);
+        if self.lists.len() < REMEMBERED_LISTS_MAX || totals.list_entries >= LONG_LIST_ENTRIES {
+            self.lists.insert((id, list_levels), totals);
+        }
         Ok(totals)
     }
 
@@ -307,7 +330,9 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
         for _ in 0..content.list_levels {
             let mut inner = Vec::new();
             for part in parts {
-                inner.extend(self.read_list(part.id)?);
+                let refs = self.read_list(part.id)?;
+                self.count_entries(refs.len() as u64)?;
+                inner.extend(refs);
             }
             list_entries += inner.len() as u64;
             parts = inner;
@@ -328,10 +353,8 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
         Ok((entries, list_entries))
     }
 
-    fn read_list(&mut self, list: Digest) -> Result<Vec<ChunkRef>, S::Error> {
-        let refs = decode_chunk_list(&self.source.chunk(&list)?).map_err(malformed(list))?;
-        self.count_entries(refs.len() as u64)?;
-        Ok(refs)
+    fn read_list(&self, list: Digest) -> Result<Vec<ChunkRef>, S::Error> {
+        Ok(decode_chunk_list(&self.source.chunk(&list)?).map_err(malformed(list))?)
     }
 
     /// Counts entries against the limit, which bounds memory use before the whole tree's totals are
@@ -340,7 +363,7 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
         self.entries_read = self.entries_read.saturating_add(count);
         if self.entries_read > self.limits.entries {
             let limit = self.limits.entries;
-            return Err(TreeError::TooLarge { unit: "files, directories and chunks", limit });
+            return Err(TreeError::TooLarge { unit: "files and directories", limit });
         }
         Ok(())
     }
@@ -496,9 +519,14 @@ mod tests {
         let lost = parts[LIST_ENTRIES_MAX + 7].id;
         assert!(!is_tree_complete(&memory, root, BOUNDLESS, |id| *id != lost).expect("answers"));
         let entries = 3 * (1 + 3 + parts.len() as u64);
+        // A stored tree may have more chunks the larger it is; one in memory may not.
+        let bytes = 3 * parts.iter().map(|part| u64::from(part.len)).sum::<u64>();
+        let allowance = TreeLimits { entries: 0, ..BOUNDLESS }.entries_with_chunks(bytes);
+        assert!(allowance > 0);
         for (entries, fits) in [(entries, true), (entries - 1, false)] {
             let limits = TreeLimits { entries, ..BOUNDLESS };
-            assert_eq!(is_tree_complete(&memory, root, limits, |_| true).is_ok(), fits);
+            let stored = TreeLimits { entries: entries - allowance, ..limits };
+            assert_eq!(is_tree_complete(&memory, root, stored, |_| true).is_ok(), fits);
             assert_eq!(Tree::walk(&memory, root, limits).is_ok(), fits);
         }
         let DirEntryKind::File { mut content, .. } = file else { panic!("a file was made") };

@@ -3,8 +3,12 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
+use runyard_blobs::store::ChunkSet;
 use runyard_proto::agent::{CacheReport, CacheRequest, to_agent};
 use runyard_proto::v1::{CachePrune, NodeCacheResponse, NodeCleanup};
+use runyard_requests::grpc_status::{store_status, task_failed};
+use runyard_transport::task::blocking;
 use runyard_types::{ByteSize, Digest, NodeName};
 use tonic::Status;
 
@@ -27,33 +31,76 @@ pub(super) async fn list_or_prune(
     Ok(report.found.unwrap_or_default())
 }
 
-/// Asks a node's agent to remove every cached file that has one of `chunks`. The result says why
-/// copies may remain.
+/// Asks the agents of `nodes` to remove every cached file that has one of `chunks`. The result says
+/// why copies may remain. It is empty if `chunks` is.
 pub(in crate::api) async fn erase_copies(
     ctx: &ServerContext,
-    node: &NodeName,
-    chunks: &[Digest],
-) -> NodeCleanup {
-    let mut cleanup = NodeCleanup { node: node.to_string(), ..Default::default() };
-    for batch in chunks.chunks(ERASED_CHUNKS_MAX) {
+    nodes: Vec<NodeName>,
+    mut chunks: ChunkSet,
+) -> Result<Vec<NodeCleanup>, Status> {
+    if chunks.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let (sender, mut batches) = tokio::sync::mpsc::channel::<Vec<Digest>>(1);
+    let reading = blocking(move || {
+        chunks.for_each_batch(ERASED_CHUNKS_MAX, |batch| {
+            // The receiver is gone only if the request was cancelled.
+            let _ = sender.blocking_send(batch.to_vec());
+            Ok(())
+        })
+    });
+    let mut erasures: Vec<NodeErasure> = nodes.into_iter().map(NodeErasure::new).collect();
+    let erasing = async {
+        while let Some(batch) = batches.recv().await {
+            let requests: Vec<_> =
+                erasures.iter_mut().map(|node| node.erase(ctx, &batch)).collect();
+            join_all(requests).await;
+        }
+    };
+
+    let (read, ()) = tokio::join!(reading, erasing);
+    read.map_err(task_failed("list the erased chunks"))?.map_err(store_status)?;
+    Ok(erasures.into_iter().map(|erasure| erasure.cleanup).collect())
+}
+
+/// The progress of an erasure on one node.
+struct NodeErasure {
+    node: NodeName,
+    cleanup: NodeCleanup,
+    /// Whether a request has failed, after which the node gets no more.
+    has_failed: bool,
+}
+
+impl NodeErasure {
+    fn new(node: NodeName) -> Self {
+        let cleanup = NodeCleanup { node: node.to_string(), ..Default::default() };
+        Self { node, cleanup, has_failed: false }
+    }
+
+    async fn erase(&mut self, ctx: &ServerContext, batch: &[Digest]) {
+        if self.has_failed {
+            return;
+        }
+
         let erased_chunks = batch.iter().map(|chunk| chunk.as_bytes().to_vec().into()).collect();
         let request = CacheRequest { erased_chunks, ..Default::default() };
-        let erasure = match ask_agent(ctx, node, request).await {
-            Ok(CacheReport { erasure: Some(erasure), .. }) => erasure,
-            Ok(_) => {
-                let problem = "its agent is too old to remove single files".to_owned();
-                return NodeCleanup { problem, ..cleanup };
-            }
-            Err(status) => return NodeCleanup { problem: status.message().to_owned(), ..cleanup },
-        };
+        let erasure = ask_agent(ctx, &self.node, request).await.map(|report| report.erasure);
+        self.has_failed = !matches!(erasure, Ok(Some(_)));
 
-        cleanup.removed_bytes = cleanup.removed_bytes.saturating_add(erasure.removed_bytes);
-        if erasure.in_use_bytes > 0 {
-            let in_use = ByteSize(erasure.in_use_bytes);
-            cleanup.problem = format!("running tasks use {in_use} of it");
+        let NodeCleanup { problem, removed_bytes, .. } = &mut self.cleanup;
+        match erasure {
+            Ok(Some(erasure)) => {
+                *removed_bytes = removed_bytes.saturating_add(erasure.removed_bytes);
+                if erasure.in_use_bytes > 0 {
+                    *problem =
+                        format!("running tasks use {} of it", ByteSize(erasure.in_use_bytes));
+                }
+            }
+            Ok(None) => *problem = "its agent is too old to remove single files".to_owned(),
+            Err(status) => *problem = status.message().to_owned(),
         }
     }
-    cleanup
 }
 
 async fn ask_agent(

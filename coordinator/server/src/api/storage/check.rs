@@ -98,11 +98,11 @@ fn check_project(
     let mut listing = current_roots(ctx, project, &mut |root| {
         roots.insert((root.digest, root.shape));
     });
-    let damaged_roots = roots_containing(job, &ctx.store, project, &roots, |chunk, stored_size| {
-        problem_by_chunk
-            .get(&chunk)
-            .copied()
-            .or_else(|| stored_size.is_none().then_some(missing_data_index))
+    let damaged_roots = roots_containing(job, &ctx.store, project, &roots, |chunk| {
+        Ok(match problem_by_chunk.get(chunk) {
+            Some(index) => Some(*index),
+            None => (!ctx.store.is_chunk_stored(project, chunk)?).then_some(missing_data_index),
+        })
     });
     // Stop if the client has disconnected, rather than report that as damage.
     job.record_progress(0)?;

@@ -10,6 +10,7 @@ use runyard_blobs::BlobStore;
 use runyard_controllers::storage_roots::{RootKeeper, RootSources, StorageRoot};
 use runyard_pipeline::{DatasetAt, DatasetRef};
 use runyard_proto::v1::{StorageExplanation, StorageKeeper, StoredItem};
+use runyard_requests::grpc_status::store_status;
 use runyard_requests::names::{self, ResolvedTarget};
 use runyard_state::{BlobLifetime, BlobOwner, BlobPart, BlobRef, RetentionRules, State};
 use runyard_support::format_utc_minute;
@@ -262,11 +263,12 @@ pub(super) fn explain(
                 // A root's `shape` says how to find the chunks that it reaches.
                 root_keys.insert((root.digest, root.shape));
             })?;
-            let containing_roots =
-                roots_containing(job, store, project, &root_keys, |chunk, _| {
-                    (chunk == digest).then_some(())
-                })?;
-            if containing_roots.is_empty() && !store.find_missing(project, &[digest]).is_empty() {
+            let containing_roots = roots_containing(job, store, project, &root_keys, |chunk| {
+                Ok((*chunk == digest).then_some(()))
+            })?;
+            if containing_roots.is_empty()
+                && !store.is_chunk_stored(project, &digest).map_err(store_status)?
+            {
                 return Err(Status::not_found(format!(
                     "the store of project {project} does not have {digest}; it may have been collected"
                 )));

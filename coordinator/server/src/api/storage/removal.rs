@@ -2,16 +2,16 @@
 //! nodes, and reports what was derived from the data and which of its bytes remain in the store.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use futures::future::join_all;
 use runyard_blobs::BlobStore;
-use runyard_blobs::store::ChunkWalk;
+use runyard_blobs::store::{ChunkSet, ChunkWalk};
 use runyard_controllers::collect::DEFAULT_GRACE;
 use runyard_controllers::storage_roots::{RootSources, StorageRoot};
 use runyard_pipeline::{DatasetAt, DatasetRef, ModelAt, ModelRef};
 use runyard_proto::v1::{RemainingData, RemovalReport};
+use runyard_requests::grpc_status::store_status;
 use runyard_state::entity::Ancestor;
 use runyard_state::{BlobShape, State, StorageKind};
 use runyard_types::{Digest, ProjectName};
@@ -90,12 +90,8 @@ pub(super) async fn clean_up(
     });
     let (mut report, own_chunks) = scan.await?;
 
-    if !own_chunks.is_empty() {
-        job.begin_step("removing the copies on nodes".to_owned(), UNKNOWN_SIZE)?;
-        let requests: Vec<_> =
-            state.nodes.keys().map(|node| erase_copies(&ctx, node, &own_chunks)).collect();
-        report.nodes = join_all(requests).await;
-    }
+    job.begin_step("removing the copies on nodes".to_owned(), UNKNOWN_SIZE)?;
+    report.nodes = erase_copies(&ctx, state.nodes.keys().cloned().collect(), own_chunks).await?;
     Ok(report)
 }
 
@@ -106,7 +102,7 @@ fn survey(
     store: &BlobStore,
     project: &ProjectName,
     removed: &RemovedVersions,
-) -> Result<(RemovalReport, Vec<Digest>), Status> {
+) -> Result<(RemovalReport, ChunkSet), Status> {
     let sources = RootSources::load(state, store).map_err(|error| roots_error_to_status(&error))?;
     let visit_roots = |visit: &mut dyn FnMut(StorageRoot<'_>)| {
         sources.visit_roots(project, visit).map_err(|error| roots_error_to_status(&error))
@@ -124,16 +120,15 @@ fn survey(
     })?;
 
     job.begin_step("looking for data that shares its bytes".to_owned(), UNKNOWN_SIZE)?;
-    let mut sizes: HashMap<Digest, u64> = HashMap::new();
+    let mut chunks: ChunkSet = store.new_chunk_set(project);
     let mut walk = ChunkWalk::new(store, project);
     let copies = derived.fetched_copies.iter();
     let copies = copies.filter(|(version, _)| removed.versions.contains(version));
     for root in removed.roots.iter().chain(copies.map(|(_, root)| root)) {
-        visit_chunks(&mut walk, (*root, BlobShape::Tree), |chunk, stored_size| {
-            sizes.insert(chunk, u64::from(stored_size.unwrap_or(0)));
-        })?;
+        visit_chunks(&mut walk, (*root, BlobShape::Tree), |chunk| chunks.insert(chunk))?;
     }
-    let shared = SharedChunks::find(job, store, project, &sizes, &root_keys, &version_roots)?;
+    let mut shared =
+        SharedChunks::find(job, store, project, &mut chunks, &root_keys, &version_roots)?;
 
     // By name, because a keeper such as a backup can have several roots.
     let mut keepers: BTreeMap<String, (u64, RemainingData)> = BTreeMap::new();
@@ -153,8 +148,8 @@ fn survey(
     let report = RemovalReport {
         derived,
         derived_omitted,
-        stored_bytes: sizes.values().sum(),
-        kept_bytes: shared.kept.iter().filter_map(|chunk| sizes.get(chunk)).sum(),
+        stored_bytes: store.stored_bytes_of(project, &mut chunks).map_err(store_status)?,
+        kept_bytes: store.stored_bytes_of(project, &mut shared.kept).map_err(store_status)?,
         remaining_omitted: keepers.len().saturating_sub(LISTED_MAX) as u64,
         remaining: keepers.into_iter().take(LISTED_MAX).map(|(_, remaining)| remaining).collect(),
         grace_ms: DEFAULT_GRACE.as_secs() * 1_000,
@@ -162,47 +157,49 @@ fn survey(
         files_unknown: !walk.unreadable_nodes().is_empty(),
         nodes: Vec::new(),
     };
-    let own_chunks = sizes.into_keys().filter(|chunk| !shared.in_versions.contains(chunk));
-    Ok((report, own_chunks.collect()))
+    Ok((report, chunks.without(&mut shared.in_versions).map_err(store_status)?))
 }
 
 /// The chunks of the removed data that roots still reach.
-#[derive(Default)]
 struct SharedChunks {
-    kept: HashSet<Digest>,
+    kept: ChunkSet,
     /// Those that a remaining model or dataset version has.
-    in_versions: HashSet<Digest>,
+    in_versions: ChunkSet,
     bytes_by_root: HashMap<RootKey, u64>,
 }
 
 impl SharedChunks {
-    /// `sizes` has the stored size of each chunk of the removed data.
     fn find(
         job: &StorageJob,
         store: &BlobStore,
         project: &ProjectName,
-        sizes: &HashMap<Digest, u64>,
+        removed: &mut ChunkSet,
         roots: &BTreeSet<RootKey>,
         version_roots: &BTreeSet<RootKey>,
     ) -> Result<Self, Status> {
-        let sharing_roots = roots_containing(job, store, project, roots, |chunk, stored_size| {
-            stored_size.and(sizes.get(&chunk)).map(|_| ())
+        let sharing_roots = roots_containing(job, store, project, roots, |chunk| {
+            Ok((removed.contains(chunk)? && store.is_chunk_stored(project, chunk)?).then_some(()))
         })?;
 
-        let mut shared = Self::default();
+        let new_set = || store.new_chunk_set(project);
+        let mut shared =
+            Self { kept: new_set(), in_versions: new_set(), bytes_by_root: HashMap::new() };
         for root in sharing_roots.into_keys() {
             job.record_progress(0)?;
-            let mut chunks = HashSet::new();
-            visit_chunks(&mut ChunkWalk::new(store, project), root, |chunk, _| {
-                chunks.extend(sizes.contains_key(&chunk).then_some(chunk));
+            let (mut chunks, is_version) = (new_set(), version_roots.contains(&root));
+            visit_chunks(&mut ChunkWalk::new(store, project), root, |chunk| {
+                if removed.contains(chunk)? {
+                    chunks.insert(chunk)?;
+                    shared.kept.insert(chunk)?;
+                    if is_version {
+                        shared.in_versions.insert(chunk)?;
+                    }
+                }
+                Ok(())
             })?;
 
-            let bytes = chunks.iter().filter_map(|chunk| sizes.get(chunk)).sum();
+            let bytes = store.stored_bytes_of(project, &mut chunks).map_err(store_status)?;
             shared.bytes_by_root.insert(root, bytes);
-            if version_roots.contains(&root) {
-                shared.in_versions.extend(&chunks);
-            }
-            shared.kept.extend(chunks);
         }
         Ok(shared)
     }

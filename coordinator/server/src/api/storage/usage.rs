@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_blobs::BlobStore;
-use runyard_blobs::store::{ChunkSet, ChunkWalk};
+use runyard_blobs::store::{ChunkMarks, ChunkWalk};
 use runyard_controllers::storage_roots::RootSources;
 use runyard_proto::v1::{StorageUsage, StorageUsageReport};
+use runyard_requests::grpc_status::store_status;
 use runyard_state::{State, StorageKind};
 use runyard_types::ProjectName;
 use tonic::Status;
@@ -33,26 +34,35 @@ pub(super) fn measure(
         listing.map_err(|error| roots_error_to_status(&error))?;
 
         let mut walk = ChunkWalk::new(store, project);
-        let mut counted_chunks = ChunkSet::default();
+        let mut kinds = Vec::new();
+        for (kind, roots) in by_kind {
+            let mut marks: ChunkMarks = store.new_chunk_set(project);
+            for root in roots {
+                job.record_progress(0)?;
+                visit_chunks(&mut walk, root, |chunk| marks.insert(chunk))?;
+            }
+            kinds.push((kind, marks, 0_u64));
+        }
+
+        let counted = store.for_each_stored_chunk(project, |chunk, stored_size| {
+            for (_, marks, bytes) in &mut kinds {
+                if marks.contains(chunk)? {
+                    *bytes += u64::from(stored_size);
+                    break;
+                }
+            }
+            Ok(job.record_progress(u64::from(stored_size)).is_ok())
+        });
+        counted.map_err(store_status)?;
+        // Fails if the scan ended because the client has disconnected.
+        job.record_progress(0)?;
+
         let usage = |kind: &str, bytes| StorageUsage {
             project: project.to_string(),
             kind: kind.to_owned(),
             bytes,
         };
-
-        for (kind, roots) in by_kind {
-            let mut bytes = 0;
-            for root in roots {
-                let bytes_before = bytes;
-                visit_chunks(&mut walk, root, |chunk, stored_size| {
-                    if let Some(size) = stored_size
-                        && counted_chunks.insert(&chunk)
-                    {
-                        bytes += u64::from(size);
-                    }
-                })?;
-                job.record_progress(bytes - bytes_before)?;
-            }
+        for (kind, _, bytes) in kinds {
             unreferenced = unreferenced.saturating_sub(bytes);
             items.extend((bytes > 0).then(|| usage(kind.as_str(), bytes)));
         }

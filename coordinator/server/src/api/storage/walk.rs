@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use runyard_blobs::BlobStore;
 use runyard_blobs::store::{ChunkWalk, RootShape};
+use runyard_blobs::{BlobStore, StoreError};
 use runyard_controllers::storage_roots::RootsError;
 use runyard_state::BlobShape;
 use runyard_support::error_chain;
@@ -23,11 +23,11 @@ pub(super) fn roots_error_to_status(error: &RootsError) -> Status {
     ))
 }
 
-/// Visits the chunks below `root` that `walk` has not seen, each with its stored size if it exists.
+/// Visits the chunks below `root` that `walk` has not seen, whether they are stored or not.
 pub(super) fn visit_chunks(
     walk: &mut ChunkWalk,
     (digest, shape): RootKey,
-    visit: impl FnMut(Digest, Option<u32>),
+    visit: impl FnMut(&Digest) -> Result<(), StoreError>,
 ) -> Result<(), Status> {
     let shape = match shape {
         BlobShape::Tree => RootShape::Tree,
@@ -53,15 +53,16 @@ pub(super) fn roots_containing<C: Ord>(
     store: &BlobStore,
     project: &ProjectName,
     roots: &BTreeSet<RootKey>,
-    classify: impl Fn(Digest, Option<u32>) -> Option<C>,
+    mut classify: impl FnMut(&Digest) -> Result<Option<C>, StoreError>,
 ) -> Result<HashMap<RootKey, BTreeSet<C>>, Status> {
     let mut shared_walk = ChunkWalk::new(store, project);
     let mut has_match = false;
     for root in roots {
         // Fails if the client has disconnected.
         job.record_progress(0)?;
-        visit_chunks(&mut shared_walk, *root, |chunk, stored_size| {
-            has_match |= classify(chunk, stored_size).is_some()
+        visit_chunks(&mut shared_walk, *root, |chunk| {
+            has_match = has_match || classify(chunk)?.is_some();
+            Ok(())
         })?;
         if has_match {
             break;
@@ -76,8 +77,9 @@ pub(super) fn roots_containing<C: Ord>(
         job.record_progress(0)?;
         let mut classes = BTreeSet::new();
         let mut root_walk = ChunkWalk::new(store, project);
-        visit_chunks(&mut root_walk, *root, |chunk, stored_size| {
-            classes.extend(classify(chunk, stored_size))
+        visit_chunks(&mut root_walk, *root, |chunk| {
+            classes.extend(classify(chunk)?);
+            Ok(())
         })?;
         if !classes.is_empty() {
             classes_by_root.insert(*root, classes);

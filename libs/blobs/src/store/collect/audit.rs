@@ -6,10 +6,10 @@ use bytes::Bytes;
 use runyard_types::{Digest, ProjectName};
 
 use super::compaction::verified_chunk;
-use super::{read_lock_index, write_lock_index};
+use super::inventory::index_pages;
 use crate::pack::verify_pack;
 use crate::store::index::ChunkFile;
-use crate::store::project::ProjectStore;
+use crate::store::project::{ProjectStore, build_packs};
 use crate::store::{BlobStore, PackName, StoreError};
 
 /// The result of verifying a project's packs.
@@ -42,17 +42,19 @@ impl BlobStore {
         let Some(project) = self.existing_project(project) else { return Ok(audit) };
         self.check_reachable()?;
 
-        let mut packs: BTreeSet<PackName> = read_lock_index(&project).packs().collect();
-        let listed: BTreeSet<_> = project.list_pack_files()?.iter().map(|file| file.name).collect();
+        let mut packs = project.index.packs();
         // A pack that was corrupt when this process became the writer is stored but not indexed.
-        packs.extend(&listed);
+        let listed = project.list_pack_files()?.into_iter().map(|file| file.name);
+        packs.extend(listed.filter(|pack| !project.index.knows_pack(*pack)));
+        packs.sort_unstable();
+        packs.dedup();
 
         // For each faulty pack, its position in the problems and the chunks that are still intact.
         let mut faulty = HashMap::new();
         for pack in packs {
             let (reason, intact) = match project.read_pack(pack)? {
                 // Garbage collection has removed it in the meantime.
-                None if !read_lock_index(&project).knows_pack(pack) => continue,
+                None if !project.index.knows_pack(pack) => continue,
                 None => (Some("it is missing".to_owned()), HashSet::new()),
                 Some(bytes) => {
                     audit.bytes += bytes.len() as u64;
@@ -77,12 +79,15 @@ impl BlobStore {
             }
         }
 
-        if !faulty.is_empty() {
-            for (id, file, ..) in read_lock_index(&project).chunks() {
+        if faulty.is_empty() {
+            return Ok(audit);
+        }
+        for page in index_pages(&project) {
+            for (id, file, ..) in page? {
                 if let Some((problem_index, _)) =
-                    faulty.get(&file).filter(|(_, intact)| !intact.contains(id))
+                    faulty.get(&file).filter(|(_, intact)| !intact.contains(&id))
                 {
-                    audit.problems[*problem_index].lost_chunks.push(*id);
+                    audit.problems[*problem_index].lost_chunks.push(id);
                 }
             }
         }
@@ -92,8 +97,11 @@ impl BlobStore {
     /// Removes the chunks that `audit` found lost from the index, as a failed read does, so that an
     /// upload no longer skips them. A chunk with a second copy is served from there. Blocks.
     ///
+    /// The intact chunks of a pack whose own index is corrupt are copied to a new pack, because a
+    /// rebuild of the chunk index would not find them.
+    ///
     /// # Errors
-    /// Fails, and changes nothing, if a pack is temporarily unreadable.
+    /// Fails, and removes nothing, if a pack is temporarily unreadable or cannot be written.
     pub fn unindex_lost_chunks(
         &self,
         project: &ProjectName,
@@ -109,34 +117,30 @@ impl BlobStore {
             let bytes = project.read_pack(pack)?;
             missing_packs.extend(bytes.is_none().then_some(pack));
             let bytes = bytes.unwrap_or_default();
+            let mut readable = Vec::new();
             for id in &problem.lost_chunks {
                 let location =
-                    project.locate(id).filter(|(file, _)| *file == ChunkFile::Pack(pack));
-                if location.is_some_and(|(_, entry)| verified_chunk(&bytes, &entry).is_none()) {
-                    lost_chunks.insert(*id, pack);
+                    project.locate(id)?.filter(|(file, _)| *file == ChunkFile::Pack(pack));
+                match location.map(|(_, entry)| verified_chunk(&bytes, &entry)) {
+                    Some(Some(chunk)) => readable.push(chunk),
+                    Some(None) => _ = lost_chunks.insert(*id, pack),
+                    None => {}
                 }
             }
-        }
-        if lost_chunks.is_empty() && missing_packs.is_empty() {
-            return Ok(());
+
+            if project.read_pack_index(pack)?.is_err() {
+                build_packs(&readable, |copy| {
+                    let (_, writer) = self.project_and_writer(&project.name)?;
+                    project.index_written_pack(project.write_pack(&writer, copy)?, &copy.entries);
+                    Ok(())
+                })?;
+            }
         }
 
-        let packs_with_duplicates = read_lock_index(&project).packs_with_duplicates();
-        let mut copies = Vec::new();
-        for pack in packs_with_duplicates.into_iter().filter(|pack| !missing_packs.contains(pack)) {
-            let entries = project.read_pack_index(pack)?.unwrap_or_default().into_iter();
-            let entries = entries.filter(|entry| {
-                lost_chunks.get(&entry.id).is_some_and(|faulty_pack| *faulty_pack != pack)
-            });
-            copies.extend(entries.map(|entry| (pack, entry)));
+        for (id, pack) in lost_chunks {
+            project.index.remove_corrupt_chunk(&id, ChunkFile::Pack(pack));
         }
-
-        let mut index = write_lock_index(&project);
-        lost_chunks
-            .iter()
-            .for_each(|(id, pack)| index.remove_corrupt_chunk(id, ChunkFile::Pack(*pack)));
-        index.drop_packs(&missing_packs);
-        copies.into_iter().for_each(|(pack, entry)| index.add_copy(pack, entry));
+        project.drop_packs(&missing_packs);
         Ok(())
     }
 }
@@ -148,9 +152,10 @@ fn forgotten_chunks(
     intact: &HashSet<Digest>,
 ) -> Result<Vec<Digest>, StoreError> {
     let entries = project.read_pack_index(pack)?.unwrap_or_default();
-    let index = read_lock_index(project);
-    let ids = entries.iter().map(|entry| entry.id);
-    Ok(ids.filter(|id| !intact.contains(id) && index.peek(id).is_none()).collect())
+    let ids = entries.iter().map(|entry| entry.id).filter(|id| !intact.contains(id));
+    let ids: Vec<Digest> = ids.collect();
+    let found = project.index.peek_all(&ids)?;
+    Ok(ids.into_iter().zip(found).filter_map(|(id, found)| found.is_none().then_some(id)).collect())
 }
 
 /// Returns the chunks of a corrupt pack that still verify. If its index is corrupt, the next writer

@@ -3,16 +3,17 @@
 //! To *evict* a pack is to remove it from the index, before its file is deleted. A *takeover* is
 //! this process becoming the store's writer.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use runyard_types::{Digest, ProjectName};
 use tokio_util::sync::CancellationToken;
 
+use super::inventory::{IndexedChunk, index_pages};
 use super::plan::{PackUsage, packs_to_remove};
 use super::safeguard::Safeguard;
-use super::{ChunkSet, ChunkWalk, CollectError, CollectionPermit, RootShape, read_lock_index};
+use super::{ChunkMarks, ChunkWalk, CollectError, CollectionPermit, RootShape};
 use crate::pack::PackEntry;
 use crate::store::index::{ChunkFile, UseTime};
 use crate::store::project::{ProjectStore, ProjectWriter};
@@ -58,19 +59,16 @@ pub struct CollectReport {
 /// Decides whether a chunk is needed.
 #[derive(Debug)]
 pub(super) struct NeededChunks {
-    marked: ChunkSet,
+    /// The chunks that a root reaches, which need not be in the index.
+    pub(super) marked: ChunkMarks,
     /// Chunks that were used at or after this time are needed too.
     used_since: UseTime,
 }
 
 impl NeededChunks {
-    pub(super) fn contains(&self, id: &Digest, last_use: UseTime) -> bool {
-        last_use >= self.used_since || self.marked.contains(id)
-    }
-
-    /// Returns whether a root reaches the chunk, which need not be in the index.
-    pub(super) fn is_marked(&self, id: &Digest) -> bool {
-        self.marked.contains(id)
+    /// Returns whether a use protects a chunk. A chunk that is not in the index has no `last_use`.
+    pub(super) fn is_recent(&self, last_use: Option<UseTime>) -> bool {
+        last_use >= Some(self.used_since)
     }
 }
 
@@ -118,7 +116,7 @@ impl BlobStore {
         stop: CancellationToken,
     ) -> Result<Collection, CollectError> {
         let (project, writer) = self.project_and_writer(project)?;
-        let takeovers = read_lock_index(&project).takeover_count();
+        let takeovers = project.index.takeover_count();
         writer.write_claim.check_not_fenced()?;
 
         if mode != CollectionMode::DryRun {
@@ -134,7 +132,9 @@ impl BlobStore {
             }
         }
 
-        let used_since = self.guards.protected_since();
+        let marked = self.new_chunk_set(&project.name);
+        let used_since =
+            self.large_trees.begin_collection(&project.name, self.guards.protected_since());
         Ok(Collection {
             store: Arc::clone(self),
             walk: ChunkWalk::new(self, &project.name),
@@ -145,7 +145,7 @@ impl BlobStore {
             started_at: UseTime::now(),
             started_at_wall: SystemTime::now(),
             takeovers_at_start: takeovers,
-            needed: NeededChunks { marked: ChunkSet::default(), used_since },
+            needed: NeededChunks { marked, used_since },
             has_failed: false,
             evicted_earlier: Vec::new(),
             packs_to_remove: VecDeque::new(),
@@ -161,7 +161,8 @@ impl Collection {
     /// without `is_required`, such as a cache entry, may be incomplete already.
     ///
     /// # Errors
-    /// Fails if it cannot tell which chunks are below the root. Nothing is removed afterwards.
+    /// Fails if it cannot tell which chunks are below the root, or cannot write the marks. Nothing is
+    /// removed afterwards.
     pub fn mark(
         &mut self,
         root: Digest,
@@ -173,7 +174,7 @@ impl Collection {
         self.has_failed = true;
         let unreadable_before = self.walk.unreadable_nodes().len();
         let marked = &mut self.needed.marked;
-        self.walk.visit(root, shape, |id, _| _ = marked.insert(&id))?;
+        self.walk.visit(root, shape, |id| marked.insert(id))?;
         if is_required && let Some(node) = self.walk.unreadable_nodes().get(unreadable_before) {
             return Err(CollectError::Incomplete(*node));
         }
@@ -184,11 +185,11 @@ impl Collection {
     /// Chooses the packs to remove. Call it once, after marking all roots.
     ///
     /// # Errors
-    /// Fails if the packs cannot be listed.
+    /// Fails if the packs cannot be listed, or the index or the marks cannot be read.
     pub fn plan(&mut self, grace: GracePeriod) -> Result<(), CollectError> {
         self.check_may_continue()?;
         let mut files = self.project.list_pack_files()?;
-        files.sort_by_key(|file| file.name);
+        files.sort_unstable_by_key(|file| file.name);
 
         let writer_since = self.store.guards.writer_since();
         let grace_start = match self.started_at.minus(grace.duration) {
@@ -200,21 +201,23 @@ impl Collection {
         };
         self.needed.used_since = self.needed.used_since.min(grace_start);
 
-        let index = read_lock_index(&self.project);
-        let mut needed_bytes_by_file = HashMap::<ChunkFile, u64>::new();
+        let (used_since, scanned_at) = (self.needed.used_since, UseTime::now());
+        let mut needed_bytes_by_file = HashMap::<ChunkFile, u64>::with_capacity(files.len());
         let mut journal_garbage = 0;
-        for (id, file, stored_len, last_use) in index.chunks() {
-            if self.needed.contains(id, last_use) {
+        self.scan_index(|(_, file, stored_len, last_use), is_marked| {
+            if is_marked || last_use >= used_since {
                 *needed_bytes_by_file.entry(file).or_default() += u64::from(stored_len);
             } else if matches!(file, ChunkFile::Journal { .. }) {
                 journal_garbage += u64::from(stored_len);
             }
-        }
+        })?;
 
+        let index = &self.project.index;
         let usage = |file: &PackFile| {
             let (indexed_at, entry_bytes) = index.pack_summary(file.name)?;
             let age = self.started_at_wall.duration_since(file.modified).unwrap_or_default();
-            if indexed_at < writer_since && age < grace.duration {
+            // The scan may have missed chunks of a pack that was indexed after it began.
+            if indexed_at > scanned_at || indexed_at < writer_since && age < grace.duration {
                 return None;
             }
             let needed_bytes =
@@ -222,7 +225,7 @@ impl Collection {
             let garbage_bytes = entry_bytes.saturating_sub(needed_bytes);
             Some(PackUsage { name: file.name, size: file.size, needed_bytes, garbage_bytes })
         };
-        let planned = packs_to_remove(files.iter().filter_map(usage).collect(), self.mode);
+        let planned = packs_to_remove(files.iter().filter_map(usage), self.mode);
 
         let size_of = |pack| {
             files
@@ -231,58 +234,82 @@ impl Collection {
         };
         let leftovers =
             index.evicted_packs().into_iter().map(|pack| (pack, size_of(pack))).collect();
-        drop(index);
+        drop((files, needed_bytes_by_file));
 
         self.packs_to_remove = planned.into();
         self.evicted_earlier = leftovers;
         if self.mode == CollectionMode::DryRun {
-            self.estimate(journal_garbage);
+            self.estimate(journal_garbage)?;
         }
         Ok(())
     }
 
     /// Turns the plan into the report of a dry run, and leaves nothing to carry out.
-    fn estimate(&mut self, journal_garbage: u64) {
-        let leftover_sizes = self.evicted_earlier.iter().map(|(_, size)| *size);
-        let sizes = self.packs_to_remove.iter().map(|pack| pack.size).chain(leftover_sizes);
-        let copied_bytes: u64 = self.packs_to_remove.iter().map(|pack| pack.needed_bytes).sum();
-        let removed_packs: HashSet<_> =
-            self.packs_to_remove.iter().map(|pack| ChunkFile::Pack(pack.name)).collect();
+    fn estimate(&mut self, journal_garbage: u64) -> Result<(), CollectError> {
+        let leftovers = std::mem::take(&mut self.evicted_earlier);
+        let mut planned = Vec::from(std::mem::take(&mut self.packs_to_remove));
+        planned.sort_unstable_by_key(|pack| pack.name);
+
+        let leftover_sizes = leftovers.iter().map(|(_, size)| *size);
+        let sizes = planned.iter().map(|pack| pack.size).chain(leftover_sizes);
+        let copied_bytes: u64 = planned.iter().map(|pack| pack.needed_bytes).sum();
+        let totals = self.totals(|file| match file {
+            ChunkFile::Pack(name) => planned.binary_search_by_key(&name, |pack| pack.name).is_ok(),
+            ChunkFile::Journal { .. } => true,
+        })?;
 
         self.report = CollectReport {
             freed_bytes: sizes.sum::<u64>() + journal_garbage,
-            packs_deleted: (self.packs_to_remove.len() + self.evicted_earlier.len()) as u64,
+            packs_deleted: (planned.len() + leftovers.len()) as u64,
             packs_written: copied_bytes.div_ceil(crate::pack::PACK_BYTES_TARGET as u64),
             copied_bytes,
-            ..self.totals(|file| {
-                removed_packs.contains(&file) || matches!(file, ChunkFile::Journal { .. })
-            })
+            ..totals
         };
-        self.packs_to_remove.clear();
-        self.evicted_earlier.clear();
+        Ok(())
     }
 
     /// Sums the live and the spared chunks, without the garbage in files that would be removed.
-    fn totals(&self, is_removed: impl Fn(ChunkFile) -> bool) -> CollectReport {
-        let mut totals = CollectReport::default();
-        for (id, file, stored_len, last_use) in read_lock_index(&self.project).chunks() {
-            if self.needed.marked.contains(id) {
+    fn totals(
+        &mut self,
+        is_removed: impl Fn(ChunkFile) -> bool,
+    ) -> Result<CollectReport, CollectError> {
+        let (mut totals, used_since) = (CollectReport::default(), self.needed.used_since);
+        self.scan_index(|(_, file, stored_len, last_use), is_marked| {
+            if is_marked {
                 totals.live_bytes += u64::from(stored_len);
-            } else if self.needed.contains(id, last_use) || !is_removed(file) {
+            } else if last_use >= used_since || !is_removed(file) {
                 totals.spared_bytes += u64::from(stored_len);
             }
+        })?;
+        Ok(totals)
+    }
+
+    /// Calls `visit` with each chunk of the index, and whether it is marked. The index and the marks
+    /// have the same order, so both are read once.
+    fn scan_index(
+        &mut self,
+        mut visit: impl FnMut(IndexedChunk, bool),
+    ) -> Result<(), CollectError> {
+        for page in index_pages(&self.project) {
+            self.check_may_continue()?;
+            for chunk in page? {
+                visit(chunk, self.needed.marked.contains(&chunk.0)?);
+            }
         }
-        totals
+        Ok(())
     }
 
     /// Ends the collection. Its report counts the evicted packs as deleted.
-    pub fn finish(self) -> CollectReport {
+    ///
+    /// # Errors
+    /// Fails if it is interrupted, or the index or the marks cannot be read.
+    pub fn finish(mut self) -> Result<CollectReport, CollectError> {
         let CollectReport { live_bytes, spared_bytes, .. } = match self.mode {
             CollectionMode::DryRun => self.report,
-            CollectionMode::Scheduled | CollectionMode::Thorough => self.totals(|_| false),
+            CollectionMode::Scheduled | CollectionMode::Thorough => self.totals(|_| false)?,
         };
         let freed_bytes = self.report.freed_bytes.saturating_sub(self.report.copied_bytes);
-        CollectReport { live_bytes, spared_bytes, freed_bytes, ..self.report }
+        Ok(CollectReport { live_bytes, spared_bytes, freed_bytes, ..self.report })
     }
 
     pub(super) fn check_may_continue(&self) -> Result<(), CollectError> {

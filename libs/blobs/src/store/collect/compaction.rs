@@ -5,15 +5,15 @@
 //! `evicted_earlier` holds packs that have already left the index but are not deleted yet.
 
 use std::collections::BTreeSet;
-use std::sync::RwLockWriteGuard;
 
 use bytes::Bytes;
+use runyard_types::Digest;
 
 use super::safeguard::Safeguard;
-use super::{CollectError, Collection, read_lock_index, write_lock_index};
+use super::{CollectError, Collection};
 use crate::chunk::Chunk;
 use crate::pack::{PACK_BYTES_TARGET, PackBuilder, PackEntry, decode_stored_chunk};
-use crate::store::index::{ChunkFile, ChunkIndex};
+use crate::store::index::ChunkFile;
 use crate::store::{PackName, StoreError};
 
 /// Maximum packs per batch, whose names must fit in one log entry.
@@ -36,24 +36,24 @@ impl Collection {
         }
 
         self.read_next_batch()?;
-        let old_packs: BTreeSet<PackName> = self.batch.iter().map(|(pack, _)| pack.name).collect();
+        let marked = self.marked_in_batch()?;
         for (pack, entries) in &self.batch {
-            self.verify_first_copies(pack.name, entries)?;
+            self.verify_first_copies(pack.name, entries, &marked)?;
         }
 
         let mut builder =
             PackBuilder::new().map_err(StoreError::io("build a pack for", self.store.dir()))?;
         for i in 0..self.batch.len() {
             let (old_pack, entries) = &self.batch[i];
-            for chunk in self.needed_chunks(old_pack.name, entries)? {
+            for chunk in self.needed_chunks(old_pack.name, entries, &marked)? {
                 if builder.stored_bytes() >= PACK_BYTES_TARGET || !builder.push(&chunk) {
-                    self.write_copies(&mut builder, &old_packs)?;
+                    self.write_copies(&mut builder)?;
                     // If it did not fit, the chunk would stay in its pack, and that pack remain.
                     builder.push(&chunk);
                 }
             }
         }
-        self.write_copies(&mut builder, &old_packs)?;
+        self.write_copies(&mut builder)?;
         Ok(!self.batch.is_empty())
     }
 
@@ -62,20 +62,24 @@ impl Collection {
     /// replicated state as condemned (about to be deleted).
     ///
     /// # Errors
-    /// Fails if the collection was interrupted.
+    /// Fails if the collection was interrupted, or the index or the marks cannot be read.
     pub fn evict(&mut self) -> Result<Vec<PackName>, CollectError> {
         self.check_may_continue()?;
 
+        // Roots may have been marked since the batch was copied.
+        let marked = self.marked_in_batch()?;
         let count = self.evicted_earlier.len().min(BATCH_PACKS_MAX);
         let mut evicted: Vec<(PackName, u64)> = self.evicted_earlier.drain(..count).collect();
         for (pack, entries) in std::mem::take(&mut self.batch) {
-            let is_needed = |id: &_, last_use| match last_use {
+            let is_needed = |id: &Digest, last_use| {
                 // Only tests ever switch a safeguard off.
-                _ if !Safeguard::CheckAtEviction.is_active() => false,
-                Some(last_use) => self.needed.contains(id, last_use),
-                None => self.needed.is_marked(id),
+                Safeguard::CheckAtEviction.is_active()
+                    && (self.needed.is_recent(last_use) || marked.binary_search(id).is_ok())
             };
-            if self.index_of_this_term()?.evict(pack.name, &entries, is_needed) {
+            let index = &self.project.index;
+            let is_evicted =
+                index.evict(self.takeovers_at_start, pack.name, &entries, is_needed)?;
+            if is_evicted.ok_or(CollectError::Interrupted)? {
                 evicted.push((pack.name, pack.size));
             }
         }
@@ -83,6 +87,19 @@ impl Collection {
         self.report.packs_deleted += evicted.len() as u64;
         self.report.freed_bytes += evicted.iter().map(|(_, size)| size).sum::<u64>();
         Ok(evicted.into_iter().map(|(pack, _)| pack).collect())
+    }
+
+    /// Returns the batch's marked chunks, sorted.
+    fn marked_in_batch(&mut self) -> Result<Vec<Digest>, StoreError> {
+        let entries = self.batch.iter().flat_map(|(_, entries)| entries);
+        let mut ids: Vec<Digest> = entries.map(|entry| entry.id).collect();
+        ids.sort_unstable();
+
+        let mut marked = Vec::new();
+        for id in ids {
+            marked.extend(self.needed.marked.contains(&id)?.then_some(id));
+        }
+        Ok(marked)
     }
 
     /// Moves planned packs to the batch. Packs that need no copying get batches of their own,
@@ -113,10 +130,15 @@ impl Collection {
 
     /// Reads the needed chunks of which `pack` holds a second copy. If a first copy is corrupt, the
     /// read switches to an intact one, which is then kept.
-    fn verify_first_copies(&self, pack: PackName, entries: &[PackEntry]) -> Result<(), StoreError> {
+    fn verify_first_copies(
+        &self,
+        pack: PackName,
+        entries: &[PackEntry],
+        marked: &[Digest],
+    ) -> Result<(), StoreError> {
         let this_pack = ChunkFile::Pack(pack);
-        for entry in self.needed_entries(entries, |file| file.is_some_and(|file| file != this_pack))
-        {
+        let is_elsewhere = |file: Option<ChunkFile>| file.is_some_and(|file| file != this_pack);
+        for entry in self.needed_entries(entries, marked, is_elsewhere)? {
             match self.project.read(&entry.id) {
                 Ok(_) | Err(StoreError::NotFound(_) | StoreError::Corrupt(_)) => {}
                 Err(error) => return Err(error),
@@ -130,20 +152,20 @@ impl Collection {
     fn needed_entries(
         &self,
         entries: &[PackEntry],
+        marked: &[Digest],
         matches: impl Fn(Option<ChunkFile>) -> bool,
-    ) -> Vec<PackEntry> {
-        let index = read_lock_index(&self.project);
-        let mut seen = BTreeSet::new();
-        let is_needed = |entry: &&PackEntry| {
-            let is_wanted = match index.peek(&entry.id) {
-                Some((file, _, last_use)) => {
-                    matches(Some(file)) && self.needed.contains(&entry.id, last_use)
-                }
-                None => matches(None) && self.needed.is_marked(&entry.id),
-            };
-            is_wanted && seen.insert(entry.id)
-        };
-        entries.iter().filter(is_needed).copied().collect()
+    ) -> Result<Vec<PackEntry>, StoreError> {
+        let ids: Vec<Digest> = entries.iter().map(|entry| entry.id).collect();
+        let (mut needed, mut seen) = (Vec::new(), BTreeSet::new());
+        for (entry, found) in entries.iter().zip(self.project.index.peek_all(&ids)?) {
+            let (file, last_use) = found.map(|(file, _, last_use)| (file, last_use)).unzip();
+            let is_needed =
+                self.needed.is_recent(last_use) || marked.binary_search(&entry.id).is_ok();
+            if is_needed && matches(file) && seen.insert(entry.id) {
+                needed.push(*entry);
+            }
+        }
+        Ok(needed)
     }
 
     /// Reads and verifies the needed chunks that `pack` serves, or that no file serves. An
@@ -152,10 +174,12 @@ impl Collection {
         &self,
         pack: PackName,
         entries: &[PackEntry],
+        marked: &[Digest],
     ) -> Result<impl Iterator<Item = Chunk> + use<>, CollectError> {
         self.check_may_continue()?;
         let this_pack = ChunkFile::Pack(pack);
-        let needed = self.needed_entries(entries, |file| file.is_none_or(|file| file == this_pack));
+        let needed =
+            self.needed_entries(entries, marked, |file| file.is_none_or(|file| file == this_pack))?;
         let bytes = if needed.is_empty() { None } else { self.project.read_pack(pack)? };
         let bytes = bytes.unwrap_or_default();
 
@@ -168,31 +192,19 @@ impl Collection {
         }))
     }
 
-    fn write_copies(
-        &mut self,
-        builder: &mut PackBuilder,
-        old_packs: &BTreeSet<PackName>,
-    ) -> Result<(), CollectError> {
+    fn write_copies(&mut self, builder: &mut PackBuilder) -> Result<(), CollectError> {
         if builder.is_empty() {
             return Ok(());
         }
 
         let pack = builder.finish();
         let name = self.project.write_pack(&self.writer, &pack)?;
-        self.index_of_this_term()?.relocate(name, &pack.entries, old_packs);
+        if !self.project.index.add_compacted(self.takeovers_at_start, name, &pack.entries)? {
+            return Err(CollectError::Interrupted);
+        }
         self.report.packs_written += 1;
         self.report.copied_bytes += pack.size;
         Ok(())
-    }
-
-    /// Locks the index. Fails if this process has become the writer again since the collection began.
-    fn index_of_this_term(&self) -> Result<RwLockWriteGuard<'_, ChunkIndex>, CollectError> {
-        let index = write_lock_index(&self.project);
-        if index.takeover_count() == self.takeovers_at_start {
-            Ok(index)
-        } else {
-            Err(CollectError::Interrupted)
-        }
     }
 }
 

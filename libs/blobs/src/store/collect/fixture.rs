@@ -48,7 +48,7 @@ impl SharedBackend {
     pub(super) fn leader(&self, term: u64) -> Arc<BlobStore> {
         let store = self.open(0);
         store.take_over_writing(term).expect("takes over");
-        store.unindex_condemned_packs(&[]).expect("nothing to drop");
+        store.unindex_condemned_packs(&[]);
         store
     }
 }
@@ -133,7 +133,7 @@ pub(super) fn complete(
         let packs = collection.evict().expect("evicted");
         store.delete_condemned(&project(), &packs).expect("deleted");
     }
-    collection.finish()
+    collection.finish().expect("finished")
 }
 
 /// Returns the number of chunks in all pack files, counting every copy.

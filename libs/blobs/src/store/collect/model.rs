@@ -10,7 +10,7 @@ use runyard_types::ProjectName;
 
 use super::fixture::{SharedBackend, TestTree, begin, project};
 use super::safeguard::{REMOVED, Safeguard};
-use super::{Collection, CollectionGuard, CollectionMode, GracePeriod, RootShape, read_lock_index};
+use super::{Collection, CollectionGuard, CollectionMode, GracePeriod, RootShape};
 use crate::store::index::ChunkFile;
 use crate::store::{BlobStore, PackName};
 
@@ -160,7 +160,8 @@ impl Model {
         if Safeguard::DropCondemned.is_active() {
             packs.extend(&self.condemned);
         }
-        self.store().unindex_condemned_packs(&[(self.project.clone(), packs)]).map_err(debug_text)
+        self.store().unindex_condemned_packs(&[(self.project.clone(), packs)]);
+        Ok(())
     }
 
     fn crash(&mut self, peer: usize) -> Verdict {
@@ -253,7 +254,7 @@ impl Model {
             self.store().existing_project(&self.project).ok_or("the whole project is lost")?;
         let files = project.list_pack_files().map_err(debug_text)?;
         for chunk in self.roots.iter().flat_map(|tree| &self.trees[*tree].chunks) {
-            let is_safe = match read_lock_index(&project).peek(&chunk.id) {
+            let is_safe = match project.index.peek(&chunk.id).map_err(debug_text)? {
                 Some((ChunkFile::Pack(pack), ..)) => {
                     files.iter().any(|file| file.name == pack) && !self.condemned.contains(&pack)
                 }

@@ -25,7 +25,10 @@ pub(super) struct PackUsage {
 
 /// Returns the packs to remove. Those that need no copying come first, and then the sparsest, so
 /// that a full disk has room for the copies.
-pub(super) fn packs_to_remove(packs: Vec<PackUsage>, mode: CollectionMode) -> Vec<PackUsage> {
+pub(super) fn packs_to_remove(
+    packs: impl Iterator<Item = PackUsage>,
+    mode: CollectionMode,
+) -> Vec<PackUsage> {
     let is_small = |pack: &PackUsage| pack.size < SMALL_PACK_BYTES;
     let is_sparse = |pack: &PackUsage| {
         let is_worth_copying = mode != CollectionMode::Scheduled
@@ -34,14 +37,14 @@ pub(super) fn packs_to_remove(packs: Vec<PackUsage>, mode: CollectionMode) -> Ve
         pack.needed_bytes == 0 || pack.garbage_bytes > 0 && is_worth_copying
     };
 
-    let (mut chosen, mut dense): (Vec<_>, Vec<_>) = packs.into_iter().partition(is_sparse);
+    let candidates = packs.filter(|pack| is_sparse(pack) || is_small(pack));
+    let (mut chosen, dense): (Vec<_>, Vec<_>) = candidates.partition(is_sparse);
     chosen.sort_by_key(|pack| {
         let needs_copying = pack.needed_bytes > 0;
         let needed_permille = pack.needed_bytes * 1_000 / pack.size.max(1);
         (needs_copying, needed_permille, pack.name)
     });
 
-    dense.retain(is_small);
     if dense.len() >= SMALL_PACKS_MIN {
         chosen.extend(dense);
     }
@@ -60,7 +63,10 @@ mod tests {
     }
 
     fn chosen(packs: &[PackUsage], mode: CollectionMode) -> Vec<u64> {
-        packs_to_remove(packs.to_vec(), mode).iter().map(|pack| pack.name.generation).collect()
+        packs_to_remove(packs.iter().copied(), mode)
+            .iter()
+            .map(|pack| pack.name.generation)
+            .collect()
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Tests of single collections, of the walk and of the pack audit.
 
 mod faults;
+mod large;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -94,7 +95,7 @@ fn former_follower_spares_what_an_upload_may_have_used_before_the_takeover() {
     std::thread::sleep(Duration::from_millis(20));
     let placed = Instant::now();
     store.take_over_writing(2).expect("takes over");
-    store.unindex_condemned_packs(&[]).expect("nothing to drop");
+    store.unindex_condemned_packs(&[]);
     let collection = begin(&store, CollectionMode::Thorough);
     let grace = GracePeriod { duration: placed.elapsed(), assumes_use_at_takeover: true };
     assert_eq!(complete(&store, collection, &[], grace).packs_deleted, 0);
@@ -175,8 +176,9 @@ fn upload_repairs_what_an_audit_found_lost() {
         let backend = SharedBackend::folder();
         let (store, tree) = (backend.leader(1), TestTree::of(&[1, 2]));
         let [single, double] = [0, 1].map(|at| tree.chunks[at].id);
-        tree.upload(&store, true);
+        // The newer pack serves both chunks.
         upload_pack(&store, &tree.chunks[1..2]);
+        upload_pack(&store, &tree.chunks);
         if is_missing {
             let (path, _) = store.locate_chunk_file(&project(), &single).expect("a pack");
             fs_err::remove_file(path).expect("removed");
@@ -195,6 +197,21 @@ fn upload_repairs_what_an_audit_found_lost() {
         assert_eq!(audit().problems, []);
         assert!(tree.is_readable(&store) && tree.is_readable(&backend.leader(2)));
     }
+}
+
+#[test]
+fn audit_saves_the_chunks_of_a_pack_whose_footer_is_corrupt() {
+    let backend = SharedBackend::folder();
+    let (store, tree) = (backend.leader(1), TestTree::of(&[1, 2]));
+    tree.upload(&store, true);
+    let (path, _) = store.locate_chunk_file(&project(), &tree.root).expect("a pack");
+    let mut bytes = fs_err::read(&path).expect("read");
+    *bytes.last_mut().expect("a footer") ^= 1;
+    fs_err::write(&path, bytes).expect("written");
+
+    let audit = store.verify_packs(&project()).expect("audited");
+    store.unindex_lost_chunks(&project(), &audit).expect("copied");
+    assert!(tree.is_readable(&backend.leader(2)));
 }
 
 #[test]
@@ -257,7 +274,11 @@ fn walk_lists_large_files_large_directories_and_manifest_chains() {
     let (mut walk, mut found) = (ChunkWalk::new(&store, &project()), BTreeSet::new());
     for (root, shape) in [(tree.root, RootShape::Tree), (before.expect("set"), RootShape::Manifest)]
     {
-        walk.visit(root, shape, |id, stored| found.extend(stored.map(|_| id))).expect("walked");
+        let record = |id: &Digest| {
+            found.insert(*id);
+            Ok(())
+        };
+        walk.visit(root, shape, record).expect("walked");
     }
     assert!(found == expected, "{} of {}", found.len(), expected.len());
 }

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use runyard_types::ProjectName;
 
 use super::safeguard::Safeguard;
-use super::{read_lock_index, write_lock_index};
 use crate::store::index::ChunkFile;
 use crate::store::project::ProjectStore;
 use crate::store::{BlobStore, PackName, StoreError};
@@ -17,60 +16,35 @@ use crate::store::{BlobStore, PackName, StoreError};
 const DELETIONS_AT_ONCE: usize = 8;
 
 impl ProjectStore {
-    /// Removes the packs that are not `listed` from the index.
-    pub(in crate::store) fn drop_vanished_packs(
-        &self,
-        listed: &[PackName],
-    ) -> Result<(), StoreError> {
+    /// Removes the packs that are not in the sorted list `listed` from the index.
+    pub(in crate::store) fn drop_vanished_packs(&self, listed: &[PackName]) {
         // Only tests ever switch a safeguard off.
-        if !Safeguard::DropVanished.is_active() {
-            return Ok(());
+        if Safeguard::DropVanished.is_active() {
+            let packs = self.index.packs().into_iter();
+            self.drop_packs(&packs.filter(|pack| listed.binary_search(pack).is_err()).collect());
         }
-
-        let mut vanished: BTreeSet<PackName> = read_lock_index(self).packs().collect();
-        listed.iter().for_each(|pack| _ = vanished.remove(pack));
-        self.drop_packs(&vanished)
     }
 
     /// Removes packs from the index. Their chunks that have copies in other packs stay readable.
-    fn drop_packs(&self, dropped: &BTreeSet<PackName>) -> Result<(), StoreError> {
-        if dropped.is_empty() {
-            return Ok(());
+    pub(super) fn drop_packs(&self, dropped: &BTreeSet<PackName>) {
+        if !dropped.is_empty() {
+            self.index.drop_packs(dropped);
+            dropped.iter().for_each(|pack| self.drop_cached_file(ChunkFile::Pack(*pack)));
         }
-
-        let packs_with_duplicates = read_lock_index(self).packs_with_duplicates();
-        for pack in packs_with_duplicates.into_iter().filter(|pack| !dropped.contains(pack)) {
-            match self.read_pack_index(pack)? {
-                Ok(entries) => write_lock_index(self).relocate(pack, &entries, dropped),
-                // The next takeover reads it again.
-                Err(_) => write_lock_index(self).add_damaged_pack(pack),
-            }
-        }
-
-        write_lock_index(self).drop_packs(dropped);
-        dropped.iter().for_each(|pack| self.drop_cached_file(ChunkFile::Pack(*pack)));
-        Ok(())
     }
 }
 
 impl BlobStore {
     /// Completes a takeover: removes the packs that earlier leaders have `condemned` from the
     /// index. They may be deleted at any moment, so call this before serving. Blocks.
-    ///
-    /// # Errors
-    /// Fails if the store is temporarily unreadable. The takeover must then be repeated.
-    pub fn unindex_condemned_packs(
-        &self,
-        condemned: &[(ProjectName, Vec<PackName>)],
-    ) -> Result<(), StoreError> {
+    pub fn unindex_condemned_packs(&self, condemned: &[(ProjectName, Vec<PackName>)]) {
         for (project, packs) in condemned {
             if let Some(project) = self.existing_project(project) {
-                project.drop_packs(&packs.iter().copied().collect())?;
+                project.drop_packs(&packs.iter().copied().collect());
             }
         }
         // `guards` tracks what protects data from garbage collection.
         self.guards.record_takeover();
-        Ok(())
     }
 
     /// Deletes packs whose condemnation has been committed. Idempotent, and harmless however late
@@ -90,7 +64,7 @@ impl BlobStore {
         let delete = |packs: &[PackName]| {
             packs.iter().try_for_each(|pack| {
                 project.delete_pack(*pack)?;
-                write_lock_index(&project).record_deletion(*pack);
+                project.index.record_deletion(*pack);
                 Ok(())
             })
         };

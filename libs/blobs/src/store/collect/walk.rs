@@ -6,13 +6,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use runyard_types::{Digest, ProjectName};
 
-use super::read_lock_index;
 use crate::segment::SegmentManifest;
 use crate::store::project::ProjectStore;
 use crate::store::{BlobStore, StoreError};
 use crate::tree::{
     ContentRef, DirEntry, DirEntryKind, TreeNode, decode_chunk_list, decode_large_dir, decode_node,
 };
+
+/// After this many nodes, a walk no longer remembers short chunk lists, of which there is one per
+/// small file. It reads them again if another directory has the same file.
+const REMEMBERED_NODES_MAX: usize = 400_000;
+/// A list with fewer entries is short.
+const LONG_LIST_ENTRIES: usize = 256;
 
 /// How a root refers to other chunks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -53,7 +58,7 @@ impl ChunkRole {
 }
 
 type ChunkReference = (Digest, ChunkRole);
-type ChunkVisitor<'a> = &'a mut dyn FnMut(Digest, Option<u32>);
+type ChunkVisitor<'a> = &'a mut dyn FnMut(&Digest) -> Result<(), StoreError>;
 
 /// Walks roots of one project. Reads nodes, chunk lists and manifests, but no file data.
 ///
@@ -74,18 +79,18 @@ impl ChunkWalk {
         }
     }
 
-    /// Calls `on_chunk` with each chunk below `root`, itself included, and with the chunk's stored
-    /// size, or `None` if it is missing. A chunk may be reported more than once. Blocks.
+    /// Calls `on_chunk` with each chunk below `root`, itself included, whether it is stored or
+    /// not. A chunk may be reported more than once. Blocks.
     ///
     /// A missing or corrupt node is added to [`Self::unreadable_nodes`], and the walk continues.
     ///
     /// # Errors
-    /// Fails if a node is temporarily unreadable or has an unknown format.
+    /// Fails if a node is temporarily unreadable or has an unknown format, or if `on_chunk` fails.
     pub fn visit(
         &mut self,
         root: Digest,
         shape: RootShape,
-        mut on_chunk: impl FnMut(Digest, Option<u32>),
+        mut on_chunk: impl FnMut(&Digest) -> Result<(), StoreError>,
     ) -> Result<(), WalkError> {
         let role = match shape {
             RootShape::Tree => ChunkRole::Directory,
@@ -117,12 +122,19 @@ impl ChunkWalk {
         let mut pending = vec![root];
         while let Some((id, role)) = pending.pop() {
             if role == ChunkRole::Data {
-                on_chunk(id, self.stored_size(&id));
-            } else if self.visited.insert((id, role)) {
-                entered.push((id, role));
-                if let Some(bytes) = self.read(id, on_chunk)? {
-                    pending.extend(self.references(id, role, bytes, on_chunk)?);
+                on_chunk(&id)?;
+            } else if !self.visited.contains(&(id, role)) {
+                let references = match self.read(id, on_chunk)? {
+                    Some(bytes) => self.references(id, role, bytes, on_chunk)?,
+                    None => Vec::new(),
+                };
+                let is_short_list =
+                    role == ChunkRole::List(1) && references.len() < LONG_LIST_ENTRIES;
+                if !is_short_list || self.visited.len() < REMEMBERED_NODES_MAX {
+                    self.visited.insert((id, role));
+                    entered.push((id, role));
                 }
+                pending.extend(references);
             }
         }
         Ok(())
@@ -194,12 +206,8 @@ impl ChunkWalk {
         if bytes.is_none() {
             self.unreadable.push(id);
         }
-        on_chunk(id, bytes.as_ref().and_then(|_| self.stored_size(&id)));
+        on_chunk(&id)?;
         Ok(bytes)
-    }
-
-    fn stored_size(&self, id: &Digest) -> Option<u32> {
-        read_lock_index(self.project.as_ref()?).peek(id).map(|(_, stored, _)| stored)
     }
 }
 
