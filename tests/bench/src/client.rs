@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use runyard_proto::v1;
 use runyard_proto::v1::blobs_client::BlobsClient;
+use runyard_proto::v1::datasets_client::DatasetsClient;
 use runyard_proto::v1::fleet_client::FleetClient;
 use runyard_proto::v1::repositories_client::RepositoriesClient;
 use runyard_proto::v1::runs_client::RunsClient;
@@ -68,6 +69,10 @@ impl BenchClient {
 
     pub(crate) fn repositories(&self) -> RepositoriesClient<AuthChannel> {
         RepositoriesClient::new(InterceptedService::new(self.channel.clone(), self.auth.clone()))
+    }
+
+    pub(crate) fn datasets(&self) -> DatasetsClient<AuthChannel> {
+        DatasetsClient::new(InterceptedService::new(self.channel.clone(), self.auth.clone()))
     }
 
     pub(crate) fn blobs(&self) -> BlobsClient<AuthChannel> {

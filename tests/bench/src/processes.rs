@@ -19,19 +19,26 @@ pub(crate) struct MemoryUsage {
 
 /// Returns the memory usage of a process; zero once it has exited.
 pub(crate) fn memory(pid: u32) -> MemoryUsage {
-    let field = |file: &str, name: &str| {
-        let text = std::fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
-        let found = text
-            .lines()
-            .find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok());
-        found.unwrap_or(0)
-    };
+    let field = |file, name| kib_field(pid, file, name);
     MemoryUsage {
         resident_kib: field("status", "VmRSS:"),
         proportional_kib: field("smaps_rollup", "Pss:"),
-        own_kib: field("status", "RssAnon:"),
+        own_kib: anonymous_kib(pid),
         peak_kib: field("status", "VmHWM:"),
     }
+}
+
+/// Returns a process's anonymous resident memory. Unlike [`memory`], this is cheap enough to poll.
+pub(crate) fn anonymous_kib(pid: u32) -> u64 {
+    kib_field(pid, "status", "RssAnon:")
+}
+
+fn kib_field(pid: u32, file: &str, name: &str) -> u64 {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
+    let found = text
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok());
+    found.unwrap_or(0)
 }
 
 /// Returns the CPU seconds used by a process and its reaped children; zero once it has exited.
