@@ -77,18 +77,20 @@ fn clean_clone_has_the_same_code_digest_and_shares_the_cache() {
     let stage =
         "    run: ./go.sh\n    inputs: { data: \"file:data\" }\n    outputs: { out: out }\n";
     let script = "#!/bin/sh\ncat link \"$RUNYARD_INPUT_DATA/rows\" > out\n";
-    write_files(&repo.work, &[("ml/go.sh", script), ("datasets/rows", "1\n"), ("README", "x")]);
+    write_files(&repo.work, &[("ml/go.sh", script), ("ml/data/rows", "1\n"), ("README", "x")]);
     fs_err::set_permissions(repo.work.join("ml/go.sh"), Permissions::from_mode(0o755))
         .expect("a mode");
     symlink("library/words.txt", repo.work.join("ml/link")).expect("a link");
     // A tracked file is part of the code even if an ignore rule matches it.
     write_files(&repo.work, &[(".gitignore", "out\n*.txt\n"), ("ml/out", "old\n")]);
     repo.git(&["add", "-f", "ml/out"]);
-    // The rules above the pipeline's directory apply, and its input may be elsewhere.
-    write_files(&repo.work, &[("config/ignore", "logs/\n"), ("ml/logs/a", ""), ("web/page", "")]);
+    // The rules above the pipeline's directory apply to its code, but not to its input.
+    write_files(
+        &repo.work,
+        &[("config/ignore", "logs/\ndata/\n"), ("ml/logs/a", ""), ("web/page", "")],
+    );
     write_files(&repo.work, &[(".gitattributes", "*.md eol=crlf\n"), ("ml/notes.md", "a\n")]);
     symlink("config/ignore", repo.work.join(".runyardignore")).expect("a link");
-    symlink("../datasets", repo.work.join("ml/data")).expect("a link");
     // These links would fail the run if they were checked out.
     for link in ["web/.runyardignore", "ml/logs/.runyardignore"] {
         symlink("absent", repo.work.join(link)).expect("a link");
