@@ -62,8 +62,12 @@ fn queue(env: &mut StateFixture, stage: &str) {
 fn pass(env: &StateFixture, soft_state: &LeaderSoftState) -> Vec<String> {
     let run = || place_queued_tasks(soft_state, &env.state, env.state.clock.elapsed).0;
     run();
-    for input in soft_state.take_unmeasured_inputs() {
-        soft_state.record_input_size(&input, Some(20 * GIB));
+    // A pass asks for the inputs of running tasks only once it knows of a large waiting one.
+    while soft_state.has_unmeasured_inputs() {
+        for input in soft_state.take_unmeasured_inputs() {
+            soft_state.record_input_size(&input, Some(20 * GIB));
+        }
+        run();
     }
 
     let placements = run().into_iter().flatten().flat_map(|command| match command {
