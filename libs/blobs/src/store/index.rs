@@ -12,6 +12,7 @@
 mod catalog;
 mod database;
 mod directory;
+mod duplicates;
 mod loader;
 mod pack_uses;
 mod partitions;
@@ -74,14 +75,14 @@ impl ChunkIndex {
         self.store.catalog().confirm(self.project, listed);
     }
 
-    /// Adds a newly written pack, which may replace a corrupt one. Does no I/O. Chunks that only move
+    /// Adds a newly written pack, which may replace a corrupt one. Writes nothing. Chunks that only move
     /// out of journals keep their last use.
     pub(super) fn add_pack(&self, pack: PackName, entries: &[PackEntry]) {
-        let mut catalog = self.store.catalog();
+        let (mut catalog, known) = self.lock_for_adding(entries);
         let journal_chunks = &catalog.projects[self.project].journal_chunks;
         let last_uses =
             entries.iter().map(|entry| Some(journal_chunks.get(&entry.id)?.last_use)).collect();
-        catalog.add_pack(self.project, pack, entries, last_uses);
+        catalog.add_pack(self.project, pack, entries, &known, last_uses);
         drop(catalog);
         self.store.sync_in_background();
     }
@@ -212,9 +213,22 @@ impl ChunkIndex {
         self.with_project(|project| project.packs.keys().copied().collect())
     }
 
-    /// Returns the total stored size of the chunks, counting every copy.
+    /// Returns the total stored size of the chunks, counting each once. It may count second copies
+    /// while [`Self::count_duplicates`] continues in the background.
     pub(super) fn bytes(&self) -> u64 {
-        self.with_project(|project| project.bytes)
+        self.count_duplicates();
+        self.with_project(|project| project.bytes.saturating_sub(project.duplicates.total))
+    }
+
+    /// Counts the second copies if their size is outdated: at once in a small project, and else in
+    /// the background.
+    pub(super) fn count_duplicates(&self) {
+        let Some(key) = self.with_project(|project| project.duplicates.next_key()) else { return };
+        if key == 0 {
+            // After an error, the next call tries again.
+            let _ = self.store.count_next_duplicates(self.project);
+        }
+        self.store.sync_in_background();
     }
 
     /// Returns a directory on the coordinator's own disk, for temporary files without a name.
@@ -224,6 +238,16 @@ impl ChunkIndex {
 
     fn with_project<T>(&self, access: impl FnOnce(&mut ProjectCatalog) -> T) -> T {
         access(&mut self.store.catalog().projects[self.project])
+    }
+
+    /// Looks up the entries of a new pack. That only finds second copies, so it may fail.
+    fn lock_for_adding(&self, entries: &[PackEntry]) -> LockedRecords<'_> {
+        let ids: Vec<Digest> = entries.iter().map(|entry| entry.id).collect();
+        self.lock_with_records(&ids).unwrap_or_else(|_| {
+            let mut catalog = self.store.catalog();
+            catalog.projects[self.project].duplicates.invalidate();
+            (catalog, vec![Vec::new(); ids.len()])
+        })
     }
 
     fn lock_with_records(&self, ids: &[Digest]) -> Result<LockedRecords<'_>, StoreError> {

@@ -43,7 +43,7 @@ impl BlobStore {
         project.index.chunks_after(None, usize::MAX).expect("the index is intact").len()
     }
 
-    /// Returns the size of the project's chunks on disk, in bytes, counting every copy.
+    /// Returns the size of the project's chunks on disk, in bytes, counting each once.
     pub fn stored_bytes(&self, project: &ProjectName) -> u64 {
         self.existing_project(project).map_or(0, |project| project.index.bytes())
     }

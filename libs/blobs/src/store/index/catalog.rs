@@ -9,6 +9,7 @@ use foldhash::fast::RandomState;
 use runyard_types::Digest;
 
 use super::UseTime;
+use super::duplicates::DuplicateBytes;
 use super::pack_uses::PackUses;
 use super::record::{PackNumber, ProjectTag, Record};
 use crate::pack::{PackEntry, PackId, pack_size};
@@ -79,8 +80,9 @@ pub(super) struct ProjectCatalog {
     /// The packs that an earlier process indexed, until a listing confirms them.
     pub(super) unconfirmed: Vec<PackNumber>,
     pub(super) journal_chunks: BTreeMap<Digest, JournalChunk>,
-    /// Total stored size of the chunks in visible packs and journals.
+    /// Total stored size of the chunks in visible packs and journals, counting every copy.
     pub(super) bytes: u64,
+    pub(super) duplicates: DuplicateBytes,
     /// Packs that collection has removed from the index, but not deleted yet.
     pub(super) evicted: BTreeSet<PackName>,
     /// How often this process has become the store's writer, so that a garbage collection of an
@@ -177,31 +179,41 @@ impl Catalog {
         project.evicted.remove(&pack.name);
         if let Some(replaced) = project.packs.insert(pack.name, number) {
             pack.is_moved = false;
+            project.duplicates.invalidate();
             self.forget(replaced);
         }
     }
 
     /// Adds a pack with its records in the buffer. It replaces the journals' copies of its chunks.
-    /// If they were only moved, `last_uses` has one time for each entry.
+    /// `known` has the earlier records of each entry, and `last_uses` its time if it was only moved.
     pub(super) fn add_pack(
         &mut self,
         project: usize,
         name: PackName,
         entries: &[PackEntry],
+        known: &[Vec<Record>],
         last_uses: Option<Vec<UseTime>>,
     ) {
         let number = self.register(project, name, entries, PackRecords::Buffered);
         self.packs.entry(number).and_modify(|pack| pack.is_moved = last_uses.is_some());
-        let mut last_uses = last_uses.into_iter().flatten();
-        for record in Record::of_pack(self.projects[project].tag, number, entries) {
-            self.projects[project].remove_journal_chunk(&record.id());
+        self.reveal(number);
+
+        let (tag, mut last_uses) = (self.projects[project].tag, last_uses.into_iter().flatten());
+        for (record, known) in Record::of_pack(tag, number, entries).zip(known) {
+            // The buffer also has this pack's earlier entries, which may be of the same chunk.
+            let id = record.id();
+            let copies = known.iter().chain(self.buffer.range(Record::bounds(tag, &id, &id)));
+            let newest = copies.filter(|copy| self.pack_of(project, copy).is_some()).max();
+            let superseded = newest.map_or(0, |copy| u64::from(copy.entry().stored_len));
+            self.projects[project].duplicates.adjust(record.key(), 0, superseded);
+
+            self.projects[project].remove_journal_chunk(&id);
             self.buffer.insert(record);
             if let Some(time) = last_uses.next() {
                 self.record_use_of_copy(&record, time);
             }
         }
         self.buffered_packs.push(number);
-        self.reveal(number);
     }
 
     pub(super) fn remove_pack(&mut self, project: usize, name: PackName) {
@@ -222,6 +234,7 @@ impl Catalog {
     /// the others.
     pub(super) fn confirm(&mut self, project: usize, listed: &[PackFile]) {
         for number in std::mem::take(&mut self.projects[project].unconfirmed) {
+            self.projects[project].duplicates.invalidate();
             let is_stored = self.packs.get(&number).is_some_and(|pack| {
                 let size = pack_size(pack.chunk_count, pack.entry_bytes);
                 let position = listed.binary_search_by_key(&pack.name, |file| file.name);
@@ -297,6 +310,12 @@ impl Catalog {
         });
         let journal_chunks = &self.projects[project].journal_chunks;
         in_pack.or_else(|| journal_chunks.get(id).map(|chunk| (chunk.file, chunk.entry)))
+    }
+
+    /// Returns the stored size of all copies of a chunk in packs but the newest.
+    pub(super) fn duplicate_bytes(&self, project: usize, records: &[Record]) -> u64 {
+        let copies = records.iter().rev().filter(|record| self.pack_of(project, record).is_some());
+        copies.skip(1).map(|record| u64::from(record.entry().stored_len)).sum()
     }
 
     /// Returns a time that is not before the chunk's last use.

@@ -40,7 +40,8 @@ impl<'a> PackLoader<'a> {
         }
 
         let Some((partitions, _writer)) = &mut self.bulk else {
-            store.catalog().add_pack(*project, name, entries, None);
+            let (mut catalog, known) = self.index.lock_for_adding(entries);
+            catalog.add_pack(*project, name, entries, &known, None);
             return Ok(());
         };
         let number = store.catalog().register(*project, name, entries, PackRecords::OnDisk);
@@ -62,6 +63,7 @@ impl<'a> PackLoader<'a> {
             written?;
         }
         self.bulk_packs.drain(..).for_each(|number| store.catalog().reveal(number));
+        self.index.with_project(|project| project.duplicates.invalidate());
         self.bulk = None;
         store.sync()
     }

@@ -30,9 +30,10 @@ impl PackUses {
         groups.push(new_group);
         groups.sort();
 
-        // Merging the closest two leaves an old group alone, so its chunks leave the grace period.
+        // Merge the closest two, and of equal pairs the latest. An old group then keeps its time, so
+        // that its chunks leave the grace period.
         if groups.len() > GROUPS_MAX
-            && let Some(i) = (0..GROUPS_MAX).min_by_key(|i| groups[i + 1][0] - groups[*i][0])
+            && let Some(i) = (0..GROUPS_MAX).rev().min_by_key(|i| groups[i + 1][0] - groups[*i][0])
         {
             let earlier = groups.remove(i);
             groups[i].iter_mut().zip(earlier).skip(1).for_each(|(later, bits)| *later |= bits);

@@ -45,6 +45,13 @@ impl Record {
         Self::padded(tag, first, 0)..=Self::padded(tag, last, u8::MAX)
     }
 
+    /// Returns a lower bound of the records with `key`.
+    pub(super) fn lowest_with_key(key: i64) -> Self {
+        let mut bytes = [0; RECORD_BYTES];
+        bytes[..8].copy_from_slice(&((key as u64) << 1).to_be_bytes());
+        Self(bytes)
+    }
+
     fn padded(tag: ProjectTag, id: &Digest, padding: u8) -> Self {
         let mut bytes = [padding; RECORD_BYTES];
         bytes[..3].copy_from_slice(&tag);

@@ -127,7 +127,7 @@ impl ChunkIndex {
         let chunks = ids.iter().zip(&records);
         let last_uses =
             chunks.map(|(id, records)| catalog.last_use(self.project, id, records)).collect();
-        catalog.add_pack(self.project, pack, entries, Some(last_uses));
+        catalog.add_pack(self.project, pack, entries, &records, Some(last_uses));
         drop(catalog);
         self.store.sync_in_background();
         Ok(true)
@@ -163,7 +163,14 @@ impl ChunkIndex {
             return Ok(Some(false));
         }
 
+        let shared: BTreeSet<&Vec<Record>> = records.iter().filter(|all| all.len() > 1).collect();
+        let before: Vec<u64> =
+            shared.iter().map(|copies| catalog.duplicate_bytes(self.project, copies)).collect();
         catalog.remove_pack(self.project, pack);
+        for (copies, before) in shared.into_iter().zip(before) {
+            let after = catalog.duplicate_bytes(self.project, copies);
+            catalog.projects[self.project].duplicates.adjust(copies[0].key(), before, after);
+        }
         catalog.projects[self.project].evicted.insert(pack);
         Ok(Some(true))
     }
@@ -181,6 +188,7 @@ impl ChunkIndex {
     pub(in crate::store) fn drop_packs(&self, packs: &BTreeSet<PackName>) {
         let mut catalog = self.store.catalog();
         catalog.projects[self.project].removal_count += 1;
+        catalog.projects[self.project].duplicates.invalidate();
         packs.iter().for_each(|pack| catalog.remove_pack(self.project, *pack));
     }
 

@@ -8,6 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use runyard_types::Digest;
+
 use super::catalog::{Catalog, PackRecords};
 use super::database::{ChunkRow, DATABASE_FILE, Database, DatabaseError, DatabaseResult};
 use super::directory::IndexDir;
@@ -19,6 +21,8 @@ use crate::store::StoreError;
 const BUFFER_PACKS: usize = 256;
 /// The number of pack indexes that are in memory at once while many are read.
 pub(in crate::store) const READ_BATCH_PACKS: usize = 64;
+/// The number of rows in which second copies are counted under one lock.
+const COUNT_BATCH_ROWS: usize = if cfg!(test) { 2 } else { 256 };
 /// Minimum time between a failure in the background and the next attempt.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -140,7 +144,7 @@ impl StoreIndex {
         Err(StoreError::IndexRebuilding)
     }
 
-    /// Starts [`Self::sync`] on another thread, if it is due.
+    /// Starts [`Self::sync`] on another thread if it is due, and continues counts of second copies.
     pub(super) fn sync_in_background(self: &Arc<Self>) {
         let catalog = self.catalog();
         let is_due = catalog.is_damaged
@@ -148,8 +152,9 @@ impl StoreIndex {
             || catalog.buffered_packs.len() >= BUFFER_PACKS;
         drop(catalog);
 
+        let has_work = is_due || self.project_being_counted().is_some();
         let mut background = lock(&self.background);
-        if !is_due
+        if !has_work
             || self.check_open().is_err()
             || background.handle.as_ref().is_some_and(|handle| !handle.is_finished())
             || background.failed_at.is_some_and(|time| time.elapsed() < RETRY_INTERVAL)
@@ -159,7 +164,17 @@ impl StoreIndex {
 
         let index = Arc::clone(self);
         let sync = move || {
-            if let Err(error) = index.sync()
+            let mut result = if is_due { index.sync() } else { Ok(()) };
+            while result.is_ok()
+                && index.check_open().is_ok()
+                && let Some(project) = index.project_being_counted()
+            {
+                result = match index.count_next_duplicates(project) {
+                    Err(StoreError::IndexRebuilding) => index.sync(),
+                    counted => counted,
+                };
+            }
+            if let Err(error) = result
                 && index.check_open().is_ok()
             {
                 let error = &error as &dyn std::error::Error;
@@ -168,6 +183,47 @@ impl StoreIndex {
             }
         };
         background.handle = std::thread::Builder::new().name("chunk-index".into()).spawn(sync).ok();
+    }
+
+    fn project_being_counted(&self) -> Option<usize> {
+        self.catalog().projects.iter().position(|project| project.duplicates.next_key() > Some(0))
+    }
+
+    /// Takes one step of a project's count of second copies.
+    pub(super) fn count_next_duplicates(
+        self: &Arc<Self>,
+        project: usize,
+    ) -> Result<(), StoreError> {
+        let tag = self.catalog().projects[project].tag;
+        let next_key = self.catalog().projects[project].duplicates.next_key();
+        let Some(next_key) = next_key else { return Ok(()) };
+        let all = Record::bounds(tag, &Digest::from_bytes([0; 32]), &Digest::from_bytes([255; 32]));
+        let (first_key, final_key) = (next_key.max(all.start().key()), all.end().key());
+
+        let (mut catalog, (mut records, last_key)) = self.read(|| {
+            let (mut records, mut last_key) = (Vec::<Record>::new(), first_key - 1);
+            for _ in 0..COUNT_BATCH_ROWS {
+                if last_key < final_key {
+                    let row = self.chunk_row(last_key + 1)?;
+                    let read_to = std::mem::replace(&mut last_key, final_key.min(*row.keys.end()));
+                    records.extend(row.records.iter().filter(|record| record.key() > read_to));
+                }
+            }
+            Ok((records, last_key))
+        })?;
+        if catalog.projects[project].duplicates.next_key() != Some(next_key) {
+            return Ok(());
+        }
+
+        let buffered = catalog.buffer.range(Record::lowest_with_key(first_key)..);
+        records.extend(buffered.take_while(|record| record.key() <= last_key));
+        records.sort();
+        records.dedup();
+        let shared = records.chunk_by(|a, b| a.id() == b.id()).filter(|copies| copies.len() > 1);
+        let bytes: u64 = shared.map(|copies| catalog.duplicate_bytes(project, copies)).sum();
+        let next_key = last_key.checked_add(1).filter(|key| *key <= final_key);
+        catalog.projects[project].duplicates.advance(bytes, next_key);
+        Ok(())
     }
 
     /// Moves the buffer to the database, and rebuilds that if it is damaged.
@@ -278,6 +334,7 @@ impl StoreIndex {
                 tracing::warn!(pack = %name, "indexed pack is missing or corrupt");
                 let mut catalog = self.catalog();
                 catalog.projects[project].removal_count += 1;
+                catalog.projects[project].duplicates.invalidate();
                 let pack = catalog.packs.entry(number);
                 pack.and_modify(|pack| pack.records = PackRecords::Unreadable);
             }

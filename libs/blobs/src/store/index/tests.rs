@@ -115,6 +115,32 @@ fn restart_reads_only_new_packs_and_claims_no_chunk_of_a_deleted_one() {
 }
 
 #[test]
+fn size_counts_each_chunk_once() {
+    let dir = temp_dir();
+    let wait_for_size = |index: &ChunkIndex, expected: u64| {
+        wait_for("the count", Duration::from_secs(10), || {
+            let bytes = index.bytes();
+            if bytes == expected { Ok(()) } else { Err(format!("{bytes} bytes")) }
+        });
+    };
+    wait_for_size(&Fixture::open(dir.path(), 0..20).index, 305);
+
+    let fixture = Fixture::open(dir.path(), 0..20);
+    let index = &fixture.index;
+    index.count_duplicates();
+    fixture.upload(20);
+    wait_for_size(index, 320);
+
+    let (name, entries) = pack(5);
+    assert_eq!(index.evict(0, name, &entries, |_, _| false).unwrap(), Some(true));
+    assert_eq!(index.bytes(), 310);
+    index.add_pack(name, &entries.repeat(2));
+    assert_eq!(index.bytes(), 320);
+    index.drop_packs(&[name].into());
+    wait_for_size(index, 310);
+}
+
+#[test]
 fn index_that_was_sorted_in_files_has_every_chunk() {
     let dir = temp_dir();
     let fixture = Fixture::open(dir.path(), 0..0);

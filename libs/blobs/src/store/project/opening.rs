@@ -119,6 +119,7 @@ impl ProjectStore {
             self.has_unsynced_packs.store(false, Ordering::Release);
         }
         self.index.drop_journal_only_chunks();
+        self.index.count_duplicates();
         self.sweep_unfinished(&packs_listing, claim)?;
 
         self.fetch_stage_cache()?;
