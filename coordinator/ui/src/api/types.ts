@@ -766,6 +766,13 @@ export interface DiskRoom {
   trouble: string;
 }
 
+export interface DownloadProgress {
+  done_bytes: number;
+  total_bytes: number;
+  bytes_per_second?: number;
+  remaining_ms?: number;
+}
+
 export interface EndingCertificate {
   kind: string;
   name: string;
@@ -2611,6 +2618,7 @@ export interface Usage {
   utilization?: number;
   measured_gpu_ms: number;
   cpu_ms: number;
+  held_gpu_ms?: number;
   hidden: boolean;
 }
 
@@ -2693,6 +2701,7 @@ export interface Worker {
   log_bytes: number;
   log_sealed_bytes: number;
   detail: string;
+  download?: DownloadProgress;
   port: number;
   share_thousandths?: number;
 }
