@@ -44,9 +44,7 @@ impl ProcessIdentity {
     /// Returns whether the process is running. A zombie is not.
     pub fn is_alive(&self) -> bool {
         self.boot_id == boot_id()
-            && read_start_time_and_state(self.pid).is_some_and(|(started, state)| {
-                started == self.started && state != 'Z' && state != 'X'
-            })
+            && read_start_time_and_state(self.pid) == Some((self.started, true))
     }
 }
 
@@ -127,15 +125,17 @@ impl ManagedProcess {
     }
 }
 
-/// Reads a process's start time and state.
-fn read_start_time_and_state(pid: i32) -> Option<(u64, char)> {
+/// Reads a process's start time, and whether any of its threads is left.
+fn read_start_time_and_state(pid: i32) -> Option<(u64, bool)> {
     let bytes = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
     let text = String::from_utf8_lossy(&bytes);
     // The command name may contain spaces and parentheses, so it ends at the last `)`.
     let mut fields = text[text.rfind(')')? + 1..].split_ascii_whitespace();
     let state = fields.next()?.chars().next()?;
-    // The start time is field 22; `fields` began at field 3.
-    Some((fields.nth(18)?.parse().ok()?, state))
+    // These are fields 20 and 22; `fields` began at field 3.
+    let (thread_count, started) = (fields.nth(16)?.parse::<u32>().ok()?, fields.nth(1)?);
+    // The state is the main thread's. Ports and locks are held until the last thread has exited.
+    Some((started.parse().ok()?, !matches!(state, 'Z' | 'X') || thread_count > 1))
 }
 
 fn boot_id() -> String {
@@ -161,5 +161,29 @@ mod tests {
         assert!(process.wait(runyard_testkit::scaled_timeout(Duration::from_secs(10))));
         assert!(process.exit_status().is_some_and(|how| how.contains("signal: 9")));
         assert!(!process.identity.is_alive());
+    }
+
+    #[test]
+    fn process_is_alive_until_its_last_thread_has_exited() {
+        let script = "import ctypes, os, threading\n\
+            threading.Thread(target=lambda: (os.read(0, 1), os._exit(0))).start()\n\
+            ctypes.CDLL(None).pthread_exit(None)";
+        let stdin = std::process::Stdio::piped();
+        let Ok(mut child) = Command::new("python3").args(["-c", script]).stdin(stdin).spawn()
+        else {
+            runyard_testkit::skip("no python3");
+            return;
+        };
+        let identity = ProcessIdentity::from_pid(child.id().cast_signed()).expect("it exists");
+        runyard_testkit::wait_for("the main thread's exit", Duration::from_secs(30), || {
+            let stat =
+                fs_err::read_to_string(format!("/proc/{}/stat", identity.pid)).expect("read");
+            if stat.contains(") Z ") { Ok(()) } else { Err(stat) }
+        });
+        assert!(identity.is_alive());
+
+        // This closes its standard input.
+        child.wait().expect("it exits");
+        assert!(!identity.is_alive());
     }
 }
