@@ -348,6 +348,8 @@ pub(crate) fn configure_worker(run: &Run, stage: &Stage, task: &Task, spec: &mut
     spec.outputs.clear();
     spec.results.clear();
     spec.collect_results = false;
+    // A shell has no result that a changed object could spoil, and may be opened to look at one.
+    spec.inputs.iter_mut().for_each(|input| input.lists_bucket_objects = false);
     if let Some(checkpoints) = &mut spec.checkpoints {
         checkpoints.keep = 0;
         checkpoints.own_shards.clear();

@@ -74,8 +74,10 @@ async fn check_all(
             ObjectVerdict::Unchanged => {}
             ObjectVerdict::Lost(reason) => {
                 return Err(WorkerFailure::user_failure(format!(
-"{label}: {reason}; start a new run, after adding a new version if it is a dataset. A retry \
-                     keeps the pin, and any checkpoint that was made from the changed data")));
+                    "{label}: {reason}; start a new run, after adding a new version if it is a \
+                     dataset. A retry keeps the pin, and any checkpoint that was made from the \
+                     changed data"
+                )));
             }
             ObjectVerdict::Superseded(name) => warnings.push(format!(
                 "{label}: {name} has changed since it was pinned, so the result is not cached; it is \

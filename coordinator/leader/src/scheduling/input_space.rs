@@ -82,15 +82,17 @@ pub fn input_capacity(soft_state: &LeaderSoftState, node: &entity::Node) -> Opti
     (report.disk_bytes > 0).then_some(ByteSize(report.disk_bytes))
 }
 
-/// Returns the size of the cluster's largest disk, if every live node has reported its own.
+/// Returns the size of the cluster's largest disk, if every live node has reported its own. A lost
+/// node counts with its last report, because it may return.
 pub fn largest_disk(soft_state: &LeaderSoftState, state: &State) -> Option<ByteSize> {
     let mut largest = None;
     for node in state.nodes.values() {
-        if matches!(node.liveness, entity::Liveness::Lost | entity::Liveness::Joined) {
-            continue;
+        let is_down = matches!(node.liveness, entity::Liveness::Lost | entity::Liveness::Joined);
+        match soft_state.input_space(&node.name).filter(|report| report.disk_bytes > 0) {
+            Some(report) => largest = largest.max(Some(ByteSize(report.disk_bytes))),
+            None if is_down => {}
+            None => return None,
         }
-        let report = soft_state.input_space(&node.name).filter(|report| report.disk_bytes > 0)?;
-        largest = largest.max(Some(ByteSize(report.disk_bytes)));
     }
     largest
 }
@@ -235,6 +237,21 @@ mod tests {
             _ => Vec::new(),
         });
         placements.map(|placement| placement.task.to_string()).collect()
+    }
+
+    #[test]
+    fn largest_disk_may_be_that_of_a_lost_node() {
+        let (mut env, soft_state) = (StateFixture::new(), LeaderSoftState::new());
+        let name: NodeName = "n1".parse().expect("a name");
+        env.node("n1", &[]);
+        soft_state.open_session(&name, mpsc::channel(1).0, AgentCapabilities::default());
+        let input_space = Some(wire::InputSpace { disk_bytes: GIB, ..Default::default() });
+        soft_state.set_health(&name, NodeHealth { input_space, ..NodeHealth::default() });
+
+        let mut node = entity::Node::clone(&env.state.nodes[&name]);
+        node.liveness = entity::Liveness::Lost;
+        env.state.nodes.insert_mut(name, std::sync::Arc::new(node));
+        assert_eq!(largest_disk(&soft_state, &env.state), Some(ByteSize(GIB)));
     }
 
     #[test]

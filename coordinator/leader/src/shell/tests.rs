@@ -60,6 +60,21 @@ fn start(env: &mut StateFixture, key: &str) -> wire::WorkerSpec {
 }
 
 #[test]
+fn shell_does_not_check_streamed_objects() {
+    let mut pipeline = runyard_pipeline::parse("runyard.yaml", FILE).expect("valid").pipeline;
+    host_in_stage(&mut pipeline, "train", HOST, "wait").expect("it runs a command");
+    let mut env = StateFixture::finalized();
+    let run = submit(&mut env, &pipeline, &shell_policy(ShellSetup::default()));
+    let stage = run.pipeline.stage("train").expect("a stage");
+    let any_task = env.state.tasks.values().last().expect("a task");
+
+    let streamed = wire::Input { lists_bucket_objects: true, ..Default::default() };
+    let mut spec = wire::WorkerSpec { inputs: vec![streamed], ..Default::default() };
+    configure_worker(&run, stage, any_task, &mut spec);
+    assert!(!spec.inputs[0].lists_bucket_objects);
+}
+
+#[test]
 fn shell_for_a_stage_is_one_plain_worker_with_its_set_up() {
     let mut pipeline = runyard_pipeline::parse("runyard.yaml", FILE).expect("valid").pipeline;
     let error = host_in_stage(&mut pipeline, "fit", HOST, "wait").expect_err("no such stage");
