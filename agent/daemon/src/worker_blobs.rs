@@ -3,6 +3,7 @@
 //! A `label`, such as "checkpoint 500", names the data in messages.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use runyard_blobs::client::{FetchCounter, ProgressCallback};
@@ -21,6 +22,8 @@ use crate::fault::WorkerFailure;
 const PROGRESS_INTERVAL_BYTES: u64 = 16 << 20;
 /// How long to retry a failing store while the cluster is reachable.
 const STORE_TIMEOUT: Duration = Duration::from_secs(600);
+/// An upload that gets this much further than at its first failure has overcome that failure.
+const RECOVERED_BYTES: u64 = 256 << 20;
 /// Interval between retries of a failed upload.
 const STORE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -85,9 +88,15 @@ impl WorkerBlobs {
     where
         W: AsyncFnOnce(Uploader) -> Result<PublishedTree, TransferError> + Clone + Send + 'static,
     {
-        let mut failing_since: Option<Instant> = None;
+        let mut failures = UploadFailures::default();
+        // Bytes sent would also count the packs that the store fails to write.
+        let read_bytes = Arc::new(AtomicU64::new(0));
         loop {
-            let uploader = Uploader::new(self.remote_store());
+            let furthest = Arc::clone(&read_bytes);
+            let on_progress: ProgressCallback = Arc::new(move |current: TransferProgress| {
+                furthest.fetch_max(current.bytes, Ordering::Relaxed);
+            });
+            let uploader = Uploader::new(self.remote_store()).with_progress(on_progress);
             let uploader =
                 if fills_cache { uploader.with_cache(self.cache.clone()) } else { uploader };
             let attempt = publish.clone();
@@ -110,10 +119,10 @@ impl WorkerBlobs {
             }
 
             let connected = *self.client.connected.borrow();
-            let since = *failing_since.get_or_insert_with(Instant::now);
+            let failing_for = failures.record(Instant::now(), read_bytes.load(Ordering::Relaxed));
             if !connected {
-                failing_since = None;
-            } else if since.elapsed() >= STORE_TIMEOUT || !is_remote(&error) {
+                failures = UploadFailures::default();
+            } else if failing_for >= STORE_TIMEOUT || !is_remote(&error) {
                 return Err(WorkerFailure::system_error(format!(
                     "failed to upload {label}: {}",
                     error_chain(&error)
@@ -126,12 +135,24 @@ impl WorkerBlobs {
     }
 }
 
+/// The time and the position of an upload's first failure since it last made progress.
+#[derive(Debug, Default)]
+struct UploadFailures(Option<(Instant, u64)>);
+
+impl UploadFailures {
+    /// Records a failure after `bytes`, and returns for how long the upload has been failing.
+    fn record(&mut self, now: Instant, bytes: u64) -> Duration {
+        self.0 = self.0.filter(|&(_, position)| bytes < position + RECOVERED_BYTES);
+        now - self.0.get_or_insert((now, bytes)).0
+    }
+}
+
 fn progress_logger(key: &WorkerKey, label: &str) -> ProgressCallback {
-    let logged_step = std::sync::atomic::AtomicU64::new(0);
+    let logged_step = AtomicU64::new(0);
     let (key, label) = (key.clone(), label.to_owned());
     Arc::new(move |current: TransferProgress| {
         let step = current.wire_bytes / PROGRESS_INTERVAL_BYTES;
-        if logged_step.swap(step, std::sync::atomic::Ordering::Relaxed) != step {
+        if logged_step.swap(step, Ordering::Relaxed) != step {
             let (done_mib, total_mib) = (current.bytes >> 20, current.bytes_total >> 20);
             tracing::info!(worker = %key, what = label, done = done_mib, all = total_mib, "download progress (MiB)");
         }
@@ -165,4 +186,17 @@ fn user_failure(label: &str, error: &TransferError) -> Option<WorkerFailure> {
         _ => return None,
     };
     Some(WorkerFailure::user_failure(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_between_failures_restarts_the_store_timeout() {
+        let (mut failures, start) = (UploadFailures::default(), Instant::now());
+        failures.record(start, 0);
+        assert_eq!(failures.record(start + STORE_TIMEOUT, 1), STORE_TIMEOUT);
+        assert_eq!(failures.record(start + STORE_TIMEOUT, RECOVERED_BYTES), Duration::ZERO);
+    }
 }

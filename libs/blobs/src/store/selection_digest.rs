@@ -10,11 +10,14 @@ use runyard_types::{Digest, ProjectName, encode};
 use super::availability::note_if_transient;
 use super::prefetch::BackgroundJob;
 use super::{BlobStore, StoreError};
+use crate::chunk::CHUNK_MIN_AVG_MAX_BYTES;
 use crate::tree::{ChunkBudget, ChunkSource, TreeError, TreeListing, for_each_chunk_list};
 
 /// A selection with more chunks counts by its content references. No tree of 0.3.0 had more. Changing
 /// this number changes cache keys.
 const HASHED_CHUNKS_MAX: u64 = 20_000_000;
+/// A control loop does not wait for a larger selection, even if the store is a directory.
+const FOREGROUND_BYTES_MAX: u64 = 4 << 30;
 const REMEMBERED_MAX: usize = 4_096;
 
 impl BlobStore {
@@ -29,6 +32,18 @@ impl BlobStore {
         }
 
         let by_references = digest_of_references(&selection);
+        let bytes = selection.bytes();
+        if bytes / CHUNK_MIN_AVG_MAX_BYTES[2] as u64 > HASHED_CHUNKS_MAX {
+            return Ok(by_references);
+        }
+
+        let background_handle = move |store: &Self| {
+            if bytes > FOREGROUND_BYTES_MAX {
+                store.control_loop_handle()
+            } else {
+                store.non_waiting_handle()
+            }
+        };
         let job = BackgroundJob::HashSelection(by_references);
         let compute = move |store: &Self, project: &ProjectName| {
             let key = (project.clone(), job);
@@ -38,7 +53,7 @@ impl BlobStore {
             let remembered = outcomes().remove(&key);
             let digest = match remembered {
                 Some(outcome) => outcome?,
-                None if store.non_waiting_handle().is_some() => return Err(StoreError::Pending),
+                None if background_handle(store).is_some() => return Err(StoreError::Pending),
                 None => match digest_of_chunks(&store.chunk_source(project), &selection) {
                     Err(StoreError::Tree(TreeError::TooLarge { .. })) => by_references,
                     outcome => outcome?,
@@ -48,7 +63,7 @@ impl BlobStore {
             Ok(digest)
         };
 
-        let outcome = match (compute(self, project), self.non_waiting_handle()) {
+        let outcome = match (compute(self, project), background_handle(self)) {
             (Err(StoreError::Pending), Some(store)) => {
                 Err(store.start_job(project, job, move |store, project| {
                     match compute(store, project) {
@@ -121,6 +136,22 @@ mod tests {
     use super::*;
     use crate::chunk::ChunkRef;
     use crate::tree::{RelPath, TreeBuilder, TreeLimits, read_listing};
+
+    #[test]
+    fn control_loop_does_not_hash_a_large_selection_from_a_directory() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let store = Arc::new(BlobStore::open(dir.path().join("store")).expect("opens"));
+        let (project, mut builder) = (ProjectName::default_project(), TreeBuilder::new());
+        let chunks = [ChunkRef { id: Digest::of(b"x"), len: u32::MAX }; 2];
+        builder.add_file(&RelPath::parse("a").expect("a path"), false, &chunks).expect("a file");
+        let built = builder.finish().expect("encodes");
+        store.put_chunks(&project, built.chunks).expect("stores");
+        let listing = store.listing(&project, built.root).expect("lists");
+
+        let hash = || store.selection_digest(&project, listing.clone());
+        assert!(store.without_waiting(hash).expect_err("not known yet").is_pending());
+        hash().expect("another caller waits for it");
+    }
 
     #[test]
     fn streamed_digest_is_that_of_released_cache_keys() {
