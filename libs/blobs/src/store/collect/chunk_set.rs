@@ -23,6 +23,8 @@ const BLOCK_KEYS: usize = 256;
 /// A lookup reads one block of each run. If there are more runs, it merges them first.
 const SEARCHED_RUNS_MAX: usize = 2;
 
+const MARK_BYTES: usize = 8;
+
 /// A set of whole digests.
 pub type ChunkSet = SpillingSet<32>;
 
@@ -30,10 +32,12 @@ pub type ChunkSet = SpillingSet<32>;
 ///
 /// It never misses a member, but may very rarely report a chunk that was not inserted. Collection
 /// then keeps a chunk that it could have deleted.
-pub type ChunkMarks = SpillingSet<8>;
+///
+/// Marks that cannot be written stay in memory, so that collection can free a full disk.
+pub type ChunkMarks = SpillingSet<MARK_BYTES>;
 
 /// A set of the first `N` bytes of digests. Its methods block. They fail if the temporary file
-/// cannot be written or is damaged.
+/// is damaged, or if that of a [`ChunkSet`] cannot be written.
 #[derive(Debug)]
 pub struct SpillingSet<const N: usize> {
     buffer: Vec<[u8; N]>,
@@ -44,7 +48,7 @@ pub struct SpillingSet<const N: usize> {
 
 impl<const N: usize> SpillingSet<N> {
     pub(super) fn new(project: Option<Arc<ProjectStore>>) -> Self {
-        let spill = SpillFile { project, file: None, len: 0 };
+        let spill = SpillFile { project, file: None, len: 0, unwritten: Vec::new() };
         Self { buffer: Vec::new(), is_buffer_sorted: true, runs: Vec::new(), spill }
     }
 
@@ -200,6 +204,8 @@ pub(super) struct SpillFile {
     project: Option<Arc<ProjectStore>>,
     pub(super) file: Option<File>,
     len: u64,
+    /// The blocks from the first failed write on. Their offsets continue from `len`.
+    unwritten: Vec<u8>,
 }
 
 impl SpillFile {
@@ -212,8 +218,17 @@ impl SpillFile {
             let keys = sorted_keys.by_ref().take(BLOCK_KEYS).collect::<Result<Vec<_>, _>>()?;
             let Some(&last_key) = keys.last() else { return Ok(run) };
 
-            let (offset, bytes) = (self.len, keys.as_flattened());
-            self.append(bytes).map_err(|cause| self.error(&cause))?;
+            let (offset, bytes) = (self.len + self.unwritten.len() as u64, keys.as_flattened());
+            if !self.unwritten.is_empty() {
+                self.unwritten.extend_from_slice(bytes);
+            } else if let Err(cause) = self.append(bytes) {
+                if N != MARK_BYTES {
+                    return Err(self.error(&cause));
+                }
+                tracing::warn!(%cause, "failed to write marks to disk; keeping them in memory");
+                self.unwritten.extend_from_slice(bytes);
+            }
+
             let (key_count, checksum) = (keys.len() as u32, crc32c::crc32c(bytes));
             run.blocks.push(SpilledBlock { last_key, offset, key_count, checksum });
         }
@@ -231,8 +246,15 @@ impl SpillFile {
 
     fn read<const N: usize>(&self, block: &SpilledBlock<N>) -> io::Result<Vec<[u8; N]>> {
         let mut keys = vec![[0_u8; N]; block.key_count as usize];
-        let file = self.file.as_ref().ok_or(io::ErrorKind::NotFound)?;
-        file.read_exact_at(keys.as_flattened_mut(), block.offset)?;
+        let bytes = keys.as_flattened_mut();
+        if let Some(start) = block.offset.checked_sub(self.len) {
+            let len = bytes.len();
+            bytes.copy_from_slice(&self.unwritten[start as usize..][..len]);
+        } else {
+            let file = self.file.as_ref().ok_or(io::ErrorKind::NotFound)?;
+            file.read_exact_at(bytes, block.offset)?;
+        }
+
         if crc32c::crc32c(keys.as_flattened()) != block.checksum {
             return Err(io::Error::other("checksum mismatch"));
         }

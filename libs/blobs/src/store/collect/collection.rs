@@ -133,8 +133,11 @@ impl BlobStore {
         }
 
         let marked = self.new_chunk_set(&project.name);
-        let used_since =
-            self.large_trees.begin_collection(&project.name, self.guards.protected_since());
+        let mut used_since = self.guards.protected_since();
+        // A dry run removes nothing, so the remembered checks stay valid.
+        if mode != CollectionMode::DryRun {
+            used_since = self.large_trees.begin_collection(&project.name, used_since);
+        }
         Ok(Collection {
             store: Arc::clone(self),
             walk: ChunkWalk::new(self, &project.name),
@@ -161,8 +164,7 @@ impl Collection {
     /// without `is_required`, such as a cache entry, may be incomplete already.
     ///
     /// # Errors
-    /// Fails if it cannot tell which chunks are below the root, or cannot write the marks. Nothing is
-    /// removed afterwards.
+    /// Fails if it cannot tell which chunks are below the root. Nothing is removed afterwards.
     pub fn mark(
         &mut self,
         root: Digest,

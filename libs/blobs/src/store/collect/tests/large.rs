@@ -10,18 +10,16 @@ fn large_tree() -> TestTree {
 }
 
 #[test]
-fn unwritable_or_damaged_spill_aborts_the_collection() {
+fn unwritable_spill_keeps_its_marks_and_damaged_spill_aborts_the_collection() {
     let backend = SharedBackend::folder();
     let (store, tree) = (backend.leader(1), large_tree());
     tree.upload(&store, true);
+    TestTree::of(&[1_000]).upload(&store, true);
 
     let mut collection = begin(&store, CollectionMode::Thorough);
     let read_only = std::fs::File::open(store.dir().join("format")).expect("opened");
     collection.needed.marked.spill.file = Some(read_only);
-    let error = collection.mark(tree.root, RootShape::Tree, false).expect_err("cannot spill");
-    assert!(error.to_string().contains("temporary list of chunks"), "{error}");
-    assert!(collection.plan(NO_GRACE).is_err() && collection.evict().is_err());
-    drop(collection);
+    assert_eq!(complete(&store, collection, &[&tree], NO_GRACE).packs_deleted, 1);
 
     for is_truncated in [false, true] {
         let mut collection = begin(&store, CollectionMode::Thorough);
@@ -60,6 +58,7 @@ fn guard_protects_a_tree_whose_check_was_remembered() {
     let (store, tree) = (backend.leader(1), large_tree());
     tree.upload(&store, true);
     assert!(store.has_tree(&project(), tree.root).expect("checked"));
+    drop(begin(&store, CollectionMode::DryRun));
 
     let _guard = store.guard_against_collection();
     assert!(store.without_waiting(|| store.has_tree(&project(), tree.root)).expect("remembered"));
