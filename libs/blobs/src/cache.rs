@@ -38,6 +38,9 @@ use crate::chunk::{Chunk, ChunkRef};
 use crate::tree::{ContentRef, decode_refs, encode_refs};
 use state::BlobCacheState;
 
+/// Prefetches and uploads displace no object that was used this recently, since the next task may need it.
+pub const RECENT_USE_MS: u64 = 10 * 60_000;
+
 /// An error from the blob cache.
 #[derive(Debug, thiserror::Error)]
 pub enum CacheError {
@@ -70,6 +73,8 @@ pub struct BlobCache {
     partial_released: Condvar,
     /// The bytes that open writers have on the disk.
     writing_bytes: AtomicU64,
+    /// The disk's free bytes at the last [`Self::trim`].
+    free_bytes: AtomicU64,
     /// These two may be locked while `state` is, but not the other way round.
     trees: Mutex<BTreeMap<Digest, trees::TreeSample>>,
     layouts: Mutex<Vec<layouts::IdleLayout>>,
@@ -127,6 +132,7 @@ impl BlobCache {
             state: Mutex::new(BlobCacheState::new(limit_bytes)),
             partial_released: Condvar::new(),
             writing_bytes: AtomicU64::new(0),
+            free_bytes: AtomicU64::new(u64::MAX),
             trees: Mutex::default(),
             layouts: Mutex::default(),
             lacks_reflinks: AtomicBool::new(false),
@@ -140,6 +146,7 @@ impl BlobCache {
     pub fn trim(&self) {
         let mut state = self.lock();
         let (free_bytes, free_inodes) = self.free_space();
+        self.free_bytes.store(free_bytes, Ordering::Relaxed);
         state.set_free_space(
             free_bytes.saturating_add(self.writing_bytes.load(Ordering::Relaxed)),
             free_inodes,
@@ -161,6 +168,12 @@ impl BlobCache {
         let frees_enough =
             |dry_run| self.prune(used_before_ms, keep_bytes, dry_run).1 >= lacking_bytes;
         lacking_bytes == 0 || frees_enough(true) && frees_enough(false)
+    }
+
+    /// Returns whether open writers hold more of the disk than is free. They cannot be evicted, so those
+    /// that no task waits for must then stop.
+    pub(crate) fn is_short_of_space(&self) -> bool {
+        self.writing_bytes.load(Ordering::Relaxed) > self.free_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns the disk's free bytes and inodes, each `u64::MAX` if it is unknown.
@@ -225,11 +238,6 @@ impl BlobCache {
     /// Returns the size in bytes of the objects that can be evicted, now or once they are written.
     pub fn idle_bytes(&self) -> u64 {
         self.lock().idle_bytes() + self.writing_bytes.load(Ordering::Relaxed)
-    }
-
-    /// Marks `content` as used. Returns whether it is cached.
-    pub(crate) fn touch(&self, content: &ContentRef) -> bool {
-        self.lock().touch(&content_id(content)).is_some()
     }
 
     /// Returns the disk space that a download of the uncached `content` still needs.

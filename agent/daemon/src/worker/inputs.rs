@@ -5,6 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
+use runyard_blobs::cache::RECENT_USE_MS;
 use runyard_blobs::{Downloader, RelPath, TreeListing};
 use runyard_pipeline::{IncludeFilter, ReferenceSlot};
 use runyard_proto::agent::{Input, OutputSpec, WorkerSpec};
@@ -20,9 +21,6 @@ use crate::mounts::{canonical_allowed_path, has_changed};
 use crate::stage_files::reject_symlink_in_path;
 use crate::worker_blobs::{fetch_failure, parse_root_digest};
 use crate::worker_layout;
-
-/// A prefetch displaces no file that was used this recently, since a following stage may need it.
-const RECENT_USE_MS: u64 = 10 * 60_000;
 
 /// The inputs placed in a workspace.
 #[derive(Debug, Default)]

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use fs_err as fs;
 use runyard_types::Digest;
@@ -82,31 +82,12 @@ impl SharedFiles {
             return true;
         }
 
-        let is_unchanged = |verified: SystemTime| {
-            let file = std::fs::metadata(self.cache.object_path(&id));
-            file.is_ok_and(|file| {
-                file.len() == content.size && file.modified().ok() == Some(verified)
-            }) && verified.elapsed().is_ok_and(|age| age < VERIFIED_AGE_MAX)
-        };
-        let taken = self.cache.lock().share(&id);
-        let is_intact = taken.is_some_and(|verified| {
-            verified.is_some_and(is_unchanged) || self.verify(&id, content, on_bytes)
-        });
+        let is_taken = self.cache.lock().share(&id).is_some();
+        let is_intact = is_taken && self.cache.is_intact(&id, content, on_bytes);
         if !is_intact {
             ids.remove(&id);
         }
         is_intact
-    }
-
-    /// Verifies an object, and removes it from the cache if that fails.
-    fn verify(&self, id: &Digest, content: &ContentRef, on_bytes: &dyn Fn(u64)) -> bool {
-        let Some(pinned) = self.cache.pin_object(id) else { return false };
-        let mtime = pinned.verify(content, on_bytes);
-        match mtime {
-            Some(_) => self.cache.lock().set_verified(id, mtime),
-            None => pinned.discard(),
-        }
-        mtime.is_some()
     }
 
     /// Commits a verified download as the object `id`, and takes it.
@@ -156,6 +137,43 @@ impl SharedFiles {
 
     fn ids(&self) -> MutexGuard<'_, HashSet<Digest>> {
         self.ids.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl BlobCache {
+    /// Marks `content` as used, and verifies it if a workspace would have to. Returns whether it is
+    /// cached and intact.
+    pub(crate) fn refresh(self: &Arc<Self>, content: &ContentRef) -> bool {
+        let id = content_id(content);
+        let is_cached = self.lock().touch(&id).is_some();
+        is_cached && self.is_intact(&id, content, &|_| ())
+    }
+
+    /// Verifies an object unless its last verification still holds, and removes it if that fails.
+    fn is_intact(
+        self: &Arc<Self>,
+        id: &Digest,
+        content: &ContentRef,
+        on_bytes: &dyn Fn(u64),
+    ) -> bool {
+        let verification = self.lock().verification(id);
+        if let Some((verified, shares)) = verification
+            // It does not expire while another workspace has the object.
+            && (shares > 1 || verified.elapsed().is_ok_and(|age| age < VERIFIED_AGE_MAX))
+            && let Ok(file) = std::fs::metadata(self.object_path(id))
+            && file.len() == content.size
+            && file.modified().ok() == Some(verified)
+        {
+            return true;
+        }
+
+        let Some(pinned) = self.pin_object(id) else { return false };
+        let mtime = pinned.verify(content, on_bytes);
+        match mtime {
+            Some(_) => self.lock().set_verified(id, mtime),
+            None => pinned.discard(),
+        }
+        mtime.is_some()
     }
 }
 
@@ -218,6 +236,17 @@ mod tests {
     }
 
     #[test]
+    fn refreshed_object_is_not_read_when_a_workspace_takes_it() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let open = || BlobCache::open(dir.path(), LIMIT).expect("opens");
+        let file = download(&SharedFiles::new(open()), 1, 1_000);
+
+        let cache = open();
+        assert!(cache.refresh(&file));
+        assert!(SharedFiles::new(cache).take_cached(&file, &|_| panic!("it was read again")));
+    }
+
+    #[test]
     fn later_workspace_reads_an_object_again_only_if_it_was_modified() {
         let dir = tempfile::tempdir().expect("a directory");
         let cache = BlobCache::open(dir.path(), LIMIT).expect("opens");
@@ -228,7 +257,7 @@ mod tests {
         let object = std::fs::File::create(cache.object_path(&file.id)).expect("opens");
         object.set_len(1_000).expect("writes");
         // The write may fall within the same tick of the file clock.
-        object.set_modified(SystemTime::now()).expect("sets");
+        object.set_modified(std::time::SystemTime::now()).expect("sets");
         assert!(!next().take_cached(&file, &|_| ()) && cache.bytes() == 0);
     }
 

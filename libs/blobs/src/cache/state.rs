@@ -185,15 +185,15 @@ impl BlobCacheState {
         }
     }
 
-    /// Pins an object for a workspace that shares it. Returns its `verified_mtime`.
-    pub(super) fn share(&mut self, id: &Digest) -> Option<Option<SystemTime>> {
+    /// Pins an object for a workspace that shares it.
+    pub(super) fn share(&mut self, id: &Digest) -> Option<()> {
         self.pin_at(id, self.latest_use_ms)?;
         let object = self.objects.get_mut(id)?;
         if object.shares == 0 {
             self.shared += object.bytes;
         }
         object.shares += 1;
-        Some(object.verified_mtime)
+        Some(())
     }
 
     /// Undoes [`Self::share`]. Evicts and returns the objects that are larger than the limit, and would
@@ -221,6 +221,12 @@ impl BlobCacheState {
         let limit = self.limit();
         let oversized = released.into_iter().filter(|(_, bytes)| *bytes > limit);
         oversized.map(|(id, _)| id).inspect(|id| self.forget(id)).collect()
+    }
+
+    /// Returns an object's `verified_mtime`, and how many workspaces share it.
+    pub(super) fn verification(&self, id: &Digest) -> Option<(SystemTime, u32)> {
+        let object = self.objects.get(id)?;
+        Some((object.verified_mtime?, object.shares))
     }
 
     pub(super) fn set_verified(&mut self, id: &Digest, mtime: Option<SystemTime>) {

@@ -185,3 +185,19 @@ fn concurrent_eviction_and_rewrite_keeps_object_file() {
     });
     assert_eq!(fs::read_dir(dir.path().join("tmp")).expect("lists").count(), 0);
 }
+
+#[test]
+fn copies_of_uploads_give_up_before_they_fill_the_disk() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let cache = BlobCache::open(dir.path(), 1_000_000).expect("opens");
+    cache.free_bytes.store(1_500, Ordering::Relaxed);
+    let chunks = [1, 2].map(|seed| Chunk::new(noise(seed, 1_000).into()));
+    let (mut first, mut second) = (UploadCopy::new(Some(&cache)), UploadCopy::new(Some(&cache)));
+    for _ in 0..2 {
+        first.push(&chunks[0]);
+        second.push(&chunks[1]);
+    }
+    first.finish();
+    second.finish();
+    assert_eq!(cache.idle_bytes(), 2_000);
+}

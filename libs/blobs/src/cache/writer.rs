@@ -96,7 +96,7 @@ impl BlobCache {
 }
 
 /// Copies a file into the cache from the very chunks that an upload has hashed, so that no change to
-/// the file can reach the cache. After an error it does nothing, and the upload goes on.
+/// the file can reach the cache. It gives up after an error, or when the disk runs short.
 #[derive(Debug)]
 pub(crate) struct UploadCopy {
     writer: Option<ObjectWriter>,
@@ -112,6 +112,7 @@ impl UploadCopy {
     }
 
     pub(crate) fn push(&mut self, chunk: &Chunk) {
+        self.writer.take_if(|writer| writer.cache.is_short_of_space());
         self.writer
             .take_if(|writer| writer.write_slices(std::slice::from_ref(&chunk.data)).is_err());
         self.chunks.extend(self.writer.is_some().then(|| chunk.reference()));

@@ -216,11 +216,16 @@ impl DownloadContext {
         cancel: &CancellationToken,
     ) -> Result<Option<Digest>, TransferError> {
         let (job, mut position) = (sink.job, 0);
+        let is_prefetch = job.destinations.is_empty() && self.shared.is_none();
         let mut previous_data = Bytes::new();
         let mut bad_chunk = None;
         for (chunk, origin) in job.chunks.iter().zip(origins) {
             if cancel.is_cancelled() {
                 return Err(TransferError::Aborted);
+            }
+            if is_prefetch && self.cache.as_ref().is_some_and(|cache| cache.is_short_of_space()) {
+                let source = std::io::Error::from(std::io::ErrorKind::StorageFull);
+                return Err(TransferError::Io { operation: "prefetch", source });
             }
             let is_in_object = matches!(origin, ChunkOrigin::Partial);
             let data = match origin {

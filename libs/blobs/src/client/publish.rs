@@ -25,7 +25,7 @@ use super::chunk_batch::{ChunkBatch, TreeNodes};
 use super::packer::{UploadUnit, pack_for_upload};
 use super::reader::{ChunkedFile, ReadQueue};
 use super::{ProgressCallback, ProgressMeter, RemoteStore, TransferError};
-use crate::cache::{BlobCache, LARGE_TREE_BYTES_MIN};
+use crate::cache::{BlobCache, LARGE_TREE_BYTES_MIN, RECENT_USE_MS};
 use crate::chunk::Chunk;
 use crate::files::{
     FileError, FileListing, RootDir, ScanLimits, ScanOptions, SkippedEntry, StatCache, scan_code,
@@ -296,9 +296,8 @@ impl Uploader {
 
     async fn cache_with_space(&self, bytes: u64) -> Option<Arc<BlobCache>> {
         let cache = self.cache.clone().filter(|_| bytes >= LARGE_TREE_BYTES_MIN)?;
-        blocking(move || cache.make_space(bytes, /* used_before_ms */ u64::MAX).then_some(cache))
-            .await
-            .ok()?
+        let used_before_ms = runyard_support::wall_ms().saturating_sub(RECENT_USE_MS);
+        blocking(move || cache.make_space(bytes, used_before_ms).then_some(cache)).await.ok()?
     }
 
     /// Deduplicates `chunks_rx` and forwards those that the store lacks to `missing_tx`. Returns

@@ -76,6 +76,10 @@ impl Node {
         let idle_bytes = self.cache.idle_bytes();
         dropped.cancel();
         assert!(idle_bytes >= 2 << 20, "placement must count them as free");
+        runyard_testkit::wait_for("the partial object", std::time::Duration::from_secs(60), || {
+            let bytes = self.cache.bytes();
+            (bytes >= 2 << 20).then_some(()).ok_or(bytes.to_string())
+        });
     }
 }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use runyard_transport::task::blocking;
+use tokio_util::sync::CancellationToken;
 
 use super::{Downloader, create_links, dirs_to_create};
 use crate::cache::{LARGE_TREE_BYTES_MIN, SharedFiles, content_id};
@@ -45,9 +46,19 @@ impl Downloader {
     ) -> Result<bool, TransferError> {
         let Some(cache) = self.cache.clone() else { return Ok(false) };
         let mut missing = listing.files.clone();
+        let cancel = CancellationToken::new();
+        let _cancel_on_drop = cancel.clone().drop_guard();
         let plan = blocking(move || {
             let mut seen = HashSet::new();
-            missing.retain(|it| it.size > 0 && !cache.touch(&it.chunks) && seen.insert(it.chunks));
+            missing.retain(|it| {
+                it.size > 0
+                    && !cancel.is_cancelled()
+                    && !cache.refresh(&it.chunks)
+                    && seen.insert(it.chunks)
+            });
+            if cancel.is_cancelled() {
+                return None;
+            }
             let bytes = missing.iter().map(|file| cache.missing_bytes(&file.chunks)).sum();
             cache.make_space(bytes, used_before_ms).then_some(missing)
         });
