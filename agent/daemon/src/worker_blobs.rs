@@ -120,7 +120,8 @@ impl WorkerBlobs {
 
             let connected = *self.client.connected.borrow();
             let failing_for = failures.record(Instant::now(), read_bytes.load(Ordering::Relaxed));
-            if !connected {
+            // A rebuild of the chunk index counts as an outage: it must not cost finished work.
+            if !connected || error.is_index_rebuilding() {
                 failures = UploadFailures::default();
             } else if failing_for >= STORE_TIMEOUT || !is_remote(&error) {
                 return Err(WorkerFailure::system_error(format!(

@@ -184,7 +184,12 @@ fn check_blobs(state: &State, dir: &Path) -> Result<BlobCheckReport, BackupError
     }
 
     // Check again with a fresh view, because a concurrent writer may have moved the blobs.
-    let store = if missing.is_empty() { store } else { BlobStore::open_read_only_at(files)? };
+    if missing.is_empty() {
+        return Ok(report);
+    }
+    // Each view has its own index on disk.
+    drop(store);
+    let store = BlobStore::open_read_only_at(files)?;
     for (project, digest, kind, name) in missing {
         if !is_stored(&store, &project, digest, kind)? {
             report.missing += 1;

@@ -32,6 +32,7 @@ use runyard_types::Digest;
 
 use crate::cache::CacheError;
 use crate::files::FileError;
+use crate::rebuild_status::is_rebuild_status;
 use crate::tree::TreeError;
 
 /// An error from an upload or download.
@@ -72,6 +73,13 @@ pub enum TransferError {
     /// Another part of the transfer failed; that part's error is the one reported.
     #[error("the transfer was aborted")]
     Aborted,
+}
+
+impl TransferError {
+    /// Returns whether the coordinator is rebuilding its chunk index, which takes longer the more it stores.
+    pub fn is_index_rebuilding(&self) -> bool {
+        matches!(self, Self::Remote { source, .. } if is_rebuild_status(source))
+    }
 }
 
 impl From<BlockingError> for TransferError {

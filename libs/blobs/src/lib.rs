@@ -10,6 +10,7 @@ pub mod client;
 pub mod files;
 pub mod manifest_chain;
 pub mod pack;
+mod rebuild_status;
 pub mod segment;
 pub mod service;
 pub mod store;

@@ -36,6 +36,7 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use crate::chunk::Chunk;
 use crate::pack::{PackId, encode_index};
+use crate::rebuild_status::rebuild_status;
 use crate::store::{BlobStore, PackStatus, PackUpload, StoreError};
 pub(crate) use direct::are_direct_transfers_on;
 
@@ -513,10 +514,10 @@ fn store_status(error: &StoreError) -> Status {
             Status::invalid_argument(text)
         }
         StoreError::TooManyUploads(_) => busy_status(text),
+        StoreError::IndexRebuilding => rebuild_status(text),
         StoreError::Fenced { .. }
         | StoreError::ReadOnly(_)
         | StoreError::CatchingUp
-        | StoreError::IndexRebuilding
         | StoreError::IndexAccess { .. }
         | StoreError::Pending
         | StoreError::Overloaded => Status::unavailable(text),
@@ -553,5 +554,21 @@ fn store_status(error: &StoreError) -> Status {
             tracing::error!(error = error as &dyn std::error::Error, "blob store operation failed");
             Status::internal("internal blob store error; see the coordinator's log")
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{StoreError, store_status};
+    use crate::TransferError;
+
+    #[test]
+    fn client_tells_an_index_rebuild_from_other_outages() {
+        let received = |error: StoreError| TransferError::Remote {
+            operation: "upload",
+            source: store_status(&error),
+        };
+        assert!(received(StoreError::IndexRebuilding).is_index_rebuilding());
+        assert!(!received(StoreError::Overloaded).is_index_rebuilding());
     }
 }

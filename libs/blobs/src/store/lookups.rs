@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use runyard_types::{Digest, ProjectName};
 
 use super::availability::note_if_transient;
-use super::index::ChunkFile;
-use super::{BlobStore, ChunkLocator, LocatedChunk, StoreError};
+use super::{BlobStore, StoreError};
 use crate::pack::PackEntry;
 
 impl BlobStore {
@@ -59,28 +58,5 @@ impl BlobStore {
         let project = self.existing_project(project)?;
         let (file, entry) = project.locate(id).ok()??;
         Some((dir.join(project.file_name(file)), entry))
-    }
-
-    /// Returns the pack locations of the chunks of the tree at `root`. Chunks that are still in a
-    /// journal are omitted.
-    pub fn locate(&self, project: &ProjectName, root: Digest) -> Result<ChunkLocator, StoreError> {
-        let tree = self.tree(project, root)?;
-        let mut locator = ChunkLocator { version: 1, ..ChunkLocator::default() };
-        let Some(project) = self.existing_project(project) else { return Ok(locator) };
-
-        for chunk in tree.all_chunks() {
-            let (file, entry) = project.locate(&chunk)?.ok_or(StoreError::NotFound(chunk))?;
-            if let ChunkFile::Pack(pack) = file {
-                let located =
-                    LocatedChunk { chunk, offset: entry.offset, length: entry.stored_len };
-                locator.packs.entry(pack.id.to_string()).or_default().push(located);
-            }
-        }
-
-        locator
-            .packs
-            .values_mut()
-            .for_each(|chunks_in_pack| chunks_in_pack.sort_by_key(|chunk| chunk.offset));
-        Ok(locator)
     }
 }

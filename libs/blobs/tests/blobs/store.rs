@@ -411,25 +411,6 @@ fn trees_merge_unless_their_paths_conflict() {
 }
 
 #[test]
-fn locator_maps_tree_chunks_to_pack_positions() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let store = open(dir.path());
-    let files = chunks(1, &[100, 5_000]);
-    let refs: Vec<_> = files.iter().map(Chunk::reference).collect();
-    let mut builder = TreeBuilder::new();
-    builder.add_file(&crate::common::path("f"), false, &refs).expect("adds");
-    let tree = builder.finish().expect("encodes");
-    let pack = pack_of(&[files, tree.chunks].concat());
-    upload(&store, &pack).expect("is whole");
-    let locator = store.locate(&project(), tree.root).expect("locates");
-    let places = &locator.packs[&pack.id.to_string()];
-    assert_eq!(places.len(), 4, "two chunks, a list, a node");
-    assert_eq!(places[1].offset, pack.entries[1].offset);
-    let again = runyard_blobs::store::ChunkLocator::decode(&locator.encode()).expect("decodes");
-    assert_eq!(again, locator);
-}
-
-#[test]
 fn action_cache_evicts_least_recently_used_and_survives_restart() {
     let dir = tempfile::tempdir().expect("a directory");
     let options = StoreOptions { stage_cache_bytes_max: 3_300, ..StoreOptions::default() };

@@ -353,8 +353,11 @@ impl StoreIndex {
     }
 
     pub(super) fn access_error(&self, error: impl std::fmt::Display) -> StoreError {
-        let dir = self.dir.persistent_path().map_or_else(std::env::temp_dir, Path::to_owned);
-        StoreError::IndexAccess { dir, reason: error.to_string() }
+        let (dir, reason) = match self.dir.persistent_path() {
+            Some(dir) => (dir.to_owned(), error.to_string()),
+            None => (std::env::temp_dir(), format!("{error} (TMPDIR selects this directory)")),
+        };
+        StoreError::IndexAccess { dir, reason }
     }
 }
 
