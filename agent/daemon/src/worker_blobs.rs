@@ -96,7 +96,9 @@ impl WorkerBlobs {
             let on_progress: ProgressCallback = Arc::new(move |current: TransferProgress| {
                 furthest.fetch_max(current.bytes, Ordering::Relaxed);
             });
-            let uploader = Uploader::new(self.remote_store()).with_progress(on_progress);
+            let project = self.key.attempt.task.project.clone();
+            let remote = RemoteStore::new(self.client.channels.uploads(), project);
+            let uploader = Uploader::new(remote).with_progress(on_progress);
             let uploader =
                 if fills_cache { uploader.with_cache(self.cache.clone()) } else { uploader };
             let attempt = publish.clone();

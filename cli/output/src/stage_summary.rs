@@ -47,6 +47,10 @@ pub(super) fn summarize_stage(stage: &v1::Stage, now_ms: u64) -> String {
         if !nodes.is_empty() {
             summary.push_str(&format!(" on {}", nodes.join(", ")));
         }
+        let is_uploading = |worker: &v1::Worker| worker.phase == WorkerStatus::Publishing;
+        if tasks.len() == 1 && attempt.workers.first().is_some_and(is_uploading) {
+            summary.push_str(": uploading its result");
+        }
         if let Some(worker) = slowest_preparing_worker(&attempt.workers) {
             // In plain mode every change prints a line, so omit details such as pip's output.
             let short_detail = if now_ms > 0 { None } else { worker.detail.split(": ").next() };
@@ -240,6 +244,16 @@ pub(super) fn truncate_wait_line(line: &str, columns: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn stage_that_has_exited_says_that_it_uploads() {
+        let worker =
+            v1::Worker { node: "a".into(), phase: "publishing".into(), ..Default::default() };
+        let attempts = vec![v1::Attempt { workers: vec![worker], ..Default::default() }];
+        let tasks = vec![v1::Task { attempts, ..Default::default() }];
+        let stage = v1::Stage { state: "running".into(), tasks, ..Default::default() };
+        assert_eq!(summarize_stage(&stage, 0), "running on a: uploading its result");
+    }
 
     #[test]
     fn queued_stage_summary_gives_wait_reasons_in_one_line() {

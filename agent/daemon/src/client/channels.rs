@@ -22,6 +22,7 @@ pub(crate) struct AgentChannels {
 struct OpenChannels {
     unary: Channel,
     bulk: Channel,
+    uploads: Channel,
     exec: Channel,
     tails: Channel,
     tracking: Channel,
@@ -33,6 +34,7 @@ impl OpenChannels {
         Self {
             unary: target.lazy_channel(),
             bulk: target.lazy_for_long_messages(),
+            uploads: target.lazy_for_long_messages(),
             tracking: target.lazy_channel(),
             artifacts: target.lazy_for_long_messages(),
             exec: target.lazy_channel(),
@@ -59,6 +61,12 @@ impl AgentChannels {
     /// Returns the channel for blob chunks, which has its own connection.
     pub(crate) fn bulk(&self) -> Channel {
         self.lock().bulk.clone()
+    }
+
+    /// Returns the channel for workers' uploads, kept separate because each request of the next
+    /// worker's download would queue behind megabytes of them.
+    pub(crate) fn uploads(&self) -> Channel {
+        self.lock().uploads.clone()
     }
 
     /// Returns the channel for exec sessions, kept separate so that a slow user blocks nothing

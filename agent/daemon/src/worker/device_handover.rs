@@ -17,6 +17,8 @@ use crate::worker_layout::DEVICE_RECORD_FILE;
 
 /// A result that is ready within this time frees the devices by itself, which saves a commit.
 const RESULT_WAIT: Duration = Duration::from_millis(100);
+/// Interval between checks of a short disk, on which other workers may free space.
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Waits until the devices of a worker without processes are empty, and gives them up. If that cannot
 /// be recorded, the worker keeps them until its release.
@@ -61,19 +63,28 @@ pub(super) async fn report_exit(ctx: &Arc<WorkerContext>, worker: &Arc<WorkerHan
         return;
     }
 
-    let check_disk = async {
-        tokio::time::sleep(RESULT_WAIT).await;
-        let (ctx, worker) = (ctx.clone(), worker.clone());
-        blocking(move || is_disk_short(&ctx, &worker)).await.unwrap_or(true)
-    };
-    // Cancel-safe: both only read. Biased, because a worker with a result may be removed already.
-    tokio::select! {
-        biased;
-        () = worker.wait_for_result() => {}
-        is_disk_short = check_disk => ctx.outbox.update_now(&worker.key, |report| {
+    let mut delay = RESULT_WAIT;
+    loop {
+        let (task_ctx, handle) = (ctx.clone(), worker.clone());
+        let check_disk = async move {
+            tokio::time::sleep(delay).await;
+            blocking(move || is_disk_short(&task_ctx, &handle)).await.unwrap_or(true)
+        };
+        // Cancel-safe: both only read. Biased, because a worker with a result may be removed already.
+        let is_short = tokio::select! {
+            biased;
+            () = worker.wait_for_result() => return,
+            is_short = check_disk => is_short,
+        };
+
+        ctx.outbox.update_now(&worker.key, |report| {
             report.has_exited = true;
-            report.is_disk_short = is_disk_short;
-        }),
+            report.is_disk_short = is_short;
+        });
+        if !is_short {
+            return;
+        }
+        delay = DISK_CHECK_INTERVAL;
     }
 }
 

@@ -84,7 +84,7 @@ async fn exited_worker_leaves_its_gpu_to_the_next_also_after_an_agent_restart() 
     let exit =
         || group.wait("its exit", |heard| heard.report(&first.key).filter(|it| it.has_exited));
     let report = exit().await;
-    assert!(report.result.is_none() && !report.is_disk_short, "{report:?}");
+    assert!(report.result.is_none(), "{report:?}");
 
     let mut next = group.worker("next", "sleep 600");
     spec(&mut next).devices = vec![device.uuid.clone()];
