@@ -407,7 +407,6 @@ impl SimAgent {
         let port = if spec.is_some_and(|spec| spec.serve.is_some()) { PORT } else { 0 };
         let has_secrets = spec.is_some_and(|spec| !spec.secrets.is_empty());
         let has_gpus = spec.is_some_and(|spec| !spec.devices.is_empty() && spec.serve.is_none());
-        let upload_ms_max = if has_gpus && random.chance(200) { 15_000 } else { 500 };
         let is_rotten = goes_on && random.chance(100);
         let Some(memory) = &mut self.memory else { return };
         let fails = random.chance(20);
@@ -467,6 +466,8 @@ impl SimAgent {
                         failure(Cause::Error, "the host went down")
                     }
                 };
+                let ended_at = self.processes.get(&key).map_or(0, |process| process.ended_at);
+                let upload_ms_max = if has_gpus && ended_at % 10 < 2 { 15_000 } else { 500 };
                 soon(5, upload_ms_max, CoreInput::Published { key, outcome });
             }
             CoreEffect::CloseLog(key) => drop(memory.closing.insert(key)),
