@@ -56,7 +56,7 @@ impl RemoteError {
         Self::new(
             RemoteErrorKind::Changed,
             format!("{name} has changed since it was pinned: {change}"),
-            "restore the data, or add a new version or start a new run to use it as it is now",
+            "restore the data, or start a new run; for a dataset, add a new version first",
         )
     }
 
