@@ -1,13 +1,12 @@
 //! Tests the demo, which checks itself and exits 0 only if every step ends as described.
 
 use std::net::TcpStream;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use runyard_harness::{
-    ProcessSweeper, exclusive_host, processes_of, skip, wait_for, wait_none_left,
+    ProcessSweeper, exclusive_host, processes_of, skip, wait_for, wait_none_left, write_script,
 };
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
@@ -72,9 +71,7 @@ fn demo_without_git_submits_its_runs() {
         return skip("python3 is not installed");
     }
     let wrapper = programs.path().join("python3");
-    std::fs::write(&wrapper, format!("#!/bin/sh\nexec '{}' \"$@\"\n", python.display()))
-        .expect("written");
-    std::fs::set_permissions(&wrapper, PermissionsExt::from_mode(0o755)).expect("made executable");
+    write_script(&wrapper, &format!("#!/bin/sh\nexec '{}' \"$@\"\n", python.display()));
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&path).filter_map(|dir| std::fs::read_dir(dir).ok());
     for program in folders.flatten().flatten().filter(|one| one.file_name() != "git") {

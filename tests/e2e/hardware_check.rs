@@ -1,13 +1,15 @@
 //! Runs examples/hardware-check, with simulated GPUs and with stand-ins for NVIDIA's software.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use runyard_fake_driver::{DriverScenario, FakeGpu, GpuProcess, SCENE_VARIABLE, library};
-use runyard_harness::{CliOutput, ProcessSweeper, exclusive_host, scaled_timeout, skip};
+use runyard_harness::{
+    CliOutput, ProcessSweeper, exclusive_host, scaled_timeout, skip, write_script,
+};
 use tempfile::TempDir;
 
 use crate::containers::podman::{IMAGE, Podman};
@@ -59,8 +61,7 @@ impl Machine {
         let lines: Vec<_> =
             scenario.gpus.iter().map(|gpu| format!("echo '{}, {values}'", gpu.uuid)).collect();
         let smi = self.path("nvidia-smi");
-        fs_err::write(&smi, format!("#!/bin/sh\n{}\n", lines.join("\n"))).expect("written");
-        fs_err::set_permissions(&smi, std::fs::Permissions::from_mode(0o755)).expect("changed");
+        write_script(&smi, &format!("#!/bin/sh\n{}\n", lines.join("\n")));
 
         // The agent loads the fake driver, and the stages a smaller library that has their calls.
         symlink(library(), self.path("driver.so")).expect("linked");

@@ -5,7 +5,6 @@
 mod cluster;
 mod flood;
 
-use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
@@ -19,7 +18,7 @@ use http_body_util::StreamBody;
 use hyper::body::Frame;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use runyard_harness::{
-    COORDINATOR, Cluster, exclusive_host, scaled_timeout, wait_for, write_files,
+    COORDINATOR, Cluster, exclusive_host, scaled_timeout, wait_for, write_files, write_script,
 };
 use runyard_proto::v1::fleet_client::FleetClient;
 use runyard_proto::v1::{ListNodesRequest, SetQuotaRequest, StatusRequest};
@@ -51,8 +50,7 @@ impl Poor {
             "#!/bin/sh\nif [ \"$1\" = server ]; then\n  [ ! -e {at}/descriptors ] || ulimit -n \"$(cat {at}/descriptors)\"\n  [ ! -e {at}/memory ] || export RUNYARD_SERVER_MEMORY=\"$(cat {at}/memory)\"\nfi\nexec {BINARY} \"$@\"\n"
         );
         let program = dir.path().join("runyard");
-        fs_err::write(&program, script).expect("written");
-        fs_err::set_permissions(&program, PermissionsExt::from_mode(0o755)).expect("ours");
+        write_script(&program, &script);
         Self { dir }
     }
 

@@ -198,6 +198,10 @@ mod tests {
 
     #[test]
     fn listener_belongs_to_the_worker_of_the_process_that_holds_it() {
+        // A child that another test is starting would hold the socket too.
+        if runyard_testkit::delegate_to_own_process() {
+            return;
+        }
         let root = tempfile::tempdir().expect("a folder");
         std::fs::create_dir(root.path().join("mine")).expect("made");
         std::fs::write(root.path().join("mine/spec"), "").expect("written");

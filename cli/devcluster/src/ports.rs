@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::os::fd::AsRawFd as _;
 use std::path::Path;
 
+use nix::sys::socket;
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterError, replace_file};
@@ -58,6 +60,8 @@ pub fn reserve_address(ip: IpAddr) -> std::io::Result<SocketAddr> {
     let _client = TcpStream::connect(address)?;
     // The side that closes first enters `TIME_WAIT`.
     listener.accept()?.0.shutdown(Shutdown::Both)?;
+    // A child that another thread is starting shares the descriptor, and would keep listening.
+    let _ = socket::shutdown(listener.as_raw_fd(), socket::Shutdown::Both);
     Ok(address)
 }
 

@@ -1,8 +1,6 @@
 //! Tests a gang that one leader places and the next leader starts.
 
-use std::os::unix::fs::PermissionsExt as _;
-
-use runyard_harness::HaClusterOptions;
+use runyard_harness::{HaClusterOptions, write_script};
 use serde_json::Value;
 
 use super::*;
@@ -68,9 +66,7 @@ fn f43_gang_runs_exactly_once_when_leader_dies_during_preparation() {
     };
     let mut group = HaCluster::start_in(surroundings, BINARY, 3, 2);
     let (hold, folder) = (group.hold(), group.folder("gang"));
-    write_files(programs.path(), &[("node-2/python3", &hold.named_in(HELD_PYTHON))]);
-    let program = std::fs::Permissions::from_mode(0o755);
-    fs_err::set_permissions(programs.path().join("node-2/python3"), program).expect("it is ours");
+    write_script(&programs.path().join("node-2/python3"), &hold.named_in(HELD_PYTHON));
     write_files(&folder, &[("runyard.yaml", &hold.named_in(GANG)), ("requirements.txt", "")]);
     let run = group.submit(&folder);
     wait_half_prepared(&group, &run);

@@ -1,6 +1,5 @@
 //! Tests image resolution and pulling.
 
-use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Child, Command, Stdio};
 
 use super::podman::found;
@@ -105,9 +104,10 @@ fn stages_share_one_image_pull_that_reports_progress() {
     let Some(registry) = Registry::start(&podman) else { return };
     let image = registry.push(&podman, "busy:v1", "pulled");
     let (bin, real) = (podman.dir().join("bin"), found("podman").expect("it is there"));
-    write_files(&bin, &[("podman", &HELD_PODMAN.replace("REAL", real.to_str().expect("text")))]);
-    let program = std::fs::Permissions::from_mode(0o755);
-    fs_err::set_permissions(bin.join("podman"), program).expect("it is ours");
+    runyard_testkit::write_script(
+        &bin.join("podman"),
+        &HELD_PODMAN.replace("REAL", real.to_str().expect("text")),
+    );
     let path = format!("{}:{}", bin.display(), std::env::var("PATH").expect("a PATH"));
     let cluster = podman.builder(1).env("PATH", path).start();
     let stage = |name: &str| format!("  {name}: {{ run: 'echo {name}', image: \"{image}\" }}\n");

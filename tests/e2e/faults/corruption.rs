@@ -1,10 +1,10 @@
 //! Tests data corruption at rest: a stage never sees corrupt bytes, and the error names what is
 //! damaged.
 
-use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use runyard_harness::{COORDINATOR, Cluster, skip};
+use runyard_harness::{COORDINATOR, Cluster, skip, write_script};
 
 use super::{BINARY, OVER, log, repository, submit, tasks};
 
@@ -88,8 +88,7 @@ exec '{BINARY}' "$@"
 "#
     );
     let path = folder.join("runyard");
-    fs_err::write(&path, script).expect("written");
-    fs_err::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).expect("ours");
+    write_script(&path, &script);
     path
 }
 

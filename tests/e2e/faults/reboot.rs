@@ -1,9 +1,8 @@
 //! Tests a reboot: all of a host's processes die at once and the kernel's boot ID changes.
 
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use runyard_harness::{Cluster, skip, wait_for};
+use runyard_harness::{Cluster, skip, wait_for, write_script};
 
 use super::{BINARY, OVER, log, repository, submit, tasks, wait_running};
 
@@ -32,8 +31,7 @@ exec '{BINARY}' "$@"
         boot.display()
     );
     let path = folder.join("runyard");
-    fs_err::write(&path, script).expect("written");
-    fs_err::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).expect("ours");
+    write_script(&path, &script);
     path
 }
 

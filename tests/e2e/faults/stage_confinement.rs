@@ -20,9 +20,7 @@ fn a9_stage_env_affects_only_the_stage_and_oversized_variable_is_reported() {
     let hold = cluster.hold();
     let folder = PathBuf::from(hold.named_in("HOLD"));
     for name in HELPERS {
-        let path = folder.join(name);
-        std::fs::write(&path, hold.named_in(HELPER)).expect("written");
-        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).expect("a program");
+        runyard_testkit::write_script(&folder.join(name), &hold.named_in(HELPER));
     }
     let pipeline = "version: 1
 name: grabs

@@ -1,12 +1,12 @@
 //! Tests `runyard agent --supervise` as the first process of a pod or a Slurm job.
 
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use runyard_harness::{HaCluster, ProcessSweeper, wait_for, write_files};
+use runyard_harness::{HaCluster, ProcessSweeper, wait_for, write_files, write_script};
 use serde_json::Value;
 
 use super::BINARY;
@@ -58,9 +58,7 @@ fn f24_supervisor_restarts_agent_and_requeues_its_work_on_shutdown() {
     // Switch to a version that rejects the flags, then roll back.
     let (bad, old) = (group.root().join("bad"), group.root().join("old"));
     let tried = group.root().join("tried");
-    fs_err::write(&bad, format!("#!/bin/sh\necho >>'{}'\nexit 3\n", tried.display()))
-        .expect("written");
-    fs_err::set_permissions(&bad, PermissionsExt::from_mode(0o755)).expect("changed");
+    write_script(&bad, &format!("#!/bin/sh\necho >>'{}'\nexit 3\n", tried.display()));
     fs_err::rename(&program, &old).expect("renamed");
     fs_err::rename(&bad, &program).expect("renamed");
     kill(Pid::from_raw(pid), Signal::SIGKILL).expect("it lives");

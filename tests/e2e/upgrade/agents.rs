@@ -1,14 +1,13 @@
 //! Tests upgrading the agents of several nodes while their workers keep running.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Child;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use runyard_harness::{
-    HaCluster, ProcessSweeper, exclusive_host, program_copy, wait_for, write_files,
+    HaCluster, ProcessSweeper, exclusive_host, program_copy, wait_for, write_files, write_script,
 };
 use serde_json::Value;
 
@@ -107,8 +106,7 @@ fn f24_rolling_agent_upgrade_keeps_workers_and_halts_at_first_failure() {
     // Upgrade to a binary that fails to start. The first node rolls back by itself, and the others
     // are left alone.
     let bad = group.root().join("bad");
-    fs_err::write(&bad, BAD).expect("written");
-    fs_err::set_permissions(&bad, PermissionsExt::from_mode(0o755)).expect("changed");
+    write_script(&bad, BAD);
     let old = fs_err::read(program_of(&group, NODES[0])).expect("read").len();
     let bad = bad.display().to_string();
     let upgrade = ["nodes", "upgrade", "--max-unavailable", "1", "--settle", "1s", "--to"];

@@ -51,7 +51,7 @@ pub use processes::{
 };
 pub use rng::SeededRng;
 pub use runyard_testkit::{
-    AllowedSkip, scaled_timeout, skip, skip_allowed, skip_without, wait_for,
+    AllowedSkip, scaled_timeout, skip, skip_allowed, skip_without, wait_for, write_script,
 };
 pub use s3::{FaultProxy, ProxiedRequest, ProxyFaults, S3Object, S3Server};
 pub use scored_model::{SERVED, scored_model_pipeline, scored_model_rows};

@@ -3,6 +3,7 @@
 //! This crate depends on no other crate of Runyard, so any crate can use it as a dev-dependency.
 
 mod cases;
+mod descriptors;
 mod process;
 mod python;
 mod reaper;
@@ -10,6 +11,7 @@ mod skip;
 mod wait;
 
 pub use cases::{case_count, case_step};
+pub use descriptors::{close_listener, write_script};
 pub use process::{delegate_to_own_process, test_name};
 pub use python::{path_with_python, python3};
 pub use reaper::start_reaper;

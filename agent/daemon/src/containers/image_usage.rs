@@ -136,9 +136,6 @@ fn lock(map: &Mutex<BTreeMap<ImageRef, u64>>) -> MutexGuard<'_, BTreeMap<ImageRe
 
 #[cfg(test)]
 mod tests {
-    use std::fs::Permissions;
-    use std::os::unix::fs::PermissionsExt;
-
     use super::*;
 
     /// A fake podman that responds with the contents of a file next to it, and fails if there is no
@@ -169,8 +166,7 @@ esac
     fn image_usage_survives_agent_restart_and_unresponsive_engine() {
         let dir = tempfile::tempdir().expect("a folder");
         let (file, podman) = (dir.path().join("images.json"), dir.path().join("podman"));
-        fs_err::write(&podman, PODMAN).expect("written");
-        fs_err::set_permissions(&podman, Permissions::from_mode(0o755)).expect("set");
+        runyard_testkit::write_script(&podman, PODMAN);
         let engine = ContainerEngine::from_command(&[podman.into()]).expect("it is named so");
         let says = |name: &str, what: &str| {
             fs_err::write(dir.path().join(name), what).expect("written");

@@ -147,9 +147,8 @@ mod tests {
             assert!(found.failed.is_empty() && found.bytes_per_second > 0, "{found:?}");
         };
         tokio::join!(serve_probe(&listener, &waits), come);
-        drop(listener);
+        runyard_testkit::close_listener(listener);
         let found = probe(&comes).await;
-        // A child that another test has just forked may hold the listener for a moment.
-        assert!(["refused", "reset"].iter().any(|word| found.failed.contains(word)), "{found:?}");
+        assert!(found.failed.contains("refused"), "{found:?}");
     }
 }

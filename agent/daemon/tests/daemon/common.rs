@@ -14,7 +14,7 @@ use runyard_proto::agent::agent_server::AgentServer;
 use runyard_proto::agent::enrol_server::EnrolServer;
 use runyard_proto::agent::{Channel, DesiredWorker, Phase, WorkerReport, WorkerSpec};
 use runyard_proto::v1::blobs_server::BlobsServer;
-use runyard_testkit::scaled_timeout;
+use runyard_testkit::{scaled_timeout, write_script};
 use runyard_transport::ca::Ca;
 use runyard_transport::token::JoinToken;
 use runyard_transport::{Audience, limits, listen, task};
@@ -155,9 +155,7 @@ while [ -e "$0" ] && [ ! -e "$0-responds" ]; do sleep 0.05; done
 "#;
         let folder = self.folder.path();
         for (name, script) in [("podman", PODMAN), ("docker", "#!/bin/sh\nexit 1\n")] {
-            std::fs::write(folder.join(name), script).expect("written");
-            let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
-            std::fs::set_permissions(folder.join(name), mode).expect("set");
+            write_script(&folder.join(name), script);
         }
 
         let path = std::env::var("PATH").expect("a PATH");

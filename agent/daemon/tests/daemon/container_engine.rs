@@ -73,7 +73,7 @@ esac
 async fn engine_is_blamed_and_withdrawn_only_if_it_also_fails_with_an_empty_image() {
     let group = Group::start().await;
     let command = group.agent_with_slow_podman();
-    std::fs::write(group.folder.path().join("podman"), FAILING_PODMAN).expect("written");
+    runyard_testkit::write_script(&group.folder.path().join("podman"), FAILING_PODMAN);
     let _agent = group.agent_by("a", command);
 
     for (task, error, fault) in [

@@ -14,7 +14,7 @@ use runyard_fake_driver::{
     ComputeBehavior, DriverFault, DriverScenario, FakeGpu, GpuProcess, MigInstance, RemappedRows,
     SCENE_VARIABLE, XidEvent, library,
 };
-use runyard_testkit::wait_for;
+use runyard_testkit::{wait_for, write_script};
 use runyard_types::{ByteSize, ProjectName, WorkerKey};
 use tempfile::TempDir;
 
@@ -34,11 +34,7 @@ impl Host {
         let scene = host.scene();
         let text =
             format!("#!/bin/sh\n{SCENE_VARIABLE}={} exec {helper} \"$@\"\n", scene.display());
-        // Another process writes the file. A child that another test forks would inherit our
-        // descriptor, and running the script would fail with ETXTBSY.
-        let mut write = std::process::Command::new("sh");
-        write.args(["-c", r#"printf %s "$1" >"$0" && chmod 755 "$0""#]).arg(host.exe()).arg(text);
-        assert!(write.status().expect("sh starts").success());
+        write_script(&host.exe(), &text);
         host
     }
 

@@ -529,8 +529,7 @@ mod tests {
         let script = r#"#!/bin/sh
             [ "$1 $3 $4" = "inspect runyard:{{.State.OOMKilled}} runyard-a-1" ] || exit 1
             echo WARNING: something else; echo runyard:$(cat "$0.answer")"#;
-        std::fs::write(&program, script).expect("written");
-        std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).expect("set");
+        runyard_testkit::write_script(&program, script);
         let engine = ContainerEngine::without_info(EngineKind::Docker, program);
         let engine_from = |answer: &str| {
             std::fs::write(dir.path().join("docker.answer"), answer).expect("written");

@@ -71,8 +71,6 @@ impl ContainerEngine {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
-
     use super::*;
     use crate::container::engine::EngineKind;
 
@@ -82,9 +80,7 @@ mod tests {
         let (program, images) = (dir.path().join("podman"), dir.path().join("images.json"));
         let (calls, answer) = (dir.path().join("calls"), dir.path().join("answer"));
         let script = format!("#!/bin/sh\necho >>{}\ncat {}\n", calls.display(), answer.display());
-        std::fs::write(&program, script).expect("written");
-        std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755))
-            .expect("changed");
+        runyard_testkit::write_script(&program, &script);
         let mut engine = ContainerEngine::fake_engine(EngineKind::Podman);
         (engine.program, engine.image_index) = (program, Some(images.clone()));
         let names = LocalImageCache::default();

@@ -163,8 +163,6 @@ fn error_line(output: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
-
     use super::*;
 
     /// A fake Docker with the images listed in a file next to it.
@@ -181,9 +179,7 @@ esac
         let dir = tempfile::tempdir().expect("a folder");
         let mut engine = ContainerEngine::fake_engine(EngineKind::Docker);
         engine.program = dir.path().join("docker");
-        std::fs::write(&engine.program, DOCKER).expect("written");
-        std::fs::set_permissions(&engine.program, std::fs::Permissions::from_mode(0o755))
-            .expect("set");
+        runyard_testkit::write_script(&engine.program, DOCKER);
         let host = HostDevices { has_gpu_hook: true, ..HostDevices::default() };
         let check = |images: &str, gpu: Option<&str>| {
             std::fs::write(dir.path().join("docker.images"), images).expect("written");

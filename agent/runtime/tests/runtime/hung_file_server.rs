@@ -9,7 +9,7 @@ use crate::common::hung_mount::Silent;
 use crate::common::{LONG, Yard, until};
 use nix::fcntl::{Flock, FlockArg};
 use runyard_runtime::{IsolationMode, WorkerDir, WorkerDirState, WorkerError};
-use runyard_testkit::{scaled_timeout, skip};
+use runyard_testkit::{close_listener, scaled_timeout, skip};
 
 #[test]
 fn f33_shim_blocked_on_hung_file_server_can_be_killed_cleanly() {
@@ -85,7 +85,7 @@ fn f33_stop_reports_unresponsive_shim_and_succeeds_for_exited_shim() {
     assert!(is_silent(), "without a socket");
     let mute = UnixListener::bind(worker.path().join("sock")).expect("bound");
     assert!(is_silent(), "it never answers");
-    drop(mute);
+    close_listener(mute);
     assert!(is_silent(), "nobody is behind its socket");
     drop(lock);
     worker.stop(Duration::ZERO).expect("it has ended");

@@ -12,7 +12,7 @@ use runyard_runtime::environment::{
     BuildSecrets, BuiltEnvironment, CacheScope, CondaPackages, EnvironmentCache, EnvironmentError,
     EnvironmentSpec, LockedPackage, PackageIndex, UvSources,
 };
-use runyard_testkit::{python3, skip, skip_without};
+use runyard_testkit::{python3, skip, skip_without, write_script};
 
 use crate::common::until;
 
@@ -64,13 +64,7 @@ exec "$root/versions/$version/bin/uv" "$@"
 "#;
         let program = format!("#!/bin/sh\n{program}\n");
         for (folder, script) in [("pyenv/shims", shim), ("pyenv/versions/3.11.7/bin", &program)] {
-            // Another process writes the file. A child that another test forks would inherit our
-            // descriptor, and running the script would fail with ETXTBSY.
-            let write =
-                r#"umask 022; mkdir -p "$0" && printf %s "$1" >"$0/uv" && chmod +x "$0/uv""#;
-            let status =
-                Command::new("sh").args(["-c", write]).arg(self.path(folder)).arg(script).status();
-            assert!(status.expect("sh").success());
+            write_script(&self.path(folder).join("uv"), script);
         }
         std::os::unix::fs::symlink(self.path("pyenv/shims/uv"), self.path("bin/uv"))
             .expect("linked");

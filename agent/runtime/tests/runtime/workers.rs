@@ -11,7 +11,7 @@ use runyard_runtime::{
     ExitReason, ExitStatus, IsolationMode, LaunchError, SpoolLimits, WorkerDir, WorkerDirState,
     WorkerSpec,
 };
-use runyard_testkit::{scaled_timeout, skip};
+use runyard_testkit::{scaled_timeout, skip, write_script};
 
 #[test]
 fn worker_gets_environment_and_reports_exit_code_and_streams() {
@@ -62,9 +62,7 @@ fn simple_command_skips_shell_and_falls_back_if_exec_fails() {
     assert_eq!((status.code, status.reason), (Some(127), ExitReason::Exit), "{}", text(&worker));
     assert!(text(&worker).contains("/no/such/program"), "{}", text(&worker));
     let script = yard.path().join("script");
-    std::fs::write(&script, "echo by the shell; exit 4\n").expect("written");
-    let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
-    std::fs::set_permissions(&script, mode).expect("set");
+    write_script(&script, "echo by the shell; exit 4\n");
     let (worker, status) = yard.run(&shell(&script.display().to_string()));
     assert_eq!((status.code, text(&worker).as_str()), (Some(4), "by the shell\n"));
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use runyard_errors::{CliErrorKind, ExitOutcome};
 use runyard_fake_coordinator::{FakeCoordinator, FakeScript};
 use runyard_output::PrinterOptions;
-use runyard_testkit::within;
+use runyard_testkit::{close_listener, within};
 use runyard_transport::retry::not_executed_status;
 use runyard_transport::task;
 use tokio::net::{TcpListener, TcpStream};
@@ -262,7 +262,7 @@ async fn client_waits_for_single_local_coordinator_to_restart() {
     // No other test binds a port on this address.
     let free = TcpListener::bind("127.0.0.9:0").await.expect("binds");
     let address = free.local_addr().expect("is bound");
-    drop(free);
+    close_listener(free);
     drop(task::spawn("late", async move {
         // Real time is the input: the restart takes this long.
         tokio::time::sleep(Duration::from_millis(300)).await;
