@@ -21,10 +21,10 @@ use crate::schedule::{ever_fires, parse_cron, time_zone, time_zone_names};
 use crate::schema;
 use crate::yaml::{MapEntry, YamlNode};
 
-const TRIGGERS: MapShape = MapShape::new("`triggers`", schema::Triggers::KEYS);
-const PUSH: MapShape = MapShape::new("`push`", schema::Push::KEYS);
-const PULL_REQUEST: MapShape = MapShape::new("`pull_request`", schema::PullRequest::KEYS);
-const SCHEDULE: MapShape = MapShape::new("a schedule", schema::Schedule::KEYS);
+const TRIGGERS: MapShape = MapShape::new("`triggers`", schema::triggers::Triggers::KEYS);
+const PUSH: MapShape = MapShape::new("`push`", schema::triggers::Push::KEYS);
+const PULL_REQUEST: MapShape = MapShape::new("`pull_request`", schema::triggers::PullRequest::KEYS);
+const SCHEDULE: MapShape = MapShape::new("a schedule", schema::triggers::Schedule::KEYS);
 
 const SCHEDULES_MAX: usize = 16;
 /// Maximum number of datasets, and of model aliases, that start a pipeline.

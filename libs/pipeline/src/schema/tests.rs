@@ -19,6 +19,7 @@ fn the_schema_and_the_reader_know_the_same_keys() {
         data::KEYS_BY_TYPE,
         deploy::KEYS_BY_TYPE,
         gate::KEYS_BY_TYPE,
+        triggers::KEYS_BY_TYPE,
         tune::KEYS_BY_TYPE,
     ];
     for (name, keys) in modules.concat() {
