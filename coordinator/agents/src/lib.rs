@@ -21,6 +21,7 @@ pub mod lost_logs;
 mod orphans;
 mod push;
 mod repeated_hello;
+mod report_stream;
 mod secrets;
 pub mod service;
 mod takeover;

@@ -4,16 +4,14 @@
 //! request, an input lookup and an exec request. A *ticket* names the request that is answered.
 //! `seal` commits an uploaded part of a worker's log, and `track` carries a stage's MLflow calls.
 //!
-//! A *nonce* identifies one agent process, and *clones* are agents that claim the same node. A
-//! *prefetched* task waits on its node to start as soon as another ends.
+//! A *nonce* identifies one agent process, and *clones* are agents that claim the same node.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use prost::Message as _;
 use runyard_leader::logs;
 use runyard_leader::node_timeouts::HEARTBEAT_MS;
 use runyard_leader::reports::convert;
@@ -24,10 +22,10 @@ use runyard_proto::agent::agent_server::Agent;
 use runyard_proto::agent::{
     CacheDone, CacheReport, CaptureReceipt, CaptureUpload, CertifyGatewayRequest,
     CertifyGatewayResponse, CheckDone, CheckReport, EnterOutput, FromAgent, HeartbeatRequest,
-    HeartbeatResponse, Hello, JoinResponse, KeepFilesRequest, KeepFilesResponse, KeepPlan,
-    KeepPlanRequest, MeasureRequest, MeasureResponse, RenewRequest, Report, SealRequest,
-    SealResponse, SecretsRequest, SecretsResponse, SurveyDone, SurveyReport, TailChunk, TailDone,
-    ToAgent, TrackRequest, Welcome, WorkerReport, from_agent, to_agent,
+    HeartbeatResponse, JoinResponse, KeepFilesRequest, KeepFilesResponse, KeepPlan,
+    KeepPlanRequest, MeasureRequest, MeasureResponse, RenewRequest, SealRequest, SealResponse,
+    SecretsRequest, SecretsResponse, SurveyDone, SurveyReport, TailChunk, TailDone, ToAgent,
+    TrackRequest, Welcome, WorkerReport, from_agent, to_agent,
 };
 use runyard_proto::v1::WorkerInput;
 use runyard_replication::ReplicatedState;
@@ -46,24 +44,13 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::clone_detection::{self, AgentProcess, CloneDetector};
 use crate::context::SessionContext;
 use crate::exec_tunnel::AgentStream;
+use crate::report_stream::receive_agent_reports;
 use crate::tracking_tunnel::{self, TrackResponses};
 use crate::{
     capture_upload, enrol, gateway_certificate, ingest, kept_files, log_sealing, lost_logs, push,
-    repeated_hello, secrets, takeover,
+    secrets, takeover,
 };
 
-/// Size limit for one batch of reports. The resulting commands must fit in one log entry.
-const REPORTS_BYTES_MAX: usize = 256 << 10;
-/// Minimum interval between two batches of a node's reports. Workers that end within it share one
-/// log entry.
-const REPORT_BATCH_INTERVAL: Duration = Duration::from_millis(3);
-/// The batch interval for a node with prefetched tasks. It can be longer, because the next tasks
-/// start without waiting for the reports.
-const PREFETCHED_BATCH_INTERVAL: Duration = Duration::from_millis(20);
-/// How long reports that only announce started work are held for batching.
-const PROGRESS_BATCH_INTERVAL: Duration = Duration::from_millis(15);
-/// How long the uncommitted part of a report waits for the next report before it is retried alone.
-const UNCOMMITTED_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Number of client input messages buffered for an agent in an exec tunnel.
 const TUNNEL_INPUT_CAPACITY: usize = 4;
 /// Maximum response size for an agent's bandwidth measurement.
@@ -533,136 +520,4 @@ impl AgentService {
             clone_detection::cordon_cloned_node(&self.ctx, node, &first, &second).await;
         }
     }
-}
-
-/// A message on an open session. It is boxed, so that each agent's waiting task stays small.
-enum SessionMessage {
-    Report {
-        report: Box<Report>,
-        length: usize,
-    },
-    Hello(Box<Hello>),
-    /// A message from a newer agent.
-    Unknown,
-}
-
-impl From<FromAgent> for SessionMessage {
-    fn from(message: FromAgent) -> Self {
-        let length = message.encoded_len();
-        match message.message {
-            Some(from_agent::Message::Report(report)) => {
-                Self::Report { report: Box::new(report), length }
-            }
-            Some(from_agent::Message::Hello(hello)) => Self::Hello(Box::new(hello)),
-            None => Self::Unknown,
-        }
-    }
-}
-
-/// Receives and applies a node's reports, in batches, until its session ends.
-async fn receive_agent_reports(
-    ctx: SessionContext,
-    node: NodeName,
-    session: u64,
-    caller: StreamOwner,
-    peer_ip: Option<IpAddr>,
-    incoming: Streaming<FromAgent>,
-) {
-    let mut incoming = incoming.map(|message| message.map(SessionMessage::from));
-    let mut pending_reports: Vec<Report> = Vec::new();
-    let mut last_ingested_at: Option<tokio::time::Instant> = None;
-    'session: loop {
-        let mut bytes = 0;
-        let mut new_hello = None;
-        let mut next = if pending_reports.is_empty() {
-            Some(incoming.next().await)
-        } else {
-            // Part of a report awaits a retry. Cancel-safe: the stream keeps a partly received
-            // message.
-            tokio::time::timeout(UNCOMMITTED_RETRY_DELAY, incoming.next()).await.ok()
-        };
-        let is_retry_only = next.is_none();
-        let batch_started_at = tokio::time::Instant::now();
-
-        while let Some(message) = next.take() {
-            match message {
-                Some(Ok(SessionMessage::Report { report, length })) => {
-                    bytes += length;
-                    pending_reports.push(*report);
-                }
-                // A hello ends the batch, so that it is applied in order.
-                Some(Ok(SessionMessage::Hello(hello))) => {
-                    new_hello = Some(hello);
-                    break;
-                }
-                Some(Ok(SessionMessage::Unknown)) => {}
-                Some(Err(error)) => {
-                    tracing::info!(%node, session, %error, "session failed");
-                    break 'session;
-                }
-                None => {
-                    tracing::info!(%node, session, "session closed");
-                    break 'session;
-                }
-            }
-
-            // Batch further reports into the same log entry. A worker that just started may finish
-            // soon.
-            let deadline = if pending_reports.iter().all(ingest::has_only_progress_updates) {
-                batch_started_at + PROGRESS_BATCH_INTERVAL
-            } else {
-                last_ingested_at.map_or(batch_started_at, |at| at + batch_interval(&ctx, &node))
-            };
-            if bytes < REPORTS_BYTES_MAX {
-                // Cancel-safe: the stream keeps a partly received message. Messages that have
-                // already arrived are taken even after the deadline.
-                next = tokio::time::timeout_at(deadline, incoming.next()).await.ok();
-            }
-        }
-
-        // If a newer session has taken over, this session's reports are stale.
-        let is_newest = if is_retry_only {
-            ctx.soft_state.session(&node).is_some_and(|newest| newest.id == session)
-        } else {
-            ctx.soft_state.record_heartbeat(&node, session)
-        };
-        if !is_newest {
-            break;
-        }
-        // The response stream ends when the certificate expires or the node is removed; stop
-        // accepting reports then too.
-        if caller.check_access(&ctx.replicated, wall_ms()).is_err() {
-            pending_reports.clear();
-            break;
-        }
-
-        let report = ingest::merge_reports(pending_reports.drain(..));
-        // Boxed to keep this future small: there are many sessions, and they are mostly idle.
-        pending_reports
-            .extend(Box::pin(ingest::ingest(&ctx.report_context(), &node, report)).await);
-        last_ingested_at = Some(tokio::time::Instant::now());
-
-        if let Some(hello) = new_hello
-            && let Err(error) = Box::pin(repeated_hello::apply(&ctx, &node, &hello, peer_ip)).await
-        {
-            tracing::info!(%node, session, %error, "failed to apply repeated hello; ending the session");
-            break;
-        }
-    }
-
-    // Apply the reports that arrived just before the session ended.
-    if ctx.soft_state.record_heartbeat(&node, session) && !pending_reports.is_empty() {
-        let report = ingest::merge_reports(pending_reports);
-        drop(Box::pin(ingest::ingest(&ctx.report_context(), &node, report)).await);
-    }
-    ctx.soft_state.close_session(&node, session);
-    ctx.soft_state.wake_controllers();
-}
-
-/// Returns the batch interval for `node`'s reports.
-fn batch_interval(ctx: &SessionContext, node: &NodeName) -> Duration {
-    let view = ctx.replicated.local_view();
-    let has_prefetched_tasks =
-        view.state.nodes.get(node).is_some_and(|node| !node.prefetch_successors.is_empty());
-    if has_prefetched_tasks { PREFETCHED_BATCH_INTERVAL } else { REPORT_BATCH_INTERVAL }
 }
