@@ -1,38 +1,31 @@
 //! Publishes a finished worker: uploads its outputs to the store and builds its result report.
-//!
-//! The worker's *result* is its final report, whereas *results files* hold an evaluation's rows.
-//! *Rungs* are the steps at which a sweep compares its trials for early stopping.
+
+mod outputs;
+mod report_files;
+mod warnings;
 
 use std::sync::Arc;
 
 use runyard_agent_core::CoreInput;
-use runyard_blobs::files::{LinkPolicy, RootDir, ScanLimits, ScanOptions, scan_paths_below};
-use runyard_blobs::{PublishedTree, RelPath, Uploader};
 use runyard_devices::health::WorkloadImpact;
-use runyard_proto::agent::{OutputSpec, WorkerReport, WorkerSpec};
-use runyard_proto::v1::Output;
-use runyard_runtime::workspace::Workspace;
+use runyard_proto::agent::{WorkerReport, WorkerSpec};
 use runyard_transport::task::blocking;
-use runyard_types::{ByteSize, Cause, Outcome};
+use runyard_types::{Cause, Outcome};
 
+use self::outputs::{has_outputs, upload_outputs};
+use self::report_files::{add_merged_metrics, read_stage_files, stage_file_sizes};
+use self::warnings::add_warning;
 use super::kept_files::{self, WorkerEnd};
 use super::{
     WorkerContext, WorkerHandle, container, device_usage, directory, gpu_share, hub_cache,
-    logged_error, metric_merge, mlflow_commit, node_faults, outcome, output_files, output_values,
-    outside_reads, result_files, streamed_inputs,
+    logged_error, metric_merge, mlflow_commit, node_faults, outcome, outside_reads,
+    streamed_inputs,
 };
 use crate::checkpoints;
 use crate::fault::WorkerFailure;
-use crate::metrics::{MetricsTracker, SERIES_FULL_BYTES};
 use crate::mounts;
-use crate::stage_files;
 use crate::state_dir::AgentPaths;
 use crate::worker_layout;
-
-/// The output name under which results files are published.
-const RESULTS: &str = "results";
-/// Summaries are truncated to this many bytes.
-const SUMMARY_BYTES_MAX: u64 = 64 << 10;
 
 /// Fast path: collects the result of a worker that left only an exit status, as most small ones do,
 /// with a few small disk reads. Returns `None` if there is more to collect, or if these reads cannot
@@ -255,13 +248,6 @@ async fn collect_result(
     Ok(())
 }
 
-fn add_warning(report: &mut WorkerReport, message: String) {
-    report.warning = match report.warning.as_str() {
-        "" => message,
-        other => format!("{other}; {message}"),
-    };
-}
-
 /// Determines the outcome from the shim's exit status, and fills in `report`.
 fn determine_outcome(
     ctx: &WorkerContext,
@@ -322,285 +308,6 @@ fn determine_outcome(
         .as_ref()
         .and_then(|_| checkpoints::requested_save_reason(&worker.folder(&ctx.paths)));
     Ok(outcome::adjust_for_save_request(outcome, save_reason, spec))
-}
-
-/// Reads the stage's metrics, output values and summary into `report`.
-async fn read_stage_files(
-    paths: &AgentPaths,
-    worker: &Arc<WorkerHandle>,
-    report: &mut WorkerReport,
-) -> Result<(), WorkerFailure> {
-    let workspace = worker.workspace(paths);
-    let root = worker.folder(paths).join(worker_layout::WORKSPACE_DIR);
-    let tracker = MetricsTracker::new(&worker.spec());
-
-    let read_files = blocking(move || {
-        let [metrics_bytes, summary_bytes, values_bytes] = stage_file_sizes(&workspace);
-        let mut contents = WorkerReport::default();
-        let mut output_error = None;
-
-        if metrics_bytes > 0 {
-            match read_all_metrics(&root, tracker) {
-                Ok((metrics, bytes)) => {
-                    contents.metrics = metrics.latest_values().clone();
-                    contents.rungs = metrics.rungs();
-                    contents.objective = metrics.objective();
-                    contents.metrics_end = bytes;
-                    contents.warning = metrics.skipped_lines_warning().unwrap_or_default();
-                }
-                Err(reason) => {
-                    contents.detail = format!("failed to read $RUNYARD_METRICS: {reason}")
-                }
-            }
-        }
-
-        if summary_bytes > 0 {
-            match read_summary(&root) {
-                Ok(text) => contents.summary = text,
-                Err(reason) => {
-                    contents.detail = format!("failed to read $RUNYARD_SUMMARY: {reason}")
-                }
-            }
-        }
-
-        if values_bytes > 0 {
-            let read = stage_files::read(&root, "run/output", output_values::FILE_BYTES_MAX);
-            let read = read.map_err(|reason| format!("failed to read $RUNYARD_OUTPUT: {reason}"));
-            match read.and_then(|bytes| output_values::read(&bytes)) {
-                Ok(values) => contents.values = values,
-                Err(reason) => output_error = Some(reason),
-            }
-        }
-        (contents, output_error)
-    });
-
-    let (contents, output_error) = read_files.await?;
-    report.metrics = contents.metrics;
-    report.rungs = contents.rungs;
-    report.objective = contents.objective;
-    report.metrics_end = contents.metrics_end;
-    report.values = contents.values;
-    report.summary = contents.summary;
-    report.detail = contents.detail;
-    if !contents.warning.is_empty() {
-        add_warning(report, contents.warning);
-    }
-    output_error.map_or(Ok(()), |reason| Err(WorkerFailure::user_failure(reason)))
-}
-
-/// Adds the stage's TensorBoard and MLflow metrics to `report`.
-async fn add_merged_metrics(
-    paths: &AgentPaths,
-    worker: &Arc<WorkerHandle>,
-    was_stop_requested: bool,
-    report: &mut WorkerReport,
-) -> Result<(), WorkerFailure> {
-    let merged = metric_merge::merge_all_metrics(paths, worker).await?;
-    let was_killed =
-        was_stop_requested || report.exit.as_ref().is_some_and(|exit| exit.signal.is_some());
-    for warning in merged.add_to(report, was_killed) {
-        add_warning(report, warning);
-    }
-
-    let bytes = report.metrics_end + merged.metric_bytes;
-    if bytes > SERIES_FULL_BYTES {
-        let limit = ByteSize(SERIES_FULL_BYTES);
-        add_warning(
-            report,
-            format!(
-                "the task's curves are thinned after {limit}; log less often to keep every point"
-            ),
-        );
-    }
-    report.metrics_end = bytes.min(SERIES_FULL_BYTES);
-    Ok(())
-}
-
-/// Returns the sizes of the metrics, summary and output files. Most stages write none of them.
-fn stage_file_sizes(workspace: &Workspace) -> [u64; 3] {
-    let size = |path: std::path::PathBuf| path.symlink_metadata().map_or(0, |meta| meta.len());
-    [size(workspace.metrics_file()), size(workspace.summary_file()), size(workspace.output_file())]
-}
-
-fn read_all_metrics(
-    root: &std::path::Path,
-    mut metrics: MetricsTracker,
-) -> Result<(MetricsTracker, u64), String> {
-    use std::io::Read as _;
-    let mut file = stage_files::open_stage_file(root, "run/metrics.jsonl")?;
-    let mut bytes = 0;
-    let mut buffer = vec![0; 256 << 10];
-    loop {
-        let len = file.read(&mut buffer).map_err(|error| error.to_string())?;
-        if len == 0 {
-            metrics.finish();
-            return Ok((metrics, bytes));
-        }
-        metrics.push(&buffer[..len]);
-        bytes += len as u64;
-    }
-}
-
-fn read_summary(root: &std::path::Path) -> Result<String, String> {
-    use std::io::Read as _;
-    let mut bytes = Vec::new();
-    let file = stage_files::open_stage_file(root, "run/summary.md")?;
-    let size = file.metadata().map_or(0, |meta| meta.len());
-    file.take(SUMMARY_BYTES_MAX).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
-    let mut text = String::from_utf8_lossy(&bytes).into_owned();
-    if size > SUMMARY_BYTES_MAX {
-        text.push_str(&format!("\n\n… truncated at {SUMMARY_BYTES_MAX} of {size} bytes\n"));
-    }
-    Ok(text)
-}
-
-fn has_outputs(paths: &AgentPaths, worker: &WorkerHandle, spec: &WorkerSpec) -> bool {
-    let declared = !spec.outputs.is_empty() && spec.collect_outputs;
-    let results = !spec.results.is_empty() && spec.collect_results;
-    declared || results || wrote_results(spec, &worker.workspace(paths))
-}
-
-/// Returns whether `$RUNYARD_RESULTS` contains files that should be collected.
-fn wrote_results(spec: &WorkerSpec, workspace: &Workspace) -> bool {
-    let has_any =
-        || std::fs::read_dir(workspace.results_dir()).is_ok_and(|mut list| list.next().is_some());
-    spec.results.is_empty() && (spec.collect_results || spec.collect_outputs) && has_any()
-}
-
-/// Uploads the declared outputs and the results files.
-async fn upload_outputs(
-    ctx: &WorkerContext,
-    worker: &WorkerHandle,
-    spec: &WorkerSpec,
-    report: &mut WorkerReport,
-) -> Result<Vec<Output>, WorkerFailure> {
-    let mut published = Vec::new();
-    let workspace = worker.workspace(&ctx.paths);
-    let declared = if spec.collect_outputs { spec.outputs.as_slice() } else { &[] };
-    for output in declared {
-        let label = format!("output `{}`", output.name);
-        let tree = upload_output(ctx, worker, output, &label).await?;
-        if tree.files == 0 && spec.rank == 0 {
-            if !output.exclude.is_empty() {
-                add_warning(report, format!("{label} has no files; check its `exclude` patterns"));
-            } else if output.kind == "model" {
-                let remedy = format!("check that the command saves its model in `{}`", output.path);
-                add_warning(report, format!("{label} has no files; {remedy}"));
-            }
-        }
-        published.push(output_to_wire(&output.name, &output.kind, &tree));
-    }
-
-    if let Some(tree) = upload_results(ctx, worker, spec, &workspace).await? {
-        published.push(output_to_wire(RESULTS, RESULTS, &tree));
-    }
-    Ok(published)
-}
-
-async fn upload_output(
-    ctx: &WorkerContext,
-    worker: &WorkerHandle,
-    output: &OutputSpec,
-    label: &str,
-) -> Result<PublishedTree, WorkerFailure> {
-    let invalid =
-        |reason: String| WorkerFailure::user_failure(format!("{label}: `path`: {reason}"));
-    let path = RelPath::parse(&output.path).map_err(|error| invalid(error.to_string()))?;
-    let (spec, work) = (worker.spec(), worker.workspace(&ctx.paths).work_dir());
-    let links = LinkPolicy::keep_if(spec.keep_links);
-    let options = ScanOptions { links, exclude: output.exclude.clone(), ..ScanOptions::default() };
-    if !output_files::is_pattern(&work, &path) {
-        let publish = async move |uploader: Uploader| {
-            uploader.with_scan_options(options).publish_dir(&work, &path).await
-        };
-        return ctx.blobs(worker).retry_until_stored_and_cache(label, publish).await;
-    }
-
-    let (work_dir, output) = (work.clone(), output.clone());
-    let search = blocking(move || {
-        let found = output_files::find(&work_dir, &output, &spec.inputs);
-        let is_empty = found.as_ref().is_ok_and(|found| found.entries.is_empty());
-        let explain = || output_files::explain_lack_of_matches(&work_dir, &output, &spec.inputs);
-        (found, is_empty.then(explain))
-    });
-    let (found, lack_of_matches) = search.await?;
-    let found = Arc::new(found.map_err(invalid)?);
-    if let Some(reason) = lack_of_matches {
-        return Err(WorkerFailure::user_failure(format!("{label} is missing: {reason}")));
-    }
-
-    let publish = async move |uploader: Uploader| {
-        let scan = move || {
-            let root = RootDir::open(&work)?;
-            scan_paths_below(root, &found.base, &found.entries, ScanLimits::default(), &options)
-        };
-        uploader.publish(blocking(scan).await??).await
-    };
-    ctx.blobs(worker).retry_until_stored_and_cache(label, publish).await
-}
-
-/// Makes `uploader` store each results file once, so that a link such as `latest.csv` does not
-/// double its rows.
-fn for_results(uploader: Uploader) -> Uploader {
-    let links = LinkPolicy::Deduplicate;
-    uploader.with_scan_options(ScanOptions { links, ..ScanOptions::default() })
-}
-
-async fn upload_results(
-    ctx: &WorkerContext,
-    worker: &WorkerHandle,
-    spec: &WorkerSpec,
-    workspace: &Workspace,
-) -> Result<Option<PublishedTree>, WorkerFailure> {
-    if spec.results.is_empty() {
-        if !wrote_results(spec, workspace) {
-            return Ok(None);
-        }
-        let folder = workspace.results_dir();
-        let publish = async move |uploader: Uploader| {
-            for_results(uploader).publish_dir(&folder, &RelPath::default()).await
-        };
-        return ctx
-            .blobs(worker)
-            .retry_until_stored("the files in $RUNYARD_RESULTS", publish)
-            .await
-            .map(Some);
-    }
-    if !spec.collect_results {
-        return Ok(None);
-    }
-
-    let (work, patterns) = (workspace.work_dir(), spec.results.clone());
-    let files = blocking(move || {
-        result_files::matching(&work, &patterns).map_err(WorkerFailure::user_failure)
-    });
-    let files = files.await??;
-    if files.is_empty() && spec.rank > 0 {
-        // In a gang, it is enough that the first worker has results.
-        return Ok(None);
-    }
-    if files.is_empty() {
-        let patterns = spec.results.join("`, `");
-        return Err(WorkerFailure::user_failure(format!(
-            "no results: no file in the stage's working directory matches `{patterns}`"
-        )));
-    }
-
-    let work = workspace.work_dir();
-    let publish =
-        async move |uploader: Uploader| for_results(uploader).publish_paths(&work, &files).await;
-    ctx.blobs(worker).retry_until_stored("the results files", publish).await.map(Some)
-}
-
-fn output_to_wire(name: &str, kind: &str, tree: &PublishedTree) -> Output {
-    Output {
-        name: name.to_owned(),
-        kind: kind.to_owned(),
-        root: tree.root.to_string(),
-        bytes: tree.bytes,
-        files: tree.files,
-        expired: None,
-    }
 }
 
 /// Saves the result before it is reported, since it would be costly to collect again.
