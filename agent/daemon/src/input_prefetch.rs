@@ -1,5 +1,6 @@
-//! Downloads the inputs of waiting tasks into free cache space, one tree at a time.
+//! Downloads the inputs of waiting tasks into the cache, one tree at a time.
 //!
+//! A cache in steady use is full, so files that were not used recently count as free space.
 //! An interrupted prefetch leaves its bytes in the cache, and a failed one affects no task.
 
 use std::sync::Arc;

@@ -30,12 +30,15 @@ impl TreeSample {
     fn decode(encoded: &[u8]) -> Option<Self> {
         let (bytes, ids) = encoded.split_first_chunk()?;
         let objects = ids.as_chunks::<32>().0.iter().copied().map(Digest::from_bytes).collect();
-        Some(Self { bytes: u64::from_le_bytes(*bytes), objects, cached_bytes: 0 })
+        let bytes = u64::from_le_bytes(*bytes);
+        Some(Self { bytes, objects, cached_bytes: bytes })
     }
 
+    /// Only lowers the estimate, so that files which a prefetch brings back do not count.
     fn update(&mut self, state: &BlobCacheState) {
         let cached = self.objects.iter().filter(|id| state.has(id)).count() as u64;
-        self.cached_bytes = self.bytes.saturating_mul(cached) / SAMPLE_OBJECTS;
+        self.cached_bytes =
+            self.cached_bytes.min(self.bytes.saturating_mul(cached) / SAMPLE_OBJECTS);
     }
 }
 

@@ -135,6 +135,28 @@ async fn interrupted_download_continues_in_mid_file_unless_its_part_is_corrupt()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn prefetched_bytes_count_for_placement_only_once_a_task_has_used_them() {
+    let node = Node::with_limit(1 << 30).await;
+    write(&node.at("from"), "a", vec![1_u8; MODEL_BYTES as usize / 2]);
+    write(&node.at("from"), "b", vec![2_u8; MODEL_BYTES as usize / 2]);
+    let tree = node.publish(node.uploader()).await;
+    let reported = || {
+        node.cache.trim();
+        node.cache.cached_trees().get(&tree.root).copied()
+    };
+
+    for (dest, before) in [("new", None), ("half-evicted", Some(MODEL_BYTES / 2))] {
+        assert_eq!(reported(), before);
+        assert!(node.downloader().prefetch(&tree, 0).await.expect("fetches"));
+        assert_eq!(reported(), before);
+
+        drop(node.share(&tree, &node.at(dest), None).await);
+        assert_eq!(reported(), Some(MODEL_BYTES));
+        node.cache.prune(u64::MAX, MODEL_BYTES * 3 / 4, false);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn prefetch_displaces_only_old_files() {
     let node = Node::with_limit(500_000).await;
     for (seed, used_before_ms, fits) in [(1, 0, true), (2, 0, false), (2, u64::MAX, true)] {

@@ -36,6 +36,7 @@ impl Downloader {
 
     /// Downloads the files of `listing` into the cache, where they can be evicted at any time. It makes
     /// space only from objects last used before `used_before_ms`, and returns `false` if that is too little.
+    /// It does not record the tree as cached, so it attracts no task to this node.
     ///
     /// # Cancel safety
     /// A later download continues with whatever has arrived.
@@ -64,8 +65,7 @@ impl Downloader {
         });
         let Some(missing) = plan.await? else { return Ok(false) };
 
-        self.fetch_into_cache(&missing, /* shared */ None).await?;
-        self.record_tree(listing).await.map(|()| true)
+        self.fetch_into_cache(&missing, /* shared */ None).await.map(|()| true)
     }
 
     /// Downloads `entries`, whose contents differ, into the cache whatever its limit, and adds them to
