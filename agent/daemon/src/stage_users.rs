@@ -40,6 +40,11 @@ impl StageUsers {
         self.accounts().map(|account| account.name.clone()).collect()
     }
 
+    /// Returns whether no stage runs as root or as the agent's user.
+    pub(crate) fn are_all_unprivileged(&self) -> bool {
+        self.distinct_users().into_iter().all(|account| account.is_some_and(|it| it.user.uid != 0))
+    }
+
     /// Returns whether any stages run as a user other than the agent's own.
     pub(crate) fn has_separate_users(&self) -> bool {
         self.accounts().next().is_some()
@@ -80,10 +85,12 @@ mod tests {
         let (stage, alice) = (account("runyard-stage", 996), account("alice", 1_000));
         let mut users = StageUsers { default_user: Some(stage.clone()), ..StageUsers::default() };
         assert_eq!(users.to_string(), "stages run as runyard-stage in all projects");
+        assert!(users.are_all_unprivileged());
         let project_users = [("audio", Some(&alice)), ("ops", None), ("vision", Some(&alice))];
         users.projects = project_users
             .map(|(project, user)| (ProjectName::new(project).expect("a name"), user.cloned()))
             .into();
+        assert!(!users.are_all_unprivileged());
         let of = |project| users.for_project(project);
         assert_eq!([of("vision"), of("ops"), of("nlp")], [Some(&alice), None, Some(&stage)]);
         assert_eq!(users.accounts().collect::<Vec<_>>(), [&alice, &stage]);

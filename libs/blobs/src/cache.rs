@@ -80,6 +80,8 @@ pub struct BlobCache {
     layouts: Mutex<Vec<layouts::IdleLayout>>,
     /// Set once a probe has shown that the cache's file system has no reflinks.
     pub(crate) lacks_reflinks: AtomicBool,
+    /// Set if no stage has permission to write the objects.
+    is_write_protected: AtomicBool,
 }
 
 /// Returns the ID of the object that consists of `chunks`.
@@ -136,6 +138,7 @@ impl BlobCache {
             trees: Mutex::default(),
             layouts: Mutex::default(),
             lacks_reflinks: AtomicBool::new(false),
+            is_write_protected: AtomicBool::new(false),
         };
         cache.load(&objects)?;
         cache.load_trees();

@@ -88,6 +88,9 @@ impl HostServices {
         let (shim_dirs, worker_dirs) = (paths.shim_dirs(), paths.worker_dirs());
         // Adoption trims the cache, once it knows which files are in use.
         let file_cache = BlobCache::open_untrimmed(&paths.cached_files(), config.cache_bytes)?;
+        if users.are_all_unprivileged() {
+            file_cache.assume_write_protected();
+        }
         let input_sharing =
             InputSharing::probe(&file_cache, &worker_dirs.join(".probe"), &isolation, users);
         let workspace_pool = WorkspacePool::open(&worker_dirs, users.has_separate_users())

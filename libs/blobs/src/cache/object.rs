@@ -10,6 +10,7 @@ use bytes::Bytes;
 use fs_err::{self as fs, File};
 use runyard_types::Digest;
 
+use super::state::ObjectTimes;
 use super::{BlobCache, CacheError, object_id};
 use crate::chunk::ChunkRef;
 use crate::tree::ContentRef;
@@ -79,23 +80,23 @@ impl PinnedObject {
         })
     }
 
-    /// Verifies that the object has `content`, and returns its modification time from before that.
+    /// Verifies that the object has `content`, and returns its times from before that.
     pub(super) fn verify(
         &self,
         content: &ContentRef,
         on_bytes: &dyn Fn(u64),
-    ) -> Option<SystemTime> {
+    ) -> Option<ObjectTimes> {
         let chunks = match content.list_levels {
             0 => vec![ChunkRef { id: content.id, len: content.size.try_into().ok()? }],
             _ => self.cache.read_list(&self.id).filter(|list| object_id(list) == self.id)?,
         };
         let object = self.open().ok()?;
-        let modified = object.metadata().ok()?.modified().ok()?;
+        let times = ObjectTimes::of(&object.metadata().ok()?)?;
         let verified = self.read_verified(object.file(), &chunks, |data, _| {
             on_bytes(data.len() as u64);
             Ok(())
         });
-        verified.ok().map(|()| modified)
+        verified.ok().map(|()| times)
     }
 
     /// Reads `source`, which is the object or a reflink of it, and passes each verified chunk and its

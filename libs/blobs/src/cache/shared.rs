@@ -3,12 +3,14 @@
 use std::collections::HashSet;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use fs_err as fs;
 use runyard_types::Digest;
 
+use super::state::ObjectTimes;
 use super::{BlobCache, CacheError, ObjectWriter, PlacedLayout, content_id, unlink};
 use crate::chunk::ChunkRef;
 use crate::files::{PlaceholderLayer, reflink_file};
@@ -22,7 +24,7 @@ const VERIFIED_AGE_MAX: Duration = Duration::from_secs(24 * 3_600);
 /// and do not count towards the cache's limit. Its methods block, and so does dropping it.
 ///
 /// An object is verified when it is taken, unless this process has recently written or verified it and
-/// its size and modification time are still the same.
+/// its size and times are still the same.
 #[derive(Debug)]
 pub struct SharedFiles {
     cache: Arc<BlobCache>,
@@ -122,8 +124,11 @@ impl SharedFiles {
             return Ok(());
         }
 
-        let object = self.cache.object_path(&content_id(content));
-        let is_shared = match layer.map(|layer| layer.attach(dest, &object, content.size)) {
+        let id = content_id(content);
+        let object = self.cache.object_path(&id);
+        let attached = layer
+            .map(|layer| self.cache.link_object(&id, || layer.attach(dest, &object, content.size)));
+        let is_shared = match attached {
             // Thousands of files are equal, which in practice are small ones.
             Some(Err(error)) if error.kind() == ErrorKind::TooManyLinks => false,
             Some(attached) => attached.map(|()| true)?,
@@ -141,6 +146,30 @@ impl SharedFiles {
 }
 
 impl BlobCache {
+    /// Declares that no stage has permission to write the objects. Their change times then do not count,
+    /// so an object stays verified when a workspace's links to it are removed.
+    pub fn assume_write_protected(&self) {
+        self.is_write_protected.store(true, Ordering::Relaxed);
+    }
+
+    /// Runs `link`, which sets the object's change time, and keeps the object verified if it was.
+    fn link_object(&self, id: &Digest, link: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        if self.is_write_protected.load(Ordering::Relaxed) {
+            return link();
+        }
+
+        let path = self.object_path(id);
+        let times = || ObjectTimes::of(&std::fs::metadata(&path).ok()?);
+        let verification = self.lock().verification(id);
+        let is_verified = verification.is_some_and(|(verified, _)| times() == Some(verified));
+        link()?;
+        if is_verified {
+            let linked = times();
+            self.lock().set_verified(id, linked);
+        }
+        Ok(())
+    }
+
     /// Marks `content` as used, and verifies it if a workspace would have to. Returns whether it is
     /// cached and intact.
     pub(crate) fn refresh(self: &Arc<Self>, content: &ContentRef) -> bool {
@@ -159,21 +188,24 @@ impl BlobCache {
         let verification = self.lock().verification(id);
         if let Some((verified, shares)) = verification
             // It does not expire while another workspace has the object.
-            && (shares > 1 || verified.elapsed().is_ok_and(|age| age < VERIFIED_AGE_MAX))
+            && (shares > 1 || verified.modified.elapsed().is_ok_and(|age| age < VERIFIED_AGE_MAX))
             && let Ok(file) = std::fs::metadata(self.object_path(id))
             && file.len() == content.size
-            && file.modified().ok() == Some(verified)
+            && let Some(times) = ObjectTimes::of(&file)
+            && times.modified == verified.modified
+            // The links of other workspaces come and go while it is shared.
+            && (times == verified || shares > 1 || self.is_write_protected.load(Ordering::Relaxed))
         {
             return true;
         }
 
         let Some(pinned) = self.pin_object(id) else { return false };
-        let mtime = pinned.verify(content, on_bytes);
-        match mtime {
-            Some(_) => self.lock().set_verified(id, mtime),
+        let times = pinned.verify(content, on_bytes);
+        match times {
+            Some(_) => self.lock().set_verified(id, times),
             None => pinned.discard(),
         }
-        mtime.is_some()
+        times.is_some()
     }
 }
 
@@ -235,6 +267,19 @@ mod tests {
         ContentRef { size: len as u64, list_levels: 0, id: chunk.id }
     }
 
+    /// Overwrites a file, so that only its change time differs.
+    fn change_keeping_mtime(path: &Path, data: &[u8]) -> io::Result<()> {
+        let file = std::fs::File::open(path)?;
+        let times = || ObjectTimes::of(&file.metadata().expect("exists")).expect("has times");
+        let before = times();
+        fs::write(path, data)?;
+        runyard_testkit::wait_for("a tick of the file clock", Duration::from_secs(10), || {
+            file.set_modified(before.modified).expect("sets");
+            if times() == before { Err(format!("{before:?}")) } else { Ok(()) }
+        });
+        Ok(())
+    }
+
     #[test]
     fn refreshed_object_is_not_read_when_a_workspace_takes_it() {
         let dir = tempfile::tempdir().expect("a directory");
@@ -259,6 +304,34 @@ mod tests {
         // The write may fall within the same tick of the file clock.
         object.set_modified(std::time::SystemTime::now()).expect("sets");
         assert!(!next().take_cached(&file, &|_| ()) && cache.bytes() == 0);
+    }
+
+    #[test]
+    fn write_that_restores_the_modification_time_is_detected_also_after_a_new_link() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let cache = BlobCache::open(dir.path(), LIMIT).expect("opens");
+        let next = || SharedFiles::new(cache.clone());
+        let file = download(&next(), 1, 1_000);
+        let path = cache.object_path(&file.id);
+
+        change_keeping_mtime(&path, &[0; 1_000]).expect("writes");
+        cache.link_object(&file.id, || fs::hard_link(&path, cache.temp_path())).expect("links");
+        assert!(!next().take_cached(&file, &|_| ()) && cache.bytes() == 0);
+    }
+
+    #[test]
+    fn change_time_does_not_count_for_an_own_link_or_a_write_protected_cache() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let cache = BlobCache::open(dir.path(), LIMIT).expect("opens");
+        let next = || SharedFiles::new(cache.clone());
+        let file = download(&next(), 1, 1_000);
+        let set_ctime = || change_keeping_mtime(&cache.object_path(&file.id), &noise(1, 1_000));
+
+        cache.link_object(&file.id, set_ctime).expect("writes");
+        assert!(next().take_cached(&file, &|_| panic!("it was read again")));
+        cache.assume_write_protected();
+        set_ctime().expect("writes");
+        assert!(next().take_cached(&file, &|_| panic!("it was read again")));
     }
 
     #[test]

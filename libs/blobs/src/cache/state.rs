@@ -3,6 +3,8 @@
 //! An *object* is one cached file: a single chunk, or the concatenation of several.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt as _;
 use std::time::SystemTime;
 
 use runyard_support::wall_ms;
@@ -28,6 +30,20 @@ pub struct CacheUsage {
     pub last_used_ms: u64,
 }
 
+/// The times that show whether an object's file was written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct ObjectTimes {
+    pub(super) modified: SystemTime,
+    /// The change time. A writer cannot set it back, but adding or removing a link also sets it.
+    changed: (i64, i64),
+}
+
+impl ObjectTimes {
+    pub(super) fn of(file: &Metadata) -> Option<Self> {
+        Some(Self { modified: file.modified().ok()?, changed: (file.ctime(), file.ctime_nsec()) })
+    }
+}
+
 #[derive(Debug)]
 struct CachedObject {
     bytes: u64,
@@ -35,8 +51,8 @@ struct CachedObject {
     pins: u32,
     /// How many of the pins are those of workspaces that share the object.
     shares: u32,
-    /// The file's modification time when this process wrote or verified it.
-    verified_mtime: Option<SystemTime>,
+    /// The file's times when this process wrote or verified it.
+    verified_times: Option<ObjectTimes>,
     /// The keys of evenly spaced chunks. `None` unless the object has a list file.
     anchors: Option<Box<[u64]>>,
 }
@@ -129,7 +145,7 @@ impl BlobCacheState {
         self.anchors.extend(anchors.iter().flatten().map(|key| (*key, id)));
 
         let object =
-            CachedObject { bytes, used_ms, pins: 0, shares: 0, verified_mtime: None, anchors };
+            CachedObject { bytes, used_ms, pins: 0, shares: 0, verified_times: None, anchors };
         self.objects.insert(id, object);
         self.idle.insert((used_ms, id));
         self.bytes += bytes;
@@ -223,15 +239,15 @@ impl BlobCacheState {
         oversized.map(|(id, _)| id).inspect(|id| self.forget(id)).collect()
     }
 
-    /// Returns an object's `verified_mtime`, and how many workspaces share it.
-    pub(super) fn verification(&self, id: &Digest) -> Option<(SystemTime, u32)> {
+    /// Returns an object's `verified_times`, and how many workspaces share it.
+    pub(super) fn verification(&self, id: &Digest) -> Option<(ObjectTimes, u32)> {
         let object = self.objects.get(id)?;
-        Some((object.verified_mtime?, object.shares))
+        Some((object.verified_times?, object.shares))
     }
 
-    pub(super) fn set_verified(&mut self, id: &Digest, mtime: Option<SystemTime>) {
+    pub(super) fn set_verified(&mut self, id: &Digest, times: Option<ObjectTimes>) {
         if let Some(object) = self.objects.get_mut(id) {
-            object.verified_mtime = mtime;
+            object.verified_times = times;
         }
     }
 

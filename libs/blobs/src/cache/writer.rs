@@ -13,7 +13,7 @@ use bytes::Bytes;
 use fs_err::{self as fs, File};
 use runyard_types::Digest;
 
-use super::state::BlobCacheState;
+use super::state::{BlobCacheState, ObjectTimes};
 use super::{BlobCache, CacheError, object_id, unlink};
 use crate::chunk::{Chunk, ChunkRef};
 
@@ -193,7 +193,6 @@ impl ObjectWriter {
         is_shared: bool,
     ) -> Result<(), CacheError> {
         let (cache, size) = (self.cache.clone(), self.len);
-        let modified = self.file().metadata().and_then(|file| file.modified()).ok();
         let mut state = cache.lock();
         self.set_len(0);
         state.release_reservation(std::mem::take(&mut self.reserved_bytes));
@@ -204,7 +203,8 @@ impl ObjectWriter {
             renamed.map_err(CacheError::io("rename", &self.path))?;
             let used_ms = state.next_use_ms();
             state.add(id, size, used_ms, (chunks.len() > 1).then_some(chunks));
-            state.set_verified(&id, modified);
+            // The rename has set the change time.
+            state.set_verified(&id, self.file().metadata().ok().as_ref().and_then(ObjectTimes::of));
         }
         if is_shared {
             state.share(&id);
