@@ -3,6 +3,7 @@
 mod inputs;
 mod logs;
 mod survival;
+mod transfers;
 mod uses;
 
 use std::time::{Duration, Instant};

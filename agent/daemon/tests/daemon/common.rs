@@ -58,7 +58,14 @@ impl Group {
             address: address.clone(),
         };
         let max = limits::MESSAGE_BYTES_MAX;
-        let blobs = BlobService::new(store.clone(), Arc::new(|_, _, _, _| Ok(())));
+        let recorder = heard.clone();
+        let blobs = BlobService::new(
+            store.clone(),
+            Arc::new(move |_, request, _, _| {
+                recorder.record_blob_request(request);
+                Ok(())
+            }),
+        );
         let server = limits::server_builder()
             .add_service(EnrolServer::new(fake.clone()).max_decoding_message_size(max))
             .add_service(AgentServer::new(fake).max_decoding_message_size(max))

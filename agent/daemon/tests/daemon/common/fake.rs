@@ -1,6 +1,6 @@
 //! The gRPC services of the fake coordinator.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
@@ -12,11 +12,11 @@ use runyard_proto::agent::enrol_server::Enrol;
 use runyard_proto::agent::{
     CacheDone, CacheReport, CertifyGatewayRequest, CertifyGatewayResponse, Channel, CheckDone,
     CheckReport, CheckRequest, DesiredSet, EnterOutput, FromAgent, HeartbeatRequest,
-    HeartbeatResponse, Hello, JoinRequest, JoinResponse, KeepFilesRequest, KeepFilesResponse,
-    KeepPlan, KeepPlanRequest, MeasureRequest, MeasureResponse, RenewRequest, Report, SealRequest,
-    SealResponse, SecretsRequest, SecretsResponse, SurveyDone, SurveyReport, SurveyRequest,
-    TailChunk, TailDone, TailRequest, ToAgent, TrackRequest, TrackResponse, Welcome, WorkerReport,
-    from_agent, to_agent,
+    HeartbeatResponse, Hello, InputPrefetch, JoinRequest, JoinResponse, KeepFilesRequest,
+    KeepFilesResponse, KeepPlan, KeepPlanRequest, MeasureRequest, MeasureResponse, RenewRequest,
+    Report, SealRequest, SealResponse, SecretsRequest, SecretsResponse, SurveyDone, SurveyReport,
+    SurveyRequest, TailChunk, TailDone, TailRequest, ToAgent, TrackRequest, TrackResponse, Welcome,
+    WorkerReport, from_agent, to_agent,
 };
 use runyard_proto::v1::WorkerInput;
 use runyard_testkit::within;
@@ -67,6 +67,7 @@ struct Inner {
     /// leader.
     checked_by: BTreeMap<SocketAddr, bool>,
     surveyed: Vec<SurveyReport>,
+    blob_connections: BTreeSet<SocketAddr>,
     desired: DesiredSet,
     /// Lifetime of the certificates issued on join. 0 uses the production default.
     lifetime_s: u64,
@@ -195,6 +196,21 @@ impl Heard {
             (inner.desired.clone(), inner.sessions.clone())
         });
         self.say(to_agent::Message::Desired(set), sessions).await;
+    }
+
+    pub(crate) fn record_blob_request(&self, request: &tonic::Extensions) {
+        let info = request.get::<ConnectInfo>().expect("by the listener");
+        self.with(|inner| inner.blob_connections.insert(info.peer_addr));
+    }
+
+    /// Returns the connections that blob requests have arrived on since the last call.
+    pub(crate) fn take_blob_connections(&self) -> BTreeSet<SocketAddr> {
+        self.with(|inner| std::mem::take(&mut inner.blob_connections))
+    }
+
+    pub(crate) async fn ask_for_prefetch(&self, list: InputPrefetch) {
+        let sessions = self.look(|inner| inner.sessions.clone());
+        self.say(to_agent::Message::InputPrefetch(list), sessions).await;
     }
 
     pub(crate) fn lose_tails(&self, calls: u32) {

@@ -35,13 +35,17 @@ fn cluster(gpus: &[u32]) -> (StateFixture, LeaderSoftState) {
         let name = format!("n{number}");
         env.node(&name, &[]);
         env.devices(&name, *count);
-        let capabilities = AgentCapabilities { supports_pipeline_v2: true, ..Default::default() };
-        soft_state.open_session(&node(&name), mpsc::channel(1).0, capabilities);
-        let input_space = Some(InputSpace { free_bytes: 1_000 * GIB, ..Default::default() });
-        soft_state.set_health(&node(&name), NodeHealth { input_space, ..Default::default() });
+        connect(&soft_state, &name);
     }
     env.submit(FILE);
     (env, soft_state)
+}
+
+fn connect(soft_state: &LeaderSoftState, name: &str) {
+    let capabilities = AgentCapabilities { supports_pipeline_v2: true, ..Default::default() };
+    soft_state.open_session(&node(name), mpsc::channel(1).0, capabilities);
+    let input_space = Some(InputSpace { free_bytes: 1_000 * GIB, ..Default::default() });
+    soft_state.set_health(&node(name), NodeHealth { input_space, ..Default::default() });
 }
 
 /// Queues a stage with an input that has the digest of the stage's name.
@@ -118,6 +122,23 @@ fn reserved_node_prefetches_and_may_read_only_while_the_task_waits() {
     env.finish(running, Outcome::Succeeded, 0, TaskResult::default());
     assert_eq!(pass(&env, &soft_state), ["n2"], "it does not wait for the prefetching node");
     assert!(!may_read("n1", "default"));
+}
+
+#[test]
+fn new_leader_continues_a_prefetch_once_the_node_has_reconnected() {
+    let (mut env, old_leader) = cluster(&[1]);
+    queue(&mut env, "a");
+    queue(&mut env, "b");
+    env.place_on("p-1/a", "n1:0");
+    assert!(pass(&env, &old_leader).is_empty());
+    assert_eq!(prefetched(&old_leader, "n1"), [root("b")]);
+
+    let new_leader = LeaderSoftState::new();
+    assert!(pass(&env, &new_leader).is_empty() && prefetched(&new_leader, "n1").is_empty());
+    connect(&new_leader, "n1");
+    assert!(pass(&env, &new_leader).is_empty());
+    assert_eq!(prefetched(&new_leader, "n1"), [root("b")]);
+    assert!(new_leader.is_prefetching(&node("n1"), &ProjectName::default_project()));
 }
 
 #[test]
