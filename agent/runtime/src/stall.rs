@@ -1,4 +1,4 @@
-//! Tells a hung host command from a silent one. A package may compile, and an image's layer download,
+//! Distinguishes a hung host command from a silent one. A package may compile, and an image's layer download,
 //! for an hour without a line of output.
 
 use std::collections::BTreeMap;

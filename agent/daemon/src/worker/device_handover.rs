@@ -1,7 +1,7 @@
 //! Gives up the devices of a worker that has exited, so that the next task can run during its upload.
 //!
 //! From then on, the processes, usage and faults on those devices are another worker's. A record in the
-//! worker's directory tells that to the next agent process too.
+//! worker's directory preserves this across a restart of the agent.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -57,7 +57,7 @@ pub(crate) fn release_devices(ctx: &WorkerContext, key: &WorkerKey) {
     }
 }
 
-/// Tells the leader if the worker has left its devices, unless its result comes first.
+/// Reports to the leader that the worker has left its devices, unless its result comes first.
 pub(super) async fn report_exit(ctx: &Arc<WorkerContext>, worker: &Arc<WorkerHandle>) {
     if worker.device_record.get().is_none() {
         return;

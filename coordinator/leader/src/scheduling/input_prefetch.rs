@@ -1,6 +1,6 @@
 //! Chooses the trees that nodes download for the waiting tasks that they are expected to run.
 //!
-//! Every pass derives the lists anew from its finished plan. They hold no resources, and a new leader
+//! Every pass recomputes the lists from its finished plan. They hold no resources, and a new leader
 //! needs nothing from the old one.
 
 use std::collections::BTreeMap;

@@ -20,7 +20,7 @@ const NODES_MAX: usize = 64;
 /// each, so this bounds their cost.
 const PREFERENCES_MAX: usize = 16;
 
-/// Tells the most urgent `demands` how much of their data each node has.
+/// Records in the most urgent `demands` how much of their data each node has.
 pub(super) fn add_cached_inputs(
     soft_state: &LeaderSoftState,
     state: &State,

@@ -144,7 +144,7 @@ impl BlobCache {
     }
 }
 
-/// A file's access time counts, because it would tell the next worker of a read from outside.
+/// A file's access time counts, because the next worker would report it as a read from outside.
 fn stamp(entry: &Metadata) -> [i64; 5] {
     let (atime, atime_nsec) =
         if entry.is_dir() { (0, 0) } else { (entry.atime(), entry.atime_nsec()) };

@@ -41,7 +41,7 @@ pub struct MeasuredFile {
     pub chunks: Vec<Digest>,
 }
 
-/// A Bloom filter of at most 128 MiB. In a dry run the store cannot tell of a duplicate that is far from
+/// A Bloom filter of at most 128 MiB. In a dry run the store cannot report a duplicate that is far from
 /// its original. A false positive only lowers the result, so it never makes a quota check fail.
 struct CountedChunks(Vec<u64>);
 
