@@ -74,6 +74,13 @@ fn resumed_and_cached_runs_are_searched_and_compared_with_whole_curves() {
     assert!(text.contains("t-1 (resumed at 3)") && text.contains("o t-3"), "{text}");
     cli(&["compare", "t-1", "--metric", "los"]).exits(5);
 
+    let text = cli(&["compare", "t-1", "@last", "--no-curves"]).exits(0).stdout;
+    assert!(text.contains("loss") && !text.contains('┤'), "{text}");
+    let brief = cli(&["compare", "t-1", "-m", "loss", "--no-curves", "--json"]).exits(0).json();
+    let loss = &brief["items"][0]["curves"][0];
+    assert!(loss["values"].as_array().is_some_and(Vec::is_empty), "{brief}");
+    assert!(loss["lowest"]["value"].is_number(), "{brief}");
+
     let found = |args: &[&str]| cli(&[&["ps", "-q"], args].concat()).exits(0).stdout;
     assert_eq!(found(&["--where", "params.lr < 3e-1"]), "t-1\n");
     assert_eq!(found(&["--sort", "-metrics.loss,name", "-n", "2"]), "t-2\nt-3\n");

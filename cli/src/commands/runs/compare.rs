@@ -30,6 +30,10 @@ pub(crate) struct Args {
     /// Maximum number of points per curve; downsampling keeps spikes
     #[arg(long, value_name = "N", default_value_t = 500)]
     points: u32,
+    /// Leave out the charts, and in JSON and YAML the curves' points; each metric keeps its last,
+    /// lowest and highest value
+    #[arg(long, conflicts_with = "points")]
+    no_curves: bool,
     /// Show a unified diff of the text files that differ from the first run's code
     #[arg(long)]
     diff: bool,
@@ -50,7 +54,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         targets,
         names: args.metrics.clone(),
         points_max: args.points,
-        summary_only: printer.is_machine_readable() && !printer.is_structured_format(),
+        summary_only: args.no_curves
+            || (printer.is_machine_readable() && !printer.is_structured_format()),
         changes: true,
         diffs: args.diff,
         ..v1::CompareRunsRequest::default()
