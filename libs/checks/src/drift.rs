@@ -1,7 +1,7 @@
 //! Summarizes columns in bounded memory, and tests whether two summaries differ by more than a
 //! tolerance. Pure: the same values in the same order give the same result on every machine.
 //!
-//! Every pair in this module is `[reference, current]`. docs/reference/drift.md describes the method.
+//! Every pair in this module is `[reference, current]`. docs/design/data.md describes the method.
 
 mod bins;
 mod bounds;

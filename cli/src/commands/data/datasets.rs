@@ -33,7 +33,14 @@ enum DatasetsCommand {
     /// Make a directory, a file or a bucket the next version
     ///
     /// Only new content is uploaded, so repeating an interrupted command resumes it. Content that
-    /// equals the latest version makes no new version.
+    /// equals the latest version makes no new version. The version's name goes to stdout.
+    ///
+    /// `.git`, `.dvc/`, `.runyard/` and `.cache/huggingface/` are left out; `--exclude '!.git'` takes
+    /// one in. A symbolic link becomes a copy, and must stay within the directory or its Hugging Face
+    /// cache. Up to 20,000 files are checked for LFS, git-annex and DVC pointers and for saved error
+    /// pages. A download stays in `~/.cache/runyard/downloads` until the version has been added.
+    ///
+    /// Exit code 6: a file changed during the upload, so no version was added.
     Add(add::AddArgs),
     /// List datasets
     Ls,
@@ -43,6 +50,12 @@ enum DatasetsCommand {
         name: String,
     },
     /// Download a version; repeating an interrupted command resumes it
+    ///
+    /// Files are verified, and move into place once all are complete. If a local file differs and
+    /// --force is not given, nothing changes and the exit code is 6.
+    ///
+    /// An in-place version is copied with your own credentials. It is not compared with local files,
+    /// so a second pull needs --force, and an interrupted one starts over.
     Pull {
         /// NAME@VERSION, NAME@ALIAS, or NAME for the latest version
         name: DatasetRef,
@@ -50,6 +63,10 @@ enum DatasetsCommand {
         flags: PullArgs,
     },
     /// Show the files that differ between two versions, and the rows and columns of changed tables
+    ///
+    /// Tables are downloaded to `$TMPDIR`. Stored versions, buckets and mounts have different
+    /// checksums, so between them a file of equal size is `unknown`. The exit code is 0 whether or
+    /// not files differ.
     Diff(diff::DiffArgs),
     /// Move an alias to a version
     Alias {

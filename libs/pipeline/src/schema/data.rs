@@ -79,7 +79,7 @@ schema_maps! {
         last: Option<Amount>,
     }
     /// A new version starts a run once all conditions hold. They count from the version that last
-    /// started one. See [Conditions](datasets.md#conditions).
+    /// started one. See [Conditions](../guide/data.md#conditions).
     struct DatasetTrigger {
         /// The dataset's name.
         name: String,
@@ -102,17 +102,20 @@ schema_maps! {
         max_nulls: Option<BTreeMap<String, Amount>>,
         /// The range of each named column's numbers, including both ends.
         ranges: Option<BTreeMap<String, RangeOr>>,
-        /// The column, or the columns together, in which no two rows may have the same values.
+        /// The column, or the columns together, in which no two rows may have the same values. `7.0`
+        /// equals `7`, but `007` does not. A row with only nulls there is left out, with a warning.
         unique: Option<OneOrMany>,
-        /// Up to 1,000 allowed values for each named column.
+        /// Up to 1,000 allowed values for each named column. `1` also allows `1.0`, but text such as
+        /// `007` must match exactly.
         values: Option<BTreeMap<String, ScalarOrMany>>,
         /// Compares the tables with earlier data.
         drift: Option<DriftOr>,
     }
-    /// A comparison with earlier data. See [Drift](drift.md).
+    /// A comparison with earlier data. See [Drift](data-checks.md#drift).
     struct Drift {
-        /// The [reference](drift-reference.md): `dataset://NAME@VERSION`, or `model://NAME@ALIAS`
-        /// for the data on which that model was trained. Default: the pipeline's champion.
+        /// The [reference](data-checks.md#the-reference): `dataset://NAME@VERSION`, or
+        /// `model://NAME@ALIAS` for the data on which that model was trained. Default: the
+        /// pipeline's champion.
         against: Option<String>,
         /// The largest allowed change of a column, as a share of its rows. Default: `10%`.
         tolerance: Option<Amount>,
@@ -125,7 +128,7 @@ schema_maps! {
         /// Whether drift stops the run, or is only a warning. Default: `reject`.
         on_fail: Option<OnFail>,
     }
-    /// Finds the test rows that are also in the training data. See [Leakage](leakage.md).
+    /// Finds the test rows that are also in the training data. See [Leakage](data-checks.md#leakage).
     struct Overlap {
         /// The input with the training data: `NAME` of this stage, or `STAGE.NAME` of another.
         train: OverlapSideOr,
@@ -154,9 +157,9 @@ schema_maps! {
     }
     struct Output {
         /// The output's path, relative to the working directory. It may be a
-        /// [pattern](patterns.md#output-paths), such as `out/*.pt`. Required unless there is `logged-model`.
+        /// [pattern](files.md#outputs), such as `out/*.pt`. Required unless there is `logged-model`.
         path: Option<String>,
-        /// Instead of `path`: the name under which the stage [logs a model](mlflow.md#logged-models)
+        /// Instead of `path`: the name under which the stage [logs a model](../guide/track.md#logged-models)
         /// with MLflow's `log_model`. The default `type` is then `model`. Needs `version: 2`.
         logged_model: Option<String>,
         /// The output's type, such as `model` or `dataset`. Default: `files`.
