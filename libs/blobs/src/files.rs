@@ -4,17 +4,20 @@
 mod checkout;
 mod code_names;
 mod code_snapshot;
+mod dir_entry;
 mod gaps;
 mod git_index;
 mod ignore_rules;
 mod link_target;
 mod links;
+mod listing;
 mod listing_checks;
 mod name_clashes;
 mod placeholder;
 mod root_dir;
 mod scan;
 mod scan_options;
+mod scanner;
 mod stat_cache;
 mod syscalls;
 mod vectored_write;
@@ -23,12 +26,14 @@ pub use checkout::{Checkout, CheckoutOptions, PendingDownloads, STAGING_DIR};
 pub use code_snapshot::{checkout_filter, scan_checkout, scan_code};
 pub use gaps::FileOrigin;
 pub use link_target::resolve_link;
+pub use listing::{
+    ExcludedEntries, FileListing, ScanLimits, ScannedFile, SkippedEntry, SymlinkCopy,
+};
 pub use name_clashes::check_name_clashes;
 pub use placeholder::{PlaceholderLayer, placeholder_content};
 pub use root_dir::RootDir;
 pub use scan::{
-    ExcludedEntries, FileListing, ScanLimits, ScannedFile, SkippedEntry, SymlinkCopy, scan_dir,
-    scan_dir_with, scan_paths, scan_paths_below, scan_paths_with, scan_user_path,
+    scan_dir, scan_dir_with, scan_paths, scan_paths_below, scan_paths_with, scan_user_path,
     scan_user_path_excluding,
 };
 pub use scan_options::{ExcludeFilter, LinkPolicy, ScanOptions};

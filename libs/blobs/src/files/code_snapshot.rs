@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use nix::sys::stat::SFlag;
 
 use super::code_names::DirectoryNames;
+use super::dir_entry::{file_kind, non_regular_file_kind, parse_name};
 use super::ignore_rules::{CodeSource, IgnoreRules};
-use super::scan::{file_kind, non_regular_file_kind, parse_name};
 use super::{FileError, FileListing, RootDir, ScanLimits, ScannedFile, links};
 use crate::tree::RelPath;
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::stat::SFlag;
 
-use super::scan::{file_kind, parse_name};
+use super::dir_entry::{file_kind, parse_name};
 use super::{FileError, RootDir};
 use crate::tree::RelPath;
 

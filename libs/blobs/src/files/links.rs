@@ -5,8 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::scan::SymlinkCopy;
-use super::{FileError, FileListing, ScanLimits};
+use super::{FileError, FileListing, ScanLimits, SymlinkCopy};
 use crate::tree::RelPath;
 
 /// Adds copies of the targets of `links` to a listing of `dir`. Links that cannot be resolved
