@@ -72,6 +72,13 @@ fn run(definition: &Path) -> Result<(), WorkerFailure> {
     let filter = IncludeFilter::new(include).map_err(WorkerFailure::user_failure)?;
     let unmatched_patterns = || filter.unmatched_warning("`include`", &format!("file of {source}"));
 
+    let write_listing = |mut manifest: RemoteManifest| {
+        if preparation.input.is_streamed_from_bucket() {
+            runtime.block_on(client.record_write_times(&mut manifest)).map_err(remote_error)?;
+        }
+        write_manifest(&preparation, &manifest)
+    };
+
     let summary = match preparation.step {
         PreparationStep::Pin => {
             let Source::Remote(remote) = source else {
@@ -81,15 +88,16 @@ fn run(definition: &Path) -> Result<(), WorkerFailure> {
             let manifest = manifest.map_err(remote_error)?;
             warn(unmatched_patterns())?;
 
-            write_listing(&preparation, &manifest)?;
-            write_output_value(Preparation::PIN_VALUE, &manifest.content_id())?;
-            format!("pinned at {}", manifest.content_id())
+            let pin = manifest.content_id();
+            write_listing(manifest)?;
+            write_output_value(Preparation::PIN_VALUE, &pin)?;
+            format!("pinned at {pin}")
         }
         PreparationStep::Verify => {
             let mut manifest = read_manifest()?;
             runtime.block_on(client.verify(&manifest, include)).map_err(remote_error)?;
             manifest.files.retain(|file| filter.matches(&file.path));
-            write_listing(&preparation, &manifest)?;
+            write_listing(manifest)?;
             warn(unmatched_patterns())?;
             format!("{source} is unchanged")
         }
@@ -115,7 +123,7 @@ fn run(definition: &Path) -> Result<(), WorkerFailure> {
 }
 
 /// Reports the size of the selected files, and writes their manifest if it is the stage's output.
-fn write_listing(
+fn write_manifest(
     preparation: &Preparation,
     manifest: &RemoteManifest,
 ) -> Result<(), WorkerFailure> {

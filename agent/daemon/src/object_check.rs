@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Read as _};
 use std::process::Stdio;
 
-use runyard_remote::{RemoteClient, RemoteErrorKind, RemoteManifest};
+use runyard_remote::{ObjectChange, RemoteClient, RemoteErrorKind, RemoteManifest};
 use runyard_runtime::Account;
 use runyard_runtime::workspace::host_environment;
 use serde::{Deserialize, Serialize};
@@ -20,6 +20,8 @@ pub(crate) enum ObjectVerdict {
     Unchanged,
     /// Some objects have changed, but can still be read by version. Holds the name of one.
     Superseded(String),
+    /// Some objects were written again, and have their pinned content. Holds the name of one.
+    Rewritten(String),
     /// The pinned content of an object is gone. Holds the cause.
     Lost(String),
     /// The check failed, and may work later. Holds the cause.
@@ -73,10 +75,10 @@ fn check_stdin() -> io::Result<ObjectVerdict> {
 
     let client = RemoteClient::new(move |name| credentials.get(name).cloned());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    Ok(match runtime.block_on(client.superseded_objects(&manifest, &[])) {
-        Ok(names) => {
-            names.into_iter().next().map_or(ObjectVerdict::Unchanged, ObjectVerdict::Superseded)
-        }
+    Ok(match runtime.block_on(client.find_change(&manifest)) {
+        Ok(None) => ObjectVerdict::Unchanged,
+        Ok(Some(ObjectChange::Superseded(name))) => ObjectVerdict::Superseded(name),
+        Ok(Some(ObjectChange::Rewritten(name))) => ObjectVerdict::Rewritten(name),
         Err(error)
             if matches!(error.kind(), RemoteErrorKind::Changed | RemoteErrorKind::NotFound) =>
         {

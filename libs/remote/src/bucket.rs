@@ -13,6 +13,9 @@ use crate::download::{CONCURRENT_REQUESTS_MAX, ContentCheck, FileDownload, heade
 use crate::error::{RemoteError, RemoteErrorKind, retrying};
 use crate::manifest::{RemoteFile, RemoteManifest};
 
+/// The paths of the objects that have their pinned content, each with the time of its last write.
+pub(crate) type CurrentObjects = BTreeMap<String, Option<String>>;
+
 pub(crate) struct BucketSource {
     client: S3Client,
     key: String,
@@ -63,7 +66,7 @@ impl BucketSource {
         let may_be_object = self.key != self.prefix;
         if may_be_object {
             match retrying(|| self.head(&self.key, None)).await {
-                Ok(file) => return self.pin_object(source, file).await,
+                Ok(file) => return self.pin_object(source, without_write_time(file)).await,
                 Err(error) if error.is_transient() => return Err(error),
                 Err(error) if error.kind() == RemoteErrorKind::NotFound => {}
                 Err(error) => refusal = Some(error),
@@ -77,7 +80,9 @@ impl BucketSource {
             if !page.is_empty() {
                 refusal = None;
             }
-            files.extend(page.into_iter().filter(|file| filter.matches(&file.path)));
+            files.extend(
+                page.into_iter().filter(|file| filter.matches(&file.path)).map(without_write_time),
+            );
         }
         drop_folder_markers(&mut files);
         refusal.map_or_else(|| RemoteManifest::for_folder(source, files), Err)
@@ -115,6 +120,7 @@ impl BucketSource {
             version_id: version_id.map(str::to_owned),
             etag: Some(etag.to_owned()),
             sha256: None,
+            last_modified: header(&response, "last-modified").map(str::to_owned),
         })
     }
 
@@ -173,22 +179,32 @@ impl BucketSource {
     }
 
     /// Checks that the pinned objects can still be fetched. Only those that a listing does not
-    /// confirm take a request each. Returns the names of those that can be read only by version.
+    /// confirm take a request each. The result lacks those that can be read only by version.
     pub(crate) async fn verify(
         &self,
         manifest: &RemoteManifest,
         files: Vec<&RemoteFile>,
-    ) -> Result<Vec<String>, RemoteError> {
+    ) -> Result<CurrentObjects, RemoteError> {
         let is_same = |a: &RemoteFile, b: &RemoteFile| (a.size, &a.etag) == (b.size, &b.etag);
         let mut unconfirmed = BTreeMap::new();
         for file in files {
             unconfirmed.insert(file.path.as_str(), file);
         }
 
+        let mut confirmed = CurrentObjects::new();
+        let mut confirm = |current: RemoteFile| {
+            if unconfirmed
+                .get(current.path.as_str())
+                .is_some_and(|pinned| is_same(pinned, &current))
+            {
+                unconfirmed.remove(current.path.as_str());
+                confirmed.insert(current.path, current.last_modified);
+            }
+        };
         if manifest.is_file {
             // After an error, the request for the pinned version decides.
             match retrying(|| self.head(&self.key, None)).await {
-                Ok(current) => unconfirmed.retain(|_, pinned| !is_same(pinned, &current)),
+                Ok(current) => confirm(current),
                 Err(error) if error.is_transient() => return Err(error),
                 Err(_) => {}
             }
@@ -196,14 +212,7 @@ impl BucketSource {
             let with_versions = false;
             let mut listing = BucketListing::new(&self.client, &self.prefix, with_versions);
             while let Some(page) = listing.next_page().await? {
-                for current in page {
-                    if unconfirmed
-                        .get(current.path.as_str())
-                        .is_some_and(|pinned| is_same(pinned, &current))
-                    {
-                        unconfirmed.remove(current.path.as_str());
-                    }
-                }
+                page.into_iter().for_each(&mut confirm);
             }
         }
 
@@ -223,8 +232,13 @@ impl BucketSource {
             .map(Ok)
             .try_for_each_concurrent(CONCURRENT_REQUESTS_MAX, check)
             .await?;
-        Ok(unconfirmed.iter().map(|file| manifest.display_name_of(&file.path)).collect())
+        Ok(confirmed)
     }
+}
+
+/// A pin identifies content, whenever it was written.
+fn without_write_time(file: RemoteFile) -> RemoteFile {
+    RemoteFile { last_modified: None, ..file }
 }
 
 /// Drops the empty objects that have the name of a folder, with which some tools mark one.

@@ -66,7 +66,8 @@ impl<'a> BucketListing<'a> {
             let etag = etag.filter(|etag| !etag.is_empty());
             let etag = Some(etag.ok_or_else(|| invalid("an object has no ETag"))?);
             let version_id = xml::text(entry, "VersionId").filter(|id| is_immutable_version(id));
-            files.push(RemoteFile { path, size, version_id, etag, sha256: None });
+            let last_modified = xml::text(entry, "LastModified");
+            files.push(RemoteFile { path, size, version_id, etag, sha256: None, last_modified });
         }
 
         if xml::text(&page, "IsTruncated").as_deref() == Some("true") {

@@ -9,7 +9,7 @@ use runyard_pipeline::{IncludeFilter, RemoteSource};
 use runyard_transport::task::blocking;
 use tokio::sync::Semaphore;
 
-use crate::bucket::BucketSource;
+use crate::bucket::{BucketSource, CurrentObjects};
 use crate::directory::{MOUNT_SCHEME, copy_pinned, path_of, verify_directory};
 use crate::download::{CONCURRENT_REQUESTS_MAX, FetchContext};
 use crate::error::{RemoteError, RemoteErrorKind};
@@ -72,6 +72,15 @@ impl std::fmt::Debug for RemoteClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("RemoteClient").finish_non_exhaustive()
     }
+}
+
+/// A write to a pinned object that has left the pinned content readable. Holds the object's name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ObjectChange {
+    /// The object was overwritten or deleted, and can be read only by version.
+    Superseded(String),
+    /// The object has the pinned content, but may have had another in between.
+    Rewritten(String),
 }
 
 enum SourceClient {
@@ -255,22 +264,49 @@ impl RemoteClient {
         manifest: &RemoteManifest,
         include: &[String],
     ) -> Result<(), RemoteError> {
-        self.superseded_objects(manifest, include).await.map(drop)
+        self.current_objects(manifest, include).await.map(drop)
     }
 
-    /// Returns the names of the pinned objects that were overwritten or deleted, but can still be read
-    /// by version. Fails like [`Self::verify`].
-    pub async fn superseded_objects(
+    /// Records when each object in a bucket was last written, so that [`Self::find_change`] also
+    /// notices a change that was undone. Fails like [`Self::verify`].
+    pub async fn record_write_times(
+        &self,
+        manifest: &mut RemoteManifest,
+    ) -> Result<(), RemoteError> {
+        let mut current = self.current_objects(manifest, &[]).await?;
+        for file in &mut manifest.files {
+            file.last_modified = current.remove(&file.path).flatten();
+        }
+        Ok(())
+    }
+
+    /// Compares a bucket with a manifest that has write times. Fails like [`Self::verify`].
+    pub async fn find_change(
+        &self,
+        manifest: &RemoteManifest,
+    ) -> Result<Option<ObjectChange>, RemoteError> {
+        let current = self.current_objects(manifest, &[]).await?;
+        let name = |file: &RemoteFile| manifest.display_name_of(&file.path);
+        if let Some(file) = manifest.files.iter().find(|file| !current.contains_key(&file.path)) {
+            return Ok(Some(ObjectChange::Superseded(name(file))));
+        }
+
+        let rewritten =
+            manifest.files.iter().find(|file| current.get(&file.path) != Some(&file.last_modified));
+        Ok(rewritten.map(|file| ObjectChange::Rewritten(name(file))))
+    }
+
+    async fn current_objects(
         &self,
         manifest: &RemoteManifest,
         include: &[String],
-    ) -> Result<Vec<String>, RemoteError> {
-        let verifying: BoxFuture<'_, Result<Vec<String>, RemoteError>> = Box::pin(async move {
+    ) -> Result<CurrentObjects, RemoteError> {
+        let verifying: BoxFuture<'_, Result<CurrentObjects, RemoteError>> = Box::pin(async move {
             let files = selected_files(manifest, include)?;
             if manifest.source.starts_with(MOUNT_SCHEME) {
                 let manifest = manifest.clone();
                 blocking(move || verify_directory(&manifest)).propagate_panic().await?;
-                return Ok(Vec::new());
+                return Ok(CurrentObjects::new());
             }
 
             let SourceClient::Bucket(source) = self.open(manifest).await? else {

@@ -21,7 +21,7 @@ mod saved_logins;
 mod tests;
 mod web;
 
-pub use client::{RemoteClient, is_source_variable, variables_for};
+pub use client::{ObjectChange, RemoteClient, is_source_variable, variables_for};
 pub use directory::{pin_directory, verify_directory, verify_directory_at};
 pub use error::{RemoteError, RemoteErrorKind};
 pub use local_copies::LocalCopies;

@@ -39,6 +39,10 @@ pub struct RemoteFile {
     pub etag: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sha256: Option<String>,
+    /// When the object was written, as the bucket's server puts it. Only the manifest of a streamed
+    /// input has it; see [`crate::RemoteClient::record_write_times`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_modified: Option<String>,
 }
 
 impl RemoteManifest {

@@ -44,6 +44,47 @@ const EVALUATION: &str = r#"
     results: rows.csv
 "#;
 
+const HELD: &str = r#"
+  train:
+    inputs:
+      data: { from: "s3://runyard/rows/", fetch: false }
+      hold: { from: "mount:HOLD", at: hold }
+    run: echo reading; until [ -e hold/go ]; do sleep 0.1; done
+  wait:
+    inputs: { hold: { from: "mount:HOLD", at: hold } }
+    run: until [ -e hold/go ]; do sleep 0.1; done
+  late:
+    needs: wait
+    inputs: { data: { from: "s3://runyard/rows/", fetch: false } }
+    run: exit 1
+"#;
+
+const GATED_SWEEP: &str = r#"
+  search:
+    inputs: { data: { from: "s3://runyard/rows/", fetch: false } }
+    tune: { method: grid, metric: { name: loss, goal: min }, parameters: { x: { values: [1, 2] } } }
+    run: |
+      cp "$RUNYARD_INPUT_DATA/manifest.json" model
+      echo '{"loss": 1}' >> "$RUNYARD_METRICS"
+    outputs: { model: { path: model, type: model } }
+  eval:
+    evaluates: { model: search.best.model }
+    inputs:
+      data: { from: "s3://runyard/test/", fetch: false }
+      vocab: { from: "s3://runyard/vocab", fetch: false }
+    test: { inputs: [data] }
+    run: |
+      echo "list=$(cat "$RUNYARD_INPUT_DATA/manifest.json")" >> "$RUNYARD_OUTPUT"
+      (echo example_id,correct; seq -f %g,1 200) > rows.csv
+    results: rows.csv
+  gate:
+    gate:
+      results: eval
+      against: { model: m@champion, if-none: absolute }
+      checks: { accuracy: { metric: correct, min: 0.3, margin: 10pt } }
+      promote: { model: search.best.model, to: m@champion }
+"#;
+
 /// Runs the pipeline to success, and returns the task of `train`.
 #[track_caller]
 fn train(cluster: &Cluster, folder: &Path) -> Value {
@@ -129,6 +170,60 @@ fn hub_commits_and_versions_in_place_are_streamed() {
     cluster.cli(&leak, &["datasets", "add", "stored", "."]).exits(0);
     let stored = listing("stored", "dataset://stored@1");
     assert_has(cluster.cli(&stored, &["run", "--detach"]), "needs a version in a bucket");
+}
+
+#[test]
+#[ignore = "long: further faults of streamed inputs"]
+fn denied_check_stops_a_start_and_awaits_a_new_secret_and_an_undone_change_warns() {
+    let Some(s3) = S3Server::minio() else { return };
+    let (proxy, cluster) = (FaultProxy::start(&s3, 1), Cluster::builder(BINARY).agents(2).start());
+    s3.put("rows/a.csv", "n\n1\n");
+    set_s3_secrets(&cluster, &proxy);
+    let folder = pipeline(&cluster, "held", &cluster.hold().named_in(HELD));
+    let wait_for_output = |args: &[&str], words: &str| {
+        wait_for(words, PATIENCE, || {
+            let output = cluster.cli(&folder, args);
+            output.stdout.contains(words).then_some(()).ok_or(output.to_string())
+        });
+    };
+    cluster.cli(&folder, &["run", "--detach"]).exits(0);
+    wait_for_output(&["logs", "held-1", "--no-follow"], "reading");
+
+    s3.put("rows/a.csv", "n\n2\n");
+    s3.put("rows/a.csv", "n\n1\n");
+    cluster.set_secret("AWS_SECRET_ACCESS_KEY", "no-longer-valid");
+    cluster.hold().release();
+    wait_for_output(&["why", "held-1/late"], "could not be checked");
+    wait_for_output(&["why", "held-1/train"], "cannot check input `data`");
+
+    set_s3_secrets(&cluster, &proxy);
+    let run = ended(&cluster, "held-1", "failed");
+    assert_eq!(task(&run, "train")["state"], "succeeded", "{run}");
+    assert_has(&task(&run, "train")["warning"], "may have read other data");
+}
+
+#[test]
+#[ignore = "long: a sweep and a gate on streamed inputs"]
+fn trials_and_the_champion_stream_and_the_gate_reports_changed_data() {
+    let Some(s3) = S3Server::minio() else { return };
+    let (proxy, cluster) = (FaultProxy::start(&s3, 1), Cluster::builder(BINARY).agents(1).start());
+    s3.enable_versioning();
+    set_s3_secrets(&cluster, &proxy);
+    let folder = pipeline(&cluster, "gated", GATED_SWEEP);
+
+    for number in [1, 2] {
+        for key in [format!("rows/{number}.csv"), format!("test/{number}.csv"), "vocab".into()] {
+            s3.put(&key, format!("{key} {number}"));
+        }
+        cluster.cli(&folder, &["run", "--wait"]).exits(0);
+        let report = cluster.cli(&folder, &["gate", "show", &format!("gated-{number}/gate")]);
+        assert_eq!(report.stdout.contains("eval.champion may have read"), number == 2, "{report}");
+    }
+
+    // The champion gets today's test, and the vocabulary of its release.
+    let run = ended(&cluster, "gated-2", "succeeded");
+    assert_eq!(listed_urls(task(&run, "eval.champion")).len(), 2);
+    assert_has(&task(&run, "eval.champion")["warning"], "s3://runyard/vocab was modified");
 }
 
 const DISK_MIB: u64 = 64;

@@ -13,7 +13,7 @@ use runyard_leader::release::{
 };
 use runyard_leader::resolve::model_version;
 use runyard_leader::untrusted_labels;
-use runyard_pipeline::Gate;
+use runyard_pipeline::{Gate, Input};
 use runyard_state::State;
 use runyard_state::entity::Run;
 use runyard_types::TaskKey;
@@ -81,6 +81,7 @@ pub(super) async fn review(
     }
     record.remarks.extend(test_warning(run, &test, is_unheld, champion.is_some()));
     record.remarks.extend(notes.remarks);
+    record.remarks.extend(streamed_data_warning(state, run, gate));
     if let Some(warning) = untrusted_labels::verdict_warning(state, run, stage) {
         let text = leaks::as_sentence(&warning);
         record.remarks.push(Remark::warning("tested only on captured labels", text));
@@ -99,6 +100,25 @@ pub(super) async fn review(
         record.differences = Some(Differences { training, test, model: notes.model_changes });
     }
     Ok(ReviewedRecord { record, changed_test })
+}
+
+/// Returns a warning if a task behind the verdict may have streamed other data than was pinned. Trials
+/// and reference tasks count as tasks of their stage.
+fn streamed_data_warning(state: &State, run: &Run, gate: &Gate) -> Option<Remark> {
+    let mut evaluations = BTreeSet::from([gate.results.clone()]);
+    evaluations
+        .extend(run.pipeline.siblings_of(&gate.results).map(|(_, stage)| stage.name.clone()));
+    let stages = &run.pipeline.lenders(&evaluations) | &evaluations;
+
+    let task = state.tasks_of(run).find(|task| {
+        task.stage.as_ref().is_some_and(|stage| stages.contains(stage))
+            && task.result.warning.contains(Input::CHANGE_WARNING)
+    })?;
+    let text = format!(
+        "The task {} may have read other data than was pinned; its warning names the object.",
+        task.key
+    );
+    Some(Remark::warning("streamed data has changed", text))
 }
 
 /// `source` is the gate that released the champion, or else the task that made it.

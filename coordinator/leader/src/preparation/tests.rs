@@ -374,3 +374,39 @@ fn only_the_node_that_streams_an_input_gets_its_credentials_and_a_fork_gets_none
     env.mark_as_fork("p-1");
     assert_eq!(count(&env), Ok(0));
 }
+
+#[test]
+fn pull_request_pins_and_checks_a_streamed_input_with_its_branch_secrets_only() {
+    let mut env = cluster();
+    set_secrets(&mut env, &["AWS_ENDPOINT_URL", "AWS_SECRET_ACCESS_KEY"]);
+    let endpoint = SecretName::new("AWS_ENDPOINT_URL").expect("a name");
+    let settings = runyard_state::entity::RepositorySettings {
+        url: "/srv/ml.git".into(),
+        forge: None,
+        api: String::new(),
+        credential: None,
+        ssh_key: None,
+        webhook_secret: None,
+        poll_interval: runyard_types::DurationMs(30_000),
+        files: vec!["runyard.yaml".into()],
+        release_refs: Vec::new(),
+        branch_secrets: [endpoint.clone()].into(),
+        web_ui_url: String::new(),
+    };
+    env.ok(Command::ChangeRepository(Box::new(runyard_state::ChangeRepository {
+        repository: (ProjectName::default_project(), "origin".parse().expect("a name")),
+        change: runyard_state::RepositoryChange::Add(settings),
+        principal: "ann".into(),
+    })));
+    submit(&mut env, "p", STREAMED);
+    env.mark_as_fork("p-1");
+    let mut run = run_of(&env, "p-1/a").clone();
+    let trigger = run.policy.trigger.as_mut().expect("a pull request started it");
+    trigger.event = TriggerEvent::PullRequest(PullRequestOrigin::default());
+
+    let stage = run.pipeline.stage("list.pin").expect("it exists");
+    let preparation = stage.preparation.as_deref().expect("it is built in");
+    let variables = credentials::credentials_env(&env.state, &run, preparation).expect("granted");
+    assert_eq!(variables[CREDENTIALS_VARIABLE], "AWS_ENDPOINT_URL");
+    assert_eq!(bucket_credentials(&env.state, &run, &preparation.input), Ok(vec![endpoint]));
+}

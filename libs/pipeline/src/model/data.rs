@@ -135,6 +135,9 @@ pub struct Input {
 }
 
 impl Input {
+    /// The words by which a gate recognizes a task's warning about a streamed input.
+    pub const CHANGE_WARNING: &str = "was modified after it was pinned";
+
     /// Creates an input that takes all of `source`, without checks, at the default path.
     pub fn new(source: Source) -> Self {
         Self {

@@ -54,6 +54,42 @@ async fn change_is_noticed_although_the_server_ignores_if_match() {
     assert_fails(fetch(&client, &manifest).await, "s3://b/p/a has changed");
 }
 
+#[tokio::test]
+async fn undone_change_is_noticed_by_its_write_time_and_keeps_the_pin() {
+    for source in ["s3://b/p/", "s3://b/p/a"] {
+        let time = Arc::new(Mutex::new("Monday"));
+        let served_time = time.clone();
+        let server = ScriptedServer::start(move |request| {
+            let time = *served_time.lock().unwrap();
+            if request.starts_with("HEAD") {
+                return response(200, &["etag: \"e\"", &format!("last-modified: {time}")], "");
+            }
+            let listing = format!(
+                "<ListBucketResult><Contents><Key>p/a</Key><Size>0</Size><ETag>e</ETag>\
+                 <LastModified>{time}</LastModified></Contents></ListBucketResult>"
+            );
+            let may_list = source.ends_with('/') && request.contains("list-type=2");
+            if may_list { response(200, &[], &listing) } else { response(403, &[], "") }
+        });
+        let client = client_with(&[
+            ("AWS_ACCESS_KEY_ID", "id"),
+            ("AWS_SECRET_ACCESS_KEY", "secret"),
+            ("AWS_ENDPOINT_URL", &server.url),
+        ]);
+
+        let pinned = pin(&client, source).await.unwrap();
+        let mut timed = pinned.clone();
+        client.record_write_times(&mut timed).await.unwrap();
+        let timed = RemoteManifest::from_bytes(&timed.to_bytes_with_urls()).unwrap();
+        assert_eq!(client.find_change(&timed).await, Ok(None));
+
+        *time.lock().unwrap() = "Tuesday";
+        let rewritten = crate::ObjectChange::Rewritten("s3://b/p/a".into());
+        assert_eq!(client.find_change(&timed).await, Ok(Some(rewritten)));
+        assert_eq!(pin(&client, source).await, Ok(pinned));
+    }
+}
+
 /// Pins, fetches and then changes a prefix on a real server.
 async fn check_server(s3: &S3Server, has_versions: bool) {
     let large: String = (0..400_000).map(|number| format!("{number}\n")).collect();

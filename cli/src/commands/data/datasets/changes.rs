@@ -203,7 +203,7 @@ mod tests {
             size,
             etag: Some(etag.to_owned()).filter(|value| !value.is_empty()),
             sha256: Some(sha256.to_owned()).filter(|value| !value.is_empty()),
-            version_id: None,
+            ..RemoteFile::default()
         };
         let listing =
             |files| VersionListing::InPlace(RemoteManifest { files, ..Default::default() });

@@ -1,4 +1,4 @@
-//! Says how far the workers of an attempt are with their preparation.
+//! Says how far the workers of an attempt are with their preparation, or what delays their result.
 
 use std::cmp::Reverse;
 
@@ -20,7 +20,9 @@ pub(super) fn describe_steps(
     let mut steps = Vec::new();
     for (worker, rank) in attempt.workers.iter().zip(0..) {
         let report = soft_state.worker_report(&WorkerKey { attempt: key.clone(), rank });
-        let report = report.filter(|it| it.phase() == Phase::Preparing && !it.detail.is_empty());
+        let report = report.filter(|it| {
+            matches!(it.phase(), Phase::Preparing | Phase::Publishing) && !it.detail.is_empty()
+        });
         let Some(report) = report else { continue };
 
         let left_bytes = report.download.map(|it| it.total_bytes.saturating_sub(it.done_bytes));
