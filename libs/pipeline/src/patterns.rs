@@ -1,6 +1,6 @@
 //! Compiles the glob patterns of a pipeline. This is the only module that uses the glob library.
 //!
-//! `docs/reference/patterns.md` compares the dialects. The meaning of a released dialect must not
+//! `docs/reference/files.md` compares the dialects. The meaning of a released dialect must not
 //! change, because cache keys depend on the files that it selects.
 
 mod dialect;

@@ -199,6 +199,7 @@ schema_maps! {
         style: Args,
         /// With `flags`, the argument to pass for each named boolean when it is false, such as
         /// `{ anneal: --no-anneal }`. Requires version 2. Default: nothing is passed.
+        /// The text is split at spaces, without quotes or variables.
         if_false: Option<BTreeMap<String, String>>,
     }
     /// A Runyard pipeline.
@@ -226,7 +227,9 @@ schema_maps! {
         /// run. Required unless the file has `import`.
         stages: Option<BTreeMap<String, Stage>>,
         /// Files of the same repository whose stages are added, relative to this file. Requires
-        /// version 2. See [Imports](imports.md).
+        /// version 2. See [Imports](stages.md#imports).
+        /// Imports can nest 4 deep. Symlinks, patterns and URLs are refused, and so are submodules
+        /// in a triggered run.
         import: Option<OneOrMany>,
     }
     struct Concurrency {
@@ -394,9 +397,11 @@ schema_maps! {
         lost_after: Option<Duration>,
         /// Guarantees that two attempts of a task never run at once, even during a network
         /// partition. Cannot be combined with `lost-after` or several `nodes`. Default: false.
+        /// An exclusive stage is never preempted.
         exclusive: Option<bool>,
         /// How long to wait for an exclusive stage's unreachable node before starting another
-        /// attempt. The stage stops itself before then. At least 50s. Default: 5m.
+        /// attempt. The stage stops itself after four fifths of this time minus 10s.
+        /// At least 50s. Default: 5m.
         lease: Option<Duration>,
         /// Saves checkpoints while the stage runs. The next attempt resumes from the newest one.
         checkpoint: Option<CheckpointOr>,
@@ -413,7 +418,7 @@ schema_maps! {
         tolerations: Option<OneOrMany>,
     }
     /// Any value can contain `${{ params.NAME }}`, and `gpu` from a parameter can be 0. See
-    /// [Parameters that choose](imports.md#parameters-that-choose-a-version-or-resources).
+    /// [Parameters that choose](stages.md#parameters-that-choose-a-version-or-resources).
     struct Resources {
         /// The GPUs to request for each worker, or a part of one. Default: none.
         gpu: Option<GpuOr>,
@@ -480,8 +485,12 @@ schema_maps! {
         /// The number of most recent checkpoints to keep, from 1 to 20. Default: 3.
         keep: Option<u32>,
         /// The signal that asks the stage to save a checkpoint and exit. Default: USR1.
+        /// Only processes with a handler get it. A stage without one may complete a save in
+        /// progress, and is then terminated.
         signal: Option<Signal>,
         /// The time allowed for saving and exiting after the signal. At most 1h. Default: 5m.
+        /// The signal comes this long before a `timeout`, but not in the first half of the
+        /// attempt's time.
         grace: Option<Duration>,
         /// Whether a gang's checkpoint has a part from `all` workers or only from the `first`.
         /// Default: `all`.

@@ -58,6 +58,8 @@ schema_maps! {
         metric: TuneMetric,
         /// Up to 128 hyperparameters, written as in a W&B sweep file. A trial reads its values from
         /// `$RUNYARD_PARAM_NAME`.
+        /// A name has up to 63 letters, digits and `_.-/@+`. `args` passes it as written.
+        /// Expressions use it in lower case, with `.` for `/` and `@`, and without a leading `+`.
         parameters: BTreeMap<String, Hyperparameter>,
         /// The number of trials, from 1 to 4096. Required, except for a grid, whose default is every
         /// combination.
@@ -74,6 +76,8 @@ schema_maps! {
         confirm: Option<u32>,
         /// Points to try first, such as `{ lr: 0.01 }`, and earlier sweeps to learn from, such as
         /// `digits-3` or `digits-3/search`.
+        /// A point counts as a trial, and must set every hyperparameter that applies, except
+        /// constants.
         start_with: Option<Priors>,
     }
     struct TuneMetric {
@@ -85,11 +89,15 @@ schema_maps! {
         summary: Option<CurveScore>,
         /// How a trial is scored if several of its TensorBoard directories, MLflow runs or W&B
         /// runs, such as folds, report the metric. Default: `last`.
+        /// A value in `$RUNYARD_METRICS` takes precedence. A trial can have 256 runs.
         runs: Option<RunsScore>,
     }
     struct Hyperparameter {
         /// The distribution. Default: `constant` with `value`, `categorical` with `values`,
         /// `int_uniform` if `min` and `max` are integers, and otherwise `uniform`.
+        /// `log_uniform_values` and `inv_log_uniform_values` range from `min` to `max`,
+        /// `log_uniform` from `exp(min)` to `exp(max)`, and `inv_log_uniform` from `exp(-max)` to
+        /// `exp(-min)`.
         distribution: Option<Distribution>,
         /// The value of a constant.
         value: Option<Value>,
@@ -102,6 +110,7 @@ schema_maps! {
         /// The upper bound, inclusive.
         max: Option<Number>,
         /// The step to which a `q_` distribution rounds. Default: 1.
+        /// A whole number gives integers.
         q: Option<Number>,
         /// The mean of a normal distribution. Default: 0.
         mu: Option<Number>,
@@ -113,6 +122,7 @@ schema_maps! {
         b: Option<Number>,
         /// The values that other hyperparameters must have for a trial to have this one, such as
         /// `{ optimizer: [sgd, rmsprop] }`.
+        /// Those hyperparameters must not be continuous.
         when: Option<BTreeMap<String, Value>>,
         /// Nested hyperparameters, which are named `outer.inner`.
         parameters: Option<BTreeMap<String, Hyperparameter>>,
@@ -120,6 +130,7 @@ schema_maps! {
     struct EarlyStop {
         /// Which trials continue at a comparison: the best `1 / eta` (`asha`), or those no worse
         /// than the median (`median`). Default: `asha`.
+        /// `median` stops no trial until four others have reached the step.
         r#type: Option<EarlyStopType>,
         /// The first step at which trials are compared. Default: 1.
         min_step: Option<u32>,

@@ -15,6 +15,13 @@ const PAGE_SIZE: u32 = 1_000;
 pub(super) struct SearchArgs {
     /// Show the runs that match, such as 'params.lr < 0.01 and metrics.val/acc >= 0.9 and branch =
     /// main'; implies --all
+    ///
+    /// The operators are `=`, `!=`, `<`, `<=`, `>`, `>=` and `~` (contains, ignoring case).
+    ///
+    /// The fields are `params.NAME`, `metrics.NAME`, `tags.NAME`, `name`, `user`, `state`,
+    /// `created` (a UTC day or time), `age` and `duration` (such as 7d). A pipeline run also has
+    /// `pipeline`, `title`, `tags`, `branch`, `commit`, `message`, `pr` and `trigger`. With
+    /// --mlflow, a run has `experiment`, `task` and `parent` instead.
     #[arg(long = "where", value_name = "FILTER")]
     filters: Vec<String>,
     /// Show the runs whose name, title, tags, branch, commit, commit message or user contains TEXT;
