@@ -20,7 +20,8 @@ use location::CopyEndpoint;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "A path in a worker is relative to the stage's initial working directory. \
                   If the destination is an existing directory, the source is copied into it; \
-                  otherwise the copy gets the destination's name.")]
+                  otherwise the copy gets the destination's name.\n\n\
+                  Both sides need `tar`. Directories are never overwritten.")]
 pub(crate) struct Args {
     /// Source: NAME:PATH in a running worker, or a local path
     #[arg(value_name = "FROM")]

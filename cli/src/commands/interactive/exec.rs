@@ -10,7 +10,8 @@ use super::remote_command::{self, StdioOptions, WorkerTargetArgs};
 /// Arguments of `runyard exec`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "The command runs with the stage's files, environment variables, user and \
-                  limits, and ends when the stage ends.\n\n\
+                  limits, and ends when the stage ends or the connection breaks. Background \
+                  processes run until the stage ends.\n\n\
                   Exits with the command's exit code, with 125 if the stage could not be \
                   reached, or with 127 if the command was not found.")]
 pub(crate) struct Args {

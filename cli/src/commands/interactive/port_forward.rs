@@ -19,6 +19,9 @@ const MONITOR_SCRIPT: &str = "unset RUNYARD_VISIT; exec cat";
 
 /// Arguments of `runyard port-forward`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = "Stages share their host's loopback address. A port is refused if another \
+                  worker listens on it, or a process that the agent may not inspect. A service of \
+                  the host is forwarded with a warning.")]
 pub(crate) struct Args {
     #[command(flatten)]
     selector: WorkerTargetArgs,

@@ -21,7 +21,9 @@ use crate::commands::runs::run::shell_line;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: `runyard ssh-config digits-42/train >> ~/.ssh/config`\n\n\
                   OpenSSH's sshd must be installed on the node or in the stage's image; it \
-                  does not have to be running.")]
+                  does not have to be running. The stage's user needs a login shell, and `scp` \
+                  needs OpenSSH's sftp-server. A session reads ~/.bashrc but no login profile, \
+                  which would replace the stage's PATH.")]
 pub(crate) struct Args {
     #[command(flatten)]
     selector: WorkerTargetArgs,

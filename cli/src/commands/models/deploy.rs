@@ -70,6 +70,14 @@ enum DeployCommand {
     /// IDs, `row` is the position in a batch. With a key, `time` is when the label became known.
     /// One command takes up to 1,000,000 labels. A table with an error changes nothing, and neither
     /// does sending the same table again.
+    ///
+    /// Column names match in any case, and with or without spaces, `_` and `-`. In CSV, numbers,
+    /// `true`, `false` and JSON lists get their type, and `007` stays text. Empty labels, `NA` and
+    /// `None` are skipped. A time is ISO 8601 or Unix time, in UTC unless it has an offset. A table
+    /// with both request IDs and the key is joined by the IDs.
+    ///
+    /// A label may have 64 KiB, and all labels 128 MiB. Labels that match no row are not kept; if
+    /// none matches, the exit code is 1.
     Labels(labels::Args),
     /// Manage the API keys with which clients call a deployment
     #[command(subcommand)]

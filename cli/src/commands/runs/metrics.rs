@@ -28,7 +28,8 @@ pub(crate) struct Args {
     /// once the work has finished
     #[arg(long)]
     gpu: bool,
-    /// Maximum number of points per series; downsampling keeps spikes
+    /// Maximum number of points per series; downsampling keeps spikes. JSON and CSV have up to
+    /// 1,000,000 points, divided equally among the tasks and their metrics
     #[arg(long, value_name = "N")]
     points: Option<u32>,
     /// Refresh every two seconds
