@@ -21,6 +21,11 @@ pub(crate) struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum StorageCommand {
     /// Show stored bytes by project and kind; covers all projects unless --project is given
+    ///
+    /// Sizes are after deduplication. Shared bytes count for the first of these kinds: models,
+    /// datasets, deployments, provenance (what versions were made from), code, outputs,
+    /// checkpoints, partial, logs, tracking, history (the archive and gate decisions), binaries,
+    /// cache and backups. The rest is unreferenced: it awaits collection or is being uploaded.
     Du,
     /// Show what keeps some data in the store, and until when
     Why {
