@@ -1,5 +1,5 @@
 //! Measures false alarms and the time to detection, through the watch's own sampling and on a
-//! simulated clock. docs/reference/watch.md publishes the figures.
+//! simulated clock. docs/design/traffic.md publishes the figures.
 
 mod traffic;
 

@@ -1,11 +1,11 @@
-//! Tests every cause against every rule. The reference shows this table.
+//! Tests every cause against every rule. The design page shows this table.
 
 use runyard_state::RolloutAction;
 
 use crate::cluster::Cluster;
 use crate::team::alias_move;
 
-/// What the reference says, and a scenario that shows it, starting from [`Cluster::live`].
+/// What the design page says, and a scenario that shows it, starting from [`Cluster::live`].
 type Cell = (&'static str, fn(&mut Cluster) -> &mut Cluster);
 
 const HEADER: &str = "\
@@ -262,12 +262,12 @@ fn every_cause_keeps_every_rule() {
 }
 
 #[test]
-fn reference_shows_the_table() {
+fn design_page_shows_the_table() {
     let rows = TABLE.map(|(cause, cells)| {
         format!("| {cause} | {} |\n", cells.map(|(claim, _)| claim).join(" | "))
     });
     let table = format!("{HEADER}{}", rows.concat());
 
-    let reference = include_str!("../../../../docs/reference/releases.md");
-    assert!(reference.contains(&table), "docs/reference/releases.md must have:\n{table}");
+    let page = include_str!("../../../../docs/design/serving.md");
+    assert!(page.contains(&table), "docs/design/serving.md must have:\n{table}");
 }

@@ -1,6 +1,6 @@
 //! A gate's metrics on labelled traffic, and the test for a fall from their values at promotion.
 //!
-//! A *look* is one test of the newest rows. docs/reference/live-quality.md describes the method.
+//! A *look* is one test of the newest rows. docs/design/traffic.md describes the method.
 
 mod answers;
 mod classes;

@@ -63,7 +63,7 @@ schema_maps! {
         /// pinned but not copied, and the stage gets a list of its objects. See
         /// [Remote inputs](remote-inputs.md#inputs-that-are-not-fetched). Default: true.
         fetch: Option<bool>,
-        /// The labelled rows to take from a captured dataset. See [Row selection](row-selection.md).
+        /// The labelled rows to take from a captured dataset. See [Row selection](capture.md#selecting-rows).
         /// Default: the dataset's files as they are.
         rows: Option<RowsOr>,
         /// Whether the input is an empty folder while `rows` finds nothing, or the dataset has no
