@@ -20,7 +20,7 @@ install -m 644 "$here"/../systemd/*.service "$root/usr/lib/systemd/system"
 install -D -m 644 "$here/../systemd/runyard.sysusers" "$root/usr/lib/sysusers.d/runyard.conf"
 install -D -m 644 "$here/../systemd/needrestart.conf" "$root/etc/needrestart/conf.d/runyard.conf"
 install -m 644 "$here/../../LICENSE" "$root/usr/share/doc/runyard/copyright"
-install -m 644 "$here/../../docs/guide/install.md" "$root/usr/share/doc/runyard/install.md"
+install -m 644 "$here/../../docs/guide/install.md" "$here/../../docs/guide/install-hosts.md" "$root/usr/share/doc/runyard"
 
 completions() {
   install -d "$root/usr/share/$(dirname "$2")"
