@@ -10,6 +10,8 @@ use runyard_output::report;
 use crate::commands::{App, Command, HELP_GROUPS};
 use crate::logging::start_logging;
 
+const HELP_START: &str = "{about-with-newline}\n{usage-heading} {usage}\n";
+
 /// Parses the arguments. For help or a usage error, prints the text and returns the exit code as
 /// `Err`.
 pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<App, ExitOutcome> {
@@ -20,7 +22,7 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<App, Exi
         args.push("--help".into());
     }
 
-    let matches = command().try_get_matches_from(&args);
+    let matches = command_for(&args).try_get_matches_from(&args);
     matches.and_then(|mut matches| App::from_arg_matches_mut(&mut matches)).map_err(|mut error| {
         use clap::error::ErrorKind;
         add_hint(&mut error, &args);
@@ -32,6 +34,47 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<App, Exi
     })
 }
 
+/// The commands of `runyard -h`, which must fit a terminal of 80 by 24 characters.
+const EVERYDAY_VERBS: [(&str, &str); 15] = [
+    ("init", "Write a runyard.yaml for this repository"),
+    ("validate", "Check the pipeline file"),
+    ("run", "Run the pipeline, or one command (`run -- CMD`)"),
+    ("ps", "List runs"),
+    ("logs", "Print a run's log"),
+    ("why", "Explain why a run waits or has failed"),
+    ("cancel", "Cancel runs"),
+    ("shell", "Open a shell in a running, failed or new stage"),
+    ("open", "Open the web UI"),
+    ("compare", "Compare runs"),
+    ("artifacts", "List and download outputs"),
+    ("datasets", "Add and download versions of data"),
+    ("gate", "Show a model's verdict, or approve it"),
+    ("deploy", "Manage deployments"),
+    ("rollback", "Return to an earlier release"),
+];
+
+/// Returns the command tree with the top-level help page that `args` ask for. clap itself uses one
+/// template for both `-h` and `--help`.
+fn command_for(args: &[OsString]) -> clap::Command {
+    if args.iter().any(|arg| arg == "--help") { command() } else { command_with_short_help() }
+}
+
+fn command_with_short_help() -> clap::Command {
+    let command = App::command();
+    let header = *command.get_styles().get_header();
+    let literal = *command.get_styles().get_literal();
+    let width = EVERYDAY_VERBS.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
+
+    let mut template = format!("{HELP_START}\n{header}Everyday commands:{header:#}\n");
+    for (name, about) in EVERYDAY_VERBS {
+        template += &format!("  {literal}{name:width$}{literal:#}  {about}\n");
+    }
+    template += "\nTo get started, try `runyard demo`, or `runyard login` to your team's cluster.\n\
+                 `runyard --help` lists all commands and options.";
+
+    command.help_template(template)
+}
+
 /// Returns the command tree, with a top-level help page that groups the subcommands under headings.
 /// clap itself supports only one heading for subcommands.
 fn command() -> clap::Command {
@@ -40,7 +83,7 @@ fn command() -> clap::Command {
     let literal = *command.get_styles().get_literal();
     let width = command.get_subcommands().map(|verb| verb.get_name().len()).max().unwrap_or(0);
 
-    let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
+    let mut template = String::from(HELP_START);
     for &(heading, variants) in HELP_GROUPS {
         template += &format!("\n{header}{heading}:{header:#}\n");
         for verb in verbs_of(&command, variants) {

@@ -15,22 +15,42 @@ fn clap_command_tree_is_valid() {
     App::command().debug_assert();
 }
 
+fn help_page(line: &str) -> String {
+    let args: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+    command_for(&args).try_get_matches_from(&args).expect_err("it prints help").to_string()
+}
+
 #[test]
-fn top_level_help_lists_every_verb_once_under_a_heading() {
-    let mut command = command();
-    for page in [command.render_help().to_string(), command.render_long_help().to_string()] {
-        let (verbs, options) = page.split_once("\nOptions:\n").expect("the options' heading");
-        for (heading, _) in HELP_GROUPS {
-            assert!(verbs.contains(&format!("\n\n{heading}:\n  ")), "{page}");
-        }
-        let rows = verbs.lines().filter_map(|line| line.strip_prefix("  "));
-        let listed: Vec<&str> = rows.filter_map(|row| row.split(' ').next()).collect();
-        let all: Vec<&str> = command.get_subcommands().map(clap::Command::get_name).collect();
-        assert_eq!(listed, all);
-        assert!(verbs.contains("[aliases: up, submit]"), "{page}");
-        assert!(verbs.lines().all(|line| line.chars().count() <= 100), "{page}");
-        assert!(options.contains("--address") && options.contains("`runyard demo`"), "{page}");
+fn long_help_lists_every_verb_once_under_a_heading() {
+    let page = help_page("runyard --help");
+    let (verbs, options) = page.split_once("\nOptions:\n").expect("the options' heading");
+    for (heading, _) in HELP_GROUPS {
+        assert!(verbs.contains(&format!("\n\n{heading}:\n  ")), "{page}");
     }
+
+    let command = App::command();
+    let rows = verbs.lines().filter_map(|line| line.strip_prefix("  "));
+    let listed: Vec<&str> = rows.filter_map(|row| row.split(' ').next()).collect();
+    let all: Vec<&str> = command.get_subcommands().map(clap::Command::get_name).collect();
+    assert_eq!(listed, all);
+    assert!(verbs.contains("[aliases: up, submit]"), "{page}");
+    assert!(verbs.lines().all(|line| line.chars().count() <= 100), "{page}");
+    assert!(options.contains("--address") && options.contains("`runyard demo`"), "{page}");
+}
+
+#[test]
+fn short_help_fits_one_screen_and_names_existing_verbs() {
+    for page in ["runyard -h", "runyard --project vision -h", "runyard"].map(help_page) {
+        assert!(page.lines().count() < 24, "{page}");
+        assert!(page.lines().all(|line| line.chars().count() <= 80), "{page}");
+        assert!(page.contains("\n  run ") && page.contains("`runyard --help`"), "{page}");
+    }
+
+    let command = App::command();
+    for (name, _) in EVERYDAY_VERBS {
+        assert!(command.find_subcommand(name).is_some(), "`{name}` is not a command");
+    }
+    assert!(help_page("runyard run -h").contains("--detach"));
 }
 
 #[test]
@@ -174,9 +194,10 @@ fn the_manual_lists_the_variables_that_the_code_reads_and_no_others() {
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         words.filter(|word| is_variable(word)).map(str::to_owned).collect()
     };
-    // The variables that stages receive are documented in the guide instead.
-    let guide = ["pipeline", "evaluate", "deploy"].map(|page| read(&format!("guide/{page}.md")));
-    let of_stages = words(&guide.concat());
+    // The variables that stages receive are documented with the stages.
+    let pages =
+        ["guide/pipeline.md", "guide/evaluate.md", "guide/deploy.md", "reference/stages.md"];
+    let of_stages = words(&pages.map(read).concat());
     let mut code = variables(&format!("{root}/cli/src"));
     for name in ["client", "devcluster", "errors", "init", "output"] {
         code.extend(variables(&format!("{root}/cli/{name}/src")));
@@ -192,8 +213,12 @@ fn the_manual_lists_the_variables_that_the_code_reads_and_no_others() {
     code.remove("RUNYARD_COMMIT");
     // Read only by debug builds, for work on the web UI.
     code.remove("RUNYARD_UI_DIR");
-    code.retain(|name| !of_stages.contains(name));
-    let table = read("reference/cli-conventions.md");
-    let table = table.split("## Environment").nth(1).expect("the heading");
-    assert_eq!(words(table.split("\n## ").next().unwrap_or_default()), code);
+
+    let mut listed = std::collections::BTreeSet::new();
+    for page in ["reference/cli-conventions.md", "guide/install-hosts.md"].map(read) {
+        let table = page.split("## Environment").nth(1).expect("the heading");
+        listed.extend(words(table.split("\n## ").next().unwrap_or_default()));
+    }
+    code.retain(|name| listed.contains(name) || !of_stages.contains(name));
+    assert_eq!(listed, code);
 }
