@@ -1,4 +1,4 @@
-//! Validates the command lines and pipeline files shown in the README and the guides.
+//! Validates the command lines and pipeline files shown in the README and the manual.
 //!
 //! A `yaml` block is a complete pipeline file, a `yaml stages` block holds entries of `stages:`,
 //! and a `yaml stage` block holds keys of one stage. A `yaml other` block is not checked.
@@ -10,6 +10,11 @@ use clap::error::ErrorKind;
 
 use crate::commands::App;
 
+/// The pages of the manual that tests write.
+const GENERATED_PAGES: [&str; 2] = ["docs/reference/cli.md", "docs/reference/pipeline.md"];
+/// Maximum number of words before a page's first example: a title and about two sentences.
+const INTRODUCTION_WORDS_MAX: usize = 60;
+
 /// A fenced code block, without the indentation of its fence.
 struct CodeBlock {
     /// The file and line of the opening fence.
@@ -17,6 +22,38 @@ struct CodeBlock {
     /// The text after the opening fence, such as `sh`.
     language: String,
     text: String,
+}
+
+#[test]
+fn each_page_starts_with_a_validated_example() {
+    let mut failures = manual_pages();
+    failures.retain(|page| !starts_with_example(page, &read_page(page)));
+    assert!(
+        failures.is_empty(),
+        "these pages need a `runyard` command or a pipeline as their first code block, within \
+         {INTRODUCTION_WORDS_MAX} words: {failures:#?}"
+    );
+}
+
+#[test]
+fn late_or_unchecked_examples_do_not_start_a_page() {
+    let example = "```sh\nrunyard ps\n```\n";
+    assert!(starts_with_example("page", example));
+    assert!(!starts_with_example("page", "# Title\n"));
+
+    let prose = "word\n".repeat(INTRODUCTION_WORDS_MAX + 1);
+    for start in [prose.as_str(), "```sh\nls\n```\n", "```yaml other\na: 1\n```\n"] {
+        assert!(!starts_with_example("page", &format!("{start}{example}")), "{start}");
+    }
+}
+
+#[test]
+fn only_the_upgrade_page_shows_older_file_versions() {
+    for block in documented_blocks().iter().filter(|block| block.language == "yaml") {
+        let is_current = block.text.lines().any(|line| line.starts_with("version: 3"));
+        let may_be_older = block.location.starts_with("docs/guide/upgrade.md");
+        assert!(is_current || may_be_older, "{} lacks `version: 3`", block.location);
+    }
 }
 
 #[test]
@@ -38,7 +75,7 @@ fn documented_commands_parse() {
 
 #[test]
 fn documented_pipelines_are_valid() {
-    const HEADER: &str = "version: 1\nname: example\nstages:\n";
+    const HEADER: &str = "version: 3\nname: example\nstages:\n";
     let (mut checked, mut failures) = (0, Vec::new());
     for block in documented_blocks().iter().filter(|block| block.language.starts_with("yaml")) {
         let source = match block.language.as_str() {
@@ -80,21 +117,38 @@ fn commands_are_extracted_from_shell_syntax() {
     assert_eq!(found, ["runyard,ps,-a", "runyard,gate,reject,r#1,--reason,a | b,"]);
 }
 
-/// Returns the code blocks of `README.md` and `docs/guide/*.md`.
-fn documented_blocks() -> Vec<CodeBlock> {
+fn starts_with_example(page: &str, markdown: &str) -> bool {
+    let introduction = markdown.split("```").next().unwrap_or_default();
+    let blocks = code_blocks(page, markdown);
+    let is_validated = blocks.first().is_some_and(|block| match block.language.as_str() {
+        "sh" => !runyard_commands(&block.text).is_empty(),
+        "yaml" | "yaml stages" | "yaml stage" => true,
+        // `tests/e2e/python/package_test.py` runs the blocks of this page.
+        "python" => page == "docs/guide/python.md",
+        _ => false,
+    });
+    is_validated && introduction.split_whitespace().count() <= INTRODUCTION_WORDS_MAX
+}
+
+/// Returns the hand-written pages that the table of contents lists before the contributors' part.
+fn manual_pages() -> Vec<String> {
+    let contents = read_page("docs/SUMMARY.md");
+    let (manual, _) = contents.split_once("\n# Contributing\n").expect("the third part");
+    let links = manual.lines().filter_map(|line| line.split_once("](")?.1.strip_suffix(')'));
+    links
+        .filter(|link| !link.is_empty())
+        .map(|link| format!("docs/{link}"))
+        .filter(|page| !GENERATED_PAGES.contains(&page.as_str()))
+        .collect()
+}
+
+fn read_page(page: &str) -> String {
     let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
-    let mut pages = vec!["README.md".to_owned()];
-    for entry in fs_err::read_dir(root.join("docs/guide")).expect("the guides exist") {
-        let name = entry.expect("a directory entry").file_name();
-        pages.push(format!("docs/guide/{}", name.to_string_lossy()));
-    }
-    pages.sort();
-    let mut blocks = Vec::new();
-    for page in pages.iter().filter(|page| page.ends_with(".md")) {
-        let text = fs_err::read_to_string(root.join(page)).expect("the page is readable");
-        blocks.extend(code_blocks(page, &text));
-    }
-    blocks
+    fs_err::read_to_string(root.join(page)).expect("the page is readable")
+}
+
+fn documented_blocks() -> Vec<CodeBlock> {
+    manual_pages().iter().flat_map(|page| code_blocks(page, &read_page(page))).collect()
 }
 
 fn code_blocks(page: &str, markdown: &str) -> Vec<CodeBlock> {

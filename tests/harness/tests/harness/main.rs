@@ -1,5 +1,6 @@
-//! Checks of the repository itself: crate layering, module cycles, and the table of faults in the docs.
+//! Checks of the repository itself: crate layering, module cycles, and references to and from the docs.
 
+mod docs_paths;
 mod faults;
 mod interruption;
 mod layers;
