@@ -144,14 +144,16 @@ impl StoreIndex {
         Err(StoreError::IndexRebuilding)
     }
 
+    fn is_sync_due(&self) -> bool {
+        let catalog = self.catalog();
+        catalog.is_damaged
+            || catalog.buffer.len() >= self.buffer_records
+            || catalog.buffered_packs.len() >= BUFFER_PACKS
+    }
+
     /// Starts [`Self::sync`] on another thread if it is due, and continues counts of second copies.
     pub(super) fn sync_in_background(self: &Arc<Self>) {
-        let catalog = self.catalog();
-        let is_due = catalog.is_damaged
-            || catalog.buffer.len() >= self.buffer_records
-            || catalog.buffered_packs.len() >= BUFFER_PACKS;
-        drop(catalog);
-
+        let is_due = self.is_sync_due();
         let has_work = is_due || self.project_being_counted().is_some();
         let mut background = lock(&self.background);
         if !has_work
@@ -171,6 +173,7 @@ impl StoreIndex {
             {
                 result = match index.count_next_duplicates(project) {
                     Err(StoreError::IndexRebuilding) => index.sync(),
+                    Ok(()) if index.is_sync_due() => index.sync(),
                     counted => counted,
                 };
             }
