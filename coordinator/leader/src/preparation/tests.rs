@@ -350,11 +350,7 @@ fn only_the_node_that_streams_an_input_gets_its_credentials_and_a_fork_gets_none
     env.queue("p-1/a", Vec::new());
     let worker = runyard_types::WorkerKey { attempt: env.place("p-1/a", &["n1"]), rank: 0 };
 
-    for (node, input, expected) in [
-        ("n2", "list", Code::PermissionDenied),
-        ("n1", "other", Code::FailedPrecondition),
-        ("n1", "list", Code::Unimplemented),
-    ] {
+    let code = |env: &StateFixture, node: &str, input: &str| {
         let (node, key) = (node.parse().expect("a name"), || Err(Status::unimplemented("granted")));
         let secrets = crate::secrets::delivery::secrets_for_input_check(
             &env.state,
@@ -362,8 +358,19 @@ fn only_the_node_that_streams_an_input_gets_its_credentials_and_a_fork_gets_none
             (&worker, input),
             key,
         );
-        assert_eq!(secrets.err().map(|status| status.code()), Some(expected));
-    }
+        secrets.err().map(|status| status.code())
+    };
+    assert_eq!(code(&env, "n2", "list"), Some(Code::PermissionDenied));
+    assert_eq!(code(&env, "n1", "other"), Some(Code::FailedPrecondition));
+    assert_eq!(code(&env, "n1", "list"), Some(Code::Unimplemented));
+
+    env.ok(Command::StopAttempt(runyard_state::StopAttempt {
+        attempt: worker.attempt.clone(),
+        cause: Cause::Error,
+        reason: "another worker ended".into(),
+        requeue: false,
+    }));
+    assert_eq!(code(&env, "n1", "list"), Some(Code::Aborted));
 
     let count = |env: &StateFixture| {
         let run = run_of(env, "p-1/a");

@@ -55,12 +55,16 @@ pub fn secrets_for_input_check(
     let Some((attempt, _)) = state.worker(worker).filter(|(_, found)| found.node == *node) else {
         return Err(Status::permission_denied(format!("node {node} has no worker {worker}")));
     };
+    // For a failed precondition, the agent would blame the user, and a gang would not be retried.
+    if attempt.outcome.is_some() || attempt.stop.is_some() {
+        return Err(Status::aborted(format!("worker {worker} has ended or is being stopped")));
+    }
+
     let task = &worker.attempt.task;
     let find_input = || {
         let run = state.run(&task.project, task.run()?)?;
         let input = run.definition_of(state.tasks.get(task)?)?.inputs.get(input)?;
-        let is_active = attempt.outcome.is_none() && attempt.stop.is_none();
-        (is_active && input.is_streamed_from_bucket()).then_some((run, input))
+        input.is_streamed_from_bucket().then_some((run, input))
     };
     let (run, input) = find_input().ok_or_else(|| {
         Status::failed_precondition(format!("worker {worker} is not streaming this input"))
