@@ -124,17 +124,16 @@ pub(super) fn list_matching(
 /// Passes each entry of `dir` and its name to `visit`. A missing directory counts as empty.
 pub(super) fn visit_entries(
     dir: &Path,
-    mut visit: impl FnMut(&str, &fs::DirEntry) -> io::Result<()>,
+    mut visit: impl FnMut(&str, fs::DirEntry) -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
-    let visited = match fs::read_dir(dir) {
+    let failed = |error| StoreError::io("list", dir)(error);
+    match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(error),
-        Ok(mut entries) => entries.try_for_each(|entry| {
-            let entry = entry?;
-            visit(&entry.file_name().to_string_lossy(), &entry)
+        entries => entries.map_err(failed)?.try_for_each(|entry| {
+            let entry = entry.map_err(failed)?;
+            visit(&entry.file_name().to_string_lossy(), entry)
         }),
-    };
-    visited.map_err(StoreError::io("list", dir))
+    }
 }
 
 /// Marks a step at which a test can kill or interrupt the writer.

@@ -48,6 +48,11 @@ impl PackListing {
         self.markers.extend(PackName::from_marker_name(file_name).map(file));
     }
 
+    pub(super) fn append(&mut self, other: Self) {
+        self.packs.extend(other.packs);
+        self.markers.extend(other.markers);
+    }
+
     /// Returns the packs that are part of the store, sorted by name. Also returns the direct uploads
     /// without a marker and the markers without a pack, each with the name of its file.
     pub(super) fn pair(self) -> (Vec<PackFile>, Vec<(String, PackFile)>) {

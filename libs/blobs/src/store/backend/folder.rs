@@ -18,6 +18,7 @@ use crate::store::durable::{
     TEMP_PREFIX, create_dir_durably, fill_atomic, list, remove, rename, sync_dir, visit_entries,
 };
 use crate::store::pack_name::PackListing;
+use crate::store::parallel::try_map_parallel;
 use crate::store::{BlobLocation, StoreError};
 
 /// Maximum number of pack and journal files kept open for reading.
@@ -25,6 +26,9 @@ const OPEN_FILES_MAX: usize = 64;
 /// Maximum free read buffers retained for reuse. Kept low so that an idle coordinator uses little
 /// memory.
 const FREE_BUFFERS_MAX: usize = 3;
+/// The number of threads that read the sizes of packs, which is the largest cost of opening a large store.
+const STAT_THREADS: usize = 8;
+const STAT_FILES_PER_THREAD: usize = if cfg!(test) { 4 } else { 2_048 };
 
 type OpenFiles = VecDeque<(String, Arc<File>)>;
 
@@ -139,24 +143,20 @@ impl StoreBackend for FolderBackend {
     }
 
     fn list_packs(&self, dir: &str, needs_metadata: bool) -> Result<PackListing, StoreError> {
-        let mut listing = PackListing::default();
+        let (mut listing, mut batch) = (PackListing::default(), Vec::new());
         visit_entries(&self.dir.join(dir), |name, entry| {
             if !needs_metadata {
                 listing.add(name, 0, std::time::UNIX_EPOCH);
                 return Ok(());
             }
-            let metadata = match entry.metadata() {
-                Ok(metadata) if metadata.is_symlink() => fs::metadata(entry.path()),
-                metadata => metadata,
-            };
-            match metadata {
-                Ok(metadata) if metadata.is_dir() => {}
-                Ok(metadata) => listing.add(name, metadata.len(), metadata.modified()?),
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
-                Err(error) => return Err(error),
+            batch.push(entry);
+            if batch.len() == STAT_THREADS * STAT_FILES_PER_THREAD {
+                add_with_metadata(&mut listing, &batch)?;
+                batch.clear();
             }
             Ok(())
         })?;
+        add_with_metadata(&mut listing, &batch)?;
         Ok(listing)
     }
 
@@ -249,5 +249,65 @@ impl StoreBackend for FolderBackend {
     /// Returns the limits for reading adjacent chunks with one call.
     fn run_limits(&self) -> CoalescingLimits {
         CoalescingLimits { bytes: COALESCED_READ_BYTES_MAX, gap_bytes: 0 }
+    }
+}
+
+fn add_with_metadata(
+    listing: &mut PackListing,
+    entries: &[fs::DirEntry],
+) -> Result<(), StoreError> {
+    let parts: Vec<_> = entries.chunks(STAT_FILES_PER_THREAD).collect();
+    let listings = try_map_parallel(&parts, STAT_THREADS, |part| {
+        let mut listing = PackListing::default();
+        for entry in *part {
+            add_file(&mut listing, entry)
+                .map_err(|error| StoreError::io("list", entry.path())(error))?;
+        }
+        Ok(listing)
+    })?;
+    for part in listings {
+        listing.append(part);
+    }
+    Ok(())
+}
+
+/// Adds `entry`, unless it is a directory or has been deleted.
+fn add_file(listing: &mut PackListing, entry: &fs::DirEntry) -> io::Result<()> {
+    let metadata = match entry.metadata() {
+        Ok(metadata) if metadata.is_symlink() => fs::metadata(entry.path()),
+        metadata => metadata,
+    };
+    match metadata {
+        Ok(metadata) if metadata.is_dir() => {}
+        Ok(metadata) => {
+            listing.add(&entry.file_name().to_string_lossy(), metadata.len(), metadata.modified()?)
+        }
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        Err(error) => return Err(error),
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::{PackName, StoreFiles};
+
+    #[test]
+    fn listing_of_several_batches_has_each_pack_with_its_size() {
+        let dir = tempfile::tempdir().expect("a folder");
+        fs::create_dir(dir.path().join("packs")).expect("created");
+        let mut written = Vec::new();
+        for size in 0..2 * STAT_THREADS * STAT_FILES_PER_THREAD + 5 {
+            let name = PackName::plain(PackId::for_pack_index(&size.to_le_bytes()));
+            fs::write(dir.path().join("packs").join(name.file_name()), vec![0; size])
+                .expect("written");
+            written.push((name, size as u64));
+        }
+        written.sort_unstable();
+
+        let listing = StoreFiles::folder(dir.path()).backend.list_packs("packs", true);
+        let (packs, _) = listing.expect("listed").pair();
+        assert_eq!(packs.iter().map(|pack| (pack.name, pack.size)).collect::<Vec<_>>(), written);
     }
 }
