@@ -62,7 +62,7 @@ impl BenchCluster {
         let token = std::fs::read_to_string(root.join("server/admin.token"))?.trim().to_owned();
         let mut cluster = Self { dir, root, runyard, server, agents: Vec::new(), address, token };
         for n in 0..agents {
-            let child = cluster.agent(&format!("node-{n}"), offer, &cluster.address, &[], log)?;
+            let child = cluster.agent(&format!("node-{n}"), offer, None, &[], log)?;
             cluster.agents.push(child);
         }
         cluster.wait_for_nodes(agents).await?;
@@ -72,14 +72,14 @@ impl BenchCluster {
     /// Adds a node that runs a gateway, with room for replicas that are still draining.
     pub(crate) async fn add_gateway(&mut self, address: SocketAddr) -> Result<(), BenchError> {
         let flags = ["--gateway", &address.to_string()];
-        let child = self.agent("gateway", (32, 0), &self.address, &flags, "warn")?;
+        let child = self.agent("gateway", (32, 0), None, &flags, "warn")?;
         self.agents.push(child);
         self.wait_for_nodes(self.agents.len()).await
     }
 
     /// Adds a node with one CPU and one simulated GPU that reaches the coordinator through `link`.
     pub(crate) async fn add_gpu_node(&mut self, link: SocketAddr) -> Result<(), BenchError> {
-        let child = self.agent("gpu", (1, 1), &link.to_string(), &[], "warn")?;
+        let child = self.agent("gpu", (1, 1), Some(link), &[], "warn")?;
         self.agents.push(child);
         self.wait_for_nodes(self.agents.len()).await
     }
@@ -153,7 +153,7 @@ impl BenchCluster {
         &self,
         name: &str,
         (cpus, gpus): (usize, usize),
-        coordinator: &str,
+        link: Option<SocketAddr>,
         flags: &[&str],
         log: &str,
     ) -> Result<Child, BenchError> {
@@ -165,7 +165,10 @@ impl BenchCluster {
             .output()?;
         let created: Value = answer("token create", &said)?;
         let token = created["token"].as_str().ok_or("`token create` said no token")?;
-        let mut command = Command::new(&self.runyard);
+        let (mut command, coordinator) = match link {
+            Some(link) => (self.command_without_server_dir()?, link.to_string()),
+            None => (Command::new(&self.runyard), self.address.clone()),
+        };
         command
             .arg("agent")
             .arg("--dir")
@@ -175,6 +178,18 @@ impl BenchCluster {
             .args(flags)
             .env("RUNYARD_JOIN", format!("{token}@{coordinator}"));
         daemon(command, &self.root.join(format!("{name}.log")), log)
+    }
+
+    /// Returns a `runyard` command that cannot see the coordinator's files, as on another host. It would
+    /// otherwise read and write the packs itself.
+    fn command_without_server_dir(&self) -> Result<Command, BenchError> {
+        if !Command::new("unshare").args(["--mount", "true"]).status()?.success() {
+            return Err("cannot create a mount namespace; run this benchmark as root".into());
+        }
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-c", r#"mount -t tmpfs none "$0" && exec "$@""#]);
+        command.arg(self.server_dir()).arg(&self.runyard);
+        Ok(command)
     }
 
     async fn wait_for_nodes(&self, count: usize) -> Result<(), BenchError> {
