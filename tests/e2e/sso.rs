@@ -6,7 +6,7 @@ mod real_providers;
 use std::time::Duration;
 
 use runyard_harness::{Browser, CliOutput, Cluster, skip, skip_without, wait_for, write_files};
-use runyard_test_forge::MockIdentityProvider;
+use runyard_test_forge::{MockAccount, MockIdentityProvider, MockVendor};
 use serde_json::{Value, json};
 
 use self::person::Person;
@@ -73,6 +73,29 @@ fn browser_and_cli_log_in_and_their_tokens_outlive_the_provider() {
         let is_complete = audit.contains("\"ada\"") && audit.contains("not started in this");
         if is_complete { Ok(()) } else { Err(audit) }
     });
+}
+
+#[test]
+fn workspace_user_gets_roles_without_groups() {
+    if skip_without(&["curl"]) {
+        return;
+    }
+    let cluster = Cluster::builder(BINARY).agents(0).start();
+    let google = MockIdentityProvider::imitating(MockVendor::Google);
+    let person = set_up(&cluster, &google.issuer());
+    let admin = |line: &str| cluster.cli(cluster.root(), &Vec::from_iter(line.split(' '))).exits(0);
+    admin("sso map --hosted-domain x.example --role viewer --project vision");
+    admin("sso map --email ada@X.example --role operator --project vision");
+
+    let log_in = |account| person.log_in(|page| google.approve_account(page, account));
+    let workspace = Some("x.example");
+    let ada = MockAccount { email: "Ada@x.example", is_verified: true, workspace, groups: &[] };
+    log_in(MockAccount { email: "eve@x.example", workspace: None, ..ada })
+        .fails_with("no Google Workspace");
+    log_in(MockAccount { is_verified: false, ..ada });
+    assert_eq!(person.me()["projects"][0]["role"], "viewer");
+    person.log_cli_in(|page| google.approve_account(page, ada)).exits(0);
+    assert_eq!(person.me()["projects"][0]["role"], "operator");
 }
 
 #[test]

@@ -1,10 +1,20 @@
-//! Reads a user's name and groups from claims.
+//! Reads a user's name, groups and address from claims.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
 use crate::error::OidcError;
+
+const GOOGLE_ISSUER: &str = "https://accounts.google.com";
+
+/// The claims that can give a role. Those that the ID token lacks cost a further request.
+#[derive(Debug, Clone, Copy)]
+pub struct WantedClaims<'a> {
+    /// The name of the claim with the groups.
+    pub groups: &'a str,
+    pub email: bool,
+}
 
 /// A user for whom the provider vouches.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,17 +24,83 @@ pub struct Identity {
     /// What the user is called, or empty. It can change, and need not be unique.
     pub name: String,
     pub groups: BTreeSet<String>,
+    /// The address as the provider spells it, if the provider vouches for it.
+    pub verified_email: Option<String>,
+    /// The Google Workspace that manages the account: the claim `hd`, never a part of the address.
+    pub hosted_domain: Option<String>,
+}
+
+impl WantedClaims<'_> {
+    pub(crate) fn needs_userinfo(self, id_claims: &Value) -> Result<bool, OidcError> {
+        let wants_email = self.email || self.groups == "email";
+        Ok(groups(id_claims, self.groups)?.is_none()
+            || name(id_claims).is_none()
+            || (wants_email && id_claims["email_verified"].is_null()))
+    }
+}
+
+impl Identity {
+    /// Reads each fact from the ID token, or else from `userinfo`, which may be `null`.
+    pub(crate) fn from_claims(
+        subject: String,
+        id_claims: &Value,
+        userinfo: &Value,
+        groups_claim: &str,
+    ) -> Result<Self, OidcError> {
+        let verified_email = verified_email(id_claims, userinfo).map(str::to_owned);
+        let found = match groups(id_claims, groups_claim)? {
+            _ if groups_claim == "email" => Some(BTreeSet::from_iter(verified_email.clone())),
+            None => groups(userinfo, groups_claim)?,
+            found => found,
+        };
+        // The groups are then unknown, which must not take the user's roles away as none would.
+        if found.is_none() && has_group_overage(id_claims, groups_claim) {
+            return Err(OidcError::Provider(
+                "the identity provider left your groups out, because you are in too many (Entra ID's group \
+                 overage, above 200 groups); ask an admin to make it send only the groups assigned to the \
+                 application, or to use app roles with `runyard sso set --groups-claim roles`"
+                    .to_owned(),
+            ));
+        }
+
+        Ok(Self {
+            subject,
+            name: name(id_claims).or_else(|| name(userinfo)).unwrap_or_default().to_owned(),
+            groups: found.unwrap_or_default(),
+            verified_email,
+            hosted_domain: id_claims["hd"].as_str().map(str::to_owned),
+        })
+    }
+}
+
+fn verified_email<'a>(id_claims: &'a Value, userinfo: &'a Value) -> Option<&'a str> {
+    // The flag is about the address beside it, and the two sources can differ.
+    let source = if id_claims["email_verified"].is_null() { userinfo } else { id_claims };
+    let email = source["email"].as_str()?;
+    // Cognito sends the flag as text.
+    let is_verified = source["email_verified"] == true || source["email_verified"] == "true";
+
+    // A personal Google account keeps a company's address as verified after its owner has left.
+    let is_foreign_to_google = id_claims["iss"] == GOOGLE_ISSUER
+        && id_claims["hd"].is_null()
+        && !email.ends_with("@gmail.com");
+    (is_verified && !is_foreign_to_google).then_some(email)
+}
+
+fn has_group_overage(id_claims: &Value, claim: &str) -> bool {
+    !id_claims["_claim_names"][claim].is_null()
+        || (claim == "groups" && id_claims["hasgroups"] == true)
 }
 
 /// Returns the user name, or else the part of the email address before the `@`.
-pub(crate) fn name(claims: &Value) -> Option<&str> {
+fn name(claims: &Value) -> Option<&str> {
     let names = ["preferred_username", "email"].into_iter();
     names.filter_map(|claim| claims[claim].as_str()?.split('@').next()).find(|it| !it.is_empty())
 }
 
 /// Returns the groups in `claim`, or `None` if it is absent. A name that no claim has is read as a
 /// path, such as `realm_access.roles`.
-pub(crate) fn groups(claims: &Value, claim: &str) -> Result<Option<BTreeSet<String>>, OidcError> {
+fn groups(claims: &Value, claim: &str) -> Result<Option<BTreeSet<String>>, OidcError> {
     let nested = || claim.split('.').try_fold(claims, |object, key| object.get(key));
     let values = match claims.get(claim).or_else(nested) {
         None | Some(Value::Null) => return Ok(None),
@@ -67,5 +143,27 @@ mod tests {
             Some("ada")
         );
         assert_eq!(name(&json!({ "sub": "1" })), None);
+    }
+
+    #[test]
+    fn address_is_verified_only_by_the_flag_beside_it() {
+        let with = |flag: Value| json!({ "email": "ada@x.example", "email_verified": flag });
+        let other = json!({ "email": "bo@x.example", "email_verified": true });
+        assert_eq!(verified_email(&with(json!("true")), &other), Some("ada@x.example"));
+        assert_eq!(verified_email(&with(json!("false")), &other), None);
+        assert_eq!(verified_email(&with(Value::Null), &other), Some("bo@x.example"));
+        assert_eq!(verified_email(&with(Value::Null), &json!({ "email_verified": true })), None);
+    }
+
+    #[test]
+    fn google_vouches_only_for_addresses_that_it_hosts() {
+        let is_verified = |email: &str, hd: Option<&str>| {
+            let claims =
+                json!({ "iss": GOOGLE_ISSUER, "email": email, "email_verified": true, "hd": hd });
+            verified_email(&claims, &Value::Null).is_some()
+        };
+        assert!(is_verified("ada@x.example", Some("x.example")));
+        assert!(is_verified("ada@gmail.com", None));
+        assert!(!is_verified("ada@x.example", None));
     }
 }

@@ -9,7 +9,7 @@ mod provider;
 mod secret;
 mod transport;
 
-pub use claims::Identity;
+pub use claims::{Identity, WantedClaims};
 pub use error::OidcError;
 pub use provider::{ClientSettings, Provider};
 pub use secret::LoginSecret;

@@ -15,7 +15,7 @@ use openidconnect::{
 };
 use serde_json::Value;
 
-use crate::claims::{self, Identity};
+use crate::claims::{Identity, WantedClaims};
 use crate::error::{OidcError, with_causes};
 use crate::secret::LoginSecret;
 use crate::transport::{self, HttpClient, parse_secure_url};
@@ -67,6 +67,10 @@ impl Provider {
         let metadata = CoreProviderMetadata::discover_async(issuer_url, &HttpClient).await;
         let metadata = metadata.map_err(|error| match error {
             DiscoveryError::Request(cause) => cause,
+            other if with_causes(&other).contains("{tenantid}") => OidcError::Provider(format!(
+                "{issuer} stands for all tenants of Entra ID; use the issuer with your tenant's ID, such as \
+                 https://login.microsoftonline.com/TENANT_ID/v2.0"
+            )),
             other => OidcError::Provider(format!(
                 "failed to discover the identity provider {issuer}: {}; the issuer must be exactly the `issuer` \
                  in the provider's /.well-known/openid-configuration",
@@ -113,7 +117,7 @@ impl Provider {
         &self,
         secret: LoginSecret<'_>,
         code: &str,
-        groups_claim: &str,
+        wanted: WantedClaims<'_>,
     ) -> Result<Identity, OidcError> {
         let request = self.client.exchange_code(AuthorizationCode::new(code.to_owned()));
         let request = request.map_err(|error| OidcError::Provider(with_causes(&error)))?;
@@ -130,20 +134,16 @@ impl Provider {
             )),
         })?;
         let id_token = response.extra_fields().id_token().ok_or_else(|| {
-            OidcError::Provider("the identity provider sent no ID token".to_owned())
+            OidcError::Provider("the identity provider sent no ID token; one with only OAuth, such as GitHub, cannot be used".to_owned())
         })?;
         let (subject, id_claims) = self.verify(id_token, secret)?;
 
-        let mut groups = claims::groups(&id_claims, groups_claim)?;
-        let mut name = claims::name(&id_claims).map(str::to_owned);
-        if groups.is_none() || name.is_none() {
-            let userinfo = self.userinfo(response.access_token().secret(), &subject).await?;
-            if groups.is_none() {
-                groups = claims::groups(&userinfo, groups_claim)?;
-            }
-            name = name.or_else(|| claims::name(&userinfo).map(str::to_owned));
-        }
-        Ok(Identity { subject, name: name.unwrap_or_default(), groups: groups.unwrap_or_default() })
+        let userinfo = if wanted.needs_userinfo(&id_claims)? {
+            self.userinfo(response.access_token().secret(), &subject).await?
+        } else {
+            Value::Null
+        };
+        Identity::from_claims(subject, &id_claims, &userinfo, wanted.groups)
     }
 
     /// Checks the signature, issuer, audience, expiry and nonce. Returns the subject and all claims.
@@ -187,7 +187,7 @@ impl Provider {
         let Some(url) = self.client.user_info_url() else { return Ok(Value::Null) };
         let failed = |cause: &str| {
             OidcError::Provider(format!(
-                "failed to read the user's groups from {}: {cause}; try again, or ask an admin to put them into \
+                "failed to read the user's claims from {}: {cause}; try again, or ask an admin to put them into \
                  the ID token",
                 url.as_str()
             ))

@@ -634,7 +634,12 @@ pub static RPCS: &[RpcPolicy] = &[
     users("/runyard.v1.Fleet/MapSsoGroup", Admin, RoleScope::AllProjects)
         .subject_field(1)
         .audited()
-        .audit_fields(&[AuditField::Text(2, "in_project"), AuditField::Text(3, "role")]),
+        .audit_fields(&[
+            AuditField::Text(2, "in_project"),
+            AuditField::Text(3, "role"),
+            AuditField::Text(580, "email"),
+            AuditField::Text(581, "hosted_domain"),
+        ]),
     users("/runyard.v1.Fleet/RemoveSso", Admin, RoleScope::AllProjects).audited(),
     RpcPolicy::new("/runyard.v1.Fleet/BeginLogin", CallerKind::Everybody),
     // The service verifies the one-time code.

@@ -22,6 +22,12 @@ pub(crate) fn redirect_url(settings: &SsoSettings) -> String {
     format!("{}{CALLBACK_PATH}", settings.url)
 }
 
+/// Returns the form in which addresses and domains are compared. Unicode's rules would make different
+/// addresses equal, such as one with the Kelvin sign and one with a `k`.
+pub(crate) fn fold_case(text: &str) -> String {
+    text.to_ascii_lowercase()
+}
+
 /// Decrypts the client secret, if `settings` have one.
 pub(crate) fn client_secret(
     ctx: &ServerContext,

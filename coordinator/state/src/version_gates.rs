@@ -3,7 +3,7 @@
 use runyard_pipeline::{Pipeline, StageKind};
 use runyard_types::{DurationMs, Launch};
 
-use crate::command::{Command, PollUpdate, RevisionUpdate, SubmitRun, WorkerStep};
+use crate::command::{Command, PollUpdate, RevisionUpdate, SsoChange, SubmitRun, WorkerStep};
 use crate::entity::{RetainedData, RunPolicy};
 use crate::error::CommandError;
 use crate::new_features::{stage_uses_v4_features, stage_uses_v5_features, v6_feature};
@@ -27,6 +27,19 @@ impl Command {
             }
             Self::SubmitRun(run) if run.policy.reuses.is_some() => V6,
             Self::AddReferenceTask(add) if add.released.is_some() => V6,
+            Self::ChangeSso(sso)
+                if matches!(
+                    sso.change,
+                    SsoChange::MapEmail { .. } | SsoChange::MapHostedDomain { .. }
+                ) =>
+            {
+                V6
+            }
+            Self::RecordSsoLogin(login)
+                if login.email.is_some() || login.hosted_domain.is_some() =>
+            {
+                V6
+            }
             Self::SubmitRun(run)
                 if run.policy.pull_request().is_some_and(|pull| pull.uses_v5_features()) =>
             {

@@ -10,6 +10,7 @@ use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ES256, EcdsaKeyPair, KeyPair as _};
 use serde_json::{Value, json};
 
+use crate::identity_vendors::{MockAccount, MockVendor};
 use crate::server::{LoopbackServer, RecordedRequest, Reply};
 
 /// A provider on loopback, which listens until it is dropped.
@@ -25,6 +26,7 @@ struct ProviderState {
     /// The PKCE challenge and the ID token's claims of each code. A code is its index, and is taken by its use.
     codes: Vec<Option<(String, Value)>>,
     userinfo: Value,
+    vendor: Option<MockVendor>,
 }
 
 impl MockIdentityProvider {
@@ -33,13 +35,21 @@ impl MockIdentityProvider {
 
     pub fn start() -> Self {
         let userinfo = json!({ "sub": "1" });
-        let state = ProviderState { key: generate_key(), codes: Vec::new(), userinfo };
+        let state =
+            ProviderState { key: generate_key(), codes: Vec::new(), userinfo, vendor: None };
         let state = Arc::new(Mutex::new(state));
         let served = Arc::clone(&state);
         let server = LoopbackServer::start(move |request| {
             served.lock().expect("the mock has not panicked").respond(&request)
         });
         Self { server, state }
+    }
+
+    /// Starts a provider for [`Self::approve_account`].
+    pub fn imitating(vendor: MockVendor) -> Self {
+        let provider = Self::start();
+        provider.lock().vendor = Some(vendor);
+        provider
     }
 
     pub fn issuer(&self) -> String {
@@ -67,6 +77,20 @@ impl MockIdentityProvider {
         format!("{}?state={}&code={code}", query["redirect_uri"], query["state"])
     }
 
+    /// Like [`Self::approve`], with the claims that the vendor sends for `account`.
+    pub fn approve_account(&self, login_url: &str, account: MockAccount<'_>) -> String {
+        let vendor = self.lock().vendor.expect("the mock imitates a vendor");
+        let query = parse_form(login_url.split_once('?').expect("a query").1.as_bytes());
+        let scopes = Vec::from_iter(query["scope"].split(' '));
+        let offered: &[&str] = vendor.scopes();
+        assert!(scopes.iter().all(|scope| offered.contains(scope)), "invalid_scope");
+        assert!(scopes.contains(&"email"), "the address needs its scope");
+
+        let (id_claims, userinfo) = vendor.claims(account, &scopes);
+        self.set_userinfo(userinfo);
+        self.approve(login_url, id_claims)
+    }
+
     /// Signs with a new key, and publishes only that one.
     pub fn rotate_key(&self) {
         self.lock().key = generate_key();
@@ -84,9 +108,14 @@ impl MockIdentityProvider {
 impl ProviderState {
     fn respond(&mut self, request: &RecordedRequest) -> Reply {
         let issuer = format!("http://{}", request.header("host").unwrap_or_default());
+        let is_for_all_tenants =
+            self.vendor == Some(MockVendor::Entra) && request.path.starts_with("/common/");
+        let published_issuer =
+            if is_for_all_tenants { format!("{issuer}/{{tenantid}}/v2.0") } else { issuer.clone() };
         let body = match request.path.as_str() {
-            "/.well-known/openid-configuration" => json!({
-                "issuer": issuer,
+            path if path.ends_with("/.well-known/openid-configuration") => json!({
+                "issuer": published_issuer,
+                "scopes_supported": self.vendor.map(MockVendor::scopes).unwrap_or_default(),
                 "authorization_endpoint": format!("{issuer}/authorize"),
                 "token_endpoint": format!("{issuer}/token"),
                 "userinfo_endpoint": format!("{issuer}/userinfo"),

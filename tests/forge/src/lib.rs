@@ -9,6 +9,7 @@ mod github;
 mod gitlab;
 mod gitlab_pipelines;
 mod identity_provider;
+mod identity_vendors;
 mod mock;
 mod receiver;
 mod routing;
@@ -17,6 +18,7 @@ mod state;
 
 pub use gitlab_pipelines::MockPipelineKind;
 pub use identity_provider::MockIdentityProvider;
+pub use identity_vendors::{MockAccount, MockVendor};
 pub use mock::MockForge;
 pub use receiver::WebhookReceiver;
 pub use server::RecordedRequest;

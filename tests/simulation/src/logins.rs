@@ -27,7 +27,13 @@ pub(crate) fn use_sso(state: &State, now: u64, random: &mut SimRng) -> Option<Co
         (_, 2..=5) => {
             let role = random.pick(&Role::ALL).copied();
             let role = role.filter(|_| random.chance(800));
-            SsoChange::MapGroup { group, grant: Grant { project: None, role } }
+            let grant = Grant { project: None, role };
+            // All kinds share the names, which must not mix them up.
+            match now % 4 {
+                0 => SsoChange::MapEmail { email: group, grant },
+                1 => SsoChange::MapHostedDomain { domain: group, grant },
+                _ => SsoChange::MapGroup { group, grant },
+            }
         }
         (Some(sso), _) => {
             return Some(Command::RecordSsoLogin(Box::new(RecordSsoLogin {
@@ -35,6 +41,8 @@ pub(crate) fn use_sso(state: &State, now: u64, random: &mut SimRng) -> Option<Co
                 subject: random.below(2).to_string(),
                 // A name that a user already has.
                 preferred_name: ADMIN.to_owned(),
+                email: sso.emails.keys().next().cloned(),
+                hosted_domain: sso.hosted_domains.keys().next().cloned(),
                 groups: [group].into(),
                 token_id: format!("login-{now}"),
                 token_hash: Digest::of(&now.to_le_bytes()),

@@ -1,9 +1,9 @@
-//! `runyard sso`: sets up single sign-on, and maps the provider's groups to roles.
+//! `runyard sso`: sets up single sign-on, and maps the provider's users to roles.
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
-use runyard_client::CommandContext;
+use runyard_client::{Client, CommandContext, request_once};
 use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{Cell, Column, Printable, RenderOptions, Table, escape_controls, json_of};
 use runyard_proto::v1;
@@ -22,14 +22,22 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum SsoCommand {
-    /// Show the settings and the mapped groups
+    /// Show the settings and the mappings
     Get,
     /// Set up an OpenID Connect provider, or change the settings that are given
     Set(SetArgs),
-    /// Give the members of a group a role
+    /// Give a role to a group, to one person, or to everyone in a Google Workspace
     Map {
         /// The group's name, exactly as the provider sends it
-        group: String,
+        #[arg(required_unless_present_any = ["email", "hosted_domain"])]
+        group: Option<String>,
+        /// Instead of a group: one exact address, which counts only if the provider has verified it
+        #[arg(long, value_name = "ADDRESS", conflicts_with_all = ["group", "hosted_domain"])]
+        email: Option<String>,
+        /// Instead of a group: the accounts of a Google Workspace, by the claim `hd` and never by
+        /// their addresses
+        #[arg(long, value_name = "DOMAIN", conflicts_with = "group")]
+        hosted_domain: Option<String>,
         /// Role in the project given by --project, or in all projects; `none` removes the role
         #[arg(long, value_enum)]
         role: RoleArg,
@@ -88,9 +96,13 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 let (mut fleet, request) = (client.fleet(), request.clone());
                 async move { fleet.set_sso(request).await }
             });
-            write.await?
+            let sso = write.await?;
+            if request.url.is_none() {
+                warn_of_single_host(env, &client, &sso).await;
+            }
+            sso
         }
-        SsoCommand::Map { group, role, all_projects } => {
+        SsoCommand::Map { group, email, hosted_domain, role, all_projects } => {
             let in_project = explicit_project_flag(env);
             if all_projects != in_project.is_empty() {
                 return Err(CliError::usage("--role requires exactly one of --project and --all-projects").help(
@@ -98,13 +110,28 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 ));
             }
 
-            let request = v1::MapSsoGroupRequest { group, in_project, role: role.as_str().into() };
+            let request = v1::MapSsoGroupRequest {
+                group: group.unwrap_or_default(),
+                email: email.unwrap_or_default(),
+                hosted_domain: hosted_domain.unwrap_or_default(),
+                in_project,
+                role: role.as_str().into(),
+            };
             let client = env.client().await?;
             let write = client.write(|client| {
                 let (mut fleet, request) = (client.fleet(), request.clone());
                 async move { fleet.map_sso_group(request).await }
             });
-            write.await?
+            let has_new_field = !request.email.is_empty() || !request.hosted_domain.is_empty();
+            write.await.map_err(|error| {
+                if has_new_field && error.render().contains("the group is required") {
+                    return CliError::failed(
+                        "the coordinator is too old to map anything but groups",
+                    )
+                    .help("upgrade all coordinators first");
+                }
+                error
+            })?
         }
         SsoCommand::Off => {
             env.confirm("turn single sign-on off, end its logins, and hold its users' runs?")?;
@@ -117,14 +144,37 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
     };
 
-    let needs_groups = !sso.issuer.is_empty() && sso.groups.is_empty();
+    let needs_mapping = !sso.issuer.is_empty() && mappings(&sso).next().is_none();
     env.printer.show(&SsoView(sso))?;
-    if needs_groups {
+    if needs_mapping {
         env.printer.note("the provider does not report who leaves; end their access at once with `runyard user set NAME --disable`");
-        env.printer.note("nobody can log in until a group has a role");
+        env.printer
+            .note("nobody can log in until a group, an address or a hosted domain has a role");
         env.printer.suggest_command("runyard sso map GROUP --role submitter --all-projects");
     }
     Ok(ExitOutcome::OK)
+}
+
+/// Warns if logins return to only one of several coordinators.
+async fn warn_of_single_host(env: &CommandContext, client: &Client, sso: &v1::Sso) {
+    let Ok(status) = request_once(client.fleet().status(v1::StatusRequest {})).await else {
+        return;
+    };
+    let leader = format!("{}/", status.page.trim_end_matches('/'));
+    if status.peers.len() > 1 && sso.redirect_url.starts_with(&leader) {
+        env.printer.warn(&format!(
+            "warning: logins return to the leader's address {}, so nobody can sign on while that host is down; \
+             give a name that leads to any coordinator with `runyard sso set --url URL`",
+            escape_controls(&leader)
+        ));
+    }
+}
+
+/// Returns every mapping with its kind.
+fn mappings(sso: &v1::Sso) -> impl Iterator<Item = (&'static str, &v1::SsoGroup)> {
+    let kinds =
+        [("group", &sso.groups), ("email", &sso.emails), ("hosted domain", &sso.hosted_domains)];
+    kinds.into_iter().flat_map(|(kind, items)| items.iter().map(move |item| (kind, item)))
 }
 
 fn set_request(args: SetArgs, env: &CommandContext) -> Result<v1::SetSsoRequest> {
@@ -170,9 +220,15 @@ impl Printable for SsoView {
     }
 
     fn table(&self, _options: &RenderOptions) -> Table {
-        let mut table = Table::new([Column::new("GROUP"), Column::untruncated("ROLES")], "");
-        for group in &self.0.groups {
-            table.row([Cell::new(&group.name), Cell::new(format_grants(&group.grants))]);
+        let columns =
+            [Column::untruncated("NAME"), Column::new("KIND"), Column::untruncated("ROLES")];
+        let mut table = Table::new(columns, "");
+        for (kind, mapping) in mappings(&self.0) {
+            table.row([
+                Cell::new(&mapping.name),
+                Cell::new(kind),
+                Cell::new(format_grants(&mapping.grants)),
+            ]);
         }
         table
     }
@@ -195,7 +251,7 @@ impl Printable for SsoView {
         ];
         let lines = facts.map(|(label, value)| format!("{label:<15}{}\n", escape_controls(&value)));
         let mut text = lines.concat();
-        if !sso.groups.is_empty() {
+        if mappings(sso).next().is_some() {
             text = format!("{text}\n{}", self.table(options).render(options));
         }
         Some(text)

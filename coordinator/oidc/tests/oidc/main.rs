@@ -1,9 +1,12 @@
 //! Tests logins against a mock provider, which can send what a real one should not.
 
-use runyard_oidc::{ClientSettings, Identity, LoginSecret, OidcError, Provider};
+mod vendors;
+
+use runyard_oidc::{ClientSettings, Identity, LoginSecret, OidcError, Provider, WantedClaims};
 use runyard_test_forge::MockIdentityProvider;
 use serde_json::{Value, json};
 
+const GROUPS: WantedClaims<'static> = WantedClaims { groups: "groups", email: false };
 const SECRET: LoginSecret<'static> = LoginSecret("only the browser knows");
 
 fn settings(mock: &MockIdentityProvider) -> ClientSettings {
@@ -29,7 +32,7 @@ async fn redeem(
     secret: LoginSecret<'_>,
     code: &str,
 ) -> Result<Identity, OidcError> {
-    Provider::discover(settings(mock)).await?.identify(secret, code, "groups").await
+    Provider::discover(settings(mock)).await?.identify(secret, code, GROUPS).await
 }
 
 async fn log_in(mock: &MockIdentityProvider, claims: Value) -> Result<Identity, OidcError> {
@@ -74,7 +77,7 @@ async fn rotated_key_is_accepted_and_an_unpublished_one_is_not() {
     let before_rotation = Provider::discover(settings(&mock)).await.expect("discovery");
     mock.rotate_key();
 
-    let error = before_rotation.identify(SECRET, &first, "groups").await.expect_err("a new key");
+    let error = before_rotation.identify(SECRET, &first, GROUPS).await.expect_err("a new key");
     assert!(error.to_string().contains("Signature"), "{error}");
     redeem(&mock, SECRET, &second).await.expect("the keys are read again");
 }
@@ -85,7 +88,13 @@ async fn groups_come_from_the_id_token_or_else_from_userinfo_about_the_same_user
     mock.set_userinfo(json!({ "sub": "1", "email": "ada@x.example", "groups": ["info"] }));
     for (claims, group) in [(json!({ "groups": ["token"] }), "token"), (json!({}), "info")] {
         let groups = [group.to_owned()].into();
-        let expected = Identity { subject: "1".into(), name: "ada".into(), groups };
+        let expected = Identity {
+            subject: "1".into(),
+            name: "ada".into(),
+            groups,
+            verified_email: None,
+            hosted_domain: None,
+        };
         assert_eq!(log_in(&mock, claims).await, Ok(expected));
     }
 

@@ -1,5 +1,6 @@
 //! The RPCs that set up single sign-on, and those with which `runyard login` uses it.
 
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 use axum::http::uri::Authority;
@@ -12,7 +13,7 @@ use runyard_requests::admission::client_ip;
 use runyard_requests::audit::pending_record::AuditDetails;
 use runyard_requests::auth::authentication::Principal;
 use runyard_requests::grpc_status::{internal, proposal_status, refusal_status};
-use runyard_state::entity::{SsoAccount, SsoSettings};
+use runyard_state::entity::{Grants, SsoAccount, SsoSettings};
 use runyard_state::{ChangeSso, Command, Grant, SsoChange, State};
 use runyard_types::{Digest, DurationMs};
 use tonic::{Request, Status};
@@ -34,10 +35,12 @@ pub(super) async fn get(ctx: &ServerContext) -> Result<Sso, Status> {
 fn sso_message(state: &State) -> Sso {
     let Some(stored) = &state.sso else { return Sso::default() };
     let settings = &stored.settings;
-    let groups = stored
-        .groups
-        .iter()
-        .map(|(name, grants)| SsoGroup { name: name.clone(), grants: grant_messages(grants) });
+    let messages = |mappings: &BTreeMap<String, Grants>| -> Vec<SsoGroup> {
+        mappings
+            .iter()
+            .map(|(name, grants)| SsoGroup { name: name.clone(), grants: grant_messages(grants) })
+            .collect()
+    };
     Sso {
         issuer: settings.issuer.clone(),
         client_id: settings.client_id.clone(),
@@ -46,7 +49,9 @@ fn sso_message(state: &State) -> Sso {
         groups_claim: settings.groups_claim.clone(),
         scopes: settings.scopes.clone(),
         login_ttl_ms: settings.login_ttl.0,
-        groups: groups.collect(),
+        groups: messages(&stored.groups),
+        emails: messages(&stored.emails),
+        hosted_domains: messages(&stored.hosted_domains),
     }
 }
 
@@ -87,7 +92,7 @@ async fn discovered_settings(
     mut request: SetSsoRequest,
 ) -> Result<SsoSettings, Status> {
     let current = stored_settings(state);
-    let has_default_scopes = current.is_none() && request.scopes.is_none();
+    let has_explicit_scopes = request.scopes.is_some();
     let new_secret = request.client_secret.take();
     let mut settings = changed_settings(current, &ctx.identity.web_url, request)?;
 
@@ -113,8 +118,9 @@ async fn discovered_settings(
 
     let provider = sso::discover(&settings, secret).await?;
     // Some providers refuse a scope that they do not know.
-    if has_default_scopes && provider.offers_scope("groups") {
-        settings.scopes.push("groups".to_owned());
+    if !has_explicit_scopes && current.is_none_or(|current| current.issuer != settings.issuer) {
+        settings.scopes.retain(|scope| scope != "groups");
+        settings.scopes.extend(provider.offers_scope("groups").then(|| "groups".to_owned()));
     }
     Ok(settings)
 }
@@ -179,11 +185,40 @@ pub(super) async fn map_group(
     principal: Principal,
     request: MapSsoGroupRequest,
 ) -> Result<Sso, Status> {
-    check_text("the group", &request.group)?;
+    change(ctx, principal, mapping(request)?).await
+}
+
+fn mapping(request: MapSsoGroupRequest) -> Result<SsoChange, Status> {
     let project = optional_project(&request.in_project)?;
     let role = if request.role == "none" { None } else { Some(role(&request.role)?) };
     let grant = Grant { project, role };
-    change(ctx, principal, SsoChange::MapGroup { group: request.group, grant }).await
+    let is_exact = |part: &str| !part.is_empty() && !part.contains(['@', '*', ',', ' ']);
+
+    match (request.group.as_str(), request.email.as_str(), request.hosted_domain.as_str()) {
+        (group, "", "") => {
+            check_text("the group", group)?;
+            Ok(SsoChange::MapGroup { group: group.to_owned(), grant })
+        }
+        ("", email, "") => {
+            check_text("`--email`", email)?;
+            if !email.split_once('@').is_some_and(|(user, host)| is_exact(user) && is_exact(host)) {
+                return Err(Status::invalid_argument(
+                    "`--email` takes one exact address; for everyone in a Google Workspace, use `--hosted-domain`",
+                ));
+            }
+            Ok(SsoChange::MapEmail { email: sso::fold_case(email), grant })
+        }
+        ("", "", domain) => {
+            check_text("`--hosted-domain`", domain)?;
+            if !is_exact(domain) {
+                return Err(Status::invalid_argument(
+                    "`--hosted-domain` takes one exact domain, such as example.com",
+                ));
+            }
+            Ok(SsoChange::MapHostedDomain { domain: sso::fold_case(domain), grant })
+        }
+        _ => Err(Status::invalid_argument("give only one of a group, an address and a domain")),
+    }
 }
 
 pub(super) async fn change(
@@ -244,7 +279,7 @@ pub(super) fn finish_login(
 mod tests {
     use runyard_proto::v1::fleet_server::Fleet as _;
     use runyard_state::{STATE_VERSION, SetVersion};
-    use runyard_test_forge::MockIdentityProvider;
+    use runyard_test_forge::{MockIdentityProvider, MockVendor};
 
     use super::*;
     use crate::api::fleet::FleetService;
@@ -288,5 +323,40 @@ mod tests {
         );
         let stored = get(&server.ctx).await.expect("read");
         assert_eq!((stored.groups_claim.as_str(), stored.login_ttl_ms), ("teams", 5_000));
+    }
+
+    #[test]
+    fn mapping_names_exactly_one_group_address_or_domain() {
+        let map = |names: [&str; 3]| {
+            let [group, email, hosted_domain] = names.map(str::to_owned);
+            let (in_project, role) = (String::new(), "viewer".to_owned());
+            mapping(MapSsoGroupRequest { group, in_project, role, email, hosted_domain }).ok()
+        };
+        let ada = map(["", "Ada@X.example", ""]);
+        assert!(matches!(ada, Some(SsoChange::MapEmail { email, .. }) if email == "ada@x.example"));
+        for names in [["", "*@x", ""], ["", "@x", ""], ["", "", "@x"], ["ml", "a@x", ""], [""; 3]] {
+            assert_eq!(map(names), None, "{names:?}");
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn groups_scope_follows_the_issuer() {
+        let server = TestServer::new().await;
+        let version = SetVersion { version: STATE_VERSION, principal: "ada".into() };
+        server.propose(Command::SetVersion(version)).await;
+        let service = FleetService::new(server.ctx.clone());
+        let [google, okta] =
+            [MockVendor::Google, MockVendor::Okta].map(MockIdentityProvider::imitating);
+
+        for (provider, has_scope) in [(&google, false), (&okta, true), (&google, false)] {
+            let request = SetSsoRequest {
+                issuer: Some(provider.issuer()),
+                client_id: Some("c".into()),
+                url: Some("https://localhost".into()),
+                ..Default::default()
+            };
+            let stored = service.set_sso(server.request(request)).await.expect("set").into_inner();
+            assert_eq!(stored.scopes.iter().any(|scope| scope == "groups"), has_scope);
+        }
     }
 }

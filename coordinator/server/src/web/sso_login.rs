@@ -13,7 +13,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
-use runyard_oidc::{Identity, LoginSecret, OidcError};
+use runyard_oidc::{Identity, LoginSecret, OidcError, WantedClaims};
 use runyard_requests::admission::client_ip;
 use runyard_requests::auth::authentication::authenticate_header;
 use runyard_requests::auth::credentials::cookie_value;
@@ -152,8 +152,9 @@ async fn finish(
     }
 
     let provider = sso::discover(&stored.settings, client_secret).await?;
-    let groups_claim = &stored.settings.groups_claim;
-    let identity = provider.identify(LoginSecret(pending), &query.code, groups_claim).await;
+    let wanted =
+        WantedClaims { groups: &stored.settings.groups_claim, email: !stored.emails.is_empty() };
+    let identity = provider.identify(LoginSecret(pending), &query.code, wanted).await;
     let identity = identity.map_err(|error| match error {
         OidcError::Provider(message) => Status::failed_precondition(message),
         OidcError::Rejected(message) => Status::permission_denied(message),
@@ -188,11 +189,15 @@ async fn record_login(
 ) -> Result<UserToken, Status> {
     let (token, settings) = (UserToken::generate(), &stored.settings);
     let mapped_groups = identity.groups.iter().filter(|group| stored.groups.contains_key(*group));
+    let email = identity.verified_email.as_deref().map(sso::fold_case);
+    let hosted_domain = identity.hosted_domain.as_deref().map(sso::fold_case);
     let login = RecordSsoLogin {
         issuer: settings.issuer.clone(),
         subject: identity.subject.clone(),
         preferred_name: shorten(&identity.name, PROVIDER_TEXT_CHARS_MAX),
         groups: mapped_groups.cloned().collect(),
+        email: email.filter(|email| stored.emails.contains_key(email)),
+        hosted_domain: hosted_domain.filter(|domain| stored.hosted_domains.contains_key(domain)),
         token_id: token.id.as_str().to_owned(),
         token_hash: token.hash(),
     };
@@ -202,21 +207,40 @@ async fn record_login(
     if view.state.tokens.contains_key(token.id.as_str()) {
         return Ok(token);
     }
-    let name = shorten(&identity.name, PROVIDER_TEXT_CHARS_MAX);
-    let groups = format!("{:?}", Vec::from_iter(&identity.groups));
     Err(Status::permission_denied(match view.state.sso_user(&settings.issuer, &identity.subject) {
         Some(user) if user.disabled => format!("user {} is disabled; ask an admin", user.name),
-        _ if identity.groups.is_empty() => format!(
-            "{name:?} has no role here, because the identity provider sent no group in the claim `{}`; ask an \
-             admin to check your groups, and the claim and scopes in `runyard sso get`",
-            settings.groups_claim
-        ),
-        _ => format!(
-            "{name:?} has no role here, because none of the groups {} is mapped; an admin can map one with \
-             `runyard sso map GROUP`",
-            shorten(&groups, PROVIDER_TEXT_CHARS_MAX)
-        ),
+        _ => no_role_message(stored, identity),
     }))
+}
+
+/// Says why each kind of mapping gives the user no role.
+fn no_role_message(stored: &Sso, identity: &Identity) -> String {
+    let short = |text: &str| shorten(text, PROVIDER_TEXT_CHARS_MAX);
+    let claim = &stored.settings.groups_claim;
+    let mut causes = vec![if identity.groups.is_empty() {
+        format!("the identity provider sent no group in the claim `{claim}`")
+    } else {
+        let groups = format!("{:?}", Vec::from_iter(&identity.groups));
+        format!("none of the groups {} is mapped", short(&groups))
+    }];
+
+    if let Some(email) = &identity.verified_email {
+        causes.push(format!("the address {:?} is not mapped", short(email)));
+    } else if !stored.emails.is_empty() || claim == "email" {
+        causes.push("the provider vouches for no verified address of the account".to_owned());
+    }
+    if let Some(domain) = &identity.hosted_domain {
+        causes.push(format!("the hosted domain {:?} is not mapped", short(domain)));
+    } else if !stored.hosted_domains.is_empty() {
+        causes.push("the account belongs to no Google Workspace".to_owned());
+    }
+
+    format!(
+        "{:?} has no role here, because {}; an admin can check the claim and scopes with `runyard sso get`, and \
+         give a role with `runyard sso map`",
+        short(&identity.name),
+        causes.join(", and ")
+    )
 }
 
 /// Returns `next` if it can follow `/` in a redirect without leading to another site or path.

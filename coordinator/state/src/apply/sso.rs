@@ -4,7 +4,7 @@
 //! So a login's rights end with its token, runs act on its roles for a limited time, and its user never
 //! counts as the cluster's last admin.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use runyard_types::Name;
@@ -15,7 +15,8 @@ use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, NO_PROJECT, State};
 
-const MAPPED_GROUPS_MAX: usize = 1_000;
+/// Maximum number of mappings of one kind.
+const MAPPINGS_MAX: usize = 1_000;
 /// Maximum number of tokens of one user. A further login ends the oldest.
 const LOGINS_PER_USER_MAX: usize = 16;
 /// Leaves room for a number within the length of a name.
@@ -67,12 +68,25 @@ impl State {
                     self.check_current_encryption_key(secret.key_number)?;
                 }
                 let change = format!("set up for {}", settings.issuer);
-                let groups = self.sso.as_ref().map(|sso| sso.groups.clone()).unwrap_or_default();
-                (Some(Sso { settings: *settings, groups }), change)
+                let sso = match self.sso.as_deref() {
+                    Some(sso) => Sso { settings: *settings, ..sso.clone() },
+                    None => Sso::new(*settings),
+                };
+                (Some(sso), change)
             }
             SsoChange::MapGroup { group, grant } => {
                 let mut sso = self.require_sso()?.clone();
-                let change = map_group(&mut sso, group, grant)?;
+                let change = map_role(&mut sso.groups, GROUP, group, grant)?;
+                (Some(sso), change)
+            }
+            SsoChange::MapEmail { email, grant } => {
+                let mut sso = self.require_sso()?.clone();
+                let change = map_role(&mut sso.emails, EMAIL, email, grant)?;
+                (Some(sso), change)
+            }
+            SsoChange::MapHostedDomain { domain, grant } => {
+                let mut sso = self.require_sso()?.clone();
+                let change = map_role(&mut sso.hosted_domains, HOSTED_DOMAIN, domain, grant)?;
                 (Some(sso), change)
             }
             SsoChange::Remove => {
@@ -112,15 +126,25 @@ impl State {
         ctx: &mut ApplyContext,
         command: RecordSsoLogin,
     ) -> Result<CommandReply, CommandError> {
-        let RecordSsoLogin { issuer, subject, preferred_name, groups, token_id, token_hash } =
-            command;
+        let RecordSsoLogin {
+            issuer,
+            subject,
+            preferred_name,
+            groups,
+            email,
+            hosted_domain,
+            token_id,
+            token_hash,
+        } = command;
         let sso = self.require_sso()?;
         if sso.settings.issuer != issuer {
             return Err(CommandError::conflict("the identity provider was changed; log in again"));
         }
 
-        let has_role = groups.iter().any(|group| sso.groups.contains_key(group));
-        let mut user = match self.sso_user(&issuer, &subject) {
+        let last_login_at = self.clock.wall;
+        let account = SsoAccount { issuer, subject, groups, email, hosted_domain, last_login_at };
+        let has_role = sso.grants_of(&account).highest().is_some();
+        let mut user = match self.sso_user(&account.issuer, &account.subject) {
             Some(user) => user.clone(),
             None if has_role => User::new(self.unused_user_name(&preferred_name), self.clock.wall),
             None => return Ok(CommandReply::Done),
@@ -129,7 +153,7 @@ impl State {
         let token = self.new_token(token_id, TokenKind::User, name, token_hash, ttl)?;
 
         let is_admitted = has_role && !user.disabled;
-        user.sso = Some(SsoAccount { issuer, subject, groups, last_login_at: self.clock.wall });
+        user.sso = Some(account);
         self.put_sso_user(ctx, user, LOGIN_PRINCIPAL);
         if is_admitted {
             self.remove_old_logins(&token.name);
@@ -139,12 +163,12 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    /// Stores a user with the roles of the user's groups. Without any, the user's logins end.
+    /// Stores a user with the roles that the mappings give. Without any, the user's logins end.
     fn put_sso_user(&mut self, ctx: &mut ApplyContext, mut user: User, principal: &str) {
         let Some(account) = &mut user.sso else { return };
         let sso = self.sso.as_deref().filter(|sso| sso.settings.issuer == account.issuer);
-        account.groups.retain(|group| sso.is_some_and(|sso| sso.groups.contains_key(group)));
-        let grants = sso.map(|sso| sso.grants_of_groups(&account.groups)).unwrap_or_default();
+        account.retain_mapped(sso);
+        let grants = sso.map(|sso| sso.grants_of(account)).unwrap_or_default();
 
         if grants != user.grants {
             let (name, principal) = (user.name.clone(), principal.to_owned());
@@ -225,9 +249,32 @@ impl State {
     }
 }
 
-/// Grants a role to a group, or takes it away, and describes the change.
-fn map_group(sso: &mut Sso, group: String, grant: Grant) -> Result<String, CommandError> {
-    let mut grants = sso.groups.remove(&group).unwrap_or_default();
+/// How messages name a kind of mapping.
+struct MappingWords {
+    singular: &'static str,
+    plural: &'static str,
+    /// The argument of `runyard sso map`.
+    argument: &'static str,
+}
+
+const GROUP: MappingWords = MappingWords { singular: "group", plural: "groups", argument: "GROUP" };
+const EMAIL: MappingWords =
+    MappingWords { singular: "address", plural: "addresses", argument: "--email ADDRESS" };
+const HOSTED_DOMAIN: MappingWords = MappingWords {
+    singular: "hosted domain",
+    plural: "hosted domains",
+    argument: "--hosted-domain DOMAIN",
+};
+
+/// Grants a role to `name`, or takes it away, and describes the change.
+fn map_role(
+    mappings: &mut BTreeMap<String, Grants>,
+    words: MappingWords,
+    name: String,
+    grant: Grant,
+) -> Result<String, CommandError> {
+    let MappingWords { singular, plural, argument } = words;
+    let mut grants = mappings.remove(&name).unwrap_or_default();
     let previous_role = match (grant.project, grant.role) {
         (Some(project), Some(role)) => grants.projects.insert(project, role),
         (Some(project), None) => grants.projects.remove(&project),
@@ -235,17 +282,17 @@ fn map_group(sso: &mut Sso, group: String, grant: Grant) -> Result<String, Comma
     };
     if grant.role.is_none() && previous_role.is_none() {
         return Err(CommandError::precondition(format!(
-            "group {group:?} has no role there; `runyard sso get` lists the groups and their roles"
+            "{singular} {name:?} has no role there; `runyard sso get` lists the {plural} and their roles"
         )));
     }
 
-    let change = format!("group {group:?}: {}", describe_grants(&grants));
+    let change = format!("{singular} {name:?}: {}", describe_grants(&grants));
     if grants.highest().is_some() {
-        sso.groups.insert(group, grants);
+        mappings.insert(name, grants);
     }
-    if sso.groups.len() > MAPPED_GROUPS_MAX {
+    if mappings.len() > MAPPINGS_MAX {
         let what = format!(
-            "at most {MAPPED_GROUPS_MAX} groups can be mapped; remove one with `runyard sso map GROUP --role none`"
+            "at most {MAPPINGS_MAX} {plural} can be mapped; remove one with `runyard sso map {argument} --role none`"
         );
         return Err(CommandError::Exhausted { what });
     }

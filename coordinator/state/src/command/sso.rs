@@ -18,7 +18,7 @@ pub struct ChangeSso {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SsoChange {
-    /// Replaces the settings, and keeps the mapped groups.
+    /// Replaces the settings, and keeps the mappings.
     Set(Box<SsoSettings>),
     MapGroup {
         group: String,
@@ -27,6 +27,16 @@ pub enum SsoChange {
     Remove,
     /// Replaces the client secret with the same value encrypted with the current key. It needs no caller.
     Reencrypt(SsoClientSecret),
+    /// Maps a verified address, in lower case.
+    MapEmail {
+        email: String,
+        grant: Grant,
+    },
+    /// Maps a value of the claim `hd`, in lower case.
+    MapHostedDomain {
+        domain: String,
+        grant: Grant,
+    },
 }
 
 /// Records a login that the leader has verified with the provider, and sets the user's roles.
@@ -40,6 +50,12 @@ pub struct RecordSsoLogin {
     /// Any text. A new user's name is made from it.
     pub preferred_name: String,
     pub groups: BTreeSet<String>,
+    /// The verified address, in lower case.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub email: Option<String>,
+    /// The claim `hd`, in lower case.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hosted_domain: Option<String>,
     pub token_id: String,
     pub token_hash: Digest,
 }

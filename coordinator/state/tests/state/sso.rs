@@ -56,6 +56,8 @@ fn log_in(env: &mut TestEnv, subject: &str, name: &str, groups: &[&str]) -> Opti
         subject: subject.into(),
         preferred_name: name.into(),
         groups: groups.iter().map(ToString::to_string).collect(),
+        email: None,
+        hosted_domain: None,
         token_id: token_id.clone(),
         token_hash: Digest::of(b"login"),
     })));
@@ -229,4 +231,39 @@ fn reencryption_never_restores_a_replaced_client_secret() {
         let stored = &env.state.require_sso().expect("it is set up").settings.client_secret;
         assert_eq!(*stored, Some(secret("first", 1)));
     }
+}
+
+#[test]
+fn address_and_hosted_domain_give_roles_that_a_group_of_their_name_does_not() {
+    let mut env = cluster();
+    let grant = |role| Grant { project: None, role };
+    let email =
+        |role| change(SsoChange::MapEmail { email: "bo@x.example".into(), grant: grant(role) });
+    let domain = |role| {
+        change(SsoChange::MapHostedDomain { domain: "x.example".into(), grant: grant(role) })
+    };
+    env.ok(email(Some(Role::Admin)));
+    env.ok(domain(Some(Role::Viewer)));
+    env.ok(set_up(ISSUER, None));
+    assert_eq!(log_in(&mut env, "1", "eve", &["bo@x.example", "x.example"]), None);
+
+    env.ok(Command::RecordSsoLogin(Box::new(RecordSsoLogin {
+        issuer: ISSUER.into(),
+        subject: "2".into(),
+        preferred_name: "bo".into(),
+        groups: Default::default(),
+        email: Some("bo@x.example".into()),
+        hosted_domain: Some("x.example".into()),
+        token_id: "login".into(),
+        token_hash: Digest::of(b"login"),
+    })));
+    assert_eq!(role(&env, "login"), Some(Role::Admin));
+    env.ok(email(None));
+    env.ok(email(Some(Role::Admin)));
+    assert_eq!(role(&env, "login"), Some(Role::Viewer), "the address may have a new owner");
+    env.ok(domain(None));
+    assert!(env.state.tokens["login"].revoked);
+
+    env.state.version = 5;
+    assert!(env.state.check_version_allows(&email(None)).is_err());
 }
