@@ -76,7 +76,7 @@ fn browser_and_cli_log_in_and_their_tokens_outlive_the_provider() {
 }
 
 #[test]
-fn workspace_user_gets_roles_without_groups() {
+fn workspace_user_gets_roles_without_groups_and_a_token_for_mlflow() {
     if skip_without(&["curl"]) {
         return;
     }
@@ -96,6 +96,17 @@ fn workspace_user_gets_roles_without_groups() {
     assert_eq!(person.me()["projects"][0]["role"], "viewer");
     person.log_cli_in(|page| google.approve_account(page, ada)).exits(0);
     assert_eq!(person.me()["projects"][0]["role"], "operator");
+
+    let token = person.cli(&["token", "mlflow"]).exits(0).stdout;
+    let get = |path: &str| person.get_with_token(path, token.trim());
+    let search = |project: &str| {
+        get(&format!("/mlflow/{project}/api/2.0/mlflow/experiments/search?max_results=1")).status
+    };
+    admin("sso map --email ada@x.example --role admin --all-projects");
+    assert_eq!([search("vision"), search("speech")], [200, 403]);
+    get("/api/v1/me").fails_with("only as MLFLOW_TRACKING_TOKEN");
+    admin("user set ada --disable");
+    assert_eq!(search("vision"), 401);
 }
 
 #[test]

@@ -205,6 +205,7 @@ fn each_command_prints_one_json_document_with_api_version() {
         ("whoami", vec!["whoami"], 0),
         ("open", vec!["open", &run], 0),
         ("token create", vec!["token", "create", "agent", "late"], 0),
+        ("token mlflow", vec!["token", "mlflow"], 0),
         ("token ls", vec!["token", "ls"], 0),
         ("user set", vec!["user", "set", "eve", "--role", "viewer", "--all-projects"], 0),
         ("user ls", vec!["user", "ls"], 0),

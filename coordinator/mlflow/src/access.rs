@@ -138,7 +138,7 @@ fn authorize_user(
 ) -> Result<MlflowIdentity, MlflowError> {
     let header = bearer_header(request.headers())?;
     let mut principal =
-        authentication::authenticate_with_rate_limit(ctx, request.extensions(), &header)?;
+        authentication::authenticate_for_mlflow(ctx, request.extensions(), &header)?;
     audit_record.user.clone_from(&principal.name);
     audit_record.token_id.clone_from(&principal.token_id);
     principal.audit_details = audit_record.details.clone();
@@ -176,7 +176,7 @@ fn bearer_header(headers: &HeaderMap) -> Result<String, MlflowError> {
 
     headers.get(AUTHORIZATION).and_then(to_bearer).ok_or_else(|| {
         MlflowError::unauthenticated(
-            "no token was sent; set MLFLOW_TRACKING_TOKEN to your Runyard token",
+            "no token was sent; set MLFLOW_TRACKING_TOKEN to the output of `runyard token mlflow`",
         )
     })
 }

@@ -610,6 +610,9 @@ pub static RPCS: &[RpcPolicy] = &[
             AuditField::Text(5, "role"),
             AuditField::Number(3, "ttl_ms"),
         ]),
+    users("/runyard.v1.Fleet/CreateMlflowToken", Viewer, RoleScope::Project)
+        .audited()
+        .audit_fields(&[AuditField::Number(2, "ttl_ms")]),
     users("/runyard.v1.Fleet/ListTokens", Admin, RoleScope::ProjectOrAll(1)).follower_read(),
     users("/runyard.v1.Fleet/RevokeToken", Admin, RoleScope::ProjectOrAll(2))
         .exempt_from_memory_limit()

@@ -30,6 +30,7 @@ mod label;
 mod log_seal;
 mod lost_attempt;
 mod maintenance;
+mod mlflow_token;
 mod model_version;
 mod node;
 mod orphan;

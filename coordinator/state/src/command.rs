@@ -232,6 +232,7 @@ commands! {
     OverrideGate(Box<OverrideGate>) since V6, reserve(false) => state.override_gate(ctx, *command);
     LabelRun(LabelRun) since V6, reserve(false) => state.label_run(command);
     AddPredictions(Box<AddPredictions>) since V6, reserve(false) => state.add_predictions(*command);
+    IssueMlflowToken(IssueMlflowToken) since V6, reserve(false) => state.issue_mlflow_token(ctx, command);
     SetPin(SetPin) since V6, reserve(true) => state.set_pin(ctx, command);
     RollBackAlias(RollBackAlias) since V6, reserve(true) => state.roll_back_alias(ctx, &command);
     ReportOutage(Box<ReportOutage>) since V6, reserve(true) => state.report_outage(ctx, *command);

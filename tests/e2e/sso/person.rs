@@ -38,9 +38,19 @@ impl Person {
 
     /// Requests a URL or a path of the coordinator, and follows no redirect.
     pub(super) fn get(&self, target: &str) -> Page {
+        self.request(target, &[])
+    }
+
+    pub(super) fn get_with_token(&self, target: &str, token: &str) -> Page {
+        self.request(target, &["-H", &format!("Authorization: Bearer {token}")])
+    }
+
+    fn request(&self, target: &str, options: &[&str]) -> Page {
         let mut curl = Command::new("curl");
         curl.args(["-qsS", "--insecure", "--noproxy", "*", "-b", "cookies", "-c", "cookies"]);
-        curl.args(["-w", "\nstatus=%{http_code},%{redirect_url}"]).current_dir(&self.home);
+        curl.args(["-w", "\nstatus=%{http_code},%{redirect_url}"])
+            .args(options)
+            .current_dir(&self.home);
         let origin = format!("https://{}", self.address);
         curl.arg(format!("{}{target}", if target.starts_with('/') { origin.as_str() } else { "" }));
 

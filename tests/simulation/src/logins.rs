@@ -1,8 +1,10 @@
 //! Generates changes to single sign-on, and logins of people whose groups change.
 
 use runyard_state::entity::{Role, SsoSettings};
-use runyard_state::{ChangeSso, Command, Grant, RecordSsoLogin, SsoChange, State};
-use runyard_types::{Digest, DurationMs};
+use runyard_state::{
+    ChangeSso, Command, Grant, IssueMlflowToken, RecordSsoLogin, SsoChange, State,
+};
+use runyard_types::{Digest, DurationMs, ProjectName};
 
 use crate::random::SimRng;
 use crate::releases::ADMIN;
@@ -34,6 +36,15 @@ pub(crate) fn use_sso(state: &State, now: u64, random: &mut SimRng) -> Option<Co
                 1 => SsoChange::MapHostedDomain { domain: group, grant },
                 _ => SsoChange::MapGroup { group, grant },
             }
+        }
+        (_, 6) => {
+            return Some(Command::IssueMlflowToken(IssueMlflowToken {
+                id: format!("mlflow-{now}"),
+                hash: Digest::of(&now.to_le_bytes()),
+                project: ProjectName::default_project(),
+                ttl: DurationMs(60_000),
+                principal: random.pick(&Vec::from_iter(state.tokens.keys().cloned()))?.clone(),
+            }));
         }
         (Some(sso), _) => {
             return Some(Command::RecordSsoLogin(Box::new(RecordSsoLogin {

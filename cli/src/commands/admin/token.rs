@@ -46,6 +46,16 @@ enum TokenCommand {
         #[command(flatten)]
         binding: NodeBindingArgs,
     },
+    /// Create a token for your own MLFLOW_TRACKING_TOKEN
+    ///
+    /// Only this project's MLflow API accepts it, with at most the submitter role. It expires no later
+    /// than your own token, except that a submitter's can outlast a login by single sign-on. Revoking
+    /// your token revokes it too. Beyond 100 of them, a new one ends your oldest.
+    Mlflow {
+        /// Lifetime of the token, at most 30d
+        #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = parse_duration)]
+        expires: Duration,
+    },
     /// List tokens, without their secrets
     Ls,
     /// Revoke a token immediately
@@ -112,7 +122,9 @@ impl TokenKindArg {
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = match args.verb {
         TokenCommand::Ls => env.read_only_client().await?,
-        TokenCommand::Create { .. } | TokenCommand::Revoke { .. } => env.client().await?,
+        TokenCommand::Create { .. } | TokenCommand::Mlflow { .. } | TokenCommand::Revoke { .. } => {
+            env.client().await?
+        }
     };
 
     match args.verb {
@@ -137,6 +149,15 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 binding: binding.into_binding(),
             };
             create(&client, env, kind, request).await?;
+        }
+        TokenCommand::Mlflow { expires } => {
+            let ttl_ms = u64::try_from(expires.as_millis()).unwrap_or(u64::MAX);
+            let created = client.write(|client| {
+                let (mut fleet, project) = (client.fleet(), client.project);
+                let request = v1::CreateMlflowTokenRequest { project, ttl_ms };
+                async move { fleet.create_mlflow_token(request).await }
+            });
+            print_created(env, &created.await?)?;
         }
         TokenCommand::Ls => {
             let response = list(&client, explicit_project_flag(env)).await?;
@@ -211,6 +232,9 @@ async fn create(
                 escape_controls(&request.name)
             ))
         }
+        runyard_errors::CliErrorKind::Auth if kind == TokenKindArg::User => {
+            error.help("for your own MLflow client, use `runyard token mlflow`")
+        }
         _ => error,
     })?;
 
@@ -218,8 +242,22 @@ async fn create(
         verify_token_restrictions(client, &request, &created.id).await?;
     }
 
+    print_created(env, &created)?;
     if env.printer.is_structured_format() {
-        return env.printer.show_if_structured(&json_of("CreateTokenResponse", &created)?);
+        return Ok(());
+    }
+    match kind {
+        TokenKindArg::Agent => env.printer.suggest_command("runyard agent --join TOKEN@HOST:PORT"),
+        TokenKindArg::Peer => env.printer.suggest_command("runyard server join TOKEN@HOST:PORT"),
+        TokenKindArg::User => env.printer.suggest_command("runyard login HOST:PORT --pin SHA256 (paste the token at the prompt; `runyard cert ls` shows \
+             the pin)"),
+    }
+    Ok(())
+}
+
+fn print_created(env: &CommandContext, created: &v1::CreateTokenResponse) -> Result<()> {
+    if env.printer.is_structured_format() {
+        return env.printer.show_if_structured(&json_of("CreateTokenResponse", created)?);
     }
 
     env.printer.write_stdout(format!("{}\n", created.token).as_bytes())?;
@@ -229,12 +267,6 @@ async fn create(
     };
     env.printer
         .note(&format!("created token {}{validity}; it will not be shown again", created.id));
-    match kind {
-        TokenKindArg::Agent => env.printer.suggest_command("runyard agent --join TOKEN@HOST:PORT"),
-        TokenKindArg::Peer => env.printer.suggest_command("runyard server join TOKEN@HOST:PORT"),
-        TokenKindArg::User => env.printer.suggest_command("runyard login HOST:PORT --pin SHA256 (paste the token at the prompt; `runyard cert ls` shows \
-             the pin)"),
-    }
     Ok(())
 }
 
@@ -353,6 +385,7 @@ fn describe_access(token: &v1::TokenInfo) -> String {
     }
 
     match (token.kind.as_str(), token.role.as_str(), scope) {
+        ("user", role, scope) if token.mlflow_only => format!("only MLflow, as {role} {scope}"),
         ("user", "", scope) if scope.is_empty() => "same as its user".to_owned(),
         ("user", "", scope) => format!("same as its user {scope}"),
         ("user", role, scope) => format!("{role} {scope}").trim_end().to_owned(),

@@ -7,7 +7,7 @@ use runyard_transport::RequestKey;
 use runyard_transport::token::{TokenPurpose, UserToken, verify};
 use runyard_types::NodeName;
 use tonic::metadata::MetadataMap;
-use tonic::{Extensions, Request, Status};
+use tonic::{Code, Extensions, Request, Status};
 
 use super::authorization;
 use super::context::AuthContext;
@@ -61,13 +61,39 @@ pub fn authenticate_with_rate_limit(
     extensions: &Extensions,
     header: &str,
 ) -> Result<Principal, Status> {
+    rate_limited(ctx, extensions, header, authenticate_header)
+}
+
+/// Like [`authenticate_with_rate_limit`], but also accepts a token that is only for the MLflow API.
+pub fn authenticate_for_mlflow(
+    ctx: &AuthContext,
+    extensions: &Extensions,
+    header: &str,
+) -> Result<Principal, Status> {
+    rate_limited(ctx, extensions, header, authenticate_any_token).map_err(|status| {
+        if status.code() != Code::Unauthenticated {
+            return status;
+        }
+        Status::unauthenticated(format!(
+            "{}; `runyard token mlflow` prints a new MLFLOW_TRACKING_TOKEN",
+            status.message()
+        ))
+    })
+}
+
+fn rate_limited(
+    ctx: &AuthContext,
+    extensions: &Extensions,
+    header: &str,
+    authenticate: fn(&State, &str) -> Result<Principal, Status>,
+) -> Result<Principal, Status> {
     let ip = client_ip(extensions);
     let token = UserToken::from_authorization(header);
     let id = token.as_ref().map_or("", |token| token.id.as_str());
     ctx.auth_failures.check_not_blocked(ip, id)?;
 
     let state = &ctx.replicated.local_view().state;
-    let result = authenticate_header(state, header);
+    let result = authenticate(state, header);
     match &result {
         Ok(_) => ctx.auth_failures.record_success(ip, id),
         // An expired or revoked token with the right secret is not a guess; its owner has just not
@@ -84,6 +110,16 @@ pub(super) fn missing_token_error() -> Status {
 
 /// Authenticates the token in an `Authorization` header value.
 pub fn authenticate_header(state: &State, header: &str) -> Result<Principal, Status> {
+    let principal = authenticate_any_token(state, header)?;
+    if state.tokens.get(&principal.token_id).is_some_and(|token| token.is_mlflow_only()) {
+        return Err(Status::unauthenticated(
+            "this token works only as MLFLOW_TRACKING_TOKEN; for anything else, run `runyard login`",
+        ));
+    }
+    Ok(principal)
+}
+
+fn authenticate_any_token(state: &State, header: &str) -> Result<Principal, Status> {
     // Use one message for every failure, so as not to reveal whether a token exists.
     let invalid_token = || {
         Status::unauthenticated(format!(

@@ -8,15 +8,15 @@ use runyard_proto::v1::{
     AddPeerRequest, AddPeerResponse, AuditEntry, AuditRequest, BackupChunk, BackupRequest,
     BackupSchedule, BeginLoginRequest, BeginLoginResponse, CancelMaintenanceRequest,
     CancelMaintenanceResponse, CheckNodeRequest, CheckNodeResponse, CreateLoginCodeRequest,
-    CreateLoginCodeResponse, CreateTokenRequest, CreateTokenResponse, FinalizeRequest,
-    FinishLoginRequest, FinishLoginResponse, GetNodeRequest, GetSsoRequest, GetUpgradeRequest,
-    LabelNodeRequest, ListBackupsRequest, ListBackupsResponse, ListCertificatesRequest,
-    ListCertificatesResponse, ListDependentsRequest, ListDependentsResponse,
-    ListMaintenanceRequest, ListMaintenanceResponse, ListNodesRequest, ListNodesResponse,
-    ListProjectsRequest, ListProjectsResponse, ListQuotasRequest, ListQuotasResponse,
-    ListSecretsRequest, ListSecretsResponse, ListTokensRequest, ListTokensResponse,
-    ListUsersRequest, ListUsersResponse, Maintenance, MapSsoGroupRequest, MoveBlobsRequest,
-    MoveBlobsResponse, Node, NodeCacheRequest, NodeCacheResponse, NodesUpgrade,
+    CreateLoginCodeResponse, CreateMlflowTokenRequest, CreateTokenRequest, CreateTokenResponse,
+    FinalizeRequest, FinishLoginRequest, FinishLoginResponse, GetNodeRequest, GetSsoRequest,
+    GetUpgradeRequest, LabelNodeRequest, ListBackupsRequest, ListBackupsResponse,
+    ListCertificatesRequest, ListCertificatesResponse, ListDependentsRequest,
+    ListDependentsResponse, ListMaintenanceRequest, ListMaintenanceResponse, ListNodesRequest,
+    ListNodesResponse, ListProjectsRequest, ListProjectsResponse, ListQuotasRequest,
+    ListQuotasResponse, ListSecretsRequest, ListSecretsResponse, ListTokensRequest,
+    ListTokensResponse, ListUsersRequest, ListUsersResponse, Maintenance, MapSsoGroupRequest,
+    MoveBlobsRequest, MoveBlobsResponse, Node, NodeCacheRequest, NodeCacheResponse, NodesUpgrade,
     PlanMaintenanceRequest, QueueRequest, QueueResponse, Quota, RemoveNodeRequest,
     RemoveNodeResponse, RemovePeerRequest, RemoveSecretRequest, RemoveSecretResponse,
     RemoveSsoRequest, RemoveUserRequest, RemoveUserResponse, ReplacePeerRequest,
@@ -193,6 +193,15 @@ runyard_requests::grpc_service!(
             request: Request<RemoveUserRequest>,
         ) -> Result<Response<RemoveUserResponse>, Status> {
             users::remove_user(&self.ctx, request).await.map(Response::new)
+        }
+
+        async fn create_mlflow_token(
+            &self,
+            request: Request<CreateMlflowTokenRequest>,
+        ) -> Result<Response<CreateTokenResponse>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            let created = users::create_mlflow_token(&self.ctx, principal, request.into_inner());
+            created.await.map(Response::new)
         }
 
         async fn list_projects(

@@ -1,18 +1,18 @@
 //! The RPCs that manage users, their roles and their tokens.
 
 use runyard_proto::v1::{
-    CreateTokenRequest, CreateTokenResponse, Grant, ListProjectsResponse, ListTokensRequest,
-    ListTokensResponse, ListUsersRequest, ListUsersResponse, NodeBinding, RemoveUserRequest,
-    RemoveUserResponse, RevokeTokenRequest, SetUserRequest, TokenInfo, User,
+    CreateMlflowTokenRequest, CreateTokenRequest, CreateTokenResponse, Grant, ListProjectsResponse,
+    ListTokensRequest, ListTokensResponse, ListUsersRequest, ListUsersResponse, NodeBinding,
+    RemoveUserRequest, RemoveUserResponse, RevokeTokenRequest, SetUserRequest, TokenInfo, User,
 };
 use runyard_requests::auth::authentication::{self, Principal};
 use runyard_requests::grpc_status::{proposal_status, refusal_status};
 use runyard_requests::names;
 use runyard_requests::projects::readable_projects;
 use runyard_requests::proposals::{propose_idempotent, with_idempotency_key};
-use runyard_state::entity::{self, Grants, JoinBinding, Role, Token, TokenKind};
+use runyard_state::entity::{self, Grants, JoinBinding, Role, SsoAccount, Token, TokenKind};
 use runyard_state::{
-    BindToken, Command, CreateToken, IssueToken, RemoveUser, RevokeToken, SetUser,
+    BindToken, Command, CreateToken, IssueMlflowToken, IssueToken, RemoveUser, RevokeToken, SetUser,
 };
 use runyard_support::wall_ms;
 use runyard_transport::RequestKey;
@@ -212,6 +212,33 @@ pub(super) async fn create_token(
     Ok(CreateTokenResponse { token, id, expires_ms })
 }
 
+pub(super) async fn create_mlflow_token(
+    ctx: &ServerContext,
+    principal: Principal,
+    request: CreateMlflowTokenRequest,
+) -> Result<CreateTokenResponse, Status> {
+    if !(1_000..=SsoAccount::ROLES_TTL.0).contains(&request.ttl_ms) {
+        return Err(Status::invalid_argument("`--expires` must be between 1s and 30d"));
+    }
+
+    let request_key = principal.idempotency_key.unwrap_or_else(RequestKey::generate);
+    let token = UserToken::from_request_key(&request_key);
+    let id = token.id.as_str().to_owned();
+    let command = Command::IssueMlflowToken(IssueMlflowToken {
+        id: id.clone(),
+        hash: token.hash(),
+        project: names::parse_project(&request.project)?,
+        ttl: DurationMs(request.ttl_ms),
+        principal: principal.token_id,
+    });
+    propose_idempotent(&ctx.replicated, principal.idempotency_key, command).await?;
+
+    principal.audit_details.set_text(format!("token {id}"));
+    let view = ctx.replicated.local_view();
+    let expires_ms = view.state.tokens.get(&id).and_then(|it| it.expires_at).map_or(0, |at| at.0);
+    Ok(CreateTokenResponse { token: token.expose(), id, expires_ms })
+}
+
 /// Parses the settings that an agent token gives to the node that joins with it.
 fn parse_binding(requested: NodeBinding) -> Result<JoinBinding, Status> {
     let NodeBinding { labels, networks, devices, taints } = requested;
@@ -242,6 +269,7 @@ pub(super) async fn list_tokens(
         created_ms: token.created_at.0,
         expires_ms: token.expires_at.map_or(0, |at| at.0),
         used: token.used,
+        mlflow_only: token.is_mlflow_only(),
         revoked: token.revoked,
         project: token.project.as_ref().map(ToString::to_string).unwrap_or_default(),
         role: token.role.map(|role| role.as_str().to_owned()).unwrap_or_default(),

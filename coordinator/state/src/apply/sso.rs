@@ -17,7 +17,7 @@ use crate::state::{ApplyContext, CommandReply, NO_PROJECT, State};
 
 /// Maximum number of mappings of one kind.
 const MAPPINGS_MAX: usize = 1_000;
-/// Maximum number of tokens of one user. A further login ends the oldest.
+/// Maximum number of logins of one user. A further login ends the oldest.
 const LOGINS_PER_USER_MAX: usize = 16;
 /// Leaves room for a number within the length of a name.
 const NAME_CHARS_MAX: usize = 48;
@@ -46,7 +46,7 @@ impl State {
         })
     }
 
-    /// Returns whether a user comes from single sign-on. All tokens of such a user are logins.
+    /// Returns whether a user comes from single sign-on. All tokens of such a user come from logins.
     pub fn is_sso_user(&self, name: &str) -> bool {
         self.users.get(name).is_some_and(|user| user.sso.is_some())
     }
@@ -156,7 +156,9 @@ impl State {
         user.sso = Some(account);
         self.put_sso_user(ctx, user, LOGIN_PRINCIPAL);
         if is_admitted {
-            self.remove_old_logins(&token.name);
+            // An earlier user of this name may have left a token that must stay.
+            let is_login = |it: &Token| it.is_issued_on_request && !it.is_mlflow_only();
+            self.remove_old_tokens(&token.name, LOGINS_PER_USER_MAX, is_login);
             let principal = format!("{} through {LOGIN_PRINCIPAL}", token.name);
             self.put_token(ctx, Token { is_issued_on_request: true, ..token }, principal);
         }
@@ -187,15 +189,19 @@ impl State {
         self.tokens.values().filter(move |it| it.kind == TokenKind::User && it.name == name)
     }
 
-    /// Removes the user's ended logins, and the oldest others, so that one more is within the limit.
-    fn remove_old_logins(&mut self, name: &str) {
-        // An earlier user of this name may have left a token that must stay.
-        let mut logins = Vec::from_iter(self.tokens_of(name).filter(|it| it.is_issued_on_request));
-        logins.sort_by_key(|token| std::cmp::Reverse(token.created_at));
+    /// Removes the user's ended tokens of one kind, and the oldest others, so that one more is within `limit`.
+    pub(super) fn remove_old_tokens(
+        &mut self,
+        name: &str,
+        limit: usize,
+        is_of_kind: fn(&Token) -> bool,
+    ) {
+        let mut tokens = Vec::from_iter(self.tokens_of(name).filter(|it| is_of_kind(it)));
+        tokens.sort_by_key(|token| std::cmp::Reverse(token.created_at));
         let (valid, ended): (Vec<&Token>, Vec<&Token>) =
-            logins.into_iter().partition(|token| token.invalid_reason(self.clock.wall).is_none());
+            tokens.into_iter().partition(|token| token.invalid_reason(self.clock.wall).is_none());
 
-        let removed = valid.into_iter().skip(LOGINS_PER_USER_MAX - 1).chain(ended);
+        let removed = valid.into_iter().skip(limit - 1).chain(ended);
         for id in Vec::from_iter(removed.map(|token| token.id.clone())) {
             self.tokens.remove_mut(&id);
         }

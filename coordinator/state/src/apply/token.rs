@@ -58,6 +58,7 @@ impl State {
             revoked: false,
             invalidated_at: None,
             is_issued_on_request: false,
+            mlflow_parent: None,
             role: None,
             project: None,
             binding: JoinBinding::default(),

@@ -89,6 +89,18 @@ pub struct IssueToken {
     pub principal: String,
 }
 
+/// Registers a token with which the caller can use only the MLflow API of one project.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IssueMlflowToken {
+    pub id: String,
+    pub hash: Digest,
+    pub project: ProjectName,
+    /// The caller's own token can shorten it.
+    pub ttl: DurationMs,
+    /// The ID of the caller's token.
+    pub principal: String,
+}
+
 /// Creates or updates a project secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetSecret {

@@ -39,9 +39,17 @@ pub struct Token {
     /// The attributes that a join token fixes for its node.
     #[serde(default, skip_serializing_if = "JoinBinding::is_empty")]
     pub binding: JoinBinding,
+    /// For a token that only the MLflow API accepts: the ID of the token with which it was created.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mlflow_parent: Option<String>,
 }
 
 impl Token {
+    /// Returns whether only the MLflow API accepts the token.
+    pub fn is_mlflow_only(&self) -> bool {
+        self.mlflow_parent.is_some()
+    }
+
     /// Returns why a join token is no longer valid, or `None` if it still is.
     pub fn invalid_reason(&self, now: TimestampMs) -> Option<&'static str> {
         if self.used {

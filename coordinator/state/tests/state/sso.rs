@@ -2,9 +2,9 @@
 
 use runyard_state::entity::{Ciphertext, Role, Run, SsoClientSecret, SsoSettings, TokenKind};
 use runyard_state::{
-    AddModelVersion, ChangeSso, Command, CreateToken, Grant, IssueToken, RecordSsoLogin,
-    RemoveUser, RevokeToken, STATE_VERSION, SetEncryptionKey, SetUser, SetVersion, SsoChange,
-    State, VersionContent,
+    AddModelVersion, ChangeSso, Command, CreateToken, Grant, IssueMlflowToken, IssueToken,
+    RecordSsoLogin, RemoveUser, RevokeToken, STATE_VERSION, SetEncryptionKey, SetUser, SetVersion,
+    SsoChange, State, VersionContent,
 };
 use runyard_types::{Digest, DurationMs, decode, encode};
 
@@ -266,4 +266,48 @@ fn address_and_hosted_domain_give_roles_that_a_group_of_their_name_does_not() {
 
     env.state.version = 5;
     assert!(env.state.check_version_allows(&email(None)).is_err());
+}
+
+fn mlflow_token(id: &str, parent: &str) -> Command {
+    Command::IssueMlflowToken(IssueMlflowToken {
+        id: id.into(),
+        hash: Digest::of(b"mlflow"),
+        project: "vision".parse().expect("a name"),
+        ttl: DurationMs(1_000 * HOUR_MS),
+        principal: parent.into(),
+    })
+}
+
+#[test]
+fn mlflow_token_is_narrow_and_outlasts_only_a_submitters_login() {
+    let mut env = cluster();
+    env.ok(map("guests", Some(Role::Viewer)));
+    for (group, expected, hours) in [("ops", Role::Submitter, 720), ("guests", Role::Viewer, 1)] {
+        let login = log_in(&mut env, group, "bo", &[group]).expect("a token");
+        env.ok(mlflow_token(group, &login));
+        let token = &env.state.tokens[group];
+        let grants = env.state.grants_of(token);
+        assert_eq!((grants.everywhere, grants.highest()), (None, Some(expected)));
+        let end_ms = env.state.tokens[&login].created_at.0 + hours * HOUR_MS;
+        assert_eq!(token.expires_at.map(|at| at.0), Some(end_ms));
+        assert!(env.refused(mlflow_token("further", group)).contains("cannot create"));
+    }
+}
+
+#[test]
+fn mlflow_token_survives_further_logins_but_no_revocation() {
+    let mut env = cluster();
+    let leaked = log_in(&mut env, "1", "bo", &["ml"]).expect("a token");
+    let own = log_in(&mut env, "1", "bo", &["ml"]).expect("a token");
+    env.ok(mlflow_token("stolen", &leaked));
+    env.ok(mlflow_token("laptop", &own));
+    env.ok(Command::RevokeToken(RevokeToken { id: leaked, principal: "root".into() }));
+    assert!(env.state.tokens["stolen"].revoked);
+
+    for _ in 0..20 {
+        log_in(&mut env, "1", "bo", &["ml"]);
+    }
+    assert!(!env.state.tokens["laptop"].revoked);
+    log_in(&mut env, "1", "bo", &[]);
+    assert!(env.state.tokens["laptop"].revoked);
 }
