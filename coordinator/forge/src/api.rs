@@ -1,10 +1,13 @@
 //! Sends authenticated requests to one forge, and turns failed responses into errors.
 
+mod github_app;
+
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use url::Url;
 
+use self::github_app::GitHubApp;
 use crate::error::ForgeError;
 use crate::model::ForgeKind;
 use crate::rate_limit::{TokenRateLimiter, rate_limit_wait};
@@ -22,11 +25,13 @@ pub(crate) struct ApiClient {
     pub(crate) kind: ForgeKind,
     base: Url,
     token: Option<String>,
-    headers: HeaderMap,
+    /// Supplies the tokens instead of `token`.
+    app: Option<Box<GitHubApp>>,
     rate_limiter: TokenRateLimiter,
 }
 
 /// One API call. `operation` completes "failed to …", and `path` is relative to the API's URL.
+#[derive(Clone)]
 pub(crate) struct ApiRequest<'a> {
     operation: &'a str,
     method: Method,
@@ -57,16 +62,61 @@ impl ApiClient {
         credential: Option<&str>,
     ) -> Result<Self, ForgeError> {
         let token = credential.map(token_of).filter(|token| !token.is_empty());
+        let rate_limiter = TokenRateLimiter::new(&base, token);
+        let client = Self { kind, base, token: token.map(str::to_owned), app: None, rate_limiter };
+        client.headers(token)?;
+        Ok(client)
+    }
 
+    /// Creates a client that logs in to the repository at `repository_path` as a GitHub App.
+    pub(crate) fn for_github_app(
+        base: &Url,
+        repository_path: &str,
+        id: &str,
+        key_pem: &str,
+    ) -> Result<Self, ForgeError> {
+        let client = |limited_path: &str| Self {
+            kind: ForgeKind::GitHub,
+            base: base.clone(),
+            token: None,
+            app: None,
+            rate_limiter: TokenRateLimiter::new(base, Some(&format!("{limited_path} {key_pem}"))),
+        };
+        let app = GitHubApp::new(client(repository_path), repository_path, id, key_pem)?;
+        // All tokens of an installation share its limits, and an owner has one installation.
+        let owner_path = repository_path.rsplit_once('/').map_or("", |(owner, _)| owner);
+        Ok(Self { app: Some(Box::new(app)), ..client(owner_path) })
+    }
+
+    /// Returns the fixed token, or a current one of the GitHub App.
+    pub(crate) async fn token(&self) -> Result<Option<String>, ForgeError> {
+        match &self.app {
+            Some(app) => app.token().await.map(Some),
+            None => Ok(self.token.clone()),
+        }
+    }
+
+    pub(crate) fn discard_app_token(&self) {
+        if let Some(app) = &self.app {
+            app.discard_token();
+        }
+    }
+
+    /// Returns the author of the GitHub App's comments, once it has logged in.
+    pub(crate) fn bot_name(&self) -> Option<String> {
+        self.app.as_ref()?.bot_name()
+    }
+
+    fn headers(&self, token: Option<&str>) -> Result<HeaderMap, ForgeError> {
         let mut headers = HeaderMap::new();
-        let accept = match kind {
+        let accept = match self.kind {
             ForgeKind::GitHub => "application/vnd.github+json",
             ForgeKind::GitLab | ForgeKind::Gitea => "application/json",
         };
         headers.insert("accept", HeaderValue::from_static(accept));
 
         if let Some(token) = token {
-            let scheme = if kind == ForgeKind::Gitea { "token" } else { "Bearer" };
+            let scheme = if self.kind == ForgeKind::Gitea { "token" } else { "Bearer" };
             let mut value = HeaderValue::try_from(format!("{scheme} {token}")).map_err(|_| {
                 let cause = "it contains a line break or another control character";
                 ForgeError::new(
@@ -78,9 +128,7 @@ impl ApiClient {
             value.set_sensitive(true);
             headers.insert("authorization", value);
         }
-
-        let rate_limiter = TokenRateLimiter::new(&base, token);
-        Ok(Self { kind, base, token: token.map(str::to_owned), headers, rate_limiter })
+        Ok(headers)
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(
@@ -93,10 +141,25 @@ impl ApiClient {
 
     /// Sends the request and returns its successful response, or the 304 for a matching ETag.
     pub(crate) async fn send(&self, request: ApiRequest<'_>) -> Result<HttpResponse, ForgeError> {
+        let token = self.token().await?;
+        match self.send_with(request.clone(), token.as_deref()).await {
+            // An installation token can be revoked before it expires.
+            Err(error) if self.app.is_some() && error.has_status(401) => self.discard_app_token(),
+            result => return result,
+        }
+        let token = self.token().await?;
+        self.send_with(request, token.as_deref()).await
+    }
+
+    async fn send_with(
+        &self,
+        request: ApiRequest<'_>,
+        token: Option<&str>,
+    ) -> Result<HttpResponse, ForgeError> {
         let ApiRequest { operation, method, path, body, etag } = request;
         let mut url = Url::parse(&format!("{}/{path}", self.base.as_str().trim_end_matches('/')))
             .map_err(|error| ForgeError::new(operation, error.to_string(), API_REMEDY))?;
-        let mut headers = self.headers.clone();
+        let mut headers = self.headers(token)?;
         headers.extend(etag.map(|etag| (http::header::IF_NONE_MATCH, etag)));
         self.admit(operation, &method)?;
 
@@ -115,7 +178,7 @@ impl ApiClient {
             }
             match redirect_target(&method, &url, &response) {
                 Some(target) if redirects < REDIRECTS_MAX => url = target,
-                _ => return Err(self.response_error(operation, &response)),
+                _ => return Err(self.response_error(operation, &response, token)),
             }
             redirects += 1;
         }
@@ -127,7 +190,11 @@ impl ApiClient {
         response: &HttpResponse,
     ) -> Result<T, ForgeError> {
         serde_json::from_slice(&response.body).map_err(|error| {
-            let error = redacted_excerpt(&error.to_string(), self.token.as_deref());
+            let app_token = self.app.as_ref().and_then(|app| app.last_token());
+            let error = redacted_excerpt(
+                &error.to_string(),
+                app_token.as_deref().or(self.token.as_deref()),
+            );
             let cause = format!("the response is not from {}'s API ({error})", self.kind);
             ForgeError::new(operation, cause, API_REMEDY)
         })
@@ -142,9 +209,14 @@ impl ApiClient {
         })
     }
 
-    fn response_error(&self, operation: &str, response: &HttpResponse) -> ForgeError {
+    fn response_error(
+        &self,
+        operation: &str,
+        response: &HttpResponse,
+        token: Option<&str>,
+    ) -> ForgeError {
         let mut cause = format!("{} answered {}", self.kind, response.status);
-        let message = redacted_excerpt(&error_message(response), self.token.as_deref());
+        let message = redacted_excerpt(&error_message(response), token);
         if !message.is_empty() {
             cause = format!("{cause}: {message}");
         }
@@ -157,7 +229,7 @@ impl ApiClient {
         let status = response.status.as_u16();
         let (remedy, is_permanent) = match status {
             300..=399 => (REDIRECT_REMEDY, false),
-            401 | 403 | 404 if self.token.is_none() => {
+            401 | 403 | 404 if token.is_none() => {
                 ("check the repository's URL, and give it a token with --credential", false)
             }
             401 => ("the token is wrong or has expired; store a new one in its secret", false),

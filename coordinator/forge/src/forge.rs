@@ -48,6 +48,34 @@ impl Forge {
         })
     }
 
+    /// Creates a client that logs in as a GitHub App, without sending a request. `id` is the app ID or
+    /// the client ID.
+    pub fn for_github_app(
+        api: &str,
+        repository_url: &str,
+        id: &str,
+        key_pem: &str,
+    ) -> Result<Self, ForgeError> {
+        let api = parse_api_url(api)?;
+        let repository_path = repository_path(ForgeKind::GitHub, &api, repository_url)?;
+        Ok(Self {
+            api: ApiClient::for_github_app(&api, &repository_path, id, key_pem)?,
+            repository_path,
+            pages: PageReader::default(),
+            token_user_id: OnceLock::new(),
+        })
+    }
+
+    /// Returns the access token. A GitHub App's is renewed when it has half an hour left.
+    pub async fn token(&self) -> Result<Option<String>, ForgeError> {
+        self.api.token().await
+    }
+
+    /// Makes a GitHub App get a new token for the next request.
+    pub fn discard_app_token(&self) {
+        self.api.discard_app_token();
+    }
+
     /// Returns every open pull request that has a head commit, by ascending number.
     pub async fn list_open_pull_requests(&self) -> Result<Vec<PullRequest>, ForgeError> {
         let error = match self.list_pull_requests().await {

@@ -1,6 +1,7 @@
 //! Clients of GitHub, GitLab and Gitea, and incoming and outgoing webhooks.
 //!
-//! Nothing here retries or sleeps. A [`ForgeError`] tells the caller whether and when to try again.
+//! Nothing here sleeps, and only a GitHub App's revoked token causes a retry.
+//! A [`ForgeError`] tells the caller whether and when to try again.
 //! A token is sent only to the origin of its API, and appears in no error.
 
 mod api;

@@ -148,6 +148,7 @@ pub(crate) const V5: u32 = 5;
 /// * A gate waits for an operator if the champion scores worse than at its release.
 /// * An admin can override a gate's rejection.
 /// * Single sign-on can map verified addresses and hosted domains.
+/// * A repository can log in as a GitHub App.
 /// * Users can create tokens that only the MLflow API accepts.
 /// * Deployments and aliases can be pinned, by a person, a rollback or a restore.
 /// * An alias can be rolled back, alone or with a deployment that reads it.

@@ -3,7 +3,9 @@
 use runyard_pipeline::{Pipeline, StageKind};
 use runyard_types::{DurationMs, Launch};
 
-use crate::command::{Command, PollUpdate, RevisionUpdate, SsoChange, SubmitRun, WorkerStep};
+use crate::command::{
+    Command, PollUpdate, RepositoryChange, RevisionUpdate, SsoChange, SubmitRun, WorkerStep,
+};
 use crate::entity::{RetainedData, RunPolicy};
 use crate::error::CommandError;
 use crate::new_features::{stage_uses_v4_features, stage_uses_v5_features, v6_feature};
@@ -27,6 +29,7 @@ impl Command {
             }
             Self::SubmitRun(run) if run.policy.reuses.is_some() => V6,
             Self::AddReferenceTask(add) if add.released.is_some() => V6,
+            Self::ChangeRepository(repository) if uses_github_app(&repository.change) => V6,
             Self::ChangeSso(sso)
                 if matches!(
                     sso.change,
@@ -226,6 +229,10 @@ fn is_idle(step: &WorkerStep) -> bool {
     matches!(step, WorkerStep::Idle { .. })
 }
 
+fn uses_github_app(change: &RepositoryChange) -> bool {
+    matches!(change, RepositoryChange::Add(it) | RepositoryChange::Update(it) if it.github_app.is_some())
+}
+
 impl State {
     /// Checks that the state version allows `command`, so that peers with an older binary can still
     /// apply the log.
@@ -265,6 +272,7 @@ impl State {
             Command::SetQuota(set) if set.quota.weight.is_some() => "a project's weight",
             Command::ControlRollout(_) => "promoting or pausing a rollout",
             Command::ChangeApiKeys(_) => "an API key",
+            Command::ChangeRepository(it) if uses_github_app(&it.change) => "a GitHub App",
             Command::SetRetention(_) => "a retention",
             Command::SetTrackingRoot(_) => "MLflow tracking",
             _ => "this",

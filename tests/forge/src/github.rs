@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use serde_json::{Value, json};
 
+use crate::github_app::MockApp;
 use crate::routing::paginate;
 use crate::server::{RecordedRequest, Reply};
 use crate::state::{ForgeState, MockComment, MockStatus, StoredPullRequest, TOKEN_USER, id_of};
@@ -26,8 +27,11 @@ pub(crate) fn route(
         }
         state.write_times.push(Instant::now());
     }
+    let token = request.header("authorization").and_then(|value| value.split(' ').nth(1));
+    let is_app = token.is_some_and(|token| state.app.accepts(token));
+    let author = if is_app { MockApp::BOT } else { TOKEN_USER };
     let path = match path {
-        ["user"] if state.faults.is_app_token => {
+        ["user"] if is_app || state.faults.is_app_token => {
             return Some(Reply::error(403, "Resource not accessible by integration"));
         }
         ["user"] => return Some(Reply::json(200, &user(TOKEN_USER))),
@@ -50,9 +54,7 @@ pub(crate) fn route(
         ("POST", ["issues", number, "comments"]) => {
             let number = state.pull_number(number)?;
             match comment_body(request) {
-                Ok(body) => {
-                    Reply::json(201, &comment(&state.add_comment(number, TOKEN_USER, &body)))
-                }
+                Ok(body) => Reply::json(201, &comment(&state.add_comment(number, author, &body))),
                 Err(problem) => invalid(problem),
             }
         }

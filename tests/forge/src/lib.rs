@@ -6,6 +6,7 @@
 
 mod git;
 mod github;
+mod github_app;
 mod gitlab;
 mod gitlab_pipelines;
 mod identity_provider;
@@ -16,6 +17,7 @@ mod routing;
 mod server;
 mod state;
 
+pub use github_app::MockApp;
 pub use gitlab_pipelines::MockPipelineKind;
 pub use identity_provider::MockIdentityProvider;
 pub use identity_vendors::{MockAccount, MockVendor};

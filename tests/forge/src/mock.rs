@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use tempfile::TempDir;
 
 use crate::git::BareRepository;
+use crate::github_app::MockApp;
 use crate::gitlab_pipelines::{self, MockPipelineKind};
 use crate::routing::{handle, lock, repository_path};
 use crate::server::{LoopbackServer, RecordedRequest};
@@ -32,6 +33,7 @@ impl MockForge {
             kind,
             token: token.to_owned(),
             repository: BareRepository::create(dir.path()),
+            app: MockApp::default(),
             faults: Faults::default(),
             pull_requests: Vec::new(),
             statuses: Vec::new(),
@@ -174,6 +176,11 @@ impl MockForge {
     /// Makes the token that of a GitHub App, which may not call `GET /user`.
     pub fn use_app_token(&self) {
         self.lock().faults.is_app_token = true;
+    }
+
+    /// Changes the GitHub App's installation.
+    pub fn update_app(&self, change: impl FnOnce(&mut MockApp)) {
+        change(&mut self.lock().app);
     }
 
     /// Lets the token set statuses in the projects of forks on GitLab.

@@ -33,7 +33,8 @@ pub(crate) fn handle(state: &Mutex<ForgeState>, request: RecordedRequest) -> Rep
     if state.faults.is_down {
         return outage();
     }
-    if basic_token(state.kind, &request).as_ref() != Some(&state.token) {
+    let token = basic_token(state.kind, &request);
+    if !token.is_some_and(|token| token == state.token || state.app.accepts(&token)) {
         return Reply::new(401, "Access denied").header("www-authenticate", "Basic realm=\"git\"");
     }
     state.follow_branches();
@@ -50,6 +51,9 @@ fn handle_api(state: &mut ForgeState, request: &RecordedRequest) -> Reply {
     if is_github && request.header("user-agent").is_none_or(str::is_empty) {
         return Reply::new(403, "Please make sure your request has a User-Agent header");
     }
+    if is_github && let Some(reply) = state.app.respond(request) {
+        return reply;
+    }
     let authorization = request.header("authorization").unwrap_or_default();
     let token = authorization.strip_prefix("Bearer ").or_else(|| {
         if is_github {
@@ -60,7 +64,7 @@ fn handle_api(state: &mut ForgeState, request: &RecordedRequest) -> Reply {
     });
     match token {
         None => return not_found(),
-        Some(token) if token == state.token => {}
+        Some(token) if token == state.token || state.app.accepts(token) => {}
         Some(_) if is_github => return Reply::error(401, "Bad credentials"),
         Some(_) => return Reply::error(401, "401 Unauthorized"),
     }

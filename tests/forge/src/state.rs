@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use crate::git::BareRepository;
+use crate::github_app::MockApp;
 use crate::server::RecordedRequest;
 
 /// The name of the user that the mock's token belongs to.
@@ -124,6 +125,7 @@ pub(crate) struct Faults {
 pub(crate) struct ForgeState {
     pub(crate) kind: MockKind,
     pub(crate) token: String,
+    pub(crate) app: MockApp,
     pub(crate) repository: BareRepository,
     pub(crate) faults: Faults,
     pub(crate) pull_requests: Vec<StoredPullRequest>,

@@ -126,9 +126,10 @@ async fn add(
     let address = env.connection()?.addresses.into_iter().next();
     let web_ui_url = address.map(|address| format!("https://{address}")).unwrap_or_default();
     let defaults = v1::RepositorySettings { url, link: web_ui_url, ..Default::default() };
-    let settings = flags.apply(/* url */ None, defaults);
 
     let client = env.client().await?;
+    flags.check_supported(&client).await?;
+    let settings = flags.apply(/* url */ None, defaults);
     let added = client.write(|client| {
         let (mut repositories, project) = (client.repositories(), client.project);
         let (name, settings) = (name.clone(), Some(settings.clone()));
@@ -205,6 +206,7 @@ async fn set(
 
     let url = url.as_deref().map(settings::resolve_url).transpose()?;
     let client = env.client().await?;
+    flags.check_supported(&client).await?;
     let mut base = get(&client, &name).await?.settings;
     let repository = loop {
         let request = v1::SetRepositoryRequest {

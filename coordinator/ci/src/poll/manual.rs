@@ -61,7 +61,7 @@ struct ResolvedTarget {
 pub async fn preview_ref(ctx: &CiContext, target: &RefTarget) -> Result<RefPreview, Status> {
     let _turn = ctx.repositories.take_turn(&target.repository).await;
     let mut cache = PollCache::default();
-    let poll = open(ctx, target, &mut cache)?;
+    let poll = open(ctx, target, &mut cache).await?;
 
     let resolved = Box::pin(poll.resolve_target(target)).await;
     let ResolvedTarget { commit, file, no_promote, .. } =
@@ -78,7 +78,7 @@ pub async fn start_at_ref(
     // No poll may submit a newer commit between the look at the ref and this submission.
     let _turn = ctx.repositories.take_turn(&target.repository).await;
     let mut cache = PollCache::default();
-    let mut poll = open(ctx, target, &mut cache)?;
+    let mut poll = open(ctx, target, &mut cache).await?;
 
     let _guard = ctx.store.guard_against_collection();
     let prepared = Box::pin(poll.prepare_manual_run(target, &options.params)).await;
@@ -95,7 +95,7 @@ pub async fn start_at_ref(
     Ok((propose_idempotent(&ctx.replicated, options.request_key, command).await?, submission))
 }
 
-fn open<'a>(
+async fn open<'a>(
     ctx: &'a CiContext,
     target: &RefTarget,
     cache: &'a mut PollCache,
@@ -112,7 +112,7 @@ fn open<'a>(
     }
 
     let mirror =
-        ctx.repository_access.mirror(&view.state, &target.repository, &repository.settings);
+        ctx.repository_access.mirror(&view.state, &target.repository, &repository.settings).await;
     let mirror = mirror.map_err(|problem| {
         Status::failed_precondition(format!("{}; {}", problem.error, problem.remedy))
     })?;

@@ -132,7 +132,8 @@ impl<'a> Poll<'a> {
         cache.next_firing_ms = None;
         let key = (repository.project.clone(), repository.name.clone());
         let access = &ctx.repository_access;
-        let mirror = access.mirror(&ctx.replicated.local_view().state, &key, &repository.settings);
+        let mirror =
+            access.mirror(&ctx.replicated.local_view().state, &key, &repository.settings).await;
         let mirror = match mirror {
             Ok(mirror) => mirror,
             Err(problem) => {
@@ -152,6 +153,9 @@ impl<'a> Poll<'a> {
                 poll.keep_poll_problem(result);
             }
             Err(error) => {
+                if error.is_credential_refused() {
+                    access.discard_app_token(&key);
+                }
                 let problem = Problem::from(error);
                 poll.stale_head_problem = Some(problem.clone());
                 poll.keep_poll_problem(Err(problem));

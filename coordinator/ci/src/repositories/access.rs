@@ -72,15 +72,29 @@ impl RepositoryAccess {
     }
 
     /// Returns the repository's mirror. To do more with it than list refs, take the repository's turn.
-    pub fn mirror(
+    pub async fn mirror(
         &self,
         state: &State,
-        (project, name): &RepositoryRef,
+        key: &RepositoryRef,
         settings: &RepositorySettings,
     ) -> Result<Mirror, Problem> {
+        let (project, name) = key;
         let dir = self.mirrors_dir().join(project.as_str()).join(name.as_str());
-        let remote = self.remote(state, project, settings)?;
+        let mut remote = self.remote(state, project, settings)?;
+        if settings.github_app.is_some()
+            && let Some(forge) = self.forge(state, key, settings)?
+        {
+            remote.token = forge.token().await?;
+        }
         Ok(Mirror::new(dir, self.dir.join("known_hosts"), remote, Limits::default()))
+    }
+
+    /// Makes the repository's GitHub App, if it has one, get a new token.
+    pub(crate) fn discard_app_token(&self, key: &RepositoryRef) {
+        let forges = self.forges.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, forge)) = forges.get(key) {
+            forge.discard_app_token();
+        }
     }
 
     /// Returns the client of the repository's forge, or `None` for a plain git server.
@@ -93,7 +107,11 @@ impl RepositoryAccess {
         let Some(kind) = settings.forge else { return Ok(None) };
         let (project, _) = key;
         let token = self.remote(state, project, settings)?.token;
-        let digest = Digest::of(&encode(&(kind, &settings.api, &settings.url, &token)));
+        let app = match (&settings.github_app, &settings.credential) {
+            (Some(id), Some(name)) => Some((id, self.secret(state, project, name)?)),
+            _ => None,
+        };
+        let digest = Digest::of(&encode(&(kind, &settings.api, &settings.url, &token, &app)));
 
         let mut forges = self.forges.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, forge)) =
@@ -107,7 +125,12 @@ impl RepositoryAccess {
             ForgeKind::GitLab => runyard_forge::ForgeKind::GitLab,
             ForgeKind::Gitea => runyard_forge::ForgeKind::Gitea,
         };
-        let forge = Arc::new(Forge::new(kind, &settings.api, &settings.url, token.as_deref())?);
+        let forge = Arc::new(match &app {
+            Some((id, key_pem)) => {
+                Forge::for_github_app(&settings.api, &settings.url, id, key_pem)?
+            }
+            None => Forge::new(kind, &settings.api, &settings.url, token.as_deref())?,
+        });
         forges.retain(|repository, _| state.ci.repositories.contains_key(repository));
         forges.insert(key.clone(), (digest, Arc::clone(&forge)));
         Ok(Some(forge))
@@ -122,7 +145,8 @@ impl RepositoryAccess {
         let read = |name: &Option<SecretName>| {
             name.as_ref().map(|name| self.secret(state, project, name)).transpose()
         };
-        let mut token = read(&settings.credential)?;
+        // A GitHub App's credential is its private key, which git never gets.
+        let mut token = read(&settings.credential)?.filter(|_| settings.github_app.is_none());
         let mut ssh_key = read(&settings.ssh_key)?;
 
         // `--credential` may name an SSH key, which must never be sent as a token.

@@ -51,6 +51,12 @@ impl Forge {
         self.identify_token_user().await?;
         let mut comments = self.comments(number).await?;
         comments.retain(|comment| comment.body.starts_with(marker));
+        // No person's name can end in `[bot]`.
+        if let Some(bot) = self.api.bot_name()
+            && let Some(own) = comments.iter().find(|comment| comment.author == bot)
+        {
+            self.token_user_id.get_or_init(|| own.author_id);
+        }
         let is_ours = |comment: &&Comment| self.token_user_id.get() == Some(&comment.author_id);
 
         if !comments.iter().any(|comment| is_ours(&comment)) {
@@ -63,7 +69,7 @@ impl Forge {
             else {
                 return Ok(());
             };
-            // A GitHub App's token learns its user only here, and may now recognize an earlier comment.
+            // A token that may not ask learns its user only here, and may now recognize an earlier comment.
             self.token_user_id.get_or_init(|| new_comment.author_id);
             comments.push(Comment { body: text.clone(), ..new_comment });
         }

@@ -2,6 +2,7 @@
 
 mod comments;
 mod failures;
+mod github_app;
 mod gitlab_statuses;
 mod notifications;
 mod pull_requests;

@@ -392,6 +392,7 @@ fn pull_request_pins_and_checks_a_streamed_input_with_its_branch_secrets_only() 
         forge: None,
         api: String::new(),
         credential: None,
+        github_app: None,
         ssh_key: None,
         webhook_secret: None,
         poll_interval: runyard_types::DurationMs(30_000),

@@ -47,6 +47,7 @@ fn with_parameters(mut cluster: Cluster) -> Cluster {
         forge: None,
         api: String::new(),
         credential: None,
+        github_app: None,
         ssh_key: None,
         webhook_secret: None,
         poll_interval: DurationMs(30_000),

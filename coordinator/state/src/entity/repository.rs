@@ -82,8 +82,11 @@ pub struct RepositorySettings {
     pub forge: Option<ForgeKind>,
     /// The base URL of the forge's API. Empty without a forge.
     pub api: String,
-    /// The secret with the access token for git and the API.
+    /// The secret with the access token for git and the API, or with the private key of `github_app`.
     pub credential: Option<SecretName>,
+    /// The app ID or client ID of the GitHub App as which the coordinators log in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub github_app: Option<String>,
     pub ssh_key: Option<SecretName>,
     /// The secret that signs webhooks. Without it, webhooks are refused.
     pub webhook_secret: Option<SecretName>,

@@ -32,6 +32,7 @@ pub(crate) fn settings() -> RepositorySettings {
         forge: Some(ForgeKind::Gitea),
         api: "https://git.example/api/v1".into(),
         credential: Some(SecretName::new("FORGE_TOKEN").expect("a name")),
+        github_app: None,
         ssh_key: None,
         webhook_secret: None,
         poll_interval: DurationMs(30_000),

@@ -31,6 +31,7 @@ pub(crate) fn connect() -> Command {
         forge: Some(ForgeKind::Gitea),
         api: "https://git.example/api/v1".to_owned(),
         credential: None,
+        github_app: None,
         ssh_key: None,
         webhook_secret: None,
         poll_interval: DurationMs(30_000),

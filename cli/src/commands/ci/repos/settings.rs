@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use runyard_client::Client;
 use runyard_errors::{CliError, Result};
 use runyard_proto::v1;
 use runyard_types::Name;
 
 use crate::commands::value_parsers::parse_duration;
+
+const GITHUB_APP_STATE_VERSION: u32 = 6;
 
 /// The settings of a repository, other than its URL.
 #[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
@@ -21,6 +24,10 @@ pub(super) struct SettingsArgs {
     /// Name of the secret with the access token, as TOKEN or USER:TOKEN; required with a forge
     #[arg(long, value_name = "SECRET")]
     pub(super) credential: Option<String>,
+    /// Log in as the GitHub App with this app ID or client ID; --credential then names the secret
+    /// with its private key
+    #[arg(long, value_name = "ID")]
+    pub(super) github_app: Option<String>,
     /// Name of the secret with the SSH private key
     #[arg(long, value_name = "SECRET")]
     pub(super) ssh_key: Option<String>,
@@ -45,6 +52,22 @@ pub(super) struct SettingsArgs {
 }
 
 impl SettingsArgs {
+    /// Fails if the coordinator would ignore `--github-app`.
+    pub(super) async fn check_supported(&self, client: &Client) -> Result<()> {
+        if self.github_app.as_deref().is_none_or(str::is_empty) {
+            return Ok(());
+        }
+        let status = client.read(|client| {
+            let mut fleet = client.fleet();
+            async move { fleet.status(v1::StatusRequest {}).await }
+        });
+        if status.await?.state_version < GITHUB_APP_STATE_VERSION {
+            return Err(CliError::failed("the cluster is too old for --github-app")
+                .help("upgrade all coordinators, then run `runyard cluster finalize`"));
+        }
+        Ok(())
+    }
+
     /// Returns `old` with the given flags and a new `url` applied.
     pub(super) fn apply(
         self,
@@ -70,6 +93,7 @@ impl SettingsArgs {
             forge,
             api: self.api.or(keeps_api.then_some(old.api)).unwrap_or_default(),
             credential: self.credential.unwrap_or(old.credential),
+            github_app: self.github_app.unwrap_or(old.github_app),
             ssh_key: self.ssh_key.unwrap_or(old.ssh_key),
             webhook_secret: self.webhook_secret.unwrap_or(old.webhook_secret),
             poll_ms: self.poll.map_or(old.poll_ms, to_ms),

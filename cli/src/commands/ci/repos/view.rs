@@ -91,6 +91,7 @@ impl RepositoryView<'_> {
             ("url", settings.url),
             ("forge", forge),
             ("credential", settings.credential),
+            ("github app", settings.github_app),
             ("ssh key", settings.ssh_key),
             ("files", settings.files.join(", ")),
             ("release", release_refs),

@@ -49,7 +49,9 @@ impl DependentSearch<'_> {
 
         // A repository acts for no user, but a personal token ends with its owner's account at the forge.
         for repository in self.repositories().filter(|_| lacks(Role::Viewer)) {
-            for name in repository.settings.credential.iter().chain(&repository.settings.ssh_key) {
+            let settings = &repository.settings;
+            let token = settings.credential.iter().filter(|_| settings.github_app.is_none());
+            for name in token.chain(&settings.ssh_key) {
                 let secret = self.state.secrets.get(&(self.project.clone(), name.clone()));
                 if secret.is_some_and(|secret| secret.set_by == user) {
                     found.push(self.dependent(

@@ -139,15 +139,16 @@ async fn probe(
     let access = &ctx.repository_access;
     let (project, _) = key;
     if let (Some(name), Some(_)) = (&settings.credential, settings.forge)
+        && settings.github_app.is_none()
         && access.secret(state, project, name)?.contains("PRIVATE KEY-----")
     {
         return Err(Problem::new(
-            format!("secret {name} is an SSH key, but the forge's API needs an access token"),
-            "give the key with `--ssh-key` and a token with `--credential`, or use `--forge none`",
+            format!("secret {name} is a private key, but the forge's API needs an access token"),
+            "for a GitHub App's key, add `--github-app ID`; give an SSH key with `--ssh-key` and a token with \
+             `--credential`, or use `--forge none`",
         ));
     }
 
-    let mirror = access.mirror(state, key, settings)?;
     let forge = access.forge(state, key, settings)?;
     let timed_out = |server: &str| {
         Problem::new(
@@ -157,10 +158,12 @@ async fn probe(
     };
 
     let refs = async {
-        timeout(PROBE_TIMEOUT, mirror.list_refs())
-            .await
-            .map_err(|_| timed_out("the git server"))??;
-        Ok::<_, Problem>(())
+        let listing = Box::pin(async {
+            let mirror = access.mirror(state, key, settings).await?;
+            mirror.list_refs().await?;
+            Ok::<_, Problem>(())
+        });
+        timeout(PROBE_TIMEOUT, listing).await.unwrap_or_else(|_| Err(timed_out("the git server")))
     };
     let pull_requests = async {
         if let Some(forge) = &forge {

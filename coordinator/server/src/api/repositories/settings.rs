@@ -23,6 +23,8 @@ const POLL_MS_MAX: u64 = 24 * 3_600_000;
 const FILES_MAX: usize = 20;
 const RELEASE_PATTERNS_MAX: usize = 50;
 const BRANCH_SECRETS_MAX: usize = 100;
+/// Too short for a client secret, which must not be stored in the ID's place.
+const APP_ID_BYTES_MAX: usize = 32;
 const URL_BYTES_MAX: usize = 2_000;
 /// Maximum length of a file's path or of a pattern.
 const ITEM_BYTES_MAX: usize = 255;
@@ -37,6 +39,7 @@ pub(super) fn parse(requested: v1::RepositorySettings) -> Result<RepositorySetti
 
     let (forge, api) = forge_and_api(&requested)?;
     let credential = optional_secret("--credential", &requested.credential)?;
+    let github_app = github_app(&requested, forge)?;
     if forge.is_some() && credential.is_none() {
         return Err(Status::invalid_argument(
             "the forge needs an access token to list pull requests and post statuses; store one \
@@ -58,6 +61,7 @@ pub(super) fn parse(requested: v1::RepositorySettings) -> Result<RepositorySetti
         forge,
         api,
         credential,
+        github_app,
         ssh_key: optional_secret("--ssh-key", &requested.ssh_key)?,
         webhook_secret: optional_secret("--webhook-secret", &requested.webhook_secret)?,
         poll_interval: poll_interval(requested.poll_ms)?,
@@ -151,6 +155,30 @@ fn forge_and_api(
         Gitea => ForgeKind::Gitea,
     };
     Ok((Some(kind), api))
+}
+
+fn github_app(
+    requested: &v1::RepositorySettings,
+    forge: Option<ForgeKind>,
+) -> Result<Option<String>, Status> {
+    let id = &requested.github_app;
+    if id.is_empty() {
+        return Ok(None);
+    }
+    if id.len() > APP_ID_BYTES_MAX || !id.chars().all(|c| c.is_ascii_alphanumeric() || c == '.') {
+        return Err(invalid(
+            "--github-app",
+            "give the app ID or the client ID from the app's settings",
+        ));
+    }
+    if forge != Some(ForgeKind::GitHub) || requested.credential.is_empty() {
+        return Err(invalid(
+            "--github-app",
+            "it needs `--forge github`, and the secret with the app's private key as `--credential`; \
+             `--github-app ''` removes it",
+        ));
+    }
+    Ok(Some(id.clone()))
 }
 
 /// Validates a URL to which paths are appended, and returns it without a trailing slash. It has

@@ -4,6 +4,7 @@ use runyard_proto::v1::fleet_server::Fleet as _;
 use runyard_proto::v1::{RepositorySettings, SetSecretRequest};
 use runyard_state::entity::{ForgeKind, Role};
 use runyard_state::{Command, Grant, IssueToken, STATE_VERSION, SetUser, SetVersion};
+use runyard_test_forge::{MockApp, MockForge, MockKind};
 use runyard_transport::token::UserToken;
 use tonic::Code;
 
@@ -55,7 +56,7 @@ fn empty_settings_get_defaults_and_a_known_host_gets_its_forge() {
 #[test]
 fn invalid_settings_name_their_flag_and_never_quote_credentials() {
     type Edit = fn(&mut RepositorySettings);
-    let cases: [(Edit, &str); 15] = [
+    let cases: [(Edit, &str); 17] = [
         (|s| s.url = "https://u:hunter2@github.com/o/r".into(), "URL"),
         (|s| s.url = "relative/path".into(), "URL"),
         (|s| s.api = "https://u:hunter2@git.example/api".into(), "--api"),
@@ -64,6 +65,8 @@ fn invalid_settings_name_their_flag_and_never_quote_credentials() {
         (|s| s.credential.clear(), "--credential"),
         (|s| s.credential = "user:hunter2".into(), "--credential"),
         (|s| s.link = "https://gpu.example/?hunter2".into(), "--link"),
+        (|s| s.github_app = "ghp_hunter2".into(), "--github-app"),
+        (|s| (s.forge, s.github_app) = ("gitea".into(), "1".into()), "--github-app"),
         (|s| s.poll_ms = 999, "--poll"),
         (|s| s.poll_ms = 86_400_001, "--poll"),
         (|s| s.files = vec!["../a.yaml".into()], "--file"),
@@ -236,4 +239,27 @@ async fn fork_that_changes_a_gate_is_explained_and_needs_two_approvals() {
     assert_eq!(pending().await, (false, false));
     let error = approve().await.expect_err("nothing is left");
     assert!(error.message().contains("ada has already approved"), "{error}");
+}
+
+#[tokio::test]
+async fn github_app_reads_the_repository_by_git_and_by_api() {
+    let (server, forge) = (finalized_server().await, MockForge::start(MockKind::GitHub, "unused"));
+    forge.add_empty_commit("refs/heads/main");
+    let value = MockApp::key_pem().as_str().into();
+    let secret = SetSecretRequest { name: "KEY".into(), value, ..Default::default() };
+    FleetService::new(server.ctx.clone()).set_secret(server.request(secret)).await.expect("set");
+    let add = async |id: &str| {
+        let given = RepositorySettings {
+            forge: "github".into(),
+            credential: "KEY".into(),
+            github_app: id.into(),
+            ..with_url(&forge.clone_url())
+        };
+        let ada = authentication::request_principal(&server.ctx.replicated, &server.request(()));
+        Box::pin(change::add(&server.ctx, ada.expect("ada"), set_request(given))).await
+    };
+
+    let refused = add("").await.expect_err("a key is no token");
+    assert!(refused.message().contains("--github-app") && forge.requests().is_empty(), "{refused}");
+    add(MockApp::ID).await.expect("added");
 }

@@ -95,6 +95,7 @@ pub(super) fn settings(settings: &RepositorySettings) -> v1::RepositorySettings 
         forge: forge.to_owned(),
         api: settings.api.clone(),
         credential: name(&settings.credential),
+        github_app: settings.github_app.clone().unwrap_or_default(),
         ssh_key: name(&settings.ssh_key),
         webhook_secret: name(&settings.webhook_secret),
         poll_ms: settings.poll_interval.0,

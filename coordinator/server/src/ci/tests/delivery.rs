@@ -69,6 +69,7 @@ async fn status_and_one_comment_follow_the_run_once_the_token_is_right() {
         forge: Some(ForgeKind::GitHub),
         api: forge.api_url(),
         credential: SecretName::new("TOKEN").ok(),
+        github_app: None,
         ssh_key: None,
         webhook_secret: None,
         poll_interval: DurationMs(30_000),

@@ -34,6 +34,7 @@ async fn server() -> TestServer {
             forge: None,
             api: String::new(),
             credential: None,
+            github_app: None,
             ssh_key: None,
             webhook_secret: secret.and_then(|name| runyard_pipeline::SecretName::new(name).ok()),
             poll_interval: DurationMs(30_000),
