@@ -15,6 +15,7 @@ mod admin {
     pub(super) mod cluster;
     mod dependents;
     pub(super) mod nodes;
+    pub(super) mod projects;
     pub(super) mod quota;
     pub(super) mod secrets;
     pub(super) mod sso;
@@ -360,6 +361,8 @@ verbs! {
         Version => setup::version,
     }
     "Manage access" {
+        /// List your projects; a role or a run in a new one creates it
+        Projects => admin::projects,
         /// Manage users and their roles
         User => admin::user,
         /// Manage tokens of users, agents and coordinators

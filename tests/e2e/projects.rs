@@ -10,7 +10,10 @@ fn login_remembers_its_project_and_lists_span_only_readable_projects() {
     let cluster = Cluster::builder(BINARY).agents(0).start();
     let folder = cluster.folder("code");
     let admin = |line: &str| cluster.cli(&folder, &line.split(' ').collect::<Vec<_>>()).exits(0);
-    admin("user set bob --role submitter --project vision");
+    let grant = || admin("user set bob --role submitter --project vision").stderr;
+    assert!(grant().contains("vision is not among your projects (default)"));
+    assert!(!grant().contains("not among"));
+    assert_eq!(admin("projects -o name").stdout, "default\nvision\n");
     let created = admin("token create user bob -o json").json();
     let bob = |line: &str| {
         let mut command = cluster.command(&folder, &line.split(' ').collect::<Vec<_>>());
@@ -29,6 +32,7 @@ fn login_remembers_its_project_and_lists_span_only_readable_projects() {
     assert_eq!(admin("ps --all-projects -o name").stdout, "speech/job-1\nvision/job-1\n");
     assert_eq!(admin("ps --all-projects -n 1 -o name").stdout, "speech/job-1\n");
     assert_eq!(bob("ps --all-projects -o name").exits(0).stdout, "vision/job-1\n");
+    assert_eq!(bob("projects -o name").exits(0).stdout, "vision\n");
     let report = bob("doctor").stdout;
     assert!(report.contains("checked vision") && !report.contains("speech"), "{report}");
 

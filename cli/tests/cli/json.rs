@@ -202,6 +202,7 @@ fn each_command_prints_one_json_document_with_api_version() {
         ("explain", vec!["explain", "RY0105"], 0),
         ("completions", vec!["completions", "bash"], 0),
         ("version", vec!["version"], 0),
+        ("projects", vec!["projects"], 0),
         ("whoami", vec!["whoami"], 0),
         ("open", vec!["open", &run], 0),
         ("token create", vec!["token", "create", "agent", "late"], 0),

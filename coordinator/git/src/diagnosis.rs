@@ -55,6 +55,11 @@ const REMOTE_SYMPTOMS: &[Symptom] = &[
             "bad credentials",
         ],
     ),
+    (
+        Kind::WebPage,
+        "the server sent a web page instead of the repository",
+        &["is this a git repository?"],
+    ),
     (Kind::NotPushed, "the server does not have an object", &[" [404] ", "remote missing object"]),
     (
         Kind::NotFound,
@@ -112,4 +117,17 @@ fn summary(stderr: &str) -> String {
         .iter()
         .map(|line| line.chars().filter(|c| !c.is_control()).take(LINE_CHARS_MAX).collect());
     last_lines.collect::<Vec<String>>().join("; ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn web_page_points_to_the_account() {
+        let stderr = "fatal: https://h.invalid/a.git/info/refs not valid: could not determine hash \
+                      algorithm; is this a git repository?";
+        let error = diagnose("list the refs", stderr, true);
+        assert!(error.remedy().contains("account is blocked") && !error.is_permanent(), "{error}");
+    }
 }

@@ -21,6 +21,8 @@ pub(crate) enum GitErrorKind {
     OtherHostCredential,
     NotFound,
     Redirect,
+    /// The server answered with a page for people, as Gitea does for a blocked account.
+    WebPage,
     Unreachable,
     Certificate,
     HostKey,
@@ -82,6 +84,10 @@ impl GitError {
             Kind::NotFound => {
                 "check the URL; a private repository needs a token that can read it: \
                  `runyard secrets set SECRET`, then `runyard repos set NAME --credential SECRET`"
+            }
+            Kind::WebPage => {
+                "check the URL, and whether the token's account is blocked or must change its \
+                 password; store another account's token with `runyard secrets set SECRET`"
             }
             Kind::Redirect => {
                 "if the repository was renamed or moved, give its new URL with \

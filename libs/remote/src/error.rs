@@ -113,7 +113,9 @@ impl From<S3Error> for RemoteError {
             MissingBucket | NotFound => RemoteErrorKind::NotFound,
             PreconditionFailed | InvalidRange => RemoteErrorKind::Changed,
             Unreachable | Unavailable => RemoteErrorKind::Unavailable,
-            InvalidSettings | WrongRegion | Full | Other => RemoteErrorKind::Invalid,
+            InvalidSettings | InvalidBucketName | WrongRegion | Full | Other => {
+                RemoteErrorKind::Invalid
+            }
         };
         Self::new(kind, error.cause(), error.remedy())
     }

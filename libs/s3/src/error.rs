@@ -16,6 +16,7 @@ pub enum S3ErrorKind {
     ExpiredCredentials,
     AccessDenied,
     MissingBucket,
+    InvalidBucketName,
     /// The object does not exist. A response to HEAD has no body, so for it this can also mean a
     /// missing bucket.
     NotFound,
@@ -98,6 +99,7 @@ pub(crate) fn diagnose_response(status: u16, body: &str) -> (S3ErrorKind, String
         // Garage has one code for all refusals.
         (_, 403) if mentions("invalid signature") || mentions("no such key") => WrongCredentials,
         ("NoSuchBucket", _) => MissingBucket,
+        ("InvalidBucketName", _) => InvalidBucketName,
         ("PermanentRedirect" | "AuthorizationHeaderMalformed" | "InvalidRegion", _)
         | ("IllegalLocationConstraintException", _)
         | (_, 301 | 307) => WrongRegion,
@@ -178,6 +180,10 @@ pub(crate) fn explain(kind: S3ErrorKind, is_anonymous: bool) -> (&'static str, &
         MissingBucket => (
             "the bucket does not exist",
             "create the bucket, or check its name and AWS_ENDPOINT_URL",
+        ),
+        InvalidBucketName => (
+            "the bucket's name is not valid",
+            "use a name of 3 to 63 lower-case letters, digits, dots and hyphens",
         ),
         NotFound => ("the object does not exist", "check the bucket's name and the key"),
         WrongRegion => ("the bucket is in another region", "set AWS_REGION to the bucket's region"),

@@ -107,6 +107,7 @@ async fn responses_are_classified_and_never_repeat_credentials() {
         (403, "AccessDenied", "Access \x1b[2J Denied", AccessDenied),
         (400, "ExpiredToken", "", ExpiredCredentials),
         (404, "NoSuchBucket", "", MissingBucket),
+        (400, "InvalidBucketName", "", InvalidBucketName),
         (404, "NoSuchKey", "", NotFound),
         (301, "PermanentRedirect", "", WrongRegion),
         (507, "XMinioStorageFull", "", Full),

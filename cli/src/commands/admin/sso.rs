@@ -9,6 +9,7 @@ use runyard_output::{Cell, Column, Printable, RenderOptions, Table, escape_contr
 use runyard_proto::v1;
 use serde_json::Value;
 
+use super::projects;
 use super::user::{RoleArg, explicit_project_flag, format_grants};
 use crate::commands::stdin;
 use crate::commands::value_parsers::parse_duration;
@@ -118,6 +119,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 role: role.as_str().into(),
             };
             let client = env.client().await?;
+            projects::warn_if_new(env, &client, &request.in_project, &request.role).await;
             let write = client.write(|client| {
                 let (mut fleet, request) = (client.fleet(), request.clone());
                 async move { fleet.map_sso_group(request).await }

@@ -6,7 +6,7 @@ use runyard_output::{Cell, Column, RenderOptions, Table};
 use runyard_proto::v1;
 use serde_json::json;
 
-use super::dependents;
+use super::{dependents, projects};
 use crate::commands::list::{IndexedList, ListItem};
 
 /// Arguments of `runyard user`.
@@ -115,6 +115,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 disabled: (disable || enable).then_some(disable),
             };
             let client = env.client().await?;
+            projects::warn_if_new(env, &client, &request.project, &request.role).await;
             let user = client
                 .write(|client| {
                     let (mut fleet, request) = (client.fleet(), request.clone());
