@@ -97,6 +97,8 @@ fn workspace_user_gets_roles_without_groups_and_a_token_for_mlflow() {
     person.log_cli_in(|page| google.approve_account(page, ada)).exits(0);
     assert_eq!(person.me()["projects"][0]["role"], "operator");
 
+    let refused = person.cli(&["token", "create", "user", "ada"]);
+    assert!(refused.stderr.contains("`runyard token mlflow`"), "{refused}");
     let token = person.cli(&["token", "mlflow"]).exits(0).stdout;
     let get = |path: &str| person.get_with_token(path, token.trim());
     let search = |project: &str| {

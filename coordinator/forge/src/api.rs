@@ -142,13 +142,13 @@ impl ApiClient {
     /// Sends the request and returns its successful response, or the 304 for a matching ETag.
     pub(crate) async fn send(&self, request: ApiRequest<'_>) -> Result<HttpResponse, ForgeError> {
         let token = self.token().await?;
-        match self.send_with(request.clone(), token.as_deref()).await {
+        match Box::pin(self.send_with(request.clone(), token.as_deref())).await {
             // An installation token can be revoked before it expires.
             Err(error) if self.app.is_some() && error.has_status(401) => self.discard_app_token(),
             result => return result,
         }
         let token = self.token().await?;
-        self.send_with(request, token.as_deref()).await
+        Box::pin(self.send_with(request, token.as_deref())).await
     }
 
     async fn send_with(

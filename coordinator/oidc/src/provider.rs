@@ -134,7 +134,8 @@ impl Provider {
             )),
         })?;
         let id_token = response.extra_fields().id_token().ok_or_else(|| {
-            OidcError::Provider("the identity provider sent no ID token; one with only OAuth, such as GitHub, cannot be used".to_owned())
+            let cause = "the identity provider sent no ID token";
+            OidcError::Provider(format!("{cause}; plain OAuth, such as GitHub's, is not enough"))
         })?;
         let (subject, id_claims) = self.verify(id_token, secret)?;
 

@@ -162,14 +162,18 @@ async fn warn_of_single_host(env: &CommandContext, client: &Client, sso: &v1::Ss
     let Ok(status) = request_once(client.fleet().status(v1::StatusRequest {})).await else {
         return;
     };
-    let leader = format!("{}/", status.page.trim_end_matches('/'));
-    if status.peers.len() > 1 && sso.redirect_url.starts_with(&leader) {
+    if depends_on_one_host(&sso.redirect_url, &status) {
         env.printer.warn(&format!(
             "warning: logins return to the leader's address {}, so nobody can sign on while that host is down; \
              give a name that leads to any coordinator with `runyard sso set --url URL`",
-            escape_controls(&leader)
+            escape_controls(&status.page)
         ));
     }
+}
+
+fn depends_on_one_host(redirect_url: &str, status: &v1::StatusResponse) -> bool {
+    let leader = format!("{}/", status.page.trim_end_matches('/'));
+    status.peers.len() > 1 && redirect_url.starts_with(&leader)
 }
 
 /// Returns every mapping with its kind.
@@ -257,5 +261,22 @@ impl Printable for SsoView {
             text = format!("{text}\n{}", self.table(options).render(options));
         }
         Some(text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leaders_address_is_a_risk_only_with_several_coordinators() {
+        let status = |count| v1::StatusResponse {
+            page: "https://a:7443/".into(),
+            peers: vec![v1::PeerView::default(); count],
+            ..Default::default()
+        };
+        assert!(depends_on_one_host("https://a:7443/sso/callback", &status(3)));
+        assert!(!depends_on_one_host("https://a:7443/sso/callback", &status(1)));
+        assert!(!depends_on_one_host("https://all:7443/sso/callback", &status(3)));
     }
 }

@@ -232,7 +232,7 @@ async fn create(
                 escape_controls(&request.name)
             ))
         }
-        runyard_errors::CliErrorKind::Auth if kind == TokenKindArg::User => {
+        _ if kind == TokenKindArg::User && is_not_allowed(&error) => {
             error.help("for your own MLflow client, use `runyard token mlflow`")
         }
         _ => error,
@@ -253,6 +253,12 @@ async fn create(
              the pin)"),
     }
     Ok(())
+}
+
+/// Returns whether the caller is logged in, but may create no user token.
+fn is_not_allowed(error: &CliError) -> bool {
+    let text = error.render();
+    text.contains("requires the admin role") || text.contains("cannot create user tokens")
 }
 
 fn print_created(env: &CommandContext, created: &v1::CreateTokenResponse) -> Result<()> {

@@ -1,8 +1,8 @@
 //! Changes single sign-on, and turns logins into users and expiring tokens.
 //!
 //! The provider can take a group away at any time, and the cluster learns of it only at a login.
-//! So a login's rights end with its token, runs act on its roles for a limited time, and its user never
-//! counts as the cluster's last admin.
+//! So a login's rights end with its token, runs and MLflow tokens act on its roles for a limited time, and
+//! its user never counts as the cluster's last admin.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -209,6 +209,7 @@ impl State {
         }
 
         self.invalidate_token(id, |token| token.revoked = true);
+        self.revoke_mlflow_tokens_of(id);
         self.emit(
             ctx,
             NO_PROJECT,

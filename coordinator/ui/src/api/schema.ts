@@ -20,6 +20,7 @@ export const METHODS = {
   "Fleet/PlanMaintenance": ["Maintenance", false, false],
   "Fleet/CancelMaintenance": ["CancelMaintenanceResponse", false, false],
   "Fleet/CreateToken": ["CreateTokenResponse", true, false],
+  "Fleet/CreateMlflowToken": ["CreateTokenResponse", true, false],
   "Fleet/ListTokens": ["ListTokensResponse", true, false],
   "Fleet/RevokeToken": ["RevokeTokenResponse", true, false],
   "Fleet/ListUsers": ["ListUsersResponse", true, false],

@@ -19,6 +19,7 @@ export interface RpcMethods {
   "Fleet/PlanMaintenance": { request: PlanMaintenanceRequest; response: Maintenance };
   "Fleet/CancelMaintenance": { request: CancelMaintenanceRequest; response: CancelMaintenanceResponse };
   "Fleet/CreateToken": { request: CreateTokenRequest; response: CreateTokenResponse };
+  "Fleet/CreateMlflowToken": { request: CreateMlflowTokenRequest; response: CreateTokenResponse };
   "Fleet/ListTokens": { request: ListTokensRequest; response: ListTokensResponse };
   "Fleet/RevokeToken": { request: RevokeTokenRequest; response: RevokeTokenResponse };
   "Fleet/ListUsers": { request: ListUsersRequest; response: ListUsersResponse };
@@ -511,6 +512,11 @@ export interface CreateLoginCodeResponse {
   code: string;
   ttl_ms: number;
   page: string;
+}
+
+export interface CreateMlflowTokenRequest {
+  project: string;
+  ttl_ms: number;
 }
 
 export interface CreateTokenRequest {
@@ -1376,6 +1382,8 @@ export interface MapSsoGroupRequest {
   group: string;
   in_project: string;
   role: string;
+  email: string;
+  hosted_domain: string;
 }
 
 export interface MetricCurve {
@@ -1925,6 +1933,7 @@ export interface RepositorySettings {
   release: string[];
   branch_secrets: string[];
   link: string;
+  github_app: string;
 }
 
 export interface ReproduceRequest {
@@ -2298,6 +2307,8 @@ export interface Sso {
   scopes: string[];
   login_ttl_ms: number;
   groups: SsoGroup[];
+  emails: SsoGroup[];
+  hosted_domains: SsoGroup[];
 }
 
 export interface SsoGroup {
@@ -2517,6 +2528,7 @@ export interface TokenInfo {
   project: string;
   role: string;
   binding?: NodeBinding;
+  mlflow_only: boolean;
 }
 
 export interface TokenStats {

@@ -245,7 +245,7 @@ async fn fork_that_changes_a_gate_is_explained_and_needs_two_approvals() {
 async fn github_app_reads_the_repository_by_git_and_by_api() {
     let (server, forge) = (finalized_server().await, MockForge::start(MockKind::GitHub, "unused"));
     forge.add_empty_commit("refs/heads/main");
-    let value = MockApp::key_pem().as_str().into();
+    let value = MockApp::key_pem().into();
     let secret = SetSecretRequest { name: "KEY".into(), value, ..Default::default() };
     FleetService::new(server.ctx.clone()).set_secret(server.request(secret)).await.expect("set");
     let add = async |id: &str| {

@@ -156,7 +156,10 @@ async fn login_code_works_once_with_the_rights_of_its_token() {
     assert_eq!((&me["principal"], &me["cluster_role"]), (&json!("bob"), &json!(null)));
     assert_eq!(me["projects"], json!([{ "name": "vision", "role": "viewer" }]));
     let admin = browser.server.get("/api/v1/me").await.json();
-    assert_eq!(admin["projects"], json!([{ "name": "default", "role": "admin" }]));
+    assert_eq!(
+        admin["projects"],
+        json!([{ "name": "default", "role": "admin" }, { "name": "vision", "role": "admin" }])
+    );
 
     let revoked = create(&browser.server.token).await;
     browser.server.revoke().await;
