@@ -109,7 +109,8 @@ install_long_tools() {
   python_environment RUNYARD_TEST_MLFLOW2_PYTHON 'mlflow==2.*' scikit-learn
   python_environment RUNYARD_TEST_STREAMING_PYTHON -r examples/streaming/requirements.txt
   python_environment RUNYARD_TEST_INSPECT_PYTHON 'inspect-ai==0.3.*'
-  # promptfoo needs a newer Node than the web UI, and of its optional packages only its database's.
+  # promptfoo needs a newer Node than the web UI. The only optional package it needs is its database
+  # driver.
   conda_install promptfoo 'nodejs>=22.22'
   PATH="$tools/promptfoo/bin:$PATH" npm install --silent --ignore-scripts --omit=optional --prefix "$tools/promptfoo" \
     promptfoo@0.126 "@libsql/linux-$(node -p process.arch)-gnu"

@@ -46,7 +46,7 @@ pub(crate) async fn watch(
     }
 }
 
-/// Repeats a server's check, if it has one, until it passes. `on_failure` gets each reason why not.
+/// Repeats a server's check, if it has one, until it passes. Passes each failure to `on_failure`.
 pub(crate) async fn pass_check(
     ctx: Arc<ExecContext>,
     worker: Arc<WorkerHandle>,

@@ -21,16 +21,16 @@ use crate::readiness;
 use crate::worker::evaluation_server::{self, ServerFiles};
 use crate::worker::{self, WorkerContext, WorkerHandle, format_duration};
 
-/// The pause between two looks at the server's output and exit status.
+/// The interval for polling the server's output and exit status.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause between two probes of a starting server.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// The time for the command's wrapper to print a failed server's last lines, and then to stop.
 const STOP_DELAY_MS: u64 = 3_000;
-/// More than a deployment accepts.
+/// Size limit for the warm-up file. It exceeds the limit that a deployment enforces.
 const WARM_UP_BYTES_MAX: u64 = 16 << 20;
 
-/// Watches the evaluation's server until both have ended.
+/// Watches the evaluation's server until the server and the command have ended.
 pub(crate) async fn watch(
     ctx: Arc<WorkerContext>,
     exec: Arc<ExecContext>,
@@ -91,7 +91,7 @@ impl ServerMonitor {
     }
 
     async fn release_command_when_ready(&self) -> Result<(), WorkerFailure> {
-        // An earlier agent process has done it.
+        // An earlier agent process may already have released the command.
         if self.files.ready().exists() {
             return Ok(());
         }

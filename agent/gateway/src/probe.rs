@@ -28,7 +28,7 @@ const KEEPALIVE_RETRIES: u32 = 3;
 /// request may load a model.
 const WARM_UP_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Probes a server that is in no route once, and warms it up, as a gateway does with a new replica.
+/// Probes an unrouted server once and warms it up, as a gateway does with a new replica.
 ///
 /// # Errors
 /// Returns why the server at `address`, which is `HOST:PORT`, is not ready.

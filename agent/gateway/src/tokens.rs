@@ -15,7 +15,7 @@ const USAGE_KEYS: [&str; 2] = ["\"prompt_tokens\"", "\"timings\""];
 pub struct TokenCounts {
     /// The 2xx responses, complete or not.
     pub answers: u64,
-    /// Those whose tokens are unknown, and missing from the sums.
+    /// The answers without token counts, which the sums therefore omit.
     pub uncounted_answers: u64,
     pub prompt_tokens: u64,
     pub completion_tokens: u64,
@@ -24,7 +24,7 @@ pub struct TokenCounts {
     pub first_token_sum_ms: u64,
 }
 
-/// What one answer has shown so far.
+/// The token counts and timing of one answer so far.
 #[derive(Debug, Default)]
 pub(crate) struct TokenMeter {
     first_token_at: Option<Instant>,

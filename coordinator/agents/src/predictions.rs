@@ -72,7 +72,7 @@ fn backlog_status() -> Status {
     Status::unavailable("earlier records have yet to become rows; `runyard deploy get` shows them")
 }
 
-/// Checks all that does not depend on the rows.
+/// Runs the checks that do not depend on the rows.
 fn admit(
     state: &State,
     sender: PredictionSender<'_>,

@@ -21,7 +21,7 @@ pub(crate) enum GitErrorKind {
     OtherHostCredential,
     NotFound,
     Redirect,
-    /// The server answered with a page for people, as Gitea does for a blocked account.
+    /// The server responded with a web page, as Gitea does for a blocked account.
     WebPage,
     Unreachable,
     Certificate,

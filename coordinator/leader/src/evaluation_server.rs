@@ -1,5 +1,5 @@
 //! The task of an evaluation with `server:` has the inputs and variables of both its client and its
-//! server. This module adds the server's, and tells the two apart.
+//! server. This module adds those of the server, and separates the two sets again.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -30,7 +30,7 @@ pub(crate) fn replica_variables(env: &TaskEnv<'_>) -> Result<BTreeMap<String, St
 /// Fails if a variable cannot be evaluated.
 pub fn joint_variables(env: &TaskEnv<'_>) -> Result<BTreeMap<String, String>, String> {
     let mut variables = env.variables()?;
-    // Those of a released evaluation include its server's.
+    // A released evaluation's variables already include its server's.
     if let Some(server) = &env.stage.server
         && env.run.released_stage(env.task).is_none()
     {

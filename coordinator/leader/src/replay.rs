@@ -109,8 +109,8 @@ impl ReplayTally {
         self.max_changed_permille.is_some_and(|limit| changed * 1_000 > compared * u32::from(limit))
     }
 
-    /// Returns whether `max-changed` had nothing to judge. The repair of a revision that answers
-    /// nothing must still go out.
+    /// Returns whether `max-changed` had no answers to compare. Returns `false` if the new revision
+    /// fixes failed requests, so that it can replace a revision that fails them all.
     fn is_limit_unchecked(&self) -> bool {
         self.max_changed_permille.is_some() && self.counts.compared() == 0 && self.counts.fixed == 0
     }

@@ -53,7 +53,8 @@ impl Identity {
             None => groups(userinfo, groups_claim)?,
             found => found,
         };
-        // The groups are then unknown, which must not take the user's roles away as none would.
+        // An overage means that the groups are unknown. Treating them as empty would remove the
+        // user's roles.
         if found.is_none() && has_group_overage(id_claims, groups_claim) {
             return Err(OidcError::Provider(
                 "the identity provider left your groups out, because you are in too many (Entra ID's group \
@@ -74,7 +75,7 @@ impl Identity {
 }
 
 fn verified_email<'a>(id_claims: &'a Value, userinfo: &'a Value) -> Option<&'a str> {
-    // The flag is about the address beside it, and the two sources can differ.
+    // Read the flag and the address from the same source, because the two sources can differ.
     let source = if id_claims["email_verified"].is_null() { userinfo } else { id_claims };
     let email = source["email"].as_str()?;
     // Cognito sends the flag as text.

@@ -10,7 +10,7 @@ use tonic::Status;
 
 use crate::stored_files::{StoredFiles, unless_lost};
 
-/// Takes the place of a column in the index's name.
+/// The pseudo-column under which the fingerprint index is named.
 const INDEX: &str = "\0fingerprints";
 
 /// Writes the index of the file `name`, whose rows are `requests`.

@@ -14,7 +14,7 @@ use tonic::Status;
 
 use crate::stored_files::{ChunkStore, capture_status, internal};
 
-/// What a version is made from.
+/// The inputs for building a version.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct CaptureJob {
     /// Its `drop` has all fields that new rows must not have.

@@ -1,5 +1,5 @@
 //! Makes the next version of a captured dataset. The leader writes a [`CaptureJob`], and an agent
-//! passes it to [`next_version`].
+//! passes it to [`next_version()`].
 //!
 //! Invariant: a job only adds chunks to the store, so it can be repeated or abandoned at any point.
 

@@ -129,7 +129,7 @@ fn join_feedback(
 
     records.skip(SkipReason::InvalidLabel.as_str(), report.unfit);
 
-    // Joined again, a label by key and time would undo its corrections, so later labels wait with it.
+    // Rejoining a label by key and time would undo its corrections, so later labels are rejoined too.
     let is_by_key = |label: &PendingLabel| matches!(label.record.target, LabelTarget::Key { .. });
     let first_timed = feedback.iter().position(|it| is_by_key(it) && it.record.time.is_some());
 

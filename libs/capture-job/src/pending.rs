@@ -1,4 +1,4 @@
-//! Reads the records of pending segments, and stores the feedback labels that go on waiting.
+//! Reads the records of pending segments, and stores the feedback labels that are still waiting.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ const WAITING_BYTES_MAX: usize = 8 << 20;
 /// The reason for a skipped feedback label whose row has not arrived in time.
 pub(crate) const UNMATCHED_LABEL: &str = "unmatched_label";
 
-/// A feedback label. The blob of those that wait has one as JSON on each line.
+/// A feedback label. Waiting labels are stored in one blob, as JSON Lines.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct PendingLabel {
     pub(crate) record: LabelRecord,
@@ -43,7 +43,7 @@ pub(crate) struct PendingRecords {
 }
 
 impl PendingRecords {
-    /// Reads the segments and the waiting labels. What is lost is counted as skipped.
+    /// Reads the segments and the waiting labels. Lost data is counted as skipped.
     ///
     /// # Errors
     /// Fails if a segment may be readable later.
@@ -133,7 +133,7 @@ impl PendingRecords {
     }
 }
 
-/// Reads a segment. One that is lost counts as empty.
+/// Reads a segment. A lost segment counts as empty.
 fn read_blob(store: &dyn ChunkStore, blob: Digest) -> Result<Bytes, Status> {
     let bytes = unless_lost(store.get(&[blob]))?.and_then(|mut chunks| chunks.pop());
     Ok(bytes.unwrap_or_default())

@@ -13,7 +13,7 @@ use runyard_capture::CaptureError;
 use runyard_types::Digest;
 use tonic::{Code, Status};
 
-/// The most chunks of one read, which has them all in memory.
+/// Maximum number of chunks in one read, which holds them all in memory.
 const READ_CHUNKS_MAX: u64 = 20_000;
 
 /// A project's chunks. Its calls block.
@@ -31,7 +31,7 @@ pub trait ChunkStore {
 pub(crate) struct StoredFiles<'a> {
     store: &'a dyn ChunkStore,
     pub(crate) entries: BTreeMap<String, ContentRef>,
-    /// What was written since the last read. It is stored in one call.
+    /// The chunks written since the last read. They are stored in one call.
     unsent: Vec<Chunk>,
 }
 
@@ -94,7 +94,7 @@ impl<'a> StoredFiles<'a> {
         if self.unsent.is_empty() {
             return Ok(());
         }
-        // A failed write must not pass for a lost file, after which a job goes on.
+        // A failed write must not be reported as a lost file, which a job would skip.
         let stored = self.store.put(std::mem::take(&mut self.unsent));
         stored.map_err(|status| if is_loss(&status) { internal(status.message()) } else { status })
     }

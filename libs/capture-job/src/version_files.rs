@@ -98,7 +98,8 @@ impl<'a> VersionFiles<'a> {
         period: PeriodFile,
         requests: &[RequestRecord],
     ) -> Result<(), Status> {
-        // The name has a hash of the rows, so these are in the dataset, perhaps with labels.
+        // The name contains a hash of the rows, so an existing file already has them, perhaps with
+        // labels.
         if self.files.entries.contains_key(&period.name) {
             return Ok(());
         }

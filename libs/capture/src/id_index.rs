@@ -1,4 +1,4 @@
-//! Tells from a small index whether a file of rows can have any of a join's request IDs or keys.
+//! A small index that shows whether a file of rows may contain a join's request IDs or keys.
 //!
 //! An index is the sorted hashes of one column. Labels change no ID, so it is written only once.
 
@@ -10,9 +10,9 @@ use crate::reader::read_rows;
 use crate::schema::Schema;
 use crate::value::Value;
 
-/// Loaders pass over names that start with `_`. Another format needs another name.
+/// Data loaders skip names that start with `_`. A new index format needs a new prefix.
 const PREFIX: &str = "_label-index-";
-/// One in 10^12 pairs of a label and a row collides, and has its file read in vain.
+/// One in 10^12 pairs of a label and a row collides, which only causes an unnecessary read.
 const HASH_BYTES: usize = 5;
 
 type IdHash = [u8; HASH_BYTES];
@@ -64,7 +64,7 @@ fn hash(id: &str) -> IdHash {
     std::array::from_fn(|position| hash.as_bytes()[position])
 }
 
-/// Numbers compare faster than bytes.
+/// Converts a hash to an integer, which compares faster than bytes.
 fn number(&[a, b, c, d, e]: &IdHash) -> u64 {
     u64::from_be_bytes([0, 0, 0, a, b, c, d, e])
 }

@@ -19,8 +19,8 @@ pub struct KnownLabels {
 }
 
 impl KnownLabels {
-    /// Rows have the age that they had at `version_time_ms`, when the version was created. It lacks
-    /// the labels that came later.
+    /// A row's age is measured at `version_time_ms`, when the version was created, because the
+    /// version lacks later labels.
     ///
     /// # Errors
     /// Fails if the default is text, and the labels in `schema` are not.
@@ -44,7 +44,7 @@ impl KnownLabels {
                         quote_cell(&text)
                     )));
                 }
-                // A default of a wider type keeps it.
+                // A default whose type is wider than the labels' keeps its own type.
                 Ok(default) | Err(default) => default,
             },
         };

@@ -12,11 +12,13 @@ use crate::value::timestamp;
 const PERIODS_MAX: usize = 4_096;
 /// A labelled share is low if it is below this part of the older rows' share.
 const LOW_SHARE_RATIO: f64 = 0.5;
-/// The same with a default label. The share is then that of an outcome, which has its seasons.
+/// Replaces `LOW_SHARE_RATIO` if there is a default label. The labelled share is then an outcome's
+/// rate, which varies seasonally.
 const LOW_REPORTED_RATIO: f64 = 0.1;
-/// The log-likelihood ratio from which a change of the share is not taken for chance.
+/// The minimum log-likelihood ratio for a significant change in the share.
 const EVIDENCE_MIN: f64 = 20.0;
-/// Fewer labels, such as those of a trial or a burst of frauds, set no usual share and end no gap.
+/// Minimum number of labels to set the usual share or end a gap. Fewer may be a trial or a burst of
+/// frauds.
 const LABELS_MIN: f64 = 100.0;
 
 /// Counts rows and their stored labels over time, in bounded memory.
@@ -64,8 +66,8 @@ impl LabelCoverage {
         }
     }
 
-    /// Returns the gaps that may mislead, the oldest first. Without `settings`, those have a few
-    /// labels. With a default label, they have next to none, as after a missed upload.
+    /// Returns the gaps that may mislead, oldest first. Without `settings`, these are partly
+    /// labelled. With a default label, they have almost no labels, as after a missed upload.
     pub fn gaps(&self, settings: Option<&LabelSettings>) -> Vec<LabelGap> {
         let (has_default, ratio) = match settings {
             None => (false, LOW_SHARE_RATIO),

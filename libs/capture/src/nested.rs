@@ -1,4 +1,4 @@
-//! Gives the values inside a request's objects columns such as `customer.age`, beside the objects' text.
+//! Flattens a request's nested objects into columns such as `customer.age`, beside their JSON text.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::columns;
 use crate::shapes::{FIELDS_MAX, is_usable_name};
 use crate::value::Value;
 
-/// How many objects deep values get columns.
+/// Maximum nesting depth at which values get columns.
 const DEPTH_MAX: usize = 4;
 
 /// Returns the scalars in the objects of a row, by column. The row's own columns take precedence.

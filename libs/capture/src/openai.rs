@@ -73,7 +73,7 @@ pub fn comparable(answer: &Value) -> Option<Value> {
 fn choice_content(choice: &Value) -> Option<Map<String, Value>> {
     let message = choice.get("message").filter(|message| message.is_object());
     let finish_reason = choice.get("finish_reason");
-    // A list of `choices` with a `text` may as well be a quiz.
+    // `choices` with only a `text` may come from another API, such as a quiz's.
     message.or(finish_reason)?;
 
     let ending = finish_reason.filter(|it| !is_empty(it)).map(|it| ("finish_reason", it));

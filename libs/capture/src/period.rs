@@ -78,7 +78,7 @@ pub fn write_period(
 struct ColumnUse {
     /// The order in which the columns first appeared.
     order: usize,
-    /// Whether any value is not from inside an object, whose text would keep it.
+    /// Whether any value is a top-level field. Nested values are also kept in their object's text.
     is_top_level: bool,
     votes: TypeVotes,
     requests_with_words: u64,

@@ -105,7 +105,7 @@ impl PredictionColumns {
             }
         }
 
-        // In a batch of one, no field is taken for a batch itself.
+        // Wrap the row in a batch of one, so that none of its fields is mistaken for a batch.
         let batch = |fields: &[String]| format!("[{{{}}}]", fields.join(","));
         let record = RequestRecord {
             request_id,

@@ -142,7 +142,8 @@ fn copy_rows(
     let label = schema.widen(LABEL, filter.known.default.column_type());
     for requests in &by_file {
         for (name, column_type) in Schema::read(open(requests[0].file)?)?.columns() {
-            // Among labelled rows, a rating would leak the outcome, and each one would miss the cache.
+            // In a selection by label, ratings would leak the outcome, and each new one would cause
+            // a cache miss.
             if filter.min_score.is_some() || !matches!(name, SCORE | COMMENT | SCORE_TIME) {
                 schema.widen(name, column_type);
             }
@@ -197,7 +198,8 @@ fn copy_rows(
     Ok(Selection { rows, span, warnings })
 }
 
-/// A training that reads such a field by its name gets Runyard's column, and no error.
+/// Warns of renamed request fields. Training code that uses the original name would silently read
+/// Runyard's column.
 fn renamed_fields_warning(schema: &Schema) -> Option<String> {
     let renamed = schema.columns().filter_map(|(column, _)| {
         columns::request_field(column).filter(|it| *it != column && schema.find(it).is_some())

@@ -13,7 +13,7 @@ use crate::model::{
 };
 
 impl EvaluationServer {
-    /// Starts the names of the server's inputs and variables among those of its evaluation.
+    /// The name prefix of the server's inputs and variables within its evaluation.
     pub const PREFIX: &str = "server.";
     /// The input that holds `deploy.model`, unless that is the evaluated model.
     pub const MODEL_INPUT: &str = "server";
@@ -121,10 +121,10 @@ fn is_reserved(input: &str) -> bool {
     input == EvaluationServer::MODEL_INPUT || input.starts_with(EvaluationServer::PREFIX)
 }
 
-/// Returns what a worker needs for both. The GPUs are the server's, whose constraints win a conflict.
+/// Returns the combined resources. The GPUs are the server's, whose constraints win a conflict.
 fn joint_resources(client: &Resources, server: &Resources) -> Resources {
     let mut joint = server.clone();
-    // Each mostly waits for the other.
+    // The client and the server mostly wait for each other, so they can share CPUs.
     joint.cpu = client.cpu.max(server.cpu);
     joint.memory = ByteSize(client.memory.0.saturating_add(server.memory.0));
     if let Some(own) = &client.constraints {

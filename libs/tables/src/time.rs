@@ -9,7 +9,8 @@ const SERIAL_DAY_OF_1970: f64 = 25_569.0;
 /// Returns a time in milliseconds since 1970.
 ///
 /// # Errors
-/// Returns the end of a sentence about the cell, also if day and month cannot be told apart.
+/// Fails if the time is invalid, or its day and month are ambiguous. The message completes a
+/// sentence about the cell.
 pub fn parse_time_ms(text: &str) -> Result<u64, &'static str> {
     match time_readings(text)? {
         [Some(time_ms), None] | [None, Some(time_ms)] => Ok(time_ms),
@@ -22,7 +23,7 @@ pub fn parse_time_ms(text: &str) -> Result<u64, &'static str> {
 /// the day. At least one is set, and for other notations both are the same.
 ///
 /// # Errors
-/// Returns the end of a sentence about the cell.
+/// Fails if the time is invalid. The message completes a sentence about the cell.
 pub fn time_readings(text: &str) -> Result<[Option<u64>; 2], &'static str> {
     let text = text.trim();
     let text = text.strip_suffix(" UTC").unwrap_or(text);
@@ -37,7 +38,7 @@ pub fn time_readings(text: &str) -> Result<[Option<u64>; 2], &'static str> {
 }
 
 /// Reads a spreadsheet's days, or Unix seconds, milliseconds, microseconds or nanoseconds. From 2001
-/// to 2286, the number of digits tells them apart.
+/// to 2286, the number of digits determines the unit.
 fn numeric_time_ms(number: f64) -> Option<u64> {
     if SERIAL_DAYS.contains(&number) {
         return Some(((number - SERIAL_DAY_OF_1970) * 86_400.0).round() as u64 * 1000);

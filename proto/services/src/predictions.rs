@@ -22,7 +22,7 @@ impl PredictionMessages {
         Self(Arc::new(messages))
     }
 
-    /// Returns a copy of one message after the other.
+    /// Returns an iterator that clones each message in turn.
     pub fn copies(&self) -> impl Iterator<Item = AddPredictionsRequest> + Send + use<> {
         let messages = Arc::clone(&self.0);
         (0..messages.len()).map(move |index| messages[index].clone())

@@ -30,7 +30,7 @@ pub(crate) fn use_sso(state: &State, now: u64, random: &mut SimRng) -> Option<Co
             let role = random.pick(&Role::ALL).copied();
             let role = role.filter(|_| random.chance(800));
             let grant = Grant { project: None, role };
-            // All kinds share the names, which must not mix them up.
+            // All kinds of mapping use the same names, to check that they stay separate.
             match random.below(4) {
                 0 => SsoChange::MapEmail { email: group, grant },
                 1 => SsoChange::MapHostedDomain { domain: group, grant },

@@ -10,7 +10,7 @@ use runyard_runtime::spool::{RecordBody, SpoolReader};
 const LINE_PREFIX: &[u8] = b"server | ";
 /// Bytes read from the spool at a time.
 const READ_BYTES: usize = 256 << 10;
-/// Less than the part of a spool that its quota never drops.
+/// Size limit for the relayed text. It is below the part of a spool that its quota never drops.
 const TEXT_BYTES_MAX: u64 = 256 << 20;
 
 #[derive(Debug)]

@@ -1,4 +1,4 @@
-//! Has a child process make the next version of a captured dataset for the leader.
+//! Builds the next version of a captured dataset in a child process, at the leader's request.
 
 pub(crate) mod child;
 
@@ -21,8 +21,8 @@ use crate::client::CoordinatorClient;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for a transfer, and for the work between two. The leader waits as long as reports arrive.
-/// A limit on the whole job would fail a large join every time.
+/// Timeout for one transfer, or for the work between two transfers. The leader waits as long as
+/// reports arrive, because a timeout for the whole job would always fail a large join.
 const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(super) async fn handle(client: &CoordinatorClient, request: CaptureJobRequest) {

@@ -189,7 +189,7 @@ pub(super) fn abandon(
     fault: WorkerFailure,
 ) {
     ServerFiles::of(paths, evaluation).record_end(Some(not_started(server, fault)));
-    // The supervising task removes a shim directory that this has left.
+    // The supervising task removes any shim directory that the failed launch has left.
     server.set_finished();
 }
 

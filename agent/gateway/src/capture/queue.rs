@@ -16,13 +16,13 @@ use crate::route::Route;
 const QUEUED_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Labels have their own limit, so that a flood of requests cannot keep them out.
 const QUEUED_LABELS_MAX: usize = 256;
-/// Ratings leave the rest of that limit to labels.
+/// Ratings may use only part of `QUEUED_LABELS_MAX`, so that they cannot crowd out labels.
 const QUEUED_RATINGS_MAX: usize = 128;
 /// For how long requests gather, because waking the writer costs more than recording one.
 const BATCH_TIME: Duration = Duration::from_millis(10);
 /// How long a label's client waits for the disk.
 const LABEL_TIMEOUT: Duration = Duration::from_secs(20);
-/// A person may be waiting for the answer to a rating.
+/// Shorter than `LABEL_TIMEOUT`, because a person may be waiting for the response.
 const RATING_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]

@@ -10,12 +10,12 @@ use super::raw_request::RawBody;
 use crate::headers;
 use crate::watch::BodyReader;
 
-/// Streams last long, so thousands can be open at once.
+/// Memory limit for all streams. They are long-lived, so thousands can be open at once.
 const TOTAL_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 #[derive(Debug)]
 pub(super) struct StreamedAnswer {
-    /// `None` once the answer is given up.
+    /// `None` once the answer has been discarded.
     reader: Option<Box<BodyReader>>,
     /// This answer's part of `total_bytes`.
     bytes: usize,

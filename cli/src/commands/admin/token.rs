@@ -255,7 +255,7 @@ async fn create(
     Ok(())
 }
 
-/// Returns whether the caller is logged in, but may create no user token.
+/// Returns whether the caller is logged in, but is not allowed to create user tokens.
 fn is_not_allowed(error: &CliError) -> bool {
     let text = error.render();
     text.contains("requires the admin role") || text.contains("cannot create user tokens")

@@ -17,7 +17,7 @@ use tonic::Status;
 const SEGMENT_BYTES: usize = 2 << 20;
 const SEGMENTS_MAX: usize = 512;
 
-/// The model of the rows that name none.
+/// The model for rows without a `model_version`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DefaultModel {
     Serving,
@@ -134,9 +134,9 @@ impl SegmentBuilder {
             return Err("`drop` cannot be applied to its nested values; flatten them".to_owned());
         };
 
-        // With neither, an equal row may be another day's prediction.
+        // Without a time or a request ID, an identical row may be another day's prediction.
         if has_time || !record.request_id.is_empty() {
-            // What depends on when the table is sent is left out.
+            // The fingerprint omits values that depend on when the table is sent.
             let time = has_time.then_some(record.time);
             let model = (has_time || model != DefaultModel::Serving).then_some(&record.model);
             let request = canonical_fields(&record.request);
@@ -209,8 +209,8 @@ impl SegmentBuilder {
     }
 }
 
-/// Returns the serving revision if it has the model, and otherwise the newest that has. A failed one
-/// comes last.
+/// Returns the serving revision if it has the model, and otherwise the newest revision with that
+/// model. Failed revisions come last.
 fn find_revision(deployment: &Deployment, model: DefaultModel) -> Result<&Revision, String> {
     let (name, serving) = (&deployment.name, deployment.serving_revision());
     match model {

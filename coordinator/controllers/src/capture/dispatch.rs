@@ -48,8 +48,8 @@ pub(super) async fn run(
     Err(failure)
 }
 
-/// Returns the nodes that may run a job, best first. One that is closed to ordinary stages comes
-/// last, and only if it already sees the project's data or traffic.
+/// Returns the nodes that may run a job, best first. A node that is closed to ordinary stages comes
+/// last, and qualifies only if it already sees the project's data or traffic.
 pub(super) fn candidates(ctx: &ControllerContext, project: &ProjectName) -> Vec<NodeName> {
     let view = ctx.replicated.local_view();
     let mut ranked = Vec::from_iter(view.state.nodes.values().filter_map(|node| {

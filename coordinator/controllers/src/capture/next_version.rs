@@ -64,7 +64,7 @@ pub(super) fn batch(capture: &Capture) -> &[PendingSegment] {
     &capture.pending[..taken.count()]
 }
 
-/// Has an agent store the version that the next batch and `table` make, and returns its command.
+/// Builds a version from the next batch and `table` on an agent, and returns the command for it.
 pub(super) async fn next_version(
     ctx: &ControllerContext,
     basis: &VersionBasis,
@@ -119,7 +119,7 @@ fn prepare_job(
     table: Option<&LabelTable>,
 ) -> Result<CaptureJob, Status> {
     let VersionBasis { capture, latest, now, .. } = basis;
-    // Until then, a new leader does not know all blobs, and the agent would take them for lost.
+    // Until a new leader has caught up, the agent would treat blobs unknown to the leader as lost.
     store.check_caught_up().map_err(store_status)?;
 
     let (table, chunks) = table.map(|it| StoredLabels::encode(it.key.clone(), &it.labels)).unzip();
@@ -127,7 +127,7 @@ fn prepare_job(
         store.put_chunks(&capture.project, chunks.to_vec()).map_err(shared_store_status)?;
     }
 
-    // An agent cannot tell an unreadable blob from a fault of its own network.
+    // An agent cannot distinguish an unreadable blob from a fault in its own network.
     let gives_up = is_overdue(basis) && store.check_reachable().is_ok();
     let unless_given_up = |blob: Digest| {
         (!gives_up || store.get_blob(&capture.project, &blob).is_ok()).then_some(blob)

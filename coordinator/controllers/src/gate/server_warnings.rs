@@ -1,4 +1,4 @@
-//! Warns of what limits a comparison of two servers.
+//! Warns of differences that make two servers less comparable.
 
 use std::collections::BTreeSet;
 

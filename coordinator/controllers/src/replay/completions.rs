@@ -22,14 +22,14 @@ pub(super) fn seeded_request(path: &str, body: &str) -> Option<String> {
     Some(format!(r#"{members}{separator}"seed":1}}"#))
 }
 
-/// Reduces two completions to what they say, without IDs, times and token counts.
+/// Reduces two completions to their content, without IDs, times and token counts.
 pub(super) fn keep_only_content(answers: &mut AnswerPair, drop: &DropFields) {
     let content = |body: &[u8]| openai::comparable(&serde_json::from_slice(body).ok()?);
     let Some((old, new)) = content(&answers.old.body).zip(content(&answers.new.body)) else {
         return;
     };
 
-    // Without their text, all completions would be equal. What is not JSON is compared, but not quoted.
+    // Without their text, all completions would be equal. Non-JSON answers are compared, but not quoted.
     let is_text_dropped = ["choices", "message", "content"].iter().any(|name| drop.matches(name))
         || drop.matches("text") && old.get("content").is_none();
     let prefix = if is_text_dropped { "unquoted " } else { "" };

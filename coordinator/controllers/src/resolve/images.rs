@@ -91,7 +91,7 @@ pub(super) fn resolve(
 /// Returns the images that the run's stages have already resolved for the same name.
 fn resolved_in_run(state: &State, run: &Run, image: &ImageRef) -> Vec<ResolvedInput> {
     let name = image.to_string();
-    // The input is made anew, because that of an evaluation's server has another name.
+    // Rebuild the input, because it has a different name for an evaluation's server.
     let same_image = |input: &ResolvedInput| {
         let ResolvedSource::Image(pinned) = &input.source else { return None };
         (input.declared_source == name).then(|| ResolvedInput {

@@ -145,8 +145,8 @@ impl GitHubApp {
     }
 }
 
-/// Turns every refusal into a 401. Callers would take another status for the answer to their own
-/// request, and drop a commit status or deny a comment's author.
+/// Turns every refusal into a 401. Callers would mistake any other status for the response to their
+/// own request, and drop a commit status or deny a comment's author.
 fn login_error(error: ForgeError) -> ForgeError {
     let remedies = [
         (

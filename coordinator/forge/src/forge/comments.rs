@@ -69,7 +69,8 @@ impl Forge {
             else {
                 return Ok(());
             };
-            // A token that may not ask learns its user only here, and may now recognize an earlier comment.
+            // If the token may not query its user, only this reveals the ID, which identifies
+            // earlier comments.
             self.token_user_id.get_or_init(|| new_comment.author_id);
             comments.push(Comment { body: text.clone(), ..new_comment });
         }

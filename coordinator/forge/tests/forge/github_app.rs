@@ -10,7 +10,7 @@ fn app(mock: &MockForge, id: &str) -> Forge {
 }
 
 #[tokio::test]
-async fn token_is_reused_until_it_nears_its_end_or_is_revoked() {
+async fn token_is_reused_until_it_nears_expiry_or_is_revoked() {
     let Some(Fixture { mock, .. }) = Fixture::start(ForgeKind::GitHub) else { return };
     let forge = app(&mock, MockApp::ID);
     mock.update_app(|app| app.token_lifetime_s = 600);

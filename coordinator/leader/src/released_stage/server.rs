@@ -1,4 +1,4 @@
-//! Combines the server with which a baseline was released with the client of today's run.
+//! Combines a baseline's released server with the current run's client.
 
 use std::collections::BTreeMap;
 
@@ -125,7 +125,7 @@ fn deployed_server(
     })
 }
 
-/// Removes the secrets that today's own stages go without, as in a pull request.
+/// Removes the secrets that are withheld from the current run, as in a pull request.
 fn without_withheld_secrets(today: RunInState<'_>, stage: &Stage) -> Stage {
     let mut stage = stage.clone();
     if let Some(trigger) = &today.run.policy.trigger {

@@ -42,7 +42,7 @@ async fn each_vendor_gives_what_the_manual_says_to_map() {
 }
 
 #[tokio::test]
-async fn unverified_address_is_no_address_group_or_domain() {
+async fn unverified_address_is_not_used_as_email_group_or_domain() {
     for vendor in [Google, Entra, Okta, Keycloak] {
         let account = MockAccount { is_verified: false, workspace: None, ..ADA };
         let eve = log_in(vendor, account, "email").await.expect("a login");

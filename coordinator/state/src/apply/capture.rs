@@ -15,7 +15,7 @@ use crate::state::{ApplyContext, CommandReply, State};
 
 /// The most spools whose cursors a dataset remembers. Each start of a gateway makes a new one.
 const SPOOLS_MAX: usize = 1_024;
-/// The most tables of predictions that a dataset recognizes when they are sent again.
+/// Maximum number of tables of predictions that a dataset remembers for deduplication.
 const TABLES_MAX: usize = 10_000;
 /// The most reasons for which skips are counted. Gateways choose the names.
 const SKIP_REASONS_MAX: usize = 32;

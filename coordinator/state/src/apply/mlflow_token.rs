@@ -10,7 +10,7 @@ use crate::entity::{Role, SsoAccount, Token, TokenKind};
 use crate::error::CommandError;
 use crate::state::{ApplyContext, CommandReply, State};
 
-/// Maximum number of MLflow tokens of one user. A further one ends the oldest.
+/// Maximum number of MLflow tokens of one user. Issuing another removes the oldest.
 const MLFLOW_TOKENS_PER_USER_MAX: usize = 100;
 
 impl State {

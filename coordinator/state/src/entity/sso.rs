@@ -13,10 +13,11 @@ pub struct Sso {
     pub settings: SsoSettings,
     /// The roles of each mapped group. No entry is empty.
     pub groups: BTreeMap<String, Grants>,
-    /// The same for verified addresses, in lower case. They are apart, so that no group can pose as one.
+    /// The roles of each verified address, in lower case. A separate map keeps a group from posing
+    /// as an address.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub emails: BTreeMap<String, Grants>,
-    /// The same for values of the claim `hd`, in lower case.
+    /// The roles of each value of the claim `hd`, in lower case.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub hosted_domains: BTreeMap<String, Grants>,
 }

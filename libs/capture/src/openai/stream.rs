@@ -38,7 +38,7 @@ struct ToolCall {
     function: Texts,
 }
 
-/// The bytes of an answer. Everything is added through it.
+/// Tracks an answer's size in bytes. All additions go through it.
 #[derive(Debug, Default)]
 struct AnswerSize(usize);
 
@@ -57,7 +57,7 @@ impl StreamAssembler {
         }
     }
 
-    /// Gives up the answer, and frees its memory.
+    /// Discards the answer, and frees its memory.
     pub fn fail(&mut self, reason: SkipReason) {
         *self = Self { failure: self.failure.or(Some(reason)), ..Self::default() };
     }

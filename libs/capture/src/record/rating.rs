@@ -1,14 +1,14 @@
-//! A user's score and comment, which travel as a label by a key without a name.
+//! A user's score and comment, encoded as a label whose key has an empty name.
 //!
-//! Release 0.3.0 counts such a label as refused. It would take a new kind of record for damage, and
-//! lose the rest of the segment.
+//! Release 0.3.0 counts such a label as refused. It would treat a new kind of record as corruption,
+//! and lose the rest of the segment.
 
 use runyard_types::TimestampMs;
 use serde_json::json;
 
 use super::{LabelRecord, LabelTarget};
 
-/// What a user thinks of a response.
+/// A user's rating of a response.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Rating<'a> {
     pub request_id: &'a str,

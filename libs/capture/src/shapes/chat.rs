@@ -21,7 +21,7 @@ pub(super) fn answer_fields(answer: &str) -> Option<Fields> {
 
     let content = choices.iter().filter(|_| choices.len() == 1).flatten();
     let content = content.map(|(name, value)| (name.as_str(), value));
-    // `openai::usage` would make up for a count that `drop` has removed.
+    // `openai::usage` would substitute a value for a count that `drop` has removed.
     let counts = ["prompt_tokens", "completion_tokens"].map(|name| (name, &answer["usage"][name]));
 
     let fields =

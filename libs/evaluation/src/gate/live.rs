@@ -29,14 +29,15 @@ use crate::results::Table;
 
 /// The two-sided confidence level of the intervals that are shown, as for a gate's default `alpha`.
 pub const LIVE_LEVEL: f64 = 0.9;
-/// The most labelled rows that a look tests without sampling.
+/// Maximum number of labelled rows that a look tests without sampling.
 pub const TESTED_ROWS_MAX: usize = 16_000;
 
-/// The fewest newest rows that a look tests. Few show a large fall early, and many a small one.
+/// The smallest window of newest rows. Small windows detect large falls early; large ones detect
+/// small falls.
 const WINDOW_MIN: usize = 250;
-/// The value that is shown, unless the metric has fallen, is that of at least this many newest rows.
+/// Minimum number of newest rows behind the displayed value, unless the metric has fallen.
 const SHOWN_ROWS: usize = 2000;
-/// It takes more rows until this many are outside the most common class.
+/// The displayed window grows until this many rows are outside the most common class.
 const SHOWN_MINORITY_ROWS: usize = 500;
 
 /// A metric's value, with its interval at [`LIVE_LEVEL`].
@@ -180,7 +181,7 @@ fn report_recent(metric: &PromotedMetric, rows: &LiveRows, serving: &[usize]) ->
 /// A metric of some examples, by the gate's default method.
 struct Measurement {
     estimator: Estimator,
-    /// With the rows of traffic that were left out of its sample.
+    /// The number of examples, including rows of traffic that were not sampled.
     examples: u64,
     is_share: bool,
     is_weighted: bool,

@@ -12,7 +12,7 @@ use super::raw::{ColumnHint, RawColumn, RawTable};
 use super::roles::Role;
 
 const SIGNATURE_COLUMNS: [&str; 4] = ["testIdx", "promptIdx", "success", "failureReason"];
-/// The starts of the names of columns that are no metrics, even if they hold numbers.
+/// Name prefixes of columns that are not metrics, even if they hold numbers.
 const METADATA_PREFIXES: [&str; 8] = [
     "testIdx",
     "testCase.",
@@ -70,7 +70,7 @@ fn keep_only_crashes_as_errors(raw: &mut RawTable) {
     raw.columns.insert("error".into(), errors);
 }
 
-/// Returns what tells this file's tests from those of other files, which are numbered from 0 too.
+/// Returns an ID prefix for this file's tests, because every file numbers its tests from 0.
 fn suite_prefix(raw: &RawTable, shared_depth: usize) -> String {
     let is_repeat = |axis: &str| matches!(Role::from_key(axis), Some(Role::Seed | Role::Sample));
     let axes = raw.matrix_axes.iter().filter(|(axis, _)| !is_repeat(axis));

@@ -37,7 +37,7 @@ pub(crate) struct RawTable {
 /// A property of a column that its cells do not show.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ColumnHint {
-    /// The column is no metric, even if it holds numbers.
+    /// The column is not a metric, even if it holds numbers.
     Metadata,
     /// A null means that the metric does not apply to the row, and not that its value is missing.
     Sparse,

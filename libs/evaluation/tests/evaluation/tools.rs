@@ -61,7 +61,7 @@ fn inspect_log(status: &str, samples: &Value) -> String {
 }
 
 #[test]
-fn promptfoo_figures_are_its_own_and_repeats_are_one_example() {
+fn promptfoo_figures_match_its_report_and_repeats_are_one_example() {
     let table = table("r.jsonl.gz", include_bytes!("../tools/promptfoo.jsonl.gz"));
     assert_eq!((table.len(), table.notes().rows, table.notes().error_rows), (4, 8, 0));
     assert_figure(&table, "success", 0.5);
@@ -109,7 +109,7 @@ fn promptfoo_files_and_prompts_get_ids_of_their_own() {
 }
 
 #[test]
-fn inspect_figures_are_its_own_and_epochs_are_one_example() {
+fn inspect_figures_match_its_report_and_epochs_are_one_example() {
     let json = include_bytes!("../tools/inspect.json.gz");
     for table in [table("r.eval", INSPECT_ARCHIVE), table("r.json.gz", json)] {
         assert_eq!(table.ids(), ["quiz/1", "quiz/2", "quiz/3", "quiz/4"]);

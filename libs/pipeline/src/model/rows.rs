@@ -18,7 +18,7 @@ pub struct RowSelector {
     pub last: Option<RowSpan>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exclude_keys: Option<ExcludedKeys>,
-    /// With this, the rows that are rated at least so well take the place of the labelled ones.
+    /// If set, selects the rows with at least this score instead of the labelled rows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_score: Option<FeedbackScore>,
 }

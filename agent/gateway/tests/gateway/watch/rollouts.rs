@@ -77,7 +77,7 @@ async fn lower_scores_roll_back_and_negative_scores_are_no_errors() {
 }
 
 #[tokio::test]
-async fn optional_scores_are_not_awaited_and_are_no_errors() {
+async fn optional_scores_are_not_awaited_and_are_not_errors() {
     let (old, new) = (Backend::saying("1").await, Backend::saying("2").await);
     for feedback in [Some(FeedbackWatch::default()), None] {
         let watch = WatchSettings { feedback, is_feedback_optional: true, ..Default::default() };

@@ -60,7 +60,7 @@ pub(super) async fn run(env: &CommandContext, client: &Client, args: Args) -> Re
         let rows = count(response.expired, "row");
         env.printer.warn(&format!("warning: left out {rows} older than the capture's `keep`"));
     }
-    // The table is stored, so a failure to look is no error.
+    // The table is already stored, so a failed lookup is not an error.
     let capture = super::get(client, &name).await.ok().and_then(|deployment| deployment.capture);
     if let Some(capture) = capture.filter(|it| response.added > 0 && !it.problem.is_empty()) {
         let problem = escape_controls(&capture.problem);

@@ -67,7 +67,7 @@ pub(super) fn connect(ctx: &ControllerContext, node: &str) {
 }
 
 #[tokio::test]
-async fn job_passes_over_older_and_disconnected_agents() {
+async fn job_skips_older_and_disconnected_agents() {
     let fixture = Fixture::start(|_| {}).await;
     let (ctx, project) = (&fixture.0.ctx, key().0);
     ctx.soft_state.grant_project(&name("n2"), &project);

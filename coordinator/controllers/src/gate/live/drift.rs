@@ -18,7 +18,7 @@ use super::training::TrainingSummary;
 use super::used_fields::{RequestRow, field_id, fields_in_use};
 use crate::gate::job::{JobFile, read_exactly};
 
-/// Drift raises no alarm with fewer rows. A model's first few are those of one hour of the day.
+/// Minimum number of rows for a drift alarm. A model's first rows cover only one time of day.
 const ALARM_ROWS_MIN: usize = 1000;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -41,8 +41,8 @@ pub(super) struct DriftTask {
     pub(super) tolerance: f64,
 }
 
-/// The rows that are compared: the model's newest, or an even sample of the window. That has the
-/// requests to earlier models too, or a weekly model would never fill a week.
+/// The rows to compare: the model's newest, or an even sample of the window. The window includes
+/// requests to earlier models, because a model that is replaced weekly would never fill a week.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct DriftSpan {
     /// The newest first.

@@ -45,9 +45,9 @@ pub(super) fn job_file(file: &FileEntry) -> JobFile {
     JobFile { name: file.path.as_str().to_owned(), size: file.size, content: Some(file.chunks) }
 }
 
-/// Returns the files for live quality, the newest first. `files` have the times of their last rows. If they
-/// exceed the budget, it is shared by the newest; those around the newest label, which may be weeks old; and
-/// all others, for the series.
+/// Returns the files for live quality, newest first. `files` pairs each with the time of its last
+/// row. If they exceed the budget, three groups share it: the newest files, the files around the
+/// newest label (which may be weeks old), and the rest, for the series.
 pub(super) fn choose_traffic(
     mut files: Vec<(u64, JobFile)>,
     labelled_until_ms: u64,

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::series::Series;
 
-/// The most models that a sentence names.
+/// Maximum number of models named in one sentence.
 const NAMED_MODELS_MAX: usize = 5;
 
 const CONFIDENCE_NOTE: &str = "the answers' score is not used, because it looks like the confidence in \
@@ -39,9 +39,9 @@ impl WatchedModel {
 pub(super) struct QualityTest {
     /// The serving model, and then those that it replaced, the newest first.
     pub(super) models: Vec<WatchedModel>,
-    /// The number of this look among all of the deployment's.
+    /// The sequence number of this look within the deployment.
     pub(super) look: u64,
-    /// Over all looks.
+    /// The total false-alarm rate over all looks.
     pub(super) false_alarm_rate: f64,
 }
 
@@ -108,7 +108,7 @@ impl QualityTest {
         (quality, replaced_fall)
     }
 
-    /// Returns the fall, unless the serving model's own rows prove it.
+    /// Returns the fall of replaced models, or `None` if the fall is the serving model's own.
     fn replaced_fall(&self, look: &DeploymentLook) -> Option<ReplacedFall> {
         let fall = look.metric.fall.as_ref().filter(|_| look.fallen_models != [0])?;
         let fallen = look.fallen_models.iter().filter_map(|model| self.models.get(*model));

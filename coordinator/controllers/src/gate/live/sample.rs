@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-/// A row's rank, such as its time, and a number that tells apart the rows of one rank.
+/// A row's rank, such as its time, and a tie-breaker.
 pub(super) type RowOrder = (u64, u64);
 
-/// Returns a rank for an even sample. Multiples of the golden ratio follow no batch's order or rhythm.
+/// Returns a rank for an even sample. Golden-ratio hashing is independent of patterns in a batch.
 pub(super) fn scatter(number: u64) -> u64 {
     number.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_evaluation::gate::{LabelledAnswer, LiveSample, PromotedMetric, TESTED_ROWS_MAX};
 
-/// The most periods of a series, apart from a partial one at each end.
+/// Maximum number of periods in a series, apart from a partial one at each end.
 const PERIODS_MAX: u64 = 30;
 /// The size of the sample from which a period's value is estimated.
 const PERIOD_ROWS_MAX: usize = 4000;
@@ -26,7 +26,7 @@ pub(super) struct Period {
 pub(super) struct Series<'a> {
     metrics: &'a [PromotedMetric],
     pub(super) period_ms: u64,
-    /// By their starts.
+    /// The periods, by start time.
     pub(super) periods: BTreeMap<u64, Period>,
     /// The rows that can raise an alarm.
     pub(super) tested: LiveSample,

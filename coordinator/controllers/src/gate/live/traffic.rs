@@ -85,7 +85,7 @@ struct Row<'a> {
     answer: &'a [Value],
 }
 
-/// What has to be known about all rows before any is sampled.
+/// The results of a first pass over all rows, which sampling depends on.
 struct Survey {
     gaps: Vec<LabelGap>,
     /// The models whose scores look like their confidence.

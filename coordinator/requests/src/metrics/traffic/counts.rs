@@ -83,7 +83,7 @@ impl TrafficCounts {
         LATENCY_BOUNDS_MS.into_iter().zip(self.latency)
     }
 
-    /// Returns the same for the first token of streams.
+    /// Returns each bucket's bound and count for the streams' time to first token.
     pub fn first_token_ms(&self) -> impl Iterator<Item = (u32, u64)> {
         LATENCY_BOUNDS_MS.into_iter().zip(self.tokens.first_token)
     }

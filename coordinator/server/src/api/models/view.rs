@@ -165,8 +165,8 @@ pub(crate) fn gate(ctx: &ServerContext, state: &State, task: &Task) -> v1::GateV
     view
 }
 
-/// Returns whether the gate has no `promote:`. In a file that release 0.3.0 accepts, programs may rely on
-/// its decision being `promoted` all the same.
+/// Returns whether the gate has no `promote:`. Returns `false` for a file that release 0.3.0
+/// accepts, because programs may rely on the decision being `promoted`.
 fn is_shown_as_check(run: &Run, task: &Task) -> bool {
     let Some(StageKind::Gate(gate)) = run.definition_of(task).map(|stage| &stage.kind) else {
         return false;

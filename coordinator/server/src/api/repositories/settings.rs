@@ -23,7 +23,7 @@ const POLL_MS_MAX: u64 = 24 * 3_600_000;
 const FILES_MAX: usize = 20;
 const RELEASE_PATTERNS_MAX: usize = 50;
 const BRANCH_SECRETS_MAX: usize = 100;
-/// Too short for a client secret, which must not be stored in the ID's place.
+/// Length limit for an app ID. It rejects a client secret that is passed by mistake.
 const APP_ID_BYTES_MAX: usize = 32;
 const URL_BYTES_MAX: usize = 2_000;
 /// Maximum length of a file's path or of a pattern.

@@ -91,7 +91,7 @@ impl State {
         Ok(())
     }
 
-    /// Only notifies, whatever `on-alarm` says. An alarm of the serving revision's own stays recorded.
+    /// Only notifies, regardless of `on-alarm`. The serving revision's own alarm stays recorded.
     pub(super) fn raise_alarm_for_replaced(
         &mut self,
         ctx: &mut ApplyContext,

@@ -118,8 +118,8 @@ impl State {
         }
     }
 
-    /// A rollout beside which nothing serves goes on, because a pause would be an outage. So does a
-    /// `publish` command that has started.
+    /// Pauses the pinned rollouts. A rollout continues if no revision is serving, because a pause
+    /// would be an outage, or if its `publish` command has started.
     fn pause_rollouts(&mut self, pin: &ReleasePin) {
         for deployment in self.deployments.clone().values().filter(|it| it.serving.is_some()) {
             if let Some(rolling) = self.pinned_rollout(deployment, pin)

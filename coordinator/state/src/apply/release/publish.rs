@@ -90,7 +90,7 @@ impl State {
         let (deployment, revision) = self.published_by(&task.key)?;
         let backoff = match outcome {
             Outcome::Succeeded | Outcome::Ended { cause: Cause::Failure, .. } => None,
-            // It may have been wanted again while it was stopping.
+            // The revision may have become the one to publish again while its command was stopping.
             Outcome::Ended { cause: Cause::Cancelled, .. } => Some(DurationMs::ZERO),
             Outcome::Ended { cause: Cause::Error, .. } => {
                 (task.errors.saturating_add(uncounted) <= ERRORS_MAX).then_some(RETRY_BACKOFF)

@@ -122,7 +122,7 @@ fn looks_are_counted_once_each_and_anew_for_another_model() {
     assert_eq!(env.deployment().look_at_serving_model(), None);
     assert_eq!(env.deployment().next_look_number(), 1);
 
-    // Live quality goes on counting.
+    // The count of looks for live quality continues.
     for _ in 0..2 {
         assert_eq!(env.state.earlier_looks(env.deployment()), 1);
         env.ok(look(&env, None));

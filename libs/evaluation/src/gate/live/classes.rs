@@ -17,7 +17,7 @@ const STRAY_LABEL_RATIO: f64 = 100.0;
 const CLASS_METRICS: [&str; 4] = ["accuracy", "correct", "brier", "log_loss"];
 /// The classes with fewer rows than this in a window are weighted as one.
 const CLASS_ROWS_MIN: usize = 20;
-/// The most by which the weight of that few rows is raised.
+/// Maximum factor by which fewer than `CLASS_ROWS_MIN` rows are upweighted.
 const FEW_ROWS_FACTOR_MAX: f64 = 3.0;
 
 /// The examples of one class.

@@ -8,7 +8,7 @@ use super::promoted::PromotedMetric;
 use crate::gate::spec::Goal;
 use crate::stats::normal_quantile_upper;
 
-/// The intervals are too rough for an alarm's tiny error rates with fewer of a model's rows than this.
+/// Minimum number of rows per model. With fewer, intervals are too inexact for an alarm's error rates.
 const TESTED_ROWS_MIN: usize = 100;
 const YEAR_MS: f64 = 365.0 * 86_400_000.0;
 /// A sliding window has about z² chances to cross a threshold z while its rows are replaced once

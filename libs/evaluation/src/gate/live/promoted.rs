@@ -45,7 +45,7 @@ pub struct PromotedMetric {
     /// The share of each of `classes` in the gate's test.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) class_shares: Vec<f64>,
-    /// By how much the gate's test may have flattered the model, at the z-scores 1, 2 and so on.
+    /// By how much the gate's test may have overrated the model, at the z-scores 1, 2 and so on.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) gate_errors: Vec<f64>,
     /// The gate's sampling error that `limit` includes. A look replaces it with one at its own level.
@@ -71,7 +71,7 @@ impl PromotedMetric {
         Some(beyond_limit + self.error_in_limit.unwrap_or(0.0))
     }
 
-    /// Returns by how much the gate's test may have flattered the model, at the z-score `z`.
+    /// Returns by how much the gate's test may have overrated the model, at the z-score `z`.
     pub(super) fn gate_error(&self, z: f64) -> f64 {
         let z = z.max(1.0);
         match self.gate_errors.get(z as usize - 1..) {

@@ -14,8 +14,8 @@ const STRATIFIED_CLASSES_MAX: usize = 20;
 
 /// A sample of a deployment's labelled rows, which grows with the logarithm of their number.
 ///
-/// The right and the wrong answers of each class are a stratum each. A stratum keeps all its newest
-/// rows and ever fewer of the older ones, so that short and long windows are both precise.
+/// Each class has two strata: its right and its wrong answers. A stratum keeps all its newest rows
+/// and a decreasing share of older ones, so that short and long windows are both precise.
 #[derive(Debug, Clone)]
 pub struct LiveSample {
     classes: Vec<String>,

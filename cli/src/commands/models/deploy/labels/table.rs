@@ -192,7 +192,7 @@ impl<'a> CollectedLabels<'a> {
 }
 
 fn describe_ignored(columns: &BTreeSet<String>, join: JoinKind) -> Option<String> {
-    // The list is cut short, and an overlooked time does the most harm.
+    // The list is truncated, so time columns come first: ignoring one does the most harm.
     let mut names = Vec::from_iter(columns);
     names.sort_by_key(|name| {
         !["time", "date", "_at"].iter().any(|it| name.to_lowercase().contains(*it))

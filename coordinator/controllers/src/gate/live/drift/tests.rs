@@ -197,7 +197,7 @@ fn nested_field_is_compared_with_the_flat_column_that_only_it_fits() {
 }
 
 #[test]
-fn end_of_a_sorted_batch_is_no_drift() {
+fn end_of_a_sorted_batch_is_not_drift() {
     let rows = Vec::from_iter((0..3000).map(|row| format!(r#"{{"age": {}}}"#, row / 60)));
     let traffic = Traffic::new(1, 0, |_| answered(1, format!("[{}]", rows.join(",")), "1".into()));
     let ages: String = (0..3000).map(|row| format!("{},1\n", row % 50)).collect();

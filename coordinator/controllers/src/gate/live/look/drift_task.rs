@@ -1,4 +1,4 @@
-//! A look's part for drift: finds or stores the summary of the training data, and runs the comparison.
+//! The drift step of a look: finds or stores the training data's summary, and runs the comparison.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +31,7 @@ pub(super) struct DriftOutcome {
     pub(super) view: Option<v1::LiveDrift>,
     pub(super) can_alarm: bool,
     pub(super) used_fields: BTreeSet<Fingerprint>,
-    /// Set if this look has stored one.
+    /// Set if this look has stored a summary of the training data.
     pub(super) training_summary: Option<Digest>,
 }
 

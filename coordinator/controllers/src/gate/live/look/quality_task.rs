@@ -21,7 +21,7 @@ use crate::gate::live::quality::{QualityTest, WatchedModel};
 use crate::gate::live::traffic::{TrafficAnswer, TrafficJob};
 use crate::gate::rows::read_store;
 
-/// The most replaced models whose gates' results a look reads.
+/// Maximum number of replaced models whose gate results a look reads.
 const TESTED_MODELS_MAX: usize = 100;
 
 #[derive(Default)]

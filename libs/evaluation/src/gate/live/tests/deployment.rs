@@ -45,7 +45,7 @@ fn sample_gives_the_values_of_all_rows() {
 }
 
 #[test]
-fn end_of_a_sorted_batch_is_no_fall() {
+fn end_of_a_sorted_batch_is_not_a_fall() {
     let (metrics, mut batch) = (accuracy_at_83(), answers(2000, 83));
     batch.sort_by_key(|it| it.y_true != it.y_pred);
     for size in [4000, 400] {
