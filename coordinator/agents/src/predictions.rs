@@ -1,5 +1,6 @@
 //! Receives a table of predictions from a user or a stage, and makes all of its rows pending, or none.
 
+mod repeats;
 mod segments;
 
 use std::sync::Arc;
@@ -14,7 +15,9 @@ use runyard_requests::auth::authentication::Principal;
 use runyard_requests::auth::authorization::require_project_role;
 use runyard_requests::grpc_status::{proposal_status, task_failed};
 use runyard_requests::names;
-use runyard_state::entity::{Ancestor, Capture, Deployment, ResolvedSource, Role, Run, Task};
+use runyard_state::entity::{
+    Ancestor, Capture, Dataset, Deployment, ResolvedSource, Role, Run, Task,
+};
 use runyard_state::{Command, CommandError, State};
 use runyard_support::wall_ms;
 use runyard_transport::retry::run_with_timeout;
@@ -59,7 +62,17 @@ pub async fn receive(
         next = run_with_timeout("waiting for more predictions", MESSAGE_TIMEOUT, message).await?;
     }
 
-    let (command, response) = builder.finish().map_err(Status::invalid_argument)?;
+    // Other tables may have arrived meanwhile.
+    let (view, store) = (ctx.replicated.local_view(), Arc::clone(&ctx.store));
+    let finish = move || {
+        let (project, dataset) = (&builder.capture.project, &builder.capture.settings.to);
+        let capture = view.state.capture(project, dataset).unwrap_or(&builder.capture);
+        let latest = view.state.dataset(project, dataset).and_then(Dataset::latest);
+        builder.repeats.look_up(&store, capture, latest.map(|version| version.root))?;
+        builder.finish().map_err(Status::invalid_argument)
+    };
+    let (command, response) =
+        blocking(finish).await.map_err(task_failed("check the predictions"))??;
     let Some(command) = command else { return Ok(response) };
     match ctx.replicated.propose(Command::AddPredictions(Box::new(command))).await {
         Ok(_) => Ok(response),

@@ -3,7 +3,6 @@
 //!
 //! Invariant: a job only adds chunks to the store, so it can be repeated or abandoned at any point.
 
-mod duplicates;
 mod job;
 mod next_version;
 mod pending;

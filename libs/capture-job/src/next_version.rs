@@ -1,7 +1,7 @@
 //! Runs a job: expires rows, converts requests and joins labels.
 
 use runyard_capture::record::{LabelTarget, SkipReason};
-use runyard_capture::{Labels, write_period};
+use runyard_capture::{Labels, Repeat, write_period};
 use runyard_types::CaptureSettings;
 use tonic::Status;
 
@@ -11,9 +11,12 @@ use crate::stored_files::ChunkStore;
 use crate::version_files::{OnDamage, VersionFiles};
 
 /// The reasons for a skip that gateways never report.
-pub const SKIP_REASONS: [&str; 4] = [UNMATCHED_LABEL, VALUE_IN_EXTRA, REQUEST_AS_TEXT, DUPLICATE];
+pub const SKIP_REASONS: [&str; 5] =
+    [UNMATCHED_LABEL, VALUE_IN_EXTRA, REQUEST_AS_TEXT, DUPLICATE, CHANGED_PREDICTION];
 /// The reason for a prediction that an earlier table has added.
 const DUPLICATE: &str = "duplicate";
+/// The reason for a prediction that an earlier table has added with other values.
+const CHANGED_PREDICTION: &str = "changed_prediction";
 /// The reason for a value that fits no column, and is in the column `extra` instead.
 const VALUE_IN_EXTRA: &str = "value_in_extra";
 /// The reason for a request whose fields have no columns, and whose text is in `request` instead.
@@ -67,7 +70,16 @@ fn add_requests(
     records: &mut PendingRecords,
 ) -> Result<(), Status> {
     let mut requests = std::mem::take(&mut records.requests);
-    records.skip(DUPLICATE, files.remove_duplicates(&mut requests)?);
+    let mut filter = files.repeat_filter(&requests)?;
+    requests.retain(|request| {
+        match request.fingerprint.and_then(|fingerprint| filter.check(fingerprint)) {
+            Some(Repeat::Identical) => records.skip(DUPLICATE, 1),
+            Some(Repeat::Changed) => records.skip(CHANGED_PREDICTION, 1),
+            None => return true,
+        }
+        false
+    });
+
     requests.sort_by_key(|request| request.time);
     // A file expires with its newest row, so a gateway's backlog must not share one with new rows.
     let CaptureSettings { every, keep, key, .. } = &job.settings;

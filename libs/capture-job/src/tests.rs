@@ -182,9 +182,22 @@ fn segment_that_the_agent_cannot_reach_is_not_given_up() {
 }
 
 #[test]
+fn changed_prediction_adds_no_second_row() {
+    let mut dataset = Dataset::new(None);
+    for (hashes, new_rows, changed) in [([1, 2], 1, 1), ([2, 3], 0, 2)] {
+        for hash in hashes {
+            dataset.add_row(4, Some(RowFingerprint { hash, has_time: true, identity: 9 }));
+        }
+        let outcome = next_version(&dataset.store, &dataset.job).unwrap();
+        assert_eq!((outcome.new_rows, outcome.skipped["changed_prediction"]), (new_rows, changed));
+        dataset.run().unwrap();
+    }
+}
+
+#[test]
 fn row_that_tables_share_is_added_once() {
     let mut dataset = Dataset::new(None);
-    let row = |hash, has_time| Some(RowFingerprint { hash, has_time });
+    let row = |hash, has_time| Some(RowFingerprint { hash, has_time, identity: hash });
     let batches = [
         [(4, row(1, true)), (4, row(1, true)), (4, row(2, false))],
         [(4, row(1, true)), (5, row(3, true)), (6, row(4, true))],

@@ -4,14 +4,13 @@ use std::collections::BTreeSet;
 
 use runyard_capture::record::{DropFields, RequestRecord, filter_segment};
 use runyard_capture::{
-    Join, JoinReport, Labels, PeriodFile, RECENT_FILE, RowCounts, SCHEMA_FILE, Schema, TableFile,
-    WantedIds, columns, count_rows, file_span, index_name, indexed_file, update_recent,
-    write_index,
+    Join, JoinReport, Labels, PeriodFile, RECENT_FILE, RepeatFilter, RowCounts, SCHEMA_FILE,
+    Schema, TableFile, WantedIds, columns, count_rows, file_span, fingerprint_index, index_name,
+    indexed_file, update_recent, write_index,
 };
 use runyard_tables::quote_cell;
 use tonic::Status;
 
-use crate::duplicates::{remove_duplicates, write_fingerprints};
 use crate::job::{CaptureJob, StoredRows};
 use crate::stored_files::{ChunkStore, StoredFiles, capture_status, is_loss, unless_lost};
 
@@ -86,11 +85,21 @@ impl<'a> VersionFiles<'a> {
         Ok(())
     }
 
-    pub(crate) fn remove_duplicates(
+    /// Returns a filter that knows which of `requests` the files have.
+    pub(crate) fn repeat_filter(
         &mut self,
-        requests: &mut Vec<RequestRecord>,
-    ) -> Result<u64, Status> {
-        remove_duplicates(&mut self.files, requests)
+        requests: &[RequestRecord],
+    ) -> Result<RepeatFilter, Status> {
+        let mut filter = RepeatFilter::default();
+        for request in requests {
+            filter.announce(request);
+        }
+        for name in self.row_files() {
+            if let Some(index) = filter.index_of(&name) {
+                filter.add_index(&unless_lost(self.files.read(&index))?.unwrap_or_default());
+            }
+        }
+        Ok(filter)
     }
 
     pub(crate) fn add_period(
@@ -108,7 +117,9 @@ impl<'a> VersionFiles<'a> {
         for column in key_column.as_deref().into_iter().chain([columns::REQUEST_ID]) {
             self.add_index(&period.name, &period.bytes, column)?;
         }
-        write_fingerprints(&mut self.files, &period.name, requests)?;
+        if let Some((path, index)) = fingerprint_index(&period.name, requests) {
+            self.files.write(&path, index)?;
+        }
         self.files.write(&period.name, period.bytes)?;
         self.rows += period.rows;
         self.new_rows += period.rows;

@@ -65,6 +65,8 @@ pub struct RowFingerprint {
     pub hash: u64,
     /// Whether the table gave the row's time, so that every copy has the same.
     pub has_time: bool,
+    /// Like `hash`, without the features and the answer.
+    pub identity: u64,
 }
 
 /// How a request ended for its client.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::v1::AddPredictionsRequest;
+use crate::v1::{AddPredictionsRequest, AddPredictionsResponse};
 
 /// The messages of one table, which a retry sends again.
 #[derive(Debug, Clone)]
@@ -26,5 +26,17 @@ impl PredictionMessages {
     pub fn copies(&self) -> impl Iterator<Item = AddPredictionsRequest> + Send + use<> {
         let messages = Arc::clone(&self.0);
         (0..messages.len()).map(move |index| messages[index].clone())
+    }
+}
+
+impl AddPredictionsResponse {
+    /// Returns a warning if rows were sent before with other values.
+    pub fn describe_changed(&self) -> Option<String> {
+        Some(format!(
+            "left out rows that were sent before with other values ({}, first in row {}); {} keeps \
+             the earlier values. If they are separate predictions, send them with their own `time` \
+             or `request_id`. To correct rows, send all predictions and labels to a new `capture.to`",
+            self.changed, self.first_changed_row?, self.dataset
+        ))
     }
 }

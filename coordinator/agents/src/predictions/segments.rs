@@ -13,6 +13,8 @@ use runyard_types::states::RevisionState;
 use runyard_types::{Digest, DurationMs, TimestampMs, encode};
 use tonic::Status;
 
+use super::repeats::TableRepeats;
+
 /// The size from which a segment is full.
 const SEGMENT_BYTES: usize = 2 << 20;
 const SEGMENTS_MAX: usize = 512;
@@ -39,8 +41,9 @@ pub(super) struct SegmentBuilder {
     has_rows_before_release: bool,
     models: BTreeSet<String>,
     matched_drop: BTreeSet<String>,
-    /// How often each row has occurred, by its hash.
+    /// How often each row and identity has occurred, by its hash.
     occurrences: HashMap<u64, u64>,
+    pub(super) repeats: TableRepeats,
     open: OpenSegment,
     stored: Vec<PendingSegment>,
 }
@@ -73,6 +76,7 @@ impl SegmentBuilder {
             models: BTreeSet::new(),
             matched_drop: BTreeSet::new(),
             occurrences: HashMap::new(),
+            repeats: TableRepeats::default(),
             open: OpenSegment::default(),
             stored: Vec::new(),
         }
@@ -141,8 +145,16 @@ impl SegmentBuilder {
             let model = (has_time || model != DefaultModel::Serving).then_some(&record.model);
             let request = canonical_fields(&record.request);
             let answer = record.answer.as_deref().map(canonical_fields);
-            let row = encode(&(&record.request_id, time, model, request, answer));
-            record.fingerprint = Some(RowFingerprint { hash: self.hash_row(&row), has_time });
+            let hash = self.hash_row(&encode(&(&record.request_id, time, model, &request, answer)));
+            let key =
+                request.iter().find(|(name, _)| self.capture.settings.key.as_ref() == Some(name));
+            let identity = if key.is_none() && record.request_id.is_empty() {
+                hash
+            } else {
+                self.hash_row(&encode(&(&record.request_id, time, model, key)))
+            };
+            record.fingerprint = Some(RowFingerprint { hash, has_time, identity });
+            self.repeats.add(self.rows, &record);
         }
         if record.request_id.is_empty() {
             record.request_id = format!("{}-{}-{}", self.now.0, self.content.short(), self.rows);
@@ -176,7 +188,7 @@ impl SegmentBuilder {
         let mut response = AddPredictionsResponse {
             dataset: dataset.to_string(),
             is_duplicate: capture.tables.contains(&table),
-            ..Default::default()
+            ..self.repeats.count()
         };
         if response.is_duplicate || rows == 0 {
             return Ok((None, response));
@@ -194,7 +206,8 @@ impl SegmentBuilder {
             );
         }
 
-        (response.added, response.expired) = (rows - expired_rows, expired_rows);
+        response.added = rows - expired_rows - response.duplicates - response.changed;
+        response.expired = expired_rows;
         response.models = Vec::from_iter(self.models);
         let command = AddPredictions {
             project: deployment.project,
@@ -285,6 +298,33 @@ mod tests {
         });
         assert_eq!(first[0], second[1]);
         assert!(first[0] != first[1] && !first.contains(&second[0]));
+    }
+
+    #[test]
+    fn response_counts_the_rows_that_a_pending_table_has() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let store = BlobStore::open(dir.path()).expect("a store");
+        let table = |rows: &[(&str, u64)]| {
+            let mut builder = build(DefaultModel::Serving, &[]).expect("empty");
+            builder.capture.settings.key = Some("id".to_owned());
+            builder.announced_rows = rows.len() as u64;
+            let lines = rows.iter().map(|(id, class)| format!("[{id},{class},{NOW}]"));
+            let message = AddPredictionsRequest {
+                columns: ["id", "prediction", "time"].map(str::to_owned).into(),
+                rows: Vec::from_iter(lines).join("\n"),
+                ..Default::default()
+            };
+            builder.add(&store, &message).expect("added");
+            builder
+        };
+        let first = table(&[("1", 0), ("2", 0), ("null", 0)]);
+        let capture = Capture { pending: first.stored, due_segments: 1, ..first.capture };
+
+        let mut second = table(&[("1", 0), ("2", 1), ("1", 1), ("3", 0), ("null", 1)]);
+        second.repeats.look_up(&store, &capture, None).expect("readable");
+        let response = second.finish().expect("added").1;
+        assert_eq!((response.added, response.duplicates, response.changed), (3, 1, 1));
+        assert!(response.describe_changed().expect("a warning").contains("row 2"));
     }
 
     #[test]

@@ -72,7 +72,11 @@ pub(super) async fn send(
     if response.is_duplicate {
         notes
             .push(format!("{deployment} has this table already; a column `time` tells days apart"));
-    } else if response.expired > 0 {
+    } else if response.duplicates > 0 {
+        notes.push(format!("rows that were sent before were left out ({})", response.duplicates));
+    }
+    notes.extend(response.describe_changed());
+    if response.expired > 0 {
         notes.push(format!("rows older than `keep` were left out ({})", response.expired));
     }
     Ok(notes.iter().map(|note| format!("{label}: {note}")).collect())

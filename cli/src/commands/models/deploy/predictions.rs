@@ -56,6 +56,9 @@ pub(super) async fn run(env: &CommandContext, client: &Client, args: Args) -> Re
         .await?;
 
     env.printer.note(&escape_controls(&describe(&response)));
+    if let Some(warning) = response.describe_changed() {
+        env.printer.warn(&format!("warning: {}", escape_controls(&warning)));
+    }
     if response.expired > 0 {
         let rows = count(response.expired, "row");
         env.printer.warn(&format!("warning: left out {rows} older than the capture's `keep`"));
@@ -73,9 +76,36 @@ pub(super) async fn run(env: &CommandContext, client: &Client, args: Args) -> Re
 
 fn describe(response: &v1::AddPredictionsResponse) -> String {
     let (dataset, models) = (&response.dataset, response.models.join(", "));
-    match response.added {
-        _ if response.is_duplicate => format!("{dataset} has this table already"),
-        0 => "the table has no rows".to_owned(),
-        added => format!("sent {} of {models} to {dataset}", count(added, "prediction")),
+    let added = match response.added {
+        _ if response.is_duplicate => {
+            return format!("added nothing: this table was sent to {dataset} before");
+        }
+        0 if response.duplicates == 0 && response.changed == 0 => {
+            "the table has no rows".to_owned()
+        }
+        0 => format!("added nothing to {dataset}"),
+        added => format!("added {} of {models} to {dataset}", count(added, "prediction")),
+    };
+    match response.duplicates {
+        0 => added,
+        rows => format!("{added}; left out {} that it has already", count(rows, "row")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn duplicates_are_not_reported_as_added() {
+        let response = v1::AddPredictionsResponse {
+            dataset: "scores".into(),
+            duplicates: 2,
+            ..Default::default()
+        };
+        assert_eq!(
+            describe(&response),
+            "added nothing to scores; left out 2 rows that it has already"
+        );
     }
 }
