@@ -16,6 +16,7 @@ const PERIOD_SECONDS: [u64; 11] = [1, 2, 5, 15, 60, 300, 900, 3600, 10_800, 21_6
 #[derive(Debug)]
 pub(super) struct Period {
     pub(super) rows: u64,
+    /// Leaves out the rows that only have the default label.
     pub(super) labelled_rows: u64,
     /// The indexes of the models that answered.
     pub(super) models: BTreeSet<usize>,
@@ -58,6 +59,7 @@ impl<'a> Series<'a> {
         time_ms: u64,
         model: usize,
         labelled: Option<LabelledAnswer>,
+        has_stored_label: bool,
     ) {
         let period = self.periods.entry(time_ms - time_ms % self.period_ms).or_insert_with(|| {
             let sample = LiveSample::new(self.metrics, PERIOD_ROWS_MAX);
@@ -66,7 +68,7 @@ impl<'a> Series<'a> {
         period.rows += 1;
         period.models.insert(model);
         if let Some(answer) = labelled {
-            period.labelled_rows += 1;
+            period.labelled_rows += u64::from(has_stored_label);
             period.sample.add(time_ms, model, answer);
         }
     }

@@ -213,7 +213,10 @@ fn row_counts_with_the_default_label_once_it_is_old_enough() {
         traffic.look("accuracy", |job| job.labels = Some(labels)).0
     };
 
-    let recent = with_delay(3601).metrics[0].recent;
+    let quality = with_delay(3601);
+    assert_eq!((quality.rows, quality.labelled_rows), (400, 200));
+    assert!(quality.notes.concat().contains("(200) count as 0"), "{quality:?}");
+    let recent = quality.metrics[0].recent;
     assert_eq!(recent.map(|it| (it.value, it.examples)), Some((1.0, 400)));
     assert!(with_delay(4001).unavailable_reason.contains("none is yet"));
 }

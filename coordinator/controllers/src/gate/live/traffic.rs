@@ -60,12 +60,17 @@ impl TrafficJob {
         let gaps = survey.gaps.iter().rev().take(NAMED_GAPS_MAX);
         quality.notes.extend(gaps.map(|gap| format!("{effect}{gap}")));
         quality.notes.extend(series.is_sampled().then(|| SAMPLE_NOTE.to_owned()));
-        if let Some(LabelSettings { delay, .. }) = &self.labels {
+        if let Some(LabelSettings { delay, default }) = &self.labels {
             let rule = format!("a row counts once it is {delay} old (`capture.labels.delay`)");
             if quality.rows + series.unanswered_rows == 0 {
                 quality.unavailable_reason = format!("{rule}, and none is yet");
             } else {
                 quality.notes.push(rule);
+            }
+            if let (Some(default), rows @ 1..) = (default, quality.rows - quality.labelled_rows) {
+                quality.notes.push(format!(
+                    "rows without a label ({rows}) count as {default} (`capture.labels.default`)"
+                ));
             }
         }
 
@@ -145,7 +150,7 @@ impl<'a> CapturedRows<'a> {
         let mut series = Series::new(job.test.metrics(), end.saturating_sub(start));
         series.has_confidence = !survey.with_confidence.is_empty();
 
-        self.for_each(|Row { time_ms, model, label, key, answer, .. }| {
+        self.for_each(|Row { time_ms, model, label, has_stored_label, key, answer }| {
             if answer.iter().all(|value| *value == Value::Null) {
                 series.unanswered_rows += u64::from(label.is_some());
                 return;
@@ -160,7 +165,7 @@ impl<'a> CapturedRows<'a> {
                     series.tested.add(time_ms, model, labelled.clone());
                 }
             }
-            series.add_to_period(time_ms, model, labelled);
+            series.add_to_period(time_ms, model, labelled, has_stored_label);
         })?;
         Ok(series)
     }
