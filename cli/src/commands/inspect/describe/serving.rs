@@ -302,10 +302,13 @@ impl Printable for DeploymentView {
                 node if deployment.published => format!(" on {node}"),
                 node => format!(" on {node} {}", replica.address),
             };
+            // A revision has one publish command, so its name is enough for `runyard logs`.
+            let revision =
+                replica.task.strip_suffix("/replica[0]").filter(|_| deployment.published);
             replicas.push_str(&format!(
                 "  {} {}{} ({})\n",
                 glyph(state),
-                escape_controls(&replica.task),
+                escape_controls(revision.unwrap_or(&replica.task)),
                 escape_controls(location.trim_end()),
                 escape_controls(state)
             ));
@@ -390,14 +393,18 @@ mod tests {
 
     #[test]
     fn published_deployment_shows_no_traffic_and_no_port() {
-        let command =
-            v1::Replica { node: "a".into(), address: "a:4100".into(), ..Default::default() };
+        let command = v1::Replica {
+            task: "shop@1/replica[0]".into(),
+            node: "a".into(),
+            address: "a:4100".into(),
+            ..Default::default()
+        };
         let revisions = vec![v1::Revision { replicas: vec![command], ..Default::default() }];
         let shown = v1::Deployment { published: true, revisions, ..Default::default() };
 
         let options = RenderOptions { now_ms: 0, wide: false, width: None, color: false };
         let text = DeploymentView(shown).text(&options).expect("text");
-        assert!(text.contains(" on a (") && !text.contains("ERRORS"), "{text}");
+        assert!(text.contains("shop@1 on a (") && !text.contains("ERRORS"), "{text}");
     }
 
     #[test]

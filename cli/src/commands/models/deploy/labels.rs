@@ -62,7 +62,13 @@ pub(super) async fn run(env: &CommandContext, client: &Client, args: Args) -> Re
     };
     let response = send(client, messages(first, std::mem::take(&mut table.labels))).await?;
 
-    let report = LabelsReport { deployment: deployment.name, capture, table, response };
+    let report = LabelsReport {
+        deployment: deployment.name,
+        is_published: deployment.published,
+        capture,
+        table,
+        response,
+    };
     report.check_any_matched()?;
     env.printer.show(&report)?;
     if !report.response.warning.is_empty() {

@@ -17,6 +17,8 @@ use crate::commands::inspect::describe::{
 #[derive(Debug)]
 pub(super) struct LabelsReport {
     pub(super) deployment: String,
+    /// Whether all rows come from tables of predictions, and none from a gateway.
+    pub(super) is_published: bool,
     /// The status before the labels were sent.
     pub(super) capture: v1::CaptureStatus,
     pub(super) table: LabelTable,
@@ -40,6 +42,9 @@ impl LabelsReport {
         let mut causes = self.likely_causes();
         causes.extend(Some(response.warning.clone()).filter(|warning| !warning.is_empty()));
         causes.push(match self.table.join {
+            _ if self.is_published => {
+                format!("the values must be those of the predictions' `{}`", self.join_column())
+            }
             JoinKind::Request => "the IDs must be those of the answers' `x-request-id`".to_owned(),
             _ => format!("the values must be those of the requests' `{}`", self.capture.key),
         });
@@ -71,7 +76,7 @@ impl LabelsReport {
             return causes;
         }
 
-        if capture.sample < 1.0 {
+        if capture.sample < 1.0 && !self.is_published {
             let sample = exact_percent(capture.sample);
             causes.push(format!("`sample: {sample}` captures only that share of the requests"));
         }
@@ -93,11 +98,20 @@ impl LabelsReport {
                 exact_duration(capture.keep_ms)
             ));
         }
-        causes.push(
+        if self.is_published {
+            let cause = format!(
+                "labels do not wait for their predictions; send those first, with `runyard deploy \
+                 predictions {} FILE` or a scoring run, and then this table again",
+                self.deployment
+            );
+            causes.insert(0, cause);
+        } else {
+            causes.push(
             "requests of the last 10 seconds may not have left their gateway; it is safe to send \
-             the table again"
+                 the table again"
                 .to_owned(),
-        );
+            );
+        }
         causes
     }
 }
@@ -176,6 +190,7 @@ mod tests {
     fn report(matched: u64, unmatched: u64) -> LabelsReport {
         LabelsReport {
             deployment: "churn".into(),
+            is_published: false,
             capture: v1::CaptureStatus { sample: 0.1, ..Default::default() },
             table: LabelTable {
                 join: JoinKind::Request,
@@ -214,6 +229,17 @@ mod tests {
         let document = report(2, 0).json().expect("JSON");
         assert_eq!((&document["matched"], &document["without_label"]), (&json!(2), &json!(4)));
         assert_eq!(document["likely_causes"], json!([]));
+    }
+
+    #[test]
+    fn published_deployment_asks_for_its_predictions_first() {
+        let report = LabelsReport { is_published: true, ..report(0, 9) };
+        let error = report.check_any_matched().expect_err("no match").render();
+        assert!(error.contains("runyard deploy predictions churn"), "{error}");
+        assert!(
+            !["gateway", "sample", "x-request-id"].iter().any(|it| error.contains(it)),
+            "{error}"
+        );
     }
 
     #[test]
