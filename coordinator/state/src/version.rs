@@ -151,7 +151,9 @@ pub(crate) const V5: u32 = 5;
 /// * A repository can log in as a GitHub App.
 /// * Users can create tokens that only the MLflow API accepts.
 /// * Deployments and aliases can be pinned, by a person, a rollback or a restore.
-/// * An alias can be rolled back, alone or with a deployment that reads it.
+/// * An alias can be rolled back, alone or with a deployment that reads it. A revision records the
+///   releases of such aliases.
+/// * The retry of a deploy stage also repeats the gate of an input, or of a release with the same weights.
 /// * A partial run records the tests that it leaves out, and waits for one that failed.
 /// * Deployments record their outages, which notify, and take the webhooks of a run that creates no revision.
 /// * A replica can be replaced while its node is only unreachable.

@@ -15,6 +15,21 @@ impl Cluster {
         cluster
     }
 
+    /// Returns a cluster in which `m-2` has released a prompt with an adapter under `inputs:`.
+    fn with_adapter() -> Self {
+        let mut cluster = Self::with_prompt();
+        cluster
+            .edit_pipeline("version: 2", "version: 3")
+            .edit_pipeline("      model: m@champion", "      model: m@1")
+            .edit_pipeline(
+                "needs: smoke",
+                "needs: smoke\n    inputs: { lora: 'model://m@champion' }",
+            )
+            .train("adapter")
+            .retire(1);
+        cluster
+    }
+
     fn prompt(&mut self, text: &str) -> &mut Self {
         self.edit("prompt.txt", text).push()
     }
@@ -51,6 +66,38 @@ fn prompt_that_stops_short_of_production_is_no_champion_until_its_retry() {
         cluster.fail(failing).prompt("second").evaluates("champion", "m-1");
         cluster.retry("m-2").evaluates("champion", "m-2");
     }
+}
+
+#[test]
+fn retry_of_a_prompt_is_judged_again() {
+    let mut cluster = Cluster::with_prompt();
+    cluster.fail("m-2/smoke").prompt("second");
+    let judged_at = |cluster: &Cluster| cluster.env.state.tasks[&task("m-2/gate")].ended_at;
+    let before = judged_at(&cluster);
+    assert_ne!(judged_at(cluster.retry("m-2")), before);
+}
+
+#[test]
+fn rollback_returns_an_adapter_to_the_release_of_the_restored_revision() {
+    let mut cluster = Cluster::with_adapter();
+    cluster.prompt("second").evaluates("champion", "m-3");
+    cluster.clone().raise_alarm().evaluates("champion", "m-2");
+    cluster.clone().train("other").roll_back_to(Some(2)).evaluates("champion", "m-2");
+
+    let mut undone = cluster.clone();
+    undone.retire(2).env.ok(crate::team::rollback(None));
+    undone.evaluates("champion", "m-2").undo_rollback().evaluates("champion", "m-3");
+
+    cluster.roll_back().evaluates("champion", "m-2");
+    cluster.train("other").approve("m-4/gate").evaluates("champion", "m-4");
+    cluster.roll_back().evaluates("champion", "m-2");
+}
+
+#[test]
+fn retry_of_a_rolled_back_canary_repeats_the_gate_of_its_adapter() {
+    let mut cluster = Cluster::with_adapter();
+    cluster.stall("m@3").prompt("second").roll_back().evaluates("champion", "m-2");
+    cluster.retry("m-3").approve("m-3/gate").evaluates("champion", "m-3").has_revisions(4);
 }
 
 #[test]

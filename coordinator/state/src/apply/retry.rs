@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::{ModelAt, Stage, StageKind};
+use runyard_pipeline::{Source, Stage, StageKind};
 use runyard_types::{DurationMs, Parent, StageName, TaskKey};
 
 use crate::command::RetryRun;
-use crate::entity::{Run, RunState, TaskState};
+use crate::entity::{Run, RunState, TaskState, promoted_alias};
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
@@ -198,8 +198,8 @@ impl State {
         Ok(())
     }
 
-    /// Returns the stages to rerun before retrying a deploy stage. If a gate of this run moved the
-    /// alias that the stage follows, and the alias has since moved back, these are that gate and
+    /// Returns the stages to rerun before retrying a deploy stage. If a gate of this run moved an
+    /// alias that the stage follows, and another release has the alias now, these are that gate and
     /// the stages between the two.
     ///
     /// The alias then points to the model that is already serving, so the deploy stage alone would
@@ -210,25 +210,33 @@ impl State {
             return Vec::new();
         };
         let Parent::Stage { stage: deploy_stage, .. } = &deploy.parent else { return Vec::new() };
-        let ModelAt::Alias(alias) = &deployment.model.at else { return Vec::new() };
+        let is_input = |source: Source| {
+            self.version_has_pins()
+                && run
+                    .stage_of(deploy)
+                    .is_some_and(|stage| stage.inputs.values().any(|input| input.source == source))
+        };
 
-        let alias_root = self
-            .model(&run.project, &deployment.model.name)
-            .and_then(|model| model.version(model.aliases.get(alias)?.version))
-            .map(|version| version.root);
         let was_promotion_undone = |stage: &&Stage| {
             let StageKind::Gate(gate) = &stage.kind else { return false };
-            let Some(promote) = &gate.promote else { return false };
+            let (Some(promote), Some(alias)) = (&gate.promote, promoted_alias(stage)) else {
+                return false;
+            };
+            let alias_root = self.model_at(&run.project, &alias).map(|version| version.root);
+            let has_other_evaluation = self
+                .result_task(run, &stage.name)
+                .and_then(|task| task.gate.as_ref()?.evaluation.as_ref())
+                .is_some_and(|it| self.alias_evaluation_key(&run.project, &alias) != Some(it.key));
+
             // Of a sweep, only the best trial counts: another may be the earlier champion.
             let mut promoted_roots = self
                 .stage_tasks(&run.project, &run.name, &promote.stage)
                 .filter(|task| task.sweep_role.is_none())
                 .chain(self.result_task(run, &promote.stage))
                 .filter_map(|task| Some(task.result.outputs.get(promote.output.as_str())?.root));
-            promote.model == deployment.model.name
-                && promote.alias == *alias
+            (alias == deployment.model || is_input(Source::Model(alias)))
                 && run.stages.get(&stage.name).is_some_and(|progress| progress.is_success())
-                && !promoted_roots.any(|root| Some(root) == alias_root)
+                && (has_other_evaluation || !promoted_roots.any(|root| Some(root) == alias_root))
         };
 
         let gates = run.pipeline.stages.iter().filter(was_promotion_undone);

@@ -133,6 +133,13 @@ impl Deployment {
         self.revision(self.serving.or(self.stopped_for_capacity)?)
     }
 
+    /// Returns the revision that a rollback is starting, or else the one that serves or was stopped to
+    /// free capacity.
+    pub fn restored_or_serving(&self) -> Option<&Revision> {
+        let restored = self.rolling_back_from.and(self.rolling_revision());
+        restored.or(self.serving_or_stopped_for_capacity())
+    }
+
     /// Returns whether the deployment serves the model `root` and is not rolling back from it.
     pub(crate) fn serves(&self, root: Digest) -> bool {
         self.rolling_back_from.is_none()

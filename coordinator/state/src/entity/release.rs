@@ -126,6 +126,9 @@ pub struct RevisionRelease {
     /// Whether the pipeline file has `version: 3` or later, so that a rollback pins.
     #[serde(default, skip_serializing_if = "is_default")]
     pub pins_on_rollback: bool,
+    /// The releases of the aliases under `inputs:`, by model and number. Empty before state version 6.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub input_releases: BTreeSet<(ModelName, u64)>,
 }
 
 /// Blocks releases with the sources of a rolled-back release until an operator allows them.

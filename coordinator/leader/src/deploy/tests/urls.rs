@@ -53,6 +53,7 @@ fn host_name_does_not_capture_the_path_of_an_older_deployment() {
             server_code: None,
             is_staging: false,
             pins_on_rollback: false,
+            input_releases: Default::default(),
         });
 
         assert_eq!(routes_of([with_host, created("b", "shop", 2)])[0].reserved_names, reserved);

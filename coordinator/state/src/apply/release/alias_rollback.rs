@@ -2,10 +2,11 @@
 //!
 //! A `root` is the digest of a model's weights.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use runyard_pipeline::{ModelAt, ModelRef};
-use runyard_types::{Digest, ProjectName};
+use runyard_types::{Digest, ModelName, ProjectName};
 
 use super::DeploymentKey;
 use super::alias_targets::AliasWrite;
@@ -14,7 +15,7 @@ use super::pins::check_reason_length;
 use crate::command::RollBackAlias;
 use crate::entity::{
     AliasTarget, AliasTargets, Deployment, Objection, ObjectionKind, PinTarget, Release,
-    ReleaseOutcome, Revision, format_utc_minute,
+    ReleaseOutcome, Revision, RevisionSpec, Run, format_utc_minute,
 };
 use crate::error::CommandError;
 use crate::event::EventKind;
@@ -41,7 +42,7 @@ impl State {
 
         let cause = rollback_cause(principal, reason);
         self.allow_rolled_back_model(project, good.root);
-        self.keep_out_weights_after(&good, &bad, &cause);
+        self.roll_back_releases_after(&good, &bad, &cause);
         self.return_alias(ctx, &good, format!("rollback {cause}"));
         let event = EventKind::AliasRolledBack {
             model: alias.name.clone(),
@@ -73,11 +74,12 @@ impl State {
 
         let Some(to) = to else {
             let is_earlier = |release: &Release| bad.release.is_none_or(|bad| release.number < bad);
-            return others.find(|it| is_earlier(it) && it.rollbacks.is_empty() && rollback_of(it).is_none()).ok_or_else(|| {
+            return others.find(|it| is_earlier(it) && !it.was_rolled_back() && rollback_of(it).is_none()).ok_or_else(|| {
                 format!("it has no earlier release with other weights that was not rolled back; {remedy}")
             });
         };
-        let good = others.find(|it| it.version == Some(*to)).ok_or_else(|| {
+        let of_version = others.filter(|it| it.version == Some(*to));
+        let good = of_version.min_by_key(|it| it.was_rolled_back()).ok_or_else(|| {
             format!("version {to} has its current weights, was removed, or was never released to it; {remedy}")
         })?;
         match rollback_of(good) {
@@ -88,8 +90,28 @@ impl State {
         }
     }
 
-    /// Returns each alias under the `inputs:` of the rolled-back `bad` to what `good` has, if the
-    /// pipeline of `bad` moved it. Reverses that if `bad` was the target of a rollback that is undone.
+    /// Returns the releases that the aliases under `inputs:` stand for when `run` deploys `spec`: the
+    /// run's own, or else the one that holds the alias.
+    pub(super) fn input_releases(
+        &self,
+        run: &Run,
+        spec: &RevisionSpec,
+    ) -> BTreeSet<(ModelName, u64)> {
+        let inputs = spec.input_models().filter(|_| self.version_has_pins());
+        let releases = inputs.filter_map(|(alias, root)| {
+            let holder = self.current_target(&run.project, &alias)?.release;
+            let release = self
+                .releases_of(&run.project, &alias.name)
+                .filter(|it| it.model == alias && it.root == root && !it.has_ended_unreleased())
+                .max_by_key(|it| (it.belongs_to(run), Some(it.number) == holder, it.number))?;
+            Some((alias.name.clone(), release.number))
+        });
+        releases.collect()
+    }
+
+    /// Returns each alias under the `inputs:` of the rolled-back `bad` to the release that `good` has,
+    /// if the pipeline of `bad` moved it. If `bad` was itself the target of a rollback, which has failed
+    /// or is undone, the alias goes on to `good`.
     pub(super) fn move_input_aliases_back(
         &mut self,
         ctx: &mut ApplyContext,
@@ -99,79 +121,112 @@ impl State {
     ) {
         let Some(deployment) = self.deployment(project, name).cloned() else { return };
         let cause = self.release_of(project, bad).and_then(|it| it.rollbacks.get(name).cloned());
-        let is_undone = deployment.is_restart(bad) && deployment.rolling_back_from.is_none();
+        if cause.is_none() && !deployment.is_restart(bad) {
+            return;
+        }
+        let is_undone = cause.is_none() && deployment.rolling_back_from.is_none();
 
-        for (alias, bad_root) in
-            bad.spec.input_models().filter(|(_, root)| !good.has_weights(*root))
-        {
-            let good_root = good
-                .spec
-                .input_models()
-                .find(|(it, _)| it.name == alias.name)
-                .map(|(_, root)| root);
-            // If `good` lacks the input, the alias returns to where the run of `bad` found it.
-            let is_restored = |it: &&Release| match good_root {
-                Some(root) => it.root == root,
-                None => {
-                    it.outcome == ReleaseOutcome::Released
-                        && it.run.as_ref() != bad.task.as_ref().and_then(|task| task.run())
+        for (alias, root) in bad.spec.input_models() {
+            let keeps_weights = good.has_weights(root);
+            if !keeps_weights {
+                if let Some(cause) = cause.as_ref().filter(|_| deployment.pins_on_rollback(bad)) {
+                    let label = format!("the input {alias} of {name}");
+                    self.keep_out_weights(project, root, &label, cause);
+                } else if let Some(root) = good.input_root(&alias.name).filter(|_| is_undone) {
+                    self.releases.alias_rollbacks.remove_mut(&(project.clone(), root));
                 }
+            }
+
+            let Some(target) = self.current_target(project, &alias) else { continue };
+            let restored = if keeps_weights {
+                self.input_release_with_same_weights(&deployment, &alias, &target, [bad, good])
+            } else {
+                self.input_release_with_other_weights(&deployment, &alias, &target, [bad, good])
             };
-            let restored = self
-                .former_holders(project, &alias)
-                .find(is_restored)
-                .filter(|it| it.root != bad_root)
-                .cloned();
-            let target = self.current_target(project, &alias).filter(|target| {
-                self.model_root(project, &alias.name, target.version) == Some(bad_root)
-            });
+            let Some(restored) = restored else { continue };
 
-            if let Some(cause) = &cause {
-                if deployment.pins_on_rollback(bad) {
-                    self.keep_out_weights(
-                        project,
-                        bad_root,
-                        &format!("the input {alias} of {name}"),
-                        cause,
-                    );
+            let deployer = bad.release.as_ref().and_then(|it| it.origin.as_ref());
+            let is_own_move = deployer
+                .zip(target.origin.as_ref())
+                .is_some_and(|(deployer, mover)| deployer.run.pipeline == mover.run.pipeline);
+            let is_released = restored.outcome == ReleaseOutcome::Released;
+            let should_return = if is_undone {
+                !is_released
+            } else {
+                is_own_move && (is_released || cause.is_some())
+            };
+            if should_return {
+                if let Some(cause) = &cause {
+                    self.roll_back_releases_after(&restored, &target, cause);
                 }
-                if let Some((restored, target)) = restored.zip(target)
-                    && self.was_moved_only_for(&deployment, bad, &target, bad_root)
-                {
-                    self.keep_out_weights_after(&restored, &target, cause);
-                    self.return_alias(ctx, &restored, by.to_owned());
-                }
-            } else if let Some(root) = good_root.filter(|_| is_undone) {
-                self.releases.alias_rollbacks.remove_mut(&(project.clone(), root));
-                if let Some(restored) =
-                    target.and(restored).filter(|it| it.outcome != ReleaseOutcome::Released)
-                {
-                    self.return_alias(ctx, &restored, by.to_owned());
-                }
+                self.return_alias(ctx, &restored, by.to_owned());
             }
         }
     }
 
-    /// Returns whether the pipeline of `bad` moved an alias to `target`, whose weights are `root`, and
-    /// they have not gone on from staging to production.
-    fn was_moved_only_for(
+    /// Returns the release that gets the input `alias` back if only the server has changed, and `target`
+    /// stands for `bad`.
+    fn input_release_with_same_weights(
         &self,
-        deployment: &Deployment,
-        bad: &Revision,
+        Deployment { project, name, .. }: &Deployment,
+        alias: &ModelRef,
         target: &AliasTarget,
-        root: Digest,
-    ) -> bool {
-        let deployer = bad.release.as_ref().and_then(|it| it.origin.as_ref());
-        let mover = target.origin.as_ref().filter(|_| !target.by_hand);
+        [bad, good]: [&Revision; 2],
+    ) -> Option<Release> {
+        let good = self.production_revision((project, name), bad, good).unwrap_or(good);
+        let bad = self.input_release(project, alias, bad)?;
+        let good = self.input_release(project, alias, good)?;
+
+        // A release with deployments of its own is rolled back with those.
+        let is_restored = bad.deployments.is_empty()
+            && good.root == bad.root
+            && good.number != bad.number
+            && self.stands_for(bad.alias_key()?, target, &bad);
+        is_restored.then_some(good)
+    }
+
+    /// Returns the release that gets the input `alias` back if `target` has the weights of `bad`, unless
+    /// a person chose them or they have gone on from staging to production.
+    fn input_release_with_other_weights(
+        &self,
+        Deployment { project, name, .. }: &Deployment,
+        alias: &ModelRef,
+        target: &AliasTarget,
+        [bad, good]: [&Revision; 2],
+    ) -> Option<Release> {
+        let root = self.model_root(project, &alias.name, target.version)?;
+        let is_of_bad = bad.spec.input_models().any(|(it, other)| it == *alias && other == root);
         let is_in_production = bad.is_staging()
-            && self.deployments_in(&deployment.project).any(|it| {
-                it.name != deployment.name
+            && self.release_of(project, bad).is_some_and(|it| it.rollbacks.contains_key(name))
+            && self.deployments_in(project).any(|it| {
+                it.name != *name
                     && it.serving_revision().is_some_and(|serving| serving.has_weights(root))
             });
-        !is_in_production
-            && deployer
-                .zip(mover)
-                .is_some_and(|(deployer, mover)| deployer.run.pipeline == mover.run.pipeline)
+        if !is_of_bad || target.by_hand || is_in_production {
+            return None;
+        }
+
+        // If `good` lacks the input, the alias returns to where the run of `bad` found it.
+        let is_restored = |it: &&Release| match good.input_root(&alias.name) {
+            Some(root) => it.root == root,
+            None => {
+                it.outcome == ReleaseOutcome::Released
+                    && it.run.as_ref() != bad.task.as_ref().and_then(|task| task.run())
+            }
+        };
+        self.input_release(project, alias, good)
+            .or_else(|| self.former_holders(project, alias).find(is_restored).cloned())
+            .filter(|it| it.root != root)
+    }
+
+    fn input_release(
+        &self,
+        project: &ProjectName,
+        alias: &ModelRef,
+        revision: &Revision,
+    ) -> Option<Release> {
+        let mut holders = self.former_holders(project, alias);
+        holders.find(|it| revision.has_input_release(&alias.name, it.number)).cloned()
     }
 
     fn keep_out_weights(&mut self, project: &ProjectName, root: Digest, label: &str, cause: &str) {
@@ -204,10 +259,10 @@ impl State {
     }
 
     /// Records the rollback of the releases after `good`, up to `bad`. Going forward records none.
-    fn keep_out_weights_after(&mut self, good: &Release, bad: &AliasTarget, cause: &str) {
+    fn roll_back_releases_after(&mut self, good: &Release, bad: &AliasTarget, cause: &str) {
         let passed = self.releases_of(&good.project, &good.model.name).filter(|release| {
             release.model == good.model
-                && release.root != good.root
+                && release.number != good.number
                 && (good.number..=bad.release.unwrap_or(u64::MAX)).contains(&release.number)
                 && (release.outcome == ReleaseOutcome::Released
                     || bad.release == Some(release.number))
@@ -215,7 +270,9 @@ impl State {
         for mut release in Vec::from_iter(passed.cloned()) {
             let label =
                 format!("{}@{}", release.model.name, release.version.unwrap_or(bad.version));
-            self.keep_out_weights(&good.project, release.root, &label, cause);
+            if release.root != good.root {
+                self.keep_out_weights(&good.project, release.root, &label, cause);
+            }
             if release.outcome == ReleaseOutcome::Released {
                 release.outcome = ReleaseOutcome::RolledBack(cause.to_owned());
                 self.releases.history.insert_mut(release.key(), Arc::new(release));
@@ -259,7 +316,17 @@ impl State {
     }
 }
 
+impl Release {
+    fn was_rolled_back(&self) -> bool {
+        !self.rollbacks.is_empty() || matches!(self.outcome, ReleaseOutcome::RolledBack(_))
+    }
+}
+
 impl Revision {
+    fn input_root(&self, model: &ModelName) -> Option<Digest> {
+        self.spec.input_models().find(|(it, _)| it.name == *model).map(|(_, root)| root)
+    }
+
     /// Returns whether `root` is the revision's model, or one of its inputs.
     pub(super) fn has_weights(&self, root: Digest) -> bool {
         self.spec.models().any(|(_, other)| other == root)

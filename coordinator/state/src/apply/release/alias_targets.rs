@@ -341,7 +341,7 @@ impl State {
 
     /// If `deployment` is a staging deployment, returns what production serves under the alias of
     /// `bad`. A revision that has the model of `bad` is preferred.
-    fn production_revision(
+    pub(super) fn production_revision(
         &self,
         (project, deployment): DeploymentKey<'_>,
         bad: &Revision,

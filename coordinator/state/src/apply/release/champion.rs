@@ -249,11 +249,24 @@ impl State {
         [bad, good]: [&Revision; 2],
     ) -> Option<u64> {
         let (bad, good) = (self.release_of(project, bad)?, self.release_of(project, good)?);
-        let holder = self.holder(key, settled)?;
-        let stands_for_bad =
-            holder.root == bad.root && holder.evaluation_key() == Some(bad.evaluation_key()?);
-        (stands_for_bad && good.root == bad.root && !good.has_ended_unreleased())
-            .then_some(good.number)
+        (self.stands_for(key, settled, bad)
+            && good.root == bad.root
+            && !good.has_ended_unreleased())
+        .then_some(good.number)
+    }
+
+    /// Returns whether `target` has the weights and the evaluation of `release`.
+    pub(super) fn stands_for(
+        &self,
+        key: AliasKey<'_>,
+        target: &AliasTarget,
+        release: &Release,
+    ) -> bool {
+        self.holder(key, target).is_some_and(|holder| {
+            holder.root == release.root
+                && holder.evaluation.is_some()
+                && holder.evaluation_key() == release.evaluation_key()
+        })
     }
 
     /// Returns each evaluation that a later gate may need, with its model and version.

@@ -182,7 +182,10 @@ impl State {
                 // The settled target is that of the alias's last move that became final.
                 alias.targets().settled.is_some_and(|target| target.release == Some(*number))
             })
-            || revisions.any(|revision| revision.release_key(project).as_ref() == Some(key))
+            || revisions.any(|revision| {
+                revision.release_key(project).as_ref() == Some(key)
+                    || revision.has_input_release(model, *number)
+            })
     }
 
     pub(super) fn add_approver(&mut self, release: Option<ReleaseKey>, principal: &str) {
@@ -193,6 +196,10 @@ impl State {
 }
 
 impl Revision {
+    pub(super) fn has_input_release(&self, model: &ModelName, number: u64) -> bool {
+        self.release.as_ref().is_some_and(|it| it.input_releases.contains(&(model.clone(), number)))
+    }
+
     pub(super) fn release_key(&self, project: &ProjectName) -> Option<ReleaseKey> {
         Some((project.clone(), self.spec.model.clone(), self.release.as_ref()?.number))
     }

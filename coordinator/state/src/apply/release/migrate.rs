@@ -123,6 +123,7 @@ impl State {
             run.as_ref().and_then(|run| Some((run, run.stage_of(revision.task.as_ref()?)?)));
         let record = RevisionRelease {
             pins_on_rollback: false,
+            input_releases: Default::default(),
             number: release.number,
             origin: self.origin_of_release(&release),
             server_code: None,

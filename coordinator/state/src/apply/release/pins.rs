@@ -130,8 +130,7 @@ impl State {
     pub fn keeps_served_models(&self, project: &ProjectName, stage: &Stage) -> bool {
         let StageKind::Deploy(deploy) = &stage.kind else { return false };
         let Some(deployment) = self.deployment(project, &deploy.name) else { return false };
-        let restored = deployment.rolling_back_from.and(deployment.rolling_revision());
-        let serving = restored.or(deployment.serving_or_stopped_for_capacity());
+        let serving = deployment.restored_or_serving();
         deployed_models(stage).all(|model| {
             serving
                 .zip(self.model_at(project, model))

@@ -30,7 +30,7 @@ struct StageRelease<'a> {
 }
 
 impl StageRelease<'_> {
-    fn revision_record(&self) -> RevisionRelease {
+    fn revision_record(&self, state: &State) -> RevisionRelease {
         let Self { run, stage, deploy, key: (_, _, release_number), sources, .. } = self;
         RevisionRelease {
             number: *release_number,
@@ -40,6 +40,7 @@ impl StageRelease<'_> {
                 .and_then(|sources| sources.servers.get(&deploy.name)?.code),
             is_staging: !run.release_deploy_stages(&deploy.model, Some(stage)).is_empty(),
             pins_on_rollback: run.pipeline.version >= 3,
+            input_releases: state.input_releases(run, &self.spec),
         }
     }
 }
@@ -101,7 +102,7 @@ impl State {
         let identical_revision = self.identical_serving_revision(
             deployment_key,
             spec,
-            release.revision_record().server_code,
+            release.revision_record(self).server_code,
         );
         let cause =
             ServeCause::DeployStage { run, stage, deploy, sources: release.sources.as_ref() };
@@ -177,7 +178,7 @@ impl State {
         } else {
             self.set_capture(ctx, task);
             let task = Some(task.clone());
-            let record = Some(release.revision_record());
+            let record = Some(release.revision_record(self));
             CommandReply::Revision(self.start_revision(
                 ctx,
                 deployment_key,
@@ -219,7 +220,7 @@ impl State {
         confirming: StageRelease<'_>,
         number: u32,
     ) -> Result<(), CommandError> {
-        let newer = confirming.revision_record();
+        let newer = confirming.revision_record(self);
         let StageRelease { run, deploy: Deploy { name, .. }, sources, .. } = confirming;
         let revision =
             self.deployment(&run.project, name).and_then(|deployment| deployment.revision(number));
