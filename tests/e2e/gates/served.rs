@@ -126,6 +126,14 @@ fn champion_has_the_live_server_and_files_outside_code_count() {
     let worse = project.run(&[("prompt", "10")], REJECTED);
     assert_estimate(condition(&project.record(&worse), "margin"), -0.1);
 
+    // The retry compares with the server that the rollback restores.
+    project.cluster.cli(&project.folder, &["rollback", "churn"]).exits(0);
+    project.cluster.cli(&project.folder, &["retry", "churn-3"]).exits(0);
+    let passed = ["watch", "churn-3/gate", "--wait-for", "succeeded"];
+    project.cluster.cli(&project.folder, &passed).exits(0);
+    assert_estimate(condition(&project.record(&worse), "margin"), 0.1);
+    project.cluster.cli(&project.folder, &["cancel", "churn-3"]).exits(0);
+
     let check =
         "  check: { gate: { results: eval, checks: { a: { metric: correct, min: 0.3 } } } }\n";
     write_files(&project.folder, &[("runyard.yaml", (pipeline + check).as_str())]);

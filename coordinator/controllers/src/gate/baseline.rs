@@ -108,8 +108,9 @@ impl<'a> Evaluation<'a> {
     ) -> Result<ReleasedStage, String> {
         let Self { store, state, run, stage } = *self;
         let release = model.release.as_ref().map_err(String::clone)?;
+        let released_by = release.released_by(stage);
         let mut added = run.released_stages.values();
-        match added.find(|it| it.gate == release.gate && it.definition.name == stage.name) {
+        match added.find(|it| it.gate == *released_by && it.definition.name == stage.name) {
             Some(added) => Ok(ReleasedStage::clone(added)),
             None => release.stage_for(store, RunInState { state, run }, stage),
         }

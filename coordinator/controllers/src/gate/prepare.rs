@@ -51,8 +51,14 @@ pub(super) fn awaits_baselines(state: &State, run: &Run, gate: &Gate) -> bool {
         let Ok(version) = model_version(state, &run.project, model) else { continue };
         let released_by = releasing_gate(RunInState { state, run }, gate, Some(model));
         for root in version.roots() {
-            let mut found = [released_by.map(|(gate, _)| gate), None]
-                .into_iter()
+            // Only the archive can tell whether a deploy task has replaced the gate's server.
+            let running_servers = run.released_stages.iter().filter(|(name, released)| {
+                released.definition.server.is_some()
+                    && run.stages.get(*name).is_some_and(|progress| !progress.is_final())
+            });
+            let mut found = running_servers
+                .map(|(_, released)| Some(&released.gate))
+                .chain([released_by.map(|(gate, _)| gate), None])
                 .map(|released_by| reference_tasks(state, run, &gate.results, root, released_by));
             let Some(tasks) = found.find(|tasks| !tasks.is_empty()) else { return false };
             is_waiting |= tasks.iter().any(|task| !task.state.is_final());

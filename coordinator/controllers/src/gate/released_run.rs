@@ -57,7 +57,7 @@ fn redeploying_run<'a>(
     let champion = model.filter(|model| server.aliases.contains(*model))?;
     let root = model_root(state, &run.project, champion).ok()?;
     let deployment = &server.stage.deploy()?.name;
-    let revision = state.deployment(&run.project, deployment)?.serving_revision()?;
+    let revision = state.deployment(&run.project, deployment)?.restored_or_serving()?;
     let name = &revision.release.as_ref()?.origin.as_ref()?.run;
 
     let (stage, _) = judged.run.deploy_stages().find(|(_, deploy)| deploy.name == *deployment)?;
@@ -118,6 +118,20 @@ impl ReleasedRun {
         })
     }
 
+    /// Returns the task that identifies the baseline's side of `evaluation`: the deploy task that has
+    /// replaced its server, or else its gate.
+    pub(super) fn released_by(&self, evaluation: &Stage) -> &TaskKey {
+        if let Some(Ok(loaded)) = &self.redeployed
+            && let Some(server) = evaluation.server.as_ref().and_then(|it| it.stage.deploy())
+            && let Some((stage, _)) =
+                loaded.run.deploy_stages().find(|(_, it)| it.name == server.name)
+            && let Some(task) = loaded.in_state().state.result_task(&loaded.run, &stage.name)
+        {
+            return &task.key;
+        }
+        &self.gate
+    }
+
     pub(super) fn evaluation(&self) -> Option<&Stage> {
         judged_stage(&self.loaded.run, &self.gate)
     }
@@ -159,7 +173,8 @@ impl ReleasedRun {
     ) -> Result<ReleasedStage, String> {
         let project = &today.run.project;
         let source = self.redeployed.clone().unwrap_or_else(|| Ok(self.loaded.clone()))?;
-        let mut stage = released_stage((today, evaluation), (source.in_state(), &self.gate))?;
+        let mut stage =
+            released_stage((today, evaluation), (source.in_state(), self.released_by(evaluation)))?;
         let inputs = stage.input_trees().map(|(name, root)| (format!("input `{name}`"), root));
         for (what, root) in inputs.chain(stage.code_roots().map(|root| ("code".to_owned(), root))) {
             if !store.has_tree(project, root).unwrap_or(false) {

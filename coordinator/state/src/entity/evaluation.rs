@@ -45,7 +45,7 @@ pub struct ReleaseEvaluation {
 /// With `server:`, only the server is as released, and the client is today's.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ReleasedStage {
-    /// The gate that judged the release.
+    /// The gate that judged the release, or the deploy task that has replaced its server.
     pub gate: TaskKey,
     /// The released definition, with the name, the needs and the test's inputs of today's.
     pub definition: Stage,
