@@ -104,6 +104,12 @@ impl DecisionRecord {
     }
 
     fn one_seed_sentence(&self) -> Option<String> {
+        let model = &self.candidate.model;
+        let mut baselines = self.champion.iter().chain(&self.anchor);
+        if !model.is_empty() && baselines.all(|side| side.model == *model) {
+            return None;
+        }
+
         let has_one_seed = |condition: &ConditionRecord| {
             condition.kind == ConditionKind::Margin
                 && !condition.is_against_stage

@@ -12,6 +12,10 @@ fn one_seed_compares_weights_and_adds_no_seed_figures() {
     assert_eq!(record.findings, record.statistical_remarks());
     assert!(record.seed_method.is_none() && condition(&record).seeds.is_none());
 
+    let mut same_weights = record;
+    same_weights.candidate.model = same_weights.champion.clone().expect("a champion").model;
+    assert!(same_weights.statistical_remarks().iter().all(|it| it.title != "one seed"));
+
     let floor = gate([CheckSpec { min: Some(0.5), ..accuracy() }]);
     assert_eq!(compare(&floor, &[88.0], &[]).findings, []);
 }
