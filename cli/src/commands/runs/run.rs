@@ -249,11 +249,23 @@ async fn finish(
     }
 
     if args.exit_status
-        && let Some(code) = remote_exit_code(&run)
+        && let Some(outcome) = exit_status_outcome(env, &run)
     {
-        return Ok(ExitOutcome(code));
+        return Ok(outcome);
     }
     client.run_exit_outcome(&run).await
+}
+
+/// Returns the outcome for `--exit-status`, and warns if it hides a failure, such as a gate's rejection.
+pub(super) fn exit_status_outcome(env: &CommandContext, run: &v1::Run) -> Option<ExitOutcome> {
+    let code = remote_exit_code(run)?;
+    if code == 0 && run.state != RunState::Succeeded {
+        env.printer.warn(
+            "warning: the run did not succeed, but --exit-status gives 0 because no command failed; \
+             omit it to get the run's exit code",
+        );
+    }
+    Some(ExitOutcome(code))
 }
 
 /// Returns the most useful commands to suggest after a run: show its sweeps, and list its

@@ -116,9 +116,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
     env.printer.show(&crate::commands::inspect::describe::RunView::new(finished_run.clone()))?;
     if args.exit_status
-        && let Some(code) = super::run::remote_exit_code(&finished_run)
+        && let Some(outcome) = super::run::exit_status_outcome(env, &finished_run)
     {
-        return Ok(ExitOutcome(code));
+        return Ok(outcome);
     }
     client.run_exit_outcome(&finished_run).await
 }
