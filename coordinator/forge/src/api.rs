@@ -74,6 +74,7 @@ impl ApiClient {
         repository_path: &str,
         id: &str,
         key_pem: &str,
+        submodules: &[String],
     ) -> Result<Self, ForgeError> {
         let client = |limited_path: &str| Self {
             kind: ForgeKind::GitHub,
@@ -82,7 +83,8 @@ impl ApiClient {
             app: None,
             rate_limiter: TokenRateLimiter::new(base, Some(&format!("{limited_path} {key_pem}"))),
         };
-        let app = GitHubApp::new(client(repository_path), repository_path, id, key_pem)?;
+        let app =
+            GitHubApp::new(client(repository_path), repository_path, id, key_pem, submodules)?;
         // All tokens of an installation share its limits, and an owner has one installation.
         let owner_path = repository_path.rsplit_once('/').map_or("", |(owner, _)| owner);
         Ok(Self { app: Some(Box::new(app)), ..client(owner_path) })

@@ -49,17 +49,18 @@ impl Forge {
     }
 
     /// Creates a client that logs in as a GitHub App, without sending a request. `id` is the app ID or
-    /// the client ID.
+    /// the client ID. Its tokens cover this repository, and those of the same owner named in `submodules`.
     pub fn for_github_app(
         api: &str,
         repository_url: &str,
         id: &str,
         key_pem: &str,
+        submodules: &[String],
     ) -> Result<Self, ForgeError> {
         let api = parse_api_url(api)?;
         let repository_path = repository_path(ForgeKind::GitHub, &api, repository_url)?;
         Ok(Self {
-            api: ApiClient::for_github_app(&api, &repository_path, id, key_pem)?,
+            api: ApiClient::for_github_app(&api, &repository_path, id, key_pem, submodules)?,
             repository_path,
             pages: PageReader::default(),
             token_user_id: OnceLock::new(),

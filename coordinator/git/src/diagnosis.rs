@@ -124,6 +124,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn hidden_submodule_points_to_the_scope_of_an_app() {
+        let error = diagnose("fetch", "remote: Repository not found.", true);
+        assert!(error.in_submodule("lib").remedy().contains("--app-submodule"));
+    }
+
+    #[test]
     fn web_page_points_to_the_account() {
         let stderr = "fatal: https://h.invalid/a.git/info/refs not valid: could not determine hash \
                       algorithm; is this a git repository?";

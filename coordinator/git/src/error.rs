@@ -9,6 +9,7 @@ use std::time::Duration;
 pub struct GitError {
     pub(crate) kind: GitErrorKind,
     message: String,
+    is_in_submodule: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +52,7 @@ pub(crate) enum GitErrorKind {
 
 impl GitError {
     pub(crate) fn new(kind: GitErrorKind, operation: impl Display, cause: impl Display) -> Self {
-        Self { kind, message: format!("failed to {operation}: {cause}") }
+        Self { kind, message: format!("failed to {operation}: {cause}"), is_in_submodule: false }
     }
 
     pub(crate) fn disk(error: impl Display) -> Self {
@@ -59,7 +60,11 @@ impl GitError {
     }
 
     pub(crate) fn in_submodule(self, path: &str) -> Self {
-        Self { message: format!("submodule {path:?}: {}", self.message), ..self }
+        Self {
+            message: format!("submodule {path:?}: {}", self.message),
+            is_in_submodule: true,
+            ..self
+        }
     }
 
     /// Returns what the user can do about the error.
@@ -72,6 +77,10 @@ impl GitError {
             }
             Kind::InvalidName => {
                 "use a full commit ID, a full ref name, and a path relative to the repository's root"
+            }
+            Kind::Credential | Kind::NotFound if self.is_in_submodule => {
+                "check the URL in .gitmodules, and that the repository's --credential or --ssh-key can \
+                 read it; a GitHub App needs `runyard repos set NAME --app-submodule REPOSITORY`"
             }
             Kind::Credential => {
                 "store a valid token or SSH key with `runyard secrets set SECRET`, and name it with \

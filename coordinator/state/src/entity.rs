@@ -121,8 +121,8 @@ pub use release_sources::{
 pub use replay::{Replay, ReplayCounts, ReplayDetailsBlob};
 pub use replica_set::{REPLICAS_MAX, RevisionSize};
 pub use repository::{
-    CheckOutcome, CommitCheck, ForgeKind, PullRequest, PullRequestSeen, Repository, RepositoryRef,
-    RepositorySettings, TriggerDecision,
+    CheckOutcome, CommitCheck, ForgeKind, GitHubAppSettings, PullRequest, PullRequestSeen,
+    Repository, RepositoryRef, RepositorySettings, TriggerDecision,
 };
 pub use reproduction::{OriginalTrial, Reproduction};
 pub use reservation::PreemptionReservation;

@@ -1,5 +1,8 @@
 //! GitHub's endpoints for an app: they check its JWT, and issue installation tokens.
 
+use std::process::Command;
+use std::sync::LazyLock;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use jiff::Timestamp;
@@ -8,11 +11,13 @@ use serde_json::{Value, json};
 
 use crate::server::{RecordedRequest, Reply};
 
-/// A key that was made for these tests, and that nothing else trusts. It is PKCS #1, as GitHub's are.
-const KEY: &[u8] = include_bytes!("github_app_test_key.der");
+/// The app's private key. It is PKCS #1, as GitHub's are.
+static KEY: LazyLock<Vec<u8>> = LazyLock::new(generate_key);
+/// What precedes an RSA key's PKCS #1 form in its PKCS #8 form.
+const PKCS8_HEADER_BYTES: usize = 26;
 const JWT_LIFETIME_S_MAX: i64 = 600;
 
-/// The GitHub App that every mock of GitHub knows.
+/// The GitHub App that every mock of GitHub knows. It is installed on `team/ml` and `team/lib`.
 #[derive(Debug)]
 pub struct MockApp {
     pub is_installed: bool,
@@ -34,6 +39,7 @@ impl MockApp {
     pub const CLIENT_ID: &str = "Iv1.0a1b2c";
     pub(crate) const BOT: &str = "runyard[bot]";
 
+    /// Returns the private key. Needs `openssl`.
     pub fn key_pem() -> String {
         let label = "RSA PRIVATE KEY";
         let lines = Vec::from_iter(KEY.chunks(48).map(|chunk| STANDARD.encode(chunk))).join("\n");
@@ -64,7 +70,10 @@ impl MockApp {
             && claims["exp"]
                 .as_i64()
                 .is_some_and(|end| (1..=JWT_LIFETIME_S_MAX).contains(&(end - now)));
-        let asks_to_write = request.json()["permissions"]["statuses"] == "write";
+        let body = request.json();
+        let asks_to_write = body["permissions"]["statuses"] == "write";
+        let mut names = body["repositories"].as_array().into_iter().flatten();
+        let is_in_installation = names.all(|name| name == "ml" || name == "lib");
 
         Some(if !is_current {
             Reply::error(401, "'Expiration time' claim ('exp') is too far in the future")
@@ -72,6 +81,10 @@ impl MockApp {
             Reply::error(404, "Not Found")
         } else if is_lookup {
             Reply::json(200, &json!({ "id": 7, "app_slug": "runyard" }))
+        } else if !is_in_installation {
+            let message = "There is at least one repository that does not exist or is not accessible \
+                           to the parent installation.";
+            Reply::error(422, message)
         } else if asks_to_write && !self.can_write {
             Reply::error(422, "The permissions requested are not granted to this installation.")
         } else {
@@ -85,10 +98,19 @@ impl MockApp {
     }
 }
 
+fn generate_key() -> Vec<u8> {
+    let args = ["genpkey", "-algorithm", "RSA", "-pkeyopt", "rsa_keygen_bits:2048"];
+    let output = Command::new("openssl").args(args).output().expect("openssl starts");
+    assert!(output.status.success(), "{output:?}");
+    let pem = String::from_utf8_lossy(&output.stdout);
+    let encoded: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
+    STANDARD.decode(encoded).expect("PEM").split_off(PKCS8_HEADER_BYTES)
+}
+
 fn verified_claims(request: &RecordedRequest) -> Option<Value> {
     let jwt = request.header("authorization")?.strip_prefix("Bearer ")?;
     let (signed, signature) = jwt.rsplit_once('.')?;
-    let key = RsaKeyPair::from_der(KEY).expect("a valid key");
+    let key = RsaKeyPair::from_der(&KEY).expect("a valid key");
     let public = UnparsedPublicKey::new(&RSA_PKCS1_2048_8192_SHA256, key.public());
     public.verify(signed.as_bytes(), &URL_SAFE_NO_PAD.decode(signature).ok()?).ok()?;
 

@@ -108,7 +108,7 @@ impl RepositoryAccess {
         let (project, _) = key;
         let token = self.remote(state, project, settings)?.token;
         let app = match (&settings.github_app, &settings.credential) {
-            (Some(id), Some(name)) => Some((id, self.secret(state, project, name)?)),
+            (Some(app), Some(name)) => Some((app, self.secret(state, project, name)?)),
             _ => None,
         };
         let digest = Digest::of(&encode(&(kind, &settings.api, &settings.url, &token, &app)));
@@ -126,9 +126,13 @@ impl RepositoryAccess {
             ForgeKind::Gitea => runyard_forge::ForgeKind::Gitea,
         };
         let forge = Arc::new(match &app {
-            Some((id, key_pem)) => {
-                Forge::for_github_app(&settings.api, &settings.url, id, key_pem)?
-            }
+            Some((app, key_pem)) => Forge::for_github_app(
+                &settings.api,
+                &settings.url,
+                &app.id,
+                key_pem,
+                &app.submodules,
+            )?,
             None => Forge::new(kind, &settings.api, &settings.url, token.as_deref())?,
         });
         forges.retain(|repository, _| state.ci.repositories.contains_key(repository));

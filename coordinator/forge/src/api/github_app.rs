@@ -1,6 +1,7 @@
 //! Logs in as a GitHub App: its private key signs a JSON Web Token (JWT), for which GitHub issues an
 //! installation token that lasts an hour.
 
+use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use base64::Engine as _;
@@ -31,6 +32,9 @@ pub(super) struct GitHubApp {
     id: String,
     key: RsaKeyPair,
     repository_path: String,
+    /// The names of the repositories that a token covers. Without them it would cover the whole
+    /// installation, which any branch could then read as submodules.
+    scope: BTreeSet<String>,
     /// Sends the requests with the JWT, which have rate limits of their own.
     api: ApiClient,
     session: Mutex<Option<Session>>,
@@ -55,6 +59,7 @@ impl GitHubApp {
         repository_path: &str,
         id: &str,
         key_pem: &str,
+        submodules: &[String],
     ) -> Result<Self, ForgeError> {
         let key = match PrivateKeyDer::from_pem_slice(key_pem.as_bytes()) {
             Ok(PrivateKeyDer::Pkcs1(key)) => RsaKeyPair::from_der(key.secret_pkcs1_der()).ok(),
@@ -65,8 +70,10 @@ impl GitHubApp {
             let cause = "the credential is not an RSA private key in PEM format";
             ForgeError::new(OPERATION, cause, KEY_REMEDY).with_status(401)
         })?;
+        let own_name = repository_path.rsplit('/').next().map(str::to_owned);
+        let scope = submodules.iter().cloned().chain(own_name).collect();
         let (id, repository_path) = (id.to_owned(), repository_path.to_owned());
-        Ok(Self { id, key, repository_path, api, session: Mutex::default() })
+        Ok(Self { id, key, repository_path, scope, api, session: Mutex::default() })
     }
 
     /// Returns an installation token, and gets a new one if the last is about to expire.
@@ -106,8 +113,8 @@ impl GitHubApp {
         let response = self.api.send_with(request, Some(&jwt)).await?;
         let installation: InstallationJson = self.api.parse(OPERATION, &response)?;
 
-        // The token covers the installation's other repositories, which may be submodules.
         let body = json!({
+            "repositories": self.scope,
             "permissions": { "contents": "read", "pull_requests": "write", "statuses": "write" },
         });
         let path = format!("app/installations/{}/access_tokens", installation.id);
@@ -148,6 +155,12 @@ impl GitHubApp {
 /// Turns every refusal into a 401. Callers would mistake any other status for the response to their
 /// own request, and drop a commit status or deny a comment's author.
 fn login_error(error: ForgeError) -> ForgeError {
+    let scope_remedy = if error.mentions("at least one repository") {
+        "install the app on each --app-submodule, and check that no repository was renamed"
+    } else {
+        "give the app read access to contents and write access to commit statuses and pull requests, \
+         and accept that in its installation"
+    };
     let remedies = [
         (
             401,
@@ -158,11 +171,7 @@ fn login_error(error: ForgeError) -> ForgeError {
             "check that the app's installation is not suspended, and allows the coordinator's address",
         ),
         (404, "install the app on the repository, and check --github-app and the repository's URL"),
-        (
-            422,
-            "give the app read access to contents and write access to commit statuses and pull requests, \
-             and accept that in its installation",
-        ),
+        (422, scope_remedy),
     ];
     let error = error.permanent_if(false);
     match remedies.into_iter().find(|(status, _)| error.has_status(*status)) {

@@ -84,9 +84,8 @@ pub struct RepositorySettings {
     pub api: String,
     /// The secret with the access token for git and the API, or with the private key of `github_app`.
     pub credential: Option<SecretName>,
-    /// The app ID or client ID of the GitHub App as which the coordinators log in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub github_app: Option<String>,
+    pub github_app: Option<GitHubAppSettings>,
     pub ssh_key: Option<SecretName>,
     /// The secret that signs webhooks. Without it, webhooks are refused.
     pub webhook_secret: Option<SecretName>,
@@ -109,6 +108,15 @@ impl RepositorySettings {
     pub fn credentials(&self) -> impl Iterator<Item = &SecretName> {
         [&self.credential, &self.ssh_key, &self.webhook_secret].into_iter().flatten()
     }
+}
+
+/// The GitHub App as which the coordinators log in.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GitHubAppSettings {
+    /// The app ID or the client ID.
+    pub id: String,
+    /// The names of the owner's other repositories that its tokens cover.
+    pub submodules: Vec<String>,
 }
 
 /// The API that a repository's server offers.

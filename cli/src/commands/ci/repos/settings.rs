@@ -28,6 +28,10 @@ pub(super) struct SettingsArgs {
     /// with its private key
     #[arg(long, value_name = "ID")]
     pub(super) github_app: Option<String>,
+    /// Another private repository of the same owner that the GitHub App may fetch as a submodule;
+    /// repeatable
+    #[arg(long = "app-submodule", value_name = "NAME")]
+    pub(super) app_submodules: Vec<String>,
     /// Name of the secret with the SSH private key
     #[arg(long, value_name = "SECRET")]
     pub(super) ssh_key: Option<String>,
@@ -52,9 +56,9 @@ pub(super) struct SettingsArgs {
 }
 
 impl SettingsArgs {
-    /// Fails if the coordinator would ignore `--github-app`.
+    /// Fails if the coordinator would ignore the flags of a GitHub App.
     pub(super) async fn check_supported(&self, client: &Client) -> Result<()> {
-        if self.github_app.as_deref().is_none_or(str::is_empty) {
+        if self.github_app.iter().chain(&self.app_submodules).all(String::is_empty) {
             return Ok(());
         }
         let status = client.read(|client| {
@@ -94,6 +98,7 @@ impl SettingsArgs {
             api: self.api.or(keeps_api.then_some(old.api)).unwrap_or_default(),
             credential: self.credential.unwrap_or(old.credential),
             github_app: self.github_app.unwrap_or(old.github_app),
+            app_submodules: replace_list(self.app_submodules, old.app_submodules),
             ssh_key: self.ssh_key.unwrap_or(old.ssh_key),
             webhook_secret: self.webhook_secret.unwrap_or(old.webhook_secret),
             poll_ms: self.poll.map_or(old.poll_ms, to_ms),

@@ -92,6 +92,7 @@ impl RepositoryView<'_> {
             ("forge", forge),
             ("credential", settings.credential),
             ("github app", settings.github_app),
+            ("app submodules", settings.app_submodules.join(", ")),
             ("ssh key", settings.ssh_key),
             ("files", settings.files.join(", ")),
             ("release", release_refs),

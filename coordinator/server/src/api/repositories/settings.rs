@@ -12,7 +12,9 @@ use runyard_leader::run_policy::check_secret_not_reserved;
 use runyard_pipeline::SecretName;
 use runyard_proto::v1;
 use runyard_state::State;
-use runyard_state::entity::{ForgeKind, RepositoryRef, RepositorySettings, SecretReservation};
+use runyard_state::entity::{
+    ForgeKind, GitHubAppSettings, RepositoryRef, RepositorySettings, SecretReservation,
+};
 use runyard_types::DurationMs;
 use tonic::Status;
 
@@ -25,6 +27,7 @@ const RELEASE_PATTERNS_MAX: usize = 50;
 const BRANCH_SECRETS_MAX: usize = 100;
 /// Length limit for an app ID. It rejects a client secret that is passed by mistake.
 const APP_ID_BYTES_MAX: usize = 32;
+const APP_SUBMODULES_MAX: usize = 100;
 const URL_BYTES_MAX: usize = 2_000;
 /// Maximum length of a file's path or of a pattern.
 const ITEM_BYTES_MAX: usize = 255;
@@ -160,10 +163,16 @@ fn forge_and_api(
 fn github_app(
     requested: &v1::RepositorySettings,
     forge: Option<ForgeKind>,
-) -> Result<Option<String>, Status> {
-    let id = &requested.github_app;
-    if id.is_empty() {
+) -> Result<Option<GitHubAppSettings>, Status> {
+    let (id, submodules) = (&requested.github_app, &requested.app_submodules);
+    if id.is_empty() && submodules.is_empty() {
         return Ok(None);
+    }
+    if id.is_empty() {
+        return Err(invalid(
+            "--app-submodule",
+            "it needs `--github-app`; `--app-submodule ''` removes it",
+        ));
     }
     if id.len() > APP_ID_BYTES_MAX || !id.chars().all(|c| c.is_ascii_alphanumeric() || c == '.') {
         return Err(invalid(
@@ -178,7 +187,16 @@ fn github_app(
              `--github-app ''` removes it",
         ));
     }
-    Ok(Some(id.clone()))
+
+    check_list("--app-submodule", submodules, APP_SUBMODULES_MAX)?;
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+    if submodules.iter().any(|name| name.is_empty() || !name.chars().all(is_plain)) {
+        return Err(invalid(
+            "--app-submodule",
+            "give a repository's name without its owner, which must be that of this repository",
+        ));
+    }
+    Ok(Some(GitHubAppSettings { id: id.clone(), submodules: submodules.clone() }))
 }
 
 /// Validates a URL to which paths are appended, and returns it without a trailing slash. It has

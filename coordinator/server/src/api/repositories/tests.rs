@@ -56,7 +56,7 @@ fn empty_settings_get_defaults_and_a_known_host_gets_its_forge() {
 #[test]
 fn invalid_settings_name_their_flag_and_never_quote_credentials() {
     type Edit = fn(&mut RepositorySettings);
-    let cases: [(Edit, &str); 17] = [
+    let cases: [(Edit, &str); 19] = [
         (|s| s.url = "https://u:hunter2@github.com/o/r".into(), "URL"),
         (|s| s.url = "relative/path".into(), "URL"),
         (|s| s.api = "https://u:hunter2@git.example/api".into(), "--api"),
@@ -67,6 +67,8 @@ fn invalid_settings_name_their_flag_and_never_quote_credentials() {
         (|s| s.link = "https://gpu.example/?hunter2".into(), "--link"),
         (|s| s.github_app = "ghp_hunter2".into(), "--github-app"),
         (|s| (s.forge, s.github_app) = ("gitea".into(), "1".into()), "--github-app"),
+        (|s| s.app_submodules = vec!["lib".into()], "--github-app"),
+        (|s| (s.github_app, s.app_submodules) = ("1".into(), vec!["o/lib".into()]), "its owner"),
         (|s| s.poll_ms = 999, "--poll"),
         (|s| s.poll_ms = 86_400_001, "--poll"),
         (|s| s.files = vec!["../a.yaml".into()], "--file"),
@@ -243,6 +245,9 @@ async fn fork_that_changes_a_gate_is_explained_and_needs_two_approvals() {
 
 #[tokio::test]
 async fn github_app_reads_the_repository_by_git_and_by_api() {
+    if runyard_testkit::skip_without(&["git", "openssl"]) {
+        return;
+    }
     let (server, forge) = (finalized_server().await, MockForge::start(MockKind::GitHub, "unused"));
     forge.add_empty_commit("refs/heads/main");
     let value = MockApp::key_pem().into();

@@ -89,13 +89,15 @@ pub(super) fn settings(settings: &RepositorySettings) -> v1::RepositorySettings 
         Some(ForgeKind::Gitea) => "gitea",
         None => "none",
     };
+    let app = settings.github_app.as_ref();
 
     v1::RepositorySettings {
         url: settings.url.clone(),
         forge: forge.to_owned(),
         api: settings.api.clone(),
         credential: name(&settings.credential),
-        github_app: settings.github_app.clone().unwrap_or_default(),
+        github_app: app.map(|app| app.id.clone()).unwrap_or_default(),
+        app_submodules: app.map(|app| app.submodules.clone()).unwrap_or_default(),
         ssh_key: name(&settings.ssh_key),
         webhook_secret: name(&settings.webhook_secret),
         poll_ms: settings.poll_interval.0,
