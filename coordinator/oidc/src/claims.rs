@@ -35,7 +35,7 @@ impl WantedClaims<'_> {
         let wants_email = self.email || self.groups == "email";
         Ok(groups(id_claims, self.groups)?.is_none()
             || name(id_claims).is_none()
-            || (wants_email && id_claims["email_verified"].is_null()))
+            || (wants_email && email_flag(id_claims).is_none()))
     }
 }
 
@@ -47,6 +47,16 @@ impl Identity {
         userinfo: &Value,
         groups_claim: &str,
     ) -> Result<Self, OidcError> {
+        // Failing leaves the user's roles and other logins as they are.
+        if groups_claim == "email" && email_flag(id_claims).or(email_flag(userinfo)).is_none() {
+            return Err(OidcError::Provider(
+                "roles come from your address (`--groups-claim email`), but the identity provider does not say \
+                 whether it is verified; ask an admin to make it send `email_verified`, or in Entra ID to add \
+                 the optional claims `email` and `xms_edov` to the ID token"
+                    .to_owned(),
+            ));
+        }
+
         let verified_email = verified_email(id_claims, userinfo).map(str::to_owned);
         let found = match groups(id_claims, groups_claim)? {
             _ if groups_claim == "email" => Some(BTreeSet::from_iter(verified_email.clone())),
@@ -74,12 +84,19 @@ impl Identity {
     }
 }
 
+/// Returns whether `claims` call their address verified, if they say. Entra ID has only `xms_edov`.
+fn email_flag(claims: &Value) -> Option<bool> {
+    let flags = [&claims["email_verified"], &claims["xms_edov"]];
+    let flag = flags.into_iter().find(|flag| !flag.is_null())?;
+    // Some providers send the flag as text.
+    Some(flag.as_bool().unwrap_or(matches!(flag.as_str(), Some("true" | "1"))))
+}
+
 fn verified_email<'a>(id_claims: &'a Value, userinfo: &'a Value) -> Option<&'a str> {
     // Read the flag and the address from the same source, because the two sources can differ.
-    let source = if id_claims["email_verified"].is_null() { userinfo } else { id_claims };
+    let source = if email_flag(id_claims).is_none() { userinfo } else { id_claims };
     let email = source["email"].as_str()?;
-    // Cognito sends the flag as text.
-    let is_verified = source["email_verified"] == true || source["email_verified"] == "true";
+    let is_verified = email_flag(source)?;
 
     // A personal Google account keeps a company's address as verified after its owner has left.
     let is_foreign_to_google = id_claims["iss"] == GOOGLE_ISSUER
@@ -154,6 +171,14 @@ mod tests {
         assert_eq!(verified_email(&with(json!("false")), &other), None);
         assert_eq!(verified_email(&with(Value::Null), &other), Some("bo@x.example"));
         assert_eq!(verified_email(&with(Value::Null), &json!({ "email_verified": true })), None);
+    }
+
+    #[test]
+    fn address_as_the_group_fails_with_a_remedy_if_no_flag_is_sent() {
+        let claims = json!({ "email": "ada@x.example" });
+        let read = |claim: &str| Identity::from_claims("1".into(), &claims, &claims, claim);
+        assert!(read("email").expect_err("no flag").to_string().contains("xms_edov"));
+        assert_eq!(read("groups").expect("groups need no flag").verified_email, None);
     }
 
     #[test]

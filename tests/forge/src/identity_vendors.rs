@@ -9,7 +9,7 @@ const ENTRA_GROUPS_MAX: usize = 200;
 pub enum MockVendor {
     /// Sends no groups, and `hd` only for an account of a Workspace.
     Google,
-    /// Sends no `email_verified`, and a pointer instead of too many groups.
+    /// Sends `xms_edov` instead of `email_verified`, and a pointer instead of too many groups.
     Entra,
     /// The org authorization server. Groups need their scope, and are only in userinfo, as is `email_verified`.
     Okta,
@@ -47,6 +47,7 @@ impl MockVendor {
                 (full.clone(), full)
             }
             Self::Entra => {
+                thin["xms_edov"] = json!(is_verified);
                 if groups.len() > ENTRA_GROUPS_MAX {
                     thin["_claim_names"] = json!({ "groups": "src1" });
                     thin["_claim_sources"] =

@@ -226,17 +226,17 @@ impl Printable for SsoView {
     }
 
     fn table(&self, _options: &RenderOptions) -> Table {
-        let columns =
-            [Column::untruncated("NAME"), Column::new("KIND"), Column::untruncated("ROLES")];
-        let mut table = Table::new(columns, "");
-        for (kind, mapping) in mappings(&self.0) {
-            table.row([
-                Cell::new(&mapping.name),
-                Cell::new(kind),
-                Cell::new(format_grants(&mapping.grants)),
-            ]);
+        let has_only_groups = self.0.emails.is_empty() && self.0.hosted_domains.is_empty();
+        let name = Column::untruncated(if has_only_groups { "GROUP" } else { "NAME" });
+        let mut table = Table::new([name, Column::untruncated("ROLES")], "");
+        for (_, mapping) in mappings(&self.0) {
+            table.row([Cell::new(&mapping.name), Cell::new(format_grants(&mapping.grants))]);
         }
-        table
+        if has_only_groups {
+            return table;
+        }
+        let kinds = mappings(&self.0).map(|(kind, _)| Cell::new(kind));
+        table.with_first_column(Column::new("KIND"), kinds)
     }
 
     fn text(&self, options: &RenderOptions) -> Option<String> {

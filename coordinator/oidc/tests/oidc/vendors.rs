@@ -31,7 +31,7 @@ async fn log_in(
 async fn each_vendor_gives_what_the_manual_says_to_map() {
     for (vendor, group, email, domain) in [
         (Google, None, Some(ADA.email), Some("x.example")),
-        (Entra, Some("ml"), None, None),
+        (Entra, Some("ml"), Some(ADA.email), None),
         (Okta, Some("ml"), Some(ADA.email), None),
         (Keycloak, Some("/ml"), Some(ADA.email), None),
     ] {

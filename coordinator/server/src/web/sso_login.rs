@@ -227,7 +227,9 @@ fn no_role_message(stored: &Sso, identity: &Identity) -> String {
     if let Some(email) = &identity.verified_email {
         causes.push(format!("the address {:?} is not mapped", short(email)));
     } else if !stored.emails.is_empty() || claim == "email" {
-        causes.push("the provider vouches for no verified address of the account".to_owned());
+        let cause =
+            "the provider sent no verified address (Entra ID needs the optional claim `xms_edov`)";
+        causes.push(cause.to_owned());
     }
     if let Some(domain) = &identity.hosted_domain {
         causes.push(format!("the hosted domain {:?} is not mapped", short(domain)));
