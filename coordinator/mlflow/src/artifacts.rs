@@ -14,7 +14,9 @@ use crate::body;
 use crate::caller::MlflowCaller;
 use crate::context::MlflowContext;
 use crate::error::{MlflowError, MlflowResult};
-use crate::ownership::{ChangeKind, check_may_change_model_id, visible_run_id, writable_run_id};
+use crate::ownership::{
+    ChangeKind, check_may_change_model_id, check_may_download, visible_run_id, writable_run_id,
+};
 use crate::request::{MlflowPath, MlflowRequest};
 use crate::response::{empty_reply, reply};
 use crate::route::{MlflowRoute, route};
@@ -120,6 +122,7 @@ async fn download(
     MlflowPath(path): MlflowPath<String>,
 ) -> Result<Response, MlflowError> {
     let ArtifactLocation { owner, path } = locate(&ctx, &caller, &path).await?;
+    check_may_download(&ctx, &caller, &owner).await?;
     let permit = ctx.auth.admission.acquire_stream_permit(caller.user_name())?;
     let file = caller.tracking(&ctx).open_artifact(&owner, &path).await?;
 

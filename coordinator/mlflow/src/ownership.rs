@@ -1,4 +1,4 @@
-//! Decides which runs and logged models a caller may change.
+//! Decides which runs and logged models a caller may change, and whose files it may download.
 //!
 //! A stage changes what its own task created, and [continues](continuation) the runs of the stages
 //! that it follows. A user adds values to any run, but needs the operator role to delete another
@@ -7,7 +7,9 @@
 mod continuation;
 
 use runyard_state::entity::Role;
-use runyard_tracking::{LoggedModel, StageOrigin, TrackedRun, TrackingSnapshot};
+use runyard_support::wall_ms;
+use runyard_tracking::{ArtifactOwner, LoggedModel, StageOrigin, TrackedRun, TrackingSnapshot};
+use runyard_types::TimestampMs;
 
 use self::continuation::{Continuation, continuation, copy_run};
 pub(crate) use self::continuation::{shown_source_run, visible_run_id};
@@ -120,6 +122,37 @@ pub(crate) async fn check_may_change_model_id(
 ) -> Result<(), MlflowError> {
     let snapshot = caller.tracking(ctx).snapshot().await?;
     check_may_change_model(ctx, caller, &snapshot, snapshot.model(id)?, kind)
+}
+
+/// Checks that the caller may download the files of `owner`.
+///
+/// An MLflow token outlasts its login so that a training job can finish, but its user may have left by
+/// then. Until the next login it gets only the user's own files, which `log_table` and `evaluate` read back.
+pub(crate) async fn check_may_download(
+    ctx: &MlflowContext,
+    caller: &MlflowCaller,
+    owner: &ArtifactOwner,
+) -> Result<(), MlflowError> {
+    let user = caller.user_name();
+    let is_logged_out = caller.as_pipeline_stage().is_none()
+        && ctx.replicated.local_view().state.is_logged_out(user, TimestampMs(wall_ms()));
+    if !is_logged_out {
+        return Ok(());
+    }
+
+    let snapshot = caller.tracking(ctx).snapshot().await?;
+    let run_id = match owner {
+        ArtifactOwner::Run(id) => Some(id.as_str()),
+        ArtifactOwner::Model(id) => snapshot.model(id)?.source_run_id.as_deref(),
+        ArtifactOwner::Tree(_) => None,
+    };
+    if run_id.is_some_and(|id| snapshot.run(id).is_ok_and(|run| run.user == user)) {
+        return Ok(());
+    }
+    Err(MlflowError::denied(
+        "your login has ended, so this token downloads only the files of your own runs; run \
+         `runyard login`, and try again with the same token",
+    ))
 }
 
 fn foreign_entity_error(noun: &str, id: &str, origin: Option<&StageOrigin>) -> MlflowError {

@@ -49,8 +49,9 @@ enum TokenCommand {
     /// Create a token for your own MLFLOW_TRACKING_TOKEN
     ///
     /// Only this project's MLflow API accepts it, with at most the submitter role. It expires no later
-    /// than your own token, except that a submitter's can outlast a login by single sign-on. Revoking
-    /// your token revokes it too. Beyond 100 of them, a new one ends your oldest.
+    /// than your own token, except that a submitter's can outlast a login by single sign-on. Until your
+    /// next login, it then downloads only your own runs' files. It follows your roles, and revoking your
+    /// token revokes it too. Beyond 100 of them, a new one ends your oldest.
     Mlflow {
         /// Lifetime of the token, at most 30d
         #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = parse_duration)]

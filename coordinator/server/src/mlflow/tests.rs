@@ -5,6 +5,7 @@ mod artifacts;
 mod cache;
 mod continuation;
 mod logged_models;
+mod logins;
 mod registry;
 mod runs;
 mod stages;

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use runyard_types::Name;
+use runyard_types::{Name, TimestampMs};
 
 use crate::command::{ChangeSso, Grant, RecordSsoLogin, SsoChange};
 use crate::entity::{Grants, Sso, SsoAccount, SsoClientSecret, Token, TokenKind, User};
@@ -49,6 +49,12 @@ impl State {
     /// Returns whether a user comes from single sign-on. All tokens of such a user come from logins.
     pub fn is_sso_user(&self, name: &str) -> bool {
         self.users.get(name).is_some_and(|user| user.sso.is_some())
+    }
+
+    /// Returns whether a user comes from single sign-on and has no valid login, and so may have left.
+    pub fn is_logged_out(&self, name: &str, now: TimestampMs) -> bool {
+        let is_login = |it: &Token| !it.is_mlflow_only() && it.invalid_reason(now).is_none();
+        self.is_sso_user(name) && !self.tokens_of(name).any(is_login)
     }
 
     pub(crate) fn change_sso(
