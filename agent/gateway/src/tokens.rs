@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::latency_buckets::{LATENCY_BUCKETS_MS, latency_bucket};
 
 /// The members in which servers report tokens.
-const USAGE_KEYS: [&str; 2] = ["\"prompt_tokens\"", "\"timings\""];
+const USAGE_KEYS: [&str; 3] = ["\"prompt_tokens\"", "\"input_tokens\"", "\"timings\""];
 
 /// A revision's completions since the gateway started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

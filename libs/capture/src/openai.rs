@@ -1,14 +1,16 @@
-//! Reads the chat and text completions of OpenAI's API, for capture, replay and the gateway's counts.
+//! Reads OpenAI's chat completions, text completions and Responses API, for capture, replay and the gateway's counts.
 //!
 //! A [`StreamAssembler`] gives a stream the form of an unstreamed answer, so the other functions, and
 //! `capture.drop`, treat both alike.
 
+mod responses;
 mod stream;
 #[cfg(test)]
 mod tests;
 
 use serde_json::{Map, Value};
 
+pub use self::responses::{final_response, uses_server_state};
 pub use self::stream::StreamAssembler;
 
 /// The fields that hold what a model has generated. vLLM and llama.cpp add those for reasoning.
@@ -22,18 +24,18 @@ pub struct TokenUsage {
     pub completion: u64,
 }
 
-/// Returns whether a request's path asks for a chat or text completion.
+/// Returns whether a request's path asks for a completion, in any of the three APIs.
 pub fn is_completion_path(path: &str) -> bool {
-    path.trim_end_matches('/').ends_with("/completions")
+    path.trim_end_matches('/').ends_with("/completions") || responses::is_responses_path(path)
 }
 
 /// Returns the token counts in an answer, or those so far in a stream's chunk.
 pub fn usage(document: &Value) -> Option<TokenUsage> {
-    let usage = &document["usage"];
-    if let Some(prompt) = usage["prompt_tokens"].as_u64() {
+    if let [Some(prompt), completion] =
+        reported_tokens(final_response(document).unwrap_or(document))
+    {
         // Embeddings have no completion.
-        let completion = usage["completion_tokens"].as_u64().unwrap_or(0);
-        return Some(TokenUsage { prompt, completion });
+        return Some(TokenUsage { prompt, completion: completion.unwrap_or(0) });
     }
 
     // llama.cpp sends these even if the client has not asked for `usage`.
@@ -42,14 +44,25 @@ pub fn usage(document: &Value) -> Option<TokenUsage> {
     Some(TokenUsage { prompt, completion: count("predicted_n")? })
 }
 
+/// Returns the tokens of the prompt and of the completion in an answer's `usage`.
+pub(crate) fn reported_tokens(answer: &Value) -> [Option<u64>; 2] {
+    [["prompt_tokens", "input_tokens"], ["completion_tokens", "output_tokens"]]
+        .map(|names| names.into_iter().find_map(|name| answer["usage"][name].as_u64()))
+}
+
 /// Returns whether a stream's chunk has a generated token. The first often has only the role.
 pub fn has_output(chunk: &Value) -> bool {
     let mut choices = chunk["choices"].as_array().into_iter().flatten();
-    choices.any(|choice| outputs(choice.get("delta").unwrap_or(choice)).next().is_some())
+    !is_empty(&chunk["delta"])
+        || choices.any(|choice| outputs(choice.get("delta").unwrap_or(choice)).next().is_some())
 }
 
 /// Returns each choice's generated fields and its `finish_reason`, or `None` for another API's answer.
 pub fn content(answer: &Value) -> Option<Vec<Map<String, Value>>> {
+    if is_response(answer) {
+        return Some(vec![responses::content(answer)]);
+    }
+
     let choices = answer["choices"].as_array().filter(|choices| !choices.is_empty())?;
     choices.iter().map(choice_content).collect()
 }
@@ -60,14 +73,35 @@ pub fn comparable(answer: &Value) -> Option<Value> {
     let mut choices = content(answer)?;
     let calls = choices.iter_mut().filter_map(|it| it.get_mut("tool_calls")?.as_array_mut());
     for call in calls.flatten().filter_map(Value::as_object_mut) {
-        call.remove("id");
-        if let Some(arguments) = call.get_mut("function").and_then(|it| it.get_mut("arguments"))
+        call.retain(|name, value| name != "id" && !name.ends_with("_id") && !value.is_null());
+        let arguments = match call.get_mut("function") {
+            Some(function) => function.get_mut("arguments"),
+            None => call.get_mut("arguments"),
+        };
+        if let Some(arguments) = arguments
             && let Some(Ok(parsed)) = arguments.as_str().map(serde_json::from_str::<Value>)
         {
             *arguments = parsed;
         }
     }
     if choices.len() == 1 { choices.pop().map(Value::Object) } else { Some(choices.into()) }
+}
+
+/// Returns the names of the fields within which an answer has its text.
+pub fn text_fields(answer: &Value) -> &'static [&'static str] {
+    if is_response(answer) {
+        &["output", "content", "summary", "text"]
+    } else if answer["choices"][0]["message"].is_object() {
+        &["choices", "message", "content"]
+    } else {
+        &["choices", "text"]
+    }
+}
+
+/// Returns whether an answer is from the Responses API. `drop` may have removed its `output`.
+fn is_response(answer: &Value) -> bool {
+    answer["object"] == "response"
+        && (answer["output"].is_array() || answer["usage"]["output_tokens"].is_u64())
 }
 
 fn choice_content(choice: &Value) -> Option<Map<String, Value>> {

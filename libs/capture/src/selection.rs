@@ -205,7 +205,8 @@ fn renamed_fields_warning(schema: &Schema) -> Option<String> {
         columns::request_field(column).filter(|it| *it != column && schema.find(it).is_some())
     });
     // Every chat names a model, which is not a feature.
-    let is_chat = schema.find("messages").is_some();
+    let is_chat =
+        schema.find("messages").is_some() || schema.find("answer.finish_reason").is_some();
     let names = first_five(renamed.filter(|it| !(is_chat && *it == columns::MODEL)), quote_cell);
     (!names.is_empty()).then(|| {
         format!(

@@ -2,7 +2,7 @@
 //! the token counts, and finds error events in streams.
 
 use http::{HeaderMap, header};
-use runyard_capture::openai::StreamAssembler;
+use runyard_capture::openai::{StreamAssembler, final_response};
 use runyard_capture::record::SkipReason;
 use serde_json::Value;
 
@@ -17,6 +17,9 @@ const DOCUMENT_MAX: usize = 256 * 1024;
 const TOO_LARGE: &str = "larger than 256 KiB";
 /// Parts of the content types that hold one JSON document per line.
 const STREAM_TYPES: [&str; 3] = ["text/event-stream", "ndjson", "jsonl"];
+/// The start of the type of each event of the Responses API.
+const RESPONSE_EVENT: &[u8] = b"\"response.";
+const RESPONSE_KEY: &[u8] = b"\"response\"";
 const ERROR_KEY: &[u8] = b"\"error\"";
 
 #[derive(Debug, Default)]
@@ -99,12 +102,12 @@ impl BodyReader {
         }
     }
 
-    /// Returns whether a stream has had `event: error`, or a document with an `error` member.
+    /// Returns whether a stream has had `event: error`, `response.failed`, or a document with an `error` member.
     pub(crate) fn has_error_event(&self) -> bool {
         self.has_error_event
     }
 
-    /// Returns whether a stream has had `data: [DONE]`, after which a client may disconnect.
+    /// Returns whether a stream has had its last event, such as `data: [DONE]`, after which a client may disconnect.
     pub(crate) fn has_final_event(&self) -> bool {
         self.has_final_event
     }
@@ -147,12 +150,17 @@ impl BodyReader {
             tokens.read(text, self.is_stream);
         }
 
-        let may_be_error =
-            self.is_stream && text.windows(ERROR_KEY.len()).any(|window| window == ERROR_KEY);
-        if (may_be_error || self.fields.is_some())
+        let has = |part: &[u8]| text.windows(part.len()).any(|window| window == part);
+        let may_be_error = self.is_stream && has(ERROR_KEY);
+        let may_be_final = self.is_stream && has(RESPONSE_EVENT) && has(RESPONSE_KEY);
+        if (may_be_error || may_be_final || self.fields.is_some())
             && let Ok(document) = serde_json::from_slice::<Value>(text)
         {
             self.has_error_event |= may_be_error && document.get("error").is_some_and(is_set);
+            if may_be_final && let Some(response) = final_response(&document) {
+                self.has_final_event = true;
+                self.has_error_event |= response["status"] == "failed";
+            }
             if let Some(fields) = &mut self.fields {
                 fields.read(&document);
             }
@@ -189,6 +197,21 @@ fn is_set(error: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn last_event_of_the_responses_api_ends_or_fails_the_stream() {
+        for (status, expected) in [
+            ("in_progress", (false, false)),
+            ("completed", (true, false)),
+            ("failed", (true, true)),
+        ] {
+            let event =
+                format!(r#"{{"type":"response.{status}","response":{{"status":"{status}"}}}}"#);
+            let mut reader = BodyReader { is_stream: true, ..BodyReader::default() };
+            reader.read(format!("data: {event}\n").as_bytes());
+            assert_eq!((reader.has_final_event(), reader.has_error_event()), expected);
+        }
+    }
 
     #[test]
     fn error_events_are_found_however_the_stream_is_split() {

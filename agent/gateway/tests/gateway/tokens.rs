@@ -37,3 +37,18 @@ async fn reported_tokens_count_once_and_only_a_streamed_token_is_timed() {
         assert_eq!((tokens.answers, found), (1, expected));
     }
 }
+
+#[tokio::test]
+async fn tokens_of_the_responses_api_are_counted() {
+    let backend = streaming(&[
+        r#"{"type":"response.output_text.delta","delta":"Hi"}"#,
+        r#"{"type":"response.completed","response":{"usage":{"input_tokens":7,"output_tokens":2}}}"#,
+    ])
+    .await;
+    let env = Env::serving_one(revision(1, 1_000, &[backend.address])).await;
+    assert_eq!(env.post("/digits/v1/responses", "{}").await.status, 200);
+
+    let tokens = env.report(1).tokens;
+    let timed: u64 = tokens.first_token.iter().sum();
+    assert_eq!((tokens.prompt_tokens, tokens.completion_tokens, timed), (7, 2, 1));
+}

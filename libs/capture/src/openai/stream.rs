@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use super::{TokenUsage, outputs, usage};
+use super::{TokenUsage, final_response, outputs, usage};
 use crate::record::{BODY_BYTES_MAX, SkipReason};
 
 /// The memory that is counted for a choice or a tool call, besides its texts.
@@ -19,6 +19,8 @@ pub struct StreamAssembler {
     created: Option<u64>,
     choices: BTreeMap<u64, Choice>,
     usage: Option<TokenUsage>,
+    /// The JSON of an answer of the Responses API, which arrives whole in the last event.
+    response: Option<String>,
     size: AnswerSize,
     failure: Option<SkipReason>,
 }
@@ -73,7 +75,7 @@ impl StreamAssembler {
     /// Fails with `Oversized`, or with `NotJson` if the stream was not a readable completion.
     pub fn finish(self) -> Result<String, SkipReason> {
         if self.choices.is_empty() {
-            return Err(self.failure.unwrap_or(SkipReason::NotJson));
+            return self.response.ok_or(self.failure.unwrap_or(SkipReason::NotJson));
         }
 
         let is_chat = self.choices.values().any(|choice| choice.is_chat);
@@ -88,6 +90,11 @@ impl StreamAssembler {
     }
 
     fn add_chunk(&mut self, chunk: &Value) -> Option<()> {
+        if let Some(response) = final_response(chunk) {
+            self.size.0 += self.response.insert(response.to_string()).len();
+            return Some(());
+        }
+
         self.size.keep_first(&mut self.head, chunk, &["id", "model", "system_fingerprint"]);
         self.created = self.created.or(chunk["created"].as_u64());
         self.usage = usage(chunk).or(self.usage);

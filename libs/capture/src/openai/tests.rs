@@ -81,3 +81,42 @@ fn other_answers_are_not_completions() {
     }
     assert_eq!(content(&json!({ "choices": [{ "text": "a", "p": 0.5 }] })), None);
 }
+
+#[test]
+fn responses_api_is_read_without_its_ids() {
+    let output = json!([
+        { "type": "reasoning", "id": "rs_1", "summary": [{ "text": "Hm" }], "encrypted_content": "x" },
+        { "type": "message", "id": "msg_1", "content": [{ "text": "Can" }, { "text": "berra" }] },
+        { "type": "function_call", "id": "fc_1", "call_id": "call_1", "arguments": "{\"zoom\": 2}" },
+    ]);
+    let whole = json!({
+        "object": "response", "id": "resp_1", "created_at": 1, "output": output,
+        "status": "incomplete", "incomplete_details": { "reason": "max_output_tokens" },
+        "usage": { "input_tokens": 7, "output_tokens": 5 },
+    });
+    let expected = json!({
+        "content": "Canberra", "reasoning_content": "Hm", "finish_reason": "max_output_tokens",
+        "tool_calls": [{ "type": "function_call", "arguments": { "zoom": 2 } }],
+    });
+    assert_eq!(comparable(&whole), Some(expected));
+
+    let events = [
+        json!({ "type": "response.created", "response": { "object": "response", "output": [] } }),
+        json!({ "type": "response.output_text.delta", "delta": "Can" }),
+        json!({ "type": "response.incomplete", "response": whole }),
+    ];
+    assert_eq!(events.iter().position(has_output), Some(1));
+    assert_eq!(usage(&events[2]), Some(TokenUsage { prompt: 7, completion: 5 }));
+    assert_eq!(assemble(events.iter().take(2).cloned()), Err(SkipReason::NotJson));
+    assert_eq!(assemble(events), Ok(whole));
+}
+
+#[test]
+fn stored_conversations_and_background_requests_use_server_state() {
+    for body in
+        [r#"{"previous_response_id":"a"}"#, r#"{"conversation":"a"}"#, r#"{"background":true}"#]
+    {
+        assert!(uses_server_state("/v1/responses", body) && !uses_server_state("/predict", body));
+    }
+    assert!(!uses_server_state("/v1/responses", r#"{"conversation":null,"background":false}"#));
+}

@@ -68,6 +68,16 @@ impl DropFields {
         Some(CleanJson { has_dropped_fields: rewritten.is_some(), text: rewritten.unwrap_or(body) })
     }
 
+    /// Cleans each line of a stream that holds JSON, and leaves the others as they are.
+    pub fn clean_events(&self, stream: &str) -> String {
+        let lines = stream.split('\n').map(|line| {
+            let event = line.strip_prefix("data:").unwrap_or(line).trim();
+            let kept = self.clean(event.to_owned(), &mut BTreeSet::new());
+            kept.map_or_else(|| line.to_owned(), |json| line.replacen(event, &json.text, 1))
+        });
+        Vec::from_iter(lines).join("\n")
+    }
+
     /// Cleans a record's bodies. Leaves out an unreadable answer, and returns `None` for an
     /// unreadable request, a label whose key is a dropped field, or a rating whose score is.
     pub fn apply(&self, record: Record, matched: &mut BTreeSet<String>) -> Option<Record> {
@@ -144,7 +154,7 @@ impl Removal<'_> {
             JsonNode::Object(fields) => {
                 self.remove_columns(fields)?;
                 fields.retain(|(name, value)| {
-                    !self.is_dropped(name) && !self.is_dropped_partial_call(name, value)
+                    !self.is_dropped(name) && !self.is_dropped_partial_json(name, value)
                 });
                 fields.iter_mut().try_for_each(|(_, value)| self.visit(value))
             }
@@ -209,13 +219,17 @@ impl Removal<'_> {
             && fields.iter().any(|(name, it)| is_named(name, "name") && self.is_dropped_name(it))
     }
 
-    /// Returns whether a field holds a tool call's arguments that name a dropped field but are not
-    /// JSON, as when `max_tokens` has cut them off.
-    fn is_dropped_partial_call(&mut self, name: &str, value: &JsonNode<'_>) -> bool {
+    /// Returns whether a field holds a tool call's arguments or a structured output that names a
+    /// dropped field but is not JSON, as when `max_tokens` has cut it off.
+    fn is_dropped_partial_json(&mut self, name: &str, value: &JsonNode<'_>) -> bool {
         let JsonNode::Scalar(text) = value else { return false };
-        let arguments = is_named(name, "arguments").then(|| unquote(text)).flatten();
-        let Some(arguments) = arguments else { return false };
-        !is_json(&arguments) && arguments.split(['"', '\'', '\\']).any(|part| self.is_dropped(part))
+        let is_call = is_named(name, "arguments");
+        let is_output = is_call || is_named(name, "content") || is_named(name, "text");
+        let Some(output) = is_output.then(|| unquote(text)).flatten() else { return false };
+
+        (is_call || output.trim_start_matches(['[', ' ', '\n']).starts_with('{'))
+            && !is_json(&output)
+            && output.split(['"', '\'', '\\']).any(|part| self.is_dropped(part))
     }
 
     /// Returns whether a value names a dropped field. A column's name can have several levels.

@@ -15,14 +15,16 @@ pub(super) fn is_messages(name: &str, value: Json<'_>) -> bool {
 /// Returns a completion's content and token counts. Of several choices, none gets columns, because
 /// a rating does not say which one it is for.
 pub(super) fn answer_fields(answer: &str) -> Option<Fields> {
-    let answer = Some(answer).filter(|text| text.contains("\"choices\""))?;
+    let answer = Some(answer)
+        .filter(|text| text.contains("\"choices\"") || text.contains("\"response\""))?;
     let answer: serde_json::Value = serde_json::from_str(answer).ok()?;
     let choices = openai::content(&answer)?;
 
     let content = choices.iter().filter(|_| choices.len() == 1).flatten();
     let content = content.map(|(name, value)| (name.as_str(), value));
     // `openai::usage` would substitute a value for a count that `drop` has removed.
-    let counts = ["prompt_tokens", "completion_tokens"].map(|name| (name, &answer["usage"][name]));
+    let counts = openai::reported_tokens(&answer).map(serde_json::Value::from);
+    let counts = ["prompt_tokens", "completion_tokens"].into_iter().zip(&counts);
 
     let fields =
         content.chain(counts).filter(|(_, value)| !value.is_null()).map(|(name, value)| {

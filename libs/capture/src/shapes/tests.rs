@@ -174,3 +174,14 @@ fn chat_has_columns_for_its_messages_its_only_choice_and_its_tokens() {
     }
     assert!(!row(&format!("{choice},{choice}")).contains("answer.content"));
 }
+
+#[test]
+fn responses_api_has_the_columns_of_a_chat() {
+    let answer = r#"{"object":"response","status":"completed","usage":{"output_tokens":3},
+        "output":[{"type":"message","content":[{"type":"output_text","text":"7"}]}]}"#;
+    let row = rows(r#"{"input":"Hi"}"#, Some(answer));
+
+    for column in ["content=7 ", "finish_reason=completed ", "completion_tokens=3 "] {
+        assert!(row.contains(&format!("answer.{column}")), "{row}");
+    }
+}

@@ -89,3 +89,17 @@ fn cut_off_arguments_are_removed_if_they_name_a_dropped_field() {
         assert_eq!(cleaned.expect("JSON").text, expected);
     }
 }
+
+#[test]
+fn cut_off_structured_output_is_removed_but_prose_stays() {
+    let body = r#"{"content":"{\"email\":\"a@b.example\",\"bo","text":"Spell \"email\""}"#;
+    let cleaned = DropFields::new(["email"]).clean(body.to_owned(), &mut BTreeSet::new());
+    assert_eq!(cleaned.expect("JSON").text, r#"{"text":"Spell \"email\""}"#);
+}
+
+#[test]
+fn events_of_a_stream_are_cleaned_one_by_one() {
+    let stream = "event: a\r\ndata: {\"id\":1,\"b\":2}\r\n\r\n{\"id\":3}\n";
+    let expected = "event: a\r\ndata: {\"b\":2}\r\n\r\n{}\n";
+    assert_eq!(DropFields::new(["id"]).clean_events(stream), expected);
+}
