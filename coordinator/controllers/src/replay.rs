@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use prost::Message as _;
+use runyard_capture::openai::uses_server_state;
 use runyard_leader::replay::ReplayTally;
 use runyard_proto::v1::ReplayDetails;
 use runyard_state::entity::{Deployment, Replay, ReplayDetailsBlob};
@@ -134,9 +135,22 @@ async fn send_all(
     captured: &CapturedRequests,
     tally: &mut ReplayTally,
 ) -> Result<String, String> {
-    let total = captured.requests.len();
+    // The new revision lacks the old one's conversations, and a replay must not add to them.
+    let (stateful, requests): (Vec<_>, Vec<_>) =
+        captured.requests.iter().partition(|it| uses_server_state(&it.path, &it.request));
+    let total = requests.len();
     let (mut notes, mut drop_evidence) = (Vec::new(), DropEvidence::default());
-    for request in &captured.requests {
+    if !stateful.is_empty() {
+        let count = stateful.len();
+        let note =
+            format!("requests that use the server's stored responses were not sent ({count})");
+        if total == 0 && sender.max_changed_permille.is_some() {
+            return Err(format!("{note}, so remove `max-changed`, which has no others to compare"));
+        }
+        notes.push(note);
+    }
+
+    for request in requests {
         if tally.has_enough_failures() {
             notes.push(format!("it stopped before the rest of {total}"));
             break;

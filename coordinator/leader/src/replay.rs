@@ -130,7 +130,11 @@ impl ReplayTally {
                 Some("`max-changed` had no answers to compare".to_owned())
             }
             _ => self.has_too_many_changes().then(|| {
-                format!("`max-changed` allows {percent}%, so raise it if the changes are intended")
+                // The fields' names can be captured data, so only the details have them.
+                format!(
+                    "`max-changed` allows {percent}%, so raise it if the changes are intended, or \
+                     add the changed fields to `capture.drop` if they are IDs or times"
+                )
             }),
         }
     }

@@ -24,14 +24,13 @@ pub(super) fn seeded_request(path: &str, body: &str) -> Option<String> {
 
 /// Reduces two completions to their content, without IDs, times and token counts.
 pub(super) fn keep_only_content(answers: &mut AnswerPair, drop: &DropFields) {
-    let content = |body: &[u8]| openai::comparable(&serde_json::from_slice(body).ok()?);
-    let Some((old, new)) = content(&answers.old.body).zip(content(&answers.new.body)) else {
-        return;
-    };
+    let bodies = [&answers.old, &answers.new]
+        .map(|answer| serde_json::from_slice::<Value>(&answer.body).unwrap_or_default());
+    let [Some(old), Some(new)] = bodies.each_ref().map(openai::comparable) else { return };
 
     // Without their text, all completions would be equal. Non-JSON answers are compared, but not quoted.
-    let is_text_dropped = ["choices", "message", "content"].iter().any(|name| drop.matches(name))
-        || drop.matches("text") && old.get("content").is_none();
+    let is_text_dropped =
+        bodies.iter().flat_map(openai::text_fields).any(|name| drop.matches(name));
     let prefix = if is_text_dropped { "unquoted " } else { "" };
     answers.old.body = format!("{prefix}{old}").into();
     answers.new.body = format!("{prefix}{new}").into();
@@ -61,6 +60,18 @@ mod tests {
             }
             assert_eq!(tally.counts().changed, 1);
             assert_eq!(tally.into_details().fields[0].examples[0].new_value, quoted);
+        }
+    }
+
+    #[test]
+    fn dropped_text_of_the_responses_api_is_not_quoted() {
+        let body =
+            r#"{"object":"response","output":[{"type":"message","content":[{"text":"a"}]}]}"#;
+        let answer = || ReplayAnswer { body: body.to_owned().into(), ..Default::default() };
+        for (dropped, is_quoted) in [("email", true), ("text", false), ("output", false)] {
+            let mut answers = AnswerPair { old: answer(), new: answer() };
+            keep_only_content(&mut answers, &DropFields::new([dropped]));
+            assert_eq!(answers.new.body.starts_with(b"{"), is_quoted);
         }
     }
 

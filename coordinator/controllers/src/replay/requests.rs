@@ -57,6 +57,9 @@ impl CapturedRequests {
     pub(super) fn remove_dropped_fields(&self, answers: &mut AnswerPair) {
         for answer in [&mut answers.old, &mut answers.new] {
             let Ok(body) = serde_json::from_slice::<serde_json::Value>(&answer.body) else {
+                if let Ok(stream) = std::str::from_utf8(&answer.body) {
+                    answer.body = self.drop.clean_events(stream).into();
+                }
                 continue;
             };
 

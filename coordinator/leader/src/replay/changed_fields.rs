@@ -35,7 +35,7 @@ struct FieldChanges {
 }
 
 /// A value in the old and the new answer. `None` if it is absent, or not JSON.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 struct Change<'a> {
     old: Option<&'a Value>,
     new: Option<&'a Value>,
@@ -45,7 +45,11 @@ impl ChangedFields {
     /// Compares two answers to a request, and returns whether they differ.
     pub(super) fn add(&mut self, request_id: &str, old: &ReplayAnswer, new: &ReplayAnswer) -> bool {
         let parse = |answer: &ReplayAnswer| serde_json::from_slice::<Value>(&answer.body).ok();
-        let (old_body, new_body) = (parse(old), parse(new));
+        // Events can split a dropped field, so a stream's values are not quoted.
+        let (old_body, new_body, is_quoted) = match (parse(old), parse(new)) {
+            (None, None) => (parse_events(&old.body), parse_events(&new.body), false),
+            (old_body, new_body) => (old_body, new_body, true),
+        };
         let (old_status, new_status) = (Value::from(old.status), Value::from(new.status));
 
         let [old_size, new_size] = [old, new].map(|answer| {
@@ -69,7 +73,8 @@ impl ChangedFields {
         );
 
         for (name, change) in &changes {
-            self.count(name, request_id, *change);
+            let is_shown = is_quoted || matches!(name.as_str(), STATUS | SIZE);
+            self.count(name, request_id, if is_shown { *change } else { Change::default() });
         }
         !changes.is_empty()
     }
@@ -122,6 +127,16 @@ impl Change<'_> {
         let numbers = self.old.and_then(Value::as_f64).zip(self.new.and_then(Value::as_f64));
         numbers.map_or(f64::INFINITY, |(old, new)| (new - old).abs())
     }
+}
+
+/// Returns a stream's lines as a list, or `None` unless one of them is a JSON object.
+fn parse_events(body: &[u8]) -> Option<Value> {
+    let lines = std::str::from_utf8(body).ok()?.lines().map(|line| {
+        let event = line.strip_prefix("data:").unwrap_or(line);
+        serde_json::from_str::<Value>(event).unwrap_or_else(|_| Value::from(line))
+    });
+    let lines = Vec::from_iter(lines);
+    lines.iter().any(Value::is_object).then_some(Value::Array(lines))
 }
 
 /// Adds the largest change of each field at or below `name`. All items of a list are one field. The

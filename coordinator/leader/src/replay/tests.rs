@@ -126,7 +126,7 @@ fn max_changed_limits_the_share_of_the_compared_answers() {
     assert_eq!(
         replay.summary(),
         "replay failed: 1 of 4 answers changed; `max-changed` allows 24.9%, so raise it if the \
-         changes are intended"
+         changes are intended, or add the changed fields to `capture.drop` if they are IDs or times"
     );
 }
 
@@ -141,4 +141,14 @@ fn max_changed_that_cannot_be_checked_stops_all_but_a_repair() {
         assert_eq!(limited.outcome(false), expected);
         assert!(limited.max_changed_note().is_some_and(|note| note.contains("no answers")));
     }
+}
+
+#[test]
+fn changed_fields_of_a_stream_are_named_but_not_quoted() {
+    let stream = |id: u32| answer(200, &format!("event: start\ndata: {{\"id\":{id},\"a\":1}}\n\n"));
+    let fields = tally([(stream(1), stream(2))]).into_details().fields;
+    assert_eq!(
+        (fields.len(), &*fields[0].name, &*fields[0].examples[0].new_value),
+        (1, "[].id", "")
+    );
 }
