@@ -84,10 +84,7 @@ pub(super) fn render_replay(
     deployment: &v1::Deployment,
     options: &RenderOptions,
 ) -> Option<String> {
-    let mut newest_first = deployment.revisions.iter().rev();
-    let (revision, replay) =
-        newest_first.find_map(|revision| Some((revision.number, revision.replay.as_ref()?)))?;
-
+    let (revision, replay) = newest_replay(deployment)?;
     let mut text = format!(
         "\nrevision {revision} against {}: {}\n",
         replay.old_revision,
@@ -98,6 +95,18 @@ pub(super) fn render_replay(
         text.push_str(&render_changes(details, options));
     }
     Some(text)
+}
+
+/// Shortens the reason of a rollback where it repeats what [`render_replay`] shows.
+pub(super) fn without_replay_summary(deployment: &v1::Deployment, reason: &str) -> String {
+    let Some((_, replay)) = newest_replay(deployment) else { return reason.to_owned() };
+    let repeated = format!("{}; see `runyard deploy get {}`", replay.summary, deployment.name);
+    reason.replace(&repeated, "replay failed")
+}
+
+fn newest_replay(deployment: &v1::Deployment) -> Option<(u32, &v1::ReplayReport)> {
+    let mut newest_first = deployment.revisions.iter().rev();
+    newest_first.find_map(|revision| Some((revision.number, revision.replay.as_ref()?)))
 }
 
 fn rows_shown(options: &RenderOptions) -> usize {

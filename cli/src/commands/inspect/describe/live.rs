@@ -18,6 +18,14 @@ const METRICS_PER_TABLE: usize = 2;
 
 type SelectEstimate = fn(&v1::LiveMetric) -> Option<&v1::LiveEstimate>;
 
+/// Returns whether a report says only that chats without labels have no predictions and no features.
+pub(super) fn is_irrelevant(report: &v1::LiveReport, deployment: &v1::Deployment) -> bool {
+    deployment.revisions.iter().any(|revision| revision.tokens.is_some())
+        && deployment.capture.iter().all(|capture| capture.labelled_rows == 0)
+        && report.quality.iter().all(|quality| !quality.unavailable_reason.is_empty())
+        && report.drift.iter().all(|drift| !drift.unavailable_reason.is_empty())
+}
+
 pub(super) fn render_live(report: &v1::LiveReport, options: &RenderOptions) -> String {
     let model = escape_controls(&format!("{}@{}", report.model, report.model_version));
     let quality = report.quality.iter().map(|quality| render_quality(&model, quality, options));

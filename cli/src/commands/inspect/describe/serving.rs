@@ -232,7 +232,10 @@ impl Printable for DeploymentView {
                 outcomes::count_cell(std::slice::from_ref(revision), |it| it.requests),
                 outcomes::count_cell(std::slice::from_ref(revision), |it| it.errors),
                 Cell::age(options, revision.created_ms),
-                Cell::new(&revision.reason),
+                Cell::with_csv(
+                    capture::without_replay_summary(&self.0, &revision.reason),
+                    &revision.reason,
+                ),
                 // The sequential test's evidence of a regression.
                 Cell::new(runyard_output::number(revision.e_value)),
                 Cell::new(&revision.run),
@@ -260,7 +263,10 @@ impl Printable for DeploymentView {
             ("deployment", deployment.name.clone()),
             ("state", format!("{} {state}", state_tone.glyph())),
             ("health", deployment.health_reason.clone()),
-            ("pinned", describe_pins(&deployment.pins)),
+            (
+                "pinned",
+                capture::without_replay_summary(deployment, &describe_pins(&deployment.pins)),
+            ),
             ("follows", alias),
             (
                 "serving",
@@ -323,8 +329,11 @@ impl Printable for DeploymentView {
         };
         let tokens = tokens::render_tokens(deployment, options).unwrap_or_default();
         let watch = rollout::render_signals(deployment, options).unwrap_or_default();
-        let live = deployment.live.as_ref().map(|report| live::render_live(report, options));
-        let live = live.unwrap_or_default();
+        let live = deployment
+            .live
+            .as_ref()
+            .filter(|it| options.wide || !live::is_irrelevant(it, deployment));
+        let live = live.map(|report| live::render_live(report, options)).unwrap_or_default();
         let replay = capture::render_replay(deployment, options).unwrap_or_default();
         Some(format!(
             "{header}\n{}{tokens}{watch}{live}{replay}{replicas_title}{replicas}",
@@ -389,6 +398,31 @@ mod tests {
             assert!(text.contains(part), "`{part}` is missing in {text}");
         }
         assert!(!text.contains('\u{1b}'), "{text}");
+    }
+
+    #[test]
+    fn chat_shows_a_failed_replay_once_and_advice_on_drift_only_if_wide() {
+        let summary = "replay failed: 5 of 5 answers changed".to_owned();
+        let reason = format!("{summary}; see `runyard deploy get chat`");
+        let drift = v1::LiveDrift { unavailable_reason: "no table".into(), ..Default::default() };
+        let view = DeploymentView(v1::Deployment {
+            name: "chat".into(),
+            pins: vec![v1::ReleasePin { message: reason.clone(), ..Default::default() }],
+            live: Some(v1::LiveReport { drift: Some(drift), ..Default::default() }),
+            revisions: vec![v1::Revision {
+                reason,
+                replay: Some(v1::ReplayReport { summary, ..Default::default() }),
+                tokens: Some(Default::default()),
+                ..Default::default()
+            }],
+            ..Default::default()
+        });
+
+        for wide in [false, true] {
+            let options = RenderOptions { now_ms: 0, wide, width: None, color: false };
+            let text = view.text(&options).expect("text");
+            assert_eq!((text.matches("5 of 5").count(), text.contains("no table")), (1, wide));
+        }
     }
 
     #[test]
