@@ -16,6 +16,9 @@ use crate::run_outcome::{failed_stages, run_outcome};
 use crate::run_trigger::{trigger_view, waiting_for};
 use crate::stage_approval::{approval_view, describe_awaited_approval};
 
+/// Maximum length of the command in a run's summary.
+const COMMAND_CHARS_MAX: usize = 300;
+
 /// Returns a run's summary for listings, without its tasks.
 pub fn run_summary(state: &State, run: &Run) -> v1::Run {
     let mut view = run_base(state, run);
@@ -125,6 +128,7 @@ pub fn run_base(state: &State, run: &Run) -> v1::Run {
         uid: run.uid.to_string(),
         title: labels.title,
         tags: labels.tags,
+        command: adhoc_command(run).unwrap_or_default(),
         pipeline: run.name.pipeline.to_string(),
         state: run.state.as_str().to_owned(),
         created_ms: run.created_at.0,
@@ -177,6 +181,22 @@ pub fn run_base(state: &State, run: &Run) -> v1::Run {
         no_promote: run.policy.no_promote.clone().unwrap_or_default(),
         waiting_for: String::new(),
     }
+}
+
+/// Returns the shortened command of a run whose only stage is `main`, as `run -- COMMAND` submits it.
+fn adhoc_command(run: &Run) -> Option<String> {
+    let [stage] = &run.pipeline.stages[..] else { return None };
+    if stage.name.as_str() != "main" || run.policy.shell.is_some() {
+        return None;
+    }
+
+    let script = stage.run.as_deref()?;
+    // On a workstation, the CLI adds a first line for the editable packages of the active environment.
+    let command = match script.split_once('\n') {
+        Some((first, rest)) if first.starts_with("export PYTHONPATH=\"$PWD\"") => rest,
+        _ => script,
+    };
+    Some(runyard_text::shorten(command.trim(), COMMAND_CHARS_MAX))
 }
 
 /// Returns the fields that a stage's summary and its detailed view share.
@@ -311,6 +331,22 @@ mod tests {
         assert_eq!(shown.stages[0].state, "running");
         assert_eq!(shown.stages[0].reason, "2 tasks queued");
         assert_eq!(shown.reason, "a: 2 tasks queued");
+    }
+
+    #[test]
+    fn only_an_adhoc_run_shows_its_command() {
+        let command = |stages: &str| {
+            let mut env = StateFixture::new();
+            env.submit(&format!("version: 1\nname: t\nstages: {{ {stages} }}\n"));
+            run_summary(&env.state, env.state.runs.values().next().expect("a run")).command
+        };
+        assert_eq!(command("main: { run: python a.py }"), "python a.py");
+        assert_eq!(command(r#"main: { run: "export PYTHONPATH=\"$PWD\"\nls" }"#), "ls");
+        assert_eq!(command("train: { run: ls }"), "");
+        assert_eq!(command("main: { run: ls }, other: { run: ls }"), "");
+
+        let long = "é".repeat(COMMAND_CHARS_MAX);
+        assert_eq!(command(&format!("main: {{ run: {long}x }}")), format!("{long}…"));
     }
 
     #[test]

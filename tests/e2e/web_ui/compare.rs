@@ -12,6 +12,7 @@ pub(super) fn compare_runs(ui: &mut WebUi) {
     ui.click_text("button", "All (2)");
     ui.wait_for_texts(".field-title .truncate", &["lr", "seed", "loss"]);
 
+    ui.wait_for_texts(".panel .chart-legend .truncate", &["fit-2", "fit-3"]);
     // Both curves are on the canvas, in their own colours.
     ui.wait_until(
         "((canvas, style) => {

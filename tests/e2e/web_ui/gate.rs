@@ -62,6 +62,22 @@ fn drawn(ui: &mut WebUi, check: &str) -> (String, bool) {
     serde_json::from_value(found).expect("a side and a flag")
 }
 
+/// Asserts that the page has the differences and notes of `gate show`, and its methods on request.
+fn assert_matches_cli(cluster: &Cluster, ui: &mut WebUi, run: &str) {
+    let gate = cluster.cli(cluster.root(), &["gate", "show", run, "-o", "json"]).exits(7).json();
+    let lines = gate["text"].as_str().expect("a report").lines();
+    let lines = lines.skip_while(|line| !line.starts_with("what differs")).skip(1);
+    let differences: Vec<&str> =
+        lines.map_while(|line| Some(line.strip_prefix("  ")?.split_once(": ")?.1)).collect();
+    assert!(differences.iter().any(|text| text.contains("worse")), "{gate}");
+    ui.wait_for_texts(".gate-differences dd", &differences);
+    ui.wait_for_text("With one seed, this compares two sets of weights");
+
+    assert!(!ui.text().contains("newcombe"));
+    ui.click_text("button", "Show methods");
+    ui.wait_for_text("newcombe");
+}
+
 /// Checks that a gate explains its verdict and only an operator decides it. Leaves one logged in.
 pub(super) fn check_verdicts_and_decisions(cluster: &Cluster, ui: &mut WebUi) {
     let files = [
@@ -83,6 +99,7 @@ pub(super) fn check_verdicts_and_decisions(cluster: &Cluster, ui: &mut WebUi) {
 
     ui.go("/gates/pets-2");
     ui.wait_for_text("pets-2 fails: its accuracy is 16.67 pt lower than that of pets@1");
+    assert_matches_cli(cluster, ui, "pets-2");
     assert_eq!(drawn(ui, "overall"), ("left".to_owned(), true));
     assert_eq!(drawn(ui, "latency"), ("right".to_owned(), false));
     // 300 examples give this percentile no upper bound.

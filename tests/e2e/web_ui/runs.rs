@@ -2,7 +2,7 @@
 
 use runyard_harness::{Cluster, write_files};
 
-use super::{BINARY, RUN_TIMEOUT, WebUi, admin_token, compare, gate, user_token};
+use super::{BINARY, EVIL, RUN_TIMEOUT, WebUi, admin_token, compare, gate, user_token};
 
 /// A run's loss starts at ten times `lr`, falls to `lr`, and ends at twice `lr`.
 const PIPELINE: &str = r#"version: 1
@@ -45,6 +45,7 @@ fn runs_are_searched_and_compared_and_only_an_operator_decides_a_gate() {
     ui.press("Enter");
     ui.wait_for_element("#login [role=alert]");
     ui.log_in(&admin_token(&cluster));
+    ui.go("/runs");
     ui.wait_for_text("No runs yet");
 
     let folder = cluster.folder("code");
@@ -64,12 +65,38 @@ fn runs_are_searched_and_compared_and_only_an_operator_decides_a_gate() {
     compare::compare_runs(&mut ui);
     gate::check_verdicts_and_decisions(&cluster, &mut ui);
     compare::explore_sweep(&mut ui);
+    explain_adhoc_failure(&mut ui, &cluster);
 
     // Data that cannot be refreshed stays, with its age.
     cluster.kill("coordinator");
     ui.wait_for_text("Last updated");
     ui.wait_for_text("the coordinator is not responding");
     assert!(ui.count("tbody tr") > 0);
+    ui.assert_harmless();
+}
+
+fn explain_adhoc_failure(ui: &mut WebUi, cluster: &Cluster) {
+    let folder = cluster.folder("scratch");
+    let exception = format!("ValueError: {EVIL}");
+    let log = format!("Traceback (most recent call last):\n  File \"a.py\"\n{exception}\nbye\n");
+    write_files(&folder, &[("crash.txt", log.as_str())]);
+    let command = "cat crash.txt; exit 1";
+    cluster.cli(&folder, &["run", "-d", "--cpus", "0.1", "--", command]).exits(0);
+
+    ui.go("/runs");
+    ui.wait_for_texts(".run-command", &[command]);
+    ui.wait_for_text(&exception);
+    // No parameter or metric is common to most runs.
+    ui.wait_for_texts(".field-title .truncate", &[]);
+    for width in [390, 1440] {
+        ui.resize(width, 1000);
+        ui.wait_until(
+            "document.querySelector('tbody time').getBoundingClientRect().right <= innerWidth",
+        );
+    }
+
+    ui.go("/runs?q=crash.txt");
+    ui.wait_until("document.querySelectorAll('tbody tr').length === 1");
     ui.assert_harmless();
 }
 

@@ -44,8 +44,8 @@ impl SearchRow {
         self.message.run.iter().flat_map(|run| &run.tags).chain(mlflow_tags)
     }
 
-    /// Returns whether the run's name, title, tags, branch, commit, commit message or user contains
-    /// `lowercase_text`.
+    /// Returns whether the run's name, title, tags, command, branch, commit, commit message or user
+    /// contains `lowercase_text`.
     pub(super) fn contains(&self, lowercase_text: &str) -> bool {
         let message = &self.message;
         let git = message.run.iter().flat_map(|run| &run.git);
@@ -54,7 +54,7 @@ impl SearchRow {
             .into_iter()
             .chain(tags.flat_map(|(key, value)| [key, value]))
             .chain(git.flat_map(|git| [&git.branch, &git.commit, &git.subject]))
-            .chain(message.run.iter().map(|run| &run.principal))
+            .chain(message.run.iter().flat_map(|run| [&run.principal, &run.command]))
             .chain(message.mlflow.iter().flat_map(|info| [&info.user, &info.experiment]))
             .any(|text| text.to_lowercase().contains(lowercase_text))
     }

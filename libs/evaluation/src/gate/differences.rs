@@ -91,7 +91,7 @@ impl DecisionRecord {
     }
 
     /// Returns a label and an unescaped text for each line of the report's first list.
-    pub(super) fn difference_lines(&self) -> Vec<(String, String)> {
+    pub fn difference_lines(&self) -> Vec<(String, String)> {
         let Some(Differences { training, test, model }) = &self.differences else {
             return Vec::new();
         };

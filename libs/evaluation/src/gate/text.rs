@@ -114,6 +114,15 @@ impl DecisionRecord {
         replace_control_chars(&out)
     }
 
+    /// Returns every remark and note that [`Self::render_text`] prints, unescaped and in its order.
+    pub fn report_remarks(&self) -> Vec<Remark> {
+        let mut remarks = self.champion_remarks();
+        remarks.extend(self.remarks.iter().cloned());
+        remarks.extend(self.all_notes().into_iter().map(Remark::note));
+        remarks.extend(self.statistical_remarks());
+        remarks
+    }
+
     /// Writes what differs from the champion, and the remarks on the fairness of the test.
     fn write_differences(&self, out: &mut String) {
         let lines = self.difference_lines();

@@ -24,7 +24,7 @@ pub(super) struct SearchArgs {
     /// --mlflow, a run has `experiment`, `task` and `parent` instead.
     #[arg(long = "where", value_name = "FILTER")]
     filters: Vec<String>,
-    /// Show the runs whose name, title, tags, branch, commit, commit message or user contains TEXT;
+    /// Show the runs whose name, title, tags, command, branch, commit, commit message or user contains TEXT;
     /// implies --all
     #[arg(long, value_name = "TEXT")]
     search: Option<String>,

@@ -155,14 +155,27 @@ pub(crate) fn gate(ctx: &ServerContext, state: &State, task: &Task) -> v1::GateV
     if let Ok(bytes) = ctx.store.get_blob(&task.key.project, &gate.record) {
         view.record_json = String::from_utf8_lossy(&bytes).into_owned();
         if let Ok(record) = DecisionRecord::from_bytes(&bytes) {
-            view.text = record.render_text();
-            view.markdown = record.render_markdown();
+            add_report(&mut view, &record);
         }
     }
     if let Some(ending) = describe_undone_release(state, task) {
         view.text = format!("{ending}\n\n{}", view.text);
+        view.warnings.insert(0, ending);
     }
     view
+}
+
+/// Adds the decision's report: as a whole, and in the parts that the web UI lays out.
+fn add_report(view: &mut v1::GateView, record: &DecisionRecord) {
+    view.text = record.render_text();
+    view.markdown = record.render_markdown();
+
+    let lines = record.difference_lines().into_iter();
+    view.differences = lines.map(|(label, text)| v1::GateDifference { label, text }).collect();
+    for remark in record.report_remarks() {
+        let list = if remark.is_warning() { &mut view.warnings } else { &mut view.notes };
+        list.push(remark.text);
+    }
 }
 
 /// Returns whether the gate has no `promote:`. Returns `false` for a file that release 0.3.0
