@@ -73,9 +73,9 @@ fn assert_matches_cli(cluster: &Cluster, ui: &mut WebUi, run: &str) {
     ui.wait_for_texts(".gate-differences dd", &differences);
     ui.wait_for_text("With one seed, this compares two sets of weights");
 
-    assert!(!ui.text().contains("newcombe"));
+    assert!(!ui.text().contains("mcnemar"));
     ui.click_text("button", "Show methods");
-    ui.wait_for_text("newcombe");
+    ui.wait_for_text("mcnemar");
 }
 
 /// Checks that a gate explains its verdict and only an operator decides it. Leaves one logged in.

@@ -65,6 +65,6 @@ fn pipelines_are_listed_started_at_a_ref_and_repeated() {
 
     ui.click_text(".pipeline-card a", "All runs");
     ui.wait_for_texts(".run-table .run-name", &["app-2", "app-1"]);
-    ui.wait_for_texts(".gate-cell b", &["25.00%", "95.00%"]);
+    ui.wait_for_texts(".gate-line b", &["25.00%", "95.00%"]);
     ui.assert_harmless();
 }
