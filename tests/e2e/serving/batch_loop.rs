@@ -50,7 +50,7 @@ fn table(header: &str, row: impl Fn(u32) -> String) -> String {
 #[ignore = "long: two releases, five scoring runs and a rollback"]
 fn batch_model_is_retrained_on_its_labelled_predictions_and_rolled_back() {
     let shop = Shop::on(Cluster::builder(BINARY).agents(1).start());
-    let outside = tempfile::tempdir().expect("a folder");
+    let outside = tempfile::tempdir_in(crate::target_tmpdir()).expect("a folder");
     let published = outside.path().join("class");
     let test_row = |row: u32| format!("{row},{},{}", row % 2, (row + u32::from(row > 900)) % 2);
     shop.write(&[
