@@ -6,6 +6,7 @@
 //! ```
 
 use std::io::{self, Write};
+use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Instant;
 
@@ -21,6 +22,7 @@ type Result<T, E = Box<dyn std::error::Error>> = std::result::Result<T, E>;
 
 const ROWS_PER_DAY: u64 = 100_000;
 const ROWS_PER_LABEL: u64 = 10;
+const ROUNDS: usize = 5;
 const START_MS: u64 = 1_800_000_000_000;
 const KEY: &str = "customer_id";
 
@@ -31,20 +33,25 @@ fn main() -> Result<()> {
     std::fs::create_dir_all(&store.0)?;
 
     let started = Instant::now();
-    let job = write_rows(&store, rows)?;
+    let tenth = write_rows(&store, empty_job()?, 0..rows / 10, rows)?;
+    let job = write_rows(&store, tenth.clone(), rows / 10..rows, rows)?;
     report(&format!("wrote {rows} rows"), started)?;
 
-    let newest = (rows.saturating_sub(ROWS_PER_DAY)..rows).step_by(100).map(request_id);
-    join("for the newest day", None, newest, &store, &job)?;
+    // The sizes alternate, so that each pair is measured under the same load.
+    for _ in 0..ROUNDS {
+        for (job, rows) in [(&tenth, rows / 10), (&job, rows)] {
+            let newest = (rows.saturating_sub(ROWS_PER_DAY)..rows).step_by(100).map(request_id);
+            join(&format!("for the newest day of {rows} rows"), None, newest, &store, job)?;
+        }
+    }
     let spread = (0..rows).step_by(ROWS_PER_LABEL as usize).map(request_id);
     join("by request", None, spread, &store, &job)?;
     let keys = (0..rows / ROWS_PER_LABEL).map(|number| number.to_string());
     join("by key", Some(KEY), keys, &store, &job)
 }
 
-/// Returns a job whose base has the rows, in a file for each hour.
-fn write_rows(store: &DiskStore, rows: u64) -> Result<CaptureJob> {
-    let mut job = CaptureJob {
+fn empty_job() -> Result<CaptureJob> {
+    Ok(CaptureJob {
         settings: CaptureSettings {
             key: Some(KEY.into()),
             ..CaptureSettings::new("rows".parse()?)
@@ -56,11 +63,19 @@ fn write_rows(store: &DiskStore, rows: u64) -> Result<CaptureJob> {
         waiting_labels: None,
         table: None,
         gives_up: false,
-    };
+    })
+}
 
+/// Adds the rows `numbers`, out of `rows` in all, to the job's base, in a file for each hour.
+fn write_rows(
+    store: &DiskStore,
+    mut job: CaptureJob,
+    numbers: Range<u64>,
+    rows: u64,
+) -> Result<CaptureJob> {
     let rows_per_hour = ROWS_PER_DAY.div_ceil(24);
-    for first in (0..rows).step_by(rows_per_hour as usize) {
-        let (records, mut bytes) = (rows_per_hour.min(rows - first), Vec::new());
+    for first in numbers.clone().step_by(rows_per_hour as usize) {
+        let (records, mut bytes) = (rows_per_hour.min(numbers.end - first), Vec::new());
         for number in first..first + records {
             append_record(&mut bytes, &Record::Request(request(number, rows)));
         }
@@ -124,7 +139,7 @@ fn join(
 fn report(step: &str, started: Instant) -> Result<()> {
     let status = std::fs::read_to_string("/proc/self/status")?;
     let peak_memory = status.lines().find(|line| line.starts_with("VmHWM")).unwrap_or_default();
-    Ok(writeln!(io::stdout(), "{step}: {:.1?}, {peak_memory}", started.elapsed())?)
+    Ok(writeln!(io::stdout(), "{step}: {:.2?}, {peak_memory}", started.elapsed())?)
 }
 
 struct DiskStore(PathBuf);
