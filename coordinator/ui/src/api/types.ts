@@ -872,6 +872,11 @@ export interface FirstFailure {
   lines: string[];
 }
 
+export interface GateDifference {
+  label: string;
+  text: string;
+}
+
 export interface GateOverride {
   principal: string;
   reason: string;
@@ -900,6 +905,9 @@ export interface GateView {
   not_promoted: string;
   overridden?: GateOverride;
   override_command: string;
+  differences: GateDifference[];
+  warnings: string[];
+  notes: string[];
 }
 
 export interface GatedMetric {
@@ -1934,6 +1942,7 @@ export interface RepositorySettings {
   branch_secrets: string[];
   link: string;
   github_app: string;
+  app_submodules: string[];
 }
 
 export interface ReproduceRequest {
@@ -2150,6 +2159,7 @@ export interface Run {
   start_warnings: string[];
   title: string;
   tags: Record<string, string>;
+  command: string;
 }
 
 export interface RunChanges {

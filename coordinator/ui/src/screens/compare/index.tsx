@@ -55,7 +55,7 @@ function metricColumn({ key, values, winner, lowerIsBetter }: ComparedMetric, st
 
 function RunCell({ row: { item, run, index } }: { row: Row }) {
   const [hidden, , toggle] = useListParam("hide");
-  const detail = run.run?.git?.subject ?? run.mlflow?.experiment ?? run.label;
+  const detail = run.run?.command || (run.run?.git?.subject ?? run.mlflow?.experiment ?? run.label);
   return (
     <div class="compared-run">
       <input

@@ -19,6 +19,8 @@ function NameCell({ run: { target, label, mlflow } }: { run: ExperimentRun }) {
 const LEADING: Column<ExperimentRun>[] = [
   { key: "state", title: "State", sort: "server", render: ({ state }) => <StateBadge state={state} /> },
   { key: "name", title: "Run", sort: "server", class: "run-cell", render: (run) => <NameCell run={run} /> },
+  { key: "created", title: "Started", sort: "server", render: (run) => <Age ms={run.created_ms} /> },
+  { key: "duration", title: "Duration", sort: "server", numeric: true, class: "duration-cell", render: (run) => <Elapsed startedMs={run.created_ms} endedMs={run.ended_ms} /> },
   { key: "experiment", title: "Experiment", sort: "server", render: ({ mlflow }) => mlflow && <FilterLink field="experiment" value={mlflow.experiment} /> },
   {
     key: "user",
@@ -26,11 +28,6 @@ const LEADING: Column<ExperimentRun>[] = [
     sort: "server",
     render: ({ mlflow }) => mlflow && (mlflow.task ? <a href={links.run(runOf(mlflow.task))}>{mlflow.task}</a> : <FilterLink field="user" value={mlflow.user} />),
   },
-];
-
-const TRAILING: Column<ExperimentRun>[] = [
-  { key: "duration", title: "Duration", sort: "server", numeric: true, class: "muted", render: (run) => <Elapsed startedMs={run.created_ms} endedMs={run.ended_ms} /> },
-  { key: "created", title: "Started", sort: "server", numeric: true, class: "muted", render: (run) => <Age ms={run.created_ms} /> },
 ];
 
 export function MlflowScreen({ id }: { id: string }) {
@@ -42,5 +39,5 @@ export function MlflowScreen({ id }: { id: string }) {
       and <code>MLFLOW_TRACKING_SERVER_CERT_PATH</code> to the cluster's CA certificate.
     </EmptyState>
   );
-  return <RunSearch title="MLflow runs" mlflow leading={LEADING} trailing={TRAILING} empty={empty} />;
+  return <RunSearch title="MLflow runs" mlflow leading={() => LEADING} empty={empty} />;
 }

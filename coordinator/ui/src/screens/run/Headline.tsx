@@ -21,6 +21,7 @@ export function Headline({ run }: { run: Run }) {
   return (
     <>
       {run.title && <p class="run-subject"><b>{run.title}</b></p>}
+      {run.command && <p class="run-subject"><code>{run.command}</code></p>}
       {git?.subject && <p class="run-subject">{git.subject}</p>}
       <ul class="run-meta">
         {Object.keys(run.tags).length > 0 && <li><RunTags run={run} /></li>}

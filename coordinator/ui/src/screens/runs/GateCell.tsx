@@ -20,3 +20,19 @@ export function GateCell({ run: { name, gate, ended_ms } }: { run: Run }) {
     </a>
   );
 }
+
+/** A `GateCell` in one line. */
+export function GateLine({ run: { name, gate } }: { run: Run }) {
+  if (!gate) return null;
+  const { metric, verdict, decision, stage } = gate;
+  const outcome = `${stage}: ${verdict.replace("_", " ")}`;
+  return (
+    <a class="gate-line" href={links.gate(`${name}/${stage}`)} title={outcome}>
+      <StateIcon state={verdict} />
+      <span class="truncate">{metric?.name ?? outcome}</span>
+      {metric && <b class="number">{formatValue(metric.value, metric.is_share)}</b>}
+      {metric?.champion !== undefined && <span title="Against the champion">{formatDifference(metric.value - metric.champion, metric.is_share)}</span>}
+      {decision === "approved" && <span>· approved</span>}
+    </a>
+  );
+}

@@ -35,10 +35,10 @@ function fieldColumns(field: string, runs: ExperimentRun[]): Column<ExperimentRu
   const format = columnFormat(runs.map((run) => entryOf(run.metrics, name)));
   const render = (run: ExperimentRun) => {
     const [param, metric] = [entryOf(run.params, name), entryOf(run.metrics, name)];
-    if (kind === "params") return param !== undefined && <FilterLink field={field} value={param} />;
-    return metric !== undefined && <span title={String(metric)}>{format(metric)}</span>;
+    if (kind === "params") return param !== undefined && <span data-field={name}><FilterLink field={field} value={param} /></span>;
+    return metric !== undefined && <span data-field={name} title={String(metric)}>{format(metric)}</span>;
   };
-  return [{ key: field, title, render, numeric: kind === "metrics", sort: "server" }];
+  return [{ key: field, title, render, numeric: kind === "metrics", class: "field-cell", sort: "server" }];
 }
 
 /** A filter is applied on Enter, because most of its prefixes are invalid. */
@@ -68,14 +68,13 @@ function FilterInput({ example }: { example: string }) {
 interface RunSearchProps {
   title: string;
   mlflow: boolean;
-  /** The columns before and after those of the parameters and metrics. One with the key `gate` is left out if no run has a verdict. */
-  leading: Column<ExperimentRun>[];
-  trailing: Column<ExperimentRun>[];
+  /** Returns the columns that precede the parameters and metrics of these runs. */
+  leading: (runs: ExperimentRun[]) => Column<ExperimentRun>[];
   /** Shown if the project has no such runs. */
   empty: ComponentChildren;
 }
 
-export function RunSearch({ title, mlflow, leading, trailing, empty }: RunSearchProps) {
+export function RunSearch({ title, mlflow, leading, empty }: RunSearchProps) {
   const { params } = useRoute();
   const [text = "", typedFilter = "", order = "", show = "", chosen = ""] = ["q", "filter", "sort", "show", "cols"].map((name) => params.get(name) ?? "");
   const pipeline = mlflow ? null : params.get("pipeline");
@@ -90,8 +89,8 @@ export function RunSearch({ title, mlflow, leading, trailing, empty }: RunSearch
   const fields = chosen ? splitList(chosen).filter(parseField) : response ? defaultFields(response) : [];
   const sortedField = order.replace(/^-/, "");
   const shownFields = parseField(sortedField) && !fields.includes(sortedField) ? [...fields, sortedField] : fields;
-  const hasVerdicts = response?.items.some(({ run }) => run?.gate);
-  const columns = [selection.column, ...leading.filter(({ key }) => key !== "gate" || hasVerdicts), ...shownFields.flatMap((field) => fieldColumns(field, response?.items ?? [])), ...trailing];
+  const runs = response?.items ?? [];
+  const columns = [selection.column, ...leading(runs), ...shownFields.flatMap((field) => fieldColumns(field, runs))];
 
   const metric = fields.find((field) => field.startsWith("metrics."));
   const example = `Filter, such as: ${metric ? `${metric} < 0.5 and ` : ""}${mlflow ? "age < 7d" : "branch = main"}`;
@@ -101,9 +100,9 @@ export function RunSearch({ title, mlflow, leading, trailing, empty }: RunSearch
   const cli = ["ps", search.active_only ? "--active" : "-a", ...(mlflow ? ["--mlflow"] : []), ...flag("--search", text), ...flag("--where", filter), ...flag("--sort", order)];
   return (
     <Page title={title} cli={cli}>
-      <div class="row">
+      <div class="row run-toolbar">
         <SearchInput label="Search runs" value={text} onChange={(q) => setParams({ q })} />
-        {!mlflow && <PipelinePicker runs={response?.items ?? []} />}
+        {!mlflow && <PipelinePicker runs={runs} />}
         <FilterInput example={example} />
         <Segmented label="Runs to show" options={[["", "All"], ["active", "Active"]]} value={show} onChange={(value) => setParams({ show: value })} />
         <ColumnPicker response={response} fields={fields} onChange={(next) => setParams({ cols: next && (joinList(next) || NO_FIELDS) })} />
@@ -113,7 +112,7 @@ export function RunSearch({ title, mlflow, leading, trailing, empty }: RunSearch
         {({ items, total, next_page_token, notes }) => (
           <>
             {notes.map((note) => <Notice key={note}>{note}</Notice>)}
-            <Card flush class="run-table">
+            <Card flush class={chosen || order || typedFilter ? "run-table" : "run-table default-fields"}>
               <DataTable label={title} columns={columns} rows={items} rowKey={(run) => run.target} rowClass={selection.rowClass} empty={text || filter || show ? noMatch : empty} />
               {total > 0 && (
                 <div class="table-foot">

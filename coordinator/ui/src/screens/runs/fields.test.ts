@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { ExperimentRun } from "../../api/types";
-import { differingParams, fieldName, parseField, withComparison } from "./fields";
+import type { ExperimentRun, SearchRunsResponse } from "../../api/types";
+import { defaultFields, differingParams, fieldName, parseField, withComparison } from "./fields";
 
 test("any name survives as a field", () => {
   assert.equal(fieldName("metrics", "val/acc"), "metrics.val/acc");
@@ -16,6 +16,14 @@ test("a comparison is added once, with quotes where needed", () => {
   assert.equal(filter, 'branch = main and params.note = "a and b"');
   assert.equal(withComparison(filter, "branch", "main"), filter);
   assert.equal(withComparison(filter, "params.note", "a and b"), filter);
+});
+
+test("no default column is mostly empty", () => {
+  const rare = (value: number) => ({ params: { lr: `${value}`, depth: `${value}` }, metrics: { loss: 0, auc: value } });
+  const empty = { params: {}, metrics: {} };
+  const items = [rare(1), rare(2), { params: { lr: "3" }, metrics: { loss: 0 } }, empty, empty];
+  const response = { items, param_names: ["depth", "lr"], metric_names: ["auc", "loss"] } as SearchRunsResponse;
+  assert.deepEqual(defaultFields(response), ["params.lr", "metrics.loss"]);
 });
 
 test("a parameter that one run lacks differs", () => {

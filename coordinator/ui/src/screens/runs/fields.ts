@@ -29,13 +29,21 @@ export function differingParams(runs: ExperimentRun[], names: string[]): string[
   return names.filter((name) => new Set(runs.map((run) => entryOf(run.params, name))).size > 1);
 }
 
-/** Chooses the columns: the parameters with the most values on the page, and the most frequent metrics, results first. */
+/** Returns whether at least half of the runs have a value, without which a column is not worth its space. */
+export function fillsColumn(runs: ExperimentRun[], hasValue: (run: ExperimentRun) => boolean): boolean {
+  return runs.filter(hasValue).length * 2 >= runs.length;
+}
+
+/** Chooses among the fields that fill a column: the parameters with the most values on the page, and the most frequent metrics, results first. */
 export function defaultFields({ items, param_names, metric_names }: SearchRunsResponse): string[] {
   const params = param_names
+    .filter((name) => fillsColumn(items, (run) => entryOf(run.params, name) !== undefined))
     .map((name) => ({ name, values: new Set(items.flatMap((run) => entryOf(run.params, name) ?? [])).size }))
     .filter(({ values }) => values > 1)
     .sort((a, b) => b.values - a.values);
-  const metrics = metric_names.toSorted((a, b) => Number(isResultMetric(b)) - Number(isResultMetric(a)));
+  const metrics = metric_names
+    .filter((name) => fillsColumn(items, (run) => entryOf(run.metrics, name) !== undefined))
+    .sort((a, b) => Number(isResultMetric(b)) - Number(isResultMetric(a)));
   return [
     ...params.slice(0, DEFAULT_PARAMS).map(({ name }) => fieldName("params", name)),
     ...metrics.slice(0, DEFAULT_METRICS).map((name) => fieldName("metrics", name)),
