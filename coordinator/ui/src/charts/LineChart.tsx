@@ -1,6 +1,6 @@
 import "./charts.css";
 
-import { useLayoutEffect, useMemo, useRef } from "preact/hooks";
+import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { formatNumber } from "../format";
 import { seriesColor, useTheme } from "../theme";
 import type { AxisKind, Range } from "./axes";
@@ -11,7 +11,7 @@ import { useWidth } from "./useWidth";
 
 export type { ChartSeries } from "./geometry";
 
-const LEGEND_ITEMS_MAX = 12;
+const LEGEND_ITEMS_SHOWN = 6;
 
 interface LineChartProps {
   label: string;
@@ -55,16 +55,24 @@ function svgPath(frame: PlotFrame, series: ChartSeries): string {
   return path;
 }
 
-export function Legend({ items }: { items: { label: string; color?: string }[] }) {
+interface LegendProps {
+  items: Pick<ChartSeries, "label" | "color" | "shape">[];
+  /** Receives the label under the pointer. */
+  onHover?: (label: string | undefined) => void;
+}
+
+export function Legend({ items, onHover }: LegendProps) {
+  const [isOpen, setOpen] = useState(false);
+  const isLong = items.length > LEGEND_ITEMS_SHOWN + 1;
   return (
     <div class="chart-legend">
-      {items.slice(0, LEGEND_ITEMS_MAX).map(({ label, color }, index) => (
-        <span key={index} title={label}>
-          <span class="swatch" style={{ background: `var(${color ?? seriesColor(index)})` }} />
+      {(isLong && !isOpen ? items.slice(0, LEGEND_ITEMS_SHOWN) : items).map(({ label, color, shape }, index) => (
+        <span key={index} title={label} onMouseEnter={() => onHover?.(label)} onMouseLeave={() => onHover?.(undefined)}>
+          <span class="swatch" data-shape={shape} style={{ background: `var(${color ?? seriesColor(index)})` }} />
           <span class="truncate">{label}</span>
         </span>
       ))}
-      {items.length > LEGEND_ITEMS_MAX && <span>and {items.length - LEGEND_ITEMS_MAX} more</span>}
+      {isLong && <button type="button" aria-expanded={isOpen} onClick={() => setOpen(!isOpen)}>{isOpen ? "Show fewer" : `${items.length - LEGEND_ITEMS_SHOWN} more`}</button>}
     </div>
   );
 }
@@ -84,7 +92,10 @@ export function LineChart(props: LineChartProps) {
     return () => plot?.destroy();
   }, [spec, theme]);
 
-  const highlighted = highlight === undefined ? [] : spec.series.filter(({ group }) => group === highlight);
+  const [hovered, setHovered] = useState<string>();
+  const highlighted = spec.series.filter((one) => one.label === hovered || (highlight !== undefined && one.group === highlight));
+  // A highlight is drawn as a line, which would join separate points.
+  const canHighlight = series.length > 1 && series.every(({ shape }) => shape !== "points");
   return (
     <div class="chart">
       <div ref={box} class="chart-plot" style={{ height }}>
@@ -93,7 +104,7 @@ export function LineChart(props: LineChartProps) {
         {isDrawn && (
           <>
             <svg class="chart-marks" aria-hidden="true" width={frame.width} height={frame.height} style={{ left: frame.left, top: frame.top }}>
-              {highlight !== undefined && <rect width="100%" height="100%" />}
+              {(highlight !== undefined || highlighted.length > 0) && <rect width="100%" height="100%" />}
               {markers.map((marker, index) => (
                 <g key={index} transform={`translate(${xPixel(frame, marker.x)})`}>
                   <line y2={frame.height} />
@@ -116,7 +127,7 @@ export function LineChart(props: LineChartProps) {
           </>
         )}
       </div>
-      {legend && <Legend items={series} />}
+      {legend && <Legend items={series} onHover={canHighlight ? setHovered : undefined} />}
     </div>
   );
 }

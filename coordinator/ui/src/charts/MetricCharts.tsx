@@ -98,7 +98,6 @@ export function CurveGrid({ curves: { items }, hidden = [], highlight }: CurveGr
   const isSingleValue = (panel: Panel) => items.length === 1 && panel.isScalar && panel.curves.length === 1;
   const [values, charts] = [shown.filter(isSingleValue), shown.filter((panel) => !isSingleValue(panel))];
   const notes = [...new Set(items.flatMap((item) => item.notes))];
-  const legend = items.length === 1;
   return (
     <div class="stack metric-charts">
       {notes.length > 0 && (
@@ -120,10 +119,10 @@ export function CurveGrid({ curves: { items }, hidden = [], highlight }: CurveGr
         <div class="panels">
           {charts.map((panel) => panel.isScalar
             ? <BarPanel key={panel.name} panel={panel} highlight={highlight} />
-            : <MetricPanel key={panel.name} panel={panel} settings={settings} legend={legend} height={charts.length > 2 ? 200 : 280} />)}
+            : <MetricPanel key={panel.name} panel={panel} settings={settings} height={charts.length > 2 ? 200 : 280} />)}
         </div>
       )}
-      {gpus.length > 0 && <div class="panels">{gpus.map((panel) => <GpuPanel key={panel.name} panel={panel} settings={settings} legend={legend} />)}</div>}
+      {gpus.length > 0 && <div class="panels">{gpus.map((panel) => <GpuPanel key={panel.name} panel={panel} settings={settings} />)}</div>}
       {values.length > 0 && <Stats items={values.map(({ name, curves: [one] }) => [name, formatNumber(one?.curve.last?.value), one?.curve.task && one.label])} />}
       {lastPage > 0 && (
         <div class="row">

@@ -7,11 +7,11 @@ import { setParams } from "../router";
 import { seriesColor } from "../theme";
 import type { Range } from "./axes";
 import { LineChart } from "./LineChart";
-import { curvePoints, type Panel, type XAxis } from "./panels";
+import { curvePoints, legendLabel, type Panel, type XAxis } from "./panels";
 
 const BARS_MAX = 100;
-/** With more curves, a legend would be larger than its chart. The tooltip names them. */
-const LEGEND_SERIES_MAX = 8;
+/** Among several curves, the labels of more markers would cover each other. */
+const RESUME_MARKERS_MAX = 2;
 const X_KINDS = { step: "integer", elapsed: "duration", time: "time" } as const;
 
 /** How the user wants the curves drawn. */
@@ -28,7 +28,7 @@ export interface ChartSettings {
 
 function useSeries(panel: Panel, axis: XAxis, smoothing: number, shape?: "area") {
   return useMemo(
-    () => panel.curves.map((one) => ({ ...curvePoints(one, axis, smoothing), label: one.label, group: one.target, color: seriesColor(one.colorIndex), shape })),
+    () => panel.curves.map((one) => ({ ...curvePoints(one, axis, smoothing), label: legendLabel(one), group: one.target, color: seriesColor(one.colorIndex), shape })),
     [panel, axis, smoothing],
   );
 }
@@ -37,10 +37,11 @@ function zoomTo(range: Range | undefined): void {
   setParams({ zoom: range?.join("..") });
 }
 
-export function MetricPanel({ panel, settings, legend, height }: { panel: Panel; settings: ChartSettings; legend: boolean; height: number }) {
+export function MetricPanel({ panel, settings, height }: { panel: Panel; settings: ChartSettings; height: number }) {
   const { axis, logY } = settings;
   const series = useSeries(panel, axis, settings.smoothing);
   const only = panel.curves.length === 1 ? panel.curves[0]?.curve : undefined;
+  const resumes = panel.curves.flatMap(({ curve, label }) => curve.resumed_at.map((x) => ({ x, label: only ? "resumed" : `${label.split(" ")[0]} resumed` })));
   const isExpanded = settings.expanded === panel.name;
   const hasValue = (test: (value: number) => boolean) => panel.curves.some(({ curve }) => curve.values.some(test));
   const warning = hasValue((value) => !Number.isFinite(value))
@@ -65,8 +66,8 @@ export function MetricPanel({ panel, settings, legend, height }: { panel: Panel;
         logY={logY}
         height={isExpanded ? 440 : height}
         syncKey={axis}
-        markers={axis === "step" ? only?.resumed_at.map((x) => ({ x, label: "resumed" })) : undefined}
-        legend={legend && series.length > 1 && series.length <= LEGEND_SERIES_MAX}
+        markers={axis === "step" && (only || resumes.length <= RESUME_MARKERS_MAX) ? resumes : undefined}
+        legend
         highlight={settings.highlight}
         onZoom={zoomTo}
       />
@@ -102,7 +103,7 @@ export function BarPanel({ panel, highlight }: { panel: Panel; highlight: string
 }
 
 /** GPU samples have no step, so they are drawn by elapsed time when the metrics are drawn by step. */
-export function GpuPanel({ panel, settings, legend }: { panel: Panel; settings: ChartSettings; legend: boolean }) {
+export function GpuPanel({ panel, settings }: { panel: Panel; settings: ChartSettings }) {
   const axis = settings.axis === "step" ? "elapsed" : settings.axis;
   const series = useSeries(panel, axis, 0, panel.curves.length === 1 ? "area" : undefined);
   const isRatio = panel.name === "utilization";
@@ -111,7 +112,6 @@ export function GpuPanel({ panel, settings, legend }: { panel: Panel; settings: 
     <section class="card panel" style={{ order: isRatio ? 0 : 1 }}>
       <div class="panel-head">
         <h3 class="truncate">{title}</h3>
-        {series.length === 1 && <span class="truncate muted small">{series[0]?.label}</span>}
       </div>
       <LineChart
         label={title}
@@ -122,7 +122,7 @@ export function GpuPanel({ panel, settings, legend }: { panel: Panel; settings: 
         yRange={[0, isRatio ? 1 : null]}
         height={130}
         syncKey={axis}
-        legend={legend && series.length > 1 && series.length <= LEGEND_SERIES_MAX}
+        legend
         highlight={settings.highlight}
         onZoom={axis === settings.axis ? zoomTo : undefined}
       />

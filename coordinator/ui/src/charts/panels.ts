@@ -33,6 +33,11 @@ export function targetLabel({ summary }: ComparedRun): string {
   return (summary?.mlflow ? summary.label : "") || [summary?.target, summary?.title].filter(Boolean).join(" ");
 }
 
+/** Returns a curve's name in a legend. Beneath `val/loss`, a bare `train` would read as a data split. */
+export function legendLabel({ curve, label }: PanelCurve): string {
+  return curve.task.endsWith(`/${label}`) ? `stage ${label}` : label;
+}
+
 function taskLabel(curve: MetricCurve): string {
   return [curve.task.split("/").slice(1).join("/"), curve.label, curve.source].filter(Boolean).join(" ");
 }

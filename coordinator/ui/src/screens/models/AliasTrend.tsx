@@ -80,7 +80,6 @@ function TrendChart({ name, moves }: { name: string; moves: ScoredMove[] }) {
           markers={moves.map((move) => ({ x: move.atMs, label: move.version === undefined ? "removed" : `v${move.version}` }))}
           height={180}
           syncKey="trend"
-          legend={false}
         />
       )}
     </figure>

@@ -1,6 +1,6 @@
 import { useMemo } from "preact/hooks";
 import { useRpc, type Run } from "../../api";
-import { curvePoints, metricPanels, type Panel } from "../../charts/panels";
+import { curvePoints, legendLabel, metricPanels, type Panel } from "../../charts/panels";
 import { Card, LineChart } from "../../components";
 import { formatNumber, plural } from "../../format";
 import { links } from "../../router";
@@ -27,7 +27,7 @@ export function KeyCurves({ run }: { run: Run }) {
 }
 
 function KeyCurve({ panel }: { panel: Panel }) {
-  const series = useMemo(() => panel.curves.map((one) => ({ ...curvePoints(one, "step", 0), label: one.label, color: seriesColor(one.colorIndex) })), [panel]);
+  const series = useMemo(() => panel.curves.map((one) => ({ ...curvePoints(one, "step", 0), label: legendLabel(one), color: seriesColor(one.colorIndex) })), [panel]);
   const last = panel.curves.length === 1 ? panel.curves[0]?.curve.last : undefined;
   return (
     <div>
@@ -35,7 +35,7 @@ function KeyCurve({ panel }: { panel: Panel }) {
         <h3 class="truncate grow" title={panel.name}>{panel.name}</h3>
         <span class="number muted" title="The last value">{formatNumber(last?.value)}</span>
       </div>
-      <LineChart label={panel.name} series={series} xKind="integer" xLabel="step" height={140} syncKey="step" legend={false} />
+      <LineChart label={panel.name} series={series} xKind="integer" xLabel="step" height={140} syncKey="step" legend />
     </div>
   );
 }

@@ -2,9 +2,11 @@
 
 import { useState } from "preact/hooks";
 import type { Trial } from "../../api";
+import { Legend } from "../../charts/LineChart";
 import { useWidth } from "../../charts/useWidth";
 import { isWithinBrushes, type Brushes, type Dimension } from "./dimensions";
 
+const LEGEND = [{ label: "best trial", color: "--series-1" }, { label: "better score", color: "--series-0" }, { label: "worse score", color: "--border-strong" }];
 const HEIGHT = 300;
 const MARGIN = { top: 42, bottom: 20, left: 90, right: 80 };
 const AXIS_HEIGHT = HEIGHT - MARGIN.top - MARGIN.bottom;
@@ -115,6 +117,7 @@ export function ParallelCoordinates({ dimensions, trials, bestTask, highlight, o
           );
         })}
       </svg>
+      <Legend items={LEGEND} />
     </div>
   );
 }
