@@ -4,7 +4,7 @@ import { Card, Chip, StateBadge, toneOf } from "../../components";
 import { plural } from "../../format";
 import { hrefWith, useParam } from "../../router";
 import { intervalAxis, type IntervalAxis } from "./axis";
-import { evidence, formatEstimate, formatInterval, formatValue, remark } from "./figures";
+import { evidence, formatEstimate, formatExact, formatInterval, formatValue, methods, remark, seedFigures } from "./figures";
 import { boundName, IntervalPlot, PlotHeading, PlotTicks } from "./IntervalPlot";
 import {
   baselineLabel, baselineRole, conditionGroups, isComparison, lowerWins, measureName, sliceColumn,
@@ -49,6 +49,7 @@ function BoundPlot({ record, check, group }: { record: DecisionRecord; check: Ch
   const measured = group.find((it) => it.estimate !== null);
   const axis = measured && intervalAxis([measured, ...shown], check.goal);
   const baseline = baselineLabel(record, group[0].kind);
+  const hasOneLevel = measured?.method && group.every((it) => it.method === null || it.level === measured.level);
   const isDifference = isComparison(group[0].kind);
   return (
     <div class="bound">
@@ -57,7 +58,7 @@ function BoundPlot({ record, check, group }: { record: DecisionRecord; check: Ch
           <span>{group[0].slice !== null && sliceColumn(record, check)}</span>
           <span class="truncate">{isDifference ? `${baseline} → candidate` : "Candidate"}</span>
           <PlotHeading axis={axis} condition={measured} />
-          <span>{isDifference ? "Difference and interval" : "Interval"}</span>
+          <span>{isDifference && "Difference and "}{hasOneLevel && `${formatExact(measured.level, true, false)} `}interval</span>
         </div>
       )}
       {shown.map((it) => <ConditionRow key={it.slice} id={`${id}/${it.slice ?? ""}`} condition={it} axis={axis} />)}
@@ -67,7 +68,7 @@ function BoundPlot({ record, check, group }: { record: DecisionRecord; check: Ch
         </div>
       )}
       {measured?.slice === null && <Remark condition={measured} />}
-      {measured?.slice === null && <p class="condition-detail">{evidence(measured).join(" · ")}</p>}
+      {measured?.slice === null && <Evidence condition={measured} shownCount={record.candidate.examples} />}
       {group.length > SLICES_SHOWN && (
         <div class="table-foot">
           {shown.length < group.length ? `The worst ${shown.length} of ${group.length} slices` : plural(group.length, "slice")}
@@ -76,6 +77,12 @@ function BoundPlot({ record, check, group }: { record: DecisionRecord; check: Ch
       )}
     </div>
   );
+}
+
+function Evidence({ condition, shownCount }: { condition: ConditionRecord; shownCount?: number | null }) {
+  const [showsMethods] = useParam("methods");
+  const lines = [evidence(condition, shownCount), seedFigures(condition), showsMethods ? methods(condition) : []];
+  return <>{lines.map((parts, index) => parts.length > 0 && <p key={index} class="condition-detail">{parts.join(" · ")}</p>)}</>;
 }
 
 function Remark({ condition }: { condition: ConditionRecord }) {
@@ -90,8 +97,9 @@ function boundTitle(condition: ConditionRecord): string {
 
 function ConditionRow({ id, condition, axis }: { id: string; condition: ConditionRecord; axis: IntervalAxis | undefined }) {
   const [selected] = useParam("slice");
+  const [showsMethods] = useParam("methods");
   const { slice, candidate, champion, estimate, is_share, verdict } = condition;
-  const isOpen = slice !== null && selected === id;
+  const isOpen = slice !== null && (selected === id || showsMethods !== "");
   return (
     <>
       <div class={`condition tone-${toneOf(verdict)}`} data-verdict={verdict}>
@@ -117,7 +125,7 @@ function ConditionRow({ id, condition, axis }: { id: string; condition: Conditio
         <StateBadge state={verdict} />
       </div>
       {slice !== null && <Remark condition={condition} />}
-      {isOpen && <p class="condition-detail">{evidence(condition).join(" · ")}</p>}
+      {isOpen && <Evidence condition={condition} />}
     </>
   );
 }

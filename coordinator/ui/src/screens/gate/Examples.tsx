@@ -27,7 +27,7 @@ export function ChangedExamples({ gate, record }: { gate: GateView; record: Deci
   return (
     <>
       <div class="row gate-section">
-        <h2 class="grow">What changed against {baseline}</h2>
+        <h2 class="grow">Examples that changed against {baseline}</h2>
         {record.champion && record.anchor && (
           <Segmented label="Baseline" options={[["champion", "Champion"], ["anchor", "Anchor"]]} value={against} onChange={setAgainst} />
         )}

@@ -69,3 +69,13 @@ export function PlotTicks({ axis, isShare, isDifference }: { axis: IntervalAxis;
     </svg>
   );
 }
+
+export function PlotLegend() {
+  return (
+    <div class="chart-legend plot-legend">
+      <span><span class="swatch" data-shape="points" />estimate</span>
+      <span><span class="swatch" />confidence interval</span>
+      <span><span class="swatch failing" />a passing interval avoids this side</span>
+    </div>
+  );
+}

@@ -47,7 +47,7 @@ function Objections({ gate }: { gate: GateView }) {
   return <>{gate.objections.map((message) => <p key={message} class="verdict-objection">Objection: <Message text={message} /></p>)}</>;
 }
 
-function DecisionButtons({ gate, candidate }: { gate: GateView; candidate: string }) {
+export function DecisionButtons({ gate, candidate }: { gate: GateView; candidate: string }) {
   const action = (approve: boolean) => ({
     role: "operator" as const,
     reason: "required" as const,

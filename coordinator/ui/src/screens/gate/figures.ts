@@ -68,16 +68,35 @@ export function remark({ reason }: ConditionRecord): string {
   return /(?:not a significant failure|by `method|\d+ clusters cannot show).*/.exec(reason)?.[0].replace(/^by/, "passes by") ?? "";
 }
 
-/** Lists the evidence behind a condition's verdict. */
-export function evidence(condition: ConditionRecord): string[] {
-  const { n, clusters, left_out, discordant, test, detectable, method } = condition;
+/** Lists the evidence behind a condition's verdict, without the number of examples if that is `shownCount`. */
+export function evidence(condition: ConditionRecord, shownCount?: number | null): string[] {
+  const { n, clusters, left_out, discordant } = condition;
   const baseline = baselineRole(condition);
   const more = (condition.examples_needed ?? 0) - n;
   return [
-    n > 0 && plural(n, "example") + (clusters === null ? "" : ` in ${plural(clusters, "cluster")}`),
+    n > 0 && (n !== shownCount || clusters !== null) && plural(n, "example") + (clusters === null ? "" : ` in ${plural(clusters, "cluster")}`),
     left_out > 0 && `${left_out} excluded`,
     more > 0 && `about ${plural(more, "more example")} would decide it`,
     discordant && `only the candidate is right on ${discordant[0]}, only the ${baseline} on ${discordant[1]}`,
+  ].filter((part) => typeof part === "string");
+}
+
+/** Lists each seed's value, and the estimate of the first seed's model. */
+export function seedFigures(condition: ConditionRecord): string[] {
+  if (!condition.seeds) return [];
+  const { baseline, candidate, first } = condition.seeds;
+  const bySeed = (role: string, values: number[]) => values.length > 0 && `${role} by seed: ${values.map((value) => formatValue(value, condition.is_share)).join(", ")}`;
+  return [
+    bySeed(baselineRole(condition), baseline),
+    bySeed("candidate", candidate),
+    first && `first seed by itself: ${formatEstimate(first.estimate, condition)}, ${first.is_met ? "met" : "not met"}`,
+  ].filter((part) => typeof part === "string");
+}
+
+/** Lists a condition's power, and its statistical methods by their codes. */
+export function methods(condition: ConditionRecord): string[] {
+  const { test, detectable, method } = condition;
+  return [
     detectable !== null && `can detect ${formatSize(detectable, condition.is_share)} at 80% power`,
     method !== null && `${formatExact(condition.level, true, false)} interval by ${method}`,
     test && `${test.name} ${test.p < 0.0001 ? "p < 0.0001" : `p = ${test.p.toFixed(4)}`}`,

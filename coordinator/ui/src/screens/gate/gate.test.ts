@@ -5,8 +5,8 @@ import { aliasMoves, gateScores } from "../models/scores";
 import type { Event, GateView } from "../../api/types";
 import { intervalAxis } from "./axis";
 import { exampleColumns, recordedDiff } from "./changes";
-import { evidence, formatInterval, formatScores, remark } from "./figures";
-import { modelChanges, notes } from "./notes";
+import { evidence, formatInterval, formatScores, methods, remark, seedFigures } from "./figures";
+import { gateWarnings } from "./notes";
 import { describeOutcome } from "./outcome";
 import { conditionGroups, parseRecord, type CheckRecord, type ConditionRecord, type DecisionRecord } from "./record";
 import { verdictSentence } from "./sentence";
@@ -113,7 +113,7 @@ test("the record's own examples stand in for expired results", () => {
   const counts = { worse: 9, better: 0, same: 1, left_out: 0 };
   const worst = [{ id: "e1", champion: 1, candidate: null, cells: ["why?", "x"] }];
   const scores = [{ score: "correct", goal: "max" as const, is_share: true, checks: ["main"], counts, worst, slices: [] }];
-  const diff = recordedDiff(record([check([{}])], { changes: { scores, columns: ["question", "__proto__"], unknown_columns: [] } }), "main");
+  const diff = recordedDiff(record([check([{}])], { changes: { scores, columns: ["question", "__proto__"] } }), "main");
   assert.deepEqual([diff?.counts, diff?.items[0]?.candidate.score], [counts, null]);
   assert.deepEqual(exampleColumns(diff?.items ?? [], "correct"), ["question", "__proto__"]);
 });
@@ -142,15 +142,24 @@ test("a gain over a champion that has fallen is not the verdict's sentence", () 
   const metric = { check: "main", is_share: true, examples: 300, unanswered: 0, released: 0.92, today: 0.51, candidate: 0.79, is_worse: true, candidate_passes: false };
   const fallen = record([check([{ estimate: 0.28 }])], { champion_check: { metrics: [metric], unchecked: null } });
   assert.match(verdictSentence(fallen), /^pets-2 passes only against today's results of pets@1/);
-  assert.match(notes(record([], { champion_check: { metrics: [], unchecked: "they are gone" } })).join(), /could not check .*: they are gone/);
 });
 
-test("the page names a stage as the baseline, the model's changes and an override", () => {
+test("the page names a stage as the baseline, and an override", () => {
   assert.match(evidence(condition({ is_against_stage: true, discordant: [1, 2] })).join(), /only the baseline on 2/);
-  assert.equal(modelChanges(record([], { differences: { model: ["weights", "prompt.txt"] } })), "Changed in the model: weights, prompt.txt.");
-  assert.equal(modelChanges(record([], { differences: {} })), "");
 
   const overridden = { principal: "ada", reason: "a leak" };
   const gate: Partial<GateView> = { decision: "approved", overridden, objections: [], reason: "a leak", no_promote: "", not_promoted: "" };
   assert.equal(describeOutcome(gate as GateView, true), "ada overrode the rejection: “a leak”.");
+});
+
+test("method codes are apart from the evidence and the seeds", () => {
+  const seeded = condition({ method: "newcombe-10/1", seeds: { baseline: [], candidate: [0.9, 0.8], first: null } });
+  assert.doesNotMatch(evidence(seeded).join(), /newcombe/);
+  assert.match(methods(seeded).join(), /interval by newcombe-10\/1/);
+  assert.deepEqual(seedFigures(seeded), ["candidate by seed: 90.00%, 80.00%"]);
+});
+
+test("a champion that could not be evaluated joins the coordinator's warnings", () => {
+  const warnings = gateWarnings({ warnings: ["rolled back"] } as GateView, record([], { champion_broken: "exit status 1", anchor_broken: null }));
+  assert.deepEqual(warnings, ["rolled back", "The champion could not be evaluated: exit status 1"]);
 });

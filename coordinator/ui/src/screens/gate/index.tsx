@@ -4,13 +4,16 @@ import { useMemo } from "preact/hooks";
 import { useRpc, type GateView, type Run } from "../../api";
 import { Card, EmptyState, Loaded, Notice, Page, StateBadge, Stats } from "../../components";
 import { formatCount, plural } from "../../format";
-import { links, runOf } from "../../router";
+import { links, runOf, useParam } from "../../router";
+import { Message } from "../run/Explanation";
 import { ChampionScores } from "./Champion";
 import { recordedDiff } from "./changes";
 import { CheckCard } from "./Checks";
+import { Differences } from "./Differences";
 import { ChangedExamples } from "./Examples";
 import { isTaskOver } from "./GateSummary";
-import { modelChanges, notes } from "./notes";
+import { PlotLegend } from "./IntervalPlot";
+import { gateWarnings } from "./notes";
 import { championConcerns, checksByImportance, parseRecord, type BaselineEvaluation, type DecisionRecord, type SideRecord } from "./record";
 import { gateState, VerdictBanner } from "./Verdict";
 
@@ -61,6 +64,7 @@ function GateDetails({ gate, run, state }: { gate: GateView; run: Run | undefine
 
 function GateEvidence({ gate, record, run }: { gate: GateView; record: DecisionRecord; run: Run | undefined }) {
   const { candidate, champion, anchor, set_uses, spec } = record;
+  const [methods, setMethods] = useParam("methods");
   const isStage = spec.champion_evaluation === "stage";
   const deciding = record.checks.filter((it) => it.on_fail === "reject" && it.verdict !== null);
   const warnings = record.checks.filter((it) => it.on_fail === "warn" && it.verdict !== null && it.verdict !== "pass").length;
@@ -69,6 +73,7 @@ function GateEvidence({ gate, record, run }: { gate: GateView; record: DecisionR
   const commit = run?.git?.commit ? `commit ${run.git.commit.slice(0, 8)}` : "";
   return (
     <>
+      {gateWarnings(gate, record).map((text) => <Notice key={text}><Message text={text} /></Notice>)}
       {championConcerns(record).map((metric) => <ChampionScores key={metric.check} metric={metric} />)}
       <Stats
         items={[
@@ -82,22 +87,23 @@ function GateEvidence({ gate, record, run }: { gate: GateView; record: DecisionR
           [
             "Examples",
             candidate.examples === null ? "no rows" : formatCount(candidate.examples),
-            set_uses > 0 && `used ${plural(set_uses, "time")} before, which flatters results`,
+            set_uses > 0 && `used ${plural(set_uses, "time")} before; reuse flatters results`,
           ],
           [
             "Examples that got worse",
             changes && <button type="button" class="gate-jump" title="Show them" onClick={showChanges}>{formatCount(changes.counts.worse)}</button>,
-            changes && `by ${changes.score}; ${formatCount(changes.counts.better)} got better`,
+            changes && <>in <code>{changes.score}</code>; {formatCount(changes.counts.better)} got better</>,
           ],
           ["Checks passed", `${deciding.filter((it) => it.verdict === "pass").length} of ${deciding.length}`, warnings > 0 && plural(warnings, "warning")],
         ]}
       />
-      {modelChanges(record) && <p>{modelChanges(record)}</p>}
-      {notes(record).map((note) => <Notice key={note}>{note}</Notice>)}
+      <Differences gate={gate} />
+      <div class="row gate-checks-head">
+        <h2>Checks</h2>
+        <PlotLegend />
+        <button type="button" onClick={() => setMethods(methods ? "" : "1")}>{methods ? "Hide methods" : "Show methods"}</button>
+      </div>
       {checksByImportance(record).map((check) => <CheckCard key={check.name} record={record} check={check} />)}
-      <p class="muted small">
-        A dot is the estimate, and its line the confidence interval. A condition passes only if the whole line stays out of the shaded side.
-      </p>
       {(champion ?? anchor) && candidate.examples !== null && <ChangedExamples gate={gate} record={record} />}
     </>
   );

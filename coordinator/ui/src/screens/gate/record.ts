@@ -31,6 +31,7 @@ export interface ConditionRecord {
   test: { name: string; p: number } | null;
   detectable: number | null;
   examples_needed: number | null;
+  seeds?: { candidate: number[]; baseline: number[]; first: { is_met: boolean; estimate: number } | null };
   /** Whether a margin compares with another stage of the run, and not with a champion. */
   is_against_stage?: boolean;
   reason: string;
@@ -109,12 +110,8 @@ export interface DecisionRecord {
   anchor: SideRecord | null;
   anchor_broken: string | null;
   checks: CheckRecord[];
-  notes?: string[];
-  remarks?: { text: string }[];
-  remedy?: string;
   champion_check?: { metrics: ChampionMetric[]; unchecked: string | null };
-  differences?: { model?: string[] };
-  changes?: { scores: ScoreChanges[]; columns: string[]; unknown_columns: string[] };
+  changes?: { scores: ScoreChanges[]; columns: string[] };
 }
 
 /** Returns undefined for a missing or damaged record, and for that of a newer release. */
