@@ -9,8 +9,8 @@ use super::audited::assert_audited;
 use super::{BINARY, EVIL, RUN_TIMEOUT, WebUi, hostile_repository, user_token};
 
 /// Selects a column of the table of revisions.
-fn column(number: usize) -> String {
-    format!("[aria-label=Revisions] td:nth-child({number})")
+fn column(key: &str) -> String {
+    format!("[aria-label=Revisions] td.revision-{key}")
 }
 
 #[test]
@@ -45,8 +45,8 @@ fn operator_approves_a_deploy_stage_and_steers_its_rollout() {
     cluster.cli(&folder, &["run", "--detach", "-p", "kind=two"]).exits(0);
     ui.go("/runs/served-2");
     ui.perform("Approve stage", Some("ok"));
-    ui.go("/deployments/served");
-    ui.wait_for_texts(&column(4), &["5%", "95%"]);
+    ui.go("/deployments/served?tab=revisions");
+    ui.wait_for_texts(&column("traffic"), &["5%", "95%"]);
     ui.wait_for_texts("[aria-label=Watch] td:first-child", &["errors", "latency"]);
     assert_eq!(ui.perform("Pause", None), "runyard deploy pause served");
     ui.wait_for_texts(".rollout .state", &["paused"]);
@@ -55,7 +55,8 @@ fn operator_approves_a_deploy_stage_and_steers_its_rollout() {
     ui.perform("Promote", None);
     ui.wait_for_texts(".rollout .state", &["waiting approval"]);
     ui.perform("Promote", Some(EVIL));
-    ui.wait_for_texts(&column(4), &["100%", "0%"]);
+    ui.wait_for_texts(&column("traffic"), &["100%", "0%"]);
+    ui.click_text(".tabs a", "Events");
     ui.wait_for_text(EVIL);
     ui.assert_harmless();
 }
@@ -82,40 +83,48 @@ fn deployment_shows_each_revisions_traffic_and_only_an_operator_rolls_it_back() 
     cluster.cli(&folder, &["run", "--wait", "-p", "kind=one"]).exits(0);
     ui.wait_for_text("served@1");
     ui.click("tbody a");
+    ui.click_text(".tabs a", "Revisions");
     // Without requests, the error rate and the latency are unknown, not zero.
-    ui.wait_for_texts(&column(6), &["–"]);
-    ui.wait_for_texts(&column(7), &["–"]);
-    ui.wait_for_texts(&column(9), &["–"]);
+    ui.wait_for_texts(&column("errors"), &["–"]);
+    ui.wait_for_texts(&column("success"), &["–"]);
+    ui.wait_for_texts(&column("p95"), &["–"]);
+    ui.click_text(".tabs a", "Overview");
     wait_for("the last day's charts", RUN_TIMEOUT, || {
         wait_for_answer("one");
         if ui.count(".live-traffic canvas") == 3 { Ok(()) } else { Err(ui.text()) }
     });
-    ui.wait_for_texts(&column(6), &["0%"]);
-    ui.wait_for_texts(&column(7), &["100%"]);
+    ui.click_text(".tabs a", "Revisions");
+    ui.wait_for_texts(&column("errors"), &["0%"]);
+    ui.wait_for_texts(&column("success"), &["100%"]);
     ui.wait_until(&format!(
         "/\\d m?s$/.test(document.querySelector({}).innerText)",
-        json!(column(9))
+        json!(column("p95"))
     ));
 
     cluster.cli(&folder, &["run", "--wait", "-p", "kind=two"]).exits(0);
     wait_for_answer("two");
-    ui.wait_for_texts(&column(2), &["serving", "warm"]);
-    ui.wait_for_texts(&column(4), &["100%", "0%"]);
+    ui.wait_for_texts(&column("state"), &["serving", "warm"]);
+    ui.wait_for_texts(&column("traffic"), &["100%", "0%"]);
     ui.assert_needs_operator("Roll back", "Models/Rollback", &json!({ "deployment": "served" }));
 
     ui.log_in(&user_token(&cluster, "olga", "operator", "default"));
-    ui.go("/deployments/served");
+    ui.go("/deployments/served?tab=revisions");
     let command = ui.perform("Roll back", Some(EVIL));
     assert!(command.starts_with("runyard rollback served '--reason=<img"), "{command}");
-    ui.wait_for_texts(&column(2), &["rolled back", "serving"]);
+    ui.wait_for_texts(&column("state"), &["rolled back", "serving"]);
     wait_for_answer("one");
-    ui.wait_for_text(&format!("Revision 2 was rolled back: {EVIL}"));
+    ui.click_text(".tabs a", "Overview");
+    ui.wait_for_texts(".release-trend .point-note", &["live", "rolled back"]);
+    assert_eq!(ui.texts(".release-trend .point-value"), ["90.00%", "90.00%"]);
+    assert_eq!(ui.text().matches(EVIL).count(), 1, "the overview gives the reason once");
+    ui.click_text(".tabs a", "Events");
     ui.wait_for_text("rolled back from revision 2 to revision 1 by olga");
     ui.assert_harmless();
 
-    // A row's button names its revision.
+    // A row's button names its revision. The address is one of release 0.3.0.
+    ui.go("/deployments/served?revision=1");
     cluster.cli(&folder, &["run", "--wait", "-p", "kind=three"]).exits(0);
-    ui.wait_for_texts(&column(2), &["serving", "rolled back", "warm"]);
+    ui.wait_for_texts(&column("state"), &["serving", "rolled back", "warm"]);
     assert_eq!(ui.perform("Roll back to this", None), "runyard rollback served --to 1");
     wait_for_answer("one");
     let entries = ["vera refused served", "olga ok served", "olga ok served"];
@@ -140,15 +149,15 @@ fn rollback_under_way_is_undone_only_on_request() {
         cluster.cli(&folder, &["run", "--wait", "-p", kind]).exits(0);
     }
     ui.log_in(&user_token(&cluster, "olga", "operator", "default"));
-    ui.go("/deployments/served");
-    ui.wait_for_texts(&column(2), &["serving", "retired"]);
+    ui.go("/deployments/served?tab=revisions");
+    ui.wait_for_texts(&column("state"), &["serving", "retired"]);
 
     ui.perform("Roll back", None);
     let second = cluster.cli(&folder, &["rollback", "served"]);
     assert!(second.stderr.contains("already being rolled back from revision 2"), "{second}");
-    ui.wait_for_texts(&column(2), &["starting", "serving", "retired"]);
+    ui.wait_for_texts(&column("state"), &["starting", "serving", "retired"]);
 
     let command = ui.perform("Undo rollback", Some("mistake"));
     assert_eq!(command, "runyard rollback served --to 2 --reason=mistake");
-    ui.wait_for_texts(&column(2), &["failed", "serving", "retired"]);
+    ui.wait_for_texts(&column("state"), &["failed", "serving", "retired"]);
 }

@@ -5,8 +5,8 @@ use runyard_harness::{Cluster, SERVED, scored_model_pipeline, scored_model_rows}
 use super::{BINARY, EVIL, RUN_TIMEOUT, WebUi, hostile_repository};
 
 /// Selects a column of the table of releases.
-fn column(number: usize) -> String {
-    format!("[aria-label=Releases] td:nth-child({number})")
+fn column(key: &str) -> String {
+    format!("[aria-label=Releases] td.release-{key}")
 }
 
 #[test]
@@ -26,28 +26,28 @@ fn model_and_deployment_show_their_releases_and_what_waits() {
 
     cli(&["run", "--detach", "-p", "kind=two"]);
     ui.go("/models/served");
-    ui.wait_for_texts(&column(9), &["waiting", "live"]);
+    ui.wait_for_texts(&column("outcome"), &["waiting", "live"]);
     ui.wait_for_text("→ 2 (pending)");
     ui.wait_for_text("champion is owned by pipeline served");
 
     cli(&["reject", "served-2", "--reason", EVIL]);
     ui.go("/runs");
     ui.wait_for_texts("tbody .state", &["rejected", "succeeded"]);
-    for page in ["/models/served", "/deployments/served"] {
+    for page in ["/models/served", "/deployments/served?tab=releases"] {
         ui.go(page);
-        ui.wait_for_texts(&column(9), &["rejected", "live"]);
-        assert_eq!(ui.texts(&column(2)), ["served@2", "served@1"]);
-        assert_eq!(ui.texts(&column(6)), ["pass", "pass"]);
-        assert!(ui.texts(&column(7))[1].starts_with("score 90.00"));
-        assert_eq!(ui.texts(&column(8)), ["", "admin"]);
-        assert!(ui.texts(&column(10))[0].contains(EVIL));
+        ui.wait_for_texts(&column("outcome"), &["rejected", "live"]);
+        assert_eq!(ui.texts(&column("model")), ["served@2", "served@1"]);
+        assert_eq!(ui.texts(&column("verdict")), ["pass", "pass"]);
+        assert_eq!(ui.texts(&column("metric"))[1], "90.00%");
+        assert_eq!(ui.texts(&column("approver")), ["", "admin"]);
+        assert!(ui.texts(&column("reason"))[0].contains(EVIL));
         ui.assert_harmless();
     }
 
     cli(&["models", "alias", "served@champion", "2", "--override-reason", "after all"]);
     let command = ui.perform("Approve release", Some("ok"));
     assert_eq!(command, "runyard deploy promote served --model-version=2 --reason=ok");
-    ui.wait_for_texts(&column(9), &["live", "rejected", "replaced"]);
+    ui.wait_for_texts(&column("outcome"), &["live", "rejected", "replaced"]);
 
     cli(&["rollback", "served", "--reason", EVIL]);
     cli(&["run", "--detach", "-p", "kind=two"]);

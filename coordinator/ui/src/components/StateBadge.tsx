@@ -4,8 +4,8 @@ import { Icon, type IconName } from "./Icon";
 export type Tone = "good" | "bad" | "busy" | "warn" | "idle";
 
 const STATES: [Tone, IconName, string[]][] = [
-  ["good", "check", ["succeeded", "complete", "serving", "ready", "ok", "pass", "passed", "promoted", "approved", "live"]],
-  ["bad", "cross", ["failed", "failure", "error", "lost", "rolled_back", "wedged", "rejected", "refused", "fail", "down"]],
+  ["good", "check", ["succeeded", "complete", "serving", "ready", "ok", "pass", "passed", "promoted", "approved", "live", "healthy", "published"]],
+  ["bad", "cross", ["failed", "failure", "error", "lost", "rolled_back", "wedged", "rejected", "refused", "fail", "down", "alarm"]],
   ["busy", "spinner", ["running", "starting", "preparing", "publishing", "canary", "warming", "placed"]],
   ["warn", "alert", ["unknown", "unreachable", "draining", "drained", "cordoned", "inconclusive", "cannot_test", "waiting_approval", "overridden", "degraded"]],
   ["idle", "clock", ["queued", "waiting", "pending"]],

@@ -2,7 +2,8 @@ import type { ComponentChildren } from "preact";
 import { hrefWith, useRoute } from "../router";
 
 interface TabsProps {
-  tabs: { id: string; label: ComponentChildren; count?: number }[];
+  /** Without `href`, a tab keeps the other parameters of the URL. */
+  tabs: { id: string; label: ComponentChildren; count?: number; href?: string }[];
   current: string;
   /** The URL parameter that holds the tab. Read it with `useParam`. */
   param?: string;
@@ -13,8 +14,8 @@ export function Tabs({ tabs, current, param = "tab" }: TabsProps) {
   useRoute();
   return (
     <nav class="tabs" aria-label="Views">
-      {tabs.map(({ id, label, count }, index) => (
-        <a key={id} href={hrefWith({ [param]: index === 0 ? undefined : id })} aria-current={id === current ? "page" : undefined}>
+      {tabs.map(({ id, label, count, href }, index) => (
+        <a key={id} href={href ?? hrefWith({ [param]: index === 0 ? undefined : id })} aria-current={id === current ? "page" : undefined}>
           {label}
           {count !== undefined && <span class="tab-count">{count}</span>}
         </a>

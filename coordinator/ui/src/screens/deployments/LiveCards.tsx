@@ -61,7 +61,6 @@ function MetricChart({ metric }: { metric: LiveMetric }) {
           formatY={(value) => formatExact(Number(value.toPrecision(4)), isShare, false)}
           height={180}
           syncKey="live-quality"
-          legend={false}
         />
       )}
       {metric.unavailable_reason && <p class="muted"><Message text={metric.unavailable_reason} /></p>}

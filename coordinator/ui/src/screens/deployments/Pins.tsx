@@ -2,8 +2,11 @@
 
 import { rpc, useRpc, type ReleasePin } from "../../api";
 import { ActionButton, Loaded, Notice } from "../../components";
+import { Message } from "../run/Explanation";
 
-export function PinButton({ name }: { name: string }) {
+/** Absent once a user has pinned `name`. A rollback's pin ends with the next approval, so it can still be made to last. */
+export function PinButton({ name, pins }: { name: string; pins: ReleasePin[] }) {
+  if (pins.some((it) => it.name === name && !it.from_rollback)) return null;
   return (
     <ActionButton
       label="Pin"
@@ -26,7 +29,7 @@ function PinNotice({ pin: { name, message } }: { pin: ReleasePin }) {
   return (
     <Notice>
       <div class="row">
-        <p class="grow"><b>Releases wait for an operator:</b> {message}</p>
+        <p class="grow"><b>Releases wait for an operator:</b> <Message text={message} /></p>
         <ActionButton
           label="Unpin"
           title={`Unpin ${name || "this project's triggers"}?`}

@@ -8,6 +8,8 @@ import { pairChips, RunLink, ShortHash } from "../models/shared";
 import { ErrorRate, LatencyBars, ModelLink, Percentile, readyReplicas, RequestCount, revisionColor, SuccessRate } from "./parts";
 import { RollbackButton } from "./Rollback";
 import { revisionToUndo, rollbackTargets } from "./rollout";
+import { hasGatewayTraffic } from "./status";
+import { describeTokens } from "./tokens";
 
 const REVISIONS_SHOWN = 10;
 /** The e-value at which a gateway that reports no watch signals rolls a new revision back. */
@@ -30,18 +32,21 @@ export function Revisions({ deployment }: { deployment: Deployment }) {
     { key: "traffic", title: "Traffic", numeric: true, render: (it) => `${it.weight_permille / 10}%` },
     { key: "requests", title: "Requests", numeric: true, render: (it) => <RequestCount revision={it} /> },
     { key: "errors", title: "Errors", numeric: true, render: (it) => <>{it.errors > 0 && <span class="muted">{formatCount(it.errors)} · </span>}<ErrorRate revision={it} /></> },
-    { key: "success", title: "Ended well", numeric: true, render: (it) => <SuccessRate revision={it} health={deployment.health} /> },
+    { key: "success", title: "Succeeded", numeric: true, render: (it) => <SuccessRate revision={it} health={deployment.health} /> },
     ...[50, 95, 99].map((percent) => ({ key: `p${percent}`, title: `p${percent}`, numeric: true, render: (it: Revision) => <Percentile revision={it} percent={percent} /> })),
     { key: "latency", title: "", render: (it) => <LatencyBars revision={it} /> },
-    { key: "reason", title: "Reason", wide: true, class: "muted", render: (it) => <span class="clamped">{it.unproven && <><Chip title="It has yet to answer enough requests well">unproven</Chip> </>}{it.reason}</span> },
+    { key: "reason", title: "Reason", wide: true, class: "muted", render: (it) => <span class={it === selected ? "prose" : "clamped"}>{it.unproven && <><Chip title="It has yet to answer enough requests well">unproven</Chip> </>}{it.reason}</span> },
     { key: "age", title: "Created", class: "muted", render: (it) => <Age ms={it.created_ms} /> },
     { key: "action", title: "", class: "row-action", render: (it) => targets.includes(it) && <RollbackButton deployment={deployment} to={it} /> },
   ];
+  const shownColumns = columns
+    .filter(({ numeric, key }) => hasGatewayTraffic(deployment) || !(numeric || key === "latency"))
+    .map((it) => ({ ...it, class: `revision-${it.key} ${it.class ?? ""}` }));
   const shown = extent === "all" ? all : all.filter((it, at) => at < REVISIONS_SHOWN || it === selected || it.weight_permille > 0);
   return (
     <>
       <Card title="Revisions" flush>
-        <DataTable label="Revisions" columns={columns} rows={shown} rowKey={(it) => it.number} rowClass={(it) => (it === selected ? "selected" : undefined)} />
+        <DataTable label="Revisions" columns={shownColumns} rows={shown} rowKey={(it) => it.number} rowClass={(it) => (it === selected ? "selected" : undefined)} />
         {all.length > REVISIONS_SHOWN && (
           <div class="table-foot">
             {shown.length} of {all.length} revisions
@@ -49,7 +54,7 @@ export function Revisions({ deployment }: { deployment: Deployment }) {
           </div>
         )}
       </Card>
-      {selected && <RevisionDetails name={deployment.name} revision={selected} />}
+      {selected && <RevisionDetails deployment={deployment} revision={selected} />}
     </>
   );
 }
@@ -64,7 +69,7 @@ function ReplicaLine({ replica: { task, node, address, ready, state } }: { repli
   );
 }
 
-function RevisionDetails({ name, revision }: { name: string; revision: Revision }) {
+function RevisionDetails({ deployment: { name, published }, revision }: { deployment: Deployment; revision: Revision }) {
   const { number, replicas, e_value, run, code_root } = revision;
   return (
     <Card title={`Revision ${number}`} actions={<CliCommand args={["logs", `${name}@${number}`]} />}>
@@ -72,12 +77,13 @@ function RevisionDetails({ name, revision }: { name: string; revision: Revision 
         items={[
           ["Model", <><ModelLink revision={revision} /> <span class="muted"><ShortHash hash={revision.model_root} /></span></>],
           ["Run", run && <RunLink run={run} />],
-          ["Reason", revision.reason && <span class="prose">{revision.reason}</span>],
+          ["Input models", pairChips(revision.input_models)],
+          ["Tokens", revision.tokens && describeTokens(revision.tokens)],
           ["Code", code_root && <ShortHash hash={code_root} />],
           ["Image", revision.image],
           ["Git requirements", pairChips(revision.git_commits)],
-          ["Error test", e_value > 0 && revision.signals.length === 0 && `e-value ${formatNumber(e_value, 3)}; ${E_VALUE_LIMIT} or more means that it fails too often`],
-          [`Replicas (${readyReplicas(revision)} ready)`, replicas.length > 0 && <div class="replicas">{replicas.map((it) => <ReplicaLine key={it.task} replica={it} />)}</div>],
+          ["Error test", e_value > 1 && revision.signals.length === 0 && `e-value ${formatNumber(e_value, 3)}; ${E_VALUE_LIMIT} or more means that it fails too often`],
+          [published ? "Publish command" : `Replicas (${readyReplicas(revision)} ready)`, replicas.length > 0 && <div class="replicas">{replicas.map((it) => <ReplicaLine key={it.task} replica={it} />)}</div>],
         ]}
       />
     </Card>

@@ -1,37 +1,37 @@
 // The rollout in progress: its steps, and the buttons that promote, pause and resume it.
 
+import { Fragment } from "preact";
 import { rpc, type Deployment, type Rollout } from "../../api";
 import { ActionButton, Card, Chip, StateBadge } from "../../components";
 import { formatDuration } from "../../format";
 import { Message } from "../run/Explanation";
 import { TrafficSplit } from "./parts";
 import { describeStep, promoterRole } from "./rolloutSteps";
+import { hasGatewayTraffic, withoutCommand } from "./status";
 
 export function RolloutCard({ deployment }: { deployment: Deployment }) {
   const { rollout, name } = deployment;
   if (!rollout) return null;
   const { revision, steps, step, paused_by, awaits_approval, held_reason, hold_left_ms } = rollout;
   const wait = paused_by ? "paused" : awaits_approval ? "waiting_approval" : held_reason && "waiting_for_evidence";
-  // The key closes an open dialog when the rollout moves on, so that it cannot act on another step.
-  const actions = <RolloutActions key={`${revision} ${step} ${paused_by}`} name={name} rollout={rollout} />;
   return (
-    <Card title={`Rollout of revision ${revision}`} actions={actions} class="rollout">
+    <Card title={`Rollout of revision ${revision}`} actions={<RolloutActions name={name} rollout={rollout} />} class="rollout">
       <div class="stack">
         <div class="row">
           {wait && <StateBadge state={wait} tone="warn" />}
-          <span><Message text={rollout.status} />{hold_left_ms > 0 && `; ${formatDuration(hold_left_ms)} of its hold left`}</span>
+          <span><Message text={withoutCommand(rollout.status)} />{hold_left_ms > 0 && `; ${formatDuration(hold_left_ms)} of its hold left`}</span>
         </div>
         <div class="row">
           {steps.map((it, at) => <span key={at}><Chip tone={at + 1 < step ? "good" : at + 1 === step ? "busy" : "idle"}>{describeStep(it)}</Chip> →</span>)}
           {steps.length > 0 && <Chip tone={step > steps.length ? "busy" : "idle"}>100%</Chip>}
         </div>
-        {deployment.protocol !== "none" && <TrafficSplit deployment={deployment} />}
+        {hasGatewayTraffic(deployment) && <TrafficSplit deployment={deployment} />}
       </div>
     </Card>
   );
 }
 
-function RolloutActions({ name, rollout }: { name: string; rollout: Rollout }) {
+export function RolloutActions({ name, rollout }: { name: string; rollout: Rollout }) {
   const { revision, steps, step, paused_by } = rollout;
   const [current, next] = [steps[step - 1], steps[step]];
   const control = (label: string) => {
@@ -43,8 +43,9 @@ function RolloutActions({ name, rollout }: { name: string; rollout: Rollout }) {
       perform: (reason: string) => rpc("Models/ControlRollout", { deployment: name, action, reason, revision, step }),
     };
   };
+  // The key closes an open dialog when the rollout moves on, so that it cannot act on another step.
   return (
-    <>
+    <Fragment key={`${revision} ${step} ${paused_by}`}>
       <ActionButton {...control(paused_by ? "Resume" : "Pause")} role="operator">
         {paused_by ? "The rollout continues from its current step." : "The traffic stays as it is. Gateways can still roll the revision back."}
       </ActionButton>
@@ -54,6 +55,6 @@ function RolloutActions({ name, rollout }: { name: string; rollout: Rollout }) {
           {rollout.held_reason && ` The step ends although ${rollout.held_reason}.`}
         </ActionButton>
       )}
-    </>
+    </Fragment>
   );
 }

@@ -2,6 +2,7 @@
 
 import { useRef } from "preact/hooks";
 import { useRpc, type Deployment } from "../../api";
+import { Legend } from "../../charts/LineChart";
 import { Card, LineChart, Loaded, Segmented, type ChartSeries } from "../../components";
 import { formatDuration, formatNumber, formatPercent } from "../../format";
 import { useParam } from "../../router";
@@ -13,6 +14,7 @@ const READINGS_MAX = 450;
 /** Cluster events cause extra polls, which must not yield rates over a few milliseconds. */
 const READING_INTERVAL_MIN_MS = 1500;
 const LAST_DAY_INTERVAL_MS = 15_000;
+const LONE_SAMPLE_MARGIN_MS = 600_000;
 
 export function TrafficCharts({ deployment, updatedMs }: { deployment: Deployment; updatedMs: number }) {
   const [span, setSpan] = useParam("traffic");
@@ -59,13 +61,16 @@ interface ChartsProps {
 function Charts({ curves, requestsTitle, empty, hasDots }: ChartsProps) {
   if (![...curves.values()].some((it) => it.requests.some((value) => value > 0))) return <p class="muted">{empty}</p>;
 
+  const times = [...curves.values()].flatMap((it) => it.atMs);
+  const [start, end] = [Math.min(...times), Math.max(...times)];
+  const xRange: [number, number] | undefined = start === end ? [start - LONE_SAMPLE_MARGIN_MS, end + LONE_SAMPLE_MARGIN_MS] : undefined;
   const chart = (title: string, values: (curves: TrafficCurves) => number[], formatY: (value: number) => string, top: number, shape?: ChartSeries["shape"]) => {
     const series = [...curves].map(([number, it]): ChartSeries => ({ label: `revision ${number}`, x: it.atMs, y: values(it), color: revisionColor(number), shape }));
     const most = Math.max(0, ...series.map((it) => Math.max(0, ...it.y.filter(Number.isFinite))));
     return (
       <figure>
         <figcaption class="muted">{title}</figcaption>
-        <LineChart label={title} series={series} xKind="time" formatY={formatY} yRange={[0, most > 0 ? most * 1.2 : top]} height={160} syncKey="traffic" legend={false} />
+        <LineChart label={title} series={series} xKind="time" xRange={xRange} formatY={formatY} yRange={[0, most > 0 ? most * 1.2 : top]} height={160} syncKey="traffic" legend={false} />
       </figure>
     );
   };
@@ -74,14 +79,10 @@ function Charts({ curves, requestsTitle, empty, hasDots }: ChartsProps) {
     <div class="stack">
       <div class="trend-charts">
         {chart(requestsTitle, (it) => it.requests, (value) => formatNumber(value, 3), 1)}
-        {chart("Requests that did not end well", (it) => it.failedRatio, (value) => formatPercent(value, 1), 0.01, dots)}
-        {chart("p95 time to first byte, by bucket", (it) => it.p95Ms, (value) => `${formatNumber(value)} ms`, 10, dots ?? "steps")}
+        {chart("Unsuccessful requests", (it) => it.failedRatio, (value) => formatPercent(value, 1), 0.01, dots)}
+        {chart("p95 time to first byte, rounded up", (it) => it.p95Ms, (value) => `${formatNumber(value)} ms`, 10, dots ?? "steps")}
       </div>
-      <div class="row">
-        {[...curves.keys()].map((number) => (
-          <span key={number} class="muted small"><span class="swatch" style={{ background: `var(${revisionColor(number)})` }} /> revision {number}</span>
-        ))}
-      </div>
+      <Legend items={[...curves.keys()].reverse().map((number) => ({ label: `revision ${number}`, color: revisionColor(number) }))} />
     </div>
   );
 }

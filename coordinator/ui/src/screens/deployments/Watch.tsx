@@ -1,9 +1,9 @@
-// The tests that compare a revision with its predecessor, and their alarm.
+// The tests that compare a revision with its predecessor.
 
 import type { Deployment, WatchSignal } from "../../api";
-import { Age, Card, DataTable, Notice, type Column } from "../../components";
+import { Card, DataTable, type Column } from "../../components";
 import { formatCount } from "../../format";
-import { revisionToUndo, servingRevision } from "./rollout";
+import { revisionToUndo } from "./rollout";
 
 const COLUMNS: Column<WatchSignal>[] = [
   { key: "name", title: "Signal", render: (it) => it.name },
@@ -21,18 +21,4 @@ export function WatchSignals({ deployment }: { deployment: Deployment }) {
       <DataTable label="Watch" columns={COLUMNS} rows={revision.signals} rowKey={(it) => it.name} />
     </Card>
   );
-}
-
-export function AlarmNotice({ deployment }: { deployment: Deployment }) {
-  const alarm = servingRevision(deployment)?.alarm;
-  if (!alarm) return null;
-  return <Notice tone="bad"><b>Revision {deployment.serving_revision} raised an alarm</b> <Age ms={alarm.at_ms} />: {alarm.reason}; {alarm.action}</Notice>;
-}
-
-export function UnprovenNotice({ deployment }: { deployment: Deployment }) {
-  const serving = servingRevision(deployment);
-  if (!serving?.unproven) return null;
-
-  const hasPredecessor = deployment.revisions.some((it) => it.number < serving.number && ["warm", "retired"].includes(it.state));
-  return <Notice tone="idle"><b>Revision {serving.number} is unproven</b>: it has yet to answer enough requests well{hasPredecessor && ", so any alarm rolls it back"}.</Notice>;
 }

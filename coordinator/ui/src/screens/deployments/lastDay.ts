@@ -1,6 +1,6 @@
 // Turns the leader's samples of the last day into curves.
 
-import type { DeploymentTraffic } from "../../api/types";
+import type { DeploymentTraffic, Revision } from "../../api/types";
 import { failedRatio, total } from "./outcomes";
 import { p95Bound, type TrafficCurves } from "./traffic";
 
@@ -28,4 +28,15 @@ export function lastDayCurves({ period_ms, samples }: DeploymentTraffic, nowMs: 
     };
     return [revision, curves];
   }));
+}
+
+/** Adds up the samples of all revisions. */
+export function lastDayTotals({ samples }: DeploymentTraffic): Pick<Revision, "requests" | "outcomes" | "latency_ms"> {
+  const sum = (field: "outcomes" | "latency_ms") => {
+    const sums: Record<string, number> = {};
+    for (const [key, count] of samples.flatMap((it) => Object.entries(it[field]))) sums[key] = (sums[key] ?? 0) + count;
+    return sums;
+  };
+  const [outcomes, latency_ms] = [sum("outcomes"), sum("latency_ms")];
+  return { requests: total(outcomes) || total(latency_ms), outcomes, latency_ms };
 }

@@ -24,7 +24,7 @@ export function Unknown({ why }: { why: string }) {
 }
 
 /** Adds the requests that no replica could take. */
-export function requestCounts({ requests, errors, outcomes }: Revision): { requests: number; errors: number } {
+function requestCounts({ requests, errors, outcomes }: Revision): { requests: number; errors: number } {
   const unavailable = outcomes.unavailable ?? 0;
   return { requests: requests + unavailable, errors: errors + unavailable };
 }
@@ -43,7 +43,7 @@ export function ErrorRate({ revision }: { revision: Revision }) {
   return <span class={ratio >= 0.01 ? "bad" : undefined}>{errors > 0 && ratio < 0.0001 ? "< 0.01%" : formatPercent(ratio, 2)}</span>;
 }
 
-export function SuccessRate({ revision: { outcomes }, health }: { revision: Revision; health: string }) {
+export function SuccessRate({ revision: { outcomes }, health }: { revision: Pick<Revision, "outcomes">; health: string }) {
   if (health === "down") return <Unknown why="The deployment is down" />;
   if (total(outcomes) === 0) return <Unknown why="No gateway has reported how a request ended" />;
 
@@ -51,9 +51,9 @@ export function SuccessRate({ revision: { outcomes }, health }: { revision: Revi
   return <span class={failedRatio(outcomes) >= 0.05 ? "bad" : undefined} title={counts.join(", ")}>{successLabel(outcomes)}</span>;
 }
 
-export function Percentile({ revision, percent }: { revision: Revision; percent: number }) {
+export function Percentile({ revision, percent }: { revision: Pick<Revision, "latency_ms">; percent: number }) {
   const bucket = percentileBucket(latencyBuckets(revision.latency_ms), percent);
-  return bucket ? <>{bucketLabel(bucket)}</> : <Unknown why="No gateway has timed a response of this revision" />;
+  return bucket ? <>{bucketLabel(bucket)}</> : <Unknown why="No gateway has timed a response" />;
 }
 
 /** A small histogram. All revisions have the same buckets, so the rows of a table line up. */

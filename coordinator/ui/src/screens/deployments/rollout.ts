@@ -1,6 +1,6 @@
 // What a deployment's revisions mean for a rollback.
 
-import type { Deployment, Revision } from "../../api/types";
+import type { Deployment, Revision, WaitingRelease } from "../../api/types";
 
 export function isRolling({ state }: Revision): boolean {
   return state === "starting" || state === "canary";
@@ -33,4 +33,13 @@ export function defaultTarget(deployment: Deployment): Revision | undefined {
 export function failedRollout({ revisions }: Deployment): Revision | undefined {
   const newest = revisions.findLast((it) => it.run !== "");
   return newest && ["failed", "rolled_back"].includes(newest.state) ? newest : undefined;
+}
+
+export function canRollBack(deployment: Deployment, from = revisionToUndo(deployment)): boolean {
+  return deployment.revisions.some((it) => from && it.number < from.number && ["serving", "warm", "retired"].includes(it.state));
+}
+
+/** Returns the waiting release, except during a rollout: the same request would promote that rollout instead. */
+export function approvableRelease({ rollout, waiting_release }: Deployment): WaitingRelease | undefined {
+  return rollout ? undefined : waiting_release;
 }

@@ -13,15 +13,32 @@ const RELEASES_SHOWN = 10;
 const COLUMNS: Column<Release>[] = [
   { key: "when", title: "When", class: "muted", render: (it) => <Age ms={it.created_ms} /> },
   { key: "model", title: "Model", render: ({ model, model_version: version }) => (version > 0 ? <a href={links.model(model, { version })}>{model}@{version}</a> : model) },
+  { key: "outcome", title: "Outcome", render: ({ state }) => <StateBadge state={state} tone={state === "waiting" ? "warn" : undefined} /> },
   { key: "by", title: "By", render: (it) => (it.run ? <RunLink run={it.run} /> : it.principal) },
   { key: "commit", title: "Commit", class: "muted", render: (it) => <ShortHash hash={it.commit} /> },
   { key: "data", title: "Data", render: (it) => it.datasets.map((reference) => <DatasetLink key={reference} reference={reference} />) },
   { key: "verdict", title: "Verdict", render: (it) => it.verdict.replace("_", " ") + (it.overridden ? ", overridden" : "") },
-  { key: "metrics", title: "Metrics", render: (it) => it.metrics.map(({ check, value, is_share }) => <div key={check}>{check} {formatValue(value, is_share)}</div>) },
   { key: "approver", title: "Approver", render: (it) => it.approvers.join(", ") },
-  { key: "outcome", title: "Outcome", render: ({ state }) => <StateBadge state={state} tone={state === "waiting" ? "warn" : undefined} /> },
   { key: "reason", title: "Reason", wide: true, render: (it) => <Reason release={it} /> },
 ];
+
+/** Leaves out the columns that no release has a value for, and adds one for each check. */
+function columnsFor(releases: Release[]): Column<Release>[] {
+  const isFilled: Record<string, boolean> = {
+    commit: releases.some((it) => it.commit),
+    data: releases.some((it) => it.datasets.length > 0),
+    verdict: releases.some((it) => it.verdict),
+    approver: releases.some((it) => it.approvers.length > 0),
+  };
+  const checks = new Set(releases.flatMap((it) => it.metrics.map(({ check }) => check)));
+  const columns = COLUMNS.filter(({ key }) => isFilled[key] ?? true).map((it): Column<Release> => ({ ...it, class: `release-${it.key} ${it.class ?? ""}` }));
+  return columns.toSpliced(-1, 0, ...[...checks].map(metricColumn));
+}
+
+function metricColumn(check: string): Column<Release> {
+  const render = ({ metrics }: Release) => metrics.filter((it) => it.check === check).map((it) => formatValue(it.value, it.is_share));
+  return { key: `check ${check}`, title: check, numeric: true, class: "release-metric", render };
+}
 
 function Reason({ release: { detail, overridden } }: { release: Release }) {
   return (
@@ -37,19 +54,23 @@ function DatasetLink({ reference }: { reference: string }) {
   return <div><a href={links.dataset(name, { version })}>{reference}</a></div>;
 }
 
+/** An upgraded cluster records no releases until it is finalized. */
+export function recordsNoReleases(error: Error | undefined): boolean {
+  return error instanceof ApiError && error.code === "failed_precondition";
+}
+
 export function Releases({ kind, name }: { kind: "model" | "deployment"; name: string }) {
   const [extent, setExtent] = useParam("releases");
   const isExpanded = extent === "all";
   const query = useRpc("Models/ListReleases", { kind, name, limit: isExpanded ? 0 : RELEASES_SHOWN }, { ...SLOW_POLL, keepPrevious: true });
 
-  // An upgraded cluster records no releases until it is finalized.
-  if (query.error instanceof ApiError && query.error.code === "failed_precondition") return null;
+  if (kind === "model" && recordsNoReleases(query.error)) return null;
 
   return (
     <Loaded query={query}>
       {({ items, total }) => (
         <Card title="Releases" actions={<CliCommand args={["releases", name, "--kind", kind]} />} flush>
-          <DataTable label="Releases" columns={COLUMNS} rows={items} rowKey={(it) => total - items.indexOf(it)} empty={<EmptyState title="No releases yet" />} />
+          <DataTable label="Releases" columns={columnsFor(items)} rows={items} rowKey={(it) => total - items.indexOf(it)} empty={<EmptyState title="No releases yet" />} />
           {total > RELEASES_SHOWN && (
             <div class="table-foot">
               {formatCount(items.length)} of {formatCount(total)} releases

@@ -1,0 +1,53 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import type { Deployment, Release, TokenStats } from "../../api/types";
+import { lastDayTotals } from "./lastDay";
+import { describeFailures } from "./outcomes";
+import { describeFailedRollout, shownState } from "./status";
+import { chosenTab } from "./tabs";
+import { formatTokens } from "./tokens";
+import { liveValue, newestPoints, releaseTrends } from "./trend";
+
+const deployment = (fields: object) => ({ state: "serving", revisions: [], pins: [], ...fields }) as unknown as Deployment;
+const release = (state: string, value: number, metric = "f1") => ({ state, metrics: ["overall", "slices"].map((check) => ({ check, metric, value })) }) as Release;
+
+test("a trend has the releases that went out, and the live value survives rollbacks", () => {
+  const [trend, ...others] = releaseTrends([release("rejected", 5), release("rolled_back", 4), release("rolled_back", 3), release("live", 2), release("replaced", 1, "loss")]);
+  assert.ok(trend);
+  assert.deepEqual(others, []);
+  assert.deepEqual(trend.points.map((it) => it.value), [undefined, 2, 3, 4]);
+  assert.equal(liveValue(trend), 2);
+  assert.deepEqual(newestPoints(trend, 2).map((it) => it.value), [2, 4]);
+});
+
+test("a live release without a gate has no value", () => {
+  assert.deepEqual(releaseTrends([{ ...release("live", 0), metrics: [] }, release("replaced", 1)]).map(liveValue), [undefined]);
+});
+
+test("a deployment is called healthy only if that was observed", () => {
+  const cases = [{}, { health: "healthy" }, { health: "healthy", published: true }, { health: "down", state: "canary" }];
+  assert.deepEqual(cases.map((it) => shownState(deployment(it))), ["serving", "healthy", "published", "down"]);
+});
+
+test("a rollback's reason is left to the pin that gives it", () => {
+  const revisions = [{ number: 2, run: "x-2", state: "rolled_back", reason: "slow" }];
+  assert.equal(describeFailedRollout(deployment({ revisions })), "Revision 2 was rolled back: slow");
+  assert.equal(describeFailedRollout(deployment({ revisions, pins: [{ from_rollback: true, message: "rolled back by olga: slow" }] })), "");
+});
+
+test("a link without a tab leads to what it names", () => {
+  const queries = ["traffic=live", "revision=2", "releases=all", "history=all", "tab=events&revision=2", "tab=other"];
+  assert.deepEqual(queries.map((it) => chosenTab(new URLSearchParams(it))), ["", "revisions", "releases", "events", "events", ""]);
+});
+
+test("the last day's totals cover all revisions", () => {
+  const samples = [1, 2].map((revision) => ({ revision, start_ms: 0, outcomes: { success: 4, client_error: 1, abandoned: 0 }, latency_ms: { 5: 5 } }));
+  const { requests, outcomes, latency_ms } = lastDayTotals({ period_ms: 1, samples });
+  assert.deepEqual([requests, describeFailures(outcomes), latency_ms], [10, "2 got a 4xx", { 5: 10 }]);
+});
+
+test("a sum of tokens says when answers are missing from it", () => {
+  const format = (sum: number, uncounted_answers: number) => formatTokens(sum, { uncounted_answers } as TokenStats);
+  assert.deepEqual([format(1200, 0), format(7, 1), format(0, 1)], ["1,200", "over 7", "unknown"]);
+});
