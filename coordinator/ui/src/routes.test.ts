@@ -19,11 +19,15 @@ test("list items may contain commas", () => {
 });
 
 test("addresses of release 0.1.0 and of MLflow's client lead to a screen", () => {
-  assert.deepEqual(parts(""), ["runs", "", {}]);
   assert.deepEqual(parts("#/nodes"), ["fleet", "", {}]);
   assert.deepEqual(parts("#/logs/digits-1%2Ftrain.1%3A0"), ["runs", "digits-1", { tab: "logs", task: "digits-1/train.1:0" }]);
   assert.deepEqual(parts("#/experiments/3/runs/abc"), ["mlflow", "abc", {}]);
   assert.deepEqual(parts("#/experiments/3"), ["mlflow", "", {}]);
+});
+
+test("the bare address is the home page, and a search there still lists runs", () => {
+  for (const hash of ["", "#", "#/?", links.home()]) assert.deepEqual(parts(hash), ["", "", {}]);
+  assert.deepEqual(parts("#/?q=fit"), ["runs", "", { q: "fit" }]);
 });
 
 test("a malformed escape stays as it is", () => {

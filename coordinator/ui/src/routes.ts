@@ -1,7 +1,7 @@
 // The addresses of the screens. They are in the URL's fragment, as in `#/runs/NAME?tab=logs`.
 
 export interface Route {
-  /** The first path segment, such as `runs`. */
+  /** The first path segment, such as `runs`; empty for the home page. */
   screen: string;
   /** The rest of the path, decoded; empty for a list. */
   name: string;
@@ -37,6 +37,7 @@ export function runOf(key: string): string {
 }
 
 export const links = {
+  home: () => href(""),
   runs: (params?: RouteParams) => href("runs", "", params),
   run: (name: string, params?: RouteParams) => href("runs", name, params),
   /** `target` is the key of a task, an attempt or a worker. */
@@ -65,10 +66,13 @@ function decode(segment: string): string {
 /** Parses a URL fragment. The addresses of release 0.1.0, and those that MLflow's client prints, lead to the matching screens. */
 export function parseRoute(hash: string): Route {
   const [path = "", ...query] = hash.replace(/^#\/?/, "").split("?");
-  const [screen, ...rest] = path.split("/").map(decode);
+  const [screen = "", ...rest] = path.split("/").map(decode);
   const name = rest.join("/");
   if (screen === "nodes") return parseRoute(links.fleet());
   if (screen === "experiments") return parseRoute(links.mlflow(rest[1] === "runs" ? rest[2] : ""));
   if (screen === "logs") return parseRoute(links.logs(name));
-  return { screen: screen || "runs", name, params: new URLSearchParams(query.join("?")) };
+
+  // Up to release 0.3.0 the first page was the list of runs. The home page has no parameters, so any are that list's.
+  const params = new URLSearchParams(query.join("?"));
+  return { screen: screen || (params.toString() && "runs"), name, params };
 }

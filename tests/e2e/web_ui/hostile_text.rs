@@ -102,6 +102,7 @@ fn a33_web_ui_does_not_execute_malicious_names_or_logs() {
     // Each screen shows the text whose marker has the given number.
     for (route, markers) in [
         ("/runs?cols=params.word".to_owned(), &[2, 12][..]),
+        ("/".to_owned(), &[2]),
         (format!("/runs/{run}"), &[2, 12]),
         (format!("/sweeps/{run}/search"), &[11]),
         (format!("/compare?runs={run},{run}/say[0],{mlflow_run}"), &[2, 5, 6, 11]),

@@ -190,7 +190,7 @@ fn one_time_link_logs_in_once_and_a_revoked_user_is_logged_out() {
     let address = format!("{}/", ui.origin);
     ui.visit(&address);
     ui.wait_until("location.href.endsWith('/')");
-    ui.log_in(&user_token(&cluster, "vera", "viewer", "vision"));
+    ui.log_in(&user_token(&cluster, "vera", "submitter", "vision"));
     ui.wait_for_texts(".empty .cli code", &["runyard run --project vision"]);
     assert_eq!(ui.value("location.search"), "?project=vision");
     cluster.cli(cluster.root(), &["user", "rm", "vera"]).exits(0);

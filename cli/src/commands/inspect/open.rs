@@ -18,7 +18,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Arguments of `runyard open`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Run to show; RUN/STAGE or a task shows its log [default: the list of runs]
+    /// Run to show; RUN/STAGE or a task shows its log [default: the home page]
     #[arg(value_name = "RUN")]
     target: Option<String>,
     /// Print the link instead of opening a browser

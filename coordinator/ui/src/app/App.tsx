@@ -12,6 +12,7 @@ import { DeploymentsScreen } from "../screens/deployments";
 import { EventsScreen } from "../screens/events";
 import { FleetScreen } from "../screens/fleet";
 import { GateScreen } from "../screens/gate";
+import { HomeScreen } from "../screens/home";
 import { MlflowScreen } from "../screens/mlflow";
 import { ModelsScreen } from "../screens/models";
 import { PipelinesScreen } from "../screens/pipelines";
@@ -25,6 +26,7 @@ import { Login, SessionLoader } from "./Login";
 
 function screenOf({ screen, name }: Route): ComponentChildren {
   switch (screen) {
+    case "": return <HomeScreen />;
     case "runs": return name ? <RunScreen name={name} /> : <RunsScreen />;
     case "pipelines": return <PipelinesScreen />;
     case "gates": return <GateScreen task={name} />;
@@ -38,7 +40,7 @@ function screenOf({ screen, name }: Route): ComponentChildren {
     case "events": return <EventsScreen />;
     default: return (
       <Page title="Page not found">
-        <Card><EmptyState title="This address has no page"><a href={links.runs()}>Go to the runs</a></EmptyState></Card>
+        <Card><EmptyState title="This address has no page"><a href={links.home()}>Go to the home page</a></EmptyState></Card>
       </Page>
     );
   }

@@ -47,18 +47,18 @@ export function Frame({ session, children }: { session: Session; children: Compo
     <>
       <button type="button" class="skip-link" onClick={() => document.querySelector("main")?.focus()}>Skip to the content</button>
       <header class="top-bar">
-        <a class="brand" href={links.runs()}><img src="icon.svg" width={22} height={22} alt="" />Runyard</a>
+        <a class="brand" href={links.home()}><img src="icon.svg" width={22} height={22} alt="" />Runyard</a>
         <ProjectPicker session={session} />
         <nav aria-label="Sections">
           {SECTIONS.map(({ label, screens }) => (
             <a key={label} href={href(screens[0])} aria-current={screens.some((name) => name === screen) ? "page" : undefined}>{label}</a>
           ))}
         </nav>
-        <span id="live" class={isLive ? "live tone-good" : "live tone-warn"} role="status">{isLive ? "Live" : "Connecting"}</span>
+        <span id="live" class={isLive ? "live tone-good" : "live tone-warn"} role="status">{isLive ? "Connected" : "Connecting"}</span>
         <button type="button" class="quiet" title={`Use the ${otherTheme} theme`} aria-label={`Use the ${otherTheme} theme`} onClick={toggleTheme}>
           <Icon name={otherTheme === "dark" ? "moon" : "sun"} />
         </button>
-        <button type="button" class="quiet" title="Keyboard shortcuts" aria-label="Keyboard shortcuts" onClick={() => setShowsHelp(true)}><kbd>?</kbd></button>
+        <button type="button" class="quiet shortcut-help" title="Keyboard shortcuts" aria-label="Keyboard shortcuts" onClick={() => setShowsHelp(true)}><kbd>?</kbd></button>
         <span class="principal truncate" title={role ? `Role in this project: ${role}` : "No role in this project"}>{session.principal}</span>
         <button id="logout" type="button" class="quiet" onClick={logOut}>Log out</button>
       </header>
@@ -68,7 +68,7 @@ export function Frame({ session, children }: { session: Session; children: Compo
         {children}
       </main>
       <footer class="bottom-bar">
-        {status && `Runyard ${status.version} · cluster ${status.group} · ${status.role}, term ${status.term}, index ${status.applied_index}`}
+        {status && <span title={`Cluster ${status.group}: ${status.role}, term ${status.term}, index ${status.applied_index}`}>Runyard {status.version}</span>}
       </footer>
       {showsHelp && <ShortcutHelp onClose={() => setShowsHelp(false)} />}
     </>

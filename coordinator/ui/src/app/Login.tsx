@@ -34,7 +34,7 @@ export function Login({ route }: { route: Route }) {
   const field = useRef<HTMLInputElement>(null);
   const code = route.screen === "login" ? route.params.get("code") : null;
   const next = route.params.get("next") ?? "";
-  const destination = next.startsWith("/") && !next.startsWith("/login") ? `#${next}` : links.runs();
+  const destination = next.startsWith("/") && !next.startsWith("/login") ? `#${next}` : links.home();
   const ssoUrl = useQuery(["sso"], loadSsoUrl, { isSettled: () => true }).data;
   const afterSso = location.search + (route.screen === "login" ? destination : location.hash);
 

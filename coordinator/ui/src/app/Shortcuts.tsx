@@ -7,12 +7,13 @@ import { toggleTheme } from "../theme";
 
 /** The entries of the navigation. `g` and then `key` goes to one, and `screens` are those within it. */
 export const SECTIONS = [
+  { label: "Home", key: "h", screens: [""] },
   { label: "Runs", key: "r", screens: ["runs", "gates", "sweeps", "compare"] },
+  { label: "Deployments", key: "d", screens: ["deployments"] },
   { label: "Pipelines", key: "p", screens: ["pipelines"] },
-  { label: "MLflow", key: "l", screens: ["mlflow"] },
   { label: "Models", key: "m", screens: ["models"] },
   { label: "Datasets", key: "a", screens: ["datasets"] },
-  { label: "Deployments", key: "d", screens: ["deployments"] },
+  { label: "MLflow", key: "l", screens: ["mlflow"] },
   { label: "Fleet", key: "f", screens: ["fleet"] },
   { label: "Events", key: "e", screens: ["events"] },
 ] as const;

@@ -90,6 +90,8 @@ fn operator_approves_a_forks_run_and_then_its_changed_gate() {
     assert_eq!(ended["trigger"]["awaits_gate_approval"], true, "{ended}");
     ui.wait_for_text("This pull request changes gates: gate");
     ui.wait_for_element(".gate-summary");
+    // The home page has the request too, although the run has finished.
+    ui.go("/");
     ui.perform("Approve gate changes", None);
     repository.wait_status(pull, "success", &run);
     ui.wait_until("!document.body.innerText.includes('changes gates')");

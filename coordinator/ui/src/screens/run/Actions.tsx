@@ -1,6 +1,6 @@
 // The buttons that change a run.
 
-import { rpc, type Run } from "../../api";
+import { rpc, type Run, type Trigger } from "../../api";
 import { ActionButton, Notice } from "../../components";
 import { links, navigate } from "../../router";
 import { startWarnings } from "./startWarnings";
@@ -45,28 +45,41 @@ export function RetryButton({ run, stage = "" }: { run: Run; stage?: string }) {
   );
 }
 
+function changedGates({ changed_gates, changed_tests }: Trigger): string {
+  return [...changed_gates, ...changed_tests.map((change) => `the test of ${change}`)].join(", ");
+}
+
+export function describeApprovalRequest(trigger: Trigger): string {
+  return trigger.awaits_approval ? "This run from a fork needs an operator's approval" : `This pull request changes gates: ${changedGates(trigger)}`;
+}
+
 /** Asks for an operator's approval of a fork's commit, or of a pull request's change to its gates. */
 export function ApprovalRequest({ run }: { run: Run }) {
-  const { trigger, name } = run;
+  const { trigger } = run;
   if (!trigger?.awaits_approval && !trigger?.awaits_gate_approval) return null;
-  const commit = <code>{run.git?.commit.slice(0, 8)}</code>;
-  const gates = [...trigger.changed_gates, ...trigger.changed_tests.map((change) => `the test of ${change}`)].join(", ");
-  const [label, title] = trigger.awaits_approval ? ["Approve run", `Approve ${name}?`] : ["Approve gate changes", `Approve the gates of ${name}?`];
-  const approve = () => rpc("Repositories/ApproveRun", { run: name });
   return (
     <Notice>
       <div class="row">
         <div class="grow">
-          <h2>{trigger.awaits_approval ? "This run from a fork needs an operator's approval" : `This pull request changes gates: ${gates}`}</h2>
+          <h2>{describeApprovalRequest(trigger)}</h2>
           <p>{trigger.awaits_approval ? "Nothing runs until then." : "The commit's status stays pending until an operator approves the change."}</p>
         </div>
-        {/* The key closes the dialog if another operator approves first, so that it cannot approve the gates instead. */}
-        <ActionButton key={label} label={label} title={title} role="operator" kind="primary" cli={() => ["approve", name]} perform={approve}>
-          {trigger.awaits_approval
-            ? <>The code of commit {commit} will run on your nodes, without secrets. Read the change first.</>
-            : <>This accepts the changes to {gates} in commit {commit}. A later commit needs its own approval.</>}
-        </ActionButton>
+        <ApproveRunButton run={run} trigger={trigger} />
       </div>
     </Notice>
+  );
+}
+
+export function ApproveRunButton({ run: { name, git }, trigger }: { run: Run; trigger: Trigger }) {
+  const commit = <code>{git?.commit.slice(0, 8)}</code>;
+  const [label, title] = trigger.awaits_approval ? ["Approve run", `Approve ${name}?`] : ["Approve gate changes", `Approve the gates of ${name}?`];
+  const approve = () => rpc("Repositories/ApproveRun", { run: name });
+  // The key closes the dialog if another operator approves first, so that it cannot approve the gates instead.
+  return (
+    <ActionButton key={label} label={label} title={title} role="operator" kind="primary" cli={() => ["approve", name]} perform={approve}>
+      {trigger.awaits_approval
+        ? <>The code of commit {commit} will run on your nodes, without secrets. Read the change first.</>
+        : <>This accepts the changes to {changedGates(trigger)} in commit {commit}. A later commit needs its own approval.</>}
+    </ActionButton>
   );
 }

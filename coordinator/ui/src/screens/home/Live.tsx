@@ -1,0 +1,131 @@
+// The deployments and champions, each with its health, its metric and its buttons.
+
+import type { ComponentChildren } from "preact";
+import { rpc, useQuery, useRpc, type Deployment, type Model } from "../../api";
+import { ActionButton, Age, Chip, Notice, StateBadge } from "../../components";
+import { formatCount } from "../../format";
+import { links } from "../../router";
+import { HealthNotices, ReleaseNotices } from "../deployments/Concerns";
+import { lastDayTotals } from "../deployments/lastDay";
+import { ModelLink, Percentile, readyReplicas, SuccessRate, TrafficSplit, Unknown } from "../deployments/parts";
+import { PinButton, Pins } from "../deployments/Pins";
+import { formatLiveValue, RELEASES_LOADED, TrendPlot } from "../deployments/ReleaseTrend";
+import { RollbackButton } from "../deployments/Rollback";
+import { canRollBack, servingRevision } from "../deployments/rollout";
+import { hasGatewayTraffic, shownState } from "../deployments/status";
+import { releaseTrends } from "../deployments/trend";
+import { Message } from "../run/Explanation";
+import { isHeld } from "./decisions";
+import { byUrgency, undeployedChampions, type Champion } from "./production";
+import { Section } from "./Section";
+
+const ITEMS_SHOWN = 8;
+/** Each item makes requests of its own, which cluster events must not multiply. */
+const ONCE_A_MINUTE = { isSettled: () => true };
+
+export function Live({ deployments, models }: { deployments: Deployment[]; models: Model[] }) {
+  const items = [
+    ...byUrgency(deployments).map((it) => <DeploymentItem key={it.name} deployment={it} />),
+    ...undeployedChampions(models, deployments).map((it) => <ChampionItem key={`${it.model.name}@${it.alias.name}`} {...it} />),
+  ];
+  const empty = <>Nothing is live yet. A stage with <code>gate:</code> promotes a model to champion, and one with <code>deploy:</code> serves it.</>;
+  return <Section title="Live" class="home-live" items={items} limit={ITEMS_SHOWN} empty={empty} />;
+}
+
+function DeploymentItem({ deployment }: { deployment: Deployment }) {
+  const { name, pins, published, rollout, capture } = deployment;
+  const serving = servingRevision(deployment);
+  return (
+    <li>
+      <div class="live-head">
+        <h3><a href={links.deployment(name)}>{name}</a><StateBadge state={shownState(deployment)} /></h3>
+        <p class="muted live-model">
+          {serving ? <><ModelLink revision={serving} /> · <Age ms={serving.created_ms} />{!published && ` · ${readyReplicas(serving)} replicas ready`}</> : "No revision is live"}
+        </p>
+        <div class="row"><PinButton name={name} pins={pins} />{canRollBack(deployment) && <RollbackButton deployment={deployment} />}</div>
+      </div>
+      <HealthNotices deployment={deployment} />
+      {serving && (
+        <div class="live-figures">
+          <GateMetric kind="deployment" name={name} revision={serving.number} />
+          {hasGatewayTraffic(deployment) && <LastDay deployment={deployment} />}
+        </div>
+      )}
+      {rollout && serving && hasGatewayTraffic(deployment) && <TrafficSplit deployment={deployment} />}
+      {rollout && !isHeld(rollout) && <Notice tone="busy"><Message text={rollout.status} /></Notice>}
+      {capture?.problem && <Notice><Message text={capture.problem} /></Notice>}
+      <ReleaseNotices deployment={deployment} />
+    </li>
+  );
+}
+
+function ChampionItem({ model, alias }: Champion) {
+  const name = `${model.name}@${alias.name}`;
+  const pins = model.pins.filter((it) => it.name === name || it.name === "");
+  return (
+    <li>
+      <div class="live-head">
+        <h3><a href={links.model(model.name, { alias: alias.name })}>{model.name}</a><Chip title="No deployment follows this alias">{alias.name}</Chip></h3>
+        <p class="muted live-model"><a href={links.model(model.name, { version: alias.version })}>{model.name}@{alias.version}</a> · <Age ms={alias.moved_ms} /></p>
+        <div class="row">
+          <PinButton name={name} pins={pins} />
+          {alias.version > 1 && (
+            <ActionButton
+              // An open dialog closes if the alias moves. Confirming it would roll back another version.
+              key={alias.revision}
+              label="Roll back"
+              title={`Roll ${name} back from version ${alias.version}?`}
+              kind="danger"
+              role="operator"
+              reason="optional"
+              cli={(reason) => ["rollback", name, ...(reason ? [`--reason=${reason}`] : [])]}
+              perform={(reason) => rpc("Models/RollbackModel", { name, reason })}
+            >
+              The alias returns to the last release that differs. Version {alias.version} is marked as rolled back.
+            </ActionButton>
+          )}
+        </div>
+      </div>
+      <div class="live-figures"><GateMetric kind="model" name={model.name} alias={alias.name} revision={alias.revision} /></div>
+      <Pins pins={pins} />
+    </li>
+  );
+}
+
+function Figure({ name, children }: { name: string; children: ComponentChildren }) {
+  return <dl><dt class="truncate" title={name}>{name}</dt><dd>{children}</dd></dl>;
+}
+
+/** Shows the first metric of the live release's gate. A new `revision` loads it again at once. */
+function GateMetric({ kind, name, alias, revision }: { kind: "model" | "deployment"; name: string; alias?: string; revision: number }) {
+  const load = async (signal: AbortSignal) => {
+    const { items } = await rpc("Models/ListReleases", { kind, name, limit: RELEASES_LOADED }, signal);
+    return items.filter((it) => !alias || it.alias === alias);
+  };
+  const { data = [] } = useQuery(["live-releases", kind, name, alias, revision], load, { isSettled: (items) => items.every((it) => it.state !== "pending") });
+  const [trend] = releaseTrends(data);
+  if (!trend) return null;
+
+  return (
+    <div class="live-metric">
+      <Figure name={`${trend.check} at gate`}>{formatLiveValue(trend)}</Figure>
+      {trend.points.length > 1 && <TrendPlot trend={trend} size="spark" />}
+    </div>
+  );
+}
+
+function LastDay({ deployment: { name, health } }: { deployment: Deployment }) {
+  const { data, error } = useRpc("Models/GetDeploymentTraffic", { name }, ONCE_A_MINUTE);
+  const totals = data && lastDayTotals(data);
+  return (
+    <>
+      <Figure name="Requests, 24 h">{totals ? formatCount(totals.requests) : <Unknown why={error?.message ?? "Loading"} />}</Figure>
+      {totals && totals.requests > 0 && (
+        <>
+          <Figure name="Succeeded"><SuccessRate revision={totals} health={health} /></Figure>
+          <Figure name="p95 first byte"><Percentile revision={totals} percent={95} /></Figure>
+        </>
+      )}
+    </>
+  );
+}

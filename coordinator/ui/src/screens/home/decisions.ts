@@ -1,0 +1,73 @@
+// Finds what waits for a person's decision.
+
+import type { Deployment, Rollout, Run, Stage, StageApproval, Trigger, WaitingRelease } from "../../api/types";
+import type { Role } from "../../session";
+import { approvableRelease } from "../deployments/rollout";
+import { promoterRole } from "../deployments/rolloutSteps";
+
+/** `role` is the least that may decide. */
+export type Decision = { key: string; role: Role } & (
+  | { kind: "gate"; run: Run; stage: string }
+  | { kind: "stage"; run: Run; stage: string; approval: StageApproval }
+  | { kind: "pull_request"; run: Run; trigger: Trigger }
+  | { kind: "release"; deployment: Deployment; release: WaitingRelease }
+  | { kind: "rollout"; deployment: Deployment; rollout: Rollout }
+);
+
+/** A summary has the result of only one gate, so the stage's reason is what marks each that waits. */
+function isWaitingGate({ kind, reason }: Stage): boolean {
+  return kind === "gate" && reason.startsWith("waiting for approval");
+}
+
+function pullRequestDecisions(run: Run): Decision[] {
+  const { trigger, name } = run;
+  return trigger?.awaits_approval || trigger?.awaits_gate_approval ? [{ kind: "pull_request", key: `run ${name}`, role: "operator", run, trigger }] : [];
+}
+
+function stageDecisions(run: Run): Decision[] {
+  return run.stages.flatMap((stage): Decision[] => {
+    const { approval, name } = stage;
+    const subject = { key: `stage ${run.name}/${name}`, run, stage: name };
+    if (approval?.state === "waiting") return [{ ...subject, kind: "stage", role: approval.role as Role, approval }];
+    return isWaitingGate(stage) ? [{ ...subject, kind: "gate", role: "operator" }] : [];
+  });
+}
+
+export function isHeld({ awaits_approval, paused_by, held_reason }: Rollout): boolean {
+  return awaits_approval || Boolean(paused_by || held_reason);
+}
+
+function deploymentDecisions(deployment: Deployment): Decision[] {
+  const { rollout, name } = deployment;
+  const subject = { key: `deployment ${name}`, deployment };
+  if (rollout && isHeld(rollout)) return [{ ...subject, kind: "rollout", role: rollout.paused_by ? "operator" : promoterRole(rollout), rollout }];
+
+  const release = approvableRelease(deployment);
+  return release ? [{ ...subject, kind: "release", role: release.role as Role, release }] : [];
+}
+
+/** Returns the decisions, those nearest to production first. `gateChanges` are whole runs of pull requests, which may have finished. */
+export function findDecisions(deployments: Deployment[], active: Run[], gateChanges: Run[]): Decision[] {
+  const all = [...deployments.flatMap(deploymentDecisions), ...active.flatMap(stageDecisions), ...[...active, ...gateChanges].flatMap(pullRequestDecisions)];
+  return all.filter(({ key }, at) => all.findIndex((it) => it.key === key) === at);
+}
+
+/** Returns whether an active run can do nothing until a person decides. */
+export function onlyWaits(run: Run): boolean {
+  const waits = (stage: Stage) => stage.approval?.state === "waiting" || isWaitingGate(stage);
+  const works = (stage: Stage) => ["running", "queued"].includes(stage.state) && !waits(stage);
+  return Boolean(run.trigger?.awaits_approval) || (run.stages.some(waits) && !run.stages.some(works));
+}
+
+/** Returns each pull request's newest run of each pipeline, if it changes a gate. `runs` are newest first. */
+export function gateChangeCandidates(runs: Run[]): Run[] {
+  const seen = new Set<string>();
+  return runs.filter(({ trigger, repeats }) => {
+    // Neither a repeat nor a merge queue's run reports on the pull request's head.
+    if (!trigger || repeats || trigger.merge_queue) return false;
+    const key = JSON.stringify([trigger.repository, trigger.pull_request, trigger.file]);
+    const isNewest = !seen.has(key);
+    seen.add(key);
+    return isNewest && trigger.changed_gates.length + trigger.changed_tests.length > 0;
+  });
+}

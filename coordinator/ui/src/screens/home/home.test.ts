@@ -1,0 +1,52 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import type { Deployment, Model, Run } from "../../api/types";
+import { findDecisions, gateChangeCandidates, onlyWaits } from "./decisions";
+import { byUrgency, countStates, describeProblems, undeployedChampions } from "./production";
+
+const run = (name: string, fields: object) => ({ name, stages: [], ...fields }) as unknown as Run;
+const deployment = (name: string, fields: object = {}) => ({ name, state: "serving", health: "healthy", revisions: [], ...fields }) as unknown as Deployment;
+const gate = { name: "gate", kind: "gate", state: "running", reason: "waiting for approval: pinned" };
+
+test("each kind of decision is found once, with its role", () => {
+  const waiting_release = { role: "admin" };
+  const deployments = [
+    deployment("a", { waiting_release }),
+    deployment("b", { rollout: { awaits_approval: true, step: 1, steps: [{ approval: "submitter" }] } }),
+    deployment("rolling", { waiting_release, rollout: {} }),
+  ];
+  const fork = run("fork-1", { trigger: { awaits_approval: true } });
+  const active = [fork, run("x-1", { stages: [gate, { ...gate, name: "second" }, { name: "serve", approval: { state: "waiting", role: "admin" } }] })];
+  const found = findDecisions(deployments, active, [fork, run("pr-1", { trigger: { awaits_gate_approval: true } })]);
+  assert.deepEqual(found.map((it) => `${it.kind} ${it.role}`), [
+    "release admin", "rollout submitter", "gate operator", "gate operator", "stage admin", "pull_request operator", "pull_request operator",
+  ]);
+});
+
+test("a run that waits for a person is running only while another stage is", () => {
+  const stages = [[gate, { state: "waiting" }], [gate, { state: "running" }], [{ state: "waiting" }]];
+  assert.deepEqual(stages.map((it) => onlyWaits(run("x-1", { stages: it }))), [true, false, false]);
+});
+
+test("only a pull request's newest run can need approval of its gates", () => {
+  const pull = (name: string, pull_request: number, changed_gates: string[], repeats = "") => run(name, { repeats, trigger: { pull_request, changed_gates, changed_tests: [] } });
+  const runs = [pull("x-4", 2, ["gate"], "x-2"), pull("x-3", 1, []), pull("x-2", 2, ["gate"]), pull("x-1", 1, ["gate"])];
+  assert.deepEqual(gateChangeCandidates(runs).map((it) => it.name), ["x-2"]);
+});
+
+test("the worst deployment comes first and is named", () => {
+  const all = [deployment("a"), deployment("b", { serving_revision: 1, revisions: [{ number: 1, alarm: {} }] }), deployment("c", { health: "down" })];
+  assert.deepEqual(byUrgency(all).map((it) => it.name), ["c", "b", "a"]);
+  assert.deepEqual([1, 2, 3].map((count) => describeProblems(all.slice(0, count))), ["", "b raised an alarm", "c is down, and 1 other has a problem"]);
+});
+
+test("the summary counts each state", () => {
+  assert.equal(countStates("deployment", ["healthy", "published", "healthy"]), "2 deployments healthy, 1 published");
+});
+
+test("a champion is listed unless a deployment follows it or is about to", () => {
+  const model = (name: string, fields: object = {}) => ({ name, aliases: [{ name: "champion", protected: true, ...fields }] }) as Model;
+  const models = [model("served"), model("batch"), model("new", { pending: true }), model("ungated", { protected: false })];
+  assert.deepEqual(undeployedChampions(models, [deployment("a", { model: "served", alias: "champion" })]).map((it) => it.model.name), ["batch"]);
+});
