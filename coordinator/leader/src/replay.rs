@@ -133,7 +133,8 @@ impl ReplayTally {
                 // The fields' names can be captured data, so only the details have them.
                 format!(
                     "`max-changed` allows {percent}%, so raise it if the changes are intended, or \
-                     add the changed fields to `capture.drop` if they are IDs or times"
+                     add the changed fields to `capture.drop` if they are IDs or times and \
+                     requests have no fields of those names"
                 )
             }),
         }

@@ -126,7 +126,8 @@ fn max_changed_limits_the_share_of_the_compared_answers() {
     assert_eq!(
         replay.summary(),
         "replay failed: 1 of 4 answers changed; `max-changed` allows 24.9%, so raise it if the \
-         changes are intended, or add the changed fields to `capture.drop` if they are IDs or times"
+         changes are intended, or add the changed fields to `capture.drop` if they are IDs or times and \
+         requests have no fields of those names"
     );
 }
 

@@ -22,7 +22,9 @@ pub fn uses_server_state(path: &str, body: &str) -> bool {
 }
 
 pub(super) fn is_responses_path(path: &str) -> bool {
-    path.trim_end_matches('/').ends_with("/responses")
+    // A path such as `/survey/responses` is another API's.
+    let path = path.trim_end_matches('/');
+    path == "/responses" || path.ends_with("/v1/responses")
 }
 
 /// Returns the generated fields under the names that a chat has for them.

@@ -116,7 +116,10 @@ fn stored_conversations_and_background_requests_use_server_state() {
     for body in
         [r#"{"previous_response_id":"a"}"#, r#"{"conversation":"a"}"#, r#"{"background":true}"#]
     {
-        assert!(uses_server_state("/v1/responses", body) && !uses_server_state("/predict", body));
+        assert!(
+            uses_server_state("/v1/responses", body)
+                && !uses_server_state("/survey/responses", body)
+        );
     }
     assert!(!uses_server_state("/v1/responses", r#"{"conversation":null,"background":false}"#));
 }

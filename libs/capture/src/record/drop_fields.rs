@@ -227,7 +227,7 @@ impl Removal<'_> {
         let is_output = is_call || is_named(name, "content") || is_named(name, "text");
         let Some(output) = is_output.then(|| unquote(text)).flatten() else { return false };
 
-        (is_call || output.trim_start_matches(['[', ' ', '\n']).starts_with('{'))
+        (is_call || output.trim_start_matches(['[', ' ', '\n', '\r', '\t']).starts_with('{'))
             && !is_json(&output)
             && output.split(['"', '\'', '\\']).any(|part| self.is_dropped(part))
     }
