@@ -72,6 +72,12 @@ impl RecordedAnswer {
         {
             items.truncate(self.json["items"].as_array().map_or(0, Vec::len));
         }
+        // No agent runs here, so the deployments are reported as down if the test takes long enough.
+        if self.command.starts_with("events")
+            && let Some(items) = current.get_mut("items").and_then(Value::as_array_mut)
+        {
+            items.retain(|event| event["kind"] != "deployment.down");
+        }
         // An added variant: partial outputs have a retention of their own.
         let is_partial = |rule: &Value| rule["kind"] == "partial";
         if self.command.starts_with("storage retention")
