@@ -85,6 +85,9 @@ fn workspace_user_gets_roles_without_groups_and_a_token_for_mlflow() {
     let person = set_up(&cluster, &google.issuer());
     let admin = |line: &str| cluster.cli(cluster.root(), &Vec::from_iter(line.split(' '))).exits(0);
     admin("sso map --hosted-domain x.example --role viewer --project vision");
+    assert!(
+        admin("sso map x.example --role viewer --project vision").stderr.contains("as a group")
+    );
     admin("sso map --email ada@X.example --role operator --project vision");
 
     let log_in = |account| person.log_in(|page| google.approve_account(page, account));
@@ -96,6 +99,14 @@ fn workspace_user_gets_roles_without_groups_and_a_token_for_mlflow() {
     assert_eq!(person.me()["projects"][0]["role"], "viewer");
     person.log_cli_in(|page| google.approve_account(page, ada)).exits(0);
     assert_eq!(person.me()["projects"][0]["role"], "operator");
+
+    let with_overage = |email: &str| {
+        let claims = json!({ "hasgroups": true, "email": email, "email_verified": true });
+        person.log_in(|page| google.approve(page, claims))
+    };
+    with_overage("unmapped@x.example").fails_with("overage");
+    assert_eq!(person.me()["projects"][0]["role"], "operator");
+    assert_eq!(with_overage("ada@x.example").status, 303);
 
     let refused = person.cli(&["token", "create", "user", "ada"]);
     assert!(refused.stderr.contains("`runyard token mlflow`"), "{refused}");

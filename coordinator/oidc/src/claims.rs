@@ -24,6 +24,8 @@ pub struct Identity {
     /// What the user is called, or empty. It can change, and need not be unique.
     pub name: String,
     pub groups: BTreeSet<String>,
+    /// Whether the provider left the groups out, because there are too many.
+    pub has_group_overage: bool,
     /// The address as the provider spells it, if the provider vouches for it.
     pub verified_email: Option<String>,
     /// The Google Workspace that manages the account: the claim `hd`, never a part of the address.
@@ -63,20 +65,11 @@ impl Identity {
             None => groups(userinfo, groups_claim)?,
             found => found,
         };
-        // An overage means that the groups are unknown. Treating them as empty would remove the
-        // user's roles.
-        if found.is_none() && has_group_overage(id_claims, groups_claim) {
-            return Err(OidcError::Provider(
-                "the identity provider left your groups out, because you are in too many (Entra ID's group \
-                 overage, above 200 groups); ask an admin to make it send only the groups assigned to the \
-                 application, or to use app roles with `runyard sso set --groups-claim roles`"
-                    .to_owned(),
-            ));
-        }
 
         Ok(Self {
             subject,
             name: name(id_claims).or_else(|| name(userinfo)).unwrap_or_default().to_owned(),
+            has_group_overage: found.is_none() && has_group_overage(id_claims, groups_claim),
             groups: found.unwrap_or_default(),
             verified_email,
             hosted_domain: id_claims["hd"].as_str().map(str::to_owned),

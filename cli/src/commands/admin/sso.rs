@@ -118,6 +118,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 in_project,
                 role: role.as_str().into(),
             };
+            if request.group.contains(['@', '.']) && request.role != "none" {
+                env.printer.note("mapping this name as a group; an address needs --email, and a Google Workspace --hosted-domain");
+            }
             let client = env.client().await?;
             projects::warn_if_new(env, &client, &request.in_project, &request.role).await;
             let write = client.write(|client| {

@@ -153,10 +153,14 @@ impl<'a> Poll<'a> {
                 poll.keep_poll_problem(result);
             }
             Err(error) => {
-                if error.is_credential_refused() {
+                let is_app = poll.repository.settings.github_app.is_some();
+                let problem = if is_app && error.is_credential_refused() {
                     access.discard_app_token(&key);
-                }
-                let problem = Problem::from(error);
+                    let remedy = "the next poll gets a new token; if this lasts, check the GitHub App's installation";
+                    Problem::new(error.to_string(), remedy)
+                } else {
+                    Problem::from(error)
+                };
                 poll.stale_head_problem = Some(problem.clone());
                 poll.keep_poll_problem(Err(problem));
             }

@@ -92,6 +92,7 @@ async fn groups_come_from_the_id_token_or_else_from_userinfo_about_the_same_user
             subject: "1".into(),
             name: "ada".into(),
             groups,
+            has_group_overage: false,
             verified_email: None,
             hosted_domain: None,
         };

@@ -54,9 +54,8 @@ async fn unverified_address_is_not_used_as_email_group_or_domain() {
 #[tokio::test]
 async fn entra_overage_and_common_issuer_are_named() {
     let account = MockAccount { groups: &["ml"; 201], ..ADA };
-    let error = log_in(Entra, account, "groups").await.expect_err("too many groups");
-    assert!(error.to_string().contains("overage"), "{error}");
-    log_in(Entra, account, "roles").await.expect("app roles need no groups");
+    assert!(log_in(Entra, account, "groups").await.expect("a login").has_group_overage);
+    assert!(!log_in(Entra, account, "roles").await.expect("a login").has_group_overage);
 
     let mock = MockIdentityProvider::imitating(Entra);
     let common =

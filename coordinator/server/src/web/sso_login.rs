@@ -159,7 +159,10 @@ async fn finish(
         OidcError::Provider(message) => Status::failed_precondition(message),
         OidcError::Rejected(message) => Status::permission_denied(message),
     })?;
-    let token = record_login(ctx, stored, &identity).await?;
+    // The audit log merges the refusals of one address, which a whole office may share.
+    let token = record_login(ctx, stored, &identity).await.inspect_err(|status| {
+        tracing::warn!(reason = status.message(), "refused a login by single sign-on");
+    })?;
     let bearer = format!("Bearer {}", token.expose());
     let principal = authenticate_header(&ctx.replicated.local_view().state, &bearer)?;
 
@@ -201,6 +204,15 @@ async fn record_login(
         token_id: token.id.as_str().to_owned(),
         token_hash: token.hash(),
     };
+    // Unknown groups must not end the user's other logins, as no groups would.
+    if identity.has_group_overage && login.email.is_none() {
+        return Err(Status::failed_precondition(format!(
+            "the identity provider left out the groups of {:?}, who is in too many (Entra ID's group overage, \
+             above 200 groups); ask an admin to make it send only the groups assigned to the application, or \
+             to map your address with `runyard sso map --email`",
+            login.preferred_name
+        )));
+    }
     propose_idempotent(&ctx.replicated, None, Command::RecordSsoLogin(Box::new(login))).await?;
 
     let view = ctx.replicated.local_view();
