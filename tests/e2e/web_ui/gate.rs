@@ -76,6 +76,7 @@ fn assert_matches_cli(cluster: &Cluster, ui: &mut WebUi, run: &str) {
     assert!(!ui.text().contains("mcnemar"));
     ui.click_text("button", "Show methods");
     ui.wait_for_text("mcnemar");
+    ui.click_text("button", "Hide methods");
 }
 
 /// Checks that a gate explains its verdict and only an operator decides it. Leaves one logged in.
