@@ -7,7 +7,7 @@ const traceback = (exception: string) => ["Traceback (most recent call last):", 
 test("the last exception is found behind colours, ranks and closing messages", () => {
   assert.equal(lastException([...traceback("KeyError: 1"), "", ...traceback("ValueError: two"), "wandb: synced"]), "ValueError: two");
   assert.equal(lastException(traceback("\x1b[1;35mAssertionError\x1b[0m")), "AssertionError");
-  assert.equal(lastException(traceback("torch.OutOfMemoryError: CUDA").map((line) => `[rank1]: ${line}`)), "torch.OutOfMemoryError: CUDA");
+  assert.equal(lastException(traceback("torch.OutOfMemoryError: CUDA").map((line) => `[rank1]: ${line}`)), "OutOfMemoryError: CUDA");
 });
 
 test("torchrun's exception does not hide the script's", () => {

@@ -14,6 +14,11 @@ function withMinus(text: string): string {
   return text.replace(/^-/, "−");
 }
 
+/** Returns a metric's usual name: the share of `correct` is the accuracy. */
+export function metricName(name: string, isShare: boolean): string {
+  return name === "correct" && isShare ? "accuracy" : name;
+}
+
 /** Formats a metric's value. */
 export function formatValue(value: number, isShare: boolean): string {
   return withMinus(isShare ? `${(value * 100).toFixed(2)}%` : plain(value));
@@ -72,11 +77,11 @@ export function remark({ reason }: ConditionRecord): string {
 export function evidence(condition: ConditionRecord, shownCount?: number | null): string[] {
   const { n, clusters, left_out, discordant } = condition;
   const baseline = baselineRole(condition);
-  const more = (condition.examples_needed ?? 0) - n;
+  const needed = condition.examples_needed ?? 0;
   return [
     n > 0 && (n !== shownCount || clusters !== null) && plural(n, "example") + (clusters === null ? "" : ` in ${plural(clusters, "cluster")}`),
     left_out > 0 && `${left_out} excluded`,
-    more > 0 && `about ${plural(more, "more example")} would decide it`,
+    needed > n && `about ${plural(needed, "example")} in all would decide it`,
     discordant && `only the candidate is right on ${discordant[0]}, only the ${baseline} on ${discordant[1]}`,
   ].filter((part) => typeof part === "string");
 }

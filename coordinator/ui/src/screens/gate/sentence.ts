@@ -1,6 +1,6 @@
 // States a gate's verdict in one sentence.
 
-import { formatBound, formatSize, formatValue } from "./figures";
+import { formatBound, formatSize, formatValue, metricName } from "./figures";
 import {
   baselineLabel,
   championConcerns,
@@ -47,7 +47,7 @@ function explain(record: DecisionRecord, check: CheckRecord, condition: Conditio
     return (slice && `${slice.trim()}, `) + firstLine(condition.reason);
   }
   // `correct` is the usual name of a column of 0 and 1, and is not a noun.
-  const measure = measureName(check) === "correct" && condition.is_share ? "accuracy" : measureName(check);
+  const measure = metricName(measureName(check), condition.is_share);
   const subject = `its ${measure}${slice}`;
   const isLowerBetter = lowerWins(kind, check.goal);
   const worst = isLowerBetter ? condition.high : condition.low;

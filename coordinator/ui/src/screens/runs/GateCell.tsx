@@ -1,7 +1,7 @@
 import type { Run } from "../../api";
 import { StateIcon } from "../../components";
 import { links } from "../../router";
-import { formatDifference, formatValue } from "../gate/figures";
+import { formatDifference, formatValue, metricName } from "../gate/figures";
 
 /** A run's verdict with the gated metric, as a link to the gate. */
 export function GateCell({ run: { name, gate, ended_ms } }: { run: Run }) {
@@ -14,7 +14,7 @@ export function GateCell({ run: { name, gate, ended_ms } }: { run: Run }) {
     <a class="gate-cell two-lines" href={links.gate(`${name}/${gate.stage}`)} title={`${gate.stage}: ${outcome}`}>
       <span class="gate-figure">
         <StateIcon state={verdict} />
-        {metric && <><span class="truncate">{metric.name}</span><b class="number">{formatValue(metric.value, metric.is_share)}</b></>}
+        {metric && <><span class="truncate">{metricName(metric.name, metric.is_share)}</span><b class="number">{formatValue(metric.value, metric.is_share)}</b></>}
       </span>
       <span class="second-line">{[outcome, change].filter(Boolean).join(" · ")}</span>
     </a>
@@ -29,7 +29,7 @@ export function GateLine({ run: { name, gate } }: { run: Run }) {
   return (
     <a class="gate-line" href={links.gate(`${name}/${stage}`)} title={outcome}>
       <StateIcon state={verdict} />
-      <span class="truncate">{metric?.name ?? outcome}</span>
+      <span class="truncate">{metric ? metricName(metric.name, metric.is_share) : outcome}</span>
       {metric && <b class="number">{formatValue(metric.value, metric.is_share)}</b>}
       {metric?.champion !== undefined && <span title="Against the champion">{formatDifference(metric.value - metric.champion, metric.is_share)}</span>}
       {decision === "approved" && <span>· approved</span>}

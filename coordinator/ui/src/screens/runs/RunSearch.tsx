@@ -112,7 +112,7 @@ export function RunSearch({ title, mlflow, leading, empty }: RunSearchProps) {
         {({ items, total, next_page_token, notes }) => (
           <>
             {notes.map((note) => <Notice key={note}>{note}</Notice>)}
-            <Card flush class={chosen || order || typedFilter ? "run-table" : "run-table default-fields"}>
+            <Card flush class="run-table">
               <DataTable label={title} columns={columns} rows={items} rowKey={(run) => run.target} rowClass={selection.rowClass} empty={text || filter || show ? noMatch : empty} />
               {total > 0 && (
                 <div class="table-foot">
