@@ -5,7 +5,7 @@ import { Age, Notice } from "../../components";
 import { Message } from "../run/Explanation";
 import { Pins } from "./Pins";
 import { servingRevision } from "./rollout";
-import { describeFailedRollout, isUnhealthy } from "./status";
+import { describeFailedRollouts, isUnhealthy } from "./status";
 
 export function HealthNotices({ deployment }: { deployment: Deployment }) {
   const { name, health, health_reason, serving_revision } = deployment;
@@ -20,10 +20,10 @@ export function HealthNotices({ deployment }: { deployment: Deployment }) {
 
 /** Says why the newest release is not live, and why the next will wait. */
 export function ReleaseNotices({ deployment }: { deployment: Deployment }) {
-  const failure = describeFailedRollout(deployment);
+  const failures = describeFailedRollouts(deployment);
   return (
     <>
-      {failure && <Notice><Message text={failure} /></Notice>}
+      {failures.length > 0 && <Notice>{failures.map((it) => <p key={it}><Message text={it} /></p>)}</Notice>}
       <Pins pins={deployment.pins} />
     </>
   );

@@ -10,7 +10,7 @@ import { CaptureCard } from "./CaptureCard";
 import { HealthNotices, ReleaseNotices } from "./Concerns";
 import { LiveCards } from "./LiveCards";
 import { describeFailures, total } from "./outcomes";
-import { ModelLink, Percentile, readyReplicas, RequestCount, SuccessRate } from "./parts";
+import { Percentile, readyReplicas, RequestCount, ServedModels, SuccessRate } from "./parts";
 import { PinButton } from "./Pins";
 import { RELEASES_LOADED, ReleaseTrendCard } from "./ReleaseTrend";
 import { ReplayCard } from "./ReplayCard";
@@ -100,9 +100,9 @@ function ServingStats({ deployment, serving }: { deployment: Deployment; serving
   return (
     <Stats
       items={[
-        ["Live model", <ModelLink revision={serving} />, <>revision {serving.number}, <Age ms={serving.created_ms} /></>],
+        ["Live model", <ServedModels revision={serving} />, <>revision {serving.number}, created <Age ms={serving.created_ms} /></>],
         ["Released by", run && <RunLink run={run} />, commit && <>commit <ShortHash hash={commit} /></>],
-        ["Replicas ready", !published && <span class={health === "down" ? "bad" : undefined}>{readyReplicas(serving)}</span>, scaling],
+        ["Replicas ready", !published && <span class={health === "down" && !serving.replicas.some((it) => it.ready) ? "bad" : undefined}>{readyReplicas(serving)}</span>, scaling],
         ["Requests", hasTraffic && <RequestCount revision={serving} />, "to this revision"],
         ["Succeeded", hasTraffic && <SuccessRate revision={serving} health={health} />, failures],
         ["p95 latency", hasTraffic && <Percentile revision={isStreamed ? { latency_ms: tokens.first_token_ms } : serving} percent={95} />, isStreamed ? "to a stream's first token" : "to the first byte"],

@@ -9,14 +9,14 @@ export function PinButton({ name, pins }: { name: string; pins: ReleasePin[] }) 
   if (pins.some((it) => it.name === name && !it.from_rollback)) return null;
   return (
     <ActionButton
-      label="Pin"
+      label={pins.some((it) => it.name === name) ? "Keep pinned" : "Pin"}
       title={`Pin ${name}?`}
       role="operator"
       reason="required"
       cli={(reason) => ["pin", name, `--reason=${reason || "TEXT"}`]}
       perform={(reason) => rpc("Models/Pin", { name, reason })}
     >
-      Runs still train and are judged, but each release waits for an operator. A rollout in progress is paused.
+      Runs still train and are judged, but each release waits for an operator. A rollout in progress is paused. This pin stays after an approval.
     </ActionButton>
   );
 }
@@ -29,7 +29,7 @@ function PinNotice({ pin: { name, message } }: { pin: ReleasePin }) {
   return (
     <Notice>
       <div class="row">
-        <p class="grow"><b>Releases wait for an operator:</b> <Message text={message} /></p>
+        <p class="pin-message"><b>Releases wait for an operator:</b> <Message text={message} /></p>
         <ActionButton
           label="Unpin"
           title={`Unpin ${name || "this project's triggers"}?`}

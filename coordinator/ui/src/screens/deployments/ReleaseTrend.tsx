@@ -27,7 +27,7 @@ export function ReleaseTrendCard({ releases: { data, error, refresh } }: { relea
   if (trends.length === 0) return null;
 
   return (
-    <Card title="Metrics by release" actions={<span class="muted small">Measured by each release's gate, on the test set of that time</span>} class="release-trend">
+    <Card title="Metrics by release" actions={<span class="muted small">From each gate, on the test set of that time</span>} class="release-trend">
       <div class="trend-charts">
         {trends.map((trend) => (
           <figure key={trend.name}>

@@ -2,7 +2,10 @@ import { rpc, type Deployment, type Revision } from "../../api";
 import { ActionButton } from "../../components";
 import { defaultTarget, revisionToUndo } from "./rollout";
 
-const describe = ({ number, model, model_version, commit }: Revision) => `revision ${number} (${model}@${model_version}${commit && `, commit ${commit.slice(0, 8)}`})`;
+function describe({ number, model, model_version, input_models, commit }: Revision): string {
+  const models = [`${model}@${model_version}`, ...Object.values(input_models)].join(" + ");
+  return `revision ${number} (${models}${commit && `, commit ${commit.slice(0, 8)}`})`;
+}
 
 /** Rolls back to the revision `to`, or else to the one that `runyard rollback` would choose. */
 export function RollbackButton({ deployment, to }: { deployment: Deployment; to?: Revision }) {
@@ -31,10 +34,11 @@ export function RollbackButton({ deployment, to }: { deployment: Deployment; to?
       perform={(reason) => rpc("Models/Rollback", { deployment: name, to_revision: to?.number ?? 0, reason })}
     >
       {effect}
-      {!to && target?.state === "warm" && " If that has the same sources, the last release that differs takes over instead."}
+      {!to && target?.state === "warm" && " If that only repeats the current release, the last release that differs takes over instead."}
       {target?.model_root !== from.model_root &&
         ` ${target ? "" : "If that has another model, "}${from.model}@${from.model_version} is marked as rolled back and kept out of deployments.`}
       {to && " If the target's model was rolled back earlier, a reason allows it again."}
+      {deployment.pins.length === 0 && <p>If no pin appears afterwards, press Pin, or a commit or new data can undo the rollback.</p>}
     </ActionButton>
   );
 }

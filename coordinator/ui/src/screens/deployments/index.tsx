@@ -26,7 +26,7 @@ const COLUMNS: Column<Deployment>[] = [
   { key: "state", title: "State", render: (it) => <StateBadge state={shownState(it)} /> },
   { key: "model", title: "Serving", render: ofServing((it) => <ModelLink revision={it} />) },
   { key: "traffic", title: "Traffic", wide: true, render: (it) => hasGatewayTraffic(it) && <TrafficSplit deployment={it} /> },
-  { key: "replicas", title: "Ready", numeric: true, render: ofServing((it, { published }) => (published ? "published" : readyReplicas(it))) },
+  { key: "replicas", title: "Ready", numeric: true, render: ofServing((it, { published }) => !published && readyReplicas(it)) },
   { key: "requests", title: "Requests", numeric: true, render: ofServing((it) => <RequestCount revision={it} />) },
   { key: "success", title: "Succeeded", numeric: true, render: ofServing((it, { health }) => <SuccessRate revision={it} health={health} />) },
   { key: "p95", title: "p95", numeric: true, render: ofServing((it) => <Percentile revision={it} percent={95} />) },

@@ -4,7 +4,7 @@ import { test } from "node:test";
 import type { Deployment, Release, TokenStats } from "../../api/types";
 import { lastDayTotals } from "./lastDay";
 import { describeFailures } from "./outcomes";
-import { describeFailedRollout, shownState } from "./status";
+import { describeFailedRollouts, shownState } from "./status";
 import { chosenTab } from "./tabs";
 import { formatTokens } from "./tokens";
 import { liveValue, newestPoints, releaseTrends } from "./trend";
@@ -28,12 +28,13 @@ test("a live release without a gate has no value", () => {
 test("a deployment is called healthy only if that was observed", () => {
   const cases = [{}, { health: "healthy" }, { health: "healthy", published: true }, { health: "down", state: "canary" }];
   assert.deepEqual(cases.map((it) => shownState(deployment(it))), ["serving", "healthy", "published", "down"]);
+  assert.equal(shownState(deployment({ health: "healthy", serving_revision: 1, revisions: [{ number: 1, outcomes: { server_error: 28 } }] })), "failing");
 });
 
-test("a rollback's reason is left to the pin that gives it", () => {
-  const revisions = [{ number: 2, run: "x-2", state: "rolled_back", reason: "slow" }];
-  assert.equal(describeFailedRollout(deployment({ revisions })), "Revision 2 was rolled back: slow");
-  assert.equal(describeFailedRollout(deployment({ revisions, pins: [{ from_rollback: true, message: "rolled back by olga: slow" }] })), "");
+test("each rollback's reason is given, unless a pin gives it", () => {
+  const revisions = [{ number: 2, run: "x-2", state: "rolled_back", reason: "errors" }, { number: 3, run: "x-3", state: "rolled_back", reason: "slow" }];
+  assert.deepEqual(describeFailedRollouts(deployment({ revisions })), ["Revision 3 was rolled back: slow", "Revision 2 was rolled back: errors"]);
+  assert.deepEqual(describeFailedRollouts(deployment({ revisions, pins: [{ from_rollback: true, message: "rolled back by olga: slow" }] })), ["Revision 2 was rolled back: errors"]);
 });
 
 test("a link without a tab leads to what it names", () => {
@@ -41,9 +42,9 @@ test("a link without a tab leads to what it names", () => {
   assert.deepEqual(queries.map((it) => chosenTab(new URLSearchParams(it))), ["", "revisions", "releases", "events", "events", ""]);
 });
 
-test("the last day's totals cover all revisions", () => {
-  const samples = [1, 2].map((revision) => ({ revision, start_ms: 0, outcomes: { success: 4, client_error: 1, abandoned: 0 }, latency_ms: { 5: 5 } }));
-  const { requests, outcomes, latency_ms } = lastDayTotals({ period_ms: 1, samples });
+test("the last day's totals are those of one revision", () => {
+  const samples = [1, 2, 2].map((revision) => ({ revision, start_ms: 0, outcomes: { success: 4, client_error: 1, abandoned: 0 }, latency_ms: { 5: 5 } }));
+  const { requests, outcomes, latency_ms } = lastDayTotals({ period_ms: 1, samples }, 2);
   assert.deepEqual([requests, describeFailures(outcomes), latency_ms], [10, "2 got a 4xx", { 5: 10 }]);
 });
 

@@ -19,6 +19,15 @@ export function ModelLink({ revision: { model, model_version } }: { revision: Re
   return <a href={links.model(model, { version: model_version })}>{model}@{model_version}</a>;
 }
 
+/** The revision's model, and those among its inputs, such as adapters. */
+export function ServedModels({ revision }: { revision: Revision }) {
+  const inputs = Object.entries(revision.input_models).map(([input, reference]) => {
+    const [model, version] = reference.split("@");
+    return <span key={input}> + <a href={links.model(model, { version })} title={`Input ${input}`}>{reference}</a></span>;
+  });
+  return <><ModelLink revision={revision} />{inputs}</>;
+}
+
 export function Unknown({ why }: { why: string }) {
   return <span class="muted" title={why}>–</span>;
 }
@@ -44,11 +53,13 @@ export function ErrorRate({ revision }: { revision: Revision }) {
 }
 
 export function SuccessRate({ revision: { outcomes }, health }: { revision: Pick<Revision, "outcomes">; health: string }) {
-  if (health === "down") return <Unknown why="The deployment is down" />;
+  // A good rate from before an outage would mislead.
+  const isFailing = failedRatio(outcomes) >= 0.05;
+  if (health === "down" && !isFailing) return <Unknown why="The deployment is down" />;
   if (total(outcomes) === 0) return <Unknown why="No gateway has reported how a request ended" />;
 
   const counts = Object.entries(outcomes).map(([outcome, count]) => `${outcome.replaceAll("_", " ")}: ${formatCount(count)}`);
-  return <span class={failedRatio(outcomes) >= 0.05 ? "bad" : undefined} title={counts.join(", ")}>{successLabel(outcomes)}</span>;
+  return <span class={isFailing ? "bad" : undefined} title={counts.join(", ")}>{successLabel(outcomes)}</span>;
 }
 
 export function Percentile({ revision, percent }: { revision: Pick<Revision, "latency_ms">; percent: number }) {

@@ -29,10 +29,10 @@ export function defaultTarget(deployment: Deployment): Revision | undefined {
   return targets.find((it) => it.state === "serving") ?? targets.find((it) => it.state === "warm");
 }
 
-/** Returns the newest revision that a run created, if it failed or was rolled back. */
-export function failedRollout({ revisions }: Deployment): Revision | undefined {
-  const newest = revisions.findLast((it) => it.run !== "");
-  return newest && ["failed", "rolled_back"].includes(newest.state) ? newest : undefined;
+/** Returns the revisions that runs created after their last good one, newest first. Each failed or was rolled back. */
+export function failedRollouts({ revisions }: Deployment): Revision[] {
+  const ofRuns = revisions.filter((it) => it.run !== "");
+  return ofRuns.slice(ofRuns.findLastIndex((it) => !["failed", "rolled_back"].includes(it.state)) + 1).reverse();
 }
 
 export function canRollBack(deployment: Deployment, from = revisionToUndo(deployment)): boolean {

@@ -1,7 +1,10 @@
 // A deployment's condition in words.
 
-import type { Deployment } from "../../api/types";
-import { failedRollout, servingRevision } from "./rollout";
+import type { Deployment, Revision } from "../../api/types";
+import { failedRollouts, servingRevision } from "./rollout";
+
+const FAILURES_SHOWN = 3;
+const FAILING_ERRORS_MIN = 10;
 
 export function hasGatewayTraffic({ published, protocol }: Deployment): boolean {
   return !published && protocol !== "none";
@@ -11,25 +14,32 @@ export function isUnhealthy({ health }: Deployment): boolean {
   return Boolean(health) && health !== "healthy";
 }
 
+/** The leader judges only recent requests, so it calls a broken revision healthy once clients have given up. */
+function hasOnlyFailed({ success = 0, server_error = 0 }: Record<string, number>): boolean {
+  return success === 0 && server_error >= FAILING_ERRORS_MIN;
+}
+
 /** Returns what a badge says. Only the leader's observation makes a deployment healthy, and it cannot observe a published one. */
 export function shownState(deployment: Deployment): string {
   const { health, state, published } = deployment;
   if (isUnhealthy(deployment)) return health;
   if (servingRevision(deployment)?.alarm) return "alarm";
+  if (hasOnlyFailed(servingRevision(deployment)?.outcomes ?? {})) return "failing";
   if (state !== "serving") return state;
   return published ? "published" : health || state;
 }
 
-function rolloutProblem(deployment: Deployment): string {
-  const failed = failedRollout(deployment);
-  return failed ? `Revision ${failed.number} ${failed.state === "failed" ? "failed" : "was rolled back"}` : "";
+function rolloutProblem({ number, state }: Revision): string {
+  return `Revision ${number} ${state === "failed" ? "failed" : "was rolled back"}`;
 }
 
-/** Says why the newest rollout is not live. Empty if it is, or if a pin's message gives that reason. */
-export function describeFailedRollout(deployment: Deployment): string {
-  const reason = failedRollout(deployment)?.reason;
-  if (reason && deployment.pins.some((it) => it.from_rollback && it.message.includes(reason))) return "";
-  return [rolloutProblem(deployment), reason].filter(Boolean).join(": ");
+/** Says why the newest rollouts are not live. It leaves out a reason that a pin or a newer revision gives. */
+export function describeFailedRollouts(deployment: Deployment): string[] {
+  return failedRollouts(deployment)
+    .filter(({ reason }, at, all) => all.findIndex((it) => it.reason === reason) === at)
+    .filter(({ reason }) => !reason || !deployment.pins.some((it) => it.from_rollback && it.message.includes(reason)))
+    .slice(0, FAILURES_SHOWN)
+    .map((it) => [rolloutProblem(it), it.reason].filter(Boolean).join(": "));
 }
 
 /** Returns a few words on what the badge does not say. */
@@ -38,7 +48,7 @@ export function mainConcern(deployment: Deployment): string {
   if (pins.length > 0) return "Pinned";
   if (rollout?.awaits_approval || waiting_release) return "Waiting for approval";
   if (rollout?.held_reason) return "Waiting for evidence";
-  return rolloutProblem(deployment) || (servingRevision(deployment)?.unproven ? "Unproven" : "");
+  return failedRollouts(deployment).map(rolloutProblem)[0] ?? (servingRevision(deployment)?.unproven ? "Unproven" : "");
 }
 
 /** Removes the command that ends a status, for places where a button does the same. */

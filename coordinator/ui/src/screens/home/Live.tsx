@@ -7,7 +7,7 @@ import { formatCount } from "../../format";
 import { links } from "../../router";
 import { HealthNotices, ReleaseNotices } from "../deployments/Concerns";
 import { lastDayTotals } from "../deployments/lastDay";
-import { ModelLink, Percentile, readyReplicas, SuccessRate, TrafficSplit, Unknown } from "../deployments/parts";
+import { Percentile, readyReplicas, ServedModels, SuccessRate, TrafficSplit, Unknown } from "../deployments/parts";
 import { PinButton, Pins } from "../deployments/Pins";
 import { formatLiveValue, RELEASES_LOADED, TrendPlot } from "../deployments/ReleaseTrend";
 import { RollbackButton } from "../deployments/Rollback";
@@ -40,7 +40,7 @@ function DeploymentItem({ deployment }: { deployment: Deployment }) {
       <div class="live-head">
         <h3><a href={links.deployment(name)}>{name}</a><StateBadge state={shownState(deployment)} /></h3>
         <p class="muted live-model">
-          {serving ? <><ModelLink revision={serving} /> · <Age ms={serving.created_ms} />{!published && ` · ${readyReplicas(serving)} replicas ready`}</> : "No revision is live"}
+          {serving ? <><ServedModels revision={serving} /> · created <Age ms={serving.created_ms} />{!published && ` · ${readyReplicas(serving)} replicas ready`}</> : "No revision is live"}
         </p>
         <div class="row"><PinButton name={name} pins={pins} />{canRollBack(deployment) && <RollbackButton deployment={deployment} />}</div>
       </div>
@@ -81,7 +81,7 @@ function ChampionItem({ model, alias }: Champion) {
               cli={(reason) => ["rollback", name, ...(reason ? [`--reason=${reason}`] : [])]}
               perform={(reason) => rpc("Models/RollbackModel", { name, reason })}
             >
-              The alias returns to the last release that differs. Version {alias.version} is marked as rolled back.
+              The alias returns to the last release that differs, and is pinned. Version {alias.version} is marked as rolled back.
             </ActionButton>
           )}
         </div>
@@ -114,9 +114,9 @@ function GateMetric({ kind, name, alias, revision }: { kind: "model" | "deployme
   );
 }
 
-function LastDay({ deployment: { name, health } }: { deployment: Deployment }) {
+function LastDay({ deployment: { name, health, serving_revision } }: { deployment: Deployment }) {
   const { data, error } = useRpc("Models/GetDeploymentTraffic", { name }, ONCE_A_MINUTE);
-  const totals = data && lastDayTotals(data);
+  const totals = data && lastDayTotals(data, serving_revision);
   return (
     <>
       <Figure name="Requests, 24 h">{totals ? formatCount(totals.requests) : <Unknown why={error?.message ?? "Loading"} />}</Figure>

@@ -17,7 +17,7 @@ import { DecisionButtons } from "../gate/Verdict";
 import { ApproveRunButton, describeApprovalRequest } from "../run/Actions";
 import { Message } from "../run/Explanation";
 import { Objections, StageDecisionButtons } from "../run/StageApproval";
-import type { Decision } from "./decisions";
+import { gatesBefore, type Decision } from "./decisions";
 import { Section } from "./Section";
 
 const ITEMS_SHOWN = 5;
@@ -39,9 +39,11 @@ function DecisionItem({ decision }: { decision: Decision }) {
       return <GateItem run={decision.run} stage={decision.stage} role={role} />;
     case "stage": {
       const { run, stage, approval } = decision;
+      const gates = gatesBefore(run, stage);
       return (
         <Item title={`${run.name}/${stage}`} href={links.run(run.name)} run={run} role={role} buttons={<StageDecisionButtons run={run} name={stage} approval={approval} />}>
-          <StageEvidence run={run} />
+          {gates.length === 0 && <p>This stage needs approval before it starts.</p>}
+          {gates.map((gate) => <GateEvidence key={gate} run={run.name} stage={gate} />)}
           <Objections messages={approval.objections} />
         </Item>
       );
@@ -81,15 +83,15 @@ function DecisionItem({ decision }: { decision: Decision }) {
   }
 }
 
-function useGate(task: string | undefined) {
-  const query = useRpc("Models/GetGate", task ? { target: task } : null, { isSettled: (gate) => gate.decision !== "waiting" });
+function useGate(task: string) {
+  const query = useRpc("Models/GetGate", { target: task }, { isSettled: (gate) => gate.decision !== "waiting" });
   const json = query.data?.record_json ?? "";
   return { query, record: useMemo(() => parseRecord(json), [json]) };
 }
 
-function StageEvidence({ run: { name, gate } }: { run: Run }) {
-  const { record } = useGate(gate && `${name}/${gate.stage}`);
-  return <p>{record ? verdictSentence(record) : "This stage needs approval before it starts."}</p>;
+function GateEvidence({ run, stage }: { run: string; stage: string }) {
+  const { record } = useGate(`${run}/${stage}`);
+  return <p>{record && verdictSentence(record)} <a href={links.gate(`${run}/${stage}`)}>See {stage}</a></p>;
 }
 
 function GateItem({ run, stage, role }: { run: Run; stage: string; role: Role }) {

@@ -71,3 +71,10 @@ export function gateChangeCandidates(runs: Run[]): Run[] {
     return isNewest && trigger.changed_gates.length + trigger.changed_tests.length > 0;
   });
 }
+
+/** Returns the gates that a stage needs, directly or through other stages. */
+export function gatesBefore({ stages }: Run, stage: string): string[] {
+  const needed = new Set([stage]);
+  for (const name of needed) stages.find((it) => it.name === name)?.needs.forEach((it) => needed.add(it));
+  return stages.filter(({ name, kind }) => kind === "gate" && name !== stage && needed.has(name)).map((it) => it.name);
+}

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import type { Deployment, Model, Run } from "../../api/types";
-import { findDecisions, gateChangeCandidates, onlyWaits } from "./decisions";
+import { findDecisions, gateChangeCandidates, gatesBefore, onlyWaits } from "./decisions";
 import { byUrgency, countStates, describeProblems, undeployedChampions } from "./production";
 
 const run = (name: string, fields: object) => ({ name, stages: [], ...fields }) as unknown as Run;
@@ -49,4 +49,14 @@ test("a champion is listed unless a deployment follows it or is about to", () =>
   const model = (name: string, fields: object = {}) => ({ name, aliases: [{ name: "champion", protected: true, ...fields }] }) as Model;
   const models = [model("served"), model("batch"), model("new", { pending: true }), model("ungated", { protected: false })];
   assert.deepEqual(undeployedChampions(models, [deployment("a", { model: "served", alias: "champion" })]).map((it) => it.model.name), ["batch"]);
+});
+
+test("a served adapter is not listed, because rolling its alias back would leave it in production", () => {
+  const lora = { name: "lora", aliases: [{ name: "champion", protected: true }] } as Model;
+  assert.deepEqual(undeployedChampions([lora], [deployment("chat", { serving_revision: 1, revisions: [{ number: 1, input_models: { sql: "lora@2" } }] })]), []);
+});
+
+test("a stage's evidence is the gates that it needs", () => {
+  const stages = [...["a", "b"].map((name) => ({ name, kind: "gate", needs: [] })), { name: "staging", needs: ["a"] }, { name: "serve", needs: ["staging"] }];
+  assert.deepEqual(gatesBefore(run("x-1", { stages }), "serve"), ["a"]);
 });

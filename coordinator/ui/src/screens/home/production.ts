@@ -2,10 +2,11 @@
 
 import type { Alias, Deployment, Model } from "../../api/types";
 import { plural } from "../../format";
+import { revisionToUndo, servingRevision } from "../deployments/rollout";
 import { shownState } from "../deployments/status";
 
 /** Worst first. */
-const PROBLEMS = [["down", "is down"], ["alarm", "raised an alarm"], ["degraded", "is degraded"], ["failed", "failed to start"]];
+const PROBLEMS = [["down", "is down"], ["failing", "has answered no request successfully"], ["alarm", "raised an alarm"], ["degraded", "is degraded"], ["failed", "failed to start"]];
 
 function urgency(deployment: Deployment): number {
   const at = PROBLEMS.findIndex(([state]) => state === shownState(deployment));
@@ -38,10 +39,16 @@ export interface Champion {
   alias: Alias;
 }
 
-/** Returns the aliases that a gate moves and no deployment follows, most recently moved first. Moving one is its release. */
+/** An input, such as an adapter, does not say which alias it came from, so it counts for all of its model's. */
+function usesAlias(deployment: Deployment, model: string, alias: string): boolean {
+  const inputs = [servingRevision(deployment), revisionToUndo(deployment)].flatMap((it) => Object.values(it?.input_models ?? {}));
+  return (deployment.model === model && deployment.alias === alias) || inputs.some((it) => it.startsWith(`${model}@`));
+}
+
+/** Returns the aliases that a gate moves and no deployment follows or has as an input, most recently moved first. Moving one is its release. */
 export function undeployedChampions(models: Model[], deployments: Deployment[]): Champion[] {
   return models
     .flatMap((model) => model.aliases.map((alias) => ({ model, alias })))
-    .filter(({ model, alias }) => alias.protected && !alias.pending && !deployments.some((it) => it.model === model.name && it.alias === alias.name))
+    .filter(({ model, alias }) => alias.protected && !alias.pending && !deployments.some((it) => usesAlias(it, model.name, alias.name)))
     .sort((a, b) => b.alias.moved_ms - a.alias.moved_ms);
 }
