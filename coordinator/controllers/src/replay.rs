@@ -168,6 +168,8 @@ async fn send_all(
     }
 
     notes.extend(tally.max_changed_note());
+    let paths = captured.requests.iter().map(|request| request.path.as_str());
+    notes.extend(completions::prompt_cache_note(tally, paths));
     let is_mostly_untested = tally.is_mostly_untested();
     if drop_evidence.may_explain_failures() && (is_mostly_untested || tally.counts().failed > 0) {
         notes.push("one possible cause: the requests lack the fields in `capture.drop`".to_owned());

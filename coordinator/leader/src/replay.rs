@@ -104,7 +104,8 @@ impl ReplayTally {
         self.counts.failed_by_both > self.counts.requests / 2
     }
 
-    fn has_too_many_changes(&self) -> bool {
+    /// Returns whether more answers changed than `max-changed` allows.
+    pub fn has_too_many_changes(&self) -> bool {
         let (changed, compared) = (self.counts.changed, self.counts.compared());
         self.max_changed_permille.is_some_and(|limit| changed * 1_000 > compared * u32::from(limit))
     }

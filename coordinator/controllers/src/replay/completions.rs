@@ -2,7 +2,7 @@
 
 use runyard_capture::openai;
 use runyard_capture::record::DropFields;
-use runyard_leader::replay::AnswerPair;
+use runyard_leader::replay::{AnswerPair, ReplayTally};
 use serde_json::{Map, Value};
 
 /// Adds a seed to a request for a sampled completion, whose answer would otherwise change even if
@@ -36,9 +36,19 @@ pub(super) fn keep_only_content(answers: &mut AnswerPair, drop: &DropFields) {
     answers.new.body = format!("{prefix}{new}").into();
 }
 
+/// Returns a note if `max-changed` stops a rollout, and any of the requests' `paths` is for completions.
+pub(super) fn prompt_cache_note<'a>(
+    tally: &ReplayTally,
+    paths: impl IntoIterator<Item = &'a str>,
+) -> Option<String> {
+    (tally.has_too_many_changes() && paths.into_iter().any(openai::is_completion_path)).then(|| {
+        "a server's prompt cache can also change completions, despite a fixed seed, so turn it off if \
+         the revisions should answer alike".to_owned()
+    })
+}
+
 #[cfg(test)]
 mod tests {
-    use runyard_leader::replay::ReplayTally;
     use runyard_proto::agent::ReplayAnswer;
 
     use super::*;
@@ -72,6 +82,23 @@ mod tests {
             let mut answers = AnswerPair { old: answer(), new: answer() };
             keep_only_content(&mut answers, &DropFields::new([dropped]));
             assert_eq!(answers.new.body.starts_with(b"{"), is_quoted);
+        }
+    }
+
+    #[test]
+    fn prompt_cache_is_named_only_if_too_many_completions_changed() {
+        let answer = |body: &'static str| ReplayAnswer {
+            status: 200,
+            body: body.into(),
+            ..Default::default()
+        };
+        let chat = "/v1/chat/completions";
+        for (limit, path, is_named) in
+            [(0, chat, true), (1_000, chat, false), (0, "/predict", false)]
+        {
+            let mut tally = ReplayTally::new(Some(limit));
+            tally.add("r", path, &AnswerPair { old: answer("1"), new: answer("2") }, false);
+            assert_eq!(prompt_cache_note(&tally, [path]).is_some(), is_named);
         }
     }
 
