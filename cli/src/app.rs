@@ -69,8 +69,8 @@ fn command_with_short_help() -> clap::Command {
     for (name, about) in EVERYDAY_VERBS {
         template += &format!("  {literal}{name:width$}{literal:#}  {about}\n");
     }
-    template += "\nTo get started, try `runyard demo`, or `runyard login` to your team's cluster.\n\
-                 `runyard --help` lists all commands and options.";
+    template += "\nStart with `runyard demo` or `runyard login`. All commands: `runyard --help`.";
+    template += concat!("\nManual: ", env!("CARGO_PKG_REPOSITORY"), "/blob/main/docs/SUMMARY.md");
 
     command.help_template(template)
 }
@@ -118,7 +118,7 @@ fn summary(verb: &clap::Command) -> String {
 
 /// Commands from other tools, and Runyard subcommands typed at the top level, each with a hint at
 /// the right command.
-const COMMAND_HINTS: [(&[&str], &str); 8] = [
+const COMMAND_HINTS: [(&[&str], &str); 9] = [
     (
         &["status", "squeue", "jobs", "runs", "list", "sacct", "history"],
         "`runyard ps` lists runs (-a includes finished runs), `runyard queue` lists waiting tasks, \
@@ -128,6 +128,7 @@ const COMMAND_HINTS: [(&[&str], &str); 8] = [
         &["sbatch", "srun", "apply", "launch", "train"],
         "`runyard run` submits a pipeline or a command",
     ),
+    (&["mlflow"], "`runyard token mlflow` prints a token and the URI for an MLflow client"),
     (&["scancel", "kill"], "`runyard cancel RUN` stops a run"),
     (
         &["sinfo", "gpus", "nvidia-smi"],

@@ -65,6 +65,9 @@ fn only_an_admin_releases_a_rejected_run_and_the_history_shows_it() {
     assert_says(cli("why churn-2"), &command);
     assert_says(cli("gate show churn-2").exits(7), &command);
     assert_says(cli("gate approve churn-2 --reason please").exits(6), &command);
+    assert_says(cli("approve churn-2"), &command);
+    assert_says(cli("approve churn-2 --reason please"), &["--override-reason"]);
+    assert_says(cli("open churn-2/gate --print"), &["next=/gates/churn-2/gate"]);
     let rejected = cli("gate show churn-2 -o json").json();
 
     assert_says(override_as("olga", "operator"), &["admin"]);

@@ -115,6 +115,21 @@ fn workspace_user_gets_roles_without_groups_and_a_token_for_mlflow() {
     let search = |project: &str| {
         get(&format!("/mlflow/{project}/api/2.0/mlflow/experiments/search?max_results=1")).status
     };
+    get("/mlflow/api/2.0/mlflow/experiments/search").fails_with("names no project");
+    assert!(person.cli(&["mlflow"]).stderr.contains("`runyard token mlflow`"));
+
+    // She sees and revokes her own MLflow tokens, but neither her logins nor another user's tokens.
+    let foreign = admin("token mlflow --project vision").stdout;
+    let leaked = person.cli(&["token", "mlflow"]).exits(0);
+    assert!(leaked.stderr.contains("/mlflow/vision"), "{leaked}");
+    let listed = person.cli(&["token", "ls", "-o", "json"]).exits(0).json();
+    assert_eq!(listed["items"].as_array().map(Vec::len), Some(2), "{listed}");
+    let refused = person.cli(&["token", "revoke", foreign.trim()]);
+    assert!(refused.stderr.contains("requires the admin role"), "{refused}");
+    person.cli(&["token", "revoke", leaked.stdout.trim()]).exits(0);
+    let path = "/mlflow/vision/api/2.0/mlflow/experiments/search";
+    assert_eq!(person.get_with_token(path, leaked.stdout.trim()).status, 401);
+
     admin("sso map --email ada@x.example --role admin --all-projects");
     assert_eq!([search("vision"), search("speech")], [200, 403]);
     get("/api/v1/me").fails_with("only as MLFLOW_TRACKING_TOKEN");

@@ -217,6 +217,11 @@ pub const fn users(path: &'static str, role: Role, scope: RoleScope) -> RpcPolic
     RpcPolicy::new(path, CallerKind::Users(RequiredRole { role: Some(role), scope }))
 }
 
+/// Returns a policy that admits any valid token. `scope` gives the audit record its project.
+const fn any_user(path: &'static str, scope: RoleScope) -> RpcPolicy {
+    RpcPolicy::new(path, CallerKind::Users(RequiredRole { role: None, scope }))
+}
+
 const fn blob_rpc(path: &'static str, role: Role) -> RpcPolicy {
     let required = RequiredRole { role: Some(role), scope: RoleScope::Project };
     RpcPolicy::new(path, CallerKind::UsersAndAgents(required)).traffic(Bulk)
@@ -613,8 +618,9 @@ pub static RPCS: &[RpcPolicy] = &[
     users("/runyard.v1.Fleet/CreateMlflowToken", Viewer, RoleScope::Project)
         .audited()
         .audit_fields(&[AuditField::Number(2, "ttl_ms")]),
-    users("/runyard.v1.Fleet/ListTokens", Admin, RoleScope::ProjectOrAll(1)).follower_read(),
-    users("/runyard.v1.Fleet/RevokeToken", Admin, RoleScope::ProjectOrAll(2))
+    // The handlers of these two require the admin role, except for the caller's own MLflow tokens.
+    any_user("/runyard.v1.Fleet/ListTokens", RoleScope::ProjectOrAll(1)).follower_read(),
+    any_user("/runyard.v1.Fleet/RevokeToken", RoleScope::ProjectOrAll(2))
         .exempt_from_memory_limit()
         .subject_field(1)
         .audited(),

@@ -57,9 +57,9 @@ enum TokenCommand {
         #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = parse_duration)]
         expires: Duration,
     },
-    /// List tokens, without their secrets
+    /// List tokens, without their secrets; unless you are an admin, only your own MLflow tokens
     Ls,
-    /// Revoke a token immediately
+    /// Revoke a token immediately; unless you are an admin, only one of your own MLflow tokens
     Revoke {
         /// Token ID from `token ls`, or a unique prefix of it
         id: String,
@@ -159,6 +159,15 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 async move { fleet.create_mlflow_token(request).await }
             });
             print_created(env, &created.await?)?;
+            if !env.printer.is_structured_format() {
+                let addresses = client.addresses();
+                let address = addresses.first().map_or("HOST:PORT", String::as_str);
+                env.printer.note(&format!(
+                    "use it with MLFLOW_TRACKING_URI=https://{address}/mlflow/{}; `runyard cert ca` \
+                     prints the file for MLFLOW_TRACKING_SERVER_CERT_PATH",
+                    client.project
+                ));
+            }
         }
         TokenCommand::Ls => {
             let response = list(&client, explicit_project_flag(env)).await?;

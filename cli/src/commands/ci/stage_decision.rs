@@ -4,7 +4,7 @@ use runyard_client::{Client, CommandContext, RunTarget};
 use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
 use runyard_output::{escape_controls, json_of, stages_awaiting_approval};
 use runyard_proto::v1;
-use runyard_types::states::TaskStatus;
+use runyard_types::states::{GateStatus, TaskStatus};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StageDecision {
@@ -82,6 +82,8 @@ impl StageDecision {
             (None, []) => {
                 let message = format!("no stage of {name} is waiting for approval");
                 let gate = run.stages.iter().find(|stage| is_active_gate(&stage.name));
+                let has_rejecting_gate =
+                    run.gate.as_ref().is_some_and(|result| result.decision == GateStatus::Rejected);
                 let help = match (gate, &run.trigger) {
                     (Some(gate), _) => gate_help(&gate.name),
                     (_, Some(trigger))
@@ -91,6 +93,10 @@ impl StageDecision {
                             "to approve its pull request, use `runyard approve {name}` without `--reason`"
                         )
                     }
+                    _ if self == Self::Approve && has_rejecting_gate => format!(
+                        "its gate rejected the model; an admin can release it with `runyard gate approve \
+                         {name} --override-reason TEXT`"
+                    ),
                     _ => format!("`runyard why {name}` shows its state"),
                 };
                 Err(CliError::new(CliErrorKind::Conflict, message).help(help))

@@ -18,7 +18,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Arguments of `runyard open`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Run to show; RUN/STAGE or a task shows its log [default: the home page]
+    /// Run to show; RUN/STAGE or a task shows its log, or a gate's verdict [default: the home page]
     #[arg(value_name = "RUN")]
     target: Option<String>,
     /// Print the link instead of opening a browser
@@ -51,9 +51,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 /// Returns the web UI's route for a run or a part of it.
 async fn route(client: &Client, name: &str) -> Result<String> {
     let target = client.resolve_target(name).await?;
-    let run = client.get_run(&target.run).await?.name;
+    let v1::Run { name: run, stages, .. } = client.get_run(&target.run).await?;
+    let is_gate =
+        |stage: &v1::Stage| Some(stage.name.as_str()) == target.stage() && stage.kind == "gate";
     Ok(match target.subpath.as_str() {
         "" => format!("/runs/{run}"),
+        _ if stages.iter().any(is_gate) => format!("/gates/{}", percent_encoded(&target.key())),
         _ => format!("/runs/{run}?tab=logs&task={}", percent_encoded(&target.key())),
     })
 }

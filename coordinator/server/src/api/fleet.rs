@@ -164,7 +164,8 @@ runyard_requests::grpc_service!(
             &self,
             request: Request<ListTokensRequest>,
         ) -> Result<Response<ListTokensResponse>, Status> {
-            users::list_tokens(&self.ctx, request.get_ref()).await.map(Response::new)
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            users::list_tokens(&self.ctx, &principal, request.get_ref()).await.map(Response::new)
         }
 
         async fn revoke_token(

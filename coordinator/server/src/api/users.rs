@@ -6,13 +6,15 @@ use runyard_proto::v1::{
     RemoveUserRequest, RemoveUserResponse, RevokeTokenRequest, SetUserRequest, TokenInfo, User,
 };
 use runyard_requests::auth::authentication::{self, Principal};
+use runyard_requests::auth::authorization::{AuthzContext, AuthzScope};
 use runyard_requests::grpc_status::{proposal_status, refusal_status};
 use runyard_requests::names;
 use runyard_requests::projects::readable_projects;
 use runyard_requests::proposals::{propose_idempotent, with_idempotency_key};
 use runyard_state::entity::{self, Grants, JoinBinding, Role, SsoAccount, Token, TokenKind};
 use runyard_state::{
-    BindToken, Command, CreateToken, IssueMlflowToken, IssueToken, RemoveUser, RevokeToken, SetUser,
+    BindToken, Command, CreateToken, IssueMlflowToken, IssueToken, RemoveUser, RevokeToken,
+    SetUser, State,
 };
 use runyard_support::wall_ms;
 use runyard_transport::RequestKey;
@@ -249,8 +251,31 @@ fn parse_binding(requested: NodeBinding) -> Result<JoinBinding, Status> {
     Ok(JoinBinding { labels, networks, devices, taints: names::parse_taints(&taints)? })
 }
 
+/// Checks that the caller is an admin of `project`, or of all projects if `None`.
+fn require_admin(
+    state: &State,
+    principal: &Principal,
+    project: Option<&ProjectName>,
+) -> Result<(), Status> {
+    let scope = project.cloned().map_or(AuthzScope::AllProjects, AuthzScope::Project);
+    AuthzContext { token_id: principal.token_id.clone(), role: Some(Role::Admin), scope }
+        .authorize(state)
+}
+
+/// Returns whether `token` is one of the caller's MLflow tokens, and permits no more than the token
+/// of the request. A read-only token thus cannot end a training job's access.
+fn is_own_mlflow_token(state: &State, principal: &Principal, token: &Token) -> bool {
+    let project = token.project.as_ref();
+    token.is_mlflow_only()
+        && token.name == principal.name
+        && principal.grants.role_in(project) >= state.grants_of(token).role_in(project)
+}
+
+/// Lists all tokens for an admin. Other users get their own MLflow tokens, or a refusal if they have
+/// none.
 pub(super) async fn list_tokens(
     ctx: &ServerContext,
+    principal: &Principal,
     request: &ListTokensRequest,
 ) -> Result<ListTokensResponse, Status> {
     let project = optional_project(&request.project)?;
@@ -280,7 +305,14 @@ pub(super) async fn list_tokens(
         }),
     };
 
-    let items = view.state.tokens.values().filter(is_in_scope).map(token_info).collect();
+    let mut tokens: Vec<&Token> = view.state.tokens.values().filter(is_in_scope).collect();
+    if let Err(refusal) = require_admin(&view.state, principal, project.as_ref()) {
+        tokens.retain(|token| is_own_mlflow_token(&view.state, principal, token));
+        if tokens.is_empty() {
+            return Err(refusal);
+        }
+    }
+    let items = tokens.into_iter().map(token_info).collect();
     Ok(ListTokensResponse { index: view.index, items })
 }
 
@@ -292,15 +324,24 @@ pub(super) async fn revoke_token(
     let project = optional_project(&request.project)?;
     let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let id = token_id(&request.id);
+    let token = view.state.tokens.get(&id);
+    let requester =
+        if token.is_some_and(|token| is_own_mlflow_token(&view.state, &principal, token)) {
+            // The command requires the admin role only of a requester that is given as a token ID.
+            principal.name
+        } else {
+            require_admin(&view.state, &principal, project.as_ref())?;
+            principal.token_id
+        };
+
     // A project's admin must learn nothing about tokens that give access to other projects.
-    if project.is_some() && view.state.tokens.get(&id).is_none_or(|token| token.project != project)
-    {
+    if project.is_some() && token.is_none_or(|token| token.project != project) {
         return Err(Status::not_found(format!(
             "token `{id}` not found among the tokens limited to this project"
         )));
     }
 
-    let command = RevokeToken { id, principal: principal.token_id };
+    let command = RevokeToken { id, principal: requester };
     propose_idempotent(&ctx.replicated, principal.idempotency_key, Command::RevokeToken(command))
         .await
         .map(drop)

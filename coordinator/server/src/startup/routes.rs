@@ -79,7 +79,7 @@ pub(super) fn routes(ctx: &ServerContext, base: &BaseContext) -> axum::Router {
 /// Merges `services` with the HTTP routes, all behind the auth middleware.
 pub(crate) fn with_auth(ctx: &ServerContext, services: tonic::service::Routes) -> axum::Router {
     let services = middleware::guard_services(&ctx.auth_context(), services.into_axum_router());
-    let mlflow = runyard_mlflow::router(&mlflow::context(ctx));
+    let mlflow = mlflow::router(ctx);
     web::router(ctx, services.clone()).merge(mlflow).merge(services)
 }
 

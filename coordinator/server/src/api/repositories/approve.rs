@@ -90,9 +90,8 @@ fn nothing_to_approve(state: &State, run: &Run) -> Status {
         ));
     }
 
-    let mut tasks =
-        run.stages.keys().flat_map(|stage| state.stage_tasks(&run.project, name, stage));
-    let waiting_gate = tasks.find(|task| {
+    let tasks = || run.stages.keys().flat_map(|stage| state.stage_tasks(&run.project, name, stage));
+    let waiting_gate = tasks().find(|task| {
         task.state == TaskState::Active
             && task.gate.as_ref().is_some_and(|gate| gate.decision == GateDecision::Waiting)
     });
@@ -118,5 +117,13 @@ fn nothing_to_approve(state: &State, run: &Run) -> Status {
                 .to_owned()
         }
     };
-    Status::failed_precondition(format!("run {name} has nothing to approve: {reason}"))
+    let rejected_gate = tasks().find(|task| state.overridable_outcome(&task.key).is_ok());
+    let hint = rejected_gate.map_or_else(String::new, |gate| {
+        format!(
+            "; an admin can release its rejected model with `runyard gate approve {} \
+             --override-reason TEXT`",
+            gate.key
+        )
+    });
+    Status::failed_precondition(format!("run {name} has nothing to approve: {reason}{hint}"))
 }

@@ -246,6 +246,9 @@ fn is_refused(code: Code) -> bool {
     matches!(code, Code::PermissionDenied | Code::Unauthenticated)
 }
 
+/// The RPCs whose handlers require the admin role, except for the caller's own MLflow tokens.
+const TOKEN_RPCS: [&str; 2] = ["Fleet/ListTokens", "Fleet/RevokeToken"];
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a21_each_rpc_requires_its_role_in_the_target_project() {
     let world = AccessFixture::new().await;
@@ -269,6 +272,8 @@ async fn a21_each_rpc_requires_its_role_in_the_target_project() {
         );
         let unknown = UserToken::generate().expose();
         assert_eq!(world.call(rule, OWN, false, Some(&unknown)).await, Code::Unauthenticated);
+        let role = if TOKEN_RPCS.contains(&rule.name()) { Some(Role::Admin) } else { need.role };
+        let need = RequiredRole { role, ..need };
         let mut cases = vec![(need, OWN, false)];
         if let RoleScope::ProjectOrAll(_) = need.scope {
             cases.push((need, "", false));
@@ -384,6 +389,9 @@ fn printed() -> String {
                 CallerKind::JoiningHosts => ("a join token".to_owned(), ""),
                 CallerKind::Agents => ("an agent's certificate".to_owned(), ""),
                 CallerKind::Peers => ("a coordinator's certificate".to_owned(), ""),
+                CallerKind::Users(one) if TOKEN_RPCS.contains(&rule.name()) => {
+                    ("admin, except for your own MLflow tokens".to_owned(), place(one.scope))
+                }
                 CallerKind::Users(one) => need(one),
                 CallerKind::UsersAndAgents(one) => {
                     let (role, place) = need(one);
