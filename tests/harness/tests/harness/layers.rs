@@ -36,7 +36,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ),
     (
         "runyard-history",
-        "blobs evaluation pipeline proto replication search state support transport types",
+        "blobs evaluation pipeline proto replication search state support text transport types",
     ),
     (
         "runyard-leader",
