@@ -141,7 +141,12 @@ impl Browser {
     /// Panics if navigation fails.
     #[track_caller]
     pub fn visit(&mut self, address: &str) {
-        let answer = self.call("Page.navigate", json!({ "url": address }));
+        let mut navigate = || self.call("Page.navigate", json!({ "url": address }));
+        // On a busy machine, a new browser's first TLS handshake can outlast the server's timeout.
+        let answer = match navigate() {
+            Ok(answer) if answer["errorText"] == "net::ERR_SOCKET_NOT_CONNECTED" => navigate(),
+            answer => answer,
+        };
         let answer = answer.unwrap_or_else(|error| panic!("{error}"));
         assert!(answer["errorText"].is_null(), "{address}: {}", answer["errorText"]);
     }
