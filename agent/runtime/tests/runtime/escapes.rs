@@ -33,8 +33,9 @@ fn stage(yard: &Yard, into: &[PathBuf], word: &str) -> WorkerSpec {
         .map(|dir| format!("echo 0 >{}; ", dir.join("cgroup.procs").display()))
         .collect();
     let daemon = format!("trap \"\" TERM HUP; {enter} echo away; while :; do sleep 1; done");
+    // The stage's trap comes first, because a test may send SIGTERM as soon as the daemon has printed.
     yard.script(&format!(
-        "(env -i PATH=\"$PATH\" setsid sh -c '{daemon}' {word} &) ; trap '' TERM; while :; do sleep 1; done"
+        "trap '' TERM; (env -i PATH=\"$PATH\" setsid sh -c '{daemon}' {word} &) ; while :; do sleep 1; done"
     ))
 }
 
