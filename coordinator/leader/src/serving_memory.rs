@@ -28,6 +28,9 @@ pub(crate) struct DowntimeMeter {
     pub(crate) is_planned: bool,
     /// A replica has been ready in the current uptime.
     pub(crate) has_been_usable: bool,
+    /// The serving revision whose ready replicas failed all recent requests, if none has been served
+    /// since. Its outage does not end when clients give up.
+    pub(crate) failing_revision: Option<u32>,
 }
 
 impl ServingMemory {

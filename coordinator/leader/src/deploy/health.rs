@@ -35,6 +35,7 @@ pub struct HealthVerdict {
 /// What the leader sees of a deployment at one moment.
 #[derive(Debug, Default)]
 pub(super) struct HealthObservation {
+    pub(super) serving_revision: Option<u32>,
     /// The ready replicas that requests can reach, also those of a canary or a warm revision.
     pub(super) usable: usize,
     /// The ready and the wanted replicas of the serving revision.
@@ -74,7 +75,13 @@ pub fn current_health(
     let mut verdict = observation.verdict();
     if verdict.health == DeploymentHealth::Healthy && deployment.open_outage().is_some() {
         verdict.health = DeploymentHealth::Degraded;
-        verdict.reason.push_str("; it was down, and has yet to stay up");
+        let key = (deployment.project.clone(), deployment.name.clone());
+        let failing_revision =
+            soft_state.with_serving_memory(|memory| memory.downtimes.get(&key)?.failing_revision);
+        verdict.reason.push_str(match failing_revision {
+            Some(_) => "; it was down, and no request has succeeded since",
+            None => "; it was down, and has yet to stay up",
+        });
     }
     Some(verdict)
 }
@@ -86,22 +93,30 @@ pub fn recorded_health(deployment: &Deployment) -> Option<HealthVerdict> {
 }
 
 impl HealthObservation {
+    fn sum(&self, count: fn(&RecentAnswers) -> u32) -> u64 {
+        self.answers.iter().map(|answers| u64::from(count(answers))).sum()
+    }
+
+    pub(super) fn has_served_request(&self) -> bool {
+        self.sum(|it| it.served) > 0
+    }
+
+    /// Overload alone does not count: the replicas may be busy with long responses.
+    pub(super) fn fails_every_request(&self) -> bool {
+        let failed = self.sum(|it| it.unanswered) + self.sum(|it| it.server_errors);
+        !self.has_served_request() && failed >= FAILURES_MIN
+    }
+
     pub(super) fn verdict(&self) -> HealthVerdict {
         let Self { usable, ready, wanted, .. } = *self;
-        let sum = |count: fn(&RecentAnswers) -> u32| -> u64 {
-            self.answers.iter().map(|answers| u64::from(count(answers))).sum()
-        };
-        let (served, unanswered) = (sum(|it| it.served), sum(|it| it.unanswered));
-        let from_gateway = unanswered + sum(|it| it.unavailable);
-        let failed = from_gateway + sum(|it| it.server_errors);
-        let total = failed + served;
+        let from_gateway = self.sum(|it| it.unanswered) + self.sum(|it| it.unavailable);
+        let failed = from_gateway + self.sum(|it| it.server_errors);
+        let total = failed + self.sum(|it| it.served);
 
         let fails_requests = failed > 0 && failed * 100 >= total * FAILED_PERCENT_MIN;
         let is_cold = self.scales_to_zero && ready == 0 && self.faults.is_empty();
-        // Overload alone is no outage: the replicas may be busy with long responses.
-        let answers_nothing =
-            served == 0 && unanswered + sum(|it| it.server_errors) >= FAILURES_MIN;
-        let health = if self.lacks_gateway || !is_cold && (usable == 0 || answers_nothing) {
+        let answers_nothing = usable == 0 || self.fails_every_request();
+        let health = if self.lacks_gateway || !is_cold && answers_nothing {
             DeploymentHealth::Down
         } else if fails_requests || !self.faults.is_empty() {
             DeploymentHealth::Degraded
@@ -148,6 +163,7 @@ pub(super) fn observe(
     };
 
     let mut seen = HealthObservation {
+        serving_revision: Some(serving.number),
         wanted: serving.wanted_replicas() as usize,
         scales_to_zero: serving.autoscale().is_some_and(|rule| rule.min == 0),
         ..HealthObservation::default()

@@ -29,6 +29,11 @@ impl DowntimeMeter {
         self.is_planned =
             seen.usable == 0 && seen.is_starting && (self.is_planned || seen.has_requested_stop);
         self.has_been_usable = !is_down && (self.has_been_usable || seen.usable > 0);
+        if seen.usable > 0 && seen.fails_every_request() {
+            self.failing_revision = seen.serving_revision;
+        } else if seen.has_served_request() || self.failing_revision != seen.serving_revision {
+            self.failing_revision = None;
+        }
 
         if is_down {
             self.down_ms += if self.is_planned { 0 } else { step_ms };
@@ -66,6 +71,7 @@ pub(super) fn report_command(
         // A broken deployment that scales to zero has not recovered.
         Some(outage) => {
             (meter.has_been_usable || outage.reason == NO_GATEWAY)
+                && meter.failing_revision.is_none()
                 && meter.up_ms >= required_uptime_ms(outage)
         }
     };

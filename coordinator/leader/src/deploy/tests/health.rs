@@ -96,6 +96,31 @@ fn answers_count_although_every_replica_is_ready() {
 }
 
 #[test]
+fn outage_of_a_ready_server_ends_with_a_served_request_or_a_new_revision_but_not_with_silence() {
+    let answer = |fleet: &mut Fleet, seconds, served, server_errors| {
+        let recent = Some(RecentAnswers { served, server_errors, ..RecentAnswers::default() });
+        fleet.tamper = Box::new(move |report| report.recent = recent);
+        fleet.run_for(seconds);
+    };
+    for is_replaced in [false, true] {
+        let mut fleet = serving("replicas: 1");
+        answer(&mut fleet, 30, 0, 50);
+        answer(&mut fleet, 120, 0, 0);
+        assert_health(&fleet, Degraded, "it was down, and no request has succeeded since");
+        assert_eq!(reported(&fleet), [1, 0]);
+
+        if is_replaced {
+            fleet.deploy("new", "replicas: 1");
+        } else {
+            answer(&mut fleet, 1, 1, 0);
+        }
+        answer(&mut fleet, 35, 0, 0);
+        assert_health(&fleet, Healthy, "1/1 replicas ready");
+        assert_eq!(reported(&fleet), [1, 1], "replaced: {is_replaced}");
+    }
+}
+
+#[test]
 fn reason_names_the_node_of_a_missing_replica() {
     let mut fleet = serving("replicas: 2");
     fleet.end(fleet.running(1).remove(0).0, Cause::Failure);
