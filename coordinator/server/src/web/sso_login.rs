@@ -206,10 +206,14 @@ async fn record_login(
     };
     // Unknown groups must not end the user's other logins, as no groups would.
     if identity.has_group_overage && login.email.is_none() {
+        let condition = match identity.verified_email {
+            Some(_) => "",
+            None => ", for which the ID token needs the optional claims `email` and `xms_edov`",
+        };
         return Err(Status::failed_precondition(format!(
             "the identity provider left out the groups of {:?}, who is in too many (Entra ID's group overage, \
              above 200 groups); ask an admin to make it send only the groups assigned to the application, or \
-             to map your address with `runyard sso map --email`",
+             to map your address with `runyard sso map --email`{condition}",
             login.preferred_name
         )));
     }
