@@ -105,6 +105,9 @@ fn workspace_user_gets_roles_without_groups_and_a_token_for_mlflow() {
         person.log_in(|page| google.approve(page, claims))
     };
     with_overage("unmapped@x.example").fails_with("overage");
+    let unverified =
+        json!({ "hasgroups": true, "email": "ada@x.example", "email_verified": false });
+    person.log_in(|page| google.approve(page, unverified)).fails_with("xms_edov");
     assert_eq!(person.me()["projects"][0]["role"], "operator");
     assert_eq!(with_overage("ada@x.example").status, 303);
 
@@ -122,6 +125,8 @@ fn workspace_user_gets_roles_without_groups_and_a_token_for_mlflow() {
     let foreign = admin("token mlflow --project vision").stdout;
     let leaked = person.cli(&["token", "mlflow"]).exits(0);
     assert!(leaked.stderr.contains("/mlflow/vision"), "{leaked}");
+    assert!(person.cli(&["token", "ls"]).stderr.contains("only your own MLflow tokens"));
+    assert!(!admin("token ls").stderr.contains("only your own"));
     let listed = person.cli(&["token", "ls", "-o", "json"]).exits(0).json();
     assert_eq!(listed["items"].as_array().map(Vec::len), Some(2), "{listed}");
     let refused = person.cli(&["token", "revoke", foreign.trim()]);

@@ -171,6 +171,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
         TokenCommand::Ls => {
             let response = list(&client, explicit_project_flag(env)).await?;
+            if response.only_own_mlflow_tokens {
+                env.printer.warn(
+                    "only your own MLflow tokens are listed; a project's admin lists all of its \
+                     tokens with `--project NAME`",
+                );
+            }
             env.printer.show(&TokenList(IndexedList {
                 raft_index: response.index,
                 items: response.items,

@@ -306,14 +306,16 @@ pub(super) async fn list_tokens(
     };
 
     let mut tokens: Vec<&Token> = view.state.tokens.values().filter(is_in_scope).collect();
-    if let Err(refusal) = require_admin(&view.state, principal, project.as_ref()) {
+    let admin_check = require_admin(&view.state, principal, project.as_ref());
+    let only_own_mlflow_tokens = admin_check.is_err();
+    if let Err(refusal) = admin_check {
         tokens.retain(|token| is_own_mlflow_token(&view.state, principal, token));
         if tokens.is_empty() {
             return Err(refusal);
         }
     }
     let items = tokens.into_iter().map(token_info).collect();
-    Ok(ListTokensResponse { index: view.index, items })
+    Ok(ListTokensResponse { index: view.index, items, only_own_mlflow_tokens })
 }
 
 pub(super) async fn revoke_token(

@@ -1272,6 +1272,7 @@ export interface ListTokensRequest {
 export interface ListTokensResponse {
   index: number;
   items: TokenInfo[];
+  only_own_mlflow_tokens: boolean;
 }
 
 export interface ListUsersRequest {
