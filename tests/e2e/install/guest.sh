@@ -236,7 +236,9 @@ an_ordinary_user_has_an_agent_of_his_own() {
   token=$(runyard token create agent -q) || return
   as_somebody sh /release/install.sh agent --from /release --join "$token@127.0.0.1:7443" -- --node own --mount /hold \
     --simulate-gpus 1 || return
-  runyard nodes cordon gpu && (cd work && runyard run -d) && until_true 'the stage' run_is long-2 running || return
+  runyard nodes cordon gpu && (cd work && runyard run -d) || return
+  # A run is `running` before its shim has started.
+  until_true 'the stage' pgrep -u somebody -f 'while \[ ! -e hold/go \]' || return
   shim=$(pgrep -u somebody -x runyard-shim | head -n 1)
   echo "his stages are in $(group_of "$shim")"
   case $(group_of "$shim") in */user@*/runyard-workers.service/runyard-shims) ;; *) return 1 ;; esac
