@@ -18,7 +18,8 @@ fn workload(seed: u64, tells_revisions: bool) -> Workload {
 
 fn limits() -> CheckLimits {
     // Generous for a busy machine; on an idle one the check takes milliseconds.
-    CheckLimits { time: Duration::from_secs(120), ..CheckLimits::default() }
+    let time = Duration::from_secs(120);
+    CheckLimits { time, explain: time, ..CheckLimits::default() }
 }
 
 #[test]
