@@ -30,11 +30,11 @@ export function lastDayCurves({ period_ms, samples }: DeploymentTraffic, nowMs: 
   }));
 }
 
-/** Adds up the samples of one revision. */
-export function lastDayTotals({ samples }: DeploymentTraffic, revision: number): Pick<Revision, "requests" | "outcomes" | "latency_ms"> {
+/** Adds up the samples of one revision, or of all. */
+export function lastDayTotals({ samples }: DeploymentTraffic, revision?: number): Pick<Revision, "requests" | "outcomes" | "latency_ms"> {
   const sum = (field: "outcomes" | "latency_ms") => {
     const sums: Record<string, number> = {};
-    for (const [key, count] of samples.filter((it) => it.revision === revision).flatMap((it) => Object.entries(it[field]))) sums[key] = (sums[key] ?? 0) + count;
+    for (const [key, count] of samples.filter((it) => revision === undefined || it.revision === revision).flatMap((it) => Object.entries(it[field]))) sums[key] = (sums[key] ?? 0) + count;
     return sums;
   };
   const [outcomes, latency_ms] = [sum("outcomes"), sum("latency_ms")];

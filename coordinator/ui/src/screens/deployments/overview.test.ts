@@ -42,10 +42,11 @@ test("a link without a tab leads to what it names", () => {
   assert.deepEqual(queries.map((it) => chosenTab(new URLSearchParams(it))), ["", "revisions", "releases", "events", "events", ""]);
 });
 
-test("the last day's totals are those of one revision", () => {
+test("the last day's totals are those of one revision, or of all", () => {
   const samples = [1, 2, 2].map((revision) => ({ revision, start_ms: 0, outcomes: { success: 4, client_error: 1, abandoned: 0 }, latency_ms: { 5: 5 } }));
   const { requests, outcomes, latency_ms } = lastDayTotals({ period_ms: 1, samples }, 2);
   assert.deepEqual([requests, describeFailures(outcomes), latency_ms], [10, "2 got a 4xx", { 5: 10 }]);
+  assert.equal(lastDayTotals({ period_ms: 1, samples }).requests, 15);
 });
 
 test("a sum of tokens says when answers are missing from it", () => {

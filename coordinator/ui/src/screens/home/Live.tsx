@@ -92,8 +92,8 @@ function ChampionItem({ model, alias }: Champion) {
   );
 }
 
-function Figure({ name, children }: { name: string; children: ComponentChildren }) {
-  return <dl><dt class="truncate" title={name}>{name}</dt><dd>{children}</dd></dl>;
+function Figure({ name, title = name, children }: { name: string; title?: string; children: ComponentChildren }) {
+  return <dl><dt class="truncate" title={title}>{name}</dt><dd>{children}</dd></dl>;
 }
 
 /** Shows the first metric of the live release's gate. A new `revision` loads it again at once. */
@@ -114,16 +114,18 @@ function GateMetric({ kind, name, alias, revision }: { kind: "model" | "deployme
   );
 }
 
+/** Counts the requests of all revisions, but rates only the live one, whose health is the question. */
 function LastDay({ deployment: { name, health, serving_revision } }: { deployment: Deployment }) {
   const { data, error } = useRpc("Models/GetDeploymentTraffic", { name }, ONCE_A_MINUTE);
   const totals = data && lastDayTotals(data, serving_revision);
+  const title = `Of revision ${serving_revision}, in the last 24 hours`;
   return (
     <>
-      <Figure name="Requests, 24 h">{totals ? formatCount(totals.requests) : <Unknown why={error?.message ?? "Loading"} />}</Figure>
+      <Figure name="Requests, 24 h">{data ? formatCount(lastDayTotals(data).requests) : <Unknown why={error?.message ?? "Loading"} />}</Figure>
       {totals && totals.requests > 0 && (
         <>
-          <Figure name="Succeeded"><SuccessRate revision={totals} health={health} /></Figure>
-          <Figure name="p95 first byte"><Percentile revision={totals} percent={95} /></Figure>
+          <Figure name="Succeeded" title={title}><SuccessRate revision={totals} health={health} /></Figure>
+          <Figure name="p95 first byte" title={title}><Percentile revision={totals} percent={95} /></Figure>
         </>
       )}
     </>
