@@ -49,7 +49,10 @@ pub(super) struct HealthObservation {
     pub(super) is_starting: bool,
     scales_to_zero: bool,
     lacks_gateway: bool,
+    /// Of all revisions that requests can reach.
     answers: Vec<RecentAnswers>,
+    /// Some of the failed requests in `answers` went to the serving revision.
+    pub(super) has_serving_revision_failed: bool,
 }
 
 /// Returns the health that users see. It is `None` if the deployment has never served, or a new
@@ -192,6 +195,9 @@ pub(super) fn observe(
         }
 
         seen.ready = ready.len();
+        let mut answers = reports.iter().filter_map(|report| report.recent);
+        seen.has_serving_revision_failed =
+            answers.any(|it| it.unanswered > 0 || it.server_errors > 0);
         seen.lacks_gateway = takes_requests && reports.is_empty();
         if seen.ready < seen.wanted {
             let is_on_time = |task: &Task| is_starting(state, now, revision, task);

@@ -29,7 +29,7 @@ impl DowntimeMeter {
         self.is_planned =
             seen.usable == 0 && seen.is_starting && (self.is_planned || seen.has_requested_stop);
         self.has_been_usable = !is_down && (self.has_been_usable || seen.usable > 0);
-        if seen.usable > 0 && seen.fails_every_request() {
+        if seen.usable > 0 && seen.fails_every_request() && seen.has_serving_revision_failed {
             self.failing_revision = seen.serving_revision;
         } else if seen.has_served_request() || self.failing_revision != seen.serving_revision {
             self.failing_revision = None;
@@ -64,7 +64,12 @@ pub(super) fn report_command(
     let HealthVerdict { health, reason } = observation.verdict();
     let is_down = health == DeploymentHealth::Down;
     let meter = soft_state.with_serving_memory(|memory| {
-        memory.downtimes.entry(key.clone()).or_default().record(&observation, is_down, now)
+        let meter = memory.downtimes.entry(key.clone()).or_default();
+        // Failures that were too brief for an outage must not prolong a later one.
+        if deployment.open_outage().is_none() && meter.up_ms >= UP_MS {
+            meter.failing_revision = None;
+        }
+        meter.record(&observation, is_down, now)
     });
     let is_due = match deployment.open_outage() {
         None => is_down && meter.down_ms >= DOWN_MS,

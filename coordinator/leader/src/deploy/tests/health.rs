@@ -44,6 +44,13 @@ fn probe_for(fleet: &mut Fleet, seconds: u32, ready: bool) {
     fleet.run_for(seconds);
 }
 
+/// Lets time pass while the gateway reports these recent answers of revision 1, and none of others.
+fn answer(fleet: &mut Fleet, seconds: u32, served: u32, server_errors: u32) {
+    let recent = RecentAnswers { served, server_errors, ..RecentAnswers::default() };
+    fleet.tamper = Box::new(move |report| report.recent = (report.revision == 1).then_some(recent));
+    fleet.run_for(seconds);
+}
+
 #[test]
 fn outage_and_recovery_are_reported_once_also_across_leaders() {
     let mut fleet = serving("replicas: 1");
@@ -97,11 +104,6 @@ fn answers_count_although_every_replica_is_ready() {
 
 #[test]
 fn outage_of_a_ready_server_ends_with_a_served_request_or_a_new_revision_but_not_with_silence() {
-    let answer = |fleet: &mut Fleet, seconds, served, server_errors| {
-        let recent = Some(RecentAnswers { served, server_errors, ..RecentAnswers::default() });
-        fleet.tamper = Box::new(move |report| report.recent = recent);
-        fleet.run_for(seconds);
-    };
     for is_replaced in [false, true] {
         let mut fleet = serving("replicas: 1");
         answer(&mut fleet, 30, 0, 50);
@@ -118,6 +120,31 @@ fn outage_of_a_ready_server_ends_with_a_served_request_or_a_new_revision_but_not
         assert_health(&fleet, Healthy, "1/1 replicas ready");
         assert_eq!(reported(&fleet), [1, 1], "replaced: {is_replaced}");
     }
+}
+
+#[test]
+fn failures_of_the_replaced_revision_do_not_prolong_the_outage() {
+    let mut fleet = serving("replicas: 1");
+    answer(&mut fleet, 30, 0, 50);
+
+    fleet.deploy("new", "replicas: 1");
+    answer(&mut fleet, 10, 0, 50);
+    answer(&mut fleet, 35, 0, 0);
+
+    assert_eq!(reported(&fleet), [1, 1]);
+}
+
+#[test]
+fn failures_without_an_outage_do_not_prolong_a_later_one() {
+    let mut fleet = serving("replicas: 1");
+    answer(&mut fleet, 20, 0, 3);
+    answer(&mut fleet, 60, 0, 0);
+    assert_eq!(reported(&fleet), [0, 0]);
+
+    probe_for(&mut fleet, 30, false);
+    probe_for(&mut fleet, 35, true);
+
+    assert_eq!(reported(&fleet), [1, 1]);
 }
 
 #[test]
