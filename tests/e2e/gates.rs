@@ -7,6 +7,7 @@ mod changes;
 mod limits;
 mod matrix;
 mod metrics;
+mod model_places;
 mod seeds;
 mod served;
 

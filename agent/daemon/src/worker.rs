@@ -37,6 +37,7 @@ mod metric_merge;
 mod mlflow_access;
 mod mlflow_commit;
 mod mlflow_server;
+mod model_places;
 mod node_faults;
 mod operator_settings;
 mod outcome;

@@ -16,6 +16,7 @@ use runyard_blobs::store::unless_unavailable;
 use runyard_leader::cache_trust::{CacheAccess, cache_access};
 use runyard_leader::content_key::{self, CacheKeyInputs};
 use runyard_leader::evaluation_server::server_input;
+use runyard_leader::model_places::CommittedModels;
 use runyard_leader::release::{mentions_datasets_library, mentions_registry};
 use runyard_leader::requeue::Requeue;
 use runyard_leader::resolve::{ResolveFailure, TaskReadiness, task_readiness, task_variables};
@@ -135,6 +136,7 @@ pub fn dry_run(
                 selected: &mut selected,
                 images: &mut images,
                 mounts: MountPolicy::AssumeUnchanged,
+                planned_files: Some(files),
             };
 
             let decision = decide(ctx, state, run, stage, task, resolvers);
@@ -201,6 +203,7 @@ fn resolutions(
                 selected: &mut selected,
                 images: &mut images,
                 mounts: MountPolicy::AskAgent,
+                planned_files: None,
             };
             // An outage of the store must neither fail the task nor count as a cache miss.
             let Some(decision) =
@@ -257,6 +260,8 @@ struct ResolveContext<'a, 'f> {
     selected: &'a mut SelectedFiles,
     images: &'a mut ChosenImages,
     mounts: MountPolicy,
+    /// The files of a plan's code snapshot.
+    planned_files: Option<&'f [CodeFile]>,
 }
 
 /// The result of resolving one task.
@@ -301,7 +306,8 @@ fn decide_from(
     let mounts = resolvers.mounts;
     let registry_mention = resolvers.registry_mention;
     let datasets_mention = resolvers.datasets_mention;
-    let ResolveContext { code, history, git, built_in, selected, images, .. } = resolvers;
+    let ResolveContext { code, history, git, built_in, selected, images, planned_files, .. } =
+        resolvers;
     if let Some(preparation) = &stage.preparation {
         let resolution =
             built_in.resolve(ctx, history, mounts, (state, run, stage, task), preparation)?;
@@ -369,7 +375,15 @@ fn decide_from(
         ),
     };
     let key_inputs = selected.cache_key_inputs(&ctx.store, &run.project, stage, &inputs)?;
-    let components = content_key::components(run, stage, task, &key_inputs, &variables, files);
+    let mut components = content_key::components(run, stage, task, &key_inputs, &variables, files);
+    let committed =
+        CommittedModels::of_task(&*ctx.store, (run, stage, task), &inputs, *planned_files)
+            .map_err(|reason| (Cause::Error, reason))?;
+    committed.add_to_key(&mut components);
+    // One warning is enough for all seeds and baselines.
+    if task.variant.is_none() && stage.sibling.is_none() {
+        committed.warn(&mut inputs);
+    }
     let key = components.key();
 
     let may_use_cache = stage.cache

@@ -98,7 +98,7 @@ pub fn cache_access(
     code: Option<&ResultCode>,
 ) -> CacheAccess {
     // If the key covers all the code, any run with that key would have executed the same.
-    let covers_all_code = stage.code.is_empty()
+    let covers_all_code = !stage.narrows_code()
         && stage.imported_files.is_empty()
         && code.is_none_or(|code| !code.has_imports);
     if covers_all_code || run.policy.no_promote.is_some() || !leads_to_version(run, stage) {

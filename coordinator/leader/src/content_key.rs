@@ -203,8 +203,7 @@ fn code_files_by_content(
     pipeline_version: u32,
     read: &mut dyn FnMut(&str) -> Option<String>,
 ) -> BTreeMap<String, String> {
-    // Without `code:`, every file counts.
-    let follows_includes = pipeline_version >= 3 && !stage.code.is_empty();
+    let follows_includes = pipeline_version >= 3 && stage.narrows_code();
     let Some(python) = stage_spec::python_environment(stage).filter(|_| follows_includes) else {
         return code_files_in_listing(files, stage, pipeline_version);
     };
@@ -255,6 +254,7 @@ fn select_files(
     let patterns = &stage.code;
     // The pipeline file has been validated, so the patterns compile.
     let globs = PathPatterns::lenient(PatternDialect::Code, patterns);
+    let excluded = PathPatterns::lenient(PatternDialect::Code, &stage.code_exclude);
     let test_files = stage.test.as_ref().map(test_file_patterns);
     let warm_up = stage.deploy().and_then(|deploy| deploy.ready.warm_up.as_deref());
 
@@ -267,8 +267,8 @@ fn select_files(
             let is_pipeline_file = path == "runyard.yaml"
                 || path.ends_with(".runyard.yaml")
                 || stage.imported_files.contains(path);
-            patterns.is_empty() && !is_pipeline_file
-                || globs.matches(path)
+            let is_code = patterns.is_empty() && !is_pipeline_file || globs.matches(path);
+            is_code && !excluded.matches(path)
                 || test_files.as_ref().is_some_and(|test_files| test_files.matches(path))
                 || warm_up == Some(path)
                 || is_requirement(path)
@@ -364,6 +364,7 @@ pub fn components(
     }
 
     components.extend(server::settings(stage));
+    components.extend(stage.model_dir().map(|dir| ("`model-dir`".to_owned(), dir.to_owned())));
 
     for input in inputs {
         let qualified = |name: &str| {

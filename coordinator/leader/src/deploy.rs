@@ -6,12 +6,14 @@ mod commands;
 mod evidence;
 mod fit;
 pub mod health;
+pub mod held_gpus;
 mod outage;
 mod publish;
 mod readiness;
 mod restart;
 mod rolling;
 mod rollout;
+pub mod starting_server;
 #[cfg(test)]
 mod tests;
 pub mod warnings;
@@ -30,6 +32,7 @@ pub(crate) use self::restart::has_capacity_for_replacement;
 use self::rollout::next_command;
 use crate::evaluation_server::{check_tested_base, replica_variables};
 use crate::expressions::TaskEnv;
+use crate::model_places::without_idle_places;
 use crate::release::{CodeSnapshots, changed_servers, deploy_sources};
 use crate::soft_state::LeaderSoftState;
 use crate::{routes, stage_spec};
@@ -172,6 +175,8 @@ fn deploy_stage_command(
 
     let command = state.check_may_release(run).and_then(|()| {
         let spec = revision_spec(read_text, state, run, stage, deploy, task)?;
+        let live = deployment.and_then(|it| it.serving_revision());
+        let spec = without_idle_places(snapshots, &run.project, spec, live.map(|it| &it.spec));
         if !state.version_has_release_policy() {
             state.check_deploy_stage(run, stage, deploy)?;
         }
@@ -289,5 +294,6 @@ fn revision_spec(
         protocol: deploy.protocol,
         options: deploy.options.clone(),
         inputs,
+        model_places: stage.model_places.clone(),
     })
 }

@@ -17,7 +17,7 @@ use runyard_types::{Cause, DurationMs, NodeName, Parent, STAGE_GRACE, WorkerKey}
 
 use crate::evaluation_server::client_task;
 use crate::reports::convert;
-use crate::{forks, launcher, old_agents, routes, shell, stage_spec};
+use crate::{forks, launcher, model_places, old_agents, routes, shell, stage_spec};
 
 /// Maximum length of the stop reason sent to an agent.
 const REASON_BYTES_MAX: usize = 512;
@@ -262,6 +262,7 @@ fn stage_spec(
         let declared = stage.inputs.get(input.name.as_str());
         input.lists_bucket_objects = declared.is_some_and(|it| it.is_streamed_from_bucket());
     }
+    spec.model_places = model_places::of_evaluation(stage, &task.inputs);
 
     let is_rank_zero = key.rank == 0;
     spec.outputs = stage
@@ -387,6 +388,7 @@ fn replica_spec(
         None => spec.grace_ms = drain.0.max(1_000),
     }
     spec.inputs = revision.spec.inputs.iter().cloned().filter_map(wire_input).collect();
+    spec.model_places = model_places::of_revision(&revision.spec);
     spec.ready_check = revision.spec.options.ready_check.as_ref().map(routes::ready_check);
 
     spec.serve = Some(wire::Serve {

@@ -88,12 +88,40 @@ pub(crate) fn client_task<'a>(stage: &Stage, task: &'a Task) -> Cow<'a, Task> {
     Cow::Owned(client)
 }
 
+/// Returns the model of an evaluation's server, and its inputs as the deploy stage names them. `inputs`
+/// are those of the evaluation's task.
+pub(crate) fn server_inputs(
+    evaluation: &Stage,
+    inputs: &[ResolvedInput],
+) -> Option<(Digest, Vec<ResolvedInput>)> {
+    let server = evaluation.server.as_ref()?;
+    let input = |name: &str| inputs.iter().find(|input| input.name == name);
+    let evaluated = input(evaluation.evaluates.first()?.as_str())?;
+    let model = input(EvaluationServer::MODEL_INPUT).unwrap_or(evaluated);
+    let ResolvedSource::Tree(model_root) = model.source else { return None };
+
+    let mut own = own_inputs(inputs);
+    for (name, input) in server.stage.inputs.iter().filter(|(_, it)| server.replaces(&it.source)) {
+        let (name, workspace_path) = (name.to_string(), input.at.clone());
+        own.push(ResolvedInput { name, workspace_path, ..evaluated.clone() });
+    }
+    Some((model_root, own))
+}
+
+fn own_name(name: &str) -> Option<String> {
+    name.strip_prefix(PREFIX).map(str::to_owned)
+}
+
+fn own_inputs(inputs: &[ResolvedInput]) -> Vec<ResolvedInput> {
+    let renamed = |input: &ResolvedInput| {
+        Some(ResolvedInput { name: own_name(&input.name)?, ..input.clone() })
+    };
+    inputs.iter().filter_map(renamed).collect()
+}
+
 /// Returns `task` with only its server's variables and inputs, as the deploy stage names them. The
 /// evaluated model is not among them.
 pub(crate) fn server_task(task: &Task) -> Task {
-    let own_name = |name: &str| name.strip_prefix(PREFIX).map(str::to_owned);
     let env = task.env.iter().filter_map(|(name, value)| Some((own_name(name)?, value.clone())));
-    let inputs = (task.inputs.iter())
-        .filter_map(|input| Some(ResolvedInput { name: own_name(&input.name)?, ..input.clone() }));
-    Task { env: BTreeMap::from_iter(env).into(), inputs: inputs.collect(), ..task.clone() }
+    Task { env: BTreeMap::from_iter(env).into(), inputs: own_inputs(&task.inputs), ..task.clone() }
 }

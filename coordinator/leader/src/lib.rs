@@ -38,6 +38,7 @@ pub mod logs;
 pub mod membership;
 pub mod merge_queue;
 mod metric_summary;
+pub mod model_places;
 mod named_files;
 pub mod node_timeouts;
 pub mod old_agents;

@@ -95,6 +95,29 @@ pub(crate) fn needs_agent_0_4(state: &State, task: &TaskKey) -> bool {
     })
 }
 
+/// Returns whether the task uses features that an agent of release 0.4.0 lacks.
+pub(crate) fn needs_agent_0_5(state: &State, task: &TaskKey) -> bool {
+    match &task.parent {
+        Parent::Stage { run, .. } => {
+            let found = state.run(&task.project, run).zip(state.tasks.get(task));
+            let stage = found.and_then(|(run, task)| run.definition_of(task));
+            stage.into_iter().flat_map(|stage| stage.definitions()).any(|it| {
+                !it.model_places.is_empty()
+                    || it.deploy().is_some_and(|it| it.ready.path.is_empty())
+            })
+        }
+        Parent::Revision { deployment, revision } => state
+            .deployment(&task.project, deployment)
+            .and_then(|deployment| deployment.revision(*revision))
+            .is_some_and(|revision| revision_needs_agent_0_5(&revision.spec)),
+    }
+}
+
+pub(crate) fn revision_needs_agent_0_5(spec: &RevisionSpec) -> bool {
+    // With `ready.status`, such an agent would not accept 501.
+    !spec.model_places.is_empty() || spec.ready_path.is_empty()
+}
+
 /// Returns whether a revision's Python environment is built from a file of its model.
 pub(crate) fn has_model_environment(spec: &RevisionSpec) -> bool {
     let python = spec.python.as_ref();

@@ -6,6 +6,7 @@ mod merge_forecast;
 mod overrides;
 mod promotion;
 mod registry_mentions;
+mod server_changes;
 mod snapshots;
 mod sources;
 
@@ -17,6 +18,7 @@ pub use differences::{
 pub use merge_forecast::{MergeForecast, merge_forecast};
 pub use promotion::gate_promotion;
 pub use registry_mentions::mentions_registry;
+pub use server_changes::{ServerChanges, gates_of, pipeline_to_record, server_changes};
 pub use snapshots::{CodeSnapshots, NoSnapshots, SnapshotReader};
 pub(crate) use sources::stage_sources;
 pub use sources::{changed_servers, deploy_sources, gate_sources};

@@ -104,6 +104,16 @@ fn conda_and_poetry_files_count_as_code_despite_code_patterns() {
 }
 
 #[test]
+fn excluded_files_do_not_count_as_code_but_requirements_do() {
+    let paths = ["README.md", "docs/README.md", "requirements.txt", "train.py"];
+    let listing = paths.map(|path| CodeFile { path: path.into(), ..CodeFile::default() });
+    let text = file(3, "python: requirements.txt, code-exclude: ['*.md', '*.txt']");
+    let pipeline = runyard_pipeline::parse("runyard.yaml", &text).expect("valid").pipeline;
+    let files = code_files_in_listing(&listing, &pipeline.stages[0], pipeline.version);
+    assert_eq!(files.keys().collect::<Vec<_>>(), ["requirements.txt", "train.py"]);
+}
+
+#[test]
 fn new_features_need_a_finalized_state_and_a_new_agent() {
     for text in NEW_KEYS.map(|keys| file(1, keys)).into_iter().chain([file(2, "")]) {
         let mut env = submitted(&text);

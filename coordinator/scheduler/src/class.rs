@@ -35,6 +35,7 @@ pub(crate) struct DemandShape<'a> {
     needs_new_agent: bool,
     needs_agent_0_3: bool,
     needs_agent_0_4: bool,
+    needs_agent_0_5: bool,
     /// The nodes, or devices by UUID, on which the task has just failed.
     avoid: &'a BTreeSet<(NodeName, Option<String>)>,
     cached_inputs: &'a BTreeMap<NodeName, ByteSize>,
@@ -65,6 +66,7 @@ impl<'a> DemandShape<'a> {
             needs_new_agent: demand.needs_new_agent,
             needs_agent_0_3: demand.needs_agent_0_3,
             needs_agent_0_4: demand.needs_agent_0_4,
+            needs_agent_0_5: demand.needs_agent_0_5,
             avoid: &demand.avoid,
             cached_inputs: &demand.cached_inputs,
             large_inputs: &demand.large_inputs,
@@ -106,6 +108,7 @@ pub(crate) struct DemandClass {
     /// Whether the node's agent must be newer than release 0.2.0.
     pub(crate) needs_agent_0_3: bool,
     pub(crate) needs_agent_0_4: bool,
+    pub(crate) needs_agent_0_5: bool,
     /// Nodes whose end time comes before the task is certain to have finished.
     pub(crate) ending_too_soon: BTreeSet<usize>,
     /// Nodes whose maintenance window starts before the task is expected to finish.
@@ -193,6 +196,7 @@ impl DemandClass {
             needs_new_agent: demand.needs_new_agent || gpu.share.is_some(),
             needs_agent_0_3: demand.needs_agent_0_3,
             needs_agent_0_4: demand.needs_agent_0_4,
+            needs_agent_0_5: demand.needs_agent_0_5,
             ending_too_soon: view
                 .end_times
                 .iter()

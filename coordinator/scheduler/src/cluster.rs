@@ -93,6 +93,8 @@ pub struct Node {
     pub has_agent_before_0_3: bool,
     /// Whether the node's agent is of release 0.3 or older.
     pub has_agent_before_0_4: bool,
+    /// Whether the node's agent is of release 0.4 or older.
+    pub has_agent_before_0_5: bool,
     /// The CPU architecture, or `None` if unknown.
     pub arch: Option<Arch>,
     /// Taints, each of which excludes the tasks that do not tolerate it.

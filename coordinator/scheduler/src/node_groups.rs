@@ -37,6 +37,7 @@ struct NodeShape {
     has_old_agent: bool,
     has_agent_before_0_3: bool,
     has_agent_before_0_4: bool,
+    has_agent_before_0_5: bool,
     host_kind: usize,
     /// Each device's kind and free thousandths.
     devices: Vec<(usize, u32)>,
@@ -69,6 +70,7 @@ impl NodeShape {
             has_old_agent: node.has_old_agent,
             has_agent_before_0_3: node.has_agent_before_0_3,
             has_agent_before_0_4: node.has_agent_before_0_4,
+            has_agent_before_0_5: node.has_agent_before_0_5,
             host_kind: node.host_kind,
             devices,
         })
@@ -130,6 +132,7 @@ impl NodeGroups {
             has_old_agent: false,
             has_agent_before_0_3: false,
             has_agent_before_0_4: false,
+            has_agent_before_0_5: false,
             host_kind: 0,
             devices: Vec::new(),
         };

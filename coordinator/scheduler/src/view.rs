@@ -60,6 +60,7 @@ pub(crate) struct NodeState<'a> {
     /// Whether the agent is too old to build a Python environment from a file of a model.
     pub(crate) has_agent_before_0_3: bool,
     pub(crate) has_agent_before_0_4: bool,
+    pub(crate) has_agent_before_0_5: bool,
     pub(crate) host_kind: usize,
     pub(crate) allocations: &'a [WorkerAllocation],
     /// Whether the node is being or has been freed for a waiting demand by preemption.
@@ -195,6 +196,7 @@ impl<'a> ClusterView<'a> {
                     has_old_agent: node.has_old_agent,
                     has_agent_before_0_3: node.has_agent_before_0_3,
                     has_agent_before_0_4: node.has_agent_before_0_4,
+                    has_agent_before_0_5: node.has_agent_before_0_5,
                     host_kind: host_kinds.intern(HostAttributes::from_node(node)),
                     allocations: &node.allocations,
                     is_promised: false,

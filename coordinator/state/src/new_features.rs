@@ -1,6 +1,6 @@
 //! Detects the pipeline features that release 0.1.0 would ignore or misread. Work that uses them
-//! needs state version 4 and a newer agent. Those that 0.2.0 lacks need state version 5, and
-//! those that 0.3.0 lacks need version 6.
+//! needs state version 4 and a newer agent. Those that 0.2.0 lacks need state version 5,
+//! those that 0.3.0 lacks need version 6, and those that 0.4.0 lacks need version 7.
 
 use runyard_pipeline::{
     DataCheck, Deploy, Input, Pipeline, PythonSource, Source, Stage, StageKind,
@@ -102,6 +102,16 @@ pub(crate) fn v6_feature(pipeline: &Pipeline) -> Option<&'static str> {
         }
         _ if stage.server.is_some() => Some("an evaluation with `server:`"),
         _ => stage.test.as_ref().map(|_| "an evaluation with `test:`"),
+    })
+}
+
+/// Names a feature of the pipeline that a coordinator of release 0.4.0 would drop or misread.
+pub(crate) fn v7_feature(pipeline: &Pipeline) -> Option<&'static str> {
+    pipeline.definitions().find_map(|stage| match stage {
+        _ if !stage.model_places.is_empty() => Some("`model-dir`"),
+        _ if !stage.code_exclude.is_empty() => Some("`code-exclude`"),
+        _ if stage.deploy().is_some_and(|it| it.ready.path.is_empty()) => Some("`ready.status`"),
+        _ => None,
     })
 }
 

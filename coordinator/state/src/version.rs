@@ -4,20 +4,20 @@
 //! entry identically. `apply` therefore depends on `State::version`, which only `SetVersion`
 //! raises, and never on what the binary supports.
 //!
-//! **Versions 1 to 5 are frozen.** Release 0.3.0 has version 5, so what `apply` does under these
-//! versions never changes, not even to fix a bug. New behaviour of `apply` goes under version 6:
+//! **Versions 1 to 6 are frozen.** Release 0.4.0 has version 6, so what `apply` does under these
+//! versions never changes, not even to fix a bug. New behaviour of `apply` goes under version 7:
 //!
-//! 1. List the change in the doc comment of `V6`.
-//! 2. Give a new command `since V6` in the table in `command.rs`. For a new field of an
+//! 1. List the change in the doc comment of `V7`.
+//! 2. Give a new command `since V7` in the table in `command.rs`. For a new field of an
 //!    existing command, add an arm to `Command::fields_version`. `State::check_version_allows` then rejects it
 //!    until `runyard cluster finalize` has raised the version.
-//! 3. For a different effect of an existing command, add a predicate `self.version >= V6` to
+//! 3. For a different effect of an existing command, add a predicate `self.version >= V7` to
 //!    `version_gates.rs`, and keep the old code for when it is false.
-//! 4. Give new serialized fields `#[serde(default, skip_serializing_if = …)]`, so that a version 5
+//! 4. Give new serialized fields `#[serde(default, skip_serializing_if = …)]`, so that a version 6
 //!    state encodes to the same bytes.
 //! 5. To reword a message, add a row with both texts to `wording.rs`.
 //!
-//! Version 6 collects all such changes until it ships in a release. Then it is frozen too.
+//! Version 7 collects all such changes until it ships in a release. Then it is frozen too.
 
 /// The initial state version. Every new state starts with it, whichever binary creates it, because
 /// another binary may read its log.
@@ -138,7 +138,7 @@ pub(crate) const V4: u32 = 4;
 /// * Plain wording of the reasons, events and errors that `wording.rs` lists. Texts that are already
 ///   stored stay as they are.
 pub(crate) const V5: u32 = 5;
-/// Not released yet. It adds:
+/// The state version of release 0.4.0. It adds:
 ///
 /// * Pipeline files can have version 3, an evaluation's `test` and a gate's `against.results`.
 /// * Releases record their evaluation and their gated metrics. The champion is the release that holds
@@ -175,8 +175,15 @@ pub(crate) const V5: u32 = 5;
 /// * Looks are counted across a deployment's models, and the fall of a replaced model notifies.
 /// * Captured datasets take tables of predictions, also from an output with `predictions`.
 pub(crate) const V6: u32 = 6;
+/// Not released yet. It adds:
+///
+/// * Stages have `code-exclude`. Evaluations and revisions have places for their models among the code.
+/// * A run that reuses the champion's weights is a hotfix: it waits once, at its gate, and keeps every pin.
+/// * A run that deploys without its gate records the whole pipeline, and waits for an operator if it
+///   changes a file that the server shares with the training.
+pub(crate) const V7: u32 = 7;
 
-pub(crate) const NEWEST: u32 = V6;
+pub(crate) const NEWEST: u32 = V7;
 /// The newest state version that this binary supports. With the `next-version` feature, the binary
 /// claims to support one more.
 pub const STATE_VERSION: u32 = if cfg!(feature = "next-version") { NEWEST + 1 } else { NEWEST };

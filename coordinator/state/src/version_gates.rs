@@ -8,9 +8,9 @@ use crate::command::{
 };
 use crate::entity::{RetainedData, RunPolicy};
 use crate::error::CommandError;
-use crate::new_features::{stage_uses_v4_features, stage_uses_v5_features, v6_feature};
+use crate::new_features::{stage_uses_v4_features, stage_uses_v5_features, v6_feature, v7_feature};
 use crate::state::State;
-use crate::version::{NEWEST, V1, V2, V3, V4, V5, V6};
+use crate::version::{NEWEST, V1, V2, V3, V4, V5, V6, V7};
 use crate::wording::Wording;
 
 impl Command {
@@ -23,6 +23,8 @@ impl Command {
     /// Returns the state version that the command's fields need. Fields that came later than their variant are listed here.
     fn fields_version(&self) -> u32 {
         match self {
+            Self::SubmitRun(run) if v7_feature(&run.pipeline).is_some() => V7,
+            Self::SubmitRun(run) if run.policy.full_pipeline.is_some() => V7,
             Self::SubmitRun(run) if v6_feature(&run.pipeline).is_some() => V6,
             Self::DecideGate(gate) if gate.evaluation.is_some() || gate.champion_drop.is_some() => {
                 V6
@@ -245,6 +247,9 @@ impl State {
         }
 
         let feature = match command {
+            Command::SubmitRun(run) if v7_feature(&run.pipeline).is_some() => {
+                v7_feature(&run.pipeline).unwrap_or_default()
+            }
             Command::SubmitRun(run) if v6_feature(&run.pipeline).is_some() => {
                 v6_feature(&run.pipeline).unwrap_or_default()
             }
@@ -609,6 +614,16 @@ impl State {
     /// Returns whether releases can be pinned, and aliases rolled back.
     pub fn version_has_pins(&self) -> bool {
         self.version >= V6
+    }
+
+    /// Returns whether a model's files can take the place of committed ones.
+    pub fn version_places_models(&self) -> bool {
+        self.version >= V7
+    }
+
+    /// Returns whether a hotfix keeps pins, and a deployment without its gate is checked for unjudged files.
+    pub fn version_judges_hotfixes(&self) -> bool {
+        self.version >= V7
     }
 
     /// Returns the word used in a run's cancellation reason. The `next-version` feature changes it,

@@ -23,6 +23,7 @@ mod include;
 mod lookalikes;
 mod matrix;
 mod model;
+pub mod model_places;
 mod number;
 pub mod output_path;
 mod params;
@@ -73,7 +74,9 @@ pub use model::{
     CheckLimit, ColumnType, DataCheck, DatasetAt, DatasetRef, HubRepoKind, RegisterAs,
     RemoteSource, RemoteSourceError, ValueRange, VersionRefError,
 };
-pub use model::{ChoosingParams, CommitImage, EvaluationServer, Sibling, TestDefinition};
+pub use model::{
+    ChoosingParams, CommitImage, EvaluationServer, ModelPlace, Sibling, TestDefinition,
+};
 pub use model::{DriftBaseline, DriftCheck, ReferenceSlot};
 pub use model::{
     ExcludedKeys, FeedbackScore, PinnedCapture, RowSelector, RowSpan, SelectedRows,
@@ -86,7 +89,7 @@ pub use parse::{Parsed, missing_secrets, missing_test_files, parse, parse_with_p
 pub use patterns::{PathPatterns, PatternDialect, PatternError};
 pub use read::METHODS;
 pub use schema::schema;
-pub use script::{InvokedFile, InvokedKind};
+pub use script::{InvokedFile, InvokedKind, sourced_files};
 pub use select::{SelectError, Selection};
 pub use snapshot_paths::{fresh_paths, invoked_files, unmatched_code_patterns};
 pub use snapshot_warnings::snapshot_warnings;

@@ -12,6 +12,7 @@ mod drift;
 mod gate;
 mod hang;
 mod idle;
+mod model_place;
 mod notify;
 mod overlap;
 mod param;
@@ -42,6 +43,7 @@ pub use gate::{
 };
 pub use hang::{Hang, WhenHung};
 pub use idle::{Idle, WhenIdle};
+pub use model_place::ModelPlace;
 pub use notify::{Notify, NotifyFormat, NotifyOn};
 pub use overlap::{OverlapCheck, OverlapMatch, OverlapSide};
 pub use param::{ChoosingParams, Param, ParamType, ParamValue};

@@ -294,6 +294,8 @@ fn built_in_stage(
         shell_host: None,
         chosen_by: Default::default(),
         imported_files: Default::default(),
+        code_exclude: Vec::new(),
+        model_places: Vec::new(),
         tracks_mlflow: false,
         if_false: Default::default(),
     }

@@ -23,6 +23,7 @@ mod hang;
 mod idle;
 mod image;
 mod matrix;
+mod model_dir;
 mod notify;
 mod output_exclude;
 mod overlap;

@@ -264,6 +264,8 @@ schema_maps! {
         cache: Option<bool>,
         /// Glob patterns for the files whose changes invalidate the cache. Default: all files.
         code: Option<OneOrMany>,
+        /// The `code-exclude` of stages that do not set it.
+        code_exclude: Option<OneOrMany>,
         /// The Python environment of stages that set none of `python`, `conda` and `image`.
         python: Option<PythonOr>,
         /// The conda environment file of stages that set none of `python`, `conda` and `image`.
@@ -333,6 +335,9 @@ schema_maps! {
         /// A deploy stage whose server is started privately with the model under `evaluates`. The
         /// command gets its address in `$RUNYARD_SERVER_URL`. Replaces `test`.
         server: Option<String>,
+        /// For an evaluation or a deploy stage: a directory that also gets the model's files, beside
+        /// those that are there. `.` is the working directory.
+        model_dir: Option<String>,
         /// Stops the stage if too many test rows are also in the training data.
         overlap: Option<Overlaps>,
         /// The files and directories that the stage produces, by name. A missing output fails the
@@ -369,6 +374,9 @@ schema_maps! {
         cache: Option<bool>,
         /// Glob patterns for the files whose changes invalidate the cache. Default: all files.
         code: Option<OneOrMany>,
+        /// Glob patterns for files that do not count as the stage's code, such as `README.md`. The
+        /// stage still gets them. Requirements, `test.files` and a server's imports always count.
+        code_exclude: Option<OneOrMany>,
         /// The Python environment to run the command in. Cannot be combined with `image`. Default:
         /// the software on the host.
         python: Option<PythonOr>,

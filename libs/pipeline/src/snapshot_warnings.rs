@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::diagnostic::excerpt;
-use crate::model::{Pipeline, Python, Source, Stage, StageKind};
+use crate::model::{Pipeline, Python, Stage, StageKind};
 use crate::output_path::{self, OutputMatcher};
 use crate::path_warnings::path_warnings;
 use crate::script::InvokedKind;
@@ -13,7 +13,7 @@ use crate::snapshot_paths::{FreshPathMatcher, invoked_files, unmatched_code_patt
 const PLACEHOLDERS: [&str; 3] = [".gitkeep", ".gitignore", ".keep"];
 
 /// Returns warnings for the stages in `selected_stages`, or for all if it is empty. `paths` are the
-/// snapshot's files, and `upgrade_hint` is the command or flag that selects file format version 2.
+/// snapshot's files, and `upgrade_hint` is the command or flag that selects a later file format.
 pub fn snapshot_warnings(
     pipeline: &Pipeline,
     selected_stages: &[String],
@@ -32,7 +32,7 @@ pub fn snapshot_warnings(
             if pattern.starts_with('!') {
                 return format!(
                     "stage {name}: `code:` does not support `!`, so `{pattern}` excludes nothing; \
-                     list only the files that count, or add the others to .runyardignore"
+                     list such files under `code-exclude:`"
                 );
             }
             format!(
@@ -46,7 +46,6 @@ pub fn snapshot_warnings(
             unusable_script(pipeline, stage, paths),
             missing_file(stage, paths),
             uncleared_match(stage, paths),
-            stale_model(pipeline, stage, paths),
             skipped_after_rollback(pipeline, stage),
         ];
         let problems = problems.into_iter().flatten().chain(path_warnings(stage));
@@ -63,7 +62,7 @@ pub fn snapshot_warnings(
             warnings.push(format!(
                 "stage {name}: the code snapshot has `{first_file}`{suffix} where the stage writes its \
                  outputs, results or checkpoints, so old files can pass for new ones; switch to \
-                 version 2 with `{upgrade_hint}`, which starts the stage without them"
+                 a later version with `{upgrade_hint}`, which starts the stage without them"
             ));
         }
     }
@@ -151,34 +150,8 @@ fn uncleared_match(stage: &Stage, paths: &[&str]) -> Option<String> {
     })
 }
 
-/// Describes a file of the snapshot that an evaluation could read instead of the model that it is given.
-fn stale_model(pipeline: &Pipeline, stage: &Stage, paths: &[&str]) -> Option<String> {
-    // In version 1, the stage that makes the model gets a warning about the same files.
-    let names = stage.evaluates.iter().filter(|_| pipeline.version >= 2);
-    let cleared = FreshPathMatcher::new(stage);
-
-    names.filter_map(|name| stage.inputs.get(name)).find_map(|input| {
-        let (Source::Output { stage: producer, output } | Source::BestTrial { stage: producer, output }) =
-            &input.source
-        else {
-            return None;
-        };
-        let written = &pipeline.stage(producer.as_str())?.outputs.get(output)?.path;
-        let matcher = OutputMatcher::for_snapshot(written);
-        let is_replaced = |file: &str| input.at.as_ref().is_some_and(|at| Path::new(file).starts_with(at));
-
-        let file = paths.iter().find(|file| {
-            matcher.covers(file) && !is_placeholder(file) && !is_replaced(file) && !cleared.covers(file)
-        })?;
-        Some(format!(
-            "the code snapshot has `{}`, where {producer} writes its model, so this stage could evaluate that \
-             old file instead; add it to .gitignore or .runyardignore",
-            excerpt(file)
-        ))
-    })
-}
-
-fn is_placeholder(path: &str) -> bool {
+/// Returns whether `path` only keeps its directory in git.
+pub(crate) fn is_placeholder(path: &str) -> bool {
     PLACEHOLDERS.iter().any(|name| Path::new(path).ends_with(name))
 }
 

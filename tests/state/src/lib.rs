@@ -380,6 +380,7 @@ impl StateFixture {
             protocol: Default::default(),
             options: Default::default(),
             inputs: Vec::new(),
+            model_places: Vec::new(),
             canary_hold: DurationMs::ZERO,
             drain_timeout: DurationMs::ZERO,
             keep_warm: DurationMs(600_000),

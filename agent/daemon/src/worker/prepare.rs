@@ -11,6 +11,7 @@ use runyard_transport::task::blocking;
 use runyard_types::Outcome;
 
 use super::large_inputs::TreePlacer;
+use super::model_places::{self, PlannedModels};
 use super::prepared::PreparedWorker;
 use super::{
     WorkerContext, WorkerHandle, container, directory, download_progress, evaluation_server,
@@ -226,6 +227,7 @@ async fn fetch_all(
     let spec = job.spec();
     let mut prepared = PreparedWorker::default();
     let planned = inputs::plan(ctx, job, &spec).await?;
+    let mut models = PlannedModels::default();
 
     if !spec.code_root.is_empty() {
         let downloader = ctx.blobs(job).downloader("code").on_blocking_thread();
@@ -233,12 +235,17 @@ async fn fetch_all(
         let listed = downloader.listing(parse_root_digest("code", &spec.code_root)?).await;
         let mut code = listed.map_err(|error| fetch_failure("code", &error))?;
         prepared.snapshot_changes = snapshot::select(&mut code, &spec, &planned);
+        models = model_places::plan(ctx, job, &mut code, &planned).await?;
+        prepared.snapshot_changes.notices.append(&mut models.notices);
         job.fetch_counter.announce(code.bytes());
         let fetched = downloader.fetch_listing(&code, &work).await;
         fetched.map_err(|error| fetch_failure("code", &error))?;
     }
 
     let mut placer = TreePlacer::new(ctx, job);
+    for tree in &models.trees {
+        placer.place(model_places::LABEL, tree, &workspace.work_dir()).await?;
+    }
     let placed = inputs::place(ctx, job, &spec, planned, workspace, &mut placer).await?;
     prepared.inputs = placed.inputs;
     prepared.mounts = placed.mounts;

@@ -288,6 +288,7 @@ impl GateSummary {
             Some(ObjectionKind::Pinned { .. }) => "held by a pin",
             Some(ObjectionKind::FailedTest(_)) => "failed an earlier test",
             Some(ObjectionKind::Reused) => "reuses an earlier run's results",
+            Some(ObjectionKind::UnjudgedFiles) => "changes files that no gate has judged",
             Some(ObjectionKind::Older(_)) => "older than the current release",
             Some(ObjectionKind::NotCompared) => "not compared with the champion",
             Some(ObjectionKind::Restores) => "restores an earlier release",

@@ -7,6 +7,7 @@ use runyard_blobs::BlobStore;
 use runyard_leader::content_key::{self, CacheKeyInputs};
 use runyard_leader::evaluation_server::joint_variables;
 use runyard_leader::expressions::TaskEnv;
+use runyard_leader::model_places::CommittedModels;
 use runyard_leader::release::RunInState;
 use runyard_pipeline::{ModelRef, Stage};
 use runyard_state::entity::{ModelVersion, ReleasedStage, ResolvedSource, Run, Task, TaskState};
@@ -265,7 +266,11 @@ impl<'a> Evaluation<'a> {
                     *fingerprint = None;
                 }
             }
-            mapped.push(map(content_key::components(run, stage, task, &inputs, &env, &code)));
+            let mut key = content_key::components(run, stage, task, &inputs, &env, &code);
+            let planned = None;
+            CommittedModels::of_task(store, (run, stage, task), &task.inputs, planned)?
+                .add_to_key(&mut key);
+            mapped.push(map(key));
         }
         Ok(mapped)
     }

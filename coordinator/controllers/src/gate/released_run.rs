@@ -7,6 +7,7 @@ use std::sync::Arc;
 use runyard_blobs::{BlobStore, StoreError};
 use runyard_evaluation::gate::DecisionRecord;
 use runyard_leader::content_key::test_file_patterns;
+use runyard_leader::model_places;
 use runyard_leader::release::RunInState;
 use runyard_leader::released_stage::{judged_stage, released_stage};
 use runyard_leader::resolve::model_root;
@@ -182,6 +183,9 @@ impl ReleasedRun {
             }
         }
 
+        if today.state.version_places_models() {
+            model_places::add_to_released(store, &source.run, &mut stage);
+        }
         if let Some(test) = &evaluation.test
             && let Some((released, current)) = stage.code_root.zip(today.run.code_root)
         {

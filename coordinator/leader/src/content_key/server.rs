@@ -88,5 +88,10 @@ pub(super) fn settings(evaluation: &Stage) -> Vec<(String, String)> {
         ),
         ("the model inputs", json!(replaced)),
     ];
-    settings.into_iter().map(|(name, value)| (component(name), value.to_string())).collect()
+    let model_dir = stage.model_dir().map(|dir| ("`model-dir`", json!(dir)));
+    settings
+        .into_iter()
+        .chain(model_dir)
+        .map(|(name, value)| (component(name), value.to_string()))
+        .collect()
 }

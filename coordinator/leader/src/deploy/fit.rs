@@ -6,7 +6,7 @@ use runyard_state::entity::{Deployment, Revision, RevisionState};
 use runyard_types::{DurationMs, Parent, Resources, TaskKey};
 
 use super::readiness::can_retire_warm_revision;
-use crate::old_agents::{has_model_environment, mark_old_agents};
+use crate::old_agents::{has_model_environment, mark_old_agents, revision_needs_agent_0_5};
 use crate::scheduling::placement::{cluster_snapshot, without_attempts};
 use crate::scheduling::sharing::add_sharing_snapshot;
 use crate::soft_state::LeaderSoftState;
@@ -88,9 +88,10 @@ pub(super) fn replica_demands(deployment: &Deployment, revision: &Revision) -> V
     // Older agents cannot run the features that state version 4 added.
     let needs_new_agent = spec.uses_v4_features();
     let needs_agent_0_3 = has_model_environment(spec);
+    let needs_agent_0_5 = revision_needs_agent_0_5(spec);
     demands
         .into_iter()
-        .map(|demand| Demand { needs_new_agent, needs_agent_0_3, ..demand })
+        .map(|demand| Demand { needs_new_agent, needs_agent_0_3, needs_agent_0_5, ..demand })
         .collect()
 }
 

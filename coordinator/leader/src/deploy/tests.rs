@@ -4,12 +4,14 @@ mod alias_following;
 mod evidence;
 mod fleet;
 mod health;
+mod held_gpus;
 mod preparation;
 mod replay;
 mod restarts;
 mod rolling;
 mod scaling;
 mod serving;
+mod starting_server;
 mod unreachable;
 mod urls;
 
@@ -53,6 +55,7 @@ fn revision(number: u32, state: RevisionState, requests: u64, errors: u64) -> Re
         protocol: Default::default(),
         options: Default::default(),
         inputs: Vec::new(),
+        model_places: Vec::new(),
         canary_hold: DurationMs(5_000),
         drain_timeout: DurationMs(10_000),
         keep_warm: DurationMs(KEEP_WARM_MS),

@@ -1,13 +1,13 @@
 //! Describes the private server of an evaluation to its agent.
 
-use runyard_pipeline::{EvaluationServer, Protocol, Stage};
+use runyard_pipeline::{Protocol, Stage};
 use runyard_proto::agent as wire;
-use runyard_state::entity::{ResolvedInput, ResolvedSource, Run, Task};
+use runyard_state::entity::{Run, Task};
 
 use super::{wire_input, wire_python};
-use crate::evaluation_server::server_task;
+use crate::evaluation_server::{server_inputs, server_task};
 use crate::reports::convert;
-use crate::{routes, stage_spec};
+use crate::{model_places, routes, stage_spec};
 
 /// Returns `None` if the `evaluation` has no server.
 pub(super) fn server_spec(
@@ -17,16 +17,8 @@ pub(super) fn server_spec(
 ) -> Option<wire::EvaluationServer> {
     let server = evaluation.server.as_ref()?;
     let (stage, deploy) = (&server.stage, server.stage.deploy()?);
-    let input = |name: &str| task.inputs.iter().find(|input| input.name == name);
-    let evaluated = input(evaluation.evaluates.first()?.as_str())?;
-    let model = input(EvaluationServer::MODEL_INPUT).unwrap_or(evaluated);
-    let ResolvedSource::Tree(model_root) = model.source else { return None };
-
-    let mut own = server_task(task);
-    for (name, input) in stage.inputs.iter().filter(|(_, input)| server.replaces(&input.source)) {
-        let (name, workspace_path) = (name.to_string(), input.at.clone());
-        own.inputs.push(ResolvedInput { name, workspace_path, ..evaluated.clone() });
-    }
+    let (model_root, inputs) = server_inputs(evaluation, &task.inputs)?;
+    let own = Task { inputs, ..server_task(task) };
     let inputs = own.inputs.iter().map(|input| stage_spec::describe_input(stage, &own.env, input));
 
     let spec = wire::WorkerSpec {
@@ -40,6 +32,7 @@ pub(super) fn server_spec(
         image: own.image().map(ToString::to_string).unwrap_or_default(),
         secrets: stage.secrets.iter().map(ToString::to_string).collect(),
         inputs: inputs.filter_map(wire_input).collect(),
+        model_places: model_places::of_server(evaluation, &task.inputs),
         resources: Some(convert::resources_message(&stage.resources)),
         ready_check: deploy.options.ready_check.as_ref().map(routes::ready_check),
         // A candidate has no version or revision yet, and its cached result must serve as the champion's.

@@ -17,6 +17,7 @@ use runyard_state::entity::{
 use runyard_state::{StageModel, State};
 use runyard_types::{Digest, Name, StageName, TrafficSettings};
 
+use super::server_changes::server_changes;
 use super::snapshots::CodeSnapshots;
 use crate::captured_inputs::datasets_with_traffic;
 use crate::expressions::TaskEnv;
@@ -79,6 +80,9 @@ pub fn deploy_sources(
 
     // Several stages may deploy to one name.
     sources.servers.insert(deploy.name.clone(), reader.server(stage, deploy)?);
+    if let Some(changes) = server_changes(snapshots, state, run, stage) {
+        sources.unjudged_files = changes.unjudged;
+    }
     Some(sources)
 }
 
@@ -166,7 +170,12 @@ impl SourceReader<'_> {
         let servers =
             stages.map(|(stage, deploy)| Some((deploy.name.clone(), self.server(stage, deploy)?)));
         let servers = servers.collect::<Option<_>>()?;
-        Some(ReleaseSources { model, servers, overrides: self.overrides()? })
+        Some(ReleaseSources {
+            model,
+            servers,
+            overrides: self.overrides()?,
+            unjudged_files: Vec::new(),
+        })
     }
 
     /// Returns the sources of the stage that made a model, and of its `lenders`: the stages whose
@@ -278,7 +287,8 @@ impl SourceReader<'_> {
         }
 
         // The pipeline file is left out, so that a change of `replicas` is no change of the code.
-        let code = files.whole_snapshot.unwrap_or_else(|| files.fingerprint());
+        let code =
+            files.whole_snapshot.as_ref().map_or_else(|| files.fingerprint(), Fingerprint::of);
         Some(ServerSources { sources, code: Some(code) })
     }
 
@@ -289,6 +299,9 @@ impl SourceReader<'_> {
         sources.add(Declared, "the command", &command);
         if !stage.if_false.is_empty() {
             sources.add(Declared, "`if-false`", &stage.if_false);
+        }
+        if let Some(dir) = stage.model_dir() {
+            sources.add(Declared, "`model-dir`", &dir);
         }
         match &stage.commit_image {
             // Without the commit, or every commit would count as a fix of a rolled-back release.
@@ -388,8 +401,8 @@ pub(super) struct StageFiles {
     matched: BTreeMap<String, String>,
     /// The parameter variables that the command and the named files mention.
     pub(super) variables: BTreeSet<String>,
-    /// Without `code:`, the fingerprint of all files but the pipeline file.
-    whole_snapshot: Option<Fingerprint>,
+    /// Without `code:`, all files but the pipeline file and those under `code-exclude`.
+    whole_snapshot: Option<BTreeMap<String, String>>,
 }
 
 impl StageFiles {
@@ -424,22 +437,29 @@ impl StageFiles {
             &snapshots.reader(&run.project, root),
         );
 
-        let digests = |listing: &[_], patterns: &[String]| {
-            let stage = Stage { code: patterns.to_vec(), python: None, ..stage.clone() };
+        let digests = |listing: &[_], stage: Stage| {
+            let stage = Stage { python: None, ..stage };
             content_key::code_files_in_listing(listing, &stage, Pipeline::LATEST_VERSION)
         };
         let named = Vec::from_iter(
             listing.iter().filter(|file| references.files.contains(&file.path)).cloned(),
         );
         // Without patterns, all files of the listing count.
-        let selected = digests(&listing, &stage.code);
+        let named =
+            digests(&named, Stage { code: Vec::new(), code_exclude: Vec::new(), ..stage.clone() });
+        let mut selected = digests(&listing, stage.clone());
         let (matched, whole_snapshot) = if stage.code.is_empty() {
-            (BTreeMap::new(), Some(Fingerprint::of(&selected)))
+            selected.extend(named.clone());
+            (BTreeMap::new(), Some(selected))
         } else {
             (selected, None)
         };
-        let variables = references.variables;
-        Some(Self { named: digests(&named, &[]), matched, variables, whole_snapshot })
+        Some(Self { named, matched, variables: references.variables, whole_snapshot })
+    }
+
+    /// Returns the digests of all files that count as the stage's code, by path.
+    pub(super) fn into_code(self) -> BTreeMap<String, String> {
+        self.whole_snapshot.unwrap_or_else(|| self.named.into_iter().chain(self.matched).collect())
     }
 
     /// Returns the paths of the named files, and then those of the matched ones.

@@ -15,7 +15,7 @@ use runyard_types::{DurationMs, NodeName, Parent, TaskKey};
 
 use super::failed_placements::{failed_placements, hung_nodes};
 use crate::forks::is_fork_task;
-use crate::old_agents::{needs_agent_0_3, needs_agent_0_4};
+use crate::old_agents::{needs_agent_0_3, needs_agent_0_4, needs_agent_0_5};
 use crate::permissions::check_owner_may_submit;
 use crate::shell::awaits_changes;
 
@@ -296,6 +296,7 @@ pub fn demand(state: &State, task: &Task) -> Demand {
         needs_new_agent: needs_new_agent(state, task),
         needs_agent_0_3: needs_agent_0_3(state, &task.key),
         needs_agent_0_4: needs_agent_0_4(state, &task.key),
+        needs_agent_0_5: needs_agent_0_5(state, &task.key),
         avoid: failed_placements(task),
         sibling_replicas: sibling_replicas(state, &task.key),
         ..Demand::new(task.key.clone(), resources)

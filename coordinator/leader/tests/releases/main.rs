@@ -5,6 +5,7 @@ mod capture;
 mod champion;
 mod cluster;
 mod gate_override;
+mod hotfix;
 mod overlapping_runs;
 mod overrides;
 mod pins;

@@ -1,5 +1,6 @@
 //! Pins, rollbacks of aliases, and partial runs that leave a test out.
 
+use runyard_leader::release::pipeline_to_record;
 use runyard_state::entity::PinTarget;
 use runyard_state::{Command, RollBackAlias, Rollback, RolloutAction, SetPin};
 
@@ -19,7 +20,7 @@ fn alias_rollback(to: Option<u64>, reason: &str) -> Command {
 }
 
 impl Cluster {
-    fn upgrade_file(&mut self) -> &mut Self {
+    pub(crate) fn upgrade_file(&mut self) -> &mut Self {
         self.edit_pipeline("version: 2", "version: 3")
     }
 
@@ -34,26 +35,26 @@ impl Cluster {
         }))
     }
 
-    fn pin(&mut self, text: &str) -> &mut Self {
+    pub(crate) fn pin(&mut self, text: &str) -> &mut Self {
         self.set_pin(text, true)
     }
 
     /// Unpins, and asserts what that was said to do.
     #[track_caller]
-    fn unpin(&mut self, text: &str, effect: &str) -> &mut Self {
+    pub(crate) fn unpin(&mut self, text: &str, effect: &str) -> &mut Self {
         let effects = self.env.state.describe_unpinning(&project(), &target(text)).join("; ");
         assert!(effects.contains(effect) && effects.is_empty() == effect.is_empty(), "{effects}");
         self.set_pin(text, false)
     }
 
     #[track_caller]
-    fn has_pins(&mut self, count: usize) -> &mut Self {
+    pub(crate) fn has_pins(&mut self, count: usize) -> &mut Self {
         assert_eq!(self.env.state.pins_in(&project()).count(), count);
         self
     }
 
     /// Commits the working tree, and runs only these stages.
-    fn push_only(&mut self, stages: &[&str]) -> &mut Self {
+    pub(crate) fn push_only(&mut self, stages: &[&str]) -> &mut Self {
         let state = self.env.state.clone();
         self.repository.commits.push(self.repository.working_tree.clone());
         self.run_commit(self.repository.commits.len() - 1, |run| {
@@ -62,6 +63,7 @@ impl Cluster {
             run.pipeline.stages[0].needs.clear();
             run.policy.note_omitted_stages(&run.pipeline, &full);
             run.policy.omitted_tests = state.omitted_tests(&run.pipeline, &full);
+            run.policy.full_pipeline = pipeline_to_record(&state, &run.pipeline, &full);
         })
     }
 
@@ -70,7 +72,7 @@ impl Cluster {
     }
 }
 
-fn rolled_back() -> Cluster {
+pub(crate) fn rolled_back() -> Cluster {
     Cluster::live().upgrade_file().train("bad").roll_back().has_live(1).has_pins(1).clone()
 }
 

@@ -12,7 +12,7 @@ use crate::team::{name, project};
 
 impl Cluster {
     /// Commits the working tree, and runs `stages` on the results of `earlier`.
-    fn push_reusing(&mut self, stages: &str, earlier: &str) -> &mut Self {
+    pub(crate) fn push_reusing(&mut self, stages: &str, earlier: &str) -> &mut Self {
         self.repository.commits.push(self.repository.working_tree.clone());
         let (state, repository) = (self.env.state.clone(), self.repository.clone());
         let earlier: &Run = state.run(&project(), &name(earlier)).expect("a run");

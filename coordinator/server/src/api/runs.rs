@@ -9,6 +9,7 @@ mod earlier_run;
 mod events;
 mod exclusive;
 mod expiry;
+pub(super) mod hotfix;
 mod kept_files;
 mod label;
 mod large_inputs;

@@ -19,6 +19,7 @@ mod gate;
 mod gate_override;
 mod history;
 mod hold;
+mod hotfix;
 mod live;
 mod migrate;
 mod own_changes;

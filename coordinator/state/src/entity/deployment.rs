@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_pipeline::{ModelAt, ModelRef, SecretName, ServingOptions};
+use runyard_pipeline::{ModelAt, ModelPlace, ModelRef, SecretName, ServingOptions};
 use runyard_types::states::RevisionState;
 use runyard_types::{
     AliasName, DeploymentName, Digest, DurationMs, ImageRef, ModelName, Name, ProjectName,
@@ -255,6 +255,9 @@ pub struct RevisionSpec {
     /// The stage's `inputs:`, pinned to their content.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inputs: Vec<WorkerInput>,
+    /// Where its models go among its code.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub model_places: Vec<ModelPlace>,
 }
 
 impl RevisionSpec {

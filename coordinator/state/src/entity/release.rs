@@ -197,6 +197,8 @@ pub enum ObjectionKind {
     FailedTest(StageName),
     /// The release has results that `--reuse` took from an earlier run.
     Reused,
+    /// The run leaves out its gate, and changes files that the server shares with the training.
+    UnjudgedFiles,
 }
 
 /// The stage whose `approval:` every release to a deployment needs.

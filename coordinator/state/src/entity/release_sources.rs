@@ -136,6 +136,10 @@ pub struct ReleaseSources {
     pub servers: BTreeMap<DeploymentName, ServerSources>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub overrides: Overrides,
+    /// For a deploy stage without its gate: the changed files of the server that the training uses too,
+    /// and that no gate has passed with these weights.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unjudged_files: Vec<String>,
 }
 
 /// The sources that `-p` or a trigger's `params` set, and that can so differ in the next run without a commit.

@@ -16,7 +16,7 @@ use super::{DataFiring, ManualStart, Reproduction, Resumption, ShellSetup, promo
 use crate::compact_types::is_default;
 
 /// The rules for a run that do not come from its stages. The default is a run started by hand.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct RunPolicy {
     pub trigger: Option<Box<RunTrigger>>,
     /// Why the run may not promote or deploy. `None` if it may.
@@ -42,6 +42,9 @@ pub struct RunPolicy {
     /// The stages between a model and its deploy stages that a partial run leaves out.
     #[serde(default, skip_serializing_if = "is_default")]
     pub omitted_tests: BTreeSet<runyard_types::StageName>,
+    /// All stages of the file, if the run deploys a model without the gate that promotes it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub full_pipeline: Option<Arc<Pipeline>>,
     /// Whether a newer release has cancelled the run while it waited for a person.
     #[serde(default, skip_serializing_if = "is_default")]
     pub was_superseded: bool,
@@ -58,6 +61,9 @@ pub struct RunPolicy {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub manual: Option<Box<ManualStart>>,
 }
+
+// A pipeline's numbers are finite.
+impl Eq for RunPolicy {}
 
 impl RunPolicy {
     /// Records what the release policy must know of the stages of `full` that `partial` leaves out.

@@ -45,6 +45,7 @@ pub(crate) fn spec(version: u64) -> RevisionSpec {
         protocol: Default::default(),
         options: Default::default(),
         inputs: Vec::new(),
+        model_places: Vec::new(),
         canary_hold: DurationMs(5_000),
         drain_timeout: DurationMs(10_000),
         keep_warm: DurationMs(60_000),

@@ -1,4 +1,4 @@
-//! Joins each evaluation that has `server:` with that deploy stage.
+//! Joins each evaluation that has `server:` with that deploy stage, and checks its `model-dir:`.
 
 use std::collections::BTreeSet;
 
@@ -20,6 +20,7 @@ pub(super) fn resolve(cx: &mut ReadContext<'_>, draft: &mut PipelineDraft) {
         return;
     }
     draft.stages.iter().for_each(|stage| warn_of_unset_url(cx, stage));
+    draft.stages.iter().for_each(|stage| check_model_dir(cx, draft, stage));
 
     let stages = draft.stages.iter().enumerate();
     let clients =
@@ -83,6 +84,16 @@ fn join(
             );
             None
         }
+    }
+}
+
+fn check_model_dir(cx: &mut ReadContext<'_>, draft: &PipelineDraft, stage: &StageDraft) {
+    let Some(place) = stage.stage.model_places.first() else { return };
+    let span = stage.span_of(&StagePart::ModelDir);
+    if place.input.is_some() && !evaluates_one_model(draft, &stage.stage) {
+        let message = "`model-dir` needs exactly one stored model under `evaluates`";
+        cx.error(Code::KeyOutOfPlace, &span, message);
+        cx.help("give each model its own path, with `{ from: SOURCE, at: PATH }`");
     }
 }
 

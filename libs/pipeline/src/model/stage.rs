@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{
     ApproverRole, Checkpoint, ChoosingParams, CommitImage, Deploy, Gate, Hang, Idle, Input,
-    ModelRef, Output, OverlapCheck, Preparation, SecretName, Sibling, TestDefinition, Tune,
+    ModelPlace, ModelRef, Output, OverlapCheck, Preparation, SecretName, Sibling, TestDefinition,
+    Tune,
 };
 
 /// The kind of a stage, inferred from the keys that it has.
@@ -109,6 +110,13 @@ pub struct Stage {
     /// count.
     #[serde(default)]
     pub code: Vec<String>,
+    /// Glob patterns for the files that do not count, although `code` selects them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub code_exclude: Vec<String>,
+    /// Where the stage's models go among its code: its `model-dir`, and then the places that a
+    /// submission adds for committed files.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub model_places: Vec<ModelPlace>,
     #[serde(default)]
     pub python: Option<Python>,
     /// The container image to run in; `None` runs the stage as a host process.
@@ -370,6 +378,11 @@ impl Stage {
     /// whether it has metrics.
     pub(crate) fn may_cache_empty_result(&self) -> bool {
         self.cache && self.kind == StageKind::Task && self.outputs.is_empty() && self.tune.is_none()
+    }
+
+    /// Returns whether `code` or `code-exclude` leaves files out of the cache key.
+    pub fn narrows_code(&self) -> bool {
+        !self.code.is_empty() || !self.code_exclude.is_empty()
     }
 
     /// Returns the parameters under `test:`.

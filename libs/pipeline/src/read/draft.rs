@@ -75,6 +75,7 @@ pub(crate) enum StagePart {
     Tune,
     Seeds,
     Server,
+    ModelDir,
     Hyperparameter(Name),
     /// An item of `test.inputs`.
     TestInput(Name),

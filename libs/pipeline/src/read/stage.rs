@@ -14,8 +14,8 @@ use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::draft::{LinkKind, StageDraft, StageLink, StagePart};
 use crate::read::resources::DeclaredResources;
 use crate::read::{
-    approval, checkpoint, data, deploy, exclusive, gate, hang, idle, image, matrix, overlap,
-    python, resources, results, secrets, seeds, server, shell, test_definition, tune,
+    approval, checkpoint, data, deploy, exclusive, gate, hang, idle, image, matrix, model_dir,
+    overlap, python, resources, results, secrets, seeds, server, shell, test_definition, tune,
 };
 use crate::schema;
 use crate::yaml::{MapEntry, YamlNode, YamlValue};
@@ -43,6 +43,8 @@ const DEPLOY_KEYS: &[&str] = &[
     "shell",
     "resources",
     "code",
+    "code-exclude",
+    "model-dir",
     "python",
     "conda",
     "image",
@@ -70,6 +72,7 @@ struct CommonSettings {
     timeout: Option<DurationMs>,
     cache: Option<bool>,
     code: Option<Vec<String>>,
+    code_exclude: Option<Vec<String>>,
     python: Option<Python>,
     image: Option<image::DeclaredImage>,
     env: BTreeMap<String, String>,
@@ -111,6 +114,7 @@ fn read_common_settings(
         timeout: fields.get("timeout").and_then(|node| cx.nonzero_duration(node, "`timeout`")),
         cache: fields.get("cache").and_then(|node| cx.boolean(node, "`cache`")),
         code: fields.get("code").map(|node| cx.globs(node, "`code`")),
+        code_exclude: fields.get("code-exclude").map(|node| read_code_exclude(cx, node)),
         python: fields.get("python").and_then(|node| python::read_python(cx, node)).or(conda),
         image: fields.get("image").and_then(|node| image::read_image(cx, node)),
         env,
@@ -127,6 +131,15 @@ fn read_common_settings(
         }),
         tolerations: fields.get("tolerations").map(|node| resources::read_tolerations(cx, node)),
     }
+}
+
+fn read_code_exclude(cx: &mut ReadContext<'_>, node: &YamlNode) -> Vec<String> {
+    let patterns = cx.globs(node, "`code-exclude`");
+    if patterns.iter().any(|pattern| pattern.starts_with('!')) {
+        cx.error(Code::BadGlob, &node.span, "`code-exclude` does not support `!`");
+        cx.help("list only the files that do not count");
+    }
+    patterns
 }
 
 /// Parses one stage. An invalid setting keeps its default value, and the reported error causes the
@@ -163,6 +176,8 @@ pub(crate) fn read_stage(
         explicit.tolerations.or_else(|| inherited.tolerations.clone()).unwrap_or_default();
     stage.resources.constrain(|constraints| constraints.tolerations = tolerations);
     stage.code = explicit.code.or_else(|| inherited.code.clone()).unwrap_or_default();
+    stage.code_exclude =
+        explicit.code_exclude.or_else(|| inherited.code_exclude.clone()).unwrap_or_default();
 
     // A stage's own `python`, `conda` or `image` replaces the default environment, whichever kind that is.
     let has_explicit_environment = explicit.python.is_some() || explicit.image.is_some();
@@ -228,6 +243,7 @@ pub(crate) fn read_stage(
             && draft.stage.may_cache_empty_result();
     }
 
+    model_dir::read_model_dir(cx, fields, &mut draft);
     draft.stage.shell =
         shell::effective_shell(cx, fields, &draft, explicit.shell, inherited.shell.as_ref());
     draft
@@ -265,6 +281,8 @@ fn empty_stage(name: StageName) -> Stage {
         cache: false,
         reruns_if_empty: false,
         code: Vec::new(),
+        code_exclude: Vec::new(),
+        model_places: Vec::new(),
         python: None,
         image: None,
         commit_image: None,

@@ -36,6 +36,7 @@ pub(super) fn explain(deployment: &v1::Deployment) -> TaskExplanation {
         ));
     }
     lines.extend(deployment.pins.iter().map(|pin| pin.message.clone()));
+    lines.extend(deployment.hotfix_advice.lines().map(str::to_owned));
     lines.extend(deployment.rollout.iter().map(|rollout| rollout.status.clone()));
 
     let response = v1::WhyResponse {
@@ -49,14 +50,17 @@ pub(super) fn explain(deployment: &v1::Deployment) -> TaskExplanation {
     TaskExplanation { response, last_lines: Vec::new(), similar_tasks: 0 }
 }
 
-/// Returns one query for the queued replicas of each revision.
-pub(super) fn queued_replicas(deployment: &v1::Deployment) -> Vec<WhyQuery> {
-    let queries = deployment.revisions.iter().filter_map(|revision| {
-        let mut queued =
-            revision.replicas.iter().filter(|replica| replica.state == TaskStatus::Queued);
-        Some(WhyQuery { key: queued.next()?.task.clone(), similar_tasks: queued.count() })
+/// Returns one query for the starting replicas of each revision, and one for its queued replicas.
+pub(super) fn waiting_replicas(deployment: &v1::Deployment) -> Vec<WhyQuery> {
+    let kinds: [fn(&&v1::Replica) -> bool; 2] =
+        [|it| it.starting_server.is_some(), |it| it.state == TaskStatus::Queued];
+    let queries = deployment.revisions.iter().flat_map(|revision| {
+        kinds.map(|is_of_kind| {
+            let mut replicas = revision.replicas.iter().filter(is_of_kind);
+            Some(WhyQuery { key: replicas.next()?.task.clone(), similar_tasks: replicas.count() })
+        })
     });
-    queries.collect()
+    queries.flatten().collect()
 }
 
 fn describe_failure(revision: &v1::Revision) -> Option<String> {
@@ -106,6 +110,6 @@ mod tests {
             "revision 1 is serving; ready replicas: 1\nrevision 2 (run train-7) was rolled back: wrong labels"
         );
         let query = WhyQuery { key: "shop@1/replica[1]".into(), similar_tasks: 1 };
-        assert_eq!(queued_replicas(&deployment), [query]);
+        assert_eq!(waiting_replicas(&deployment), [query]);
     }
 }

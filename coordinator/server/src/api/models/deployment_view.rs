@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 
 use runyard_consensus::RaftRole;
 use runyard_leader::deploy::health;
-use runyard_leader::routes::{gateways_keeping_keys, replica_address};
+use runyard_leader::deploy::starting_server::starting_server;
+use runyard_leader::routes::{deployment_urls, gateways_keeping_keys, replica_address};
 use runyard_pipeline::git_requirements::without_credentials;
 use runyard_proto::agent::RevisionReport;
 use runyard_proto::v1;
 use runyard_state::State;
 use runyard_state::entity::{Deployment, Revision, RevisionState, Task};
-use runyard_types::{DurationMs, Protocol};
+use runyard_support::wall_ms;
+use runyard_types::{DurationMs, Protocol, TimestampMs};
 
 use crate::context::ServerContext;
 
@@ -33,13 +35,8 @@ pub(super) fn deployment(
         .or_else(|| deployment.serving.and_then(|number| deployment.revision(number)))
         .or(newest);
     let protocol = shown_revision.map(|revision| revision.spec.protocol).unwrap_or_default();
-    let addresses = if protocol == Protocol::None {
-        Vec::new()
-    } else {
-        let gateway_urls = state.nodes.values().filter_map(|node| node.gateway_url());
-        let path = state.deployment_path(&deployment.project, &deployment.name);
-        gateway_urls.map(|url| format!("{url}/{path}/")).collect()
-    };
+    let addresses =
+        if protocol == Protocol::None { Vec::new() } else { deployment_urls(state, deployment) };
 
     // A follower, which answers stale reads, gets no reports.
     let verdict = if ctx.replicated.raft_status().role == RaftRole::Leader {
@@ -77,6 +74,10 @@ pub(super) fn deployment(
         // A follow request asks for approval to serve the version that the alias has moved to.
         rolling_back_from: state.revision_awaiting_rollback(deployment).unwrap_or(0),
         pins: super::pins::of_deployment(state, deployment),
+        hotfix_advice: match state.pins_on_deployment(deployment).next() {
+            Some(_) => crate::api::runs::hotfix::deployment_advice(state, deployment),
+            None => String::new(),
+        },
         waiting_release: state.awaited_follow_request(deployment).map(|request| {
             v1::WaitingRelease {
                 model_version: request.version,
@@ -205,7 +206,7 @@ fn revision(
             .map(|task| {
                 let is_ready = !revision.spec.is_published()
                     && health::is_ready(revision, task, &connected_reports);
-                replica(state, task, is_ready)
+                replica(ctx, state, task, is_ready)
             })
             .collect(),
         requests: reports.iter().map(|report| report.requests).sum::<u64>().max(revision.requests),
@@ -252,7 +253,7 @@ fn sum_by_key<'a, K: Ord + Clone + 'a>(
     sums
 }
 
-fn replica(state: &State, task: &Task, is_ready: bool) -> v1::Replica {
+fn replica(ctx: &ServerContext, state: &State, task: &Task, is_ready: bool) -> v1::Replica {
     let worker = task.attempts.last().and_then(|attempt| attempt.workers.first());
     let address = task.attempts.last().and_then(|attempt| replica_address(state, attempt));
     v1::Replica {
@@ -261,5 +262,6 @@ fn replica(state: &State, task: &Task, is_ready: bool) -> v1::Replica {
         address: address.unwrap_or_default(),
         ready: is_ready,
         state: task.state.as_str().to_owned(),
+        starting_server: starting_server(&ctx.soft_state, state, TimestampMs(wall_ms()), task),
     }
 }

@@ -7,7 +7,7 @@ use runyard_pipeline::{Pipeline, Selection, Stage, StageKind};
 use runyard_state::State;
 use runyard_state::entity::{GateVerdict, Run};
 use runyard_text::shell_quote_if_needed;
-use runyard_types::{ProjectName, StageName};
+use runyard_types::{ProjectName, RunName, StageName};
 
 /// Returns the command that continues from the checkpoints of `run`.
 pub(super) fn resume_command(run: &Run) -> String {
@@ -26,8 +26,21 @@ pub(super) fn reuse_command(state: &State, run: &Run) -> Option<String> {
         return None;
     }
 
-    let pipeline = &run.pipeline;
-    let (from, mut selected) = stages_to_run_again(state, run)?;
+    let (from, selected) = stages_to_run_again(state, run)?;
+    let (command, selected) =
+        reuse_from((run, &run.pipeline), &run.name, &from, selected, run.policy.is_partial);
+    can_reuse(state, run, &run.pipeline, &selected).then_some(command)
+}
+
+/// Returns the command that runs `selected`, the stages of `pipeline` from those in `from`, on the results
+/// of `earlier`, and the stages that it runs. It has the file and the parameters of `run`.
+pub(super) fn reuse_from(
+    (run, pipeline): (&Run, &Pipeline),
+    earlier: &RunName,
+    from: &[String],
+    mut selected: BTreeSet<StageName>,
+    is_partial: bool,
+) -> (String, BTreeSet<StageName>) {
     // The fix is a new commit, whose image has yet to be built.
     let upstream = pipeline.cached_upstream(&selected);
     let builds = user_stages(pipeline).filter(|build| {
@@ -42,14 +55,14 @@ pub(super) fn reuse_command(state: &State, run: &Run) -> Option<String> {
     });
     let builds = Vec::from_iter(builds.map(|stage| stage.name.clone()));
     // `--from` would add the training after a build, and the stages that a partial run left out.
-    let lists_all = run.policy.is_partial || !builds.is_empty();
+    let lists_all = is_partial || !builds.is_empty();
     selected.extend(builds);
 
     let from = from.iter().filter(|_| !lists_all).map(|it| format!("--from {it} "));
-    let flags = format!("{}--reuse {}", String::from_iter(from), run.name);
+    let flags = format!("{}--reuse {}", String::from_iter(from), earlier);
     let only = user_stages(pipeline).map(|stage| &stage.name);
     let only = only.filter(|it| lists_all && selected.contains(*it));
-    can_reuse(state, run, pipeline, &selected).then(|| command(run, &flags, only))
+    (command(run, &flags, only), selected)
 }
 
 /// Returns the values of `--from` that repeat what went wrong in `run`, and the stages that they select.
@@ -63,7 +76,7 @@ fn stages_to_run_again(state: &State, run: &Run) -> Option<(Vec<String>, BTreeSe
             outcome.is_some_and(|it| it.verdict != GateVerdict::CannotTest)
         };
         let starts = match &stage.kind {
-            StageKind::Task if is_broken => {
+            StageKind::Task | StageKind::Evaluation if is_broken => {
                 vec![stage.sibling.as_ref().map_or(&stage.name, |sibling| &sibling.of)]
             }
             StageKind::Gate(gate)
@@ -138,6 +151,7 @@ fn command<'a>(run: &Run, flags: &str, only: impl Iterator<Item = &'a StageName>
 mod tests {
     use runyard_state::{CancelRun, Command};
     use runyard_test_state::StateFixture;
+    use runyard_types::{Cause, Outcome};
 
     use super::*;
 
@@ -160,6 +174,31 @@ stages:
         let (project, run) = env.state.runs.keys().next().expect("a run").clone();
         let (reason, principal) = ("it hangs".into(), "ann".into());
         env.ok(Command::CancelRun(CancelRun { project, run, reason, principal }));
+
+        let command = reuse_command(&env.state, env.state.runs.values().next().expect("a run"));
+        assert_eq!(command.as_deref(), Some("runyard run --from eval --reuse t-1"));
+    }
+
+    #[test]
+    fn reuse_command_starts_at_a_failed_evaluation_and_names_its_first_seed() {
+        let mut env = StateFixture::finalized();
+        env.node("n1", &[]);
+        env.submit(
+            "version: 3
+name: t
+stages:
+  train: { run: x, seeds: 2, outputs: { model: { path: out, type: model } } }
+  eval: { run: x, evaluates: { model: train.model }, results: rows.csv }
+  gate: { gate: { results: eval, checks: { a: { metric: correct, min: 0.5 } } } }
+",
+        );
+        env.work("t-1/train", "n1", "model");
+        env.work("t-1/train-seed2", "n1", "model");
+        env.work("t-1/eval", "n1", "results");
+        env.queue("t-1/eval-seed2", Vec::new());
+        let attempt = env.place("t-1/eval-seed2", &["n1"]);
+        let failure = Outcome::Ended { cause: Cause::Failure, reason: "exit status 1".into() };
+        env.finish(attempt, failure, 0, Default::default());
 
         let command = reuse_command(&env.state, env.state.runs.values().next().expect("a run"));
         assert_eq!(command.as_deref(), Some("runyard run --from eval --reuse t-1"));

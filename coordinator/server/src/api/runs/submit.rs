@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use runyard_controllers::sweep::check_earlier_sweeps;
 use runyard_leader::deploy::warnings::deploy_stage_warnings;
+use runyard_leader::release::pipeline_to_record;
 use runyard_leader::reuse::select_for_reuse;
 use runyard_leader::run_policy::concurrency_groups;
 use runyard_leader::scheduling::placement::cluster_snapshot;
 use runyard_leader::shell::{host_in_stage, limit_time, shell_policy};
-use runyard_leader::{content_key, git_requirements, stage_spec, untrusted_labels};
+use runyard_leader::{content_key, git_requirements, model_places, stage_spec, untrusted_labels};
 use runyard_pipeline::{
     Code, Diagnostic, Parsed, Pipeline, Selection, Source, Stage, StageKind, parse_with_params,
 };
@@ -36,7 +37,7 @@ use super::param_usage::{ParamUsage, param_usage};
 use super::plan::predict::predict;
 use super::rerun_commands::uncached_remedy;
 use super::submission_limits::{RUN_BYTES_MAX, check_priority, check_size};
-use super::{data_trigger, shell, test_files};
+use super::{data_trigger, hotfix, shell, test_files};
 use crate::api::secrets;
 use crate::context::ServerContext;
 
@@ -116,7 +117,9 @@ pub(super) async fn submit(
         &submission.pipeline.name,
         &mut submission.data_trigger,
     ));
-    let (warnings, notes) = (submission.warnings.clone(), submission.notes.clone());
+    let (mut warnings, notes) = (submission.warnings.clone(), submission.notes.clone());
+    let (project, before) =
+        (submission.project.clone(), Arc::clone(&ctx.replicated.local_view().state));
 
     let idempotency = IdempotencyKey { principal: principal.name.clone(), key, request: digest };
     let mut command = submission.into_command(idempotency, git, no_cache, priority);
@@ -131,6 +134,14 @@ pub(super) async fn submit(
     match ctx.replicated.propose(command).await.map_err(proposal_status)? {
         CommandReply::Run { name, uid, existed } => {
             principal.audit_details.set_subject(name.to_string());
+            // The run may have gone live already, so it is compared with the state before it.
+            if let Some(run) = ctx.replicated.local_view().state.run(&project, &name).cloned()
+                && run.policy.full_pipeline.is_some()
+            {
+                let store = Arc::clone(&ctx.store);
+                let compare = move || hotfix::ungated_server_warnings(&*store, &before, &run);
+                warnings.extend(blocking(compare).await.unwrap_or_default());
+            }
             Ok(SubmitResponse {
                 run: name.to_string(),
                 uid: uid.to_string(),
@@ -171,6 +182,7 @@ impl ValidatedSubmission {
         if self.policy.resumes.is_none()
             && self.policy.reuses.is_none()
             && self.policy.shell.is_none()
+            && self.policy.full_pipeline.is_none()
         {
             return Ok(());
         }
@@ -358,6 +370,7 @@ pub(crate) fn validate_except_secrets(
     if blobs == BlobRequirement::Stored {
         test_files::check(file_name(request), &request.pipeline, &pipeline, &code_files)?;
     }
+    warnings.extend(place_models(&view.state, &mut pipeline, &full_pipeline, &code_files));
     warnings.extend(git_requirements::version_1_warning(
         &ctx.store,
         &project,
@@ -384,6 +397,7 @@ pub(crate) fn validate_except_secrets(
     if view.state.version_has_release_policy() {
         policy.note_omitted_stages(&pipeline, &full_pipeline);
         policy.omitted_tests = view.state.omitted_tests(&pipeline, &full_pipeline);
+        policy.full_pipeline = pipeline_to_record(&view.state, &pipeline, &full_pipeline);
         if let Some(log) = &request.commit_log {
             let commits =
                 log.commits.iter().map(|commit| (commit.id.as_str(), commit.committed_ms / 1000));
@@ -408,6 +422,29 @@ pub(crate) fn validate_except_secrets(
         pinned,
         data_trigger: data_trigger.filter(|_| request.shell.is_none()),
     })
+}
+
+/// Lets the models of `pipeline` replace the committed files at their paths. Returns a warning if the
+/// cluster cannot do so yet.
+fn place_models(
+    state: &State,
+    pipeline: &mut Pipeline,
+    full: &Pipeline,
+    files: &[CodeFile],
+) -> Option<String> {
+    if state.version_places_models() {
+        model_places::add_to_pipeline(pipeline, full, files);
+        return None;
+    }
+
+    let mut placed = pipeline.clone();
+    model_places::add_to_pipeline(&mut placed, full, files);
+    let place = placed.definitions().flat_map(|it| &it.model_places).find(|it| !it.is_declared)?;
+    Some(format!(
+        "the code snapshot has old files at `{}`, which could be evaluated and served instead of the model; \
+         add them to .runyardignore, or finish the upgrade with `runyard cluster finalize`",
+        place.path
+    ))
 }
 
 /// Returns the value of every parameter: the request's, or else the default.

@@ -14,9 +14,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use runyard_history::run_trigger::waiting_for;
+use runyard_leader::deploy::held_gpus::held_gpus;
 use runyard_leader::old_agents::mark_old_agents;
 use runyard_leader::permissions::check_owner_may_submit;
-use runyard_leader::scheduling::demands::queue_including_task;
+use runyard_leader::scheduling::demands::{demand, queue_including_task};
 use runyard_leader::scheduling::input_space::add_input_space;
 use runyard_leader::scheduling::placement::{cluster_snapshot, devices};
 use runyard_leader::scheduling::queue_report::queue_report;
@@ -109,7 +110,7 @@ pub(super) fn why(
         _ => ended::explain(state, task, &mut response),
     }
     faults::add_node_faults(state, task, &mut response);
-    response.sentence.extend(approval::describe_pin_choices(state, task));
+    response.sentence.extend(approval::describe_other_choices(state, task));
     if task.sweep().is_some() && !matches!(task.state, TaskState::Waiting | TaskState::Skipped) {
         response.next = format!("runyard sweep show {}", task.key);
     }
@@ -302,6 +303,16 @@ fn explain_queued(state: &State, ctx: WhyContext<'_>, task: &Task, response: &mu
         };
         format!("{summary}. {}", reasons.join("; "))
     };
+
+    let stage = run.and_then(|run| run.definition_of(task));
+    if let Some(held) = held_gpus(state, &demand(state, task), stage) {
+        let remedies = held.remedies.join(", or\n- ");
+        response.sentence += &format!("\n{}. To start it:\n- {remedies}", held.cause);
+        // The successor of a replica that is being replaced takes over its GPUs.
+        if matches!(change, Some(SuggestedChange::Wait { .. })) {
+            response.cheapest_change.clear();
+        }
+    }
 
     if let Some(reservation) = state
         .preemption_reservations

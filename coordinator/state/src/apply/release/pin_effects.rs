@@ -282,7 +282,11 @@ impl State {
     ) -> Option<String> {
         let pin = self.pins_in(project).find(|pin| pin.target == *target)?;
         let gated = self.releases_in(project).filter(|it| {
-            it.gate.is_some() && it.created_at >= pin.at && self.is_pin_on_alias(pin, &it.model)
+            let run = it.run.as_ref().and_then(|run| self.run(project, run));
+            it.gate.is_some()
+                && it.created_at >= pin.at
+                && self.is_pin_on_alias(pin, &it.model)
+                && !run.is_some_and(|run| self.is_hotfix(run))
         });
         let last = gated.max_by_key(|release| release.created_at)?;
         let ReleaseOutcome::Superseded(cause) = &last.outcome else { return None };

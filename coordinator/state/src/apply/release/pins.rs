@@ -96,6 +96,7 @@ impl State {
         let StageKind::Deploy(deploy) = &stage.kind else { return Vec::new() };
         let has_own_model = run.moved_alias_to(&deploy.model).is_some()
             || run.upstream(stage).into_iter().any(|it| promoted_alias(it).is_some());
+        let has_own_model = has_own_model && !self.is_hotfix(run);
         let pins = self.unapproved_pins(run, stage, self.pins_on_stage(run, stage));
         let objections = pins.into_iter().map(|pin| {
             // A hotfix, or the deployment of a restored alias, says nothing about the next model.

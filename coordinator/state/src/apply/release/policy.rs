@@ -11,6 +11,7 @@ use runyard_types::{AliasName, DeploymentName, Digest, ModelName, ProjectName, R
 
 use super::DeploymentKey;
 use super::hold::Candidate;
+use super::hotfix::unjudged_files_objection;
 use super::required_approval::meets_approval;
 use crate::entity::{
     Ancestor, GateDecision, GateVerdict, Objection, ObjectionKind, PinTarget, ReleaseOutcome,
@@ -170,11 +171,17 @@ impl State {
                     self.model_at(project, &name).is_some_and(|current| current.root == root)
                         && (other_owner.is_none() || !self.version_records_evaluations());
                 let reuse = reusing_run_objection(run);
+                let is_hotfix = self.is_hotfix(run);
+                let pins = self.pins_on_move(run, &name).into_iter();
+                let pins = pins.map(|pin| pin.objection(!is_hotfix && pin.is_reached_by(run)));
                 let mut objections = match self.older_run_objections(run, &name.to_string(), holder)
                 {
                     // The weights stay. Whether the server may change is up to the deploy stage.
                     _ if is_champion && alias.is_some_and(|alias| !alias.is_pending()) => {
-                        return Ruling::from_objections(Vec::from_iter(reuse));
+                        // A hotfix waits here anyway, so that approval also covers the pins.
+                        let mut objections = if is_hotfix { pins.collect() } else { Vec::new() };
+                        objections.extend(reuse);
+                        return Ruling::from_objections(objections);
                     }
                     Ok(objections) => objections,
                     Err(reason) => return Ruling::Skip(reason),
@@ -190,8 +197,7 @@ impl State {
                     objections.push(Objection { kind: ObjectionKind::NotCompared, message });
                 }
 
-                let pins = self.pins_on_move(run, &name).into_iter();
-                objections.extend(pins.map(|pin| pin.objection(pin.is_reached_by(run))));
+                objections.extend(pins);
                 objections.extend(reuse);
                 objections.extend(self.alias_rollback_objection(project, root));
                 let candidate = Candidate { project, model: change.model, root, sources };
@@ -287,6 +293,7 @@ impl State {
                     self.approved_objections(run, run.upstream(stage).into_iter().chain([stage]));
                 let more = self.deploy_objections(run, stage, deploy, spec).into_iter();
                 let more = more.chain(self.rollback_objections(candidate, Some(name)));
+                let more = more.chain(sources.and_then(unjudged_files_objection));
                 objections.extend(more.filter(|objection| !approved.contains(&objection.kind)));
                 Ruling::from_objections(objections)
             }
@@ -526,6 +533,7 @@ pub(super) fn approver_role(objections: &[Objection]) -> ApproverRole {
         | ObjectionKind::RolledBackWeights(_)
         | ObjectionKind::FailedTest(_)
         | ObjectionKind::Reused
+        | ObjectionKind::UnjudgedFiles
         | ObjectionKind::ChampionScoresWorse
         | ObjectionKind::Restores => ApproverRole::Operator,
     });

@@ -5,7 +5,9 @@ use runyard_history::stage_approval::{
 };
 use runyard_pipeline::StageKind;
 use runyard_state::State;
-use runyard_state::entity::{Task, TaskState};
+use runyard_state::entity::{ObjectionKind, ReleasePin, Run, Task, TaskState};
+
+use crate::api::runs::hotfix;
 
 /// Returns the explanation and the command that ends the wait, if the task waits for an approval.
 pub(super) fn explain_awaited_approval(state: &State, task: &Task) -> Option<(String, String)> {
@@ -33,34 +35,46 @@ pub(super) fn explain_awaited_rollout(state: &State, task: &Task) -> Option<(Str
     Some((sentence, format!("runyard deploy get {name}")))
 }
 
-/// Returns the other ways forward for a task that waits for a pin, one on each line.
-pub(super) fn describe_pin_choices(state: &State, task: &Task) -> Option<String> {
+/// Returns the other ways forward for a task that waits for a pin or has unjudged files, one on each line.
+pub(super) fn describe_other_choices(state: &State, task: &Task) -> Option<String> {
     let run = state.run(&task.key.project, task.key.run()?)?;
-    let objections = state.awaited_objections(run, run.stage_of(&task.key)?);
+    let stage = run.stage_of(&task.key)?;
+    let objections = state.awaited_objections(run, stage);
     let pin = state
         .pins_in(&run.project)
-        .find(|pin| objections.iter().any(|it| it.pin() == Some(pin.id)))?;
+        .find(|pin| objections.iter().any(|it| it.pin() == Some(pin.id)));
 
-    if let Some(newer) = state.describe_newer_deployment(run) {
-        return Some(format!("\nit {newer}"));
+    let mut lines = Vec::new();
+    if let Some(pin) = pin {
+        if let Some(newer) = state.describe_newer_deployment(run) {
+            return Some(format!("\nit {newer}"));
+        }
+        let effect = state.describe_unpinned_run(run, &pin.target)?;
+        // Its causes are in the explanation already.
+        let effect = effect.split(':').next()?;
+        lines.push(format!("after `{}`, {effect}", pin.target.unpin_command()));
+        lines.extend(describe_hotfix(state, run, pin));
+    }
+    if objections.iter().any(|it| it.kind == ObjectionKind::UnjudgedFiles) {
+        lines.extend(hotfix::advice(state, run, stage));
+    }
+    Some(lines.iter().map(|line| format!("\n{line}")).collect())
+}
+
+/// Returns the advice on a hotfix, unless `run` is one.
+fn describe_hotfix(state: &State, run: &Run, pin: &ReleasePin) -> Vec<String> {
+    if run.policy.is_partial || run.policy.reuses.is_some() || run.pipeline.stages.len() == 1 {
+        return Vec::new();
     }
 
-    let effect = state.describe_unpinned_run(run, &pin.target)?;
-    // Its causes are in the explanation already.
-    let effect = effect.split(':').next()?;
-    let mut text = format!("\nafter `{}`, {effect}", pin.target.unpin_command());
     let deploys = run.deploy_stages().filter(|(stage, _)| {
         state.pins_on_stage(run, stage).contains(&pin)
             && state.keeps_served_models(&run.project, stage)
     });
-    if let Some((stage, _)) =
-        deploys.last().filter(|_| !run.policy.is_partial && run.pipeline.stages.len() > 1)
-    {
-        text += &format!(
-            "\nto ship only the server instead, with the pinned model: `runyard run --only {}`, and \
-             approve that run; it cancels this one, and the pin stays",
-            stage.name
-        );
+    let mut lines =
+        deploys.last().map(|(stage, _)| hotfix::advice(state, run, stage)).unwrap_or_default();
+    if let Some(first) = lines.first_mut() {
+        first.push_str(" and cancels this one");
     }
-    Some(text)
+    lines
 }

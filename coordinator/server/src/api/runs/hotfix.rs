@@ -1,0 +1,155 @@
+//! Advises how to ship a fix of the server with the live weights, and warns of a run that does so
+//! without the gate.
+
+use std::collections::BTreeSet;
+
+use runyard_leader::release::{CodeSnapshots, gates_of, server_changes};
+use runyard_pipeline::{Gate, Pipeline, Selection, Stage, StageKind};
+use runyard_state::State;
+use runyard_state::entity::{Deployment, ReleaseOutcome, Revision, Run};
+use runyard_types::{Digest, ModelName, RunName};
+
+use super::rerun_commands::reuse_from;
+
+/// Maximum number of files that a warning names.
+const FILES_SHOWN_MAX: usize = 10;
+
+/// Returns a warning for each server that `run` changes without its gate. Blocks.
+pub(super) fn ungated_server_warnings(
+    snapshots: &dyn CodeSnapshots,
+    state: &State,
+    run: &Run,
+) -> Vec<String> {
+    let warning = |stage: &Stage| {
+        let files = server_changes(snapshots, state, run, stage)?.differing;
+        let mut names = files.iter().take(FILES_SHOWN_MAX).cloned().reduce(|a, b| a + ", " + &b)?;
+        if files.len() > FILES_SHOWN_MAX {
+            names += &format!(" and {} more", files.len() - FILES_SHOWN_MAX);
+        }
+
+        let mut text = format!(
+            "stage {}: this run has no gate, and these files of the server differ from the live release: {names}",
+            stage.name
+        );
+        // Otherwise an earlier run's gate has passed new weights, and this run only deploys them.
+        if state.keeps_served_models(&run.project, stage) {
+            text.extend(advice(state, run, stage).iter().map(|line| format!("; {line}")));
+        }
+        Some(text)
+    };
+    if run.policy.no_promote.is_some() {
+        return Vec::new();
+    }
+    run.deploy_stages().filter_map(|(stage, _)| warning(stage)).collect()
+}
+
+/// Returns the advice for a deployment, by the pipeline of the last run that has its deploy stage.
+pub(crate) fn deployment_advice(state: &State, deployment: &Deployment) -> String {
+    let runs = state
+        .runs
+        .values()
+        .filter(|run| run.project == deployment.project && run.policy.no_promote.is_none());
+    let stages = runs.filter_map(|run| {
+        Some((run, run.deploy_stages().find(|(_, deploy)| deploy.name == deployment.name)?.0))
+    });
+    let last = stages.max_by_key(|(run, _)| run.policy.submission_number);
+    last.map(|(run, stage)| advice(state, run, stage).join("\n")).unwrap_or_default()
+}
+
+/// Returns the lines that say how to ship a fix of the server of `stage`, a deploy stage of `run`.
+pub(super) fn advice(state: &State, run: &Run, stage: &Stage) -> Vec<String> {
+    let live = stage.deploy().and_then(|deploy| state.deployment(&run.project, &deploy.name));
+    let Some(live) = live.and_then(|it| it.restored_or_serving()) else { return Vec::new() };
+    let pipeline = run.policy.full_pipeline.as_ref().unwrap_or(&run.pipeline);
+
+    let mut lines = Vec::new();
+    match gated_command(state, run, pipeline, stage, live) {
+        Some(command) => {
+            lines.push(format!(
+                "to put today's server with the live weights through the gate: `{command}`, and approve that \
+                 run, which keeps any pin"
+            ));
+            if !is_server_judged(pipeline, stage) {
+                lines.push(format!("the server is not judged, because no gate's evaluation has `server: {}`", stage.name));
+            }
+        }
+        None if run.policy.is_partial => {}
+        None => lines.push(format!(
+            "to ship today's server with the live weights: `runyard run --only {}`, which no gate judges, and \
+             which keeps any pin",
+            stage.name
+        )),
+    }
+    lines.extend(describe_live_commit(state, run, live));
+    lines
+}
+
+/// Returns the command that judges and deploys the live weights again, if a gate has passed them.
+fn gated_command(
+    state: &State,
+    run: &Run,
+    pipeline: &Pipeline,
+    stage: &Stage,
+    live: &Revision,
+) -> Option<String> {
+    let (_, promote, _) = gates_of(pipeline, stage).next()?;
+    let (_, root) = live.spec.models().find(|(model, _)| model.name == promote.model)?;
+    let earlier = judging_run(state, run, &promote.model, root)?;
+
+    let evaluations =
+        BTreeSet::from_iter(gates_before(pipeline, stage).flat_map(|gate| gate.evaluations()));
+    let from = Vec::from_iter(evaluations.into_iter().map(ToString::to_string));
+    let selected =
+        pipeline.select(&Selection { from: from.clone(), ..Selection::default() }).ok()?;
+    if from.is_empty() || selected.contains(&promote.stage) || !selected.contains(&stage.name) {
+        return None;
+    }
+
+    // The live release's parameters are a better start than those of a run that waits.
+    let basis = state.run(&run.project, earlier).map_or(run, |earlier| earlier);
+    let is_partial = false;
+    Some(reuse_from((basis, pipeline), earlier, &from, selected, is_partial).0)
+}
+
+/// Returns the last run whose gate passed the weights `root`. Retention keeps it with their version.
+fn judging_run<'a>(
+    state: &'a State,
+    run: &Run,
+    model: &ModelName,
+    root: Digest,
+) -> Option<&'a RunName> {
+    let releases = state.releases_of(&run.project, model);
+    let mut releases =
+        releases.filter(|it| it.root == root && it.outcome == ReleaseOutcome::Released);
+    let of_release = releases.find_map(|release| Some(&release.evaluation.as_ref()?.gate));
+    let of_version = || {
+        let versions = state.model(&run.project, model)?.versions.iter();
+        versions.filter(|version| version.root == root).find_map(|version| version.gate.as_ref())
+    };
+    of_release.or_else(of_version)?.run()
+}
+
+/// Returns the gates on which `stage` depends.
+fn gates_before<'a>(pipeline: &'a Pipeline, stage: &'a Stage) -> impl Iterator<Item = &'a Gate> {
+    pipeline.stages.iter().filter_map(|earlier| {
+        let StageKind::Gate(gate) = &earlier.kind else { return None };
+        pipeline.stages_between(earlier.name.as_str(), stage.name.as_str()).is_ok().then_some(gate)
+    })
+}
+
+fn is_server_judged(pipeline: &Pipeline, stage: &Stage) -> bool {
+    let mut evaluations =
+        gates_before(pipeline, stage).filter_map(|gate| pipeline.stage(gate.results.as_str()));
+    evaluations.any(|it| it.server.as_ref().is_some_and(|server| server.stage.name == stage.name))
+}
+
+fn describe_live_commit(state: &State, run: &Run, live: &Revision) -> Option<String> {
+    let origin = live.release.as_ref()?.origin.as_ref().filter(|it| !it.commit.is_empty())?;
+    let is_dirty = state.run(&run.project, &origin.run).is_some_and(|it| it.git.dirty);
+    let changes = if is_dirty {
+        format!(", with the uncommitted changes of {}", origin.run)
+    } else {
+        String::new()
+    };
+    Some(format!("make the fix on a branch from the live commit, {:.12}{changes}", origin.commit))
+}

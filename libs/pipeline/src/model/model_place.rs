@@ -1,0 +1,16 @@
+//! A path among the code at which an evaluation or a server finds its model.
+
+use runyard_types::Name;
+use serde::{Deserialize, Serialize};
+
+/// A path in the working directory that gets a model's files. See [`model_places`](crate::model_places).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ModelPlace {
+    /// The input that holds the model, or `None` for a deploy stage's `model`.
+    pub input: Option<Name>,
+    /// The directory under `model-dir`, which is empty for the root. Otherwise, the `path` of the
+    /// model's output.
+    pub path: String,
+    /// Whether the stage has `model-dir`. Otherwise the model only replaces committed files.
+    pub is_declared: bool,
+}
