@@ -294,6 +294,8 @@ runyard_requests::grpc_service!(
                 self.deployment_response(&view.state, &request.project, &request.name)?;
             let deployment = find_deployment(&view.state, &request.project, &request.name)?;
             response.get_mut().live = live_view::report(&self.ctx.store, deployment).await;
+            let advice = crate::api::runs::hotfix::deployment_advice(&self.ctx, deployment).await;
+            response.get_mut().hotfix_advice = advice.unwrap_or_default();
             Ok(response)
         }
 

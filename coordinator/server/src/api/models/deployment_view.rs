@@ -74,10 +74,7 @@ pub(super) fn deployment(
         // A follow request asks for approval to serve the version that the alias has moved to.
         rolling_back_from: state.revision_awaiting_rollback(deployment).unwrap_or(0),
         pins: super::pins::of_deployment(state, deployment),
-        hotfix_advice: match state.pins_on_deployment(deployment).next() {
-            Some(_) => crate::api::runs::hotfix::deployment_advice(state, deployment),
-            None => String::new(),
-        },
+        hotfix_advice: String::new(),
         waiting_release: state.awaited_follow_request(deployment).map(|request| {
             v1::WaitingRelease {
                 model_version: request.version,

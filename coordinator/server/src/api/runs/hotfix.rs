@@ -4,12 +4,13 @@
 use std::collections::BTreeSet;
 
 use runyard_leader::release::{CodeSnapshots, gates_of, server_changes};
-use runyard_pipeline::{Gate, Pipeline, Selection, Stage, StageKind};
+use runyard_pipeline::{Gate, Pipeline, Promote, Selection, Stage, StageKind};
 use runyard_state::State;
 use runyard_state::entity::{Deployment, ReleaseOutcome, Revision, Run};
 use runyard_types::{Digest, ModelName, RunName};
 
 use super::rerun_commands::reuse_from;
+use crate::context::ServerContext;
 
 /// Maximum number of files that a warning names.
 const FILES_SHOWN_MAX: usize = 10;
@@ -32,7 +33,7 @@ pub(super) fn ungated_server_warnings(
             stage.name
         );
         // Otherwise an earlier run's gate has passed new weights, and this run only deploys them.
-        if state.keeps_served_models(&run.project, stage) {
+        if deploys_live_weights(state, run, stage) {
             text.extend(advice(state, run, stage).iter().map(|line| format!("; {line}")));
         }
         Some(text)
@@ -43,24 +44,49 @@ pub(super) fn ungated_server_warnings(
     run.deploy_stages().filter_map(|(stage, _)| warning(stage)).collect()
 }
 
-/// Returns the advice for a deployment, by the pipeline of the last run that has its deploy stage.
-pub(crate) fn deployment_advice(state: &State, deployment: &Deployment) -> String {
-    let runs = state
-        .runs
-        .values()
-        .filter(|run| run.project == deployment.project && run.policy.no_promote.is_none());
-    let stages = runs.filter_map(|run| {
-        Some((run, run.deploy_stages().find(|(_, deploy)| deploy.name == deployment.name)?.0))
-    });
-    let last = stages.max_by_key(|(run, _)| run.policy.submission_number);
-    last.map(|(run, stage)| advice(state, run, stage).join("\n")).unwrap_or_default()
+fn deploys_live_weights(state: &State, run: &Run, stage: &Stage) -> bool {
+    let live = live_revision(state, run, stage);
+    gates_of(full_pipeline(run), stage).all(|(_, _, model)| {
+        let deployed = state.stage_model(run, stage, model).ok().zip(live);
+        deployed.is_some_and(|(deployed, live)| {
+            live.spec.models().any(|(_, root)| root == deployed.version.root)
+        })
+    })
+}
+
+fn live_revision<'a>(state: &'a State, run: &Run, stage: &Stage) -> Option<&'a Revision> {
+    state.deployment(&run.project, &stage.deploy()?.name)?.restored_or_serving()
+}
+
+/// Returns the advice for a deployment, by the pipeline that last deployed it, or nothing if that has no gate.
+pub(crate) async fn deployment_advice(
+    ctx: &ServerContext,
+    deployment: &Deployment,
+) -> Option<String> {
+    let last = deployment.revisions.iter().rfind(|revision| revision.task.is_some())?;
+    if last.spec.is_published() {
+        return None;
+    }
+
+    let task = last.task.as_ref()?;
+    let name = task.run()?;
+    let ctx = ctx.with_archived(task.project.as_str(), &name.to_string()).await.ok()?;
+    let view = ctx.replicated.local_view();
+
+    let run = view.state.run(&task.project, name)?;
+    let stage = run.stage_of(task)?;
+    gates_of(full_pipeline(run), stage).next()?;
+    Some(advice(&view.state, run, stage).join("\n"))
+}
+
+fn full_pipeline(run: &Run) -> &Pipeline {
+    run.policy.full_pipeline.as_ref().unwrap_or(&run.pipeline)
 }
 
 /// Returns the lines that say how to ship a fix of the server of `stage`, a deploy stage of `run`.
 pub(super) fn advice(state: &State, run: &Run, stage: &Stage) -> Vec<String> {
-    let live = stage.deploy().and_then(|deploy| state.deployment(&run.project, &deploy.name));
-    let Some(live) = live.and_then(|it| it.restored_or_serving()) else { return Vec::new() };
-    let pipeline = run.policy.full_pipeline.as_ref().unwrap_or(&run.pipeline);
+    let Some(live) = live_revision(state, run, stage) else { return Vec::new() };
+    let pipeline = full_pipeline(run);
 
     let mut lines = Vec::new();
     match gated_command(state, run, pipeline, stage, live) {
@@ -71,6 +97,12 @@ pub(super) fn advice(state: &State, run: &Run, stage: &Stage) -> Vec<String> {
             ));
             if !is_server_judged(pipeline, stage) {
                 lines.push(format!("the server is not judged, because no gate's evaluation has `server: {}`", stage.name));
+            }
+            let is_pending = |(_, promote, _): (_, &Promote, _)| {
+                state.alias(&run.project, &promote.model, &promote.alias).is_some_and(|it| it.is_pending())
+            };
+            if gates_of(pipeline, stage).any(is_pending) {
+                lines.push("first cancel the release that is on its way, or the gate compares with that one".to_owned());
             }
         }
         None if run.policy.is_partial => {}
