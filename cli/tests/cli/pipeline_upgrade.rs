@@ -18,7 +18,7 @@ fn version_1_warnings_are_printed_and_change_no_exit_code() {
     for (output, remedy) in [
         (validated, "runyard validate --upgrade"),
         (home.run(&["run"]), "runyard validate --upgrade"),
-        (home.run(&["run", "--", "python t.py | tee log"]), "--pipeline-version 2"),
+        (home.run(&["run", "--", "python t.py | tee log"]), "--pipeline-version 3"),
     ] {
         assert!(
             err(&output).contains("RY0601") && err(&output).contains(remedy),

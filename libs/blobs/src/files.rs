@@ -6,6 +6,7 @@ mod code_names;
 mod code_snapshot;
 mod dir_entry;
 mod gaps;
+mod git_ignored;
 mod git_index;
 mod ignore_rules;
 mod link_target;
@@ -25,6 +26,7 @@ mod vectored_write;
 pub use checkout::{Checkout, CheckoutOptions, PendingDownloads, STAGING_DIR};
 pub use code_snapshot::{checkout_filter, scan_checkout, scan_code};
 pub use gaps::FileOrigin;
+pub use git_ignored::{ENVIRONMENT_MARKERS, GitIgnoredPaths, TOOL_CACHES};
 pub use link_target::resolve_link;
 pub use listing::{
     ExcludedEntries, FileListing, ScanLimits, ScannedFile, SkippedEntry, SymlinkCopy,

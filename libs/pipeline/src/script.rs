@@ -47,6 +47,22 @@ pub(crate) fn words(script: &str) -> Vec<String> {
         .collect()
 }
 
+/// Returns the files that the script passes to `source`, as written. Commands inside quotes and
+/// substitutions are not examined.
+pub fn sourced_files(script: &str) -> Vec<String> {
+    const BEFORE_COMMAND: &[&str] =
+        &["if", "then", "elif", "else", "while", "until", "do", "!", "{"];
+    let tokens = tokenize(script).unwrap_or_default();
+    let commands = tokens.split(|token| matches!(token.kind, TokenKind::Operator(_)));
+    let files = commands.filter_map(|command| {
+        let tokens = command.iter().skip_while(|token| token.is_keyword(BEFORE_COMMAND));
+        let mut words = tokens.filter_map(|token| token.word()).skip_while(|it| it.is_assignment());
+        let is_source = words.next()?.text == "source";
+        is_source.then(|| words.next().map(|word| word.text.clone()).unwrap_or_default())
+    });
+    files.collect()
+}
+
 /// Returns whether the script contains a pipe outside quotes and substitutions.
 pub(crate) fn has_pipe(script: &str) -> bool {
     tokenize(script).unwrap_or_default().iter().any(|token| token.is_operator(&["|", "|&"]))

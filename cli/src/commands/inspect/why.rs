@@ -21,6 +21,7 @@ use serde_json::{Value, json};
 use crate::commands::models::deploy;
 use crate::commands::runs::logs::TailFilter;
 use crate::commands::runs::run::failure_logs::describe_first_rank_error;
+use crate::commands::runs::run::note_ignored_files;
 use crate::commands::stdin;
 
 /// Arguments of `runyard why`.
@@ -55,7 +56,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             Err(error) if matches!(error.kind, CliErrorKind::NotFound | CliErrorKind::Usage) => {
                 let deployment = deploy::get(&client, &name).await.map_err(|_| error)?;
                 explanations.push(deployment::explain(&deployment));
-                deployment::queued_replicas(&deployment)
+                deployment::waiting_replicas(&deployment)
             }
             Err(error) => return Err(error),
         },
@@ -78,7 +79,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         .iter()
         .map(|explanation| explanation.response.next.clone())
         .find(|next_command| !next_command.is_empty());
-    let reuse_command = fetch_reuse_command(&client, explanations.first()).await;
+    let failed_run = fetch_failed_run(&client, explanations.first()).await;
     env.printer.show(&ExplanationList(explanations))?;
     if let Some(first) = omitted.first() {
         let omitted_tasks: usize = omitted.iter().map(|query| query.similar_tasks + 1).sum();
@@ -87,6 +88,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             first.key
         ));
     }
+    if let Some(run) = &failed_run {
+        note_ignored_files(env, run);
+    }
+    let reuse_command = failed_run.map(|run| run.reuse_command).filter(|it| !it.is_empty());
     for next_command in next_command.into_iter().chain(reuse_command) {
         env.printer.suggest_command(&escape_controls(&next_command));
     }
@@ -155,14 +160,11 @@ async fn run_queries(client: &Client, name: &str) -> Result<Vec<WhyQuery>> {
     waiting_tasks(client, &client.resolve_target(name).await?).await
 }
 
-/// Returns the command that runs a fix of the explained failure on its run's other results.
-async fn fetch_reuse_command(
-    client: &Client,
-    explained: Option<&TaskExplanation>,
-) -> Option<String> {
+/// Returns the run of the explained task, if that task has failed.
+async fn fetch_failed_run(client: &Client, explained: Option<&TaskExplanation>) -> Option<v1::Run> {
     let failed = explained.filter(|it| it.response.state == TaskStatus::Failed)?;
     let (run, _) = failed.response.task.split_once('/')?;
-    Some(client.get_run(run).await.ok()?.reuse_command).filter(|command| !command.is_empty())
+    client.get_run(run).await.ok()
 }
 
 /// Returns the waiting tasks of a run or stage, or the target itself if no task is waiting.
@@ -183,6 +185,7 @@ fn group_waiting_tasks(run: &v1::Run, target: &RunTarget) -> Vec<WhyQuery> {
         for task in stage.tasks.iter().filter(|task| target.overlaps_task(&task.key)) {
             let workers = match TaskStatus::parse(&task.state) {
                 Some(TaskStatus::Queued) => None,
+                _ if task.starting_server.is_some() => None,
                 Some(TaskStatus::Unknown | TaskStatus::Starting) => {
                     task.attempts.last().map(|attempt| &attempt.workers)
                 }

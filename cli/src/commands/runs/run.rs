@@ -10,7 +10,9 @@ mod git;
 mod host_python;
 mod quota_check;
 mod report;
+mod slow_servers;
 mod source;
+mod source_builtin;
 mod submission;
 mod unused_gpus;
 mod without_checkout;
@@ -24,16 +26,18 @@ use runyard_proto::v1;
 use runyard_types::states::{RunState, TaskStatus};
 use ulid::Ulid;
 
-pub(crate) use adhoc::{pipeline_name_for_dir, shell_line};
+pub(crate) use adhoc::{note_ignored_files, pipeline_name_for_dir, shell_line};
 pub(crate) use attach::{AttachOutcome, follow_until_detached};
 use failure_logs::{failed_tasks, is_failed_sweep};
 pub(crate) use file_warnings::snapshot_warnings;
 pub(crate) use git::{work_tree_paths, work_tree_root};
+pub(crate) use slow_servers::SlowServerNotes;
 pub(crate) use source::{AdhocResourceArgs, RunSourceArgs};
 pub(crate) use submission::{UploadEstimate, prepare_plan, prepare_submission};
 
 use super::watch;
 use crate::commands::host::offer_workstation;
+use crate::commands::inspect::describe::describe_endpoints;
 use crate::commands::inspect::open::run_link;
 use crate::commands::pipelines::pipeline_file::PipelineFile;
 use crate::commands::value_parsers::parse_duration;
@@ -232,6 +236,9 @@ async fn finish(
             env.printer.warn(&format!("warning: {}", escape_controls(warning)));
         }
         env.printer.note(&summary);
+        for endpoint in describe_endpoints(&run) {
+            env.printer.note(&format!("  {}", escape_controls(&endpoint)));
+        }
         if run.state == RunState::Failed {
             let gates = report::fetch_gates(client, &run).await.unwrap_or_default();
             for advice in gates.iter().filter_map(crate::commands::models::gate::override_advice) {
@@ -245,6 +252,7 @@ async fn finish(
     }
 
     if !env.printer.is_machine_readable() {
+        note_ignored_files(env, &run);
         adhoc::suggest_next_command(env, &run).await;
     }
 

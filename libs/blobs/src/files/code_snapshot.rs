@@ -10,7 +10,7 @@ use nix::sys::stat::SFlag;
 use super::code_names::DirectoryNames;
 use super::dir_entry::{file_kind, non_regular_file_kind, parse_name};
 use super::ignore_rules::{CodeSource, IgnoreRules};
-use super::{FileError, FileListing, RootDir, ScanLimits, ScannedFile, links};
+use super::{FileError, FileListing, GitIgnoredPaths, RootDir, ScanLimits, ScannedFile, links};
 use crate::tree::RelPath;
 
 /// Names that are always excluded from a snapshot, regardless of ignore rules.
@@ -53,6 +53,7 @@ fn scan(dir: &Path, limits: ScanLimits, source: CodeSource) -> Result<FileListin
     let root = dir.canonicalize().map_err(|error| list_error(dir, error))?;
     let relative = |path: &Path| rel_path(path.strip_prefix(&root).unwrap_or(path).as_os_str());
 
+    listing.git_ignored = GitIgnoredPaths::new(&root);
     let mut bytes = 0_u64;
     let mut found_links = Vec::new();
     let mut pending_dirs =
@@ -71,13 +72,15 @@ fn scan(dir: &Path, limits: ScanLimits, source: CodeSource) -> Result<FileListin
             if ALWAYS_IGNORED.iter().any(|ignored| entry.file_name() == *ignored) {
                 continue;
             }
-            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                pending_dirs.extend(
-                    rules.for_subdirectory(&full_path).map(|inner_rules| (full_path, inner_rules)),
-                );
+            let is_dir = entry.file_type().is_ok_and(|kind| kind.is_dir());
+            if is_dir && let Some(inner_rules) = rules.for_subdirectory(&full_path) {
+                pending_dirs.push((full_path, inner_rules));
                 continue;
             }
-            if !rules.includes_file(&full_path) {
+            if is_dir || !rules.includes_file(&full_path) {
+                if !rules.is_named_by_runyardignore(&full_path, is_dir) {
+                    listing.git_ignored.add(&full_path, is_dir, rules.included_folder());
+                }
                 continue;
             }
 

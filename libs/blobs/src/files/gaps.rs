@@ -22,8 +22,8 @@ pub enum FileOrigin {
 }
 
 impl FileListing {
-    /// Returns warnings about LFS pointers, missing submodules and git's refusals. `subject` names
-    /// the listing, such as "the code snapshot".
+    /// Returns warnings about LFS pointers, missing submodules, git's refusals and folders that are
+    /// included only in part. `subject` names the listing, such as "the code snapshot".
     pub fn missing_content_warnings(&self, subject: &str, origin: FileOrigin) -> Vec<String> {
         let (lfs_remedy, submodule_remedy) = match origin {
             FileOrigin::WorkTree => {
@@ -42,6 +42,7 @@ impl FileListing {
         };
         let mut warnings: Vec<String> = self.git_errors.iter().map(git_warning).collect();
         warnings.dedup();
+        warnings.extend(self.git_ignored.warnings(subject));
 
         if !self.missing_submodules.is_empty() {
             warnings.push(format!(

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 
 use super::FileError;
+use super::git_ignored::IncludedFolder;
 use super::git_index::{TrackedPaths, exclude_file, ignores_file_modes};
 
 /// Runyard's own ignore file. A `!pattern` in it re-includes files that git ignores.
@@ -36,6 +37,8 @@ pub(super) struct IgnoreRules {
     tracked: Option<Rc<TrackedPaths>>,
     /// Whether git ignores this directory, which is entered only for its tracked files.
     is_git_ignored: bool,
+    /// The outermost directory at or above this one that a `.runyardignore` includes.
+    included_folder: Option<Rc<IncludedFolder>>,
     source: CodeSource,
     /// Whether the index, and not the disk, says which tracked files are executable.
     has_modes_in_index: bool,
@@ -83,7 +86,22 @@ impl IgnoreRules {
 
     /// Returns the rules that the subdirectory at `path` inherits, or `None` to leave it out.
     pub(super) fn for_subdirectory(&self, path: &Path) -> Option<Self> {
-        self.check(path, true).map(|is_git_ignored| Self { is_git_ignored, ..self.clone() })
+        let is_git_ignored = self.check(path, true)?;
+        let included_folder = self.included_folder.clone().or_else(|| {
+            let mut files = self.runyard_files.iter().rev();
+            let rules_dir = files.find(|file| file.matched(path, true).is_whitelist())?.path();
+            Some(Rc::new(IncludedFolder { path: path.to_owned(), rules_dir: rules_dir.to_owned() }))
+        });
+        Some(Self { is_git_ignored, included_folder, ..self.clone() })
+    }
+
+    pub(super) fn included_folder(&self) -> Option<&IncludedFolder> {
+        self.included_folder.as_deref()
+    }
+
+    /// Returns whether a `.runyardignore` decides about `path`, so that git's rules do not.
+    pub(super) fn is_named_by_runyardignore(&self, path: &Path, is_dir: bool) -> bool {
+        innermost_match(&self.runyard_files, path, is_dir).is_some()
     }
 
     /// Returns whether an empty directory at `path` stands for a submodule. A commit has no other

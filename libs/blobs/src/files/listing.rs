@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use nix::sys::stat::FileStat as RawStat;
 
-use super::{FileError, FileStat, RootDir};
+use super::{FileError, FileStat, GitIgnoredPaths, RootDir};
 use crate::tree::{RelPath, TreeLimits, TreeLink};
 
 /// Limits on the size of a listing.
@@ -95,6 +95,8 @@ pub struct FileListing {
     pub missing_submodules: Vec<RelPath>,
     /// Why git could not list the tracked files of a code snapshot, for each such repository.
     pub git_errors: Vec<String>,
+    /// What a code snapshot lacks only because git ignores it.
+    pub git_ignored: GitIgnoredPaths,
     /// The files that are read only for their copies, and are not in the tree themselves.
     pub(crate) link_targets_outside_tree: BTreeSet<RelPath>,
     /// The prefix removed from each path in the tree.
@@ -116,6 +118,7 @@ impl FileListing {
             links: Vec::new(),
             missing_submodules: Vec::new(),
             git_errors: Vec::new(),
+            git_ignored: GitIgnoredPaths::default(),
             link_targets_outside_tree: BTreeSet::new(),
             stripped_prefix: RelPath::default(),
             single_file_name: None,

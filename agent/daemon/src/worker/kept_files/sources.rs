@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use runyard_blobs::RelPath;
-use runyard_blobs::files::{ExcludeFilter, RootDir};
+use runyard_blobs::files::{ENVIRONMENT_MARKERS, ExcludeFilter, RootDir, TOOL_CACHES};
 use runyard_proto::agent::{OutputSpec, WorkerSpec};
 use runyard_runtime::workspace::Workspace;
 use runyard_support::error_chain;
@@ -16,19 +16,6 @@ use crate::worker::file_walk::{ENTRIES_MAX, WalkEntry, path_below, walk};
 use crate::worker::input_plan::destination_of;
 use crate::worker::snapshot::list_files;
 use crate::worker::{output_files, result_files};
-
-/// Directories whose content tools create again.
-pub(super) const CACHES: [&str; 7] = [
-    "__pycache__",
-    ".cache",
-    ".ipynb_checkpoints",
-    ".mypy_cache",
-    ".pytest_cache",
-    ".ruff_cache",
-    "node_modules",
-];
-/// The entries that make a directory a virtual environment or a conda environment.
-pub(super) const ENVIRONMENT_MARKERS: [&str; 2] = ["pyvenv.cfg", "conda-meta"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SourceKind {
@@ -176,7 +163,7 @@ fn list_working_directory(work: &Path, mounts: &[RelPath]) -> FileSource {
         if !found.is_dir || mounts.contains(&found.path) {
             return mounts.contains(&found.path);
         }
-        if found.path.components().last().is_some_and(|name| CACHES.contains(&name)) {
+        if found.path.components().last().is_some_and(|name| TOOL_CACHES.contains(&name)) {
             return true;
         }
 

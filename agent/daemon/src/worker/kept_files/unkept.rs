@@ -15,16 +15,16 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use runyard_blobs::RelPath;
-use runyard_blobs::files::{ExcludeFilter, RootDir, resolve_link};
+use runyard_blobs::files::{
+    ENVIRONMENT_MARKERS, ExcludeFilter, RootDir, TOOL_CACHES, resolve_link,
+};
 use runyard_pipeline::output_path::OutputMatcher;
 use runyard_proto::agent::WorkerSpec;
 use runyard_proto::unkept_notice::UNDECLARED_FILES;
 use runyard_runtime::workspace::Workspace;
 use runyard_transport::task::blocking;
 
-use super::sources::{
-    CACHES, ENVIRONMENT_MARKERS, FileSource, FileVersion, SourceKind, is_output_empty,
-};
+use super::sources::{FileSource, FileVersion, SourceKind, is_output_empty};
 use crate::metrics::is_event_file;
 use crate::stage_files;
 use crate::state_dir::AgentPaths;
@@ -47,7 +47,7 @@ const UPLOAD_FILES_MAX: usize = 100_000;
 const CREDENTIAL_BYTES_MAX: u64 = 64 << 10;
 /// How a logged model's output appears among a worker's fresh paths.
 const LOGGED_MODEL_PREFIX: &str = "logged-model:";
-/// Directories of tools, besides hidden ones and `CACHES`. W&B's runs are synced or kept.
+/// Directories of tools, besides hidden ones and `TOOL_CACHES`. W&B's runs are synced or kept.
 const TOOL_DIRS: [&str; 2] = ["site-packages", "wandb"];
 const TOOL_ENDINGS: [&str; 3] = [".egg-info", ".lock", ".pyc"];
 /// Lightning's copy of the parameters, which it writes beside its event files.
@@ -305,7 +305,7 @@ impl<'a> UnkeptSearch<'a> {
         }
 
         let has = |marker: &str| found.entry.path().join(marker).symlink_metadata().is_ok();
-        CACHES.contains(&name)
+        TOOL_CACHES.contains(&name)
             || TOOL_DIRS.contains(&name)
             || ENVIRONMENT_MARKERS.into_iter().chain(["CACHEDIR.TAG"]).any(has)
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use runyard_blobs::files::{ScanLimits, scan_code};
 use runyard_client::CommandContext;
 use runyard_errors::{CliError, Result};
 use runyard_init::AdhocSubmission;
@@ -10,17 +11,18 @@ use runyard_pipeline::Pipeline;
 use runyard_proto::v1;
 use runyard_text::{escape_controls, shell_quote, shell_quote_if_needed};
 use runyard_types::states::RunState;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
+use super::source_builtin::with_source_builtin;
 use super::{RunSourceArgs, adhoc_history, host_python, work_tree_root};
 use crate::commands::pipelines::pipeline_file::DEFAULT_NAME;
 
 /// Returns the keys of the stage that the command and its flags give.
-pub(super) fn stage_keys(source: &RunSourceArgs) -> Result<serde_json::Map<String, Value>> {
-    let mut stage = serde_json::Map::new();
+pub(super) fn stage_keys(source: &RunSourceArgs) -> Result<Map<String, Value>> {
+    let mut stage = Map::new();
     stage.insert("run".into(), json!(shell_line(&source.command)));
 
-    let mut resources = serde_json::Map::new();
+    let mut resources = Map::new();
     for (key, value) in [("gpu", &source.gpus), ("cpu", &source.cpus), ("memory", &source.memory)] {
         if let Some(value) = value {
             resources.insert(key.into(), scalar(value));
@@ -47,7 +49,7 @@ pub(super) fn stage_keys(source: &RunSourceArgs) -> Result<serde_json::Map<Strin
         stage.insert("secrets".into(), json!(secrets));
     }
 
-    let mut inputs = serde_json::Map::new();
+    let mut inputs = Map::new();
     for input in &source.inputs {
         let (name, from) = split_assignment("--input", "NAME=SOURCE", input)?;
         if inputs.insert(name.into(), json!(from)).is_some() {
@@ -59,7 +61,7 @@ pub(super) fn stage_keys(source: &RunSourceArgs) -> Result<serde_json::Map<Strin
         stage.insert("inputs".into(), Value::Object(inputs));
     }
 
-    let mut variables = serde_json::Map::new();
+    let mut variables = Map::new();
     for variable in &source.variables {
         let (name, value) = split_assignment("--env", "NAME=VALUE", variable)?;
         variables.insert(name.into(), literal_variable(value));
@@ -68,7 +70,7 @@ pub(super) fn stage_keys(source: &RunSourceArgs) -> Result<serde_json::Map<Strin
         stage.insert("env".into(), Value::Object(variables));
     }
 
-    let mut outputs = serde_json::Map::new();
+    let mut outputs = Map::new();
     for output in &source.outputs {
         let (name, path) = output.split_once('=').ok_or_else(|| {
             CliError::usage(format!("--out {output} has no name")).help("use --out NAME=PATH")
@@ -91,9 +93,10 @@ fn literal_variable(value: &str) -> Value {
 pub(super) fn pipeline_text(source: &RunSourceArgs, submission: &AdhocSubmission) -> String {
     let name = source.name.clone().unwrap_or_else(|| pipeline_name_for_dir(&submission.folder));
     let mut stage = submission.stage.clone();
+    let mut script = shell_line(&source.command);
     if let Some(python) = &submission.python {
         stage.insert("python".into(), json!({ "venv": python.prefix }));
-        stage.insert("run".into(), json!(python.import_line() + &shell_line(&source.command)));
+        script.insert_str(0, &python.import_line());
         for (name, value) in host_python::activation_variables(python) {
             if let Value::Object(variables) = stage.entry("env").or_insert(json!({})) {
                 variables.entry(name).or_insert(literal_variable(&value));
@@ -104,6 +107,11 @@ pub(super) fn pipeline_text(source: &RunSourceArgs, submission: &AdhocSubmission
     // An ad hoc command should always run, so disable the cache.
     stage.insert("cache".into(), json!(false));
     let version = source.pipeline_version.unwrap_or(1);
+    // Later versions run bash, and so does the file that `init --from-run` makes of `submission`.
+    if version == 1 {
+        script = with_source_builtin(&script);
+    }
+    stage.insert("run".into(), json!(script));
     // The CLI's own scripts are written for `sh`. Version 2's default shell would fail a pipe whose
     // reader exits early.
     if source.is_builtin_script && version >= 2 {
@@ -115,6 +123,26 @@ pub(super) fn pipeline_text(source: &RunSourceArgs, submission: &AdhocSubmission
         file["secrets"] = secrets.clone();
     }
     format!("{file:#}\n")
+}
+
+/// If `run` is a failed ad hoc command of this host, names the files that it lacked because git
+/// ignores them.
+pub(crate) fn note_ignored_files(env: &CommandContext, run: &v1::Run) {
+    if run.state != RunState::Failed {
+        return;
+    }
+    let Some(AdhocSubmission { folder, stage, .. }) = adhoc_history::load(env, &run.uid) else {
+        return;
+    };
+    let Ok(code) = scan_code(&folder, ScanLimits::default()) else { return };
+
+    let values = |key| stage.get(key).and_then(Value::as_object).into_iter().flat_map(Map::values);
+    let outputs = values("outputs").filter_map(|output| output["path"].as_str());
+    let inputs = values("inputs").filter_map(|input| input.as_str()?.strip_prefix("file:"));
+    let declared = outputs.chain(inputs).map(|path| Path::new(path.trim_start_matches("./")));
+    for note in code.git_ignored.failure_notes(&Vec::from_iter(declared)) {
+        env.printer.note(&format!("note: {}", escape_controls(&note)));
+    }
 }
 
 /// After an ad hoc run, suggests making a pipeline of it. If it ran in a subdirectory of a repository,
@@ -257,6 +285,13 @@ mod tests {
         for bad in [&["--pipeline-version=4", "--", "true"][..], &["--pipeline-version=2"]] {
             assert!(SourceParser::try_parse_from([&["run"], bad].concat()).is_err(), "{bad:?}");
         }
+    }
+
+    #[test]
+    fn only_version_1_gets_lines_that_define_source() {
+        let command = "source env.sh && train";
+        assert!(written(&["--", command]).contains("exec bash"));
+        assert!(!written(&["--pipeline-version=3", "--", command]).contains("exec bash"));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use self::lost_params::lost_param_warnings;
 use crate::commands::pipelines::pipeline_file::PipelineFile;
 
 /// Returns the warnings about the code snapshot for the stages in `only` (all if it is empty).
-/// `upgrade_hint` is the command or flag that selects version 2. Needs no cluster and hashes
+/// `upgrade_hint` is the command or flag that selects a later version. Needs no cluster and hashes
 /// nothing.
 ///
 /// Files that cannot be listed give no warning, because the upload fails with the cause.

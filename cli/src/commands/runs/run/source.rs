@@ -215,7 +215,7 @@ impl RunSourceArgs {
             let upgrade = file.command_line("validate --upgrade");
             file.print_version_1_warnings(env, &format!("switch to version 2 with `{upgrade}`"));
         } else if !self.is_builtin_script {
-            file.print_version_1_warnings(env, "switch to version 2 with `--pipeline-version 2`");
+            file.print_version_1_warnings(env, "switch to version 3 with `--pipeline-version 3`");
         }
         Ok(file)
     }

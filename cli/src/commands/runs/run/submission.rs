@@ -134,7 +134,7 @@ async fn build_request_without_files(
     let upgrade_hint = if source.command.is_empty() {
         file.command_line("validate --upgrade")
     } else {
-        "--pipeline-version 2".to_owned()
+        "--pipeline-version 3".to_owned()
     };
 
     let mut warnings = snapshot_warnings(file, &only_stages, &upgrade_hint);
