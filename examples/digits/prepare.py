@@ -1,6 +1,7 @@
 """Splits scikit-learn's digits into two halves: one to train on, one to be judged by."""
 
 import argparse
+import json
 from pathlib import Path
 
 import numpy as np
@@ -22,6 +23,7 @@ def halves() -> dict:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--out", type=Path, default=Path("data"))
+    parser.add_argument("--test", type=Path, default=Path("test.jsonl"))
     args = parser.parse_args()
 
     parts = halves()
@@ -30,6 +32,10 @@ def main() -> None:
     # Plain .npy files, so that equal content gives equal bytes and nothing runs anew.
     np.save(args.out / "train_pixels.npy", pixels)
     np.save(args.out / "train_labels.npy", labels)
+    with args.test.open("w", encoding="utf-8") as file:
+        for id_, image, label in zip(*parts["test"]):
+            example = {"id": int(id_), "pixels": image.tolist(), "label": int(label)}
+            file.write(json.dumps(example) + "\n")
     for name, (ids, _, _) in parts.items():
         print(f"{name}: {len(ids)} examples", flush=True)
 

@@ -1,4 +1,4 @@
-# Handwritten digits: train a classifier, evaluate it per example, deploy it and monitor it.
+# Handwritten digits: train a classifier, evaluate it through its server, deploy it and monitor it.
 #
 #   runyard run -f sweep.yaml          # a better model
 #   runyard run -p model=starved       # a worse model: the gate rejects it
@@ -28,9 +28,9 @@ defaults:
 
 stages:
   prepare:
-    run: python prepare.py --out data
+    run: python prepare.py --out data --test test.jsonl
     code: [prepare.py, requirements.txt]
-    outputs: { data: data }
+    outputs: { data: data, test: test.jsonl }
 
   train:
     run: python train.py --model "$RUNYARD_PARAM_MODEL" --data "$RUNYARD_INPUT_DATA" --out out
@@ -41,9 +41,10 @@ stages:
 
   eval:
     evaluates: { model: train.model }
-    test: { files: [prepare.py, evaluate.py] }   # the data and the scoring; predict.py is part of the model
-    run: python evaluate.py --model "$RUNYARD_INPUT_MODEL" --out rows.csv
-    code: [evaluate.py, predict.py, prepare.py, requirements.txt]
+    server: serve                 # starts that stage's server privately, with this model
+    inputs: { test: prepare.test }
+    run: python evaluate.py --url "$RUNYARD_SERVER_URL" --test "$RUNYARD_INPUT_TEST/test.jsonl" --out rows.csv
+    code: [evaluate.py]
     results: rows.csv
 
   gate:
@@ -56,6 +57,7 @@ stages:
 
   serve:
     needs: gate
+    code: [serve.py, warmup.jsonl, requirements.txt]
     resources: { cpu: 0.1 }
     env: { FAULT: "${{ params.fault }}" }
     deploy:

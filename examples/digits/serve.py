@@ -13,7 +13,7 @@ import numpy as np
 
 MODEL = joblib.load(Path(os.environ["RUNYARD_MODEL"]) / "model.joblib")
 VERSION = os.environ.get("RUNYARD_MODEL_VERSION", "")
-# For the demonstration: what no offline evaluation can see.
+# For the demonstration: a fault that the evaluation's single request does not reveal.
 FAULT = os.environ.get("FAULT", "false") == "true"
 PREDICTIONS = itertools.count(1)
 BODY_BYTES_MAX = 4 << 20

@@ -21,9 +21,9 @@ defaults:
 
 stages:
   prepare:
-    run: python prepare.py --out data
+    run: python prepare.py --out data --test test.jsonl
     code: [prepare.py, requirements.txt]
-    outputs: { data: data }
+    outputs: { data: data, test: test.jsonl }
 
   train:
     run: python trial.py --c "$RUNYARD_PARAM_C" --gamma "$RUNYARD_PARAM_GAMMA" --data "$RUNYARD_INPUT_DATA" --out out
@@ -43,9 +43,10 @@ stages:
 
   eval:
     evaluates: { model: train.best.model }
-    test: { files: [prepare.py, evaluate.py] }   # the data and the scoring; predict.py is part of the model
-    run: python evaluate.py --model "$RUNYARD_INPUT_MODEL" --out rows.csv
-    code: [evaluate.py, predict.py, prepare.py, requirements.txt]
+    server: serve                 # starts that stage's server privately, with this model
+    inputs: { test: prepare.test }
+    run: python evaluate.py --url "$RUNYARD_SERVER_URL" --test "$RUNYARD_INPUT_TEST/test.jsonl" --out rows.csv
+    code: [evaluate.py]
     results: rows.csv
 
   gate:
@@ -58,6 +59,7 @@ stages:
 
   serve:
     needs: gate
+    code: [serve.py, warmup.jsonl, requirements.txt]
     resources: { cpu: 0.1 }
     env: { FAULT: "${{ params.fault }}" }
     deploy:

@@ -120,6 +120,7 @@ fn run_to_completion((name, value): (&str, &Path), counts: &[(&str, usize)]) {
         "restored from the cache",
         "(simulated)",
         "web UI",
+        "runyard init --from-run RUN --serve",
     ] {
         assert!(said.contains(part), "`{part}` is missing in\n{told}");
     }

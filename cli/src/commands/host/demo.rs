@@ -298,11 +298,14 @@ async fn print_summary(
 
     narrator.heading("Next")?;
     narrator.print_verbatim(&format!(
-        "  web UI             {web_ui}\n  \
-         runyard dev        start a local cluster for your own pipelines\n  \
-         runyard init       generate a runyard.yaml for your repository\n  \
-         runyard run        run that pipeline\n  \
-         runyard repos add  connect your repository, so that pushes start runs\n"
+        "  web UI             {web_ui}\n\
+         \n  In your own repository:\n\n  \
+         runyard run -- python train.py     train once; it offers to start a workstation\n  \
+         runyard init --from-run RUN --serve 'SERVER COMMAND' --test-data FILE\n  \
+         {indent:35}write the pipeline, with an evaluation through your server\n  \
+         runyard run                        get a verdict, and deploy the model if it passes\n  \
+         runyard repos add URL              then let pushes and pull requests start runs\n",
+        indent = ""
     ))?;
     narrator.print_verbatim(&format!(
         "\n{}\n",

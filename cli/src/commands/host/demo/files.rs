@@ -18,7 +18,6 @@ const FILES: &[(&str, &str)] = example![
     "prepare.py",
     "train.py",
     "trial.py",
-    "predict.py",
     "evaluate.py",
     "serve.py",
     "warmup.jsonl",
@@ -117,6 +116,9 @@ mod tests {
     fn sweep_pipeline_differs_from_the_first_only_in_training() {
         let [plain, sweep] = ["runyard.yaml", "sweep.yaml"].map(pipeline);
         assert!(sweep.stage("train").is_some_and(|train| train.tune.is_some()));
+        for pipeline in [&plain, &sweep] {
+            assert!(pipeline.stage("eval").is_some_and(|eval| eval.server.is_some()));
+        }
         for stage in ["prepare", "gate", "serve"] {
             assert_eq!(plain.stage(stage), sweep.stage(stage));
         }

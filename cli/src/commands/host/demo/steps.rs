@@ -19,7 +19,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum time that the bad version may return errors before it is rolled back.
 const ROLLBACK_MAX: Duration = Duration::from_secs(5);
 /// How long traffic continues after a rollout or rollback.
-const TRAILING_TRAFFIC: Duration = Duration::from_millis(1_500);
+const TRAILING_TRAFFIC: Duration = Duration::from_secs(1);
 
 /// The change that step 4 rolls back, and that stays in the repository.
 const FAULTY_CHANGE: Change = Change {
@@ -39,10 +39,10 @@ pub(super) struct StepSummary {
 pub(super) async fn deploy_first_model(demo: &DemoContext<'_>) -> Result<StepSummary> {
     demo.narrator.heading("Step 1 of 5: Train and deploy a first model")?;
     demo.narrator.say(
-        "The pipeline trains a logistic regression on half of scikit-learn's digits dataset and \
-         evaluates\nit on the other half. A gate then decides whether the model becomes the champion: the \
-         version\nthat is deployed. With no champion to compare against yet, the gate checks only that \
-         accuracy\nis above 0.85, using the lower bound of the confidence interval.",
+        "The pipeline trains a logistic regression on half of scikit-learn's digits dataset. The \
+         evaluation\nstarts the model's server and asks it about the other half. A gate then decides whether \
+         the model\nbecomes the champion: the version that is deployed. With no champion to compare against \
+         yet, it\nchecks only that accuracy is above 0.85, using the lower bound of the confidence interval.",
     )?;
 
     let run = demo
@@ -223,9 +223,10 @@ pub(super) async fn reject_worse_model(demo: &DemoContext<'_>) -> Result<StepSum
 pub(super) async fn roll_back_faulty_model(demo: &DemoContext<'_>) -> Result<StepSummary> {
     demo.narrator.heading("Step 4 of 5: Roll back a model that fails in production")?;
     demo.narrator.say(
-        "This model evaluates as well as the champion, so it passes the gate. But its server returns \
-         HTTP\n500 for every fifth request, which only live traffic can reveal. The gateway sends it 20% of \
-         the\ntraffic as a canary, watches the error rate, and should roll it back automatically.",
+        "This model is as good as the champion, but its server returns HTTP 500 for every fifth \
+         request. The\nevaluation sends all its examples in one request, so the gate passes, and only traffic \
+         reveals the\nfault. The gateway sends it 20% of the traffic as a canary, and should roll it back \
+         automatically.",
     )?;
 
     let run = demo.start_run(&FAULTY_CHANGE).await?;
