@@ -35,7 +35,7 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<App, Exi
 }
 
 /// The commands of `runyard -h`, which must fit a terminal of 80 by 24 characters.
-const EVERYDAY_VERBS: [(&str, &str); 15] = [
+const EVERYDAY_VERBS: [(&str, &str); 13] = [
     ("init", "Write a runyard.yaml for this repository"),
     ("validate", "Check the pipeline file"),
     ("run", "Run the pipeline, or one command (`run -- CMD`)"),
@@ -45,9 +45,7 @@ const EVERYDAY_VERBS: [(&str, &str); 15] = [
     ("cancel", "Cancel runs"),
     ("shell", "Open a shell in a running, failed or new stage"),
     ("open", "Open the web UI"),
-    ("compare", "Compare runs"),
     ("artifacts", "List and download outputs"),
-    ("datasets", "Add and download versions of data"),
     ("gate", "Show a model's verdict, or approve it"),
     ("deploy", "Manage deployments"),
     ("rollback", "Return to an earlier release"),
@@ -69,7 +67,9 @@ fn command_with_short_help() -> clap::Command {
     for (name, about) in EVERYDAY_VERBS {
         template += &format!("  {literal}{name:width$}{literal:#}  {about}\n");
     }
-    template += "\nStart with `runyard demo` or `runyard login`. All commands: `runyard --help`.";
+    template += "\nStart with `runyard run -- python train.py`; it offers a workstation. Then\n\
+        `runyard init --from-run RUN --serve COMMAND`, and `runyard run` for a verdict.\n\
+        Example: `runyard demo`. Team cluster: `runyard login`. All: `runyard --help`.";
     template += concat!("\nManual: ", env!("CARGO_PKG_REPOSITORY"), "/blob/main/docs/SUMMARY.md");
 
     command.help_template(template)

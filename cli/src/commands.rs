@@ -162,8 +162,10 @@ use runyard_errors::{CliError, ExitOutcome};
     after_help = "Refer to work by name: digits-42 (run), digits-42/train (stage), \
                   digits-42/train[3] (task), digits-42/train[3].2 (attempt), a unique UID \
                   prefix, or @last.\n\n\
-                  To get started, run `runyard demo`, then `runyard init` in your own \
-                  repository."
+                  To get started, run `runyard run -- python train.py` in your repository; it \
+                  offers to start a workstation. `runyard init --from-run RUN --serve COMMAND` \
+                  then writes the pipeline, and `runyard run` judges the model through that \
+                  server and deploys it. `runyard demo` shows an example."
 )]
 pub(crate) struct App {
     #[command(flatten)]
