@@ -6,11 +6,11 @@ mod log_relay;
 use std::io::Read as _;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use runyard_blobs::RelPath;
 use runyard_blobs::files::RootDir;
-use runyard_gateway::{RouteRevision, probe_server};
+use runyard_gateway::{RouteRevision, StartProbePacing, probe_server};
 use runyard_transport::task::blocking;
 use tokio::time::{sleep, timeout};
 
@@ -23,8 +23,8 @@ use crate::worker::{self, WorkerContext, WorkerHandle, format_duration};
 
 /// The interval for polling the server's output and exit status.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The pause between two probes of a starting server.
-const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// How long before the deadline a starting server is probed at the latest.
+const LAST_PROBE_LEAD: Duration = Duration::from_millis(500);
 /// The time for the command's wrapper to print a failed server's last lines, and then to stop.
 const STOP_DELAY_MS: u64 = 3_000;
 /// Size limit for the warm-up file. It exceeds the limit that a deployment enforces.
@@ -99,25 +99,39 @@ impl ServerMonitor {
         let address = evaluation_server::address(&self.ctx.paths, &self.evaluation)
             .ok_or_else(|| WorkerFailure::system_error("the agent failed to read its address"))?;
         let probe = self.probe_settings().await?;
+        let limit_ms = probe.readiness_probe.timeout_ms;
+        let limit = if limit_ms == 0 { Duration::MAX } else { Duration::from_millis(limit_ms) };
+
         let mut problem = "the readiness check has not finished".to_owned();
+        let mut record = |latest: String| {
+            if latest != problem {
+                self.report_not_ready(&latest);
+                problem = latest;
+            }
+        };
         let ready = async {
-            readiness::pass_check(self.exec.clone(), self.server.clone(), |it| problem = it).await;
-            while let Err(reason) = probe_server(&probe, &address).await {
-                problem = reason;
-                sleep(PROBE_INTERVAL).await;
+            let (started_at, mut pacing) = (Instant::now(), StartProbePacing::default());
+            readiness::pass_check(self.exec.clone(), self.server.clone(), &mut record).await;
+            while let Err(failure) = probe_server(&probe, &address).await {
+                record(failure.with_remedy());
+                let until_last = limit.saturating_sub(started_at.elapsed() + LAST_PROBE_LEAD);
+                let pause = pacing.pause_after(&failure, Instant::now());
+                sleep(pause.min(until_last.max(LAST_PROBE_LEAD))).await;
             }
         };
 
-        let limit_ms = probe.readiness_probe.timeout_ms;
-        let limit = if limit_ms == 0 { Duration::MAX } else { Duration::from_millis(limit_ms) };
-        if timeout(limit, ready).await.is_err() {
-            return Err(WorkerFailure::user_failure(format!(
-                "not ready within {} ({problem}); check that it listens on $HOST:$PORT, or raise \
-                 `ready.within`",
-                format_duration(limit_ms)
-            )));
+        let result = timeout(limit, ready).await;
+        self.report_not_ready("");
+        if result.is_err() {
+            let reason = format!("not ready within {}: {problem}", format_duration(limit_ms));
+            return Err(WorkerFailure::user_failure(reason));
         }
         fs_err::write(self.files.ready(), "").map_err(|it| WorkerFailure::system_error_from(&it))
+    }
+
+    fn report_not_ready(&self, problem: &str) {
+        let key = &self.evaluation.key;
+        self.ctx.outbox.update_later(key, |report| problem.clone_into(&mut report.not_ready));
     }
 
     async fn probe_settings(&self) -> Result<RouteRevision, WorkerFailure> {

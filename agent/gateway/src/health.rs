@@ -15,10 +15,21 @@ const FAILED_PROBES_MAX: u32 = 3;
 /// A replica is unreachable after this many probes in a row that got no connection.
 const MISSED_CONTACTS_MAX: u32 = 2;
 
-/// Why a replica did not pass a probe.
+/// What a failed probe suggests about a server that has never been ready.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LikelyCause {
+    /// The server does not offer the probed path.
+    WrongPath,
+    /// The server is still loading, or listens on another port or address.
+    NotListening,
+    Loading,
+}
+
+/// Why a server did not pass a probe.
 #[derive(Debug)]
-pub(crate) struct ProbeFailure {
-    pub(crate) problem: String,
+pub struct ProbeFailure {
+    pub problem: String,
+    pub(crate) likely_cause: Option<LikelyCause>,
     /// The replica has not answered in time, which may only mean that it is busy.
     pub(crate) is_late: bool,
     /// The connection was refused or reset.

@@ -55,6 +55,7 @@ mod route;
 mod route_store;
 mod routing;
 mod server;
+mod server_start;
 mod slots;
 mod threads;
 mod tokens;
@@ -69,7 +70,7 @@ mod websocket;
 pub use answer_window::RecentAnswers;
 pub use capture::{CaptureSpools, SegmentUpload, SpoolName, UploadResult, remove_capture_spools};
 pub use gateway::{Gateway, GatewayError};
-pub use health::HealthTiming;
+pub use health::{HealthTiming, ProbeFailure};
 pub use latch::LatchError;
 pub use latency_buckets::LATENCY_BUCKETS_MS;
 pub use options::GatewayOptions;
@@ -81,4 +82,5 @@ pub use route::{
     RouteRevision, WatchSignal,
 };
 pub use route_store::remove_stored_routes;
+pub use server_start::StartProbePacing;
 pub use tokens::TokenCounts;

@@ -13,7 +13,7 @@ use runyard_support::error_chain;
 use tokio::time::timeout;
 
 use crate::body::BoxError;
-use crate::health::{HealthTiming, ProbeFailure};
+use crate::health::{HealthTiming, LikelyCause, ProbeFailure};
 use crate::route::RouteRevision;
 use crate::warm_up::{self, WarmUpRequest};
 use crate::{connection_pool, grpc, upstream};
@@ -32,27 +32,32 @@ const WARM_UP_TIMEOUT: Duration = Duration::from_secs(600);
 ///
 /// # Errors
 /// Returns why the server at `address`, which is `HOST:PORT`, is not ready.
-pub async fn probe_server(spec: &RouteRevision, address: &str) -> Result<(), String> {
-    let warm_ups =
-        warm_up::parse(&spec.readiness_probe.warm_up).map_err(|error| error.to_string())?;
+pub async fn probe_server(spec: &RouteRevision, address: &str) -> Result<(), ProbeFailure> {
+    let warm_ups = warm_up::parse(&spec.readiness_probe.warm_up)
+        .map_err(|error| ProbeFailure::definite(error.to_string()))?;
     let prober = Prober::new(spec, address);
-    let result = prober.probe_and_warm_up(&warm_ups, HealthTiming::default().probe_timeout, None);
-    result.await.map_err(|failure| failure.problem)
+    prober.probe_and_warm_up(&warm_ups, HealthTiming::default().probe_timeout, None).await
 }
 
 impl ProbeFailure {
     pub(crate) fn late(operation: &str, after: Duration) -> Self {
         let problem = format!("{operation}: timed out after {} ms", after.as_millis());
-        Self { is_late: true, ..Self::definite(problem) }
+        Self { is_late: true, likely_cause: Some(LikelyCause::Loading), ..Self::definite(problem) }
     }
 
     pub(crate) fn definite(problem: String) -> Self {
-        Self { problem, is_late: false, is_unreachable: false, is_host_silent: false }
+        Self {
+            problem,
+            likely_cause: None,
+            is_late: false,
+            is_unreachable: false,
+            is_host_silent: false,
+        }
     }
 
     fn from_error(operation: &str, error: &(dyn Error + 'static)) -> Self {
         let causes = std::iter::successors(Some(error), |&error| error.source());
-        let mut kinds = causes.filter_map(|error| error.downcast_ref().map(io::Error::kind));
+        let kinds = causes.clone().filter_map(|error| error.downcast_ref().map(io::Error::kind));
 
         // A server whose accept queue is full lets connections time out.
         let is_late = kinds.clone().any(|kind| kind == io::ErrorKind::TimedOut);
@@ -60,11 +65,19 @@ impl ProbeFailure {
             || kinds.clone().any(|kind| {
                 matches!(kind, io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable)
             });
-        let is_unreachable = kinds.any(|kind| {
-            matches!(kind, io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset)
-        });
-        let problem = format!("{operation}: {}", error_chain(error));
-        Self { problem, is_late, is_unreachable, is_host_silent }
+        let is_refused = kinds.clone().any(|kind| kind == io::ErrorKind::ConnectionRefused);
+        let is_unreachable =
+            is_refused || kinds.clone().any(|kind| kind == io::ErrorKind::ConnectionReset);
+        // A container engine accepts connections to a published port, and closes them if nothing
+        // listens behind it.
+        let is_closed = causes
+            .filter_map(|error| error.downcast_ref::<hyper::Error>())
+            .any(|error| error.is_incomplete_message() || error.is_canceled());
+
+        let cause = if is_refused { "connection refused".to_owned() } else { error_chain(error) };
+        let problem = format!("{operation}: {cause}");
+        let likely_cause = (is_unreachable || is_closed).then_some(LikelyCause::NotListening);
+        Self { problem, likely_cause, is_late, is_unreachable, is_host_silent }
     }
 }
 
@@ -123,7 +136,9 @@ impl<'a> Prober<'a> {
             let line = format!("{} {}", request.method, request.path);
             let limit = capped(WARM_UP_TIMEOUT);
             let sent = timeout(limit, self.send(request)).await;
-            let status = sent.map_err(|_| ProbeFailure::late(&line, limit))??;
+            let sent = sent.map_err(|_| ProbeFailure::late(&line, limit))?;
+            // The server has just passed its probe, so its address is right.
+            let status = sent.map_err(|failure| ProbeFailure { likely_cause: None, ..failure })?;
 
             let expected = request.expect_status;
             if !expected.map_or((200..300).contains(&status), |expected| status == expected) {
@@ -149,7 +164,8 @@ impl<'a> Prober<'a> {
         if path.is_empty() { "/" } else { path }
     }
 
-    /// Expects a 2xx status. Without a path, any status below 500 from `/` is enough.
+    /// Expects a 2xx status. Without a path, any status below 500 from `/` is enough, and so is the
+    /// 501 of a server that has no `GET`.
     async fn check_path(&self) -> Result<(), ProbeFailure> {
         let request = WarmUpRequest {
             method: Method::GET,
@@ -158,11 +174,18 @@ impl<'a> Prober<'a> {
             body: Bytes::new(),
             expect_status: None,
         };
-        match self.send(&request).await? {
-            200..300 => Ok(()),
-            ..500 if self.spec.readiness_probe.path.is_empty() => Ok(()),
-            status => Err(ProbeFailure::definite(format!("GET {} returned {status}", self.path()))),
+        let status = self.send(&request).await?;
+        let accepts_any = self.spec.readiness_probe.path.is_empty();
+        if (200..300).contains(&status) || accepts_any && (status < 500 || status == 501) {
+            return Ok(());
         }
+
+        let cause = match status {
+            300..=399 | 401 | 403..=405 | 501 => LikelyCause::WrongPath,
+            _ => LikelyCause::Loading,
+        };
+        let problem = format!("GET {} returned {status}", self.path());
+        Err(ProbeFailure { likely_cause: Some(cause), ..ProbeFailure::definite(problem) })
     }
 
     async fn check_grpc(&self) -> Result<(), BoxError> {

@@ -5,7 +5,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use runyard_transport::retry::Backoff;
 use tokio::time::{sleep, timeout};
 
 use crate::deployment::Deployment;
@@ -14,10 +13,8 @@ use crate::health::ProbeFailure;
 use crate::probe::Prober;
 use crate::replica::ReplicaState;
 use crate::revision::Revision;
+use crate::server_start::StartProbePacing;
 use crate::warm_up::{self, WarmUpRequest};
-
-/// The delays between the probes of a starting replica.
-const START_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
 
 #[derive(Debug)]
 pub(crate) struct ReplicaMonitor {
@@ -46,7 +43,7 @@ impl ReplicaMonitor {
             warm_up::parse(&self.revision.spec().readiness_probe.warm_up)
         };
 
-        let mut attempt = 0;
+        let mut pacing = StartProbePacing::default();
         loop {
             let result = match &warm_ups {
                 Err(error) => Err(ProbeFailure::definite(error.to_string())),
@@ -54,12 +51,14 @@ impl ReplicaMonitor {
             };
             self.replica.health(Instant::now()).record_contact(&result, !is_warm);
             let Err(failure) = result else { return };
-            self.explain_unready(&failure.problem);
-            self.replica.health(Instant::now()).problem = failure.problem;
+            let pause = pacing.pause_after(&failure, Instant::now());
+            // The settings of a revision that has been ready need no remedy.
+            let has_been_ready = self.revision.spec().is_past_startup;
+            let problem = if has_been_ready { failure.problem } else { failure.with_remedy() };
+            self.explain_unready(&problem);
+            self.replica.health(Instant::now()).problem = problem;
 
-            let pause = START_BACKOFF.delay_without_jitter(attempt);
             sleep(self.time_left().map_or(pause, |remaining| pause.min(remaining))).await;
-            attempt = attempt.saturating_add(1);
         }
     }
 

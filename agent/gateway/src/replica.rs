@@ -162,6 +162,8 @@ impl ReplicaState {
         };
         let (task, attempt) = (self.spec.task.clone(), self.spec.attempt);
         let unreachable = health.is_unreachable();
-        ReplicaReport { task, attempt, ready: self.is_ready(), unhealthy, busy, unreachable }
+        let not_ready = if self.was_ever_ready() { String::new() } else { health.problem.clone() };
+        let ready = self.is_ready();
+        ReplicaReport { task, attempt, ready, not_ready, unhealthy, busy, unreachable }
     }
 }

@@ -216,6 +216,8 @@ pub struct ReplicaReport {
     pub attempt: u32,
     /// It is in the rotation.
     pub ready: bool,
+    /// Until it has first been ready: why its last probe failed, and the remedy.
+    pub not_ready: String,
     /// Why it should be restarted. Normally empty.
     pub unhealthy: String,
     /// A restart would interrupt useful work.

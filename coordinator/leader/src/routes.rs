@@ -22,6 +22,13 @@ pub fn gateways(state: &State) -> impl Iterator<Item = &Node> {
     nodes.filter(|node| !node.gateway.is_empty() && node.liveness != Liveness::Lost)
 }
 
+/// Returns the deployment's URL at each gateway.
+pub fn deployment_urls(state: &State, deployment: &Deployment) -> Vec<String> {
+    let gateway_urls = state.nodes.values().filter_map(|node| node.gateway_url());
+    let path = state.deployment_path(&deployment.project, &deployment.name);
+    gateway_urls.map(|url| format!("{url}/{path}/")).collect()
+}
+
 /// Checks that no gateway is of release 0.1.0, which would ignore API keys and serving options.
 ///
 /// # Errors

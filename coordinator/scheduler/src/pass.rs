@@ -32,7 +32,7 @@ pub(crate) struct SchedulingPass<'a> {
     pub(crate) view: ClusterView<'a>,
     pub(crate) queue: &'a [Demand],
     /// The inputs for fair share and reservations.
-    sharing: &'a SharingSnapshot,
+    pub(crate) sharing: &'a SharingSnapshot,
     options: PassOptions,
     classes: Vec<ClassEntry>,
     /// The index in `classes` of each demand, by queue index.

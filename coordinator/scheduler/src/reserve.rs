@@ -96,7 +96,11 @@ impl ReservationSearch<'_, '_> {
 
         let gang_beside = |staying: &[ReleaseTime]| {
             let node_indexes = ranked.iter().map(|&(.., node_index)| node_index);
-            first_gang(view, class, node_indexes.filter(|&index| self.fits_beside(index, staying)))
+            let fits = |&index: &usize| {
+                NodeResources::staying(view, self.sharing, index, staying)
+                    .leaves_enough_for(view, index, class)
+            };
+            first_gang(view, class, node_indexes.filter(fits))
         };
         // `OnDemand` work is a serving revision that the leader could stop for the task.
         // The leader keeps a serving revision while the task could fit elsewhere, so a reservation
@@ -105,28 +109,6 @@ impl ReservationSearch<'_, '_> {
             .or_else(|| gang_beside(&[ReleaseTime::Never]))?;
         let gang = gang.into_iter().map(rank);
         Some(gang.map(|(shortfall, _, node_index)| (node_index, shortfall)).collect())
-    }
-
-    /// Returns whether a worker fits once all work has ended whose release time is not in
-    /// `staying_kinds`.
-    fn fits_beside(&self, node_index: usize, staying_kinds: &[ReleaseTime]) -> bool {
-        let Self { view, class, .. } = *self;
-        let node = &view.nodes[node_index];
-        let mut staying = NodeResources::default();
-        let workers = workers_on(view, self.sharing, node_index).iter();
-        workers
-            .filter(|worker| staying_kinds.contains(&worker.release_time))
-            .for_each(|worker| staying.add(worker));
-
-        let released_part = |device_index: usize| {
-            node.devices[device_index]
-                .used_thousandths
-                .saturating_sub(staying.thousandths_on(device_index))
-        };
-        node.cpu.saturating_sub(staying.cpu) >= class.cpu
-            && node.memory.saturating_sub(staying.memory) >= class.memory
-            && count_devices_with_capacity(view, node_index, class, released_part)
-                >= class.device_count
     }
 }
 
@@ -140,13 +122,44 @@ pub(crate) struct NodeResources {
 }
 
 impl NodeResources {
+    /// Returns what the node's workers hold whose release time is in `kinds`.
+    pub(crate) fn staying(
+        view: &ClusterView<'_>,
+        sharing: &SharingSnapshot,
+        node_index: usize,
+        kinds: &[ReleaseTime],
+    ) -> Self {
+        let mut staying = Self::default();
+        let workers = workers_on(view, sharing, node_index).iter();
+        workers.filter(|it| kinds.contains(&it.release_time)).for_each(|it| staying.add(it));
+        staying
+    }
+
+    /// Returns whether a worker of `class` fits on the node once all but this much is released.
+    pub(crate) fn leaves_enough_for(
+        &self,
+        view: &ClusterView<'_>,
+        node_index: usize,
+        class: &DemandClass,
+    ) -> bool {
+        let node = &view.nodes[node_index];
+        let released_part = |device_index: usize| {
+            let used = node.devices[device_index].used_thousandths;
+            used.saturating_sub(self.thousandths_on(device_index))
+        };
+        node.cpu.saturating_sub(self.cpu) >= class.cpu
+            && node.memory.saturating_sub(self.memory) >= class.memory
+            && count_devices_with_capacity(view, node_index, class, released_part)
+                >= class.device_count
+    }
+
     pub(crate) fn add(&mut self, worker: &RunningAllocation) {
         self.cpu = self.cpu.saturating_add(worker.cpu.get());
         self.memory = self.memory.saturating_add(worker.memory.get());
         self.devices.extend(&worker.devices);
     }
 
-    fn thousandths_on(&self, device_index: usize) -> u32 {
+    pub(crate) fn thousandths_on(&self, device_index: usize) -> u32 {
         let parts = self.devices.iter().filter(|(device, _)| *device == device_index);
         parts.fold(0, |sum: u32, (_, part)| sum.saturating_add(*part))
     }

@@ -18,8 +18,9 @@ use crate::format::{format_cpus, format_gpus};
 use crate::holders::device_holders;
 use crate::pass::{SchedulingPass, UnplacedDemand};
 use crate::predicate::{Blocker, blockers};
+use crate::reserve::NodeResources;
 use crate::view::DeviceState;
-use crate::{Availability, Demand, PreemptionBehavior, reserve};
+use crate::{Availability, Demand, PreemptionBehavior, ReleaseTime, reserve};
 
 /// Allowance for preparing a task's environment and inputs, because its timeout starts only once it
 /// runs.
@@ -375,9 +376,16 @@ impl SuggestionFinder<'_, '_> {
         })
     }
 
+    /// Suggests waiting only for work that ends, which a live replica does not.
     fn suggest_waiting(&self) -> Option<SuggestedChange> {
         let view = &self.pass.view;
-        let gang = reserve::least_occupied_gang(view, self.class, |_| true)?;
+        let staying = |node_index| {
+            NodeResources::staying(view, self.pass.sharing, node_index, &[ReleaseTime::Never])
+        };
+        let gang = reserve::least_occupied_gang(view, self.class, |node_index| {
+            staying(node_index).leaves_enough_for(view, node_index, self.class)
+        })?;
+
         let mut holders = BTreeSet::new();
         for &node_index in &gang {
             let node = &view.nodes[node_index];
@@ -386,8 +394,11 @@ impl SuggestionFinder<'_, '_> {
             if self.class.device_count == 0 {
                 holders.extend(node.allocations.iter().map(|allocation| allocation.name.clone()));
             } else {
+                let staying = staying(node_index);
                 for device_index in 0..node.devices.len() {
-                    holders.extend(device_holders(self.pass, node_index, device_index));
+                    if staying.thousandths_on(device_index) < WHOLE_GPU {
+                        holders.extend(device_holders(self.pass, node_index, device_index));
+                    }
                 }
             }
             holders.extend(

@@ -167,7 +167,12 @@ fn server_and_command_end_together() {
     let stuck = format!("{tolerant}; sleep 600");
 
     for (pipeline, server, client, expected) in [
-        (&impatient, "sleep 600", CLIENT, "did not start: not ready within 1s (GET /score"),
+        (
+            &impatient,
+            "sleep 600",
+            CLIENT,
+            "did not start: not ready within 1s: GET /score: connection refused; if",
+        ),
         (&limited, SERVER, "sleep 600", "timed out after 2s"),
         (&by_path, failing.as_str(), breaking, "no longer ready when the command ended (GET"),
         (&by_log, SERVER, "exit 4", "exit status 4"),

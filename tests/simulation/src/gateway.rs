@@ -73,6 +73,7 @@ impl SimGateway {
                         ready,
                         unhealthy: if ready { "" } else { "its health path answers 500" }
                             .to_owned(),
+                        not_ready: String::new(),
                         busy: false,
                         // The leader heeds this only while the replica's node is silent.
                         unreachable: revision.number % 2 == 1,

@@ -182,8 +182,9 @@ fn outcomes_by_name(outcomes: Outcomes) -> impl Iterator<Item = (String, u64)> {
 }
 
 fn replica_health(report: ReplicaReport) -> wire::ReplicaHealth {
-    let ReplicaReport { task, attempt, ready, unhealthy, busy, unreachable } = report;
-    wire::ReplicaHealth { task: task.to_string(), attempt, ready, unhealthy, busy, unreachable }
+    let ReplicaReport { task, attempt, ready, not_ready, unhealthy, busy, unreachable } = report;
+    let task = task.to_string();
+    wire::ReplicaHealth { task, attempt, ready, not_ready, unhealthy, busy, unreachable }
 }
 
 fn signal(signal: WatchSignal) -> v1::WatchSignal {

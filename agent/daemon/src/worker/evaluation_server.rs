@@ -152,11 +152,11 @@ pub(super) async fn check_still_ready(
 
     let (probe, mut problem) = (probe(evaluation, Vec::new()), String::new());
     for _ in 0..PROBES {
-        let Err(reason) = probe_server(&probe, &address).await else {
+        let Err(failure) = probe_server(&probe, &address).await else {
             let _ = std::fs::write(&checked, "");
             return;
         };
-        problem = reason;
+        problem = failure.problem;
         tokio::time::sleep(Duration::from_secs(1)).await;
         if exit(server).is_some() || server.shim_lost_reason().is_some() {
             return;

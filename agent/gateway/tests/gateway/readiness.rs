@@ -38,10 +38,24 @@ async fn a_revision_that_never_gets_ready_gets_no_request_and_is_reported_failed
     let problem =
         report.detail.strip_prefix("not ready within 400ms: digits@2/replica[0]: GET /health");
     // On a busy machine the deadline may expire during the last probe.
-    let is_told = |text: &str| text == " returned 503" || text.starts_with(": timed out after ");
+    let is_told =
+        |text: &str| text.starts_with(" returned 503; ") || text.starts_with(": timed out after ");
     assert!(problem.is_some_and(is_told), "{}", report.detail);
     // The revision stays failed, whatever it responds later.
     assert_eq!(env.get("/digits/").await.body, "old");
+}
+
+#[tokio::test]
+async fn without_a_path_any_response_but_a_server_error_is_ready() {
+    for (status, is_ready) in [(404, true), (501, true), (503, false)] {
+        let backend = Backend::start(move |_, _| async move { with_status(status, "") }).await;
+        let mut spec = revision(1, 1_000, &[backend.address]);
+        spec.readiness_probe.path.clear();
+        let env = Env::start().await;
+        env.gateway.set_routes(vec![route(1, vec![spec])]);
+        env.until(1, "probed", |report| report.ready || report.detail.contains("returned")).await;
+        assert_eq!(env.report(1).ready, is_ready, "{status}");
+    }
 }
 
 #[tokio::test]
@@ -59,6 +73,26 @@ async fn old_revision_keeps_serving_until_new_one_is_ready() {
     env.until(2, "tried", |report| report.detail.contains("refused")).await;
     assert_eq!(env.get("/digits/").await.body, "old");
     assert_eq!(env.report(2).requests, 0);
+}
+
+#[tokio::test]
+async fn starting_replica_is_reported_with_its_last_probe_and_the_remedy() {
+    let no_root = Backend::start(|_, _| async { with_status(404, "") }).await;
+    let ready = Backend::saying("ready").await;
+    let (_kept, nothing) = dead_address();
+    let env = Env::start().await;
+    let mut new = revision(1, 1_000, &[no_root.address, nothing, ready.address]);
+    new.readiness_probe.path = "/".into();
+    env.gateway.set_routes(vec![route(1, vec![new])]);
+
+    env.until(1, "probed", |report| {
+        let [no_root, nothing, ready] = report.replicas.as_slice() else { return false };
+        no_root.not_ready.starts_with("GET / returned 404; set `ready.path`")
+            && nothing.not_ready.starts_with("GET /: connection refused; ")
+            && nothing.not_ready.contains("$HOST and $PORT")
+            && (ready.ready && ready.not_ready.is_empty())
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -19,6 +19,7 @@ use crate::commands::inspect::describe::{
 };
 use crate::commands::list::{IndexedList, ListItem};
 use crate::commands::projects::{AcrossProjects, list_in_all};
+use crate::commands::runs::run::failure_logs::quote_log_tail;
 
 /// Arguments of `runyard deploy`.
 #[derive(Debug, clap::Args)]
@@ -115,6 +116,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         DeployCommand::Get { name } => {
             let view = DeploymentView(get(&client, &name).await?);
             env.printer.show(&view)?;
+            if !env.printer.is_machine_readable() {
+                print_starting_log(env, &client, &view.0).await;
+            }
             if !env.printer.is_machine_readable()
                 && let Some(note) = unserved_alias::describe(&client, &view.0).await
             {
@@ -157,6 +161,16 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
     }
     Ok(ExitOutcome::OK)
+}
+
+/// Prints the end of the log of one starting replica of the newest revision that has any.
+async fn print_starting_log(env: &CommandContext, client: &Client, deployment: &v1::Deployment) {
+    let mut replicas = deployment.revisions.iter().rev().flat_map(|revision| &revision.replicas);
+    if let Some(server) = replicas.find_map(|replica| replica.starting_server.as_ref())
+        && let Some(tail) = quote_log_tail(client, &server.worker).await
+    {
+        env.printer.note(&format!("\n{tail}"));
+    }
 }
 
 /// Asks only once, so that a refused read does not delay a removal.

@@ -8,7 +8,7 @@ use runyard_output::{Progress, escape_controls, glyph};
 use runyard_proto::v1;
 use runyard_types::states::TaskStatus;
 
-use super::run::{AttachOutcome, follow_until_detached};
+use super::run::{AttachOutcome, SlowServerNotes, follow_until_detached};
 use crate::commands::stdin;
 use crate::commands::value_parsers::parse_duration;
 
@@ -163,6 +163,7 @@ pub(crate) async fn follow_progress(
     should_stop: impl Fn(&v1::Run) -> Result<bool>,
 ) -> Result<v1::Run> {
     let mut stages = progress.stage_bars();
+    let mut slow_servers = SlowServerNotes::new(/* shows_logs */ false);
     let mut updates = client.follow_state(run);
     while let Some(update) = stages.redraw_until(updates.next()).await {
         match update? {
@@ -171,6 +172,7 @@ pub(crate) async fn follow_progress(
                 if should_stop(&current)? || is_finished(&current.state) {
                     return Ok(*current);
                 }
+                slow_servers.print_new(client, progress, &current).await;
             }
             RunUpdate::WaitReason(explanation) => stages.show_wait_reason(&explanation),
             RunUpdate::Log(_) => {}

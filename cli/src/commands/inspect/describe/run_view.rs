@@ -32,6 +32,23 @@ pub(crate) fn short_commit(git: &v1::Git) -> String {
     if git.dirty && !short.is_empty() { format!("{short}+") } else { short }
 }
 
+/// Says where clients reach each deployment that serves the run's release.
+pub(crate) fn describe_endpoints(run: &v1::Run) -> Vec<String> {
+    let tasks = run.stages.iter().flat_map(|stage| &stage.tasks);
+    let describe = |endpoint: &v1::DeploymentEndpoint| {
+        let v1::DeploymentEndpoint { deployment, addresses, requires_key } = endpoint;
+        if addresses.is_empty() {
+            return format!(
+                "{deployment} has no URL, because no node runs a gateway; start an agent with \
+                 `--gateway IP:PORT`"
+            );
+        }
+        let key = if *requires_key { ", with an API key" } else { "" };
+        format!("{deployment} answers at {}{key}", addresses.join(" and "))
+    };
+    tasks.filter_map(|task| task.endpoint.as_ref()).map(describe).collect()
+}
+
 impl RunView {
     /// Creates a view of the whole run.
     pub(crate) fn new(run: v1::Run) -> Self {
@@ -123,6 +140,7 @@ impl RunView {
             ("resume", run.resume_command.clone()),
             ("reuse", run.reuse_command.clone()),
         ]);
+        pairs.extend(describe_endpoints(run).into_iter().map(|endpoint| ("deployed", endpoint)));
         format_fields(&pairs)
     }
 

@@ -318,6 +318,10 @@ impl Printable for DeploymentView {
                 escape_controls(location.trim_end()),
                 escape_controls(state)
             ));
+            if let Some(server) = &replica.starting_server {
+                let probe = escape_controls(&server.last_probe);
+                replicas.push_str(&format!("    not ready yet: {probe}\n"));
+            }
         }
 
         let replicas_title = if replicas.is_empty() {

@@ -6,7 +6,9 @@ use runyard_client::{Client, CommandContext, RunUpdate, is_finished};
 use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
 use runyard_output::{Progress, duration, escape_controls, glyph, run_state_label};
 use runyard_proto::v1;
+use runyard_types::states::RunState;
 
+use super::slow_servers::SlowServerNotes;
 use crate::commands::runs::logs::LogFormatter;
 
 /// How an attachment to a run ended.
@@ -87,12 +89,17 @@ async fn follow_run(
     }
 
     let mut latest = None;
+    let mut slow_servers = SlowServerNotes::new(shows_logs);
     let mut updates = if shows_logs { client.follow(run) } else { client.follow_state(run) };
     while let Some(update) = stages.redraw_until(updates.next()).await {
         match update? {
             RunUpdate::Run(current) => {
                 formatter.fit_prefixes_to(&current, /* part */ None);
-                stages.update(&current);
+                // A failure is shown after the rest of the log, which would otherwise bury it.
+                if current.state != RunState::Failed {
+                    stages.update(&current);
+                }
+                slow_servers.print_new(client, progress, &current).await;
                 latest = Some(*current);
             }
             RunUpdate::WaitReason(explanation) => stages.show_wait_reason(&explanation),
@@ -106,6 +113,9 @@ async fn follow_run(
     }
 
     progress.write_stdout(&formatter.finish())?;
+    if let Some(run) = &latest {
+        stages.update(run);
+    }
     match latest {
         Some(run) if is_finished(&run.state) => Ok(run),
         _ => client.wait_for_run(run, /* timeout */ None).await,

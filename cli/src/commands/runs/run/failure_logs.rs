@@ -44,9 +44,7 @@ pub(super) async fn collect(client: &Client, run: &v1::Run) -> Vec<FailureLogTai
             Some((heading, lines)) => (heading, truncate_start(&lines.join("\n"))),
             None => {
                 let target = first_failure.map_or(&task.key, |first_failure| &first_failure.worker);
-                let fetch =
-                    tokio::time::timeout(FETCH_TIMEOUT, fetch_task_log_tail(client, target));
-                (format!("last log lines of {target}"), fetch.await.ok().flatten())
+                (format!("last log lines of {target}"), fetch_log_tail(client, target).await)
             }
         };
         tails.extend(text.map(|text| FailureLogTail { task: task.key.clone(), heading, text }));
@@ -91,7 +89,18 @@ pub(super) fn is_failed_sweep(stage: &v1::Stage) -> bool {
     stage.sweep.is_some() && TaskStatus::parse(&stage.state).is_some_and(TaskStatus::is_failure)
 }
 
-async fn fetch_task_log_tail(client: &Client, task: &str) -> Option<String> {
+/// Returns the last lines of a worker's log under a heading, unless it is empty or unavailable.
+pub(crate) async fn quote_log_tail(client: &Client, worker: &str) -> Option<String> {
+    let tail = fetch_log_tail(client, worker).await?;
+    let lines: String = tail.lines().map(|line| format!("\n  │ {line}")).collect();
+    Some(format!("  last log lines of {}:{lines}", escape_controls(worker)))
+}
+
+async fn fetch_log_tail(client: &Client, target: &str) -> Option<String> {
+    tokio::time::timeout(FETCH_TIMEOUT, read_log_tail(client, target)).await.ok().flatten()
+}
+
+async fn read_log_tail(client: &Client, task: &str) -> Option<String> {
     let request =
         v1::LogsRequest { target: task.to_owned(), tail_lines: LINES, ..Default::default() };
     let mut logs = client.logs(request);

@@ -1,10 +1,12 @@
 //! What a deploy task's views say about its deployment, beyond the task's own reason.
 
 use runyard_leader::deploy::warnings::rollout_wait_warning;
+use runyard_leader::routes::deployment_urls;
 use runyard_leader::soft_state::LeaderSoftState;
+use runyard_proto::v1;
 use runyard_state::entity::{Revision, RevisionState, Task, TaskState};
 use runyard_state::{EventKind, State};
-use runyard_types::{AttemptKey, DeploymentName, WorkerKey};
+use runyard_types::{AttemptKey, DeploymentName, Protocol, WorkerKey};
 
 /// The number of warnings shown. `runyard events` has all of them.
 const WARNINGS_MAX: usize = 3;
@@ -112,6 +114,20 @@ pub(super) fn unproven_note(state: &State, task: &Task) -> Option<String> {
             Some(missing) => format!("unproven because {}", missing.reason),
             None => "unproven until it has answered enough requests well".to_owned(),
         }
+    })
+}
+
+/// Returns where clients reach the deployment of a successful deploy task, if its revision serves.
+pub(super) fn endpoint(state: &State, task: &Task) -> Option<v1::DeploymentEndpoint> {
+    let (name, number) = state.revision_of(task)?;
+    let deployment = state.deployment(&task.key.project, name)?;
+    let serving = deployment.serving_revision().filter(|it| it.number == number)?;
+
+    let takes_requests = serving.spec.protocol != Protocol::None && !serving.spec.is_published();
+    (takes_requests && task.state == TaskState::Succeeded).then(|| v1::DeploymentEndpoint {
+        deployment: name.to_string(),
+        addresses: deployment_urls(state, deployment),
+        requires_key: deployment.api_keys.is_some(),
     })
 }
 

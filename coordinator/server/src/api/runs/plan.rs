@@ -2,6 +2,7 @@
 
 pub(super) mod predict;
 
+use runyard_leader::deploy::held_gpus::held_gpus;
 use runyard_leader::old_agents::mark_old_agents;
 use runyard_leader::scheduling::demands::max_duration_ms;
 use runyard_leader::scheduling::placement::{cluster_snapshot, without_allocations};
@@ -52,6 +53,7 @@ fn build_plan(
     let run_name =
         runyard_types::RunName { pipeline: submission.pipeline.name.clone(), number: u64::MAX };
 
+    let mut held_warnings = Vec::new();
     let stages = submission
         .pipeline
         .stages
@@ -100,6 +102,14 @@ fn build_plan(
                 ..Demand::new(key, stage.resources.clone())
             };
 
+            if let Some(held) = held_gpus(&view.state, &demand, Some(stage)) {
+                planned.placement = "waits for GPUs that live replicas hold".to_owned();
+                if stage.sibling.is_none() {
+                    held_warnings.push(format!("stage {}: {held}", stage.name));
+                }
+                return planned;
+            }
+
             let result = schedule(&nodes, &[demand], &PassOptions::default());
             match (result.placements.first(), result.waiting.first()) {
                 (Some(placement), _) => {
@@ -125,6 +135,7 @@ fn build_plan(
         })
         .collect();
 
+    submission.warnings.extend(held_warnings);
     Ok(PlanResponse { stages, warnings: submission.warnings, pinned: prediction.pinned })
 }
 

@@ -189,7 +189,6 @@ name: t
 stages:
   train: { run: x, seeds: 2, outputs: { model: { path: out, type: model } } }
   eval: { run: x, evaluates: { model: train.model }, results: rows.csv }
-  gate: { gate: { results: eval, checks: { a: { metric: correct, min: 0.5 } } } }
 ",
         );
         env.work("t-1/train", "n1", "model");

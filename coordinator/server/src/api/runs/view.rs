@@ -3,12 +3,17 @@
 //! The *sealed* part of a log is in the blob store. An attempt is *released* once its workers hold
 //! no devices. In the messages, a time of 0 means that the event has not happened.
 
+use std::collections::BTreeSet;
+
 use runyard_history::run_summary::{
     add_usage_and_cost, describe_idle_devices, run_base, stage_base,
 };
 use runyard_history::run_trigger::waiting_for;
 use runyard_history::stage_approval::describe_awaited_approval;
+use runyard_leader::deploy::held_gpus::held_gpus;
+use runyard_leader::deploy::starting_server::starting_server;
 use runyard_leader::reports::checkpoints;
+use runyard_leader::scheduling::demands::demand;
 use runyard_leader::soft_state::LeaderSoftState;
 use runyard_leader::sweep::{TrialStatus, TrialSummary, summarize_sweep};
 use runyard_pipeline::Preparation;
@@ -19,6 +24,7 @@ use runyard_state::State;
 use runyard_state::entity::{
     Attempt, CheckpointRef, Liveness, Run, Task, TaskState, Worker, WorkerPhase,
 };
+use runyard_support::wall_ms;
 use runyard_types::states::{AttemptState, LogState, TaskStatus, WorkerStatus};
 use runyard_types::{AttemptKey, Cause, Outcome, TimestampMs, WorkerKey};
 
@@ -80,11 +86,34 @@ pub(crate) fn run(state: &State, soft_state: &LeaderSoftState, run: &Run) -> v1:
     }
 
     view.stages.iter_mut().for_each(super::unkept_files::keep_first_notice);
+    warn_of_held_gpus(&mut view, state, run);
     add_usage_and_cost(&mut view, state, run);
     super::resume::add_to_view(&mut view, state, run);
     view.reuse_command = super::rerun_commands::reuse_command(state, run).unwrap_or_default();
     expiry::mark_expired_outputs(&mut view, state, run);
     view
+}
+
+/// Warns of each stage that would wait for live replicas to end. Its first queued task stands for the
+/// others, and for the stages with the same warning, such as further seeds.
+fn warn_of_held_gpus(view: &mut v1::Run, state: &State, run: &Run) {
+    let mut warnings = BTreeSet::new();
+    for (name, _) in run.stages.iter().filter(|(_, progress)| progress.queued > 0) {
+        let mut tasks = state.stage_tasks(&run.project, &run.name, name);
+        let Some(task) = tasks.find(|task| task.state == TaskState::Queued) else { continue };
+        let Some(held) = held_gpus(state, &demand(state, task), run.definition_of(task)) else {
+            continue;
+        };
+
+        let key = task.key.to_string();
+        let mut shown = view.stages.iter_mut().flat_map(|stage| &mut stage.tasks);
+        if let Some(shown) = shown.find(|shown| shown.key == key)
+            && warnings.insert(held.to_string())
+        {
+            let separator = if shown.warning.is_empty() { "" } else { "; " };
+            shown.warning += &format!("{separator}{held}");
+        }
+    }
 }
 
 /// Returns a trial or a confirmation run, or `None` for the sweep task, which the stage stands for.
@@ -189,6 +218,8 @@ fn task(state: &State, soft_state: &LeaderSoftState, task: &Task) -> v1::Task {
         first_failure: diagnosis::first_failure(task),
         kept: super::kept_files::kept_files(state, task),
         is_uploading_kept: super::kept_files::is_uploading(state, task),
+        starting_server: starting_server(soft_state, state, TimestampMs(wall_ms()), task),
+        endpoint: deploy_notes::endpoint(state, task),
     }
 }
 

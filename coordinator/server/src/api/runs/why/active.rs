@@ -1,5 +1,6 @@
 //! Explains an active task: which nodes it is on, and whether they are reachable.
 
+use runyard_leader::deploy::starting_server::starting_server;
 use runyard_leader::liveness::replaceable_at;
 use runyard_leader::node_timeouts::NodeTimeouts;
 use runyard_proto::v1::WhyResponse;
@@ -74,6 +75,10 @@ pub(super) fn explain(state: &State, ctx: WhyContext<'_>, task: &Task, response:
         response.sentence +=
             &format!("; its workers may hang waiting for each other, because {problem}");
     }
+    if let Some(server) = starting_server(ctx.soft_state, state, state.clock.wall, task) {
+        response.sentence += &format!("\nits server is not ready yet: {}", server.last_probe);
+        response.log = server.worker;
+    }
     response.next = format!("runyard logs {}", task.key);
 }
 
@@ -103,8 +108,14 @@ fn explain_rollout(
         return;
     }
 
-    let Some(replica) = replica_in(TaskState::Queued).or_else(|| replica_in(TaskState::Active))
-    else {
+    let is_starting = |replica: &&&Task| {
+        starting_server(ctx.soft_state, state, state.clock.wall, replica).is_some()
+    };
+    // In a rolling replacement, the queued replicas wait for the one that is starting.
+    let replica = (replicas.iter().find(is_starting))
+        .or_else(|| replica_in(TaskState::Queued))
+        .or_else(|| replica_in(TaskState::Active));
+    let Some(replica) = replica else {
         response.sentence = format!("{name} revision {number} is {revision_state}");
         return;
     };

@@ -99,6 +99,32 @@ fn deploy_task_warns_while_its_revision_waits_for_capacity() {
 }
 
 #[test]
+fn task_is_not_told_to_wait_for_a_live_replica() {
+    let mut env = StateFixture::new();
+    env.model();
+    env.node("n1", &[]);
+    env.devices("n1", 1);
+    env.deploy(1, None);
+    env.place_on("digits@1/replica[0]", "n1:0");
+    env.advance(1, RevisionStep::Serving);
+    let stage = "{ run: x, resources: { gpu: 1 } }";
+    env.submit(&format!("version: 1\nname: t\nstages: {{ a: {stage}, b: {stage} }}\n"));
+    env.queue("t-1/a", Vec::new());
+
+    let answer = ask(&env, "t-1/a");
+    assert!(answer.sentence.contains("held by live replicas of digits"), "{answer:?}");
+    assert_eq!(answer.cheapest_change, "");
+    assert!(deploy_task_warning(&env).contains("held by live replicas of digits"));
+
+    env.node("n2", &[]);
+    env.devices("n2", 1);
+    env.queue("t-1/b", Vec::new());
+    env.place_on("t-1/b", "n2:0");
+    assert_eq!(ask(&env, "t-1/a").cheapest_change, "wait for work on n2 to finish (t-1/b.1:0)");
+    assert_eq!(deploy_task_warning(&env), "");
+}
+
+#[test]
 fn deploy_task_warns_if_vllm_gets_a_mig_instance() {
     let mut env = deploying_run_fixture(0);
     let attempt = env.place("digits@1/replica[0]", &["n1"]);
