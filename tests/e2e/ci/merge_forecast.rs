@@ -88,3 +88,51 @@ fn comment_says_what_merging_will_promote_deploy_or_wait_for() {
     let (_, body) = propose("frozen", &[("README.md", "again")], "app: succeeded");
     assert_contains(&body, "The release will wait for an operator: shop was pinned");
 }
+
+#[test]
+#[ignore = "long: a release and three pull requests"]
+fn comment_warns_only_of_servers_that_no_evaluation_started() {
+    if skip_without(&["git", "python3"]) {
+        return;
+    }
+    let deploy = |name: &str, command: &str| {
+        format!(
+            "  {name}: {{ needs: gate, code: [serve.sh], deploy: {{ name: {name}, model: app@champion, \
+             run: {command} }} }}\n"
+        )
+    };
+    let (head, _) = PIPELINE.split_once("  serve:").expect("a deploy stage");
+    let head = head.replace("version: 2", "version: 3");
+    let pipeline = head
+        .replace("run: sh eval.sh", "server: shop, code: [eval.sh], run: sh eval.sh")
+        + &deploy("shop", "sh serve.sh")
+        + &deploy("twin", "sh serve.sh")
+        + &deploy("other", "sh -e serve.sh");
+    let pipeline = pipeline.replace("  train:\n", "  train:\n    code: [skill, scaling]\n");
+
+    let cluster = Cluster::builder(env!("CARGO_BIN_EXE_runyard")).agents(1).gateway().start();
+    let files = [
+        (FILE, pipeline.as_str()),
+        ("eval.sh", &EVAL.replace("$(cat scaling)", "a")),
+        ("serve.sh", SERVE),
+        ("skill", "180"),
+        ("scaling", "a"),
+    ];
+    let repository = Repository::connect(&cluster, MockKind::GitHub, "app", &files);
+    repository.poll();
+    repository.wait_run("app-1", "succeeded");
+
+    let edited = format!("# edited\n{SERVE}");
+    let failing = pipeline.replace("run: mkdir out", "run: exit 1 && mkdir out");
+    for (branch, extra, state, expected) in [
+        ("started", ("README.md", "one"), "app: succeeded", ["other"].as_slice()),
+        ("cached", ("README.md", "two"), "app: succeeded", &["other"]),
+        ("skipped", (FILE, failing.as_str()), "app: failed", &["shop", "twin", "other"]),
+    ] {
+        let pull = repository.open(MockPullRequest::new(branch), &[("serve.sh", &edited), extra]);
+        let body = repository.wait_comment(pull, state);
+        let is_named = |name: &&str| body.contains(&format!("The server of {name} changed"));
+        let named = Vec::from_iter(["shop", "twin", "other"].into_iter().filter(is_named));
+        assert_eq!(named, expected, "{body}");
+    }
+}

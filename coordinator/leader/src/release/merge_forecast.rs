@@ -23,7 +23,7 @@ use crate::triggers::is_release_ref;
 pub struct MergeForecast {
     /// The sentences of one paragraph, without their full stops.
     pub sentences: Vec<String>,
-    /// Whether a server differs from the one that serves. A pull request's run starts no server.
+    /// Whether a server differs from the one that serves, and no evaluation has started it.
     pub has_untested_server: bool,
 }
 

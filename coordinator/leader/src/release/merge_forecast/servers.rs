@@ -13,11 +13,23 @@ use crate::resolve::model_version;
 const NAMES_SHOWN_MAX: usize = 3;
 
 impl Merge<'_> {
-    /// Says how the server of a deploy stage differs from the one that serves, if it is known to.
+    /// Says how the server of a deploy stage differs from the one that serves, if it is known to and
+    /// no evaluation starts it.
     pub(super) fn untested_server(&self, stage: &Stage) -> Option<String> {
         let deploy = deploy_of(stage)?;
-        let changes = self.server_changes(deploy, &self.server(stage, deploy)?)?;
+        let server = self.server(stage, deploy)?;
+        // Staging and production often have the same server, and an evaluation names only one.
+        let is_same_server = |other: &Stage| {
+            deploy_of(other).is_some_and(|it| {
+                it.model.name == deploy.model.name
+                    && self.server(other, it).as_ref() == Some(&server)
+            })
+        };
+        if self.evaluated_servers().any(|it| it.name == stage.name || is_same_server(it)) {
+            return None;
+        }
 
+        let changes = self.server_changes(deploy, &server)?;
         let (shown, others) = changes.split_at(changes.len().min(NAMES_SHOWN_MAX));
         let names = match (shown.len(), others.len()) {
             (0, _) => return None,
@@ -25,6 +37,20 @@ impl Merge<'_> {
             (_, more) => format!("{} and {more} more", shown.join(", ")),
         };
         Some(format!("The server of {} changed ({names}), and was not started", deploy.name))
+    }
+
+    /// Returns the deploy stages whose server an evaluation has started, or may still start. A cached
+    /// result counts, because its key covers the server.
+    pub(super) fn evaluated_servers(&self) -> impl Iterator<Item = &Stage> {
+        let Self { state, run, .. } = self;
+        run.pipeline.stages.iter().filter_map(|evaluation| {
+            let server = evaluation.server.as_ref()?;
+            let mut tasks = state.stage_tasks(&run.project, &run.name, &evaluation.name);
+            let starts_server = !run.stages.get(&evaluation.name)?.is_final()
+                || tasks
+                    .any(|it| it.cached || it.attempts.iter().any(|it| it.started_at.is_some()));
+            if starts_server { run.pipeline.stage(server.stage.name.as_str()) } else { None }
+        })
     }
 
     /// Returns whether the deployment has the stage's model and server; `None` if that is unknown.

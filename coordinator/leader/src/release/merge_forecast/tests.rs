@@ -1,5 +1,6 @@
 //! Tests what a pipeline file alone says about a merge.
 
+use runyard_state::{CancelRun, Command};
 use runyard_test_state::StateFixture;
 use runyard_types::ProjectName;
 
@@ -54,4 +55,32 @@ fn conditions_are_evaluated_for_the_base_branch_and_approvals_are_named() {
         let text = forecast(&format!("{PIPELINE}    {key}\n"), "main", true);
         assert!(text.ends_with(ending), "{text}");
     }
+}
+
+#[test]
+fn server_counts_as_evaluated_unless_its_evaluation_has_ended_without_starting() {
+    let served = PIPELINE
+        .replace("version: 2", "version: 3")
+        .replace("results: rows.csv", "results: rows.csv, server: serve");
+    let pipeline = format!(
+        "{served}  other: {{ needs: gate, deploy: {{ name: other, model: m@champion, run: x }} }}\n"
+    );
+    let evaluated = |env: &StateFixture| {
+        let run = env.state.runs.values().next().expect("the run");
+        let merge = Merge::new(&NoSnapshots, &env.state, run, "main", None);
+        Vec::from_iter(merge.evaluated_servers().map(|stage| stage.name.to_string()))
+    };
+
+    let mut env = StateFixture::finalized();
+    env.submit(&pipeline);
+    assert_eq!(evaluated(&env), ["serve"], "it may still start");
+
+    let (project, run) = env.state.runs.keys().next().expect("a run").clone();
+    let (reason, principal) = ("it hangs".into(), "ann".into());
+    env.ok(Command::CancelRun(CancelRun { project, run, reason, principal }));
+    assert_eq!(evaluated(&env), [""; 0]);
+
+    let task = env.state.tasks.get_mut(&runyard_test_state::task("p-1/eval")).expect("a task");
+    std::sync::Arc::make_mut(task).cached = true;
+    assert_eq!(evaluated(&env), ["serve"]);
 }
