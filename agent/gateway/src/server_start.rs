@@ -20,7 +20,8 @@ impl ProbeFailure {
         let remedy = match self.likely_cause {
             None => return self.problem.clone(),
             Some(LikelyCause::WrongPath) => {
-                "set `ready.path` to a path that answers GET with 200, or add one to the server"
+                "set `ready.path` to a path that answers GET with 200, or accept any status below \
+                 500 with `ready: { status: any }`"
             }
             Some(LikelyCause::NotListening) => {
                 "if the server has loaded, make it listen on $HOST and $PORT; if it needs longer \
