@@ -654,9 +654,16 @@ export interface Deployment {
   published: boolean;
   gateways_keeping_keys: string[];
   pins: ReleasePin[];
+  hotfix_advice: string;
   capture?: CaptureStatus;
   required_approval: string;
   live?: LiveReport;
+}
+
+export interface DeploymentEndpoint {
+  deployment: string;
+  addresses: string[];
+  requires_key: boolean;
 }
 
 export interface DeploymentTraffic {
@@ -1898,6 +1905,7 @@ export interface Replica {
   address: string;
   ready: boolean;
   state: string;
+  starting_server?: StartingServer;
 }
 
 export interface Repository {
@@ -2366,6 +2374,12 @@ export interface StartRunRequest {
   idempotency_key: string;
 }
 
+export interface StartingServer {
+  worker: string;
+  last_probe: string;
+  is_slow: boolean;
+}
+
 export interface StatusRequest {
 }
 
@@ -2526,6 +2540,8 @@ export interface Task {
   is_uploading_kept: boolean;
   check_result: string;
   drift_json: string;
+  starting_server?: StartingServer;
+  endpoint?: DeploymentEndpoint;
 }
 
 export interface TokenInfo {

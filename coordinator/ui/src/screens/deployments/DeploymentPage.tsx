@@ -18,6 +18,7 @@ import { Revisions } from "./Revisions";
 import { RollbackButton } from "./Rollback";
 import { canRollBack, servingRevision } from "./rollout";
 import { RolloutCard } from "./RolloutCard";
+import { StartingReplica } from "./StartingReplica";
 import { hasGatewayTraffic, shownState } from "./status";
 import { chosenTab, TABS } from "./tabs";
 import { formatTokens } from "./tokens";
@@ -44,6 +45,7 @@ export function DeploymentPage({ name }: { name: string }) {
             <HealthNotices deployment={shown} />
             <WaitingReleaseNotice deployment={shown} />
             <RolloutCard deployment={shown} />
+            <StartingReplica deployment={shown} />
             <Tabs tabs={TABS.map((it) => ({ ...it, href: links.deployment(name, { tab: it.id }) }))} current={tab} />
             {tab === "" && <Overview deployment={shown} updatedMs={query.updatedMs} />}
             {tab === "releases" && <Releases kind="deployment" name={name} />}

@@ -32,7 +32,7 @@ export function Explanation({ run, finding: { target, stage, task, alike } }: { 
   // The cached answer may describe the task's previous state.
   const why = data && isFinal(data) === isFinal(subject) ? data : undefined;
   const attempt = task?.attempts.at(-1);
-  const worker = hasFailed(subject) ? why?.log : state === "running" ? defaultWorker(attempt)?.key : undefined;
+  const worker = hasFailed(subject) ? why?.log : (task?.starting_server?.worker ?? (state === "running" ? defaultWorker(attempt)?.key : undefined));
   const earlier = !isFinal(subject) && task?.attempts.findLast(({ outcome }) => outcome && outcome !== "succeeded");
   // The heading has the outcome, and the line about the attempt has the exit code.
   const sentence = why?.sentence.replace(/^it (failed|ended in an infrastructure error): (exit status (\d+)\n(?=.*exit code \3\b))?/, "") ?? subject.reason;
@@ -52,7 +52,7 @@ export function Explanation({ run, finding: { target, stage, task, alike } }: { 
       {sentence && <p><Message text={sentence} /></p>}
       {error && <p class="muted">No further explanation is available: {error.message}</p>}
       {why && <WaitDetails why={why} />}
-      {worker && <LogTail worker={worker} count={hasFailed(subject) ? FAILURE_LINES : PROGRESS_LINES} />}
+      {worker && <LogTail worker={worker} count={hasFailed(subject) || task?.starting_server ? FAILURE_LINES : PROGRESS_LINES} />}
       {earlier && <p class="muted">Attempt <a href={links.logs(earlier.key)}>{attemptNumber(earlier)}</a> did not succeed: {earlier.reason || earlier.outcome}</p>}
     </section>
   );

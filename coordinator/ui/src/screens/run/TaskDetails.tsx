@@ -42,6 +42,7 @@ export function TaskDetails({ run, stage, task }: { run: Run; stage: Stage; task
           <Facts
             items={[
               ["Reason", task.reason && <Message text={task.reason} />],
+              ["Address", task.endpoint?.addresses.map((it) => <div key={it}><code>{it}</code></div>)],
               ["Checks", task.check_result],
               ["Warning", task.warning && <span class="warn"><Message text={task.warning} /></span>],
               ["Cache", task.cache_reason && <Message text={`${task.cached ? "hit" : "miss"}: ${task.cache_reason}`} />],
