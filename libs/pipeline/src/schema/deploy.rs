@@ -24,6 +24,7 @@ schema_keywords! {
     enum Preset { Vllm, Mlflow, Triton, }
     enum Protocol { Http, Grpc, None, }
     enum Strategy { Canary, BlueGreen, Shadow, }
+    enum ReadyStatus { Any, }
     enum OnAlarm { Notify, Rollback, Run, }
 }
 
@@ -121,6 +122,9 @@ schema_maps! {
     struct Ready {
         /// The HTTP path that returns a 2xx status when the server is ready. Default: `/`.
         path: Option<String>,
+        /// With `any`, the server is ready when it answers `GET /`, even with 404 or 501, unless that is
+        /// another 5xx status. For a server without a health check.
+        status: Option<ReadyStatus>,
         /// The service to name in the gRPC health check. Default: the server as a whole.
         service: Option<String>,
         /// A shell command that exits with 0 when the replica is ready.

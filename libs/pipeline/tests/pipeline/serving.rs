@@ -163,6 +163,19 @@ fn ready_selects_one_check() {
 }
 
 #[test]
+fn ready_with_any_status_has_no_path() {
+    let path = |keys| parsed_deploy(&deploy(keys)).ready.path;
+    assert_eq!([path("ready: { status: any }"), path("ready: { within: 1m }")], ["", "/"]);
+    for (keys, message) in [
+        ("ready: { status: any, path: /up }", "cannot have both"),
+        ("ready: { status: ok }", "`status`"),
+        ("protocol: grpc, ready: { status: any }", "without `protocol: http`"),
+    ] {
+        assert!(only(&deploy(keys)).contains(message), "{keys}");
+    }
+}
+
+#[test]
 fn replay_needs_capture_but_no_steps() {
     let file = |keys| version_2(&deploy(&format!("capture: {{ to: t }}, rollout: {{ {keys} }}")));
     let parsed = parsed_deploy(&file("replay: 2000"));

@@ -16,7 +16,7 @@ const TIMEOUT_DEFAULT: DurationMs = DurationMs(5 * 60_000);
 /// Maximum length of `log` and `service`, in bytes.
 const LINE_BYTES_MAX: usize = 256;
 /// The keys that each select a kind of check.
-const CHECK_KEYS: [&str; 5] = ["path", "service", "exec", "file", "log"];
+const CHECK_KEYS: [&str; 6] = ["path", "status", "service", "exec", "file", "log"];
 
 const READY: MapShape = MapShape::new("`ready`", schema::deploy::Ready::KEYS);
 
@@ -60,7 +60,7 @@ pub(super) fn read_ready(
 
     let Some(fields) = cx.fields(node, &READY) else { return settings };
     if protocol != Protocol::Http {
-        reject_keys(cx, fields, &["path", "warm-up"], "without `protocol: http`");
+        reject_keys(cx, fields, &["path", "status", "warm-up"], "without `protocol: http`");
     }
     if protocol != Protocol::Grpc {
         reject_keys(cx, fields, &["service"], "without `protocol: grpc`");
@@ -69,6 +69,10 @@ pub(super) fn read_ready(
 
     if let Some(path) = fields.get("path").and_then(|node| read_url_path(cx, node)) {
         settings.probe.path = path;
+    }
+    if fields.get("status").and_then(|node| cx.choice(node, "`status`", &[("any", ())])).is_some() {
+        // Without a path, a probe accepts any response to `GET /` that is no server error.
+        settings.probe.path.clear();
     }
     if let Some(timeout) = read_duration(cx, fields, "within") {
         settings.probe.within = timeout;
