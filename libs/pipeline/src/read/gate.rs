@@ -237,7 +237,7 @@ fn read_anchor(
     let model = fields.require(cx, "model").and_then(|node| read_model(cx, node));
     let margin = fields.require(cx, "margin").and_then(|node| {
         draft.spans.insert(StagePart::AnchorMargin, node.span.clone());
-        read_margin(cx, node)
+        read_margin(cx, node, /* metric */ None)
     });
     let (model, margin) = (model?, margin?);
 

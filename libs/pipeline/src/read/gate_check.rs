@@ -54,7 +54,7 @@ pub(super) fn read_check(
 
     let min = fields.get("min").and_then(|node| cx.ratio(node, "`min`"));
     let max = fields.get("max").and_then(|node| cx.ratio(node, "`max`"));
-    let margin = fields.get("margin").and_then(|node| read_margin(cx, node));
+    let margin = fields.get("margin").and_then(|node| read_margin(cx, node, metric));
     check_bounds(cx, name, fields, has_baseline);
     if let (Some(low), Some(high), Some(node)) = (min, max, fields.get("max"))
         && low > high
@@ -125,7 +125,12 @@ fn read_stat(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
 }
 
 /// Parses the `margin:` of a check or of an anchor, which is a gate's fixed second baseline model.
-pub(super) fn read_margin(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<f64> {
+/// `metric` is the one to which it applies, if there is only one.
+pub(super) fn read_margin(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    metric: Option<&str>,
+) -> Option<f64> {
     if let YamlValue::Text(text) = &node.value
         && text.ends_with('%')
     {
@@ -134,10 +139,16 @@ pub(super) fn read_margin(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<f
             excerpt(text)
         );
         cx.error(Code::OutOfRange, &node.span, message);
-        cx.help(format!(
-            "use percentage points: `{}pt`",
-            excerpt(text.trim_end_matches('%').trim_end())
-        ));
+        let is_error = |it: KnownMetric| it.lower_is_better && !it.is_share;
+        cx.help(match metric {
+            Some(name) if KnownMetric::of(name).is_some_and(is_error) => {
+                format!("write how much `{}` may grow, as a number in its own unit", excerpt(name))
+            }
+            _ => {
+                let number = excerpt(text.trim_end_matches('%').trim_end());
+                format!("use percentage points: `{number}pt`")
+            }
+        });
         return None;
     }
 

@@ -73,6 +73,12 @@ fn ordinary_checks_have_no_findings() {
 }
 
 #[test]
+fn margin_in_percent_gets_advice_in_the_unit_of_its_metric() {
+    assert_finding(&compared("mae, margin: 5%"), "error[", "as a number in its own unit");
+    assert_finding(&compared("f1, margin: 5%"), "error[", "`5pt`");
+}
+
+#[test]
 fn doubtful_checks_are_accepted_with_a_warning() {
     for (check, code, part) in [
         ("bleu, margin: 2", "RY0507", "a higher `bleu` counts as better"),

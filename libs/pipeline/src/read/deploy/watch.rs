@@ -107,7 +107,9 @@ fn read_live_signal<T: Default>(
 
 fn read_quality(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<QualityWatch> {
     let fields = cx.fields(node, &QUALITY)?;
-    Some(QualityWatch { margin: fields.get("margin").and_then(|node| read_margin(cx, node)) })
+    let margin =
+        fields.get("margin").and_then(|node| read_margin(cx, node, /* metric */ None));
+    Some(QualityWatch { margin })
 }
 
 fn read_drift(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<DriftWatch> {
