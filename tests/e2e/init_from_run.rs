@@ -15,6 +15,59 @@ open(os.environ["RUNYARD_METRICS"], "a").write('{"loss": 0.25}\n')
 const INSTALL: &str = "python3 -m venv --without-pip venv && home=$PWD && cd venv/lib/*/site-packages \
                        && echo $home/code/src > net.pth";
 
+/// Saves a model and its preprocessor in the root, where the repository has old ones.
+const TRAIN_IN_ROOT: &str = "open('limit.pkl', 'w').write('25'); open('scale.txt', 'w').write('1')";
+/// Has only `POST`, so that `GET /` gets 501.
+const SERVE: &str = r#"
+import http.server, json, os
+limit, scale = int(open("limit.pkl").read()), int(open("scale.txt").read())
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        row = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        self.send_response_only(200)
+        self.end_headers()
+        self.wfile.write(json.dumps({"large": row["x"] * scale >= limit}).encode())
+http.server.HTTPServer((os.environ["HOST"], int(os.environ["PORT"])), Handler).serve_forever()
+"#;
+
+#[test]
+fn three_commands_give_a_judged_deployment() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (home, code) = (dir.path(), dir.path().join("toy"));
+    let _sweeper = ProcessSweeper::of(home);
+    let rows = String::from_iter((0..50).map(|x| format!("{x},{}\n", u8::from(x >= 25))));
+    let test_data = format!("x,large\n{rows}");
+    let sources = [("train.py", TRAIN_IN_ROOT), ("serve.py", SERVE), ("test.csv", &test_data)];
+    write_files(&code, &sources);
+    write_files(&code, &[("limit.pkl", "999"), ("scale.txt", "0")]);
+    let user = UserHome::new(BINARY, &code, home.join("cache"));
+    write_files(&code, &[(".runyardignore", "/.config/")]);
+    let dev = user.dev(&["--agents", "1"]);
+
+    user.cli(&["run", "--", "python3", "train.py"]).exits(0);
+    let init = ["init", "--from-run=toy-1", "--serve=python3 serve.py", "--test-data=test.csv"];
+    assert!(user.cli(&init).exits(3).stderr.contains("--label, --metric, --bound, --margin"));
+    assert!(!code.join("runyard.yaml").exists() && !code.join("runyard_eval.py").exists());
+    let scoring = ["--label=large", "--metric=accuracy", "--bound=0.8", "--margin=2pt", "--force"];
+    let init = [&init[..], &scoring].concat();
+    assert!(user.cli(&init).exits(0).stderr.contains("fill in predict() in runyard_eval.py"));
+
+    let script = fs_err::read_to_string(code.join("runyard_eval.py")).expect("is written");
+    let answer = "return post_json('/predict', example)['large']  #";
+    write_files(&code, &[("runyard_eval.py", &script.replace("raise SystemExit", answer))]);
+    assert!(user.cli(&init).exits(0).stderr.contains("kept runyard_eval.py"));
+    user.cli(&["validate", "--strict"]).exits(0);
+    let run = user.cli(&["run"]).exits(0);
+    assert!(!run.stderr.contains("warning"), "{run}");
+
+    let gateway = dev.told("gateway").split('/').nth(2).expect("an address");
+    let ask = "import sys, urllib.request as u; opener = u.build_opener(u.ProxyHandler({})); \
+               print(opener.open(sys.argv[1], b'{\"x\": 30}').read().decode())";
+    let url = format!("http://{gateway}/toy/predict");
+    let answer = Command::new("python3").args(["-c", ask, &url]).output().expect("python3 starts");
+    assert_eq!(CliOutput::new(url, answer).exits(0).stdout.trim(), r#"{"large": true}"#);
+}
+
 #[test]
 fn other_cluster_warns_of_the_active_environment_and_refuses_a_named_one() {
     let (cluster, dir) = (Cluster::shared(BINARY), tempfile::tempdir().expect("a directory"));

@@ -13,7 +13,7 @@ use std::path::Path;
 use runyard_pipeline::WandbSweep;
 
 pub(super) use dvc::compose as from_dvc;
-pub(super) use from_run::compose as from_run;
+pub(super) use from_run::{check as check_from_run, compose as from_run};
 
 use crate::gap::PipelineGap;
 use crate::job::Job;

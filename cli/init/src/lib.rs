@@ -5,7 +5,8 @@
 //! classifies them. `switches` finds the defaults of its booleans,
 //! and `dvc` reads DVC's files. `job` interprets a command that the user names or the project
 //! declares, with `shell`, and `candidates` lists such commands. `compose` turns the result into YAML.
-//! It also does that for an `observed` run, which needs none of this analysis.
+//! It also does that for an `observed` run, which needs none of this analysis. The user's
+//! `release_options` and `metric` then add an evaluation, a gate and a deployment.
 //!
 //! Invariant: this crate never executes the repository's code and writes no file. What it cannot
 //! determine is a [`PipelineGap`].
@@ -15,14 +16,17 @@ mod candidates;
 mod compose;
 mod dataclass;
 mod dvc;
+mod error;
 mod gap;
 mod ignore;
 mod job;
+mod metric;
 mod observed;
 mod options;
 mod paths;
 mod python;
 mod random_text;
+mod release_options;
 mod repository;
 mod role;
 mod shell;
@@ -34,9 +38,12 @@ use std::path::Path;
 use runyard_pipeline::{Severity, WandbSweep};
 
 pub use candidates::Candidates;
+pub use error::InitError;
 pub use gap::PipelineGap;
 pub use ignore::NAME as IGNORE_FILE_NAME;
+pub use metric::{GateMetric, METRIC_NAMES};
 pub use observed::{AdhocSubmission, ObservedPython, ObservedRun};
+pub use release_options::{EVALUATION_SCRIPT, EVALUATION_SCRIPT_NAME, ReleaseOptions, Scoring};
 pub use repository::DataPath;
 pub use shell::command_from_arguments;
 pub use switches::{ScriptSwitches, SwitchDefault};
@@ -138,19 +145,30 @@ pub fn generate_from_command(
     Ok(with_findings(root, repository, composed))
 }
 
-/// Generates a pipeline called `name` that repeats `run` in the repository at the absolute path `root`.
+/// Generates a pipeline called `name` that repeats `run` in the repository at the absolute path `root`,
+/// and judges and deploys its model as `options` say.
 ///
 /// # Errors
-/// Fails, with the cause and the remedy, if the command cannot be written without its credentials.
+/// Fails if a command cannot be written without its credentials, or `options` do not fit the run.
 pub fn generate_from_run(
     root: &Path,
     name: &str,
     run: &ObservedRun,
-) -> Result<GeneratedPipeline, String> {
-    let (composed, environment_file) = compose::from_run(run, name)?;
-    let generated = with_findings(root, repository::list(root), composed);
+    options: &ReleaseOptions,
+) -> Result<GeneratedPipeline, InitError> {
+    let repository = repository::list(root);
+    let (composed, environment_file) = compose::from_run(run, options, &repository, name)?;
+    let generated = with_findings(root, repository, composed);
     // The pipeline must get the same code as the run.
     Ok(GeneratedPipeline { environment_file, ignore_text: None, ..generated })
+}
+
+/// Checks `options` before their `scoring` is known.
+///
+/// # Errors
+/// Fails if [`generate_from_run`] would.
+pub fn check_release_options(run: &ObservedRun, options: &ReleaseOptions) -> Result<(), InitError> {
+    compose::check_from_run(run, options)
 }
 
 /// Lists the commands that may train the model of the repository at the absolute path `root`.

@@ -71,6 +71,8 @@ pub struct ObservedRun {
     pub written_files: Vec<String>,
     /// The names of the declared outputs in which the command left files.
     pub filled_outputs: BTreeSet<String>,
+    /// The paths of those outputs that are a single file.
+    pub file_outputs: BTreeSet<String>,
     /// The names of the models that it logged to MLflow.
     pub logged_models: BTreeSet<String>,
     /// The last value of each metric.

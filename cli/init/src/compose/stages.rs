@@ -331,7 +331,7 @@ fn looks_like_file(path: &str) -> bool {
 }
 
 /// Comments out `block` so that removing `# ` restores it. Existing comments are unchanged.
-fn comment_out(block: &str) -> String {
+pub(super) fn comment_out(block: &str) -> String {
     let comment_line = |line: &str| {
         if line.trim_start().starts_with('#') || line.is_empty() {
             format!("{line}\n")

@@ -2,12 +2,14 @@
 
 mod ask;
 mod from_run;
+mod release;
+mod test_data;
 
 use std::path::{Path, PathBuf};
 
 use runyard_client::{CommandContext, files};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
-use runyard_init::PipelineGap;
+use runyard_init::{EVALUATION_SCRIPT, EVALUATION_SCRIPT_NAME, InitError, PipelineGap};
 use runyard_output::{OutputFormat, count, escape_controls};
 use runyard_pipeline::WandbSweep;
 
@@ -30,7 +32,7 @@ pub(crate) struct Args {
     /// Convert this W&B sweep file instead of searching for scripts
     #[arg(long, value_name = "FILE")]
     from_wandb: Option<PathBuf>,
-    /// Overwrite an existing runyard.yaml, and the list of packages that --from-run writes
+    /// Overwrite an existing runyard.yaml, and the list of packages that --from-run writes; never runyard_eval.py
     #[arg(long)]
     force: bool,
     /// Print the file instead of writing it
@@ -42,21 +44,24 @@ pub(crate) struct Args {
     /// The command that trains the model, as you run it in DIR [default: ask on a terminal, or detect it]
     #[arg(last = true, value_name = "COMMAND", conflicts_with = "from_wandb")]
     command: Vec<String>,
+    #[command(flatten)]
+    release: release::ReleaseArgs,
 }
 
 /// Runs `runyard init`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let (run_pipeline, observed) = match &args.from_run {
-        Some(run) => Some(Box::pin(from_run::observe(env, run)).await?).unzip(),
-        None => (None, None),
+    let observed = match &args.from_run {
+        Some(run) => Some(Box::pin(from_run::observe(env, run)).await?),
+        None => None,
     };
     let dir = match (&args.dir, &observed) {
         (Some(dir), _) => dir.as_path(),
-        (None, Some(run)) => from_run::directory_of(run)?,
+        (None, Some(observed)) => from_run::directory_of(&observed.run)?,
         (None, None) => Path::new("."),
     };
     let root = fs_err::canonicalize(dir)
         .context(CliErrorKind::NotFound, || format!("cannot find directory `{}`", dir.display()))?;
+    let run_pipeline = observed.as_ref().map(|observed| observed.pipeline.clone());
     let name = args.name.clone().or(run_pipeline).unwrap_or_else(|| pipeline_name_for_dir(&root));
     runyard_types::PipelineName::new(&name).map_err(|error| {
         CliError::usage(error.to_string()).help("choose another name with --name")
@@ -65,12 +70,15 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let file = root.join(DEFAULT_NAME);
     check_overwrite(&args, &file)?;
 
-    let unusable = |reason: String| {
-        CliError::usage(format!("cannot use the command: {}", escape_controls(&reason)))
-            .help("nothing was written")
-    };
+    let unusable = |reason| release::usage_error(InitError::unusable_command(reason));
+    let mut scoring = None;
     let generated = match (&observed, &args.from_wandb) {
-        (Some(run), _) => runyard_init::generate_from_run(&root, &name, run).map_err(unusable)?,
+        (Some(observed), _) => {
+            let options = Box::pin(release::options(env, &args.release, &root, observed)).await?;
+            scoring = options.test_data.is_some().then(|| options.scoring.clone());
+            runyard_init::generate_from_run(&root, &name, &observed.run, &options)
+                .map_err(release::usage_error)?
+        }
         (None, Some(path)) => {
             runyard_init::generate_from_wandb(&root, &name, &wandb_sweep(env, path)?)
         }
@@ -83,6 +91,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     };
     validate_generated(&generated.text)?;
     let is_complete = generated.gaps.is_empty();
+    let script = scoring.as_ref().map(|_| root.join(EVALUATION_SCRIPT_NAME));
 
     if args.dry_run && !env.printer.is_structured_format() {
         env.printer.write_stdout(generated.text.as_bytes())?;
@@ -94,6 +103,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             files::write_file_atomically(&path, text, 0o644)?;
             env.printer.note(&format!("✓ wrote {}", relative_path(&path)));
             from_run::include_in_snapshot(env, &root, name)?;
+        }
+        if let Some(path) = &script {
+            write_evaluation_script(env, path)?;
+            from_run::include_in_snapshot(env, &root, EVALUATION_SCRIPT_NAME)?;
         }
         files::write_file_atomically(&file, &generated.text, 0o644)?;
         env.printer.note(&if is_complete {
@@ -117,6 +130,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         "complete": is_complete,
         "gaps": generated.gaps.iter().map(gap_json).collect::<Vec<_>>(),
         "written": !args.dry_run,
+        "evaluation_script": script.as_ref().map(|path| path.display().to_string()),
     }))?;
 
     if !generated.imported.is_empty() {
@@ -145,6 +159,16 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         path if path == DEFAULT_NAME => "runyard run".to_owned(),
         path => format!("runyard run -f {}", runyard_text::shell_quote_if_needed(&path)),
     };
+    let next = match script.filter(|path| is_unfilled(path)) {
+        Some(path) => format!("fill in predict() in {}, then: {next}", relative_path(&path)),
+        None => next,
+    };
+    if let Some(runyard_init::Scoring { metric, .. }) =
+        scoring.filter(|it| it.metric.needs_probabilities())
+    {
+        let name = escape_controls(metric.name());
+        env.printer.note(&format!("  note: for {name}, predict() must return probabilities"));
+    }
     if is_complete {
         env.printer.suggest_command(&next);
         return Ok(ExitOutcome::OK);
@@ -158,6 +182,25 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
     env.printer.suggest_command(&format!("fill in the gaps, then: {next}"));
     Ok(if args.strict { ExitOutcome::of(CliErrorKind::Usage) } else { ExitOutcome::OK })
+}
+
+/// Writes the evaluation script, unless a file has its name.
+fn write_evaluation_script(env: &CommandContext, path: &Path) -> Result<()> {
+    let name = relative_path(path);
+    if path.symlink_metadata().is_ok() {
+        env.printer.note(&format!(
+            "  kept {name}; if the stage `eval` has `server:`, predict() must ask that server"
+        ));
+        return Ok(());
+    }
+    files::write_file_atomically(path, EVALUATION_SCRIPT, 0o644)?;
+    env.printer.note(&format!("✓ wrote {name}"));
+    Ok(())
+}
+
+/// Returns whether the evaluation script is still as it was generated, or does not exist yet.
+fn is_unfilled(path: &Path) -> bool {
+    fs_err::read(path).ok().is_none_or(|text| text == EVALUATION_SCRIPT.as_bytes())
 }
 
 /// Fails if writing `path` would replace a file without `--force`.

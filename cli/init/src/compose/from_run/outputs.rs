@@ -1,25 +1,18 @@
-//! Chooses the outputs that keep the files which a run wrote.
-//!
-//! A stage starts without the snapshot's files at its outputs' paths, and fails if an output is
-//! missing. A path must therefore cover no code, and still match when a number in a name changes.
+//! Names the outputs that keep the files which a run wrote.
 
 use std::collections::BTreeSet;
 
 use runyard_pipeline::output_path::{OutputMatcher, literal_dir};
 use runyard_pipeline::variable_suffix;
-use runyard_text::{numbered_name_globs, shell_quote_if_needed};
 use serde_json::{Map, Value, json};
 
 use super::super::yaml;
+use super::model::{self, ModelSource};
+use super::paths::{self, summarize};
+use crate::error::InitError;
 use crate::job::Job;
 use crate::observed::ObservedRun;
-use crate::repository::{MODEL_EXTENSIONS, folder_of};
-
-const OUTPUTS_MAX: usize = 24;
-/// A name with this many digits is taken to hold a date or a time.
-const TIMESTAMP_DIGITS_MIN: usize = 6;
-/// Files that only keep their directory in git. A stage gets that directory, empty.
-const PLACEHOLDERS: [&str; 3] = [".gitkeep", ".keep", ".gitignore"];
+use crate::release_options::ReleaseOptions;
 
 pub(super) struct DeclaredOutputs {
     pub(super) outputs: Map<String, Value>,
@@ -27,53 +20,98 @@ pub(super) struct DeclaredOutputs {
     pub(super) mkdir_line: String,
     /// The assumptions that rest only on file names.
     pub(super) guesses: Vec<String>,
+    pub(super) model: Option<ModelOutput>,
+    /// The name of the output with the test data, if the run wrote it.
+    pub(super) test_output: Option<String>,
 }
 
-/// Returns the outputs, with those of `declared` that the run confirmed.
+/// The output that is judged and deployed.
+pub(super) struct ModelOutput {
+    pub(super) output: String,
+    /// The directory in which training saved its files. `None` for a model in MLflow.
+    pub(super) dir: Option<String>,
+}
+
+/// Returns the outputs, with those of its `--out` flags that the run confirmed.
+///
+/// # Errors
+/// Fails if `options` ask for an evaluation, and the model or the test data cannot be given to it.
 pub(super) fn declare(
     run: &ObservedRun,
-    declared: Option<Value>,
+    options: &ReleaseOptions,
     job: &mut Job,
-) -> DeclaredOutputs {
-    let mut outputs = declared.and_then(|it| it.as_object().cloned()).unwrap_or_default();
-    outputs.retain(|name, _| {
-        let is_wrong = !run.filled_outputs.contains(name) && !run.written_files.is_empty();
-        job.notes.extend(is_wrong.then(|| format!("the run wrote nothing to its `--out {name}`")));
-        !is_wrong
-    });
-    let declared = Vec::from_iter(outputs.values().filter_map(|it| it["path"].as_str()));
-    let paths = choose_paths(run, &declared, job);
-    let all_paths = declared.iter().copied().chain(paths.iter().map(String::as_str));
-    let mkdir_line =
-        restore_directories(run, &Vec::from_iter(all_paths.map(OutputMatcher::new)), job);
+) -> Result<DeclaredOutputs, InitError> {
+    let confirmed = confirmed_outputs(run, job);
+    let declared =
+        confirmed.iter().filter_map(|(name, it)| Some((name.as_str(), it["path"].as_str()?)));
+    let declared = Vec::from_iter(declared);
+    let test_path = written_test_data(run, options, &declared)?;
 
-    let mut found = Vec::new();
-    let mut guesses = Vec::new();
-    for path in &paths {
-        let matcher = OutputMatcher::new(path);
-        let is_model = run.written_files.iter().any(|it| is_model_file(it) && matcher.covers(it));
-        let parts = path.rsplit('/').next().unwrap_or_default().replace("[0-9]", "");
-        let mut words = parts.split(['.', '*']).chain([literal_dir(path)]);
-        let name = words.find(|word| word.contains(char::is_alphabetic)).unwrap_or_default();
-        let output = if is_model { json!({ "path": path, "type": "model" }) } else { json!(path) };
-        guesses.extend(is_model.then(|| format!("`{path}` holds a model")));
-        guesses.extend(path.contains('*').then(|| format!("the numbers in `{path}` may change")));
-        found.push((yaml::identifier(name, "files"), output));
-    }
-    for name in &run.logged_models {
-        found.push((yaml::identifier(name, "logged"), json!({ "logged-model": name })));
-    }
+    let reserved = Vec::from_iter(declared.iter().map(|(_, path)| *path).chain(test_path));
+    let mut paths = paths::choose(run, &reserved, job);
+    let chosen = model::choose(run, options, &declared, &mut paths)?;
+    let all_paths = reserved.iter().copied().chain(paths.iter().map(String::as_str));
+    let mkdir_line = paths::restore_directories(
+        run,
+        &Vec::from_iter(all_paths.map(OutputMatcher::new)),
+        &declared,
+        job,
+    );
 
-    // An output with the name `model` is one, whatever it holds.
-    let has_one_model = found.iter().filter(|(_, output)| output.is_object()).count() == 1;
+    let mut outputs = confirmed.clone();
     let taken = outputs.keys().map(String::as_str).chain(["results"]);
     let mut taken = BTreeSet::from_iter(taken.map(variable_suffix));
-    found.sort_by_key(|(_, output)| !output.is_object());
-    for (name, output) in found {
-        let name = if has_one_model && output.is_object() { "model" } else { &name };
-        outputs.insert(yaml::claim_unique_name(name, &mut taken), output);
+    let mut add = |name: &str, output: Value| {
+        let name = yaml::claim_unique_name(name, &mut taken);
+        outputs.insert(name.clone(), output);
+        name
+    };
+
+    let model = chosen.as_ref().map(|source| match source {
+        ModelSource::Logged(name) => {
+            ModelOutput { output: add("model", json!({ "logged-model": name })), dir: None }
+        }
+        ModelSource::Path(path) => {
+            let name =
+                declared.iter().find(|(_, it)| it == path).map(|(name, _)| (*name).to_owned());
+            let output = name.unwrap_or_else(|| add("model", json!({ "path": path })));
+            ModelOutput { output, dir: Some(model::directory(run, path)) }
+        }
+    });
+    let test_output = test_path.map(|path| add("test", json!(paths::escape(path))));
+
+    let mut guesses = Vec::new();
+    for path in &paths {
+        let is_chosen = chosen == Some(ModelSource::Path(path.clone()));
+        let is_model = is_chosen || model::holds_model(run, path);
+        if is_model && options.model_paths.is_empty() {
+            guesses.push(format!("`{path}` holds a model"));
+        }
+        if path.trim_end_matches("}*").contains('*') {
+            guesses.push(format!("the numbers in `{path}` may change"));
+        }
+        if !is_chosen {
+            let output =
+                if is_model { json!({ "path": path, "type": "model" }) } else { json!(path) };
+            add(&name_for(path), output);
+        }
+    }
+    for name in
+        run.logged_models.iter().filter(|it| chosen != Some(ModelSource::Logged((*it).clone())))
+    {
+        add(&yaml::identifier(name, "logged"), json!({ "logged-model": name }));
+    }
+    if let Some(ModelOutput { output, dir: Some(_) }) = &model
+        && let Some(Value::Object(keys)) = outputs.get_mut(output)
+    {
+        keys.insert("type".into(), json!("model"));
     }
 
+    if options.test_data.is_some()
+        && let Some(source) = &chosen
+    {
+        describe_model(run, source, test_path, job);
+    }
     if outputs.is_empty() && run.gaps.is_empty() {
         job.todos.push(
             "the run left no file in its directory, so nothing is kept: make the command save its \
@@ -81,110 +119,90 @@ pub(super) fn declare(
                 .into(),
         );
     }
-    DeclaredOutputs { outputs, mkdir_line, guesses }
+    Ok(DeclaredOutputs { outputs, mkdir_line, guesses, model, test_output })
 }
 
-/// Returns whether `path` is named like a model. Downloaded datasets have the same extensions.
-fn is_model_file(path: &str) -> bool {
-    let is_data = |dir| matches!(dir, "data" | "dataset" | "datasets");
-    let mut extensions = file_name(path).split('.').skip(1);
-    extensions.any(|it| MODEL_EXTENSIONS.contains(&it)) && !folder_of(path).split('/').any(is_data)
+/// Returns the outputs of the run's `--out` flags, without those that it did not use.
+fn confirmed_outputs(run: &ObservedRun, job: &mut Job) -> Map<String, Value> {
+    let declared = run.submission.stage.get("outputs").and_then(Value::as_object);
+    let mut outputs = declared.cloned().unwrap_or_default();
+    outputs.retain(|name, _| {
+        let is_wrong = !run.filled_outputs.contains(name) && !run.written_files.is_empty();
+        job.notes.extend(is_wrong.then(|| format!("the run wrote nothing to its `--out {name}`")));
+        !is_wrong
+    });
+    outputs
 }
 
-/// Returns paths and patterns that cover the written files, and do not overlap `declared`.
-fn choose_paths(run: &ObservedRun, declared: &[&str], job: &mut Job) -> Vec<String> {
-    // The command probably reads a source or configuration file that it rewrites.
-    let is_code = |path: &&str| {
-        let endings = [".py", ".sh", ".ipynb", ".yaml", ".yml", ".toml", ".cfg", ".ini", ".md"];
-        run.code_files.contains(*path) && endings.iter().any(|ending| path.ends_with(ending))
-    };
-    let (rewritten, mut files): (Vec<&str>, Vec<&str>) =
-        run.written_files.iter().map(String::as_str).partition(is_code);
-    if !rewritten.is_empty() {
-        job.notes.push(format!("changes to code are not kept: {}", summarize(&rewritten)));
-    }
-
-    let written = BTreeSet::from_iter(files.iter().copied());
-    let inputs = run.submission.stage.contains_key("inputs").then_some("inputs").into_iter();
-    let others = inputs.chain(declared.iter().copied()).map(|it| it.trim_start_matches("./"));
-    let code = run.code_files.iter().map(String::as_str);
-    let code = code.filter(|it| !written.contains(it) && !PLACEHOLDERS.contains(&file_name(it)));
-    let occupied = BTreeSet::from_iter(code.chain(others).flat_map(prefixes));
-
-    let mut paths: Vec<String> = Vec::new();
-    while let Some(file) = files.first().copied().filter(|_| paths.len() < OUTPUTS_MAX) {
-        let root = prefixes(file).find(|it| !occupied.contains(it)).unwrap_or(file);
-        let mut words = job.run.split(['/', ' ', '=', '\'', '"']);
-        let is_fixed = words.any(|word| word == file_name(root))
-            || run.code_files.contains(root)
-            || run.code_dirs.contains(root);
-        let pattern = if is_fixed { None } else { numbered_pattern(root, &occupied) };
-        let path = pattern.unwrap_or_else(|| escape(root));
-
-        let matcher = OutputMatcher::new(&path);
-        files.retain(|other| *other != file && !matcher.covers(other));
-        paths.retain(|other| !matcher.covers(other));
-        paths.push(path);
-    }
-    if !files.is_empty() {
-        job.todos.push(format!("no output keeps {}: add a pattern for them", summarize(&files)));
-    }
-    paths
-}
-
-/// Returns a pattern for `path` if its name has numbers: the widest that matches nothing in
-/// `occupied`. A timestamp never recurs, so its pattern may also match those of earlier runs.
-fn numbered_pattern(path: &str, occupied: &BTreeSet<&str>) -> Option<String> {
-    let patterns = numbered_name_globs(&escape(path))?;
-    let is_free = |pattern: &&String| {
-        let matcher = OutputMatcher::new(pattern);
-        *pattern != "*" && !occupied.iter().any(|it| matcher.covers(it))
-    };
-    let is_timestamp =
-        file_name(path).bytes().filter(u8::is_ascii_digit).count() >= TIMESTAMP_DIGITS_MIN;
-    patterns.iter().find(is_free).or(patterns.last().filter(|_| is_timestamp)).cloned()
-}
-
-/// Reports the snapshot's files that `outputs` hide, and returns the `mkdir` line for the directories
-/// that vanish with them although the run wrote there.
-fn restore_directories(run: &ObservedRun, outputs: &[OutputMatcher<'_>], job: &mut Job) -> String {
-    let (hidden, visible): (Vec<&str>, Vec<&str>) =
-        run.code_files.iter().map(String::as_str).partition(|file| {
-            !PLACEHOLDERS.contains(&file_name(file)) && outputs.iter().any(|it| it.covers(file))
-        });
-    if !hidden.is_empty() {
-        job.todos.push(format!(
-            "the run started with {}, but a stage starts without the files at its outputs: if the \
-             command reads them, change `outputs:`",
-            summarize(&hidden)
+/// Returns the path of the test data if the run wrote it. The evaluation must then get each training's
+/// own file: a fixed copy could have rows that a later split trains on.
+fn written_test_data<'a>(
+    run: &ObservedRun,
+    options: &'a ReleaseOptions,
+    declared: &[(&str, &str)],
+) -> Result<Option<&'a str>, InitError> {
+    let Some(path) = options.test_data.as_deref() else { return Ok(None) };
+    let covers = |output: &str| OutputMatcher::new(&crate::paths::normalize(output)).covers(path);
+    if let Some((name, _)) = declared.iter().find(|(_, output)| covers(output)) {
+        return Err(InitError::new(
+            format!("the test data `{path}` is inside `--out {name}` of {}", run.name),
+            "start from a new run without --out",
         ));
     }
-
-    let remaining = BTreeSet::from_iter(visible.into_iter().flat_map(prefixes));
-    let used = run.written_files.iter().flat_map(|file| prefixes(file));
-    let lost = used.filter(|dir| run.code_dirs.contains(*dir) && !remaining.contains(dir));
-    let lost = Vec::from_iter(BTreeSet::from_iter(lost).into_iter().map(shell_quote_if_needed));
-    if lost.is_empty() { String::new() } else { format!("mkdir -p -- {}\n", lost.join(" ")) }
+    if !run.written_files.iter().any(|file| file == path) {
+        return Ok(None);
+    }
+    if options.serve.is_none() {
+        return Err(InitError::new(
+            format!(
+                "{} wrote the test data `{path}`, so it may not suit the champion's code",
+                run.name
+            ),
+            "add --serve, or name a fixed file with raw examples that training never uses",
+        ));
+    }
+    Ok(Some(path))
 }
 
-/// Replaces the characters that are special in an output's path by `?`, which matches them.
-fn escape(text: &str) -> String {
-    text.replace(|c: char| c.is_control() || "*[]{}\\$~:".contains(c), "?")
-}
+/// Says which output is judged, and where the evaluation and the server could read an old file.
+fn describe_model(run: &ObservedRun, source: &ModelSource, test_path: Option<&str>, job: &mut Job) {
+    let path = match source {
+        ModelSource::Path(path) => {
+            job.notes.push(format!("the model is `{path}`; --model names another, or more parts"));
+            path.as_str()
+        }
+        ModelSource::Logged(name) => {
+            job.notes.push(format!(
+                "the model is `{name}` from MLflow: a server finds it in $RUNYARD_MODEL, and an \
+                 evaluation in $RUNYARD_INPUT_MODEL"
+            ));
+            ""
+        }
+    };
 
-fn summarize(paths: &[&str]) -> String {
-    let named = Vec::from_iter(paths.iter().take(3).map(|path| format!("`{path}`")));
-    match paths.len() - named.len() {
-        0 => named.join(", "),
-        more => format!("{} and {more} more", named.join(", ")),
+    let model = OutputMatcher::new(path);
+    let stale =
+        model::overwritten_files(run).filter(|it| !model.covers(it) && Some(*it) != test_path);
+    let stale = Vec::from_iter(stale);
+    if !stale.is_empty() {
+        job.notes.push(format!(
+            "later stages get your copy of {}, not the one that training writes: if they read it, \
+             add it with --model",
+            summarize(&stale)
+        ));
+    }
+    if let Some(path) = test_path {
+        job.notes.push(format!(
+            "each training writes `{path}` anew: split by ID or time, or the champion may be tested \
+             on rows that it was trained on"
+        ));
     }
 }
 
-fn file_name(path: &str) -> &str {
-    path.rsplit('/').next().unwrap_or(path)
-}
-
-/// Returns the directories above `path`, the outermost first, and then `path` itself.
-fn prefixes(path: &str) -> impl Iterator<Item = &str> {
-    path.match_indices('/').map(|(end, _)| &path[..end]).chain([path])
+/// Derives an output's name from its path.
+fn name_for(path: &str) -> String {
+    let parts = paths::file_name(path).replace("[0-9]", "");
+    let mut words = parts.split(['.', '*', '{', ',']).chain([literal_dir(path)]);
+    let word = words.find(|word| word.contains(char::is_alphabetic)).unwrap_or_default();
+    yaml::identifier(word, "files")
 }

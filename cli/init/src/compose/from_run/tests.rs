@@ -2,6 +2,8 @@ use runyard_pipeline::Stage;
 
 use super::*;
 
+mod release;
+
 fn strings<T: FromIterator<String>>(words: &str) -> T {
     words.split_whitespace().map(str::to_owned).collect()
 }
@@ -24,7 +26,8 @@ fn observed(code: &str, written: &str) -> ObservedRun {
 
 /// Returns the pipeline, its parsed stage, and the text of the environment file.
 fn generate(run: &ObservedRun) -> (GeneratedPipeline, Stage, String) {
-    let (pipeline, file) = compose(run, "net").expect("is generated");
+    let (pipeline, file) = compose(run, &ReleaseOptions::default(), &Repository::default(), "net")
+        .expect("is generated");
     let parsed = runyard_pipeline::parse("runyard.yaml", &pipeline.text).expect(&pipeline.text);
     (pipeline, parsed.pipeline.stages[0].clone(), file.unwrap_or_default().1)
 }
@@ -44,9 +47,21 @@ fn outputs_cover_the_next_runs_files_and_no_code() {
         ("runs/2025-01/log", "runs/2026-02/log", "runs: \"runs/[0-9]*-[0-9]*\"", 1),
         ("conf.yaml", "conf.yaml a[b]", "a-b: \"a?b?\"", 0),
         ("", "", "", 1),
+        (
+            "",
+            "m.pkl a,b.json x.log",
+            "model: { path: \"{a?b.json,m.pkl}\", type: model }|x: x.log",
+            0,
+        ),
+        ("m.pkl", "m.pkl s.pkl", "model: { path: \"{m.pkl,s.pkl}*\", type: model }", 0),
+        ("m.pkl m.pkl.md", "m.pkl s.pkl", "model: { path: \"{m.pkl,s.pkl}\", type: model }", 0),
+        ("a/x.py", "a/m.pkl a/v.txt", "model: { path: \"a/{m.pkl,v.txt}\", type: model }", 0),
+        ("a/m.pkl a/s.pkl", "a/m.pkl a/s.pkl", "model: { path: a, type: model }", 0),
+        ("", "a/m.pt b/m.pt", "a: { path: a, type: model }|b: { path: b, type: model }", 0),
     ] {
         let (pipeline, ..) = generate(&observed(code, written));
         let lines = pipeline.text.lines().skip_while(|line| *line != "    outputs:").skip(1);
+        let lines = lines.take_while(|line| !line.is_empty());
         let lines = Vec::from_iter(BTreeSet::from_iter(lines.map(str::trim)));
         assert_eq!((lines.join("|").as_str(), pipeline.gaps.len()), (expected, gaps), "{written}");
     }
@@ -61,10 +76,19 @@ fn only_guesses_from_file_names_are_unconfirmed() {
 }
 
 #[test]
-fn overwritten_model_is_a_gap_and_its_directory_is_restored() {
+fn overwritten_model_is_no_gap_and_its_directory_is_restored() {
     let (pipeline, stage, _) = generate(&observed("saved/m.pt", "saved/m.pt"));
     assert_eq!(stage.run.as_deref(), Some("mkdir -p -- saved\npython train.py --name exp7"));
-    assert!(pipeline.gaps[0].message.contains("started with `saved/m.pt`"));
+    assert!(pipeline.gaps.is_empty() && pipeline.notes[0].contains("without `saved/m.pt`"));
+}
+
+#[test]
+fn committed_model_in_a_declared_output_is_no_gap() {
+    for (code, gaps) in [("out/m.pt", 0), ("out/m.pt out/words.txt", 1)] {
+        let mut run = observed(code, "");
+        run.submission.stage.insert("outputs".into(), json!({ "model": { "path": "out" } }));
+        assert_eq!(generate(&run).0.gaps.len(), gaps, "{code}");
+    }
 }
 
 #[test]

@@ -19,14 +19,18 @@ pub(super) fn training_command(
         return Ok(Some(runyard_init::command_from_arguments(arguments)));
     }
 
-    let (flags, _) = env.flags_and_config();
-    let can_ask = std::io::stdin().is_terminal()
-        && env.printer.stderr_tty
-        && !(flags.yes || flags.no_input || env.printer.is_structured_format());
-    match can_ask.then(|| runyard_init::candidates(root)).flatten() {
+    match is_interactive(env).then(|| runyard_init::candidates(root)).flatten() {
         Some(candidates) => choose(&candidates, std::io::stdin().lock(), std::io::stderr()),
         None => Ok(None),
     }
+}
+
+/// Returns whether a user at a terminal can answer questions.
+pub(super) fn is_interactive(env: &CommandContext) -> bool {
+    let (flags, _) = env.flags_and_config();
+    std::io::stdin().is_terminal()
+        && env.printer.stderr_tty
+        && !(flags.yes || flags.no_input || env.printer.is_structured_format())
 }
 
 fn choose(

@@ -3,18 +3,54 @@
 use std::cmp::Reverse;
 use std::path::Path;
 
+use runyard_blobs::FileEntry;
 use runyard_blobs::files::{ScanLimits, scan_code};
 use runyard_client::{Client, CommandContext, files, is_finished};
-use runyard_errors::{CliError, CliErrorKind, Result};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
 use runyard_init::{IGNORE_FILE_NAME, ObservedRun};
+use runyard_output::{Progress, escape_controls};
 use runyard_proto::{unkept_notice, v1};
 use runyard_types::states::RunState;
 
 use crate::commands::runs::artifacts::for_kept_files;
 use crate::commands::runs::run::adhoc_history;
 
-/// Returns the name of the pipeline of the run that `text` names, and what the run did.
-pub(super) async fn observe(env: &CommandContext, text: &str) -> Result<(String, ObservedRun)> {
+/// A finished ad hoc run.
+pub(super) struct Observation {
+    /// The name of the run's pipeline.
+    pub(super) pipeline: String,
+    pub(super) run: ObservedRun,
+    /// The stored contents of `run.written_files`.
+    written: Vec<FileEntry>,
+}
+
+impl Observation {
+    /// Reads the file at `path`: as the run wrote it, or else from the directory `root`.
+    pub(super) async fn read_file(
+        &self,
+        env: &CommandContext,
+        root: &Path,
+        path: &str,
+    ) -> Result<Vec<u8>> {
+        let failure = || format!("failed to read `{}`", escape_controls(path));
+        if let Some(file) = self.written.iter().find(|file| file.path.as_str() == path) {
+            let dir = tempfile::tempdir().context(CliErrorKind::Failed, failure)?;
+            let (client, progress) = (env.client().await?, Progress::new(&env.printer));
+            client.fetch_files(std::slice::from_ref(file), dir.path(), &progress).await?;
+            return fs_err::read(dir.path().join(path)).context(CliErrorKind::Failed, failure);
+        }
+
+        if !root.join(path).is_file() {
+            let problem = format!("`{path}` is no file here, nor one that {} left", self.run.name);
+            return Err(CliError::not_found(escape_controls(&problem))
+                .help("check the path; if the command writes it, start from a run without --out"));
+        }
+        fs_err::read(root.join(path)).context(CliErrorKind::Failed, failure)
+    }
+}
+
+/// Returns what the run that `text` names did.
+pub(super) async fn observe(env: &CommandContext, text: &str) -> Result<Observation> {
     let client = env.client().await?;
     let target = client.resolve_target(text).await?;
     let run = client.get_run(&target.run).await?;
@@ -38,18 +74,37 @@ pub(super) async fn observe(env: &CommandContext, text: &str) -> Result<(String,
             "{name} did not succeed, so outputs may be missing: see `runyard why {name}`"
         ));
     }
+    let mut written = Vec::new();
     if let Some(task) =
         run.stages.iter().filter(|it| it.name == "main").find_map(|it| it.tasks.first())
     {
         observed.metrics.extend(task.metrics.clone());
-        if let Some(reason) = add_files(&client, &run, task, &mut observed).await? {
+        add_file_outputs(&client, task, &mut observed).await?;
+        if let Some(reason) = add_files(&client, &run, task, &mut observed, &mut written).await? {
             observed.gaps.push(format!(
                 "not all files that {name} wrote are known ({reason}): complete `outputs:`, or start \
                  from a new run without --out"
             ));
         }
     }
-    Ok((run.pipeline, observed))
+    Ok(Observation { pipeline: run.pipeline, run: observed, written })
+}
+
+/// Notes which `--out` paths were files. The tree of such an output has only that file's name.
+async fn add_file_outputs(
+    client: &Client,
+    task: &v1::Task,
+    observed: &mut ObservedRun,
+) -> Result<()> {
+    let declared = observed.submission.stage.get("outputs").cloned().unwrap_or_default();
+    for output in task.outputs.iter().filter(|it| it.files == 1 && it.expired.is_none()) {
+        let Some(path) = declared[&output.name]["path"].as_str() else { continue };
+        let files = client.tree_listing(&output.root).await?.files;
+        if files.iter().any(|file| path.rsplit('/').next() == Some(file.path.as_str())) {
+            observed.file_outputs.insert(path.to_owned());
+        }
+    }
+    Ok(())
 }
 
 /// Adds the files with which the task's last attempt started and ended. Returns why they are
@@ -59,6 +114,7 @@ async fn add_files(
     run: &v1::Run,
     task: &v1::Task,
     observed: &mut ObservedRun,
+    entries: &mut Vec<FileEntry>,
 ) -> Result<Option<String>> {
     let last_attempt = task.attempts.last().map(|attempt| &attempt.key);
     let kept = task.kept.iter().filter(|it| it.rank == 0 && Some(&it.attempt) == last_attempt);
@@ -84,9 +140,9 @@ async fn add_files(
         return Ok(unkept_notice::remove(&task.warning).map(|_| reason));
     };
     if !written.root.is_empty() {
-        let mut files = client.tree_listing(&written.root).await?.files;
-        files.sort_by_key(|file| Reverse(file.size));
-        observed.written_files.extend(files.iter().map(|file| file.path.to_string()));
+        *entries = client.tree_listing(&written.root).await?.files;
+        entries.sort_by_key(|file| Reverse(file.size));
+        observed.written_files.extend(entries.iter().map(|file| file.path.to_string()));
     }
     Ok((!written.note.is_empty()).then(|| written.note.clone()))
 }

@@ -1,0 +1,204 @@
+//! Generates the stages after the training: the evaluation, the gate and the deployment.
+
+use std::collections::BTreeSet;
+
+use runyard_pipeline::{PathPatterns, PatternDialect};
+use runyard_text::shell_quote_if_needed;
+use serde_json::Value;
+
+use super::super::stages::comment_out;
+use super::super::yaml;
+use super::outputs::DeclaredOutputs;
+use super::paths::file_name;
+use super::{TRAIN_STAGE, flow};
+use crate::gap::PipelineGap;
+use crate::job::Job;
+use crate::observed::{ObservedPython, ObservedRun};
+use crate::release_options::{EVALUATION_SCRIPT_NAME as SCRIPT, ReleaseOptions, Scoring};
+
+pub(super) const SERVE_STAGE: &str = "serve";
+/// A wider pattern would also match source code and data, because `*` matches `/`.
+const README_PATTERN: &str = "**/{README,readme}.{md,rst,txt}";
+const EXAMPLE_TEST_DATA: &str = "data/test.csv";
+const EXAMPLE_SERVER: &str = "uvicorn app:app --host $HOST --port $PORT";
+
+/// What the stages after the training are made from.
+pub(super) struct ReleaseStages<'a> {
+    /// The name of the pipeline, its model and its deployment.
+    pub(super) name: &'a str,
+    pub(super) run: &'a ObservedRun,
+    pub(super) options: &'a ReleaseOptions,
+    pub(super) outputs: &'a DeclaredOutputs,
+    /// Whether the test data is outside the code snapshot, and must be uploaded.
+    pub(super) uploads_test_data: bool,
+    /// The command of `--serve` and its secrets.
+    pub(super) server: &'a Job,
+    pub(super) server_gaps: &'a [PipelineGap],
+}
+
+/// Returns the patterns for the READMEs: the usual names, and the others that the run had.
+fn readme_patterns(run: &ObservedRun) -> Vec<String> {
+    let usual = PathPatterns::lenient(PatternDialect::Code, &[README_PATTERN]);
+    let others = run.code_files.iter().filter(|file| {
+        let name = file_name(file).to_ascii_lowercase();
+        let is_document = [".md", ".markdown", ".rst", ".adoc"].iter().any(|it| name.ends_with(it));
+        (name == "readme" || name.starts_with("readme") && is_document) && !usual.matches(file)
+    });
+    let others = BTreeSet::from_iter(others.map(|file| format!("**/{}", literal(file_name(file)))));
+    [README_PATTERN.to_owned()].into_iter().chain(others).collect()
+}
+
+/// Returns the line that keeps READMEs and the evaluation out of a stage's code.
+pub(super) fn code_exclude_line(run: &ObservedRun) -> String {
+    let patterns = [readme_patterns(run), vec![SCRIPT.to_owned()]].concat();
+    format!("    code-exclude: {}\n", yaml::list(&patterns))
+}
+
+/// Returns a pattern of `code:` that matches only `path`.
+fn literal(path: &str) -> String {
+    let escaped = |c: char| if "*?[]{}\\!".contains(c) { format!("\\{c}") } else { c.to_string() };
+    path.chars().map(escaped).collect()
+}
+
+impl ReleaseStages<'_> {
+    /// Formats the stages. Those for which the options are missing are comments.
+    pub(super) fn text(&self) -> String {
+        let (judged, served) = (self.evaluation() + &self.gate(), self.deployment());
+        let command =
+            format!("runyard init --from-run {} --force", yaml::comment_text(&self.run.name));
+        match (&self.options.test_data, &self.options.serve) {
+            (Some(_), Some(_)) => judged + &served,
+            (Some(_), None) => format!(
+                "{judged}\n  # To judge the model through its server and deploy it, repeat `runyard init` with \
+                 --force and --serve.\n{}",
+                comment_out(served.trim_start_matches('\n'))
+            ),
+            (None, _) => format!(
+                "\n  # To judge and deploy the model, let this command write {SCRIPT} and the stages below:\n  \
+                 #   {command} --serve '{EXAMPLE_SERVER}' --test-data {EXAMPLE_TEST_DATA}\n{}",
+                comment_out(&(judged + &served))
+            ),
+        }
+    }
+
+    fn evaluation(&self) -> String {
+        let path = self.options.test_data.as_deref().unwrap_or(EXAMPLE_TEST_DATA);
+        let has_server = self.options.serve.is_some() || self.options.test_data.is_none();
+        let input = match &self.outputs.test_output {
+            Some(output) => {
+                let file = shell_quote_if_needed(file_name(path));
+                Some((format!("{TRAIN_STAGE}.{output}"), format!("\"$RUNYARD_INPUT_TEST\"/{file}")))
+            }
+            None if self.uploads_test_data => Some((
+                format!("file:{path}"),
+                format!("\"$RUNYARD_INPUT_TEST\"/{}", shell_quote_if_needed(file_name(path))),
+            )),
+            None => None,
+        };
+        let (source, argument) = input.unzip();
+        let mut files = vec![SCRIPT.to_owned()];
+        files.extend(source.is_none().then(|| literal(path)));
+        let files = yaml::list(&files);
+
+        let mut text = format!("\n  eval:\n    evaluates: {{ model: {} }}\n", self.model_output());
+        if let Some(source) = &source {
+            text += &format!("    inputs: {{ test: {} }}\n", yaml::string(source));
+        }
+        if has_server {
+            text += &format!(
+                "    server: {SERVE_STAGE}    # started privately, with the new model and with the champion\n"
+            );
+            text += &format!("    code: {files}    # add other files that the script reads\n");
+        } else {
+            let inputs = if source.is_some() { "inputs: [test], " } else { "" };
+            text += &self.model_dir_line();
+            text += &format!(
+                "    test: {{ {inputs}files: {files} }}    # the same for the new model and the champion\n"
+            );
+            text += &format!("    code-exclude: {}\n", yaml::list(&readme_patterns(self.run)));
+            if let Some(resources) = self.run.submission.stage.get("resources") {
+                text += &format!("    resources: {}\n", flow(resources));
+            }
+        }
+
+        let Scoring { label, metric, .. } = &self.options.scoring;
+        let relative = if path.starts_with('-') { format!("./{path}") } else { path.to_owned() };
+        let command = format!(
+            "{}{} {SCRIPT} {} --label={}{}",
+            self.import_line(),
+            if self.uses_uv() && !has_server { "uv run python" } else { "python3" },
+            argument.unwrap_or_else(|| shell_quote_if_needed(&relative).to_string()),
+            shell_quote_if_needed(label),
+            if metric.needs_probabilities() { " --probabilities" } else { "" },
+        );
+        text + &format!("    run: {}\n", yaml::script(&command, 6))
+    }
+
+    fn gate(&self) -> String {
+        let Scoring { metric, bound, margin, .. } = &self.options.scoring;
+        let (alias, model) = (self.alias(), self.model_output());
+        let check = yaml::string(&yaml::identifier(metric.name(), "score"));
+        let key = if metric.lower_is_better() { "max" } else { "min" };
+        format!(
+            "\n  # Promotes a model that meets the bound, and is at most the margin worse than the champion.\n  \
+             gate:\n    gate:\n      results: eval\n      against: {{ model: {alias}, if-none: absolute }}\n      \
+             checks:\n        {check}: {{ metric: {}, {key}: {bound}, margin: {margin} }}\n      \
+             promote: {{ model: {model}, to: {alias} }}\n",
+            yaml::string(metric.name())
+        )
+    }
+
+    fn deployment(&self) -> String {
+        let mut text = format!("\n  {SERVE_STAGE}:\n");
+        text.extend(self.server_gaps.iter().map(|gap| gap.todo_comment(4)));
+        text +=
+            &format!("    needs: gate\n{}{}", self.model_dir_line(), code_exclude_line(self.run));
+        if !self.server.secrets.is_empty() {
+            text += &format!("    secrets: {}\n", yaml::list(&self.server.secrets));
+        }
+        if trains_on_gpu(self.run) {
+            text += "    # The server has no GPU. A replica would hold its own, so training and `eval` would need another.\n";
+            text += "    # resources: { gpu: 1 }\n";
+        }
+
+        let command = if self.options.serve.is_some() { &self.server.run } else { EXAMPLE_SERVER };
+        text + &format!(
+            "    deploy:\n      name: {}\n      model: {}\n      run: {}\n      \
+             ready: {{ status: any }}    # or the path of a health check, such as /health\n",
+            yaml::string(self.name),
+            self.alias(),
+            yaml::script(&(self.import_line() + command), 8)
+        )
+    }
+
+    fn alias(&self) -> String {
+        format!("{}@champion", self.name)
+    }
+
+    fn model_output(&self) -> String {
+        let name = self.outputs.model.as_ref().map_or("model", |model| &model.output);
+        format!("{TRAIN_STAGE}.{name}")
+    }
+
+    fn model_dir_line(&self) -> String {
+        let Some(dir) = self.outputs.model.as_ref().and_then(|model| model.dir.as_deref()) else {
+            return String::new();
+        };
+        format!("    model-dir: {}    # where training saved the model\n", yaml::string(dir))
+    }
+
+    fn import_line(&self) -> String {
+        self.run.submission.python.as_ref().map(ObservedPython::import_line).unwrap_or_default()
+    }
+
+    /// Returns whether the training's command gets its packages from uv, and not from `python:`.
+    fn uses_uv(&self) -> bool {
+        let command = self.run.submission.stage.get("run").and_then(Value::as_str);
+        self.run.submission.python.is_none() && command.is_some_and(|it| it.contains("uv run "))
+    }
+}
+
+pub(super) fn trains_on_gpu(run: &ObservedRun) -> bool {
+    let gpus = run.submission.stage.get("resources").and_then(|resources| resources.get("gpu"));
+    gpus.is_some_and(|gpus| gpus.as_u64() != Some(0))
+}

@@ -1,0 +1,164 @@
+//! Tests the stages after the training.
+
+use runyard_pipeline::{PathPatterns, PatternDialect, Pipeline};
+
+use super::*;
+use crate::GateMetric;
+use crate::repository::RepositoryFiles;
+
+const SERVER: &str = "python serve.py --port $PORT";
+
+fn options(serve: Option<&str>, test_data: &str, model: &str) -> ReleaseOptions {
+    ReleaseOptions {
+        serve: serve.map(str::to_owned),
+        test_data: Some(test_data.into()),
+        model_paths: strings(model),
+        ..ReleaseOptions::default()
+    }
+}
+
+/// Returns the pipeline, which must cause no warning before a run, or else the refusal.
+fn release(
+    run: &ObservedRun,
+    options: &ReleaseOptions,
+) -> Result<(GeneratedPipeline, Pipeline), String> {
+    let mut files = Vec::from_iter(run.code_files.iter().map(String::as_str));
+    files.extend(["serve.py", EVALUATION_SCRIPT_NAME, "runyard-requirements.txt"]);
+    let repository =
+        Repository { files: RepositoryFiles::from_paths(files.clone()), ..Default::default() };
+    let (generated, _) = compose(run, options, &repository, "net")
+        .map_err(|error| format!("{}; {}", error.problem, error.remedy))?;
+
+    let text = &generated.text;
+    let parsed = runyard_pipeline::parse("runyard.yaml", text).expect(text);
+    assert!(parsed.warnings.is_empty(), "{text}{:?}", parsed.warnings);
+    let warnings = runyard_pipeline::snapshot_warnings(&parsed.pipeline, &[], &files, "");
+    assert!(warnings.is_empty(), "{text}{warnings:?}");
+    Ok((generated, parsed.pipeline))
+}
+
+#[test]
+fn server_and_test_data_give_the_whole_pipeline() {
+    let mut run = observed("test.csv m.pkl docs/README_de.md", "m.pkl scaler.pkl loss.png");
+    run.submission.stage.insert("env".into(), json!({ "MODE": "offline" }));
+    run.submission.stage.insert("resources".into(), json!({ "gpu": 1 }));
+    run.submission.python.as_mut().expect("has one").source_dirs = strings("src");
+
+    let (generated, pipeline) =
+        release(&run, &options(Some(SERVER), "test.csv", "")).expect("fits");
+    assert!(generated.gaps.is_empty() && pipeline.triggers.push.is_some());
+    insta::assert_snapshot!(generated.text);
+}
+
+#[test]
+fn without_a_server_the_evaluation_loads_the_model_and_has_a_test() {
+    let mut run = observed("data/t[1].csv", "out/m.pt");
+    run.submission.stage.insert("resources".into(), json!({ "gpu": 1 }));
+    let mut options = options(None, "data/t[1].csv", "");
+    options.scoring.metric = GateMetric::parse("mae", &strings("1.5")).expect("fits");
+    (options.scoring.label, options.scoring.margin) = ("it's $x".into(), "0.1".into());
+
+    let (generated, pipeline) = release(&run, &options).expect("fits");
+    let eval = pipeline.stage("eval").expect("exists");
+    assert_eq!((pipeline.stages.len(), eval.resources.gpu.count), (3, 1));
+    let files = Vec::from_iter(&eval.test.as_ref().expect("is set").files);
+    let files = PathPatterns::lenient(PatternDialect::Code, &files);
+    assert!(files.matches("data/t[1].csv") && files.matches(EVALUATION_SCRIPT_NAME));
+    assert!(eval.command().expect("has one").ends_with(r"'data/t[1].csv' --label='it'\''s $x'"));
+    for line in ["    model-dir: out ", "{ metric: mae, max: 0.8, margin: 0.1 }", "  # serve:"] {
+        assert!(generated.text.contains(line), "{line}: {}", generated.text);
+    }
+}
+
+#[test]
+fn commented_stages_are_valid_once_uncommented() {
+    let text = generate(&observed("", "out/m.pt")).0.text;
+    let (training, comments) = text.split_once("  # eval:").expect("has the comments");
+    let stages = comments.replace("\n  # Promotes", "\n  ## Promotes").replace("\n  # ", "\n  ");
+    let text = format!("{training}  eval:{stages}");
+    let parsed = runyard_pipeline::parse("runyard.yaml", &text).expect(&text);
+    assert!(parsed.pipeline.stages.len() == 4 && text.contains("model-dir: out "), "{text}");
+}
+
+#[test]
+fn model_is_the_only_candidate_or_named() {
+    for (code, written, flag, expected) in [
+        ("", "out/w.json loss.png", "", Ok(("out", "out"))),
+        ("", "a.json b.json", "", Ok(("\"{a.json,b.json}\"", "\".\""))),
+        ("m/x.py", "m/clf.pkl logs/a.txt", "", Ok(("m/clf.pkl", "m"))),
+        ("runs/x.py", "runs/2026-01-05/m.pt", "", Ok(("\"runs/[0-9]*\"", "runs"))),
+        ("", "a/m.pt b/m.pt", "./b/m.pt", Ok(("b", "b"))),
+        ("a/m.pt", "a/m.pt b/s.pkl", "a b", Ok(("\"{a,b}*\"", "\".\""))),
+        ("", "m.pkl big.csv", "m.pkl", Ok(("m.pkl", "\".\""))),
+        ("", "a/m.pt b/m.pt", "", Err("`a`, `b`; name it with --model")),
+        ("", "a/w.json b/w.json", "", Err("--model")),
+        ("", "a/m.pt", "c", Err("such as `a`")),
+        ("", "loss.png", "", Err("left no model")),
+    ] {
+        let run = observed(&format!("test.csv {code}"), written);
+        match (release(&run, &options(Some(SERVER), "test.csv", flag)), expected) {
+            (Ok((GeneratedPipeline { text, .. }, _)), Ok((path, dir))) => {
+                assert!(text.contains(&format!(" model: {{ path: {path}, type")), "{text}");
+                assert!(text.contains(&format!("model-dir: {dir} ")), "{text}");
+            }
+            (Err(refusal), Err(part)) => assert!(refusal.contains(part), "{refusal}"),
+            (found, _) => panic!("{written}: {:?}", found.map(|it| it.0.text)),
+        }
+    }
+}
+
+#[test]
+fn declared_output_or_logged_model_can_be_the_model() {
+    let options = options(Some(SERVER), "test.csv", "");
+    let mut run = observed("test.csv", "");
+    run.logged_models = strings("clf");
+    let text = release(&run, &options).expect("fits").0.text;
+    assert!(text.contains("model: { logged-model: clf }") && !text.contains("model-dir"), "{text}");
+
+    run.logged_models.clear();
+    run.submission.stage.insert("outputs".into(), json!({ "best": { "path": "./m/best.pt" } }));
+    run.file_outputs = strings("./m/best.pt");
+    let text = release(&run, &options).expect("fits").0.text;
+    assert!(text.contains("model: train.best") && text.contains("model-dir: m "), "{text}");
+}
+
+#[test]
+fn test_data_outside_the_snapshot_is_an_input() {
+    let run = observed("art/test.csv art/m.pkl", "art/m.pkl art/s.pkl art/test.csv");
+    let (ignored, pipeline) = release(&run, &options(None, "data/test.csv", "")).expect("fits");
+    assert!(ignored.text.contains("test: { inputs: [test], ") && pipeline.triggers.push.is_none());
+
+    let (written, pipeline) =
+        release(&run, &options(Some(SERVER), "art/test.csv", "")).expect("fits");
+    for line in ["inputs: { test: train.test }", "test: art/test.csv", "\"art/{m.pkl,s.pkl}*\""] {
+        assert!(written.text.contains(line), "{line}: {}", written.text);
+    }
+    assert!(written.gaps.is_empty() && pipeline.triggers.push.is_some());
+    assert!(
+        release(&run, &options(None, "art/test.csv", "")).is_err_and(|it| it.contains("--serve"))
+    );
+}
+
+#[test]
+fn server_command_needs_its_port_and_its_package() {
+    let mut run = observed("test.csv", "m.pkl");
+    run.submission.python.as_mut().expect("has one").requirements =
+        strings("flask==3 gunicorn==23");
+    for (command, expected) in [
+        ("flask --app app run --host $HOST --port $PORT", Ok(0)),
+        ("cd src && A=1 exec gunicorn -b \"$HOST:${PORT}\" app:app", Ok(0)),
+        ("python serve.py", Ok(0)),
+        ("uvicorn app:app --port $PORT", Ok(1)),
+        ("python -m uvicorn app:app --port $PORT", Ok(1)),
+        ("no-such-server $PORT", Ok(1)),
+        ("python serve.py --api-key sk-abcdefghijklmnopqrstuvwxyz123456", Ok(1)),
+        ("uvicorn app:app --host  --port ", Err(())),
+        ("uvicorn app:app --host my-pc --port= --reload", Err(())),
+        ("gunicorn -b 0.0.0.0: app:app", Err(())),
+        ("flask run -p", Err(())),
+        (" ", Err(())),
+    ] {
+        let found = release(&run, &options(Some(command), "test.csv", ""));
+        assert_eq!(found.map(|it| it.0.gaps.len()).map_err(drop), expected, "{command}");
+    }
+}
