@@ -1,4 +1,4 @@
-//! Follows the tutorial as a reader would, with `runyard dev` and a real Gitea.
+//! Follows the tutorial as a reader would, with a workstation and a real Gitea.
 //!
 //! | On the page | The test |
 //! |---|---|
@@ -11,7 +11,9 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use runyard_harness::{CliOutput, DevProcess, ProcessSweeper, UserHome, wait_for, write_files};
+use runyard_harness::{
+    CONTAINER_ENGINE, CliOutput, ProcessSweeper, free_address, wait_for, write_files,
+};
 use runyard_testkit::skip_without;
 use serde_json::json;
 
@@ -20,10 +22,10 @@ use super::gitea_server::{Gitea, PROGRAMS};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const PAGE: &str = include_str!("../../../docs/guide/tutorial.md");
-const PAGE_GATEWAY: &str = "http://127.0.0.1:7480/";
+const PAGE_GATEWAY_PORT: &str = "7480";
 
 #[test]
-#[ignore = "long: eight runs and a Gitea"]
+#[ignore = "long: nine runs and a Gitea"]
 fn the_tutorial_works_as_written() {
     if skip_without(&PROGRAMS) {
         return;
@@ -41,7 +43,7 @@ fn the_tutorial_works_as_written() {
             break;
         };
         match (language, prose.rsplit_once("Save this as `")) {
-            ("sh", _) => block.lines().for_each(|line| reader.type_command(line)),
+            ("sh", _) => block.replace("\\\n", "").lines().for_each(|it| reader.type_command(it)),
             ("text", _) => reader.expect_output(block),
             (_, Some((_, rest))) => {
                 let (name, _) = rest.split_once('`').expect("a file name");
@@ -51,15 +53,15 @@ fn the_tutorial_works_as_written() {
         }
     }
 
-    let releases = reader.shell("runyard releases churn -o json").exits(0);
-    assert!(releases.stdout.contains("rolled_back"), "{releases}");
-    // The page pushes everything in a directory that also holds the cluster's keys.
-    let pushed = reader.shell("git ls-files .runyard artifacts").exits(0);
+    // The page pushes everything in a directory that also holds the environment.
+    let pushed = reader.shell("git ls-files .runyard .venv").exits(0);
     assert_eq!(pushed.stdout, "");
 }
 
 struct Reader {
-    dev: Option<DevProcess>,
+    /// Shell code that activates the virtual environment, once the reader has done that.
+    activation: String,
+    gateway_port: String,
     gitea: Gitea,
     home: PathBuf,
     /// The shell's working directory.
@@ -76,7 +78,8 @@ impl Reader {
             gitea.url()
         );
         write_files(&home, &[("gitconfig", &git_config), ("token", &gitea.token)]);
-        Self { dev: None, gitea, folder: home.clone(), home, last_output: None }
+        let (activation, gateway_port) = (String::new(), free_address().port().to_string());
+        Self { activation, gateway_port, gitea, folder: home.clone(), home, last_output: None }
     }
 
     fn follow_prose(&self, prose: &str) {
@@ -87,8 +90,8 @@ impl Reader {
                     let body = comments[0]["body"].as_str().unwrap_or_default();
                     if body.contains(quotation) { Ok(()) } else { Err(body.to_owned()) }
                 });
-            } else if line.contains("open a pull request from `complaints` into `main`") {
-                let pull = json!({ "head": "complaints", "base": "main", "title": "Complaints" });
+            } else if line.contains("open a pull request from `improve` into `main`") {
+                let pull = json!({ "head": "improve", "base": "main", "title": "Improve" });
                 wait_for("Gitea to see the branch", PATIENCE, || self.gitea.post("pulls", &pull));
             } else if line.contains("Merge the pull request") {
                 let merge = json!({ "Do": "merge" });
@@ -110,9 +113,8 @@ impl Reader {
                 self.folder.push(name);
                 return;
             }
-            ["runyard", "dev"] => {
-                let user = UserHome::new(BINARY, &self.folder, self.home.join("cache"));
-                self.dev = Some(user.dev(&[]));
+            [".", _] => {
+                self.activation = format!("{command} && ");
                 return;
             }
             // `shell` sets the variable.
@@ -122,7 +124,9 @@ impl Reader {
                 self.poll_until_started(run);
                 command.to_owned()
             }
-            ["curl", ..] => command.replace(PAGE_GATEWAY, &self.gateway()),
+            ["curl", ..] | ["runyard", "dev", ..] => {
+                command.replace(PAGE_GATEWAY_PORT, &self.gateway_port)
+            }
             _ => command.to_owned(),
         };
         self.last_output = Some(self.shell(&command).exits(exit_code));
@@ -155,21 +159,15 @@ impl Reader {
         });
     }
 
-    /// Returns the gateway's URL, up to the slash after its port.
-    fn gateway(&self) -> String {
-        let printed = self.dev.as_ref().expect("the cluster was started").told("gateway");
-        let address = printed.trim_start_matches("http://").split('/').next().expect("an address");
-        format!("http://{address}/")
-    }
-
     fn shell(&self, command: &str) -> CliOutput {
         let binaries = Path::new(BINARY).parent().expect("a directory").display();
         let output = Command::new("sh")
-            .args(["-c", command])
+            .args(["-c", &format!("{}{command}", self.activation)])
             .current_dir(&self.folder)
             .env_clear()
             .env("PATH", format!("{binaries}:{}", std::env::var("PATH").expect("a PATH")))
             .env("HOME", &self.home)
+            .env(CONTAINER_ENGINE, "none")
             .env("GIT_CONFIG_GLOBAL", self.home.join("gitconfig"))
             .env("GIT_CONFIG_NOSYSTEM", "1")
             .env("REPO", self.gitea.url())
