@@ -172,6 +172,8 @@ def main() -> None:
     rows: list[dict[str, Any]] = []
     copies: Counter[str] = Counter()
     failures = 0
+    events: set[str] = set()
+    sys.addaudithook(lambda event, _: events.add(event))
     for number, example in examples.items():
         truth = example.pop(args.label)
         key = fingerprint(example)
@@ -187,6 +189,9 @@ def main() -> None:
                 traceback.print_exc()
                 sys.exit(f"runyard_eval.py: predict() failed on the first {failures} examples; the last: {row['error']}")
         rows.append({**row, "source": f"line {number}"})
+
+    if "RUNYARD_SERVER_URL" in os.environ and not events & {"socket.connect", "subprocess.Popen", "os.system"}:
+        sys.exit("runyard_eval.py: the stage has `server:`, but predict() never asked it; use post_json() or post_form()")
 
     folder = os.environ.get("RUNYARD_RESULTS") or tempfile.mkdtemp()
     with open(os.path.join(folder, "rows.csv"), "w", encoding="utf-8", newline="") as file:

@@ -47,6 +47,13 @@ fn unfilled_script_names_its_function() {
 }
 
 #[test]
+fn function_that_never_asks_the_server_is_an_error() {
+    let body = "os.environ['RUNYARD_SERVER_URL'] = 'http://127.0.0.1:1'; return 0";
+    let error = evaluate(body, ("t.csv", "x,y\n1,0\n"), &[]).expect_err("fails");
+    assert!(error.contains("never asked it"), "{error}");
+}
+
+#[test]
 fn function_gets_typed_values_without_the_label() {
     let body = "return ' '.join(f'{name}={value!r}' for name, value in example.items())";
     let data = "\u{feff};n;f;code;b;word;y\r\n0;1;2,5;007;True;1;a\r\n\r\n1;NA;3;8;False;x;b\r\n";

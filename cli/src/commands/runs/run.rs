@@ -245,6 +245,12 @@ async fn finish(
                 env.printer.note(&advice);
             }
         }
+        if !run.reuse_command.is_empty() {
+            env.printer.note(
+                "a new run takes unchanged stages from the cache; if your fix changes them too, `--reuse` keeps \
+                 this run's results, but its release needs an approval",
+            );
+        }
         for command in suggested_commands(&run) {
             env.printer.suggest_command(&escape_controls(&command));
         }
