@@ -6,12 +6,16 @@
 use crate::cluster::RecordedCluster;
 use crate::parallel::in_parallel;
 use crate::release::Release;
-use crate::{capture, data, deployments, live, promotions, repository, sign_on};
+use crate::{
+    capture, chunk_index, committed_model, data, deployments, evaluations, live, promotions,
+    published, repository, sign_on,
+};
 
 /// A check, and the first release whose recording has what it needs.
 type Check = (&'static str, fn(&RecordedCluster));
 
-const SINCE_0_3: [Check; 5] = [
+/// The checks that run after a collection, both before and after `finalize`.
+const SINCE_0_3: [Check; 10] = [
     ("0.3.0", |cluster| {
         data::assert_partial_outputs_download(cluster);
         sign_on::assert_new_login_finds_recorded_user(cluster);
@@ -20,11 +24,27 @@ const SINCE_0_3: [Check; 5] = [
     ("0.3.0", promotions::assert_hold_lasts_until_its_source_changes),
     ("0.3.0", promotions::assert_gate_evaluates_recorded_seeds),
     ("0.3.0", capture::assert_traffic_becomes_labelled_rows),
+    ("0.4.0", evaluations::assert_pinned_test_champions_are_replaced),
+    ("0.4.0", evaluations::assert_pinned_server_champions_are_replaced),
+    ("0.4.0", committed_model::assert_only_new_revisions_replace_the_file),
+    ("0.4.0", published::assert_predictions_take_labels_and_models_are_published),
+    ("0.4.0", chunk_index::assert_recorded_index_finds_chunks),
 ];
 
 fn run_checks(cluster: &RecordedCluster, checks: impl IntoIterator<Item = Check>) {
     let checks = checks.into_iter().filter(|(first, _)| cluster.release.is_since(first));
     in_parallel(checks, |(_, check)| check(cluster));
+}
+
+/// Runs each check on a sample of the releases, and starts no cluster for a release without a check.
+fn run_sampled_checks(checks: &[Check], start: fn(&Release) -> RecordedCluster) {
+    in_parallel(Release::all(), |release| {
+        let mut checks = checks.to_vec();
+        checks.retain(|(first, _)| release.is_sampled_since(first));
+        if !checks.is_empty() {
+            run_checks(&start(&release), checks);
+        }
+    });
 }
 
 #[test]
@@ -37,7 +57,7 @@ fn runs_and_deployments_continue_before_finalize() {
         ("0.2.0", deployments::assert_rolled_back_models_stay_out),
     ];
 
-    in_parallel(Release::all(), |release| run_checks(&RecordedCluster::start(&release), checks));
+    run_sampled_checks(&checks, RecordedCluster::start);
 }
 
 #[test]
@@ -60,14 +80,14 @@ fn deployments_continue_after_finalize_in_mid_rollout() {
 
 #[test]
 #[ignore = "long: the next test runs the same checks after `finalize`"]
-fn holds_seeds_capture_and_sign_on_continue_after_collection_before_finalize() {
+fn recorded_projects_continue_after_collection_before_finalize() {
     in_parallel(Release::since("0.3.0"), |release| {
         run_checks(&RecordedCluster::start_collected(&release, false), SINCE_0_3);
     });
 }
 
 #[test]
-fn data_gates_holds_seeds_capture_and_sign_on_continue_after_finalize_and_collection() {
+fn recorded_projects_continue_after_finalize_and_collection() {
     let checks: [Check; 4] = [
         ("0.2.0", deployments::assert_rollout_finishes_and_rolls_back),
         ("0.2.0", repository::assert_only_a_new_commit_starts_a_run),
@@ -75,8 +95,6 @@ fn data_gates_holds_seeds_capture_and_sign_on_continue_after_finalize_and_collec
         ("0.2.0", deployments::assert_gates_of_rolled_back_models_are_approved),
     ];
 
-    in_parallel(Release::since("0.2.0"), |release| {
-        let cluster = RecordedCluster::start_collected(&release, true);
-        run_checks(&cluster, checks.into_iter().chain(SINCE_0_3));
-    });
+    let checks = [checks.as_slice(), &SINCE_0_3].concat();
+    run_sampled_checks(&checks, |release| RecordedCluster::start_collected(release, true));
 }

@@ -21,11 +21,18 @@ const MASKED: &[(&str, &str)] = &[
     ("gate show", "text"),
     ("gate show", "markdown"),
     ("deploy get", "rollout.status"),
+    ("deploy get", "pins.message"),
+    ("pin", "items.message"),
     ("results check", "notes"),
     ("whoami", "origin"),
     // Without its agent, the node turns from `ready` to `unreachable` some seconds after the coordinator starts.
     ("nodes ls", "items.liveness"),
     ("nodes get", "liveness"),
+    // Its deployments are then down.
+    ("deploy ls", "items.health"),
+    ("deploy ls", "items.health_reason"),
+    ("deploy get", "health"),
+    ("deploy get", "health_reason"),
     // An added warning: pending rows wait for an agent, and none runs here.
     ("deploy get", "capture.problem"),
     // The hold of a step runs while a coordinator does.
@@ -67,10 +74,14 @@ impl RecordedAnswer {
             masked.push("index");
         }
         // The audit log grows with every call, so the recorded entries are only its beginning.
+        let mut recorded = self.json.clone();
         if self.command.starts_with("audit")
             && let Some(items) = current["items"].as_array_mut()
+            && let Some(recorded) = recorded["items"].as_array_mut()
         {
-            items.truncate(self.json["items"].as_array().map_or(0, Vec::len));
+            // An answer may list its own call, which came after the log was stored.
+            recorded.pop_if(|entry| entry["call"] == "Fleet/Audit");
+            items.truncate(recorded.len());
         }
         // No agent runs here, so the deployments are reported as down if the test takes long enough.
         if self.command.starts_with("events")
@@ -97,7 +108,7 @@ impl RecordedAnswer {
                     address.as_str().unwrap_or_default().replace(&project_suffix, "/").into();
             }
         }
-        let differences = value_differences(&self.json, &current, "", &masked).into_iter();
+        let differences = value_differences(&recorded, &current, "", &masked).into_iter();
         differences.map(|difference| format!("`{}`: {difference}", self.command)).collect()
     }
 }

@@ -50,7 +50,7 @@ pub(crate) fn assert_history_has_requests(cluster: &RecordedCluster) {
 }
 
 /// Returns the sorted rows of the Parquet files in `folder`, each as its `COLUMNS` with commas.
-fn read_rows(cluster: &RecordedCluster, folder: &str) -> Vec<String> {
+pub(crate) fn read_rows(cluster: &RecordedCluster, folder: &str) -> Vec<String> {
     let files = read_tree(&cluster.path(folder)).into_iter();
     let mut rows = Vec::new();
     for (name, bytes) in files.filter(|(name, _)| name.ends_with(".parquet")) {

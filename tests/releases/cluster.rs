@@ -20,6 +20,13 @@ use crate::release::Release;
 /// How long any one step may take.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(45);
 
+/// The projects that `start_collected` collects, by the first release that has them.
+const COLLECTED_PROJECTS: [(&str, &[&str]); 3] = [
+    ("0.2.0", &["data"]),
+    ("0.3.0", &["hold", "pending", "seeds", "capture"]),
+    ("0.4.0", &["test-snapshot", "server-log", "committed", "published", "packs"]),
+];
+
 /// Returns a command for the current binary that ignores the caller's Runyard settings.
 pub(crate) fn runyard(arguments: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_runyard"));
@@ -99,12 +106,8 @@ impl RecordedCluster {
             cluster.finalize();
         }
 
-        let projects: &[&str] = if release.is_since("0.3.0") {
-            &["hold", "pending", "seeds", "capture", "data"]
-        } else {
-            &["data"]
-        };
-        for project in projects {
+        let recorded = COLLECTED_PROJECTS.iter().filter(|(first, _)| release.is_since(first));
+        for project in recorded.flat_map(|(_, projects)| *projects) {
             cluster.cli(&format!("storage gc --project {project} --grace 0")).exits(0);
             cluster.cli(&format!("storage check --project {project}")).exits(0);
         }

@@ -1,6 +1,9 @@
 //! Opens a release's gate decisions, and decides them again from the stored results.
 
-use runyard_evaluation::gate::{Against, DecisionRecord, GateInput, Side, SideRecord, decide};
+use runyard_evaluation::gate::{
+    Against, DecisionRecord, GateInput, ReleasedResults, Siblings, Side, SideRecord,
+    decide_with_release,
+};
 use runyard_evaluation::results::{ResultsOptions, parse};
 use serde_json::Value;
 
@@ -14,6 +17,7 @@ const CHANGEABLE: &[&str] = &[
     "reasons",
     "candidate.results_digest",
     "champion.results_digest",
+    "released.side.results_digest",
     "checks.conditions.reason",
     "checks.conditions.method",
     "checks.conditions.detectable",
@@ -50,14 +54,20 @@ pub(crate) fn assert_decisions_recompute(
             Some(champion) => Against::Model(side(cluster, champion)),
             None => Against::Nothing,
         };
-        let again = decide(&GateInput {
+        let released = stored.released.as_ref().map(|released| ReleasedResults {
+            side: side(cluster, &released.side),
+            siblings: Vec::new(),
+            has_same_data: released.has_same_data,
+        });
+        let input = GateInput {
             spec: &stored.spec,
             candidate: &side(cluster, &stored.candidate),
             champion: &champion,
             anchor: &Against::Nothing,
             seed: stored.seed,
             set_uses: stored.set_uses,
-        });
+        };
+        let again = decide_with_release(&input, &Siblings::default(), released.as_ref());
         let mut again = again.expect("a valid gate");
         // The coordinator adds where the results are stored, and what differs from the champion.
         again.sources = stored.sources;

@@ -147,7 +147,7 @@ fn assert_new_model_is_promoted_and_deployed(cluster: &RecordedCluster) {
 }
 
 /// Returns the first task of a stage in the answer of `describe`.
-fn task<'a>(run: &'a Value, stage: &str) -> &'a Value {
+pub(crate) fn task<'a>(run: &'a Value, stage: &str) -> &'a Value {
     let mut stages = run["stages"].as_array().into_iter().flatten();
     let found = stages.find(|candidate| candidate["name"] == stage);
     &found.unwrap_or_else(|| panic!("no stage {stage} in {run:#}"))["tasks"][0]

@@ -38,15 +38,14 @@ pub(crate) fn assert_hold_lasts_until_its_source_changes(cluster: &RecordedClust
 pub(crate) fn assert_gate_evaluates_recorded_seeds(cluster: &RecordedCluster) {
     let ranker = Ranker::new(cluster, "seeds");
     // With more examples, no evaluation comes from the cache.
-    let pipeline = cluster.read("project/ranker-seeds.yaml").replace("seq 0 199", "seq 0 299");
-    fs_err::write(ranker.checkout.join("ranker-seeds.yaml"), pipeline).expect("written");
+    ranker.edit("ranker-seeds.yaml", "seq 0 199", "seq 0 299");
 
     ranker.cli("run -f ranker-seeds.yaml -p quality=90 -d").exits(0);
     ranker.wait_succeeded("ranker-3");
     assert_eq!(ranker.champion(), 3);
 
     for (suffix, quality) in [("", 81), ("-seed2", 82), ("-seed3", 83)] {
-        let log = ranker.cli(&format!("logs ranker-3/eval.champion{suffix}")).exits(0).stdout;
-        assert!(log.contains(&format!("evaluating {quality}\n")), "{log}");
+        let task = format!("ranker-3/eval.champion{suffix}");
+        ranker.assert_logged(&task, &format!("evaluating {quality}"));
     }
 }

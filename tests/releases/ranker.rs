@@ -9,6 +9,7 @@ use runyard_harness::{CliOutput, scaled_timeout, wait_for};
 use serde_json::Value;
 
 use crate::cluster::{RecordedCluster, TIMEOUT};
+use crate::live::task;
 
 /// A client of the pipeline, model and deployment `ranker` in one project.
 pub(crate) struct Ranker<'a> {
@@ -59,6 +60,29 @@ impl<'a> Ranker<'a> {
     pub(crate) fn wait_gate_waiting(&self, run: &str) {
         let query = self.in_project(&format!("gate show {run}"));
         self.cluster.wait_field(&query, "/decision", "waiting");
+    }
+
+    /// Replaces a text that a file of the checkout must have.
+    #[track_caller]
+    pub(crate) fn edit(&self, file: &str, old: &str, new: &str) {
+        let path = self.checkout.join(file);
+        let text = fs_err::read_to_string(&path).expect("a file of the checkout");
+        assert!(text.contains(old), "{file} lacks `{old}`");
+        fs_err::write(path, text.replace(old, new)).expect("written");
+    }
+
+    #[track_caller]
+    pub(crate) fn assert_cached(&self, run: &str, stages: &[&str]) {
+        let run = self.json(&format!("describe {run}"));
+        for stage in stages {
+            assert_eq!(task(&run, stage)["cached"], true, "{:#}", task(&run, stage));
+        }
+    }
+
+    #[track_caller]
+    pub(crate) fn assert_logged(&self, task: &str, line: &str) {
+        let log = self.cli(&format!("logs {task}")).exits(0).stdout;
+        assert!(log.contains(&format!("{line}\n")), "{task} in {}: {log}", self.project);
     }
 
     pub(crate) fn champion(&self) -> u64 {

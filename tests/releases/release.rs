@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use runyard_testkit::case_step;
 use serde::de::DeserializeOwned;
 
 /// The folder that `record.py` wrote for one release.
@@ -38,10 +39,15 @@ impl Release {
     }
 
     pub(crate) fn is_since(&self, first: &str) -> bool {
-        let numbers = |version: &str| -> Vec<u32> {
-            version.split('.').map(|part| part.parse().expect("a version number")).collect()
-        };
         numbers(&self.version) >= numbers(first)
+    }
+
+    /// Like `is_since`, but the default tier takes only `first` and the newest release.
+    pub(crate) fn is_sampled_since(&self, first: &str) -> bool {
+        let mut releases = Self::since(first);
+        releases.sort_by_key(|release| numbers(&release.version));
+        let step = case_step((releases.len() - 1).max(1));
+        releases.iter().step_by(step).any(|release| release.version == self.version)
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -59,6 +65,10 @@ impl Release {
         let (version, list) = (&self.version, differences.join("\n"));
         assert!(differences.is_empty(), "differences from release {version}:\n{list}");
     }
+}
+
+fn numbers(version: &str) -> Vec<u32> {
+    version.split('.').map(|part| part.parse().expect("a version number")).collect()
 }
 
 /// Returns the content of every file below `dir`, by its relative path.

@@ -33,6 +33,13 @@ const KEPT_BY_RESTORE: &[&str] = &[
     "sso",
 ];
 
+/// The commands whose answers get further events from a restore's pin.
+const EXTENDED_BY_PIN: &[&str] = &[
+    "events ranker --project rollout",
+    "events ranker-3 --project rollback-snapshot",
+    "events ranker-3 --project rollback-log",
+];
+
 #[test]
 fn coordinator_directory_gives_the_recorded_answers_before_and_after_finalize() {
     in_parallel(Release::all(), |release| {
@@ -65,8 +72,14 @@ fn backup_verifies_and_restores() {
         fs_err::rename(cluster.path("server/blobs"), cluster.path("restored/blobs"))
             .expect("the blobs are moved");
         cluster.start_server("restored");
+        // Since 0.4.0, a restore pins every project.
+        let is_pinned = release.is_since("0.4.0");
+        if is_pinned {
+            cluster.cli("unpin --restore").exits(0);
+        }
         let is_kept = |answer: &&RecordedAnswer| {
             KEPT_BY_RESTORE.iter().any(|verb| answer.command.starts_with(verb))
+                && !(is_pinned && EXTENDED_BY_PIN.contains(&answer.command.as_str()))
         };
         assert_answers(&cluster, answers.iter().filter(is_kept).step_by(case_step(ANSWER_STEP)));
         // Replicas and usage change with a restore. The limits and the deployment do not.

@@ -8,6 +8,7 @@ from typing import Any
 from . import tracking
 from .cluster import NODE, Cluster, wait_for
 from .deployments import RUN_COUNTS
+from .evaluations import PINNED_PROJECTS
 
 RUNS = ["churn-1", "churn-2", "churn-3", "fails-1", "fails-2", "waits-1"]
 # Answers that follow from the stored state. The test compares their values.
@@ -73,6 +74,13 @@ STORED_QUERIES = [
     "artifacts ls partial-1 --project data",
     "artifacts ls partial-2 --project data",
     "sso get",
+    *(f"{query} --project {project}" for project in PINNED_PROJECTS for query in ("pin", "releases ranker")),
+    "gate show ranker-1 --project test-snapshot",
+    "describe ranker-2 --project server-log",
+    "gate show ranker-2 --project server-log",
+    *(f"deploy get ranker --project {project}" for project in ("server-snapshot", "committed", "published")),
+    "releases ranker --project published",
+    "projects",
 ]
 # Answers about the host, the binary or the present moment. The test compares their keys and types.
 LIVE_QUERIES = [

@@ -4,7 +4,18 @@ import json
 import os
 from pathlib import Path
 
-from . import capture, data, deployments, releases, repository, sign_on, tracking
+from . import (
+    capture,
+    data,
+    deployments,
+    evaluations,
+    packs,
+    published,
+    releases,
+    repository,
+    sign_on,
+    tracking,
+)
 from .cluster import NODE, ROOT, Cluster, wait_for
 
 SECRET = "test-only-secret-value"
@@ -88,6 +99,9 @@ def populate(cluster: Cluster) -> None:
     deployments.before_snapshot(cluster)
     releases.before_snapshot(cluster)
     capture.before_snapshot(cluster)
+    evaluations.before_snapshot(cluster)
+    published.before_snapshot(cluster)
+    packs.before_snapshot(cluster)
     sign_on.before_snapshot(cluster)
     data.before_snapshot(cluster)
     tracking.log_run(cluster, "finished", is_finished=True)
@@ -98,6 +112,9 @@ def populate(cluster: Cluster) -> None:
     deployments.after_snapshot(cluster)
     releases.after_snapshot(cluster)
     capture.after_snapshot(cluster)
+    evaluations.after_snapshot(cluster)
+    published.after_snapshot(cluster)
+    packs.after_snapshot(cluster)
     sign_on.after_snapshot(cluster)
     data.after_snapshot(cluster)
     tracking.log_run(cluster, "open", is_finished=False)
