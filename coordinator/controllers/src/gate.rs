@@ -17,6 +17,7 @@ mod server_warnings;
 mod settings;
 mod siblings;
 mod test_comparison;
+mod unused_weights;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -32,7 +32,7 @@ pub(crate) use self::restart::has_capacity_for_replacement;
 use self::rollout::next_command;
 use crate::evaluation_server::{check_tested_base, replica_variables};
 use crate::expressions::TaskEnv;
-use crate::model_places::without_idle_places;
+use crate::model_places::{for_followed_alias, without_idle_places};
 use crate::release::{CodeSnapshots, changed_servers, deploy_sources};
 use crate::soft_state::LeaderSoftState;
 use crate::{routes, stage_spec};
@@ -66,7 +66,9 @@ pub fn deployment_commands(
     }
 
     for deployment in state.deployments.values() {
-        commands.extend(follow_alias_command(state, deployment));
+        commands.extend(
+            unless_unavailable(|| follow_alias_command(snapshots, state, deployment)).flatten(),
+        );
         commands.extend(outage::report_command(soft_state, state, now, deployment));
         if !deployment.is_removed() {
             next_check_ms = next_check_ms.into_iter().chain([outage::CHECK_INTERVAL_MS]).min();
@@ -105,7 +107,11 @@ pub fn deployment_commands(
 
 /// Returns the command that creates a revision after a user has moved the deployment's alias: a
 /// copy of the serving revision with the model version that the alias now points to.
-fn follow_alias_command(state: &State, deployment: &Deployment) -> Option<Command> {
+fn follow_alias_command(
+    snapshots: &dyn CodeSnapshots,
+    state: &State,
+    deployment: &Deployment,
+) -> Option<Command> {
     // A follow request asks a person to approve that the deployment follows the alias.
     let releasing_run = None;
     if state.blocking_rollout(deployment, releasing_run).is_some()
@@ -136,6 +142,8 @@ fn follow_alias_command(state: &State, deployment: &Deployment) -> Option<Comman
         // that names it.
         secrets: current_secret_revisions(state, &deployment.project, serving.spec.secrets.keys())
             .unwrap_or_else(|_| serving.spec.secrets.clone()),
+        model_places: for_followed_alias(snapshots, state, deployment, &serving.spec)
+            .unwrap_or_else(|| serving.spec.model_places.clone()),
         ..original.unwrap_or(&serving.spec).clone()
     };
 

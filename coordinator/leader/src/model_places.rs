@@ -1,39 +1,121 @@
-//! Tells workers where their models go among their code, and finds the committed files that those replace.
+//! Tells workers where their models go among their code.
 //! [`runyard_pipeline::model_places`] has the rule.
 
-use std::collections::BTreeSet;
+mod committed;
 
-use runyard_pipeline::model_places::{PlacedFiles, Placement};
-use runyard_pipeline::{ModelPlace, Pipeline, Stage, fresh_paths};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use runyard_pipeline::{ModelPlace, ModelRef, Pipeline, Stage, fresh_paths, model_places};
 use runyard_proto::agent as wire;
 use runyard_proto::v1::CodeFile;
+use runyard_state::State;
 use runyard_state::entity::{
-    PythonEnvironment, ReleasedStage, ResolvedInput, ResolvedSource, RevisionSpec, Run, Task,
+    Deployment, PythonEnvironment, ReleasedStage, ResolvedInput, ResolvedSource, RevisionSpec, Run,
 };
 use runyard_types::{Digest, ProjectName};
 
-use crate::content_key::CacheKeyInputs;
+pub use self::committed::CommittedModels;
+pub(crate) use self::committed::without_idle_places;
 use crate::evaluation_server::server_inputs;
 use crate::release::CodeSnapshots;
 use crate::stage_spec::python_environment;
 
 /// Gives the stages of `pipeline` the places at which `files` could hide their models. `full` has all
-/// stages of the file.
-pub fn add_to_pipeline(pipeline: &mut Pipeline, full: &Pipeline, files: &[CodeFile]) {
+/// stages of the file. Returns warnings about committed files that no model can replace.
+pub fn add_to_pipeline(
+    (state, project): (&State, &ProjectName),
+    pipeline: &mut Pipeline,
+    full: &Pipeline,
+    files: &[CodeFile],
+) -> BTreeSet<String> {
     let paths = paths_of(files);
-    for stage in &mut pipeline.stages {
-        full.add_model_places(code_owner(stage), &paths);
+    let recorded = |model: &ModelRef| recorded_path(state, project, model);
+    let warning = |path: &str, remedy: &str| {
+        format!(
+            "the code snapshot has files at `{path}`, where a model was written, so an old one could be \
+             evaluated or served instead; add them to .runyardignore{remedy}"
+        )
+    };
+
+    let mut warnings = BTreeSet::new();
+    for stage in pipeline.stages.iter_mut().map(code_owner) {
+        let contested = full.add_model_places(stage, &paths, &recorded);
+        warnings.extend(contested.iter().map(|path| warning(path, "")));
+        if !state.version_places_models() {
+            let remedy = ", or finish the upgrade with `runyard cluster finalize`";
+            let added = stage.model_places.extract_if(.., |place| !place.is_declared);
+            warnings.extend(added.map(|place| warning(&place.path, remedy)));
+        }
+    }
+    warnings
+}
+
+/// Like [`add_to_pipeline`], for the copy of a run that may predate places.
+pub fn add_to_copy(snapshots: &dyn CodeSnapshots, state: &State, run: &mut Run) {
+    if let Some(files) = code_of(snapshots, run) {
+        let full = Arc::clone(run.policy.full_pipeline.as_ref().unwrap_or(&run.pipeline));
+        add_to_pipeline((state, &run.project), Arc::make_mut(&mut run.pipeline), &full, &files);
     }
 }
 
-/// Like [`add_to_pipeline`], for the evaluation of a baseline that `released` made before it had places.
+/// Like [`add_to_pipeline`], for the evaluation of a baseline, whose run `released` may predate places.
 pub fn add_to_released(snapshots: &dyn CodeSnapshots, released: &Run, stage: &mut ReleasedStage) {
-    let Some(files) =
-        released.code_root.and_then(|root| snapshots.listing(&released.project, root))
-    else {
-        return;
-    };
-    released.pipeline.add_model_places(code_owner(&mut stage.definition), &paths_of(&files));
+    if let Some(files) = code_of(snapshots, released) {
+        released.pipeline.add_model_places(
+            code_owner(&mut stage.definition),
+            &paths_of(&files),
+            &|_| None,
+        );
+    }
+}
+
+/// Returns the places for a revision that follows an alias, and copies one that may predate places.
+pub(crate) fn for_followed_alias(
+    snapshots: &dyn CodeSnapshots,
+    state: &State,
+    deployment: &Deployment,
+    spec: &RevisionSpec,
+) -> Option<Vec<ModelPlace>> {
+    if !state.version_places_models() || !spec.model_places.is_empty() {
+        return None;
+    }
+
+    let deployed = deployment
+        .revisions
+        .iter()
+        .rfind(|it| it.task.is_some() && it.spec.code_root == spec.code_root);
+    let task = deployed?.task.as_ref()?;
+    let run = state.run(&task.project, task.run()?)?;
+    let mut stage = run.stage_of(task)?.clone();
+    let recorded = |model: &ModelRef| recorded_path(state, &run.project, model);
+    run.pipeline.add_model_places(&mut stage, &paths_of(&code_of(snapshots, run)?), &recorded);
+    Some(stage.model_places)
+}
+
+/// Returns a committed file that `evaluation` or its server could load instead of a file of `model`.
+pub fn committed_copy(
+    snapshots: &dyn CodeSnapshots,
+    run: &Run,
+    evaluation: &Stage,
+    model: Digest,
+) -> Option<String> {
+    let (code, model) = (code_of(snapshots, run)?, snapshots.listing(&run.project, model)?);
+    let places = &evaluation.definitions().last()?.model_places;
+    let copy = model_places::committed_copy(
+        places,
+        &BTreeSet::from_iter(paths_of(&code)),
+        &paths_of(&model),
+    );
+    copy.map(str::to_owned)
+}
+
+fn code_of(snapshots: &dyn CodeSnapshots, run: &Run) -> Option<Vec<CodeFile>> {
+    snapshots.listing(&run.project, run.code_root?)
+}
+
+fn recorded_path(state: &State, project: &ProjectName, model: &ModelRef) -> Option<String> {
+    Some(state.model_at(project, model)?.output_path.clone()).filter(|path| !path.is_empty())
 }
 
 /// Returns the stage whose code loads the model: the server, if there is one.
@@ -105,101 +187,6 @@ fn describe(
         })
     };
     places.iter().filter_map(describe_place).collect()
-}
-
-/// What a stage's models do to the committed files at their paths.
-#[derive(Debug, Default)]
-pub struct CommittedModels {
-    is_replaced: bool,
-    /// Names the files that stay.
-    warning: Option<String>,
-}
-
-impl CommittedModels {
-    /// Looks at an evaluation's task with these `inputs`. A plan gives the `planned` files of its snapshot,
-    /// which is not uploaded.
-    ///
-    /// # Errors
-    /// Fails if the code or a model cannot be read.
-    pub fn of_task(
-        snapshots: &dyn CodeSnapshots,
-        (run, stage, task): (&Run, &Stage, &Task),
-        inputs: &[ResolvedInput],
-        planned: Option<&[CodeFile]>,
-    ) -> Result<Self, String> {
-        let (places, root) = match &stage.server {
-            Some(_) => (of_server(stage, inputs), run.server_code_root_of(task)),
-            None => (of_evaluation(stage, inputs), run.code_root_of(task)),
-        };
-        let listing = || match planned {
-            Some(files) => Some(files.to_vec()),
-            None => snapshots.listing(&run.project, root?),
-        };
-        Self::find(snapshots, &run.project, places, listing).ok_or_else(|| {
-            "failed to compare the model's files with the code snapshot; retry the run".to_owned()
-        })
-    }
-
-    fn find(
-        snapshots: &dyn CodeSnapshots,
-        project: &ProjectName,
-        mut places: Vec<wire::ModelPlace>,
-        listing: impl FnOnce() -> Option<Vec<CodeFile>>,
-    ) -> Option<Self> {
-        let mut found = Self::default();
-        places.retain(|place| !place.is_declared);
-        if places.is_empty() {
-            return Some(found);
-        }
-
-        let code = listing()?;
-        let code = BTreeSet::from_iter(paths_of(&code));
-        for wire::ModelPlace { root, path, is_declared, kept_patterns, kept_paths } in places {
-            let model = snapshots.listing(project, Digest::parse(&root).ok()?)?;
-            let placement = Placement { path, is_declared, kept_patterns, kept_paths };
-            let PlacedFiles { files, left } = placement.place(&code, &paths_of(&model)).ok()?;
-            found.is_replaced |= !files.is_empty();
-            found.warning = found.warning.or(placement.left_files_warning(&left));
-        }
-        Some(found)
-    }
-
-    /// Keeps a result that was made with the committed files from being restored. Other keys stay.
-    pub fn add_to_key(&self, key: &mut CacheKeyInputs) {
-        if self.is_replaced {
-            key.0.insert(
-                "the committed files at the model's path".to_owned(),
-                "replaced".to_owned(),
-            );
-        }
-    }
-
-    /// Adds the warning about the files that stay to the first of a task's `inputs`.
-    pub fn warn(&self, inputs: &mut [ResolvedInput]) {
-        if let Some((warning, input)) = self.warning.as_ref().zip(inputs.first_mut()) {
-            input.warning = Some(match &input.warning {
-                Some(other) => format!("{other}; {warning}"),
-                None => warning.clone(),
-            });
-        }
-    }
-}
-
-/// Removes places that replace nothing, where they alone would make a new revision of the `live` one.
-pub(crate) fn without_idle_places(
-    snapshots: &dyn CodeSnapshots,
-    project: &ProjectName,
-    mut spec: RevisionSpec,
-    live: Option<&RevisionSpec>,
-) -> RevisionSpec {
-    if live.is_some_and(|live| live.model_places.is_empty() && live.model_root == spec.model_root) {
-        let listing = || snapshots.listing(project, spec.code_root?);
-        let found = CommittedModels::find(snapshots, project, of_revision(&spec), listing);
-        if found.is_some_and(|found| !found.is_replaced) {
-            spec.model_places.retain(|place| place.is_declared);
-        }
-    }
-    spec
 }
 
 fn paths_of(files: &[CodeFile]) -> Vec<&str> {

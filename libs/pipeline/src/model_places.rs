@@ -9,6 +9,8 @@ mod tests;
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use runyard_types::ModelName;
+
 use crate::diagnostic::excerpt;
 use crate::model::{ModelPlace, ModelRef, Output, Pipeline, RegisterAs, Source, Stage, StageKind};
 use crate::output_path::{OutputMatcher, literal_dir};
@@ -148,8 +150,40 @@ fn committed_files<'a>(
     files: impl Iterator<Item = &'a str>,
 ) -> impl Iterator<Item = &'a str> {
     let matcher = OutputMatcher::new(path);
-    let is_readme = |file: &str| file.rsplit('/').next().is_some_and(|it| it.starts_with("README"));
-    files.filter(move |file| matcher.covers(file) && !is_placeholder(file) && !is_readme(file))
+    files.filter(move |file| matcher.covers(file) && may_be_loaded(file))
+}
+
+fn may_be_loaded(file: &str) -> bool {
+    !is_placeholder(file) && !file_name(file).starts_with("README")
+}
+
+fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}
+
+/// Returns a file of `snapshot` that has the name of a file of `model`, and that none of `places` replaces.
+pub fn committed_copy<'a>(
+    places: &[ModelPlace],
+    snapshot: &BTreeSet<&'a str>,
+    model: &[&str],
+) -> Option<&'a str> {
+    let placed = places.iter().filter_map(|place| {
+        let placement = Placement {
+            path: place.path.clone(),
+            is_declared: place.is_declared,
+            ..Placement::default()
+        };
+        placement.place(snapshot, model).ok()
+    });
+    let replaced =
+        BTreeSet::from_iter(placed.flat_map(|it| it.files).map(|(_, destination)| destination));
+    let names = BTreeSet::from_iter(model.iter().map(|file| file_name(file)));
+    snapshot.iter().copied().find(|file| {
+        names.contains(file_name(file))
+            && may_be_loaded(file)
+            && !is_source_code(file)
+            && !replaced.contains(*file)
+    })
 }
 
 impl Stage {
@@ -159,59 +193,81 @@ impl Stage {
     }
 }
 
+/// Returns the path at which a registered model's training wrote it, if that is known.
+pub type RecordedPath<'a> = &'a dyn Fn(&ModelRef) -> Option<String>;
+
 impl Pipeline {
-    /// Gives `stage` a place for each of its models that this pipeline writes where the code snapshot,
-    /// whose files are `paths`, has some. Its server is left as it is.
-    pub fn add_model_places(&self, stage: &mut Stage, paths: &[&str]) {
+    /// Gives `stage` a place for each of its models that was written where the code snapshot, whose files
+    /// are `paths`, has some. Its server is left as it is.
+    ///
+    /// Returns such paths that get no place, because several models were written there.
+    pub fn add_model_places(
+        &self,
+        stage: &mut Stage,
+        paths: &[&str],
+        recorded: RecordedPath<'_>,
+    ) -> BTreeSet<String> {
+        let mut contested = BTreeSet::new();
         // With a server, the whole evaluation is the test, and both sides must get the same files.
-        if stage.server.is_some() {
-            return;
+        if stage.server.is_some() || matches!(stage.kind, StageKind::Task | StageKind::Gate(_)) {
+            return contested;
         }
 
-        let mut own = Vec::new();
-        let mut others = Vec::new();
-        let place = |input, output: &Output| ModelPlace {
-            input,
-            path: output.path.clone(),
-            is_declared: false,
-        };
-        match &stage.kind {
-            StageKind::Deploy(deploy) => {
-                own.extend(self.outputs_released_as(&deploy.model).map(|it| place(None, it)))
-            }
-            StageKind::Evaluation => {}
-            StageKind::Task | StageKind::Gate(_) => return,
+        let (mut own, mut others) = (Vec::new(), Vec::new());
+        let place = |input, path| ModelPlace { input, path, is_declared: false };
+        if let Some(deploy) = stage.deploy() {
+            own.extend(
+                self.paths_of_model(&deploy.model, recorded)
+                    .into_iter()
+                    .map(|path| place(None, path)),
+            );
         }
         for (name, input) in &stage.inputs {
             let is_evaluated = stage.evaluates.contains(name);
-            let outputs = self.model_outputs(&input.source, is_evaluated).into_iter();
-            let places = outputs.map(|output| place(Some(name.clone()), output));
+            let written = self.paths_of_input(&input.source, is_evaluated, recorded).into_iter();
+            let places = written.map(|path| place(Some(name.clone()), path));
             if is_evaluated { own.extend(places) } else { others.extend(places) }
         }
 
         // The stage's own model comes before its other inputs. Of two equals, neither can be chosen.
         others.retain(|other| own.iter().all(|it| it.path != other.path));
         own.append(&mut others);
+        own.retain(|place| committed_files(&place.path, paths.iter().copied()).next().is_some());
         for place in &own {
-            let is_contested =
-                own.iter().any(|it| it.path == place.path && it.input != place.input);
-            let has_files = committed_files(&place.path, paths.iter().copied()).next().is_some();
-            if has_files && !is_contested && !stage.model_places.contains(place) {
+            let input = place.input.as_ref().and_then(|name| stage.inputs.get(name));
+            let producer = input.and_then(|input| self.stage(input.source.stage()?.as_str()));
+            if producer.is_some_and(|it| it.matrix.is_some())
+                || own.iter().any(|it| it.path == place.path && it.input != place.input)
+            {
+                contested.insert(place.path.clone());
+            } else if !stage.model_places.contains(place) {
                 stage.model_places.push(place.clone());
             }
         }
+
+        // An input at that path hides the committed files.
+        contested.retain(|path| {
+            let mut destinations = stage.inputs.values().filter_map(|input| input.at.as_ref());
+            !destinations.any(|at| Path::new(path).starts_with(at))
+        });
+        contested
     }
 
-    /// Returns the outputs that `source` stands for, if it is a model.
-    fn model_outputs(&self, source: &Source, is_evaluated: bool) -> Vec<&Output> {
+    /// Returns the paths at which `source` was written, if it is a model.
+    fn paths_of_input(
+        &self,
+        source: &Source,
+        is_evaluated: bool,
+        recorded: RecordedPath<'_>,
+    ) -> Vec<String> {
         match source {
-            Source::Model(model) => self.outputs_released_as(model).collect(),
+            Source::Model(model) => self.paths_of_model(model, recorded),
             Source::Output { stage, output } | Source::BestTrial { stage, output } => {
-                let producer = self.stage(stage.as_str()).filter(|it| it.matrix.is_none());
-                let found = producer.and_then(|it| it.outputs.get(output));
+                let found = self.stage(stage.as_str()).and_then(|it| it.outputs.get(output));
                 let is_released =
                     |found| self.released_outputs().any(|(_, it)| std::ptr::eq(it, found));
-                Vec::from_iter(found.filter(|found| is_evaluated || is_released(*found)))
+                let model = found.filter(|found| is_evaluated || is_released(*found));
+                Vec::from_iter(model.map(|output| output.path.clone()))
             }
             Source::File(_)
             | Source::Mount { .. }
@@ -221,13 +277,14 @@ impl Pipeline {
         }
     }
 
-    fn outputs_released_as(&self, model: &ModelRef) -> impl Iterator<Item = &Output> + use<'_> {
-        let wanted = model.name.clone();
-        self.released_outputs().filter(move |(name, _)| **name == wanted).map(|(_, output)| output)
+    fn paths_of_model(&self, model: &ModelRef, recorded: RecordedPath<'_>) -> Vec<String> {
+        let outputs = self.released_outputs().filter(|(name, _)| **name == model.name);
+        let paths = Vec::from_iter(outputs.map(|(_, output)| output.path.clone()));
+        if paths.is_empty() { Vec::from_iter(recorded(model)) } else { paths }
     }
 
     /// Returns the outputs that a gate promotes or that are registered as a model, with that model.
-    fn released_outputs(&self) -> impl Iterator<Item = (&runyard_types::ModelName, &Output)> {
+    fn released_outputs(&self) -> impl Iterator<Item = (&ModelName, &Output)> {
         let promoted = self.stages.iter().filter_map(|stage| {
             let StageKind::Gate(gate) = &stage.kind else { return None };
             let promote = gate.promote.as_ref()?;

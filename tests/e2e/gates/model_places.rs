@@ -79,6 +79,23 @@ fn evaluations_and_replicas_get_their_own_model_in_place_of_a_committed_one() {
 }
 
 #[test]
+#[ignore = "long: three rollouts"]
+fn committed_copy_is_named_and_another_pipeline_serves_the_model_itself() {
+    let project = project();
+    let copy = SCORE.replace("models/skill", "app/skill");
+    project.run(&[("app/skill", "50"), ("eval.sh", &copy)], PASSED);
+    let unused = project.run(&[("recipe", "60")], PASSED);
+    let reason = tasks(&unused, "gate")[0]["reason"].to_string();
+    assert!(reason.contains("`app/skill`") && reason.contains("`model-dir: app`"), "{reason}");
+
+    let (_, stage) = PIPELINE.split_once("    needs: gate\n").expect("a deploy stage");
+    let ship = format!("version: 3\nname: ship\nstages:\n  serve:\n{stage}");
+    project.run(&[("runyard.yaml", &ship), ("greeting", "shipped")], PASSED);
+    assert_eq!(served(&project, "greeting").as_deref(), Some("shipped"));
+    assert_eq!(served(&project, "models/skill").as_deref(), Some("60"));
+}
+
+#[test]
 #[ignore = "long: three rollouts and four gates"]
 fn hotfix_that_why_offers_is_judged_and_keeps_the_pin() {
     let project = project();

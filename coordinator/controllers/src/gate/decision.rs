@@ -15,6 +15,7 @@ use tonic::Status;
 use super::fairness::{ReviewedRecord, review};
 use super::job::GateJobResult;
 use super::prepare::ComparisonNotes;
+use super::unused_weights::unused_weights_warning;
 use crate::context::ControllerContext;
 
 /// Maximum size of the summary stored in the state. The decision record has the full text.
@@ -30,8 +31,9 @@ pub(super) async fn decision_command(
     (run, gate): (&Run, &Gate),
     key: &TaskKey,
     result: GateJobResult,
-    notes: ComparisonNotes,
+    mut notes: ComparisonNotes,
 ) -> Result<Command, Status> {
+    notes.remarks.extend(unused_weights_warning(ctx, run, gate, &result.record).await);
     let warnings = notes.remarks.iter().map(|remark| format!("\nwarning: {}", remark.text));
     let summary = result.summary + &String::from_iter(warnings);
     let ReviewedRecord { record: reviewed, changed_test } =

@@ -157,6 +157,16 @@ impl State {
             let output = task.result.outputs.values().find(|output| output.root == root);
             (version.bytes, version.files) =
                 output.map_or((0, 0), |output| (output.bytes, output.files));
+
+            let mut declared = run.stage_of(key).into_iter().flat_map(|stage| &stage.outputs);
+            if self.version_places_models()
+                && let Some((_, output)) = declared.find(|(name, output)| {
+                    let stored = task.result.outputs.get(name.as_str());
+                    output.logged_model.is_none() && stored.is_some_and(|it| it.root == root)
+                })
+            {
+                version.output_path.clone_from(&output.path);
+            }
         }
         version
     }

@@ -165,6 +165,9 @@ pub struct ModelVersion {
     /// The stages, as `PIPELINE/STAGE`, whose last run with this model failed, and that run.
     #[serde(default, skip_serializing_if = "is_default")]
     pub failed_tests: BTreeMap<String, RunName>,
+    /// The `path` of the output that it is. Empty if it is none, and before state version 7.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub output_path: String,
 }
 
 impl ModelVersion {
@@ -181,6 +184,7 @@ impl ModelVersion {
             commit: String::new(),
             status: VersionStatus::Registered,
             tuned_params: BTreeMap::new(),
+            output_path: String::new(),
             description: String::new(),
             tags: BTreeMap::new(),
             source: None,

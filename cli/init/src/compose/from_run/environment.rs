@@ -30,7 +30,7 @@ pub(super) fn declare(
         {
             job.todos.push(
                 "the run used its node's own packages, which are not in the cache key: list them in \
-                 requirements.txt and add `python: requirements.txt`"
+                 requirements.txt and add `defaults: { python: requirements.txt }` above `stages:`"
                     .into(),
             );
         }

@@ -38,6 +38,10 @@ pub(super) fn read_command(
 ) -> Result<(), InitError> {
     const EXAMPLE: &str = "--serve 'uvicorn app:app --host $HOST --port $PORT'";
 
+    if command.contains("${{") {
+        let problem = "the server's command has `${{`, which a pipeline allows only in `env:`";
+        return Err(InitError::new(problem, format!("use a variable instead, as in {EXAMPLE}")));
+    }
     job.run = credentials::replace(command.trim(), job).map_err(InitError::unusable_command)?;
     let commands = shell::parse(&job.run).map_err(InitError::unusable_command)?.commands;
     let commands = Vec::from_iter(

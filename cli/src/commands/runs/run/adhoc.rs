@@ -165,6 +165,7 @@ pub(super) async fn suggest_next_command(env: &CommandContext, run: &v1::Run) {
     }
     if run.state == RunState::Succeeded && !folder.join(DEFAULT_NAME).exists() {
         let name = escape_controls(&run.name);
+        env.printer.note("to judge and deploy the model too, add `--serve 'SERVER COMMAND' --test-data FILE` to:");
         env.printer.suggest_command(&format!("runyard init --from-run {name}"));
     }
 }

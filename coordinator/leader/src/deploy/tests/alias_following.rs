@@ -153,7 +153,11 @@ impl DeployFixture {
     /// Runs one round: the gateways report, and the leader applies the commands that are due.
     fn pass(&mut self) {
         let deployment = self.now();
-        let mut commands = Vec::from_iter(follow_alias_command(&self.state, &deployment));
+        let mut commands = Vec::from_iter(follow_alias_command(
+            &crate::release::NoSnapshots,
+            &self.state,
+            &deployment,
+        ));
         for revision in deployment.revisions.iter().filter(|r| r.state.wants_replicas()) {
             let version = revision.spec.model_version;
             let is_starting = revision.state == RevisionState::Starting;

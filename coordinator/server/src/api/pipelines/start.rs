@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use runyard_ci::{CiContext, RefRunOptions, RefTarget, start_at_ref};
+use runyard_leader::model_places;
 use runyard_leader::publishing_stages::leave_out_publishing_stages;
 use runyard_leader::repeat::{repeating_run, unpinned_alias_warnings};
 use runyard_leader::run_policy::concurrency_groups;
@@ -59,16 +60,19 @@ pub(super) async fn repeat(
         manual.warnings.extend(warnings);
     }
 
-    let run = Arc::new(run);
     check_size(&run.pipeline, &run.params)?;
     check_storage_quota(&ctx.replicated, &ctx.store, &run.project)?;
 
     let _collection_guard = ctx.store.guard_against_collection();
     let check = blocking({
-        let (ctx, run) = (ctx.clone(), Arc::clone(&run));
-        move || check_still_stored(&ctx, &run)
+        let ctx = ctx.clone();
+        move || {
+            check_still_stored(&ctx, &run)?;
+            model_places::add_to_copy(&*ctx.store, &ctx.replicated.local_view().state, &mut run);
+            Ok::<_, Status>(run)
+        }
     });
-    check.await.map_err(task_failed("read the run"))??;
+    let run = check.await.map_err(task_failed("read the run"))??;
 
     let RepeatRunRequest { no_cache, priority, .. } = request;
     let submission =

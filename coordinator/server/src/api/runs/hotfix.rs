@@ -12,9 +12,6 @@ use runyard_types::{Digest, ModelName, RunName};
 use super::rerun_commands::reuse_from;
 use crate::context::ServerContext;
 
-/// Maximum number of files that a warning names.
-const FILES_SHOWN_MAX: usize = 10;
-
 /// Returns a warning for each server that `run` changes without its gate. Blocks.
 pub(super) fn ungated_server_warnings(
     snapshots: &dyn CodeSnapshots,
@@ -23,11 +20,11 @@ pub(super) fn ungated_server_warnings(
 ) -> Vec<String> {
     let warning = |stage: &Stage| {
         let files = server_changes(snapshots, state, run, stage)?.differing;
-        let mut names = files.iter().take(FILES_SHOWN_MAX).cloned().reduce(|a, b| a + ", " + &b)?;
-        if files.len() > FILES_SHOWN_MAX {
-            names += &format!(" and {} more", files.len() - FILES_SHOWN_MAX);
+        if files.is_empty() {
+            return None;
         }
 
+        let names = State::list_changed_files(&files);
         let mut text = format!(
             "stage {}: this run has no gate, and these files of the server differ from the live release: {names}",
             stage.name
@@ -91,9 +88,14 @@ pub(super) fn advice(state: &State, run: &Run, stage: &Stage) -> Vec<String> {
     let mut lines = Vec::new();
     match gated_command(state, run, pipeline, stage, live) {
         Some(command) => {
+            let effect = if state.version_judges_hotfixes() {
+                "keeps any pin"
+            } else {
+                "ends a rollback's pin unless you first run `runyard cluster finalize`"
+            };
             lines.push(format!(
                 "to put today's server with the live weights through the gate: `{command}`, and approve that \
-                 run, which keeps any pin"
+                 run, which {effect}"
             ));
             if !is_server_judged(pipeline, stage) {
                 lines.push(format!("the server is not judged, because no gate's evaluation has `server: {}`", stage.name));
@@ -137,13 +139,15 @@ fn gated_command(
         return None;
     }
 
-    // The live release's parameters are a better start than those of a run that waits.
-    let basis = state.run(&run.project, earlier).map_or(run, |earlier| earlier);
+    // The parameters of `run` may be what was rolled back.
+    let defaults = Run { params: Default::default(), ..run.clone() };
+    let basis = state.run(&run.project, earlier).map_or(&defaults, |earlier| earlier);
     let is_partial = false;
     Some(reuse_from((basis, pipeline), earlier, &from, selected, is_partial).0)
 }
 
-/// Returns the last run whose gate passed the weights `root`. Retention keeps it with their version.
+/// Returns the last run whose gate passed the weights `root`, and whose release was not rolled back.
+/// Retention keeps it with their version.
 fn judging_run<'a>(
     state: &'a State,
     run: &Run,
@@ -151,8 +155,9 @@ fn judging_run<'a>(
     root: Digest,
 ) -> Option<&'a RunName> {
     let releases = state.releases_of(&run.project, model);
-    let mut releases =
-        releases.filter(|it| it.root == root && it.outcome == ReleaseOutcome::Released);
+    let mut releases = releases.filter(|it| {
+        it.root == root && it.outcome == ReleaseOutcome::Released && it.rollbacks.is_empty()
+    });
     let of_release = releases.find_map(|release| Some(&release.evaluation.as_ref()?.gate));
     let of_version = || {
         let versions = state.model(&run.project, model)?.versions.iter();

@@ -370,7 +370,12 @@ pub(crate) fn validate_except_secrets(
     if blobs == BlobRequirement::Stored {
         test_files::check(file_name(request), &request.pipeline, &pipeline, &code_files)?;
     }
-    warnings.extend(place_models(&view.state, &mut pipeline, &full_pipeline, &code_files));
+    warnings.extend(model_places::add_to_pipeline(
+        (&view.state, &project),
+        &mut pipeline,
+        &full_pipeline,
+        &code_files,
+    ));
     warnings.extend(git_requirements::version_1_warning(
         &ctx.store,
         &project,
@@ -422,29 +427,6 @@ pub(crate) fn validate_except_secrets(
         pinned,
         data_trigger: data_trigger.filter(|_| request.shell.is_none()),
     })
-}
-
-/// Lets the models of `pipeline` replace the committed files at their paths. Returns a warning if the
-/// cluster cannot do so yet.
-fn place_models(
-    state: &State,
-    pipeline: &mut Pipeline,
-    full: &Pipeline,
-    files: &[CodeFile],
-) -> Option<String> {
-    if state.version_places_models() {
-        model_places::add_to_pipeline(pipeline, full, files);
-        return None;
-    }
-
-    let mut placed = pipeline.clone();
-    model_places::add_to_pipeline(&mut placed, full, files);
-    let place = placed.definitions().flat_map(|it| &it.model_places).find(|it| !it.is_declared)?;
-    Some(format!(
-        "the code snapshot has old files at `{}`, which could be evaluated and served instead of the model; \
-         add them to .runyardignore, or finish the upgrade with `runyard cluster finalize`",
-        place.path
-    ))
 }
 
 /// Returns the value of every parameter: the request's, or else the default.

@@ -9,9 +9,19 @@ use crate::entity::{Objection, ObjectionKind, ReleaseSources, Run, promoted_alia
 use crate::state::State;
 
 /// Maximum number of files that a message names.
-const FILES_SHOWN_MAX: usize = 5;
+const FILES_SHOWN_MAX: usize = 10;
 
 impl State {
+    /// Names the first few of a server's changed `files`.
+    pub fn list_changed_files(files: &[String]) -> String {
+        match files.split_at_checked(FILES_SHOWN_MAX) {
+            Some((shown, rest @ [_, ..])) => {
+                format!("{} and {} more", shown.join(", "), rest.len())
+            }
+            _ => files.join(", "),
+        }
+    }
+
     /// Returns whether `run` reuses results, and its gates promote only weights that their aliases have
     /// already. Such a release says nothing about the next model, so it ends no pin.
     pub(super) fn is_hotfix(&self, run: &Run) -> bool {
@@ -38,10 +48,7 @@ pub(super) fn unjudged_files_objection(sources: &ReleaseSources) -> Option<Objec
         return None;
     }
 
-    let mut names = files[..files.len().min(FILES_SHOWN_MAX)].join(", ");
-    if files.len() > FILES_SHOWN_MAX {
-        names += &format!(" and {} more", files.len() - FILES_SHOWN_MAX);
-    }
+    let names = State::list_changed_files(files);
     let message = format!(
         "this run changes {names}, which the training uses too, and no gate has passed that change with \
          these weights"
