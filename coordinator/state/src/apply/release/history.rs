@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use runyard_pipeline::{ModelRef, Stage};
-use runyard_types::{Digest, ModelName, ProjectName, StageName};
+use runyard_types::{Digest, ModelName, ProjectName, RunName, StageName};
 
 use crate::entity::{
     Ancestor, ModelVersion, Release, ReleaseKey, ReleaseOutcome, ReleaseSources, Revision, Run,
+    RunOrigin,
 };
 use crate::state::State;
 
@@ -52,6 +53,20 @@ impl State {
     ) -> Option<&ReleaseSources> {
         let mut releases = self.releases_of(project, model).filter(|release| release.root == root);
         releases.find_map(|release| release.sources.as_deref())
+    }
+
+    /// Returns the origin of a run that may have been archived.
+    pub(super) fn origin_of_release(&self, release: &Release) -> Option<Arc<RunOrigin>> {
+        let archived = |run: &RunName| RunOrigin {
+            run: run.clone(),
+            // Submissions were not numbered before state version 5.
+            submission_number: 0,
+            commit: release.commit.clone(),
+            ancestry: Default::default(),
+            datasets: Default::default(),
+        };
+        let origin = self.run_of_release(release).map(|run| run.origin());
+        origin.or_else(|| release.run.as_ref().map(archived)).map(Arc::new)
     }
 
     pub(super) fn release(&self, key: &ReleaseKey) -> Option<&Release> {

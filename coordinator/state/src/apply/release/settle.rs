@@ -6,7 +6,7 @@ use runyard_pipeline::Stage;
 use runyard_planted::{Bug, planted};
 use runyard_types::DeploymentName;
 
-use super::hold::Candidate;
+use super::rollbacks::Candidate;
 use crate::entity::{
     GateDecision, Objection, ObjectionKind, Release, ReleaseKey, ReleaseOutcome, ReleaseState, Run,
     TaskState, promoted_alias,

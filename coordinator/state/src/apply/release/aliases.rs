@@ -1,0 +1,12 @@
+//! Gates' verdicts, and the moves of model aliases. `alias_targets` has the one function that
+//! writes an alias.
+
+mod alias;
+mod alias_targets;
+mod champion;
+mod gate;
+mod gate_override;
+mod promote;
+mod siblings;
+
+pub(super) use alias_targets::AliasWrite;

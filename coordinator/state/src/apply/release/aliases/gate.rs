@@ -1,0 +1,388 @@
+//! Applies gate verdicts and approvals.
+//!
+//! The *verdict* is the result of a gate's checks, and the *decision* is what follows from it. The
+//! checks *reject* a model, and an approver *refuses* it. An *objection* is a reason why the
+//! release policy asks for an approval. A verdict's `record` is the digest of its stored evidence.
+
+use runyard_pipeline::{Inconclusive, Stage, StageKind};
+use runyard_types::{Outcome, TaskKey};
+
+use crate::apply::release::policy::{AliasCause, AliasChange, Ruling};
+use crate::command::{ApproveGate, DecideGate, FailTask, Promotion};
+use crate::entity::{
+    GateDecision, GateOutcome, GateVerdict, Objection, ObjectionKind, ReleaseKey, ReleaseSources,
+    Run, Task, TaskState, promoted_alias,
+};
+use crate::error::CommandError;
+use crate::event::EventKind;
+use crate::state::{ApplyContext, CommandReply, State};
+
+impl State {
+    pub(crate) fn decide_gate(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: DecideGate,
+    ) -> Result<CommandReply, CommandError> {
+        let DecideGate {
+            task: key,
+            verdict,
+            record,
+            summary,
+            inconclusive,
+            promote,
+            champion,
+            sources,
+            changed_test,
+            evaluation,
+            champion_evaluation,
+            champion_drop,
+        } = command;
+        self.check_undecided(&key)?;
+        self.check_champion(
+            &key,
+            [champion, champion_evaluation],
+            "the gate will be re-evaluated",
+        )?;
+        if let Some(promotion) = &promote {
+            self.check_promotion(&key, promotion)?;
+        }
+        let run = self.run_of(&key)?.clone();
+
+        let decision = decision_by_checks(verdict, inconclusive);
+        let is_rejected = decision == GateDecision::Rejected;
+        let champion_drop = champion_drop
+            .filter(|_| !is_rejected)
+            .map(|message| Objection { kind: ObjectionKind::ChampionScoresWorse, message });
+        let revert = evaluation
+            .as_ref()
+            .filter(|_| is_rejected)
+            .and_then(|it| self.evaluation_restore_objection(&run, &key, it.key));
+        let is_rejected = is_rejected && revert.is_none();
+        let mut objections = Vec::from_iter(champion_drop.or(revert));
+        objections.extend(self.gate_objections(&key, verdict, is_rejected, sources.as_ref()));
+        if let Some(evaluation) = evaluation.as_ref().filter(|_| !is_rejected)
+            && objections.iter().all(|it| it.pin().is_none())
+        {
+            objections.extend(
+                self.new_evaluation_pin_objections(&run, &key, evaluation.key)
+                    .into_iter()
+                    .flatten(),
+            );
+        }
+        let blocker = match &promote {
+            Some(promotion) if !self.version_has_release_policy() && !is_rejected => self
+                .describe_blocking_rollback(
+                    &key.project,
+                    promotion.root,
+                    &promotion.changed_servers,
+                ),
+            _ => (!objections.is_empty()).then(|| Objection::describe_all(&objections)),
+        };
+        let (decision, summary) = match &blocker {
+            Some(blocker) => (GateDecision::Waiting, format!("{blocker}\n{summary}")),
+            None => (decision, summary),
+        };
+
+        self.task_mut(&key)?.gate = Some(Box::new(GateOutcome {
+            verdict,
+            decision,
+            record,
+            summary: summary.clone(),
+            approver: None,
+            reason: String::new(),
+            champion,
+            objections,
+            not_promoted: None,
+            evaluation,
+            champion_evaluation,
+            overridden: None,
+        }));
+        let promoted = None;
+        self.record_judged_data(&run, &key, promoted);
+        self.record_changed_test(&run, &key, changed_test);
+
+        let event = EventKind::GateDecided {
+            task: key.clone(),
+            verdict: verdict.as_str().to_owned(),
+            decision: describe_decision(decision).to_owned(),
+            summary: summary.clone(),
+        };
+        self.emit(ctx, Some(&key.project), event);
+
+        let release = promote
+            .as_ref()
+            .and_then(|promotion| self.open_gate_release(&run, &key, promotion, sources));
+
+        match decision {
+            GateDecision::Passed => {
+                self.pass_gate(ctx, &run, &key, promote.as_ref(), release, &summary)
+            }
+            GateDecision::Rejected => self.transition_task(ctx, &key, TaskState::Failed, &summary),
+            GateDecision::Waiting | GateDecision::Approved | GateDecision::Refused => {
+                self.record_run_asking_approval(&key);
+                let advice = if self.version_has_release_policy() {
+                    ""
+                } else {
+                    "; if the server was at fault, change it and start a new run instead"
+                };
+                self.task_mut(&key)?.reason = match blocker {
+                    Some(blocker) => format!(
+                        "{blocker}; waits for `runyard gate approve {key} --reason TEXT`{advice}"
+                    ),
+                    None => {
+                        format!("inconclusive, waits for `runyard gate approve {key}`: {summary}")
+                    }
+                };
+            }
+        }
+        Ok(CommandReply::Done)
+    }
+
+    pub(crate) fn approve_gate(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: ApproveGate,
+    ) -> Result<CommandReply, CommandError> {
+        self.check_gate_approval(&command)?;
+        let ApproveGate { task: key, approve, principal, reason, promote } = command;
+        let run = self.run_of(&key)?.clone();
+
+        if let Some(gate) = &mut self.task_mut(&key)?.gate {
+            gate.decision = if approve { GateDecision::Approved } else { GateDecision::Refused };
+            gate.approver = Some(principal.clone());
+            gate.reason.clone_from(&reason);
+        }
+
+        let event = EventKind::GateApproved {
+            task: key.clone(),
+            principal: principal.clone(),
+            approve,
+            reason: reason.clone(),
+        };
+        self.emit(ctx, Some(&key.project), event);
+
+        if !approve {
+            self.transition_task(ctx, &key, TaskState::Failed, &format!("refused: {reason}"));
+            return Ok(CommandReply::Done);
+        }
+
+        if let Some(promotion) = &promote
+            && !self.version_has_release_policy()
+        {
+            self.allow_rolled_back_model(&key.project, promotion.root);
+        }
+        let new_sources = None;
+        let release = promote
+            .as_ref()
+            .and_then(|promotion| self.open_gate_release(&run, &key, promotion, new_sources));
+        self.add_approver(release.clone(), &principal);
+        self.pass_gate(ctx, &run, &key, promote.as_ref(), release, &format!("approved: {reason}"));
+        Ok(CommandReply::Done)
+    }
+
+    fn check_gate_approval(&self, command: &ApproveGate) -> Result<(), CommandError> {
+        let key = &command.task;
+        let task = self.tasks.get(key).ok_or_else(|| CommandError::not_found("task", key))?;
+        let Some(gate) = task.gate.as_ref().filter(|gate| gate.decision == GateDecision::Waiting)
+        else {
+            return Err(CommandError::precondition(format!(
+                "gate {key} is not waiting for approval"
+            )));
+        };
+        if task.state != TaskState::Active {
+            let state = task.state.as_str();
+            return Err(CommandError::precondition(format!(
+                "gate {key} is no longer active ({state}); `runyard retry` starts its run again"
+            )));
+        }
+        if command.reason.trim().is_empty() {
+            let message = "an approval needs a reason, which is recorded".to_owned();
+            return Err(CommandError::Invalid { what: message });
+        }
+        if !command.approve {
+            return Ok(());
+        }
+
+        let remedy = "the gate will be re-evaluated; check the result with `runyard gate show`";
+        self.check_champion(key, gate.compared_with(), remedy)?;
+        if let Some(Objection { message, .. }) = self.unshown_objection(key, gate) {
+            return Err(CommandError::precondition(format!("{message}; {remedy}")));
+        }
+        if let Some(promotion) = &command.promote {
+            self.check_promotion(key, promotion)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn pass_gate(
+        &mut self,
+        ctx: &mut ApplyContext,
+        run: &Run,
+        key: &TaskKey,
+        promotion: Option<&Promotion>,
+        release: Option<ReleaseKey>,
+        summary: &str,
+    ) {
+        let suffix = promotion
+            .and_then(|promotion| self.promote(ctx, run, key, promotion, release.as_ref()));
+        let suffix = suffix.or_else(|| self.promotion_skipped_suffix(key)).unwrap_or_default();
+        self.transition_task(ctx, key, TaskState::Succeeded, &format!("{summary}{suffix}"));
+    }
+
+    pub(super) fn open_gate_release(
+        &mut self,
+        run: &Run,
+        key: &TaskKey,
+        promotion: &Promotion,
+        sources: Option<ReleaseSources>,
+    ) -> Option<ReleaseKey> {
+        if !self.version_has_release_policy() {
+            return None;
+        }
+
+        let stage = run.stage_of(key)?;
+        let candidate = self.unnumbered_model_version(&promotion.from, promotion.root);
+        Some(self.open_or_update_release(
+            run,
+            &promoted_alias(stage)?,
+            Some(stage),
+            &candidate,
+            sources,
+        ))
+    }
+
+    /// Returns what the release policy wants a person to approve. For a model that its checks
+    /// reject, there is something only if it restores an earlier release.
+    pub(super) fn gate_objections(
+        &self,
+        key: &TaskKey,
+        verdict: GateVerdict,
+        is_rejected: bool,
+        sources: Option<&ReleaseSources>,
+    ) -> Vec<Objection> {
+        let (Ok(run), Some(StageKind::Gate(gate))) = (self.run_of(key), self.stage_kind_of(key))
+        else {
+            return Vec::new();
+        };
+        let Some(promote) = &gate.promote else { return Vec::new() };
+        if !self.version_has_release_policy() {
+            return Vec::new();
+        }
+
+        let root = run.stage_of(key).and_then(|stage| self.gate_candidate(run, stage));
+        let change = AliasChange {
+            project: &key.project,
+            model: &promote.model,
+            alias: &promote.alias,
+            root,
+        };
+
+        let mut objections = Vec::new();
+        if is_rejected {
+            match sources.and_then(|sources| self.restore_objection(run, change, sources)) {
+                Some(objection) => objections.push(objection),
+                None => return objections,
+            }
+        }
+
+        // An older release passes, and `add_pending_alias_move` leaves the alias with the newer one.
+        if run.policy.no_promote.is_none()
+            && let Ruling::Ask(alias_objections) =
+                self.may_move_alias(change, AliasCause::Gate { run, gate, verdict, sources })
+        {
+            objections.extend(alias_objections);
+        }
+        objections
+    }
+
+    /// Returns an objection that has arisen since the gate began to wait.
+    fn unshown_objection(&self, key: &TaskKey, outcome: &GateOutcome) -> Option<Objection> {
+        let run = self.run_of(key).ok()?;
+        let stage = run.stage_of(key)?;
+        let release = self.find_open_release(run, &promoted_alias(stage)?, Some(&stage.name));
+        let sources = release.and_then(|release| release.sources.as_deref());
+
+        let is_rejected = false;
+        let mut current =
+            self.gate_objections(key, outcome.verdict, is_rejected, sources).into_iter();
+        current
+            .find(|objection| outcome.objections.iter().all(|shown| shown.kind != objection.kind))
+    }
+
+    /// Applies `FailTask`: ends a gate or deploy task that has no attempts and that the leader
+    /// could not execute.
+    pub(crate) fn fail_task(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: &FailTask,
+    ) -> Result<CommandReply, CommandError> {
+        let key = &command.task;
+        let task = self.tasks.get(key).ok_or_else(|| CommandError::not_found("task", key))?;
+        if task.state != TaskState::Active || !task.attempts.is_empty() || task.revision.is_some() {
+            return Err(CommandError::precondition(format!(
+                "{key} is not currently being executed by the leader"
+            )));
+        }
+
+        let outcome = Outcome::Ended { cause: command.cause, reason: command.reason.clone() };
+        self.transition_task(ctx, key, TaskState::from_outcome(&outcome), &command.reason);
+        Ok(CommandReply::Done)
+    }
+
+    fn check_undecided(&self, key: &TaskKey) -> Result<(), CommandError> {
+        let task = self.tasks.get(key).ok_or_else(|| CommandError::not_found("task", key))?;
+        let is_gate = matches!(self.stage_kind_of(key), Some(StageKind::Gate(_)));
+        if !is_gate || task.state != TaskState::Active || !self.needs_verdict(task) {
+            return Err(CommandError::precondition(format!(
+                "{key} is not a gate waiting for a verdict"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the gate needs a verdict: it has none, or it awaits approval of a verdict
+    /// that a new champion, a new objection or the end of a pin has outdated.
+    pub fn needs_verdict(&self, gate: &Task) -> bool {
+        gate.gate.as_ref().is_none_or(|outcome| {
+            outcome.decision == GateDecision::Waiting
+                && (outcome.compared_with() != self.current_champion(&gate.key)
+                    || self.unshown_objection(&gate.key, outcome).is_some()
+                    || self.waits_for_removed_pin(outcome))
+        })
+    }
+
+    /// An overridden gate keeps waiting, because a new verdict would reject its model again.
+    fn waits_for_removed_pin(&self, outcome: &GateOutcome) -> bool {
+        let mut pins = outcome.objections.iter().filter_map(Objection::pin);
+        outcome.overridden.is_none() && pins.any(|pin| !self.releases.pins.contains_key(&pin))
+    }
+}
+
+impl GateOutcome {
+    /// Returns whether the verdict of the gate `stage` needs no person.
+    pub(in crate::apply::release) fn passes_by_checks(&self, stage: &Stage) -> bool {
+        let StageKind::Gate(gate) = &stage.kind else { return false };
+        decision_by_checks(self.verdict, gate.inconclusive) == GateDecision::Passed
+    }
+}
+
+fn decision_by_checks(verdict: GateVerdict, inconclusive: Inconclusive) -> GateDecision {
+    match (verdict, inconclusive) {
+        (GateVerdict::Pass, _) | (GateVerdict::Inconclusive, Inconclusive::Allow) => {
+            GateDecision::Passed
+        }
+        (GateVerdict::Inconclusive, Inconclusive::Ask) => GateDecision::Waiting,
+        (GateVerdict::Fail | GateVerdict::CannotTest, _)
+        | (GateVerdict::Inconclusive, Inconclusive::Block) => GateDecision::Rejected,
+    }
+}
+
+fn describe_decision(decision: GateDecision) -> &'static str {
+    match decision {
+        GateDecision::Waiting => "waits for an approver",
+        GateDecision::Passed
+        | GateDecision::Rejected
+        | GateDecision::Approved
+        | GateDecision::Refused => decision.status().as_str(),
+    }
+}
