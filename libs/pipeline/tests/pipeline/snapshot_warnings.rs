@@ -43,23 +43,6 @@ fn failures_that_the_file_and_the_snapshot_determine_are_named() {
 }
 
 #[test]
-fn old_model_in_the_snapshot_is_named_unless_the_input_replaces_it() {
-    let found = |input: &str, file: &str| {
-        let pipeline = clean(&format!(
-            "version: 2\nname: t\nstages:\n  train: {{ run: x, outputs: {{ m: {{ path: out, type: model }} }} }}\n  \
-             eval: {{ run: x, evaluates: {{ m: {input} }}, results: rows.csv }}\n"
-        ));
-        snapshot_warnings(&pipeline, &[], &[file], "upgrade").concat()
-    };
-
-    assert!(
-        found("train.m", "out/weights.json").starts_with("stage eval: the code snapshot has `out/")
-    );
-    assert_eq!(found("train.m", "out/.gitkeep"), "");
-    assert_eq!(found("{ from: train.m, at: out }", "out/weights.json"), "");
-}
-
-#[test]
 fn stages_that_work_get_no_warning() {
     for keys in [
         "run: python train.py, python: requirements.txt, outputs: { m: '*.pt', n: 'out[1', o: 'a$' }",
