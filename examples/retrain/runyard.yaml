@@ -1,6 +1,7 @@
 # Predicts how long a flight is in the air, notices when the season has changed, and retrains on its own traffic.
 version: 3
 name: air-time
+ignore-warnings: [RY0516]           # `prepare` only splits the flights
 
 params:
   shuffle: false                    # deal the flights to the dates at random, so that nothing drifts
@@ -30,7 +31,7 @@ stages:
     inputs:
       january: prepare.test
       traffic: { from: dataset://air-time-traffic, rows: { last: 3000 }, optional: true }
-    # `january` holds raw flights, as warning RY0516 asks. model.py is part of the model.
+    # `january` holds raw flights. model.py is part of the model.
     test: { inputs: [january, traffic], files: [evaluate.py, inputs.py] }
     results: rows.csv
 

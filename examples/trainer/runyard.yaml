@@ -2,6 +2,7 @@
 # macro-F1 and serves it with FastAPI. The training code knows nothing about Runyard.
 version: 3
 name: tickets
+ignore-warnings: [RY0516]           # `data` writes raw examples, not features
 
 params:
   steps: { type: int, default: 120, min: 1 }
@@ -28,7 +29,7 @@ stages:
     run: python evaluate.py --model "$RUNYARD_INPUT_MODEL"
     code: [evaluate.py, predict.py]
     inputs: { data: { from: data.data, at: data } }
-    test: { inputs: [data], files: [evaluate.py] }   # `data` holds raw examples, as warning RY0516 asks
+    test: { inputs: [data], files: [evaluate.py] }
     results: rows.csv
 
   gate:

@@ -3,9 +3,9 @@
 import os
 
 from fastapi import FastAPI
-from transformers import pipeline
+from predict import load
 
-classify = pipeline("text-classification", model=os.environ.get("RUNYARD_MODEL", "out"))
+classify = load(os.environ.get("RUNYARD_MODEL", "out"))
 app = FastAPI()
 
 

@@ -1,6 +1,7 @@
 # Tunes a small neural network on a validation split, gates the winner on a separate test split, and deploys it.
 version: 3
 name: spirals
+ignore-warnings: [RY0516]           # `data` writes raw examples, not features
 
 defaults:
   python: requirements.txt
@@ -38,7 +39,7 @@ stages:
     run: python evaluate.py --model "$RUNYARD_INPUT_MODEL"
     code: [evaluate.py, predict.py]
     inputs: { data: { from: data.test, at: test } }
-    test: { inputs: [data], files: [evaluate.py] }   # `data` holds raw examples, as warning RY0516 asks
+    test: { inputs: [data], files: [evaluate.py] }
     results: rows.csv
 
   gate:

@@ -6,9 +6,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from urllib.parse import parse_qsl, urlsplit
 
-import joblib
+from predict import load
 
-MODEL = joblib.load(Path(os.environ.get("RUNYARD_MODEL", "out")) / "model.joblib")
+MODEL = load(Path(os.environ.get("RUNYARD_MODEL", "out")))
 
 
 class Handler(BaseHTTPRequestHandler):

@@ -10,5 +10,6 @@ mod prompt;
 mod queries;
 mod releases;
 mod roles;
+mod strict_validation;
 
 runyard_testkit::kill_descendants_on_exit!();

@@ -6,7 +6,9 @@ mod committed;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use runyard_pipeline::{ModelPlace, ModelRef, Pipeline, Stage, fresh_paths, model_places};
+use runyard_pipeline::{
+    Code, ModelPlace, ModelRef, Pipeline, Stage, StageWarning, fresh_paths, model_places,
+};
 use runyard_proto::agent as wire;
 use runyard_proto::v1::CodeFile;
 use runyard_state::State;
@@ -28,18 +30,23 @@ pub fn add_to_pipeline(
     pipeline: &mut Pipeline,
     full: &Pipeline,
     files: &[CodeFile],
-) -> BTreeSet<String> {
+) -> Vec<StageWarning> {
     let paths = paths_of(files);
     let recorded = |model: &ModelRef| recorded_path(state, project, model);
-    let warning = |path: &str, remedy: &str| {
+    let message = |path: &str, remedy: &str| {
         format!(
             "the code snapshot has files at `{path}`, where a model was written, so an old one could be \
              evaluated or served instead; add them to .runyardignore{remedy}"
         )
     };
 
-    let mut warnings = BTreeSet::new();
-    for stage in pipeline.stages.iter_mut().map(code_owner) {
+    let mut warnings = Vec::new();
+    for stage in &mut pipeline.stages {
+        let name = stage.name.clone();
+        let warning = |path: &str, remedy| {
+            StageWarning::new(&name, Code::OldModelFiles, message(path, remedy))
+        };
+        let stage = code_owner(stage);
         let contested = full.add_model_places(stage, &paths, &recorded);
         warnings.extend(contested.iter().map(|path| warning(path, "")));
         if !state.version_places_models() {
@@ -115,7 +122,12 @@ fn code_of(snapshots: &dyn CodeSnapshots, run: &Run) -> Option<Vec<CodeFile>> {
 }
 
 fn recorded_path(state: &State, project: &ProjectName, model: &ModelRef) -> Option<String> {
-    Some(state.model_at(project, model)?.output_path.clone()).filter(|path| !path.is_empty())
+    let version = state.model_at(project, model)?;
+    if !version.output_path.is_empty() {
+        return Some(version.output_path.clone());
+    }
+    // The version predates that field.
+    state.output_path_of(version.task.as_ref()?, version.root).map(str::to_owned)
 }
 
 /// Returns the stage whose code loads the model: the server, if there is one.

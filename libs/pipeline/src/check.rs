@@ -75,5 +75,7 @@ pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Optio
         triggers: draft.triggers,
         concurrency,
         notify: draft.notify,
+        ignored_warnings: cx.ignored_warnings.clone(),
+        verdict_warnings: Vec::new(),
     })
 }

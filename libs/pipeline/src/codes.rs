@@ -308,10 +308,35 @@ codes! {
         "Earlier stages never run again for the champion, so it gets this input as the candidate's run made \
          it. If that stage scales, encodes or tokenizes the examples for the candidate, the champion is \
          scored on features that it was not trained on. Pass raw examples, and compute the features in the \
-         evaluation. Ignore this warning if the stage only fetches or splits data.";
+         evaluation. If the stage only fetches or splits data, add `ignore-warnings: [RY0516]` at the top \
+         level of the pipeline file.";
     GateNotNeeded = "RY0517", "no stage needs the gate",
         "A gate stops only the stages that need it. This one can fail the run, but the model is promoted \
          and deployed all the same. Add it to the `needs` of the gate that promotes.";
+    UnlistedTestHelper = "RY0518", "test file imports an unlisted file",
+        "The champion gets only `test.files` from the candidate's run, and other files from its own release. \
+         If an imported file helps to score, a change to it gives the two models different tests. A gate \
+         therefore waits for an operator if both this file and a score have changed.\n\nList scoring code \
+         under `test.files`. List the model's code under `code:` of its training or its deploy stage.";
+    UnmatchedCodePattern = "RY0519", "`code` pattern matches no file",
+        "Only edits to the files under `code:` run a cached stage again, so a mistyped pattern can restore \
+         an outdated result. Correct the pattern or the ignore rules. Exclude files with `code-exclude:`.";
+    FileNotInSnapshot = "RY0520", "stage starts without a file that it needs",
+        "A stage gets the code snapshot without ignored files, and without the paths to which it writes. \
+         Correct the path or the ignore rules, or write the outputs to a directory of their own.";
+    OldOutputFiles = "RY0521", "old files can pass for outputs",
+        "The code snapshot has files where the stage writes, and the stage starts with them. If it does \
+         not replace them, they count as its results. Add them to .runyardignore.";
+    SuspiciousPath = "RY0522", "path may not be the one intended",
+        "The paths of outputs, results and checkpoints expand no variables, and cannot be inside a mount. \
+         A checkpoint path and an invalid pattern are taken literally.";
+    CachedWithoutOutputs = "RY0523", "stage without outputs is cached",
+        "Before version 3, such a stage does not run again when a model alias returns to an earlier \
+         version. Add `cache: false` if it acts outside Runyard.";
+    OldModelFiles = "RY0524", "committed files can pass for the model",
+        "The code snapshot has files under the path at which a model was written, and the model does not \
+         replace them. Code that reads that path could load an old model. Add the files to .runyardignore, \
+         or move them elsewhere.";
     FailureIgnored = "RY0601", "version 1 ignores a failed command",
         "Version 1 runs `run:` with `/bin/sh -c`, so only the last command of the script or of a pipe decides \
          the result. A stage whose training crashed can succeed and be cached. Version 2 uses `bash -eo \
@@ -396,6 +421,32 @@ impl Code {
     pub fn is_not_built(self) -> bool {
         self.as_str().starts_with("RY09")
     }
+
+    /// Returns the code with this name, in any letter case.
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|code| code.as_str().eq_ignore_ascii_case(name))
+    }
+
+    /// Returns whether a warning can have this code. New warnings get the next code in `RY05..`.
+    pub(crate) fn can_warn(self) -> bool {
+        ["RY05", "RY06"].iter().any(|prefix| self.as_str().starts_with(prefix))
+            || matches!(
+                self,
+                Self::OutOfRange
+                    | Self::BadReference
+                    | Self::MissingFile
+                    | Self::TriggerOnChosenVersion
+                    | Self::LiteralPlus
+                    | Self::Seeds
+            )
+    }
+
+    /// Returns whether a warning with this code fails `validate --strict`. The set never grows, so that an
+    /// upgrade rejects no file that passed before.
+    pub fn fails_strict(self) -> bool {
+        self <= Self::GateNotNeeded
+            && !matches!(self, Self::ParamsNotComparable | Self::LiteralPlus)
+    }
 }
 
 impl fmt::Display for Code {
@@ -424,11 +475,7 @@ impl<'de> Deserialize<'de> for Code {
 /// Returns the Markdown page for a code such as `RY0105` (case-insensitive), or `None` if the code
 /// is unknown.
 pub fn explain(code: &str) -> Option<&'static str> {
-    Code::ALL
-        .iter()
-        .copied()
-        .find(|candidate| candidate.as_str().eq_ignore_ascii_case(code))
-        .map(Code::page)
+    Code::from_name(code).map(Code::page)
 }
 
 /// Returns all codes that this crate can report, in ascending order.
@@ -450,6 +497,14 @@ mod tests {
             assert!(page.starts_with(&format!("# {code}: ")) && page.len() > 80, "{page}");
         }
         assert_eq!(explain("RY9999"), None);
+    }
+
+    #[test]
+    fn only_the_warnings_of_release_0_4_fail_strict_validation() {
+        assert_eq!(
+            codes().iter().filter(|code| code.can_warn() && code.fails_strict()).count(),
+            21
+        );
     }
 
     #[test]

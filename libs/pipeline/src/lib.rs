@@ -24,6 +24,7 @@ mod lookalikes;
 mod matrix;
 mod model;
 pub mod model_places;
+pub mod named_files;
 mod number;
 pub mod output_path;
 mod params;
@@ -41,6 +42,7 @@ mod select;
 mod snapshot_paths;
 mod snapshot_warnings;
 mod switches;
+mod test_code;
 mod trigger_filters;
 mod trigger_paths;
 mod trigger_warnings;
@@ -82,6 +84,7 @@ pub use model::{
     ExcludedKeys, FeedbackScore, PinnedCapture, RowSelector, RowSpan, SelectedRows,
     TriggerConditions,
 };
+pub use model::{IgnoredWarnings, StageWarning};
 pub use model::{OverlapCheck, OverlapMatch, OverlapSide};
 pub use model::{Preparation, PreparationStep, RecordedOutput, RecordedPreparation};
 pub use params::ParamError;
@@ -92,8 +95,9 @@ pub use schema::schema;
 pub use script::{InvokedFile, InvokedKind, sourced_files};
 pub use select::{SelectError, Selection};
 pub use snapshot_paths::{fresh_paths, invoked_files, unmatched_code_patterns};
-pub use snapshot_warnings::snapshot_warnings;
+pub use snapshot_warnings::{all_snapshot_warnings, snapshot_warnings};
 pub use switches::OmittedSwitch;
+pub use test_code::{test_helper_warnings, test_helpers, test_scripts};
 pub use trigger_filters::{any_path_matches, check_pattern, matches_patterns, skips_ci};
 pub use trigger_warnings::{
     PushGroup, TriggerWarning, is_pipeline_file_name, unmatched_trigger_paths,

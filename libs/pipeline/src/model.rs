@@ -27,6 +27,7 @@ mod stage;
 mod test_definition;
 mod triggers;
 mod tune;
+mod warning;
 
 pub use approval::ApproverRole;
 pub use checkpoint::{Checkpoint, Notice};
@@ -68,3 +69,4 @@ pub use tune::{
     CurveScore, EarlyStop, EarlyStopKind, RungUnit, RunsScore, StartWith, Tune, TuneMethod,
     TuneMetric,
 };
+pub use warning::{IgnoredWarnings, StageWarning};

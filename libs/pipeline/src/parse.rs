@@ -1,13 +1,16 @@
 //! The entry points for parsing and validating a pipeline file.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use runyard_types::StageName;
 
 use crate::check;
 use crate::codes::Code;
 use crate::diagnostic::{Diagnostic, Label, SourceFile, excerpt};
 use crate::imports::load_files;
 use crate::lookalikes;
-use crate::model::{Pipeline, SecretName, Stage};
+use crate::model::{Pipeline, SecretName, Stage, StageKind, StageWarning};
 use crate::read::{self, PipelineDraft, ReadContext, StagePart};
 use crate::snapshot_paths::matches_no_file;
 
@@ -15,8 +18,12 @@ use crate::snapshot_paths::matches_no_file;
 #[derive(Debug, Clone, PartialEq)]
 pub struct Parsed {
     pub pipeline: Pipeline,
-    /// The warnings, in file order.
+    /// The warnings that are not silenced, in file order.
     pub warnings: Vec<Diagnostic>,
+    /// The warnings that `ignore-warnings:` silences.
+    pub silenced_warnings: Vec<Diagnostic>,
+    /// The warnings of both lists that are about a gate or an evaluation.
+    pub verdict_warnings: Vec<StageWarning>,
     /// The local files that the pipeline refers to (`file:` inputs, `python:` files and warm-up
     /// requests), each with the location of its first mention. The caller must check that they
     /// exist.
@@ -75,15 +82,59 @@ fn parse_verbatim(
     let Some(trees) = load_files(&mut cx) else { return Err(cx.finish()) };
 
     let draft = read::read_root(&mut cx, &trees);
+    let ignored = cx.ignored_warnings.clone();
+    let spans = gate_and_evaluation_spans(&draft);
     let pipeline = check::check(&mut cx, draft);
 
     let has_errors = cx.has_errors();
     let files = std::mem::take(&mut cx.required_files);
     let diagnostics = cx.finish();
+    let verdict_warnings = warnings_within(&spans, &diagnostics);
+    let (silenced_warnings, diagnostics) =
+        diagnostics.into_iter().partition(|it| ignored.silences(it));
     match pipeline {
-        Some(pipeline) if !has_errors => Ok(Parsed { pipeline, warnings: diagnostics, files }),
+        Some(pipeline) if !has_errors => Ok(Parsed {
+            pipeline,
+            warnings: diagnostics,
+            silenced_warnings,
+            verdict_warnings,
+            files,
+        }),
         _ => Err(diagnostics),
     }
+}
+
+/// A stage, and the locations of its name and its values. A YAML alias can put those anywhere.
+type StageSpans = (StageName, Vec<Range<usize>>);
+
+fn gate_and_evaluation_spans(draft: &PipelineDraft) -> Vec<StageSpans> {
+    let stages = draft.stages.iter();
+    stages
+        .filter(|it| matches!(it.stage.kind, StageKind::Gate(_) | StageKind::Evaluation))
+        .map(|draft| {
+            let overlaps = draft.overlap.iter().map(|overlap| &overlap.train.span);
+            let spans = draft.spans.values().chain(overlaps).chain([&draft.span]);
+            (draft.stage.name.clone(), spans.cloned().collect())
+        })
+        .collect()
+}
+
+/// Returns the first few diagnostics that point into each of `stages`.
+fn warnings_within(stages: &[StageSpans], diagnostics: &[Diagnostic]) -> Vec<StageWarning> {
+    const PER_STAGE_MAX: usize = 20;
+
+    let mut warnings = Vec::new();
+    for (stage, spans) in stages {
+        let is_within = |position| spans.iter().any(|span| span.contains(&position));
+        let found = diagnostics.iter().filter(|it| it.position().is_some_and(is_within));
+        warnings.extend(found.take(PER_STAGE_MAX).map(
+            |Diagnostic { code, message, help, .. }| {
+                let help = help.as_ref().map(|help| format!("; {help}")).unwrap_or_default();
+                StageWarning::new(stage, *code, format!("{message}{help}"))
+            },
+        ));
+    }
+    warnings
 }
 
 /// Returns diagnostics for the secrets that an otherwise valid file declares or uses in `notify:`

@@ -21,6 +21,7 @@ mod gate_check;
 mod gpu_share;
 mod hang;
 mod idle;
+mod ignored_warnings;
 mod image;
 mod matrix;
 mod model_dir;

@@ -220,6 +220,9 @@ schema_maps! {
         concurrency: Option<Concurrency>,
         /// Webhooks that report failed runs, gates, promotions, rollbacks, alarms and approvals.
         notify: Option<Webhooks>,
+        /// The codes of warnings to silence, such as `RY0516`. A pull request's run has the list of
+        /// its base branch.
+        ignore_warnings: Option<OneOrMany>,
         /// Default settings for all stages. A stage's own value replaces the default, except that
         /// `env` is merged.
         defaults: Option<Defaults>,

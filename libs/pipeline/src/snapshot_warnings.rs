@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
+use crate::codes::Code;
 use crate::diagnostic::excerpt;
-use crate::model::{Pipeline, Python, Stage, StageKind};
+use crate::model::{Pipeline, Python, Stage, StageKind, StageWarning};
 use crate::output_path::{self, OutputMatcher};
 use crate::path_warnings::path_warnings;
 use crate::script::InvokedKind;
@@ -20,36 +21,30 @@ pub fn snapshot_warnings(
     paths: &[&str],
     upgrade_hint: &str,
 ) -> Vec<String> {
-    let is_selected = |stage: &&Stage| {
-        selected_stages.is_empty() || selected_stages.iter().any(|name| name == stage.name.as_str())
-    };
+    pipeline.shown_warnings(&all_snapshot_warnings(pipeline, paths, upgrade_hint), selected_stages)
+}
 
+/// Like [`snapshot_warnings`], for every stage, and including the silenced warnings.
+pub fn all_snapshot_warnings(
+    pipeline: &Pipeline,
+    paths: &[&str],
+    upgrade_hint: &str,
+) -> Vec<StageWarning> {
     let mut warnings = Vec::new();
     // A sibling would repeat the warnings of its first seed.
-    for stage in pipeline.stages.iter().filter(is_selected).filter(|it| it.sibling.is_none()) {
-        let name = &stage.name;
-        warnings.extend(unmatched_code_patterns(stage, paths).into_iter().map(|pattern| {
-            if pattern.starts_with('!') {
-                return format!(
-                    "stage {name}: `code:` does not support `!`, so `{pattern}` excludes nothing; \
-                     list such files under `code-exclude:`"
-                );
-            }
-            format!(
-                "stage {name}: the `code:` pattern `{pattern}` matches no file of the code \
-                 snapshot, so edits there would not rerun the stage; correct the pattern or the \
-                 ignore rules"
-            )
-        }));
-
+    for stage in pipeline.stages.iter().filter(|stage| stage.sibling.is_none()) {
         let problems = [
-            unusable_script(pipeline, stage, paths),
-            missing_file(stage, paths),
-            uncleared_match(stage, paths),
-            skipped_after_rollback(pipeline, stage),
+            (Code::UnmatchedCodePattern, unmatched_patterns(stage, paths)),
+            (Code::FileNotInSnapshot, Vec::from_iter(unusable_script(pipeline, stage, paths))),
+            (Code::FileNotInSnapshot, Vec::from_iter(missing_file(stage, paths))),
+            (Code::OldOutputFiles, Vec::from_iter(uncleared_match(stage, paths))),
+            (Code::CachedWithoutOutputs, Vec::from_iter(skipped_after_rollback(pipeline, stage))),
+            (Code::SuspiciousPath, path_warnings(stage)),
         ];
-        let problems = problems.into_iter().flatten().chain(path_warnings(stage));
-        warnings.extend(problems.map(|problem| format!("stage {name}: {problem}")));
+        for (code, messages) in problems {
+            warnings
+                .extend(messages.into_iter().map(|it| StageWarning::new(&stage.name, code, it)));
+        }
 
         if pipeline.version >= 2 {
             continue;
@@ -59,14 +54,32 @@ pub fn snapshot_warnings(
                 0 => String::new(),
                 count => format!(" and {count} more"),
             };
-            warnings.push(format!(
-                "stage {name}: the code snapshot has `{first_file}`{suffix} where the stage writes its \
-                 outputs, results or checkpoints, so old files can pass for new ones; switch to \
-                 a later version with `{upgrade_hint}`, which starts the stage without them"
-            ));
+            let message = format!(
+                "the code snapshot has `{first_file}`{suffix} where the stage writes its outputs, \
+                 results or checkpoints, so old files can pass for new ones; switch to a later \
+                 version with `{upgrade_hint}`, which starts the stage without them"
+            );
+            warnings.push(StageWarning::new(&stage.name, Code::OldOutputFiles, message));
         }
     }
     warnings
+}
+
+/// Describes each pattern under `code:` that matches no file.
+fn unmatched_patterns(stage: &Stage, paths: &[&str]) -> Vec<String> {
+    let patterns = unmatched_code_patterns(stage, paths).into_iter();
+    Vec::from_iter(patterns.map(|pattern| {
+        if pattern.starts_with('!') {
+            return format!(
+                "`code:` does not support `!`, so `{pattern}` excludes nothing; list such files \
+                 under `code-exclude:`"
+            );
+        }
+        format!(
+            "the `code:` pattern `{pattern}` matches no file of the code snapshot, so edits there \
+             would not rerun the stage; correct the pattern or the ignore rules"
+        )
+    }))
 }
 
 /// Warns of a stage that may exist to publish a model, but is cached when an alias moves back.

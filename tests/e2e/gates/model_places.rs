@@ -69,6 +69,8 @@ fn evaluations_and_replicas_get_their_own_model_in_place_of_a_committed_one() {
     assert_estimate(condition(&project.record(&worse), "margin"), -0.1);
     let warning = tasks(&worse, "eval")[0]["warning"].to_string();
     assert!(warning.contains("`models/old` under the model's path"), "{warning}");
+    let remarks = project.record(&worse)["remarks"].to_string();
+    assert!(remarks.contains("`models/old`") && remarks.contains("RY0524"), "{remarks}");
 
     let declared =
         PIPELINE.replace("    needs: gate\n", "    needs: gate\n    model-dir: models\n");

@@ -35,7 +35,7 @@ pub(crate) struct PipelineFile {
 
 impl PipelineFile {
     pub(crate) fn new(path: PathBuf, text: String, parsed: Parsed) -> Self {
-        let Parsed { pipeline, warnings, files } = parsed;
+        let Parsed { pipeline, warnings, files, .. } = parsed;
         Self { path, text, pipeline, warnings, adhoc: None, files }
     }
 
@@ -109,6 +109,7 @@ impl PipelineFile {
     pub(crate) fn findings(&self, only: &[String], input_severity: Severity) -> Vec<Diagnostic> {
         let mut findings = self.warnings.clone();
         findings.extend(referenced_files::missing(self, only, input_severity));
+        findings.retain(|finding| !self.pipeline.ignored_warnings.silences(finding));
         findings.sort_by_key(Diagnostic::position);
         findings
     }

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use runyard_client::CommandContext;
 use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{OutputFormat, count, escape_controls};
-use runyard_pipeline::{Code, Diagnostic, Pipeline, Severity};
+use runyard_pipeline::{Diagnostic, Pipeline, Severity};
 
 use super::pipeline_file::{self, DiagnosticFormat, PipelineFile};
 use super::ungated_deploys::ungated_deploy_warnings;
@@ -21,9 +21,7 @@ pub(crate) struct Args {
     /// Pipeline file; `-` reads from stdin
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Treat warnings as errors, except those about version 1, the code snapshot, the paths that a stage
-    /// writes, parameters that a script would not get, a deploy stage that does not need its gate,
-    /// captured labels, the parameters of pull requests, `+` in a pattern, and the repository's other files
+    /// Treat warnings as errors, except RY0124, RY0513, those from RY0518 on, and those without a code
     #[arg(long)]
     strict: bool,
     /// Rewrite an older file as version 2, or that of --to, and list what changes in each stage
@@ -58,7 +56,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let (advisory_findings, mut findings): (Vec<_>, Vec<_>) = file
         .findings(no_stage_filter, missing_input_severity)
         .into_iter()
-        .partition(|finding| matches!(finding.code, Code::ParamsNotComparable | Code::LiteralPlus));
+        .partition(|finding| finding.severity == Severity::Warning && !finding.code.fails_strict());
     // `--strict` does not count the warnings about format version 1, so that it keeps accepting the
     // files that it accepted before there was a version 2.
     let strict_warnings = if args.strict { findings.len() } else { 0 };

@@ -1,6 +1,8 @@
 //! Completes a decision record with what a reader needs in order to trust its verdict: what differs
 //! from the champion, how the test has changed, and whether the two models are comparable.
 
+mod stage_warnings;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -95,6 +97,12 @@ pub(super) async fn review(
     // The first warning leads the comment, and a leak matters most.
     let leak_remarks = read_store(&ctx.store, find_leaks).await?.unwrap_or_default();
     record.remarks.splice(..0, leak_remarks);
+    stage_warnings::append(
+        &mut record.remarks,
+        run,
+        (&stage.name, gate),
+        state.tasks_of(run).map(|task| &**task),
+    );
 
     if champion.is_some() || test.compared_with.is_some() {
         record.differences = Some(Differences { training, test, model: notes.model_changes });

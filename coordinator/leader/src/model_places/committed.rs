@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::Stage;
 use runyard_pipeline::model_places::{PlacedFiles, Placement};
+use runyard_pipeline::{Code, Stage};
 use runyard_proto::agent as wire;
 use runyard_proto::v1::CodeFile;
 use runyard_state::entity::{ResolvedInput, RevisionSpec, Run, Task};
@@ -41,9 +41,12 @@ impl CommittedModels {
             Some(files) => Some(files.to_vec()),
             None => snapshots.listing(&run.project, root?),
         };
-        Self::find(snapshots, &run.project, places, listing).ok_or_else(|| {
-            "failed to compare the model's files with the code snapshot; retry the run".to_owned()
-        })
+        let mut found = Self::find(snapshots, &run.project, places, listing)
+            .ok_or("failed to compare the model's files with the code snapshot; retry the run")?;
+        if run.pipeline.ignored_warnings.contains(Code::OldModelFiles.as_str()) {
+            found.warning = None;
+        }
+        Ok(found)
     }
 
     fn find(
@@ -73,19 +76,22 @@ impl CommittedModels {
     /// Keeps a result that was made with the committed files from being restored. Other keys stay.
     pub fn add_to_key(&self, key: &mut CacheKeyInputs) {
         if self.is_replaced {
-            key.0.insert(
-                "the committed files at the model's path".to_owned(),
-                "replaced".to_owned(),
-            );
+            Self::mark_replaced(key);
         }
+    }
+
+    /// Notes in `key` that models replace committed files.
+    pub fn mark_replaced(key: &mut CacheKeyInputs) {
+        key.0.insert("the committed files at the model's path".to_owned(), "replaced".to_owned());
     }
 
     /// Adds the warning about the files that stay to the first of a task's `inputs`.
     pub fn warn(&self, inputs: &mut [ResolvedInput]) {
         if let Some((warning, input)) = self.warning.as_ref().zip(inputs.first_mut()) {
+            let warning = format!("{warning} ({})", Code::OldModelFiles);
             input.warning = Some(match &input.warning {
                 Some(other) => format!("{other}; {warning}"),
-                None => warning.clone(),
+                None => warning,
             });
         }
     }

@@ -6,7 +6,7 @@ use runyard_types::{Name, PipelineName};
 use serde::{Deserialize, Serialize};
 
 use crate::bundle::resolve_import_path;
-use crate::model::{Concurrency, Notify, Param, Stage, Triggers};
+use crate::model::{Concurrency, IgnoredWarnings, Notify, Param, Stage, StageWarning, Triggers};
 
 /// A pipeline whose references, names and graph have been validated.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -25,6 +25,12 @@ pub struct Pipeline {
     pub concurrency: Option<Concurrency>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notify: Vec<Notify>,
+    /// A pull request's run has the list of its base branch.
+    #[serde(default, skip_serializing_if = "IgnoredWarnings::is_empty")]
+    pub ignored_warnings: IgnoredWarnings,
+    /// The warnings about the gates and their evaluations, silenced or not. The submission adds them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub verdict_warnings: Vec<StageWarning>,
 }
 
 impl Pipeline {
@@ -40,6 +46,21 @@ impl Pipeline {
     /// Returns the stage with the given name.
     pub fn stage(&self, name: &str) -> Option<&Stage> {
         self.stages.iter().find(|stage| stage.name.as_str() == name)
+    }
+
+    /// Returns the text of each warning that is not silenced, for the stages in `selected_stages`, or for
+    /// all if it is empty.
+    pub fn shown_warnings(
+        &self,
+        warnings: &[StageWarning],
+        selected_stages: &[String],
+    ) -> Vec<String> {
+        let is_shown = |warning: &&StageWarning| {
+            let is_selected = selected_stages.is_empty()
+                || selected_stages.iter().any(|name| name == warning.stage.as_str());
+            is_selected && !self.ignored_warnings.contains(&warning.code)
+        };
+        warnings.iter().filter(is_shown).map(ToString::to_string).collect()
     }
 
     /// Returns the parameters that chose a version or resources. Other values for them need the

@@ -8,7 +8,7 @@ use runyard_types::IdError;
 
 use crate::codes::Code;
 use crate::diagnostic::{Diagnostic, Label, Severity, SourceFile, closest_match, excerpt};
-use crate::model::Pipeline;
+use crate::model::{IgnoredWarnings, Pipeline};
 use crate::read::param_choices::ParamChoices;
 use crate::yaml::{MapEntry, YamlNode, YamlValue};
 
@@ -50,6 +50,7 @@ pub(crate) struct ReadContext<'a> {
     /// The local files that the pipeline refers to, each with the location of its first mention.
     pub(crate) required_files: BTreeMap<String, Label>,
     pub(crate) choices: ParamChoices,
+    pub(crate) ignored_warnings: IgnoredWarnings,
 }
 
 /// The entries of a map whose keys were checked against a [`MapShape`].
@@ -95,6 +96,7 @@ impl<'a> ReadContext<'a> {
             last_index: None,
             required_files: BTreeMap::new(),
             choices: ParamChoices::default(),
+            ignored_warnings: IgnoredWarnings::default(),
         }
     }
 
@@ -121,6 +123,7 @@ impl<'a> ReadContext<'a> {
     }
 
     pub(crate) fn warn(&mut self, code: Code, span: &Range<usize>, message: impl Into<String>) {
+        debug_assert!(code.can_warn(), "`ignore-warnings` would refuse {code}");
         self.push(Severity::Warning, code, span, message.into());
     }
 

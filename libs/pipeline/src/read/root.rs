@@ -9,7 +9,9 @@ use crate::diagnostic::excerpt;
 use crate::model::Pipeline;
 use crate::read::context::{MapShape, ReadContext};
 use crate::read::draft::PipelineDraft;
-use crate::read::{concurrency, notify, param, param_choices, secrets, stage, triggers};
+use crate::read::{
+    concurrency, ignored_warnings, notify, param, param_choices, secrets, stage, triggers,
+};
 use crate::schema;
 use crate::yaml::{MapEntry, YamlNode, YamlValue};
 
@@ -60,6 +62,9 @@ pub(crate) fn read_root(cx: &mut ReadContext<'_>, trees: &FileTrees) -> Pipeline
     }
     if let Some(node) = fields.get("notify") {
         notify::read_notify(cx, node, &mut draft);
+    }
+    if let Some(node) = fields.get("ignore-warnings") {
+        cx.ignored_warnings = ignored_warnings::read_ignored_warnings(cx, node);
     }
 
     let defaults = match fields.get("defaults") {

@@ -46,7 +46,10 @@ pub fn version_1_warnings(
                 .or_insert_with(|| required_package(&path, &read_file(&path)?))
         });
     }
-    cx.finish()
+
+    let mut warnings = cx.finish();
+    warnings.retain(|warning| !first_pass.ignored_warnings.silences(warning));
+    warnings
 }
 
 fn warn_shell(cx: &mut ReadContext<'_>, stage: &StageDraft) {

@@ -16,6 +16,7 @@ mod expressions;
 mod gate_checks;
 mod gates_and_deployments;
 mod gpu_shares;
+mod ignored_warnings;
 mod imports;
 mod logged_models;
 mod malicious_files;

@@ -36,6 +36,8 @@ pub(crate) fn snapshot_warnings(
 
     let read_file =
         |path: &str| paths.contains(&path).then(|| files::read_text(&folder.join(path)).ok())?;
+    let helpers = runyard_pipeline::test_helper_warnings(&file.pipeline, &paths, &read_file);
+    warnings.extend(file.pipeline.shown_warnings(&helpers, only));
     for stage in file.pipeline.stages.iter().filter(|stage| stage.sibling.is_none()) {
         if only.is_empty() || only.iter().any(|name| name == stage.name.as_str()) {
             warnings.extend(lost_param_warnings(&file.pipeline, stage, &read_file));

@@ -1,12 +1,14 @@
 //! Handles a submission: parses the pipeline again, resolves its parameters, checks that its blobs
 //! are stored, and proposes the run.
 
+mod verdict_warnings;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use runyard_controllers::sweep::check_earlier_sweeps;
 use runyard_leader::deploy::warnings::deploy_stage_warnings;
-use runyard_leader::release::pipeline_to_record;
+use runyard_leader::release::{CodeSnapshots, pipeline_to_record};
 use runyard_leader::reuse::select_for_reuse;
 use runyard_leader::run_policy::concurrency_groups;
 use runyard_leader::scheduling::placement::cluster_snapshot;
@@ -275,12 +277,11 @@ pub(crate) fn validate_except_secrets(
     pins: &BTreeMap<String, PinnedVersion>,
 ) -> Result<ValidatedSubmission, Status> {
     let project = names::parse_project(&request.project)?;
-    let Parsed { mut pipeline, warnings, .. } =
-        parse_with_params(file_name(request), &request.pipeline, &request.params).map_err(
-            |diagnostics| {
-                Status::invalid_argument(render_diagnostics(&diagnostics, &request.pipeline))
-            },
-        )?;
+    let Parsed {
+        mut pipeline, warnings, silenced_warnings, verdict_warnings: file_warnings, ..
+    } = parse_with_params(file_name(request), &request.pipeline, &request.params).map_err(
+        |diagnostics| Status::invalid_argument(render_diagnostics(&diagnostics, &request.pipeline)),
+    )?;
     let mut data_trigger = data_trigger::requested_change(
         &ctx.replicated.local_view().state,
         &project,
@@ -292,8 +293,10 @@ pub(crate) fn validate_except_secrets(
     // The run does not need the triggers, and an older state version would refuse them.
     pipeline.triggers = Default::default();
 
-    let reads_other_version =
-        warnings.iter().any(|warning| warning.code == Code::TriggerOnChosenVersion);
+    let reads_other_version = warnings
+        .iter()
+        .chain(&silenced_warnings)
+        .any(|warning| warning.code == Code::TriggerOnChosenVersion);
     let mut warnings: Vec<String> =
         warnings.iter().map(|warning| warning.message.clone()).collect();
     // A trigger repeats the run's parameters, so its runs would never read the new data.
@@ -312,7 +315,7 @@ pub(crate) fn validate_except_secrets(
         warnings.extend(track_on_request(&view.state, &mut pipeline));
     }
 
-    let full_pipeline = pipeline.clone();
+    let mut full_pipeline = pipeline.clone();
     let (mut pipeline, cached_upstream) = match (shell, request.only_stages.as_slice()) {
         (Some(shell), _) => {
             let host = shell::shell_host(shell)?;
@@ -370,12 +373,23 @@ pub(crate) fn validate_except_secrets(
     if blobs == BlobRequirement::Stored {
         test_files::check(file_name(request), &request.pipeline, &pipeline, &code_files)?;
     }
-    warnings.extend(model_places::add_to_pipeline(
+    let place_warnings = model_places::add_to_pipeline(
         (&view.state, &project),
         &mut pipeline,
         &full_pipeline,
         &code_files,
-    ));
+    );
+    warnings.extend(pipeline.shown_warnings(&place_warnings, &[]));
+    if view.state.version_keeps_guarantees() {
+        let found = [file_warnings, place_warnings].concat();
+        let reader = code_root.map(|root| CodeSnapshots::reader(&*ctx.store, &project, root));
+        let read_file = |path: &str| reader.as_ref()?(path);
+        verdict_warnings::add(&mut pipeline, &full_pipeline, found, &code_files, &read_file);
+    } else {
+        // An older coordinator would drop the list.
+        pipeline.ignored_warnings = Default::default();
+        full_pipeline.ignored_warnings = Default::default();
+    }
     warnings.extend(git_requirements::version_1_warning(
         &ctx.store,
         &project,
