@@ -3,13 +3,14 @@
 mod server;
 
 use std::borrow::Cow;
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use runyard_blobs::tree::TreeFile;
 use runyard_blobs::{BlobStore, StoreError};
 use runyard_pipeline::git_requirements::without_credentials;
 use runyard_pipeline::{PathPatterns, PatternDialect, TestDefinition};
-use runyard_pipeline::{RemoteSource, Source, Stage};
+use runyard_pipeline::{RemoteSource, Source, Stage, test_scripts};
 use runyard_proto::v1::CodeFile;
 use runyard_state::entity::{ResolvedInput, ResolvedSource, Run, Task};
 use runyard_types::{Digest, ImageRef, ProjectName};
@@ -203,14 +204,26 @@ fn code_files_by_content(
     pipeline_version: u32,
     read: &mut dyn FnMut(&str) -> Option<String>,
 ) -> BTreeMap<String, String> {
-    let follows_includes = pipeline_version >= 3 && stage.narrows_code();
-    let Some(python) = stage_spec::python_environment(stage).filter(|_| follows_includes) else {
+    if !stage.narrows_code() {
         return code_files_in_listing(files, stage, pipeline_version);
-    };
+    }
 
     let paths = Vec::from_iter(files.iter().map(|file| file.path.as_str()));
-    let requirements = included(&python.requirements_path, &paths, read);
-    select_files(files, stage, |path| requirements.contains(path))
+    let mut digests = match stage_spec::python_environment(stage) {
+        Some(python) if pipeline_version >= 3 => {
+            let requirements = included(&python.requirements_path, &paths, read);
+            select_files(files, stage, |path| requirements.contains(path))
+        }
+        _ => code_files_in_listing(files, stage, pipeline_version),
+    };
+
+    // Otherwise a gate could compare cached scores with those of a scorer that has changed since.
+    if stage.test.is_some() || stage.server.is_some() {
+        let read = RefCell::new(read);
+        let scripts = test_scripts(stage, &paths, &|path| read.borrow_mut()(path));
+        digests.extend(select_files(files, stage, |path| scripts.contains(path)));
+    }
+    digests
 }
 
 /// Lists the files of a code snapshot.
@@ -469,6 +482,27 @@ mod tests {
             ("reqs/build.py", false),
         ] {
             assert_eq!(may_be_included("reqs/dev.txt", path), counts, "{path}");
+        }
+    }
+
+    #[test]
+    fn cache_key_covers_the_imports_of_a_scorer_outside_code() {
+        let file = "version: 3
+name: m
+stages:
+  train: { run: x, outputs: { model: out } }
+  eval: { run: python score.py, code: [score.py], evaluates: { model: train.model }, KIND }
+  gate: { gate: { results: eval, checks: { a: { metric: correct, min: 0.5 } }, promote: { model: train.model, to: m@live } } }
+  serve: { needs: gate, deploy: { name: d, model: m@live, run: x } }
+";
+        let files = ["metrics.py", "score.py", "train.py"]
+            .map(|path| CodeFile { path: path.into(), ..CodeFile::default() });
+        for kind in ["server: serve", "test: { files: [score.py] }"] {
+            let parsed = runyard_pipeline::parse("f", &file.replace("KIND", kind)).expect("parses");
+            let stage = parsed.pipeline.stage("eval").expect("a stage");
+            let key =
+                code_files_by_content(&files, stage, 3, &mut |_| Some("import metrics".into()));
+            assert_eq!(Vec::from_iter(key.into_keys()), ["metrics.py", "score.py"], "{kind}");
         }
     }
 

@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use runyard_blobs::BlobStore;
 use runyard_blobs::tree::ChunkSource as _;
 use runyard_pipeline::git_requirements::{find as find_unpinned, without_credentials};
+use runyard_pipeline::named_files::resolve_path;
 use runyard_pipeline::{Pipeline, PythonSource, Stage, StageKind};
 use runyard_proto::v1::CodeFile;
 use runyard_state::State;
@@ -225,17 +226,4 @@ fn referenced_file(line: &str, folder: &str, base: &str) -> Option<(String, BTre
 
 pub(crate) fn folder_of(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(folder, _)| folder)
-}
-
-/// Resolves `path` against the snapshot's directory `folder`.
-pub(crate) fn resolve_path(folder: &str, path: &str) -> String {
-    let mut parts = Vec::new();
-    for part in folder.split('/').chain(path.split('/')) {
-        match part {
-            "" | "." => {}
-            ".." => drop(parts.pop()),
-            part => parts.push(part),
-        }
-    }
-    parts.join("/")
 }

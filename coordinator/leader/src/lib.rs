@@ -39,7 +39,6 @@ pub mod membership;
 pub mod merge_queue;
 mod metric_summary;
 pub mod model_places;
-mod named_files;
 pub mod node_timeouts;
 pub mod old_agents;
 pub mod permissions;

@@ -11,6 +11,9 @@ mod snapshots;
 mod sources;
 
 pub use datasets_mentions::mentions_datasets_library;
+pub use differences::test_changes::{
+    EvaluationInRun, TestChanges, changed_test_helpers, test_changes,
+};
 pub use differences::{
     ChangedSource, RunInState, SourceOrigin, SourcePart, changed_files, changed_model_sources,
     changed_test_sources, model_stage, pull_request_params,
@@ -21,4 +24,4 @@ pub use registry_mentions::mentions_registry;
 pub use server_changes::{ServerChanges, gates_of, pipeline_to_record, server_changes};
 pub use snapshots::{CodeSnapshots, NoSnapshots, SnapshotReader};
 pub(crate) use sources::stage_sources;
-pub use sources::{changed_servers, deploy_sources, gate_sources};
+pub use sources::{changed_servers, deploy_sources, gate_sources, gated_servers};

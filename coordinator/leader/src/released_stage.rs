@@ -1,5 +1,6 @@
 //! Combines the evaluation with which a baseline was released with the test of today's run.
 
+mod same_test;
 mod server;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,16 +63,7 @@ fn with_current_test(
     gate: &TaskKey,
 ) -> Result<ReleasedStage, String> {
     let RunInState { state, run } = released;
-    let test = stage.test.as_ref().ok_or_else(|| format!("{} declared no `test:`", run.name))?;
-    if stage.test != evaluation.test {
-        return Err(format!("{} declared another `test:`", run.name));
-    }
-    // A matrix may divide the test or vary the model, and `test:` does not say which.
-    let [before, now] =
-        [stage, evaluation].map(|it| it.matrix.as_ref().map(|it| (&it.axes, &it.exclude)));
-    if before != now {
-        return Err(format!("{} had another `matrix`", run.name));
-    }
+    let test = same_test::shared_test((today.run, evaluation), (run, stage))?;
     let tasks = Vec::from_iter(state.stage_tasks(&run.project, &run.name, &stage.name));
     let first = first_result(released, stage)?;
 

@@ -6,8 +6,9 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-use crate::git_requirements::{folder_of, resolve_path, walk_requirements};
-use crate::named_files;
+use runyard_pipeline::named_files::{self, resolve_path};
+
+use crate::git_requirements::{folder_of, walk_requirements};
 
 /// Returns the file `requirements_path` and the files that it includes, some of which may not exist.
 /// `paths` lists the snapshot, and `read` returns a file's text.

@@ -1,27 +1,28 @@
 //! Loads the run that released a baseline model (the champion or the anchor), which has the
 //! baseline's own evaluation and the results with which it passed.
 
-use std::path::Path;
-use std::sync::Arc;
+mod test_files;
 
-use runyard_blobs::{BlobStore, StoreError};
+use runyard_blobs::BlobStore;
 use runyard_evaluation::gate::DecisionRecord;
-use runyard_leader::content_key::test_file_patterns;
 use runyard_leader::model_places;
-use runyard_leader::release::RunInState;
+use runyard_leader::release::{RunInState, TestChanges, changed_test_helpers, test_changes};
 use runyard_leader::released_stage::{judged_stage, released_stage};
 use runyard_leader::resolve::model_root;
-use runyard_pipeline::{Gate, ModelRef, Source, Stage, TestDefinition};
+use runyard_pipeline::{Gate, ModelRef, Stage};
 use runyard_state::entity::{ReleasedStage, RetainedData, Task, promoted_alias};
-use runyard_support::error_chain;
-use runyard_types::{Digest, ProjectName, RunName, TaskKey};
+use runyard_types::{Digest, RunName, TaskKey};
 use tonic::Status;
 
+use self::test_files::with_test_files;
 use super::earlier_runs::LoadedRun;
 use super::job::JobSide;
 use super::rows;
 use super::siblings::{evaluated_siblings, with_siblings};
 use crate::context::ControllerContext;
+
+/// Stands for the changed files if they are unknown.
+const UNREADABLE_CODE: &str = "code that is no longer stored";
 
 /// The run whose gate judged a baseline's release.
 #[derive(Clone)]
@@ -98,6 +99,11 @@ impl ReleasedRun {
             None => None,
         };
         Ok(Ok(Self { loaded, gate: key.clone(), record, redeployed }))
+    }
+
+    /// Returns the release that `gate` of `loaded` judged, with the server that it judged.
+    pub(super) fn of_gate(loaded: LoadedRun, gate: TaskKey, record: Digest) -> Self {
+        Self { loaded, gate, record, redeployed: None }
     }
 
     /// Finds the gate of `loaded` that passed the weights of `alias`, unless its results have expired.
@@ -188,48 +194,70 @@ impl ReleasedRun {
         }
         if let Some(test) = &evaluation.test
             && let Some((released, current)) = stage.code_root.zip(today.run.code_root)
+            && let Some(judged) = self.evaluation()
         {
-            let root = with_test_files(store, project, [released, current], (evaluation, test))
-                .map_err(|error| {
-                    format!(
-                        "failed to add today's test files to its code: {}",
-                        error_chain(&*error)
-                    )
-                })?;
+            let root =
+                with_test_files(store, project, [released, current], [judged, evaluation], test)?;
             stage.code_root = Some(root);
         }
         Ok(stage)
     }
-}
 
-/// Stores the `released` snapshot with the test's files of the `current` one, and returns its root.
-fn with_test_files(
-    store: &BlobStore,
-    project: &ProjectName,
-    [released, current]: [Digest; 2],
-    (evaluation, test): (&Stage, &TestDefinition),
-) -> Result<Digest, Arc<StoreError>> {
-    let patterns = test_file_patterns(test);
-    // A script may open a `file:` input by its path in the repository.
-    let inputs = Vec::from_iter(test.inputs.iter().filter_map(|name| {
-        let Source::File(path) = &evaluation.inputs.get(name)?.source else { return None };
-        Some(path.trim_start_matches("./")).filter(|path| !path.is_empty())
-    }));
-    let is_test = |path: &str| {
-        patterns.matches(path) || inputs.iter().any(|input| Path::new(path).starts_with(input))
-    };
+    /// Returns the changed files that the test imports, but that belong neither to it nor to the model.
+    /// [`Self::stage_for`] keeps them as released. Blocks.
+    pub(super) fn changed_test_helpers(
+        &self,
+        store: &BlobStore,
+        today: RunInState<'_>,
+        evaluation: &Stage,
+    ) -> Vec<String> {
+        let (Some(judged), Some(_)) = (self.evaluation(), &evaluation.test) else {
+            return Vec::new();
+        };
+        changed_test_helpers(store, [(self.loaded.in_state(), judged), (today, evaluation)])
+            .unwrap_or_else(|| vec![UNREADABLE_CODE.to_owned()])
+    }
 
-    let (mut own, mut test_files) =
-        (store.listing(project, released)?, store.listing(project, current)?);
-    own.files.retain(|file| !is_test(file.path.as_str()));
-    own.links.retain(|link| !is_test(link.path.as_str()));
-    test_files.retain_files(is_test);
+    /// Names the changes since the release in the code that produces the test's inputs. Blocks.
+    pub(super) fn changed_test_producers(
+        &self,
+        store: &BlobStore,
+        today: RunInState<'_>,
+        evaluation: &Stage,
+    ) -> Vec<String> {
+        let mut inputs =
+            evaluation.inputs.iter().filter(|(name, _)| !evaluation.evaluates.contains(*name));
+        let may_have_producer = inputs.any(|(_, input)| input.source.stage().is_some());
+        match self.test_changes(store, today, evaluation) {
+            Some(changes) => changes.producers,
+            None if may_have_producer => vec![UNREADABLE_CODE.to_owned()],
+            None => Vec::new(),
+        }
+    }
 
-    store.merge_listings(project, &[own, test_files])
+    /// Returns whether the test may have changed apart from the code that produces its inputs. Blocks.
+    pub(super) fn has_other_test_changes(
+        &self,
+        store: &BlobStore,
+        today: RunInState<'_>,
+        evaluation: &Stage,
+    ) -> bool {
+        self.test_changes(store, today, evaluation).is_none_or(|changes| changes.has_others)
+    }
+
+    fn test_changes(
+        &self,
+        store: &BlobStore,
+        today: RunInState<'_>,
+        evaluation: &Stage,
+    ) -> Option<TestChanges> {
+        test_changes(store, [(self.loaded.in_state(), self.evaluation()?), (today, evaluation)])
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
 
     use runyard_history::read_model_updater;
     use runyard_pipeline::StageKind;
@@ -239,7 +267,7 @@ mod tests {
     use runyard_support::wall_ms;
     use runyard_test_state::{StateFixture, submission, task};
     use runyard_testkit::wait_for_async;
-    use runyard_types::Uid;
+    use runyard_types::{ProjectName, Uid};
     use tokio_util::sync::CancellationToken;
     use tonic::Code;
 

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_blobs::BlobStore;
 use runyard_blobs::tree::ChunkSource as _;
+use runyard_pipeline::named_files::{SOURCE_BYTES_MAX, find};
 use runyard_pipeline::{EvaluationServer, Stage};
 use runyard_proto::v1::CodeFile;
 use runyard_state::entity::{ReleasedStage, Run};
 use runyard_types::Digest;
 use serde_json::json;
 
-use crate::named_files::{SOURCE_BYTES_MAX, find};
 use crate::stage_spec::visible_params;
 
 /// Returns the name of the server's counterpart of a component.

@@ -1,5 +1,6 @@
 //! Names the sources in which two runs differ: those of a model, and those of its test.
 
+pub(super) mod test_changes;
 mod test_sources;
 
 use std::collections::{BTreeMap, BTreeSet};

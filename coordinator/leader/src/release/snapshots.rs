@@ -2,11 +2,11 @@
 
 use runyard_blobs::RelPath;
 use runyard_blobs::store::BlobStore;
+use runyard_pipeline::named_files::SOURCE_BYTES_MAX;
 use runyard_proto::v1::CodeFile;
 use runyard_types::{Digest, ProjectName};
 
 use crate::content_key;
-use crate::named_files::SOURCE_BYTES_MAX;
 
 /// Read access to code snapshots.
 pub trait CodeSnapshots {

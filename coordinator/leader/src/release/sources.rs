@@ -7,7 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_pipeline::{
-    Deploy, EvaluationServer, ModelRef, Pipeline, Source, Stage, StageKind, param_variable,
+    Deploy, EvaluationServer, ModelRef, Pipeline, Source, Stage, StageKind, named_files,
+    param_variable,
 };
 use runyard_state::entity::SourceKind::{Data, Declared, Resolved, Traffic, Uncached, Unlisted};
 use runyard_state::entity::{
@@ -21,10 +22,11 @@ use super::server_changes::server_changes;
 use super::snapshots::CodeSnapshots;
 use crate::captured_inputs::datasets_with_traffic;
 use crate::expressions::TaskEnv;
-use crate::{content_key, named_files, stage_spec};
+use crate::{content_key, stage_spec};
 
 /// Maximum number of a stage's `code:` matches, and of its named files, that are listed one by one.
 const FILES_MAX: usize = 500;
+pub(super) const COMMAND_SOURCE: &str = "the command";
 pub(super) const IMAGE_SOURCE: &str = "`image`";
 pub(super) const RESOURCES_SOURCE: &str = "`resources`";
 
@@ -84,6 +86,36 @@ pub fn deploy_sources(
         sources.unjudged_files = changes.unjudged;
     }
     Some(sources)
+}
+
+/// Returns the sources of each server after `gate`, without those in which a pull request's run differs
+/// from a release of the same code. `None` if the code snapshot cannot be read.
+pub fn gated_servers(
+    snapshots: &dyn CodeSnapshots,
+    state: &State,
+    run: &Run,
+    gate: &Stage,
+) -> Option<Vec<SourceSet>> {
+    let reader = SourceReader { snapshots, state, run };
+    let promoted = Vec::from_iter(run.pipeline.stages.iter().filter_map(promoted_alias));
+
+    let mut servers = Vec::new();
+    // This includes the stages that `if:` turns off in pull requests.
+    for stage in run.pipeline.stages.iter().filter(|stage| run.comes_after(stage, gate)) {
+        let StageKind::Deploy(deploy) = &stage.kind else { continue };
+        // A pull request gets no secrets, and reads the champion where a release reads its candidate.
+        let mut stage = stage.clone();
+        stage.secrets.clear();
+        stage.inputs.retain(
+            |_, input| !matches!(&input.source, Source::Model(model) if promoted.contains(model)),
+        );
+
+        let mut sources = reader.server(&stage, deploy)?.sources;
+        sources.0.retain(|source| source.kind != Resolved);
+        sources.add(Declared, "the deployment", &deploy.name);
+        servers.push(sources);
+    }
+    Some(servers)
 }
 
 /// Returns the sources of a stage's results. `None` if the code snapshot cannot be read.
@@ -296,7 +328,7 @@ impl SourceReader<'_> {
     pub(super) fn add_common(self, sources: &mut SourceSet, stage: &Stage) {
         let command =
             (stage.command(), &stage.shell, &stage.args, self.run.pipeline.execution_version());
-        sources.add(Declared, "the command", &command);
+        sources.add(Declared, COMMAND_SOURCE, &command);
         if !stage.if_false.is_empty() {
             sources.add(Declared, "`if-false`", &stage.if_false);
         }
@@ -398,7 +430,7 @@ pub(super) struct StageFiles {
     /// The files that its command names or imports.
     pub(super) named: BTreeMap<String, String>,
     /// The files that its `code:` matches.
-    matched: BTreeMap<String, String>,
+    pub(super) matched: BTreeMap<String, String>,
     /// The parameter variables that the command and the named files mention.
     pub(super) variables: BTreeSet<String>,
     /// Without `code:`, all files but the pipeline file and those under `code-exclude`.

@@ -38,7 +38,8 @@ fn check_input(cx: &mut ReadContext<'_>, draft: &StageDraft, name: &Name) {
         );
         cx.warn(Code::TestInputFromStage, &span, message);
         cx.help(format!(
-            "compute the model's features in `{}`; ignore this if `{producer}` only fetches or splits data",
+            "compute the model's features in `{}`; if `{producer}` only fetches or splits data, add \
+             `ignore-warnings: [RY0516]` to the pipeline",
             stage.name
         ));
     }

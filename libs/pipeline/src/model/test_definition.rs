@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 /// run, and everything else from its own release. A parsed file names at least one part.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TestDefinition {
-    /// Inputs of the stage, except those under `evaluates:`.
+    /// Inputs of the stage, except those under `evaluates:`. The parser adds those whose version one
+    /// of `params` chooses.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub inputs: BTreeSet<Name>,
     /// Patterns for files of the code snapshot, in [`PatternDialect::Code`](crate::PatternDialect::Code).

@@ -48,11 +48,14 @@ pub(crate) fn read_inputs(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft
                 if key == "evaluates" {
                     draft.stage.evaluates.insert(name.clone());
                 }
-                draft.stage.inputs.insert(name, input);
+                draft.stage.inputs.insert(name.clone(), input);
+            }
+            for param in std::mem::take(&mut cx.choices.version_params) {
+                draft.stage.chosen_by.versions.insert(param.clone());
+                draft.chosen_inputs.push((name.clone(), param));
             }
         }
     }
-    draft.stage.chosen_by.versions = std::mem::take(&mut cx.choices.version_params);
 }
 
 fn read_input(

@@ -40,6 +40,8 @@ pub(crate) struct StageDraft {
     pub(crate) seeds: Option<u32>,
     /// The value of `server:`.
     pub(crate) server: Option<StageName>,
+    /// The inputs whose versions are chosen, each with a parameter that chooses it.
+    pub(crate) chosen_inputs: Vec<(Name, Name)>,
     pub(crate) spans: BTreeMap<StagePart, Range<usize>>,
 }
 

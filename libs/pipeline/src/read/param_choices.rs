@@ -41,7 +41,7 @@ pub(crate) struct ParamChoices {
     used_overrides: BTreeMap<Name, String>,
     /// The sources whose versions are chosen, each with its span.
     pub(super) sources: Vec<(String, Range<usize>)>,
-    /// The parameters that choose versions in the stage that is being read.
+    /// The parameters that choose the version of the input that is being read.
     pub(super) version_params: BTreeSet<Name>,
 }
 

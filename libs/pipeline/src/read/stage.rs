@@ -157,6 +157,7 @@ pub(crate) fn read_stage(
         overlap: Vec::new(),
         seeds: None,
         server: None,
+        chosen_inputs: Vec::new(),
         spans: defaults.spans.clone(),
     };
 
@@ -175,9 +176,11 @@ pub(crate) fn read_stage(
     let tolerations =
         explicit.tolerations.or_else(|| inherited.tolerations.clone()).unwrap_or_default();
     stage.resources.constrain(|constraints| constraints.tolerations = tolerations);
+    // A default exclusion must not take a file that the stage lists out of its cache key.
+    let inherited_exclusions =
+        if explicit.code.is_some() { None } else { inherited.code_exclude.clone() };
     stage.code = explicit.code.or_else(|| inherited.code.clone()).unwrap_or_default();
-    stage.code_exclude =
-        explicit.code_exclude.or_else(|| inherited.code_exclude.clone()).unwrap_or_default();
+    stage.code_exclude = explicit.code_exclude.or(inherited_exclusions).unwrap_or_default();
 
     // A stage's own `python`, `conda` or `image` replaces the default environment, whichever kind that is.
     let has_explicit_environment = explicit.python.is_some() || explicit.image.is_some();

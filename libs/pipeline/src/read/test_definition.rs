@@ -58,6 +58,13 @@ pub(super) fn read_test(
         test.params.insert(name);
     }
 
+    // A parameter's value is already part of the source, so a baseline gets it only with the input.
+    for (input, param) in &draft.chosen_inputs {
+        if test.params.contains(param) && !draft.stage.evaluates.contains(input) {
+            test.inputs.insert(input.clone());
+        }
+    }
+
     // Patterns that do not compile would select every file, and so the model's code too.
     if let Err(error) = PathPatterns::new(PatternDialect::Code, &Vec::from_iter(&test.files)) {
         cx.error(Code::BadGlob, fields.span, format!("`test.files`: {error}"));

@@ -94,7 +94,7 @@ pub(super) fn test_sources(
 }
 
 /// Adds what `test` names. `evaluation` has only the test's inputs.
-fn add_declared(
+pub(super) fn add_declared(
     sources: &mut SourceSet,
     reader: SourceReader<'_>,
     evaluation: &Stage,
@@ -123,7 +123,7 @@ fn add_declared(
 
 /// Adds the files and parameters that a stage names. Files that only `code:` matches are left out,
 /// because a pattern such as `src/**` would make every change a change of the test.
-fn add_named(
+pub(super) fn add_named(
     sources: &mut SourceSet,
     snapshots: &dyn CodeSnapshots,
     run: &Run,

@@ -6,53 +6,56 @@
 
 use std::collections::BTreeSet;
 
-use crate::git_requirements::resolve_path;
-
 /// Maximum number of files whose text is searched for further references.
 const READS_MAX: usize = 500;
 /// Maximum number of folders in which a name is looked up.
 const FOLDERS_MAX: usize = 16;
 /// Maximum size of a file whose text is searched for references to other files.
-pub(crate) const SOURCE_BYTES_MAX: u64 = 256 << 10;
+pub const SOURCE_BYTES_MAX: u64 = 256 << 10;
 
 /// The files that a command uses, and the parameter variables that they or the command name.
 #[derive(Debug, Default)]
-pub(crate) struct NamedFiles {
-    pub(crate) files: BTreeSet<String>,
-    pub(crate) variables: BTreeSet<String>,
+pub struct NamedFiles {
+    pub files: BTreeSet<String>,
+    pub variables: BTreeSet<String>,
 }
 
 /// Starts from the files that `command` names and from `roots`, and follows Python imports and
 /// paths. `paths` lists the snapshot, and `read` returns a file's text.
-pub(crate) fn find(
+pub fn find(
     command: &str,
     roots: &[String],
     paths: &BTreeSet<&str>,
     read: &dyn Fn(&str) -> Option<String>,
 ) -> NamedFiles {
-    let mut search =
-        FileSearch { paths, folders: BTreeSet::from([String::new()]), pending: Vec::new() };
-    search.add_paths(roots.iter().map(|root| resolve_path("", root)));
+    let mut search = FileSearch::new(roots, paths);
     search.scan_script("", command);
 
-    let mut named_files = NamedFiles::default();
+    let mut named_files = search.follow(read, |path| !is_never_code(path));
     named_files.collect_variables(command);
-    while let Some(path) = search.pending.pop() {
-        if is_never_code(&path)
-            || !named_files.files.insert(path.clone())
-            || named_files.files.len() > READS_MAX
-        {
-            continue;
-        }
-        if let Some(text) = read(&path) {
-            named_files.collect_variables(&text);
-            search.scan_file(&path, text.trim_start_matches('\u{feff}'));
-        }
-    }
     named_files
 }
 
-fn is_never_code(path: &str) -> bool {
+/// Returns the Python and shell files among `roots`, and those that they import or run. `command` only
+/// says in which folders to look.
+pub(crate) fn find_scripts(
+    command: &str,
+    roots: &[String],
+    paths: &BTreeSet<&str>,
+    read: &dyn Fn(&str) -> Option<String>,
+) -> BTreeSet<String> {
+    let mut search = FileSearch::new(roots, paths);
+    search.add_folders(command);
+    search.follow(read, is_script).files
+}
+
+/// Returns whether `path` is a Python or shell file.
+pub fn is_script(path: &str) -> bool {
+    matches!(path.rsplit_once('.'), Some((_, "py" | "sh" | "bash")))
+}
+
+/// Returns whether `path` is a README, a changelog or a pipeline file.
+pub fn is_never_code(path: &str) -> bool {
     let name = path.rsplit('/').next().unwrap_or_default();
     name.starts_with("README") || name.starts_with("CHANGELOG") || name.ends_with("runyard.yaml")
 }
@@ -73,7 +76,36 @@ struct FileSearch<'a> {
     pending: Vec<String>,
 }
 
-impl FileSearch<'_> {
+impl<'a> FileSearch<'a> {
+    fn new(roots: &[String], paths: &'a BTreeSet<&'a str>) -> Self {
+        let mut search =
+            Self { paths, folders: BTreeSet::from([String::new()]), pending: Vec::new() };
+        search.add_paths(roots.iter().map(|root| resolve_path("", root)));
+        search
+    }
+
+    /// Returns the wanted files among the pending ones, and among those that they name in turn.
+    fn follow(
+        mut self,
+        read: &dyn Fn(&str) -> Option<String>,
+        is_wanted: fn(&str) -> bool,
+    ) -> NamedFiles {
+        let mut named_files = NamedFiles::default();
+        while let Some(path) = self.pending.pop() {
+            if !is_wanted(&path)
+                || !named_files.files.insert(path.clone())
+                || named_files.files.len() > READS_MAX
+            {
+                continue;
+            }
+            if let Some(text) = read(&path) {
+                named_files.collect_variables(&text);
+                self.scan_file(&path, text.trim_start_matches('\u{feff}'));
+            }
+        }
+        named_files
+    }
+
     fn add_paths(&mut self, paths: impl IntoIterator<Item = String>) {
         self.pending.extend(paths.into_iter().filter(|path| self.paths.contains(path.as_str())));
     }
@@ -89,7 +121,7 @@ impl FileSearch<'_> {
         self.add_paths(Vec::from_iter(bases.flat_map(|base| module_files(base, module))));
     }
 
-    fn scan_script(&mut self, folder: &str, text: &str) {
+    fn add_folders(&mut self, text: &str) {
         // As in `cd app`, `PYTHONPATH=lib` and `python app/main.py`.
         for word in code_lines(text).flat_map(words) {
             let path = resolve_path("", word);
@@ -102,7 +134,10 @@ impl FileSearch<'_> {
                 self.folders.insert(named_folder.to_owned());
             }
         }
+    }
 
+    fn scan_script(&mut self, folder: &str, text: &str) {
+        self.add_folders(text);
         for word in code_lines(text).flat_map(words) {
             self.add_file(folder, word.trim_start_matches('/'));
             self.add_module(folder, &format!("{word}.__main__"));
@@ -201,6 +236,19 @@ fn module_files(base: &str, module: &str) -> Vec<String> {
         files.extend([format!("{path}.py"), format!("{path}/__init__.py")]);
     }
     files
+}
+
+/// Resolves `path` against the snapshot's directory `folder`.
+pub fn resolve_path(folder: &str, path: &str) -> String {
+    let mut parts = Vec::new();
+    for part in folder.split('/').chain(path.split('/')) {
+        match part {
+            "" | "." => {}
+            ".." => drop(parts.pop()),
+            part => parts.push(part),
+        }
+    }
+    parts.join("/")
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {
