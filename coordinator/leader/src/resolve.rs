@@ -238,7 +238,7 @@ fn resolve_inputs(
                         ResolvedSource::Tree(match state.stage_model(run, stage, model) {
                             // Another run's gate may have moved the alias since.
                             Ok(StageModel { version, gate: Some(_) }) => version.root,
-                            _ => model_root(state, &run.project, model)?,
+                            _ => model_root_for(state, run, model)?,
                         })
                     }
                 }
@@ -326,6 +326,14 @@ fn resolve_stage_output(
         });
     }
     Ok(resolved)
+}
+
+/// Returns the root digest of the version that `run` reads for `model`.
+fn model_root_for(state: &State, run: &Run, model: &ModelRef) -> Result<Digest, ResolveFailure> {
+    // This has a task's messages for a missing model, alias or version.
+    model_version(state, &run.project, model)?;
+    let version = state.model_in_view(&run.project, &state.alias_view(run), model);
+    version.map(|version| version.root).map_err(|error| (Cause::Failure, error.to_string()))
 }
 
 /// Returns the root digest of a model at a version or alias.

@@ -1,6 +1,7 @@
 //! The entities of the replicated state, one per file. They are plain data that only `apply`
 //! changes.
 
+mod alias_view;
 mod api_key;
 mod archive;
 mod attempt;
@@ -28,6 +29,7 @@ mod node;
 mod outage;
 mod outbox;
 mod peer;
+mod precedent;
 mod provenance;
 mod pull_verdict;
 mod quota;
@@ -66,6 +68,7 @@ mod usage;
 mod user;
 mod version_numbers;
 
+pub use alias_view::AliasView;
 pub use api_key::{ApiKey, RateLimit};
 pub use archive::{Archive, DeletedRuns, PipelineArchive};
 pub use attempt::{Attempt, DeviceUse, SealProgress, StopRequest, Worker, WorkerPhase};
@@ -88,7 +91,9 @@ pub use deployment::{
 };
 pub use diagnosis::{HangDiagnosis, HangRecord, HangStatus, RankError, StackGroup};
 pub use drift_reference::DriftReference;
-pub use evaluation::{JudgedEvaluation, ReleaseEvaluation, ReleaseMetric, ReleasedStage};
+pub use evaluation::{
+    AutomaticAnchor, JudgedEvaluation, ReleaseEvaluation, ReleaseMetric, ReleasedStage,
+};
 pub use gate::{GateDecision, GateOutcome, GateOverride};
 pub use kept_files::{KeptFiles, KeptKind};
 pub use live::{AlarmCause, LiveBasis, LiveFinding, LiveLook, PastLiveAlarms, ReplacedFall};
@@ -104,6 +109,8 @@ pub use node::{AllocatedResources, Eligibility, Node, NodeDevice, NodeReachabili
 pub use outage::Outage;
 pub use outbox::{OutboxItem, OutboxKey, OutboxMessage};
 pub use peer::{Peer, PendingReplacement};
+pub(crate) use precedent::BranchVerdict;
+pub use precedent::{AcceptedPull, AnswerKind, Precedent, Precedents, VerdictAnswer, VerdictBasis};
 pub use provenance::{Ancestor, PinnedVersion, Registration, RegistrationOutcome};
 pub use pull_verdict::{BasePosition, ComparedChampion, Rerun, RerunCause, UnreleasedChanges};
 pub use quota::{PROJECT_WEIGHT_MAX, Quota};

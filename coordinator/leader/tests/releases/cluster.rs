@@ -136,7 +136,7 @@ impl Cluster {
         };
         let files = self.repository.snapshot(run.code_root?)?;
         let key = Digest::of(&encode(&["prompt.txt", "eval.py"].map(|path| files.get(path))));
-        let evaluation = JudgedEvaluation { key, metrics: Vec::new() };
+        let evaluation = JudgedEvaluation { key, metrics: Vec::new(), anchor: None };
         Some(Command::DecideGate(Box::new(DecideGate {
             task: task.key.clone(),
             verdict,
@@ -148,6 +148,7 @@ impl Cluster {
             changed_test: None,
             evaluation: state.version_records_evaluations().then_some(evaluation),
             champion_evaluation: state.champion_evaluation_of(&task.key),
+            basis: None,
             champion_drop: files.get("champion drop").cloned(),
             sources: gate_sources(&self.repository, state, run, stage),
         })))

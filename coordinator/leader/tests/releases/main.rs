@@ -6,6 +6,7 @@ mod champion;
 mod cluster;
 mod gate_override;
 mod hotfix;
+mod live_champion;
 mod overlapping_runs;
 mod overrides;
 mod pins;

@@ -14,7 +14,7 @@ fn target(text: &str) -> PinTarget {
     }
 }
 
-fn alias_rollback(to: Option<u64>, reason: &str) -> Command {
+pub(crate) fn alias_rollback(to: Option<u64>, reason: &str) -> Command {
     let (alias, principal, reason) = (name("m@champion"), "ann".into(), reason.into());
     Command::RollBackAlias(RollBackAlias { project: project(), alias, to, principal, reason })
 }
@@ -116,7 +116,15 @@ fn hotfix_ships_with_the_pinned_model_and_keeps_the_pin() {
     cluster.edit("codec.py", "hotfix").push().push_only(&["serve"]).has_revisions(2);
     cluster.says("m-3/gate", "superseded").says("m-4/serve", "keeps that pin");
     cluster.approve("m-4/serve").has_revisions(3).has_live(1).has_pins(1);
+    cluster.clone().unpin("m", "a new run releases");
     cluster.unpin("m", "the model of m-3 stays out");
+}
+
+#[test]
+fn unpinning_names_the_retry_of_a_release_that_a_rejected_one_superseded() {
+    let mut cluster = Cluster::live();
+    cluster.pin("m").train("good").train("unclear").reject("m-3/gate");
+    cluster.unpin("m", "`runyard retry m-2`").retry("m-2").has_live(2);
 }
 
 #[test]

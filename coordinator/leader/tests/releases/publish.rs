@@ -131,6 +131,7 @@ fn failed_rollback_does_not_publish_the_bad_release_again() {
         .command_fails(3)
         .has_event("another model may be live")
         .is_idle_with("was rolled back")
+        .has_live(2)
         .roll_back()
         .command_succeeds(4)
         .has_live(1);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use runyard_requests::grpc_status::proposal_status;
 use runyard_state::State;
-use runyard_state::entity::{DraftChange, Model, ModelVersion, Run};
+use runyard_state::entity::{AliasView, DraftChange, Model, ModelVersion, Run};
 use runyard_tracking::TrackingSnapshot;
 use runyard_types::{ModelName, ProjectName, TaskKey, escape_invisible};
 use serde_json::{Value, json};
@@ -34,6 +34,7 @@ pub(super) struct ModelCatalog {
     drafts: BTreeMap<ModelName, Vec<DraftChange>>,
     /// When that run was submitted, which stands for the time of its drafts.
     drafted_ms: u64,
+    alias_view: AliasView,
     /// The versions that lists and searches leave out.
     pub(super) hidden: Option<OwnVersions>,
 }
@@ -131,6 +132,7 @@ impl ModelCatalog {
             project: project.clone(),
             drafts: BTreeMap::new(),
             drafted_ms: run.map_or(0, |run| run.created_at.0),
+            alias_view: run.map_or(AliasView::Current, |run| state.alias_view(run)),
             hidden: None,
         };
         catalog
@@ -169,8 +171,10 @@ impl ModelCatalog {
         details.updated_ms =
             move_times_ms.chain(newest_version_ms).fold(details.updated_ms, u64::max);
 
-        let aliases = stored.into_iter().flat_map(|model| &model.aliases);
-        let aliases = aliases.map(|(name, alias)| (name.to_string(), alias.version)).collect();
+        let names = stored.into_iter().flat_map(|model| model.aliases.keys());
+        let aliases = names
+            .filter_map(|name| Some((name.to_string(), self.alias_view.version_of(stored?, name)?)))
+            .collect();
         let drafted = BTreeMap::new();
         let mut model = RegisteredModel { id, details, stored, aliases, drafted, catalog: self };
         model.apply_drafts(drafts.map_or(&[][..], Vec::as_slice), self.drafted_ms);

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_pipeline::{DriftBaseline, Input, ModelAt, ModelRef, Pipeline, RemoteSource, Source};
 use runyard_types::{ProjectName, RunName};
 
-use crate::entity::{Ancestor, DriftReference, ModelVersion};
+use crate::entity::{Ancestor, DriftReference, ModelVersion, Run};
 use crate::error::CommandError;
 use crate::state::State;
 
@@ -55,7 +55,7 @@ impl State {
 
         let mut references = BTreeMap::new();
         for (input, baseline) in comparisons(&run.pipeline) {
-            let find = || self.find_drift_reference(project, input, baseline);
+            let find = || self.find_drift_reference(run, input, baseline);
             references.entry(DriftReference::key(input, baseline)).or_insert_with(find);
         }
 
@@ -68,10 +68,11 @@ impl State {
 
     fn find_drift_reference(
         &self,
-        project: &ProjectName,
+        run: &Run,
         input: &Input,
         baseline: &DriftBaseline,
     ) -> DriftReference {
+        let (project, view) = (&run.project, self.alias_view(run));
         match baseline {
             DriftBaseline::Dataset(dataset) => match self.dataset_version(project, dataset) {
                 Ok(found) => {
@@ -81,7 +82,7 @@ impl State {
                 }
                 Err(error) => DriftReference::Missing(error.to_string()),
             },
-            DriftBaseline::Model(model) => match self.usable_model_version(project, model) {
+            DriftBaseline::Model(model) => match self.model_in_view(project, &view, model) {
                 Ok(version) => self.find_data_of_model(project, input, model, version),
                 Err(_) => DriftReference::Missing(format!("there is no model {model} yet")),
             },

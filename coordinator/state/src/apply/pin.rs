@@ -117,10 +117,11 @@ impl State {
             );
         }
 
+        let view = self.alias_view_at_submission(pipeline);
         for (stage, source, model) in pinned_models(pipeline) {
             if !pins.contains_key(&source.to_string()) && !follows_promotion(pipeline, stage, model)
             {
-                self.usable_model_version(project, model)
+                self.model_in_view(project, &view, model)
                     .map_err(|error| unusable_input_error(source, &error))?;
             }
         }
@@ -167,6 +168,7 @@ impl State {
         self.pin_drift_references(project, name);
 
         let Some(run) = self.run(project, name) else { return };
+        let view = self.alias_view(run);
         let unpinned = pinned_models(&run.pipeline)
             .filter(|(_, source, _)| !run.pinned.contains_key(&source.to_string()));
         let pins: Pins = unpinned
@@ -174,7 +176,7 @@ impl State {
                 run.policy.no_promote.is_some() || !follows_promotion(&run.pipeline, stage, model)
             })
             .filter_map(|(_, source, model)| {
-                Some((source.to_string(), self.usable_model_version(project, model).ok()?.into()))
+                Some((source.to_string(), self.model_in_view(project, &view, model).ok()?.into()))
             })
             .collect();
 

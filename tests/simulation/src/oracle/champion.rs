@@ -159,6 +159,7 @@ impl ChampionCheck {
     }
 
     /// A rollback in production must return the alias. One on staging, or a failed rollout, may.
+    /// If a rollback in production fails, the alias must go to what still serves.
     fn take_back(&mut self, seen: &Observation<'_>, ledger: &Ledger, change: RevisionChange<'_>) {
         let RevisionChange { deployment, new: bad, .. } = change;
         let has_failed = change.has_new_state()
@@ -178,7 +179,21 @@ impl ChampionCheck {
             self.finals.retain(|claim| !is_bad(claim));
         }
 
-        let successor = restored.or(incumbent(deployment));
+        let mut successor = restored.or(incumbent(deployment));
+        if successor.is_none()
+            && has_failed
+            && deployment.name.as_str() == PRODUCTION
+            && seen.before.version_keeps_guarantees()
+        {
+            successor = deployment.restored_or_serving();
+            if bad.spec.alias.is_some()
+                && successor.is_some_and(|it| {
+                    it.spec.alias.is_some() && it.spec.model_root != bad.spec.model_root
+                })
+            {
+                self.finals.retain(|claim| !is_bad(claim));
+            }
+        }
         let successors = deployment.current_revisions().iter().filter(|other| match successor {
             Some(successor) => successor.number == other.number,
             None => ledger.revision(deployment, other).has_served,

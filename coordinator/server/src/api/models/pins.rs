@@ -39,7 +39,7 @@ pub(super) async fn pin(
         {
             let effect = match rolling.progress.paused_by {
                 Some(_) => "is paused with the traffic that it has",
-                None => "goes on, because it is a rollback or nothing else serves",
+                None => "goes on",
             };
             notes.push(format!(
                 "the rollout of {} revision {} {effect}",

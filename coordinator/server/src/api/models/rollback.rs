@@ -53,7 +53,13 @@ pub(super) fn other_release_notes(
     });
     let aliases = changed.filter_map(|(alias, bad_root)| {
         let version = state.model(&deployment.project, &alias.name)?.version_at(&alias.at)?;
-        Some(if version.root == bad_root {
+        let owner = state.other_deployment_of(deployment, &alias, version.root);
+Some(if version.root == bad_root && let Some(owner) = owner {
+            format!(
+                "{alias} stays at version {}, which {owner} serves; `runyard rollback {owner}` returns both",
+                version.number
+            )
+} else if version.root == bad_root {
             format!(
                 "{alias} stays at version {}; `runyard rollback {alias}` returns it too",
                 version.number

@@ -3,6 +3,7 @@
 
 mod alias;
 mod alias_targets;
+mod alias_view;
 mod champion;
 mod gate;
 mod gate_override;

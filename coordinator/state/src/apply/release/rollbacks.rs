@@ -3,6 +3,7 @@
 
 mod alarm;
 mod alias_rollback;
+mod failed_rollback;
 mod hold;
 mod live;
 mod rollback;

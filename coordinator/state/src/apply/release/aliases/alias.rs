@@ -111,10 +111,7 @@ impl State {
         Ok(CommandReply::Version(command.version.unwrap_or(0)))
     }
 
-    pub(in crate::apply::release) fn run_of(
-        &self,
-        task: &TaskKey,
-    ) -> Result<&Arc<Run>, CommandError> {
+    pub(in crate::apply) fn run_of(&self, task: &TaskKey) -> Result<&Arc<Run>, CommandError> {
         let run = task.run().and_then(|run| self.run(&task.project, run));
         run.ok_or_else(|| CommandError::not_found("task", task))
     }

@@ -278,7 +278,8 @@ impl State {
         Some(format!("will not be deployed, because {newer}; start a new run"))
     }
 
-    /// Names the last model that waited for the pin of `target`, if a hotfix took its place.
+    /// Names the last model that waited for the pin of `target`, if a hotfix or a rejected run took
+    /// its place.
     fn describe_superseded_model(
         &self,
         project: &ProjectName,
@@ -288,15 +289,28 @@ impl State {
         let gated = self.releases_in(project).filter(|it| {
             let run = it.run.as_ref().and_then(|run| self.run(project, run));
             it.gate.is_some()
+                && !matches!(it.outcome, ReleaseOutcome::Rejected(_) | ReleaseOutcome::Stopped(_))
                 && it.created_at >= pin.at
                 && self.is_pin_on_alias(pin, &it.model)
                 && !run.is_some_and(|run| self.is_hotfix(run))
         });
         let last = gated.max_by_key(|release| release.created_at)?;
         let ReleaseOutcome::Superseded(cause) = &last.outcome else { return None };
+        let name = last.run.as_ref()?;
+
+        let is_overtaken = self.releases_of(project, &last.model.name).any(|it| {
+            it.number > last.number
+                && it.model == last.model
+                && it.outcome == ReleaseOutcome::Released
+        });
+        let was_cancelled = self.run(project, name).is_some_and(|run| run.policy.was_superseded);
+        let remedy = if was_cancelled && !is_overtaken {
+            format!("`runyard retry {name}` brings it back")
+        } else {
+            "a new run releases what the pipeline makes now".to_owned()
+        };
         Some(format!(
-            "the model of {} stays out, because it was superseded ({cause}); a new run releases what the pipeline makes now",
-            last.run.as_ref()?
+            "the model of {name} stays out, because it was superseded ({cause}); {remedy}"
         ))
     }
 

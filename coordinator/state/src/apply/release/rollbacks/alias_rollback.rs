@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use runyard_pipeline::{ModelAt, ModelRef};
-use runyard_types::{Digest, ModelName, ProjectName};
+use runyard_types::{DeploymentName, Digest, ModelName, ProjectName};
 
 use super::hold::rollback_cause;
 use crate::apply::release::DeploymentKey;
@@ -43,6 +43,7 @@ impl State {
         let cause = rollback_cause(principal, reason);
         self.allow_rolled_back_model(project, good.root);
         self.roll_back_releases_after(&good, &bad, &cause);
+        self.reinstate_release(&good);
         self.return_alias(ctx, &good, format!("rollback {cause}"));
         let event = EventKind::AliasRolledBack {
             model: alias.name.clone(),
@@ -111,7 +112,7 @@ impl State {
 
     /// Returns each alias under the `inputs:` of the rolled-back `bad` to the release that `good` has,
     /// if the pipeline of `bad` moved it. If `bad` was itself the target of a rollback, which has failed
-    /// or is undone, the alias goes on to `good`.
+    /// or is undone, the alias goes on to `good`. An alias whose model has its own deployment follows that.
     pub(in crate::apply::release) fn move_input_aliases_back(
         &mut self,
         ctx: &mut ApplyContext,
@@ -144,6 +145,11 @@ impl State {
                 self.input_release_with_other_weights(&deployment, &alias, &target, [bad, good])
             };
             let Some(restored) = restored else { continue };
+            if self.version_keeps_guarantees()
+                && self.would_leave_live_model(&deployment, &restored)
+            {
+                continue;
+            }
 
             let deployer = bad.release.as_ref().and_then(|it| it.origin.as_ref());
             let is_own_move = deployer
@@ -159,9 +165,48 @@ impl State {
                 if let Some(cause) = &cause {
                     self.roll_back_releases_after(&restored, &target, cause);
                 }
+                if !self.version_keeps_guarantees()
+                    || deployment.rolling_back_from != Some(good.number)
+                {
+                    self.reinstate_release(&restored);
+                }
                 self.return_alias(ctx, &restored, by.to_owned());
             }
         }
+    }
+
+    /// Returns whether giving `restored` its alias back would take that from another deployment's model.
+    fn would_leave_live_model(&self, deployment: &Deployment, restored: &Release) -> bool {
+        let Some(key @ (project, model, _)) = restored.alias_key() else { return false };
+        let AliasTargets { settled, pending } = self.alias_targets(key);
+        let mut roots = settled
+            .iter()
+            .chain(&pending)
+            .filter_map(|target| self.model_root(project, model, target.version));
+        roots.any(|root| {
+            root != restored.root
+                && self.other_deployment_of(deployment, &restored.model, root).is_some()
+        })
+    }
+
+    /// Returns another deployment whose `model:` is `alias`, and which serves or is starting the weights
+    /// `root`. Staging does not count, nor does a revision that a rollback is replacing.
+    pub fn other_deployment_of<'a>(
+        &'a self,
+        deployment: &'a Deployment,
+        alias: &ModelRef,
+        root: Digest,
+    ) -> Option<&'a DeploymentName> {
+        let mut others =
+            self.deployments_in(&deployment.project).filter(|it| it.name != deployment.name);
+        let other = others.find(|other| {
+            let mut revisions =
+                other.restored_or_serving().into_iter().chain(other.rolling_revision());
+            revisions.any(|it| {
+                !it.is_staging() && it.spec.model_root == root && it.spec.model_ref() == *alias
+            })
+        })?;
+        Some(&other.name)
     }
 
     /// Returns the release that gets the input `alias` back if only the server has changed, and `target`
@@ -219,7 +264,7 @@ impl State {
             .filter(|it| it.root != root)
     }
 
-    fn input_release(
+    pub(super) fn input_release(
         &self,
         project: &ProjectName,
         alias: &ModelRef,
@@ -280,12 +325,16 @@ impl State {
         }
     }
 
-    fn return_alias(&mut self, ctx: &mut ApplyContext, good: &Release, moved_by: String) {
-        let (Some(key), Some(version)) = (good.alias_key(), good.version) else { return };
+    /// Forgets that an alias was rolled back from `good`.
+    fn reinstate_release(&mut self, good: &Release) {
         self.releases.alias_rollbacks.remove_mut(&(good.project.clone(), good.root));
         if let Some(stored) = self.release_mut(&good.key()) {
             stored.outcome = ReleaseOutcome::Released;
         }
+    }
+
+    fn return_alias(&mut self, ctx: &mut ApplyContext, good: &Release, moved_by: String) {
+        let (Some(key), Some(version)) = (good.alias_key(), good.version) else { return };
 
         // The origin stays, so that runs which were too old to move the alias still are.
         let origin = self.alias_targets(key).settled.and_then(|settled| settled.origin);

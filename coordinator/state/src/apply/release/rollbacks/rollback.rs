@@ -249,7 +249,15 @@ impl State {
             if deployment.rolling_revision().is_none() {
                 return self.recreate_earlier_revision(ctx, deployment_key, bad, earlier, details);
             }
-            self.mark_model_rolled_back(ctx, deployment_key, bad, earlier);
+            // The alias goes to the revision that is recreated if the rollout fails.
+            let fallback = if self.version_keeps_guarantees() {
+                self.restartable_rollback_target(&deployment, from)
+            } else {
+                Some(earlier)
+            };
+            if let Some(fallback) = fallback {
+                self.mark_model_rolled_back(ctx, deployment_key, bad, fallback);
+            }
         }
 
         // Either another revision is already rolling out, or there is nothing to roll back to.
@@ -356,9 +364,12 @@ impl State {
 
         match self.baseline_revision(&deployment, good, bad) {
             Some(baseline) => self.mark_model_rolled_back(ctx, deployment_key, bad, baseline),
-            // Every revision that has served was rolled back. Leave the alias, which could only
-            // move to another bad version.
+            // `good` was rolled back too, and nothing replaces it. The recovery below decides on its alias.
             None => {
+                if self.version_keeps_guarantees() {
+                    let by = format!("rollback of {name} revision {from}");
+                    self.move_input_aliases_back(ctx, deployment_key, [bad, good], &by);
+                }
                 self.set_model_version_status(project, name, from, VersionStatus::RolledBack);
                 self.retire_revisions_with_same_model(ctx, deployment_key, bad, good);
             }

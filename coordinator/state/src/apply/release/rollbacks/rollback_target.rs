@@ -26,15 +26,24 @@ impl State {
             return warm;
         }
 
-        self.rollback_candidates(deployment, bad.number)
+        self.restartable_rollback_target(deployment, bad.number)
+    }
+
+    /// Returns the newest rollback candidate before `from` that served when it was last started.
+    pub(super) fn restartable_rollback_target<'a>(
+        &self,
+        deployment: &'a Deployment,
+        from: u32,
+    ) -> Option<&'a Revision> {
+        self.rollback_candidates(deployment, from)
             .find(|earlier| newest_same_spec_served(deployment, earlier))
     }
 
     /// Returns the baseline for the next candidate after `ended` has failed to replace `serving`.
     ///
-    /// Normally this is `serving`. If that is being rolled back, it is its replacement, or else
-    /// the newest good revision, or else `serving` if its model is not marked as bad. Returns
-    /// `None` if all were rolled back.
+    /// Normally this is `serving`. If that is being rolled back, it is its replacement, if it has one.
+    /// Before state version 7, the newest good revision stands in for a missing replacement, or else
+    /// `serving` if its model is not marked as bad.
     pub(in crate::apply::release) fn baseline_revision<'a>(
         &self,
         deployment: &'a Deployment,
@@ -43,6 +52,9 @@ impl State {
     ) -> Option<&'a Revision> {
         if deployment.rolling_back_from != Some(serving.number) {
             return Some(serving);
+        }
+        if self.version_keeps_guarantees() {
+            return self.replacement_rollback_target(deployment, serving, ended);
         }
 
         let has_other_spec =

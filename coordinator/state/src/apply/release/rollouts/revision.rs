@@ -273,8 +273,8 @@ impl State {
     /// Its alias moves back to the baseline for the next candidate, which is normally the serving
     /// revision. A revision that was stopped to free capacity is recreated.
     ///
-    /// If the serving revision is itself being rolled back, it is not a valid baseline, and another
-    /// revision replaces it if one is available.
+    /// If the serving revision is itself being rolled back, another revision replaces it if one is
+    /// available.
     pub(in crate::apply::release) fn recover_from_failed_revision(
         &mut self,
         ctx: &mut ApplyContext,
@@ -300,6 +300,8 @@ impl State {
         let by = format!("{occasion} of {name} revision {number}");
         if let Some(baseline) = self.baseline_revision(&deployment, serving, ended) {
             self.move_alias_back(ctx, deployment_key, ended, baseline, &by);
+        } else if self.version_keeps_guarantees() {
+            self.return_aliases_to_serving(ctx, &deployment, [ended, serving], &by);
         }
 
         let reason = format!("revision {} was rolled back", serving.number);
