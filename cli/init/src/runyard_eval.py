@@ -80,8 +80,11 @@ def parse_cell(cell: str) -> Any:
 
 
 def read_csv(lines: list[str], label: str) -> dict[int, dict[str, Any]]:
+    start = int("".join(lines[:1]).startswith("sep="))  # Excel's hint
+    lines = ["\n"] * start + lines[start:]
     for delimiter in ",;\t|":
-        header = [name.strip() for name in next(csv.reader(lines[:1], delimiter=delimiter), [])]
+        names = next(csv.reader(lines[start : start + 1], delimiter=delimiter), [])
+        header = [name.strip() for name in names]
         if label in header:
             break
     else:
@@ -91,7 +94,8 @@ def read_csv(lines: list[str], label: str) -> dict[int, dict[str, Any]]:
         raise ValueError(f"several columns are named `{repeated[0]}`; rename them")
 
     rows: dict[int, dict[str, Any]] = {}
-    reader = csv.reader(lines, delimiter=delimiter, strict=True)
+    is_spaced = len(names) > 1 and all(name.startswith(" ") for name in names[1:])
+    reader = csv.reader(lines, delimiter=delimiter, skipinitialspace=is_spaced, strict=True)
     for cells in reader:
         if not "".join(cells).strip() or [cell.strip() for cell in cells] == header:
             continue
@@ -109,7 +113,7 @@ def read_csv(lines: list[str], label: str) -> dict[int, dict[str, Any]]:
             # The gate compares labels by value itself, and knows when 2.50 is a code.
             for row, cell, value in zip(rows.values(), pointed, values):
                 row[name] = cell if name == label and value is not None else value
-        elif any(isinstance(value, (int, float)) for value in values):
+        elif any(isinstance(parse_cell(cell.replace(",", "")), (int, float)) for cell in cells + pointed):
             print(f"the column `{name}` is read as text, because it has {texts[0]!r:.50}", file=sys.stderr)
     return rows
 
@@ -120,6 +124,8 @@ def read_examples(path: str, label: str) -> dict[int, dict[str, Any]]:
         lines = file.readlines()
     if path.lower().endswith((".csv", ".tsv")):
         rows = read_csv(lines, label)
+    elif "".join(lines[:1]).startswith("["):
+        rows = dict(enumerate(json.loads("".join(lines)), 1))
     else:
         rows = {}
         for number, line in enumerate(lines, 1):

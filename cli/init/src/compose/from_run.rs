@@ -85,6 +85,9 @@ pub(crate) fn compose(
 
     gaps.extend(server_gaps);
     job.notes.append(&mut server.notes);
+    if options.test_data.is_some() {
+        job.notes.extend(model::old_copy_note(run));
+    }
     let pipeline = GeneratedPipeline { text, notes: job.notes, gaps, imported_stages: Vec::new() };
     Ok((pipeline, environment_file))
 }

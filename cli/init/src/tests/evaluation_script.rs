@@ -110,3 +110,15 @@ fn unclear_test_data_is_refused_with_its_place() {
         assert!(error.contains(message), "{error}");
     }
 }
+
+#[test]
+fn script_reads_the_forms_that_init_accepts() {
+    for file in [
+        ("t.csv", "sep=;\ny;x\n0;a b\n"),
+        ("t.csv", "y, x\n0, a b\n"),
+        ("t.jsonl", "[\n{\"y\": 0, \"x\": \"a b\"}]"),
+    ] {
+        let rows = evaluate("return example['x']", file, &[]).expect("succeeds");
+        assert_eq!(column(&rows, "y_pred"), ["a b"], "{file:?}");
+    }
+}

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use runyard_pipeline::output_path::{OutputMatcher, clears_matches, is_pattern, literal_dir};
 
-use super::paths::{is_model_file, summarize};
+use super::paths::{file_name, is_model_file, summarize};
 use crate::error::InitError;
 use crate::observed::ObservedRun;
 use crate::release_options::ReleaseOptions;
@@ -154,14 +154,12 @@ fn join(run: &ObservedRun, parts: &[String], paths: &mut Vec<String>) -> String 
     let names = Vec::from_iter(parts.iter().map(|path| path[prefix.len()..].replace(',', "?")));
     let exact = format!("{prefix}{{{}}}", names.join(","));
 
-    // Only with a `*` does the stage start without the snapshot's old model.
+    // Only with a `*` does the stage start without an old model, which a later snapshot may have.
     let starred = format!("{exact}*");
     let needs_star = {
         let (narrow, wide) = (OutputMatcher::new(&exact), OutputMatcher::new(&starred));
         let mut files = run.code_files.iter().chain(&run.written_files);
-        !clears_matches(&exact)
-            && run.code_files.iter().any(|file| narrow.covers(file))
-            && files.all(|file| narrow.covers(file) == wide.covers(file))
+        !clears_matches(&exact) && files.all(|file| narrow.covers(file) == wide.covers(file))
     };
     let pattern = if needs_star { starred } else { exact };
 
@@ -182,6 +180,19 @@ pub(super) fn directory(run: &ObservedRun, path: &str) -> String {
 /// Returns whether a file at `path` is named like a model.
 pub(super) fn holds_model(run: &ObservedRun, path: &str) -> bool {
     files_at(run, path).any(is_model_file)
+}
+
+/// Returns a note if the code has, in another folder, a file that is named like a model that the run wrote.
+pub(super) fn old_copy_note(run: &ObservedRun) -> Option<String> {
+    run.written_files.iter().filter(|file| is_model_file(file)).find_map(|model| {
+        let is_copy = |file: &&String| file_name(file) == file_name(model) && !run.written_files.contains(*file);
+        let copy = run.code_files.iter().find(is_copy)?;
+        Some(format!(
+            "training wrote `{model}`, and the code also has `{copy}`. If your code loads that copy, it gets an \
+             old model: set `model-dir: {}`",
+            crate::paths::normalize(folder_of(copy))
+        ))
+    })
 }
 
 /// Returns the snapshot's files that the run overwrote with something that a server might load.

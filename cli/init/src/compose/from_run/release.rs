@@ -14,7 +14,9 @@ use super::{TRAIN_STAGE, flow};
 use crate::gap::PipelineGap;
 use crate::job::Job;
 use crate::observed::{ObservedPython, ObservedRun};
-use crate::release_options::{EVALUATION_SCRIPT_NAME as SCRIPT, ReleaseOptions, Scoring};
+use crate::release_options::{
+    EVALUATION_SCRIPT_NAME as SCRIPT, ReleaseOptions, Scoring, comparison_lines,
+};
 
 pub(super) const SERVE_STAGE: &str = "serve";
 /// A wider pattern would also match source code and data, because `*` matches `/`.
@@ -127,7 +129,7 @@ impl ReleaseStages<'_> {
             "{}{} {SCRIPT} {} --label={}{}",
             self.import_line(),
             if self.uses_uv() && !has_server { "uv run python" } else { "python3" },
-            argument.unwrap_or_else(|| shell_quote_if_needed(&relative).to_string()),
+            argument.unwrap_or_else(|| shell_quote_if_needed(&relative)),
             shell_quote_if_needed(label),
             if metric.needs_probabilities() { " --probabilities" } else { "" },
         );
@@ -138,10 +140,11 @@ impl ReleaseStages<'_> {
         let Scoring { metric, bound, margin, .. } = &self.options.scoring;
         let (alias, model) = (self.alias(), self.model_output());
         let check = yaml::string(&yaml::identifier(metric.name(), "score"));
+        let against = comparison_lines(&alias, margin);
         let key = if metric.lower_is_better() { "max" } else { "min" };
         format!(
             "\n  # Promotes a model that meets the bound, and is at most the margin worse than the champion.\n  \
-             gate:\n    gate:\n      results: eval\n      against: {{ model: {alias}, if-none: absolute }}\n      \
+             gate:\n    gate:\n      results: eval\n{against}      \
              checks:\n        {check}: {{ metric: {}, {key}: {bound}, margin: {margin} }}\n      \
              promote: {{ model: {model}, to: {alias} }}\n",
             yaml::string(metric.name())

@@ -50,12 +50,12 @@ fn outputs_cover_the_next_runs_files_and_no_code() {
         (
             "",
             "m.pkl a,b.json x.log",
-            "model: { path: \"{a?b.json,m.pkl}\", type: model }|x: x.log",
+            "model: { path: \"{a?b.json,m.pkl}*\", type: model }|x: x.log",
             0,
         ),
         ("m.pkl", "m.pkl s.pkl", "model: { path: \"{m.pkl,s.pkl}*\", type: model }", 0),
         ("m.pkl m.pkl.md", "m.pkl s.pkl", "model: { path: \"{m.pkl,s.pkl}\", type: model }", 0),
-        ("a/x.py", "a/m.pkl a/v.txt", "model: { path: \"a/{m.pkl,v.txt}\", type: model }", 0),
+        ("a/x.py", "a/m.pkl a/v.txt", "model: { path: \"a/{m.pkl,v.txt}*\", type: model }", 0),
         ("a/m.pkl a/s.pkl", "a/m.pkl a/s.pkl", "model: { path: a, type: model }", 0),
         ("", "a/m.pt b/m.pt", "a: { path: a, type: model }|b: { path: b, type: model }", 0),
     ] {

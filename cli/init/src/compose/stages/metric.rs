@@ -136,13 +136,18 @@ pub(super) fn choose(repository: &Repository, format: ResultsFormat) -> Option<&
 /// Returns the check of `metric` as one line of YAML. Its bounds are placeholders, because what a
 /// model can achieve depends on the data.
 pub(super) fn format_check(metric: &str, format: ResultsFormat) -> String {
-    let (bound, margin) = match KnownMetric::of(metric) {
-        Some(definition) if definition.lower_is_better => ("goal: min, max: 1e9", "0.02"),
-        Some(_) => ("min: 0.5", "2pt"),
-        None => ("goal: max, min: 0.5", "2pt"),
-    };
+    let (bound, margin) = placeholders(metric);
     match format {
         ResultsFormat::Flat => format!("{metric}: {{ metric: {metric}, {bound} }}"),
         _ => format!("{metric}: {{ metric: {metric}, {bound}, margin: {margin} }}"),
+    }
+}
+
+/// Returns a bound, with its keys, and a margin for the user to replace.
+pub(super) fn placeholders(metric: &str) -> (&'static str, &'static str) {
+    match KnownMetric::of(metric) {
+        Some(definition) if definition.lower_is_better => ("goal: min, max: 1e9", "0.02"),
+        Some(_) => ("min: 0.5", "2pt"),
+        None => ("goal: max, min: 0.5", "2pt"),
     }
 }

@@ -17,7 +17,10 @@ impl PipelineComposer<'_> {
         let against = match self.results_format {
             // Aggregate metrics cannot be compared with the champion's.
             ResultsFormat::Flat => String::new(),
-            _ => format!("      against: {{ model: {name}@champion, if-none: absolute }}\n"),
+            _ => crate::release_options::comparison_lines(
+                &format!("{name}@champion"),
+                metric::placeholders(metric).1,
+            ),
         };
         let gate = format!(
             "  gate:\n    gate:\n      results: eval\n{against}      checks:\n        {checks}\n      \

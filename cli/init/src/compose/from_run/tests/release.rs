@@ -162,3 +162,13 @@ fn server_command_needs_its_port_and_its_package() {
         assert_eq!(found.map(|it| it.0.gaps.len()).map_err(drop), expected, "{command}");
     }
 }
+
+#[test]
+fn copy_of_the_model_in_another_folder_is_named() {
+    for (code, is_named) in [("test.csv api/m.pkl", true), ("test.csv models/m.pkl", false)] {
+        let (generated, _) =
+            release(&observed(code, "models/m.pkl"), &options(Some(SERVER), "test.csv", ""))
+                .expect("fits");
+        assert_eq!(generated.notes.iter().any(|note| note.contains("`model-dir: api`")), is_named);
+    }
+}
