@@ -11,6 +11,7 @@ mod files;
 mod firing;
 pub(crate) mod manual;
 mod merge_queue;
+mod merges;
 mod pass;
 mod pull_base;
 mod pull_requests;

@@ -388,6 +388,7 @@ fn decide_from(
 
     let may_use_cache = stage.cache
         && !run.no_cache
+        && !run.repeats_evaluation(&task.key)
         && !matches!(fingerprint_status, FingerprintStatus::Unknown(_));
     let cached =
         may_use_cache.then(|| runyard_stage_cache::find(&ctx.store, &run.project, &key)).flatten();
@@ -464,6 +465,9 @@ fn miss_reason(
 ) -> String {
     if run.no_cache {
         return "the cache is disabled for this run".to_owned();
+    }
+    if run.repeats_evaluation(&task.key) {
+        return "its results had error rows, so the retry repeats it".to_owned();
     }
     if stage.outputs.values().any(|output| output.predictions.is_some()) {
         return "a stage with `predictions:` is never cached".to_owned();

@@ -97,6 +97,8 @@ mod tests {
                 evaluation: None,
                 champion_evaluation: None,
                 overridden: None,
+                basis: None,
+                precedent: None,
             })
         });
         (run, Arc::new(gate))

@@ -386,6 +386,8 @@ mod tests {
             evaluation: None,
             champion_evaluation: None,
             overridden: None,
+            basis: None,
+            precedent: None,
         }));
         env.state.tasks.insert_mut(key, Arc::new(gate));
         let run = env.state.runs.values().next().expect("a run");

@@ -8,7 +8,7 @@ use runyard_types::TaskKey;
 /// Returns whether the cache is consulted for a task.
 pub fn is_consulted(state: &State, key: &TaskKey) -> bool {
     let run = key.run().and_then(|run| state.run(&key.project, run));
-    run.is_some_and(|run| !run.no_cache)
+    run.is_some_and(|run| !run.no_cache && !run.repeats_evaluation(key))
         && state.tasks.get(key).is_some_and(|task| may_cache(state, task))
 }
 

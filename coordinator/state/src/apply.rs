@@ -40,6 +40,7 @@ mod owner_role;
 mod peer;
 mod pin;
 mod placement;
+mod precedent;
 mod preempt;
 mod pull_verdict;
 mod quota;

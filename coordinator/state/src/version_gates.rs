@@ -25,6 +25,12 @@ impl Command {
         match self {
             Self::SubmitRun(run) if v7_feature(&run.pipeline).is_some() => V7,
             Self::SubmitRun(run) if run.policy.full_pipeline.is_some() => V7,
+            Self::DecideGate(gate) if gate.basis.is_some() => V7,
+            Self::RecordPoll(poll)
+                if poll.updates.iter().any(|it| matches!(it, PollUpdate::Merged { .. })) =>
+            {
+                V7
+            }
             Self::SubmitRun(run) if v6_feature(&run.pipeline).is_some() => V6,
             Self::DecideGate(gate) if gate.evaluation.is_some() || gate.champion_drop.is_some() => {
                 V6
@@ -623,6 +629,11 @@ impl State {
 
     /// Returns whether a hotfix keeps pins, and a deployment without its gate is checked for unjudged files.
     pub fn version_judges_hotfixes(&self) -> bool {
+        self.version >= V7
+    }
+
+    /// Returns whether the rules behind the guarantees in `docs/reference/releases.md` apply.
+    pub fn version_keeps_guarantees(&self) -> bool {
         self.version >= V7
     }
 

@@ -70,12 +70,15 @@ fn comment_says_what_merging_will_promote_deploy_or_wait_for() {
     assert_contains(&body, "deploy nothing, because stage gate rejects this model.\n");
     let run = repository.run_of(pull);
     repository.cli(&["gate", "approve", &run, "--override-reason", "a leak"]).exits(0);
-    repository.wait_comment(pull, "until an admin overrides that run too");
+    repository.wait_comment(pull, "Merging will promote the model");
 
     let rescaled = [("skill", "150"), ("scaling", "b")];
     let (pull, body) = propose("rescaled", &rescaled, "waiting for an approver");
     repository.wait_status(pull, "pending", "90.00 % at its release and has 50.00 % now");
-    assert_contains(&body, "Stage gate will then wait for an operator, because the champion");
+    assert_contains(
+        &body,
+        "Stage gate will then wait for an operator, because accuracy: the champion",
+    );
 
     let commit = repository.push(MAIN, &[("skill", "190")]);
     repository.poll();
@@ -87,6 +90,45 @@ fn comment_says_what_merging_will_promote_deploy_or_wait_for() {
     repository.cli(&["pin", "shop", "--reason", "the sale"]).exits(0);
     let (_, body) = propose("frozen", &[("README.md", "again")], "app: succeeded");
     assert_contains(&body, "The release will wait for an operator: shop was pinned");
+}
+
+#[test]
+#[ignore = "long: three runs of main and three pull requests"]
+fn verdict_of_the_base_is_not_held_against_a_pull_request_and_an_override_reaches_the_squash() {
+    if skip_without(&["git", "python3"]) {
+        return;
+    }
+    let cluster = Cluster::builder(env!("CARGO_BIN_EXE_runyard")).agents(1).gateway().start();
+    // No check reads the added column, which differs in every run.
+    let eval = EVAL.replace("y_pred;", "y_pred,note;").replace("n));", "n)),at$(date +%N);");
+    let files = [
+        (FILE, PIPELINE),
+        ("eval.sh", &eval),
+        ("serve.sh", SERVE),
+        ("skill", "180"),
+        ("scaling", "a"),
+    ];
+    let repository = Repository::connect(&cluster, MockKind::GitHub, "app", &files);
+    repository.poll();
+    repository.wait_run("app-1", "succeeded");
+    repository.push(MAIN, &[("skill", "140"), ("serve.sh", &format!("# edited\n{SERVE}"))]);
+    repository.poll();
+    repository.wait_run("app-2", "failed");
+
+    let pull = repository.open(MockPullRequest::new("readme"), &[("README.md", "text")]);
+    repository.wait_status(pull, "success", "keeps the model of app-2");
+    repository.wait_comment(pull, "Ready to merge: the same model as app-2\n");
+    let pull = repository.open(MockPullRequest::new("server"), &[("serve.sh", "exit 1")]);
+    repository.wait_status(pull, "failure", "rejected");
+
+    let pull = repository.open(MockPullRequest::new("smaller"), &[("skill", "150")]);
+    repository.wait_run("app-5", "failed");
+    repository.cli(&["gate", "approve", "app-5", "--override-reason", "smaller"]).exits(0);
+    repository.wait_run("app-5", "succeeded");
+    repository.push(MAIN, &[("skill", "150"), ("NOTES.md", "another change")]);
+    repository.forge.close_pull_request(pull);
+    repository.poll();
+    repository.wait_run("app-6", "succeeded");
 }
 
 #[test]

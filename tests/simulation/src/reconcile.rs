@@ -12,6 +12,7 @@ use runyard_pipeline::{Inconclusive, Stage, StageKind};
 use runyard_replication::ArchiveWriteResult;
 use runyard_state::entity::{
     GateVerdict, JudgedEvaluation, OutputRoot, ReleaseMetric, Run, Task, TaskResult, TaskState,
+    VerdictBasis,
 };
 use runyard_state::{ArchiveRuns, Command, DecideGate, FailTask, Resolution, ResolveTasks, State};
 use runyard_types::{Cause, Digest, DurationMs, TaskKey, TimestampMs, encode};
@@ -237,6 +238,14 @@ fn decide_gate(state: &State, key: &TaskKey, turn: &mut StepContext<'_>) -> Opti
     let evaluation = draw_evaluation(state, run, turn);
     let champion = state.champion_of(key);
     let has_champion_dropped = evaluation.is_some() && champion.is_some() && turn.random.chance(80);
+    // Verdicts are drawn at random, so no two are about the same comparison.
+    let comparison = Digest::of(&runyard_types::encode(&(key, run.retries, state.clock.wall)));
+    let flaky = (verdict == GateVerdict::CannotTest).then(|| gate.results.clone());
+    let basis = state.version_keeps_guarantees().then(|| VerdictBasis {
+        candidate: comparison,
+        comparison,
+        stages_with_error_rows: flaky.into_iter().collect(),
+    });
     Some(Command::DecideGate(Box::new(DecideGate {
         task: key.clone(),
         verdict,
@@ -246,6 +255,7 @@ fn decide_gate(state: &State, key: &TaskKey, turn: &mut StepContext<'_>) -> Opti
         inconclusive: if run.code_root.is_some() { Inconclusive::Ask } else { Inconclusive::Block },
         champion,
         changed_test: None,
+        basis,
         evaluation,
         champion_evaluation: state.champion_evaluation_of(key),
         champion_drop: has_champion_dropped.then(|| "the champion scores worse".to_owned()),
@@ -272,5 +282,5 @@ fn draw_evaluation(
         value: if turn.random.chance(200) { 0.95 } else { 0.9 },
         is_share: true,
     };
-    Some(JudgedEvaluation { key, metrics: vec![metric] })
+    Some(JudgedEvaluation { key, metrics: vec![metric], anchor: None })
 }

@@ -155,7 +155,8 @@ fn report_decision(env: &CommandContext, target: &str, gate: v1::GateView) -> Re
     }
     if gate.overridden.is_some() && !gate.no_promote.is_empty() {
         env.printer.warn(&format!(
-            "not promoted: {}; a run that releases this change is judged again",
+            "not promoted: {}; a run that releases this change is judged again, and only a \
+             pull request's merge with the same verdict keeps the override",
             escape_controls(&gate.no_promote)
         ));
     }

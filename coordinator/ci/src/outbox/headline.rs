@@ -212,6 +212,21 @@ fn success_headline(run: &RunSummary, is_final: bool) -> Headline {
         return Headline::new(caution, cause, detail);
     }
 
+    if let Some((gate, base)) = run.inherited_verdict()
+        && is_final
+    {
+        // The gate's own warnings are about the base's model.
+        let mut others = run.gates.iter().filter(|it| it.outcome.inherited_from().is_none());
+        let has_warning = others.any(|it| it.remarks.iter().any(Remark::is_warning));
+        let detail = format!(
+            "The gate does not pass the model, but {base} of the base branch has the same weights, \
+             scores, checks and server. The stages after the gate did not run. {}",
+            evidence(gate)
+        );
+        let advice = if has_warning { Advice::Check } else { Advice::Merge };
+        return Headline::new(advice, format!("the same model as {base}"), detail);
+    }
+
     let phrase = gate.and_then(|gate| Some(gate.standing?.phrase_against(gate.baseline_role)));
     let phrase = phrase.as_deref().unwrap_or("the model passes its checks");
     let (advice, cause) = match (run.warning_remarks().next(), gate) {
@@ -234,6 +249,12 @@ fn success_headline(run: &RunSummary, is_final: bool) -> Headline {
 fn exception(gate: &GateSummary) -> Option<&'static str> {
     if gate.outcome.overridden.is_some() {
         return Some("an admin overrode the gate's rejection");
+    }
+    if gate.outcome.verdict == GateVerdict::Pass
+        && gate.outcome.precedent.is_some()
+        && gate.outcome.approver.is_some()
+    {
+        return Some("approved in an earlier run");
     }
     gate.champion_objection().map(|_| "approved, but not shown to match the champion's release")
 }

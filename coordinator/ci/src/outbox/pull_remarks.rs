@@ -20,7 +20,10 @@ pub(super) fn of(state: &State, run: &Run) -> Vec<Remark> {
     }
 
     let Some(position) = &pull.base_position else { return remarks };
-    let unreleased = position.unreleased.as_ref();
+    // An inherited verdict says for certain what this warning only suspects.
+    let mut verdicts = state.tasks_of(run).filter_map(|task| task.gate.as_ref());
+    let is_inherited = verdicts.any(|verdict| verdict.inherited_from().is_some());
+    let unreleased = if is_inherited { None } else { position.unreleased.as_ref() };
     if let Some(changes) = unreleased.filter(|it| was_compared_with(state, run, &it.champion)) {
         remarks.push(Remark::warning(
             "its base differs from the champion",

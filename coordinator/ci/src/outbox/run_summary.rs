@@ -186,10 +186,11 @@ impl RunSummary {
         !self.changed_gates.is_empty() || !self.changed_tests.is_empty()
     }
 
-    /// Returns the warnings about the commit, and then those of the gates.
+    /// Returns the warnings about the commit, and then those of the gates. A warning without a title
+    /// stays in its report, and out of the headline.
     pub(super) fn warning_remarks(&self) -> impl Iterator<Item = &Remark> {
         let of_gates = self.gates.iter().flat_map(|gate| &gate.remarks);
-        self.remarks.iter().chain(of_gates).filter(|remark| remark.is_warning())
+        self.remarks.iter().chain(of_gates).filter(|it| it.is_warning() && !it.title.is_empty())
     }
 
     /// Returns the command that approves a fork's commit, or the changes to the gates.
@@ -220,6 +221,11 @@ impl RunSummary {
         let waiting =
             self.gates.iter().filter(|gate| gate.outcome.decision == GateDecision::Waiting);
         waiting.min_by_key(|gate| gate.champion_objection().is_none())
+    }
+
+    /// Returns a gate that did not pass a model from the base branch, and the base's run with that model.
+    pub(super) fn inherited_verdict(&self) -> Option<(&GateSummary, &RunName)> {
+        self.gates.iter().find_map(|gate| Some((gate, gate.outcome.inherited_from()?)))
     }
 
     /// Names the project unless it is the default, because run names repeat across projects.
@@ -293,6 +299,9 @@ impl GateSummary {
             Some(ObjectionKind::NotCompared) => "not compared with the champion",
             Some(ObjectionKind::Restores) => "restores an earlier release",
             Some(ObjectionKind::Unapproved(_)) => "not approved for its deployment",
+            Some(ObjectionKind::ChampionScoresWorse) if self.champion_scores.is_none() => {
+                "the comparison needs a review"
+            }
             Some(ObjectionKind::ChampionScoresWorse) => {
                 "the champion scores worse than at its release"
             }
@@ -302,15 +311,17 @@ impl GateSummary {
         }
     }
 
-    /// Returns the line with three scores if the champion's fall made the gate ask for approval.
+    /// Returns the doubt about the comparison, such as the champion's fall, that made the gate ask.
     pub(super) fn champion_objection(&self) -> Option<&str> {
         let mut objections = self.outcome.objections.iter();
         Some(&objections.find(|it| it.kind == ObjectionKind::ChampionScoresWorse)?.message)
     }
 
-    /// Returns whether the gate's checks (`Rejected`) or an approver (`Refused`) said no.
+    /// Returns whether the gate's checks (`Rejected`) or an approver (`Refused`) said no, and that fails
+    /// the run.
     pub(super) fn has_rejected(&self) -> bool {
         matches!(self.outcome.decision, GateDecision::Rejected | GateDecision::Refused)
+            && self.outcome.inherited_from().is_none()
     }
 }
 

@@ -63,6 +63,12 @@ fn run_status(run: &RunSummary, are_gate_changes_approved: bool) -> (StatusState
                 return (StatusState::Pending, reason.to_owned());
             }
 
+            if let Some((_, base)) = run.inherited_verdict() {
+                let text =
+                    format!("{name} keeps the model of {base}, which the gate does not pass");
+                return (StatusState::Success, text);
+            }
+
             let not_promoted = run.gates.iter().find_map(|gate| gate.outcome.not_promoted.as_ref());
             let caveat = not_promoted.map(|reason| format!(", but {reason}")).unwrap_or_default();
             let is_overridden = run.gates.iter().any(|gate| gate.outcome.overridden.is_some());
@@ -108,6 +114,9 @@ pub(super) fn describe_gate(gate: &GateSummary) -> String {
     let approver = outcome.approver.as_deref().unwrap_or("an approver");
     match outcome.decision {
         GateDecision::Passed => format!("{stage} passed: {}", outcome.summary),
+        GateDecision::Rejected if outcome.inherited_from().is_some() => {
+            format!("{stage} did not pass the model, but {}", outcome.reason)
+        }
         GateDecision::Rejected => format!("{stage} rejected the model: {}", outcome.summary),
         GateDecision::Waiting => match outcome.verdict {
             GateVerdict::Inconclusive if outcome.objections.is_empty() => {

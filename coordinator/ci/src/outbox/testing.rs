@@ -70,6 +70,8 @@ pub(super) fn gate(decision: GateDecision, markdown: &str) -> GateSummary {
         evaluation: None,
         champion_evaluation: None,
         overridden: None,
+        basis: None,
+        precedent: None,
     };
     let (stage, task) = (name("gate"), task("digits-3/gate"));
     GateSummary {

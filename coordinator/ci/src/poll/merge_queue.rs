@@ -136,6 +136,7 @@ impl Poll<'_> {
             self.pull_run_trigger(entry.origin.clone(), (git_ref, &commit.id), path, status_name);
         let branch = git_ref.strip_prefix("refs/heads/").unwrap_or(git_ref).to_owned();
         let params = &pull_trigger.params;
+        let file = &versions.with_ignored_warnings_of_base(file);
         self.submit(RunRequest { trigger, commit, branch, file, params, trusted_commit: None })
             .await
     }

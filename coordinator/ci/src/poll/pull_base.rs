@@ -53,6 +53,15 @@ impl<'a> FileVersions<'a> {
         })
     }
 
+    /// Returns `judged` with the `ignore-warnings` of the base branch, so that a pull request cannot hide
+    /// a warning from its reviewer.
+    pub(super) fn with_ignored_warnings_of_base(&self, judged: &ValidFile) -> Arc<ValidFile> {
+        let mut parsed = judged.parsed.clone();
+        parsed.pipeline.ignored_warnings =
+            self.base.pipeline().map(|base| base.ignored_warnings.clone()).unwrap_or_default();
+        Arc::new(ValidFile { text: judged.text.clone(), parsed })
+    }
+
     /// Returns whether the file is missing or invalid just as it was before the base corrected that.
     fn is_unusable_only_because_behind(&self) -> bool {
         let is_inherited = match (self.judged, self.merge_base) {
@@ -114,6 +123,16 @@ mod tests {
         );
         let parsed = runyard_pipeline::parse("runyard.yaml", &text).expect("a valid file");
         PipelineFile::Valid(Arc::new(ValidFile { text, parsed }))
+    }
+
+    #[test]
+    fn pull_request_silences_the_warnings_that_its_base_does() {
+        let [judged, base] =
+            &["RY0507", "RY0516"].map(|code| file(&format!("ignore-warnings: {code}\n"), 0.5));
+        let versions = FileVersions { judged, base, merge_base: None };
+        let file = versions.with_ignored_warnings_of_base(judged.valid("").expect("a valid file"));
+        let ignored = &file.parsed.pipeline.ignored_warnings;
+        assert!(ignored.contains("RY0516") && !ignored.contains("RY0507"));
     }
 
     #[test]

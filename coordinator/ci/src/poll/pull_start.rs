@@ -248,6 +248,7 @@ impl Poll<'_> {
         let params = &versions.params(&file.parsed.pipeline, &pull_trigger);
         let commit = &Commit { id, ..head };
         let trusted_commit = is_fork.then_some(base_commit);
+        let file = &versions.with_ignored_warnings_of_base(file);
         self.submit(RunRequest { trigger, commit, branch, file, params, trusted_commit }).await
     }
 

@@ -179,6 +179,7 @@ impl Poll<'_> {
             return self.record_head(git_ref, Some(&commit.id)).await;
         }
         self.explain_earlier_commits(git_ref, &commit.id).await?;
+        Box::pin(self.record_merges(git_ref, &commit.id)).await?;
 
         let files = self.files_at(&commit.id).await?;
         let default_files = match self.default_branch_files().await {

@@ -1,17 +1,21 @@
 //! Stores a gate's decision record, and turns it into the command that applies the verdict.
 
+mod basis;
+
 use runyard_blobs::store::unless_unavailable;
 use runyard_evaluation::gate::{DecisionRecord, GatedMetric};
-use runyard_leader::release::{changed_servers, gate_promotion, gate_sources};
+use runyard_leader::release::{RunInState, changed_servers, gate_promotion, gate_sources};
 use runyard_pipeline::{Gate, Inconclusive};
 use runyard_requests::grpc_status::{self, store_unavailable};
-use runyard_state::entity::{GateVerdict, JudgedEvaluation, ReleaseMetric, Run};
+use runyard_state::entity::{AutomaticAnchor, GateVerdict, JudgedEvaluation, ReleaseMetric, Run};
 use runyard_state::{Command, DecideGate, FailTask, State};
 use runyard_support::truncate_with_ellipsis;
 use runyard_transport::task::blocking;
 use runyard_types::{Cause, Digest, TaskKey};
 use tonic::Status;
 
+use self::basis::verdict_basis;
+use super::anchor::next_anchor;
 use super::fairness::{ReviewedRecord, review};
 use super::job::GateJobResult;
 use super::prepare::ComparisonNotes;
@@ -58,9 +62,10 @@ pub(super) async fn decision_command(
     };
 
     let read_sources = || gate_sources(&*ctx.store, state, run, run.stage_of(key)?);
-    let sources = ctx
+    let read_basis = || verdict_basis(&*ctx.store, (state, run), key, &reviewed);
+    let (sources, basis) = ctx
         .store
-        .without_waiting(|| unless_unavailable(read_sources))
+        .without_waiting(|| unless_unavailable(|| (read_sources(), read_basis())))
         .ok_or_else(store_unavailable)?;
 
     let mut decision = DecideGate {
@@ -73,7 +78,11 @@ pub(super) async fn decision_command(
         champion: state.champion_of(key),
         changed_test,
         sources,
-        evaluation: judged_evaluation(&reviewed),
+        basis,
+        evaluation: judged_evaluation(
+            &reviewed,
+            next_anchor(RunInState { state, run }, (gate, key), (&reviewed, record)),
+        ),
         champion_evaluation: state.champion_evaluation_of(key),
         champion_drop: reviewed
             .approval_reason()
@@ -91,7 +100,10 @@ pub(super) async fn decision_command(
     Ok(Command::DecideGate(Box::new(decision)))
 }
 
-fn judged_evaluation(record: &DecisionRecord) -> Option<JudgedEvaluation> {
+fn judged_evaluation(
+    record: &DecisionRecord,
+    anchor: Option<Box<AutomaticAnchor>>,
+) -> Option<JudgedEvaluation> {
     let key = Digest::parse(&record.candidate.evaluation_key).ok()?;
     let convert = |GatedMetric { check, metric, value, is_share }| ReleaseMetric {
         check,
@@ -102,5 +114,6 @@ fn judged_evaluation(record: &DecisionRecord) -> Option<JudgedEvaluation> {
     Some(JudgedEvaluation {
         key,
         metrics: record.gated_metrics().into_iter().map(convert).collect(),
+        anchor,
     })
 }

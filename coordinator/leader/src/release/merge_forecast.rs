@@ -110,7 +110,11 @@ impl<'a> Merge<'a> {
         let mut sentences = self.effects(&stages, is_release_branch).unwrap_or_else(|reason| {
             vec![format!("Merging will promote and deploy nothing, because {reason}")]
         });
-        let servers = Vec::from_iter(stages.iter().filter_map(|stage| self.untested_server(stage)));
+        // After an inherited verdict, a server is that of the base branch.
+        let is_inherited =
+            |gate| self.outcome(gate).is_some_and(|it| it.inherited_from().is_some());
+        let own = stages.iter().filter(|stage| !self.path_to(stage).into_iter().any(is_inherited));
+        let servers = Vec::from_iter(own.filter_map(|stage| self.untested_server(stage)));
         let has_untested_server = !servers.is_empty();
         sentences.extend(servers);
         sentences.dedup();
@@ -196,7 +200,12 @@ impl<'a> Merge<'a> {
             };
 
             let rejection = format!("stage {name} rejects this model");
-            if outcome.overridden.is_some() {
+            if let Some(base) = outcome.inherited_from() {
+                return Some(format!(
+                    "stage {name} does not pass the model of {base} without a person"
+                ));
+            }
+            if outcome.overridden.is_some() && outcome.basis.is_none() {
                 return Some(format!("{rejection}, until an admin overrides that run too"));
             }
             (outcome.decision == GateDecision::Rejected).then_some(rejection)

@@ -46,7 +46,9 @@ impl State {
                     .then_some(NotifyOn::RunFailed)
             }
             EventKind::GateDecided { task, .. } | EventKind::GateOverridden { task, .. } => {
-                match self.tasks.get(task).and_then(|task| Some(task.gate.as_ref()?.decision)) {
+                let gate = self.tasks.get(task).and_then(|task| task.gate.as_deref());
+                match gate.filter(|gate| gate.inherited_from().is_none()).map(|gate| gate.decision)
+                {
                     Some(GateDecision::Waiting) => Some(NotifyOn::GateWaiting),
                     Some(GateDecision::Rejected) => Some(NotifyOn::GateRejected),
                     _ => None,

@@ -122,6 +122,7 @@ impl State {
             last_push_runs: Default::default(),
             blocked: Default::default(),
             webhooks: Default::default(),
+            precedents: Default::default(),
         };
         self.ci.repositories.insert_mut(key.clone(), Arc::new(repository));
         Ok(())
@@ -140,11 +141,13 @@ impl State {
             match update {
                 PollUpdate::DefaultBranch(branch) => repository.default_branch = branch,
                 PollUpdate::Head { git_ref, commit: Some(commit) } => {
+                    repository.forget_unmerged_pulls(&git_ref);
                     repository.heads.insert_mut(git_ref, commit);
                 }
                 PollUpdate::Head { git_ref, commit: None } => {
                     repository.heads.remove_mut(&git_ref);
                     repository.last_push_runs.remove_mut(&git_ref);
+                    repository.precedents.branches.remove_mut(&git_ref);
                 }
                 PollUpdate::PullRequest { number, seen, checks } => {
                     self.record_pull_request(&key, number, seen, checks);
@@ -154,6 +157,9 @@ impl State {
                 }
                 PollUpdate::PullRequestGone(number) => {
                     repository.pull_requests.remove_mut(&number);
+                }
+                PollUpdate::Merged { number, head, commit } => {
+                    repository.record_merge(number, &head, &commit)
                 }
                 PollUpdate::Status(check) => self.queue_commit_status(&key, check),
                 PollUpdate::Schedules(schedules) => repository.schedules = schedules,

@@ -1,12 +1,14 @@
-//! Applies `RetryRun`, which reruns the tasks of a finished run that did not succeed.
+//! Applies `RetryRun`, which reruns the tasks of a finished run that did not succeed, and the
+//! evaluations whose error rows may have stopped a gate.
 
 use std::collections::BTreeSet;
 
 use runyard_pipeline::{Source, Stage, StageKind};
 use runyard_types::{DurationMs, Parent, StageName, TaskKey};
 
+use super::checkpoint::discard_checkpoints;
 use crate::command::RetryRun;
-use crate::entity::{Run, RunState, TaskState, promoted_alias};
+use crate::entity::{Run, RunState, Task, TaskState, promoted_alias};
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
@@ -40,7 +42,7 @@ impl State {
         }
 
         // A sweep reruns its own trials.
-        let is_retried = |task: &crate::entity::Task| {
+        let is_retried = |task: &Task| {
             task.trial().is_none()
                 && matches!(
                     task.state,
@@ -65,8 +67,16 @@ impl State {
             .map(|task| task.key.clone())
             .collect();
 
-        let rerun_stages: Vec<StageName> =
+        let tasks = keys.iter().filter_map(|key| self.tasks.get(key));
+        let repeated = BTreeSet::from_iter(tasks.flat_map(|task| self.evaluations_to_repeat(task)));
+        let mut rerun_stages: Vec<StageName> =
             keys.iter().flat_map(|key| self.stages_to_rerun_for_deploy(&run, key)).collect();
+        // What was made from the replaced results is out of date too.
+        let is_outdated = |stage: &&StageName| {
+            repeated.iter().any(|it| it == *stage || depends_on(&run.pipeline, stage, it))
+                && run.policy.reused_stage(stage).is_none()
+        };
+        rerun_stages.extend(run.stages.keys().filter(is_outdated).cloned());
         let reruns = rerun_stages.iter().flat_map(|stage| self.stage_tasks(project, name, stage));
         keys.extend(reruns.filter(|task| task.trial().is_none()).map(|task| task.key.clone()));
         self.add_skipped_preparations(&run, &mut keys);
@@ -77,7 +87,27 @@ impl State {
             )));
         }
         self.reopen_run(ctx, &run, &keys, principal)?;
+
+        // A checkpoint would bring the error rows back.
+        for key in &keys {
+            if matches!(&key.parent, Parent::Stage { stage, .. } if repeated.contains(stage)) {
+                discard_checkpoints(self.task_mut(key)?);
+            }
+        }
+        self.run_mut(project, name)?.repeated_evaluations.extend(repeated);
         Ok(CommandReply::Tasks(keys.into_iter().collect()))
+    }
+
+    /// Returns the evaluations with error rows that a retry of `gate` repeats without the cache.
+    pub fn evaluations_to_repeat(&self, gate: &Task) -> Vec<StageName> {
+        let basis = gate.gate.as_ref().and_then(|outcome| outcome.basis.as_ref());
+        match (basis, self.run_of(&gate.key)) {
+            (Some(basis), Ok(run)) if gate.state != TaskState::Succeeded => {
+                let stages = basis.stages_with_error_rows.iter();
+                stages.filter(|stage| run.policy.reused_stage(stage).is_none()).cloned().collect()
+            }
+            _ => Vec::new(),
+        }
     }
 
     /// Adds the built-in stages that prepare the inputs of `keys`, if they were skipped with them.

@@ -104,6 +104,8 @@ impl State {
             pinned,
             drift_references: BTreeMap::new(),
             released_stages: BTreeMap::new(),
+            accepted_verdicts: Vec::new(),
+            repeated_evaluations: Default::default(),
             registered: BTreeMap::new(),
             approvals: BTreeMap::new(),
             alias_moves: BTreeMap::new(),

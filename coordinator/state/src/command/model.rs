@@ -4,7 +4,9 @@ use runyard_pipeline::Inconclusive;
 use runyard_types::{AliasName, DeploymentName, Digest, ModelName, ProjectName, TaskKey};
 use serde::{Deserialize, Serialize};
 
-use crate::entity::{GateVerdict, JudgedEvaluation, ReleaseSources, RevisionRef, RevisionSpec};
+use crate::entity::{
+    GateVerdict, JudgedEvaluation, ReleaseSources, RevisionRef, RevisionSpec, VerdictBasis,
+};
 
 /// Records a gate's verdict, which a child process of the leader computed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -35,9 +37,12 @@ pub struct DecideGate {
     /// The evaluation key of the champion's release, which is checked like `champion`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub champion_evaluation: Option<Digest>,
-    /// The three scores, if an operator must decide because the champion's has fallen.
+    /// Why an operator must decide whatever the verdict, such as a fall of the champion's score.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub champion_drop: Option<String>,
+    /// `None` before state version 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub basis: Option<VerdictBasis>,
 }
 
 /// The model to register and the alias to move when a gate passes.

@@ -80,6 +80,12 @@ pub enum PollUpdate {
     Blocked(TriggerSource, BlockedTrigger),
     /// A trigger works again, or no longer exists.
     Unblocked(TriggerSource),
+    /// A base branch has gained the changes of an accepted pull request's `head` with `commit`.
+    Merged {
+        number: u64,
+        head: String,
+        commit: String,
+    },
 }
 
 impl PollUpdate {

@@ -1,10 +1,10 @@
 //! The verdicts and decisions of gates.
 
-use runyard_types::Digest;
 use runyard_types::states::{GateStatus, GateVerdict};
+use runyard_types::{Digest, RunName};
 use serde::{Deserialize, Serialize};
 
-use super::{JudgedEvaluation, Objection};
+use super::{JudgedEvaluation, Objection, ObjectionKind, Precedent, VerdictBasis};
 use crate::compact_types::is_default;
 
 /// The decision that follows from a gate's verdict and any approval.
@@ -64,9 +64,30 @@ pub struct GateOutcome {
     pub champion_evaluation: Option<Digest>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overridden: Option<GateOverride>,
+    /// `None` before state version 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub basis: Option<VerdictBasis>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub precedent: Option<Precedent>,
+}
+
+impl Objection {
+    /// Returns whether the objection is about the scores, and not about a rule for releases.
+    pub(crate) fn is_about_verdict(&self) -> bool {
+        matches!(self.kind, ObjectionKind::ChampionScoresWorse | ObjectionKind::Restores)
+    }
 }
 
 impl GateOutcome {
+    /// Returns the run of the base branch from which a pull request has its model, if the verdict
+    /// therefore does not count against it.
+    pub fn inherited_from(&self) -> Option<&RunName> {
+        match self.precedent.as_ref()? {
+            Precedent::Base(run) => Some(run),
+            Precedent::Answer(_) => None,
+        }
+    }
+
     /// Returns the weights and the evaluation key of the champion that the verdict is about.
     pub(crate) fn compared_with(&self) -> [Option<Digest>; 2] {
         [self.champion, self.champion_evaluation]

@@ -7,8 +7,8 @@ use runyard_pipeline::{Notify, SecretName};
 use runyard_types::{Digest, DurationMs, Name, ProjectName, RunName, TimestampMs};
 use serde::{Deserialize, Serialize};
 
-use super::ComparedChampion;
-use super::{BlockedTrigger, ReleaseLine, TriggerSource};
+use super::{BlockedTrigger, ComparedChampion, Precedents, ReleaseLine, TriggerSource};
+use crate::compact_types::is_default;
 
 /// Identifies a repository by project and name.
 pub type RepositoryRef = (ProjectName, Name);
@@ -53,6 +53,9 @@ pub struct Repository {
     /// By file, the `notify:` of its last valid version on the default branch.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub webhooks: BTreeMap<String, Vec<Notify>>,
+    /// Empty before state version 7.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub precedents: Precedents,
 }
 
 impl Repository {

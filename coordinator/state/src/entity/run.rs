@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     CommitAncestry, DriftReference, PinnedVersion, Registration, ReleasedStage, RunPolicy,
-    StageAliasMove, StageApproval, TaskState,
+    StageAliasMove, StageApproval, TaskState, VerdictAnswer,
 };
 use crate::compact_types::is_default;
 
@@ -95,9 +95,22 @@ pub struct Run {
     /// The stages that gates have added to evaluate a baseline as it was released.
     #[serde(default, skip_serializing_if = "is_default")]
     pub released_stages: BTreeMap<StageName, Arc<ReleasedStage>>,
+    /// The approvals and overrides of verdicts: the run's own, and those of the pull requests that it
+    /// merges. They outlast a retry.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub accepted_verdicts: Vec<VerdictAnswer>,
+    /// The evaluations that a retry has repeated for their error rows. They do not read the cache.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub repeated_evaluations: BTreeSet<StageName>,
 }
 
 impl Run {
+    /// Returns whether `task` belongs to one of the [`Self::repeated_evaluations`].
+    pub fn repeats_evaluation(&self, task: &TaskKey) -> bool {
+        let Parent::Stage { stage, .. } = &task.parent else { return false };
+        self.repeated_evaluations.contains(stage)
+    }
+
     /// Returns the pipeline stage that a task's key names.
     pub fn stage_of(&self, task: &TaskKey) -> Option<&Stage> {
         let Parent::Stage { stage, .. } = &task.parent else { return None };

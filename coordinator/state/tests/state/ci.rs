@@ -6,6 +6,7 @@ mod concurrency;
 mod gate_override;
 mod manual_runs;
 mod outbox;
+mod precedents;
 mod pull_verdicts;
 mod triggers;
 

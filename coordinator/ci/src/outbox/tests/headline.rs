@@ -3,8 +3,8 @@
 use runyard_evaluation::gate::{Remark, Standing};
 use runyard_forge::StatusState;
 use runyard_state::entity::{
-    CheckOutcome, GateDecision, GateOverride, GateVerdict, Objection, ObjectionKind, RunState,
-    TaskState,
+    CheckOutcome, GateDecision, GateOverride, GateVerdict, Objection, ObjectionKind, Precedent,
+    RunState, TaskState,
 };
 
 use crate::outbox::run_summary::{CheckReport, RunSummary};
@@ -43,6 +43,15 @@ fn headline_says_whether_to_merge_and_how_the_model_compares() {
     ] {
         let expected = [format!("## {first}"), format!("accuracy: the figures.{second}")];
         assert_eq!(first_lines(&[judged(standing, |_| {})]), expected);
+    }
+}
+
+#[test]
+fn warning_without_a_title_leaves_the_headline_alone() {
+    let warn = |run: &mut RunSummary| run.gates[0].remarks.push(Remark::warning("", "A lint."));
+    for standing in [Standing::Better, Standing::Worse] {
+        let expected = first_lines(&[judged(standing, |_| {})]);
+        assert_eq!(first_lines(&[judged(standing, warn)]), expected);
     }
 }
 
@@ -125,6 +134,10 @@ fn fallen_champion_leads_with_three_scores_and_is_never_ready_to_merge() {
         outcome.decision = GateDecision::Waiting;
         outcome.objections.push(Objection { kind: ObjectionKind::ChampionScoresWorse, message });
     });
+    let [first, _] = first_lines(std::slice::from_ref(&report));
+    assert!(first.contains("the comparison needs a review"), "{first}");
+
+    report.run.as_mut().expect("a run").gates[0].champion_scores = Some(scores.to_owned());
     let status = status::render(&report);
     assert!(status.state == StatusState::Pending && status.description.starts_with(scores));
     let [first, second] = first_lines(std::slice::from_ref(&report));
@@ -136,6 +149,25 @@ fn fallen_champion_leads_with_three_scores_and_is_never_ready_to_merge() {
     (run.state, run.gates[0].outcome.decision) = (RunState::Succeeded, GateDecision::Approved);
     let [first, second] = first_lines(&[report]);
     assert!(first.contains("Check before merging: approved, but") && second.starts_with(scores));
+}
+
+#[test]
+fn inherited_verdict_names_the_base_and_hides_no_other_failure() {
+    let report = |state| {
+        judged(Standing::Worse, |run| {
+            run.state = state;
+            run.failures
+                .extend((state == RunState::Failed).then(|| failure(TaskState::Failed, "", "")));
+            let outcome = &mut run.gates[0].outcome;
+            outcome.decision = GateDecision::Rejected;
+            outcome.precedent = Some(Precedent::Base("digits-2".parse().expect("a run")));
+        })
+    };
+    let status = status::render(&report(RunState::Succeeded));
+    assert!(status.state == StatusState::Success && status.description.contains("digits-2"));
+    let [first, _] = first_lines(&[report(RunState::Succeeded)]);
+    assert_eq!(first, "## ✅ Ready to merge: the same model as digits-2");
+    assert_eq!(status::render(&report(RunState::Failed)).description, "train failed");
 }
 
 #[test]

@@ -1,8 +1,8 @@
-//! Says for whom the run of a merged pull request will wait. An approval in the pull request's own
-//! run does not carry over to it.
+//! Says for whom the run of a merged pull request will wait. Of the approvals in the pull request's
+//! own run, only that of a verdict carries over to it.
 
 use runyard_pipeline::{ApproverRole, Stage, StageKind};
-use runyard_state::entity::{GateDecision, ObjectionKind, ReleaseOutcome, promoted_alias};
+use runyard_state::entity::{GateDecision, GateOutcome, ReleaseOutcome, promoted_alias};
 
 use super::{Merge, deploy_of};
 
@@ -36,15 +36,21 @@ impl Merge<'_> {
 
     fn gate_wait(&self, stage: &Stage) -> Option<String> {
         let StageKind::Gate(gate) = &stage.kind else { return None };
-        let has_asked =
-            |decision| !matches!(decision, GateDecision::Passed | GateDecision::Rejected);
-        if let Some(outcome) = self.outcome(stage).filter(|outcome| has_asked(outcome.decision)) {
-            return Some(match outcome.objections.first() {
+        let asks_again = |outcome: &&GateOutcome| match outcome.decision {
+            GateDecision::Passed | GateDecision::Rejected => false,
+            GateDecision::Approved => outcome.basis.is_none(),
+            GateDecision::Waiting | GateDecision::Refused => true,
+        };
+        if let Some(outcome) = self.outcome(stage).filter(asks_again) {
+            let cause = match outcome.objections.first() {
                 None => "its verdict is inconclusive".to_owned(),
-                Some(objection) if objection.kind == ObjectionKind::ChampionScoresWorse => {
-                    "the champion scores worse than at its release".to_owned()
-                }
                 Some(objection) => objection.message.clone(),
+            };
+            let would_carry = outcome.decision == GateDecision::Waiting && outcome.basis.is_some();
+            return Some(if would_carry {
+                format!("{cause}, unless it is approved here")
+            } else {
+                cause
             });
         }
 

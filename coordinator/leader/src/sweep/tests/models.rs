@@ -79,6 +79,7 @@ fn retry_reruns_the_gate_if_the_alias_went_back_to_another_trial() {
             evaluation: None,
             champion_evaluation: None,
             champion_drop: None,
+            basis: None,
             sources: None,
         })));
         let (project, run) = (it.run().project.clone(), it.run().name.clone());

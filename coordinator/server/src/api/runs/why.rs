@@ -7,6 +7,7 @@ mod ended;
 mod faults;
 mod holders;
 mod preparing;
+mod retry_advice;
 #[cfg(test)]
 mod tests;
 

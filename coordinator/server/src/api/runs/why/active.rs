@@ -32,6 +32,12 @@ pub(super) fn explain(state: &State, ctx: WhyContext<'_>, task: &Task, response:
             "" => "it is running on the coordinator".to_owned(),
             reason => reason.to_owned(),
         };
+        if task.gate.is_some() {
+            let reject =
+                format!("\n`runyard gate reject {} --reason TEXT` turns the model down", task.key);
+            response.sentence.push_str(&reject);
+        }
+        response.sentence.extend(super::retry_advice::describe(state, task));
         return;
     };
 

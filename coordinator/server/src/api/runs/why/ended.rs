@@ -5,7 +5,7 @@
 use runyard_history::run_outcome::is_overtaken;
 use runyard_proto::v1::WhyResponse;
 use runyard_state::State;
-use runyard_state::entity::{Attempt, GateDecision, Task, TaskState};
+use runyard_state::entity::{Attempt, GateDecision, RunState, Task, TaskState};
 use runyard_types::{AttemptKey, ExitReport, Parent, WorkerKey};
 
 use super::describe_wedged_worker;
@@ -17,7 +17,17 @@ use crate::api::runs::{deploy_notes, kept_files};
 /// tells why nothing was deployed, else the last. A trial never determines it, unless there are only
 /// trials.
 pub(super) fn decisive_task<'a, 'b>(state: &State, tasks: &'b [&'a Task]) -> Option<&'b &'a Task> {
-    let non_trials = || tasks.iter().filter(|task| task.trial().is_none());
+    // A baseline's evaluation explains no success, even if it has failed.
+    let is_beside_success = |task: &Task| {
+        let run = task.key.run().and_then(|run| state.run(&task.key.project, run));
+        run.is_some_and(|run| run.state == RunState::Succeeded) && task.variant.is_some()
+    };
+    let has_others = tasks.iter().any(|task| !is_beside_success(task));
+    let non_trials = || {
+        tasks
+            .iter()
+            .filter(|task| task.trial().is_none() && !(has_others && is_beside_success(task)))
+    };
     let first_to_end_in = |states: &[TaskState]| {
         non_trials()
             .filter(|task| states.contains(&task.state))
@@ -45,7 +55,11 @@ pub(super) fn explain(state: &State, task: &Task, response: &mut WhyResponse) {
     };
 
     response.sentence = describe_outcome(state, task);
-    if let Some(advice) = gate_override::advice(state, task) {
+    response.sentence.extend(super::retry_advice::describe(state, task));
+    // A pull request's gate is skipped if its verdict is that of the base, and then needs nobody.
+    if task.state != TaskState::Skipped
+        && let Some(advice) = gate_override::advice(state, task)
+    {
         response.sentence.push_str(&format!("\n{advice}"));
     }
     if let Some(reason) = not_promoted_reason(state, task) {
@@ -59,6 +73,15 @@ pub(super) fn explain(state: &State, task: &Task, response: &mut WhyResponse) {
     }
     if let Some(note) = kept_files::describe_undeclared(state, task) {
         response.sentence.push_str(&format!("\n{note}"));
+    }
+    if task.state == TaskState::Cancelled
+        && let Some(run) = task.key.run().and_then(|run| state.run(&task.key.project, run))
+        && run.policy.was_superseded
+    {
+        response.sentence.push_str(&format!(
+            "\nif the newer release has not gone live, `runyard retry {}` brings this one back",
+            run.name
+        ));
     }
     if is_overtaken(task) {
         response.sentence.push_str(

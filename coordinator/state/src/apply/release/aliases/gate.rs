@@ -10,8 +10,8 @@ use runyard_types::{Outcome, TaskKey};
 use crate::apply::release::policy::{AliasCause, AliasChange, Ruling};
 use crate::command::{ApproveGate, DecideGate, FailTask, Promotion};
 use crate::entity::{
-    GateDecision, GateOutcome, GateVerdict, Objection, ObjectionKind, ReleaseKey, ReleaseSources,
-    Run, Task, TaskState, promoted_alias,
+    AnswerKind, GateDecision, GateOutcome, GateOverride, GateVerdict, Objection, ObjectionKind,
+    Precedent, ReleaseKey, ReleaseSources, Run, Task, TaskState, promoted_alias,
 };
 use crate::error::CommandError;
 use crate::event::EventKind;
@@ -36,6 +36,7 @@ impl State {
             evaluation,
             champion_evaluation,
             champion_drop,
+            basis,
         } = command;
         self.check_undecided(&key)?;
         self.check_champion(
@@ -48,27 +49,27 @@ impl State {
         }
         let run = self.run_of(&key)?.clone();
 
-        let decision = decision_by_checks(verdict, inconclusive);
-        let is_rejected = decision == GateDecision::Rejected;
-        let champion_drop = champion_drop
-            .filter(|_| !is_rejected)
-            .map(|message| Objection { kind: ObjectionKind::ChampionScoresWorse, message });
-        let revert = evaluation
-            .as_ref()
-            .filter(|_| is_rejected)
-            .and_then(|it| self.evaluation_restore_objection(&run, &key, it.key));
-        let is_rejected = is_rejected && revert.is_none();
-        let mut objections = Vec::from_iter(champion_drop.or(revert));
-        objections.extend(self.gate_objections(&key, verdict, is_rejected, sources.as_ref()));
-        if let Some(evaluation) = evaluation.as_ref().filter(|_| !is_rejected)
-            && objections.iter().all(|it| it.pin().is_none())
-        {
-            objections.extend(
-                self.new_evaluation_pin_objections(&run, &key, evaluation.key)
-                    .into_iter()
-                    .flatten(),
-            );
-        }
+        let mut outcome = GateOutcome {
+            verdict,
+            decision: decision_by_checks(verdict, inconclusive),
+            record,
+            summary,
+            approver: None,
+            reason: String::new(),
+            champion,
+            objections: Vec::new(),
+            not_promoted: None,
+            evaluation,
+            champion_evaluation,
+            overridden: None,
+            basis,
+            precedent: None,
+        };
+        outcome.objections =
+            self.all_objections(&run, &key, &outcome, champion_drop, sources.as_ref());
+        self.follow_precedent(&run, &key, &mut outcome, sources.as_ref());
+
+        let is_rejected = outcome.decision == GateDecision::Rejected;
         let blocker = match &promote {
             Some(promotion) if !self.version_has_release_policy() && !is_rejected => self
                 .describe_blocking_rollback(
@@ -76,27 +77,18 @@ impl State {
                     promotion.root,
                     &promotion.changed_servers,
                 ),
-            _ => (!objections.is_empty()).then(|| Objection::describe_all(&objections)),
+            _ if outcome.objections.is_empty() => None,
+            _ => Some(Objection::describe_all(&outcome.objections)),
         };
-        let (decision, summary) = match &blocker {
-            Some(blocker) => (GateDecision::Waiting, format!("{blocker}\n{summary}")),
-            None => (decision, summary),
-        };
+        let checks = outcome.summary.clone();
+        if let Some(blocker) = &blocker {
+            outcome.decision = GateDecision::Waiting;
+            outcome.summary = format!("{blocker}\n{checks}");
+        }
 
-        self.task_mut(&key)?.gate = Some(Box::new(GateOutcome {
-            verdict,
-            decision,
-            record,
-            summary: summary.clone(),
-            approver: None,
-            reason: String::new(),
-            champion,
-            objections,
-            not_promoted: None,
-            evaluation,
-            champion_evaluation,
-            overridden: None,
-        }));
+        self.remember_verdict(&run, &key, &outcome);
+        self.task_mut(&key)?.gate = Some(Box::new(outcome.clone()));
+        let GateOutcome { decision, summary, reason, precedent, .. } = outcome;
         let promoted = None;
         self.record_judged_data(&run, &key, promoted);
         self.record_changed_test(&run, &key, changed_test);
@@ -113,29 +105,135 @@ impl State {
             .as_ref()
             .and_then(|promotion| self.open_gate_release(&run, &key, promotion, sources));
 
+        if let Some(Precedent::Answer(answer)) = &precedent
+            && answer.kind != AnswerKind::Refusal
+        {
+            self.add_approver(release.clone(), &answer.principal);
+        }
+
         match decision {
             GateDecision::Passed => {
                 self.pass_gate(ctx, &run, &key, promote.as_ref(), release, &summary)
             }
+            GateDecision::Approved => {
+                let reason = format!("approved: {reason}");
+                self.pass_gate(ctx, &run, &key, promote.as_ref(), release, &reason);
+            }
+            GateDecision::Refused => {
+                self.transition_task(ctx, &key, TaskState::Failed, &format!("refused: {reason}"));
+            }
+            // The run succeeds, but the model does not reach the stages after the gate.
+            GateDecision::Rejected if precedent.is_some() => {
+                self.transition_task(ctx, &key, TaskState::Skipped, &reason);
+            }
             GateDecision::Rejected => self.transition_task(ctx, &key, TaskState::Failed, &summary),
-            GateDecision::Waiting | GateDecision::Approved | GateDecision::Refused => {
+            GateDecision::Waiting => {
                 self.record_run_asking_approval(&key);
-                let advice = if self.version_has_release_policy() {
-                    ""
-                } else {
-                    "; if the server was at fault, change it and start a new run instead"
-                };
-                self.task_mut(&key)?.reason = match blocker {
-                    Some(blocker) => format!(
-                        "{blocker}; waits for `runyard gate approve {key} --reason TEXT`{advice}"
-                    ),
-                    None => {
-                        format!("inconclusive, waits for `runyard gate approve {key}`: {summary}")
-                    }
-                };
+                self.task_mut(&key)?.reason =
+                    self.describe_gate_wait(&key, blocker.as_deref(), &checks);
             }
         }
         Ok(CommandReply::Done)
+    }
+
+    /// Returns the reason of a waiting gate's task. `checks` summarizes the verdict.
+    fn describe_gate_wait(&self, key: &TaskKey, blocker: Option<&str>, checks: &str) -> String {
+        let wait = format!("waits for `runyard gate approve {key} --reason TEXT`");
+        match (blocker, self.version_keeps_guarantees()) {
+            (Some(blocker), true) => format!("{blocker}; {wait}: {checks}"),
+            (None, true) => format!("inconclusive, {wait}: {checks}"),
+            (Some(blocker), false) if self.version_has_release_policy() => {
+                format!("{blocker}; {wait}")
+            }
+            (Some(blocker), false) => format!(
+                "{blocker}; {wait}; if the server was at fault, change it and start a new run instead"
+            ),
+            (None, false) => {
+                format!("inconclusive, waits for `runyard gate approve {key}`: {checks}")
+            }
+        }
+    }
+
+    /// Returns the objections to a new verdict: first those about its scores, then the policy's.
+    fn all_objections(
+        &self,
+        run: &Run,
+        key: &TaskKey,
+        outcome: &GateOutcome,
+        champion_drop: Option<String>,
+        sources: Option<&ReleaseSources>,
+    ) -> Vec<Objection> {
+        let evaluation = outcome.evaluation.as_ref().map(|evaluation| evaluation.key);
+        let is_rejected = outcome.decision == GateDecision::Rejected;
+        let mut objections = Vec::from_iter(if is_rejected {
+            evaluation
+                .and_then(|evaluation| self.evaluation_restore_objection(run, key, evaluation))
+        } else {
+            champion_drop
+                .map(|message| Objection { kind: ObjectionKind::ChampionScoresWorse, message })
+        });
+
+        let is_rejected = is_rejected && objections.is_empty();
+        objections.extend(self.gate_objections(key, outcome.verdict, is_rejected, sources));
+        if let Some(evaluation) = evaluation
+            && !is_rejected
+            && objections.iter().all(|it| it.pin().is_none())
+        {
+            objections.extend(
+                self.new_evaluation_pin_objections(run, key, evaluation).into_iter().flatten(),
+            );
+        }
+        objections
+    }
+
+    /// Settles a verdict that would need a person, if it has a precedent. The objections of the release
+    /// policy remain, unless the model is turned down.
+    fn follow_precedent(
+        &self,
+        run: &Run,
+        key: &TaskKey,
+        outcome: &mut GateOutcome,
+        sources: Option<&ReleaseSources>,
+    ) -> Option<()> {
+        let basis = outcome.basis.as_ref()?;
+        if !outcome.asks_about_verdict(run.stage_of(key)?) {
+            return None;
+        }
+
+        let is_rejected =
+            outcome.decision == GateDecision::Rejected && outcome.objections.is_empty();
+        let Some(answer) = self.earlier_answer(run, key, basis, is_rejected) else {
+            let base = self.base_with_same_model(run, key, basis)?;
+            if outcome.objections.iter().all(Objection::is_about_verdict) {
+                outcome.turn_down(GateDecision::Rejected);
+                outcome.reason = format!(
+                    "the pull request does not fail, because {base} of its base branch has the same \
+                     weights, scores, checks and server"
+                );
+                outcome.precedent = Some(Precedent::Base(base.clone()));
+            }
+            return Some(());
+        };
+
+        let (principal, reason) = (answer.principal.clone(), answer.carried_reason());
+        if answer.kind == AnswerKind::Refusal {
+            outcome.turn_down(GateDecision::Refused);
+        } else {
+            outcome.decision = GateDecision::Approved;
+            let champion_drop = None;
+            outcome.objections = self.all_objections(run, key, outcome, champion_drop, sources);
+        }
+        if answer.kind == AnswerKind::Override {
+            outcome.overridden =
+                Some(GateOverride { principal: principal.clone(), reason: reason.clone() });
+        }
+        if outcome.objections.is_empty() {
+            (outcome.approver, outcome.reason) = (Some(principal), reason);
+        } else {
+            outcome.summary.push_str(&format!("\nthe verdict is accepted: {reason}"));
+        }
+        outcome.precedent = Some(Precedent::Answer(answer.clone()));
+        Some(())
     }
 
     pub(crate) fn approve_gate(
@@ -147,6 +245,8 @@ impl State {
         let ApproveGate { task: key, approve, principal, reason, promote } = command;
         let run = self.run_of(&key)?.clone();
 
+        let kind = if approve { AnswerKind::Approval } else { AnswerKind::Refusal };
+        self.remember_answer(&run, &key, kind, (&principal, &reason));
         if let Some(gate) = &mut self.task_mut(&key)?.gate {
             gate.decision = if approve { GateDecision::Approved } else { GateDecision::Refused };
             gate.approver = Some(principal.clone());
@@ -351,10 +451,11 @@ impl State {
         })
     }
 
-    /// An overridden gate keeps waiting, because a new verdict would reject its model again.
+    /// A gate that an admin overrode directly keeps waiting, because a new verdict may reject its model.
     fn waits_for_removed_pin(&self, outcome: &GateOutcome) -> bool {
         let mut pins = outcome.objections.iter().filter_map(Objection::pin);
-        outcome.overridden.is_none() && pins.any(|pin| !self.releases.pins.contains_key(&pin))
+        (outcome.overridden.is_none() || outcome.precedent.is_some())
+            && pins.any(|pin| !self.releases.pins.contains_key(&pin))
     }
 }
 
@@ -362,7 +463,23 @@ impl GateOutcome {
     /// Returns whether the verdict of the gate `stage` needs no person.
     pub(in crate::apply::release) fn passes_by_checks(&self, stage: &Stage) -> bool {
         let StageKind::Gate(gate) = &stage.kind else { return false };
-        decision_by_checks(self.verdict, gate.inconclusive) == GateDecision::Passed
+        let is_accepted = matches!(&self.precedent, Some(Precedent::Answer(answer)) if answer.kind != AnswerKind::Refusal);
+        is_accepted || decision_by_checks(self.verdict, gate.inconclusive) == GateDecision::Passed
+    }
+
+    /// Returns whether the verdict itself needs a person, whatever the release policy asks.
+    pub(in crate::apply) fn asks_about_verdict(&self, stage: &Stage) -> bool {
+        self.overridden.is_none()
+            && (!self.passes_by_checks(stage)
+                || self.objections.iter().any(Objection::is_about_verdict))
+    }
+
+    /// Ends the gate without a wait. The summary keeps what it would have asked about the verdict.
+    fn turn_down(&mut self, decision: GateDecision) {
+        self.decision = decision;
+        if let Some(question) = self.objections.drain(..).find(Objection::is_about_verdict) {
+            self.summary = format!("{}\n{}", question.message, self.summary);
+        }
     }
 }
 

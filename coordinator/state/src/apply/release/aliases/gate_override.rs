@@ -10,7 +10,7 @@ use runyard_types::TaskKey;
 
 use crate::command::OverrideGate;
 use crate::entity::{
-    GateDecision, GateOutcome, GateOverride, Objection, Run, TaskState, promoted_alias,
+    AnswerKind, GateDecision, GateOutcome, GateOverride, Objection, Run, TaskState, promoted_alias,
 };
 use crate::error::CommandError;
 use crate::event::EventKind;
@@ -38,6 +38,9 @@ impl State {
         }
         self.reopen_at_gate(ctx, &key, &principal)?;
         let run = self.run_of(&key)?.clone();
+
+        self.remember_answer(&run, &key, AnswerKind::Override, (&principal, &reason));
+        outcome.precedent = None;
 
         let is_rejected = false;
         outcome.objections =
