@@ -14,6 +14,7 @@ use crate::release::Release;
 /// What a later format may compute differently: the sentences, the results' digest, and the figures that depend on the interval's method.
 const CHANGEABLE: &[&str] = &[
     "format",
+    "champion_method",
     "reasons",
     "candidate.results_digest",
     "champion.results_digest",
@@ -58,6 +59,7 @@ pub(crate) fn assert_decisions_recompute(
             side: side(cluster, &released.side),
             siblings: Vec::new(),
             has_same_data: released.has_same_data,
+            since: released.since.clone(),
         });
         let input = GateInput {
             spec: &stored.spec,

@@ -1,6 +1,7 @@
 //! The gate controller: reads result rows from the store, evaluates them in a child process, and
 //! proposes the verdict.
 
+mod anchor;
 mod baseline;
 pub mod child_process;
 mod decision;
@@ -8,6 +9,7 @@ mod earlier_runs;
 mod examples_job;
 mod fairness;
 mod job;
+mod judge;
 pub(crate) mod live;
 mod prepare;
 mod released_run;
@@ -16,6 +18,7 @@ mod rows;
 mod server_warnings;
 mod settings;
 mod siblings;
+mod since_release;
 mod test_comparison;
 mod unused_weights;
 
@@ -39,12 +42,11 @@ use runyard_types::{Cause, Digest, TaskKey};
 use tokio::sync::watch;
 use tonic::Status;
 
-use self::child_process::evaluate_in_child;
 use self::decision::{decision_command, fail_command};
 use self::earlier_runs::LoadedRun;
+use self::judge::{Judgement, judge};
 use self::prepare::{GateStep, awaits_baselines, baselines, prepare};
-use self::released_run::{ReleasedRun, releasing_gate};
-use self::rows::child_input;
+use self::released_run::ReleasedRun;
 use crate::RETRY_INTERVAL;
 use crate::context::ControllerContext;
 
@@ -123,8 +125,9 @@ async fn advance(
     }
 
     let current = LoadedRun { state: Arc::clone(&view.state), run: Arc::new(run.clone()) };
-    let [champion, anchor] =
-        baselines(gate).map(|model| ReleasedRun::load(ctx, &current, gate, model));
+    let champion =
+        ReleasedRun::load(ctx, &current, gate, gate.against.as_ref().map(|it| &it.model));
+    let anchor = anchor::load_release(ctx, &current, gate);
     let releases = match tokio::try_join!(champion, anchor) {
         Ok((champion, anchor)) => [champion, anchor],
         Err(status) => {
@@ -155,10 +158,9 @@ async fn advance(
         Ok(GateStep::Wait) => return Ok(Requeue::OnChange),
         // A baseline model must be evaluated first.
         Ok(GateStep::Reference(command)) => *command,
-        Ok(GateStep::Judge(job, notes)) => {
+        Ok(GateStep::Judge(job, mut notes, fallbacks)) => {
             let awaits_store = AtomicBool::new(false);
-            let input = child_input(&ctx.store, &run.project, &job, &awaits_store);
-            match evaluate_in_child(&ctx.identity.executable, input).await {
+            match judge(ctx, (&run.project, gate), job, fallbacks, &awaits_store).await {
                 Err(_) if awaits_store.load(Ordering::Relaxed) => return Err(store_unavailable()),
                 // An alias moved during the evaluation. The next pass compares against the new model.
                 Ok(_)
@@ -167,7 +169,9 @@ async fn advance(
                 {
                     return Ok(Requeue::OnChange);
                 }
-                Ok(result) => {
+                Ok(Judgement::NeedsReference(command)) => *command,
+                Ok(Judgement::Decided(result)) => {
+                    notes.remarks.extend(anchor::renewal_warning(gate, &result.record));
                     decision_command(ctx, &view.state, (run, gate), key, result, notes).await?
                 }
                 Err(reason) => fail_command(key, Cause::Error, reason),
@@ -199,8 +203,8 @@ fn baseline_releases(
     run: &Run,
     gate: &Gate,
 ) -> [Option<(Digest, Option<Digest>)>; 2] {
-    baselines(gate).map(|model| {
-        let record = releasing_gate(RunInState { state, run }, gate, model).map(|(_, it)| it);
-        Some((model_root(state, &run.project, model?).ok()?, record))
+    baselines(RunInState { state, run }, gate).map(|baseline| {
+        let (model, released_by) = baseline?;
+        Some((model_root(state, &run.project, &model).ok()?, released_by.map(|(_, record)| record)))
     })
 }

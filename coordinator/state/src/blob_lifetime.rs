@@ -59,8 +59,8 @@ impl RetentionRules {
                 }
             }
         }
-        for (model, version, evaluation) in state.kept_evaluations(project) {
-            add(format!("model {model}@{version}"), &Some(evaluation.gate.clone()));
+        for (model, version, gate, _) in state.kept_evaluations(project) {
+            add(format!("model {model}@{version}"), &Some(gate.clone()));
         }
         for dataset in state.datasets.values().filter(|dataset| dataset.project == *project) {
             for version in dataset.live_versions() {

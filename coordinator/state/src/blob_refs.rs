@@ -97,9 +97,9 @@ impl State {
             }
         }
 
-        for (model, version, evaluation) in self.kept_evaluations(project) {
+        for (model, version, _, record) in self.kept_evaluations(project) {
             let owner = BlobOwner::Model(model, version);
-            let blob = BlobRef::new(project, owner, StorageKind::Models, evaluation.record);
+            let blob = BlobRef::new(project, owner, StorageKind::Models, record);
             visit(BlobRef { shape: BlobShape::Blob, part: BlobPart::GateRecord, ..blob });
         }
 

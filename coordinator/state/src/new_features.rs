@@ -107,10 +107,18 @@ pub(crate) fn v6_feature(pipeline: &Pipeline) -> Option<&'static str> {
 
 /// Names a feature of the pipeline that a coordinator of release 0.4.0 would drop or misread.
 pub(crate) fn v7_feature(pipeline: &Pipeline) -> Option<&'static str> {
+    if !pipeline.ignored_warnings.is_empty() || !pipeline.verdict_warnings.is_empty() {
+        return Some("`ignore-warnings`");
+    }
     pipeline.definitions().find_map(|stage| match stage {
         _ if !stage.model_places.is_empty() => Some("`model-dir`"),
         _ if !stage.code_exclude.is_empty() => Some("`code-exclude`"),
         _ if stage.deploy().is_some_and(|it| it.ready.path.is_empty()) => Some("`ready.status`"),
+        Stage { kind: StageKind::Gate(gate), .. }
+            if gate.against.iter().any(|it| it.has_automatic_anchor()) =>
+        {
+            Some("an `anchor` without `model`")
+        }
         _ => None,
     })
 }

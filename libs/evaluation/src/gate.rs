@@ -2,6 +2,7 @@
 //! the champion.
 
 mod amount;
+mod anchor;
 mod baseline_remedy;
 #[cfg(test)]
 mod calibration;
@@ -29,6 +30,7 @@ mod markdown;
 mod named_method;
 mod narrow;
 mod notes;
+mod questions;
 mod recompute;
 mod record;
 mod remark;
@@ -48,6 +50,8 @@ mod statistical_remarks;
 mod summary;
 mod test_changes;
 mod text;
+mod unchanged_examples;
+mod unchanged_model;
 mod verdict;
 mod wording;
 
@@ -60,7 +64,7 @@ pub use diff_report::DiffReport;
 pub use diff_slices::{SliceChange, find_column};
 pub use differences::{Differences, TestDifferences, TrainingDifferences};
 pub use gated_metrics::GatedMetric;
-pub use input::{Against, GateInput, ReleasedResults, Side};
+pub use input::{Against, GateInput, ReleasedResults, Side, SinceRelease};
 pub use live::{
     DeploymentLook, LIVE_LEVEL, LabelledAnswer, LiveEstimate, LiveRows, LiveSample, MetricLook,
     PromotedMetric, TESTED_ROWS_MAX, UnexpectedLabels, is_confidence, look_at_deployment,

@@ -1,7 +1,10 @@
-//! Tests gates that also compare the candidate with a fixed older version.
+//! Tests gates that also compare the candidate with an older version.
+
+use runyard_harness::write_files;
 
 use super::{
-    COPY_ROWS, PASSED, Project, REJECTED, assert_estimate, assert_gate_says, condition, rows, tasks,
+    COPY_ROWS, Outcome, PASSED, Project, REJECTED, assert_estimate, assert_gate_says, condition,
+    rows, run_to_decision, tasks,
 };
 
 const ANCHORED: &str = "    results: rows.csv
@@ -64,6 +67,44 @@ fn anchor_is_judged_by_its_stored_results_if_they_are_allowed() {
     let sources = &project.record(&run(&project, 680, REJECTED))["sources"];
     assert_eq!(sources["champion"][0]["task"], "churn-2/eval");
     assert_eq!(sources["anchor"][0]["task"], "churn-1/eval");
+
+    // Stored results of other examples are of no use, so both models are evaluated.
+    let fewer = project.run(&[("eval.sh", &format!("{COPY_ROWS}; sed -i 2d rows.csv"))], REJECTED);
+    let record = project.record(&fewer);
+    assert_eq!(record["verdict"], "fail");
+    assert_eq!(record["sources"]["champion"][0]["task"], "churn-4/eval.champion");
+}
+
+#[test]
+fn automatic_anchor_follows_gains_people_and_rollbacks_and_outlives_its_evaluation() {
+    let project = Project::new(&ANCHORED.replace("model: churn@1, ", ""), COPY_ROWS);
+    let anchor_of =
+        |wrong, exit| project.record(&run(&project, wrong, exit))["anchor"]["label"].clone();
+    let cli = |args: &[&str]| project.cluster.cli(&project.folder, args).exits(0);
+
+    run(&project, 500, PASSED);
+    assert_eq!(anchor_of(400, PASSED), "churn@1");
+    assert_eq!(anchor_of(540, PASSED), "churn@2");
+    assert_eq!(anchor_of(680, REJECTED), "churn@2");
+    cli(&["gate", "approve", "churn-4", "--override-reason", "a leak is gone"]);
+    assert_eq!(anchor_of(2000, REJECTED), "churn@4");
+    cli(&["rollback", "churn@champion"]);
+    cli(&["unpin", "churn", "--yes"]);
+
+    // This evaluation fails for the anchor, which alone is right on that example.
+    let breaks_anchor = format!("{COPY_ROWS}; grep -q e450,0 rows.csv || exit 1");
+    write_files(&project.folder, &[("eval.sh", &breaks_anchor)]);
+    let record = project.record(&run(&project, 690, REJECTED));
+    assert_eq!(record["spec"]["anchor_evaluation"], "earlier");
+    assert_estimate(condition(&record, "anchor_margin"), -0.0725);
+
+    let other_ids = format!("{breaks_anchor}; sed -i s/^e/f/ rows.csv");
+    write_files(&project.folder, &[("eval.sh", &other_ids)]);
+    let (outcome, asked) = run_to_decision(&project.cluster, &project.folder);
+    assert_eq!(outcome, Outcome::Waits);
+    assert_gate_says(&asked, &["makes this release the anchor"]);
+    cli(&["gate", "approve", "churn-7", "--reason", "a new test"]);
+    assert_eq!(anchor_of(700, PASSED), "churn@5");
 }
 
 #[test]
@@ -73,4 +114,20 @@ fn gate_says_when_it_can_only_compare_the_candidate_with_itself() {
     let other_ids = format!("{COPY_ROWS}; sed -i s/^e/f/ rows.csv");
     let second = project.run(&[("eval.sh", &other_ids)], PASSED);
     assert_gate_says(&second, &["could not check the champion", "cannot show a loss"]);
+}
+
+#[test]
+fn approval_of_a_raised_bound_is_not_asked_for_again() {
+    let asking = ANCHORED.replace("model: churn@1, ", "") + "      inconclusive: ask\n";
+    let project = Project::new(&asking, COPY_ROWS);
+    run(&project, 400, PASSED);
+
+    let raised = format!("{}{}", super::TRAIN, asking.replace("min: 0.5", "min: 0.9"));
+    write_files(&project.folder, &[("runyard.yaml", &raised)]);
+    assert_eq!(run_to_decision(&project.cluster, &project.folder).0, Outcome::Waits);
+    project
+        .cluster
+        .cli(&project.folder, &["gate", "approve", "churn-2", "--reason", "close enough"])
+        .exits(0);
+    assert_eq!(run_to_decision(&project.cluster, &project.folder).0, Outcome::Released);
 }

@@ -72,6 +72,9 @@ pub(crate) fn compose(
     text += &format!("\nstages:\n  {TRAIN_STAGE}:\n");
     text.extend(gaps.iter().map(|gap| gap.todo_comment(4)));
     text += &training_keys(run, &job.run, &stage, &outputs);
+    if options.test_data.is_some() && options.serve.is_none() {
+        text += "    code: [\"**\"]    # so what predict() imports counts as the model, and not as the test\n";
+    }
     let stages = ReleaseStages {
         name,
         run,

@@ -267,9 +267,10 @@ impl<'a> Evaluation<'a> {
                 }
             }
             let mut key = content_key::components(run, stage, task, &inputs, &env, &code);
-            let planned = None;
-            CommittedModels::of_task(store, (run, stage, task), &task.inputs, planned)?
-                .add_to_key(&mut key);
+            // Whether a file is replaced depends on the weights, which this key must not.
+            if stage.definitions().flat_map(|it| &it.model_places).any(|it| !it.is_declared) {
+                CommittedModels::mark_replaced(&mut key);
+            }
             mapped.push(map(key));
         }
         Ok(mapped)

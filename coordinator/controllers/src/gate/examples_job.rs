@@ -8,11 +8,11 @@ use std::io::Read;
 use runyard_blobs::BlobStore;
 use runyard_evaluation::gate::{ExampleDifferences, GateSpec, ResultsSource, Side};
 use runyard_evaluation::results::{ResultsOptions, ResultsReader};
-use runyard_types::{Digest, ProjectName};
+use runyard_types::ProjectName;
 use serde::{Deserialize, Serialize};
 
 use super::job::{JobFile, JobPart, read_exactly, read_job};
-use super::rows::job_files;
+use super::rows::recorded_parts;
 
 /// Two evaluations whose examples are compared.
 #[derive(Debug, Serialize, Deserialize)]
@@ -45,11 +45,7 @@ impl RecordedResults {
         model: &str,
         (options, sources): (&ResultsOptions, &[ResultsSource]),
     ) -> Option<Self> {
-        let part = |source: &ResultsSource| {
-            let tree = store.listing(project, Digest::parse(&source.root).ok()?).ok()?;
-            Some(JobPart { source: source.clone(), files: job_files(&tree, &source.prefix) })
-        };
-        let parts = sources.iter().map(part).collect::<Option<_>>()?;
+        let parts = recorded_parts(store, project, sources)?;
         Some(Self { model: model.to_owned(), options: options.clone(), parts })
     }
 

@@ -9,7 +9,7 @@ use std::io::Read;
 use runyard_blobs::tree::ContentRef;
 use runyard_evaluation::gate::{
     Against, GateInput, GateSpec, ReleasedResults, ResultsSource, ResultsSources, SiblingSources,
-    Siblings, Side, Verdict, decide_with_release,
+    Siblings, Side, SinceRelease, Verdict, decide_with_release,
 };
 use runyard_evaluation::results::{ResultsError, ResultsOptions, ResultsReader};
 use runyard_state::entity::GateVerdict;
@@ -28,7 +28,7 @@ pub(super) struct GateJob {
     pub(super) candidate: JobSide,
     pub(super) champion: JobBaseline,
     pub(super) anchor: JobBaseline,
-    /// For a champion that was evaluated again, its released results or why there are none.
+    /// The champion's released results, or why there are none.
     pub(super) released: Option<Result<JobRelease, String>>,
     pub(super) seed: u64,
     /// How many times this gate has been evaluated before, and so has used its evaluation set.
@@ -52,6 +52,7 @@ pub(super) struct JobRelease {
     pub(super) options: ResultsOptions,
     /// Whether the test still has the same dataset versions and row selections.
     pub(super) has_same_data: bool,
+    pub(super) since: SinceRelease,
 }
 
 /// One model and its results.
@@ -173,14 +174,20 @@ impl GateJob {
             Some(Err(reason)) => {
                 let (label, model, evaluation_key) = Default::default();
                 let side = Side { label, model, evaluation_key, results: Err(reason.clone()) };
-                Some(ReleasedResults { side, siblings: Vec::new(), has_same_data: false })
+                Some(ReleasedResults {
+                    side,
+                    siblings: Vec::new(),
+                    has_same_data: false,
+                    since: SinceRelease::default(),
+                })
             }
-            Some(Ok(JobRelease { side, options, has_same_data })) => {
+            Some(Ok(JobRelease { side, options, has_same_data, since })) => {
                 let mut read = |side: &JobSide| side.read_with(input, options, &self.spec);
                 Some(ReleasedResults {
                     side: read(side)?,
                     siblings: side.siblings.iter().map(read).collect::<Result<_, _>>()?,
                     has_same_data: *has_same_data,
+                    since: since.clone(),
                 })
             }
         })

@@ -1,18 +1,19 @@
 //! Works out a gate's next step: wait, evaluate a baseline model (the champion or the anchor), or judge.
 //!
-//! The anchor is a fixed model that limits the total loss over a chain of promotions.
+//! The anchor is an earlier model that limits the total loss over a chain of promotions.
 
 use runyard_blobs::BlobStore;
 use runyard_evaluation::gate::{BaselineEvaluation, GateSpec, Remark};
 use runyard_leader::release::RunInState;
 use runyard_leader::resolve::model_version;
-use runyard_pipeline::{Against, Gate, IfNone, ModelRef};
+use runyard_pipeline::{Against, Gate, IfNone, ModelAt, ModelRef};
 use runyard_state::entity::{Run, Task};
 use runyard_state::{Command, State};
-use runyard_types::{Digest, StageName};
+use runyard_types::{Digest, StageName, TaskKey};
 
+use super::anchor::{earlier_champion, last_results};
 use super::baseline::{Baseline, BaselineModel, Evaluation, reference_tasks};
-use super::job::{GateJob, JobBaseline, JobRelease, JobSide};
+use super::job::{GateJob, JobBaseline, JobSide};
 use super::released_run::{ReleaseLookup, releasing_gate};
 use super::rows;
 use super::server_warnings::device_warning;
@@ -20,12 +21,22 @@ use super::settings::{gate_spec, results_options};
 use super::siblings::{
     check_same_test, evaluated_siblings, input_root, model_input, with_siblings,
 };
+use super::since_release::{champion_release, has_other_test_data};
 
 pub(super) enum GateStep {
     Wait,
     /// The champion or the anchor must first be evaluated.
     Reference(Box<Command>),
-    Judge(Box<GateJob>, ComparisonNotes),
+    Judge(Box<GateJob>, ComparisonNotes, Fallbacks),
+}
+
+/// What to do if a job's record shows that a baseline's results are of no use.
+#[derive(Default)]
+pub(super) struct Fallbacks {
+    /// The commands that evaluate the champion and the anchor, should their stored results have other examples.
+    pub(super) evaluations: [Option<Box<Command>>; 2],
+    /// The last results of an automatic anchor.
+    pub(super) last_anchor_results: Option<JobSide>,
 }
 
 /// What the decision record must say about how the baselines were evaluated.
@@ -36,20 +47,32 @@ pub(super) struct ComparisonNotes {
     pub(super) model_changes: Option<Vec<String>>,
 }
 
-/// Returns the gate's champion and its anchor, if it names them.
-pub(super) fn baselines(gate: &Gate) -> [Option<&ModelRef>; 2] {
-    let against = gate.against.as_ref();
-    let anchor = against.and_then(|against| against.anchor.as_ref());
-    [against.map(|against| &against.model), anchor.map(|anchor| &anchor.model)]
+/// A model that a gate compares with, and the gate that released it, with that one's decision record.
+pub(super) type BaselineRelease = (ModelRef, Option<(TaskKey, Digest)>);
+
+/// Returns the gate's champion and its anchor, if it has them.
+pub(super) fn baselines(today: RunInState<'_>, gate: &Gate) -> [Option<BaselineRelease>; 2] {
+    let Some(against) = &gate.against else { return [None, None] };
+    let named = |model: &ModelRef| {
+        let released_by = releasing_gate(today, gate, Some(model));
+        (model.clone(), released_by.map(|(gate, record)| (gate.clone(), record)))
+    };
+
+    let anchor = against.anchor.as_ref().map(|anchor| match earlier_champion(today, gate) {
+        Some(it) => {
+            (ModelRef { at: ModelAt::Version(it.version), ..against.model.clone() }, it.released_by)
+        }
+        None => named(&anchor.model),
+    });
+    [Some(named(&against.model)), anchor]
 }
 
 /// Returns whether all evaluations of the gate's baselines have been added, and one has not ended.
 /// A waiting gate is rechecked on every state change, so this reads neither archive nor store.
 pub(super) fn awaits_baselines(state: &State, run: &Run, gate: &Gate) -> bool {
     let mut is_waiting = false;
-    for model in baselines(gate).into_iter().flatten() {
-        let Ok(version) = model_version(state, &run.project, model) else { continue };
-        let released_by = releasing_gate(RunInState { state, run }, gate, Some(model));
+    for (model, released_by) in baselines(RunInState { state, run }, gate).into_iter().flatten() {
+        let Ok(version) = model_version(state, &run.project, &model) else { continue };
         for root in version.roots() {
             // Only the archive can tell whether a deploy task has replaced the gate's server.
             let running_servers = run.released_stages.iter().filter(|(name, released)| {
@@ -58,7 +81,7 @@ pub(super) fn awaits_baselines(state: &State, run: &Run, gate: &Gate) -> bool {
             });
             let mut found = running_servers
                 .map(|(_, released)| Some(&released.gate))
-                .chain([released_by.map(|(gate, _)| gate), None])
+                .chain([released_by.as_ref().map(|(gate, _)| gate), None])
                 .map(|released_by| reference_tasks(state, run, &gate.results, root, released_by));
             let Some(tasks) = found.find(|tasks| !tasks.is_empty()) else { return false };
             is_waiting |= tasks.iter().any(|task| !task.state.is_final());
@@ -90,9 +113,17 @@ pub(super) fn prepare(
     candidates.iter().chain(sibling_tasks).try_for_each(|task| rows::results(task).map(drop))?;
 
     let (mut spec, mut notes) = (gate_spec(gate)?, ComparisonNotes::default());
+    let mut fallbacks = Fallbacks::default();
     let [champion, anchor] = if let Some(against) = &gate.against {
         check_same_test(stage, first_candidate, &candidate_siblings)?;
-        find_baselines(evaluation, against, releases, &mut spec, &mut notes.remarks)?
+        find_baselines(
+            evaluation,
+            (gate, against),
+            releases,
+            &mut spec,
+            &mut notes.remarks,
+            &mut fallbacks,
+        )?
     } else if let Some(name) = &gate.against_results {
         spec.champion_evaluation = BaselineEvaluation::Stage;
         let results = own_results(evaluation_named(name)?, name.to_string())?;
@@ -124,18 +155,26 @@ pub(super) fn prepare(
         };
         notes.remarks.extend(device_warning(&candidates, label, &tasks));
     }
+    // The anchor may be the champion.
+    notes.remarks.dedup();
 
-    let mut released = None;
-    if let Baseline::Evaluated { label, root, tasks, .. } = &champion {
-        released = Some(released_results(evaluation, task, &releases[0], (label, *root)));
-        if let Some(first) = tasks.first().filter(|task| run.released_stage(task).is_some()) {
-            let weights = (candidate.model != root.to_string()).then(|| "the weights".to_owned());
-            let others = evaluation.describe_changes(first, first_candidate)?;
-            notes.model_changes = Some(weights.into_iter().chain(others).collect());
-        }
+    let released = champion_release(
+        evaluation,
+        (gate, task),
+        (&champion, spec.champion_evaluation),
+        &releases[0],
+    );
+    fallbacks.last_anchor_results = last_results(store, RunInState { state, run }, gate);
+    if let Baseline::Evaluated { root, tasks, .. } = &champion
+        && let Some(first) = tasks.first().filter(|task| run.released_stage(task).is_some())
+    {
+        let weights = (candidate.model != root.to_string()).then(|| "the weights".to_owned());
+        let others = evaluation.describe_changes(first, first_candidate)?;
+        notes.model_changes = Some(weights.into_iter().chain(others).collect());
     }
 
     if let Baseline::Evaluated { label, root, .. } = &anchor
+        && gate.against.as_ref().is_some_and(|against| against.fixed_anchor().is_some())
         && spec.anchor_evaluation == BaselineEvaluation::Shared
         && candidate.model == root.to_string()
         && let Ok(released) = evaluation.released_results(&releases[1], label, *root)
@@ -160,33 +199,55 @@ pub(super) fn prepare(
         // How often the evaluation set has been used.
         set_uses: earlier_evaluations(state, run, task),
     };
-    Ok(GateStep::Judge(Box::new(job), notes))
+    Ok(GateStep::Judge(Box::new(job), notes, fallbacks))
 }
 
 /// Looks up the champion and the anchor, and notes in `spec` and `remarks` how each is evaluated.
 fn find_baselines<'a>(
     evaluation: Evaluation<'a>,
-    against: &Against,
+    (gate, against): (&Gate, &Against),
     [champion_release, anchor_release]: &[ReleaseLookup; 2],
     spec: &mut GateSpec,
     remarks: &mut Vec<Remark>,
+    fallbacks: &mut Fallbacks,
 ) -> Result<[Baseline<'a>; 2], String> {
     let Evaluation { state, run, stage, .. } = evaluation;
-    let mut find = |model: BaselineModel<'_>, how: &mut BaselineEvaluation| {
+    let mut find = |model: BaselineModel<'_>,
+                    how: &mut BaselineEvaluation,
+                    fallback: &mut Option<Box<Command>>| {
+        let separates_test = stage.test.is_some() || stage.server.is_some();
+        let released = separates_test.then(|| evaluation.released_stage(&model)).transpose();
+        let mut baseline =
+            evaluation.baseline(&model, released.as_ref().ok().and_then(Option::as_ref));
+
         if against.stored_allow
+            && let Ok(release) = model.release
             && let Ok(stored) =
                 evaluation.released_results(model.release, &model.label(), model.version.root)
         {
-            return Ok(Baseline::Stored(stored));
+            baseline = match baseline {
+                Ok(Baseline::Add(command)) if !has_other_test_data(evaluation, release) => {
+                    *fallback = Some(command);
+                    return Ok(Baseline::Stored(stored));
+                }
+                // The stage cannot evaluate another model.
+                Err(_) => return Ok(Baseline::Stored(stored)),
+                evaluated => evaluated,
+            };
         }
-        let separates_test = stage.test.is_some() || stage.server.is_some();
-        let released = separates_test.then(|| evaluation.released_stage(&model)).transpose();
+
         match &released {
             Ok(Some(_)) => *how = BaselineEvaluation::AsReleased,
             Ok(None) => {}
+            // The champion's warning covers an anchor that is the champion.
+            Err(_) if model.role == "anchor" && *model.reference == against.model => {}
+            // Nothing would notice if today's code harmed it, so its last results count instead.
+            Err(reason) if model.role == "anchor" && against.has_automatic_anchor() => {
+                return Ok(Baseline::Broken(reason.clone()));
+            }
             Err(reason) => remarks.push(fallback_warning(&model, reason)),
         }
-        evaluation.baseline(&model, released.unwrap_or_default().as_ref())
+        baseline
     };
 
     let reference = &against.model;
@@ -196,11 +257,11 @@ fn find_baselines<'a>(
         Ok(version) => {
             let model =
                 BaselineModel { role: "champion", reference, version, release: champion_release };
-            find(model, &mut spec.champion_evaluation)?
+            find(model, &mut spec.champion_evaluation, &mut fallbacks.evaluations[0])?
         }
     };
 
-    let Some(reference) = against.anchor.as_ref().map(|anchor| &anchor.model) else {
+    let [_, Some((reference, _))] = &baselines(RunInState { state, run }, gate) else {
         return Ok([champion, Baseline::Nothing]);
     };
     let anchor = match model_version(state, &run.project, reference) {
@@ -209,13 +270,14 @@ fn find_baselines<'a>(
             spec.anchor_margin = None;
             Baseline::Nothing
         }
+        Err((_, reason)) if against.has_automatic_anchor() => Baseline::Broken(reason),
         Err((_, reason)) => {
             Baseline::Broken(format!("{reason}; set `anchor` to a version or alias that exists"))
         }
         Ok(version) => {
             let model =
                 BaselineModel { role: "anchor", reference, version, release: anchor_release };
-            find(model, &mut spec.anchor_evaluation)?
+            find(model, &mut spec.anchor_evaluation, &mut fallbacks.evaluations[1])?
         }
     };
     Ok([champion, anchor])
@@ -254,24 +316,6 @@ fn job_baseline(evaluation: Evaluation<'_>, baseline: Baseline<'_>) -> Result<Jo
     })
 }
 
-/// Lists the results with which the champion was released, or says why there are none.
-fn released_results(
-    today @ Evaluation { state, run, stage, .. }: Evaluation<'_>,
-    gate: &Task,
-    release: &ReleaseLookup,
-    (label, root): (&str, Digest),
-) -> Result<JobRelease, String> {
-    let side = today.released_results(release, label, root)?;
-    let release = release.as_ref().map_err(String::clone)?;
-    let evaluation = release.evaluation().ok_or("its release has no evaluation")?;
-    let then = release.loaded.in_state();
-
-    let test = stage.test.as_ref();
-    let has_same_data = then.state.test_data(then.run, &release.gate, test)
-        == state.test_data(run, &gate.key, test);
-    Ok(JobRelease { side, options: results_options(evaluation), has_same_data })
-}
-
 fn digest_prefix_bytes(digest: &Digest) -> [u8; 8] {
     let mut bytes = [0; 8];
     bytes.copy_from_slice(&digest.as_bytes()[..8]);
@@ -308,7 +352,7 @@ mod tests {
         GateDecision, GateOutcome, GateVerdict, ResolvedInput, ResolvedSource,
     };
     use runyard_test_state::{StateFixture, task};
-    use runyard_types::{ProjectName, TaskKey};
+    use runyard_types::ProjectName;
 
     use super::*;
     use crate::gate::gate_of;
@@ -407,6 +451,8 @@ mod tests {
             evaluation: None,
             champion_evaluation: None,
             overridden: None,
+            basis: None,
+            precedent: None,
         };
         for key in [task("digits-1/gate"), TaskKey { project: other, ..task("digits-1/gate") }] {
             let gate = env.state.tasks.get_mut(&key).map(Arc::make_mut).expect("a gate");

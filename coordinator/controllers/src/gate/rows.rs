@@ -11,11 +11,11 @@ use futures::stream::{self, Stream, StreamExt as _};
 use runyard_blobs::BlobStore;
 use runyard_blobs::store::unless_unavailable;
 use runyard_blobs::tree::{ContentReader, ContentRef, TreeListing};
-use runyard_evaluation::gate::ResultsSource;
+use runyard_evaluation::gate::{DecisionRecord, ResultsSource};
 use runyard_requests::grpc_status::{store_unavailable, task_failed};
 use runyard_state::entity::{OutputRoot, Task, TaskState};
 use runyard_transport::task::blocking;
-use runyard_types::ProjectName;
+use runyard_types::{Digest, ProjectName};
 use tonic::Status;
 
 use super::job::{GateJob, JobFile, JobPart};
@@ -91,6 +91,28 @@ fn part(store: &BlobStore, task: &Task) -> Result<JobPart, String> {
         axes: axes.collect(),
     };
     Ok(JobPart { source, files })
+}
+
+/// Reads a decision record, unless it is gone.
+pub(super) fn read_record(
+    store: &BlobStore,
+    project: &ProjectName,
+    digest: Digest,
+) -> Option<DecisionRecord> {
+    DecisionRecord::from_bytes(&store.get_blob(project, &digest).ok()?).ok()
+}
+
+/// Lists the results that a decision record names, unless they are gone.
+pub(super) fn recorded_parts(
+    store: &BlobStore,
+    project: &ProjectName,
+    sources: &[ResultsSource],
+) -> Option<Vec<JobPart>> {
+    let part = |source: &ResultsSource| {
+        let tree = store.listing(project, Digest::parse(&source.root).ok()?).ok()?;
+        Some(JobPart { source: source.clone(), files: job_files(&tree, &source.prefix) })
+    };
+    sources.iter().map(part).collect()
 }
 
 /// Lists the files of a results tree, with `prefix` before each path.

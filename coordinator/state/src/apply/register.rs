@@ -157,18 +157,24 @@ impl State {
             let output = task.result.outputs.values().find(|output| output.root == root);
             (version.bytes, version.files) =
                 output.map_or((0, 0), |output| (output.bytes, output.files));
-
-            let mut declared = run.stage_of(key).into_iter().flat_map(|stage| &stage.outputs);
-            if self.version_places_models()
-                && let Some((_, output)) = declared.find(|(name, output)| {
-                    let stored = task.result.outputs.get(name.as_str());
-                    output.logged_model.is_none() && stored.is_some_and(|it| it.root == root)
-                })
-            {
-                version.output_path.clone_from(&output.path);
+            if self.version_places_models() {
+                self.output_path_of(key, root)
+                    .unwrap_or_default()
+                    .clone_into(&mut version.output_path);
             }
         }
         version
+    }
+
+    /// Returns the declared path of the task's output `root`, unless MLflow logged it or the run is archived.
+    pub fn output_path_of(&self, key: &TaskKey, root: Digest) -> Option<&str> {
+        let (task, stage) =
+            (self.tasks.get(key)?, self.run(&key.project, key.run()?)?.stage_of(key)?);
+        let (_, output) = stage.outputs.iter().find(|(name, output)| {
+            let stored = task.result.outputs.get(name.as_str());
+            output.logged_model.is_none() && stored.is_some_and(|it| it.root == root)
+        })?;
+        Some(&output.path)
     }
 
     /// Returns the data and the inherited checkpoint that the task read, and those of all stages whose

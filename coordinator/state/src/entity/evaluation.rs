@@ -14,6 +14,19 @@ pub struct JudgedEvaluation {
     /// Identifies everything around the weights: the evaluation's cache key without the model.
     pub key: Digest,
     pub metrics: Vec<ReleaseMetric>,
+    /// See [`ReleaseEvaluation::anchor`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub anchor: Option<Box<AutomaticAnchor>>,
+}
+
+/// An earlier champion that limits the total loss of the releases after it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AutomaticAnchor {
+    pub version: u64,
+    /// The gate that released it, if one did, and its decision record.
+    pub released_by: Option<(TaskKey, Digest)>,
+    /// The last gate of a release that evaluated it as the anchor, and its decision record.
+    pub scored_by: Option<(TaskKey, Digest)>,
 }
 
 /// A model's value in one of its gate's checks.
@@ -39,6 +52,10 @@ pub struct ReleaseEvaluation {
     /// See [`JudgedEvaluation::key`].
     pub key: Digest,
     pub test: Option<TestDefinition>,
+    /// The automatic anchor while this release is the champion, so that a rollback restores it. `None`
+    /// if that is the release itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub anchor: Option<Box<AutomaticAnchor>>,
 }
 
 /// A baseline's evaluation as it was released, with what `test:` names taken from today's run.

@@ -108,7 +108,7 @@ impl State {
         self.model(project, model)?.aliases.get(alias)
     }
 
-    pub(crate) fn model_at(
+    pub fn model_at(
         &self,
         project: &ProjectName,
         reference: &ModelRef,

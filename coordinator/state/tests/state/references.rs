@@ -1,6 +1,8 @@
 //! Tests the reference tasks of matrix evaluations, and the state version that gates need.
 
-use runyard_pipeline::{Against, Anchor, Gate, IfNone, Pipeline, Results, StageKind};
+use runyard_pipeline::{
+    Against, Anchor, Gate, IfNone, ModelAt, ModelRef, Pipeline, Results, StageKind,
+};
 use runyard_state::{AddReferenceTask, Command, CommandReply};
 use runyard_types::Outcome;
 
@@ -103,7 +105,8 @@ fn new_results_and_gate_settings_need_version_4() {
         |pipeline| gate(pipeline).show.push("question".into()),
         |pipeline| {
             let against = gate(pipeline).against.as_mut().expect("a comparison");
-            against.anchor = Some(Anchor { model: against.model.clone(), margin: 0.01 });
+            let model = ModelRef { at: ModelAt::Version(9), ..against.model.clone() };
+            against.anchor = Some(Anchor { model, margin: 0.01 });
         },
         |pipeline| {
             let against = gate(pipeline).against.as_mut().expect("a comparison");

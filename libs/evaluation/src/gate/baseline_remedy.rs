@@ -11,6 +11,11 @@ pub(super) fn baseline_remedy(input: &GateInput<'_>) -> Option<String> {
 
     let fix = fix_for(input.candidate, input.champion, spec.champion_evaluation)
         .or_else(|| fix_for(input.candidate, input.anchor, spec.anchor_evaluation))?;
+    let fix = if spec.stored && matches!(input.champion, Against::Broken(_)) {
+        "No stored results have today's examples, so make the evaluation work for the champion"
+    } else {
+        fix
+    };
     Some(format!(
         "{fix}. An admin can release one run with `runyard gate approve RUN --override-reason TEXT`."
     ))
@@ -37,7 +42,7 @@ fn fix_for(
     };
 
     Some(match (evaluation, has_other_examples) {
-        (BaselineEvaluation::Shared, true) => return None,
+        (BaselineEvaluation::Shared, true) | (BaselineEvaluation::Earlier, _) => return None,
         (BaselineEvaluation::Shared, false) => {
             "Set `stored: allow` under `against` to compare with its stored results. A model that \
              is released with `test:` in its evaluation is evaluated with its own code"
@@ -45,7 +50,7 @@ fn fix_for(
         (BaselineEvaluation::AsReleased, false) => {
             "Make what `test:` names work with the released code, and list any new file that it needs \
              there (with `server:`, make the command work with the released server), \
-             or set `stored: allow` under `against` to compare with its stored results"
+             release a refactoring without new weights, or set `stored: allow` under `against` to compare with its stored results"
         }
         (BaselineEvaluation::AsReleased, true) => {
             "Whatever defines the examples and their labels belongs under `test:`"
@@ -54,6 +59,6 @@ fn fix_for(
     })
 }
 
-fn has_only_errors(side: &Side) -> bool {
+pub(super) fn has_only_errors(side: &Side) -> bool {
     table_of(side).is_ok_and(|table| (0..table.len()).all(|index| table.is_hurt_by_errors(index)))
 }

@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 
 use super::champion_record::{ChampionCheck, ChampionMetric};
-use super::comparability::{Tolerance, comparable_tables, table_of};
+use super::comparability::table_of;
 use super::conditions::{condition_spec, evaluate_per_slice};
 use super::default_method::default_estimator;
 use super::figures::model_values;
@@ -17,8 +17,11 @@ use super::sample::{ConditionSample, SampleError};
 use super::selection::{Scores, Selection};
 use super::siblings::{Recipe, Seeds};
 use super::spec::{CheckSpec, Goal, OnFail};
+use super::unchanged_examples::{
+    describe_relabeled, recipe, reduce, reduce_seeds, unchanged_examples,
+};
 use super::verdict::Verdict;
-use crate::results::{Results, Table};
+use crate::results::Results;
 use crate::stats::PairedCounts;
 
 /// The probability that noise alone makes the champion worse in any metric.
@@ -29,6 +32,7 @@ pub(super) fn check_champion(
     input: &GateInput<'_>,
     seeds: &Seeds<'_>,
     released: &ReleasedResults,
+    has_release_2: bool,
 ) -> Option<ChampionCheck> {
     let champion = seeds.champion.as_ref()?.first;
     let groups = margins_by_metric(&input.spec.checks);
@@ -37,7 +41,12 @@ pub(super) fn check_champion(
     }
 
     let mut record = ChampionCheck::default();
-    let shared = match SharedResults::of(released, champion, &seeds.candidate) {
+    if has_release_2 && let (Ok(then), Ok(now)) = (table_of(&released.side), table_of(champion)) {
+        let shared = then.shared_examples(now).count();
+        let [dropped, added] = [then, now].map(|table| (table.len() - shared) as u64);
+        record.exchanged = (dropped > 0 && added > 0).then_some([dropped, added]);
+    }
+    let shared = match SharedResults::of(released, champion, &seeds.candidate, has_release_2) {
         Ok(shared) => shared,
         Err(reason) => return Some(ChampionCheck { unchecked: Some(reason), ..record }),
     };
@@ -98,6 +107,7 @@ impl<'a> SharedResults<'a> {
         released: &'a ReleasedResults,
         champion: &'a Side,
         candidate: &Recipe<'a>,
+        allows_new_labels: bool,
     ) -> Result<Self, String> {
         let then = match &released.side.results {
             Ok(Results::Rows(table)) => table,
@@ -105,9 +115,12 @@ impl<'a> SharedResults<'a> {
             Err(reason) => return Err(reason.clone()),
         };
         let now = table_of(champion).map_err(|_| "it has no per-example results of today")?;
-        ensure_same_examples(then, now, released.has_same_data)?;
+        let (old, new) = unchanged_examples(then, now, released.has_same_data)?;
+        let shared = then.shared_examples(now).count();
+        if old.len() < shared && !allows_new_labels {
+            return Err(describe_relabeled(shared - old.len(), shared));
+        }
 
-        let (old, new): (Vec<usize>, Vec<usize>) = then.shared_examples(now).unzip();
         let has_examples = table_of(candidate.first).is_ok_and(|table| table.ids == now.ids);
         Ok(Self {
             released: reduce_seeds(
@@ -188,25 +201,6 @@ impl<'a> SharedResults<'a> {
     }
 }
 
-/// Checks that equal IDs mean equal examples.
-fn ensure_same_examples(then: &Table, now: &Table, has_same_data: bool) -> Result<(), String> {
-    then.check_row_order(now)?;
-    let shared = || then.shared_examples(now);
-    if shared().next().is_none() {
-        return Err("the two tests have no example ID in common".into());
-    }
-
-    // An error row may lack its label.
-    let labels = || shared().filter_map(|(old, new)| then.target(old).zip(now.target(new)));
-    if labels().next().is_none() && !has_same_data {
-        return Err("there are no labels to compare, and the test's data may have changed".into());
-    }
-    match labels().filter(|(old, new)| old != new).count() {
-        0 => Ok(()),
-        count => Err(format!("the label differs in {count} of {} examples", shared().count())),
-    }
-}
-
 /// Pairs the examples that both sides answered, with the weights and clusters of the release.
 fn paired_sample(scores: &Scores<'_>, released: &Scores<'_>) -> Result<ConditionSample, String> {
     let is_paired =
@@ -215,28 +209,4 @@ fn paired_sample(scores: &Scores<'_>, released: &Scores<'_>) -> Result<Condition
     let selection = Selection { left_out: released.table.len() - examples.len(), examples };
     ConditionSample::of(scores, Some(released), released.table.clusters.as_deref(), &selection)
         .map_err(|(SampleError::TooFew(reason) | SampleError::Unsuitable(reason))| reason)
-}
-
-fn recipe<'a>(role: &'static str, sides: &'a [Cow<'_, Side>]) -> Option<Recipe<'a>> {
-    let (first, siblings) = sides.split_first()?;
-    Some(Recipe { role, first, siblings: siblings.iter().map(Cow::as_ref).collect(), copies: 0 })
-}
-
-/// Leaves out the siblings whose results are gone, or do not match those of the first seed.
-fn reduce_seeds<'a>(recipe: &Recipe<'a>, examples: &[usize]) -> Vec<Cow<'a, Side>> {
-    let siblings = (recipe.siblings.iter().copied())
-        .filter(|sibling| comparable_tables(recipe.first, sibling, Tolerance::Nothing).is_ok());
-    std::iter::once(recipe.first).chain(siblings).map(|side| reduce(side, examples)).collect()
-}
-
-fn reduce<'a>(side: &'a Side, examples: &[usize]) -> Cow<'a, Side> {
-    match &side.results {
-        Ok(Results::Rows(table)) if table.len() > examples.len() => Cow::Owned(Side {
-            label: side.label.clone(),
-            model: side.model.clone(),
-            evaluation_key: side.evaluation_key.clone(),
-            results: Ok(Results::Rows(table.subset(examples))),
-        }),
-        _ => Cow::Borrowed(side),
-    }
 }

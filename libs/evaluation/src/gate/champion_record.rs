@@ -4,6 +4,7 @@ use runyard_text::{escape_controls, shorten};
 use serde::{Deserialize, Serialize};
 
 use super::format;
+use super::input::SinceRelease;
 use super::record::{DecisionRecord, SideRecord};
 use super::remark::Remark;
 use super::spec::Inconclusive;
@@ -22,6 +23,9 @@ pub struct ReleasedRecord {
     pub unavailable: Option<String>,
     /// Whether the data behind the test was unchanged.
     pub has_same_data: bool,
+    /// What else was known about the time since the release.
+    #[serde(default, skip_serializing_if = "SinceRelease::is_unknown")]
+    pub since: SinceRelease,
 }
 
 /// How the champion's results of today compare with those of its release.
@@ -31,6 +35,9 @@ pub struct ChampionCheck {
     pub metrics: Vec<ChampionMetric>,
     /// Why the results, or one of their metrics, could not be compared.
     pub unchecked: Option<String>,
+    /// How many examples the test has dropped and gained since the release, if it did both.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exchanged: Option<[u64; 2]>,
 }
 
 /// One metric of the first seeds' models, on the examples that the release's test and today's
@@ -91,26 +98,62 @@ impl ChampionCheck {
 }
 
 impl DecisionRecord {
-    /// Returns one line with all three scores if the gate must wait for an operator: the champion
-    /// scores worse than at its release, and a candidate that the gate would not reject does not
-    /// pass against the released results.
+    /// Returns one line if a gate that would not reject its candidate must wait for an operator. It has
+    /// all three scores if the champion scores worse than at its release and the candidate does not pass
+    /// against the released results, and then the [`questions`](Self::questions).
     pub fn approval_reason(&self) -> Option<String> {
-        let is_rejected = match self.verdict {
+        if self.is_rejected() {
+            return None;
+        }
+
+        let check = self.champion_check.as_ref().filter(|check| check.unmet_metric().is_some());
+        let questions =
+            self.questions.iter().map(|it| escape_controls(it.text.trim_end_matches('.')));
+        check
+            .and_then(ChampionCheck::scores_line)
+            .into_iter()
+            .chain(questions)
+            .reduce(|a, b| a + "; " + &b)
+    }
+
+    fn is_rejected(&self) -> bool {
+        match self.verdict {
             Verdict::Pass => false,
             Verdict::Inconclusive => self.spec.inconclusive == Inconclusive::Block,
             Verdict::Fail | Verdict::CannotTest => true,
-        };
-        let check = self.champion_check.as_ref()?;
-        check.scores_line().filter(|_| !is_rejected && check.unmet_metric().is_some())
+        }
     }
 
     pub(super) fn is_champion_worse(&self) -> bool {
         self.champion_check.as_ref().is_some_and(ChampionCheck::is_worse)
     }
 
-    /// Returns the remarks with which a report starts: that the champion scores worse than at its
-    /// release, or that this could not be checked.
+    /// Returns the remarks with which a report starts: what a person must decide, and how the champion's
+    /// results compare with those of its release.
     pub fn champion_remarks(&self) -> Vec<Remark> {
+        let mut remarks = if self.is_rejected() { Vec::new() } else { self.questions.clone() };
+        remarks.extend(self.champion_check_remarks());
+        remarks.extend(self.split_remark());
+        remarks
+    }
+
+    /// A split that favours the champion matters only if the candidate does not pass.
+    fn split_remark(&self) -> Option<Remark> {
+        let [dropped, added] = self.champion_check.as_ref()?.exchanged?;
+        let text = format!(
+            "The test has dropped {dropped} examples and gained {added}. If it is a random split of a growing \
+             table, the champion was trained on many of these, and scores too well: split by a hash of the ID, \
+             or by time."
+        );
+        Some(match self.verdict {
+            Verdict::Fail | Verdict::Inconclusive => {
+                Remark::warning("the champion may know the test", text)
+            }
+            Verdict::Pass | Verdict::CannotTest => Remark::note(text),
+        })
+    }
+
+    fn champion_check_remarks(&self) -> Vec<Remark> {
         let Some(check) = &self.champion_check else { return Vec::new() };
         let worse = check.scores_line().map(|scores| {
             let start = format!("The champion scores worse than before in {scores}. The candidate");

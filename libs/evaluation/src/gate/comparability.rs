@@ -29,7 +29,9 @@ impl Tolerance {
         match evaluation {
             BaselineEvaluation::Shared if spec.stored => Self::EvaluationAndTargets,
             BaselineEvaluation::Shared => Self::Nothing,
-            BaselineEvaluation::AsReleased | BaselineEvaluation::Stage => Self::Evaluation,
+            BaselineEvaluation::AsReleased
+            | BaselineEvaluation::Stage
+            | BaselineEvaluation::Earlier => Self::Evaluation,
         }
     }
 }

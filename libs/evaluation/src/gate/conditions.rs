@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use super::anchor::evaluate_on_last_results;
 use super::comparability::{Tolerance, comparable_tables};
 use super::evaluate::{ConditionSpec, Evidence};
 use super::identical::IdentityRule;
@@ -145,6 +146,10 @@ fn evaluate_margin(
         };
         return vec![condition.cannot_test_record(NO_SLICE, reason)];
     };
+    if evaluation == BaselineEvaluation::Earlier {
+        return evaluate_on_last_results(condition, &seeds.candidate, recipe)
+            .unwrap_or_else(|reason| vec![condition.cannot_test_record(NO_SLICE, reason)]);
+    }
     let baseline = recipe.first;
 
     let tolerance = Tolerance::of(spec, evaluation);

@@ -6,6 +6,7 @@
 
 use runyard_types::Digest;
 
+use super::anchor::ask_about_lost_anchor;
 use super::baseline_remedy::baseline_remedy;
 use super::champion_check::check_champion;
 use super::champion_record::ReleasedRecord;
@@ -14,17 +15,25 @@ use super::conditions::{evaluate_check, require_two_classes};
 use super::gated_metrics::measure_candidate;
 use super::identical::IdentityRule;
 use super::input::{Against, GateInput, ReleasedResults, Side};
+use super::questions::test_questions;
 use super::record::{CheckRecord, DecisionRecord, RECORD_FORMAT, SET_STAT, SideRecord};
 use super::seed_estimator::SEED_METHOD;
 use super::selection::{Scores, Source};
 use super::siblings::{Seeds, Siblings};
 use super::spec::{CheckSpec, Correction, Inconclusive, OnFail, SpecError};
+use super::unchanged_model::pass_unchanged_model;
 use super::verdict::Verdict;
 use crate::results::Results;
 use crate::stats::{benjamini_hochberg, holm};
 
 /// The value of [`DecisionRecord::champion_method`].
-const CHAMPION_METHOD: &str = "release/1";
+const CHAMPION_METHOD: &str = "release/2";
+
+impl DecisionRecord {
+    pub(super) fn has_release_2(&self) -> bool {
+        self.champion_method.as_deref() == Some(CHAMPION_METHOD)
+    }
+}
 
 /// Evaluates a gate and returns its decision. Unusable results give the verdict `cannot_test`, not
 /// an error.
@@ -57,7 +66,8 @@ pub fn decide_with_release(
     siblings: &Siblings,
     released: Option<&ReleasedResults>,
 ) -> Result<DecisionRecord, SpecError> {
-    let methods = Methods { splits_seed_column: true, has_champion_method: true };
+    let methods =
+        Methods { splits_seed_column: true, has_champion_method: true, has_release_2: true };
     decide_by(methods, input, siblings, released)
 }
 
@@ -66,10 +76,13 @@ pub fn decide_with_release(
 pub(super) struct Methods {
     pub(super) splits_seed_column: bool,
     pub(super) has_champion_method: bool,
+    /// With `release/1`, one changed label turned off the champion's check, an unchanged model could be
+    /// stopped, and there were no questions.
+    pub(super) has_release_2: bool,
 }
 
 pub(super) fn decide_by(
-    Methods { splits_seed_column, has_champion_method }: Methods,
+    Methods { splits_seed_column, has_champion_method, has_release_2 }: Methods,
     input: &GateInput<'_>,
     siblings: &Siblings,
     released: Option<&ReleasedResults>,
@@ -90,6 +103,14 @@ pub(super) fn decide_by(
             require_two_classes(input, &seeds, check, &mut record.conditions);
         }
     }
+    let mut questions = Vec::new();
+    if has_release_2 && let Some(released) = released {
+        for (check, record) in input.spec.checks.iter().zip(&mut checks) {
+            pass_unchanged_model(input, &seeds, released, check, &mut record.conditions);
+        }
+        questions = test_questions(input, released);
+    }
+    questions.extend(ask_about_lost_anchor(input, &mut checks));
     for family in [OnFail::Reject, OnFail::Warn] {
         correct_for_multiplicity(input, &mut checks, family);
     }
@@ -117,9 +138,12 @@ pub(super) fn decide_by(
         anchor_broken,
         notes: super::notes::notes(input, &seeds),
         seed_method: seeds.are_used().then(|| SEED_METHOD.to_owned()),
-        champion_method: has_champion_method.then(|| CHAMPION_METHOD.to_owned()),
+        champion_method: has_champion_method
+            .then(|| if has_release_2 { CHAMPION_METHOD } else { "release/1" }.to_owned()),
         released: released.map(released_record),
-        champion_check: released.and_then(|released| check_champion(input, &seeds, released)),
+        champion_check: released
+            .and_then(|released| check_champion(input, &seeds, released, has_release_2)),
+        questions,
         remedy: if verdict == Verdict::CannotTest { baseline_remedy(input) } else { None },
         metrics: if has_champion_method { measure_candidate(input) } else { Vec::new() },
         findings: Vec::new(),
@@ -289,6 +313,7 @@ pub(super) fn released_record(released: &ReleasedResults) -> ReleasedRecord {
         side: side_record(&released.side, &released.siblings),
         unavailable: released.side.results.as_ref().err().cloned(),
         has_same_data: released.has_same_data,
+        since: released.since.clone(),
     }
 }
 

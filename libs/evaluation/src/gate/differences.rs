@@ -129,7 +129,7 @@ fn change_line((label, names): (&str, &Vec<String>)) -> (String, String) {
     (label.to_owned(), text)
 }
 
-fn name_list(names: &[String]) -> String {
+pub(super) fn name_list(names: &[String]) -> String {
     let (shown, others) = names.split_at(names.len().min(NAMES_MAX));
     match others.len() {
         0 => shown.join(", "),

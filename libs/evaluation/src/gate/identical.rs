@@ -60,7 +60,7 @@ impl IdentityRule<'_> {
 }
 
 /// Returns whether two tables share answered examples, and agree on all that they share.
-fn have_equal_scores(first: &Table, second: &Table, metric: &str) -> bool {
+pub(super) fn have_equal_scores(first: &Table, second: &Table, metric: &str) -> bool {
     let [Ok(a), Ok(b)] = [first, second].map(|table| Scores::of(table, metric, "model")) else {
         return false;
     };

@@ -1,5 +1,7 @@
 //! The inputs of a gate decision.
 
+use serde::{Deserialize, Serialize};
+
 use super::spec::GateSpec;
 use crate::results::Results;
 
@@ -40,6 +42,30 @@ pub struct ReleasedResults {
     /// Whether the dataset versions and row selections behind the test are unchanged. Results
     /// without labels are compared only then.
     pub has_same_data: bool,
+    /// What else is known about the time since the release.
+    pub since: SinceRelease,
+}
+
+/// What results cannot show about the changes since the champion's release.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SinceRelease {
+    /// The names of the checks that are as they were in the release's gate.
+    pub unchanged_checks: Vec<String>,
+    /// Whether that gate had the same `anchor`.
+    pub has_same_anchor: bool,
+    /// The changed files that the test imports, and of which the champion keeps its own.
+    pub changed_helpers: Vec<String>,
+    /// What has changed in the code that produces the test's input.
+    pub changed_producers: Vec<String>,
+    /// Whether another part of the test has changed together with that code.
+    pub has_other_test_changes: bool,
+}
+
+impl SinceRelease {
+    pub(super) fn is_unknown(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// All inputs that a gate decision depends on.

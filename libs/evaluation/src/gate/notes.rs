@@ -35,6 +35,8 @@ fn side_notes(input: &GateInput<'_>, side: &Side, role: &'static str) -> Vec<Str
     };
 
     let mut notes = table.notes().warnings.clone();
+    // A check that needs `correct` gives this as its reason, and no other is affected.
+    notes.retain(|note| Some(note.as_str()) != table.no_correct_reason());
     let examples_with_errors: Vec<usize> =
         (0..table.len()).filter(|example| table.is_hurt_by_errors(*example)).collect();
     let effect = match (role, table.error_row_policy) {
@@ -92,5 +94,5 @@ fn left_out_notes(table: &Table, scores: &Scores<'_>, metric: &str) -> Vec<Strin
 fn note_on_examples(table: &Table, examples: &[usize], text: &str) -> Option<String> {
     let ids = format_first_five_ids(examples.iter().map(|example| table.id(*example)));
     (!examples.is_empty())
-        .then(|| format!("{} of {} examples ({ids}): {text}", examples.len(), table.len()))
+        .then(|| format!("{} of {} examples: {text} ({ids})", examples.len(), table.len()))
 }

@@ -91,6 +91,7 @@ impl DecisionRecord {
         let methods = Methods {
             splits_seed_column: self.seed_method.is_some(),
             has_champion_method: self.champion_method.is_some(),
+            has_release_2: self.has_release_2(),
         };
         let input = GateInput {
             spec: &self.spec,

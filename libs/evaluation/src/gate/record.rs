@@ -65,6 +65,9 @@ pub struct DecisionRecord {
     /// Whether the champion scores worse than at its release; `None` if the question did not arise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub champion_check: Option<ChampionCheck>,
+    /// What a person must decide before a candidate that is not rejected goes on.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub questions: Vec<Remark>,
     /// How to go on, if a baseline model makes the verdict `cannot_test`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remedy: Option<String>,
@@ -264,6 +267,14 @@ pub struct ConditionRecord {
     pub is_against_stage: bool,
     /// A human-readable reason for the verdict.
     pub reason: String,
+}
+
+impl ConditionRecord {
+    /// Returns whether only the correction for multiple comparisons keeps the condition from failing.
+    pub(super) fn fails_by_itself(&self) -> bool {
+        let alpha = (1.0 - self.level) / 2.0;
+        self.verdict == Verdict::Inconclusive && self.p_fail.is_some_and(|p| p < alpha)
+    }
 }
 
 /// The seeds behind a condition.

@@ -53,6 +53,9 @@ pub enum BaselineEvaluation {
     AsReleased,
     /// Another stage of the candidate's run, which takes the champion's place.
     Stage,
+    /// The last evaluation of an automatic anchor that cannot be evaluated any more. Its examples
+    /// may differ, and only the unchanged ones are compared.
+    Earlier,
 }
 
 impl BaselineEvaluation {

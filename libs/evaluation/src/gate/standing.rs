@@ -64,10 +64,14 @@ impl CheckRecord {
         self.conditions.iter().filter(|condition| condition.kind == ConditionKind::Margin)
     }
 
-    /// Among many slices some differ by chance, so they must agree, unless one of them fails.
     pub(super) fn standing(&self) -> Option<Standing> {
-        let standings: Vec<(Verdict, Standing)> = self
-            .comparisons()
+        self.standing_in(ConditionKind::Margin)
+    }
+
+    /// Among many slices some differ by chance, so they must agree, unless one of them fails.
+    pub(super) fn standing_in(&self, kind: ConditionKind) -> Option<Standing> {
+        let standings: Vec<(Verdict, Standing)> = (self.conditions.iter())
+            .filter(|condition| condition.kind == kind)
             .filter_map(|condition| Some((condition.verdict, standing_of(condition, self.goal)?)))
             .collect();
         let (_, first) = *standings.first()?;
@@ -84,13 +88,13 @@ impl CheckRecord {
     }
 }
 
-fn is_worse(standing: Standing) -> bool {
+pub(super) fn is_worse(standing: Standing) -> bool {
     matches!(standing, Standing::Worse | Standing::WorseWithinMargin)
 }
 
 fn standing_of(condition: &ConditionRecord, goal: Goal) -> Option<Standing> {
     let Some(estimate) = condition.estimate else {
-        // Only the champion's own model passes without a test.
+        // Only a model with the champion's scores passes without a test.
         return (condition.verdict == Verdict::Pass).then_some(Standing::Equal);
     };
 

@@ -5,7 +5,7 @@ use super::format;
 use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord, SeedsRecord};
 use super::remark::Remark;
 use super::seed_remedy::SUGGESTED_SEEDS_MAX;
-use super::spec::OnFail;
+use super::spec::{Inconclusive, OnFail};
 use super::standing::Standing;
 use super::verdict::Verdict;
 use crate::results::{ABSENT_PERCENT_MAX, COLUMN_SEEDS_MAX};
@@ -15,7 +15,7 @@ const NAMED_CHECKS_MAX: usize = 3;
 
 impl DecisionRecord {
     /// Returns notes that interpret the figures. Their titles are `standing`, `one seed` or `seeds`,
-    /// and `remedy`. A warning comes first if all seeds gave the same model.
+    /// `remedy` and `margin`. A warning comes first if all seeds gave the same model.
     pub fn statistical_remarks(&self) -> Vec<Remark> {
         let sentences = [
             ("standing", self.equality_sentence().filter(|_| !self.is_champion_worse())),
@@ -24,6 +24,7 @@ impl DecisionRecord {
             ("seeds", self.seeds_sentence()),
             ("seeds", self.uneven_seeds_sentence()),
             ("remedy", self.remedy.clone().or_else(|| self.remedy_sentence())),
+            ("margin", self.margin_advice()),
         ];
         let remark = |(title, text): (&str, Option<String>)| {
             Some(Remark { title: title.to_owned(), ..Remark::note(text?) })
@@ -79,8 +80,10 @@ impl DecisionRecord {
             !side.evaluation_key.is_empty() && side.evaluation_key != self.candidate.evaluation_key
         });
 
+        let has_same_weights =
+            self.champion.as_ref().is_some_and(|it| it.model == self.candidate.model);
         let role = self.spec.champion_role();
-        Some(if self.checks.iter().any(is_tested) {
+        Some(if self.checks.iter().any(is_tested) || !has_same_weights {
             format!("The candidate is equal to the {role} in {checks}: the scores are the same.")
         } else if has_other_evaluation {
             format!("The candidate is equal to the {role} in {checks}, and has the same weights.")
@@ -167,6 +170,50 @@ impl DecisionRecord {
         ))
     }
 
+    /// Names the margin that an inconclusive test can decide, and the way to let a person decide.
+    ///
+    /// An equally good model passes a margin of the interval's width with probability 1 - alpha.
+    pub(super) fn margin_advice(&self) -> Option<String> {
+        if self.verdict != Verdict::Inconclusive
+            || self.spec.inconclusive == Inconclusive::Allow
+            || !self.has_release_2()
+        {
+            return None;
+        }
+
+        let checks = self.checks.iter().filter(|check| check.on_fail == OnFail::Reject);
+        let margins = checks
+            .flat_map(|check| check.conditions.iter().map(move |condition| (check, condition)))
+            .filter(|(_, it)| {
+                it.verdict == Verdict::Inconclusive && it.kind == ConditionKind::Margin
+            })
+            .filter(|(_, it)| !it.fails_by_itself())
+            .filter_map(|(check, it)| Some((check, it, it.high? - it.low?)));
+        let hardest = margins.max_by(|(_, a, a_width), (_, b, b_width)| {
+            (a_width / a.bound).total_cmp(&(b_width / b.bound))
+        });
+        let margin = hardest.map(|(check, condition, width)| {
+            let consequence = if width <= condition.bound {
+                "yours is wide enough, so this model is probably worse".to_owned()
+            } else {
+                format!(
+                    "an equally good model passes that {} of the time",
+                    format::level(f64::midpoint(1.0, condition.level))
+                )
+            };
+            let width = format::magnitude(width, condition.is_share);
+            format!(
+                "This test can decide a margin of about {width} in {}: {consequence}.",
+                check.name
+            )
+        });
+
+        let ask = (self.spec.inconclusive == Inconclusive::Block).then(|| {
+            "With `inconclusive: ask`, the gate waits for an operator instead.".to_owned()
+        });
+        margin.into_iter().chain(ask).reduce(|a, b| a + " " + &b)
+    }
+
     /// Describes the inconclusive condition that is hardest to decide.
     fn remedy_sentence(&self) -> Option<String> {
         if self.verdict != Verdict::Inconclusive {
@@ -195,7 +242,9 @@ fn difficulty(condition: &ConditionRecord) -> (bool, u32, u64) {
     (
         seeds.is_some_and(SeedsRecord::is_first_unmet),
         seeds.map_or(0, |seeds| seeds.seeds_needed.unwrap_or(u32::MAX)),
-        condition.examples_needed.map_or(u64::MAX, |needed| needed / condition.n.max(1)),
+        condition
+            .examples_needed
+            .map_or(u64::MAX, |needed| needed.saturating_mul(1000) / condition.n.max(1)),
     )
 }
 

@@ -50,7 +50,7 @@ impl DecisionRecord {
                     first_line(reason, NOTE_CHARS_MAX)
                 )
             });
-        let notes = unchecked.into_iter().chain(notes);
+        let notes = self.margin_advice().into_iter().chain(unchecked).chain(notes);
 
         let lines = cause.into_iter().chain(checks.into_iter().map(check_line)).chain(notes);
         let mut lines = Vec::from_iter(lines.map(|line| escape_controls(&line)));
@@ -97,7 +97,13 @@ fn check_line(check: &CheckRecord) -> String {
     };
     let is_worse =
         condition.verdict == Verdict::Pass && check.standing() == Some(Standing::WorseWithinMargin);
-    let standing = if is_worse { "; worse, but within the margin" } else { "" };
+    let standing = if is_worse {
+        "; worse, but within the margin"
+    } else if condition.fails_by_itself() {
+        "; it fails without the correction for several conditions"
+    } else {
+        ""
+    };
     format!(
         "{warning}{} {verb}{}: {}{standing}",
         check.name,

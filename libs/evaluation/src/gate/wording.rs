@@ -34,6 +34,7 @@ impl DecisionRecord {
         let name = |side: &SideRecord, evaluation| match evaluation {
             BaselineEvaluation::Shared => side.label.clone(),
             BaselineEvaluation::AsReleased => format!("{} (evaluated as released)", side.label),
+            BaselineEvaluation::Earlier => format!("{} (its last results)", side.label),
             BaselineEvaluation::Stage => format!("the baseline {}", side.label),
         };
         let spec = &self.spec;

@@ -269,14 +269,15 @@ pub(crate) fn without_cell_values(message: &str) -> String {
 
     let mut parts = message.split('“');
     let start = parts.next().unwrap_or_default().to_owned();
-    parts.fold(start, |text, part| {
+    let hidden = parts.fold(start, |text, part| {
         let rest = part.split_once('”').map_or("", |(_, rest)| rest);
         let before_comma = text.strip_suffix(", ").unwrap_or_default();
         match before_comma.strip_suffix(VALUE).or_else(|| before_comma.strip_suffix(LIST)) {
             Some(start) => format!("{start}{LIST}{}", rest.strip_prefix(", …").unwrap_or(rest)),
             None => text + VALUE + rest,
         }
-    })
+    });
+    hidden.replace(&format!("({LIST})"), LIST)
 }
 
 /// Replaces control characters other than newline, so that user-supplied names and IDs cannot
@@ -294,5 +295,9 @@ mod tests {
         let message =
             format!("the classes are {}; use", quote_cells(["a", "b", "c", "d", "e", "f"]));
         assert_eq!(without_cell_values(&message), "the classes are (see `runyard gate show`); use");
+        assert_eq!(
+            without_cell_values(&format!("those ({})", quote_cells(["a", "b"]))),
+            "those (see `runyard gate show`)"
+        );
     }
 }

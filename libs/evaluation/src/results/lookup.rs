@@ -19,6 +19,11 @@ pub(super) fn resolve_metric_alias(name: &str) -> Option<&'static str> {
 }
 
 impl Table {
+    /// Returns why the predictions give no `correct`, if they do not.
+    pub(crate) fn no_correct_reason(&self) -> Option<&str> {
+        self.derived.no_correct_reason.as_deref()
+    }
+
     /// Looks up a metric by name. `accuracy`, `mae` and `mse` are aliases of the derived metrics,
     /// unless a column has that name. Letter case and an lm-evaluation-harness filter (`acc` for
     /// `acc,none`) may differ if only one metric fits.

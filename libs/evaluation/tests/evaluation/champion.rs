@@ -23,7 +23,7 @@ pub(crate) fn model(label: &str, percent: usize) -> Side {
 
 pub(crate) fn release(side: Side) -> ReleasedResults {
     let side = Side { evaluation_key: "earlier".into(), ..side };
-    ReleasedResults { side, siblings: Vec::new(), has_same_data: true }
+    ReleasedResults { side, siblings: Vec::new(), has_same_data: true, since: Default::default() }
 }
 
 pub(crate) fn decide(
@@ -153,7 +153,8 @@ fn spread_between_training_seeds_does_not_hide_a_fall() {
     };
     for (candidate, should_wait) in [(79, true), (97, false)] {
         let (side, siblings) = (model("a", 80), family("a", [75, 85]));
-        let released = ReleasedResults { side, siblings, has_same_data: false };
+        let released =
+            ReleasedResults { side, siblings, has_same_data: false, since: Default::default() };
         let siblings = Siblings {
             candidate: family("b", [candidate - 1, candidate + 1]),
             champion: family("a", [65, 75]),
@@ -189,7 +190,6 @@ fn verdict_stands_and_says_why_if_the_results_are_not_comparable() {
         (release(Side { results: Err("they are gone".into()), ..model("a", 92) }), "they are gone"),
         (release(side("a", r#"{"correct": 0.92}"#)), "have no example IDs"),
         (release(side("a", &text.replace("e0", "x0"))), "no example ID in common"),
-        (release(side("a", &text.replace("e0001,1", "e0001,2"))), "differs in 1 of 1000"),
         (ReleasedResults { has_same_data: false, ..unlabeled.clone() }, "no labels to compare"),
         (unlabeled, "no metric `correct`"),
     ];

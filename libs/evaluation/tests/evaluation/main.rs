@@ -1,5 +1,6 @@
 //! Integration tests of result parsing, statistics and gates.
 
+mod anchor;
 mod baselines;
 mod calibration;
 mod champion;
@@ -13,6 +14,7 @@ mod reference;
 mod report;
 mod results;
 mod seed_gates;
+mod since_release;
 mod tools;
 mod verdicts;
 mod watch;

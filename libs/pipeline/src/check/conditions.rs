@@ -124,7 +124,7 @@ impl CheckInGate<'_> {
         // Aggregate metrics use no method, and `if-none: absolute` lets a first model skip margins.
         let always_has_baseline = self.gate.against_results.is_some()
             || (self.gate.against.as_ref()).is_some_and(|against| {
-                against.if_none == IfNone::Block || against.anchor.is_some()
+                against.if_none == IfNone::Block || against.fixed_anchor().is_some()
             });
         let must_compare = self.check.margin.is_some() && always_has_baseline;
         let has_rows = must_compare

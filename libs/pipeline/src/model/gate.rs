@@ -52,9 +52,22 @@ pub struct Against {
     pub anchor: Option<Anchor>,
 }
 
-/// A second, fixed baseline, which limits the total loss over a chain of promotions.
+impl Against {
+    /// Returns whether the anchor is the earlier champion that Runyard keeps, and no model that the file names.
+    pub fn has_automatic_anchor(&self) -> bool {
+        self.anchor.as_ref().is_some_and(|anchor| anchor.model == self.model)
+    }
+
+    /// Returns the model that the file names as the anchor.
+    pub fn fixed_anchor(&self) -> Option<&ModelRef> {
+        self.anchor.as_ref().map(|anchor| &anchor.model).filter(|model| **model != self.model)
+    }
+}
+
+/// A second baseline, which limits the total loss over a chain of promotions.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Anchor {
+    /// For an automatic anchor, the champion's alias.
     pub model: ModelRef,
     /// How much worse than the anchor the candidate may be, in every check that has a margin.
     /// Finite and at least 0.

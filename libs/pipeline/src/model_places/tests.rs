@@ -145,3 +145,10 @@ fn model_dir_needs_one_model_and_a_path_in_the_working_directory() {
         assert!(errors.iter().any(|it| it.message.contains(expected)), "{errors:?}");
     }
 }
+
+#[test]
+fn default_exclusion_does_not_apply_to_a_stage_that_lists_its_code() {
+    let text = "version: 3\nname: p\ndefaults: { code-exclude: [e.py] }\nstages: { a: { run: x }, b: { run: x, code: [e.py] } }";
+    let stages = crate::parse("runyard.yaml", text).expect("parses").pipeline.stages;
+    assert_eq!((stages[0].code_exclude.len(), stages[1].code_exclude.len()), (1, 0));
+}

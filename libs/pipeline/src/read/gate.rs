@@ -77,6 +77,14 @@ pub(crate) fn read_gate(
     if let (Some(against), Some(promote)) = (&against, &promote) {
         reject_moving_anchor(cx, draft, against, promote);
     }
+    if let Some(against) = against.as_ref().filter(|it| it.has_automatic_anchor())
+        && (promote.as_ref().is_none_or(|it| it.model != against.model.name)
+            || matches!(against.model.at, ModelAt::Version(_)))
+    {
+        let message = "an anchor without `model` needs a gate that compares with an alias and promotes that model";
+        cx.error(Code::BadReference, &draft.span_of(&StagePart::Against), message);
+        cx.help("add `promote`, or name the anchor: `anchor: { model: churn@12, margin: 3pt }`");
+    }
 
     let shown_columns = fields.get("show").map(|node| read_show(cx, node));
     Some(Gate {
@@ -221,7 +229,7 @@ fn read_model(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<ModelRef> {
     read_model_ref(cx, node, text)
 }
 
-/// Parses `anchor:`, a fixed model to compare with in addition to the baseline. The gate's checks
+/// Parses `anchor:`, a model to compare with in addition to the baseline. The gate's checks
 /// must already be in `draft`.
 fn read_anchor(
     cx: &mut ReadContext<'_>,
@@ -230,21 +238,23 @@ fn read_anchor(
     draft: &mut StageDraft,
 ) -> Option<Anchor> {
     let Some(fields) = cx.fields(node, &ANCHOR) else {
-        cx.help("write the model and its margin: `anchor: { model: churn@12, margin: 1pt }`");
+        cx.help("write `anchor: { margin: 3pt }`, or the model and its margin: `anchor: { model: churn@12, margin: 3pt }`");
         return None;
     };
 
-    let model = fields.require(cx, "model").and_then(|node| read_model(cx, node));
+    let named = fields.get("model");
+    let model = named.map_or_else(|| baseline.cloned(), |node| read_model(cx, node));
     let margin = fields.require(cx, "margin").and_then(|node| {
         draft.spans.insert(StagePart::AnchorMargin, node.span.clone());
         read_margin(cx, node, /* metric */ None)
     });
     let (model, margin) = (model?, margin?);
 
-    if baseline == Some(&model) {
+    if named.is_some() && baseline == Some(&model) {
         let message = format!("the anchor `{model}` is the baseline model itself");
         cx.error(Code::BadReference, &node.span, message);
-        cx.help("use another version, or an alias that promotions do not move");
+        cx.help("remove `model` for an automatic anchor, or use another version");
+        return None;
     }
     if !draft.spans.keys().any(|part| matches!(part, StagePart::CheckKey(_, "margin"))) {
         let message = "the anchor applies to checks that have a `margin`, but no check has one";
@@ -263,9 +273,7 @@ fn reject_moving_anchor(
 ) {
     let target =
         ModelRef { name: promote.model.clone(), at: ModelAt::Alias(promote.alias.clone()) };
-    let is_anchor = against.anchor.as_ref().is_some_and(|anchor| anchor.model == target);
-    // An anchor that is also the baseline has already been reported.
-    if is_anchor && against.model != target {
+    if against.fixed_anchor() == Some(&target) {
         let message = format!("the anchor `{target}` would move with every promotion of this gate");
         cx.error(Code::BadReference, &draft.span_of(&StagePart::Against), message);
         cx.help("use a version, or an alias that promotions do not move");

@@ -106,16 +106,17 @@ schema_maps! {
         /// no model pass (`block`). Default: `block`.
         if_none: Option<IfNone>,
         /// Set to `allow` to reuse the results with which the baseline passed its own gate, even if
-        /// the evaluation has changed. Default: the baseline is scored on this run's test.
+        /// the evaluation has changed, but not its examples. Default: the baseline is scored on this run's test.
         stored: Option<Stored>,
-        /// A second, fixed baseline, which limits the total loss over a chain of promotions.
+        /// A second baseline, which limits the total loss over a chain of promotions.
         /// Default: none.
         anchor: Option<Anchor>,
     }
     struct Anchor {
         /// The anchor model, as `NAME@VERSION`, or `NAME@ALIAS` with an alias that promotions do
-        /// not move.
-        model: String,
+        /// not move. Default: today's champion, until a live release beats it significantly or a
+        /// person passes a verdict that it stopped.
+        model: Option<String>,
         /// How much worse than the anchor the candidate may be, such as `1pt`. Applies to every
         /// check that has a `margin`.
         margin: Amount,

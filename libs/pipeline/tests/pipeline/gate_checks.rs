@@ -183,3 +183,15 @@ fn unused_optional_keys_are_absent_from_the_encoded_pipeline() {
         assert!(!json.contains(key), "{json}");
     }
 }
+
+#[test]
+fn anchor_without_a_model_needs_a_promotion() {
+    let against = ANCHORED.replace("model: m@3, ", "");
+    let checks = ["correct, margin: 1pt"];
+    clean(&file(
+        "r.csv",
+        &format!("{against}, promote: {{ model: train.model, to: m@c }}"),
+        &checks,
+    ));
+    assert_finding(&file("r.csv", &against, &checks), "error[RY0114]", "add `promote`");
+}

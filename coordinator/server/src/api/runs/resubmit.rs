@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use runyard_leader::content_key;
+use runyard_leader::model_places;
+use runyard_leader::release::pipeline_to_record;
 use runyard_leader::resume::is_worth_resuming;
 use runyard_leader::reuse::required_trees;
 use runyard_pipeline::{Selection, Stage};
@@ -53,9 +55,10 @@ pub(super) async fn resubmit(
     let archived_ctx = ctx.with_archived(run.project.as_str(), &run.name.to_string()).await?;
     let submission = blocking({
         let ctx = ctx.clone();
-        let run = Arc::clone(&run);
+        let mut run = Run::clone(&run);
         move || -> Result<_, Status> {
             check_still_stored(&ctx, &run)?;
+            model_places::add_to_copy(&*ctx.store, &ctx.replicated.local_view().state, &mut run);
             let mut submission = match stage {
                 None => full_submission(&run),
                 Some(stage) => submission_from_stage(&ctx, &run, &stage)?,
@@ -181,6 +184,10 @@ fn submission_from_stage(
             .policy
             .omitted_tests
             .extend(state.omitted_tests(&submission.pipeline, &run.pipeline));
+    }
+    if submission.policy.full_pipeline.is_none() {
+        submission.policy.full_pipeline =
+            pipeline_to_record(state, &submission.pipeline, &run.pipeline);
     }
     if let Some(root) = run.code_root {
         let listing = content_key::list_snapshot_files(&ctx.store, &run.project, root);

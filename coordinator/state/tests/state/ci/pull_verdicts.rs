@@ -166,8 +166,11 @@ fn pass_prompt(env: &mut TestEnv, policy: RunPolicy, prompt: &str) {
         .promote
         .map(|promote| runyard_state::Promotion { root, ..promote })
         .filter(|_| env.run(&run).policy.trigger.is_none());
-    decision.evaluation =
-        Some(JudgedEvaluation { key: Digest::of(prompt.as_bytes()), metrics: Vec::new() });
+    decision.evaluation = Some(JudgedEvaluation {
+        key: Digest::of(prompt.as_bytes()),
+        metrics: Vec::new(),
+        anchor: None,
+    });
     decision.champion_evaluation = env.state.champion_evaluation_of(&decision.task);
     env.ok(Command::DecideGate(Box::new(decision)));
 }

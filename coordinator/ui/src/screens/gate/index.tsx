@@ -114,7 +114,7 @@ function errorRows(side: SideRecord | null): string {
 }
 
 function baselineNote(side: SideRecord | null, evaluation: BaselineEvaluation): string {
-  const source = side && evaluation && { as_released: "evaluated as released", stage: "a stage of this run" }[evaluation];
+  const source = side && evaluation && { as_released: "evaluated as released", earlier: "its last results", stage: "a stage of this run" }[evaluation];
   return [source, errorRows(side)].filter(Boolean).join(", ");
 }
 

@@ -82,7 +82,7 @@ export interface ScoreChanges {
 }
 
 /** Absent if the baseline went through the candidate's evaluation. */
-export type BaselineEvaluation = "as_released" | "stage" | undefined;
+export type BaselineEvaluation = "as_released" | "earlier" | "stage" | undefined;
 
 /** One metric, on the examples that today's test shares with that of the champion's release. */
 export interface ChampionMetric {

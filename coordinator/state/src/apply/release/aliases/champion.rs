@@ -7,7 +7,9 @@ use runyard_pipeline::{ModelAt, ModelRef, Stage, StageKind, TestDefinition};
 use runyard_types::{Digest, ModelName, ProjectName, TaskKey};
 
 use super::alias_targets::AliasKey;
-use crate::entity::{AliasTarget, Release, ReleaseEvaluation, ReleaseOutcome, Revision, Run};
+use crate::entity::{
+    AliasTarget, AutomaticAnchor, Release, ReleaseEvaluation, ReleaseOutcome, Revision, Run,
+};
 use crate::error::CommandError;
 use crate::state::State;
 
@@ -165,6 +167,7 @@ impl State {
             record: outcome.record,
             key: judged.key,
             test: run.pipeline.stage(gate.results.as_str())?.test.clone(),
+            anchor: judged.anchor.clone(),
         }));
         Some(())
     }
@@ -201,7 +204,9 @@ impl State {
         let is_new = release.overridden.is_some()
             || !has_same_key && (release.deployments.is_empty() || !has_same_scores);
         if !is_new {
-            if has_same_key && has_same_test && has_same_scores {
+            // Later gates look at this one to see which checks and anchor a person has accepted.
+            let is_answered = self.version_keeps_guarantees() && !release.approvers.is_empty();
+            if has_same_key && has_same_test && has_same_scores && !is_answered {
                 return settled.release;
             }
             confirmed.push(holder.key());
@@ -246,15 +251,55 @@ impl State {
         })
     }
 
-    /// Returns each evaluation that a later gate may need, with its model and version.
+    /// Returns the automatic anchor of the alias `champion`. A release changes it only once it is live.
+    pub fn automatic_anchor(
+        &self,
+        project: &ProjectName,
+        champion: &ModelRef,
+    ) -> Option<AutomaticAnchor> {
+        let ModelAt::Alias(alias) = &champion.at else { return None };
+        let key = (project, &champion.name, alias);
+        let targets = self.alias_targets(key);
+        let live = targets.settled.as_ref().or(targets.current())?;
+
+        let evaluation = self.holder(key, live).and_then(|release| release.evaluation.as_deref());
+        let itself = || AutomaticAnchor {
+            version: live.version,
+            released_by: evaluation.map(|it| (it.gate.clone(), it.record)),
+            scored_by: None,
+        };
+        Some(evaluation.and_then(|it| it.anchor.as_deref().cloned()).unwrap_or_else(itself))
+    }
+
+    /// Returns whether the release that holds the alias `champion` is the automatic anchor once it is live.
+    pub fn is_own_anchor(&self, project: &ProjectName, champion: &ModelRef) -> bool {
+        let ModelAt::Alias(alias) = &champion.at else { return false };
+        self.alias_evaluation((project, &champion.name, alias)).is_none_or(|it| it.anchor.is_none())
+    }
+
+    /// Returns each gate whose run and record a later gate may need, after their model and version.
     pub(crate) fn kept_evaluations<'a>(
         &'a self,
         project: &'a ProjectName,
-    ) -> impl Iterator<Item = (&'a ModelName, u64, &'a ReleaseEvaluation)> {
-        self.releases_in(project).filter_map(|release| {
-            let evaluation = release.evaluation.as_deref()?;
-            let version = self.model(project, &release.model.name)?.version(release.version?)?;
-            Some((&release.model.name, version.number, evaluation))
-        })
+    ) -> impl Iterator<Item = (&'a ModelName, u64, &'a TaskKey, Digest)> {
+        let of_release = |release: &'a Release| {
+            let (name, evaluation) = (&release.model.name, release.evaluation.as_deref()?);
+            let model = self.model(project, name)?;
+            let own = (
+                name,
+                model.version(release.version?)?.number,
+                &evaluation.gate,
+                evaluation.record,
+            );
+
+            let anchor =
+                evaluation.anchor.as_deref().filter(|it| model.version(it.version).is_some());
+            let of_anchor = anchor.into_iter().flat_map(move |anchor| {
+                let gates = anchor.released_by.iter().chain(&anchor.scored_by);
+                gates.map(move |(gate, record)| (name, anchor.version, gate, *record))
+            });
+            Some(std::iter::once(own).chain(of_anchor))
+        };
+        self.releases_in(project).filter_map(of_release).flatten()
     }
 }

@@ -1,0 +1,61 @@
+//! Runs a gate's job, and falls back if its record shows that a baseline's results are of no use.
+
+use std::sync::atomic::AtomicBool;
+
+use runyard_evaluation::gate::{BaselineEvaluation, DecisionRecord};
+use runyard_pipeline::Gate;
+use runyard_state::Command;
+use runyard_types::ProjectName;
+
+use super::child_process::evaluate_in_child;
+use super::job::{GateJob, GateJobResult, JobBaseline};
+use super::prepare::Fallbacks;
+use super::rows::child_input;
+use crate::context::ControllerContext;
+
+pub(super) enum Judgement {
+    Decided(GateJobResult),
+    /// A baseline's stored results have other examples, and this command evaluates it.
+    NeedsReference(Box<Command>),
+}
+
+/// `awaits_store` is set after a failure that the blob store caused.
+pub(super) async fn judge(
+    ctx: &ControllerContext,
+    (project, gate): (&ProjectName, &Gate),
+    mut job: Box<GateJob>,
+    fallbacks: Fallbacks,
+    awaits_store: &AtomicBool,
+) -> Result<Judgement, String> {
+    let evaluate = |job: &GateJob| {
+        evaluate_in_child(
+            &ctx.identity.executable,
+            child_input(&ctx.store, project, job, awaits_store),
+        )
+    };
+    let result = evaluate(&job).await?;
+    let record =
+        DecisionRecord::from_bytes(result.record.as_bytes()).map_err(|it| it.to_string())?;
+    let Some(examples) = &record.candidate.set_digest else {
+        return Ok(Judgement::Decided(result));
+    };
+
+    for (command, side) in fallbacks.evaluations.into_iter().zip([&record.champion, &record.anchor])
+    {
+        if let (Some(command), Some(side)) = (command, side)
+            && side.set_digest.as_ref() != Some(examples)
+        {
+            return Ok(Judgement::NeedsReference(command));
+        }
+    }
+
+    let is_automatic = gate.against.as_ref().is_some_and(|against| against.has_automatic_anchor());
+    if !is_automatic || job.spec.anchor_margin.is_none() || !record.lacks_anchor_results() {
+        return Ok(Judgement::Decided(result));
+    }
+    job.spec.anchor_evaluation = BaselineEvaluation::Earlier;
+    if let Some(results) = fallbacks.last_anchor_results {
+        job.anchor = JobBaseline::Model(results);
+    }
+    evaluate(&job).await.map(Judgement::Decided)
+}

@@ -1,0 +1,109 @@
+//! The rules of the automatic anchor: when a release replaces it, and what stands in for its evaluation.
+
+use super::comparability::{Tolerance, comparable_tables, table_of};
+use super::conditions::evaluate_per_slice;
+use super::evaluate::ConditionSpec;
+use super::input::GateInput;
+use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord};
+use super::remark::Remark;
+use super::siblings::Recipe;
+use super::spec::{BaselineEvaluation, Inconclusive, OnFail};
+use super::standing::{Standing, is_worse};
+use super::unchanged_examples::{recipe, reduce_seeds, unchanged_examples};
+use super::verdict::Verdict;
+
+impl DecisionRecord {
+    /// Returns whether the candidate becomes the automatic anchor if it goes live. It does if it is
+    /// significantly better than the anchor in one deciding check and worse in none, or if the anchor
+    /// stops it, so that only a person can release it.
+    pub fn replaces_anchor(&self) -> bool {
+        let standings =
+            self.deciding_margins().filter_map(|it| it.standing_in(ConditionKind::AnchorMargin));
+        let standings = Vec::from_iter(standings);
+
+        self.is_stopped_by_anchor()
+            || standings.contains(&Standing::Better) && !standings.into_iter().any(is_worse)
+    }
+
+    /// Returns whether a deciding check with a margin has not passed against the anchor.
+    pub fn is_stopped_by_anchor(&self) -> bool {
+        let is_stopped = |check: &CheckRecord| {
+            let verdicts = Vec::from_iter(anchor_conditions(check).map(|it| it.verdict));
+            let is_allowed = |it: &Verdict| {
+                *it == Verdict::Inconclusive && self.spec.inconclusive == Inconclusive::Allow
+            };
+            verdicts.is_empty() || verdicts.iter().any(|it| *it != Verdict::Pass && !is_allowed(it))
+        };
+        self.deciding_margins().any(is_stopped)
+    }
+
+    /// Returns whether the candidate has the champion's score in every deciding check that has a margin.
+    pub fn equals_champion(&self) -> bool {
+        // A change that today's evaluation applies to both models shows only against the release.
+        let mut at_release = self.champion_check.iter().flat_map(|check| &check.metrics);
+        self.deciding_margins().all(|check| check.standing() == Some(Standing::Equal))
+            && at_release.all(|metric| metric.candidate == metric.released)
+    }
+
+    /// Returns whether the anchor has no results, or none that a deciding check can use.
+    pub fn lacks_anchor_results(&self) -> bool {
+        let is_usable = self
+            .anchor
+            .as_ref()
+            .is_some_and(|it| it.examples.is_some_and(|count| it.error_rows < count));
+        !is_usable || self.deciding_margins().flat_map(anchor_conditions).any(is_untested_anchor)
+    }
+
+    fn deciding_margins(&self) -> impl Iterator<Item = &CheckRecord> {
+        let checks = self.checks.iter().zip(&self.spec.checks);
+        checks
+            .filter(|(_, spec)| spec.margin.is_some() && spec.on_fail == OnFail::Reject)
+            .map(|(check, _)| check)
+    }
+}
+
+fn anchor_conditions(check: &CheckRecord) -> impl Iterator<Item = &ConditionRecord> {
+    check.conditions.iter().filter(|it| it.kind == ConditionKind::AnchorMargin)
+}
+
+fn is_untested_anchor(condition: &ConditionRecord) -> bool {
+    condition.kind == ConditionKind::AnchorMargin && condition.verdict == Verdict::CannotTest
+}
+
+/// Compares the candidate with the anchor's last results, on the examples that have not changed since.
+pub(super) fn evaluate_on_last_results(
+    condition: &ConditionSpec<'_>,
+    candidate: &Recipe<'_>,
+    anchor: &Recipe<'_>,
+) -> Result<Vec<ConditionRecord>, String> {
+    // Without labels, the IDs alone say which examples are unchanged.
+    let has_same_data = true;
+    let (old, new) =
+        unchanged_examples(table_of(anchor.first)?, table_of(candidate.first)?, has_same_data)?;
+    let (own, earlier) = (reduce_seeds(candidate, &new), reduce_seeds(anchor, &old));
+    let (candidate, anchor) =
+        recipe("candidate", &own).zip(recipe("anchor", &earlier)).ok_or("a side has no results")?;
+
+    let (table, anchor_table) =
+        comparable_tables(candidate.first, anchor.first, Tolerance::Evaluation)?;
+    Ok(evaluate_per_slice(condition, (table, &candidate), Some((anchor_table, &anchor))))
+}
+
+/// Replaces the conditions for which not even the anchor's last results are of use by one question.
+pub(super) fn ask_about_lost_anchor(
+    input: &GateInput<'_>,
+    checks: &mut [CheckRecord],
+) -> Option<Remark> {
+    if input.spec.anchor_evaluation != BaselineEvaluation::Earlier {
+        return None;
+    }
+
+    let mut is_lost = false;
+    for check in checks.iter_mut().filter(|check| check.conditions.iter().any(is_untested_anchor)) {
+        check.conditions.retain(|it| it.kind != ConditionKind::AnchorMargin);
+        is_lost |= check.on_fail == OnFail::Reject;
+    }
+    let text = "The anchor cannot be evaluated, and has no earlier results for today's examples. An approval \
+                makes this release the anchor.";
+    is_lost.then(|| Remark::warning("the anchor has no results", text))
+}

@@ -1,0 +1,62 @@
+//! Asks a person if a change may have given the two models different tests, and the results cannot tell.
+
+use super::comparability::table_of;
+use super::decide::results_of;
+use super::differences::name_list;
+use super::input::{GateInput, ReleasedResults, Side};
+use super::remark::Remark;
+use super::spec::{GateSpec, OnFail};
+use super::test_changes::ExampleDifferences;
+use super::unchanged_examples::unchanged_examples;
+use super::unchanged_model::scores_alike;
+
+pub(super) fn test_questions(input: &GateInput<'_>, released: &ReleasedResults) -> Vec<Remark> {
+    let margins =
+        input.spec.checks.iter().filter(|it| it.margin.is_some() && it.on_fail == OnFail::Reject);
+    let differs_from =
+        |side: &Side| margins.clone().any(|it| !scores_alike(input.candidate, side, &it.metric));
+    let Some(champion) = results_of(input.champion) else { return Vec::new() };
+    let (helpers, producers) = (&released.since.changed_helpers, &released.since.changed_producers);
+    if helpers.is_empty() && producers.is_empty() || !differs_from(&released.side) {
+        return Vec::new();
+    }
+
+    let mut questions = Vec::new();
+    if !helpers.is_empty() && differs_from(champion) {
+        let text = format!(
+            "The scores changed together with {}, which the test imports and the champion has in its old form. \
+             List it under `test.files` if it scores, or under the training's `code:` if it belongs to the model.",
+            name_list(helpers)
+        );
+        questions.push(Remark::warning("the two models may be scored differently", text));
+    }
+    if !producers.is_empty()
+        && let Some(cause) = hidden_harm(input.spec, released, champion)
+    {
+        let text = format!(
+            "The code that produces the test's input has changed ({}), and {cause}. Check that the new input \
+             still suits the champion.",
+            name_list(producers)
+        );
+        questions.push(Remark::warning("the new test input may not suit the champion", text));
+    }
+    questions
+}
+
+/// Says why the comparison with its release could miss that today's test input has harmed the champion.
+fn hidden_harm(
+    spec: &GateSpec,
+    released: &ReleasedResults,
+    champion: &Side,
+) -> Option<&'static str> {
+    let (then, now) = (table_of(&released.side).ok()?, table_of(champion).ok()?);
+    if unchanged_examples(then, now, released.has_same_data).is_err() {
+        return Some("no example is known to be the same as at the champion's release");
+    }
+
+    let is_rescored = || {
+        ExampleDifferences::between(&released.side, champion, spec).is_ok_and(|it| it.rescored > 0)
+    };
+    (released.since.has_other_test_changes && is_rescored())
+        .then_some("so have the champion's scores and another part of the test")
+}
