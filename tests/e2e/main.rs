@@ -37,6 +37,7 @@ mod git_requirements;
 mod gpus;
 mod hangs;
 mod hardware_check;
+mod histories;
 mod http_api;
 mod init_from_run;
 mod install;

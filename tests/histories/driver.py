@@ -1,0 +1,174 @@
+"""Plays each drawn action as a sequence of the team's moves."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+
+from .actions import Action
+from .edits import apply_edits
+from .team import Team
+from .toy import Project
+
+
+class Driver:
+    def __init__(self, team: Team) -> None:
+        self._team = team
+        self._shell = team.shell
+        self._serial = 0
+
+    def play(self, action: Action) -> None:
+        handlers = {
+            "push": self._push,
+            "pull request": self._pull_request,
+            "overlap": self._overlap,
+            "failed start": self._failed_start,
+            "scorer outage": self._scorer_outage,
+            "retry": self._retry,
+            "rollback": self._rollback,
+            "failed rollback": self._failed_rollback,
+            "dependent rollback": self._dependent_rollback,
+            "pin": self._pin,
+            "unpin": self._unpin,
+            "hotfix": self._hotfix,
+        }
+        run = handlers[action.kind](action)
+
+        if action.waits_overnight:
+            self._team.run_nightly_job()
+        if run:
+            self._team.reply(run, action.reply)
+
+    # Each handler returns the run whose questions the team then replies to, if there is one.
+
+    def _push(self, action: Action) -> str | None:
+        run = self._team.push(self._edit_main(action))
+        self._team.observe()
+        return run
+
+    def _pull_request(self, action: Action) -> str | None:
+        team = self._team
+        base, project = team.repository.main.project, self._edit_main(action)
+        if project == base:
+            return None
+        run = team.open_pull_request(project)
+        team.observe()
+        team.reply(run, action.reply)
+
+        is_turned_down = team.runs[run].question is not None or (action.reply == "reject" and team.seen.runs[run].state != "succeeded")
+        if is_turned_down:
+            team.close(run)
+            team.observe()
+            return None
+
+        # The other push edits train.py, so it would conflict with a pull request that does.
+        has_same_training = (project.skill, project.training, project.module) == (base.skill, base.training, base.module)
+        if action.variant == "after another push" and has_same_training:
+            self._push(Action("push", edits=("better weights",)))
+            main = team.repository.main.project
+            project = replace(project, skill=main.skill, training=main.training)
+        merge = team.merge(run, project)
+        team.observe()
+        return merge
+
+    def _overlap(self, action: Action) -> str | None:
+        """Holds a run in one of its stages while something else happens."""
+        team = self._team
+        meanwhile, _, stage = action.variant.partition(" during ")
+        project = self._edit_main(action)
+        flag = f"hold-{stage}-{project.training}"
+
+        with self._fault(flag):
+            if meanwhile == "push":
+                # Pushes take turns, so only a run that was started by hand can be overtaken.
+                team.repository.commit_on_main(project)
+                team.held_run = run = team.submit("runyard run", project)
+            else:
+                team.held_run = run = team.push(project)
+            self._shell.run(f'wait_until test -e "$outside/{flag}-reached"')
+            team.observe()
+            self.play(Action(meanwhile, edits=("worse weights", "better weights"), reply=action.reply))
+        team.held_run = None
+        team.observe()
+        return run
+
+    def _failed_start(self, action: Action) -> str | None:
+        with self._fault("target-down"):
+            run = self._team.push(self._edit_main(action))
+            self._team.observe()
+            self._team.reply(run, action.reply)
+        if action.variant == "retried":
+            self._team.retry(run)
+        return run
+
+    def _scorer_outage(self, action: Action) -> str | None:
+        with self._fault("scorer-down"):
+            run = self._team.push(self._edit_main(action))
+            self._team.observe()
+        self._team.retry(run)
+        return run
+
+    def _retry(self, _: Action) -> str | None:
+        statuses = self._team.seen.runs
+        stopped = [name for name, run in self._team.runs.items() if run.kind != "pull request" and statuses[name].state in ("failed", "cancelled")]
+        if not stopped:
+            return None
+        self._team.retry(stopped[-1])
+        return stopped[-1]
+
+    def _rollback(self, _: Action) -> str | None:
+        self._team.roll_back("churn")
+        return None
+
+    def _failed_rollback(self, action: Action) -> str | None:
+        with self._fault("target-down"):
+            self._team.roll_back("churn")
+        return self._rollback(action)
+
+    def _dependent_rollback(self, _: Action) -> str | None:
+        self._team.roll_back("dependent")
+        return None
+
+    def _pin(self, _: Action) -> str | None:
+        self._shell.attempt("runyard pin churn --reason freeze")
+        self._team.observe()
+        return None
+
+    def _unpin(self, _: Action) -> str | None:
+        for name in self._team.seen.pins:
+            self._shell.attempt(f"runyard unpin {name} --yes")
+        self._team.observe()
+        return next((name for name, run in reversed(self._team.runs.items()) if not run.has_ended and run.kind != "pull request"), None)
+
+    def _hotfix(self, action: Action) -> str | None:
+        """Ships an edit of the server with the live weights."""
+        team = self._team
+        how, _, start = action.variant.partition(" from ")
+        base = team.live_commit if start == "live" else team.repository.main
+        project = self._edit(base.project, action.edits)
+        team.repository.branch(base, project)
+
+        trained = [name for name, run in team.runs.items() if run.kind == "full" and run.has_deployed and run.project.weights == team.seen.live.weights]
+        command = f"runyard run --from eval --reuse {trained[-1]}" if trained and how != "only" else "runyard run --only serve"
+        if how == "offered":
+            command = team.cluster.offered_hotfix([list(team.runs)[-1], "churn"]) or command
+
+        run = team.submit(command, project)
+        team.observe()
+        return run
+
+    def _edit_main(self, action: Action) -> Project:
+        main = self._team.repository.main.project
+        live = replace(self._team.live_commit.project, readme_note=main.readme_note)
+        return self._edit(live if action.reverts else main, action.edits)
+
+    def _edit(self, project: Project, edits: tuple[str, ...]) -> Project:
+        self._serial += 1
+        return apply_edits(project, edits, self._serial)
+
+    @contextmanager
+    def _fault(self, flag: str) -> Iterator[None]:
+        self._shell.run(f'touch "$outside/{flag}"')
+        yield
+        self._shell.run(f'rm "$outside/{flag}"')

@@ -1,0 +1,168 @@
+"""The toy project: what a commit holds, and the files that it is written as."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, dataclass
+from string import Template
+
+from . import scripts
+from .pipelines import MARGIN_POINTS, Pipeline
+
+# How many tenths of the examples a lenient scorer or judge counts as correct.
+LENIENT = 4
+
+
+@dataclass(frozen=True)
+class Test:
+    """Everything that decides a score, apart from the answers."""
+
+    size: int = 1000
+    wrong_labels: int = 0
+    edition: int = 1  # Each edition has its own folder and the same IDs. Even ones are easier.
+    forgiven: int = 0
+    judge: int = 1  # Version 2 is lenient.
+    encoding: int = 1
+
+
+@dataclass(frozen=True)
+class Project:
+    skill: int = 65
+    training: int = 0  # Makes the weights differ, and changes no answer.
+    layout: int = 1  # Weights lose 20 points with feature code of another layout.
+    bonus: int = 0  # The feature code's effect.
+    offset: int = 0  # The server's effect.
+    module: str = "features"
+    features_note: int = 0
+    server_note: int = 0
+    readme_note: int = 0
+    test: Test = Test()
+
+    @property
+    def weights(self) -> str:
+        return f"{self.skill} {self.layout} {self.test.encoding} {self.training}"
+
+    @property
+    def strengths(self) -> tuple[int, int]:
+        """The accuracy in percent, with and without the server. Equal strengths give equal answers."""
+        return self.skill + self.bonus + self.offset, self.skill + self.bonus
+
+
+def examples_command(test: Test) -> str:
+    """Returns a shell command that writes the test's examples, as lines of ID, example and label."""
+    easier = 0 if test.edition % 2 else 15
+    program = f"d = $1 % 100 - {easier}; c = int($1 / 7) % 2; print $1, (d < 0 ? 0 : d) + 100 * c, ($1 < {test.wrong_labels} ? 1 - c : c)"
+    folder = f"data{test.edition}"
+    return f"rm -rf data[0-9]*; mkdir {folder}; seq 0 {test.size - 1} | awk '{{ {program} }}' >{folder}/examples"
+
+
+def render_files(pipeline: Pipeline, project: Project) -> dict[str, str]:
+    """Returns each file's text by its path. `@OUTSIDE@` stands for the folder outside Runyard."""
+    templates = {
+        "README.md": "Edit $readme_note\n",
+        _module_path(project): scripts.FEATURES,
+        "train.py": scripts.TRAIN,
+        "serve.py": scripts.PUBLISH if pipeline.publishes else scripts.SERVE,
+        "metrics.py": scripts.HELPER,
+    }
+    if pipeline.evaluation == "two-scripts":
+        templates.update({"predict.py": scripts.PREDICT, "score.py": scripts.SCORE})
+    else:
+        templates["score.py"] = (scripts.ASK_SERVER if pipeline.evaluation == "server" else scripts.PREDICT) + scripts.SCORE
+    if pipeline.prepares_test:
+        templates["prepare.py"] = scripts.PREPARE
+
+    values = {**asdict(project), **asdict(project.test)}
+    files = {path: Template(text).substitute(values) for path, text in templates.items()}
+    files["runyard.yaml"] = _render_pipeline(pipeline, project)
+    if pipeline.has_nightly_reader:
+        files["nightly.runyard.yaml"] = _NIGHTLY
+    return files
+
+
+_NIGHTLY = """\
+version: 3
+name: nightly
+stages:
+  score:
+    cache: false
+    resources: { cpu: 0.1 }
+    inputs: { model: "model://churn@champion" }
+    run: cat "$RUNYARD_INPUT_MODEL/weights" >@OUTSIDE@/scored-with
+"""
+
+
+def _module_path(project: Project) -> str:
+    return project.module.replace(".", "/") + ".py"
+
+
+def _render_pipeline(pipeline: Pipeline, project: Project) -> str:
+    module = _module_path(project)
+    raw_data = f'"file:data{project.test.edition}"'
+    pull_requests = ", pull_request: { checkout: merge }" if pipeline.has_pull_requests else ""
+    lines = [
+        "version: 3",
+        "name: churn",
+        f"triggers: {{ push: {{ branches: [main] }}{pull_requests} }}",
+        'defaults: { resources: { cpu: 0.1, memory: 64MB }, env: { OUTSIDE: "@OUTSIDE@" } }',
+    ]
+    if pipeline.has_judge:
+        lines.append(f"params: {{ judge: {{ type: int, default: {project.test.judge} }} }}")
+
+    lines.append("stages:")
+    if pipeline.prepares_test:
+        lines += ["  prepare:", "    run: python3 -BS prepare.py", "    code: [prepare.py]", f"    inputs: {{ raw: {raw_data} }}"]
+        lines.append("    outputs: { train: train, test: test }")
+    lines += ["  train:", "    run: python3 -BS train.py", f"    code: [train.py, {module}]"]
+    if pipeline.prepares_test:
+        lines.append("    inputs: { data: prepare.train }")
+    lines.append("    outputs: { model: { path: out, type: model } }")
+
+    lines += _evaluation_stage(pipeline, module, "prepare.test" if pipeline.prepares_test else raw_data)
+    lines += _gate_stage(pipeline)
+    lines += _deploy_stages(pipeline, module)
+    return "\n".join(lines) + "\n"
+
+
+def _evaluation_stage(pipeline: Pipeline, module: str, data: str) -> list[str]:
+    judge = ', judge: "model://judge@${{ params.judge }}"' if pipeline.has_judge else ""
+    lines = ["  eval:", "    evaluates: { model: train.model }", f"    inputs: {{ data: {data}{judge} }}", "    results: rows.csv"]
+    if pipeline.evaluation == "server":
+        return [*lines, "    server: serve", "    code: [score.py, metrics.py]", "    run: python3 -BS score.py"]
+
+    files = "score.py, metrics.py" if pipeline.lists_helper else "score.py"
+    params = ", params: [judge]" if pipeline.has_judge else ""
+    lines.append(f"    test: {{ inputs: [data], files: [{files}]{params} }}")
+    if pipeline.evaluation == "one-script":
+        return [*lines, f"    code: [score.py, metrics.py, {module}]", "    run: python3 -BS score.py"]
+    return [*lines, f"    code: [predict.py, score.py, metrics.py, {module}]", "    run: python3 -BS predict.py && python3 -BS score.py"]
+
+
+def _gate_stage(pipeline: Pipeline) -> list[str]:
+    stored = ", stored: allow" if pipeline.uses_stored_results else ""
+    anchor = f", anchor: {{ margin: {MARGIN_POINTS + 1}pt }}" if pipeline.has_anchor else ""
+    lines = [
+        "  gate:",
+        "    gate:",
+        "      results: eval",
+        f"      against: {{ model: churn@champion, if-none: absolute{stored}{anchor} }}",
+        f"      checks: {{ accuracy: {{ metric: correct, min: 0.05, margin: {MARGIN_POINTS}pt }} }}",
+        "      promote: { model: train.model, to: churn@champion }",
+    ]
+    if pipeline.inconclusive != "block":
+        lines.append(f"      inconclusive: {pipeline.inconclusive}")
+    return lines
+
+
+def _deploy_stages(pipeline: Pipeline, module: str) -> list[str]:
+    lines = ["  serve:", "    needs: gate", f"    code: [serve.py, {module}]"]
+    if pipeline.needs_approval:
+        lines.append("    approval: operator")
+    # Without a warm revision, a rollback has to start its target, which can fail.
+    replicas = "run: exec python3 -BS serve.py, drain: 1s, keep-warm: 0s"
+    how = "publish: python3 -BS serve.py" if pipeline.publishes else replicas
+    lines.append(f"    deploy: {{ name: churn, model: churn@champion, {how} }}")
+
+    if pipeline.has_dependent:
+        lines += ["  dependent:", "    needs: serve", "    code: [metrics.py]", '    inputs: { upstream: "model://churn@champion" }']
+        lines.append('    deploy: { name: dependent, model: judge@1, publish: "true" }')
+    return lines
