@@ -107,7 +107,10 @@ pub fn committed_copy(
     evaluation: &Stage,
     model: Digest,
 ) -> Option<String> {
-    let (code, model) = (code_of(snapshots, run)?, snapshots.listing(&run.project, model)?);
+    let (mut code, model) = (code_of(snapshots, run)?, snapshots.listing(&run.project, model)?);
+    // A file that the training copies into the model, such as its configuration, is not out of date.
+    let contents = BTreeSet::from_iter(model.iter().map(|file| &file.chunks));
+    code.retain(|file| !contents.contains(&file.chunks));
     let places = &evaluation.definitions().last()?.model_places;
     let copy = model_places::committed_copy(
         places,

@@ -183,6 +183,13 @@ pub(crate) const V6: u32 = 6;
 /// * A run that reuses the champion's weights is a hotfix: it waits once, at its gate, and keeps every pin.
 /// * A run that deploys without its gate records the whole pipeline, and waits for an operator if it
 ///   changes a file that the server shares with the training.
+/// * A failed rollback returns its aliases to the serving revision, and a rollback leaves an input's alias
+///   that another deployment serves. A run without a gate on an alias pins its settled version.
+/// * Verdicts record their basis. Repositories keep each branch's last verdict and their pull requests'
+///   accepted ones, which settle equal verdicts. A waiting gate's reason includes its verdict.
+/// * A retry repeats the evaluations that had error rows.
+/// * A release's evaluation has the automatic anchor. An approved run with the champion's weights replaces it.
+/// * A pipeline has `ignore-warnings`, and the warnings about its gates and evaluations.
 pub(crate) const V7: u32 = 7;
 
 pub(crate) const NEWEST: u32 = V7;

@@ -113,7 +113,7 @@ fn pin_holds_through_a_restart_until_it_is_removed() {
 
     says(&cluster, &["rollback", "shop"], "shop is pinned");
     let formatted = repo.publish(&cluster, "main", &[("layers.py", "WIDTH = 0\n")]).run();
-    wait_for_output(&cluster, &["why", &formatted], "runyard run --only");
+    wait_for_output(&cluster, &["why", &formatted], "runyard run --from eval --reuse app-1");
     cluster.cli(cluster.root(), &["storage", "gc", "--grace", "0"]).exits(0);
     cluster.kill(COORDINATOR);
     cluster.start(COORDINATOR);

@@ -59,9 +59,16 @@ fn failed_shard_of_the_champion_is_named_and_nothing_is_promoted() {
     let script = format!(
         "{COPY_SHARD}; [ $RUNYARD_MATRIX_SHARD = a ] || cat \"$RUNYARD_INPUT_MODEL/vocabulary\""
     );
-    let second = project.run(&[("eval.sh", &script), ("model/vocabulary", "cat")], REJECTED);
+    let better = rows(0..500, 50);
+    let second = project.run(
+        &[("eval.sh", &script), ("model/vocabulary", "cat"), ("model/a.csv", &better)],
+        REJECTED,
+    );
     assert_gate_says(&second, &["failed to evaluate the champion", "churn-2/eval.champion[1]"]);
     assert_eq!(project.champion(), 1);
+
+    // With the champion's released scores, nothing is left to compare.
+    run(&project, 100, 500, PASSED);
 }
 
 #[test]

@@ -9,6 +9,8 @@ const ROOTS: &[&str] = &[
     "Ancestor.File",
     "Ancestor.Remote",
     "Archive.manifest",
+    "AutomaticAnchor.released_by",
+    "AutomaticAnchor.scored_by",
     "CheckpointPart.root",
     "DatasetVersion.root",
     "GateOutcome.record",
@@ -68,6 +70,9 @@ const NOT_ROOTS: &[(&str, &str)] = &[
     ("SweepOrigin.cache_key", "the key of an action object"),
     ("Task.content_key", "the key of an action object"),
     ("Token.hash", "the hash of a secret"),
+    ("VerdictAnswer.comparison", "it only identifies a verdict"),
+    ("VerdictBasis.candidate", "it only identifies a verdict"),
+    ("VerdictBasis.comparison", "it only identifies a verdict"),
 ];
 
 /// Returns `Type.field` or `Enum.Variant` for each member of a type in `source` that has a digest.

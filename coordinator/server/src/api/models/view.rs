@@ -145,7 +145,10 @@ pub(crate) fn gate(ctx: &ServerContext, state: &State, task: &Task) -> v1::GateV
     // Why this gate moved no alias. `no_promote` says why the whole run may move none.
     view.not_promoted = gate.not_promoted.clone().unwrap_or_default();
     view.overridden = gate.overridden.as_ref().map(gate_override::to_message);
-    view.override_command = gate_override::command_line(state, &task.key).unwrap_or_default();
+    // A pull request's gate is skipped if its verdict is that of the base, and then needs nobody.
+    if task.state != runyard_state::entity::TaskState::Skipped {
+        view.override_command = gate_override::command_line(state, &task.key).unwrap_or_default();
+    }
     view.record = gate.record.to_string();
     view.approver = gate.approver.clone().unwrap_or_default();
     if !gate.reason.is_empty() {

@@ -84,7 +84,7 @@ fn commented_stages_are_valid_once_uncommented() {
 fn model_is_the_only_candidate_or_named() {
     for (code, written, flag, expected) in [
         ("", "out/w.json loss.png", "", Ok(("out", "out"))),
-        ("", "a.json b.json", "", Ok(("\"{a.json,b.json}\"", "\".\""))),
+        ("", "a.json b.json", "", Ok(("\"{a.json,b.json}*\"", "\".\""))),
         ("m/x.py", "m/clf.pkl logs/a.txt", "", Ok(("m/clf.pkl", "m"))),
         ("runs/x.py", "runs/2026-01-05/m.pt", "", Ok(("\"runs/[0-9]*\"", "runs"))),
         ("", "a/m.pt b/m.pt", "./b/m.pt", Ok(("b", "b"))),

@@ -17,10 +17,12 @@ use crate::api::runs::{deploy_notes, kept_files};
 /// tells why nothing was deployed, else the last. A trial never determines it, unless there are only
 /// trials.
 pub(super) fn decisive_task<'a, 'b>(state: &State, tasks: &'b [&'a Task]) -> Option<&'b &'a Task> {
-    // A baseline's evaluation explains no success, even if it has failed.
+    // A baseline's failed evaluation explains no success.
     let is_beside_success = |task: &Task| {
         let run = task.key.run().and_then(|run| state.run(&task.key.project, run));
-        run.is_some_and(|run| run.state == RunState::Succeeded) && task.variant.is_some()
+        run.is_some_and(|run| run.state == RunState::Succeeded)
+            && task.variant.is_some()
+            && task.state != TaskState::Succeeded
     };
     let has_others = tasks.iter().any(|task| !is_beside_success(task));
     let non_trials = || {
