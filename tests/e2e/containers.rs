@@ -8,6 +8,7 @@ pub(crate) mod images;
 mod isolation;
 pub(crate) mod podman;
 mod preemption;
+mod project_users;
 mod root_squash;
 mod rootless;
 mod serving;

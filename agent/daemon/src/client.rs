@@ -22,6 +22,9 @@ pub(crate) struct CoordinatorClient {
     pub(crate) prefetches: PrefetchQueue,
     /// Whether a session is open. Only the session sets it.
     pub(crate) connected: watch::Sender<bool>,
+    /// The address at which other nodes reach this one. Each session sets it before its hello, so it is
+    /// empty only while no worker can start.
+    pub(crate) node_address: watch::Sender<String>,
 }
 
 impl CoordinatorClient {
@@ -32,6 +35,7 @@ impl CoordinatorClient {
             transfers: TransferPool::new(Handle::current()),
             prefetches: PrefetchQueue::new(),
             connected: watch::Sender::new(false),
+            node_address: watch::Sender::default(),
         }
     }
 

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use runyard_devices::GpuPolicy;
 use runyard_transport::token::JoinToken;
 use runyard_types::{ByteSize, CpuMilli, NodeName, Taint};
 use tokio::sync::{mpsc, watch};
@@ -49,6 +50,8 @@ pub struct AgentConfig {
     pub node: NodeName,
     /// Number of simulated devices to offer instead of the host's real ones.
     pub simulated_devices: Option<u32>,
+    /// Which real GPUs are offered, and when they are busy.
+    pub gpu_policy: GpuPolicy,
     /// CPU to offer. `None` offers all that this process may use.
     pub cpu: Option<CpuMilli>,
     /// Memory to offer. `None` offers all of the host's memory.
@@ -124,6 +127,7 @@ impl AgentConfig {
             join_token: None,
             node,
             simulated_devices: None,
+            gpu_policy: GpuPolicy::default(),
             cpu: None,
             memory: None,
             labels: BTreeMap::new(),
@@ -152,8 +156,13 @@ impl AgentConfig {
         }
     }
 
-    /// Returns the address at which other nodes reach this one, or `127.0.0.1` if it is unknown.
-    pub(crate) fn advertised_address(&self) -> &str {
-        self.address.as_deref().unwrap_or("127.0.0.1")
+    /// Returns the URL of the gateway on `listen`, if one is configured or the gateway uses TLS.
+    pub(crate) fn public_gateway_url(
+        &self,
+        listen: SocketAddr,
+        node_address: &str,
+    ) -> Option<GatewayUrl> {
+        let default = || GatewayUrl::https(listen, node_address);
+        self.gateway_url.clone().or_else(|| self.gateway_certificate.is_some().then(default))
     }
 }

@@ -75,13 +75,35 @@ impl GatewayTls {
         Arc::new(config)
     }
 
-    /// Renews or reloads the certificate of the gateway at `url` until the agent stops.
-    pub(crate) async fn keep_current(self, url: GatewayUrl, client: Arc<CoordinatorClient>) {
+    /// Renews or reloads the certificate until the agent stops. `url_at` gives the gateway's URL for an
+    /// address of the node.
+    pub(crate) async fn keep_current(
+        self,
+        url_at: impl Fn(&str) -> Option<GatewayUrl>,
+        client: Arc<CoordinatorClient>,
+    ) {
+        let mut address = client.node_address.subscribe();
+        loop {
+            let Some(url) = url_at(&address.borrow_and_update()) else { return };
+            // Cancel-safe: the next round gets the certificate again. Biased, so that none is requested
+            // for an old address.
+            tokio::select! {
+                biased;
+                Ok(()) = address.changed() => {}
+                () = self.keep_current_for(&url, &client) => return,
+            }
+        }
+    }
+
+    async fn keep_current_for(&self, url: &GatewayUrl, client: &CoordinatorClient) {
         if self.is_from_cluster {
-            return cluster::renew_periodically(&client, &self.files, url.host(), &self.current)
+            return cluster::renew_periodically(client, &self.files, url.host(), &self.current)
                 .await;
         }
-        if self.current.get().is_some_and(|certified| !is_valid_for(&certified, url.host())) {
+        let has_address = !client.node_address.borrow().is_empty();
+        if has_address
+            && self.current.get().is_some_and(|certified| !is_valid_for(&certified, url.host()))
+        {
             tracing::warn!(%url, "the gateway's certificate is not valid for its URL; set --gateway-url");
         }
 

@@ -27,7 +27,7 @@ use crate::client::CoordinatorClient;
 use crate::config::{AgentConfig, AgentPhase};
 use crate::containers::{self, ContainerManager, ImageTracker};
 use crate::error::AgentError;
-use crate::gateway_tls::{GatewayTls, GatewayUrl};
+use crate::gateway_tls::GatewayTls;
 use crate::gpus;
 use crate::health::{self, NodePressure, metrics};
 use crate::inbox::ReconcilerInbox;
@@ -63,7 +63,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 /// Fails only during startup, for example if another agent uses the state directory, the join token
 /// is rejected, or the binary cannot run as a shim. Once running, the agent waits for an
 /// unreachable cluster.
-pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(), AgentError> {
+pub async fn run(config: AgentConfig, stop: CancellationToken) -> Result<(), AgentError> {
     let dir = StateDir::open(&config.state_dir)?;
     let paths = dir.paths.clone();
     // Before joining, so that a wrong file is reported while the join token is still unused.
@@ -81,13 +81,10 @@ pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(),
         () = config.drain_and_exit.cancelled() => return Ok(()),
     };
     persisted.save(&paths)?;
-    if config.address.is_none() {
-        config.address = Some(session::local_route_address(&addresses));
-    }
     let target = ClusterTarget::for_agent(&addresses, &identity)?;
 
     // First, because it serves from its stored routes and needs nothing that follows.
-    let gateway = start_gateway(&mut config, &paths, tls.as_ref()).await?;
+    let gateway = start_gateway(&config, &paths, tls.as_ref()).await?;
     let host = blocking({
         let (config, paths) = (config.clone(), paths.clone());
         move || HostServices::open(&config, &paths)
@@ -198,13 +195,16 @@ fn start_services(
     if let Some(listener) = metrics_listener {
         tasks.spawn_io("metrics", metrics::serve(agent.metrics_context(), tasks.clone(), listener));
     }
-    if let Some((tls, url)) = tls.zip(config.gateway_url.clone()) {
-        tasks.spawn("gateway-tls", tls.keep_current(url, agent.client.clone()));
+    if let Some((tls, gateway)) = tls.zip(agent.gateway.as_ref()) {
+        let (config, listen) = (config.clone(), gateway.address());
+        let url_at = move |address: &str| config.public_gateway_url(listen, address);
+        tasks.spawn("gateway-tls", tls.keep_current(url_at, agent.client.clone()));
     }
     if let Some(gateway) = &agent.gateway {
         let uploads = capture_upload::run(gateway.capture_spools(), agent.client.clone());
         tasks.spawn_io("capture-upload", uploads);
     }
+    tasks.spawn("loopback-replicas", worker::stop_loopback_replicas(agent.worker_context()));
     tasks.spawn("input-prefetch", crate::input_prefetch::run(agent.worker_context()));
     tasks.spawn_io("mlflow", mlflow::serve(agent.mlflow_context(), mlflow_listener));
 
@@ -212,9 +212,9 @@ fn start_services(
     tasks.spawn("engine", containers::poll_for_engine(agent.stores.containers.clone()));
 }
 
-/// Starts the gateway if the node has one. With TLS, also fills in its default URL.
+/// Starts the gateway if the node has one.
 async fn start_gateway(
-    config: &mut AgentConfig,
+    config: &AgentConfig,
     paths: &AgentPaths,
     tls: Option<&GatewayTls>,
 ) -> Result<Option<Gateway>, AgentError> {
@@ -237,13 +237,7 @@ async fn start_gateway(
     options.tls = tls.map(GatewayTls::server_config);
     options.boot_id = runyard_runtime::clock::boot_id();
     options.leaving = config.drain_and_exit.clone();
-    let gateway = Gateway::start(options).await?;
-
-    if tls.is_some() && config.gateway_url.is_none() {
-        config.gateway_url =
-            Some(GatewayUrl::https(gateway.address(), config.advertised_address()));
-    }
-    Ok(Some(gateway))
+    Ok(Some(Gateway::start(options).await?))
 }
 
 /// Finds the workers that an earlier agent process left. Blocks.

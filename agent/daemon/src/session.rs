@@ -7,6 +7,7 @@ mod git_lookup;
 mod heartbeat;
 mod hello;
 mod join;
+mod node_address;
 pub(crate) mod renewal;
 mod replay;
 mod requests;
@@ -21,7 +22,7 @@ use runyard_gateway::Gateway;
 
 use heartbeat::HeartbeatConfig;
 pub(crate) use heartbeat::{HeartbeatContext, start as start_heartbeat};
-pub(crate) use hello::{StaticInventory, local_route_address};
+pub(crate) use hello::StaticInventory;
 pub(crate) use join::{JoinedIdentity, load_or_join};
 pub(crate) use requests::RequestHandlers;
 pub(crate) use stream::{CoordinatorSession, run};

@@ -18,7 +18,7 @@ mod vulnerabilities;
 
 pub use command::{
     BindMount, ContainerError, ContainerSpec, NetworkMode, PublishedPort, container_user,
-    published_port,
+    published_address, published_port,
 };
 pub use engine::{ContainerEngine, EngineError, EngineUnavailable};
 pub use exec::{ContainerExec, ExecProcesses};

@@ -29,6 +29,7 @@ mod container_env;
 mod container_stop;
 mod control;
 mod event_loop;
+mod host_shutdown;
 mod keeper;
 mod mounts;
 mod namespaces;

@@ -55,15 +55,19 @@ pub enum ExitReason {
     Timeout,
     /// The stage never started. `error` has the reason.
     NotStarted,
+    /// The shim got SIGTERM from outside the stage, as at a shutdown or a logout.
+    HostShutdown,
 }
 
 impl ExitReason {
-    const ALL: [(Self, &str); 5] = [
+    const ALL: [(Self, &str); 6] = [
         (Self::Exit, "exit"),
         (Self::Stopped, "stopped"),
         (Self::LeaseExpired, "deadline"),
         (Self::Timeout, "timeout"),
         (Self::NotStarted, "not-started"),
+        // Older agents reject an unknown reason, so the key `stopped-by` tells the two apart.
+        (Self::HostShutdown, "stopped"),
     ];
 
     /// Returns the value used in the status file.
@@ -105,6 +109,9 @@ impl ExitStatus {
             put("signal", &signal);
         }
         put("reason", &self.reason.as_str());
+        if self.reason == ExitReason::HostShutdown {
+            put("stopped-by", &"host");
+        }
         if let Some(error) = &self.error {
             put("error", error);
         }
@@ -141,6 +148,7 @@ impl ExitStatus {
                     let entry = ExitReason::ALL.iter().find(|(_, word)| *word == value);
                     (status.reason, _) = *entry.ok_or(corrupt(line))?;
                 }
+                "stopped-by" if value == "host" => status.reason = ExitReason::HostShutdown,
                 "error" => status.error = Some(unescape(value)),
                 "oom-kills" => status.oom_kills = number()?,
                 "peak-memory-bytes" => status.peak_memory_bytes = number()?,
@@ -202,6 +210,14 @@ mod tests {
         }
         let newer = text.replace("end\n", "later 1\nend\n");
         assert_eq!(ExitStatus::decode(&newer).expect("unknown keys are skipped"), status);
+    }
+
+    #[test]
+    fn host_shutdown_is_a_stop_to_an_older_agent() {
+        let status = ExitStatus { reason: ExitReason::HostShutdown, ..ExitStatus::default() };
+        let reason = |text: &str| ExitStatus::decode(text).expect("valid").reason;
+        assert_eq!(reason(&status.encode()), ExitReason::HostShutdown);
+        assert_eq!(reason(&status.encode().replace("stopped-by", "unknown")), ExitReason::Stopped);
     }
 
     #[test]

@@ -1,7 +1,5 @@
 //! Builds the inventory of resources that this node offers in its hello, and watches it for changes.
 
-use std::net::{ToSocketAddrs, UdpSocket};
-
 use runyard_proto::{agent as wire, v1};
 use runyard_runtime::container::{ContainerEngine, EngineUnavailable};
 use runyard_runtime::environment::find_python;
@@ -44,7 +42,11 @@ impl StaticInventory {
     /// Builds the full inventory message for the leader.
     pub(crate) fn to_message(&self, ctx: &SessionContext) -> wire::Inventory {
         let config = &ctx.config;
-        let address = config.advertised_address().to_owned();
+        let address = ctx.client.node_address.borrow().clone();
+        let gateway_url = ctx
+            .gateway
+            .as_ref()
+            .and_then(|gateway| config.public_gateway_url(gateway.address(), &address));
         let gateway = ctx.gateway.as_ref().map(|gateway| {
             let listen = gateway.address();
             if listen.ip().is_unspecified() {
@@ -63,7 +65,7 @@ impl StaticInventory {
             isolation: describe_isolation(ctx),
             address,
             gateway: gateway.unwrap_or_default(),
-            gateway_url: config.gateway_url.as_ref().map(ToString::to_string).unwrap_or_default(),
+            gateway_url: gateway_url.as_ref().map(ToString::to_string).unwrap_or_default(),
             platform: self.platform.clone(),
             containers: ctx.containers.engine_name(),
             mounts: config.mounts.iter().map(|path| path.display().to_string()).collect(),
@@ -132,30 +134,12 @@ fn describe_isolation(ctx: &SessionContext) -> String {
     format!("{text}; {users}; containers: {containers}")
 }
 
-/// Returns the local address of the route to the coordinators, without sending any packet to them.
-pub(crate) fn local_route_address(coordinator_addresses: &[String]) -> String {
-    let local = coordinator_addresses.iter().find_map(|text| {
-        let text = text.trim().trim_start_matches("https://").trim_end_matches('/');
-        let with_port = format!("{text}:7443");
-        let coordinator =
-            text.to_socket_addrs().or_else(|_| with_port.to_socket_addrs()).ok()?.next()?;
-        let wildcard = if coordinator.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
-        let socket = UdpSocket::bind(wildcard).ok()?;
-        socket.connect(coordinator).ok()?;
-        socket.local_addr().ok()
-    });
-    local.map_or_else(|| "127.0.0.1".into(), |address| address.ip().to_string())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn host_memory_and_own_address_are_detected() {
+    fn host_memory_is_detected() {
         assert!(host_memory_bytes() > 64 << 20);
-        assert_eq!(local_route_address(&["127.0.0.1:7443".into()]), "127.0.0.1");
-        assert!(!local_route_address(&["https://localhost:1/".into()]).is_empty());
-        assert_eq!(local_route_address(&[]), "127.0.0.1");
     }
 }

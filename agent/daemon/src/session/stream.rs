@@ -23,7 +23,9 @@ use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 use super::hello::InventoryChanges;
-use super::{HeartbeatConfig, RequestHandlers, SessionContext, StaticInventory, drain, routes};
+use super::{
+    HeartbeatConfig, RequestHandlers, SessionContext, StaticInventory, drain, node_address, routes,
+};
 use crate::gpus;
 use crate::health::NodePressure;
 use crate::state_dir::PersistedAgentState;
@@ -108,6 +110,7 @@ impl CoordinatorSession {
         // Subscribe before connecting, so that a concurrent renewal is not missed.
         let mut renewals = self.ctx.client.channels.renewals();
         let channel = self.connect().await?;
+        node_address::refresh(&self.ctx, &self.target).await?;
 
         let (sender, receiver) = mpsc::channel(OUTGOING_MAX);
         self.advance_session_counter();

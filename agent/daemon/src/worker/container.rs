@@ -49,8 +49,8 @@ pub(super) fn image(spec: &DesiredSpec) -> Result<Option<ImageRef>, WorkerFailur
 pub(super) struct ContainerCommand<'a> {
     pub(super) argv: Vec<OsString>,
     pub(super) env: Vec<(OsString, OsString)>,
-    /// See [`root_squash_user`].
-    pub(super) squash_user: Option<&'a Account>,
+    /// See [`user_for_mounts`].
+    pub(super) user: Option<&'a Account>,
     /// Mounts besides the workspace and the inputs.
     pub(super) caches: Vec<BindMount>,
 }
@@ -64,11 +64,11 @@ pub(super) fn shim_spec(
     command: ContainerCommand<'_>,
     limits: CgroupLimits,
 ) -> Result<WorkerSpec, WorkerFailure> {
-    let ContainerCommand { argv, mut env, squash_user, caches } = command;
+    let ContainerCommand { argv, mut env, user, caches } = command;
     let engine = ctx.stores.containers.engine()?;
     let workspace = worker.workspace(&ctx.paths);
-    if let Some(account) = squash_user {
-        tracing::info!(worker = %worker.key, user = account.name, "file server denies root access to a mount; running the container as the stage user");
+    if let Some(account) = user {
+        tracing::info!(worker = %worker.key, user = account.name, "running the container as the stage user because of its mounts");
         workspace
             .set_owner(&account.user)
             .map_err(|error| WorkerFailure::system_error_from(&error))?;
@@ -107,7 +107,7 @@ pub(super) fn shim_spec(
         fixed_container_port(&spec).map_or(NetworkMode::Host, |port| NetworkMode::Private {
             port,
             host_address: SocketAddrV4::new(
-                server_bind_address(ctx.address_for(worker)),
+                server_bind_address(&ctx.address_for(worker)),
                 prepared.port,
             ),
         });
@@ -125,7 +125,7 @@ pub(super) fn shim_spec(
         tmp: &workspace.tmp(),
         network,
         gpus: spec.devices.iter().filter(is_real).cloned().collect(),
-        user: squash_user.map(|account| &account.user),
+        user: user.map(|account| &account.user),
         memory_bytes: Some(memory_bytes).filter(|bytes| *bytes > 0),
         cpu_milli: cpu_share_milli(&spec),
         pids_max: limits.pids.unwrap_or(PIDS_MAX),
@@ -150,15 +150,20 @@ pub(super) fn shim_spec(
 }
 
 /// Returns the project's stage user if the container must run as that user. Containers normally run
-/// as root, which can install anything, but a file server may deny root access to a mount (root
-/// squash).
-pub(super) fn root_squash_user<'a>(
+/// as root, which can install anything. But root could read other projects' files under a mount, and a
+/// file server may deny it access (root squash).
+pub(super) fn user_for_mounts<'a>(
     ctx: &'a WorkerContext,
     worker: &WorkerHandle,
     prepared: &PreparedWorker,
 ) -> Option<&'a Account> {
     let user = ctx.stage_user(worker)?;
-    prepared.mounts.iter().any(|(host, _)| has_root_squash(host)).then_some(user)
+    let has_project_users = !ctx.config.stage_users.projects.is_empty();
+    prepared
+        .mounts
+        .iter()
+        .any(|(host, _)| has_project_users || has_root_squash(host))
+        .then_some(user)
 }
 
 /// Returns whether a file system treats root as an ordinary user. Denied write access counts too,

@@ -55,8 +55,12 @@ impl WorkerContext {
     }
 
     /// Returns the address at which the worker's clients reach this node.
-    pub(super) fn address_for(&self, job: &WorkerHandle) -> &str {
-        if job.is_evaluation_server() { "127.0.0.1" } else { self.config.advertised_address() }
+    pub(super) fn address_for(&self, job: &WorkerHandle) -> String {
+        if job.is_evaluation_server() {
+            "127.0.0.1".into()
+        } else {
+            self.client.node_address.borrow().clone()
+        }
     }
 
     pub(super) fn blobs(&self, job: &WorkerHandle) -> WorkerBlobs {

@@ -3,6 +3,8 @@
 //! An input has either a `root`, the digest of its tree, or a `mount`, its host path. `hub` is set
 //! for a Hugging Face repository, and `version` for a dataset version that stays on its mount.
 
+use std::io::ErrorKind;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use runyard_blobs::cache::RECENT_USE_MS;
@@ -208,6 +210,7 @@ async fn mount(
     let host_path = PathBuf::from(&input.mount);
     let allowed = ctx.config.mounts.clone();
     let user = ctx.stage_user(job).cloned();
+    let is_container = !job.spec().image.is_empty();
 
     // `at` is the input's path in the working directory. Without it, the stage gets the host path.
     let link = if input.at.is_empty() {
@@ -231,7 +234,18 @@ async fn mount(
         // A file server may deny root but allow the stage user.
         let canonical = match &user {
             Some(user) => user
-                .with_fs_identity(check)
+                .with_fs_identity(|| {
+                    let canonical = check()?;
+                    // A container may run as root, which the kernel would not refuse.
+                    if is_container && is_access_denied(&canonical) {
+                        return Err(WorkerFailure::user_failure(format!(
+                            "input `{name}`: the stage user `{}` may not read `mount:{}`; give that user access",
+                            user.name,
+                            host_path.display()
+                        )));
+                    }
+                    Ok(canonical)
+                })
                 .map_err(|error| WorkerFailure::system_error(error.to_string()))??,
             None => check()?,
         };
@@ -281,6 +295,14 @@ fn check_mount(
 ) -> Result<PathBuf, WorkerFailure> {
     canonical_allowed_path(host_path, allowed)
         .map_err(|reason| WorkerFailure::system_error(format!("input `{name}`: {reason}")))
+}
+
+/// Returns whether this thread may not read a file, or not both list and enter a directory.
+fn is_access_denied(path: &Path) -> bool {
+    let path = if path.is_dir() { path.join(".") } else { path.to_owned() };
+    // Opening a named pipe would block.
+    let opened = std::fs::File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path);
+    opened.is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
 }
 
 #[cfg(test)]

@@ -156,6 +156,12 @@ pub(super) fn classify_failure(
                 reason: "stopped on request".into(),
             });
         }
+        ExitReason::HostShutdown => {
+            return Some(WorkerFailure::system_error(
+                "the host went down while the worker was running (SIGTERM from a shutdown, a logout or an \
+                 administrator)",
+            ));
+        }
         ExitReason::LeaseExpired => {
             let text = "lease expired: the node could not reach the cluster in time";
             return Some(WorkerFailure::system_error(text));
@@ -295,6 +301,7 @@ mod tests {
             (because(ExitReason::Timeout), Cause::Failure, "timed out after 90m"),
             (because(ExitReason::Stopped), Cause::Cancelled, "stopped on request"),
             (because(ExitReason::LeaseExpired), Cause::Error, "lease"),
+            (ExitStatus { reason: ExitReason::HostShutdown, ..code(0) }, Cause::Error, "went down"),
             (absent, Cause::Error, "no such file"),
             (ExitStatus::default(), Cause::Error, "neither"),
         ] {

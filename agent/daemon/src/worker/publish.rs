@@ -10,6 +10,7 @@ use std::sync::Arc;
 use runyard_agent_core::CoreInput;
 use runyard_devices::health::WorkloadImpact;
 use runyard_proto::agent::{WorkerReport, WorkerSpec};
+use runyard_runtime::ExitReason;
 use runyard_transport::task::blocking;
 use runyard_types::{Cause, Outcome};
 
@@ -285,6 +286,7 @@ fn determine_outcome(
 
     let device_error = devices.fault;
     let mut outcome = evaluation_server::failure(ctx, worker, status.ended_ms)
+        .filter(|_| status.reason != ExitReason::HostShutdown)
         .unwrap_or_else(|| outcome::outcome(&status, spec, was_stop_requested));
     if !was_stop_requested {
         outcome = gpu_share::adjust_outcome(outcome, &ctx.paths, worker, status.ended_ms);

@@ -127,6 +127,14 @@ impl WorkerRegistry {
         workers.map(|worker| worker.key.clone()).collect()
     }
 
+    /// Returns the replicas that run a server.
+    pub(super) fn serving_replicas(&self) -> Vec<Arc<WorkerHandle>> {
+        let serves = |worker: &&Arc<WorkerHandle>| {
+            worker.spec().serve.as_ref().is_some_and(|serve| !serve.publishes)
+        };
+        self.lock().values().filter(serves).cloned().collect()
+    }
+
     /// Maps each container image to the workers that use it.
     pub(crate) fn image_users(&self) -> BTreeMap<String, Vec<String>> {
         let mut users: BTreeMap<String, Vec<String>> = BTreeMap::new();

@@ -167,7 +167,7 @@ fn shim_spec(
     let account = if image.is_none() { ctx.stage_user(worker) } else { None };
     let home = account.map(|account| ctx.paths.home(account, &ctx.config.stage_users));
     let user = match image {
-        Some(_) => container::root_squash_user(ctx, worker, prepared),
+        Some(_) => container::user_for_mounts(ctx, worker, prepared),
         None => account,
     };
 
@@ -177,14 +177,15 @@ fn shim_spec(
         None
     } else {
         // With no device excluded, these are the device files of all GPUs.
-        gpu_numbers(&spec, &ctx.devices.inventory(), ctx.devices.files_of_other_devices(&[]))
+        let all_files = ctx.devices.files_of_other_devices(&[]);
+        gpu_numbers(&spec, &ctx.devices.host_devices(), all_files, ctx.host.isolation.device_limits)
     };
     let node = NodeEnvContext {
         library_variables: &libraries.variables,
         numbered_devices: gpus.as_ref().map(|gpus| gpus.uuids.as_slice()),
         private_tmp: ctx.host.isolation.private_tmp || image.is_some(),
         is_container: image.is_some(),
-        address: ctx.address_for(worker),
+        address: &ctx.address_for(worker),
         user: account.map(|account| account.name.as_str()).zip(home.as_deref()),
         own_addr: &desired.own_addr,
         master_addr: &desired.master_addr,
@@ -235,12 +236,7 @@ fn shim_spec(
                 &libraries.image_defaults,
                 gpus.as_ref(),
             );
-            let command = container::ContainerCommand {
-                argv,
-                env,
-                squash_user: user,
-                caches: libraries.mounts,
-            };
+            let command = container::ContainerCommand { argv, env, user, caches: libraries.mounts };
             container::shim_spec(ctx, worker, prepared, image, command, limits)?
         }
     };

@@ -160,8 +160,11 @@ impl ContainerEngine {
         argv.add(format!("--env={WORKER_MARKER}={}", container.worker_uid));
 
         argv.add("--cap-drop=all");
-        for capability in CAPABILITIES {
-            argv.add(format!("--cap-add={capability}"));
+        // Podman would give them to any user, who could then read every file of a mount.
+        if container.user.is_none_or(|user| user.uid == 0) {
+            for capability in CAPABILITIES {
+                argv.add(format!("--cap-add={capability}"));
+            }
         }
         // Disable SELinux labels, because a workspace cannot be relabelled for each stage. The rest
         // of the isolation still applies.
@@ -291,6 +294,12 @@ pub fn published_port(argv: &[OsString]) -> Option<PublishedPort> {
     let mut parts = option_value(argv, PUBLISH_OPTION)?.rsplit(':');
     let mut port = || parts.next()?.parse().ok();
     Some(PublishedPort { container_port: port()?, host_port: port()? })
+}
+
+/// Extracts the host address of the [published port](published_port) from an engine command line.
+pub fn published_address(argv: &[OsString]) -> Option<SocketAddrV4> {
+    let (address, _container_port) = option_value(argv, PUBLISH_OPTION)?.rsplit_once(':')?;
+    address.parse().ok()
 }
 
 /// Returns the value of an engine option in a command built by [`ContainerEngine::command`],
@@ -490,6 +499,10 @@ mod tests {
                 found(private.clone(), "podman"),
                 Some(PublishedPort { container_port: 80, host_port: 40123 })
             );
+            let argv = ["/usr/bin/podman".into()]
+                .into_iter()
+                .chain(private[1..].iter().map(OsString::from));
+            assert_eq!(published_address(&argv.collect::<Vec<_>>()), Some(at));
             assert_eq!(found(private, "sh"), None, "no engine of ours");
             let shared = words(kind, |container| container.argv.push("--publish=1:2".into()));
             let shared = shared.expect("a command");
@@ -509,6 +522,7 @@ mod tests {
             arguments
         };
         let named = of(Some(&STAGES));
+        assert!(!named.iter().any(|word| word.starts_with("--cap-add")), "{named:?}");
         for word in ["--user=998:996", "--group-add=996", "--group-add=44", "--cpu-shares=2560"] {
             assert!(named.contains(&word.to_owned()), "{word} is missing: {named:?}");
         }

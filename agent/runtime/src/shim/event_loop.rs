@@ -7,7 +7,7 @@
 use std::ffi::CString;
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -26,6 +26,7 @@ use super::closed_devices::stage_variables;
 use super::container_env;
 use super::container_stop::ContainerProcesses;
 use super::control::{ControlSocket, ShimCommand};
+use super::host_shutdown;
 use super::mounts;
 use super::namespaces::{NamespaceLevel, ShimSetup};
 use super::stage::StageCommand;
@@ -151,7 +152,12 @@ impl<'a> ShimLoop<'a> {
     /// returns once it is released, with no process left.
     ///
     /// `buffer` is the read buffer. It first serves as the stack of the stage's process until exec.
-    pub(super) fn run(mut self, single_threaded: SingleThreaded, buffer: &mut [u8]) -> ExitStatus {
+    pub(super) fn run(
+        mut self,
+        single_threaded: SingleThreaded,
+        agent_socket: BorrowedFd<'_>,
+        buffer: &mut [u8],
+    ) -> ExitStatus {
         let (planned, limits) = (&self.spec.cgroups, &self.spec.limits);
         let mut cgroups = WorkerCgroups::create(planned, limits, &mut self.isolation_report);
         if self.is_container_client() {
@@ -197,6 +203,7 @@ impl<'a> ShimLoop<'a> {
             self.poll_once(&signals, buffer, timeouts.into_iter().flatten().min());
         }
 
+        self.wait_for_late_sigterm(&signals, agent_socket, buffer);
         let status = self.finish(&cgroups);
         // Do this after writing the status, because inspecting a process that is stuck in the
         // kernel may block.
@@ -205,7 +212,8 @@ impl<'a> ShimLoop<'a> {
         status
     }
 
-    /// Sets up the stage's mounts and starts it. Returns a descriptor that reports child exits.
+    /// Sets up the stage's mounts and starts it. Returns a descriptor that reports child exits and
+    /// SIGTERM.
     fn start_stage(
         &mut self,
         single_threaded: SingleThreaded,
@@ -226,6 +234,8 @@ impl<'a> ShimLoop<'a> {
 
         let mut mask = SigSet::empty();
         mask.add(Signal::SIGCHLD);
+        // The shim ignores SIGTERM, but a blocked signal is queued regardless.
+        mask.add(Signal::SIGTERM);
         let signals = mask
             .thread_block()
             .and_then(|()| {
@@ -292,7 +302,7 @@ impl<'a> ShimLoop<'a> {
 
     /// Waits at most `timeout_ms` milliseconds for events, and handles them.
     fn poll_once(&mut self, signals: &SignalFd, buffer: &mut [u8], timeout_ms: Option<u64>) {
-        let (ready_outputs, child_ended, control_ready) = {
+        let (ready_outputs, has_signal, control_ready) = {
             let mut fds: Vec<PollFd<'_>> = Vec::with_capacity(8);
             let readable = |fd| PollFd::new(fd, PollFlags::POLLIN);
             fds.push(readable(signals.as_fd()));
@@ -316,15 +326,15 @@ impl<'a> ShimLoop<'a> {
         };
 
         self.read_outputs(&ready_outputs, buffer);
-        if ready_outputs.contains(&true) && !child_ended && self.main_exit.is_none() {
+        if ready_outputs.contains(&true) && !has_signal && self.main_exit.is_none() {
             self.pause_to_batch_output(signals);
         }
 
-        if child_ended {
-            let _ = signals.read_signal();
+        if has_signal && host_shutdown::read_signals(signals, self.level) {
+            self.on_host_shutdown();
         }
         // An exiting main process closes its pipes, and can usually be reaped a moment later.
-        if child_ended || self.outputs.is_empty() || self.main_exit.is_some() {
+        if has_signal || self.outputs.is_empty() || self.main_exit.is_some() {
             self.reap();
         }
 
@@ -333,6 +343,40 @@ impl<'a> ShimLoop<'a> {
             // machine was suspended.
             self.enforce_deadlines(boottime_ms());
             self.handle_control_commands();
+        }
+    }
+
+    /// Records the shutdown and starts the grace period, unless the stage is already being stopped.
+    /// The stage gets its own SIGTERM from the host, and a second one could interrupt its handler.
+    fn on_host_shutdown(&mut self) {
+        if self.reason != ExitReason::Exit {
+            return;
+        }
+
+        self.reason = ExitReason::HostShutdown;
+        if self.main_exit.is_none() {
+            self.kill_at = Some(boottime_ms().saturating_add(self.spec.grace_ms));
+        }
+    }
+
+    /// Gives a shutdown that has ended the stage the time to reach the shim.
+    fn wait_for_late_sigterm(
+        &mut self,
+        signals: &SignalFd,
+        agent_socket: BorrowedFd<'_>,
+        buffer: &mut [u8],
+    ) {
+        let Some((wait_status, _)) = self.main_exit else { return };
+        let now = boottime_ms();
+        let run_time_ms = now.saturating_sub(self.started_boottime_ms);
+        let until = now + host_shutdown::wait_ms(wait_status, run_time_ms, agent_socket);
+
+        while self.reason == ExitReason::Exit {
+            let remaining_ms = until.saturating_sub(boottime_ms());
+            self.poll_once(signals, buffer, Some(remaining_ms));
+            if remaining_ms == 0 {
+                break;
+            }
         }
     }
 

@@ -118,6 +118,7 @@ pub(crate) fn run_keeper(
                     dir,
                     reply,
                     secrets.as_ref(),
+                    socket.as_fd(),
                     &mut buffer,
                 );
             }

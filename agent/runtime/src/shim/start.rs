@@ -2,6 +2,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
+use std::os::fd::BorrowedFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
@@ -32,6 +33,7 @@ pub(super) fn run_worker(
     dir: &Path,
     mut reply: &File,
     secrets: Option<&File>,
+    agent_socket: BorrowedFd<'_>,
     buffer: &mut [u8],
 ) {
     let mut respond = |text: String| drop(reply.write_all(text.as_bytes()));
@@ -54,9 +56,11 @@ pub(super) fn run_worker(
 
     let started_ms = clock::utc_ms();
     let status = match control {
-        Ok(control) => {
-            ShimLoop::new(setup, &spec, secrets, control, started_ms).run(single_threaded, buffer)
-        }
+        Ok(control) => ShimLoop::new(setup, &spec, secrets, control, started_ms).run(
+            single_threaded,
+            agent_socket,
+            buffer,
+        ),
         Err(error) => not_started_status(format!("{}: {error}", dir.display()), started_ms),
     };
 
