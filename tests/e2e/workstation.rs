@@ -24,7 +24,7 @@ struct WorkstationUser {
 impl WorkstationUser {
     fn new() -> Self {
         let home = tempfile::tempdir().expect("a directory");
-        DriverScenario::of([FakeGpu::new(0)]).write(&home.path().join("scene.json"));
+        DriverScenario::of([0, 1].map(FakeGpu::new)).write(&home.path().join("scene.json"));
         write_files(home.path(), &[("code/train.sh", "echo started; exec sleep 600")]);
         Self { _sweeper: ProcessSweeper::of(home.path()), home }
     }
@@ -75,7 +75,7 @@ fn assert_says(output: &CliOutput, text: &str) {
 fn workstation_has_the_hosts_gpus_and_its_stage_survives_an_upgrade() {
     let user = WorkstationUser::new();
     assert_says(&user.cli("run -- true").exits(3), "`runyard dev --workstation`");
-    for flags in ["--stop", "--stop --gpus 1", "--workstation --gpus 1"] {
+    for flags in ["--stop", "--stop --gpus 1", "--workstation --gpus 1", "--use-gpus 0"] {
         user.cli(&format!("dev {flags}")).exits(3);
     }
 
@@ -111,6 +111,13 @@ fn workstation_has_the_hosts_gpus_and_its_stage_survives_an_upgrade() {
     assert_eq!(start().json()["page"], page);
     assert!(user.pids().iter().all(|pid| !pids.contains(pid)));
     in_stage("test -e first-attempt");
+
+    // Later starts remember the selection.
+    user.cli("dev --workstation --use-gpus 0,7 --gpu-busy-process 1GiB").exits(0);
+    let listed = user.cli("dev --workstation").exits(0).stdout;
+    for text in ["1: NVIDIA H100 80GB HBM3, not offered: left out by", "an unknown GPU: 7"] {
+        assert!(listed.contains(text), "{listed}");
+    }
 
     assert_says(&user.cli("dev --workstation --stop").exits(6), &format!("lab/{run}"));
     assert_says(&user.cli("dev --workstation --stop --yes").exits(0), &format!("{run}: cancelled"));

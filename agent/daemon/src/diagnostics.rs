@@ -19,6 +19,7 @@ use runyard_runtime::{Account, Isolation, Launcher};
 use runyard_support::{error_chain, wall_ms};
 use runyard_transport::task::{BlockingError, blocking};
 
+pub use gpus::describe_absent_gpus;
 pub use host::{check_open_files, check_python, first_output_line};
 
 use crate::client::CoordinatorClient;
@@ -26,7 +27,7 @@ use crate::config::AgentConfig;
 use crate::containers::ContainerManager;
 use crate::input_sharing::InputSharing;
 use crate::stage_users::StageUsers;
-use crate::state_dir::{AGENT_FILE, AgentPaths, DEVICES_FILE, PersistedAgentState};
+use crate::state_dir::{AGENT_FILE, AgentPaths, PersistedAgentState};
 use crate::worker::ProcessHost;
 
 /// The parts of a running agent that the checks inspect.
@@ -61,12 +62,7 @@ pub async fn check_host(dir: &Path) -> Vec<HostCheck> {
     checks.push(run_check("disk speed", move || disk::check(&state_dir)).await);
     checks.push(run_check("isolation", probe_isolation).await);
 
-    let node_name = "";
-    let devices_config = runyard_devices::DevicesConfig {
-        health_records_file: Some(dir.join(DEVICES_FILE)),
-        is_read_only: true,
-        ..runyard_devices::DevicesConfig::from_environment(node_name)
-    };
+    let devices_config = gpus::read_only_config(dir);
     let devices = match blocking(move || DeviceManager::open(&devices_config)).await {
         Ok(opened) => opened.map(Arc::new).map_err(|error| gpus::unusable_driver_check(&error)),
         Err(error) => Err(task_failure("GPUs", &error)),

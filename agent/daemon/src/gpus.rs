@@ -2,6 +2,7 @@
 
 mod checks;
 mod inventory;
+pub(crate) mod policy_file;
 
 pub(crate) use checks::{check_idle_devices, self_test_released_devices};
 pub(crate) use inventory::inventory;

@@ -171,7 +171,6 @@ impl From<SelfTestResult> for CheckOutcome {
             }
             SelfTestResult::Wrong { detail } => Self::with_symptom(Symptom::WrongResults, detail),
             SelfTestResult::Failed { reason } => Self::with_symptom(Symptom::CheckFails, reason),
-            SelfTestResult::NoCuda { reason } => Self::with_symptom(Symptom::NoCuda, reason),
             SelfTestResult::CudaNotReady { reason } => {
                 Self::with_symptom(Symptom::CudaNotReady, reason)
             }

@@ -15,7 +15,7 @@ pub struct DeviceInfo {
     pub uuid: String,
     /// The model name reported by the driver, or `simulated-gpu`.
     pub model: String,
-    /// Total device memory, if the driver reports it.
+    /// Total device memory, if known. For a GPU without memory of its own, the host's.
     pub memory: Option<ByteSize>,
     /// Whether the device is simulated rather than real hardware.
     pub simulated: bool,
@@ -181,4 +181,7 @@ pub struct DeviceProcess {
     pub pid: u32,
     /// `None` if the driver does not report it, as inside containers.
     pub memory_used: Option<ByteSize>,
+    /// Whether the process also draws, like a browser or a desktop's compositor.
+    #[serde(default)]
+    pub is_graphics: bool,
 }

@@ -22,6 +22,7 @@ use crate::kernel_log::{self, DeviceErrorCount, KernelLog};
 use crate::monitor::{self, DeviceSource};
 use crate::monitor_event::MonitorEvent;
 use crate::monitor_state::MonitorShared;
+use crate::policy::GpuPolicy;
 use crate::registry::DeviceRegistry;
 use crate::simulated::SimulatedDevices;
 use crate::usage::{UsageAccumulator, WorkerDeviceUsage};
@@ -72,6 +73,8 @@ pub struct DevicesConfig {
     pub simulated_count: Option<u32>,
     /// The memory size of each simulated device.
     pub simulated_memory: ByteSize,
+    /// Which real devices are offered, and when they are busy.
+    pub policy: GpuPolicy,
     /// The node name, used to give simulated devices different UUIDs on each node.
     pub node: String,
     /// Path of the NVML library, if not the system default.
@@ -103,6 +106,7 @@ impl DevicesConfig {
         Self {
             simulated_count: None,
             simulated_memory: ByteSize(16 << 30),
+            policy: GpuPolicy::default(),
             node: node.into(),
             nvml_library: path_from(NVML_LIB_VARIABLE),
             cuda_library: path_from(CUDA_LIB_VARIABLE),
@@ -171,6 +175,9 @@ impl DeviceManager {
 
         let records = if is_real { config.health_records_file.clone() } else { None };
         let mut registry = DeviceRegistry::load(records, logged_errors, now());
+        if is_real {
+            registry.policy = config.policy.clone();
+        }
         let probes_cuda = is_real && !config.is_read_only;
         registry.last_cuda_probes = probes_cuda.then(BTreeMap::new);
         let registry = if config.is_read_only { registry.without_persistence() } else { registry };
@@ -224,9 +231,32 @@ impl DeviceManager {
         }
     }
 
-    /// Returns all devices, in the driver's order.
+    /// Returns the selected devices, and others that a worker still holds, in the driver's order.
     pub fn inventory(&self) -> Vec<DeviceInfo> {
+        let state = self.shared.lock();
+        let mut devices = state.registry.inventory();
+        devices.retain(|info| info.held_by.is_some() || state.registry.is_selected(info));
+        devices
+    }
+
+    /// Returns all devices, selected or not, in the driver's order.
+    pub fn host_devices(&self) -> Vec<DeviceInfo> {
         self.shared.lock().registry.inventory()
+    }
+
+    /// Returns the policy in effect.
+    pub fn policy(&self) -> GpuPolicy {
+        self.shared.lock().registry.policy.clone()
+    }
+
+    /// Returns the selection's names that denote no device, or several.
+    pub fn unmatched_names(&self) -> Vec<String> {
+        self.shared.lock().registry.unmatched_names()
+    }
+
+    /// Returns the driver's reason for not starting. A host without its library has none.
+    pub fn driver_error(&self) -> Option<String> {
+        self.shared.lock().registry.driver_error.clone()
     }
 
     /// Returns whether `uuid` denotes a simulated device. Also works for a device that is not
@@ -287,8 +317,8 @@ impl DeviceManager {
         self.shared.lock().registry.worker_usage(worker)
     }
 
-    /// Returns the processes on a device at the last poll, with a description of what occupies it.
-    /// Returns `None` if the device is empty or its state is unknown.
+    /// Returns the processes that occupied a device at the last poll, by the policy's limits, with a
+    /// description of the use. Returns `None` if nothing occupies it or its state is unknown.
     pub fn occupying_processes(&self, uuid: &str) -> Option<(Vec<DeviceProcess>, String)> {
         self.shared.lock().registry.occupying_processes(uuid)
     }
@@ -335,7 +365,7 @@ impl DeviceManager {
     /// ones. Returns `None` if the log is unreadable.
     pub fn past_errors(&self) -> Option<Vec<DeviceErrorCount>> {
         let mut log = KernelLog::open(&self.kernel_log)?;
-        Some(kernel_log::count_errors(&mut log, &self.inventory()))
+        Some(kernel_log::count_errors(&mut log, &self.host_devices()))
     }
 
     /// Returns whether a device is cordoned and a passing self-test would clear that. Only a test

@@ -33,12 +33,10 @@ pub enum Symptom {
     CheckFails,
     /// The self-test timed out.
     CheckHangs,
-    /// CUDA fails to initialize for the device.
-    NoCuda,
     /// Host-to-device copies are slower than any PCIe slot should allow.
     SlowCopies,
-    /// CUDA fails to initialize because of the host: the NVSwitch fabric is not up, or the library
-    /// does not match the kernel driver.
+    /// CUDA fails to initialize for the device.
+    #[serde(alias = "NoCuda")]
     CudaNotReady,
     /// The driver's recovery action for the device is anything but a reboot.
     ResetRequired,
@@ -417,21 +415,12 @@ pub const RULES: &[HealthRule] = &[
         source: RuleSource::Runyard,
     },
     HealthRule {
-        symptom: Symptom::NoCuda,
-        summary: "CUDA cannot start on the device",
-        action: HealthAction::Warn,
-        impact: WorkloadImpact::Unaffected,
-        cleared_by: ClearCondition::SelfTestPassed,
-        remedy: "reboot the host after a driver upgrade; check that the agent may open `/dev/nvidia*`",
-        source: RuleSource::Runyard,
-    },
-    HealthRule {
         symptom: Symptom::CudaNotReady,
-        summary: "the host is not ready for CUDA",
+        summary: "CUDA cannot start on the device",
         action: HealthAction::Cordon,
         impact: WorkloadImpact::FailureExcused,
         cleared_by: ClearCondition::CudaStarts,
-        remedy: "start `nvidia-fabricmanager` on an NVSwitch system; reboot the host after a driver upgrade",
+        remedy: "reboot the host after a driver upgrade; reload the module `nvidia_uvm` after a suspend; start `nvidia-fabricmanager` on an NVSwitch system; check that the agent may open `/dev/nvidia*`",
         source: RuleSource::Runyard,
     },
     HealthRule {
@@ -502,7 +491,6 @@ impl fmt::Display for Symptom {
             Self::WrongResults => f.write_str("check: wrong results"),
             Self::CheckFails => f.write_str("check: error"),
             Self::CheckHangs => f.write_str("check: timeout"),
-            Self::NoCuda => f.write_str("check: no CUDA"),
             Self::SlowCopies => f.write_str("check: slow copies"),
             Self::CudaNotReady => f.write_str("CUDA not ready"),
             Self::ResetRequired => f.write_str("reset required"),

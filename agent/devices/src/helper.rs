@@ -69,6 +69,8 @@ pub(crate) fn serve(library: Option<PathBuf>) {
     let nvml = match nvml::open(library.as_deref()) {
         Ok(nvml) => nvml,
         Err(error) => {
+            // If the first request met a closed pipe, the agent would discard this answer.
+            let _ = requests.recv();
             let is_library_error =
                 matches!(error, NvmlError::LibloadingError(_) | NvmlError::FailedToLoadSymbol(_));
             return send_message(&HelperMessage::NoDriver {

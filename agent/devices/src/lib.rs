@@ -28,7 +28,9 @@ mod nvml;
 mod nvml_fields;
 mod occupancy;
 mod pci;
+mod policy;
 mod registry;
+mod selection;
 mod self_test;
 mod simulated;
 mod usage;
@@ -44,5 +46,7 @@ pub use devices::{
 pub use dispatch::dispatch;
 pub use holders::SharedDeviceReading;
 pub use kernel_log::DeviceErrorCount;
+pub use policy::GpuPolicy;
+pub use selection::GpuSelection;
 pub use usage::{DeviceUse, WorkerDeviceUsage};
 pub use utilization::UtilizationWindow;

@@ -33,6 +33,7 @@ pub(crate) fn run(
     // The response deadline of the poll in flight, if any.
     let mut response_deadline: Option<Instant> = None;
     let mut occupancy = OccupancyTracker::default();
+    let policy = shared.lock().registry.policy.clone();
 
     loop {
         let wake_at = response_deadline.unwrap_or(next_poll);
@@ -47,7 +48,7 @@ pub(crate) fn run(
                     HelperMessage::Devices(polled) => {
                         driver.record_response();
                         response_deadline = None;
-                        let occupants = occupancy.find_occupants(helper_id, &polled);
+                        let occupants = occupancy.find_occupants(&policy, &polled);
                         shared
                             .finish_poll(|registry| registry.apply_poll(polled, occupants, now()));
                         shared.persist();

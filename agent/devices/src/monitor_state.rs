@@ -109,6 +109,7 @@ impl MonitorShared {
         tracing::debug!(why = reason, "no NVIDIA driver; this node offers no devices");
         self.update(|state| {
             state.library_error = is_library_error.then(|| reason.to_owned());
+            state.registry.driver_error = (!is_library_error).then(|| reason.to_owned());
             state.registry.record_unresponsive(reason, now());
             state.polls_done = state.polls_started;
         });

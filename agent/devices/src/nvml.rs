@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use nix::sys::sysinfo::sysinfo;
 use nvml_wrapper::bitmasks::device::ThrottleReasons;
 use nvml_wrapper::enum_wrappers::device::{
     Clock, EccCounter, MemoryError, TemperatureSensor, TopologyLevel,
@@ -24,9 +25,6 @@ use crate::{DeviceInfo, DeviceProcess, DeviceSample, device_files};
 const POLLS_PER_REFRESH: u32 = 30;
 /// An upper bound on the number of NVLinks of any device.
 const NVLINKS_MAX: u32 = 36;
-/// A process that both draws and computes is taken for part of a desktop, such as a browser or a
-/// screen sharing service, if it uses less memory than this.
-const DESKTOP_PROCESS_MAX: ByteSize = ByteSize(512 << 20);
 
 /// The state of a device's NVLinks, which takes several driver calls per link to read.
 #[derive(Debug, Clone, Copy)]
@@ -95,7 +93,14 @@ impl NvmlReader {
             let Ok(device) = self.nvml.device_by_index(index) else { continue };
             let Ok(uuid) = device.uuid() else { continue };
             let memory = legacy_nvml::memory(self.nvml, &device);
-            let total = memory.as_ref().ok().map(|memory| memory.total);
+            let total = match &memory {
+                Ok(memory) => Some(memory.total),
+                // A GPU without memory of its own, such as a DGX Spark's, uses the host's.
+                Err(NvmlError::NotSupported) => {
+                    sysinfo().ok().map(|host| ByteSize(host.ram_total()))
+                }
+                Err(_) => None,
+            };
             // Also skip a device that has fallen off the bus.
             let Some(sample) = read_sample(&device, uuid.clone(), memory, at) else { continue };
 
@@ -327,22 +332,20 @@ fn processes(
     device: &Device<'_>,
     used: Option<ByteSize>,
 ) -> (Option<Vec<DeviceProcess>>, Option<ByteSize>) {
-    let Ok(mut compute) = legacy_nvml::compute_processes(device) else { return (None, None) };
+    let Ok(compute) = legacy_nvml::compute_processes(device) else { return (None, None) };
     // Graphics processes, such as a desktop, do not make the device busy, but their memory counts
     // as attributed.
     let mut graphics = legacy_nvml::graphics_processes(device).unwrap_or_default();
 
-    // A process that does both, such as a training with a rendered simulation, appears in both
-    // lists. Keep it in one.
-    compute.retain(|info| {
-        graphics.iter().all(|other| other.pid != info.pid)
-            || process_memory(info).is_none_or(|bytes| bytes >= DESKTOP_PROCESS_MAX)
-    });
-    graphics.retain(|info| compute.iter().all(|other| other.pid != info.pid));
-
-    let process =
-        |info: &ProcessInfo| DeviceProcess { pid: info.pid, memory_used: process_memory(info) };
+    let process = |info: &ProcessInfo| DeviceProcess {
+        pid: info.pid,
+        memory_used: process_memory(info),
+        is_graphics: graphics.iter().any(|other| other.pid == info.pid),
+    };
     let processes: Vec<DeviceProcess> = compute.iter().map(process).collect();
+
+    // A process that computes and draws appears in both lists. Count its memory once.
+    graphics.retain(|info| compute.iter().all(|other| other.pid != info.pid));
     let attributed: Option<u64> =
         compute.iter().chain(&graphics).map(|info| process_memory(info).map(ByteSize::get)).sum();
     (

@@ -7,6 +7,7 @@
 //! A sample whose time is 0 is a placeholder for a device that this agent has not read yet.
 
 mod cuda_readiness;
+mod selected;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -19,6 +20,7 @@ use crate::health::{HealthAction, HealthRecord, HealthVerdict, Symptom, Workload
 use crate::holders::{DeviceHolder, DeviceHolders};
 use crate::kernel_log::LoggedXid;
 use crate::occupancy::DeviceOccupants;
+use crate::policy::GpuPolicy;
 use crate::usage::WorkerDeviceUsage;
 use crate::{DeviceCheck, DeviceInfo, DeviceProcess, DeviceSample, DeviceShare, HealthStatus};
 
@@ -39,6 +41,12 @@ const SHARES_UNCHECKED: &str = "memory shares are not enforced, because the agen
 #[derive(Debug, Default)]
 pub(crate) struct DeviceRegistry {
     devices: Vec<(DeviceInfo, DeviceSample)>,
+    pub(crate) policy: GpuPolicy,
+    /// The first GPU seen at each index. If the driver renumbers its GPUs after losing one, a
+    /// selected index must not come to mean another GPU.
+    first_uuids: BTreeMap<u32, String>,
+    /// Why the driver's library, which is installed, does not start.
+    pub(crate) driver_error: Option<String>,
     /// Health records, by the UUID of the physical device.
     health_records: BTreeMap<String, HealthRecord>,
     pub(crate) holders: DeviceHolders,
@@ -178,9 +186,11 @@ impl DeviceRegistry {
         occupants: DeviceOccupants,
         at: TimestampMs,
     ) {
+        self.driver_error = None;
         self.update_occupants(occupants);
         for (info, sample) in polled.iter().filter(|(info, _)| info.mig_parent.is_none()) {
             self.health_records.entry(info.uuid.clone()).or_default().apply_sample(sample);
+            self.first_uuids.entry(info.index).or_insert_with(|| info.uuid.clone());
         }
         for (info, sample) in &polled {
             self.holders.add_sample(info, sample);
@@ -358,6 +368,7 @@ impl DeviceRegistry {
             (Some(verdict), _) if verdict.action > HealthAction::Warn => {
                 HealthStatus::Faulty(verdict.reason)
             }
+            _ if !self.is_selected(info) => HealthStatus::Busy("no longer selected".into()),
             _ if info.is_mig_enabled => {
                 HealthStatus::Busy("partitioned: its MIG instances are offered instead".into())
             }
@@ -403,7 +414,7 @@ impl DeviceRegistry {
         self.devices.iter().map(with_xids).collect()
     }
 
-    /// Returns the reason to drain the host, if any device's health requires it.
+    /// Returns the reason to drain the host, if a selected device's health requires it.
     pub(crate) fn drain_reason(&self) -> Option<String> {
         let drain_reason = |(info, _): &(DeviceInfo, DeviceSample)| {
             let record = self
@@ -412,7 +423,7 @@ impl DeviceRegistry {
                 .filter(|record| record.requires_drain())?;
             Some(format!("GPU {}: {}", info.index, record.verdict()?.reason))
         };
-        self.devices.iter().find_map(drain_reason)
+        self.devices.iter().filter(|(info, _)| self.is_selected(info)).find_map(drain_reason)
     }
 
     /// Returns the most severe impact on `worker` of the symptoms seen since it acquired its
@@ -436,12 +447,12 @@ impl DeviceRegistry {
         WorkerDeviceUsage(held.map(|(uuid, holder)| (uuid.clone(), holder.usage.clone())).collect())
     }
 
-    /// Returns the processes on a device, regardless of owner, with a description. Returns `None`
-    /// if the device is empty or its state is unknown.
+    /// Returns the processes that occupy a device, regardless of owner, with a description. Returns
+    /// `None` if nothing occupies it or its state is unknown.
     pub(crate) fn occupying_processes(&self, uuid: &str) -> Option<(Vec<DeviceProcess>, String)> {
         let (_, sample) = self.devices.iter().find(|(info, _)| info.uuid == uuid)?;
         let description = self.occupants.get(uuid)?;
-        Some((sample.processes.clone().unwrap_or_default(), description.clone()))
+        Some((self.policy.occupants(sample), description.clone()))
     }
 
     /// Returns the records to write if the file differs from them or is stale.

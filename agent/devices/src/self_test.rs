@@ -15,9 +15,8 @@ pub(crate) const SELF_TEST_ARGUMENT: &str = "__devices-check";
 /// The first command-line argument that selects a CUDA probe: a self-test that ends once CUDA has
 /// initialized.
 pub(crate) const PROBE_ARGUMENT: &str = "__devices-probe";
-/// `CUDA_ERROR_SYSTEM_NOT_READY` and `CUDA_ERROR_SYSTEM_DRIVER_MISMATCH`. Unlike other
-/// initialization errors, they hit every program on the host, whatever its user or environment.
-const HOST_ERRORS: [i32; 2] = [802, 803];
+/// `CUDA_ERROR_STUB_LIBRARY`: the library is the toolkit's stub for linking, not the driver's.
+const STUB_LIBRARY: i32 = 34;
 
 /// Size of the buffer that is filled, copied and compared. Large enough that copy speed reflects
 /// the link's bandwidth.
@@ -50,11 +49,6 @@ pub(crate) enum SelfTestResult {
         reason: String,
     },
     /// CUDA failed to initialize, before reaching the device.
-    NoCuda {
-        #[serde(rename = "why")]
-        reason: String,
-    },
-    /// CUDA failed to initialize with one of the [`HOST_ERRORS`].
     CudaNotReady {
         #[serde(rename = "why")]
         reason: String,
@@ -89,10 +83,10 @@ pub(crate) fn serve(library: Option<&Path>, is_probe: bool) {
 
 fn check(cuda: &Cuda, is_probe: bool) -> SelfTestResult {
     match cuda.init() {
-        Err(failure) if HOST_ERRORS.contains(&failure.code) => {
-            return SelfTestResult::CudaNotReady { reason: failure.to_string() };
+        Err(failure) if failure.code == STUB_LIBRARY => {
+            return SelfTestResult::Unchecked { reason: failure.to_string() };
         }
-        Err(failure) => return SelfTestResult::NoCuda { reason: failure.to_string() },
+        Err(failure) => return SelfTestResult::CudaNotReady { reason: failure.to_string() },
         Ok(()) if is_probe => return SelfTestResult::CudaStarted,
         Ok(()) => {}
     }

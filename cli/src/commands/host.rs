@@ -9,6 +9,7 @@ pub(super) mod backup;
 mod child_process;
 pub(super) mod demo;
 pub(super) mod dev;
+mod gpu_flags;
 mod hardening;
 mod logging;
 pub(super) mod recover;

@@ -137,7 +137,7 @@ extern "C" fn nvmlDeviceGetTopologyCommonAncestor(
 
 #[unsafe(no_mangle)]
 extern "C" fn nvmlDeviceGetMinorNumber(handle: nvmlDevice_t, minor: *mut c_uint) -> nvmlReturn_t {
-    tell(handle, minor, |gpu| Some(gpu.minor))
+    tell(handle, minor, |gpu| gpu.minor)
 }
 
 #[unsafe(no_mangle)]

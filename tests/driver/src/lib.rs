@@ -12,6 +12,7 @@ mod cuda;
 mod device;
 mod events;
 mod holders;
+pub mod profiles;
 mod ptx;
 mod response;
 mod scenario;

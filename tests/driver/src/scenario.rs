@@ -43,7 +43,7 @@ pub struct FakeGpu {
     pub uuid: String,
     pub name: String,
     /// The `N` in `/dev/nvidiaN`.
-    pub minor: u32,
+    pub minor: Option<u32>,
     /// PCI bus number.
     pub bus: u32,
     pub memory_bytes: Option<u64>,
@@ -119,7 +119,7 @@ impl FakeGpu {
         Self {
             uuid: format!("GPU-00000000-0000-0000-0000-{number:012}"),
             name: "NVIDIA H100 80GB HBM3".into(),
-            minor: number,
+            minor: Some(number),
             bus: 0x10 + number,
             memory_bytes: Some(80 << 30),
             memory_used_bytes: 4 << 20,

@@ -20,8 +20,10 @@ fn doctor(cluster: &Cluster, host: &Host) -> (Option<i32>, String) {
 #[test]
 #[ignore = "long: waits for GPUs to be withheld"]
 fn local_doctor_reports_gpus_withheld_by_agent_without_releasing_them() {
-    let (cluster, mut hosts) = cluster(1, 3);
-    let host = &mut hosts[0];
+    let cluster = Cluster::builder(BINARY).agents(0).start();
+    // The fake driver also finds the processes of other tests, so no other may have these UUIDs.
+    let host = &mut Host::join(&cluster, 23, 3);
+    cluster.wait_nodes("ready", 1);
     host.play(|scene| scene.gpus.iter_mut().for_each(|gpu| gpu.by_file = true));
     let run = submit(&cluster, "works", WORKS);
     wait_attempt(&cluster, &run, 1);

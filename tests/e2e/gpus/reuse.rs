@@ -10,7 +10,7 @@ fn gpu_with_leftover_memory_is_not_given_to_the_next_task() {
     let host = &mut hosts[0];
     let first = submit(&cluster, "leaves", "while [ ! -e hold/go ]; do sleep 0.1; done");
     wait_attempt(&cluster, &first, 1);
-    host.play(|scene| scene.gpus[0].memory_used_bytes = 12 << 30);
+    host.play(|scene| scene.gpus[0].memory_used_bytes = 32 << 30);
     cluster.hold().release();
     // The run's result does not wait for its device to be released.
     assert_eq!(cluster.wait_over(&first, OVER)["state"], "succeeded");
@@ -21,7 +21,7 @@ fn gpu_with_leftover_memory_is_not_given_to_the_next_task() {
         if why.contains(&worker) { Ok(why) } else { Err(why) }
     });
     assert!(!why.is_empty());
-    let is_told = |text: &str| text.contains("is still in use") && text.contains("12");
+    let is_told = |text: &str| text.contains("is still in use") && text.contains("32");
     wait_for("the event", OVER, || {
         let events = cluster.cli(cluster.root(), &["events"]).exits(0).stdout;
         if is_told(&events) { Ok(()) } else { Err(events) }

@@ -1,23 +1,73 @@
 //! GPU diagnostics, based on the driver's library and `nvidia-smi`.
 
 use std::io::ErrorKind;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
 use runyard_devices::health::HealthAction;
 use runyard_devices::{
-    DeviceCheck, DeviceErrorCount, DeviceInfo, DeviceManager, DeviceProcess, DeviceSample,
-    DevicesError, HealthStatus,
+    DeviceCheck, DeviceErrorCount, DeviceInfo, DeviceManager, DeviceProcess, DevicesConfig,
+    DevicesError, GpuSelection, HealthStatus,
 };
 use runyard_proto::v1::HostCheck;
 use runyard_runtime::WORKER_MARKER;
 use runyard_support::error_chain;
 use runyard_transport::task::blocking;
 
+use crate::gpus::policy_file;
+use crate::state_dir::DEVICES_FILE;
+
 const NAME: &str = "GPUs";
+const SELECTORS: &str = "--use-gpus or CUDA_VISIBLE_DEVICES";
 /// How long a host check waits for the GPU self-tests.
 const SELF_TEST_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Returns the configuration with which another process sees the GPUs of the agent in `dir`.
+pub(super) fn read_only_config(dir: &Path) -> DevicesConfig {
+    DevicesConfig {
+        health_records_file: Some(dir.join(DEVICES_FILE)),
+        is_read_only: true,
+        policy: policy_file::load(dir),
+        ..DevicesConfig::from_environment(/* node */ "")
+    }
+}
+
+/// Explains why the node of the agent in `dir` lacks GPUs of this host, in one line per GPU or
+/// cause. Blocks for up to ten seconds.
+pub fn describe_absent_gpus(dir: &Path) -> Vec<String> {
+    let devices = match DeviceManager::open(&read_only_config(dir)) {
+        Ok(devices) => devices,
+        Err(error) => return vec![error_chain(&error)],
+    };
+
+    let mut absent = devices.host_devices();
+    let selected = devices.inventory();
+    absent.retain(|gpu| !gpu.is_mig_enabled && selected.iter().all(|other| other.uuid != gpu.uuid));
+    let lines = absent
+        .iter()
+        .map(|gpu| format!("{}: {}, not offered: left out by {SELECTORS}", gpu.index, gpu.model));
+    let problem = setup_problem(&devices).map(|check| format!("{}; {}", check.found, check.remedy));
+    lines.chain(problem).collect()
+}
+
+/// Checks that the driver starts and has the selected GPUs, unless the owner selected none.
+fn setup_problem(devices: &DeviceManager) -> Option<HostCheck> {
+    if devices.policy().selection == GpuSelection::Only(Vec::new()) {
+        return None;
+    }
+    if let Some(reason) = devices.driver_error() {
+        let remedy = "reboot after a driver upgrade, and check that `nvidia-smi` works; to do without GPUs, use `--use-gpus none`";
+        return Some(HostCheck::fail(NAME, format!("the driver does not start: {reason}"), remedy));
+    }
+
+    let unmatched = devices.unmatched_names();
+    (!unmatched.is_empty()).then(|| {
+        let found = format!("{SELECTORS} names an unknown GPU: {}", unmatched.join(", "));
+        HostCheck::warn(NAME, found, "use indexes or UUIDs from `nvidia-smi -L`")
+    })
+}
 
 /// Checks GPU health, and compares the GPUs that the agent offers with those that `nvidia-smi`
 /// lists. If `agent_is_other_process`, this process does not know which GPUs are allocated.
@@ -37,12 +87,16 @@ pub(super) fn check(devices: &DeviceManager, agent_is_other_process: bool) -> Ho
         return HostCheck::fail(NAME, faulty.join("; "), remedy);
     }
 
-    let samples = if agent_is_other_process { devices.samples() } else { Vec::new() };
+    if let Some(problem) = setup_problem(devices) {
+        return problem;
+    }
+
     let is_allocated = |device: &DeviceInfo| {
-        matches!(device.health, HealthStatus::Busy(_))
-            && samples
-                .iter()
-                .any(|sample| sample.uuid == device.uuid && is_used_only_by_workers(sample))
+        agent_is_other_process
+            && matches!(device.health, HealthStatus::Busy(_))
+            && devices
+                .occupying_processes(&device.uuid)
+                .is_some_and(|(processes, _)| are_all_workers(&processes))
     };
     let warnings: Vec<String> = inventory
         .iter()
@@ -55,6 +109,10 @@ pub(super) fn check(devices: &DeviceManager, agent_is_other_process: bool) -> Ho
             warnings.join("; "),
             "see docs/reference/health.md for the effects",
         );
+    }
+
+    if let selection @ GpuSelection::Only(_) = devices.policy().selection {
+        return HostCheck::ok(NAME, format!("selected by {SELECTORS}: {selection}"));
     }
 
     let simulated = inventory.iter().filter(|device| device.simulated).count();
@@ -162,8 +220,8 @@ fn summarize_errors(errors: &[DeviceErrorCount]) -> HostCheck {
     }
 }
 
-/// Returns whether the device is in use, and only by worker processes.
-fn is_used_only_by_workers(sample: &DeviceSample) -> bool {
+/// Returns whether there are processes, and all belong to workers.
+fn are_all_workers(processes: &[DeviceProcess]) -> bool {
     let mark = format!("{WORKER_MARKER}=").into_bytes();
     let is_worker = |process: &DeviceProcess| {
         match std::fs::read(format!("/proc/{}/environ", process.pid)) {
@@ -176,7 +234,6 @@ fn is_used_only_by_workers(sample: &DeviceSample) -> bool {
         }
     };
 
-    let processes = sample.processes.as_deref().unwrap_or_default();
     !processes.is_empty() && processes.iter().all(is_worker)
 }
 

@@ -12,6 +12,7 @@ use runyard_runtime::{Isolation, Launcher, WorkerDirPool};
 use crate::config::AgentConfig;
 use crate::containers::ContainerManager;
 use crate::error::AgentError;
+use crate::gpus::policy_file;
 use crate::input_sharing::InputSharing;
 use crate::session::StaticInventory;
 use crate::state_dir::{AgentPaths, grant_stage_user_access};
@@ -42,6 +43,8 @@ impl HostServices {
         let containers = ContainerManager::start_probe();
         let mut devices = runyard_devices::DevicesConfig::from_environment(config.node.as_str());
         devices.simulated_count = config.simulated_devices;
+        devices.policy = config.gpu_policy.clone();
+        policy_file::save(&paths.root, &config.gpu_policy);
         devices.health_records_file = Some(paths.devices_file());
         if let Some(exe) = &config.shim_exe {
             devices.helper_binary.clone_from(exe);

@@ -62,10 +62,12 @@ pub(super) async fn wait_until_devices_free(ctx: &Arc<WorkerContext>, job: &Arc<
     loop {
         let is_wedged = started_at.elapsed() >= WEDGED_AFTER;
         let leftovers = uuids.iter().filter_map(|uuid| {
+            // The worker's own processes count however small they are.
+            let own = gpu_share::describe_own_leftovers(ctx, job, uuid);
             if has_gpu_share {
-                gpu_share::describe_own_leftovers(ctx, job, uuid)
+                own
             } else {
-                describe_leftovers(&ctx.devices, uuid, is_wedged)
+                describe_leftovers(&ctx.devices, uuid, is_wedged).or(own)
             }
         });
         let leftovers: Vec<String> = leftovers.collect();

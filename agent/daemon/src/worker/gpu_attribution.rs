@@ -60,7 +60,7 @@ pub(super) struct MemoryAttribution {
     pub(super) pids: Vec<BTreeSet<u32>>,
     /// The bytes that each worker uses, or `None` if that is uncertain.
     pub(super) used_bytes: Option<Vec<u64>>,
-    /// A process that belongs to none of the workers.
+    /// A process that belongs to none of the workers, and makes the device busy.
     pub(super) foreign_pid: Option<u32>,
 }
 
@@ -69,6 +69,7 @@ pub(super) struct MemoryAttribution {
 pub(super) fn attribute(
     processes: &[DeviceProcess],
     previous_pids: &[BTreeSet<u32>],
+    is_occupant: impl Fn(&DeviceProcess) -> bool,
     owner: impl Fn(u32) -> ProcessOwner,
 ) -> MemoryAttribution {
     let mut pids = vec![BTreeSet::new(); previous_pids.len()];
@@ -86,7 +87,7 @@ pub(super) fn attribute(
                 is_certain &= process.memory_used.is_some();
             }
             ProcessOwner::Other | ProcessOwner::OtherUser => {
-                foreign = foreign.or(Some(process.pid))
+                foreign = foreign.or(is_occupant(process).then_some(process.pid))
             }
             // The driver's PIDs may be those of another namespace, and match others by accident.
             ProcessOwner::Invisible => is_certain = false,
@@ -102,11 +103,13 @@ mod tests {
     use super::*;
 
     /// Attributes processes to two workers. PIDs 10-19 are the first's, 20-29 the second's and
-    /// 30-39 foreign. PID 99 was the second's in the previous sample.
+    /// 30-39 foreign, of which 39 is a desktop's.
+    /// PID 99 was the second's in the previous sample.
     fn attributed(processes: &[(u32, Option<u64>)]) -> MemoryAttribution {
         let process = |(pid, bytes): &(u32, Option<u64>)| DeviceProcess {
             pid: *pid,
             memory_used: bytes.map(ByteSize),
+            is_graphics: *pid == 39,
         };
         let owner = |pid| match pid / 10 {
             1 => ProcessOwner::Worker(0),
@@ -115,7 +118,12 @@ mod tests {
             _ => ProcessOwner::Invisible,
         };
         let processes: Vec<_> = processes.iter().map(process).collect();
-        attribute(&processes, &[BTreeSet::new(), BTreeSet::from([99])], owner)
+        attribute(
+            &processes,
+            &[BTreeSet::new(), BTreeSet::from([99])],
+            |process| !process.is_graphics,
+            owner,
+        )
     }
 
     #[test]
@@ -124,6 +132,11 @@ mod tests {
             attributed(&[(10, Some(3)), (11, Some(4)), (99, Some(5)), (30, None), (31, Some(70))]);
         assert_eq!((found.used_bytes, found.foreign_pid), (Some(vec![7, 5]), Some(30)));
         assert_eq!(found.pids, [BTreeSet::from([10, 11]), BTreeSet::from([99])]);
+    }
+
+    #[test]
+    fn desktop_process_keeps_no_share_away() {
+        assert_eq!(attributed(&[(10, Some(3)), (39, Some(1))]).foreign_pid, None);
     }
 
     #[test]

@@ -1,14 +1,15 @@
-//! Decides whether `CUDA_VISIBLE_DEVICES` can hold `0..n-1` instead of UUIDs, which vLLM and
+//! Decides whether `CUDA_VISIBLE_DEVICES` can hold numbers instead of UUIDs, which vLLM and
 //! DeepSpeed cannot parse.
 //!
-//! The driver numbers the GPUs that a process can open, so the numbers denote the worker's own GPUs
+//! The driver numbers the GPUs that a process can open, so `0..n-1` denote the worker's own GPUs
 //! only if all others are hidden. The worker therefore starts with UUIDs, and the shim or the
-//! container replaces them after checking that.
+//! container replaces them after checking that. Where no GPU can be hidden, the numbers are the
+//! GPUs' positions on the host.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use runyard_devices::DeviceInfo;
+use runyard_devices::{DeviceInfo, HealthStatus};
 use runyard_proto::agent::WorkerSpec;
 
 /// The numbering of a worker's GPUs.
@@ -16,40 +17,50 @@ use runyard_proto::agent::WorkerSpec;
 pub(super) struct GpuNumbers {
     /// The worker's UUIDs, in the order of their numbers.
     pub(super) uuids: Vec<String>,
-    /// The device files of all other GPUs.
+    /// The device files to hide: those of all other GPUs, or none.
     pub(super) other_gpu_files: Vec<PathBuf>,
     /// The variables that apply if none of `other_gpu_files` can be opened.
     pub(super) variables: Vec<(OsString, OsString)>,
 }
 
 /// Numbers a worker's GPUs, from pipeline version 2 on. `all_files` are the device files of the
-/// host's GPUs, including any that the driver does not list. Returns `None` if the worker must use
-/// UUIDs.
+/// host's GPUs, including any that the driver does not list. `has_device_limits` says whether
+/// they can be hidden from a host process. Returns `None` if the worker must use UUIDs.
 pub(super) fn gpu_numbers(
     spec: &WorkerSpec,
     inventory: &[DeviceInfo],
     mut all_files: Vec<PathBuf>,
+    has_device_limits: bool,
 ) -> Option<GpuNumbers> {
-    // A GPU whose device file is unknown cannot be hidden.
-    let is_unknown = |gpu: &DeviceInfo| !gpu.simulated && gpu.files.is_empty();
-    if spec.pipeline_version < 2 || spec.devices.is_empty() || inventory.iter().any(is_unknown) {
+    if spec.pipeline_version < 2 || spec.devices.is_empty() {
         return None;
     }
 
     let whole_gpu = |uuid: &String| {
         inventory.iter().find(|gpu| gpu.uuid == *uuid && !gpu.simulated && gpu.mig_parent.is_none())
     };
-    let mut assigned = spec.devices.iter().map(whole_gpu).collect::<Option<Vec<_>>>()?;
-    assigned.sort_by_key(|gpu| gpu.index);
-    if assigned.iter().all(|gpu| gpu.pci.is_some()) {
-        assigned.sort_by_key(|gpu| gpu.pci.as_deref().map(str::to_ascii_lowercase));
-    }
-    all_files.retain(|file| !assigned.iter().any(|gpu| gpu.files.contains(file)));
-
-    let numbers: Vec<String> = (0..assigned.len()).map(|number| number.to_string()).collect();
+    let assigned = in_bus_order(spec.devices.iter().map(whole_gpu).collect::<Option<_>>()?);
     let is_set = |name: &str| {
         spec.env.contains_key(name) || spec.secrets.iter().any(|secret| secret == name)
     };
+
+    // A GPU whose device file is unknown, as under WSL2, cannot be hidden.
+    let has_files = inventory.iter().all(|gpu| !gpu.files.is_empty());
+    let is_container = !spec.image.is_empty();
+    all_files.retain(|file| !assigned.iter().any(|gpu| gpu.files.contains(file)));
+    let holds_all = assigned.len() == inventory.len() && all_files.is_empty();
+    let numbers: Vec<usize> = if holds_all || (has_files && (has_device_limits || is_container)) {
+        (0..assigned.len()).collect()
+    } else {
+        let may_hide_some = is_container || (has_device_limits && !all_files.is_empty());
+        if may_hide_some || is_set("CUDA_DEVICE_ORDER") {
+            return None;
+        }
+        all_files.clear();
+        host_positions(&assigned, inventory)?
+    };
+
+    let numbers: Vec<String> = numbers.iter().map(usize::to_string).collect();
     let variables =
         [("CUDA_VISIBLE_DEVICES", numbers.join(",")), ("CUDA_DEVICE_ORDER", "PCI_BUS_ID".into())];
     let variables = variables.into_iter().filter(|(name, _)| !is_set(name));
@@ -60,6 +71,25 @@ pub(super) fn gpu_numbers(
     })
 }
 
+/// Returns CUDA's numbers for `assigned` in a process that can open every GPU. Returns `None` if
+/// CUDA may count other GPUs than the inventory has.
+fn host_positions(assigned: &[&DeviceInfo], inventory: &[DeviceInfo]) -> Option<Vec<usize>> {
+    // A gap in the indexes is a GPU that the agent could not read.
+    let is_certain = inventory.iter().zip(0_u32..).all(|(gpu, index)| {
+        gpu.index == index && !gpu.is_mig_enabled && !matches!(gpu.health, HealthStatus::Faulty(_))
+    });
+    let all = is_certain.then(|| in_bus_order(inventory.iter().collect()))?;
+    assigned.iter().map(|gpu| all.iter().position(|other| other.uuid == gpu.uuid)).collect()
+}
+
+fn in_bus_order(mut gpus: Vec<&DeviceInfo>) -> Vec<&DeviceInfo> {
+    gpus.sort_by_key(|gpu| gpu.index);
+    if gpus.iter().all(|gpu| gpu.pci.is_some()) {
+        gpus.sort_by_key(|gpu| gpu.pci.as_deref().map(str::to_ascii_lowercase));
+    }
+    gpus
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -68,8 +98,16 @@ mod tests {
         format!("/dev/nvidia{index}").into()
     }
 
-    /// Numbers the GPUs 0 and 2 of three, after applying `change`. A fourth has only a device file.
     fn numbers(change: impl FnOnce(&mut WorkerSpec, &mut [DeviceInfo])) -> Option<GpuNumbers> {
+        numbers_on(4, true, change)
+    }
+
+    /// Numbers the GPUs 0 and 2 of three, after applying `change`, on a host with that many `files`.
+    fn numbers_on(
+        files: u32,
+        has_device_limits: bool,
+        change: impl FnOnce(&mut WorkerSpec, &mut [DeviceInfo]),
+    ) -> Option<GpuNumbers> {
         let mut gpus = [(0, "B1"), (1, "3B"), (2, "a1")].map(|(index, bus)| DeviceInfo {
             index,
             uuid: format!("GPU-{index}"),
@@ -80,7 +118,39 @@ mod tests {
         let devices = vec!["GPU-0".into(), "GPU-2".into()];
         let mut spec = WorkerSpec { pipeline_version: 2, devices, ..WorkerSpec::default() };
         change(&mut spec, &mut gpus);
-        gpu_numbers(&spec, &gpus, (0..4).map(file).collect())
+        gpu_numbers(&spec, &gpus, (0..files).map(file).collect(), has_device_limits)
+    }
+
+    #[test]
+    fn gpus_that_cannot_be_hidden_get_their_positions_if_these_are_certain() {
+        let rented = |change: fn(&mut WorkerSpec, &mut [DeviceInfo])| numbers_on(3, false, change);
+        let found = rented(|_, _| {}).expect("numbers");
+        assert_eq!(found.variables[0].1, "1,2");
+        assert!(found.other_gpu_files.is_empty());
+
+        assert_eq!(rented(|_, gpus| gpus[1].is_mig_enabled = true), None);
+        assert_eq!(rented(|_, gpus| gpus[1].health = HealthStatus::Faulty("lost".into())), None);
+        assert_eq!(rented(|_, gpus| gpus[2].index = 3), None);
+        assert_eq!(rented(|spec, _| spec.secrets.push("CUDA_DEVICE_ORDER".into())), None);
+        assert_eq!(
+            rented(|spec, _| spec.image = "x".into()).expect("numbers").variables[0].1,
+            "0,1"
+        );
+    }
+
+    #[test]
+    fn without_device_files_a_container_gets_numbers_only_with_all_gpus() {
+        let visible = |image: &str, third: Option<String>| {
+            let found = numbers_on(0, true, |spec, gpus| {
+                gpus.iter_mut().for_each(|gpu| gpu.files.clear());
+                spec.image = image.into();
+                spec.devices.extend(third);
+            });
+            found.map(|found| found.variables[0].1.clone())
+        };
+        assert_eq!(visible("", None), Some("1,2".into()));
+        assert_eq!(visible("x", None), None);
+        assert_eq!(visible("x", Some("GPU-1".into())), Some("0,1,2".into()));
     }
 
     #[test]

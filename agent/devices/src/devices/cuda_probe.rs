@@ -15,7 +15,7 @@ use crate::monitor_state::MonitorShared;
 const IDLE_WAIT: Duration = Duration::from_secs(3_600);
 
 impl DeviceManager {
-    /// Tests that CUDA initializes on the real devices among `uuids`. Where the host prevents that,
+    /// Tests that CUDA initializes on the real devices among `uuids`. Where it does not,
     /// the device is no longer offered, and a failure of its worker counts as an infrastructure
     /// error. Blocks for about a second, or a minute if the driver hangs.
     pub fn probe_cuda(&self, uuids: &[String]) {

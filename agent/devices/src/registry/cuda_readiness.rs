@@ -39,7 +39,9 @@ impl DeviceRegistry {
                 symptoms.contains(&Symptom::CudaNotReady)
                     && self.poll_count.saturating_sub(*last_probe) >= POLLS_PER_RETRY
             };
-            !is_broken && probes.get(info.physical_uuid()).is_none_or(is_retry_due)
+            self.is_selected(info)
+                && !is_broken
+                && probes.get(info.physical_uuid()).is_none_or(is_retry_due)
         };
 
         let mut covered = BTreeSet::new();
@@ -66,7 +68,7 @@ impl DeviceRegistry {
         let record = self.health_records.entry(info.physical_uuid().to_owned()).or_default();
         // Recording the symptom again renews its time, so that a worker placed after it was first
         // seen is not blamed for failing either.
-        record.clear(&[Symptom::CudaNotReady, Symptom::NoCuda]);
+        record.clear(&[Symptom::CudaNotReady]);
         match symptom {
             // Further probes clear this, even if self-tests are disabled.
             Some((Symptom::CheckHangs, detail)) => {

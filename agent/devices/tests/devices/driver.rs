@@ -2,6 +2,7 @@
 
 mod counters;
 mod cuda_start;
+mod policy;
 mod recovery;
 
 use std::io::Write as _;
@@ -171,7 +172,7 @@ fn supported_driver_metrics_are_read_and_unsupported_ones_are_absent() {
     assert_eq!(sample.memory_unowned, Some(ByteSize(1 << 20)));
 
     let (info, sample) = (&infos[1], &samples[1]);
-    assert_eq!((info.memory, sample.utilization_ratio, sample.power_watts), (None, None, None));
+    assert_eq!((sample.utilization_ratio, sample.power_watts), (None, None));
     assert_eq!((sample.memory_used, sample.memory_unowned), (None, None));
     assert_eq!(
         (sample.energy_joules, &sample.throttle_reasons, sample.nvlinks),
@@ -180,10 +181,7 @@ fn supported_driver_metrics_are_read_and_unsupported_ones_are_absent() {
     assert_eq!((sample.nvlink_sent, sample.nvlink_errors), (None, None));
     assert_eq!((sample.pcie_sent, sample.ecc_uncorrected, sample.remap_failed), (None, None, None));
     assert_eq!(sample.fault, None, "that is no fault");
-    assert!(
-        matches!(&info.health, HealthStatus::Warned(why) if why.contains("the memory size")),
-        "{info:?}"
-    );
+    assert_eq!(info.health, HealthStatus::Ok);
 }
 
 #[test]
@@ -199,7 +197,6 @@ fn driver_older_than_510_reports_memory_and_processes() {
     );
     assert_eq!(sample.processes.as_ref().expect("told")[0].pid, process.pid);
     assert_eq!(sample.memory_unowned, Some(ByteSize(1 << 20)));
-    assert!(matches!(info.health, HealthStatus::Busy(_)), "{info:?}");
 }
 
 #[test]
@@ -466,7 +463,7 @@ fn device_used_by_foreign_process_is_busy_not_faulty() {
         memory_used_bytes: 9 << 30,
         ..FakeGpu::new(0)
     };
-    let hidden = FakeGpu { memory_used_bytes: 9 << 30, ..FakeGpu::new(1) };
+    let hidden = FakeGpu { memory_used_bytes: 21 << 30, ..FakeGpu::new(1) };
     let host = Host::new(&DriverScenario::of([used.clone(), hidden]));
     let devices = host.open();
     let busy = |info: &DeviceInfo| match &info.health {
@@ -572,7 +569,7 @@ fn gpu_failing_self_test_is_withheld_until_passing_check_or_reset() {
     assert!(said(2).starts_with("withheld: the self-test failed with an error"));
     assert!(said(3).starts_with("warned: host-to-device copies are slower"), "{}", said(3));
     assert!(
-        said(4).starts_with("warned: ") && said(4).contains("CUDA_ERROR_NO_DEVICE"),
+        said(4).starts_with("withheld: ") && said(4).contains("CUDA_ERROR_NO_DEVICE"),
         "{}",
         said(4)
     );

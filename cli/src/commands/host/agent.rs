@@ -27,6 +27,7 @@ use self::reexec::ReexecRequest;
 pub(super) use self::reexec::{current_binary, exec_binary};
 use self::status_file::AgentProcessInfo;
 use super::allocator::start_jemalloc_background_thread;
+use super::gpu_flags::{GPU_FLAGS, GpuArgs};
 use super::hardening::keep_memory_private;
 use super::logging::start_daemon_logging;
 use super::sd_notify::ServiceNotifier;
@@ -83,8 +84,10 @@ struct AgentRunArgs {
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     /// Offer N simulated GPUs instead of the host's real ones
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", conflicts_with = GPU_FLAGS)]
     simulate_gpus: Option<u32>,
+    #[command(flatten)]
+    gpus: Box<GpuArgs>,
     /// CPUs to offer [default: all]
     #[arg(long, value_name = "N", value_parser = parse_cpus)]
     cpus: Option<CpuMilli>,
@@ -292,6 +295,7 @@ fn build_config(args: AgentRunArgs) -> Result<AgentConfig> {
     let mut config = AgentConfig::new(dir, addresses, node);
     config.join_token = join;
     config.simulated_devices = args.simulate_gpus;
+    config.gpu_policy = args.gpus.policy();
     config.cpu = args.cpus;
     config.memory = args.memory;
     config.labels = parse_labels(&args.labels)?;

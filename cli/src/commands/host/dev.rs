@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use runyard_client::{Client, CommandContext, retry};
 use runyard_devcluster::{AgentOptions, Cluster, ClusterOptions};
-use runyard_errors::{CliErrorKind, ErrorContext as _, ExitOutcome, Result};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
 use runyard_proto::v1;
 use tokio_util::sync::CancellationToken;
 
+use super::gpu_flags::GpuArgs;
 use super::signals;
 use crate::commands::inspect::open::LoginLink;
 use handle::{DevClusterHandle, describe_node, wait_for_ready_nodes};
@@ -53,6 +54,8 @@ pub(crate) struct Args {
     /// Number of simulated GPUs per agent
     #[arg(long, value_name = "N", default_value_t = 2)]
     gpus: u32,
+    #[command(flatten)]
+    real_gpus: GpuArgs,
     /// A directory under which `mount:` inputs are allowed; may be repeated
     #[arg(long = "mount", value_name = "DIR")]
     mounts: Vec<PathBuf>,
@@ -62,9 +65,13 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     if args.workstation {
         let (port, gateway_port, mounts) = (args.port, args.gateway_port, canonical_mounts(&args)?);
-        let settings = WorkstationSettings { port, gateway_port, mounts };
+        let settings = WorkstationSettings { port, gateway_port, mounts, gpus: args.real_gpus };
         Box::pin(workstation::run(&args.action, settings, env)).await?;
         return Ok(ExitOutcome::OK);
+    }
+    if let Some(flag) = args.real_gpus.to_flags().first() {
+        return Err(CliError::usage(format!("{flag} does not apply to simulated GPUs"))
+            .help("add --workstation to use this host's GPUs"));
     }
 
     let stop = signals::stop_on_signals(/* allows_forced_exit */ false)?;

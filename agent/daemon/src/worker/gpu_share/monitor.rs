@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use runyard_devices::{DeviceInfo, DeviceSample, SharedDeviceReading};
+use runyard_devices::{DeviceInfo, DeviceProcess, DeviceSample, SharedDeviceReading};
 use runyard_proto::v1;
 use runyard_runtime::{ProcessOwner, WorkerDir, process_owner};
 use runyard_transport::task::blocking;
@@ -119,16 +119,22 @@ fn attribute_sample(
         .iter()
         .flat_map(|worker| worker.with_server())
         .any(|part| !part.spec().image.is_empty());
+    let policy = ctx.devices.policy();
+    let is_occupant = |process: &DeviceProcess| policy.is_occupant(process, sample);
     let mut attribution =
-        attribute(processes, &previous_pids, |pid| match process_owner(pid, &shims) {
+        attribute(processes, &previous_pids, is_occupant, |pid| match process_owner(pid, &shims) {
             ProcessOwner::Worker(index) => ProcessOwner::Worker(positions[index]),
             // Another user's process may be a container's, so its owner is unknown.
             ProcessOwner::OtherUser if has_container => ProcessOwner::Invisible,
             other => other,
         });
 
-    // Memory in use without any listed process means that the driver hides the processes.
-    if processes.is_empty() && ctx.devices.occupying_processes(&sample.uuid).is_some() {
+    // The driver may hide the processes. That matters once their memory could exceed a share.
+    let unlisted = sample.memory_unowned.map_or(0, ByteSize::get);
+    let mut shares = workers.iter().filter_map(|worker| worker.spec().gpu_share);
+    let is_much_unlisted = shares.any(|share| unlisted > share.memory_bytes)
+        || ctx.devices.occupying_processes(&sample.uuid).is_some();
+    if processes.iter().all(|process| process.is_graphics) && is_much_unlisted {
         attribution.used_bytes = None;
     }
     attribution
@@ -185,7 +191,7 @@ fn check_worker(
     true
 }
 
-/// Describes the processes of an ended worker that the driver still lists on its shared device.
+/// Describes the processes of an ended worker that the driver still lists on its device.
 /// Returns `None` if there are none. Its neighbours' processes, and memory without an owner, do
 /// not count. May block.
 pub(in crate::worker) fn describe_own_leftovers(
@@ -193,7 +199,8 @@ pub(in crate::worker) fn describe_own_leftovers(
     worker: &WorkerHandle,
     uuid: &str,
 ) -> Option<String> {
-    let (processes, _) = ctx.devices.occupying_processes(uuid)?;
+    let processes =
+        ctx.devices.samples().into_iter().find(|sample| sample.uuid == uuid)?.processes?;
     let previous_pids = worker.with_gpu_share(|share| share.pids.clone());
     let shims = shim_dirs(ctx, worker);
     let belongs_to_worker = |pid: &u32| {

@@ -24,7 +24,7 @@ fn nvlink_errors_are_summed_by_link_if_driver_has_no_total() {
 }
 
 #[test]
-fn process_that_computes_and_draws_makes_gpu_busy_unless_it_is_small() {
+fn process_that_computes_and_draws_is_listed_but_leaves_the_gpu_free() {
     let gpu = |number, bytes: u64| {
         let both = vec![GpuProcess { pid: std::process::id(), memory_bytes: Some(bytes) }];
         FakeGpu {
@@ -37,12 +37,9 @@ fn process_that_computes_and_draws_makes_gpu_busy_unless_it_is_small() {
     let host = Host::new(&DriverScenario::of([gpu(0, 9 << 30), gpu(1, 200 << 20)]));
     let devices = host.open();
     let all = devices.inventory();
-    assert!(
-        matches!(&all[0].health, HealthStatus::Busy(who) if who.starts_with("pid ")),
-        "{all:?}"
-    );
-    assert_eq!(all[1].health, HealthStatus::Ok, "a browser on a desktop");
+    assert!(all.iter().all(|info| info.health == HealthStatus::Ok), "{all:?}");
     for sample in devices.samples() {
+        assert_eq!(sample.processes.as_ref().map(Vec::len), Some(1), "it may be a worker's");
         assert_eq!(sample.memory_unowned, Some(ByteSize(4 << 20)), "the process counts once");
     }
 }

@@ -6,13 +6,13 @@ use super::*;
 fn gpu_is_never_offered_while_cuda_is_not_ready_and_recovers_by_itself() {
     let gpu =
         |number, code| FakeGpu { compute: ComputeBehavior::NoCuda(code), ..FakeGpu::new(number) };
-    let host = Host::new(&DriverScenario::of([gpu(0, 802), gpu(1, 803)]));
+    let host = Host::new(&DriverScenario::of([gpu(0, 802), gpu(1, 804), gpu(2, 999)]));
     let devices = DeviceManager::start(&host.config()).expect("opened");
-    let all = until(&devices, "both to be withheld", |all| {
+    let all = until(&devices, "all to be withheld", |all| {
         let is_offered =
             |info: &DeviceInfo| matches!(info.health, HealthStatus::Ok | HealthStatus::Warned(_));
         assert!(!all.iter().any(is_offered), "{all:?}");
-        all.iter().filter_map(faulty).count() == 2
+        all.iter().filter_map(faulty).count() == 3
     });
     let why = faulty(&all[0]).expect("withheld");
     assert!(
@@ -20,10 +20,10 @@ fn gpu_is_never_offered_while_cuda_is_not_ready_and_recovers_by_itself() {
         "{why}"
     );
 
-    host.play(&DriverScenario::of([FakeGpu::new(0), gpu(1, 803)]));
+    host.play(&DriverScenario::of([FakeGpu::new(0), gpu(1, 804), FakeGpu::new(2)]));
     let all = until(&devices, "CUDA to start", |all| {
         devices.poll_now();
-        all[0].health == HealthStatus::Ok
+        all[0].health == HealthStatus::Ok && all[2].health == HealthStatus::Ok
     });
     assert!(faulty(&all[1]).is_some(), "{all:?}");
 }
@@ -45,4 +45,34 @@ fn holder_is_excused_if_cuda_stops_being_ready() {
         WorkloadImpact::FailureExcused
     );
     assert!(faulty(&devices.inventory()[0]).is_some());
+}
+
+#[test]
+fn gpu_is_offered_if_libcuda_is_missing_or_a_stub() {
+    let stub = FakeGpu { compute: ComputeBehavior::NoCuda(34), ..FakeGpu::new(0) };
+    let host = Host::new(&DriverScenario::of([stub]));
+    for path in [library(), host.dir.path().join("missing.so")] {
+        let config = DevicesConfig { cuda_library: Some(path), ..host.config() };
+        let devices = DeviceManager::open(&config).expect("opened");
+        until(&devices, "the offer", |all| all.iter().any(|info| info.health == HealthStatus::Ok));
+    }
+}
+
+#[test]
+fn driver_error_is_kept_until_the_driver_starts() {
+    let host = Host::new(&DriverScenario { unloaded: true, ..DriverScenario::default() });
+    let devices = host.open();
+    until(&devices, "the reason", |_| {
+        devices.driver_error().is_some_and(|reason| reason.contains("not loaded"))
+    });
+
+    host.play(&DriverScenario::of([FakeGpu::new(0)]));
+    until(&devices, "the GPU", |all| all.len() == 1);
+    assert_eq!(devices.driver_error(), None);
+}
+
+#[test]
+fn cuda_symptom_in_the_records_of_an_older_agent_is_read() {
+    let read = serde_json::from_str(r#""NoCuda""#).ok();
+    assert_eq!(read, Some(runyard_devices::health::Symptom::CudaNotReady));
 }

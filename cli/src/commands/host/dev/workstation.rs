@@ -20,6 +20,7 @@ use tokio::task::block_in_place;
 
 use super::handle::{DevClusterHandle, admin_client};
 use super::{local_config, shutdown};
+use crate::commands::host::gpu_flags::GPU_FLAGS;
 pub(super) use installation::WorkstationSettings;
 use installation::{installed_version, is_older};
 
@@ -31,13 +32,13 @@ const RUN_CANCEL_TIMEOUT: Duration = Duration::from_secs(120);
 #[group(multiple = false, requires = "workstation", conflicts_with_all = ["dir", "agents", "gpus"])]
 pub(super) struct WorkstationAction {
     /// Show the workstation's addresses, resources and active runs
-    #[arg(long, conflicts_with_all = ["port", "gateway_port", "mounts"])]
+    #[arg(long, conflicts_with_all = ["port", "gateway_port", "mounts", GPU_FLAGS])]
     status: bool,
     /// Restart the workstation with this shell's variables; running stages continue
     #[arg(long)]
     restart: bool,
     /// Stop the workstation; if runs are active, this needs --yes and cancels them
-    #[arg(long, conflicts_with_all = ["port", "gateway_port", "mounts"])]
+    #[arg(long, conflicts_with_all = ["port", "gateway_port", "mounts", GPU_FLAGS])]
     stop: bool,
     /// Be the workstation's background process
     #[arg(long, hide = true)]
@@ -87,6 +88,7 @@ pub(crate) async fn offer_workstation(env: &CommandContext) -> Result<()> {
 
     if std::io::stdin().is_terminal() && env.printer.stderr_tty && env.confirm(question).is_ok() {
         start(layout, WorkstationSettings::default(), /* is_restart */ false, env).await?;
+        status::note_gpus(layout, env).await?;
     }
     Ok(())
 }

@@ -12,6 +12,8 @@ use runyard_errors::{CliErrorKind, ErrorContext as _, Result};
 use runyard_support::{VERSION, write_atomically};
 use serde::{Deserialize, Serialize};
 
+use crate::commands::host::gpu_flags::GpuArgs;
+
 /// The node's name. The host name can change.
 pub(super) const NODE: &str = "workstation";
 /// This binary, even if its file has been replaced.
@@ -27,6 +29,7 @@ pub(crate) struct WorkstationSettings {
     pub(crate) port: Option<u16>,
     pub(crate) gateway_port: Option<u16>,
     pub(crate) mounts: Vec<PathBuf>,
+    pub(crate) gpus: GpuArgs,
 }
 
 impl WorkstationSettings {
@@ -37,7 +40,7 @@ impl WorkstationSettings {
             read => read.and_then(|text| Ok(serde_json::from_slice(&text)?)),
         }
         .context(CliErrorKind::Failed, || format!("failed to read `{}`", path.display()))
-        .map_err(|error| error.help("delete it to forget --port, --gateway-port and --mount"))
+        .map_err(|error| error.help("delete it to forget the flags of earlier starts"))
     }
 
     pub(super) fn save(&self, layout: &ClusterLayout) -> Result<()> {
@@ -52,6 +55,7 @@ impl WorkstationSettings {
             port: self.port.or(saved.port),
             gateway_port: self.gateway_port.or(saved.gateway_port),
             mounts: if self.mounts.is_empty() { saved.mounts } else { self.mounts },
+            gpus: self.gpus.or(saved.gpus),
         }
     }
 
@@ -77,6 +81,7 @@ impl WorkstationSettings {
                 name: NODE.into(),
                 gateway: Some(loopback(self.gateway_port)),
                 mounts: self.allowed_mounts(),
+                flags: self.gpus.to_flags(),
                 ..AgentOptions::default()
             }],
             environments: env.paths.cache.join("envs"),

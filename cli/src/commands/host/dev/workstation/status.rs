@@ -2,11 +2,13 @@
 
 use runyard_client::workstation::{CONTEXT, START_HELP};
 use runyard_client::{Client, CommandContext};
+use runyard_daemon::diagnostics::describe_absent_gpus;
 use runyard_devcluster::ClusterLayout;
 use runyard_errors::{CliError, Result};
 use runyard_output::escape_controls;
 use runyard_proto::v1;
-use runyard_types::states::Liveness;
+use runyard_types::states::{Liveness, is_healthy};
+use tokio::task::block_in_place;
 
 use super::installation::{NODE, WorkstationSettings};
 use crate::commands::host::dev::handle::{admin_client, describe_node, list_nodes};
@@ -44,19 +46,47 @@ pub(super) async fn show(layout: &ClusterLayout, env: &CommandContext) -> Result
         }));
     }
 
-    let rows = [
+    let mut rows = vec![
         ("coordinator", format!("{address}, runyard {}", node.version)),
         ("web UI", link.url.clone()),
         ("gateway", format!("http://{}/DEPLOYMENT/", node.gateway)),
         ("node", describe_node(&node, "GPU")),
+    ];
+    rows.extend(describe_gpus(layout, &node).into_iter().map(|line| ("GPU", line)));
+    rows.extend([
         ("mounts", mounts.join(", ")),
         ("active runs", if runs.is_empty() { "none".into() } else { runs.join(", ") }),
         ("directory", directory),
-    ];
-    let lines = rows.map(|(label, value)| format!("{label:13}{}\n", escape_controls(&value)));
-    env.printer.write_stdout(lines.concat().as_bytes())?;
+    ]);
+    let lines =
+        rows.into_iter().map(|(label, value)| format!("{label:13}{}\n", escape_controls(&value)));
+    env.printer.write_stdout(lines.collect::<String>().as_bytes())?;
     env.printer.note(&format!("{}; `runyard open` makes a new one", link.validity_note()));
     Ok(())
+}
+
+/// Lists the GPUs on stderr, for a command whose output is something else.
+pub(super) async fn note_gpus(layout: &ClusterLayout, env: &CommandContext) -> Result<()> {
+    let client = admin_client(&layout.credentials_file(), env).await?;
+    let node = connected_node(&client).await?.unwrap_or_default();
+    for line in describe_gpus(layout, &node) {
+        env.printer.note(&format!("GPU  {}", escape_controls(&line)));
+    }
+    Ok(())
+}
+
+/// Says of each GPU of this host whether it is offered, or why not.
+fn describe_gpus(layout: &ClusterLayout, node: &v1::Node) -> Vec<String> {
+    let describe = |gpu: &v1::Device| {
+        let state = match gpu.busy.as_str() {
+            _ if !is_healthy(&gpu.health) => format!("not offered: {}", gpu.health),
+            "" => "offered".to_owned(),
+            occupant => format!("not offered while busy ({occupant})"),
+        };
+        format!("{}: {}, {state}", gpu.index, gpu.model)
+    };
+    let absent = block_in_place(|| describe_absent_gpus(&layout.agent_dir(NODE)));
+    node.devices.iter().map(describe).chain(absent).collect()
 }
 
 /// Returns the node if its agent has a session. After a restart, it counts as ready before that.
