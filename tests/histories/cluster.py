@@ -32,7 +32,7 @@ class RunStatus:
     state: str
     has_deployed: bool
     question: Question | None = None
-    command: str = ""  # The command that says yes to the question, without its reason.
+    command: str = ""  # The command that says yes to the question.
     explanation: str = ""
 
     @property
@@ -107,7 +107,7 @@ class Cluster:
         is_pull_request = bool((run.get("trigger") or {}).get("pull_request"))
         has_deployed = not is_pull_request and any(stage["name"] == "serve" and stage["state"] == "succeeded" for stage in run["stages"])
         if state == "succeeded" and is_pull_request and self._awaits_approval_of_test(name):
-            return RunStatus(state, has_deployed, "approval", f"runyard approve {name} --reason", "it changes the gate or the test")
+            return RunStatus(state, has_deployed, "approval", f"runyard approve {name}", "it changes the gate or the test")
         if state in ("succeeded", "cancelled"):
             return RunStatus(state, has_deployed)
 
@@ -119,7 +119,7 @@ class Cluster:
         for question, pattern in _QUESTIONS.items():
             offer = re.search(pattern, text)
             if offer and (question == "override") == status.has_ended:
-                status = RunStatus(state, has_deployed, question, offer.group(), status.explanation)
+                status = RunStatus(state, has_deployed, question, f"{offer.group()} decided", status.explanation)
                 break
         if status.has_ended:
             self._ended_runs[key] = status

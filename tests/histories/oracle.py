@@ -135,6 +135,9 @@ class Oracle:
             self._expect(now, 4, not needs_person, f"{run.name} alters no answer, but {need}")
             return
         for past in self._decisions:
+            # Condition: what was decided in a pull request counts only if the team merges it.
+            if past.run.kind == "pull request" and past.run.name not in (run.name, run.merges):
+                continue
             if past.decision.question != "approval" and not past.was_pinned and _is_same_change(past.run, run):
                 # A rejection that stands needs nobody. A pull request's `approve` is about its changed test.
                 asks_again = run.question == "verdict" or (run.question == "override" and past.decision.is_yes)

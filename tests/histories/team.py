@@ -86,7 +86,7 @@ class Team:
                 return
 
             is_yes = reply != "reject"
-            line = f"{command if is_yes else command.replace('approve', 'reject')} decided"
+            line = command if is_yes else command.replace("approve", "reject")
             # After an override, the gate can still wait for an approval, which has its own exit code.
             if not self.shell.attempt(f"{line} || [ $? = 8 ]" if question == "override" else line):
                 return
