@@ -173,5 +173,5 @@ def _releases_under_way(observation: Observation) -> list[Run]:
 
 
 def _is_same_change(first: Run, second: Run) -> bool:
-    one, other = first.project, second.project
-    return (one.weights, one.strengths, one.test) == (other.weights, other.strengths, other.test)
+    """Returns whether two runs have the same weights, test and server. The server's code includes the features."""
+    return replace(first.project, readme_note=second.project.readme_note) == second.project
