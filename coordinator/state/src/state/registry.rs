@@ -108,11 +108,7 @@ impl State {
         self.model(project, model)?.aliases.get(alias)
     }
 
-    pub fn model_at(
-        &self,
-        project: &ProjectName,
-        reference: &ModelRef,
-    ) -> Option<&ModelVersion> {
+    pub fn model_at(&self, project: &ProjectName, reference: &ModelRef) -> Option<&ModelVersion> {
         self.model(project, &reference.name)?.version_at(&reference.at)
     }
 
