@@ -33,8 +33,13 @@ const KEPT_BY_RESTORE: &[&str] = &[
     "sso",
 ];
 
-/// The commands whose answers get further events from a restore's pin.
-const EXTENDED_BY_PIN: &[&str] = &[
+/// The commands whose answers a restore's pin changes. It adds events, and a gate that waited decides
+/// again by today's rules.
+const CHANGED_BY_PIN: &[&str] = &[
+    "describe ranker-3 --project rollback-snapshot",
+    "describe ranker-3 --project rollback-log",
+    "gate show ranker-3 --project rollback-snapshot",
+    "gate show ranker-3 --project rollback-log",
     "events ranker --project rollout",
     "events ranker-3 --project rollback-snapshot",
     "events ranker-3 --project rollback-log",
@@ -79,7 +84,7 @@ fn backup_verifies_and_restores() {
         }
         let is_kept = |answer: &&RecordedAnswer| {
             KEPT_BY_RESTORE.iter().any(|verb| answer.command.starts_with(verb))
-                && !(is_pinned && EXTENDED_BY_PIN.contains(&answer.command.as_str()))
+                && !(is_pinned && CHANGED_BY_PIN.contains(&answer.command.as_str()))
         };
         assert_answers(&cluster, answers.iter().filter(is_kept).step_by(case_step(ANSWER_STEP)));
         // Replicas and usage change with a restore. The limits and the deployment do not.
