@@ -337,6 +337,9 @@ codes! {
         "The code snapshot has files under the path at which a model was written, and the model does not \
          replace them. Code that reads that path could load an old model. Add the files to .runyardignore, \
          or move them elsewhere.";
+    SignalEndsLoaders = "RY0525", "the checkpoint signal also ends data loaders",
+        "Every process of the stage that handles the signal gets it. The workers of PyTorch's DataLoader \
+         handle TERM by exiting, so the training can crash before it saves. Use the default, USR1.";
     FailureIgnored = "RY0601", "version 1 ignores a failed command",
         "Version 1 runs `run:` with `/bin/sh -c`, so only the last command of the script or of a pipe decides \
          the result. A stage whose training crashed can succeed and be cached. Version 2 uses `bash -eo \

@@ -38,6 +38,11 @@ pub(super) fn read_checkpoint(cx: &mut ReadContext<'_>, node: &YamlNode) -> Opti
     }
     if let Some(node) = fields.get("signal") {
         checkpoint.signal = cx.choice(node, "`signal`", SIGNALS)?;
+        if checkpoint.signal == Notice::Term {
+            let message = "TERM also ends the workers of a data loader, so the training can crash before it saves";
+            cx.warn(Code::SignalEndsLoaders, &node.span, message);
+            cx.help("remove `signal`, and save on SIGUSR1");
+        }
     }
     if let Some(node) = fields.get("grace") {
         checkpoint.grace = cx.nonzero_duration(node, "`grace`")?;

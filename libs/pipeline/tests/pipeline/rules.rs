@@ -278,12 +278,19 @@ fn checkpoints_have_a_folder_and_sensible_defaults() {
     assert_eq!((short.grace, short.from), (DurationMs(300_000), Collect::All));
     let plain = task("checkpoint: {}").checkpoint.expect("written");
     assert_eq!(plain, Checkpoint::default());
-    let all = "checkpoint: { path: a/b, keep: 5, signal: TERM, grace: 90s, from: first }";
+    let all = "checkpoint: { path: a/b, keep: 5, signal: HUP, grace: 90s, from: first }";
     let all = task(all).checkpoint.expect("written");
-    assert_eq!((all.path.as_str(), all.keep, all.signal), ("a/b", 5, Notice::Term));
+    assert_eq!((all.path.as_str(), all.keep, all.signal), ("a/b", 5, Notice::Hup));
     assert_eq!((all.grace, all.from), (DurationMs(90_000), Collect::First));
     let gate = "  a: { run: x }\n  b: { checkpoint: c, gate: { results: a } }\n";
     assert!(codes(&with_stages(gate)).contains(&"RY0112".to_owned()));
+}
+
+#[test]
+fn term_as_checkpoint_signal_gets_a_warning() {
+    let parsed = crate::common::accepted(&with_task("checkpoint: { signal: TERM }"));
+    let codes: Vec<String> = parsed.warnings.iter().map(|found| found.code.to_string()).collect();
+    assert_eq!(codes, ["RY0525"]);
 }
 
 #[test]
