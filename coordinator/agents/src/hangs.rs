@@ -120,7 +120,9 @@ async fn find_cut_links(
     nodes: &[NodeName],
 ) -> Vec<(NodeName, NodeName)> {
     let view = ctx.replicated.local_view();
-    let network = view.state.tasks.get(&key.task).and_then(|task| task.network.as_deref());
+    let network = view.state.tasks.get(&key.task).and_then(|task| {
+        runyard_leader::gang_network::gang_network(&view.state, task, task.attempt(key.number)?)
+    });
 
     let mut probes = Vec::new();
     for (from, to) in hangs::links_to_probe(nodes) {

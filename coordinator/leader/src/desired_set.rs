@@ -143,7 +143,9 @@ fn desired_worker(
     let rank_zero = attempt.workers.first()?;
     let is_gang = attempt.workers.len() > 1;
     let address = |worker: &Worker| match state.nodes.get(&worker.node) {
-        Some(node) if is_gang => node.address_in_network(task.network.as_deref()).to_owned(),
+        Some(node) if is_gang => node
+            .address_in_network(crate::gang_network::gang_network(state, task, attempt))
+            .to_owned(),
         _ => "127.0.0.1".to_owned(),
     };
 
@@ -494,6 +496,33 @@ mod tests {
             env.ok(stop(cause));
             assert_eq!(desired_for(&env, &second).tombstones[0].grace_ms, grace.0, "{cause:?}");
         }
+    }
+
+    #[test]
+    fn gang_that_names_no_network_uses_the_interface_that_its_agents_share() {
+        let master_address = |networks: [&[&str]; 2]| {
+            let mut env = StateFixture::new();
+            let names: [NodeName; 2] = ["n1", "n2"].map(|name| name.parse().expect("a name"));
+            for (name, networks) in names.iter().zip(networks) {
+                env.node(name.as_str(), &[]);
+                let mut node = Node::clone(&env.state.nodes[name]);
+                node.address = "main".into();
+                node.networks = networks.iter().map(|&name| name.to_owned()).collect();
+                let interfaces = node.networks.iter().filter(|name| name.starts_with("ib"));
+                node.reachability.networks =
+                    interfaces.map(|name| (name.clone(), name.clone())).collect();
+                env.state.nodes.insert_mut(name.clone(), Arc::new(node));
+            }
+            env.submit(&GANG.replace("    network: ib0\n", ""));
+            env.queue("g-1/a", Vec::new());
+            env.place("g-1/a", &["n1", "n2"]);
+            desired_set(&env.state, 1, 1, &names[1]).workers.remove(0).master_addr
+        };
+
+        assert_eq!(master_address([&["ib0"], &["ib0"]]), "ib0");
+        assert_eq!(master_address([&["lab", "ib0", "ib1"], &["ib1", "lab"]]), "ib1");
+        assert_eq!(master_address([&["ib0", "lab"], &["lab"]]), "main");
+        assert_eq!(master_address([&[], &[]]), "main");
     }
 
     fn worker(number: usize, started: bool) -> wire::DesiredWorker {

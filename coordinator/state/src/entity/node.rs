@@ -171,9 +171,13 @@ impl Node {
         network_address.unwrap_or(&self.address)
     }
 
-    /// Returns why the node cannot join a gang that requests `network`, or requests none if that is
-    /// `None`.
+    /// Returns why the node cannot join a gang on `network`. A gang that requests none can be placed
+    /// in any of the node's networks, so all of them must work.
     pub fn gang_unreachable_reason(&self, network: Option<&str>) -> Option<&String> {
+        if network.is_none() && !self.networks.is_empty() {
+            return self.networks.iter().find_map(|name| self.gang_unreachable_reason(Some(name)));
+        }
+
         let addressed_network =
             network.filter(|network| self.reachability.networks.contains_key(*network));
         self.gang_exclusions.get(addressed_network.unwrap_or_default())

@@ -214,6 +214,14 @@ fn node_unreachability_is_tracked_per_network_and_emits_one_event() {
     };
     assert_eq!(of(&env, Some("lab")), of(&env, None), "it is used by the node's address");
     assert!(of(&env, None).is_some() && of(&env, Some("ib0")).is_none(), "ib0 has its own");
+
+    // A gang that names no network uses the agent's.
+    let reachability = env.state.nodes[&node("n1")].reachability.clone();
+    let on_ib0 = NodeHello { reachability, networks: vec!["ib0".into()], ..hello("n1", 3, 1) };
+    env.ok(Command::NodeHello(Box::new(on_ib0)));
+    assert_eq!(of(&env, None), None);
+    env.ok(say(&[("ib0", "n2 can't reach it")]));
+    assert!(of(&env, None).is_some());
     env.ok(say(&[]));
     assert_eq!(message(&env), "can reach other nodes and join gangs again");
 }

@@ -255,9 +255,9 @@ fn describe_connectivity_problem(state: &State, task: &Task, attempt: &Attempt) 
         return None;
     }
 
+    let network = runyard_leader::gang_network::gang_network(state, task, attempt);
     attempt.workers.iter().find_map(|worker| {
-        let reason =
-            state.nodes.get(&worker.node)?.gang_unreachable_reason(task.network.as_deref())?;
+        let reason = state.nodes.get(&worker.node)?.gang_unreachable_reason(network)?;
         Some(format!("{} has a connectivity problem: {reason}", worker.node))
     })
 }
