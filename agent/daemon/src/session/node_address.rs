@@ -1,5 +1,6 @@
 //! Detects the address at which other nodes reach this one.
 
+use std::io::ErrorKind;
 use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
 use std::time::Duration;
 
@@ -12,8 +13,9 @@ use super::SessionContext;
 
 /// The hello waits for the lookup, and a node that stays silent becomes unreachable.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Sets the node's address for a new session. Call it once connected, when the network is up.
+/// Sets the node's address for a new session. Call it once connected.
 pub(super) async fn refresh(ctx: &SessionContext, target: &ClusterTarget) -> Result<(), Status> {
     let address = match &ctx.config.address {
         Some(configured) => configured.clone(),
@@ -27,10 +29,43 @@ pub(super) async fn refresh(ctx: &SessionContext, target: &ClusterTarget) -> Res
     Ok(())
 }
 
-async fn detect(target: &ClusterTarget) -> Result<IpAddr, String> {
+/// Returns once the detected address is outdated, so that a new session must report another.
+///
+/// On a coordinator's host, a session may use loopback. It then opens before the network is up, and
+/// survives a change of address.
+pub(super) async fn outdated(ctx: &SessionContext, target: &ClusterTarget) {
+    let advertised = ctx.client.node_address.borrow().parse::<IpAddr>();
+    let (None, Ok(address)) = (&ctx.config.address, advertised) else {
+        return std::future::pending().await;
+    };
+
+    loop {
+        tokio::time::sleep(RECHECK_INTERVAL).await;
+        if is_outdated(address, target).await {
+            return;
+        }
+    }
+}
+
+async fn is_outdated(address: IpAddr, target: &ClusterTarget) -> bool {
+    if address.is_loopback() {
+        look_up(target).await.is_some_and(|current| !current.is_loopback())
+    } else {
+        // No lookup, because an outage of the name service must not replace a working address.
+        UdpSocket::bind((address, 0))
+            .is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
+    }
+}
+
+/// Returns the local address of the route to the first coordinator that has one.
+async fn look_up(target: &ClusterTarget) -> Option<IpAddr> {
     let coordinators = target.addresses();
     let lookup = blocking(move || coordinators.iter().find_map(|it| local_route_address(it)));
-    if let Ok(Ok(Some(address))) = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await {
+    tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await.ok()?.ok()?
+}
+
+async fn detect(target: &ClusterTarget) -> Result<IpAddr, String> {
+    if let Some(address) = look_up(target).await {
         return Ok(address);
     }
 
