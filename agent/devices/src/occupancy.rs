@@ -45,7 +45,9 @@ impl OccupancyTracker {
         }
 
         let unlisted = policy.excess_unlisted_memory(info, sample)?;
-        Some(format!("{unlisted} in use, but the driver lists no process for it"))
+        Some(format!(
+            "{unlisted} in use, but the driver lists no process for it; the limit is --gpu-busy-unlisted"
+        ))
     }
 
     /// Returns the name of the user who owns process `pid`.

@@ -61,9 +61,9 @@ pub(crate) struct DeviceRegistry {
     pub(crate) under_test: BTreeSet<String>,
     /// The latest self-test result of each device, by UUID.
     pub(crate) self_test_results: BTreeMap<String, DeviceCheck>,
-    /// The poll count at the last CUDA probe of each physical device. `None` if devices are offered
+    /// The last CUDA probe of each physical device. `None` if devices are offered
     /// without a probe.
-    pub(crate) last_cuda_probes: Option<BTreeMap<String, u32>>,
+    pub(crate) last_cuda_probes: Option<BTreeMap<String, cuda_readiness::LastProbe>>,
     /// Physical devices that an earlier agent saw during this boot, and whether each required
     /// draining the host.
     restored: BTreeMap<String, bool>,

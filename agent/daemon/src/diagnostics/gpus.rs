@@ -59,7 +59,8 @@ fn setup_problem(devices: &DeviceManager) -> Option<HostCheck> {
     }
     if let Some(reason) = devices.driver_error() {
         let remedy = "reboot after a driver upgrade, and check that `nvidia-smi` works; to do without GPUs, use `--use-gpus none`";
-        return Some(HostCheck::fail(NAME, format!("the driver does not start: {reason}"), remedy));
+        // No failure: a host without a GPU can have the library too.
+        return Some(HostCheck::warn(NAME, format!("the driver does not start: {reason}"), remedy));
     }
 
     let unmatched = devices.unmatched_names();

@@ -23,6 +23,15 @@ impl DeviceManager {
         probe(&self.shared, &self.cuda_prober, &real);
     }
 
+    /// Returns why CUDA does not start on one of `uuids`, after repeating the probes that are `age`
+    /// old. A suspend or an upgrade breaks CUDA without a sign from the driver, and most programs
+    /// then fall back to the CPU.
+    pub fn cuda_fault(&self, uuids: &[String], age: runyard_types::DurationMs) -> Option<String> {
+        let old = self.shared.lock().registry.with_old_cuda_probe(uuids, age, now());
+        self.probe_cuda(&old);
+        self.shared.lock().registry.cuda_fault(uuids)
+    }
+
     /// Starts the thread that probes new devices, and those on which CUDA is not ready.
     pub(super) fn start_cuda_probes(&self) -> std::io::Result<()> {
         let (shared, prober) = (Arc::clone(&self.shared), Arc::clone(&self.cuda_prober));

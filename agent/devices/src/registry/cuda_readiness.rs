@@ -2,17 +2,54 @@
 
 use std::collections::BTreeSet;
 
-use runyard_types::TimestampMs;
+use runyard_types::{DurationMs, TimestampMs};
 
 use super::DeviceRegistry;
-use crate::DeviceInfo;
 use crate::check::CheckOutcome;
 use crate::health::{ClearCondition, HealthAction, HealthRecord, Symptom};
+use crate::{DeviceInfo, HealthStatus};
 
 /// Number of polls between probes of a device on which CUDA is not ready.
 const POLLS_PER_RETRY: u32 = 5;
 
+/// When a device was last probed.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LastProbe {
+    poll: u32,
+    /// By the wall clock, which also runs during a suspend.
+    at: TimestampMs,
+}
+
 impl DeviceRegistry {
+    /// Returns those of `uuids` whose last probe is at least `age` old.
+    pub(crate) fn with_old_cuda_probe(
+        &self,
+        uuids: &[String],
+        age: DurationMs,
+        now: TimestampMs,
+    ) -> Vec<String> {
+        let Some(probes) = &self.last_cuda_probes else { return Vec::new() };
+        let is_old = |probe: &LastProbe| now.get().abs_diff(probe.at.get()) >= age.0;
+        let held =
+            self.devices.iter().map(|(info, _)| info).filter(|info| uuids.contains(&info.uuid));
+        held.filter(|info| probes.get(info.physical_uuid()).is_none_or(is_old))
+            .map(|info| info.uuid.clone())
+            .collect()
+    }
+
+    /// Describes the first of `uuids` on which CUDA did not start.
+    pub(crate) fn cuda_fault(&self, uuids: &[String]) -> Option<String> {
+        self.inventory().into_iter().filter(|info| uuids.contains(&info.uuid)).find_map(|info| {
+            let symptoms = self.health_records.get(info.physical_uuid())?.symptoms();
+            match info.health {
+                HealthStatus::Faulty(reason) if symptoms.contains(&Symptom::CudaNotReady) => {
+                    Some(format!("GPU {}: {reason}", info.index))
+                }
+                _ => None,
+            }
+        })
+    }
+
     /// Returns whether a device must still be probed before it is offered.
     pub(super) fn lacks_cuda_probe(&self, info: &DeviceInfo) -> bool {
         // `last_cuda_probes` is `None` if this agent runs no probes.
@@ -35,9 +72,9 @@ impl DeviceRegistry {
                         ClearCondition::NoLongerSeen | ClearCondition::Reset
                     )
             });
-            let is_retry_due = |last_probe: &u32| {
+            let is_retry_due = |last_probe: &LastProbe| {
                 symptoms.contains(&Symptom::CudaNotReady)
-                    && self.poll_count.saturating_sub(*last_probe) >= POLLS_PER_RETRY
+                    && self.poll_count.saturating_sub(last_probe.poll) >= POLLS_PER_RETRY
             };
             self.is_selected(info)
                 && !is_broken
@@ -61,7 +98,7 @@ impl DeviceRegistry {
             return;
         };
         if let Some(probes) = &mut self.last_cuda_probes {
-            probes.insert(info.physical_uuid().to_owned(), self.poll_count);
+            probes.insert(info.physical_uuid().to_owned(), LastProbe { poll: self.poll_count, at });
         }
 
         let CheckOutcome::Done { symptom, .. } = outcome else { return };
@@ -91,8 +128,8 @@ mod tests {
     use runyard_types::ByteSize;
 
     use super::*;
+    use crate::DeviceSample;
     use crate::occupancy::DeviceOccupants;
-    use crate::{DeviceSample, HealthStatus};
 
     fn poll(registry: &mut DeviceRegistry, ms: u64) {
         let (uuid, at) = ("a".to_owned(), TimestampMs(ms));

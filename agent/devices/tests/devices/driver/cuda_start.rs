@@ -48,6 +48,21 @@ fn holder_is_excused_if_cuda_stops_being_ready() {
 }
 
 #[test]
+fn cuda_that_broke_on_an_idle_gpu_is_found_by_repeating_an_old_probe() {
+    let mut scene = DriverScenario::of([FakeGpu::new(0)]);
+    let host = Host::new(&scene);
+    let devices = host.open();
+    let uuids = [scene.gpus[0].uuid.clone()];
+    until(&devices, "the offer", |all| all.iter().any(|info| info.health == HealthStatus::Ok));
+    scene.gpus[0].compute = ComputeBehavior::NoCuda(999);
+    host.play(&scene);
+
+    let fault = |age_ms| devices.cuda_fault(&uuids, runyard_types::DurationMs(age_ms));
+    assert_eq!(fault(u64::MAX), None, "a recent probe is not repeated");
+    assert!(fault(0).expect("CUDA is broken").contains("(999)"));
+}
+
+#[test]
 fn gpu_is_offered_if_libcuda_is_missing_or_a_stub() {
     let stub = FakeGpu { compute: ComputeBehavior::NoCuda(34), ..FakeGpu::new(0) };
     let host = Host::new(&DriverScenario::of([stub]));
