@@ -19,6 +19,7 @@ Installs Runyard on this host.
   --version VERSION  version to install [default: the latest]
   --sha256 HEX       expected checksum of the archive, if there is no SHA256SUMS next to it
   --prefix DIR       install to DIR/bin/runyard [default: ~/.local, or /usr/local as root]
+  --adopt            without root: confirm that the agent in ~/.local/state/runyard/agent belongs to this host
   --dry-run          print the steps without running them
   -- FLAG...         extra flags for `runyard agent` or `runyard server`, saved for every start
 
@@ -43,6 +44,14 @@ main() {
     data=${XDG_STATE_HOME:-$HOME/.local/state}
   fi
   program=$prefix/bin/runyard needrestart=/etc/needrestart/conf.d/runyard.conf link=/usr/bin/runyard
+  # Hosts may share a home directory, and thus the user's units, in which %H is the host's name. Each host has its own
+  # settings, state and binary: replacing a binary over NFS crashes the processes that run it on other hosts.
+  if [ "$is_root" = yes ]; then
+    settings=$config/runyard state=$data/runyard unit_folder=runyard unit_program=$program
+  else
+    settings=$config/runyard/hosts/$(uname -n) state=$data/runyard/hosts/$(uname -n)
+    unit_folder=runyard/hosts/%H unit_program=$data/runyard/hosts/%H/runyard
+  fi
   case $verb in
     cli) install_program && hint_path ;;
     agent) install_agent ;;
@@ -52,7 +61,7 @@ main() {
 }
 
 parse() {
-  verb='' from='' version='' sum='' prefix='' join=${RUNYARD_JOIN:-} host='' purge=no dry=no flags=''
+  verb='' from='' version='' sum='' prefix='' join=${RUNYARD_JOIN:-} host='' adopt=no purge=no dry=no flags=''
   while [ $# -gt 0 ]; do
     case $1 in
       cli | agent | server | uninstall)
@@ -71,6 +80,7 @@ parse() {
         esac
         shift
         ;;
+      --adopt) adopt=yes ;;
       --purge) purge=yes ;;
       --dry-run) dry=yes ;;
       -h | --help) usage && exit 0 ;;
@@ -261,8 +271,11 @@ put_unit() {
   # Before systemd 254, a user's %S was the configuration directory, so the agent creates its state directory itself,
   # where this script expects it.
   # A non-root agent cannot run stages as another user.
-  [ "$is_root" = yes ] || own='/^StateDirectory/d; /^Environment=RUNYARD_STAGE_USER/d'
-  sed "s|/usr/bin/runyard|$program|; s|multi-user.target|$target|; s|%S/|$data/|g; s|%E/|$config/|g; ${own:-}" \
+  # A user's unit is enabled on all hosts that share the home directory, but must start only where it was installed.
+  [ "$is_root" = yes ] || own="/^StateDirectory/d; /^Environment=RUNYARD_STAGE_USER/d
+    /^Description=/a ConditionPathExists=$config/$unit_folder/installed"
+  sed "s|/usr/bin/runyard|$unit_program|; s|multi-user.target|$target|
+    s|%S/runyard|$data/$unit_folder|g; s|%E/runyard|$config/$unit_folder|g; ${own:-}" \
     "$aside/runyard/systemd/$1" >"$aside/$1" &&
     put "$aside/$1" 644 "$units/$1"
 }
@@ -276,7 +289,52 @@ keep_env() {
 
 # Succeeds if an agent is running from the binary that this script installs.
 runs_as_agent() {
-  ctl is-active -q runyard-agent && grep -q "^ExecStart=$program " "$units/runyard-agent.service" 2>/dev/null
+  ctl is-active -q runyard-agent &&
+    grep -qs -e "^ExecStart=$program " -e "^ExecStart=$unit_program " "$units/runyard-agent.service"
+}
+
+# `other_hosts FOLDER FILE`: prints the other hosts that have FOLDER/runyard/hosts/HOST/FILE, each after a space.
+other_hosts() {
+  for other in "$1"/runyard/hosts/*; do
+    [ ! -e "$other/$2" ] || [ "${other##*/}" = "$(uname -n)" ] || printf ' %s' "${other##*/}"
+  done
+}
+
+# Succeeds if a user has an agent whose directory names no host, as up to release 0.4.
+has_agent_without_host() {
+  [ "$is_root" = no ] && [ -f "$data/runyard/agent/identity.pem" ] && [ ! -e "$state/agent" ] || return 1
+  for other in "$data"/runyard/hosts/*/agent; do
+    [ "$(readlink "$other")" != ../../agent ] || return 1
+  done
+}
+
+# The directory stays in place, because running stages and Python environments contain its path.
+adopt_agent() {
+  mkdir -p "$settings" "$state" || return
+  if [ -f "$config/runyard/agent.env" ] && [ ! -L "$config/runyard/agent.env" ]; then
+    mv "$config/runyard/agent.env" "$settings/" && ln -s "$settings/agent.env" "$config/runyard/" || return
+  elif [ -f "$config/runyard/agent.env" ] && [ ! -e "$settings/agent.env" ]; then
+    ln -s ../../agent.env "$settings/" || return
+  fi
+  ln -s ../../agent "$state/agent"
+}
+
+# Sets `identity`. Fails if new units would cut another host off from its agent's directory.
+find_identity() {
+  identity=$state/agent/identity.pem
+  others=$(other_hosts "$config" installed)
+  [ -z "$others" ] || [ ! -f "$units/runyard-agent.service" ] || grep -qF "=$data/$unit_folder/" "$units/runyard-agent.service" ||
+    fail "other hosts use the same units, but do not keep their state in $data:$others" "set XDG_STATE_HOME as on those hosts"
+  has_agent_without_host || return 0
+  identity=$data/runyard/agent/identity.pem
+  [ "$adopt" = yes ] || grep -qsFf /proc/sys/kernel/random/boot_id "$data/runyard/agent/running.json" ||
+    fail "the agent in $data/runyard/agent may belong to another host: it has not run here since the last boot" \
+      "first run \`install.sh agent --adopt\` on its host; if you no longer need it, delete that directory"
+  step "keep the agent in $data/runyard/agent as this host's" adopt_agent
+}
+
+register_host() {
+  put "$aside/runyard/bin/runyard" 755 "$state/runyard" && mkdir -p "$settings" && touch "$settings/installed"
 }
 
 # Creates the user that a root agent runs stages as. Some vendors' GPUs are accessible only to these groups.
@@ -297,7 +355,7 @@ open_stages_to_ssh() {
 
 install_agent() {
   need_systemd
-  identity=$data/runyard/agent/identity.pem
+  find_identity
   if [ -z "$join" ] && [ ! -f "$identity" ]; then
     fail "this host has not joined a cluster yet" \
       "ask an admin for a token (\`runyard token create agent\`), then run: install.sh agent --join TOKEN@HOST:7443"
@@ -310,11 +368,15 @@ install_agent() {
     bring_release
     # The old binary is restored if the new one fails to start.
     step "upgrade the running agent${new:+ to $new}" \
-      "${aside:-}/runyard/bin/runyard" agent upgrade --dir "$data/runyard/agent"
+      "${aside:-}/runyard/bin/runyard" agent upgrade --dir "$state/agent"
+    [ "$is_root" = yes ] || step "install $program" put "${aside:-}/runyard/bin/runyard" 755 "$program"
     link_for_sudo
   else
     install_program
   fi
+  [ "$is_root" = yes ] || step "install this host's agent in $state" register_host
+  [ ! -f "$config/runyard/agent.env" ] || [ -L "$config/runyard/agent.env" ] || [ -e "$settings/agent.env" ] ||
+    step "copy $config/runyard/agent.env to $settings" put "$config/runyard/agent.env" 600 "$settings/agent.env"
   [ "$is_root" = no ] || id runyard-stage >/dev/null 2>&1 ||
     step "create the user runyard-stage, which runs stages" make_stage_user
   # Change only a local account, not one from a directory service.
@@ -326,11 +388,11 @@ install_agent() {
   # needrestart does not restart the units of user managers.
   [ "$is_root" = no ] || step "install $needrestart, so that needrestart does not stop stages" \
     put "${aside:-}/runyard/systemd/needrestart.conf" 644 "$needrestart"
-  [ -z "$flags" ] || step "save the flags in $config/runyard/agent.env" \
-    keep_env "$config/runyard/agent.env" RUNYARD_AGENT_OPTIONS "$flags"
+  [ -z "$flags" ] || step "save the flags in $settings/agent.env" \
+    keep_env "$settings/agent.env" RUNYARD_AGENT_OPTIONS "$flags"
   if [ -n "$join" ]; then
-    step "save the token in $config/runyard/join.env until it is used" \
-      keep_env "$config/runyard/join.env" RUNYARD_JOIN "$join"
+    step "save the token in $settings/join.env until it is used" \
+      keep_env "$settings/join.env" RUNYARD_JOIN "$join"
   fi
   start runyard-agent "start the agent; running stages are not interrupted"
   [ "$is_root" = yes ] || printf 'next: loginctl enable-linger, so that the agent keeps running after you log out\n'
@@ -348,7 +410,7 @@ start() {
   else
     reason=$(last_words "$1")
     ctl stop "$1" || true
-    rm -f "$config/runyard/join.env"
+    rm -f "$settings/join.env"
     fail "$1 failed to start:
 $reason" "fix the error and run the script again; if the token was rejected, use a new one"
   fi
@@ -384,7 +446,9 @@ install_server() {
 running_stages() {
   count=0
   this_boot=$(cat /proc/sys/kernel/random/boot_id 2>/dev/null) || this_boot=''
-  for lock in "$data"/runyard/agent/workers/*/lock; do
+  dir=$state/agent
+  [ -e "$dir" ] || dir=$data/runyard/agent
+  for lock in "$dir"/workers/*/lock; do
     { read -r shim boot _ <"$lock"; } 2>/dev/null || continue
     [ "$boot" = "$this_boot" ] || continue
     [ "$(cat "/proc/$shim/comm" 2>/dev/null)" != runyard-shim ] || count=$((count + 1))
@@ -392,13 +456,7 @@ running_stages() {
   echo "$count"
 }
 
-uninstall() {
-  found=no
-  stages=$(running_stages)
-  if [ "$stages" != 0 ] && [ "$purge" = no ]; then
-    fail "uninstalling would stop the stages running on this host ($stages)" \
-      "run \`runyard nodes cordon NODE\` and wait for them to finish, or pass --purge to stop them and delete all data"
-  fi
+remove_units_and_program() {
   for unit in runyard-agent runyard-workers runyard-server; do
     [ -f "$units/$unit.service" ] || continue
     found=yes
@@ -414,7 +472,15 @@ uninstall() {
     [ "$(readlink "$link")" != "$program" ] || step "remove $link" rm -f "$link"
     step "remove $program" rm -f "$program"
   fi
-  for folder in "$config/runyard" "$data/runyard"; do
+}
+
+remove_data() {
+  set -- "$config/runyard" "$data/runyard"
+  if [ -n "$(other_hosts "$config" .)" ]; then
+    set -- "$settings" "$state"
+    [ "$(readlink "$state/agent")" != ../../agent ] || set -- "$data/runyard/agent" "$@"
+  fi
+  for folder in "$@"; do
     [ -d "$folder" ] || continue
     if [ "$purge" = yes ]; then
       found=yes
@@ -423,6 +489,28 @@ uninstall() {
       printf 'kept %s; --purge removes it\n' "$folder"
     fi
   done
+}
+
+uninstall() {
+  found=no
+  stages=$(running_stages)
+  if [ "$stages" != 0 ] && [ "$purge" = no ]; then
+    fail "uninstalling would stop the stages running on this host ($stages)" \
+      "run \`runyard nodes cordon NODE\` and wait for them to finish, or pass --purge to stop them and delete all data"
+  fi
+  if [ -f "$settings/installed" ]; then
+    found=yes
+    [ ! -f "$units/runyard-agent.service" ] || step "stop this host's agent" ctl stop runyard-agent runyard-workers
+    step "remove this host's agent" rm -f "$settings/installed" "$state/runyard"
+  fi
+  others=$(other_hosts "$config" installed)
+  if [ -z "$others" ]; then
+    remove_units_and_program
+  else
+    found=yes
+    printf 'kept %s and the units, which other hosts use:%s\n' "$program" "$others"
+  fi
+  remove_data
   [ "$found" = yes ] || printf 'Runyard is not installed in %s\n' "$prefix"
 }
 

@@ -243,7 +243,7 @@ an_ordinary_user_has_an_agent_of_his_own() {
   echo "his stages are in $(group_of "$shim")"
   case $(group_of "$shim") in */user@*/runyard-workers.service/runyard-shims) ;; *) return 1 ;; esac
   # Whatever this systemd takes for the folder of a user's state, the script knows where the stages are.
-  [ -f /home/somebody/.local/state/runyard/agent/identity.pem ] || return
+  [ -f "/home/somebody/.local/state/runyard/hosts/$(uname -n)/agent/identity.pem" ] || return
   ! as_somebody sh /release/install.sh uninstall || return
   as_somebody systemctl --user restart runyard-agent && touch /hold/go || return
   until_true 'the end of the run' run_is long-2 succeeded && rm /hold/go

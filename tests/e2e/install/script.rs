@@ -163,13 +163,32 @@ fn install_script_picks_the_archive_of_each_system() {
 }
 
 #[test]
+fn hosts_with_one_home_have_separate_agents_and_keep_an_existing_identity() {
+    let home = tempfile::tempdir().expect("a folder");
+    let mut bash = Command::new("bash");
+    bash.arg(repository().join("tests/e2e/install/shared_home.sh"))
+        .arg(repository().join("deploy"));
+    bash.env_clear().env("HOME", home.path()).env("PATH", "/usr/bin:/bin");
+    let output = bash.output().expect("a shell");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[test]
 fn deploy_scripts_pass_shellcheck() {
     if let Err(lacks) = find("shellcheck") {
         return skip(format!("shellcheck: {lacks}"));
     }
     let deploy = repository().join("deploy");
-    let scripts =
-        ["install.sh", "release.sh", "deb/build.sh", "deb/postinst", "deb/prerm", "deb/postrm"];
+    let scripts = [
+        "install.sh",
+        "release.sh",
+        "deb/build.sh",
+        "deb/postinst",
+        "deb/prerm",
+        "deb/postrm",
+        "slurm/runyard-agent.sbatch",
+        "../tests/e2e/install/shared_home.sh",
+    ];
     let said =
         Command::new("shellcheck").args(scripts).current_dir(deploy).output().expect("it starts");
     assert!(said.status.success(), "{}", String::from_utf8_lossy(&said.stdout));

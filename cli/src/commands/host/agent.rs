@@ -59,7 +59,8 @@ enum AgentCommand {
 
 #[derive(Debug, clap::Args)]
 struct AgentDirArgs {
-    /// The agent's state directory [default: $XDG_STATE_HOME/runyard/agent]
+    /// The agent's state directory [default: $XDG_STATE_HOME/runyard/hosts/HOST/agent if the install
+    /// script created it, otherwise $XDG_STATE_HOME/runyard/agent]
     #[arg(long, value_name = "DIR", env = "RUNYARD_AGENT_DIR", hide_env_values = true)]
     dir: Option<PathBuf>,
 }
@@ -68,9 +69,17 @@ impl AgentDirArgs {
     fn resolve(self) -> Result<PathBuf> {
         match self.dir {
             Some(dir) => Ok(dir),
-            None => default_state_dir("agent"),
+            None => default_agent_dir(),
         }
     }
+}
+
+/// Returns the directory of this user's agent. The install script makes one for each host, because
+/// hosts may share a home directory.
+fn default_agent_dir() -> Result<PathBuf> {
+    let host = nix::unistd::gethostname().unwrap_or_default();
+    let installed = default_state_dir("hosts")?.join(host).join("agent");
+    if installed.is_dir() { Ok(installed) } else { default_state_dir("agent") }
 }
 
 #[derive(Debug, clap::Args)]
@@ -253,7 +262,7 @@ async fn report_phases(
 /// several, prefers a running agent, then this user's own.
 pub(super) fn find_local_agent_dir() -> Option<PathBuf> {
     let env_dir = std::env::var_os("RUNYARD_AGENT_DIR").filter(|dir| !dir.is_empty());
-    let default_dirs = || [Some(SYSTEM_AGENT_DIR.into()), default_state_dir("agent").ok()];
+    let default_dirs = || [Some(SYSTEM_AGENT_DIR.into()), default_agent_dir().ok()];
     let candidates = env_dir.map_or_else(default_dirs, |dir| [Some(dir.into()), None]);
     let is_running = |dir: &PathBuf| {
         AgentProcessInfo::read(dir).ok().flatten().is_some_and(|agent| agent.process.is_alive())
