@@ -22,11 +22,14 @@ pub fn gateways(state: &State) -> impl Iterator<Item = &Node> {
     nodes.filter(|node| !node.gateway.is_empty() && node.liveness != Liveness::Lost)
 }
 
-/// Returns the deployment's URL at each gateway.
+/// Returns the deployment's URL at each gateway. Gateways behind one load balancer share a URL.
 pub fn deployment_urls(state: &State, deployment: &Deployment) -> Vec<String> {
     let gateway_urls = state.nodes.values().filter_map(|node| node.gateway_url());
     let path = state.deployment_path(&deployment.project, &deployment.name);
-    gateway_urls.map(|url| format!("{url}/{path}/")).collect()
+    let mut urls: Vec<String> = gateway_urls.map(|url| format!("{url}/{path}/")).collect();
+    let mut seen = std::collections::BTreeSet::new();
+    urls.retain(|url| seen.insert(url.clone()));
+    urls
 }
 
 /// Checks that no gateway is of release 0.1.0, which would ignore API keys and serving options.

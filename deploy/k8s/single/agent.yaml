@@ -37,10 +37,18 @@ spec:
             - -c
             - |
               [ ! -e "/join/$NODE" ] || export RUNYARD_JOIN="$(cat "/join/$NODE")"
-              exec /usr/local/bin/runyard agent --supervise --grace 300 --node "$NODE"
+              exec /usr/local/bin/runyard agent --supervise --grace 300 --node "$NODE" \
+                --gateway 0.0.0.0:7480 --gateway-url "$GATEWAY_URL"
+          ports: [{ name: gateway, containerPort: 7480 }]
+          # Fails while the pod shuts down, and until the gateway has its routes.
+          readinessProbe:
+            httpGet: { path: /-/health, port: gateway }
+            periodSeconds: 2
           env:
             - name: NODE
               valueFrom: { fieldRef: { fieldPath: spec.nodeName } }
+            # The URL that users and stages are given: the Service in gateway.yaml, or your Ingress.
+            - { name: GATEWAY_URL, value: "http://runyard-gateway.runyard.svc:7480" }
             # Expose all of the host's GPUs, bypassing the device plugin. Runyard allocates them itself.
             - { name: NVIDIA_VISIBLE_DEVICES, value: all }
             - { name: NVIDIA_DRIVER_CAPABILITIES, value: "compute,utility" }

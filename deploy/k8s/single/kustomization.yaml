@@ -6,4 +6,4 @@
 # `images:` in your own kustomization that lists this directory under `resources:`.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
-resources: [namespace.yaml, server.yaml, agent.yaml]
+resources: [namespace.yaml, server.yaml, agent.yaml, gateway.yaml]

@@ -280,6 +280,17 @@ fn kubernetes_control_plane_creates_expected_pods_from_manifests() {
     let volumes = agent["spec"]["volumes"].as_array().expect("volumes");
     assert_eq!(volumes.iter().map(|one| &one["name"]).collect::<Vec<_>>(), ["data", "join", "shm"]);
 
+    // The gateway's Service leads to the agent once it is ready.
+    let conditions = json!([{ "type": "Ready", "status": "True" }]);
+    let status = json!({ "phase": "Running", "podIP": "192.0.2.7", "conditions": conditions });
+    plane.set_status("pod", &[name(&agent)], &status);
+    wait_for("the gateway's endpoint", OVER, || {
+        let service = "kubernetes.io/service-name=runyard-gateway";
+        let format = "jsonpath={.items[*].endpoints[*].addresses[0]}:{.items[*].ports[*].port}";
+        let endpoint = plane.ask(&["get", "endpointslices", "-l", service, "-o", format])?;
+        if endpoint == "192.0.2.7:7480" { Ok(()) } else { Err(endpoint) }
+    });
+
     // One coordinator grows to three, each on its own host. Only one may be evicted at a time.
     plane.apply("group");
     let servers = plane.pods("runyard-server", 3);

@@ -4,8 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::{Command, Output};
+use std::time::Duration;
 
-use runyard_harness::HaCluster;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use runyard_harness::{
+    CONTAINER_ENGINE, HaCluster, ProcessSweeper, SERVED, free_address, http_request,
+    scored_model_pipeline, scored_model_rows, wait_for, write_files,
+};
 use serde_json::Value;
 
 use super::BINARY;
@@ -79,8 +85,64 @@ fn kubernetes_manifests_are_complete_and_use_valid_cli_arguments() {
     assert_eq!(pods["DaemonSet"]["runtimeClassName"], "nvidia");
     understands(&["server", "--host", "runyard.runyard.svc"]);
     let agent = text(&pods["DaemonSet"]["containers"][0]["command"][2]);
-    let call = agent.lines().find_map(|line| line.split_once("bin/runyard ")).expect("a call").1;
-    understands(&call.split(' ').collect::<Vec<_>>());
+    let url = text(&pods["DaemonSet"]["containers"][0]["env"][1]["value"]);
+    let service = read("single/gateway.yaml").remove(0);
+    let (name, port) = (text(&service["metadata"]["name"]), &service["spec"]["ports"][0]["port"]);
+    assert_eq!(url, format!("http://{name}.runyard.svc:{port}"));
+    let agent = agent.replace("\\\n", "").replace("\"$GATEWAY_URL\"", &url);
+    let call = agent.split_once("bin/runyard ").expect("a call").1;
+    understands(&call.split_whitespace().collect::<Vec<_>>());
+}
+
+#[test]
+#[ignore = "long: deploys a model"]
+fn every_agent_pod_becomes_ready_and_serves_deployments_under_one_url() {
+    let cluster = HaCluster::start(BINARY, 1, 0);
+    let dir = cluster.folder("pods");
+    let _sweep = ProcessSweeper::of(&dir);
+    let daemon_set = read("single/agent.yaml").remove(0);
+    let container = &daemon_set["spec"]["template"]["spec"]["containers"][0];
+    let listen = format!("0.0.0.0:{}", container["ports"][0]["containerPort"]);
+    let script = text(&container["command"][2]);
+    assert!(script.contains(&listen), "{script}");
+
+    let nodes = ["a", "b"].map(|node| (node, free_address()));
+    let url = format!("http://{}", nodes[0].1);
+    let pods = nodes.map(|(node, gateway)| {
+        let token = cluster.cli(&dir, &["token", "create", "agent", "-q"]).exits(0).stdout;
+        let join = format!("{}@{}", token.trim(), cluster.addresses());
+        write_files(&dir, &[(&format!("join/{node}"), &join)]);
+        let script = script
+            .replace("/join/", "join/")
+            .replace("/usr/local/bin/runyard", BINARY)
+            .replace("--grace 300", &format!("--grace 4 --dir {}", dir.join(node).display()))
+            .replace(&listen, &gateway.to_string());
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &script]).current_dir(&dir);
+        shell.envs([("NODE", node), ("GATEWAY_URL", &url), (CONTAINER_ENGINE, "none")]);
+        shell.spawn().expect("it starts")
+    });
+    let wait_for_all = |path: &str| {
+        for (_, gateway) in nodes {
+            wait_for(path, Duration::from_secs(60), || match http_request(gateway, path) {
+                Ok((200, _)) => Ok(()),
+                other => Err(format!("{other:?}")),
+            });
+        }
+    };
+    wait_for_all(&text(&container["readinessProbe"]["httpGet"]["path"]));
+
+    let (folder, pipeline) = (cluster.folder("model"), scored_model_pipeline("served", SERVED));
+    write_files(&folder, &[("runyard.yaml", &pipeline), ("rows.csv", &scored_model_rows())]);
+    cluster.wait_state(&cluster.submit(&folder), "succeeded");
+    wait_for_all("/served/kind");
+    let listed = cluster.cli(&folder, &["deploy", "ls", "-o", "json"]).exits(0).stdout;
+    assert_eq!(listed.matches(&format!("{url}/served/")).count(), 1, "{listed}");
+
+    for mut pod in pods {
+        kill(Pid::from_raw(pod.id().cast_signed()), Signal::SIGTERM).expect("it lives");
+        assert!(pod.wait().expect("it ends").success());
+    }
 }
 
 /// Runs the init container script of a coordinator's pod, with its volumes under `dir`.

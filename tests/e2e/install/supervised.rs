@@ -16,7 +16,7 @@ const LONG: &str = r#"version: 1
 name: long
 stages:
   work:
-    run: while [ ! -e hold/go ]; do sleep 0.1; done
+    run: trap 'exit 0' TERM; while [ ! -e hold/go ]; do sleep 0.1; done
     inputs: { hold: { from: "mount:HOLD", at: hold } }
 "#;
 
@@ -72,7 +72,7 @@ fn f24_supervisor_restarts_agent_and_requeues_its_work_on_shutdown() {
 
     kill(Pid::from_raw(first.id().cast_signed()), Signal::SIGTERM).expect("it lives");
     assert!(first.wait().expect("it ends").success());
-    // A host shutdown is not a failure of the work, which waits for another host.
+    // The stage exits with status 0, but has neither succeeded nor failed: it waits for another host.
     let said = group.cli(group.root(), &["describe", &run]).exits(0).stdout;
     assert!(said.contains("the node's pod or job is terminating"), "{said}");
     let mut first = group.begin_host("pod", &program, &dir);
