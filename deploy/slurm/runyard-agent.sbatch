@@ -1,13 +1,16 @@
 #!/bin/bash
 # Runs a Runyard node for the duration of a Slurm allocation.
 #
-#   RUNYARD_JOIN=TOKEN@HOST:7443 sbatch --gpus 4 --time 8:00:00 deploy/slurm/runyard-agent.sbatch
+#   token=$(runyard token create agent --expires 7d -q)
+#   RUNYARD_JOIN=$token@HOST:7443 sbatch --gpus 4 --time 8:00:00 deploy/slurm/runyard-agent.sbatch
 #
-# The first job on a host needs a token (`runyard token create agent`); later jobs reuse its identity. A stage is
-# scheduled here only if its `timeout:` expires before the allocation ends.
+# Give each job its own token, which must outlast its wait in the queue. Only the first job on a host uses it; later
+# jobs reuse that identity. A stage is scheduled here only if its `timeout:` expires before the allocation ends.
 #SBATCH --job-name=runyard
 #SBATCH --nodes=1
 #SBATCH --exclusive
+# On another host, the job's used token would be refused and raise an alarm.
+#SBATCH --no-requeue
 #SBATCH --open-mode=append
 # Two minutes before the end, or on `scancel --signal=TERM --batch`, running stages are asked to stop.
 #SBATCH --signal=B:TERM@120

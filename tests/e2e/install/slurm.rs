@@ -5,30 +5,32 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use runyard_harness::{
-    Cluster, ProcessSweeper, free_address, scaled_timeout, skip, wait_for, wait_none_left,
-    write_files,
+    Cluster, ProcessSweeper, free_address, scaled_timeout, skip_without, wait_for, wait_none_left,
+    write_files, write_script,
 };
 use serde_json::Value;
 
 use super::BINARY;
-use super::release::{find, repository};
+use super::release::repository;
 
 const OVER: Duration = Duration::from_secs(120);
 /// How long killed jobs may take to exit.
 const KILLED: Duration = Duration::from_secs(30);
+const PROGRAMS: [&str; 4] = ["munged", "slurmctld", "slurmd", "sbatch"];
 const MIB: u64 = 1 << 20;
 
-/// One stage has a timeout and so is certain to end in time; the other has none.
+/// One stage has a timeout and so is certain to end in time; the other has none. Like Lightning, both
+/// exit with status 0 on SIGTERM.
 const PIPELINE: &str = r#"version: 1
 name: works
 defaults: { resources: { cpu: 0.1 }, cache: false, retry: 0 }
 stages:
   short:
-    run: while [ ! -e hold/go ]; do sleep 0.1; done
+    run: trap 'exit 0' TERM; echo training; while [ ! -e hold/go ]; do sleep 0.1; done
     timeout: 3m
     inputs: { hold: { from: "mount:HOLD", at: hold } }
   endless:
-    run: while [ ! -e hold/go ]; do sleep 0.1; done
+    run: trap 'exit 0' TERM; echo training; while [ ! -e hold/go ]; do sleep 0.1; done
     inputs: { hold: { from: "mount:HOLD", at: hold } }
 "#;
 
@@ -39,8 +41,8 @@ struct Slurm {
 }
 
 impl Slurm {
-    /// Starts Slurm and waits until its node accepts jobs.
-    fn start(dir: PathBuf) -> Self {
+    /// Starts Slurm and waits until its node accepts jobs. `proctrack` decides which processes it signals.
+    fn start(dir: PathBuf, proctrack: &str) -> Self {
         let host = nix::unistd::gethostname().expect("a name").into_string().expect("text");
         let host = host.split('.').next().expect("a part");
         let user = nix::unistd::User::from_uid(nix::unistd::geteuid()).expect("asked");
@@ -53,7 +55,7 @@ impl Slurm {
              SlurmctldPort={control}\nSlurmdPort={node}\nAuthType=auth/munge\nAuthInfo=socket={at}/munge.socket\n\
              StateSaveLocation={at}/state\nSlurmdSpoolDir={at}/spool\n\
              SlurmctldPidFile={at}/control.pid\nSlurmdPidFile={at}/node.pid\n\
-             ProctrackType=proctrack/pgid\nTaskPlugin=task/none\nJobAcctGatherType=jobacct_gather/none\n\
+             ProctrackType=proctrack/{proctrack}\nTaskPlugin=task/none\nJobAcctGatherType=jobacct_gather/none\n\
              SelectType=select/cons_tres\nSelectTypeParameters=CR_CPU_Memory\nReturnToService=2\n\
              NodeName={host} NodeAddr=127.0.0.1 CPUs={cpus} RealMemory=1000\n\
              PartitionName=all Nodes=ALL Default=YES MaxTime=INFINITE\n"
@@ -178,14 +180,12 @@ fn wait_attempt(cluster: &Cluster, run: &str, stage: &str, (count, state): (usiz
 #[test]
 #[ignore = "long: starts Slurm"]
 fn slurm_allocation_joins_as_node_and_requeues_its_work_when_it_ends() {
-    for program in ["munged", "slurmctld", "slurmd", "sbatch"] {
-        if find(program).is_err() {
-            return skip(format!("no slurm: {program} is not installed"));
-        }
+    if skip_without(&PROGRAMS) {
+        return;
     }
     let cluster = Cluster::builder(BINARY).agents(0).start();
     let _sweep = ProcessSweeper::of(cluster.folder("slurm"));
-    let slurm = Slurm::start(cluster.folder("scheduler"));
+    let slurm = Slurm::start(cluster.folder("scheduler"), "pgid");
     let said = cluster.cli(cluster.root(), &["token", "create", "agent", "-o", "json"]).exits(0);
     let join = format!("{}@{}", said.json()["token"].as_str().expect("a token"), cluster.address());
     let job = slurm.submit(&cluster, "--time=10", Some(&join));
@@ -231,4 +231,67 @@ fn slurm_allocation_joins_as_node_and_requeues_its_work_when_it_ends() {
         "{left}"
     );
     cluster.cli(cluster.root(), &["cancel", &run]).exits(0);
+}
+
+/// Runs the manual's recipe. Its three jobs run one after another, as if on the hosts 1, 0 and 1.
+fn submit_recipe(cluster: &Cluster, slurm: &Slurm) {
+    let page =
+        fs_err::read_to_string(repository().join("docs/guide/install-hosts.md")).expect("the page");
+    let mut blocks = page.split("```").filter_map(|block| block.strip_prefix("sh\n"));
+    let recipe = blocks.find(|block| block.contains("sbatch")).expect("a block");
+    assert!(recipe.contains("trainer.example.org:7443"), "{recipe}");
+    let recipe = recipe
+        .replace("trainer.example.org:7443", &cluster.address())
+        .replace("runyard token", &format!("{BINARY} token"))
+        .replace("--gpus 4", &format!("--output={}", slurm.dir.join("job").display()));
+
+    let (bin, hold) = (cluster.folder("bin"), cluster.hold().named_in("HOLD"));
+    write_script(&bin.join("hostname"), "#!/bin/sh\necho host-$((SLURM_JOB_ID % 2))\n");
+    let agent = format!("#!/bin/sh\nexec {BINARY} \"$@\" --node $(hostname) --mount {hold}\n");
+    write_script(&bin.join("runyard"), &agent);
+
+    let mut shell = slurm.command("sh");
+    let cli = cluster.command(cluster.root(), &[]);
+    shell.envs(cli.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    shell.env("PATH", format!("{}:{}", bin.display(), std::env::var("PATH").expect("set")));
+    shell.env("XDG_STATE_HOME", cluster.folder("slurm")).current_dir(repository());
+    let output = shell.args(["-ec", &recipe]).output().expect("a shell");
+    assert!(output.status.success() && output.stdout.starts_with(b"Submitted"), "{output:?}");
+}
+
+#[test]
+#[ignore = "long: starts Slurm"]
+fn queued_jobs_all_join_and_a_stage_that_slurm_signals_does_not_succeed() {
+    if skip_without(&PROGRAMS) {
+        return;
+    }
+    let cluster = Cluster::builder(BINARY).agents(0).start();
+    let _sweep = ProcessSweeper::of(cluster.folder("slurm"));
+    // This plugin signals every process of a job, children first.
+    let slurm = Slurm::start(cluster.folder("scheduler"), "linuxproc");
+    submit_recipe(&cluster, &slurm);
+    cluster.wait_nodes("ready", 1);
+
+    let folder = cluster.folder("repository");
+    write_files(&folder, &[("runyard.yaml", &cluster.hold().named_in(PIPELINE))]);
+    let run = cluster.cli(&folder, &["run", "-d"]).exits(0).stdout.trim().to_owned();
+    let wait_for_output = |args: &[&str], text: &str| {
+        wait_for(text, OVER, || {
+            let output = cluster.cli(&folder, args).stdout;
+            if output.contains(text) { Ok(()) } else { Err(output + &slurm.log("job")) }
+        });
+    };
+    wait_for_output(&["logs", "--no-follow", &format!("{run}/short")], "training");
+    slurm.says("scancel", &["1"]).expect("cancelled");
+    wait_for_output(&["nodes", "get", "host-0", "-o", "json"], "slurm-job");
+    slurm.says("scancel", &["2"]).expect("cancelled");
+
+    // Slurm has stopped the agent too, so the host's next job reports the result.
+    let stopped = wait_attempt(&cluster, &run, "short", (1, "finished"));
+    assert!(
+        stopped["reason"].as_str().is_some_and(|why| why.contains("SIGTERM from a shutdown")),
+        "{stopped}"
+    );
+    let events = cluster.cli(&folder, &["events", "-o", "json"]).exits(0).stdout;
+    assert!(!events.contains("token.alarm"), "{events}");
 }

@@ -4,6 +4,8 @@
 //! The *spool* is the set of files that keep the stage's output. A worker is *finished* once its
 //! status is written, and *released* once none of its processes remains.
 
+mod shutdown;
+
 use std::ffi::CString;
 use std::fs::File;
 use std::io::{self, Read};
@@ -87,6 +89,8 @@ pub(super) struct ShimLoop<'a> {
     main_exit: Option<(i32, u64)>,
     /// Whether all of the stage's processes are gone.
     are_all_reaped: bool,
+    /// Whether the shim has received SIGCONT from outside the stage.
+    got_sigcont: bool,
     reason: ExitReason,
     /// When the stage is stopped, unless the agent renews its lease first.
     lease_deadline: Option<u64>,
@@ -135,6 +139,7 @@ impl<'a> ShimLoop<'a> {
             main_pid: Pid::from_raw(0),
             main_exit: None,
             are_all_reaped: false,
+            got_sigcont: false,
             reason: ExitReason::Exit,
             lease_deadline: spec.deadline_ms,
             cpu_weight_at: spec
@@ -213,7 +218,7 @@ impl<'a> ShimLoop<'a> {
     }
 
     /// Sets up the stage's mounts and starts it. Returns a descriptor that reports child exits and
-    /// SIGTERM.
+    /// the signals of a shutdown.
     fn start_stage(
         &mut self,
         single_threaded: SingleThreaded,
@@ -232,10 +237,7 @@ impl<'a> ShimLoop<'a> {
             }
         }
 
-        let mut mask = SigSet::empty();
-        mask.add(Signal::SIGCHLD);
-        // The shim ignores SIGTERM, but a blocked signal is queued regardless.
-        mask.add(Signal::SIGTERM);
+        let mask = SigSet::from_iter(host_shutdown::WATCHED_SIGNALS);
         let signals = mask
             .thread_block()
             .and_then(|()| {
@@ -330,8 +332,12 @@ impl<'a> ShimLoop<'a> {
             self.pause_to_batch_output(signals);
         }
 
-        if has_signal && host_shutdown::read_signals(signals, self.level) {
-            self.on_host_shutdown();
+        if has_signal {
+            let received = host_shutdown::read_outside_signals(signals, self.level);
+            self.got_sigcont |= received.contains(Signal::SIGCONT);
+            if received.contains(Signal::SIGTERM) {
+                self.on_host_shutdown();
+            }
         }
         // An exiting main process closes its pipes, and can usually be reaped a moment later.
         if has_signal || self.outputs.is_empty() || self.main_exit.is_some() {
@@ -343,40 +349,6 @@ impl<'a> ShimLoop<'a> {
             // machine was suspended.
             self.enforce_deadlines(boottime_ms());
             self.handle_control_commands();
-        }
-    }
-
-    /// Records the shutdown and starts the grace period, unless the stage is already being stopped.
-    /// The stage gets its own SIGTERM from the host, and a second one could interrupt its handler.
-    fn on_host_shutdown(&mut self) {
-        if self.reason != ExitReason::Exit {
-            return;
-        }
-
-        self.reason = ExitReason::HostShutdown;
-        if self.main_exit.is_none() {
-            self.kill_at = Some(boottime_ms().saturating_add(self.spec.grace_ms));
-        }
-    }
-
-    /// Gives a shutdown that has ended the stage the time to reach the shim.
-    fn wait_for_late_sigterm(
-        &mut self,
-        signals: &SignalFd,
-        agent_socket: BorrowedFd<'_>,
-        buffer: &mut [u8],
-    ) {
-        let Some((wait_status, _)) = self.main_exit else { return };
-        let now = boottime_ms();
-        let run_time_ms = now.saturating_sub(self.started_boottime_ms);
-        let until = now + host_shutdown::wait_ms(wait_status, run_time_ms, agent_socket);
-
-        while self.reason == ExitReason::Exit {
-            let remaining_ms = until.saturating_sub(boottime_ms());
-            self.poll_once(signals, buffer, Some(remaining_ms));
-            if remaining_ms == 0 {
-                break;
-            }
         }
     }
 

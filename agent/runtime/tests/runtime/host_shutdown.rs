@@ -36,11 +36,16 @@ fn shutdown_is_recorded_if_it_reaches_the_shim_first() {
 
 #[test]
 fn shutdown_is_recorded_if_it_reaches_the_shim_after_the_stage_has_ended() {
-    for isolation in MODES {
+    for (isolation, is_slurm) in MODES.into_iter().flat_map(|mode| [(mode, false), (mode, true)]) {
         until("a shutdown that is recorded", || {
             let yard = Yard::new();
             let (worker, shim, stage) = start_training(&yard, isolation, 500);
-            drop(yard.launcher);
+            // Slurm first continues every process, whereas systemd first stops the agent.
+            if is_slurm {
+                kill(shim, Signal::SIGCONT).expect("sent");
+            } else {
+                drop(yard.launcher);
+            }
 
             let begun = Instant::now();
             kill(stage, Signal::SIGTERM).expect("sent");

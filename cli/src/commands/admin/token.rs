@@ -40,7 +40,8 @@ enum TokenCommand {
         /// project only
         #[arg(long, value_enum)]
         role: Option<RoleArg>,
-        /// Lifetime of the token; by default a user token never expires
+        /// Lifetime of the token; by default a user token never expires, and a join token lasts 1h.
+        /// An agent's is limited to 30d, and a coordinator's to 1h
         #[arg(long, alias = "ttl", value_name = "DURATION", value_parser = parse_duration)]
         expires: Option<Duration>,
         #[command(flatten)]

@@ -36,8 +36,10 @@ pub(super) async fn remove_user(
     Ok(RemoveUserResponse {})
 }
 
-/// Maximum lifetime of a join token.
-const JOIN_TTL_MS_MAX: u64 = 3_600_000;
+/// Default lifetime of a join token, and the maximum for a coordinator's.
+const JOIN_TTL_MS: u64 = 3_600_000;
+/// Maximum lifetime of an agent's join token, which may wait for days in a batch queue.
+const AGENT_JOIN_TTL_MS_MAX: u64 = 30 * 24 * 3_600_000;
 
 pub(super) fn role(text: &str) -> Result<Role, Status> {
     Role::parse(text).ok_or_else(|| {
@@ -180,8 +182,8 @@ pub(super) async fn create_token(
             let token =
                 JoinToken::from_request_key(&request_key, ctx.identity.authorities().current.pin());
             let id = token.id.as_str().to_owned();
-            let ttl = request.ttl_ms.min(JOIN_TTL_MS_MAX);
-            let ttl = if ttl == 0 { JOIN_TTL_MS_MAX } else { ttl };
+            let ttl_max = if kind == "peer" { JOIN_TTL_MS } else { AGENT_JOIN_TTL_MS_MAX };
+            let ttl = if request.ttl_ms == 0 { JOIN_TTL_MS } else { request.ttl_ms.min(ttl_max) };
             let command = Command::CreateToken(CreateToken {
                 id: id.clone(),
                 kind: if kind == "peer" { TokenKind::PeerJoin } else { TokenKind::AgentJoin },

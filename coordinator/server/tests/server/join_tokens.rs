@@ -193,10 +193,10 @@ async fn a18_join_retry_with_same_key_succeeds_without_alarm() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a18_join_token_ttl_is_capped_at_one_hour() {
+async fn a18_join_token_lasts_an_hour_by_default_and_its_ttl_is_capped() {
     const HOUR_MS: u64 = 3_600_000;
     let group = Group::start().await;
-    for ttl_ms in [0, 1_000, 24 * HOUR_MS] {
+    for ttl_ms in [0, 1_000, 24 * HOUR_MS, u64::MAX] {
         token(&group, ttl_ms).await;
     }
     let list = group.fleet(&group.admin).list_tokens(ListTokensRequest::default()).await;
@@ -204,7 +204,7 @@ async fn a18_join_token_ttl_is_capped_at_one_hour() {
     let joins = list.iter().filter(|token| token.kind == "agent");
     let mut good_ms: Vec<_> = joins.map(|token| token.expires_ms - token.created_ms).collect();
     good_ms.sort_unstable();
-    assert_eq!(good_ms, [1_000, HOUR_MS, HOUR_MS]);
+    assert_eq!(good_ms, [1_000, HOUR_MS, 24 * HOUR_MS, 30 * 24 * HOUR_MS]);
     group.stop().await;
 }
 
