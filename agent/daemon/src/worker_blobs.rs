@@ -42,7 +42,7 @@ pub(crate) struct WorkerBlobs {
 
 impl WorkerBlobs {
     pub(crate) fn remote_store(&self) -> RemoteStore {
-        self.client.remote_store(&self.key.attempt.task.project)
+        self.client.remote_store(&self.key.attempt.task.project).for_attempt(&self.key.attempt)
     }
 
     /// Creates a downloader for a worker's project that uses the local cache and logs its progress.
@@ -97,7 +97,8 @@ impl WorkerBlobs {
                 furthest.fetch_max(current.bytes, Ordering::Relaxed);
             });
             let project = self.key.attempt.task.project.clone();
-            let remote = RemoteStore::new(self.client.channels.uploads(), project);
+            let remote = RemoteStore::new(self.client.channels.uploads(), project)
+                .for_attempt(&self.key.attempt);
             let uploader = Uploader::new(remote).with_progress(on_progress);
             let uploader =
                 if fills_cache { uploader.with_cache(self.cache.clone()) } else { uploader };

@@ -6,6 +6,7 @@
 //! In a *direct* transfer, the client uses presigned URLs of the store's bucket.
 
 mod direct;
+mod upload_owner;
 
 use std::borrow::Borrow;
 use std::pin::Pin;
@@ -35,10 +36,12 @@ use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use crate::chunk::Chunk;
-use crate::pack::{PackId, encode_index};
+use crate::pack::{PackId, decode_index, encode_index};
 use crate::rebuild_status::rebuild_status;
 use crate::store::{BlobStore, PackStatus, PackUpload, StoreError};
 pub(crate) use direct::are_direct_transfers_on;
+pub(crate) use upload_owner::ATTEMPT_HEADER;
+use upload_owner::upload_owner;
 
 /// Maximum bytes of data per streamed message.
 pub const MESSAGE_DATA_BYTES_MAX: usize = 256 << 10;
@@ -173,10 +176,16 @@ impl BlobService {
 
         let (events_tx, events_rx) = mpsc::channel(8);
         let store = self.store.clone();
+        let owner = upload_owner(metadata, extensions, &project);
         let writing = blocking(move || {
             let result = store
                 .upload_pack(&project, pack, &first.index, first.size_bytes)
-                .and_then(|upload| write_pack(&upload, pack, first.size_bytes, events_rx));
+                .and_then(|upload| {
+                    // `upload_pack` has rejected an invalid index.
+                    let entries = decode_index(&first.index).unwrap_or_default();
+                    store.record_upload(&project, &owner, entries.iter().map(|entry| entry.id))?;
+                    write_pack(&upload, pack, first.size_bytes, events_rx)
+                });
             drop(permit);
             result
         });
@@ -252,7 +261,12 @@ impl Blobs for BlobService {
         let ids = parse_digests(&request.chunks)?;
 
         let store = self.store.clone();
-        let missing = task_result(blocking(move || store.try_find_missing(&project, &ids)).await)?;
+        let owner = upload_owner(&metadata, &extensions, &project);
+        let lookup = blocking(move || {
+            store.record_upload(&project, &owner, ids.iter().copied())?;
+            store.try_find_missing(&project, &ids)
+        });
+        let missing = task_result(lookup.await)?;
         let missing = missing.iter().map(|id| Bytes::copy_from_slice(id.as_bytes())).collect();
         Ok(Response::new(FindMissingResponse { missing }))
     }
@@ -272,8 +286,9 @@ impl Blobs for BlobService {
             let PackStatus { complete, received_bytes } = store.pack_status(&project, pack)?;
             let mut response =
                 PackStatusResponse { complete, received_bytes, file: String::new(), direct };
-            // A client on this machine may write the pack straight into the store's file.
-            let wants_local_file = request.beside;
+            // A client on this machine may write the pack straight into the store's file. That write
+            // would not stop at the disk's reserve.
+            let wants_local_file = request.beside && !store.raw_files().is_nearly_full();
             if wants_local_file && !store.can_presign_urls() && !complete && received_bytes == 0 {
                 response.file =
                     store.partial_upload_file(&project, pack)?.to_string_lossy().into_owned();
@@ -336,8 +351,10 @@ impl Blobs for BlobService {
 
         let permit = self.acquire_stream_permit(&project)?;
         let store = self.store.clone();
+        let owner = upload_owner(&metadata, &extensions, &project);
         let put = blocking(move || {
-            let chunks = request.chunks.into_iter().map(Chunk::new).collect();
+            let chunks: Vec<_> = request.chunks.into_iter().map(Chunk::new).collect();
+            store.record_upload(&project, &owner, chunks.iter().map(|chunk| chunk.id))?;
             let result = store.put_chunks(&project, chunks);
             drop(permit);
             result
@@ -533,8 +550,8 @@ fn store_status(error: &StoreError) -> Status {
         StoreError::Io { .. } if error.is_full() => {
             tracing::error!(%error, "blob store disk is full");
             Status::resource_exhausted(
-                "the coordinator's blob store is full; free disk space or move it to a larger disk (see \
-                 docs/guide/recover.md)",
+                "the coordinator's blob store is full; free disk space, for example with `runyard storage gc \
+                 --grace 1s`, or move it to a larger disk (see docs/guide/recover.md)",
             )
         }
         StoreError::Io { source, .. } if source.kind() == std::io::ErrorKind::NotFound => {

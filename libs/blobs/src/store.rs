@@ -49,6 +49,7 @@ mod presigned_reads;
 mod project;
 mod read_windows;
 mod reads;
+mod reserve;
 mod roll_call;
 mod selection_digest;
 mod stage_cache;
@@ -63,7 +64,7 @@ pub use backend::{StoredFile, WriteBan};
 pub use collect::{
     ChunkMarks, ChunkSet, ChunkWalk, CollectError, CollectReport, Collection, CollectionGuard,
     CollectionMode, CollectionPause, CollectionPermit, GracePeriod, PackAudit, PackProblem,
-    RootShape, SpillingSet, WalkError,
+    RootShape, SpillingSet, UploadOwner, WalkError,
 };
 pub use direct::{DIRECT_URL_TTL, DirectUpload};
 pub use fence::{last_writer_term, reset_fence};
@@ -75,6 +76,7 @@ pub use location::BlobLocation;
 pub use location_copy::{CopyProgress, StoreCopy};
 pub use pack_name::{PackFile, PackName};
 pub use reads::StoreSource;
+pub use reserve::reserve_bytes;
 pub use roll_call::{ROLL_CALL_FILES, ROLL_CALL_INTERVAL, RollCall, RollCallResponder, StoreUse};
 pub use upload::{PackStatus, PackUpload};
 
@@ -172,8 +174,12 @@ pub enum StoreError {
     /// The project has no such chunk.
     #[error("chunk {0} is not in the store")]
     NotFound(Digest),
-    /// The chunk is corrupt on disk. It counts as missing until it is uploaded again.
-    #[error("chunk {0} is corrupt in the store; publish its source again")]
+    /// The chunk is corrupt on disk. It counts as missing until it is uploaded again. Other lost
+    /// chunks count as present until a read or a check finds them.
+    #[error(
+        "chunk {0} is corrupt in the store; run `runyard storage check` to find all lost data, then \
+         publish its source again"
+    )]
     Corrupt(Digest),
     /// An uploaded pack does not match its ID.
     #[error("pack {pack} was rejected: {reason}")]

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use nix::sys::statvfs::statvfs;
 use runyard_blobs::BlobStore;
 use runyard_blobs::pack::PACK_BYTES_MAX;
-use runyard_blobs::store::store_exists;
+use runyard_blobs::store::{reserve_bytes, store_exists};
 use runyard_consensus::DiskState;
 use runyard_history::read_model::store::ReadModel;
 use runyard_proto::v1::DiskRoom;
@@ -25,8 +25,8 @@ use super::bucket_health::BucketHealth;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The blob directory is reported as unreachable if it could not be polled for this long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The blob disk is full when a maximum-size pack no longer fits. A small disk is full when less
-/// than `1 / MIN_FREE_DIVISOR` of it is free.
+/// The blob disk is full when a maximum-size pack no longer fits beside the store's reserve. For a
+/// small disk, `1 / MIN_FREE_DIVISOR` of its size takes the place of that pack.
 const MIN_FREE_DIVISOR: u64 = 20;
 
 /// The latest free-space readings of the WAL disk and the blob disk.
@@ -53,7 +53,7 @@ struct DiskSpace {
 
 impl DiskSpace {
     fn has_space_for_packs(self) -> bool {
-        self.free >= PACK_BYTES_MAX.min(self.total / MIN_FREE_DIVISOR)
+        self.free >= reserve_bytes(self.total) + PACK_BYTES_MAX.min(self.total / MIN_FREE_DIVISOR)
     }
 }
 
@@ -210,10 +210,10 @@ mod tests {
     #[test]
     fn blob_disk_is_full_when_a_pack_may_not_fit() {
         for (total, free, takes) in [
-            (1 << 40, PACK_BYTES_MAX, true),
-            (1 << 40, PACK_BYTES_MAX - 1, false),
-            (64 << 20, 4 << 20, true),
-            (64 << 20, 3 << 20, false),
+            (1 << 40, 320 << 20, true),
+            (1 << 40, (320 << 20) - 1, false),
+            (64 << 20, 20 << 20, true),
+            (64 << 20, 19 << 20, false),
         ] {
             assert_eq!(DiskSpace { total, free }.has_space_for_packs(), takes, "{free} of {total}");
         }

@@ -59,12 +59,13 @@ pub(super) async fn run(
     pause_point::wait("begun").await;
 
     let state = state_to_mark(ctx, project, mode).await?;
-    let grace = grace_period(ctx, &state, project, grace);
+    let (grace, unfinished) = grace_period(ctx, &state, project, grace);
     // A backup of an earlier state may still be on its way to the store.
     ctx.store.wait_for_collection_holds().await;
 
     let (store, name) = (Arc::clone(&ctx.store), project.clone());
     let (mut collection, mut marked_roots) = run_step(collection, move |collection| {
+        collection.forget_finished_attempts(&unfinished);
         let mut first_error = Ok(());
         let listed = storage_roots::visit_roots(&state, &store, &name, |root: StorageRoot<'_>| {
             if first_error.is_ok() {

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::ServerError;
 use super::base_context::BaseContext;
 use super::leader_tasks::start_leader_tasks;
 use crate::context::ServerContext;
@@ -30,6 +31,10 @@ const BUCKET_TAKEOVER_WAIT: Duration = Duration::from_secs(2);
 /// Interval between comparisons of the peers' states.
 const CONSISTENCY_CHECK_INTERVAL: Duration =
     if cfg!(test) { Duration::from_millis(100) } else { Duration::from_secs(300) };
+
+/// The response to every request while other files have used up the store's reserve.
+const STORE_FULL: &str = "this coordinator cannot take over as leader, because the blob store's disk \
+                          is full; enlarge it or delete files outside the store";
 
 /// Follows Raft's leader changes until the coordinator stops, leading or forwarding requests
 /// accordingly.
@@ -97,7 +102,7 @@ async fn lead(
         )
     };
 
-    let mut taking_over = pin!(take_over(base, term, &first_failure));
+    let mut taking_over = pin!(take_over(base, term, router, &first_failure));
     let (ctx, is_catching_up) = tokio::select! {
         // Cancel-safe: the takeover is only borrowed, and is continued below.
         ctx = &mut taking_over => (ctx, false),
@@ -156,9 +161,11 @@ async fn lead_without_store(base: &BaseContext, term: u64) -> ServerContext {
 async fn take_over(
     base: &BaseContext,
     term: u64,
+    router: &LeaderRouter,
     first_failure: &OnceLock<Instant>,
 ) -> ServerContext {
     let mut tries = 0_u32;
+    let mut has_reported_full = false;
     loop {
         match base.take_over(term).await {
             Ok(ctx) => return ctx,
@@ -168,6 +175,12 @@ async fn take_over(
                 // A full bucket refuses every coordinator, so another leader would do no better.
                 if !has_bucket(base) {
                     first_failure.get_or_init(Instant::now);
+                    if !has_reported_full
+                        && matches!(&error, ServerError::Store { source, .. } if source.is_full())
+                    {
+                        router.set_route(RequestRoute::Unavailable(STORE_FULL));
+                        has_reported_full = true;
+                    }
                 }
                 if tries.is_power_of_two() {
                     let cause = std::error::Error::source(&error).map(ToString::to_string);

@@ -14,7 +14,7 @@ use runyard_proto::v1::{
     ReadChunksRequest, UploadPackRequest,
 };
 use runyard_transport::task::blocking;
-use runyard_types::{Digest, ProjectName};
+use runyard_types::{AttemptKey, Digest, ProjectName};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::{KeyAndValueRef, MetadataMap};
@@ -29,6 +29,7 @@ use super::retry::FailureCounts;
 use super::{ProgressMeter, TransferError, TransferRetryPolicy};
 use crate::chunk::{CHUNK_BYTES_MAX, Chunk};
 use crate::pack::{Pack, PackBuilder};
+use crate::service::ATTEMPT_HEADER;
 
 /// Maximum chunk IDs per request; far below the message size limit.
 const IDS_MAX: usize = 16_384;
@@ -138,10 +139,20 @@ impl RemoteStore {
         ChunkLocations::from_response(response.into_inner(), ids)
     }
 
-    /// Sends `metadata` (such as a token or an attempt ID) with every request.
+    /// Sends `metadata` (such as a token) with every request.
     #[must_use]
     pub fn with_metadata(mut self, metadata: MetadataMap) -> Self {
         self.metadata = metadata;
+        self
+    }
+
+    /// Names the attempt for which an agent uploads. Collection spares the uploads until it ends.
+    #[must_use]
+    pub fn for_attempt(mut self, attempt: &AttemptKey) -> Self {
+        // Without the header, they are spared until all attempts of the project have ended.
+        if let Ok(name) = attempt.to_string().parse() {
+            self.metadata.insert(ATTEMPT_HEADER, name);
+        }
         self
     }
 

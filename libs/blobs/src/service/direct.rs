@@ -13,7 +13,7 @@ use runyard_transport::ConnectInfo;
 use runyard_transport::task::blocking;
 use tonic::{Extensions, Request, Status};
 
-use super::{BlobAccess, BlobService, parse_digests, parse_pack_id, task_result};
+use super::{BlobAccess, BlobService, parse_digests, parse_pack_id, task_result, upload_owner};
 use crate::store::StoreError;
 
 /// Set this variable to `0` to switch direct transfers off: on a client for that client, and on a
@@ -71,6 +71,7 @@ impl BlobService {
         let pack = parse_pack_id(&request.pack)?;
 
         let permit = self.acquire_stream_permit(&project)?;
+        let owner = upload_owner(&metadata, &extensions, &project);
         let (store, traffic) = (self.store.clone(), self.traffic.clone());
         let finish = blocking(move || {
             let _permit = permit;
@@ -81,8 +82,13 @@ impl BlobService {
                 return Ok(0);
             }
 
-            let chunks =
-                store.adopt_direct_upload(&project, pack, &request.ticket, &request.etag)?;
+            let chunks = store.adopt_direct_upload(
+                &project,
+                pack,
+                &request.ticket,
+                &request.etag,
+                &owner,
+            )?;
             traffic.direct_uploads_stored.fetch_add(1, Ordering::Relaxed);
             Ok::<_, StoreError>(chunks)
         });

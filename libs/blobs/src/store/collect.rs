@@ -14,6 +14,7 @@
 //! Invariant: a chunk that a root in the replicated state reaches is in a pack that is not
 //! condemned. `docs/design/collection.md` gives the argument.
 
+mod attempt_uploads;
 mod audit;
 mod chunk_set;
 mod collection;
@@ -32,6 +33,8 @@ mod tests;
 mod vanished;
 mod walk;
 
+pub(super) use attempt_uploads::AttemptUploads;
+pub use attempt_uploads::UploadOwner;
 pub use audit::{PackAudit, PackProblem};
 pub use chunk_set::{ChunkMarks, ChunkSet, SpillingSet};
 pub use collection::{CollectReport, Collection, CollectionMode, GracePeriod};

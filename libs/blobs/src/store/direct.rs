@@ -16,7 +16,7 @@ use runyard_types::ProjectName;
 use super::backend::{BucketBackend, PackReadError, is_missing};
 use super::project::{ProjectStore, ProjectWriter};
 use super::upload::check_size;
-use super::{BlobStore, PackName, StoreError};
+use super::{BlobStore, PackName, StoreError, UploadOwner};
 use crate::pack::{PackEntry, PackId};
 
 /// How long a presigned URL is valid.
@@ -101,6 +101,7 @@ impl BlobStore {
         pack: PackId,
         ticket: &str,
         etag: &str,
+        owner: &UploadOwner,
     ) -> Result<u64, StoreError> {
         let (project, writer) = self.project_and_writer(project)?;
         project.index.wait_for_capacity()?;
@@ -119,6 +120,7 @@ impl BlobStore {
             .unless_fenced(project.complete_and_verify(bucket, name, &upload, etag))
         {
             Ok(entries) => {
+                self.record_upload(&project.name, owner, entries.iter().map(|entry| entry.id))?;
                 project.index_written_pack(name, &entries);
                 Ok(entries.len() as u64)
             }

@@ -11,7 +11,7 @@ use nix::fcntl::Flock;
 use runyard_types::{Digest, ProjectName};
 
 use super::availability::note_if_transient;
-use super::collect::GuardSet;
+use super::collect::{AttemptUploads, GuardSet};
 use super::durable::{create_dir_durably, list};
 use super::fence::{self, FenceOwner, WriteClaim, fenced_write_error};
 use super::format::{self, StoreFormat, lock};
@@ -86,6 +86,7 @@ pub struct BlobStore {
     lock: OnceLock<Option<Flock<std::fs::File>>>,
     /// What currently protects data from garbage collection, or holds it up.
     pub(super) guards: GuardSet,
+    pub(super) attempt_uploads: AttemptUploads,
     pub(super) prefetcher: Prefetcher,
     pub(super) large_trees: LargeTreeChecks,
 }
@@ -218,6 +219,7 @@ impl BlobStore {
             scan_lock: Mutex::default(),
             lock: OnceLock::new(),
             guards: GuardSet::default(),
+            attempt_uploads: AttemptUploads::default(),
             prefetcher: Prefetcher::default(),
             large_trees: LargeTreeChecks::default(),
         })

@@ -22,13 +22,13 @@ pub(crate) fn partial_upload_path(uploads_dir: &Path, pack: PackId) -> PathBuf {
 
 /// Removes partial uploads that have not grown for a day, then the oldest until at most `bytes_max`
 /// bytes remain. Active uploads, for which `is_active` returns `true`, are neither removed nor
-/// counted.
+/// counted. Returns the bytes freed.
 pub(super) fn remove_abandoned_uploads(
     uploads_dir: &Path,
     bytes_max: u64,
     now: SystemTime,
     is_active: impl Fn(PackId) -> bool,
-) -> Result<(), StoreError> {
+) -> Result<u64, StoreError> {
     let mut idle = Vec::new();
     for file in fs::read_dir(uploads_dir).map_err(StoreError::io("list", uploads_dir))? {
         let file = file.map_err(StoreError::io("list", uploads_dir))?;
@@ -46,7 +46,7 @@ pub(super) fn remove_abandoned_uploads(
 
     idle.sort();
     let mut bytes: u64 = idle.iter().map(|(_, len, _)| len).sum();
-    let mut count = idle.len();
+    let (mut count, mut freed_bytes) = (idle.len(), 0);
     for (modified, len, path) in idle {
         let is_expired = now.duration_since(modified).is_ok_and(|age| age > PARTIAL_UPLOAD_TTL);
         if !is_expired && bytes <= bytes_max && count <= COUNT_MAX {
@@ -55,14 +55,15 @@ pub(super) fn remove_abandoned_uploads(
 
         match fs::remove_file(&path) {
             Ok(()) => {
-                tracing::info!(path = %path.display(), len, "removed partial upload")
+                tracing::info!(path = %path.display(), len, "removed partial upload");
+                freed_bytes += len;
             }
             Err(error) => tracing::warn!(%error, "failed to remove partial upload"),
         }
         bytes -= len;
         count -= 1;
     }
-    Ok(())
+    Ok(freed_bytes)
 }
 
 #[cfg(test)]

@@ -17,6 +17,8 @@ use crate::pack::{PACK_BYTES_MAX, PackEntry, PackError, PackId, PackVerifier};
 
 /// Writeback is started each time this many bytes have arrived.
 const WRITEBACK_BYTES: u64 = 4 << 20;
+/// Free space is checked each time this many bytes have arrived. On NFS, a check is a round trip.
+const SPACE_CHECK_BYTES: u64 = 1 << 20;
 /// Buffer size for re-verifying the existing data when an upload resumes.
 const RESUME_READ_BYTES: usize = 256 << 10;
 
@@ -194,6 +196,10 @@ impl PackUpload {
         }
         if new_data.is_empty() {
             return Ok(());
+        }
+
+        if received.next_multiple_of(SPACE_CHECK_BYTES) < received + new_data.len() as u64 {
+            self.project.files.check_space_for_upload(size - received)?;
         }
 
         let will_sync = !self.project.files.is_bucket();

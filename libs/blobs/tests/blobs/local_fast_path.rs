@@ -66,7 +66,7 @@ async fn f41_local_fast_path_rejects_corrupt_pack_data() {
     let to = served.dir.path().join("bad");
     let error = Downloader::new(served.remote.clone()).fetch(root, &to).await;
     let error = error.expect_err("is damaged").to_string();
-    assert!(error.contains("corrupt in the store; publish its source again"), "{error}");
+    assert!(error.contains("corrupt in the store; run `runyard storage check`"), "{error}");
     assert_eq!(upload.publish_dir(&from, &path("")).await.expect("publishes").root, root);
     let to = served.dir.path().join("healed");
     Downloader::new(served.remote.clone()).fetch(root, &to).await.expect("fetches");

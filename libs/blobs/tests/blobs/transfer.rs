@@ -229,7 +229,7 @@ async fn f41_fetch_reports_corruption_in_the_store() {
     let to = served.dir.path().join("to");
     let error = Downloader::new(served.remote.clone()).fetch(root, &to).await;
     let error = error.expect_err("is damaged").to_string();
-    assert!(error.contains("corrupt in the store; publish its source again"), "{error}");
+    assert!(error.contains("corrupt in the store; run `runyard storage check`"), "{error}");
     assert!(!served.store.has_tree(&project(), root).expect("answers"));
     let again = Uploader::new(served.remote.clone()).publish_dir(&from, &path("")).await;
     assert_eq!(again.expect("publishes").root, root);

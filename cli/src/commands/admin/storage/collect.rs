@@ -61,7 +61,8 @@ pub(super) async fn run(args: Args, project: String, env: &CommandContext) -> Re
     if freed_nothing {
         env.printer.note(
             "nothing to free; `runyard storage du` shows what keeps the data, such as backups, and \
-             --grace sets how long unreferenced data is spared",
+             --grace sets how long unreferenced data is spared. A task that started before the \
+             leader did extends that period until it ends or is cancelled",
         );
     }
     if args.dry_run {

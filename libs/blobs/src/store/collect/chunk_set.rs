@@ -53,12 +53,20 @@ impl<const N: usize> SpillingSet<N> {
     }
 
     pub fn insert(&mut self, id: &Digest) -> Result<(), StoreError> {
+        self.insert_key(key_of(id))
+    }
+
+    pub(super) fn insert_all(&mut self, other: &mut Self) -> Result<(), StoreError> {
+        other.sorted_keys()?.try_for_each(|key| self.insert_key(key?))
+    }
+
+    fn insert_key(&mut self, key: [u8; N]) -> Result<(), StoreError> {
         if self.buffer.len() * N >= BUFFER_BYTES {
             self.sort_buffer();
             self.runs.push(self.spill.append_run(self.buffer.iter().copied().map(Ok))?);
             self.buffer.clear();
         }
-        self.buffer.push(key_of(id));
+        self.buffer.push(key);
         self.is_buffer_sorted = false;
         Ok(())
     }

@@ -35,6 +35,8 @@ pub enum CollectionMode {
 pub struct GracePeriod {
     /// Spares chunks that were stored or used within this time before the collection began.
     pub duration: Duration,
+    /// A longer period for the chunks that attempts [rely on](BlobStore::record_upload).
+    pub for_attempts: Duration,
     /// Counts everything as used when this process became the writer. Otherwise, the age of a pack
     /// stands in for the uses that only earlier writers knew of.
     pub assumes_use_at_takeover: bool,
@@ -56,11 +58,20 @@ pub struct CollectReport {
     pub copied_bytes: u64,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ChunkStatus {
+    Live,
+    Spared,
+    Garbage,
+}
+
 /// Decides whether a chunk is needed.
 #[derive(Debug)]
 pub(super) struct NeededChunks {
     /// The chunks that a root reaches, which need not be in the index.
     pub(super) marked: ChunkMarks,
+    /// The chunks that unfinished attempts rely on, unless `used_since` covers them.
+    pub(super) uploaded: ChunkMarks,
     /// Chunks that were used at or after this time are needed too.
     used_since: UseTime,
 }
@@ -81,7 +92,7 @@ pub struct Collection {
     mode: CollectionMode,
     stop: CancellationToken,
     /// The grace period ends here, so that a slow mark does not shorten it.
-    started_at: UseTime,
+    pub(super) started_at: UseTime,
     /// The same instant by the wall clock, for comparison with the files' modification times.
     started_at_wall: SystemTime,
     /// How often this process had become the store's writer when the collection began.
@@ -119,7 +130,11 @@ impl BlobStore {
         let takeovers = project.index.takeover_count();
         writer.write_claim.check_not_fenced()?;
 
+        let mut report = CollectReport::default();
         if mode != CollectionMode::DryRun {
+            if project.files.is_nearly_full() {
+                report.freed_bytes = writer.remove_idle_uploads();
+            }
             // Only tests ever switch a safeguard off.
             if Safeguard::UniqueNames.is_active() {
                 self.use_unique_pack_names()?;
@@ -133,6 +148,7 @@ impl BlobStore {
         }
 
         let marked = self.new_chunk_set(&project.name);
+        let uploaded = self.new_chunk_set(&project.name);
         let mut used_since = self.guards.protected_since();
         // A dry run removes nothing, so the remembered checks stay valid.
         if mode != CollectionMode::DryRun {
@@ -148,12 +164,12 @@ impl BlobStore {
             started_at: UseTime::now(),
             started_at_wall: SystemTime::now(),
             takeovers_at_start: takeovers,
-            needed: NeededChunks { marked, used_since },
+            needed: NeededChunks { marked, uploaded, used_since },
             has_failed: false,
             evicted_earlier: Vec::new(),
             packs_to_remove: VecDeque::new(),
             batch: Vec::new(),
-            report: CollectReport::default(),
+            report,
             _permit: permit,
         })
     }
@@ -202,12 +218,15 @@ impl Collection {
             _ => writer_since,
         };
         self.needed.used_since = self.needed.used_since.min(grace_start);
+        if grace.for_attempts > grace.duration {
+            self.needed.uploaded = self.recent_uploads(grace.for_attempts)?;
+        }
 
-        let (used_since, scanned_at) = (self.needed.used_since, UseTime::now());
+        let scanned_at = UseTime::now();
         let mut needed_bytes_by_file = HashMap::<ChunkFile, u64>::with_capacity(files.len());
         let mut journal_garbage = 0;
-        self.scan_index(|(_, file, stored_len, last_use), is_marked| {
-            if is_marked || last_use >= used_since {
+        self.scan_index(|(_, file, stored_len, _), status| {
+            if status != ChunkStatus::Garbage {
                 *needed_bytes_by_file.entry(file).or_default() += u64::from(stored_len);
             } else if matches!(file, ChunkFile::Journal { .. }) {
                 journal_garbage += u64::from(stored_len);
@@ -275,27 +294,35 @@ impl Collection {
         &mut self,
         is_removed: impl Fn(ChunkFile) -> bool,
     ) -> Result<CollectReport, CollectError> {
-        let (mut totals, used_since) = (CollectReport::default(), self.needed.used_since);
-        self.scan_index(|(_, file, stored_len, last_use), is_marked| {
-            if is_marked {
+        let mut totals = CollectReport::default();
+        self.scan_index(|(_, file, stored_len, _), status| {
+            if status == ChunkStatus::Live {
                 totals.live_bytes += u64::from(stored_len);
-            } else if last_use >= used_since || !is_removed(file) {
+            } else if status == ChunkStatus::Spared || !is_removed(file) {
                 totals.spared_bytes += u64::from(stored_len);
             }
         })?;
         Ok(totals)
     }
 
-    /// Calls `visit` with each chunk of the index, and whether it is marked. The index and the marks
+    /// Calls `visit` with each chunk of the index, and its status. The index and the marks
     /// have the same order, so both are read once.
     fn scan_index(
         &mut self,
-        mut visit: impl FnMut(IndexedChunk, bool),
+        mut visit: impl FnMut(IndexedChunk, ChunkStatus),
     ) -> Result<(), CollectError> {
         for page in index_pages(&self.project) {
             self.check_may_continue()?;
-            for chunk in page? {
-                visit(chunk, self.needed.marked.contains(&chunk.0)?);
+            for chunk @ (id, _, _, last_use) in page? {
+                let needed = &mut self.needed;
+                let status = if needed.marked.contains(&id)? {
+                    ChunkStatus::Live
+                } else if needed.is_recent(Some(last_use)) || needed.uploaded.contains(&id)? {
+                    ChunkStatus::Spared
+                } else {
+                    ChunkStatus::Garbage
+                };
+                visit(chunk, status);
             }
         }
         Ok(())

@@ -1,7 +1,8 @@
 //! Carries out a garbage collection's plan in batches: copies the needed chunks, then evicts the old
 //! packs from the index.
 //!
-//! A chunk is *marked* if a root reaches it, and *needed* if it is marked or was used recently.
+//! A chunk is *marked* if a root reaches it or an attempt relies on it, and *needed* if it is marked
+//! or was used recently.
 //! `evicted_earlier` holds packs that have already left the index but are not deleted yet.
 
 use std::collections::BTreeSet;
@@ -97,7 +98,9 @@ impl Collection {
 
         let mut marked = Vec::new();
         for id in ids {
-            marked.extend(self.needed.marked.contains(&id)?.then_some(id));
+            if self.needed.marked.contains(&id)? || self.needed.uploaded.contains(&id)? {
+                marked.push(id);
+            }
         }
         Ok(marked)
     }
@@ -105,11 +108,13 @@ impl Collection {
     /// Moves planned packs to the batch. Packs that need no copying get batches of their own,
     /// because they can be deleted even if the disk is full.
     fn read_next_batch(&mut self) -> Result<(), CollectError> {
+        // The last pack may exceed the limit, and small puts use the free space too.
+        let copy_bytes_max = (self.project.files.space().free / 4).clamp(1, BATCH_COPY_BYTES_MAX);
         let (mut entry_count, mut copy_bytes) = (0, 0);
         while let Some(&pack) = self.packs_to_remove.front()
             && self.batch.len() < BATCH_PACKS_MAX
             && entry_count < BATCH_ENTRIES_MAX
-            && copy_bytes < BATCH_COPY_BYTES_MAX
+            && copy_bytes < copy_bytes_max
             && (self.batch.is_empty() || (copy_bytes > 0) == (pack.needed_bytes > 0))
         {
             self.check_may_continue()?;

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{CollectReport, Collection, CollectionMode, GracePeriod, RootShape};
 use crate::chunk::Chunk;
-use crate::pack::PackBuilder;
+use crate::pack::{Pack, PackBuilder};
 use crate::store::BlobStore;
 use crate::store::test_bucket::TestBucket;
 use crate::testing::noise;
@@ -93,10 +93,14 @@ impl TestTree {
     }
 }
 
-pub(super) fn upload_pack(store: &BlobStore, chunks: &[Chunk]) {
+pub(super) fn pack_of(chunks: &[Chunk]) -> Pack {
     let mut builder = PackBuilder::new().expect("a builder");
     assert!(chunks.iter().all(|chunk| builder.push(chunk)));
-    let pack = builder.finish();
+    builder.finish()
+}
+
+pub(super) fn upload_pack(store: &BlobStore, chunks: &[Chunk]) {
+    let pack = pack_of(chunks);
     let upload = store.upload_pack(&project(), pack.id, &pack.index, pack.size).expect("begun");
     upload.append(0, &pack.buffers.concat()).expect("received");
     upload.finish().expect("stored");

@@ -1,6 +1,8 @@
 //! Tests of single collections, of the walk and of the pack audit.
 
+mod attempts;
 mod faults;
+mod full_disk;
 mod large;
 
 use std::collections::BTreeSet;
@@ -16,8 +18,11 @@ use crate::segment::{SegmentManifest, SegmentRef};
 use crate::store::BlobStore;
 use crate::tree::{LIST_ENTRIES_MAX, RelPath, TreeBuilder};
 
-const NO_GRACE: GracePeriod =
-    GracePeriod { duration: Duration::ZERO, assumes_use_at_takeover: false };
+const NO_GRACE: GracePeriod = GracePeriod {
+    duration: Duration::ZERO,
+    for_attempts: Duration::ZERO,
+    assumes_use_at_takeover: false,
+};
 const DAY: GracePeriod = GracePeriod { duration: Duration::from_secs(86_400), ..NO_GRACE };
 
 /// Flips a byte of the copy of a chunk that the store serves.
@@ -97,7 +102,8 @@ fn former_follower_spares_what_an_upload_may_have_used_before_the_takeover() {
     store.take_over_writing(2).expect("takes over");
     store.unindex_condemned_packs(&[]);
     let collection = begin(&store, CollectionMode::Thorough);
-    let grace = GracePeriod { duration: placed.elapsed(), assumes_use_at_takeover: true };
+    let grace =
+        GracePeriod { duration: placed.elapsed(), assumes_use_at_takeover: true, ..NO_GRACE };
     assert_eq!(complete(&store, collection, &[], grace).packs_deleted, 0);
 }
 

@@ -102,16 +102,21 @@ impl ProjectWriter {
 
     /// Removes abandoned partial uploads that are too old or exceed the limits.
     fn sweep(&self, active_uploads: &mut ActiveUploads) {
+        self.sweep_down_to(active_uploads, self.options.partial_upload_bytes_max);
+    }
+
+    fn sweep_down_to(&self, active_uploads: &mut ActiveUploads, bytes_max: u64) -> u64 {
         active_uploads.swept_at = Instant::now();
         let is_active = |pack| active_uploads.packs.contains_key(&pack);
-        if let Err(error) = remove_abandoned_uploads(
-            &self.uploads_dir,
-            self.options.partial_upload_bytes_max,
-            SystemTime::now(),
-            is_active,
-        ) {
-            tracing::warn!(%error, "failed to scan partial uploads");
-        }
+        remove_abandoned_uploads(&self.uploads_dir, bytes_max, SystemTime::now(), is_active)
+            .inspect_err(|error| tracing::warn!(%error, "failed to scan partial uploads"))
+            .unwrap_or(0)
+    }
+
+    /// Removes the partial uploads that no client is sending, and returns their size.
+    pub(in crate::store) fn remove_idle_uploads(&self) -> u64 {
+        let mut active_uploads = self.active_uploads.lock().unwrap_or_else(PoisonError::into_inner);
+        self.sweep_down_to(&mut active_uploads, 0)
     }
 
     pub(super) fn sweep_partial_uploads(&self) {
@@ -228,6 +233,10 @@ impl ProjectStore {
         batch: &[Chunk],
     ) -> Result<(), StoreError> {
         let mut slot = writer.journal.lock().unwrap_or_else(PoisonError::into_inner);
+        let bytes = batch.iter().map(|chunk| chunk.data.len() as u64).sum();
+        let has_space = self.files.check_space_for_put(bytes);
+        has_space.map_err(|error| writer.write_claim.prefer_fenced_error(error))?;
+
         // After an error or a panic, the journal stays in `unconverted`: its synced part remains
         // readable, but nothing more is appended.
         let (journal, entries) = writer.write_claim.unless_fenced((|| {

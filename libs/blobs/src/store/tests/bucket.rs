@@ -14,7 +14,7 @@ use runyard_types::{Digest, ProjectName};
 use crate::chunk::Chunk;
 use crate::pack::{Pack, PackBuilder};
 use crate::store::test_bucket::{BucketFault, TestBucket};
-use crate::store::{BlobStore, StoreError};
+use crate::store::{BlobStore, StoreError, UploadOwner};
 use crate::testing::noise;
 
 const PACKS: &str = "projects/default/packs";
@@ -42,7 +42,7 @@ fn upload(store: &BlobStore, pack: &Pack) -> Result<u64, StoreError> {
 fn upload_directly(bucket: &TestBucket, store: &BlobStore, pack: &Pack) -> Result<u64, StoreError> {
     let begun = store.begin_direct_upload(&project(), pack.id, pack.size)?.expect("a bucket");
     let etag = bucket.put_presigned(&begun.url, pack.buffers.concat()).expect("sent");
-    store.adopt_direct_upload(&project(), pack.id, &begun.ticket, &etag)
+    store.adopt_direct_upload(&project(), pack.id, &begun.ticket, &etag, &UploadOwner::User)
 }
 
 /// Opens the store on a new machine as the writer of `term`.

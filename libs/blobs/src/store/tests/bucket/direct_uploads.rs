@@ -21,7 +21,13 @@ fn damaged_direct_upload_is_never_visible_even_if_the_leader_dies() {
             "DELETE" => BucketFault::Refuse,
             _ => BucketFault::None,
         });
-        let adopted = store.adopt_direct_upload(&project(), pack.id, &begun.ticket, &etag);
+        let adopted = store.adopt_direct_upload(
+            &project(),
+            pack.id,
+            &begun.ticket,
+            &etag,
+            &UploadOwner::User,
+        );
         assert!(matches!(adopted, Err(StoreError::BadPack { source: None, .. })), "{adopted:?}");
         heal(&bucket);
 
@@ -47,8 +53,9 @@ fn adoption_can_be_repeated_and_ends_the_url() {
     let begun = store.begin_direct_upload(&project(), pack.id, pack.size).expect("begun");
     let begun = begun.expect("a bucket");
     let etag = bucket.put_presigned(&begun.url, pack.buffers.concat()).expect("sent");
-    let adopt =
-        |project: &ProjectName| store.adopt_direct_upload(project, pack.id, &begun.ticket, &etag);
+    let adopt = |project: &ProjectName| {
+        store.adopt_direct_upload(project, pack.id, &begun.ticket, &etag, &UploadOwner::User)
+    };
     let other = ProjectName::new("other").expect("a name");
     assert!(matches!(adopt(&other), Err(StoreError::BadPack { .. })));
     bucket.on_request(|_| BucketFault::LoseAnswer);
