@@ -3,6 +3,7 @@
 mod digest_lookup;
 mod image_usage;
 mod pull;
+mod retention;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
@@ -22,6 +23,7 @@ use tokio::sync::watch;
 pub(crate) use digest_lookup::handle_digest_request;
 pub(crate) use image_usage::{ImageTracker, ImageUsage};
 pub(crate) use pull::PullRequester;
+pub(crate) use retention::hold_kept_images;
 
 use crate::fault::WorkerFailure;
 

@@ -209,6 +209,7 @@ fn start_services(
     tasks.spawn_io("mlflow", mlflow::serve(agent.mlflow_context(), mlflow_listener));
 
     tasks.spawn("containers", worker::remove_stray_containers(registry.clone(), paths.clone()));
+    tasks.spawn("images", containers::hold_kept_images(agent.stores.clone()));
     tasks.spawn("engine", containers::poll_for_engine(agent.stores.containers.clone()));
 }
 

@@ -29,7 +29,7 @@ pub(crate) use stream::{CoordinatorSession, run};
 
 use crate::client::CoordinatorClient;
 use crate::config::AgentConfig;
-use crate::containers::ContainerManager;
+use crate::containers::{ContainerManager, ImageTracker};
 use crate::inbox::ReconcilerInbox;
 use crate::outbox::ReportOutbox;
 use crate::state_dir::AgentPaths;
@@ -42,6 +42,7 @@ pub(crate) struct SessionContext {
     pub(crate) paths: AgentPaths,
     pub(crate) host: Arc<ProcessHost>,
     pub(crate) containers: Arc<ContainerManager>,
+    pub(crate) images: Arc<ImageTracker>,
     pub(crate) cache: Arc<BlobCache>,
     pub(crate) devices: Arc<DeviceManager>,
     pub(crate) gateway: Option<Arc<Gateway>>,

@@ -11,6 +11,7 @@ mod exec;
 mod gpus;
 mod host_devices;
 mod image;
+mod image_config;
 mod local_images;
 mod rdma;
 mod start_check;
@@ -21,9 +22,10 @@ pub use command::{
     published_address, published_port,
 };
 pub use engine::{ContainerEngine, EngineError, EngineUnavailable};
-pub use exec::{ContainerExec, ExecProcesses};
+pub use exec::{AFTER_ENTRYPOINT_VARIABLE, ContainerExec, ExecProcesses};
 pub use host_devices::HostProblem;
-pub use image::{ImageEntrypoint, ImagePullError};
+pub use image::ImagePullError;
+pub use image_config::ImageConfig;
 pub use local_images::LocalImageCache;
 pub use start_check::ContainerStartCheck;
 pub use vulnerabilities::VulnerableRuntime;

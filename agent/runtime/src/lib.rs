@@ -14,6 +14,7 @@ pub mod container;
 pub mod environment;
 mod exec_helper;
 pub mod git_refs;
+pub mod host_cas;
 mod isolation;
 mod launcher;
 pub mod listeners;

@@ -100,6 +100,8 @@ pub struct FingerprintLookups {
 #[derive(Debug)]
 struct PendingLookup {
     status: LookupStatus,
+    /// The latest failure on a node, for users.
+    last_failure: Option<String>,
     demand: Demand,
     /// Whether the lookup has been assigned to a round.
     is_assigned: bool,
@@ -153,6 +155,7 @@ impl FingerprintLookups {
             let abandoned = CancellationToken::new();
             let lookup = PendingLookup {
                 status: LookupStatus::Underway,
+                last_failure: None,
                 demand: demand(),
                 is_assigned: false,
                 _abandon_on_drop: abandoned.clone().drop_guard(),
@@ -173,6 +176,28 @@ impl FingerprintLookups {
                     && lookup_stage == stage
             })
         })
+    }
+
+    /// Returns the subject and the latest failure of a lookup that is being retried for `stage`.
+    pub fn retried_failure(&self, stage: &StageRef) -> Option<(FingerprintSubject, String)> {
+        self.with_lookups(|lookups| {
+            let mut underway = lookups.iter().filter(|((lookup_stage, _), lookup)| {
+                lookup_stage == stage && lookup.status == LookupStatus::Underway
+            });
+            underway
+                .find_map(|((_, subject), it)| Some((subject.clone(), it.last_failure.clone()?)))
+        })
+    }
+
+    /// Records a failure for every stage that waits for `query`, in this round or the next.
+    fn record_failure(&self, query: &LookupQuery, reason: &str) {
+        self.with_lookups(|lookups| {
+            for ((_, subject), lookup) in lookups.iter_mut() {
+                if query.applies_to(subject, &lookup.demand) {
+                    lookup.last_failure = Some(reason.to_owned());
+                }
+            }
+        });
     }
 
     /// Drops the lookups of stages that are no longer waiting, so that a stage that runs again gets

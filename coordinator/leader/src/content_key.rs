@@ -349,6 +349,9 @@ pub fn components(
             run.pipeline.execution_version().to_string(),
         );
     }
+    if stage.uses_entrypoint {
+        components.insert("`entrypoint`".to_owned(), true.to_string());
+    }
     if let Some(shell) = &stage.shell {
         components.insert("the shell".to_owned(), shell.clone());
     }

@@ -284,6 +284,7 @@ fn revision_spec(
         code_root: run.code_root,
         python: stage_spec::pinned_python_environment(stage, task),
         image: task.image().cloned(),
+        uses_entrypoint: stage.uses_entrypoint,
         port: deploy.port,
         command: deploy.run.clone(),
         pipeline_version: stage_spec::pipeline_version(run, stage),

@@ -85,6 +85,8 @@ pub(crate) fn desired_set(
     if !node.gateway.is_empty() {
         set.routes = routes::routes(state);
     }
+    // Also for a node that reports no engine, which may only be late after a reboot.
+    set.kept_images = state.deployment_images().iter().map(ToString::to_string).collect();
     set
 }
 
@@ -256,6 +258,7 @@ fn stage_spec(
     spec.code_root = run.code_root_of(task).map(|root| root.to_string()).unwrap_or_default();
     spec.python = stage_spec::pinned_python_environment(stage, task).as_ref().map(wire_python);
 
+    spec.uses_entrypoint = stage.uses_entrypoint;
     spec.image = task.image().map(ToString::to_string).unwrap_or_default();
     let inputs = task.inputs.iter().filter(|input| input.name != ResumePoint::INPUT_NAME);
     let inputs = inputs.map(|input| stage_spec::describe_input(stage, &task.env, input));
@@ -383,6 +386,7 @@ fn replica_spec(
     spec.shell.clone_from(&revision.spec.shell);
     spec.code_root = code_root.map(|root| root.to_string()).unwrap_or_default();
     spec.python = python.as_ref().map(wire_python);
+    spec.uses_entrypoint = revision.spec.uses_entrypoint;
     spec.image = image.as_ref().map(ToString::to_string).unwrap_or_default();
     spec.secrets = secrets.keys().map(ToString::to_string).collect();
     match revision.spec.options.publish {

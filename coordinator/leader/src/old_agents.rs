@@ -103,6 +103,7 @@ pub(crate) fn needs_agent_0_5(state: &State, task: &TaskKey) -> bool {
             let stage = found.and_then(|(run, task)| run.definition_of(task));
             stage.into_iter().flat_map(|stage| stage.definitions()).any(|it| {
                 !it.model_places.is_empty()
+                    || it.uses_entrypoint
                     || it.deploy().is_some_and(|it| it.ready.path.is_empty())
             })
         }
@@ -115,7 +116,7 @@ pub(crate) fn needs_agent_0_5(state: &State, task: &TaskKey) -> bool {
 
 pub(crate) fn revision_needs_agent_0_5(spec: &RevisionSpec) -> bool {
     // With `ready.status`, such an agent would not accept 501.
-    !spec.model_places.is_empty() || spec.ready_path.is_empty()
+    !spec.model_places.is_empty() || spec.ready_path.is_empty() || spec.uses_entrypoint
 }
 
 /// Returns whether a revision's Python environment is built from a file of its model.

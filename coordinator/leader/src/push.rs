@@ -8,7 +8,7 @@ use std::sync::Arc;
 use runyard_proto::agent::DesiredSet;
 use runyard_replication::StateView;
 use runyard_state::State;
-use runyard_state::entity::{Node, Task};
+use runyard_state::entity::{Deployment, Node, Task};
 use runyard_transport::limits::MESSAGE_BYTES_MAX;
 use runyard_types::{NodeName, Parent};
 
@@ -91,10 +91,12 @@ struct DesiredSetInputs {
     /// The node itself, followed by the nodes whose addresses its gang workers receive.
     nodes: Vec<Arc<Node>>,
     tasks: Vec<Arc<Task>>,
+    /// The deployments, whose images the node keeps.
+    deployments: Vec<Arc<Deployment>>,
 }
 
 impl DesiredSetInputs {
-    /// Collects the inputs for a node. Returns `None` if its set depends on deployments.
+    /// Collects the inputs for a node. Returns `None` if it has routes or replicas.
     fn for_node(state: &State, name: &NodeName) -> Option<Self> {
         let node = state.nodes.get(name)?;
         if !node.gateway.is_empty() && !state.deployments.is_empty() {
@@ -114,7 +116,7 @@ impl DesiredSetInputs {
             }
             tasks.push(Arc::clone(task));
         }
-        Some(Self { nodes, tasks })
+        Some(Self { nodes, tasks, deployments: state.deployments.values().cloned().collect() })
     }
 
     /// Returns whether the set built from these inputs adds no workers to the one built from
@@ -140,6 +142,8 @@ impl PartialEq for DesiredSetInputs {
         fn all_ptr_eq<T>(a: &[Arc<T>], b: &[Arc<T>]) -> bool {
             a.len() == b.len() && a.iter().zip(b).all(|(a, b)| Arc::ptr_eq(a, b))
         }
-        all_ptr_eq(&self.nodes, &other.nodes) && all_ptr_eq(&self.tasks, &other.tasks)
+        all_ptr_eq(&self.nodes, &other.nodes)
+            && all_ptr_eq(&self.tasks, &other.tasks)
+            && all_ptr_eq(&self.deployments, &other.deployments)
     }
 }

@@ -249,3 +249,15 @@ fn uv_settings_count_as_code_from_version_2() {
         assert_eq!(files.len(), count);
     }
 }
+
+#[test]
+fn entrypoint_changes_the_cache_key_and_needs_a_new_agent() {
+    let key = |keys| key_inputs(&file(3, keys), &[]);
+    let (plain, with_key) = ("image: i", "image: i, entrypoint: true");
+    assert_eq!(key(plain), key("image: i, entrypoint: false"));
+    assert_eq!(key(with_key).describe_changes_since(&key(plain)), ["`entrypoint` (new)"]);
+
+    let needs_new_agent =
+        |keys| crate::old_agents::needs_agent_0_5(&submitted(&file(3, keys)).state, &task("p-1/a"));
+    assert_eq!([plain, with_key].map(needs_new_agent), [false, true]);
+}

@@ -180,6 +180,7 @@ pub(crate) const V6: u32 = 6;
 /// * Stages have `code-exclude`. Evaluations and revisions have places for their models among the code.
 ///   A model version records the path of its output.
 /// * A server's `ready` can accept any status.
+/// * Stages and revisions have `entrypoint`.
 /// * A run that reuses the champion's weights is a hotfix: it waits once, at its gate, and keeps every pin.
 /// * A run that deploys without its gate records the whole pipeline, and waits for an operator if it
 ///   changes a file that the server shares with the training.

@@ -279,6 +279,7 @@ fn built_in_stage(
         python: None,
         image: None,
         commit_image: None,
+        uses_entrypoint: false,
         env: BTreeMap::new(),
         secrets: BTreeSet::new(),
         args: None,

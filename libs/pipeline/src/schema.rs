@@ -276,6 +276,8 @@ schema_maps! {
         /// The container image of stages that set none of `python`, `conda` and `image`, such as
         /// `python:3.12`. Cannot be combined with `python` or `conda`.
         image: Option<String>,
+        /// The `entrypoint` of stages that have an image and do not set it.
+        entrypoint: Option<bool>,
         /// Environment variables for all stages. A stage's `env` overrides variables of the same
         /// name.
         env: Option<BTreeMap<String, Scalar>>,
@@ -389,6 +391,9 @@ schema_maps! {
         /// The container image to run the command in, such as `python:3.12` or `NAME@sha256:...`.
         /// May contain `${{ params.NAME }}` and `${{ git.commit }}`.
         image: Option<String>,
+        /// Whether to run the command through the image's `ENTRYPOINT`, with the home directory of
+        /// its `USER`. Default: `false`.
+        entrypoint: Option<bool>,
         /// Environment variables. Values may contain `${{ expressions }}`.
         env: Option<BTreeMap<String, Scalar>>,
         /// Secrets to pass as environment variables. They must also be declared at the top of the

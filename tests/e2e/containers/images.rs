@@ -206,3 +206,29 @@ stages:
     let log = cluster.cli(&folder, &["logs", &name, "--no-follow"]).stdout;
     assert!(log.contains("try old") && !log.contains("try new"), "{log}\n{run}");
 }
+
+#[test]
+#[ignore = "long: the agent's unit tests cover the scripts and the messages"]
+fn entrypoint_runs_only_on_request_and_a_failure_names_it() {
+    let Some(podman) = Podman::here() else { return };
+    podman.import_with(IMAGE, "first", &[r#"ENTRYPOINT ["env", "ACTIVE=1"]"#]);
+    let cluster = podman.cluster(1);
+    let stages = "  with: { run: 'test $ACTIVE && cat data.txt', image: IMAGE, entrypoint: true }\n  \
+                  without: { run: 'test $ACTIVE', image: IMAGE, needs: with }\n";
+    let run = cluster.wait_over(&submit(&cluster, "entry", stages), OVER);
+    assert_eq!(task(&run, "with")["state"], "succeeded", "{run}");
+    assert!(task(&run, "without").to_string().contains("ENTRYPOINT `env ACTIVE=1`"), "{run}");
+}
+
+#[test]
+fn why_names_an_unreachable_registry() {
+    let Some(podman) = Podman::here() else { return };
+    // The registry stops at once.
+    let Some(address) = Registry::start(&podman).map(|it| it.address.clone()) else { return };
+    let cluster = podman.cluster(1);
+    let run = submit(&cluster, "away", &format!("  one: {{ run: x, image: '{address}/a' }}\n"));
+    wait_for("the cause", OVER, || {
+        let why = cluster.cli(cluster.root(), &["why", &run]).stdout;
+        if why.contains("refused") && why.contains("NAME@sha256") { Ok(()) } else { Err(why) }
+    });
+}

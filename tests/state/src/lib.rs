@@ -363,6 +363,7 @@ impl StateFixture {
             code_root: None,
             python: None,
             image: None,
+            uses_entrypoint: false,
             port: None,
             // Make the spec unique, since one identical to the serving revision is not deployed
             // again.

@@ -149,10 +149,10 @@ fn idle_entries(
 
     let engine = ctx.stores.containers.engine().ok();
     if engine.as_ref().and_then(|engine| engine.image_store()).is_some_and(includes_store) {
-        let workers_by_image = ctx.registry.image_users();
+        let users_by_image = ctx.stores.images.users(ctx.registry.image_users());
         let pulled_images = ctx.stores.images.pullable_images().into_iter();
         let idle =
-            pulled_images.filter(|(image, _)| !workers_by_image.contains_key(&image.to_string()));
+            pulled_images.filter(|(image, _)| !users_by_image.contains_key(&image.to_string()));
         entries.extend(idle.map(|(image, used_ms)| (used_ms, EvictionCandidate::Image(image))));
     }
 

@@ -125,12 +125,12 @@ fn prune_environments(ctx: &CacheContext, rule: PruneRule) -> Vec<CacheItem> {
 /// with unrelated images that are left alone.
 fn prune_images(ctx: &CacheContext, rule: PruneRule) -> Vec<CacheItem> {
     let Ok(engine) = ctx.stores.containers.engine() else { return Vec::new() };
-    let workers_by_image = ctx.registry.image_users();
+    let users_by_image = ctx.stores.images.users(ctx.registry.image_users());
     let (present_images, engine_responds) = ctx.stores.images.list_present(&engine);
 
     let item = |ImageUsage { image, used_ms, bytes }: ImageUsage| {
         let name = image.to_string();
-        let held_by = match workers_by_image.get(&name) {
+        let held_by = match users_by_image.get(&name) {
             Some(workers) => workers.join(", "),
             None if engine_responds => String::new(),
             None => format!("{} (not responding)", engine.name_and_version()),

@@ -10,11 +10,13 @@ use std::time::Duration;
 
 use runyard_proto::agent::agent_client::AgentClient;
 use runyard_proto::agent::{SurveyReport, SurveyRequest};
+use runyard_runtime::container::{ContainerEngine, ImagePullError};
 use runyard_transport::task::blocking;
-use runyard_types::ImageRef;
+use runyard_types::{Digest, ImageRef};
 use tokio_util::sync::CancellationToken;
 
-use super::{ContainerManager, pull_failure};
+use super::pull_failure;
+use crate::cache::CacheContext;
 use crate::client::AgentChannels;
 use crate::fault::WorkerFailure;
 
@@ -23,11 +25,11 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Resolves an image name to its current digest and reports it to the coordinator.
 pub(crate) async fn handle_digest_request(
-    containers: &Arc<ContainerManager>,
+    ctx: &Arc<CacheContext>,
     channels: &AgentChannels,
     request: SurveyRequest,
 ) {
-    let (containers, name) = (containers.clone(), request.image.clone());
+    let (ctx, name) = (ctx.clone(), request.image.clone());
     // Cancel the lookup however this function exits: docker may be pulling the whole image for it.
     let cancel = CancellationToken::new();
     let _cancel_on_exit = cancel.clone().drop_guard();
@@ -38,7 +40,7 @@ pub(crate) async fn handle_digest_request(
             if cancel.is_cancelled() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
 
-        Ok(containers.digests.digest(&containers.engine()?, &image, check_cancelled))
+        Ok(resolve(&ctx, &ctx.stores.containers.engine()?, &image, check_cancelled))
     });
 
     // A registry gives every node the same digest, but a locally built image is specific to its
@@ -78,4 +80,24 @@ pub(crate) async fn handle_digest_request(
             }
         }
     }
+}
+
+/// Returns the digest of `tag`. If that takes a pull, it counts like a worker's. Blocks.
+fn resolve(
+    ctx: &CacheContext,
+    engine: &ContainerEngine,
+    tag: &ImageRef,
+    log: impl Fn(&str) -> ControlFlow<()>,
+) -> Result<Digest, ImagePullError> {
+    let (images, workers) = (&ctx.stores.images, || ctx.registry.image_users());
+    let stored_before = engine.pulls_to_resolve().then(|| engine.stored_digest(tag));
+    // Even podman's query writes to the image store.
+    let look_up = || ctx.stores.containers.digests.digest(engine, tag, &log);
+    let digest = images.pull_with_eviction(engine, workers, look_up)?;
+
+    if stored_before.is_some_and(|stored| stored != Some(digest)) {
+        images.record_use(&tag.at(digest));
+        images.retention.record_pull(&tag.at(digest), Some(tag.clone()));
+    }
+    Ok(digest)
 }

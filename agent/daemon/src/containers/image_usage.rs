@@ -6,14 +6,18 @@ use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use runyard_runtime::container::ContainerEngine;
+use runyard_runtime::container::{ContainerEngine, EngineError, ImagePullError};
 use runyard_support::{error_chain, wall_ms};
 use runyard_types::ImageRef;
 
+use super::retention::ImageRetention;
 use crate::state_dir::replace_file;
 
 /// Timeout for querying an image's size.
 const IMAGE_SIZE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Maps the name of each image that is in use to its users.
+pub(crate) type ImageUsers = BTreeMap<String, Vec<String>>;
 
 /// Records which images stages have used. The record survives agent restarts.
 #[derive(Debug)]
@@ -24,6 +28,7 @@ pub(crate) struct ImageTracker {
     /// The size in bytes that the engine last reported for each image.
     bytes: Mutex<BTreeMap<ImageRef, u64>>,
     size_timeout: Duration,
+    pub(crate) retention: ImageRetention,
 }
 
 /// The size and last use of an image that stages have used.
@@ -42,6 +47,7 @@ impl ImageTracker {
         let last_used_ms =
             saved.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
         Self {
+            retention: ImageRetention::open(file.with_file_name("image-retention.json")),
             file,
             last_used_ms: Mutex::new(last_used_ms),
             bytes: Mutex::default(),
@@ -49,11 +55,55 @@ impl ImageTracker {
         }
     }
 
-    /// Records that a stage is using `image` now.
-    pub(crate) fn record_use(&self, image: &ImageRef) {
+    /// Records that a stage is using `image` now. Returns `false` if it is new or has been removed.
+    pub(crate) fn record_use(&self, image: &ImageRef) -> bool {
         let mut last_used_ms = lock(&self.last_used_ms);
-        last_used_ms.insert(image.clone(), wall_ms());
+        let is_known = last_used_ms.insert(image.clone(), wall_ms()).is_some();
         self.save(&last_used_ms);
+        is_known
+    }
+
+    /// Returns the images that must stay: those of `workers`, and those that deployments need.
+    pub(crate) fn users(&self, mut workers: ImageUsers) -> ImageUsers {
+        for image in self.retention.record().kept {
+            workers.entry(image.to_string()).or_insert_with(|| vec!["a deployment".to_owned()]);
+        }
+        workers
+    }
+
+    /// Repeats `pull` while the disk is full and unused images that the agent pulled can be evicted,
+    /// least recently used first. Blocks.
+    pub(super) fn pull_with_eviction<T>(
+        &self,
+        engine: &ContainerEngine,
+        workers: impl Fn() -> ImageUsers,
+        mut pull: impl FnMut() -> Result<T, ImagePullError>,
+    ) -> Result<T, ImagePullError> {
+        let evict = |image: &ImageRef| {
+            if self.users(workers()).contains_key(&image.to_string()) {
+                return false;
+            }
+            let removed = self.remove(engine, image);
+            tracing::info!(%image, ?removed, "evicting image to make room for a pull");
+            removed.is_ok()
+        };
+
+        // The missing space is unknown, and each try may download gigabytes, so the batches double.
+        let mut batch_size = 1_usize;
+        loop {
+            let result = pull();
+            if !matches!(result, Err(ImagePullError::DiskFull { .. })) {
+                return result;
+            }
+
+            let last_uses = self.last_uses();
+            let mut pulled = Vec::from_iter(self.retention.record().pulled.into_keys());
+            pulled.sort_by_key(|image| last_uses.get(image).copied());
+            if pulled.into_iter().filter(evict).take(batch_size).count() == 0 {
+                return result;
+            }
+            batch_size = batch_size.saturating_mul(2);
+        }
     }
 
     /// Returns the images that were present at the last check, each with its last use in UTC ms.
@@ -77,14 +127,35 @@ impl ImageTracker {
         let bytes = engine.image_bytes(image, self.size_timeout);
         let is_present = bytes.map_err(|error| error_chain(&error))?.is_some();
         if is_present {
-            engine.remove_image(image).map_err(|error| error_chain(&error))?;
+            self.remove_with_tags(engine, image).map_err(|error| error_chain(&error))?;
         }
         self.forget(image);
         Ok(is_present)
     }
 
+    /// Removes an image and the tags that the agent gave it, any of which would keep its layers.
+    fn remove_with_tags(
+        &self,
+        engine: &ContainerEngine,
+        image: &ImageRef,
+    ) -> Result<(), EngineError> {
+        let record = self.retention.record();
+        for tag in record.pulled.get(image).into_iter().flatten() {
+            if engine.stored_digest(tag) == image.digest() {
+                engine.remove_image(tag)?;
+            }
+        }
+        if record.held.contains(image) {
+            engine.release_image(image)?;
+        }
+
+        // Docker removes an image with its last tag.
+        if engine.has_image(image) { engine.remove_image(image) } else { Ok(()) }
+    }
+
     /// Drops the record of an image that is no longer present.
     fn forget(&self, image: &ImageRef) {
+        self.retention.forget(image);
         let mut last_used_ms = lock(&self.last_used_ms);
         if last_used_ms.remove(image).is_some() {
             self.save(&last_used_ms);
@@ -149,6 +220,37 @@ case $said in
   *) echo "Error: cannot connect to Podman" >&2; exit 125 ;;
 esac
 "#;
+
+    #[test]
+    fn full_disk_evicts_only_unused_images_that_the_agent_pulled() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let podman = dir.path().join("podman");
+        runyard_testkit::write_script(&podman, "#!/bin/sh\necho 1\n");
+        let engine = ContainerEngine::from_command(&[podman.into()]).expect("it is named so");
+        let images = ImageTracker::open(dir.path().join("images.json"));
+        let name = |name: &str| format!("r.example/{name}@sha256:{}", "a".repeat(64));
+        for (used_ms, short) in (0..).zip(["foreign", "kept", "running", "old", "new"]) {
+            let image = ImageRef::parse(&name(short)).expect("an image");
+            if short != "foreign" {
+                images.retention.record_pull(&image, None);
+            }
+            lock(&images.last_used_ms).insert(image, used_ms);
+        }
+        images.retention.keep(&[name("kept")]);
+
+        let left = || Vec::from_iter(images.last_uses().keys().map(ToString::to_string));
+        let fits_beside = |count| {
+            let full = || ImagePullError::DiskFull { image: String::new(), message: String::new() };
+            let pull = || if left().len() <= count { Ok(()) } else { Err(full()) };
+            images
+                .pull_with_eviction(&engine, || [(name("running"), Vec::new())].into(), pull)
+                .is_ok()
+        };
+        assert!(fits_beside(4));
+        assert_eq!(left(), ["foreign", "kept", "new", "running"].map(name));
+        assert!(!fits_beside(0));
+        assert_eq!(left(), ["foreign", "kept", "running"].map(name));
+    }
 
     #[test]
     fn locally_built_images_are_not_eviction_candidates() {

@@ -5,7 +5,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use runyard_proto::agent::Phase;
-use runyard_runtime::container::{ContainerEngine, ImageEntrypoint};
+use runyard_runtime::container::{ContainerEngine, ImageConfig};
 use runyard_transport::task::blocking;
 use runyard_types::{ImageRef, WorkerKey};
 use tokio_util::sync::CancellationToken;
@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::{ContainerManager, ImageTracker, pull_failure};
 use crate::fault::WorkerFailure;
 use crate::outbox::ReportOutbox;
+use crate::worker::WorkerRegistry;
 
 /// Minimum interval between progress reports of a pull.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
@@ -23,6 +24,8 @@ pub(crate) struct PullRequester {
     pub(crate) key: WorkerKey,
     pub(crate) cancel: CancellationToken,
     pub(crate) outbox: Arc<ReportOutbox>,
+    /// The node's workers, whose images the pull must not evict.
+    pub(crate) registry: Arc<WorkerRegistry>,
 }
 
 impl PullRequester {
@@ -63,8 +66,8 @@ impl ContainerManager {
             }
         };
 
-        tracker.record_use(image);
-        // If the image has been removed since, starting the container pulls it again.
+        *is_present &= tracker.record_use(image);
+        // If a user has removed the image since, starting the container pulls it again.
         if *is_present {
             return Ok(());
         }
@@ -73,7 +76,7 @@ impl ContainerManager {
         // Move the lock into the pull, which may outlive its caller.
         blocking(move || {
             if !engine.has_image(&image) {
-                pull(&engine, &requester, &image)?;
+                pull(&engine, &tracker, &requester, &image)?;
             }
             *is_present = true;
             // Record it again: a listing during the pull would have found the image absent and
@@ -84,25 +87,21 @@ impl ContainerManager {
         .await?
     }
 
-    /// Returns the default command of an image. Call [`Self::ensure_image`] first.
-    pub(crate) async fn image_entrypoint(
+    /// Returns the settings of an image. Call [`Self::ensure_image`] first.
+    pub(crate) async fn image_config(
         &self,
+        tracker: &Arc<ImageTracker>,
         requester: &PullRequester,
         image: &ImageRef,
-    ) -> Result<ImageEntrypoint, WorkerFailure> {
+    ) -> Result<ImageConfig, WorkerFailure> {
         let engine = self.engine()?;
-        let (requester, image) = (requester.clone(), image.clone());
+        let (tracker, requester, image) = (tracker.clone(), requester.clone(), image.clone());
         blocking(move || {
             // The image may have been removed since it was pulled.
             if !engine.has_image(&image) {
-                pull(&engine, &requester, &image)?;
+                pull(&engine, &tracker, &requester, &image)?;
             }
-
-            let entrypoint = engine.image_entrypoint(&image).map_err(|error| pull_failure(&error))?;
-if entrypoint.argv.is_empty() { return Err(WorkerFailure::user_failure(format!(
-"image {image} has no default command; set `run:` to the command that starts the server"
-))); }
-Ok(entrypoint)
+            engine.image_config(&image).map_err(|error| pull_failure(&error))
         })
         .await?
     }
@@ -110,13 +109,14 @@ Ok(entrypoint)
 
 fn pull(
     engine: &ContainerEngine,
+    tracker: &ImageTracker,
     requester: &PullRequester,
     image: &ImageRef,
 ) -> Result<(), WorkerFailure> {
     let mut last_report: Option<Instant> = None;
     requester.report_progress(format!("pulling image {image}"));
 
-    let pulled = engine.pull(image, |line| {
+    let mut log = |line: &str| {
         if !line.trim().is_empty() && last_report.is_none_or(|at| at.elapsed() >= PROGRESS_INTERVAL)
         {
             last_report = Some(Instant::now());
@@ -128,6 +128,10 @@ fn pull(
         } else {
             ControlFlow::Continue(())
         }
-    });
-    pulled.map_err(|error| pull_failure(&error))
+    };
+    let workers = || requester.registry.image_users();
+    let pulled = tracker.pull_with_eviction(engine, workers, || engine.pull(image, &mut log));
+    pulled.map_err(|error| pull_failure(&error))?;
+    tracker.retention.record_pull(image, /* tag */ None);
+    Ok(())
 }

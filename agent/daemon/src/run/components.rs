@@ -147,6 +147,7 @@ impl Components {
 
     pub(super) fn session_context(&self) -> SessionContext {
         SessionContext {
+            images: self.stores.images.clone(),
             cache: self.stores.files.clone(),
             config: self.config.clone(),
             paths: self.paths.clone(),
@@ -171,7 +172,6 @@ impl Components {
             exec: self.exec_context(),
             upgrade,
             renewal: self.renewal_context(),
-            containers: self.stores.containers.clone(),
             mount_scanner: self.mount_scanner.clone(),
             stage_users: self.config.stage_users.clone(),
             paths: self.paths.clone(),

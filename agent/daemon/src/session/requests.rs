@@ -16,7 +16,7 @@ use super::renewal::{self, RenewalContext};
 use super::{capture_job, git_lookup, replay};
 use crate::cache::{self, CacheContext};
 use crate::client::CoordinatorClient;
-use crate::containers::{self, ContainerManager};
+use crate::containers;
 use crate::diagnostics::{self, DiagnosticsContext};
 use crate::exec::{self, ExecContext};
 use crate::logs::{self, TailContext};
@@ -38,7 +38,6 @@ pub(crate) struct RequestHandlers {
     pub(crate) exec: Arc<ExecContext>,
     pub(crate) upgrade: Arc<UpgradeContext>,
     pub(crate) renewal: Arc<RenewalContext>,
-    pub(crate) containers: Arc<ContainerManager>,
     pub(crate) mount_scanner: Arc<MountScanner>,
     /// The accounts that mounts are scanned and git requirements are resolved as.
     pub(crate) stage_users: StageUsers,
@@ -90,9 +89,9 @@ impl RequestHandlers {
                 mounts::handle_scan_request(&scanner, &users, &client.channels, request).await;
             });
         } else {
-            let engine = self.containers.clone();
+            let ctx = self.cache.clone();
             self.tasks.spawn("survey", async move {
-                containers::handle_digest_request(&engine, &client.channels, request).await;
+                containers::handle_digest_request(&ctx, &client.channels, request).await;
             });
         }
     }

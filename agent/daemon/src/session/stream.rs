@@ -149,6 +149,7 @@ impl CoordinatorSession {
             result = self.send_reports(sender, inventory_changes, welcome_rx) => result,
             // Only a new connection can present the new certificate.
             _ = renewals.changed() => Ok("reconnecting with the renewed certificate"),
+            () = node_address::outdated(&self.ctx, &self.target) => Ok("the node's address has changed"),
             () = self.session_rejected.notified() => {
                 Err(Status::aborted("the coordinator no longer recognizes the session"))
             }
@@ -271,6 +272,7 @@ impl CoordinatorSession {
     async fn apply_desired_set(&self, mut set: wire::DesiredSet) {
         let ctx = &self.ctx;
         let routes = std::mem::take(&mut set.routes);
+        let kept_images = std::mem::take(&mut set.kept_images);
         let DecodedDesiredSet { set, specs, save_timeouts_ms } = parse_desired_set(set);
         // The core makes the same check in memory. Repeat it here so that the specs and routes of a
         // stale set are ignored too.
@@ -279,6 +281,7 @@ impl CoordinatorSession {
             return;
         }
 
+        ctx.images.retention.keep(&kept_images);
         for (key, spec) in specs {
             ctx.registry.upsert_worker(&key, spec);
         }

@@ -117,8 +117,8 @@ pub(super) fn shim_spec(
         agent: &ctx.registry.agent_id,
         image,
         argv,
-        // An image's default command expects the image's working directory.
-        cwd: prepared.entrypoint.as_ref().map_or(&work, |entrypoint| &entrypoint.cwd),
+        // An image's default command or entrypoint expects the image's working directory.
+        cwd: prepared.image_config.as_ref().map_or(&work, |config| &config.cwd),
         start_marker: &workspace.start_marker(),
         binds,
         overlay: prepared.overlay.as_ref(),

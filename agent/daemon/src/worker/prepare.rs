@@ -14,8 +14,8 @@ use super::large_inputs::TreePlacer;
 use super::model_places::{self, PlannedModels};
 use super::prepared::PreparedWorker;
 use super::{
-    WorkerContext, WorkerHandle, container, directory, download_progress, evaluation_server,
-    inputs, kept_files, node_faults, overlays, python_env, snapshot,
+    WorkerContext, WorkerHandle, container, directory, download_progress, entrypoint,
+    evaluation_server, inputs, kept_files, node_faults, overlays, python_env, snapshot,
 };
 use crate::checkpoints;
 use crate::containers::PullRequester;
@@ -196,12 +196,23 @@ async fn materialise_workspace(
 
     if let Some(image) = container::image(&spec)? {
         let (key, cancel) = (job.key.clone(), job.cancel_prepare.clone());
-        let requester = PullRequester { key, cancel, outbox: ctx.outbox.clone() };
+        let requester = PullRequester {
+            key,
+            cancel,
+            outbox: ctx.outbox.clone(),
+            registry: ctx.registry.clone(),
+        };
         let containers = &ctx.stores.containers;
         let _pull_has_own_timeout = job.stall_timer.pause();
         containers.ensure_image(&ctx.stores.images, &requester, &image).await?;
-        if spec.command.is_empty() && spec.argv.is_empty() {
-            prepared.entrypoint = Some(containers.image_entrypoint(&requester, &image).await?);
+        if spec.uses_entrypoint || !entrypoint::has_command(&spec) {
+            let config = containers.image_config(&ctx.stores.images, &requester, &image).await?;
+            if !entrypoint::has_command(&spec) && config.default_command().is_empty() {
+                return Err(WorkerFailure::user_failure(format!(
+                    "image {image} has no default command; set `run:` to the command that starts the server"
+                )));
+            }
+            prepared.image_config = Some(config);
         }
     }
 

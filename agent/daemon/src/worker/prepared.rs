@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use runyard_blobs::RelPath;
 use runyard_runtime::WorkspaceOverlay;
-use runyard_runtime::container::ImageEntrypoint;
+use runyard_runtime::container::ImageConfig;
 use runyard_runtime::environment::BuiltEnvironment;
 
 use super::snapshot::SnapshotChanges;
@@ -27,8 +27,8 @@ pub(crate) struct PreparedWorker {
     pub(super) built_environment: Option<BuiltEnvironment>,
     /// Code directories from which the stage imports packages as if they were installed.
     pub(super) source_dirs: Vec<PathBuf>,
-    /// The image's default command, if the stage has none.
-    pub(super) entrypoint: Option<ImageEntrypoint>,
+    /// The image's settings, if the stage has no command or has `entrypoint: true`.
+    pub(super) image_config: Option<ImageConfig>,
     /// The path of the served model.
     pub(super) model: Option<PathBuf>,
     /// The port for a replica or a gang's rendezvous. `port_reservation` reserves it until the start.

@@ -19,9 +19,9 @@ use self::report_files::{add_merged_metrics, read_stage_files, stage_file_sizes}
 use self::warnings::add_warning;
 use super::kept_files::{self, WorkerEnd};
 use super::{
-    WorkerContext, WorkerHandle, container, device_usage, directory, evaluation_server, gpu_share,
-    hub_cache, logged_error, metric_merge, mlflow_commit, node_faults, outcome, outside_reads,
-    streamed_inputs,
+    WorkerContext, WorkerHandle, container, device_usage, directory, entrypoint, evaluation_server,
+    gpu_share, hub_cache, logged_error, metric_merge, mlflow_commit, node_faults, outcome,
+    outside_reads, streamed_inputs,
 };
 use crate::checkpoints;
 use crate::fault::WorkerFailure;
@@ -51,7 +51,9 @@ pub(crate) fn try_publish_inline(
     let mut report = WorkerReport::default();
     let outcome = determine_outcome(ctx, worker, &spec, was_stop_requested, &mut report).ok()?;
     if outcome != Outcome::Succeeded
-        && (logged_error::is_distributed(&spec) || node_faults::is_possible(ctx, worker))
+        && (logged_error::is_distributed(&spec)
+            || !spec.image.is_empty()
+            || node_faults::is_possible(ctx, worker))
     {
         return None;
     }
@@ -113,6 +115,7 @@ pub(crate) async fn publish(
             if was_stop_requested && let Some(reason) = worker.shim_lost_reason() {
                 report.warning = reason;
             }
+            let fault = entrypoint::name_skipped(ctx, worker, fault).await;
             node_faults::explain(ctx, worker, fault).await.outcome()
         }
     };
@@ -288,6 +291,7 @@ fn determine_outcome(
     let mut outcome = evaluation_server::failure(ctx, worker, status.ended_ms)
         .filter(|_| status.reason != ExitReason::HostShutdown)
         .unwrap_or_else(|| outcome::outcome(&status, spec, was_stop_requested));
+    outcome = entrypoint::adjust_outcome(outcome, spec, &worker.workspace(&ctx.paths));
     if !was_stop_requested {
         outcome = gpu_share::adjust_outcome(outcome, &ctx.paths, worker, status.ended_ms);
     }

@@ -8,11 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use runyard_agent_core::CoreInput;
+use runyard_runtime::host_cas::customized_cas;
 use runyard_runtime::{
     Account, CgroupLimits, IsolationMode, LaunchError, SpoolLimits, UnixUser, WorkerSpec,
 };
 use runyard_support::wall_ms;
 use runyard_transport::task::blocking;
+use runyard_types::DurationMs;
 
 use super::command_line::{CommandLine, command_line, direct_argv};
 use super::container_defaults::with_container_defaults;
@@ -27,8 +29,9 @@ use super::prepared::PreparedWorker;
 use super::private_caches::{WorkerPaths, make_private};
 use super::secrets::{self, WorkerSecrets};
 use super::{
-    FrameworkCaches, WorkerContext, WorkerHandle, cache_scope, container, evaluation_server,
-    gateway_ca, hub_cache, launcher, ranks, ready_files, streamed_inputs,
+    FrameworkCaches, WorkerContext, WorkerHandle, cache_scope, container, container_cas,
+    entrypoint, evaluation_server, gateway_ca, hub_cache, launcher, ranks, ready_files,
+    streamed_inputs,
 };
 use crate::built_in_stage::BUILT_IN_STAGE_VERB;
 use crate::fault::WorkerFailure;
@@ -38,6 +41,8 @@ use crate::worker_layout;
 
 /// A GPU driver that has not responded for this long is considered hung.
 const DRIVER_TIMEOUT: Duration = Duration::from_secs(60);
+/// A CUDA probe of this age is repeated before a worker starts.
+const CUDA_PROBE_AGE: DurationMs = DurationMs(60_000);
 
 /// Starts a prepared worker and sends the result to the reconciler.
 pub(crate) async fn start(ctx: &Arc<WorkerContext>, worker: &Arc<WorkerHandle>) {
@@ -100,6 +105,9 @@ fn launch(
         ctx.devices
             .wait_for_first_poll(DRIVER_TIMEOUT)
             .map_err(|error| WorkerFailure::system_error_from(&error))?;
+        if let Some(reason) = ctx.devices.cuda_fault(&worker.spec().devices, CUDA_PROBE_AGE) {
+            return Err(WorkerFailure::system_error(reason));
+        }
     }
 
     // Creates the throwaway home of a fork's worker.
@@ -197,9 +205,9 @@ fn shim_spec(
     // A secret overrides any variable of the same name from the host or from Runyard.
     env.retain(|(name, _)| !spec.secrets.iter().any(|secret| name == secret.as_str()));
 
-    let argv = match &prepared.entrypoint {
-        Some(entrypoint) => entrypoint.argv.clone(),
-        None => command(&ctx.paths, worker)?,
+    let argv = match &prepared.image_config {
+        Some(config) if !entrypoint::has_command(&spec) => config.default_command(),
+        _ => command(&ctx.paths, worker)?,
     };
     // Points the command at the worker's Hugging Face cache, if it has one.
     let argv = hub_cache::with_cache(
@@ -236,6 +244,10 @@ fn shim_spec(
                 &libraries.image_defaults,
                 gpus.as_ref(),
             );
+            let config = prepared.image_config.as_ref();
+            let argv = entrypoint::wrap(argv, &spec, config, &env, &workspace)
+                .and_then(|argv| container_cas::wrap(argv, &spec, &customized_cas(), &workspace))
+                .map_err(|error| WorkerFailure::system_error_from(&error))?;
             let command = container::ContainerCommand { argv, env, user, caches: libraries.mounts };
             container::shim_spec(ctx, worker, prepared, image, command, limits)?
         }

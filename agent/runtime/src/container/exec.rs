@@ -26,6 +26,8 @@ use crate::shim::push_export_line;
 /// A variable that identifies the stage's process: every stage has it, and no earlier process in
 /// the container does.
 const STAGE_VARIABLE: &[u8] = b"RUNYARD_STAGE=";
+/// A variable of the processes that have the environment which the image's entrypoint set up.
+pub const AFTER_ENTRYPOINT_VARIABLE: &str = "RUNYARD_AFTER_ENTRYPOINT";
 /// A script that reads the variables from the given pipe and executes the command. If they cannot
 /// be read, it runs nothing.
 const ENTRY_SCRIPT: &str = r#"eval "$(cat "$1" || echo exit 125)"; shift; exec "$@""#;
@@ -206,10 +208,17 @@ fn stage_environ(worker_uid: &str) -> Vec<u8> {
     let no_cgroups = &[];
     let pids =
         processes::worker_processes(worker_uid, no_cgroups).into_iter().map(|process| process.pid);
-    let mut environs = pids.filter_map(|pid| std::fs::read(format!("/proc/{pid}/environ")).ok());
-    let is_stage =
-        |environ: &Vec<u8>| environ.split(|b| *b == 0).any(|pair| pair.starts_with(STAGE_VARIABLE));
-    environs.find(is_stage).unwrap_or_default()
+    let environs =
+        Vec::from_iter(pids.filter_map(|pid| std::fs::read(format!("/proc/{pid}/environ")).ok()));
+    let first_with = |variable: &[u8]| {
+        environs
+            .iter()
+            .find(|it| it.split(|b| *b == 0).any(|pair| pair.starts_with(variable)))
+            .cloned()
+    };
+    first_with(AFTER_ENTRYPOINT_VARIABLE.as_bytes())
+        .or_else(|| first_with(STAGE_VARIABLE))
+        .unwrap_or_default()
 }
 
 #[cfg(test)]

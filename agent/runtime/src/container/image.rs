@@ -1,27 +1,12 @@
 //! Container images: resolves tags to digests, and pulls, inspects and removes images.
 
-use std::ffi::OsString;
 use std::ops::ControlFlow;
-use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use runyard_types::{Digest, ImageRef};
 
-use super::engine::{ContainerEngine, EngineError, EngineKind, OUTPUT_PREFIX, last_line};
-
-/// An inspect template that prints an image's working directory, a space, and the words of its
-/// command. Each is hex-encoded because it may contain any byte.
-const ENTRYPOINT_TEMPLATE: &str = r#"{{printf "%x" .Config.WorkingDir}} {{range .Config.Entrypoint}}{{printf "%x," .}}{{end}}{{range .Config.Cmd}}{{printf "%x," .}}{{end}}"#;
-
-/// An image's default command and working directory.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ImageEntrypoint {
-    /// The command and its arguments. Empty if the image has none.
-    pub argv: Vec<OsString>,
-    /// The working directory.
-    pub cwd: PathBuf,
-}
+use super::engine::{ContainerEngine, EngineError, EngineKind, last_line};
 
 /// Why an image could not be pulled or resolved.
 #[derive(Debug, thiserror::Error)]
@@ -30,15 +15,15 @@ pub enum ImagePullError {
     /// do not exist.
     #[error(
         "{registry} denied access to image {image}: it does not exist or is private; if it is private, run \
-         `{program} login {registry}` on this node as the agent's user ({message})"
+         `{login} {registry}` on this node as the agent's user ({message})"
     )]
     Denied {
         /// The image.
         image: String,
         /// The registry that denied access.
         registry: String,
-        /// The engine: podman or docker.
-        program: &'static str,
+        /// The login command, without the registry.
+        login: String,
         /// The engine's error message.
         message: String,
     },
@@ -54,14 +39,12 @@ pub enum ImagePullError {
     },
     /// The node has no free disk space for the image.
     #[error(
-        "not enough disk space on this node for image {image} ({message}); `{program} image prune --all` \
-         removes unused images"
+        "not enough disk space on this node for image {image} ({message}); run `runyard cache prune`, \
+         remove images that no stage has used, or enlarge the container engine's storage"
     )]
     DiskFull {
         /// The image.
         image: String,
-        /// The engine: podman or docker.
-        program: &'static str,
         /// The engine's error message.
         message: String,
     },
@@ -140,19 +123,37 @@ impl ContainerEngine {
         self.query(["image", "rm", &image.to_string()]).map(drop)
     }
 
-    /// Returns the default command of an image that is present on this node. Blocks.
-    pub fn image_entrypoint(&self, image: &ImageRef) -> Result<ImageEntrypoint, ImagePullError> {
-        let format = format!("{OUTPUT_PREFIX}{ENTRYPOINT_TEMPLATE}");
-        let output = self.query(["image", "inspect", "--format", &format, &image.to_string()]);
-        let lines = output.map_err(|error| self.classify_error(image, &error))?;
+    /// Gives an image that is pinned by digest a tag of its own, so that it stays when its other tags
+    /// move and dangling images are pruned. Blocks.
+    pub fn hold_image(&self, image: &ImageRef) -> Result<(), EngineError> {
+        self.query(["tag", &image.to_string(), &holding_tag(image)]).map(drop)
+    }
 
-        let entrypoint =
-            lines.iter().find_map(|line| parse_entrypoint(line.strip_prefix(OUTPUT_PREFIX)?));
-        entrypoint.ok_or_else(|| ImagePullError::Failed {
-            image: image.to_string(),
-            registry: image.registry().to_owned(),
-            message: "cannot read the image's default command".to_owned(),
-        })
+    /// Removes the tag of [`Self::hold_image`], if it exists. Docker removes the image with its last
+    /// tag, and refuses that while a container uses it. Blocks.
+    pub fn release_image(&self, image: &ImageRef) -> Result<(), EngineError> {
+        let tag = holding_tag(image);
+        let released = match self.kind {
+            EngineKind::Podman => self.query(["untag", &tag, &tag]),
+            EngineKind::Docker => self.query(["image", "rm", &tag]),
+        };
+        let is_absent = |error: &EngineError| {
+            matches!(self.classify_error(image, error), ImagePullError::NotFound { .. })
+        };
+        match released {
+            Err(error) if !is_absent(&error) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns whether [`Self::digest`] pulls the image.
+    pub fn pulls_to_resolve(&self) -> bool {
+        self.kind == EngineKind::Docker
+    }
+
+    /// Returns the digest that a tag has on this node, without asking its registry. Blocks.
+    pub fn stored_digest(&self, tag: &ImageRef) -> Option<Digest> {
+        self.find_digest(tag, &self.local_digest(tag).ok()?)
     }
 
     /// Pulls an image from its registry, using the host's credentials. Blocks.
@@ -196,17 +197,20 @@ impl ContainerEngine {
         };
         let lines = output.map_err(|error| self.classify_error(image, &error))?;
 
-        let digest = lines.iter().find_map(|line| match self.kind {
+        self.find_digest(image, &lines).ok_or_else(|| ImagePullError::Failed {
+            image: image.to_string(),
+            registry: image.registry().to_owned(),
+            message: "the image has no digest".to_owned(),
+        })
+    }
+
+    fn find_digest(&self, image: &ImageRef, lines: &[String]) -> Option<Digest> {
+        lines.iter().find_map(|line| match self.kind {
             EngineKind::Podman => {
                 let (_, rest) = line.split_once("sha256:")?;
                 Digest::parse(rest.get(..64)?).ok()
             }
             EngineKind::Docker => repository_digest(image, line),
-        });
-        digest.ok_or_else(|| ImagePullError::Failed {
-            image: image.to_string(),
-            registry: image.registry().to_owned(),
-            message: "the image has no digest".to_owned(),
         })
     }
 
@@ -231,8 +235,22 @@ impl ContainerEngine {
         output
     }
 
+    /// Returns the command that stores a login where this process finds it. Podman's default file is
+    /// under `/run`: it differs between a shell and a service, and is lost in a reboot.
+    fn login_command(&self) -> String {
+        if self.kind == EngineKind::Docker {
+            return "docker login".to_owned();
+        }
+
+        let path = |name| std::env::var_os(name).map(PathBuf::from);
+        let home = std::env::home_dir().unwrap_or_else(|| "~".into());
+        let folder = path("DOCKER_CONFIG").unwrap_or_else(|| home.join(".docker"));
+        let file = path("REGISTRY_AUTH_FILE").unwrap_or_else(|| folder.join("config.json"));
+        format!("podman login --authfile {}", file.display())
+    }
+
     /// Classifies an engine error as an `ImagePullError`.
-    fn classify_error(&self, image: &ImageRef, error: &EngineError) -> ImagePullError {
+    pub(super) fn classify_error(&self, image: &ImageRef, error: &EngineError) -> ImagePullError {
         let message = match error {
             EngineError::Failed { output, .. } => last_line(output).to_owned(),
             EngineError::Step(step) if step.source.kind() == std::io::ErrorKind::TimedOut => {
@@ -241,15 +259,14 @@ impl ContainerEngine {
             other => other.to_string(),
         };
         let registry = image.registry().to_owned();
-        let program = self.binary_name();
         let image = image.to_string();
 
         let lowercase = message.to_lowercase();
         let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| lowercase.contains(phrase));
         if mentions(&["no space left", "disk quota"]) {
-            ImagePullError::DiskFull { image, program, message }
+            ImagePullError::DiskFull { image, message }
         } else if mentions(&["unauthorized", "denied", "authentication required"]) {
-            ImagePullError::Denied { image, registry, program, message }
+            ImagePullError::Denied { image, registry, login: self.login_command(), message }
         } else if mentions(&[
             "manifest unknown",
             "name unknown",
@@ -264,14 +281,10 @@ impl ContainerEngine {
     }
 }
 
-/// Parses the output of the [`ENTRYPOINT_TEMPLATE`] template.
-fn parse_entrypoint(line: &str) -> Option<ImageEntrypoint> {
-    let decode = |digits: &str| Some(OsString::from_vec(hex::decode(digits).ok()?));
-    let (cwd, words) = line.split_once(' ')?;
-    let cwd = decode(cwd).filter(|cwd| !cwd.is_empty()).unwrap_or_else(|| "/".into());
-    // Each word ends with a comma.
-    let argv = words.split_terminator(',').map(decode).collect::<Option<_>>()?;
-    Some(ImageEntrypoint { argv, cwd: cwd.into() })
+/// Returns the tag that holds an image. It is in the image's repository, because podman 5 finds
+/// `NAME@DIGEST` only while the image has some tag of `NAME`.
+fn holding_tag(image: &ImageRef) -> String {
+    image.to_string().replace("@sha256:", ":runyard-")
 }
 
 /// Returns the digest from one of docker's `RepoDigests` entries if it belongs to the same
@@ -287,18 +300,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn image_entrypoint_is_parsed_into_argv_and_cwd() {
-        let read = |line: &str| {
-            let ImageEntrypoint { argv, cwd } = parse_entrypoint(line).expect("a command");
-            let argv: Vec<_> =
-                argv.iter().map(|word| word.to_string_lossy().into_owned()).collect();
-            (cwd.to_string_lossy().into_owned(), argv)
-        };
-        let words = ["sh", "-c", "", "a, b\n"].map(hex::encode).join(",");
-        let message = read(&format!("{} {words},", hex::encode("/app")));
-        assert_eq!(message, ("/app".into(), ["sh", "-c", "", "a, b\n"].map(String::from).to_vec()));
-        assert_eq!(read(" "), ("/".into(), Vec::new()), "an image may say nothing");
-        assert_eq!(parse_entrypoint("/app xyz,"), None);
+    fn denied_pull_advises_a_login_that_outlasts_a_reboot() {
+        let image = ImageRef::parse("r.example/a").expect("an image");
+        let error = EngineError::Failed { command: String::new(), output: "unauthorized".into() };
+        let advice =
+            |kind| ContainerEngine::fake_engine(kind).classify_error(&image, &error).to_string();
+        assert!(advice(EngineKind::Podman).contains("`podman login --authfile /"));
+        assert!(advice(EngineKind::Docker).contains("`docker login r.example`"));
     }
 
     #[test]

@@ -54,7 +54,8 @@ pub struct EnvironmentPin(#[expect(dead_code, reason = "held for its lock")] Flo
 impl EnvironmentCache {
     /// Returns the cache in `dir`, which is created when needed.
     pub fn new(dir: PathBuf) -> Self {
-        let variables = BuildVariables(std::env::vars_os().collect());
+        let variables =
+            BuildVariables(std::env::vars_os().chain(crate::host_cas::uv_variables()).collect());
         Self { dir, host: BuildHost { variables, build_user: None, scope: None, secrets: None } }
     }
 

@@ -248,7 +248,7 @@ fn read_host_environment() -> Vec<(OsString, OsString)> {
     // The host decides where packages come from, for a stage's own `pip` as well as for its
     // environment build.
     let pip = std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("PIP_"));
-    inherited.chain(pip).collect()
+    inherited.chain(pip).chain(crate::host_cas::uv_variables()).collect()
 }
 
 #[cfg(test)]

@@ -88,6 +88,7 @@ pub(super) async fn look_up_input_fingerprint(
                 match look_up_on_node(ctx, &query.subject, node).await {
                     Ok(fingerprint) => break (node.clone(), fingerprint),
                     Err(failure) => {
+                        ctx.fingerprint_lookups.record_failure(query, &failure.reason);
                         // A definite answer from the registry takes precedence over another node's
                         // transient failure to reach it.
                         if !failure.is_transient

@@ -40,6 +40,7 @@ fn revision(number: u32, state: RevisionState, requests: u64, errors: u64) -> Re
         code_root: None,
         python: None,
         image: None,
+        uses_entrypoint: false,
         port: None,
         command: "serve".into(),
         pipeline_version: 0,
@@ -288,4 +289,22 @@ fn canary_reported_failed_by_gateway_is_not_promoted() {
     assert!(
         matches!(report.outcome, RevisionOutcome::RolledBack { reason, .. } if reason == detail)
     );
+}
+
+#[test]
+fn nodes_keep_the_images_of_live_revisions_and_of_the_rollback_target() {
+    use RevisionState::{Failed, Retired, Serving, Starting};
+    let name = |number: u32| format!("localhost/server:{number}");
+    let revisions =
+        (1..).zip([Retired, Retired, Failed, Serving, Starting]).map(|(number, state)| {
+            let mut revision = revision(number, state, 0, 0);
+            revision.spec.image = runyard_types::ImageRef::parse(&name(number)).ok();
+            revision
+        });
+    let mut deployment = deployment(0, revisions.collect());
+    let kept = |it: &Deployment| desired_set::desired_set(&state(it), 9, 1, &gateway()).kept_images;
+    assert_eq!(kept(&deployment), [2, 4, 5].map(name));
+
+    deployment.removed_up_to = 5;
+    assert_eq!(kept(&deployment), [""; 0]);
 }

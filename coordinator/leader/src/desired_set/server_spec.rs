@@ -30,6 +30,7 @@ pub(super) fn server_spec(
         code_root: run.server_code_root_of(task).map(|root| root.to_string()).unwrap_or_default(),
         python: stage_spec::pinned_python_environment(stage, &own).as_ref().map(wire_python),
         image: own.image().map(ToString::to_string).unwrap_or_default(),
+        uses_entrypoint: stage.uses_entrypoint,
         secrets: stage.secrets.iter().map(ToString::to_string).collect(),
         inputs: inputs.filter_map(wire_input).collect(),
         model_places: model_places::of_server(evaluation, &task.inputs),

@@ -172,6 +172,7 @@ pub fn changed_servers(
             (image, deploy.port, deploy.replicas)
                 != (old_spec.image.clone(), old_spec.port, old_spec.replicas)
                 || (&deploy.run, &stage.resources) != (&old_spec.command, &old_spec.resources)
+                || stage.uses_entrypoint != old_spec.uses_entrypoint
                 || variables.iter().any(|(name, value)| old_spec.env.get(name) != Some(value))
                 || code_fingerprint(run.code_root)? != code_fingerprint(old_spec.code_root)?,
         )
@@ -334,6 +335,9 @@ impl SourceReader<'_> {
         }
         if let Some(dir) = stage.model_dir() {
             sources.add(Declared, "`model-dir`", &dir);
+        }
+        if stage.uses_entrypoint {
+            sources.add(Declared, "`entrypoint`", &true);
         }
         match &stage.commit_image {
             // Without the commit, or every commit would count as a fix of a rolled-back release.

@@ -286,10 +286,12 @@ runyard_requests::grpc_service!(
             let now = self.ctx.replicated.elapsed_for_read(&view.state);
             let is_rehearsal = self.ctx.store.raw_files().write_ban() == Some(WriteBan::Rehearsal);
             let store = self.ctx.disks.blob_status();
+            let lookups = self.ctx.fingerprint_lookups.clone();
             // Checking suggestions takes several scheduling passes.
             let response = blocking(move || {
                 let ctx = why::WhyContext { soft_state: &soft_state, grants: &principal.grants, now };
                 let response = why::why(&view.state, ctx, &request)
+                    .map(|it| why::with_lookup_failure(it, &view.state, &request.project, &lookups))
                     .map(|response| why::with_store_fault(response, store.as_ref()));
                 if is_rehearsal { response.map(why::for_rehearsal) } else { response }
             });

@@ -214,6 +214,9 @@ pub struct RevisionSpec {
     /// created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<ImageRef>,
+    /// The stage's `entrypoint:`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub uses_entrypoint: bool,
     /// The port that the server listens on inside its container. If `None`, it is assigned a host
     /// port.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -30,6 +30,7 @@ pub(crate) fn spec(version: u64) -> RevisionSpec {
         code_root: None,
         python: None,
         image: None,
+        uses_entrypoint: false,
         port: None,
         command: "python serve.py".into(),
         pipeline_version: 0,

@@ -125,6 +125,9 @@ pub struct Stage {
     /// Set if `image` depends on the commit. Until a run is created, `image` has zeros in its place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit_image: Option<CommitImage>,
+    /// Whether the command runs through the image's entrypoint, with the home of the image's user.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub uses_entrypoint: bool,
     /// The stage's environment variables. Values may contain `${{ }}`; see
     /// [`expr::Template`](crate::expr::Template).
     #[serde(default)]

@@ -37,6 +37,16 @@ pub(crate) fn read_image(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<De
     }
 }
 
+/// Rejects `entrypoint` in a stage that has no image. A gate or an invalid image has its own error.
+pub(crate) fn reject_entrypoint(cx: &mut ReadContext<'_>, fields: MapFields<'_>) {
+    if let Some(entry) = fields.entry("entrypoint")
+        && fields.get("image").or(fields.get("gate")).is_none()
+    {
+        cx.error(Code::KeyOutOfPlace, &entry.key_span, "`entrypoint` requires an `image`");
+        cx.help("add `image:`, or remove this key");
+    }
+}
+
 /// Rejects a stage or `defaults` block that has more than one of `image`, `python` and `conda`.
 pub(crate) fn reject_several_environments(cx: &mut ReadContext<'_>, fields: MapFields<'_>) {
     let mut environments =

@@ -48,6 +48,7 @@ const DEPLOY_KEYS: &[&str] = &[
     "python",
     "conda",
     "image",
+    "entrypoint",
     "env",
     "secrets",
     "priority",
@@ -75,6 +76,7 @@ struct CommonSettings {
     code_exclude: Option<Vec<String>>,
     python: Option<Python>,
     image: Option<image::DeclaredImage>,
+    entrypoint: Option<bool>,
     env: BTreeMap<String, String>,
     shell: Option<String>,
     args: Option<DeclaredArgs>,
@@ -117,6 +119,7 @@ fn read_common_settings(
         code_exclude: fields.get("code-exclude").map(|node| read_code_exclude(cx, node)),
         python: fields.get("python").and_then(|node| python::read_python(cx, node)).or(conda),
         image: fields.get("image").and_then(|node| image::read_image(cx, node)),
+        entrypoint: fields.get("entrypoint").and_then(|node| cx.boolean(node, "`entrypoint`")),
         env,
         shell: shell::read_shell(cx, fields),
         args: fields.get("args").and_then(|node| read_args(cx, node, spans)),
@@ -194,6 +197,9 @@ pub(crate) fn read_stage(
         stage.image = Some(image.reference);
         stage.commit_image = image.by_commit;
         stage.chosen_by.image = image.params;
+        stage.uses_entrypoint = explicit.entrypoint.or(inherited.entrypoint).unwrap_or(false);
+    } else if explicit.entrypoint == Some(true) {
+        image::reject_entrypoint(cx, fields);
     }
 
     stage.priority = explicit.priority.or(inherited.priority).unwrap_or_default();
@@ -289,6 +295,7 @@ fn empty_stage(name: StageName) -> Stage {
         python: None,
         image: None,
         commit_image: None,
+        uses_entrypoint: false,
         env: BTreeMap::new(),
         secrets: BTreeSet::new(),
         args: None,

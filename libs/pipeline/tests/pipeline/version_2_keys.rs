@@ -102,3 +102,13 @@ fn own_shards_need_version_2_and_a_part_from_every_worker() {
     assert_eq!(codes(&version_2(&file("'rank-*', from: first"))), ["RY0112"]);
     assert_eq!(codes(&version_2(&file("'a['"))), ["RY0115"]);
 }
+
+#[test]
+fn entrypoint_applies_only_to_stages_with_an_image() {
+    let stages = "  a: { run: x, image: i }\n  b: { run: x, image: i, entrypoint: false }\n  \
+                  c: { run: x }\ndefaults: { entrypoint: true }\n";
+    let pipeline = accepted(&with_stages(stages)).pipeline;
+    let uses: Vec<_> = pipeline.stages.iter().map(|stage| stage.uses_entrypoint).collect();
+    assert_eq!(uses, [true, false, false]);
+    assert!(only(&with_task("entrypoint: true")).contains("requires an `image`"));
+}

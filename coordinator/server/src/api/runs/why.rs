@@ -37,7 +37,7 @@ use runyard_types::states::TaskStatus;
 use runyard_types::{AttemptKey, DurationMs, NodeName, ProjectName, StageName, WorkerKey};
 use tonic::Status;
 
-pub(super) use self::faults::with_store_fault;
+pub(super) use self::faults::{with_lookup_failure, with_store_fault};
 use self::holders::HolderTotals;
 use super::{diagnosis, exclusive};
 use crate::api::nodes::view;

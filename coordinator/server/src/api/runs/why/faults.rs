@@ -1,11 +1,13 @@
-//! Adds the faults of nodes and of the blob store that affect a task to its explanation.
+//! Adds the faults of nodes, of registries and of the blob store that affect a task to its explanation.
 
+use runyard_agents::input_lookup::{FingerprintLookups, FingerprintSubject};
 use runyard_leader::scheduling::placement::engine_fault;
 use runyard_proto::v1::{DiskRoom, WhyResponse};
+use runyard_requests::names;
 use runyard_state::State;
 use runyard_state::entity::{Task, TaskState};
 use runyard_types::states::{DiskStatus, TaskStatus};
-use runyard_types::{NodeFault, Outcome};
+use runyard_types::{NodeFault, Outcome, Parent};
 
 /// Maximum number of nodes whose present faults are named.
 const NODES_MAX: usize = 3;
@@ -55,6 +57,30 @@ pub(in crate::api::runs) fn with_store_fault(
             "\nthe blob store is {fault}, checkpoints and MLflow calls wait or fail; `runyard doctor` \
              shows the cause"
         );
+    }
+    response
+}
+
+/// Adds a line if the task waits for a lookup that has failed so far, as with an unreachable registry.
+pub(in crate::api::runs) fn with_lookup_failure(
+    mut response: WhyResponse,
+    state: &State,
+    project: &str,
+    lookups: &FingerprintLookups,
+) -> WhyResponse {
+    let failure = || {
+        let project = names::parse_project(project).ok()?;
+        let target = names::resolve_target(state, &project, &response.task).ok()?;
+        let task = target.tasks(state).into_iter().next()?;
+        let Parent::Stage { run, stage, .. } = &task.key.parent else { return None };
+        lookups.retried_failure(&(project, run.clone(), stage.clone()))
+    };
+    let Some((subject, reason)) = failure() else { return response };
+
+    response.sentence += &format!("\nthe lookup is being retried after a failure: {reason}");
+    if matches!(subject, FingerprintSubject::Image(_)) {
+        response.sentence +=
+            "\nto use a node's copy without its registry, write the image as `NAME@sha256:DIGEST`";
     }
     response
 }

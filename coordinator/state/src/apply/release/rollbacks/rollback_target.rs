@@ -3,11 +3,37 @@
 //! `bad` is the revision that is being rolled back. A spec's `for_restart()` is the spec with which
 //! a rollback would recreate it. A revision's `task` is the deploy task that created it, if any.
 
+use std::collections::BTreeSet;
+
+use runyard_types::ImageRef;
+
 use crate::apply::release::policy::{Ruling, ServeCause};
 use crate::entity::{Deployment, Revision, RevisionState, VersionStatus};
 use crate::state::State;
 
 impl State {
+    /// Returns the images of the live revisions, and of those that a rollback may choose by itself.
+    pub fn deployment_images(&self) -> BTreeSet<&ImageRef> {
+        let mut needed = Vec::new();
+        for deployment in self.deployments.values() {
+            let revisions = deployment.current_revisions();
+            if revisions.iter().all(|revision| revision.spec.image.is_none()) {
+                continue;
+            }
+
+            needed.extend(revisions.iter().filter(|revision| revision.state.wants_replicas()));
+            if let Some(serving) = deployment.serving_or_stopped_for_capacity() {
+                needed.push(serving);
+                needed.extend(self.rollback_candidates(deployment, serving.number).next());
+                needed.extend(self.restartable_rollback_target(deployment, serving.number));
+                needed.extend(
+                    self.last_differing_revision(deployment, serving).map(|(good, _)| good),
+                );
+            }
+        }
+        needed.into_iter().filter_map(|revision| revision.spec.image.as_ref()).collect()
+    }
+
     /// Returns the revision that should replace `bad` now that `ended` has failed to: a warm
     /// (replaced but still running) revision, or else an earlier one to recreate.
     ///

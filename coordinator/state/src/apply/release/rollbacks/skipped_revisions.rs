@@ -11,6 +11,29 @@ use crate::entity::{Deployment, ModelRollback, Revision, RevisionState, SuspectS
 use crate::state::{ApplyContext, State};
 
 impl State {
+    /// Returns the last fit revision whose sources differ from those of `bad`, and the ones in between.
+    pub(super) fn last_differing_revision<'a>(
+        &self,
+        deployment: &'a Deployment,
+        bad: &Revision,
+    ) -> Option<(&'a Revision, Vec<&'a Revision>)> {
+        let (bad_model, bad_server) = self.revision_sources(deployment, bad)?;
+
+        let mut earlier: Vec<&Revision> = (deployment.current_revisions().iter().rev())
+            .filter(|revision| revision.number < bad.number && revision.state.has_served())
+            .collect();
+        let differs = |revision: &&Revision| {
+            !self.is_unfit_for_rollback(deployment, revision)
+                && revision.spec.for_restart() != bad.spec.for_restart()
+                && self.revision_sources(deployment, revision).is_none_or(|(model, server)| {
+                    server != bad_server
+                        || revision.spec.model_root != bad.spec.model_root && model != bad_model
+                })
+        };
+        earlier.truncate(earlier.iter().position(differs)? + 1);
+        Some((earlier.pop()?, earlier))
+    }
+
     /// Rolls back the revisions just before the serving one that have its sources, so that the
     /// rollback that follows lands on the last release that differs. Does nothing without one.
     pub(super) fn skip_revisions_with_same_sources(
@@ -26,21 +49,8 @@ impl State {
         else {
             return;
         };
-        let Some((bad_model, bad_server)) = self.revision_sources(&deployment, bad) else { return };
-
-        let earlier: Vec<&Revision> = (deployment.current_revisions().iter().rev())
-            .filter(|revision| revision.number < bad.number && revision.state.has_served())
-            .collect();
-        let differs = |revision: &&Revision| {
-            !self.is_unfit_for_rollback(&deployment, revision)
-                && revision.spec.for_restart() != bad.spec.for_restart()
-                && self.revision_sources(&deployment, revision).is_none_or(|(model, server)| {
-                    server != bad_server
-                        || revision.spec.model_root != bad.spec.model_root && model != bad_model
-                })
-        };
-        let Some(position) = earlier.iter().position(differs) else { return };
-        let (passed, [good, ..]) = earlier.split_at(position) else { return };
+        let Some((good, passed)) = self.last_differing_revision(&deployment, bad) else { return };
+        let passed = passed.as_slice();
 
         let cause = rollback_cause(by, reason);
         self.hold_other_sources_of_weights(&deployment, bad, passed, good, &cause);
