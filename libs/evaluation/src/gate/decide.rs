@@ -77,7 +77,7 @@ pub(super) struct Methods {
     pub(super) splits_seed_column: bool,
     pub(super) has_champion_method: bool,
     /// With `release/1`, one changed label turned off the champion's check, an unchanged model could be
-    /// stopped, and there were no questions.
+    /// stopped, and there were no questions. Every rule that release 0.4.0 lacked depends on this.
     pub(super) has_release_2: bool,
 }
 
@@ -88,7 +88,7 @@ pub(super) fn decide_by(
     released: Option<&ReleasedResults>,
 ) -> Result<DecisionRecord, SpecError> {
     input.spec.validate()?;
-    let seeds = Seeds::of(input, siblings, splits_seed_column);
+    let seeds = Seeds::of(input, siblings, splits_seed_column, has_release_2);
     let identity = if has_champion_method {
         IdentityRule::Model { released: released.map(|released| &released.side) }
     } else {

@@ -46,6 +46,8 @@ pub(crate) struct ConditionSpec<'a> {
     pub(crate) resamples: u32,
     /// Whether the values of a `seed` column count as seeds.
     pub(crate) splits_seed_column: bool,
+    /// False when a decision of release 0.4.0 or earlier is recomputed.
+    pub(crate) has_release_2: bool,
     /// Whether the gate has `inconclusive: allow`.
     pub(crate) promotes_inconclusive: bool,
     /// Whether the baseline is another stage of the run.

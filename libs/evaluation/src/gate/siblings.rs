@@ -29,6 +29,8 @@ pub(super) struct Seeds<'a> {
     pub(super) anchor: Option<Recipe<'a>>,
     /// False when a decision of release 0.2.0 is recomputed, which averaged a `seed` column.
     pub(super) splits_seed_column: bool,
+    /// False when a decision of release 0.4.0 or earlier is recomputed.
+    pub(super) has_release_2: bool,
 }
 
 /// The models that one way of training gave.
@@ -55,6 +57,7 @@ impl<'a> Seeds<'a> {
         input: &GateInput<'a>,
         siblings: &'a Siblings,
         splits_seed_column: bool,
+        has_release_2: bool,
     ) -> Self {
         let baseline = |role, against: &'a Against, siblings: &'a [Side]| match against {
             Against::Model(first) => Some(Recipe::of(role, first, siblings)),
@@ -65,6 +68,7 @@ impl<'a> Seeds<'a> {
             champion: baseline(input.spec.champion_role(), input.champion, &siblings.champion),
             anchor: baseline("anchor", input.anchor, &siblings.anchor),
             splits_seed_column,
+            has_release_2,
         }
     }
 
