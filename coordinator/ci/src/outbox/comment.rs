@@ -164,6 +164,11 @@ fn run_paragraphs(run: &RunSummary, commit: &str, detail: Detail) -> Vec<String>
         }
     }
 
+    // These precede the first table, so that they are not folded.
+    if detail > Detail::Verdict {
+        paragraphs.extend(summary_links(run));
+    }
+
     for gate in &run.gates {
         let has_table = detail >= Detail::Tables && !gate.markdown.is_empty();
         // The table has the verdict, but not the gate's name, objections or an approver's decision.
@@ -214,8 +219,17 @@ fn run_paragraphs(run: &RunSummary, commit: &str, detail: Detail) -> Vec<String>
     paragraphs
 }
 
+/// Links to the stages' summaries. Their text stays in the cluster, because the forge may be public.
+fn summary_links(run: &RunSummary) -> Option<String> {
+    let stages = run.stages.iter().filter(|stage| stage.has_summary);
+    let links = Vec::from_iter(stages.map(|StageSummary { name, .. }| {
+        format!("[{}]({}?stage={name})", escape(name.as_str()), run.link)
+    }));
+    (!links.is_empty()).then(|| format!("Read the summary of {}.", links.join(", ")))
+}
+
 fn stage_table(stages: &[StageSummary]) -> String {
-    let rows = stages.iter().map(|StageSummary { name, progress, cached, sweep }| {
+    let rows = stages.iter().map(|StageSummary { name, progress, cached, sweep, .. }| {
         let total = sweep.as_ref().map_or_else(|| progress.total(), |sweep| sweep.tasks);
         let counts = [
             (progress.failed, TaskState::Failed),

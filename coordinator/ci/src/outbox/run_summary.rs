@@ -86,6 +86,8 @@ pub(super) struct StageSummary {
     pub(super) cached: usize,
     /// Set if the stage is a sweep.
     pub(super) sweep: Option<SweepResult>,
+    /// Whether the run's page shows what it wrote to `$RUNYARD_SUMMARY`.
+    pub(super) has_summary: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -247,7 +249,12 @@ impl RunSummary {
             tasks: progress.total().saturating_sub(1),
             winner: (task.state == TaskState::Succeeded).then(|| task.reason.clone()),
         });
-        self.stages.push(StageSummary { name: name.clone(), progress, cached, sweep });
+        // Of a sweep, the page shows only the best trial's.
+        let has_summary = match &summary {
+            Some(sweep) => sweep.best.as_ref().is_some_and(|it| !it.task.result.summary.is_empty()),
+            None => tasks().any(|task| !task.result.summary.is_empty()),
+        };
+        self.stages.push(StageSummary { name: name.clone(), progress, cached, sweep, has_summary });
 
         self.gates.extend(tasks().filter_map(|task| {
             Some(GateSummary {

@@ -53,7 +53,7 @@ pub(super) fn name(stage: &str) -> StageName {
 
 pub(super) fn stage(stage: &str, succeeded: u32, failed: u32, cached: usize) -> StageSummary {
     let progress = StageProgress { succeeded, failed, ..StageProgress::default() };
-    StageSummary { name: name(stage), progress, cached, sweep: None }
+    StageSummary { name: name(stage), progress, cached, sweep: None, has_summary: false }
 }
 
 pub(super) fn gate(decision: GateDecision, markdown: &str) -> GateSummary {

@@ -45,6 +45,19 @@ fn sweep_shows_its_winner_as_text_and_is_one_row() {
 }
 
 #[test]
+fn stages_with_a_summary_are_linked_above_the_fold() {
+    let mut report = rejected(TABLE, "");
+    let stages = &mut report.run.as_mut().expect("a run").stages;
+    stages[..2].iter_mut().for_each(|stage| stage.has_summary = true);
+
+    let body = shown(&[report]);
+    let (unfolded, _) = body.split_once("<details>").expect("a fold");
+    let run = "https://ci.example/#/runs/digits-3";
+    let line = format!("Read the summary of [data]({run}?stage=data), [train]({run}?stage=train).");
+    assert!(unfolded.contains(&line), "{body}");
+}
+
+#[test]
 fn finished_run_shows_warning_verdict_failure_and_stages() {
     insta::assert_snapshot!(shown(&[rejected(TABLE, "ValueError: bad shape")]), @r"
     ## ❌ Do not merge: model rejected (the gates changed)
