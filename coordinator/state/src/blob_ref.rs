@@ -81,6 +81,9 @@ impl fmt::Display for BlobRef<'_> {
             BlobPart::Kept { kind: KeptKind::Wandb, attempt, rank, .. } => {
                 write!(f, "W&B runs of {owner}.{attempt}:{rank}")
             }
+            BlobPart::Kept { kind: KeptKind::Tensorboard, attempt, rank, .. } => {
+                write!(f, "TensorBoard files of {owner}.{attempt}:{rank}")
+            }
             BlobPart::Log { attempt, rank } => write!(f, "log of {owner}.{attempt}:{rank}"),
             BlobPart::Metrics { attempt, rank } => write!(f, "metrics of {owner}.{attempt}:{rank}"),
         }

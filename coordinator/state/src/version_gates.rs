@@ -4,9 +4,10 @@ use runyard_pipeline::{Pipeline, StageKind};
 use runyard_types::{DurationMs, Launch};
 
 use crate::command::{
-    Command, PollUpdate, RepositoryChange, RevisionUpdate, SsoChange, SubmitRun, WorkerStep,
+    Command, KeepFiles, KeepStep, PollUpdate, RepositoryChange, RevisionUpdate, SsoChange,
+    SubmitRun, WorkerStep,
 };
-use crate::entity::{RetainedData, RunPolicy};
+use crate::entity::{KeptKind, RetainedData, RunPolicy};
 use crate::error::CommandError;
 use crate::new_features::{stage_uses_v4_features, stage_uses_v5_features, v6_feature, v7_feature};
 use crate::state::State;
@@ -26,6 +27,11 @@ impl Command {
             Self::SubmitRun(run) if v7_feature(&run.pipeline).is_some() => V7,
             Self::SubmitRun(run) if run.policy.full_pipeline.is_some() => V7,
             Self::DecideGate(gate) if gate.basis.is_some() => V7,
+            Self::KeepFiles(KeepFiles { step: KeepStep::Stored(files), .. })
+                if files.iter().any(|it| it.kind == KeptKind::Tensorboard) =>
+            {
+                V7
+            }
             Self::RecordPoll(poll)
                 if poll.updates.iter().any(|it| matches!(it, PollUpdate::Merged { .. })) =>
             {
@@ -620,6 +626,11 @@ impl State {
     /// Returns whether releases can be pinned, and aliases rolled back.
     pub fn version_has_pins(&self) -> bool {
         self.version >= V6
+    }
+
+    /// Returns whether workers keep TensorBoard's event files.
+    pub fn version_keeps_tensorboard_files(&self) -> bool {
+        self.version >= V7
     }
 
     /// Returns whether a model's files can take the place of committed ones.

@@ -13,7 +13,7 @@ use runyard_support::{error_chain, wall_ms};
 use serde::{Deserialize, Serialize};
 
 use super::discovery::{FoundEventFile, SearchLimits, find_event_files, is_wandb_file, unix_ms};
-use super::event_records::{BatchEnd, read_records};
+use super::event_records::{BatchEnd, RECORD_BYTES_MAX, read_records};
 use super::event_scalars::{Event, metric_name};
 use super::notes::{MergeFault, MergeWarnings, escape_for_message};
 use super::point::{MetricPoint, PointBatch, PointWriter};
@@ -48,6 +48,9 @@ pub(super) struct EventFile {
     /// The step and time of a W&B run's last row, or of its start. Summary values have neither.
     #[serde(default)]
     last_row: Option<(i64, u64)>,
+    /// Whether the stage has logged an image or audio to this TensorBoard file.
+    #[serde(default)]
+    has_media: bool,
 }
 
 /// What a worker's event files have shown apart from points.
@@ -123,6 +126,11 @@ impl EventFile {
         if is_wandb_file(&self.path) { MetricLogger::Wandb } else { MetricLogger::TensorBoard }
     }
 
+    /// Returns its path in the workspace if it has images or audio, which no curve preserves.
+    pub(super) fn media_path(&self) -> Option<RelPath> {
+        if self.has_media { RelPath::parse(&self.path).ok() } else { None }
+    }
+
     /// Reads a batch of new scalars into `read.batch`. Returns whether more are waiting.
     pub(super) fn read(&mut self, read: &mut EventFileRead<'_>) -> bool {
         self.try_read(read).unwrap_or_else(|error| {
@@ -170,6 +178,9 @@ impl EventFile {
         } else {
             read_records(&file, meta.len(), &mut offset, on_record)
         };
+        // A record that is too large to read is taken for media.
+        let has_huge_record = offset.saturating_sub(self.offset) > RECORD_BYTES_MAX;
+        self.has_media |= has_huge_record && !is_wandb && !self.is_inherited;
         self.offset = offset;
         let end = end?;
 
@@ -201,7 +212,9 @@ impl EventFile {
             let source = source.clone();
             read.batch.points.push(MetricPoint { name, step, at_ms, value, writer, source });
         };
-        event.for_each_scalar(add).ok()
+        let has_media = event.for_each_scalar(add).ok()?;
+        self.has_media |= has_media;
+        Some(())
     }
 
     fn directory_name(&self) -> String {

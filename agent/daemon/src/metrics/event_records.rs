@@ -10,7 +10,7 @@ use bytes::Bytes;
 const HEADER_BYTES: u64 = 12;
 const CHECKSUM_BYTES: u64 = 4;
 /// Larger records hold media or graphs, and are skipped without being read.
-const RECORD_BYTES_MAX: u64 = 16 << 20;
+pub(super) const RECORD_BYTES_MAX: u64 = 16 << 20;
 /// Approximate number of bytes that one call reads.
 pub(super) const BATCH_BYTES: u64 = 1 << 20;
 

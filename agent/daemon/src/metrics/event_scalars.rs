@@ -1,7 +1,7 @@
 //! Decodes the scalars of a TensorBoard event, and names their metrics.
 //!
 //! The messages are the parts of TensorBoard's `event.proto`, `summary.proto` and `tensor.proto`
-//! that scalars use.
+//! that scalars use, and those by which images and audio are recognized.
 
 use bytes::Bytes;
 use prost::{DecodeError, Message};
@@ -34,6 +34,10 @@ pub(super) struct SummaryValue {
     pub(super) tag: Bytes,
     #[prost(float, optional, tag = "2")]
     pub(super) simple_value: Option<f32>,
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub(super) image: Option<Bytes>,
+    #[prost(bytes = "bytes", optional, tag = "6")]
+    audio: Option<Bytes>,
     #[prost(message, optional, tag = "8")]
     tensor: Option<Tensor>,
     #[prost(message, optional, tag = "9")]
@@ -83,26 +87,40 @@ struct TensorDimension {
 }
 
 impl Event {
-    /// Calls `on_scalar` with the tag and value of each scalar.
+    /// Calls `on_scalar` with the tag and value of each scalar. Returns whether the event also has
+    /// an image or audio.
     pub(super) fn for_each_scalar(
         self,
         mut on_scalar: impl FnMut(&str, f64),
-    ) -> Result<(), DecodeError> {
+    ) -> Result<bool, DecodeError> {
+        let mut has_media = false;
         for value in self.summary.into_iter().flat_map(|summary| summary.values) {
             let value = SummaryValue::decode(value)?;
+            has_media |= value.is_media();
             if let Some(number) = value.scalar() {
                 on_scalar(&String::from_utf8_lossy(&value.tag), number);
             }
         }
-        Ok(())
+        Ok(has_media)
     }
 }
 
 impl SummaryValue {
-    fn scalar(&self) -> Option<f64> {
-        // Writers may name the plugin only in a tag's first event.
+    /// Returns the plugin's name, which writers may leave empty after a tag's first event.
+    fn plugin(&self) -> &[u8] {
         let plugin = self.metadata.as_ref().and_then(|metadata| metadata.plugin.as_ref());
-        if plugin.is_some_and(|plugin| !plugin.name.is_empty() && plugin.name != "scalars") {
+        plugin.map(|plugin| &plugin.name[..]).unwrap_or_default()
+    }
+
+    /// PyTorch writes the fields for media, and TensorFlow 2 a tensor for their plugin.
+    fn is_media(&self) -> bool {
+        self.image.is_some()
+            || self.audio.is_some()
+            || matches!(self.plugin(), b"images" | b"audio")
+    }
+
+    fn scalar(&self) -> Option<f64> {
+        if !matches!(self.plugin(), b"" | b"scalars") {
             return None;
         }
         self.simple_value.map(widen).or_else(|| self.tensor.as_ref()?.scalar())
@@ -205,6 +223,16 @@ mod tests {
         // A constant tensor stores its value once, whatever its shape.
         let shape = Some(TensorShape { dimensions: vec![TensorDimension { size: 3 }] });
         assert_eq!(scalar(Tensor { shape, ..float }, ""), None);
+    }
+
+    #[test]
+    fn tensors_of_the_image_and_audio_plugins_are_media() {
+        let is_media = |plugin: &'static str| {
+            let metadata =
+                Some(SummaryMetadata { plugin: Some(PluginData { name: plugin.into() }) });
+            SummaryValue { metadata, ..Default::default() }.is_media()
+        };
+        assert_eq!(["images", "audio", "text", ""].map(is_media), [true, true, false, false]);
     }
 
     #[test]

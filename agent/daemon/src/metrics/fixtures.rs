@@ -20,6 +20,17 @@ pub(super) fn record(payload: &[u8]) -> Vec<u8> {
 pub(super) fn scalar_record(at_ms: u64, step: i64, tag: &str, number: f32) -> Vec<u8> {
     let mut value = SummaryValue::default();
     (value.tag, value.simple_value) = (tag.to_owned().into(), Some(number));
+    value_record(at_ms, step, &value)
+}
+
+/// Returns the record of an event with an image of this size.
+pub(super) fn image_record(at_ms: u64, bytes: usize) -> Vec<u8> {
+    let mut value = SummaryValue::default();
+    (value.tag, value.image) = ("samples".into(), Some(vec![0; bytes].into()));
+    value_record(at_ms, 0, &value)
+}
+
+fn value_record(at_ms: u64, step: i64, value: &SummaryValue) -> Vec<u8> {
     let summary = Some(Summary { values: vec![value.encode_to_vec().into()] });
     record(&Event { wall_time: (at_ms as f64 + 0.5) / 1e3, step, summary }.encode_to_vec())
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use runyard_blobs::RelPath;
 use runyard_evaluation::metrics::{GPU_PREFIX, Line, NAME_BYTES_MAX, NAMES_MAX, is_valid_name};
 use runyard_proto::agent::{ObjectiveSummary, RungRule, RungValues, WorkerReport};
 
@@ -38,6 +39,8 @@ pub(crate) struct MergedSummary {
     pub(crate) objective: Option<ObjectiveSummary>,
     pub(super) notes: MergeWarnings,
     pub(super) params: BTreeMap<String, String>,
+    /// The TensorBoard files with images or audio, relative to the workspace.
+    pub(crate) media_files: Vec<RelPath>,
     /// The length of the file of merged points.
     pub(crate) bytes: u64,
     /// The end of that file's last line that is not a GPU sample.

@@ -210,6 +210,8 @@ impl MetricMerger {
         let MergeProgress { bytes, metric_bytes, ref notes, .. } = self.progress;
         let mut summary =
             MergedSummary { bytes, metric_bytes, notes: notes.clone(), ..self.latest.summary() };
+        summary.media_files =
+            self.progress.event_files.iter().filter_map(EventFile::media_path).collect();
         summary.params.clone_from(&self.progress.findings.params);
         if self.has_secrets {
             omit_long_texts(&mut summary.params, &mut summary.notes);

@@ -13,7 +13,7 @@ use runyard_proto::agent::{RungRule, WorkerReport, WorkerSpec};
 use runyard_runtime::workspace::Workspace;
 use runyard_support::wall_ms;
 
-use super::fixtures::scalar_record;
+use super::fixtures::{image_record, scalar_record};
 use super::merger::{MetricMerger, has_no_sources};
 use super::{MERGED_POINTS_FILE, MergedSummary, MlflowPoint, MlflowRecord};
 
@@ -92,6 +92,21 @@ impl TestWorker {
 
 fn warnings(summary: &MergedSummary) -> Vec<String> {
     summary.add_to(&mut WorkerReport::default(), false)
+}
+
+#[test]
+fn files_to_which_the_stage_logged_images_are_listed_even_after_a_restart() {
+    let worker = TestWorker::new();
+    let (before, after) = (worker.started_ms - 5_000, worker.started_ms + 5_000);
+    worker.append(EVENTS, &worker.event(1, "loss", 0.9));
+    worker.append("work/copied.tfevents", &image_record(before, 9));
+    worker.append("work/huge.tfevents", &image_record(after, 17 << 20));
+    worker.append("work/small.tfevents", &image_record(after, 9));
+    worker.merger().poll(&[]);
+
+    let files = worker.merger().finish().media_files;
+    let files = Vec::from_iter(files.iter().map(ToString::to_string));
+    assert_eq!(files, ["work/huge.tfevents", "work/small.tfevents"]);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Keeps the files that an ended worker leaves for its user: partial outputs, undeclared files, the
-//! changes made in a shell, W&B's offline runs, and the last checkpoint of a cancelled attempt.
+//! changes made in a shell, W&B's offline runs, TensorBoard's files with images or audio, and the last
+//! checkpoint of a cancelled attempt.
 //!
 //! The worker's result only announces them, and the upload follows it, so that no device waits. The
 //! leader decides what to keep, because only it knows the attempt's outcome and the project's limits.
@@ -8,6 +9,7 @@ mod baseline;
 mod calls;
 mod selection;
 mod sources;
+mod tensorboard_files;
 #[cfg(test)]
 mod tests;
 mod unkept;
@@ -18,7 +20,7 @@ pub(super) use unkept::{has_no_unkept_files, record_start_paths, unkept_files_no
 
 use std::sync::Arc;
 
-use runyard_blobs::Uploader;
+use runyard_blobs::{RelPath, Uploader};
 use runyard_pipeline::output_path;
 use runyard_proto::agent::{KeepFilesRequest, KeepPlan, StoredFiles, WorkerSpec};
 use runyard_runtime::workspace::Workspace;
@@ -32,9 +34,9 @@ use crate::checkpoints;
 use crate::state_dir::AgentPaths;
 use crate::worker_layout;
 
-/// The most that a worker keeps of W&B's offline runs.
-const WANDB_BYTES_MAX: u64 = 2_000_000_000;
-/// The entries that a search for such runs visits without a blocking thread.
+/// The most that a worker keeps of W&B's offline runs, and of TensorBoard's files.
+const LOGGER_BYTES_MAX: u64 = 2_000_000_000;
+/// The entries that a search for W&B's runs visits without a blocking thread.
 const QUICK_SEARCH_ENTRIES_MAX: usize = 64;
 
 /// How a worker has ended.
@@ -45,6 +47,7 @@ pub(super) struct WorkerEnd {
 }
 
 /// Returns whether a worker may have files to keep, or `None` if a few small reads cannot tell.
+/// It does not look for TensorBoard's files, which the merge of the metrics finds.
 pub(super) fn check_quickly(
     paths: &AgentPaths,
     worker: &WorkerHandle,
@@ -77,6 +80,11 @@ pub(super) fn check_quickly(
 
 /// Returns whether a worker may have files to keep.
 pub(super) async fn check(paths: &AgentPaths, worker: &Arc<WorkerHandle>, end: WorkerEnd) -> bool {
+    if can_keep_files(&worker.spec())
+        && !tensorboard_files::find(paths, worker, end.has_succeeded).await.is_empty()
+    {
+        return true;
+    }
     if let Some(has_files) = check_quickly(paths, worker, end) {
         return has_files;
     }
@@ -109,7 +117,7 @@ fn find_wandb_runs(
     worker: &WorkerHandle,
     has_succeeded: bool,
     entries_max: usize,
-) -> (Vec<runyard_blobs::RelPath>, bool) {
+) -> (Vec<RelPath>, bool) {
     let started_ms = || worker.open_shim_dir(paths).ok()??.started_ms().ok()?;
     let workspace = worker.folder(paths).join(worker_layout::WORKSPACE_DIR);
     let search = wandb_runs::Search { spec: &worker.spec(), has_succeeded, entries_max };
@@ -137,8 +145,9 @@ async fn upload_planned(ctx: &Arc<WorkerContext>, worker: &Arc<WorkerHandle>) {
         request.checkpoint = ctx.outbox.get(&worker.key).and_then(|mut it| it.checkpoints.pop());
     }
 
+    let event_files = tensorboard_files::find(&ctx.paths, worker, plan.has_succeeded).await;
     let (paths, handle, listed_plan) = (ctx.paths.clone(), worker.clone(), plan.clone());
-    let sources = blocking(move || list_sources(&paths, &handle, &listed_plan)).await;
+    let sources = blocking(move || list_sources(&paths, &handle, &listed_plan, &event_files)).await;
     let is_shell = worker.spec().shell_host.is_some();
     let mut bytes_left = if is_shell { plan.shell_bytes_max } else { plan.bytes_max };
     for source in sources.unwrap_or_default() {
@@ -158,7 +167,12 @@ async fn upload_planned(ctx: &Arc<WorkerContext>, worker: &Arc<WorkerHandle>) {
 }
 
 /// Lists what the worker wrote of the files that `plan` asks for, the most valuable first. Blocks.
-fn list_sources(paths: &AgentPaths, worker: &WorkerHandle, plan: &KeepPlan) -> Vec<FileSource> {
+fn list_sources(
+    paths: &AgentPaths,
+    worker: &WorkerHandle,
+    plan: &KeepPlan,
+    event_files: &[RelPath],
+) -> Vec<FileSource> {
     let (spec, folder) = (worker.spec(), worker.folder(paths));
     let mut sources = Vec::new();
     if plan.keeps_partial || spec.shell_host.is_some() {
@@ -167,7 +181,8 @@ fn list_sources(paths: &AgentPaths, worker: &WorkerHandle, plan: &KeepPlan) -> V
     }
 
     let (runs, _) = find_wandb_runs(paths, worker, plan.has_succeeded, wandb_runs::ENTRIES_MAX);
-    sources.extend(wandb_runs::list(&folder.join(worker_layout::WORKSPACE_DIR), &runs));
+    let workspace = folder.join(worker_layout::WORKSPACE_DIR);
+    sources.extend(FileSource::of_logger(SourceKind::Wandb, &workspace, &runs));
     let exit = worker.read_exit_status(paths).ok().flatten();
     let has_finished = exit.is_some_and(|exit| exit.code == Some(0));
     if plan.has_succeeded
@@ -175,6 +190,7 @@ fn list_sources(paths: &AgentPaths, worker: &WorkerHandle, plan: &KeepPlan) -> V
     {
         sources.extend(unkept::list_undeclared(&folder, &spec, plan.has_succeeded));
     }
+    sources.extend(FileSource::of_logger(SourceKind::Tensorboard, &workspace, event_files));
     sources
 }
 
@@ -182,7 +198,8 @@ fn own_limit(kind: SourceKind, spec: &WorkerSpec) -> Option<ByteLimit> {
     let (bytes, subject) = match kind {
         SourceKind::Partial | SourceKind::Undeclared => return None,
         SourceKind::Changes => (spec.shell_host.as_ref()?.changes_bytes_max, "a shell's changes"),
-        SourceKind::Wandb => (WANDB_BYTES_MAX, "W&B's runs"),
+        SourceKind::Wandb => (LOGGER_BYTES_MAX, "W&B's runs"),
+        SourceKind::Tensorboard => (LOGGER_BYTES_MAX, "TensorBoard's files"),
     };
     Some(ByteLimit { bytes, name: format!("the limit for {subject} ({})", ByteSize(bytes)) })
 }

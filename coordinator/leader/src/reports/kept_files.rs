@@ -111,6 +111,13 @@ fn quota_sharers(state: &State, key: &WorkerKey) -> u64 {
     sharers.len() as u64
 }
 
+/// Removes the files that the cluster's state version cannot record, so that it accepts the others.
+pub fn remove_unsupported(state: &State, request: &mut KeepFilesRequest) {
+    if !state.version_keeps_tensorboard_files() {
+        request.files.retain(|stored| stored.kind != KeptKind::Tensorboard.as_str());
+    }
+}
+
 /// Returns the commands that record what `node` has stored. A tree that is not complete in the store
 /// is replaced by a note. The caller guards against collection until they are committed.
 ///
@@ -157,7 +164,7 @@ pub fn record(
 
 /// Converts a reported tree, whose verified root is `root`. Returns `None` for an unknown kind.
 pub(super) fn kept_files(stored: StoredFiles, root: Option<Digest>) -> Option<KeptFiles> {
-    let kinds = [KeptKind::Partial, KeptKind::Changes, KeptKind::Wandb];
+    let kinds = [KeptKind::Partial, KeptKind::Changes, KeptKind::Wandb, KeptKind::Tensorboard];
     let kind = kinds.into_iter().find(|kind| kind.as_str() == stored.kind)?;
     let note = if root.is_none() && !stored.root.is_empty() {
         "the upload was incomplete in the blob store"
@@ -256,6 +263,28 @@ mod tests {
             env.ok(Command::KeepFiles(KeepFiles { node: n1(), worker: worker.clone(), step }));
             end(&mut env, worker, Cause::Failure);
             assert_eq!(plan(&env.state, &n1(), worker, 200).bytes_max, 400);
+        }
+    }
+
+    #[test]
+    fn tensorboard_files_are_recorded_from_state_version_7() {
+        for (version, is_supported) in [(6, false), (7, true)] {
+            let (mut env, worker) = announced();
+            env.state.version = version;
+            let stored = StoredFiles { kind: "tensorboard".into(), ..Default::default() };
+            let mut request =
+                KeepFilesRequest { files: vec![stored.clone()], ..Default::default() };
+            remove_unsupported(&env.state, &mut request);
+            assert_eq!(request.files.len(), usize::from(is_supported));
+
+            let step = KeepStep::Stored(vec![kept_files(stored, None).expect("a known kind")]);
+            let _ = env.apply(Command::KeepFiles(KeepFiles {
+                node: n1(),
+                worker: worker.clone(),
+                step,
+            }));
+            let (_, worker) = env.state.worker(&worker).expect("a worker");
+            assert_eq!(worker.kept.len(), usize::from(is_supported));
         }
     }
 

@@ -1,5 +1,5 @@
 //! Records the files that workers leave for their users: partial outputs, the changes made in a
-//! shell, and W&B's offline runs.
+//! shell, W&B's offline runs and TensorBoard's files.
 //!
 //! A node uploads them after the worker's result, so that they never hold up its devices. Meanwhile
 //! the worker is in the node's `uploading_kept`.

@@ -39,6 +39,8 @@ pub enum KeptKind {
     Changes,
     /// W&B's offline runs.
     Wandb,
+    /// TensorBoard's event files that hold images or audio.
+    Tensorboard,
 }
 
 impl KeptKind {
@@ -48,6 +50,7 @@ impl KeptKind {
             Self::Partial => "partial",
             Self::Changes => "changes",
             Self::Wandb => "wandb",
+            Self::Tensorboard => "tensorboard",
         }
     }
 
@@ -55,7 +58,7 @@ impl KeptKind {
     pub fn retained_as(self) -> RetainedData {
         match self {
             Self::Partial => RetainedData::Partial,
-            Self::Changes | Self::Wandb => RetainedData::Outputs,
+            Self::Changes | Self::Wandb | Self::Tensorboard => RetainedData::Outputs,
         }
     }
 }

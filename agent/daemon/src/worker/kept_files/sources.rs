@@ -24,6 +24,7 @@ pub(super) enum SourceKind {
     Undeclared,
     Changes,
     Wandb,
+    Tensorboard,
 }
 
 impl SourceKind {
@@ -33,6 +34,7 @@ impl SourceKind {
             Self::Partial | Self::Undeclared => "partial",
             Self::Changes => "changes",
             Self::Wandb => "wandb",
+            Self::Tensorboard => "tensorboard",
         }
     }
 }
@@ -92,6 +94,18 @@ impl FileSource {
             drops_earlier_changes: false,
             notes: Vec::new(),
         }
+    }
+
+    /// Lists a logger's `entries`, relative to the deepest directory that has all of them. Blocks.
+    pub(super) fn of_logger(kind: SourceKind, root: &Path, entries: &[RelPath]) -> Option<Self> {
+        let mut base = entries.first()?.parent_and_name()?.0;
+        while !entries.iter().all(|entry| path_below(&base, entry).is_some()) {
+            base = base.parent_and_name()?.0;
+        }
+
+        let mut source = Self { base, ..Self::new(kind, kind.as_str(), root) };
+        source.add(entries, |_| false);
+        Some(source)
     }
 
     /// Adds `entries` and all that is below them, except for what `is_skipped`.

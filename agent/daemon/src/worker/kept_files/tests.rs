@@ -149,10 +149,28 @@ fn new_offline_runs_are_kept_with_copies_of_their_saved_files_unless_an_output_h
     assert!(find(true, 0).is_empty(), "the output has it");
     assert!(find(false, runyard_support::wall_ms()).is_empty(), "it came with the code");
 
-    let source = wandb_runs::list(&workspace, &find(false, 0)).expect("a run");
+    let source =
+        FileSource::of_logger(SourceKind::Wandb, &workspace, &find(false, 0)).expect("a run");
     let files = ["files/config.yaml", "files/saved.txt", "logs/debug.log", "run-a.wandb"];
     let expected = files.map(|file| format!("offline-run-1-a/{file}")).to_vec();
     assert_eq!(selected(source, u64::MAX, false), (expected, String::new()));
+}
+
+#[test]
+fn event_files_keep_their_directories_unless_an_output_has_them() {
+    let names = ["logs/train/a.tfevents", "logs/val/a.tfevents"];
+    let mut scene = Scene::start(stage("logs/t*"), &names, &[]);
+    let files = names.map(|name| RelPath::parse(&format!("work/{name}")).expect("a path"));
+    let in_output = |spec: &WorkerSpec| {
+        files.each_ref().map(|file| tensorboard_files::is_in_output(spec, file.as_str()))
+    };
+    assert_eq!(in_output(&scene.spec), [false, false], "the output may exclude it");
+    scene.spec.outputs[0].exclude.clear();
+    assert_eq!(in_output(&scene.spec), [true, false]);
+
+    let workspace = scene.dir.path().join("space");
+    let source = FileSource::of_logger(SourceKind::Tensorboard, &workspace, &files).expect("files");
+    assert_eq!(selected(source, u64::MAX, false).0, ["train/a.tfevents", "val/a.tfevents"]);
 }
 
 #[test]

@@ -8,8 +8,7 @@ use runyard_blobs::RelPath;
 use runyard_blobs::files::RootDir;
 use runyard_proto::agent::WorkerSpec;
 
-use super::sources::{FileSource, SourceKind};
-use crate::worker::file_walk::{WalkEntry, path_below, walk};
+use crate::worker::file_walk::{WalkEntry, walk};
 use crate::worker::input_plan::destination_of;
 
 /// The most entries of one directory tree that a search visits.
@@ -77,16 +76,4 @@ impl Search<'_> {
         let paths = inputs.chain(outputs.map(|output| output.path.clone()));
         paths.filter_map(|path| RelPath::parse(&format!("{WORK_DIR}/{path}")).ok()).collect()
     }
-}
-
-/// Lists the files of `runs`, relative to the deepest directory that has all of them. Blocks.
-pub(super) fn list(workspace: &Path, runs: &[RelPath]) -> Option<FileSource> {
-    let mut base = runs.first()?.parent_and_name()?.0;
-    while !runs.iter().all(|run| path_below(&base, run).is_some()) {
-        base = base.parent_and_name()?.0;
-    }
-
-    let mut source = FileSource { base, ..FileSource::new(SourceKind::Wandb, "wandb", workspace) };
-    source.add(runs, |_| false);
-    Some(source)
 }

@@ -23,6 +23,9 @@ pub(super) struct KeptFlags {
     /// Download the offline runs of W&B, to STAGE/wandb
     #[arg(long)]
     wandb: bool,
+    /// Download TensorBoard's event files with images or audio, to STAGE/tensorboard
+    #[arg(long)]
+    tensorboard: bool,
     /// Download the models from MLflow's `log_model`, to STAGE/NAME.logged_model
     #[arg(long)]
     logged_models: bool,
@@ -34,6 +37,7 @@ impl KeptFlags {
             (self.partial, KeptKind::Partial),
             (self.checkpoint, KeptKind::Checkpoint),
             (self.wandb, KeptKind::Wandb),
+            (self.tensorboard, KeptKind::Tensorboard),
             (self.logged_models, KeptKind::LoggedModel),
         ];
         flags.into_iter().find_map(|(is_set, kind)| is_set.then_some(kind))
@@ -46,12 +50,19 @@ pub(super) enum KeptKind {
     Checkpoint,
     Changes,
     Wandb,
+    Tensorboard,
     LoggedModel,
 }
 
 impl KeptKind {
-    pub(super) const ALL: [Self; 5] =
-        [Self::Partial, Self::Checkpoint, Self::Changes, Self::Wandb, Self::LoggedModel];
+    pub(super) const ALL: [Self; 6] = [
+        Self::Partial,
+        Self::Checkpoint,
+        Self::Changes,
+        Self::Wandb,
+        Self::Tensorboard,
+        Self::LoggedModel,
+    ];
 
     /// Returns the name in the protocol, the name for users, and the flag that selects the kind.
     fn words(self) -> (&'static str, &'static str, &'static str) {
@@ -60,6 +71,7 @@ impl KeptKind {
             Self::Checkpoint => ("checkpoint", "checkpoints", "--checkpoint"),
             Self::Changes => ("changes", "changed files", ""),
             Self::Wandb => ("wandb", "W&B runs", "--wandb"),
+            Self::Tensorboard => ("tensorboard", "TensorBoard files", "--tensorboard"),
             Self::LoggedModel => ("logged_model", "logged models", "--logged-models"),
         }
     }
@@ -202,7 +214,7 @@ pub(super) fn select(
 fn directory_names(entries: &[KeptEntry], kind: KeptKind) -> Vec<String> {
     let plain_names = entries.iter().map(|KeptEntry { task, files, .. }| {
         let name = match kind {
-            KeptKind::Changes | KeptKind::Wandb => kind.as_str().to_owned(),
+            KeptKind::Changes | KeptKind::Wandb | KeptKind::Tensorboard => kind.as_str().to_owned(),
             _ => format!("{}.{}", files.name.replace('/', "_"), kind.as_str()),
         };
         let is_other_rank = |it: &KeptEntry| it.task == *task && it.files.rank > 0;
