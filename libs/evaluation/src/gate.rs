@@ -14,6 +14,7 @@ mod conditions;
 mod decide;
 mod default_method;
 mod diff;
+mod diff_columns;
 mod diff_report;
 mod diff_slices;
 mod differences;

@@ -182,16 +182,19 @@ impl Table {
     /// Returns an example's cells as its files wrote them, by column name, without the ID. If it has
     /// several rows, each column shows the first cell that is not empty.
     pub fn cells(&self, example: usize) -> BTreeMap<String, String> {
-        let mut cells = BTreeMap::new();
-        for column in &self.rows.columns {
+        let cells = self.cells_with_files(example);
+        cells.map(|(column, text, _)| (column.to_owned(), text.to_owned())).collect()
+    }
+
+    /// Returns the column's name, the text and the file's name for each of [`Table::cells`].
+    pub fn cells_with_files(&self, example: usize) -> impl Iterator<Item = (&str, &str, &str)> {
+        self.rows.columns.iter().filter_map(move |column| {
             let rows = self.rows.example_rows(example).iter();
             let row_cells = rows.filter_map(|row_ref| Some((row_ref, column.get(*row_ref)?)));
-            if let Some((row_ref, cell)) = row_cells.min_by_key(|(_, cell)| cell.is_blank()) {
-                let (name_in_file, _) = &column.by_file[&row_ref.file];
-                cells.insert(name_in_file.clone(), cell.text.to_owned());
-            }
-        }
-        cells
+            let (row_ref, cell) = row_cells.min_by_key(|(_, cell)| cell.is_blank())?;
+            let (name_in_file, _) = &column.by_file[&row_ref.file];
+            Some((name_in_file.as_str(), cell.text, self.rows.file(*row_ref).name.as_str()))
+        })
     }
 
     /// Returns all metrics by name.

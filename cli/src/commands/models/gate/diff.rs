@@ -5,7 +5,7 @@
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
 use runyard_evaluation::gate::{
-    CheckSpec, DecisionRecord, Diff, ResultsSource, SideRecord, find_column,
+    CheckSpec, DecisionRecord, Diff, Goal, ResultsSource, SideRecord, find_column,
 };
 use runyard_evaluation::results::{Results, ResultsOptions, ResultsPart, Table, parse_recorded};
 use runyard_output::{escape_controls, join_lines};
@@ -26,6 +26,12 @@ pub(super) struct Args {
     /// Check whose metric is compared [default: the one with the most severe verdict]
     #[arg(long, value_name = "NAME")]
     check: Option<String>,
+    /// Compare this column instead, such as a score per image if the check is on mAP
+    #[arg(long, value_name = "COLUMN", conflicts_with = "check")]
+    score: Option<String>,
+    /// Whether lower or higher values of that column are better [default: min for known losses, else max]
+    #[arg(long, value_parser = ["min", "max"], requires = "score")]
+    goal: Option<String>,
     /// Compare with the anchor instead of the champion
     #[arg(long)]
     anchor: bool,
@@ -41,7 +47,12 @@ pub(super) struct Args {
 pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Result<ExitOutcome> {
     let gate = client.get_gate(&client.resolve_target(&args.name).await?.key()).await?;
     let record = decision_record(&gate)?;
-    let checks = select_checks(&record, args.check.as_deref())?;
+    let goal = args.goal.as_deref().map(|goal| if goal == "min" { Goal::Min } else { Goal::Max });
+    let score = args.score.as_deref().map(|score| CheckSpec::for_score(score, goal));
+    let checks = match &score {
+        Some(score) => vec![score],
+        None => select_checks(&record, args.check.as_deref())?,
+    };
     let (role, baseline) = select_baseline(&gate.task, &record, args.anchor)?;
     let sources = record.sources.as_ref().ok_or_else(|| {
         CliError::not_found(format!("the decision of {} does not name its results", gate.task))
@@ -56,11 +67,17 @@ pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Re
 
     let (check, diff) =
         Diff::first_of(&candidate_rows, &baseline_rows, &checks).map_err(|problem| {
+            let scores = Diff::changed_scores(&candidate_rows, &baseline_rows);
+            let help = if scores.is_empty() {
+                format!("`runyard gate show {}` has the details", gate.task)
+            } else {
+                format!("`--score` can compare {}", escape_controls(&scores.join(", ")))
+            };
             CliError::failed(format!(
                 "cannot compare {} with the {role}: {problem}",
                 record.candidate.label
             ))
-            .help(format!("`runyard gate show {}` has the details", gate.task))
+            .help(help)
         })?;
 
     let available = diff.columns();
