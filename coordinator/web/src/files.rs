@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use axum::extract::{Query, State};
-use axum::http::header::CONTENT_LENGTH;
-use axum::response::Response;
+use axum::http::header::{ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, RANGE};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse as _, Response};
 use axum::{Extension, Json};
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
@@ -42,7 +43,7 @@ pub(crate) struct FileQuery {
     page_token: String,
     /// Sends only the start of the file.
     max_bytes: Option<u64>,
-    /// If present, an image is an attachment too.
+    /// If present, an image or audio is an attachment too.
     download: Option<String>,
 }
 
@@ -98,6 +99,7 @@ fn list_page(
 pub(crate) async fn file(
     State(ctx): State<WebContext>,
     Extension(authorization): Extension<AuthzContext>,
+    headers: HeaderMap,
     Query(query): Query<FileQuery>,
 ) -> Result<Response, ApiError> {
     let (project, content) = find_file(&ctx, &query).await?;
@@ -107,18 +109,34 @@ pub(crate) async fn file(
         FileDownload { store: Arc::clone(&ctx.store), project, reader, offset: 0, size };
 
     // Read the start now, so that its type is known and a lost file gets an error response.
-    let (first_piece, rest) = whole_file.read().await?;
-    let image_type =
-        if query.download.is_none() { download::image_type(&first_piece) } else { None };
+    let (mut first_piece, mut rest) = whole_file.read().await?;
+    let media_type =
+        if query.download.is_none() { download::media_type(&first_piece) } else { None };
+
+    // A player seeks by asking for a range.
+    let is_audio = media_type.is_some_and(|it| it.starts_with("audio/"));
+    let range = if is_audio { headers.get(RANGE) } else { None };
+    let range = range.and_then(|header| download::byte_range(header.to_str().ok()?, size));
+    if let Some(range) = &range {
+        (first_piece, rest) =
+            FileDownload { offset: range.start, size: range.end, ..rest }.read().await?;
+    }
     let rest = stream::try_unfold(rest, |rest| async move {
         if rest.offset < rest.size { rest.read().await.map(Some) } else { Ok(None) }
     });
 
     let name = query.path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
     let content = stream::iter([Ok(first_piece)]).chain(rest);
-    let mut response = download::respond(&ctx, authorization, name, image_type, content)?;
-    response.headers_mut().insert(CONTENT_LENGTH, size.into());
-    Ok(response)
+    let response = download::respond(&ctx, authorization, name, media_type, content)?;
+    let Some(range) = range else {
+        return Ok(([(CONTENT_LENGTH, size)], response).into_response());
+    };
+    let headers = [
+        (ACCEPT_RANGES, "bytes".to_owned()),
+        (CONTENT_LENGTH, (range.end - range.start).to_string()),
+        (CONTENT_RANGE, format!("bytes {}-{}/{size}", range.start, range.end - 1)),
+    ];
+    Ok((StatusCode::PARTIAL_CONTENT, headers, response).into_response())
 }
 
 /// The part of a file that is still to be sent.
@@ -148,6 +166,10 @@ pub(crate) async fn find_file(
     ctx: &WebContext,
     query: &FileQuery,
 ) -> Result<(ProjectName, ContentRef), Status> {
+    if let Some(content) = sources::parse_file_source(&query.source) {
+        return Ok((names::parse_project(&query.project)?, content));
+    }
+
     let TreeLocation { project, root, path } = locate(ctx, query).await?;
     let root = root.ok_or_else(|| not_found("file", query))?;
 
@@ -208,7 +230,7 @@ async fn artifact_root(
 }
 
 /// Runs `read` on a blocking thread, with a processing permit.
-async fn read_store<T: Send + 'static>(
+pub(crate) async fn read_store<T: Send + 'static>(
     ctx: &WebContext,
     read: impl FnOnce(&BlobStore) -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, Status> {

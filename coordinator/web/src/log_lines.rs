@@ -117,8 +117,8 @@ pub(crate) async fn file(
             }
         })
     });
-    let image_type = None;
-    let response = download::respond(&ctx, authorization, &name, image_type, content)?;
+    let media_type = None;
+    let response = download::respond(&ctx, authorization, &name, media_type, content)?;
 
     drop(task::spawn("log-download", async move {
         if let Err(status) = ctx.host.read_log(worker.clone(), 0, &sender).await {

@@ -6,6 +6,8 @@
 mod child;
 mod gate_diff;
 mod job;
+mod media_cells;
+mod media_files;
 mod supervisor;
 #[cfg(test)]
 mod tests;
@@ -17,7 +19,6 @@ use axum::response::{IntoResponse as _, Response};
 use runyard_proto::v1::GetGateRequest;
 use runyard_requests::names;
 use runyard_tables::FileKind;
-use runyard_types::ProjectName;
 use tonic::Status;
 
 pub use self::child::preview_child_main;
@@ -46,7 +47,8 @@ pub(crate) async fn table(
         list_levels: content.list_levels,
         id: content.id,
     };
-    run_preview(&ctx, &project, &PreviewJob::Table(job)).await
+    let job = PreviewJob::Table(job);
+    Ok(json_response(supervisor::run(&ctx.identity.executable, &ctx.store, &project, &job).await?))
 }
 
 pub(crate) async fn gate_diff(
@@ -60,14 +62,10 @@ pub(crate) async fn gate_diff(
         authenticated_request(&headers, GetGateRequest { project: project.to_string(), target })?;
     let gate = ctx.host.models().get_gate(request).await?.into_inner();
     let job = PreviewJob::GateDiff(Box::new(GateDiffJob::new(&gate, &query)?));
-    run_preview(&ctx, &project, &job).await
+    let answer = supervisor::run(&ctx.identity.executable, &ctx.store, &project, &job).await?;
+    Ok(json_response(media_files::complete_diff(&ctx, project, answer).await?))
 }
 
-async fn run_preview(
-    ctx: &WebContext,
-    project: &ProjectName,
-    job: &PreviewJob,
-) -> Result<Response, ApiError> {
-    let json = supervisor::run(&ctx.identity.executable, &ctx.store, project, job).await?;
-    Ok(([(CONTENT_TYPE, "application/json")], json).into_response())
+fn json_response(json: String) -> Response {
+    ([(CONTENT_TYPE, "application/json")], json).into_response()
 }

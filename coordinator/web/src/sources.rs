@@ -1,5 +1,6 @@
 //! Resolves the names of logs and file trees for the HTTP routes that read them.
 
+use runyard_blobs::tree::ContentRef;
 use runyard_pipeline::DatasetRef;
 use runyard_requests::names::{self, ResolvedTarget};
 use runyard_state::entity::{RetainedData, Task};
@@ -124,7 +125,23 @@ pub(crate) fn dataset_root(
     }
 }
 
-fn only_task<'a>(
+/// Returns a source that names one file by its content, so that serving it reads no directory. Like
+/// `tree:`, it reaches only the project's own blobs.
+pub(crate) fn file_source(content: ContentRef) -> String {
+    format!("file:{}:{}:{}", content.size, content.list_levels, content.id)
+}
+
+/// Reverses [`file_source`].
+pub(crate) fn parse_file_source(source: &str) -> Option<ContentRef> {
+    let mut fields = source.strip_prefix("file:")?.splitn(3, ':');
+    Some(ContentRef {
+        size: fields.next()?.parse().ok()?,
+        list_levels: fields.next()?.parse().ok()?,
+        id: Digest::parse(fields.next()?).ok()?,
+    })
+}
+
+pub(crate) fn only_task<'a>(
     state: &'a State,
     resolved: &ResolvedTarget<'a>,
     target: &str,

@@ -4,17 +4,18 @@
 
 use runyard_blobs::tree::{ChunkSource, TreeLimits, read_file, read_tree};
 use runyard_evaluation::gate::{
-    CheckSpec, DecisionRecord, Diff, DiffReport, ResultsSource, SideRecord,
+    CheckSpec, DecisionRecord, Diff, DiffReport, Goal, ResultsSource, SideRecord,
 };
 use runyard_evaluation::results::{Results, ResultsOptions, ResultsPart, Table, parse_recorded};
 use runyard_proto::v1::GateView;
 use runyard_requests::grpc_status;
 use runyard_types::Digest;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tonic::Status;
 
 use super::job::PreviewFailure;
+use super::media_cells::{DiffAnswer, media_cells};
 
 /// The default and the maximum number of entries in each list.
 const LIMIT_DEFAULT: usize = 10;
@@ -26,6 +27,9 @@ const LIMIT_MAX: usize = 1_000;
 pub(crate) struct DiffQuery {
     pub(super) project: String,
     check: Option<String>,
+    /// A column to compare instead of a check, and its better direction.
+    score: Option<String>,
+    goal: Option<Goal>,
     /// Whether to compare with the gate's anchor, a fixed reference version, instead of the champion.
     anchor: bool,
     limit: Option<usize>,
@@ -41,6 +45,8 @@ pub(super) struct GateDiffJob {
     options: ResultsOptions,
     /// The first of these that has a score per example is compared.
     checks: Vec<CheckSpec>,
+    /// Whether the request names what to compare. If not, the first changed column follows `checks`.
+    is_chosen: bool,
     limit: usize,
 }
 
@@ -61,7 +67,14 @@ impl GateDiffJob {
         let checks = record.checks_to_diff(name).ok_or_else(|| {
             Status::not_found(format!("{task} has no check `{}`", name.unwrap_or_default()))
         })?;
-        let checks = checks.into_iter().cloned().collect();
+        let checks = match (&query.score, name, query.goal) {
+            (Some(score), None, goal) => vec![CheckSpec::for_score(score, goal)],
+            (None, _, None) => checks.into_iter().cloned().collect(),
+            _ => {
+                let problem = "pass either `check`, or `score` with an optional `goal`";
+                return Err(Status::invalid_argument(problem));
+            }
+        };
 
         let sources = record.sources.ok_or_else(|| {
             Status::not_found(format!(
@@ -88,22 +101,26 @@ impl GateDiffJob {
             candidate: (record.candidate, sources.candidate),
             options: sources.options,
             checks,
+            is_chosen: name.is_some() || query.score.is_some(),
             limit,
         })
     }
 
-    /// Reads both models' results from `store` and compares them.
+    /// Reads both models' results from `store` and compares them. Returns a [`DiffAnswer`].
     pub(super) fn run(
         &self,
         store: &impl ChunkSource<Error = PreviewFailure>,
     ) -> Result<Value, PreviewFailure> {
         let candidate_table = self.read(store, &self.candidate)?;
         let baseline_table = self.read(store, &self.baseline)?;
-        let (baseline, _) = &self.baseline;
-        let (candidate, _) = &self.candidate;
+        let (baseline, baseline_sources) = &self.baseline;
+        let (candidate, candidate_sources) = &self.candidate;
         let role = &self.role;
 
-        let checks: Vec<&CheckSpec> = self.checks.iter().collect();
+        let scores = Diff::changed_scores(&candidate_table, &baseline_table);
+        let fallback = if self.is_chosen { None } else { scores.first() };
+        let fallback = fallback.map(|score| CheckSpec::for_score(score, None));
+        let checks: Vec<&CheckSpec> = self.checks.iter().chain(&fallback).collect();
         let (check, diff) =
             Diff::first_of(&candidate_table, &baseline_table, &checks).map_err(|problem| {
                 PreviewFailure(format!(
@@ -126,13 +143,20 @@ impl GateDiffJob {
         };
 
         let mut json = report.to_json();
+        json["scores"] = scores.into();
         let sides = [(&candidate_table, candidate), (&baseline_table, baseline)];
         if sides.iter().any(|(table, side)| table.digest().to_string() != side.results_digest) {
             json["warning"] = "this version reads the results differently than the gate did, so \
                                figures may differ"
                 .into();
         }
-        Ok(json)
+
+        // In the order of the report's items.
+        let changes = [diff.worse(self.limit), diff.better(self.limit)].concat();
+        let examples = Vec::from_iter(changes.iter().map(|change| change.example));
+        let mut cells = media_cells("baseline", &baseline_table, baseline_sources, &examples);
+        cells.extend(media_cells("candidate", &candidate_table, candidate_sources, &examples));
+        Ok(json!(DiffAnswer { report: json, cells }))
     }
 
     /// Parses a model's results as the gate did.

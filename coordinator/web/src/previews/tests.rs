@@ -6,6 +6,7 @@ use std::sync::Arc;
 use runyard_blobs::BlobStore;
 use runyard_blobs::chunk::{Chunk, split_into_chunks};
 use runyard_blobs::tree::ContentRef;
+use runyard_types::ProjectName;
 use serde_json::{Value, json};
 use tonic::Code;
 

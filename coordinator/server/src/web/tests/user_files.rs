@@ -43,10 +43,12 @@ fn file(path: &str, data: impl Into<Vec<u8>>) -> (String, Vec<u8>) {
 }
 
 #[tokio::test]
-async fn a33_only_raster_images_are_inline_and_names_cannot_inject_headers() {
+async fn a33_only_raster_images_and_audio_are_inline_and_names_cannot_inject_headers() {
     let server = server_with(&[
         file("page.html", EVIL),
         file("fake.png", EVIL),
+        file("fake.wav", EVIL),
+        file("audio.html", format!("fLaC{EVIL}")),
         file("plot.svg", format!("<svg xmlns='http://www.w3.org/2000/svg'>{EVIL}</svg>")),
         file("image.html", format!("GIF89a{EVIL}")),
         file("a\"\r\nSet-Cookie: é;", ""),
@@ -57,6 +59,8 @@ async fn a33_only_raster_images_are_inline_and_names_cannot_inject_headers() {
         ("page.html", "application/octet-stream", "attachment;"),
         ("fake.png", "application/octet-stream", "attachment;"),
         ("plot.svg", "application/octet-stream", "attachment;"),
+        ("fake.wav", "application/octet-stream", "attachment;"),
+        ("audio.html", "audio/flac", "inline;"),
         ("image.html", "image/gif", "inline;"),
         ("image.html&download=1", "application/octet-stream", "attachment;"),
     ] {
