@@ -110,6 +110,9 @@ pub(crate) fn v7_feature(pipeline: &Pipeline) -> Option<&'static str> {
     if !pipeline.ignored_warnings.is_empty() || !pipeline.verdict_warnings.is_empty() {
         return Some("`ignore-warnings`");
     }
+    if !pipeline.assumed_goals.is_empty() {
+        return Some("a `margin` without a `goal`");
+    }
     pipeline.definitions().find_map(|stage| match stage {
         _ if !stage.model_places.is_empty() => Some("`model-dir`"),
         _ if !stage.code_exclude.is_empty() => Some("`code-exclude`"),
@@ -119,6 +122,11 @@ pub(crate) fn v7_feature(pipeline: &Pipeline) -> Option<&'static str> {
             if gate.against.iter().any(|it| it.has_automatic_anchor()) =>
         {
             Some("an `anchor` without `model`")
+        }
+        Stage { kind: StageKind::Gate(gate), .. }
+            if gate.checks.values().any(|it| it.is_relative) =>
+        {
+            Some("a relative `margin`")
         }
         _ => None,
     })

@@ -192,6 +192,7 @@ pub(crate) const V6: u32 = 6;
 /// * A release's evaluation has the automatic anchor. An approved run with the champion's weights replaces it.
 /// * A pipeline has `ignore-warnings`, and the warnings about its gates and evaluations.
 /// * Workers keep TensorBoard's event files that hold images or audio.
+/// * A check's margin can be relative, and a pipeline lists the checks whose goal is assumed.
 pub(crate) const V7: u32 = 7;
 
 pub(crate) const NEWEST: u32 = V7;

@@ -27,6 +27,7 @@ mod variables;
 
 use runyard_types::PipelineName;
 
+pub(crate) use self::metrics::assumed_goals;
 use crate::model::{Pipeline, Stage};
 use crate::read::{PipelineDraft, ReadContext};
 use crate::seeds::expand_seeds;
@@ -77,5 +78,6 @@ pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Optio
         notify: draft.notify,
         ignored_warnings: cx.ignored_warnings.clone(),
         verdict_warnings: Vec::new(),
+        assumed_goals: Vec::new(),
     })
 }

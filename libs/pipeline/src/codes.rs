@@ -264,7 +264,7 @@ codes! {
          passed only to the stages that list it.";
     MetricDirection = "RY0507", "unclear direction of a metric",
         "A `margin` limits how much worse the candidate may be, so the gate must know which way is better. \
-         Without `goal`, known losses and errors such as `log_loss`, `rmse` and `latency_ms` use `goal: \
+         Without `goal`, known errors and costs such as `log_loss`, `fid` and `latency_ms` use `goal: \
          min`, and known scores such as `correct` and `f1` use `goal: max`. Any other metric uses `goal: \
          min` if its check has a `max` and no `min`, and otherwise `goal: max`. With the wrong direction, \
          a worse model passes.";
@@ -272,10 +272,10 @@ codes! {
         "Bounds and margins are in the metric's own unit, and `1pt` means 0.01 of that unit. On a share, \
          `margin: 1` allows a loss of 100 points; write `1pt`. If your column holds percentages, give it a \
          name such as `accuracy_percent`.\n\nThe anchor has one margin, which applies to every check that \
-         has a `margin`, so those checks should share a unit.";
+         has a `margin`, so those checks should share a unit. It does not apply to `margin: 5% relative`.";
     CheckUnlikelyToPass = "RY0509", "check is unlikely to pass",
         "The check fails or cannot be tested with ordinary results. A share lies between 0 and 1, and no \
-         confidence interval can show that it is exactly 0 or 1. A `method` must fit the check (see \
+         confidence interval can show that F1 or AUC is perfect. A `method` must fit the check (see \
          RY0213). Metrics such as F1 and AUC are computed over all examples, so they take no `stat` or \
          `method` unless the results have a column with that name. Aggregate metrics, as in a \
          `metrics.json`, support only `min` and `max`.";

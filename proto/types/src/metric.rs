@@ -132,6 +132,15 @@ const OTHER_LOSSES: &[&str] =
     &["cross_entropy", "error_rate", "brier_score", "bits_per_byte", "latency_ms", "latency_s"];
 /// Further last words that make the numerator of a ratio a loss, as in `word_errors`.
 const COUNTED_LOSSES: &[&str] = &["errors", "edits", "cost"];
+/// Further endings of costs and errors. Like [`LOSSES`], they may have [`QUALIFIERS`] after them.
+const COSTS: &str = "cost costs ttft tpot inference_time response_time error_rate fid fid_score kid fvd fad \
+                     lpips mase rmsse wape wmape smape mdape medae msle rmsle nrmse crps pinball wql ter der eer";
+/// Units and statistics, as in `latency_p95_ms`.
+const QUALIFIERS: &str = "ns us ms millis s sec secs seconds usd eur cents pct percent mean avg median total \
+                          p50 p90 p95 p99";
+/// Words that may turn a cost into a score or a flag, as in `saved_cost` or `within_latency_ms`.
+const REVERSALS: &str = "neg negative no not without inv inverse saved avoided reduced is low under below \
+                         within meets";
 
 impl KnownMetric {
     /// Looks up a metric's name. The filter of an lm-evaluation-harness name such as `acc,none` is
@@ -144,7 +153,8 @@ impl KnownMetric {
         }
 
         let name = numerator.unwrap_or(name);
-        let name = normalized(name.split_once(',').map_or(name, |(name, _)| name));
+        let written = name.split_once(',').map_or(name, |(name, _)| name);
+        let name = normalized(written);
         if SCORES.contains(&name.as_str()) {
             return Some(Self { lower_is_better: false, is_share: numerator.is_none() });
         }
@@ -155,8 +165,37 @@ impl KnownMetric {
         let is_loss = words.last().is_some_and(|word| {
             LOSSES.contains(word) || (numerator.is_some() && COUNTED_LOSSES.contains(word))
         }) || OTHER_LOSSES.contains(&name.as_str());
-        (is_loss && !is_negated).then_some(Self { lower_is_better: true, is_share: false })
+        (is_loss && !is_negated || is_cost(written))
+            .then_some(Self { lower_is_better: true, is_share: false })
     }
+}
+
+/// Recognizes a cost or an error that may have a unit, as in `latencyMs` or `cost_per_token`.
+fn is_cost(name: &str) -> bool {
+    let is_in = |list: &str, word: &str| list.split(' ').any(|listed| listed == word);
+    // `sMAPE` is one word, and `latencyMs` two.
+    [name.to_owned(), split_camel_case(name)].iter().any(|name| {
+        let name = name.to_lowercase();
+        let words = name.split(|it: char| !it.is_alphanumeric()).filter(|word| !word.is_empty());
+        let mut words = Vec::from_iter(words.take_while(|word| !matches!(*word, "per" | "at")));
+        while words.pop_if(|word| is_in(QUALIFIERS, word)).is_some() {}
+
+        let subject = format!("_{}", words.join("_"));
+        let mut endings = COSTS.split(' ').chain(LOSSES.iter().copied());
+        endings.any(|ending| subject.ends_with(&format!("_{ending}")))
+            && !words.iter().any(|word| is_in(REVERSALS, word))
+    })
+}
+
+fn split_camel_case(name: &str) -> String {
+    let mut split = String::new();
+    for character in name.chars() {
+        if character.is_uppercase() && split.ends_with(|last: char| !last.is_uppercase()) {
+            split.push('_');
+        }
+        split.push(character);
+    }
+    split
 }
 
 fn normalized(name: &str) -> String {
@@ -211,6 +250,21 @@ mod tests {
         let loss = KnownMetric { lower_is_better: true, is_share: false };
         assert_eq!(KnownMetric::of("sum(word_errors) / sum(words)"), Some(loss));
         assert_eq!(KnownMetric::of("sum(tokens) / sum(latency)"), None);
+    }
+
+    #[test]
+    fn costs_and_errors_are_known_with_a_unit_and_in_any_case() {
+        let lower = |name| KnownMetric::of(name).map(|metric| metric.lower_is_better);
+        let costs = "latencyMs|Latency (ms)|p95LatencyMs|latency_p95_ms|cost|totalCostUSD|cost_per_token|FID|\
+                     val/fid_score|MASE|wape|sMAPE|word_error_rate|mean_per_class_error|sum(latencyMs) / sum(n)";
+        for name in costs.split('|') {
+            assert_eq!(lower(name), Some(true), "{name}");
+        }
+        let others = "tokens_per_s|quality_per_cost|saved_cost|cost_saving|latency_score|negMase|noError|\
+                      watch_time|cluster|ms|";
+        for name in others.split('|') {
+            assert_eq!(lower(name), None, "{name}");
+        }
     }
 
     #[test]

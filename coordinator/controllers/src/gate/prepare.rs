@@ -112,7 +112,11 @@ pub(super) fn prepare(
     let sibling_tasks = candidate_siblings.iter().flat_map(|sibling| &sibling.tasks);
     candidates.iter().chain(sibling_tasks).try_for_each(|task| rows::results(task).map(drop))?;
 
-    let (mut spec, mut notes) = (gate_spec(gate)?, ComparisonNotes::default());
+    let mut spec = gate_spec(gate, |name| {
+        let mut assumed = run.pipeline.assumed_goals.iter();
+        assumed.any(|(stage, check)| task.stage.as_ref() == Some(stage) && check == name)
+    })?;
+    let mut notes = ComparisonNotes::default();
     let mut fallbacks = Fallbacks::default();
     let [champion, anchor] = if let Some(against) = &gate.against {
         check_same_test(stage, first_candidate, &candidate_siblings)?;

@@ -5,13 +5,19 @@ use runyard_evaluation::gate::{
 };
 use runyard_evaluation::results::{ErrorRows, Missing, ResultsOptions};
 use runyard_pipeline as pipeline;
+use runyard_types::Name;
 
-pub(super) fn gate_spec(gate: &pipeline::Gate) -> Result<GateSpec, String> {
+/// `is_goal_assumed` is asked with the name of each check.
+pub(super) fn gate_spec(
+    gate: &pipeline::Gate,
+    is_goal_assumed: impl Fn(&Name) -> bool,
+) -> Result<GateSpec, String> {
     // What the candidate is compared with: the champion and, as the anchor, a fixed older version.
     // `if_none` applies if there is no champion; `stored` allows results of another evaluation.
     let against = gate.against.as_ref();
     let checks = gate.checks.iter().map(|(name, check)| {
-        check_spec(name.as_str(), check).map_err(|error| format!("check {name}: {error}"))
+        check_spec(name.as_str(), check, is_goal_assumed(name))
+            .map_err(|error| format!("check {name}: {error}"))
     });
 
     Ok(GateSpec {
@@ -38,7 +44,11 @@ pub(super) fn gate_spec(gate: &pipeline::Gate) -> Result<GateSpec, String> {
     })
 }
 
-fn check_spec(name: &str, check: &pipeline::Check) -> Result<CheckSpec, SpecError> {
+fn check_spec(
+    name: &str,
+    check: &pipeline::Check,
+    is_goal_assumed: bool,
+) -> Result<CheckSpec, SpecError> {
     Ok(CheckSpec {
         name: name.to_owned(),
         metric: check.metric.clone(),
@@ -47,9 +57,11 @@ fn check_spec(name: &str, check: &pipeline::Check) -> Result<CheckSpec, SpecErro
             pipeline::Goal::Min => Goal::Min,
             pipeline::Goal::Max => Goal::Max,
         },
+        is_goal_assumed,
         min: check.min,
         max: check.max,
         margin: check.margin,
+        is_relative: check.is_relative,
         // The column whose values split the examples into slices.
         by: check.by.clone(),
         alpha: Some(check.alpha),

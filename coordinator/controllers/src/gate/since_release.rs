@@ -58,8 +58,9 @@ fn unchanged_settings(release: &ReleasedRun, gate: &Gate) -> Option<SinceRelease
     let earlier = release.loaded.gate(&release.loaded.run.stage_of(&release.gate)?.name)?;
     let [then, now] =
         [earlier, gate].map(|it| it.against.as_ref().and_then(|against| against.anchor.as_ref()));
-    let unchanged =
-        gate.checks.iter().filter(|(name, check)| earlier.checks.get(*name) == Some(check));
+    let unchanged = gate.checks.iter().filter(|(name, check)| {
+        earlier.checks.get(*name).is_some_and(|it| check.is_unchanged_since(it))
+    });
     Some(SinceRelease {
         unchanged_checks: unchanged.map(|(name, _)| name.to_string()).collect(),
         has_same_anchor: then == now,

@@ -7,7 +7,7 @@ use super::input::GateInput;
 use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord};
 use super::remark::Remark;
 use super::siblings::Recipe;
-use super::spec::{BaselineEvaluation, Inconclusive, OnFail};
+use super::spec::{BaselineEvaluation, CheckSpec, Inconclusive, OnFail};
 use super::standing::{Standing, is_worse};
 use super::unchanged_examples::{recipe, reduce_seeds, unchanged_examples};
 use super::verdict::Verdict;
@@ -18,14 +18,14 @@ impl DecisionRecord {
     /// stops it, so that only a person can release it.
     pub fn replaces_anchor(&self) -> bool {
         let standings =
-            self.deciding_margins().filter_map(|it| it.standing_in(ConditionKind::AnchorMargin));
+            self.anchored_checks().filter_map(|it| it.standing_in(ConditionKind::AnchorMargin));
         let standings = Vec::from_iter(standings);
 
         self.is_stopped_by_anchor()
             || standings.contains(&Standing::Better) && !standings.into_iter().any(is_worse)
     }
 
-    /// Returns whether a deciding check with a margin has not passed against the anchor.
+    /// Returns whether a deciding check with an absolute margin has not passed against the anchor.
     pub fn is_stopped_by_anchor(&self) -> bool {
         let is_stopped = |check: &CheckRecord| {
             let verdicts = Vec::from_iter(anchor_conditions(check).map(|it| it.verdict));
@@ -34,14 +34,15 @@ impl DecisionRecord {
             };
             verdicts.is_empty() || verdicts.iter().any(|it| *it != Verdict::Pass && !is_allowed(it))
         };
-        self.deciding_margins().any(is_stopped)
+        self.anchored_checks().any(is_stopped)
     }
 
     /// Returns whether the candidate has the champion's score in every deciding check that has a margin.
     pub fn equals_champion(&self) -> bool {
         // A change that today's evaluation applies to both models shows only against the release.
         let mut at_release = self.champion_check.iter().flat_map(|check| &check.metrics);
-        self.deciding_margins().all(|check| check.standing() == Some(Standing::Equal))
+        self.deciding_checks(|spec| spec.margin.is_some())
+            .all(|check| check.standing() == Some(Standing::Equal))
             && at_release.all(|metric| metric.candidate == metric.released)
     }
 
@@ -51,13 +52,20 @@ impl DecisionRecord {
             .anchor
             .as_ref()
             .is_some_and(|it| it.examples.is_some_and(|count| it.error_rows < count));
-        !is_usable || self.deciding_margins().flat_map(anchor_conditions).any(is_untested_anchor)
+        !is_usable || self.anchored_checks().flat_map(anchor_conditions).any(is_untested_anchor)
     }
 
-    fn deciding_margins(&self) -> impl Iterator<Item = &CheckRecord> {
+    fn anchored_checks(&self) -> impl Iterator<Item = &CheckRecord> {
+        self.deciding_checks(CheckSpec::has_absolute_margin)
+    }
+
+    fn deciding_checks(
+        &self,
+        is_wanted: fn(&CheckSpec) -> bool,
+    ) -> impl Iterator<Item = &CheckRecord> {
         let checks = self.checks.iter().zip(&self.spec.checks);
         checks
-            .filter(|(_, spec)| spec.margin.is_some() && spec.on_fail == OnFail::Reject)
+            .filter(move |(_, spec)| is_wanted(spec) && spec.on_fail == OnFail::Reject)
             .map(|(check, _)| check)
     }
 }

@@ -51,7 +51,9 @@ pub(super) fn evaluate_check(
         let condition = condition(ConditionKind::Margin, margin);
         records.extend(evaluate_margin(input, seeds, identity, &condition));
     }
-    if let Some(margin) = input.spec.anchor_margin {
+    if let Some(margin) = input.spec.anchor_margin
+        && check.has_absolute_margin()
+    {
         let condition = condition(ConditionKind::AnchorMargin, margin);
         records.extend(evaluate_margin(input, seeds, identity, &condition));
     }

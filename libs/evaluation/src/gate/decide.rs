@@ -123,11 +123,14 @@ pub(super) fn decide_by(
     reasons.extend(different_evaluation_note(input));
     let (champion, champion_broken) = record_or_failure(input.champion, &siblings.champion);
     let (anchor, anchor_broken) = record_or_failure(input.anchor, &siblings.anchor);
+    let mut spec = input.spec.clone();
+    // Older clients refuse a spec with a field that they do not know.
+    spec.checks.iter_mut().for_each(|check| check.is_goal_assumed = false);
     let record = DecisionRecord {
         format: RECORD_FORMAT,
         verdict,
         reasons,
-        spec: input.spec.clone(),
+        spec,
         seed: input.seed,
         // How often the set was used before.
         set_uses: input.set_uses,
@@ -173,6 +176,7 @@ fn check_record(
         metric: check.metric.clone(),
         stat: if is_set_metric { SET_STAT.to_owned() } else { check.stat.to_string() },
         goal: check.goal,
+        is_goal_assumed: check.is_goal_assumed,
         on_fail: check.on_fail,
         verdict: None,
         conditions: evaluate_check(input, seeds, identity, check),

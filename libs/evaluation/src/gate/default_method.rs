@@ -52,16 +52,14 @@ fn are_identical(values: &Values, stat: Stat) -> bool {
 }
 
 fn share_estimator(values: &Values, is_iid: bool, design: SampleDesign) -> Estimator {
-    let step = 1.0 / design.effective_examples;
-    let (estimate, influence) = design.mean_and_influence(&values.tested_values());
-    let spread = design.spread(&influence);
-
-    let (Some(counts), Some(baseline)) = (values.paired_counts(), &values.baseline) else {
+    let Some(counts) = values.paired_counts() else {
         let (successes, n) = (values.successes(), values.candidate.len() as u64);
         return match (is_iid, successes.min(n - successes) >= COUNT_MIN) {
             (true, true) => Estimator::Wilson { successes, n },
             (true, false) => Estimator::ClopperPearson { successes, n },
             (false, _) => {
+                let (estimate, influence) = design.mean_and_influence(&values.candidate);
+                let (spread, step) = (design.spread(&influence), 1.0 / design.effective_examples);
                 let share = EffectiveShare::of(estimate, &spread, step, design);
                 Estimator::Share { share, range_min: 0.0, name: "korn-graubard/1" }
             }
@@ -71,10 +69,17 @@ fn share_estimator(values: &Values, is_iid: bool, design: SampleDesign) -> Estim
     if is_iid && counts.only_candidate.min(counts.only_champion) >= COUNT_MIN {
         return Estimator::Newcombe(counts);
     }
+    paired_share_estimator(values, &design)
+}
 
-    let (_, baseline_influence) = design.mean_and_influence(baseline);
-    let step = clustered_step(step, &influence, &baseline_influence, &design);
-    let score = ScoreInterval::new(estimate, &spread, &design).allow_step(step);
+/// Returns the score interval for the difference of two shares.
+pub(super) fn paired_share_estimator(values: &Values, design: &SampleDesign) -> Estimator {
+    let (estimate, influence) = design.mean_and_influence(&values.tested_values());
+    let (_, baseline_influence) =
+        design.mean_and_influence(values.baseline.as_ref().unwrap_or(&values.candidate));
+    let step =
+        clustered_step(1.0 / design.effective_examples, &influence, &baseline_influence, design);
+    let score = ScoreInterval::new(estimate, &design.spread(&influence), design).allow_step(step);
     Estimator::Score(score.clamped_to(-1.0, 1.0), "paired-score/1")
 }
 

@@ -65,6 +65,8 @@ impl ConditionSpec<'_> {
             kind: self.kind,
             slice: slice.map(str::to_owned),
             bound: self.bound,
+            relative_margin: self.relative_margin(),
+            checklist: None,
             verdict: Verdict::CannotTest,
             is_share: false,
             n: 0,
@@ -138,6 +140,10 @@ impl ConditionSpec<'_> {
         examples: &[usize],
         slice: Option<&str>,
     ) -> ConditionRecord {
+        if let Some(record) = self.evaluate_checklist(evidence, examples, slice) {
+            return record;
+        }
+
         let (candidate, baseline) = (&evidence.candidate, evidence.baseline.as_ref());
         let selection = match self.select(candidate, baseline, examples) {
             Ok(selection) => selection,
@@ -247,6 +253,8 @@ impl ConditionSpec<'_> {
 
         let Some(method) = check.method else { return Ok(default) };
         let resamples = seed.map(|seed| Resamples::Seeded { seed, count: self.resamples });
+        let stretched = self.stretched(sample);
+        let sample = stretched.as_ref().unwrap_or(sample);
         named_estimator(method, check, sample, resamples, default).map_err(SampleError::Unsuitable)
     }
 
@@ -259,6 +267,7 @@ impl ConditionSpec<'_> {
     ) -> Result<ConditionRecord, SampleError> {
         let check = self.check;
         let default = default_estimator(check.stat, sample);
+        let default = self.adapt_to_margin(sample, default);
         let default_verdict = self.verdict(default.interval(self.alpha));
         let estimator = self.estimator(sample, seed, default)?;
         let interval = estimator.interval(self.alpha);

@@ -1,7 +1,8 @@
 //! Formats numbers for display: proportions as percentages or points, other numbers with four
 //! digits. `is_share` marks a proportion. The anchor is a gate's fixed reference version.
 
-use super::record::{ConditionKind, ConditionRecord};
+use super::record::{CheckRecord, ConditionKind, ConditionRecord};
+use super::spec::Goal;
 
 /// Names the model that a condition compares the candidate with; `None` for an absolute bound.
 pub(crate) fn baseline_role(condition: &ConditionRecord) -> Option<&'static str> {
@@ -47,6 +48,10 @@ pub(crate) fn over_seeds(condition: &ConditionRecord) -> String {
 
 /// Formats a condition's bound with its key in the pipeline file, such as `min 80.00 %`.
 pub(crate) fn bound(condition: &ConditionRecord) -> String {
+    if let Some(share) = condition.relative_margin {
+        return format!("margin {}", relative(share));
+    }
+
     let (key, format_share): (_, fn(f64, bool) -> String) = match condition.kind {
         ConditionKind::Min => ("min", value),
         ConditionKind::Max => ("max", value),
@@ -56,6 +61,26 @@ pub(crate) fn bound(condition: &ConditionRecord) -> String {
         format!("{key} {}", format_share(condition.bound, true))
     } else {
         format!("{key} {}", trim_zeros(four_digits(condition.bound)))
+    }
+}
+
+/// Formats a share of the baseline model's value, such as `5 % relative`.
+pub(crate) fn relative(share: f64) -> String {
+    format!("{} % relative", trim_zeros(four_digits(share * 100.0)))
+}
+
+/// Formats the counts of a checklist.
+pub(crate) fn checklist([passed, all]: [u64; 2]) -> String {
+    format!("{passed} of {all} examples pass")
+}
+
+/// Returns the words that follow a difference if its direction is only assumed, and otherwise nothing.
+pub(crate) fn assumption(check: &CheckRecord, condition: &ConditionRecord) -> &'static str {
+    let is_difference = baseline_role(condition).is_some() && condition.estimate.is_some();
+    match (check.is_goal_assumed && is_difference, check.goal) {
+        (false, _) => "",
+        (true, Goal::Max) => ", assuming that higher is better",
+        (true, Goal::Min) => ", assuming that lower is better",
     }
 }
 

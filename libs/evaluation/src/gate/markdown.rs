@@ -158,11 +158,19 @@ impl Row<'_> {
 
     fn cells(&self, has_baseline: bool, shows_level: bool) -> Vec<String> {
         let estimate = |condition: &ConditionRecord| {
+            if let Some(counts) = condition.checklist {
+                return Some(format::checklist(counts));
+            }
+
             let estimate = format::estimate(condition.estimate?, condition);
+            let assumption = format::assumption(self.check, condition);
             let level = format!(", at {}", format::level(condition.level));
             let level = if shows_level { level.as_str() } else { "" };
             let interval = format::interval(condition).map(|range| format!("{range}{level}"));
-            Some(format!("{estimate} ({})", interval.as_deref().unwrap_or("no interval")))
+            Some(format!(
+                "{estimate} ({}){assumption}",
+                interval.as_deref().unwrap_or("no interval")
+            ))
         };
 
         let comparison = self.comparison();

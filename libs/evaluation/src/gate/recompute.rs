@@ -93,8 +93,12 @@ impl DecisionRecord {
             has_champion_method: self.champion_method.is_some(),
             has_release_2: self.has_release_2(),
         };
+        let mut spec = self.spec.clone();
+        for (check, record) in spec.checks.iter_mut().zip(&self.checks) {
+            check.is_goal_assumed = record.is_goal_assumed;
+        }
         let input = GateInput {
-            spec: &self.spec,
+            spec: &spec,
             candidate,
             champion,
             anchor,

@@ -175,6 +175,9 @@ pub struct CheckRecord {
     pub stat: String,
     /// Whether higher or lower values are better.
     pub goal: Goal,
+    /// Whether neither the user nor the metric's name gave `goal`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_goal_assumed: bool,
     /// Whether a failure rejects the candidate or only warns.
     pub on_fail: OnFail,
     /// The check's verdict; `None` if the check was skipped because there is no champion and the
@@ -208,6 +211,12 @@ pub struct ConditionRecord {
     pub slice: Option<String>,
     /// The minimum, maximum or margin.
     pub bound: f64,
+    /// The margin as a share of the baseline model's value. If there is an estimate, `bound` is their product.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub relative_margin: Option<f64>,
+    /// For a checklist, which has no interval: the number of examples that pass, and the number of all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checklist: Option<[u64; 2]>,
     /// The condition's verdict.
     pub verdict: Verdict,
     /// Whether the statistics are proportions: means of 0/1 values, or scores such as F1.

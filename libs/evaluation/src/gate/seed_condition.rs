@@ -5,7 +5,7 @@
 
 use super::default_method::default_estimator;
 use super::evaluate::{ConditionSpec, Evidence, smallest_alpha};
-use super::figures::POWER;
+use super::figures::{POWER, model_values};
 use super::input::Side;
 use super::record::{ConditionRecord, FirstSeedRecord, SeedsRecord};
 use super::sample::{ConditionSample, SampleError};
@@ -38,7 +38,12 @@ impl ConditionSpec<'_> {
             Some(seeds) if seeds.seeds_max() > 1 => {
                 self.record_over_seeds(evidence, seeds, slice)?
             }
-            _ => self.record(sample, self.resampling_seed(evidence, 1, slice), slice)?,
+            _ => {
+                let baseline =
+                    self.relative_margin().and_then(|_| model_values(self.check.stat, sample).1);
+                let seed = self.resampling_seed(evidence, 1, slice);
+                self.in_metric_unit(baseline)?.record(sample, seed, slice)?
+            }
         };
 
         let has_uneven_seeds = seeds.is_some_and(|seeds| seeds.has_uneven_column);
@@ -128,15 +133,19 @@ impl ConditionSpec<'_> {
         let stat = self.check.stat;
         let seed = self.resampling_seed(evidence, sample.seeds_max().min(PAIRS_MAX), slice);
         let estimator = SeedEstimator::of(stat, sample, |pair| {
-            self.estimator(pair, seed, default_estimator(stat, pair))
+            self.estimator(pair, seed, self.adapt_to_margin(pair, default_estimator(stat, pair)))
         })?;
+        let estimator = estimator.with_stretched_baseline(self.baseline_factor());
+        let condition = self.in_metric_unit(estimator.variation.baseline.map(|it| it.mean))?;
 
-        let mut record = self.record_of_estimator(&estimator, sample.layout.n(), slice);
+        let mut record = condition.record_of_estimator(&estimator, sample.layout.n(), slice);
         record.clusters = sample.layout.clusters.as_ref().map(|(_, count)| *count as u64);
         if self.check.method.is_some() {
-            let default =
-                SeedEstimator::of(stat, sample, |pair| Ok(default_estimator(stat, pair)))?;
-            let default_verdict = self.verdict(default.interval(self.alpha));
+            let default = SeedEstimator::of(stat, sample, |pair| {
+                Ok(self.adapt_to_margin(pair, default_estimator(stat, pair)))
+            })?;
+            let default = default.with_stretched_baseline(self.baseline_factor());
+            let default_verdict = condition.verdict(default.interval(self.alpha));
             record.reason.extend(self.named_method_remark(record.verdict, default_verdict));
         }
         Ok(record)

@@ -74,6 +74,12 @@ impl SeedEstimator {
         }
     }
 
+    /// Multiplies the spread of the baseline's seeds by the `factor` of a relative margin, if there is one.
+    pub(super) fn with_stretched_baseline(self, factor: Option<f64>) -> Self {
+        let Some(factor) = factor else { return self };
+        Self { variation: self.variation.with_stretched_baseline(factor), ..self }
+    }
+
     pub(super) fn interval(&self, tail: f64) -> Interval {
         let estimate = self.variation.estimate();
         let seeds_distance = self.variation.seeds_distance(tail);

@@ -26,7 +26,7 @@ pub struct GateSpec {
     /// compared.
     pub stored: bool,
     /// How much worse than the anchor, a fixed older version, the candidate may be. Applies to
-    /// every check that has a margin.
+    /// every check that has an absolute margin.
     pub anchor_margin: Option<f64>,
     /// The number of bootstrap resamples.
     pub resamples: u32,
@@ -76,6 +76,10 @@ pub struct CheckSpec {
     pub stat: Stat,
     /// Whether higher or lower values are better.
     pub goal: Goal,
+    /// Whether neither the user nor the metric's name gave `goal`. A record has this in its
+    /// [`CheckRecord`](super::CheckRecord) instead, where older releases tolerate it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_goal_assumed: bool,
     /// The smallest value allowed.
     pub min: Option<f64>,
     /// The largest value allowed.
@@ -83,6 +87,9 @@ pub struct CheckSpec {
     /// How much worse than the champion the candidate may be, in the metric's unit. 0 requires an
     /// improvement.
     pub margin: Option<f64>,
+    /// Whether `margin` is a share of the champion's value instead.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_relative: bool,
     /// A column to slice by: the check runs once for each of its values.
     pub by: Option<String>,
     /// Overrides the gate's significance level.
@@ -244,9 +251,11 @@ impl Default for CheckSpec {
             metric: String::new(),
             stat: Stat::Mean,
             goal: Goal::Max,
+            is_goal_assumed: false,
             min: None,
             max: None,
             margin: None,
+            is_relative: false,
             by: None,
             alpha: None,
             method: None,
@@ -292,6 +301,11 @@ impl GateSpec {
 }
 
 impl CheckSpec {
+    /// Returns whether the check has a margin in the metric's unit, so that the anchor applies to it.
+    pub(super) fn has_absolute_margin(&self) -> bool {
+        self.margin.is_some() && !self.is_relative
+    }
+
     fn validate(&self) -> Result<(), SpecError> {
         if self.min.is_none() && self.max.is_none() && self.margin.is_none() {
             return Err(SpecError::NoCondition(self.name.clone()));
@@ -302,6 +316,11 @@ impl CheckSpec {
             value > 0.0 && value < 0.5
         })?;
         check_range(&location, "margin", self.margin, "0 or more", |value| value >= 0.0)?;
+        if self.is_relative && self.goal == Goal::Max {
+            check_range(&location, "the relative margin", self.margin, "below 1", |value| {
+                value < 1.0
+            })?;
+        }
         check_range(&location, "min", self.min, "a finite number", |_| true)?;
         let is_at_least_min = |value: f64| self.min.is_none_or(|min| min <= value);
         check_range(&location, "max", self.max, "finite and at least min", is_at_least_min)?;

@@ -201,7 +201,10 @@ impl DecisionRecord {
                     format::level(f64::midpoint(1.0, condition.level))
                 )
             };
-            let width = format::magnitude(width, condition.is_share);
+            let width = match condition.relative_margin.and(condition.champion) {
+                Some(champion) => format::relative(width / champion),
+                None => format::magnitude(width, condition.is_share),
+            };
             format!(
                 "This test can decide a margin of about {width} in {}: {consequence}.",
                 check.name

@@ -105,10 +105,11 @@ fn check_line(check: &CheckRecord) -> String {
         ""
     };
     format!(
-        "{warning}{} {verb}{}: {}{standing}",
+        "{warning}{} {verb}{}: {}{}{standing}",
         check.name,
         describe_slices(check, condition),
-        format_figures(condition)
+        format_figures(condition),
+        format::assumption(check, condition)
     )
 }
 
@@ -153,6 +154,10 @@ fn describe_slices(check: &CheckRecord, shown: &ConditionRecord) -> String {
 }
 
 fn format_figures(condition: &ConditionRecord) -> String {
+    if let Some(counts) = condition.checklist {
+        return format::checklist(counts);
+    }
+
     let estimate = match condition.estimate {
         Some(estimate) if condition.verdict != Verdict::CannotTest => estimate,
         _ => return first_line(&condition.reason, CAUSE_CHARS_MAX),

@@ -30,7 +30,9 @@ pub(crate) fn reason(record: &ConditionRecord, goal: Goal) -> String {
     );
 
     let baseline = format::baseline_role(record).unwrap_or_default();
-    let bound = if is_difference {
+    let bound = if let Some(share) = record.relative_margin {
+        format!("{} ({})", format::relative(share), format::magnitude(record.bound, is_share))
+    } else if is_difference {
         format::magnitude(record.bound, is_share)
     } else {
         format::value(record.bound, is_share)
@@ -158,7 +160,7 @@ impl DecisionRecord {
             let bound = format::bound(condition);
             let _ = writeln!(out, "  {anchor}{bound}{slice}: {}", condition.verdict);
 
-            if let Some(figures) = figures(condition) {
+            if let Some(figures) = figures(check, condition) {
                 let _ = writeln!(out, "    {}", figures.join("\n    "));
             } else if !self.reasons.iter().any(|reason| reason.ends_with(&condition.reason)) {
                 let _ = writeln!(out, "    {}", condition.reason.replace('\n', "\n      "));
@@ -175,7 +177,11 @@ fn write_remarks(out: &mut String, remarks: &[Remark]) {
 }
 
 /// Returns the lines with a condition's statistics; `None` if it has none.
-fn figures(condition: &ConditionRecord) -> Option<Vec<String>> {
+fn figures(check: &CheckRecord, condition: &ConditionRecord) -> Option<Vec<String>> {
+    if condition.checklist.is_some() {
+        return Some(vec![escape_controls(&condition.reason)]);
+    }
+
     let is_share = condition.is_share;
     let candidate = format::value(condition.candidate?, is_share);
     let estimate = condition.estimate?;
@@ -184,9 +190,10 @@ fn figures(condition: &ConditionRecord) -> Option<Vec<String>> {
     let comparison = format::baseline_role(condition).zip(condition.champion);
     let values = match comparison {
         Some((baseline, value)) => format!(
-            "{baseline} {}  candidate {candidate}  difference {}  {interval}",
+            "{baseline} {}  candidate {candidate}  difference {}  {interval}{}",
             format::value(value, is_share),
             format::difference(estimate, is_share),
+            format::assumption(check, condition),
         ),
         None => format!("candidate {candidate}  {interval}"),
     };

@@ -60,6 +60,12 @@ impl ScoreInterval {
         self
     }
 
+    /// Takes the estimate of `other`, and also allows for the unseen values that it allows for.
+    pub(crate) fn with_estimate_and_steps_of(self, other: &Self) -> Self {
+        let steps = [0, 1].map(|side| self.steps[side].max(other.steps[side]));
+        Self { estimate: other.estimate, steps, ..self }
+    }
+
     /// Allows for a bias of up to `upward` or `downward`.
     pub(crate) fn allow_bias(self, upward: f64, downward: f64) -> Self {
         Self { biases: [upward, downward], ..self }

@@ -71,6 +71,17 @@ impl SeedVariation {
         }
     }
 
+    /// Returns the same means, with `factor` times the baseline's standard deviation.
+    pub(crate) fn with_stretched_baseline(self, factor: f64) -> Self {
+        let square = factor * factor;
+        let stretch = |side: SeedSpread| SeedSpread {
+            variance: square * side.variance,
+            residual: square * side.residual,
+            ..side
+        };
+        Self::new(self.candidate, self.baseline.map(stretch))
+    }
+
     /// Returns the same means without any variation.
     pub(crate) fn without_spread(self) -> Self {
         let fixed = |side| SeedSpread { variance: 0.0, residual: 0.0, ..side };

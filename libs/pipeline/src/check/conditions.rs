@@ -104,10 +104,12 @@ impl CheckInGate<'_> {
         }
     }
 
-    /// Warns of a bound at the end of a share's range, which is at best inconclusive.
+    /// Warns of a bound at the end of a share's range, which is at best inconclusive. On a column, such a
+    /// bound is a checklist instead.
     fn warn_perfect_bound(&self, cx: &mut ReadContext<'_>, key: &'static str, example: &str) {
         let has_interval = self.check.stat == "mean" && !self.files_end_with(&[".json"]);
-        if has_interval && self.gate.inconclusive != Inconclusive::Allow {
+        let is_set_metric = SetMetric::parse(&self.check.metric).is_some();
+        if has_interval && is_set_metric && self.gate.inconclusive != Inconclusive::Allow {
             let is_certain = false;
             let reason = "no confidence interval can show that a share is perfect";
             self.report(cx, key, is_certain, reason);
@@ -124,7 +126,8 @@ impl CheckInGate<'_> {
         // Aggregate metrics use no method, and `if-none: absolute` lets a first model skip margins.
         let always_has_baseline = self.gate.against_results.is_some()
             || (self.gate.against.as_ref()).is_some_and(|against| {
-                against.if_none == IfNone::Block || against.fixed_anchor().is_some()
+                against.if_none == IfNone::Block
+                    || against.fixed_anchor().is_some() && !self.check.is_relative
             });
         let must_compare = self.check.margin.is_some() && always_has_baseline;
         let has_rows = must_compare
@@ -139,6 +142,8 @@ impl CheckInGate<'_> {
             (reason, has_rows)
         } else if has_margin && let Some(reason) = margin_mismatch {
             (reason, must_compare)
+        } else if self.check.is_relative && matches!(method, "newcombe" | "agresti-min") {
+            ("cannot test a relative `margin`", must_compare)
         } else {
             return;
         };

@@ -156,7 +156,7 @@ fn check_first_model_testable(
 ) {
     let rejects_without_baseline = |check: &Check| {
         // The anchor is a fixed second model, against which a margin can still be tested.
-        let is_anchored = check.margin.is_some() && against.fixed_anchor().is_some();
+        let is_anchored = check.has_absolute_margin() && against.fixed_anchor().is_some();
         check.on_fail == OnFail::Reject
             && (check.min.is_some() || check.max.is_some() || is_anchored)
     };

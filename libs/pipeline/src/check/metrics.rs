@@ -4,12 +4,12 @@
 
 use std::ops::Range;
 
-use runyard_types::{KnownMetric, Name, SetMetric};
+use runyard_types::{KnownMetric, Name, SetMetric, StageName};
 
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
-use crate::model::{Anchor, Check, Gate, Goal};
-use crate::read::{ReadContext, StageDraft, StagePart};
+use crate::model::{Anchor, Check, Gate, Goal, StageKind};
+use crate::read::{PipelineDraft, ReadContext, StageDraft, StagePart};
 
 /// Metrics that are computed from predictions and have names long enough to recognize a typo.
 const COMPUTED_METRICS: &[&str] =
@@ -24,7 +24,9 @@ pub(super) fn check(cx: &mut ReadContext<'_>, stage: &StageDraft, gate: &Gate) {
     for (name, check) in &gate.checks {
         check_spelling(cx, stage, name, check);
         check_direction(cx, stage, name, check);
-        if let Some(margin) = check.margin {
+        if let Some(margin) = check.margin
+            && !check.is_relative
+        {
             check_margin_unit(cx, &stage.check_key_span(name, "margin"), margin, &check.metric);
         }
     }
@@ -89,6 +91,23 @@ fn spelling_correction(metric: &str) -> Option<String> {
     Some(format!("{correction}{}", excerpt(class)))
 }
 
+/// Lists the gates and checks that have a margin for which nothing says which way is better.
+pub(crate) fn assumed_goals(draft: &PipelineDraft) -> Vec<(StageName, Name)> {
+    let mut assumed = Vec::new();
+    for stage in &draft.stages {
+        let StageKind::Gate(gate) = &stage.stage.kind else { continue };
+        let checks = gate.checks.iter().filter(|(name, check)| is_goal_assumed(stage, name, check));
+        assumed.extend(checks.map(|(name, _)| (stage.stage.name.clone(), name.clone())));
+    }
+    assumed
+}
+
+fn is_goal_assumed(stage: &StageDraft, name: &Name, check: &Check) -> bool {
+    check.margin.is_some()
+        && KnownMetric::of(&check.metric).is_none()
+        && !stage.spans.contains_key(&StagePart::CheckKey(name.clone(), "goal"))
+}
+
 fn check_direction(cx: &mut ReadContext<'_>, stage: &StageDraft, name: &Name, check: &Check) {
     let goal_span = stage.spans.get(&StagePart::CheckKey(name.clone(), "goal"));
     let metric = excerpt(&check.metric);
@@ -103,7 +122,7 @@ fn check_direction(cx: &mut ReadContext<'_>, stage: &StageDraft, name: &Name, ch
             cx.warn(Code::MetricDirection, span, message);
             cx.help("remove `goal`, or rename the column if it holds something else");
         }
-        (None, None) if check.margin.is_some() => {
+        _ if is_goal_assumed(stage, name, check) => {
             let message = format!(
                 "check `{name}` has a `margin` but no `goal`, so a {assumed} `{metric}` counts as better"
             );
@@ -134,16 +153,23 @@ fn check_margin_unit(cx: &mut ReadContext<'_>, span: &Range<usize>, margin: f64,
             excerpt(metric)
         );
         cx.warn(Code::MetricUnit, span, message);
-        cx.help("write the margin as a plain number in the metric's unit");
+        cx.help("write a plain number in the metric's unit, or in a check `margin: 5% relative`");
     }
 }
 
 /// Checks the anchor's one margin against every metric that it applies to. The anchor is a fixed
 /// model that a gate compares with in addition to the champion.
 fn check_anchor_unit(cx: &mut ReadContext<'_>, span: &Range<usize>, anchor: &Anchor, gate: &Gate) {
-    let margin_checks = gate.checks.values().filter(|check| check.margin.is_some());
+    let margin_checks = gate.checks.values().filter(|check| check.has_absolute_margin());
     let mut metrics = margin_checks.map(|check| check.metric.as_str());
-    let Some(first_metric) = metrics.next() else { return };
+    let Some(first_metric) = metrics.next() else {
+        if gate.checks.values().any(|check| check.is_relative) {
+            let message = "the anchor applies to no check, because all margins are relative";
+            cx.error(Code::KeyOutOfPlace, span, message);
+            cx.help("remove `anchor`, and limit the total loss with `min` or `max`");
+        }
+        return;
+    };
 
     let other_metric = metrics.find(|other_metric| {
         *other_metric != first_metric && !(is_share(first_metric) && is_share(other_metric))
@@ -161,9 +187,7 @@ fn check_anchor_unit(cx: &mut ReadContext<'_>, span: &Range<usize>, anchor: &Anc
         excerpt(other_metric)
     );
     cx.warn(Code::MetricUnit, span, message);
-    cx.help(
-        "limit one of them with `min` or `max` instead of a `margin`, or check it in another gate",
-    );
+    cx.help("give one of them a margin such as `5% relative`, or only a `min` or `max`");
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_types::{AliasName, ModelName, Name, StageName};
+use runyard_types::{AliasName, KnownMetric, ModelName, Name, StageName};
 use serde::{Deserialize, Serialize};
 
 use crate::model::ModelRef;
@@ -69,7 +69,7 @@ impl Against {
 pub struct Anchor {
     /// For an automatic anchor, the champion's alias.
     pub model: ModelRef,
-    /// How much worse than the anchor the candidate may be, in every check that has a margin.
+    /// How much worse than the anchor the candidate may be, in every check that has an absolute margin.
     /// Finite and at least 0.
     pub margin: f64,
 }
@@ -103,6 +103,9 @@ pub struct Check {
     /// The non-inferiority margin, at least 0. A margin of 0 requires superiority.
     #[serde(default)]
     pub margin: Option<f64>,
+    /// Whether `margin` is a share of the baseline model's value. The anchor then does not apply.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_relative: bool,
     /// A column to slice by; each slice is checked separately.
     #[serde(default)]
     pub by: Option<String>,
@@ -113,6 +116,20 @@ pub struct Check {
     pub method: Option<String>,
     #[serde(default)]
     pub on_fail: OnFail,
+}
+
+impl Check {
+    /// Returns whether the check has a margin in the metric's unit, so that an anchor applies to it.
+    pub fn has_absolute_margin(&self) -> bool {
+        self.margin.is_some() && !self.is_relative
+    }
+
+    /// Returns whether this is the check of an `earlier` run. An older release may have stored that with
+    /// `goal: max`, because it did not know the metric as a cost.
+    pub fn is_unchanged_since(&self, earlier: &Self) -> bool {
+        let is_cost = KnownMetric::of(&self.metric).is_some_and(|it| it.lower_is_better);
+        self == earlier || is_cost && *self == Self { goal: Goal::Min, ..earlier.clone() }
+    }
 }
 
 /// Whether higher or lower values of a metric are better.

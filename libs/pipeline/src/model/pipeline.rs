@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_types::{Name, PipelineName};
+use runyard_types::{Name, PipelineName, StageName};
 use serde::{Deserialize, Serialize};
 
 use crate::bundle::resolve_import_path;
@@ -31,6 +31,10 @@ pub struct Pipeline {
     /// The warnings about the gates and their evaluations, silenced or not. The submission adds them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub verdict_warnings: Vec<StageWarning>,
+    /// The gates and checks whose margin has only an assumed direction. The submission adds them. They are
+    /// no part of a gate, so writing the same `goal` out changes no check.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub assumed_goals: Vec<(StageName, Name)>,
 }
 
 impl Pipeline {

@@ -5,6 +5,7 @@ use runyard_types::{KnownMetric, Name};
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
 use crate::model::{Check, Goal, OnFail};
+use crate::number::parse_float;
 use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::draft::{StageDraft, StagePart};
 use crate::schema;
@@ -54,7 +55,12 @@ pub(super) fn read_check(
 
     let min = fields.get("min").and_then(|node| cx.ratio(node, "`min`"));
     let max = fields.get("max").and_then(|node| cx.ratio(node, "`max`"));
-    let margin = fields.get("margin").and_then(|node| read_margin(cx, node, metric));
+    let goal = goal.unwrap_or_else(|| implied_goal(metric.unwrap_or_default(), min, max));
+    let relative = fields.get("margin").and_then(relative_amount);
+    let margin = fields.get("margin").and_then(|node| match relative {
+        Some(amount) => read_relative_margin(cx, node, amount, goal),
+        None => read_margin(cx, node, metric),
+    });
     check_bounds(cx, name, fields, has_baseline);
     if let (Some(low), Some(high), Some(node)) = (min, max, fields.get("max"))
         && low > high
@@ -76,10 +82,11 @@ pub(super) fn read_check(
     Some(Check {
         metric: metric.to_owned(),
         stat,
-        goal: goal.unwrap_or_else(|| implied_goal(metric, min, max)),
+        goal,
         min,
         max,
         margin,
+        is_relative: relative.is_some(),
         by: fields.get("by").and_then(|node| cx.non_blank(node, "`by`")).map(str::to_owned),
         alpha: alpha?,
         method: method.map(str::to_owned),
@@ -124,13 +131,52 @@ fn read_stat(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     None
 }
 
-/// Parses the `margin:` of a check or of an anchor, which is a gate's fixed second baseline model.
+/// Returns the `5%` of `5% relative`.
+fn relative_amount(node: &YamlNode) -> Option<&str> {
+    let YamlValue::Text(text) = &node.value else { return None };
+    text.strip_suffix("relative").map(str::trim_end)
+}
+
+/// Parses the `amount` of a relative margin, and returns it as a share.
+fn read_relative_margin(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    amount: &str,
+    goal: Goal,
+) -> Option<f64> {
+    let percent = amount.strip_suffix('%').map(str::trim_end);
+    let (message, help) = match percent.and_then(|percent| parse_float(&format!("{percent}e-2"))) {
+        Some(share) if share >= 1.0 && goal == Goal::Max => (
+            "a relative `margin` of 100% or more allows any loss, because higher counts as better",
+            "use a smaller margin, or `goal: min` if lower is better",
+        ),
+        Some(share) if share > 0.0 => return Some(share),
+        _ => (
+            "a relative `margin` must be a percentage above 0",
+            "write `margin: 5% relative`, or `margin: 0` to require a better model",
+        ),
+    };
+    cx.error(Code::OutOfRange, &node.span, message);
+    cx.help(help);
+    None
+}
+
+/// Parses the absolute `margin:` of a check or of an anchor, which is a gate's fixed second baseline model.
 /// `metric` is the one to which it applies, if there is only one.
 pub(super) fn read_margin(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
     metric: Option<&str>,
 ) -> Option<f64> {
+    if relative_amount(node).is_some() {
+        cx.error(
+            Code::OutOfRange,
+            &node.span,
+            "only the `margin` of a gate's check can be relative",
+        );
+        cx.help("write points such as `3pt`, or a number in the metric's unit");
+        return None;
+    }
     if let YamlValue::Text(text) = &node.value
         && text.ends_with('%')
     {
@@ -140,14 +186,13 @@ pub(super) fn read_margin(
         );
         cx.error(Code::OutOfRange, &node.span, message);
         let is_error = |it: KnownMetric| it.lower_is_better && !it.is_share;
+        let number = excerpt(text.trim_end_matches('%').trim_end());
         cx.help(match metric {
             Some(name) if KnownMetric::of(name).is_some_and(is_error) => {
-                format!("write how much `{}` may grow, as a number in its own unit", excerpt(name))
+                format!("write `{number}% relative`, or how much `{}` may grow, as a number in its own unit", excerpt(name))
             }
-            _ => {
-                let number = excerpt(text.trim_end_matches('%').trim_end());
-                format!("use percentage points: `{number}pt`")
-            }
+            Some(_) => format!("write `{number}pt` for percentage points, or `{number}% relative`"),
+            None => format!("use percentage points: `{number}pt`"),
         });
         return None;
     }

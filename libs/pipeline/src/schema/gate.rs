@@ -118,7 +118,7 @@ schema_maps! {
         /// person passes a verdict that it stopped.
         model: Option<String>,
         /// How much worse than the anchor the candidate may be, such as `1pt`. Applies to every
-        /// check that has a `margin`.
+        /// check that has a `margin`, unless that is relative.
         margin: Amount,
     }
     struct Check {
@@ -128,16 +128,16 @@ schema_maps! {
         /// The statistic to check: `mean`, or a percentile from `p1` to `p99`. Default: `mean`.
         stat: Option<String>,
         /// Whether higher (`max`) or lower (`min`) values are better. Default: `min` for a known
-        /// loss or error, and for an unknown metric with a `max` and no `min`; otherwise `max`.
+        /// loss, error or cost, and for an unknown metric with a `max` and no `min`; otherwise `max`.
         goal: Option<Goal>,
         /// The lower bound for the candidate's whole confidence interval, in the metric's unit.
-        /// `1%` and `1pt` mean 0.01.
+        /// `1%` and `1pt` mean 0.01. On 0s and 1s, `min: 1` is a checklist.
         min: Option<Amount>,
         /// The upper bound for the candidate's whole confidence interval, in the metric's unit.
-        /// `1%` and `1pt` mean 0.01.
+        /// `1%` and `1pt` mean 0.01. On 0s and 1s, `max: 0` is a checklist.
         max: Option<Amount>,
-        /// How much worse than the baseline model the candidate may be, in the metric's unit or in
-        /// points such as `2pt`. 0 requires an improvement.
+        /// How much worse than the baseline model the candidate may be: in the metric's unit, in
+        /// points such as `2pt`, or as in `5% relative`. 0 requires an improvement.
         margin: Option<Amount>,
         /// A column to slice by. Each slice is checked separately.
         by: Option<String>,

@@ -40,9 +40,10 @@ fn goal_follows_the_metric_and_then_the_bounds() {
         ("log_loss, margin: 0.01", Goal::Min),
         ("val/loss, min: 0.1", Goal::Min),
         ("rmse, margin: 3", Goal::Min),
-        ("cost, max: 3", Goal::Min),
-        ("cost, max: 3, margin: 1", Goal::Min),
-        ("cost, min: 1, max: 3", Goal::Max),
+        ("latencyMs, margin: 50", Goal::Min),
+        ("size, max: 3", Goal::Min),
+        ("size, max: 3, margin: 1", Goal::Min),
+        ("size, min: 1, max: 3", Goal::Max),
         ("cost, max: 3, goal: max", Goal::Max),
         ("f1, max: 0.99, margin: 1pt", Goal::Max),
         ("neg_log_loss, margin: 0.1", Goal::Max),
@@ -55,6 +56,8 @@ fn goal_follows_the_metric_and_then_the_bounds() {
 fn ordinary_checks_have_no_findings() {
     for check in [
         "F1, min: 0.9",
+        "correct, min: 1",
+        "ece, margin: 100% relative",
         "'recall:cat', min: 80%, margin: 1pt",
         "'acc,none', margin: 0",
         "log_loss, margin: 1",
@@ -68,8 +71,8 @@ fn ordinary_checks_have_no_findings() {
     ] {
         clean(&compared(check));
     }
-    clean(&file("metrics.json", "correct: holm", &["accuracy, min: 1"]));
-    clean(&file("r.csv", "inconclusive: allow", &["correct, min: 1"]));
+    clean(&file("metrics.json", "correct: holm", &["f1, min: 1"]));
+    clean(&file("r.csv", "inconclusive: allow", &["f1, min: 1"]));
 }
 
 #[test]
@@ -79,10 +82,57 @@ fn margin_in_percent_gets_advice_in_the_unit_of_its_metric() {
 }
 
 #[test]
+fn relative_margin_is_a_percentage_to_which_no_anchor_applies() {
+    let source = file("r.csv", ANCHORED, &["latency_ms, margin: 5% relative", "f1, margin: 1pt"]);
+    let check = &gate(&source).checks[&name("c0")];
+    assert_eq!((check.margin, check.is_relative), (Some(0.05), true));
+
+    let absolute = accepted(&source.replace("5% relative", "0.05")).pipeline;
+    assert_eq!(clean(&source).changed_gates(&absolute).len(), 1);
+    for (old, new, part) in [
+        ("5% relative", "5%", "`5% relative`"),
+        ("5%", "5", "a percentage above 0"),
+        ("5%", "0%", "a percentage above 0"),
+        ("5%", "-5%", "a percentage above 0"),
+        ("latency_ms, margin: 5%", "f1, margin: 100%", "allows any loss"),
+        ("relative", "relative, method: newcombe", "cannot test a relative"),
+        ("2pt", "2% relative", "only the `margin` of a gate's check"),
+        ("1pt", "1% relative", "the anchor applies to no check"),
+    ] {
+        assert_finding(&source.replace(old, new), "error[", part);
+    }
+}
+
+#[test]
+fn assumed_goal_is_listed_and_writing_it_out_changes_no_gate() {
+    let source =
+        file("r.csv", "against: m@c", &["own, margin: 1", "cost, margin: 1", "own, min: 2"]);
+    let [assumed, stated] =
+        [&source, &source.replace("own", "own, goal: max")].map(|it| accepted(it));
+    let listed = assumed.assumed_goals.iter().map(|(gate, check)| format!("{gate}.{check}"));
+    assert_eq!(Vec::from_iter(listed), ["gate.c0"]);
+    assert!(stated.assumed_goals.is_empty());
+    assert!(stated.pipeline.changed_gates(&assumed.pipeline).is_empty());
+}
+
+#[test]
+fn corrected_direction_of_a_cost_is_no_change_since_a_release() {
+    let check = |text| gate(&compared(text)).checks[&name("c0")].clone();
+    for (earlier, now, is_unchanged) in [
+        ("cost, margin: 1, goal: max", "cost, margin: 1", true),
+        ("cost, margin: 1", "cost, margin: 1, goal: max", false),
+        ("cost, margin: 1", "cost, margin: 100% relative", false),
+        ("own, margin: 1", "own, margin: 1, goal: min", false),
+    ] {
+        assert_eq!(check(now).is_unchanged_since(&check(earlier)), is_unchanged, "{now}");
+    }
+}
+
+#[test]
 fn doubtful_checks_are_accepted_with_a_warning() {
     for (check, code, part) in [
         ("bleu, margin: 2", "RY0507", "a higher `bleu` counts as better"),
-        ("cost, max: 9, margin: 2", "RY0507", "a lower `cost` counts as better"),
+        ("size, max: 9, margin: 2", "RY0507", "a lower `size` counts as better"),
         ("brier, goal: max, margin: 0.1", "RY0507", "a lower `brier` usually is"),
         ("correct, margin: 1", "RY0508", "`1pt`"),
         ("ece, max: 5", "RY0508", "`max: 5%`"),
@@ -90,7 +140,7 @@ fn doubtful_checks_are_accepted_with_a_warning() {
         ("accuracy, min: 90", "RY0509", "`min: 90%`"),
         ("correct, min: 90", "RY0509", "`min: 90%`"),
         ("correct, max: -1", "RY0509", "between 0 and 1"),
-        ("correct, min: 100%", "RY0509", "`min: 99%`"),
+        ("f1, min: 100%", "RY0509", "`min: 99%`"),
         ("ece, max: 0", "RY0509", "`max: 1%`"),
         ("f1, stat: p50, min: 0.5", "RY0509", "takes no `stat`"),
         ("roc_auc, method: t, min: 0.5", "RY0509", "takes no `method`"),
@@ -179,7 +229,7 @@ fn anchor_must_differ_from_the_baseline_and_fit_the_margins() {
 #[test]
 fn unused_optional_keys_are_absent_from_the_encoded_pipeline() {
     let json = clean(&compared("correct, margin: 1pt")).to_canonical_json();
-    for key in ["anchor", "show", "columns", "error_rows_max"] {
+    for key in ["anchor", "show", "columns", "error_rows_max", "is_relative", "assumed_goals"] {
         assert!(!json.contains(key), "{json}");
     }
 }

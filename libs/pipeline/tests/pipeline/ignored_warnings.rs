@@ -6,7 +6,7 @@ use crate::common::{accepted, clean, codes, only, with_task};
 
 const WARNED: &str = "version: 3
 name: t
-x-checks: &checks { error: { metric: mase, max: 2, margin: 0.1 } }
+x-checks: &checks { error: { metric: regret, max: 2, margin: 0.1 } }
 stages:
   train: { run: x $RUNYARD_INPUT_A, outputs: { model: { path: out, type: model }, test: test } }
   eval:

@@ -278,7 +278,12 @@ pub(crate) fn validate_except_secrets(
 ) -> Result<ValidatedSubmission, Status> {
     let project = names::parse_project(&request.project)?;
     let Parsed {
-        mut pipeline, warnings, silenced_warnings, verdict_warnings: file_warnings, ..
+        mut pipeline,
+        warnings,
+        silenced_warnings,
+        verdict_warnings: file_warnings,
+        assumed_goals,
+        ..
     } = parse_with_params(file_name(request), &request.pipeline, &request.params).map_err(
         |diagnostics| Status::invalid_argument(render_diagnostics(&diagnostics, &request.pipeline)),
     )?;
@@ -385,6 +390,7 @@ pub(crate) fn validate_except_secrets(
         let reader = code_root.map(|root| CodeSnapshots::reader(&*ctx.store, &project, root));
         let read_file = |path: &str| reader.as_ref()?(path);
         verdict_warnings::add(&mut pipeline, &full_pipeline, found, &code_files, &read_file);
+        pipeline.assumed_goals = assumed_goals;
     } else {
         // An older coordinator would drop the list.
         pipeline.ignored_warnings = Default::default();

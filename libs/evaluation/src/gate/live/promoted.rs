@@ -155,11 +155,12 @@ fn promoted_metric(
     let estimate = measured.estimate();
     metric.is_share = measured.is_share;
     metric.at_promotion = Some(estimate);
-    metric.margin = margin.or_else(|| gate_margin(checks)).unwrap_or(if measured.is_share {
-        SHARE_MARGIN_DEFAULT
-    } else {
-        RELATIVE_MARGIN_DEFAULT * estimate.value.abs()
-    });
+    metric.margin =
+        margin.or_else(|| gate_margin(checks, estimate.value)).unwrap_or(if measured.is_share {
+            SHARE_MARGIN_DEFAULT
+        } else {
+            RELATIVE_MARGIN_DEFAULT * estimate.value.abs()
+        });
     metric.unavailable_reason = unavailable_reason(table, name, &measured);
     if metric.unavailable_reason.is_none() {
         (metric.classes, metric.class_shares) = tested_classes(table, name);
@@ -175,10 +176,11 @@ fn promoted_metric(
 }
 
 /// Returns the margin of a check, preferring one without slices. A margin of 0 asks for a better model,
-/// and says nothing about a fall.
-fn gate_margin(checks: &[&CheckSpec]) -> Option<f64> {
+/// and says nothing about a fall. A relative margin is a share of the value `at_promotion`.
+fn gate_margin(checks: &[&CheckSpec], at_promotion: f64) -> Option<f64> {
     let with_margin = checks.iter().filter(|check| check.margin.is_some_and(|margin| margin > 0.0));
-    with_margin.min_by_key(|check| check.by.is_some())?.margin
+    let check = with_margin.min_by_key(|check| check.by.is_some())?;
+    Some(check.margin? * if check.is_relative { at_promotion.abs() } else { 1.0 })
 }
 
 fn limit(checks: &[&CheckSpec], measured: &Measurement, allowance: f64) -> Result<f64, String> {
