@@ -1,6 +1,7 @@
 //! Parses evaluation results files into a table with one row per example, keyed by ID.
 
 mod aggregate;
+mod amounts;
 mod attributes;
 mod categories;
 mod cell;

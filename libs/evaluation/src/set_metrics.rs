@@ -19,7 +19,7 @@ use runyard_types::{Average, SetMetric};
 use self::ranking::Curve;
 use self::ratios::Ratio;
 use self::rows::Rows;
-pub(crate) use self::sums::ratio_of_sums;
+pub(crate) use self::sums::{RatioTerms, ratio_of_sums};
 use crate::results::Predictions;
 
 /// A metric's value and its sensitivity to each example, from which intervals are computed.
@@ -35,6 +35,8 @@ pub(crate) struct SetScore {
     pub(crate) step_per_example: f64,
     /// How far the value's expectation may lie above the true value. 0 except for ECE.
     pub(crate) bias: f64,
+    /// `None` except for a ratio of sums.
+    pub(crate) ratio_terms: Option<Box<RatioTerms>>,
 }
 
 /// The reason a metric has no value.

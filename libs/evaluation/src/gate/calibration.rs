@@ -1,5 +1,6 @@
 //! Measures by simulation how often each method passes a model that is exactly at its bound.
 
+mod paired_ratios;
 mod populations;
 
 use std::fmt::Write as _;

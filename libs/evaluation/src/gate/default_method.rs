@@ -13,7 +13,7 @@ use runyard_types::SetMetric;
 use super::estimator::Estimator;
 use super::sample::{ConditionSample, SampleData, Values};
 use super::spec::Stat;
-use crate::set_metrics::SetScore;
+use crate::set_metrics::{RatioTerms, SetScore};
 use crate::stats::{EffectiveShare, Quantile, QuantileDifference, SampleDesign, ScoreInterval};
 
 /// The counts from which Wilson's and Newcombe's normal approximations are good enough.
@@ -24,11 +24,20 @@ const CONTINUOUS_VALUES_MIN: usize = 20;
 
 /// Returns the default estimator of `stat`.
 pub(crate) fn default_estimator(stat: Stat, sample: &ConditionSample) -> Estimator {
+    default_estimator_by(true, stat, sample)
+}
+
+/// Like [`default_estimator`], by the rules of a decision that may be an earlier release's.
+pub(super) fn default_estimator_by(
+    has_release_2: bool,
+    stat: Stat,
+    sample: &ConditionSample,
+) -> Estimator {
     let design = sample.design();
     match (&sample.data, stat) {
         (SampleData::Values(values), _) if are_identical(values, stat) => Estimator::Exact(0.0),
         (SampleData::Set { metric, candidate, baseline }, _) => {
-            set_metric_estimator(metric, candidate, baseline.as_ref(), design)
+            set_metric_estimator(metric, candidate, baseline.as_ref(), design, has_release_2)
         }
         (SampleData::Values(values), Stat::Quantile(q)) => {
             quantile_estimator(values, q, sample.is_iid(), &design)
@@ -180,11 +189,12 @@ fn set_metric_estimator(
     candidate: &SetScore,
     baseline: Option<&SetScore>,
     design: SampleDesign,
+    pairs_ratios: bool,
 ) -> Estimator {
     let is_auc = matches!(metric, SetMetric::RocAuc(_));
     let is_ranking = is_auc || matches!(metric, SetMetric::AveragePrecision(_));
     let is_error_metric = *metric == SetMetric::Ece || !metric.judges_classes();
-    let name = if is_auc { "delong/1" } else { "delta-method/1" };
+    let mut name = if is_auc { "delong/1" } else { "delta-method/1" };
     let range_min = if *metric == SetMetric::Mcc { -1.0 } else { 0.0 };
 
     if baseline.is_none() && !is_error_metric {
@@ -215,6 +225,14 @@ fn set_metric_estimator(
     } else if is_error_metric {
         score = score.allow_skew(&spread, design.effective_units);
     }
+    if pairs_ratios
+        && let Some(own) = &candidate.ratio_terms
+        && let Some(other) = baseline.and_then(|baseline| baseline.ratio_terms.as_ref())
+        && !agree_by_chance(own, other)
+    {
+        step = step.min(own.paired_step(other, &influence));
+        name = "paired-ratio/1";
+    }
     if step > 0.0 {
         score = score.allow_step(clustered_step(step, &influence, &reference.influence, &design));
     }
@@ -227,4 +245,12 @@ fn set_metric_estimator(
         (None, _) => score.allow_bias(candidate.bias, 0.0).clamped_to(0.0, f64::INFINITY),
     };
     score_estimator(score, name, design.effective_examples >= CONTINUOUS_VALUES_MIN as f64)
+}
+
+/// Returns whether two ratios' numerators are counts or ratings, and mostly equal. The few
+/// differences then do not show how large an unseen one may be, but the models' own values do.
+fn agree_by_chance(candidate: &RatioTerms, baseline: &RatioTerms) -> bool {
+    let numerators = &candidate.numerators;
+    let ties = numerators.iter().zip(&baseline.numerators).filter(|(a, b)| a == b).count();
+    2 * ties > numerators.len() && (candidate.count_step > 0.0 || !is_continuous(numerators))
 }

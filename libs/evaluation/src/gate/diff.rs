@@ -90,8 +90,9 @@ impl<'a> Diff<'a> {
         }
 
         let diff_on = |score: &'a str, goal, is_stand_in| {
+            let find = if is_stand_in { Table::find_amount } else { Table::find_metric };
             let (candidate_metric, baseline_metric) =
-                (candidate.find_metric(score)?, baseline.find_metric(score)?);
+                (find(candidate, score)?, find(baseline, score)?);
             let has_negatives = candidate_metric
                 .values
                 .iter()

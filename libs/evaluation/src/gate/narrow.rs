@@ -28,7 +28,12 @@ fn table_usage<'a>(spec: &'a GateSpec, table: &Table) -> Option<TableUsage<'a>> 
     usage.columns.extend(spec.show.iter().map(String::as_str));
     for check in &spec.checks {
         usage.metrics.push(&check.metric);
-        usage.metrics.extend(SetMetric::ratio_columns(&check.metric).into_iter().flatten());
+        for name in SetMetric::ratio_columns(&check.metric).into_iter().flatten() {
+            // A ground truth is summed from its cells.
+            let names =
+                if table.metric(name).is_some() { &mut usage.metrics } else { &mut usage.columns };
+            names.push(name);
+        }
         usage.columns.extend(check.by.as_deref());
 
         // If only one model has a column such as `f1`, the changes still use both models' stand-ins.

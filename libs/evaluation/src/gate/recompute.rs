@@ -5,6 +5,7 @@ use super::input::{Against, GateInput, ReleasedResults, Side};
 use super::record::{DecisionRecord, RECORD_FORMAT, SideRecord};
 use super::siblings::Siblings;
 use super::spec::SpecError;
+use crate::results::Results;
 
 /// The reason a decision cannot be recomputed from the given inputs.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
@@ -99,7 +100,11 @@ impl DecisionRecord {
         }
         let input = GateInput {
             spec: &spec,
-            candidate,
+            candidate: if methods.has_release_2 {
+                candidate
+            } else {
+                &without_label_amounts(candidate)
+            },
             champion,
             anchor,
             seed: self.seed,
@@ -112,6 +117,15 @@ impl DecisionRecord {
             ..decide_by(methods, &input, siblings, released)?
         })
     }
+}
+
+/// Before `release/2`, a check on `sum(y_true)` could not be tested.
+fn without_label_amounts(side: &Side) -> Side {
+    let mut side = side.clone();
+    if let Ok(Results::Rows(table)) = &mut side.results {
+        table.hide_label_amounts();
+    }
+    side
 }
 
 fn ensure_same_side(

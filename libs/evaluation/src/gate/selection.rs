@@ -27,7 +27,7 @@ impl<'a> Source<'a> {
         match (table.find_metric(name), SetMetric::ratio_columns(name), SetMetric::parse(name)) {
             (Ok(metric), ..) => Ok(Self::Column(metric)),
             (_, Some([numerator, denominator]), _) => {
-                Ok(Self::Ratio([table.find_metric(numerator)?, table.find_metric(denominator)?]))
+                Ok(Self::Ratio([table.find_amount(numerator)?, table.find_amount(denominator)?]))
             }
             (.., Some(metric)) => match table.predictions() {
                 Ok(predictions) => Ok(Self::Set(metric, predictions)),

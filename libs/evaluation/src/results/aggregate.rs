@@ -120,6 +120,7 @@ pub(crate) fn aggregate(
         answer_seeds,
         slice_columns,
         slices: OnceLock::new(),
+        label_amounts: Default::default(),
         id_strings: OnceLock::new(),
         set_digest: OnceLock::new(),
         digest: OnceLock::new(),
@@ -158,7 +159,12 @@ fn flag_errors(
 
 /// Averages a numeric column per example. `seeded_answers` is the number of answers if the table has
 /// seeds, which need the single values too, and otherwise 0.
-fn column_metric(rows: &Rows, column: &Column, policy: ErrorRows, seeded_answers: usize) -> Metric {
+pub(super) fn column_metric(
+    rows: &Rows,
+    column: &Column,
+    policy: ErrorRows,
+    seeded_answers: usize,
+) -> Metric {
     // An error row scores 0, except in a log-likelihood, where 0 would be the best value.
     let error_score = if lm_eval::is_log_likelihood(&column.name) { f64::NAN } else { 0.0 };
     let mut numbers = CellReader::new(column, number_or_nan);

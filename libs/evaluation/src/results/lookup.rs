@@ -121,7 +121,7 @@ impl Table {
     }
 
     /// Finds a column by its name in any file, or else by its role.
-    fn column(&self, name: &str) -> Option<&Column> {
+    pub(super) fn column(&self, name: &str) -> Option<&Column> {
         let find_by_name = |fits: &dyn Fn(&str) -> bool| {
             self.rows
                 .columns

@@ -48,6 +48,7 @@ impl Table {
             answer_seeds: pick(&self.answer_seeds, &answers),
             slice_columns: self.slice_columns.clone(),
             slices: OnceLock::new(),
+            label_amounts: Default::default(),
             id_strings: OnceLock::new(),
             set_digest: OnceLock::new(),
             digest: self.digest().into(),

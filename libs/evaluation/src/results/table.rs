@@ -45,6 +45,8 @@ pub struct Table {
     /// Each text column's index in `rows`, and its number of distinct values.
     pub(super) slice_columns: BTreeMap<String, (usize, usize)>,
     pub(super) slices: OnceLock<BTreeMap<String, Vec<String>>>,
+    /// The ground truth and the prediction as numbers, once a check sums them.
+    pub(super) label_amounts: [OnceLock<Option<Metric>>; 2],
     pub(super) id_strings: OnceLock<Vec<String>>,
     pub(super) set_digest: OnceLock<Digest>,
     pub(super) digest: OnceLock<Digest>,

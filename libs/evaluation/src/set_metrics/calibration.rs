@@ -50,6 +50,7 @@ pub(super) fn ece(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
         // How far one example of average weight can move the value.
         step_per_example: total.inverse_effective_size(),
         bias: bias.min(value),
+        ratio_terms: None,
     })
 }
 

@@ -72,6 +72,7 @@ pub(super) fn mcc(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
             influence: rows.zero_influence(),
             step_per_example: step,
             bias: 0.0,
+            ratio_terms: None,
         });
     }
 
@@ -97,7 +98,13 @@ pub(super) fn mcc(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
             + (total - predicted_weight) / predicted_variance;
         covariance_derivative / scale - value * scale_derivative
     });
-    Ok(SetScore { value: value.clamp(-1.0, 1.0), influence, step_per_example: step, bias: 0.0 })
+    Ok(SetScore {
+        value: value.clamp(-1.0, 1.0),
+        influence,
+        step_per_example: step,
+        bias: 0.0,
+        ratio_terms: None,
+    })
 }
 
 /// Returns the class that error rows predict, and the one that its own error rows predict, such that

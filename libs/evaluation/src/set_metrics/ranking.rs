@@ -98,6 +98,7 @@ pub(super) fn score(
             influence,
             step_per_example: step,
             bias: 0.0,
+            ratio_terms: None,
         });
     }
 
@@ -123,7 +124,13 @@ pub(super) fn score(
             row_areas.map(|class_area| (class_area - value) / total).sum()
         });
     }
-    Ok(SetScore { value: value.min(1.0), influence, step_per_example: step, bias: 0.0 })
+    Ok(SetScore {
+        value: value.min(1.0),
+        influence,
+        step_per_example: step,
+        bias: 0.0,
+        ratio_terms: None,
+    })
 }
 
 /// Returns the area for the pooled `columns`, and the step by which one changed example moves it.

@@ -176,7 +176,16 @@ fn mean(
         let gain: f64 = hits(rows, row).map(|class| gains[class]).sum();
         gain - per_truth * cost(truth) - per_prediction * predicted_cost
     });
-    (SetScore { value: value.min(1.0), influence, step_per_example: step, bias: 0.0 }, ratios)
+    (
+        SetScore {
+            value: value.min(1.0),
+            influence,
+            step_per_example: step,
+            bias: 0.0,
+            ratio_terms: None,
+        },
+        ratios,
+    )
 }
 
 /// Returns the ratio of the pooled counts of all classes.
@@ -214,6 +223,7 @@ fn pooled(ratio: Ratio, rows: &Rows<'_>) -> SetScore {
         influence,
         step_per_example: ratio.step(&total_truth, &total_predicted),
         bias: 0.0,
+        ratio_terms: None,
     }
 }
 

@@ -19,7 +19,7 @@ pub(super) fn rmse(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
     } else {
         rows.zero_influence()
     };
-    Ok(SetScore { value, influence, step_per_example: 0.0, bias: 0.0 })
+    Ok(SetScore { value, influence, step_per_example: 0.0, bias: 0.0, ratio_terms: None })
 }
 
 pub(super) fn r2(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
@@ -42,7 +42,13 @@ pub(super) fn r2(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
     let influence = rows.influence(|row| {
         (unexplained * squared_deviation(row) - squared_error(row)) / total_deviation
     });
-    Ok(SetScore { value: 1.0 - unexplained, influence, step_per_example: 0.0, bias: 0.0 })
+    Ok(SetScore {
+        value: 1.0 - unexplained,
+        influence,
+        step_per_example: 0.0,
+        bias: 0.0,
+        ratio_terms: None,
+    })
 }
 
 /// Returns the true and the predicted values.

@@ -1,4 +1,4 @@
-//! Tests ratios of sums and win rates.
+//! Tests ratios of sums, correlated forecasts and win rates.
 
 use runyard_evaluation::gate::{Against, CheckSpec, DecisionRecord, Goal, Side, Verdict};
 
@@ -80,4 +80,59 @@ fn a_tie_is_half_a_win_and_sides_are_not_guessed() {
         assert_eq!(record.verdict, Verdict::CannotTest);
         assert!([record.reasons, record.notes].concat().concat().contains("write `win`, `tie`"));
     }
+}
+
+/// Forecasts 28 days of ten stores. `miss` takes the store; `extra` names a column that holds it.
+fn forecaster(name: &str, extra: &str, miss: fn(u32) -> f64) -> Side {
+    let row = |i: u32| {
+        let (store, sales) = (i / 28, f64::from(i % 2) * 200.0);
+        let forecast = sales + f64::from(i % 28) + miss(store);
+        format!("store{store}/{i},{sales},{forecast},{sales},{store}\n")
+    };
+    side(name, &format!("id,y_true,y_pred,sales,{extra}\n{}", String::from_iter((0..280).map(row))))
+}
+
+/// Returns today's decision, and the one that release 0.4.0 made.
+fn judge_forecasts(metric: &str, extra: &str, miss: fn(u32) -> f64) -> [DecisionRecord; 2] {
+    let spec = gate([CheckSpec { margin: Some(0.001), goal: Goal::Min, ..check(metric) }]);
+    let candidate = forecaster("new", extra, miss).narrowed_to(&spec);
+    let champion = Against::Model(forecaster("old", extra, |_| 0.5).narrowed_to(&spec));
+
+    let record = judge(&spec, &candidate, &champion);
+    let mut old = record.clone();
+    old.champion_method = Some("release/1".into());
+    [record, old.recompute(&candidate, &champion, &Against::Nothing).expect("the same inputs")]
+}
+
+#[test]
+fn wape_sums_the_ground_truth_and_is_paired_in_new_decisions() {
+    for (column, old_verdict) in [("y_true", Verdict::CannotTest), ("sales", Verdict::Inconclusive)]
+    {
+        let metric = format!("sum(absolute_error) / sum({column})");
+        let [new, old] = judge_forecasts(&metric, "store", |_| 0.51);
+        assert_eq!((new.verdict, old.verdict), (Verdict::Pass, old_verdict));
+        assert!((value(&new).expect("a value") - 0.1401).abs() < 1e-12);
+        assert_eq!(new.changes.expect("the errors stand in").scores[0].score, "absolute_error");
+    }
+
+    let classes = judge_alone("sum(correct) / sum(y_true)", "id,y_true,y_pred\na,x,x\nb,y,x\n");
+    assert_eq!(classes.verdict, Verdict::CannotTest);
+}
+
+#[test]
+fn equal_counts_still_allow_for_a_large_unseen_error() {
+    let spec = gate([CheckSpec { margin: Some(0.002), goal: Goal::Min, ..check(CORPUS_WER) }]);
+    let champion = Against::Model(recognizer("old", [9, 0]));
+    assert_eq!(judge(&spec, &recognizer("new", [9, 0]), &champion).verdict, Verdict::Inconclusive);
+}
+
+#[test]
+fn correlated_differences_are_noted_until_the_results_name_clusters() {
+    let is_noted = |record: DecisionRecord| record.render_text().contains("are correlated");
+    for metric in ["mae", "rmse", "sum(absolute_error) / sum(sales)"] {
+        assert_eq!(judge_forecasts(metric, "store", f64::from).map(is_noted), [true, false]);
+        assert_eq!(judge_forecasts(metric, "cluster_id", f64::from).map(is_noted), [false; 2]);
+    }
+    // These differences vary only by rounding.
+    assert_eq!(judge_forecasts("mae", "store", |_| 0.1).map(is_noted), [false; 2]);
 }
