@@ -7,6 +7,7 @@
 
 mod bootstrap;
 mod cluster;
+mod dependence;
 mod design;
 mod dist;
 mod effective_share;
@@ -24,6 +25,7 @@ mod weighted_quantile;
 
 pub use bootstrap::{Bootstrap, BootstrapInterval, RatioOfSums, Resamples};
 pub use cluster::ClusteredMean;
+pub(crate) use dependence::{group_dependence, serial_dependence};
 pub(crate) use design::SampleDesign;
 pub(crate) use dist::normal_cdf;
 pub use dist::{normal_quantile_upper, student_quantile_upper};

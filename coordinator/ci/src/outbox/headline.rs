@@ -273,7 +273,7 @@ fn evidence(gate: &GateSummary) -> String {
     let figures = without_remedy.unwrap_or(figures);
     let limits = gate.remarks.iter().filter(|remark| match remark.title.as_str() {
         "one seed" => claims_difference,
-        title => title == "remedy",
+        title => matches!(title, "correlation" | "remedy"),
     });
 
     let limits = limits.map(|remark| message(&remark.text));

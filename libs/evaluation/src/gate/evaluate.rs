@@ -90,6 +90,7 @@ impl ConditionSpec<'_> {
             examples_needed: None,
             seeds: None,
             has_uneven_seeds: false,
+            correlation: None,
             is_against_stage: self.is_against_stage,
             reason,
         }
@@ -162,7 +163,8 @@ impl ConditionSpec<'_> {
         if !has_siblings || first.estimate.is_none() {
             return first;
         }
-        self.evaluate_with_siblings(evidence, examples, selection, &first)
+        let record = self.evaluate_with_siblings(evidence, examples, selection, &first);
+        ConditionRecord { correlation: first.correlation, ..record }
     }
 
     /// Selects those of `examples` that are usable for these two models.

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::champion_record::{ChampionCheck, ReleasedRecord};
 use super::changes::ChangeSummary;
+use super::correlation::Correlation;
 use super::differences::Differences;
 use super::gated_metrics::GatedMetric;
 use super::remark::Remark;
@@ -271,6 +272,9 @@ pub struct ConditionRecord {
     /// Whether a `seed` column counts as one seed, because its seeds do not share their examples.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_uneven_seeds: bool,
+    /// Evidence that the examples are not independent, as the interval assumes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub correlation: Option<Correlation>,
     /// Whether a margin compares with another stage of the run, and not with a champion.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_against_stage: bool,

@@ -3,6 +3,7 @@
 //! The *baseline* is the champion or the anchor. A model's *siblings* come from its further
 //! training seeds.
 
+use super::correlation::Correlation;
 use super::default_method::default_estimator;
 use super::evaluate::{ConditionSpec, Evidence, smallest_alpha};
 use super::figures::{POWER, model_values};
@@ -47,7 +48,9 @@ impl ConditionSpec<'_> {
         };
 
         let has_uneven_seeds = seeds.is_some_and(|seeds| seeds.has_uneven_column);
-        Ok(ConditionRecord { has_uneven_seeds, ..record })
+        let correlation =
+            if self.has_release_2 { Correlation::find(evidence, examples, sample) } else { None };
+        Ok(ConditionRecord { has_uneven_seeds, correlation, ..record })
     }
 
     /// Evaluates the condition over all siblings. `first` is the outcome for the first seeds alone,

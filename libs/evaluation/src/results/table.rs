@@ -176,6 +176,11 @@ impl Table {
             || (self.has_error_row[example] && self.error_row_policy != ErrorRows::Drop)
     }
 
+    /// Returns the indices of the file and the row in which an example's first answer is.
+    pub(crate) fn file_position(&self, example: usize) -> Option<(u32, u32)> {
+        self.rows.example_rows(example).first().map(|first| (first.file, first.row))
+    }
+
     /// Names the files that these examples came from, for a message.
     pub(crate) fn files_of(&self, examples: &[usize]) -> String {
         self.rows.file_names(examples.iter().flat_map(|example| self.rows.example_rows(*example)))

@@ -47,6 +47,13 @@ fn headline_says_whether_to_merge_and_how_the_model_compares() {
 }
 
 #[test]
+fn correlated_examples_are_named_beside_the_figures() {
+    let note = Remark { title: "correlation".into(), ..Remark::note("Correlated.") };
+    let report = judged(Standing::Better, |run| run.gates[0].remarks = vec![note]);
+    assert_eq!(first_lines(&[report])[1], "accuracy: the figures. Correlated.");
+}
+
+#[test]
 fn warning_without_a_title_leaves_the_headline_alone() {
     let warn = |run: &mut RunSummary| run.gates[0].remarks.push(Remark::warning("", "A lint."));
     for standing in [Standing::Better, Standing::Worse] {

@@ -1,0 +1,139 @@
+//! Notices that the differences between two models are correlated, although the results name no
+//! clusters. The interval is then too narrow. Only the user knows the right clusters, so the verdict
+//! stands.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::evaluate::Evidence;
+use super::figures::model_values;
+use super::record::DecisionRecord;
+use super::sample::{ConditionSample, SampleData};
+use super::spec::Stat;
+use crate::results::Table;
+use crate::stats::{group_dependence, serial_dependence};
+
+/// The level of all of a gate's tests together: half of the promised 1%, as they are approximate.
+const LEVEL: f64 = 0.005;
+/// Fewer ID prefixes are usually the fixed suites of a test, rather than a sample of groups.
+const GROUPS_MIN: usize = 5;
+/// The number of lengths of ID prefixes that are tried.
+const PREFIX_DEPTHS_MAX: usize = 6;
+/// A standard error below this share of the metric's value comes from rounding.
+const ROUNDING: f64 = 1e-12;
+
+/// Evidence that a condition's paired differences are not independent.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct Correlation {
+    /// The number of ID prefixes within which they are correlated; `None` if neighbours are.
+    pub prefixes: Option<u64>,
+    /// The p-value, corrected for the prefixes and orders that were tried.
+    pub p_value: f64,
+}
+
+impl Correlation {
+    /// Tests `sample`, which consists of `examples`.
+    pub(super) fn find(
+        evidence: &Evidence<'_>,
+        examples: &[usize],
+        sample: &ConditionSample,
+    ) -> Option<Self> {
+        let (table, baseline) = (evidence.candidate.table, evidence.baseline.as_ref()?.table);
+        if table.clusters.is_some() || baseline.clusters.is_some() {
+            return None;
+        }
+
+        let influence = paired_influence(sample)?;
+        let variance: f64 = influence.iter().map(|part| part * part).sum();
+        let (value, _) = model_values(Stat::Mean, sample);
+        if variance.sqrt() <= ROUNDING * value.abs() {
+            return None;
+        }
+        Self::of(table, baseline, examples, &influence)
+    }
+
+    fn of(table: &Table, baseline: &Table, examples: &[usize], influence: &[f64]) -> Option<Self> {
+        let mut tests = prefix_tests(table, examples, influence);
+        tests.extend(orders(table, baseline, examples).iter().map(|order| Self {
+            prefixes: None,
+            p_value: serial_dependence(order.iter().map(|position| influence[*position])),
+        }));
+
+        // Groups make neighbours alike too, and say more about the remedy.
+        let count = tests.len() as f64;
+        let first = tests.iter().find(|test| test.p_value * count <= LEVEL)?;
+        let p_value = tests.iter().map(|test| test.p_value * count).fold(1.0, f64::min);
+        Some(Self { prefixes: first.prefixes, p_value })
+    }
+}
+
+fn paired_influence(sample: &ConditionSample) -> Option<Vec<f64>> {
+    Some(match &sample.data {
+        SampleData::Values(values) => sample.design().mean_and_influence(&values.tested_values()).1,
+        SampleData::Set { candidate, baseline, .. } => {
+            let pairs = candidate.influence.iter().zip(&baseline.as_ref()?.influence);
+            pairs.map(|(a, b)| a - b).collect()
+        }
+    })
+}
+
+/// Tests the groups of IDs that agree up to some separator, the largest groups first.
+fn prefix_tests(table: &Table, examples: &[usize], influence: &[f64]) -> Vec<Correlation> {
+    // The IDs are sorted, so those with one prefix are consecutive.
+    let shared_separators = |pair: &[usize]| {
+        let bytes = table.id(pair[0]).bytes().zip(table.id(pair[1]).bytes());
+        let shared = bytes.take_while(|(a, b)| a == b);
+        shared.filter(|(byte, _)| byte.is_ascii_punctuation() || *byte == b' ').count()
+    };
+    let shared = Vec::from_iter(examples.windows(2).map(shared_separators));
+    let mut depths = BTreeSet::new();
+    depths.extend(shared.iter().copied());
+
+    let test = |depth: usize| {
+        let starts = || std::iter::once(true).chain(shared.iter().map(|count| *count < depth));
+        let groups = starts().filter(|is_start| *is_start).count();
+        (groups >= GROUPS_MIN).then(|| Correlation {
+            prefixes: Some(groups as u64),
+            p_value: group_dependence(influence, starts()),
+        })
+    };
+    depths.into_iter().filter_map(test).take(PREFIX_DEPTHS_MAX).collect()
+}
+
+/// Returns the positions in `examples` in the order of the IDs, and in that of the files.
+fn orders(table: &Table, baseline: &Table, examples: &[usize]) -> Vec<Vec<usize>> {
+    let mut by_id = Vec::from_iter(0..examples.len());
+    // This puts `9` before `10`.
+    by_id.sort_by_key(|position| table.id(examples[*position]).len());
+
+    let mut by_row = by_id.clone();
+    by_row.sort_by_cached_key(|position| table.file_position(examples[*position]));
+    // An order that differs between the models, such as worst first, does not come from the data.
+    let is_shared = by_row.is_sorted_by_key(|position| baseline.file_position(examples[*position]));
+    if is_shared && by_row != by_id { vec![by_id, by_row] } else { vec![by_id] }
+}
+
+impl DecisionRecord {
+    /// Describes the first correlation that is significant among all of the gate's comparisons.
+    pub(super) fn correlation_sentence(&self) -> Option<String> {
+        let conditions = self.checks.iter().flat_map(|check| &check.conditions);
+        let comparisons = conditions.filter(|it| it.champion.is_some()).count() as f64;
+        let (name, correlation) = self.checks.iter().find_map(|check| {
+            let mut found = check.conditions.iter().filter_map(|condition| condition.correlation);
+            Some((&check.name, found.find(|it| it.p_value * comparisons <= LEVEL)?))
+        })?;
+
+        let among = match correlation.prefixes {
+            Some(count) => format!("within {count} ID prefixes"),
+            None => "between neighbouring examples".to_owned(),
+        };
+        Some(format!(
+            "The differences in {name} are correlated {among}, so its interval may be too narrow. \
+             Give related examples, such as one speaker's or one month's, the same `cluster_id`."
+        ))
+    }
+}
