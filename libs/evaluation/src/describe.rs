@@ -39,6 +39,7 @@ impl Table {
             set_digest: self.set_digest().to_string(),
             metrics,
             set_metrics,
+            flat: self.totals.as_ref().map(|totals| totals.values.clone()).unwrap_or_default(),
             slices: self.slice_value_counts(),
             ignored: self.notes.ignored.clone(),
             notes,
@@ -216,6 +217,12 @@ impl Table {
             notes.push("the examples have weights, and all values are weighted by them".to_owned());
         }
         notes.extend(self.error_row_advice());
+        if self.totals.is_some() {
+            notes.push(
+                "`min` and `max` can also check totals, such as `results.stats.failures`"
+                    .to_owned(),
+            );
+        }
 
         if !has_metrics {
             notes.push(

@@ -35,6 +35,11 @@ impl<'a> Json<'a> {
         self.0.as_ptr().addr() - text.as_ptr().addr()
     }
 
+    /// Returns the value as it is written.
+    pub fn text(self) -> &'a str {
+        self.0
+    }
+
     pub fn is_object(self) -> bool {
         self.0.starts_with('{')
     }

@@ -115,6 +115,7 @@ pub(crate) fn aggregate(
         error_share_max: options.error_rows_max.unwrap_or(DEFAULT_ERROR_SHARE_MAX),
         missing_policy: options.missing,
         notes,
+        totals: None,
         rows,
         derived,
         answer_seeds,

@@ -35,6 +35,9 @@ pub struct Description {
     /// The metrics of the whole set that the predictions allow, such as F1, by name.
     #[serde(default)]
     pub set_metrics: BTreeMap<String, SetMetricDescription>,
+    /// The totals of promptfoo's report, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub flat: BTreeMap<String, f64>,
     /// The text columns, each with its number of distinct values.
     pub slices: BTreeMap<String, usize>,
     /// Unused columns, each with the reason.

@@ -80,6 +80,10 @@ impl Table {
             hasher.feed_predictions(predictions);
         }
 
+        if let Some(totals) = &self.totals {
+            hasher.feed(totals.digest().as_bytes());
+        }
+
         let policies = (
             self.error_row_policy,
             self.error_share_max,

@@ -25,6 +25,16 @@ pub enum Results {
     Flat(FlatMetrics),
 }
 
+impl Results {
+    /// Returns the aggregate numbers, if a check on `metric` reads them instead of rows.
+    pub(crate) fn totals_for(&self, metric: &str) -> Option<&FlatMetrics> {
+        match self {
+            Self::Rows(table) => table.totals_with(metric),
+            Self::Flat(flat) => Some(flat),
+        }
+    }
+}
+
 /// Parses results files, given as pairs of name and contents. Names are relative paths; they
 /// determine the file type and appear in messages. Rows from all files are merged into one table.
 /// If there are rows, flat metrics files are left out with a warning.
@@ -48,11 +58,21 @@ pub struct ResultsReader<'a> {
     /// Each with the name of its task.
     lm_eval_samples: Vec<(String, RawTable)>,
     flat_files: Vec<(String, FlatMetrics)>,
+    reports: Vec<ReportRows>,
     /// Whether the task with these matrix axes wrote more than auxiliary files such as `_SUCCESS`.
     has_results: BTreeMap<Vec<(String, String)>, bool>,
     limit_usage: LimitUsage,
     /// Whether the output of promptfoo, Inspect and pairwise judges is converted, as it is since 0.4.0.
     converts_tools: bool,
+}
+
+/// The rows in a report of promptfoo, whose totals are among the flat files. They are read only if no
+/// other file has rows, because promptfoo may have written the same ones as JSON Lines too.
+#[derive(Debug)]
+struct ReportRows {
+    file: String,
+    axes: Vec<(String, String)>,
+    json: String,
 }
 
 impl<'a> ResultsReader<'a> {
@@ -62,6 +82,7 @@ impl<'a> ResultsReader<'a> {
             tables: Vec::new(),
             lm_eval_samples: Vec::new(),
             flat_files: Vec::new(),
+            reports: Vec::new(),
             has_results: BTreeMap::new(),
             limit_usage: LimitUsage::default(),
             converts_tools: true,
@@ -106,7 +127,14 @@ impl<'a> ResultsReader<'a> {
         };
         match formats::read(&mut source, bytes)? {
             ParsedFile::Auxiliary => return Ok(()),
-            ParsedFile::Flat(flat) => self.flat_files.push((file.to_owned(), flat)),
+            ParsedFile::Flat(flat, rows) => {
+                self.flat_files.push((file.to_owned(), flat));
+                self.reports.extend(rows.map(|json| ReportRows {
+                    file: without_compression_suffix(file).to_owned(),
+                    axes: axes.to_vec(),
+                    json,
+                }));
+            }
             ParsedFile::Rows(mut raw) => {
                 raw.matrix_axes = axes.to_vec();
                 match lm_eval::task_of_file(without_compression_suffix(file)) {
@@ -147,13 +175,35 @@ impl<'a> ResultsReader<'a> {
         let (names, metrics): (Vec<String>, Vec<FlatMetrics>) = self.flat_files.into_iter().unzip();
         let flat_files: Vec<_> = names.iter().map(String::as_str).zip(metrics).collect();
         let Some(first_table) = tables.first_mut() else {
-            return flat::merge(&flat_files).map(Results::Flat);
+            return Ok(with_report_rows(flat::merge(&flat_files)?, self.reports, self.options));
         };
         first_table
             .warnings
             .extend(flat_files.iter().map(|(file, flat)| flat.left_out_warning(file)));
         aggregate(tables, self.options, id_rules).map(Results::Rows)
     }
+}
+
+/// Adds the reports' rows, if there are any. Unreadable rows must not stop a check on the totals.
+fn with_report_rows(
+    mut totals: FlatMetrics,
+    reports: Vec<ReportRows>,
+    options: &ResultsOptions,
+) -> Results {
+    if reports.is_empty() {
+        return Results::Flat(totals);
+    }
+
+    let mut reader = ResultsReader::new(options);
+    let added = reports
+        .into_iter()
+        .try_for_each(|rows| reader.add_file(&rows.file, rows.json.as_bytes(), &rows.axes));
+    match added.and_then(|()| reader.finish()) {
+        Ok(Results::Rows(table)) => return Results::Rows(Table { totals: Some(totals), ..table }),
+        Ok(Results::Flat(_)) => {}
+        Err(error) => totals.warnings.insert(0, format!("promptfoo's rows are left out: {error}")),
+    }
+    Results::Flat(totals)
 }
 
 /// The results files of one task of an evaluation.

@@ -39,7 +39,7 @@ impl FlatMetrics {
         Self { values, not_finite: not_finite.into_keys().collect(), warnings }
     }
 
-    fn numbers(&self) -> impl Iterator<Item = (&str, f64)> {
+    pub(super) fn numbers(&self) -> impl Iterator<Item = (&str, f64)> {
         let finite = self.values.iter().map(|(name, value)| (name.as_str(), *value));
         finite.chain(self.not_finite.iter().map(|name| (name.as_str(), f64::NAN)))
     }

@@ -22,7 +22,8 @@ use super::raw::RawTable;
 /// The contents of one file.
 pub(super) enum ParsedFile {
     Rows(RawTable),
-    Flat(FlatMetrics),
+    /// With the JSON list of rows, if the file is a report of promptfoo.
+    Flat(FlatMetrics, Option<String>),
     /// A file that a tool writes beside the results.
     Auxiliary,
 }
@@ -43,7 +44,7 @@ pub(super) fn read(source: &mut Source<'_>, bytes: &[u8]) -> Result<ParsedFile, 
 
     let report = match (contents.map_err(|error| sink.explain(error))?, sink.flat_metrics.take()) {
         (Contents::Table(report), _) => report,
-        (_, Some(metrics)) => return Ok(ParsedFile::Flat(metrics)),
+        (_, Some(metrics)) => return Ok(ParsedFile::Flat(metrics, sink.report_rows)),
         (Contents::LeftOut(LeftOutReason::Auxiliary), _) => return Ok(ParsedFile::Auxiliary),
         (Contents::LeftOut(LeftOutReason::Empty), _) => {
             return Err(ResultsError::Empty { file: file.to_owned() });

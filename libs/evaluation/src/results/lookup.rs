@@ -2,6 +2,7 @@
 
 use super::categories::Categories;
 use super::columns::CellCounts;
+use super::flat::FlatMetrics;
 use super::roles::Role;
 use super::rows::Column;
 use super::table::{Metric, Origin, Table};
@@ -57,8 +58,20 @@ impl Table {
         matches_by_rule.find(|names| !names.is_empty()).unwrap_or_default()
     }
 
+    /// Returns the totals if one of them has this name. It hides a column of that name.
+    pub(crate) fn totals_with(&self, name: &str) -> Option<&FlatMetrics> {
+        self.totals.as_ref().filter(|totals| totals.numbers().any(|(total, _)| total == name))
+    }
+
     /// Looks up a per-example metric as a check names it, or explains why there is none.
     pub(crate) fn find_metric(&self, name: &str) -> Result<&Metric, String> {
+        if self.totals_with(name).is_some() {
+            return Err(format!(
+                "`{name}` is a total, which allows only `min` and `max`; compare a metric of the rows, \
+                 such as `success`"
+            ));
+        }
+
         let asks_for_accuracy =
             ["correct", "accuracy"].iter().any(|spelling| spelling.eq_ignore_ascii_case(name));
         // Why the derived metric `correct` is absent or meaningless.
@@ -98,6 +111,12 @@ impl Table {
             let reason = CellCounts::of(&self.rows, column).non_numeric_reason(&self.rows, column);
             let ignored = || self.notes.ignored.get(&column.name);
             return reason.or_else(|| Some(format!("the column is ignored: {}", ignored()?)));
+        }
+
+        // Reports that disagree on a total have a warning that names it.
+        let mut warnings = self.totals.iter().flat_map(|totals| &totals.warnings);
+        if let Some(conflict) = warnings.find(|text| text.contains(&format!("`{name}`"))) {
+            return Some(conflict.clone());
         }
 
         if name == win_rate::METRIC {

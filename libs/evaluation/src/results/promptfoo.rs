@@ -1,9 +1,11 @@
-//! Gives the columns of promptfoo's JSON Lines the meanings that they have in promptfoo.
+//! Gives the columns of promptfoo's rows the meanings that they have in promptfoo.
 //!
 //! It writes a row for each test, repeat, and pair of prompt and provider (`promptIdx`). A *named
 //! score* is the result of a test's assertions that share a `metric:`.
 
 use std::collections::BTreeMap;
+
+use runyard_tables::Json;
 
 use super::cell::{Cell, CellKind};
 use super::cell_reader::number_or_nan;
@@ -28,6 +30,13 @@ const FAILED_ASSERTION: f64 = 1.0;
 const UUID_BYTES: usize = 36;
 /// A longer prefix of IDs is replaced by its hash.
 const PREFIX_BYTES_MAX: usize = 128;
+
+/// Returns the list of rows in the report that `promptfoo eval -o results.json` writes.
+pub(super) fn rows_of_report(report: Json<'_>) -> Option<Json<'_>> {
+    let rows = report.at(&["results", "results"])?;
+    let first = rows.items().next()?;
+    SIGNATURE_COLUMNS.into_iter().all(|name| first.at(&[name]).is_some()).then_some(rows)
+}
 
 /// Converts the tables that promptfoo wrote, and leaves the others alone.
 pub(super) fn convert(tables: &mut [RawTable], options: &ResultsOptions) {
@@ -114,12 +123,16 @@ fn identify_examples(raw: &mut RawTable, suite: &str, options: &ResultsOptions) 
     if let Some(repeats) = repeats {
         raw.columns.entry("sample".into()).or_insert(repeats);
     }
+    if has_own_ids && has_several_prompts {
+        append_prompts_to_own_ids(raw, options);
+    }
     if !has_own_ids {
         raw.columns.insert("id".into(), ids);
         // A hash of all variables would not do, because some hold a model's prompt or answers.
         raw.warnings.extend((!options.columns.contains_key("target_hash")).then(|| {
-            "promptfoo's tests are paired by position, so a replaced test goes unnoticed; name the \
-             question's variable in `columns: { target_hash: vars.NAME }`"
+            "promptfoo's tests are paired by position, so an inserted test shifts the others, and \
+             a replaced one goes unnoticed; name a variable that identifies each test with \
+             `id: vars.NAME` under `results`"
                 .to_owned()
         }));
     }
@@ -128,6 +141,23 @@ fn identify_examples(raw: &mut RawTable, suite: &str, options: &ResultsOptions) 
          `by: promptIdx`"
             .to_owned()
     }));
+}
+
+/// Tells apart the rows of several prompts if the user's IDs, such as a variable, name only the test.
+fn append_prompts_to_own_ids(raw: &mut RawTable, options: &ResultsOptions) {
+    let Some(name) = options.id.as_ref().or_else(|| options.columns.get("id")) else { return };
+    let (id, prompt) = (|row| raw.cell(name, row), |row| raw.cell("promptIdx", row).text);
+    let are_prompts_repeats = options.columns.keys().any(|role| role == "sample" || role == "seed");
+    let is_shared = (0..raw.rows).any(|row| id(row) == id(0) && prompt(row) != prompt(0));
+    if are_prompts_repeats || !is_shared || (0..raw.rows).any(|row| id(row).is_blank()) {
+        return;
+    }
+
+    let mut ids = RawColumn::default();
+    for row in 0..raw.rows {
+        ids.push(Cell::new(CellKind::Text, &format!("{}/{}", id(row).text, prompt(row))));
+    }
+    raw.columns.insert(name.clone(), ids);
 }
 
 /// Counts a named score only for the tests that assert it.

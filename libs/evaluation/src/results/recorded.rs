@@ -8,8 +8,8 @@ use super::options::ResultsOptions;
 /// Like [`parse_parts`], for results that a decision record names by `results_digest`.
 ///
 /// Release 0.2.0 counted a `Total` row as an example, told the ID `1.0` from `1`, and read no
-/// partition columns. Up to 0.3.0, the files of promptfoo and Inspect were read like any other. If
-/// only such a reading has the recorded digest, it is returned, so that the decision's
+/// partition columns. Up to 0.3.0, the files of promptfoo and Inspect were read like any other, and
+/// in 0.4.0 promptfoo's `results.json` still was. If only such a reading has the recorded digest, it is returned, so that the decision's
 /// figures can be recomputed.
 pub fn parse_recorded(
     parts: &[ResultsPart<'_>],

@@ -10,6 +10,7 @@ use runyard_types::Digest;
 
 use super::cell::CellKind;
 use super::derive::DerivedPredictions;
+use super::flat::FlatMetrics;
 use super::options::{ErrorRows, Missing};
 use super::predictions::Predictions;
 use super::raw::RawColumn;
@@ -36,6 +37,8 @@ pub struct Table {
     pub(crate) error_share_max: f64,
     pub(crate) missing_policy: Missing,
     pub(crate) notes: TableNotes,
+    /// The flat metrics beside the rows of promptfoo's reports.
+    pub(crate) totals: Option<FlatMetrics>,
     /// The files' rows before aggregation; an example may have several.
     pub(super) rows: Rows,
     pub(super) derived: DerivedPredictions,

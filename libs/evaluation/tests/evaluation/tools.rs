@@ -4,7 +4,9 @@
 mod real;
 
 use runyard_evaluation::gate::{Against, CheckSpec, Side, Verdict};
-use runyard_evaluation::results::{Results, ResultsOptions, Table, parse};
+use runyard_evaluation::results::{
+    Results, ResultsOptions, ResultsPart, Table, parse, parse_recorded,
+};
 use serde_json::{Value, json};
 
 use crate::gate::{gate, judge};
@@ -108,6 +110,55 @@ fn promptfoo_files_and_prompts_get_ids_of_their_own() {
     assert_eq!(table.cells(1)["cluster_id"], "a.jsonl/0");
 }
 
+/// Returns the JSON Lines and the `results.json` of four tests, of which one fails.
+fn promptfoo_files() -> [String; 2] {
+    let rows = [0, 1, 2, 3].map(|i| promptfoo_row(i, 0, u8::from(i == 0), "a"));
+    let list = rows.join(",");
+    [
+        rows.concat(),
+        format!(r#"{{"evalId":"e","results":{{"results":[{list}],"stats":{{"failures":1}}}}}}"#),
+    ]
+}
+
+#[test]
+fn a_promptfoo_report_has_rows_and_keeps_its_totals() {
+    let [lines, report] = promptfoo_files();
+    let rows = table("r.json", &report);
+    assert_eq!(rows.metrics(), table("r.jsonl", &lines).metrics());
+    assert_figure(&rows, "success", 0.75);
+    assert_figure(&rows, "results.stats.failures", 1.0);
+    assert_ne!(rows.digest(), table("r.json", report.replace("failures", "errors")).digest());
+
+    let spec = gate([CheckSpec { margin: Some(1.0), ..check("results.stats.failures") }]);
+    let record = judge(&spec, &side("new", rows.clone()), &Against::Model(side("old", rows)));
+    assert!(record.reasons[0].contains("allows only `min` and `max`"), "{:?}", record.reasons);
+    assert_eq!(record.gated_metrics()[0].value, 1.0);
+}
+
+#[test]
+fn earlier_uses_of_a_promptfoo_report_keep_working() {
+    let [lines, report] = promptfoo_files();
+    let files = [("r.json", report.as_bytes()), ("r.jsonl", lines.as_bytes())];
+    assert_eq!(read(&files, None).expect("readable").digest(), table("r.jsonl", &lines).digest());
+
+    let options = ResultsOptions { id: Some("vars.absent".into()), ..ResultsOptions::default() };
+    let Ok(Results::Flat(totals)) = parse(&files[..1], &options) else { panic!("only totals") };
+    assert!(totals.warnings[0].contains("vars.absent"), "{:?}", totals.warnings);
+
+    let parts = [ResultsPart { files: &files[..1], axes: &[] }];
+    let recorded = parse_recorded(&parts, &ResultsOptions::default(), &totals.digest().to_string());
+    assert!(matches!(recorded, Ok(Results::Flat(flat)) if flat.values == totals.values));
+}
+
+#[test]
+fn the_recommended_id_also_works_with_several_prompts() {
+    let rows = [0, 1].map(|prompt| promptfoo_row(0, prompt, 0, "a")).concat();
+    let rows = rows.replace(r#""testIdx""#, r#""vars":{"q":"why"},"testIdx""#);
+    assert!(table("r.jsonl", &rows).notes().warnings.concat().contains("`id: vars.NAME`"));
+    let named = read(&[("r.jsonl", rows.as_bytes())], Some("vars.q")).expect("readable");
+    assert_eq!(named.ids(), ["why/0", "why/1"]);
+}
+
 #[test]
 fn inspect_figures_match_its_report_and_epochs_are_one_example() {
     let json = include_bytes!("../tools/inspect.json.gz");
@@ -141,6 +192,16 @@ fn unfinished_and_damaged_inspect_logs_are_refused() {
     assert!(refusal("r.json", &log("error")).contains("its status is `error`"));
     assert!(refusal("r.json", &log("success")).contains("no samples"));
     assert!(refusal("r.eval", &INSPECT_ARCHIVE[..9000]).contains("truncated or damaged"));
+
+    let renamed = |new: &[u8]| {
+        let mut bytes = INSPECT_ARCHIVE.to_vec();
+        while let Some(start) = bytes.windows(new.len()).position(|old| old == b"1_epoch_1.json") {
+            bytes[start..start + new.len()].copy_from_slice(new);
+        }
+        bytes
+    };
+    assert!(refusal("r.eval", &renamed(b"_epoch_1/.json")).contains("chunked samples"));
+    assert_eq!(table("r.eval", renamed(b"/_epoch_1.json")).notes().rows, 12);
 
     // The end has the header and the archive's directory.
     for offset in (INSPECT_ARCHIVE.len() - 2000..INSPECT_ARCHIVE.len()).step_by(37) {

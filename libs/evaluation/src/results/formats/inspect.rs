@@ -58,13 +58,24 @@ pub(super) fn read_archive(
     );
 
     for (name, member) in &members {
-        if name.starts_with("samples/") && name.ends_with(".json") {
+        let Some(name) = name.strip_prefix("samples/") else { continue };
+        if is_chunk(name) {
+            return Err(source.error(
+                "the log has chunked samples, which are not supported; use the log that `inspect eval` wrote",
+            ));
+        }
+        if name.ends_with(".json") {
             let bytes = decompress(source, member)?;
             let sample = parse_member(source, &bytes)?;
             table.add_sample(source, sample)?;
         }
     }
     table.finish(source)
+}
+
+/// Returns whether a file lies in a folder `ID_epoch_N`. An ID may have a slash too, as in `HumanEval/0`.
+fn is_chunk(name: &str) -> bool {
+    name.rsplit_once("_epoch_").is_some_and(|(_, rest)| rest.contains('/'))
 }
 
 fn decompress(source: &mut Source<'_>, member: &ZipMember<'_>) -> Result<Vec<u8>, ResultsError> {

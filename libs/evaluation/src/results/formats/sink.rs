@@ -10,6 +10,7 @@ use super::{inspect, metrics};
 use crate::results::cell::{Cell, CellKind};
 use crate::results::error::ResultsError;
 use crate::results::flat::FlatMetrics;
+use crate::results::promptfoo;
 use crate::results::raw::{INDEX_COLUMN, RawColumn, RawTable, check_column_name};
 
 pub(super) struct TableSink<'s, 'a> {
@@ -20,6 +21,8 @@ pub(super) struct TableSink<'s, 'a> {
     pub(super) flat_metrics: Option<FlatMetrics>,
     /// The rows of a JSON file that is a log of Inspect.
     pub(super) inspect_log: Option<RawTable>,
+    /// The JSON list of rows, if the flat metrics are a report of promptfoo.
+    pub(super) report_rows: Option<String>,
     /// Why this sink stopped the read.
     error: Option<ResultsError>,
 }
@@ -38,6 +41,7 @@ impl<'s, 'a> TableSink<'s, 'a> {
             columns: Vec::new(),
             flat_metrics: None,
             inspect_log: None,
+            report_rows: None,
             error: None,
         }
     }
@@ -141,6 +145,9 @@ impl RowSink for TableSink<'_, '_> {
             let table = inspect::read_json(self.source, object);
             self.inspect_log = Some(self.stop_on_error(table)?);
             return Ok(());
+        }
+        if self.source.converts_tools {
+            self.report_rows = promptfoo::rows_of_report(object).map(|rows| rows.text().to_owned());
         }
         self.flat_metrics = Some(self.stop_on_error(metrics::read(self.source, object))?);
         Ok(())

@@ -51,16 +51,20 @@ fn figures_equal_those_of_promptfoo() {
     let dir =
         run_offline(&[&node, &program, "eval", "-c", &config, "-o", "r.jsonl", "-o", "r.json"]);
 
+    let report = table("r.json", contents(dir.path(), "r.json"));
     let table = table("r.jsonl", contents(dir.path(), "r.jsonl"));
     let summary: Value = serde_json::from_slice(&contents(dir.path(), "r.json")).expect("JSON");
     let totals = &summary["results"]["prompts"][0]["metrics"];
     let tests = number(&totals["testPassCount"]) + number(&totals["testFailCount"]);
     assert_eq!((table.len(), tests), (4, 8.0));
+    assert_eq!(report.ids(), table.ids());
+    assert_figure(&report, "results.stats.failures", number(&totals["testFailCount"]));
 
     for (metric, total) in
         [("success", "testPassCount"), ("score", "score"), ("latencyMs", "totalLatencyMs")]
     {
         assert_figure(&table, metric, number(&totals[total]) / tests);
+        assert_figure(&report, metric, number(&totals[total]) / tests);
     }
     for (metric, name) in [
         ("namedScores.agrees", "agrees"),
@@ -69,6 +73,7 @@ fn figures_equal_those_of_promptfoo() {
     ] {
         let weight = number(&totals["namedScoreWeights"][name]);
         assert_figure(&table, metric, number(&totals["namedScores"][name]) / weight);
+        assert_figure(&report, metric, number(&totals["namedScores"][name]) / weight);
     }
 }
 
