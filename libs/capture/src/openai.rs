@@ -10,7 +10,7 @@ mod tests;
 
 use serde_json::{Map, Value};
 
-pub use self::responses::{final_response, uses_server_state};
+pub use self::responses::{final_response, is_responses_path, uses_server_state};
 pub use self::stream::StreamAssembler;
 
 /// The fields that hold what a model has generated. vLLM and llama.cpp add those for reasoning.
@@ -26,7 +26,7 @@ pub struct TokenUsage {
 
 /// Returns whether a request's path asks for a completion, in any of the three APIs.
 pub fn is_completion_path(path: &str) -> bool {
-    path.trim_end_matches('/').ends_with("/completions") || responses::is_responses_path(path)
+    path.trim_end_matches('/').ends_with("/completions") || is_responses_path(path)
 }
 
 /// Returns the token counts in an answer, or those so far in a stream's chunk.

@@ -3,11 +3,12 @@
 use runyard_capture::openai;
 use runyard_capture::record::DropFields;
 use runyard_leader::replay::{AnswerPair, ReplayTally};
+use runyard_tables::Json;
 use serde_json::{Map, Value};
 
-/// Adds a seed to a request for a sampled completion, whose answer would otherwise change even if
-/// the revision has not. Returns `None` for other requests.
-pub(super) fn seeded_request(path: &str, body: &str) -> Option<String> {
+/// Fixes the seed or temperature of a sampled completion, whose answer would otherwise change even
+/// if the revision has not. Returns `None` for other requests.
+pub(super) fn repeatable_request(path: &str, body: &str) -> Option<String> {
     if !openai::is_completion_path(path) {
         return None;
     }
@@ -15,11 +16,17 @@ pub(super) fn seeded_request(path: &str, body: &str) -> Option<String> {
     let request: Map<String, Value> = serde_json::from_str(body).ok()?;
     let is_repeatable = request.get("temperature").and_then(Value::as_f64) == Some(0.0)
         || request.get("seed").is_some_and(Value::is_u64);
+    if is_repeatable {
+        return None;
+    }
 
-    // The text stays as it is, because the order of a schema's keys is part of the prompt.
-    let members = body.trim_end().strip_suffix('}').filter(|_| !is_repeatable)?;
-    let separator = if request.is_empty() { "" } else { "," };
-    Some(format!(r#"{members}{separator}"seed":1}}"#))
+    // The Responses API has no `seed`.
+    let (name, value) =
+        if openai::is_responses_path(path) { ("temperature", 0) } else { ("seed", 1) };
+    // The values stay as they are written, because the order of a schema's keys is part of the prompt.
+    let others = Json::parse(body.trim())?.entries().filter(|(key, _)| key != name);
+    let members = others.map(|(key, value)| format!("{}:{},", Value::from(key), value.text()));
+    Some(format!(r#"{{{}"{name}":{value}}}"#, String::from_iter(members)))
 }
 
 /// Reduces two completions to their content, without IDs, times and token counts.
@@ -103,13 +110,21 @@ mod tests {
     }
 
     #[test]
+    fn a_sampled_response_gets_temperature_zero_instead() {
+        for body in [r#"{"s":{"z":1,"a":2}}"#, r#"{"temperature":0.7,"s":{"z":1,"a":2}}"#] {
+            let request = repeatable_request("/v1/responses", body);
+            assert_eq!(request.as_deref(), Some(r#"{"s":{"z":1,"a":2},"temperature":0}"#));
+        }
+    }
+
+    #[test]
     fn only_a_sampled_completion_gets_a_seed() {
-        let chat = |body| seeded_request("/v1/chat/completions", body);
+        let chat = |body| repeatable_request("/v1/chat/completions", body);
         assert_eq!(chat("{} ").as_deref(), Some(r#"{"seed":1}"#));
         assert_eq!(chat(r#"{"z":1,"a":2}"#).as_deref(), Some(r#"{"z":1,"a":2,"seed":1}"#));
         for body in [r#"{"seed":7}"#, r#"{"temperature":0}"#, "[]"] {
             assert_eq!(chat(body), None);
         }
-        assert_eq!(seeded_request("/predict", "{}"), None);
+        assert_eq!(repeatable_request("/predict", "{}"), None);
     }
 }

@@ -12,7 +12,7 @@ use runyard_transport::task;
 use runyard_types::{DeploymentName, DurationMs, NodeName, ProjectName};
 use tokio::time::{Instant, sleep};
 
-use super::completions::seeded_request;
+use super::completions::repeatable_request;
 use super::requests::CapturedRequests;
 use crate::context::ControllerContext;
 
@@ -163,8 +163,9 @@ impl<'a> ReplaySender<'a> {
         let (old_revision, timeout) = self.old_revision_and_timeout().ok_or(HAS_ENDED)?;
         self.old_revision = old_revision;
 
-        let seeded =
-            self.max_changed_permille.and_then(|_| seeded_request(&request.path, &request.request));
+        let repeatable = self
+            .max_changed_permille
+            .and_then(|_| repeatable_request(&request.path, &request.request));
         let session = ctx.soft_state.session(node).ok_or(DISCONNECTED)?;
         let mut ticket = ctx.check_reports.open();
         let message = to_agent::Message::Replay(ReplayRequest {
@@ -176,7 +177,7 @@ impl<'a> ReplaySender<'a> {
             request_id: request.request_id.clone(),
             method: request.method.clone(),
             path: request.path.clone(),
-            body: seeded.unwrap_or_else(|| request.request.clone()).into(),
+            body: repeatable.unwrap_or_else(|| request.request.clone()).into(),
         });
 
         let exchange = async {

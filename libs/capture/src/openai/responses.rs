@@ -21,7 +21,8 @@ pub fn uses_server_state(path: &str, body: &str) -> bool {
         })
 }
 
-pub(super) fn is_responses_path(path: &str) -> bool {
+/// Returns whether a request's path is that of the Responses API.
+pub fn is_responses_path(path: &str) -> bool {
     // A path such as `/survey/responses` is another API's.
     let path = path.trim_end_matches('/');
     path == "/responses" || path.ends_with("/v1/responses")
