@@ -53,6 +53,7 @@ pub use error::ResultsError;
 pub(crate) use error::{
     format_first_five_ids, quote_cell, quote_cells, replace_control_chars, without_cell_values,
 };
+pub(crate) use files::MetricData;
 pub use files::{Results, ResultsPart, ResultsReader, parse, parse_parts};
 pub use flat::FlatMetrics;
 pub(crate) use grouping::apparent_group_count;

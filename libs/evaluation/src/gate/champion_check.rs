@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use super::champion_record::{ChampionCheck, ChampionMetric};
 use super::comparability::table_of;
 use super::conditions::{condition_spec, evaluate_per_slice};
-use super::default_method::default_estimator;
+use super::default_method::default_estimator_by;
 use super::figures::model_values;
 use super::input::{GateInput, ReleasedResults, Side};
 use super::record::ConditionKind;
@@ -54,7 +54,7 @@ pub(super) fn check_champion(
     let alpha = FALSE_ALARM_RATE / groups.len() as f64;
     let mut tested_groups = Vec::new();
     for checks in &groups {
-        match shared.test_champion(checks[0], alpha) {
+        match shared.test_champion(checks[0], alpha, seeds.has_release_2) {
             Ok(metric) => {
                 record.metrics.push(metric);
                 tested_groups.push(checks);
@@ -134,7 +134,12 @@ impl<'a> SharedResults<'a> {
 
     /// Tests the first seed's model, which is the one that serves. It is paired with itself, so the
     /// variation between seeds does not count.
-    fn test_champion(&self, check: &CheckSpec, alpha: f64) -> Result<ChampionMetric, String> {
+    fn test_champion(
+        &self,
+        check: &CheckSpec,
+        alpha: f64,
+        has_release_2: bool,
+    ) -> Result<ChampionMetric, String> {
         let released = Scores::of(table_of(&self.released[0])?, &check.metric, "release")?;
         let today = Scores::of(table_of(&self.today)?, &check.metric, "champion")?;
         let value = |sample: &ConditionSample| {
@@ -153,7 +158,7 @@ impl<'a> SharedResults<'a> {
             sample => sample.ok(),
         };
         let scores_worse = sample.as_ref().is_some_and(|sample| {
-            let interval = default_estimator(check.stat, sample).interval(alpha);
+            let interval = default_estimator_by(has_release_2, check.stat, sample).interval(alpha);
             if check.goal == Goal::Max { interval.high < 0.0 } else { interval.low > 0.0 }
         });
 

@@ -17,7 +17,7 @@ use super::selection::{Scores, Source};
 use super::siblings::{Recipe, Seeds};
 use super::spec::{BaselineEvaluation, CheckSpec, IfNone, Inconclusive};
 use super::verdict::Verdict;
-use crate::results::{Results, Table};
+use crate::results::{MetricData, Results, Table};
 use crate::set_metrics::lacks_second_class;
 
 /// The `slice` argument for a condition that covers all examples.
@@ -106,8 +106,8 @@ pub(super) fn condition_spec<'a>(
 
 fn evaluate_bound(condition: &ConditionSpec<'_>, recipe: &Recipe<'_>) -> Vec<ConditionRecord> {
     let candidate = recipe.first;
-    match &candidate.results {
-        Ok(Results::Flat(flat)) => {
+    match candidate.results.as_ref().map(|results| results.data_for(&condition.check.metric)) {
+        Ok(MetricData::Flat(flat)) => {
             vec![
                 condition.evaluate_on_aggregates(
                     condition.evaluate_on_aggregate(flat),
@@ -115,7 +115,7 @@ fn evaluate_bound(condition: &ConditionSpec<'_>, recipe: &Recipe<'_>) -> Vec<Con
                 ),
             ]
         }
-        Ok(Results::Rows(table)) => evaluate_per_slice(condition, (table, recipe), None),
+        Ok(MetricData::Rows(table)) => evaluate_per_slice(condition, (table, recipe), None),
         Err(reason) => {
             vec![
                 condition.cannot_test_record(

@@ -43,7 +43,7 @@ impl Correlation {
         sample: &ConditionSample,
     ) -> Option<Self> {
         let (table, baseline) = (evidence.candidate.table, evidence.baseline.as_ref()?.table);
-        if table.clusters.is_some() || baseline.clusters.is_some() {
+        if table.clusters.is_some() || baseline.clusters.is_some() || sample.groups.is_some() {
             return None;
         }
 

@@ -3,7 +3,7 @@
 //! A *cluster* is a group of examples that are not independent. A *slice* holds the examples with
 //! one value in the check's `by` column. An *anchor* is a fixed older model version.
 
-use super::default_method::default_estimator;
+use super::default_method::default_estimator_by;
 use super::estimator::Estimator;
 use super::named_method::named_estimator;
 use super::record::{ConditionKind, ConditionRecord};
@@ -268,7 +268,7 @@ impl ConditionSpec<'_> {
         slice: Option<&str>,
     ) -> Result<ConditionRecord, SampleError> {
         let check = self.check;
-        let default = default_estimator(check.stat, sample);
+        let default = default_estimator_by(self.has_release_2, check.stat, sample);
         let default = self.adapt_to_margin(sample, default);
         let default_verdict = self.verdict(default.interval(self.alpha));
         let estimator = self.estimator(sample, seed, default)?;

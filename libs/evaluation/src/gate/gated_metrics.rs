@@ -11,7 +11,7 @@ use super::record::DecisionRecord;
 use super::sample::ConditionSample;
 use super::selection::{Scores, select_examples};
 use super::spec::{CheckSpec, Goal, Stat};
-use crate::results::Results;
+use crate::results::{MetricData, Results};
 
 /// What the model to be promoted scored on the whole test.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -45,10 +45,10 @@ pub(super) fn measure_candidate(input: &GateInput<'_>) -> Vec<GatedMetric> {
 
 /// Returns the value, and whether it is a proportion.
 fn measure(results: &Results, check: &CheckSpec) -> Option<(f64, bool)> {
-    let table = match results {
-        Results::Rows(table) => table,
-        Results::Flat(_) if check.stat != Stat::Mean => return None,
-        Results::Flat(flat) => return Some((*flat.values.get(&check.metric)?, false)),
+    let table = match results.data_for(&check.metric) {
+        MetricData::Rows(table) => table,
+        MetricData::Flat(_) if check.stat != Stat::Mean => return None,
+        MetricData::Flat(flat) => return Some((*flat.values.get(&check.metric)?, false)),
     };
 
     let scores = Scores::of(table, &check.metric, "candidate").ok()?;

@@ -4,7 +4,7 @@
 //! training seeds.
 
 use super::correlation::Correlation;
-use super::default_method::default_estimator;
+use super::default_method::default_estimator_by;
 use super::evaluate::{ConditionSpec, Evidence, smallest_alpha};
 use super::figures::{POWER, model_values};
 use super::input::Side;
@@ -17,7 +17,7 @@ use super::selection::Selection;
 use super::spec::Goal;
 use super::verdict::Verdict;
 use super::{format, text};
-use crate::results::Results;
+use crate::results::MetricData;
 use crate::stats::{mean_mde, normal_quantile_upper};
 
 impl ConditionSpec<'_> {
@@ -102,12 +102,12 @@ impl ConditionSpec<'_> {
 
         let mut values = vec![first_value];
         for sibling in siblings {
-            let value = match &sibling.results {
-                Ok(Results::Flat(flat)) => {
+            let value = match sibling.results.as_ref().map(|it| it.data_for(&self.check.metric)) {
+                Ok(MetricData::Flat(flat)) => {
                     let record = self.evaluate_on_aggregate(flat);
                     record.estimate.ok_or(record.reason)
                 }
-                Ok(Results::Rows(_)) => {
+                Ok(MetricData::Rows(_)) => {
                     Err("it has per-example rows, and the first seed has none".to_owned())
                 }
                 Err(reason) => Err(reason.clone()),
@@ -136,7 +136,11 @@ impl ConditionSpec<'_> {
         let stat = self.check.stat;
         let seed = self.resampling_seed(evidence, sample.seeds_max().min(PAIRS_MAX), slice);
         let estimator = SeedEstimator::of(stat, sample, |pair| {
-            self.estimator(pair, seed, self.adapt_to_margin(pair, default_estimator(stat, pair)))
+            self.estimator(
+                pair,
+                seed,
+                self.adapt_to_margin(pair, default_estimator_by(self.has_release_2, stat, pair)),
+            )
         })?;
         let estimator = estimator.with_stretched_baseline(self.baseline_factor());
         let condition = self.in_metric_unit(estimator.variation.baseline.map(|it| it.mean))?;
@@ -145,7 +149,7 @@ impl ConditionSpec<'_> {
         record.clusters = sample.layout.clusters.as_ref().map(|(_, count)| *count as u64);
         if self.check.method.is_some() {
             let default = SeedEstimator::of(stat, sample, |pair| {
-                Ok(self.adapt_to_margin(pair, default_estimator(stat, pair)))
+                Ok(self.adapt_to_margin(pair, default_estimator_by(self.has_release_2, stat, pair)))
             })?;
             let default = default.with_stretched_baseline(self.baseline_factor());
             let default_verdict = condition.verdict(default.interval(self.alpha));

@@ -12,7 +12,7 @@ use super::record::{ConditionKind, ConditionRecord};
 use super::siblings::Seeds;
 use super::spec::{CheckSpec, OnFail};
 use super::verdict::Verdict;
-use crate::results::Results;
+use crate::results::MetricData;
 
 /// Passes those `conditions` of `check` that must not stop an unchanged model.
 pub(super) fn pass_unchanged_model(
@@ -59,7 +59,9 @@ pub(super) fn pass_unchanged_model(
 
 /// Returns whether two models have the same examples and labels, and the same value of `metric` on each.
 pub(super) fn scores_alike(first: &Side, second: &Side, metric: &str) -> bool {
-    if let (Ok(Results::Flat(a)), Ok(Results::Flat(b))) = (&first.results, &second.results) {
+    if let (Ok(a), Ok(b)) = (&first.results, &second.results)
+        && let (MetricData::Flat(a), MetricData::Flat(b)) = (a.data_for(metric), b.data_for(metric))
+    {
         return a.values.contains_key(metric) && a.values.get(metric) == b.values.get(metric);
     }
     comparable_tables(first, second, Tolerance::Evaluation)

@@ -25,12 +25,20 @@ pub enum Results {
     Flat(FlatMetrics),
 }
 
+/// The part of the results that a check on one metric reads.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum MetricData<'a> {
+    Rows(&'a Table),
+    Flat(&'a FlatMetrics),
+}
+
 impl Results {
-    /// Returns the aggregate numbers, if a check on `metric` reads them instead of rows.
-    pub(crate) fn totals_for(&self, metric: &str) -> Option<&FlatMetrics> {
+    pub(crate) fn data_for(&self, metric: &str) -> MetricData<'_> {
         match self {
-            Self::Rows(table) => table.totals_with(metric),
-            Self::Flat(flat) => Some(flat),
+            Self::Rows(table) => {
+                table.totals_with(metric).map_or(MetricData::Rows(table), MetricData::Flat)
+            }
+            Self::Flat(flat) => MetricData::Flat(flat),
         }
     }
 }

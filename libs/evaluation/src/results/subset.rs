@@ -43,7 +43,7 @@ impl Table {
             has_error_row: pick(&self.has_error_row, examples),
             dropped: pick(&self.dropped, examples),
             notes: self.notes.clone(),
-            totals: None,
+            totals: self.totals.clone(),
             rows: self.rows.subset(examples),
             derived: self.derived.subset(examples, &answers),
             answer_seeds: pick(&self.answer_seeds, &answers),

@@ -29,7 +29,7 @@ fn pass_rate(change: Change, documents: usize, runs: u32) -> f64 {
             |loss: &[f64]| ratio_of_sums([loss, &tokens], &examples, None).expect("a ratio");
         let (candidate, baseline) = (score(&new), Some(score(&old)));
         let data = SampleData::Set { metric: SetMetric::RatioOfSums, candidate, baseline };
-        let sample = ConditionSample { data, clusters: None, weights: None };
+        let sample = ConditionSample { data, clusters: None, groups: None, weights: None };
         passes += u32::from(default_estimator(Stat::Mean, &sample).interval(ALPHA).high < MARGIN);
     }
     f64::from(passes) / f64::from(runs)

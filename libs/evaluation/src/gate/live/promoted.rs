@@ -7,7 +7,7 @@ use super::classes::tested_classes;
 use super::{LiveEstimate, Measurement};
 use crate::gate::sample::SampleError;
 use crate::gate::spec::{CheckSpec, GateSpec, Goal, OnFail, Stat};
-use crate::results::{Origin, Results, Table};
+use crate::results::{MetricData, Origin, Results, Table};
 use crate::stats::normal_cdf;
 
 /// The margin of a share for which neither `watch` nor the gate has one.
@@ -133,9 +133,9 @@ fn promoted_metric(
         unavailable_reason: None,
     };
 
-    let table = match results {
-        Results::Rows(table) => table,
-        Results::Flat(flat) => {
+    let table = match results.data_for(name) {
+        MetricData::Rows(table) => table,
+        MetricData::Flat(flat) => {
             let estimate = |value| LiveEstimate { value, low: None, high: None, examples: 0 };
             metric.at_promotion = flat.values.get(name).copied().map(estimate);
             let reason = format!("the gate had only a total for `{name}`; {ROWS_REMEDY}");
