@@ -5,6 +5,7 @@ mod compare;
 mod deployments;
 mod fleet;
 mod gate;
+mod gate_media;
 mod home;
 mod hostile_text;
 mod pipelines;

@@ -1,4 +1,4 @@
-// The content of one file: an image, a table, Markdown, a notebook or text.
+// The content of one file: an image, audio, a table, Markdown, a notebook or text.
 
 import { useMemo, useState } from "preact/hooks";
 import { apiUrl, getJson, send, useQuery } from "../api";
@@ -13,7 +13,7 @@ import { parseNotebook } from "./notebookCells";
 
 const TEXT_BYTES_MAX = 256_000;
 const MARKDOWN_BYTES_MAX = 64_000;
-const IMAGE_BYTES_MAX = 32_000_000;
+export const IMAGE_BYTES_MAX = 32_000_000;
 /** A notebook is one JSON document, so it is read whole or not at all. */
 const NOTEBOOK_BYTES_MAX = 20_000_000;
 /** Bounds the elements of a table. */
@@ -56,6 +56,7 @@ export function FilePreview({ file }: { file: StoredFile }) {
         {file.bytes === 0 ? <EmptyState title="This file is empty" />
           : shown === "binary" ? <NoPreview reason="This is a binary file." />
           : shown === "image" ? <ImagePreview file={file} />
+          : shown === "audio" ? <AudioPreview file={file} />
           : shown === "table" ? <TablePreview file={file} />
           : shown === "notebook" ? <NotebookPreview file={file} />
           : <TextPreview file={file} isMarkdown={shown === "markdown"} />}
@@ -73,6 +74,12 @@ function ImagePreview({ file }: { file: StoredFile }) {
   if (file.bytes > IMAGE_BYTES_MAX) return <NoPreview reason={`This image is larger than ${formatBytes(IMAGE_BYTES_MAX)}.`} />;
   if (hasFailed) return <NoPreview reason="This file could not be loaded as a PNG, JPEG, GIF or WebP image." />;
   return <div class="file-image"><img src={fileUrl(file)} alt={file.name} onError={() => setFailed(true)} /></div>;
+}
+
+function AudioPreview({ file }: { file: StoredFile }) {
+  const [hasFailed, setFailed] = useState(false);
+  if (hasFailed) return <NoPreview reason="This file could not be loaded as audio." />;
+  return <div class="file-image"><audio controls preload="metadata" src={fileUrl(file)} aria-label={file.name} onError={() => setFailed(true)} /></div>;
 }
 
 function imagesBeside({ source, directory }: StoredFile): ImageUrl {

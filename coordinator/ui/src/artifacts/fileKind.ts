@@ -1,13 +1,14 @@
 // Chooses how to preview a file.
 
-export type FileKind = "image" | "table" | "markdown" | "notebook" | "text" | "binary";
+export type FileKind = "image" | "audio" | "table" | "markdown" | "notebook" | "text" | "binary";
 
 const EXTENSIONS: [FileKind, RegExp][] = [
   ["image", /\.(png|jpe?g|gif|webp)$/i],
+  ["audio", /\.(wav|mp3|flac|ogg|opus|m4a)$/i],
   ["table", /\.(csv|tsv|jsonl|ndjson|parquet|pq|arrow|feather)(\.(gz|gzip|zst))?$/i],
   ["markdown", /\.(md|markdown)$/i],
   ["notebook", /\.ipynb$/i],
-  ["binary", /\.(pt|pth|ckpt|bin|safetensors|onnx|gguf|h5|keras|pb|pkl|pickle|joblib|skops|np[yz]|zip|tar|t?gz|zst|pdf|wav|mp[34])$|^events\.out\.tfevents\./i],
+  ["binary", /\.(pt|pth|ckpt|bin|safetensors|onnx|gguf|h5|keras|pb|pkl|pickle|joblib|skops|np[yz]|zip|tar|t?gz|zst|pdf|mp4)$|^events\.out\.tfevents\./i],
 ];
 
 /** Returns the kind that a name suggests. An unknown file counts as text until `decodeText` has seen it. */

@@ -4,7 +4,7 @@ import { Card, Chip, StateBadge, toneOf } from "../../components";
 import { plural } from "../../format";
 import { hrefWith, useParam } from "../../router";
 import { intervalAxis, type IntervalAxis } from "./axis";
-import { evidence, formatEstimate, formatExact, formatInterval, formatValue, methods, remark, seedFigures } from "./figures";
+import { assumedGoal, evidence, formatEstimate, formatExact, formatInterval, formatValue, methods, remark, seedFigures } from "./figures";
 import { boundName, IntervalPlot, PlotHeading, PlotTicks } from "./IntervalPlot";
 import {
   baselineLabel, baselineRole, conditionGroups, isComparison, lowerWins, measureName, sliceColumn,
@@ -23,7 +23,7 @@ export function CheckCard({ record, check }: { record: DecisionRecord; check: Ch
     <>
       {check.name}
       <span class="muted check-measure">
-        {[measure !== check.name && measure, directions.size === 1 && `${[...directions].join()} is better`].filter(Boolean).join(", ")}
+        {[measure !== check.name && measure, directions.size === 1 && !check.is_goal_assumed && `${[...directions].join()} is better`].filter(Boolean).join(", ")}
       </span>
     </>
   );
@@ -58,7 +58,7 @@ function BoundPlot({ record, check, group }: { record: DecisionRecord; check: Ch
           <span>{group[0].slice !== null && sliceColumn(record, check)}</span>
           <span class="truncate">{isDifference ? `${baseline} → candidate` : "Candidate"}</span>
           <PlotHeading axis={axis} condition={measured} />
-          <span>{isDifference && "Difference and "}{hasOneLevel && `${formatExact(measured.level, true, false)} `}interval</span>
+          <span>{isDifference && "Difference and "}{hasOneLevel && `${formatExact(measured.level, true, false)} `}{measured.checklist ? "Checklist" : "interval"}</span>
         </div>
       )}
       {shown.map((it) => <ConditionRow key={it.slice} id={`${id}/${it.slice ?? ""}`} condition={it} axis={axis} />)}
@@ -67,6 +67,7 @@ function BoundPlot({ record, check, group }: { record: DecisionRecord; check: Ch
           <PlotTicks axis={axis} isShare={measured.is_share} isDifference={isDifference} />
         </div>
       )}
+      {isDifference && check.is_goal_assumed && <p class="condition-detail warn">Note: {assumedGoal(check)}; set <code>goal</code></p>}
       {measured?.slice === null && <Remark condition={measured} />}
       {measured?.slice === null && <Evidence condition={measured} shownCount={record.candidate.examples} />}
       {group.length > SLICES_SHOWN && (

@@ -1,10 +1,12 @@
 // The examples that got worse and better, and the slices that lost most.
 
+import { useRef } from "preact/hooks";
 import { getJson, useQuery, type GateView } from "../../api";
 import { Card, CliCommand, DataTable, EmptyState, ErrorBox, Loading, Notice, Segmented, type Column } from "../../components";
 import { formatCount, plural } from "../../format";
-import { useParam } from "../../router";
-import { cellsOf, exampleColumns, recordedDiff, type ChangedExample, type GateDiff } from "./changes";
+import { setParams, useParam } from "../../router";
+import { cellsOf, exampleColumns, fileColumns, recordedDiff, type ChangedExample, type GateDiff } from "./changes";
+import { ExampleMedia } from "./ExampleMedia";
 import { formatDifference, formatScores, formatValue } from "./figures";
 import { checksByImportance, type ChangeCounts, type DecisionRecord, type SliceChange } from "./record";
 
@@ -14,16 +16,31 @@ const EXAMPLES_SHOWN = 10;
 const SLICES_SHOWN = 8;
 
 export function ChangedExamples({ gate, record }: { gate: GateView; record: DecisionRecord }) {
-  const [chosenCheck, setCheck] = useParam("check");
+  const [chosenCheck] = useParam("check");
+  const [chosenScore] = useParam("score");
+  const [goal] = useParam("goal");
   const [against, setAgainst] = useParam("against", record.champion ? "champion" : "anchor");
   const isAnchor = against === "anchor";
-  const params = { check: chosenCheck || undefined, anchor: isAnchor || undefined, limit: EXAMPLES_LOADED };
+  const params = { check: chosenCheck || undefined, score: chosenScore || undefined, goal: goal || undefined, anchor: isAnchor || undefined, limit: EXAMPLES_LOADED };
   const query = useQuery(["gate-diff", gate.record, params], (signal) => getJson<GateDiff>(`gate-diff/${gate.task}`, params, signal), { intervalMs: 0 });
   const names = checksByImportance(record).map((it) => it.name);
-  const recorded = isAnchor ? undefined : (chosenCheck ? [chosenCheck] : names).map((name) => recordedDiff(record, name)).find(Boolean);
+  const recorded = isAnchor || chosenScore ? undefined : (chosenCheck ? [chosenCheck] : names).map((name) => recordedDiff(record, name)).find(Boolean);
   const diff = query.data ?? (query.error && recorded);
   const baseline = (isAnchor ? record.anchor : record.champion)?.label ?? against;
-  const cli = ["gate", "diff", gate.task, ...(chosenCheck ? ["--check", chosenCheck] : []), ...(isAnchor ? ["--anchor"] : [])];
+
+  // The menu keeps its columns while another choice loads or fails.
+  const scores = useRef<string[]>([]);
+  scores.current = diff?.scores ?? scores.current;
+  // Without a choice, the coordinator takes a column if no check has a score per example.
+  const isOfCheck = !diff || record.checks.some((it) => it.name === diff.check && it.metric === diff.metric);
+  const score = chosenScore || (isOfCheck ? "" : diff.score);
+  const columns = scores.current.filter((name) => name === score || !record.checks.some((it) => it.metric === name));
+  const choose = (choice: string) => {
+    const [kind = "", name] = choice.split(/=(.*)/s);
+    setParams({ check: undefined, score: undefined, goal: undefined, [kind]: name });
+  };
+  const ranking = score ? [`--score=${score}`, ...(goal ? [`--goal=${goal}`] : [])] : chosenCheck ? ["--check", chosenCheck] : [];
+  const cli = ["gate", "diff", gate.task, ...ranking, ...(isAnchor ? ["--anchor"] : [])];
   return (
     <>
       <div class="row gate-section">
@@ -31,10 +48,19 @@ export function ChangedExamples({ gate, record }: { gate: GateView; record: Deci
         {record.champion && record.anchor && (
           <Segmented label="Baseline" options={[["champion", "Champion"], ["anchor", "Anchor"]]} value={against} onChange={setAgainst} />
         )}
-        {names.length > 1 && (
-          <select aria-label="Check" value={chosenCheck || diff?.check} onChange={(event) => setCheck(event.currentTarget.value)}>
-            {names.map((name) => <option key={name} value={name}>{name}</option>)}
+        {names.length + columns.length > 1 && (
+          <select aria-label="Rank by" value={score ? `score=${score}` : `check=${chosenCheck || diff?.check}`} onChange={(event) => choose(event.currentTarget.value)}>
+            <optgroup label="Checks">{names.map((name) => <option key={name} value={`check=${name}`}>{name}</option>)}</optgroup>
+            {columns.length > 0 && <optgroup label="Columns">{columns.map((name) => <option key={name} value={`score=${name}`}>{name}</option>)}</optgroup>}
           </select>
+        )}
+        {score && (
+          <Segmented
+            label="Direction"
+            options={[["max", "Higher is better"], ["min", "Lower is better"]]}
+            value={diff?.goal ?? goal}
+            onChange={(next) => setParams({ score, goal: next })}
+          />
         )}
         <CliCommand args={cli} />
       </div>
@@ -75,15 +101,27 @@ function ExampleTable({ diff, baseline }: { diff: GateDiff; baseline: string }) 
   const shown = extent === "all" ? examples : examples.slice(0, EXAMPLES_SHOWN);
   const total = change === "better" ? diff.counts.better : diff.counts.worse;
   const scores = (it: ChangedExample) => formatScores(it.baseline.score, it.candidate.score);
-  const columns: Column<ChangedExample>[] = [
-    { key: "id", title: "Example", render: (it) => <div class="example-text mono">{it.id}</div> },
-    ...exampleColumns(examples, diff.score).map((name) => ({
-      key: `column ${name}`,
-      title: <div class="example-text">{name}</div>,
-      render: (it: ChangedExample) => <ChangedCell cells={cellsOf(it, name)} />,
-    })),
+  const files = fileColumns(examples);
+  const media = files.filter((it) => it.missing === undefined);
+  const texts = exampleColumns(examples, diff.score).filter((name) => !media.some((it) => it.name === name));
+  const textColumns = texts.map((name) => ({
+    key: `column ${name}`,
+    title: <div class="example-text">{name}</div>,
+    render: (it: ChangedExample) => <ChangedCell cells={cellsOf(it, name)} />,
+  }));
+  const mediaColumns = media.map((column) => ({
+    key: `file ${column.name}`,
+    title: <div class="example-text">{column.name}</div>,
+    render: (it: ChangedExample) => <ExampleMedia example={it} column={column} baseline={baseline} />,
+  }));
+  const scoreColumns: Column<ChangedExample>[] = [
     { key: "baseline", title: baseline, numeric: true, class: "muted", render: (it) => scores(it)[0] },
     { key: "candidate", title: "Candidate", numeric: true, render: (it) => <b class={it.change === "worse" ? "bad" : "good"}>{scores(it)[1]}</b> },
+  ];
+  const columns: Column<ChangedExample>[] = [
+    { key: "id", title: "Example", render: (it) => <div class="example-text mono">{it.id}</div> },
+    // Files are wide, and would push the scores out of view.
+    ...(media.length > 0 ? [...scoreColumns, ...mediaColumns, ...textColumns] : [...textColumns, ...scoreColumns]),
   ];
   const title = (
     <>
@@ -104,6 +142,7 @@ function ExampleTable({ diff, baseline }: { diff: GateDiff; baseline: string }) 
         rowKey={(it) => examples.indexOf(it)}
         empty={<EmptyState title={total === 0 ? `No example got ${change}` : "These examples are no longer available"} />}
       />
+      {files.map(({ name, missing }) => missing && <div key={name} class="table-foot">No preview for {name}: {missing}</div>)}
       {total > EXAMPLES_SHOWN && examples.length > 0 && (
         <div class="table-foot">
           The {formatCount(shown.length)} largest of {plural(total, "change")}

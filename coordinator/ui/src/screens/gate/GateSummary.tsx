@@ -3,7 +3,7 @@ import { Loaded, StateIcon, toneOf } from "../../components";
 import { plural } from "../../format";
 import { links } from "../../router";
 import { intervalAxis } from "./axis";
-import { formatEstimate } from "./figures";
+import { assumedGoal, formatEstimate } from "./figures";
 import { boundName, IntervalPlot } from "./IntervalPlot";
 import { checksByImportance, conditionsByImportance, parseRecord, type CheckRecord, type DecisionRecord } from "./record";
 import { VerdictBanner } from "./Verdict";
@@ -58,7 +58,10 @@ function CheckSummary({ check }: { check: CheckRecord }) {
       {!condition || condition.estimate === null ? <span class="truncate muted check-summary-reason">{condition?.reason ?? "skipped: no champion yet"}</span> : (
         <>
           <IntervalPlot axis={intervalAxis([condition], check.goal)} condition={condition} />
-          <span class="number"><b>{formatEstimate(condition.estimate, condition)}</b> <span class="muted small nowrap">{boundName(condition)}</span></span>
+          <span class="number">
+            <b>{formatEstimate(condition.estimate, condition)}</b> <span class="muted small nowrap">{boundName(condition)}</span>
+            {check.is_goal_assumed && <div class="warn small">{assumedGoal(check)}</div>}
+          </span>
         </>
       )}
     </div>

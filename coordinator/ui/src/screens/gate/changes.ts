@@ -3,10 +3,21 @@
 import { entryOf } from "../../format";
 import type { ChangeCounts, DecisionRecord, Goal, SliceChange } from "./record";
 
+/** An image or audio file that a cell names. Files with the same content have the same `source`. */
+export interface ExampleFile {
+  path: string;
+  source?: string;
+  bytes?: number;
+  /** Why there is no `source`. */
+  missing?: string;
+}
+
 interface ScoredExample {
   /** Null if the model gave no answer. */
   score: number | null;
   columns: Record<string, string>;
+  /** By column, which may be that of the ID. */
+  files?: Record<string, ExampleFile>;
 }
 
 export interface ChangedExample {
@@ -24,6 +35,8 @@ export interface GateDiff {
   score: string;
   goal: Goal;
   is_share?: boolean;
+  /** The scores in which the models differ. */
+  scores?: string[];
   counts: ChangeCounts;
   items: ChangedExample[];
   slices: SliceChange[];
@@ -51,4 +64,29 @@ export function exampleColumns(examples: ChangedExample[], score: string): strin
   const names = new Set(examples.flatMap((it) => [...Object.keys(it.baseline.columns), ...Object.keys(it.candidate.columns)]));
   const differs = (name: string) => Number(examples.some((it) => new Set(cellsOf(it, name)).size > 1));
   return [...names].filter((name) => name !== score).sort((a, b) => differs(a) - differs(b));
+}
+
+/** Returns the baseline's and the candidate's file in a column. */
+export function filesOf({ baseline, candidate }: ChangedExample, column: string): [ExampleFile | undefined, ExampleFile | undefined] {
+  return [entryOf(baseline.files ?? {}, column), entryOf(candidate.files ?? {}, column)];
+}
+
+export interface FileColumn {
+  name: string;
+  /** Whether both models have the same files, such as the inputs. */
+  isShared: boolean;
+  /** Why none of its files can be shown. */
+  missing: string | undefined;
+}
+
+/** Lists the columns that name files, the shared ones first. */
+export function fileColumns(examples: ChangedExample[]): FileColumn[] {
+  const names = new Set(examples.flatMap((it) => Object.keys({ ...it.baseline.files, ...it.candidate.files })));
+  const columns = [...names].map((name) => {
+    const pairs = examples.map((it) => filesOf(it, name));
+    const files = pairs.flat().filter((file) => file !== undefined);
+    const isShared = pairs.every(([before, after]) => before?.source === after?.source);
+    return { name, isShared, missing: files.some((file) => file.source) ? undefined : files.at(-1)?.missing };
+  });
+  return columns.sort((a, b) => Number(b.isShared) - Number(a.isShared));
 }

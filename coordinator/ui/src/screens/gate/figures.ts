@@ -1,7 +1,7 @@
 // Formats a gate's numbers as the CLI does: shares as percentages or points, others with four digits.
 
-import { plural } from "../../format";
-import { baselineRole, type ConditionRecord, isComparison } from "./record";
+import { formatCount, plural } from "../../format";
+import { baselineRole, type CheckRecord, type ConditionRecord, isComparison } from "./record";
 
 function plain(value: number): string {
   const size = Math.abs(value);
@@ -44,11 +44,13 @@ export function formatExact(value: number, isShare: boolean, isDifference: boole
   return isShare ? digits + (isDifference ? " pt" : "%") : digits;
 }
 
-export function formatBound({ bound, is_share, kind }: ConditionRecord): string {
+export function formatBound({ bound, is_share, kind, relative_margin }: ConditionRecord): string {
+  if (relative_margin !== undefined) return `${formatExact(relative_margin, true, false)} relative`;
   return formatExact(bound, is_share, isComparison(kind));
 }
 
 export function formatInterval(condition: ConditionRecord): string {
+  if (condition.checklist) return `${formatCount(condition.checklist[0])} of ${formatCount(condition.checklist[1])} examples pass`;
   const [low, high] = [condition.low, condition.high].map((end) =>
     end === null ? "" : formatEstimate(end, condition),
   );
@@ -56,6 +58,11 @@ export function formatInterval(condition: ConditionRecord): string {
   if (low) return `${low} or more`;
   if (high) return `${high} or less`;
   return condition.method === null ? "no interval" : "unbounded";
+}
+
+/** Returns the caveat of a check whose direction is only assumed, or an empty text. */
+export function assumedGoal({ is_goal_assumed, goal }: CheckRecord): string {
+  return is_goal_assumed ? `assuming that ${goal === "min" ? "lower" : "higher"} is better` : "";
 }
 
 /** Formats two scores of one example, with all digits if rounding would hide their difference. */

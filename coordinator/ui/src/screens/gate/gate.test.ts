@@ -4,7 +4,7 @@ import { test } from "node:test";
 import { aliasMoves, gateScores } from "../models/scores";
 import type { Event, GateView } from "../../api/types";
 import { intervalAxis } from "./axis";
-import { exampleColumns, recordedDiff } from "./changes";
+import { exampleColumns, fileColumns, recordedDiff } from "./changes";
 import { evidence, formatInterval, formatScores, methods, remark, seedFigures } from "./figures";
 import { gateWarnings } from "./notes";
 import { describeOutcome } from "./outcome";
@@ -37,6 +37,9 @@ const LATENCY = { metric: "latency_ms", stat: "p95", goal: "min" } as const;
 test("the sentence gives the direction and the bound of every kind of condition", () => {
   const cases: [Partial<ConditionRecord>, Partial<CheckRecord>, string][] = [
     [{ estimate: 0.031 }, {}, "passes: its accuracy is 3.10 pt higher than that of pets@1."],
+    [{ estimate: 0.031 }, { is_goal_assumed: true }, "passes: its accuracy is 3.10 pt higher than that of pets@1, assuming that higher is better."],
+    [{ estimate: -0.01, relative_margin: 0.05 }, {}, "passes: its accuracy is 1.00 pt lower than that of pets@1, within the margin of 5% relative."],
+    [{ kind: "min", verdict: "fail", checklist: [19, 20] }, {}, "fails: 19 of 20 examples pass main, and all must."],
     [{ estimate: 0.031 }, { metric: "correct" }, "passes: its accuracy is 3.10 pt higher than that of pets@1."],
     [{ estimate: -0.004 }, {}, "passes: its accuracy is 0.40 pt lower than that of pets@1, within the margin of 2 pt."],
     [{ verdict: "fail", estimate: -0.5, slice: "south" }, {}, "fails: its accuracy for clinic = south is 50.00 pt lower than that of pets@1, and the margin allows only 2 pt."],
@@ -162,4 +165,16 @@ test("method codes are apart from the evidence and the seeds", () => {
 test("a champion that could not be evaluated joins the coordinator's warnings", () => {
   const warnings = gateWarnings({ warnings: ["rolled back"] } as GateView, record([], { champion_broken: "exit status 1", anchor_broken: null }));
   assert.deepEqual(warnings, ["rolled back", "The champion could not be evaluated: exit status 1"]);
+});
+
+test("a file column is shared only if both models have the same content", () => {
+  const [one, two, gone] = [{ path: "a.png", source: "1" }, { path: "a.png", source: "2" }, { path: "a.png", missing: "expired" }];
+  const baseline = { score: 1, columns: {}, files: { mask: one, half: gone, input: one, none: gone } };
+  const candidate = { score: 0, columns: {}, files: { mask: two, half: two, input: one, none: gone } };
+  assert.deepEqual(fileColumns([{ id: "a", change: "worse", baseline, candidate }]), [
+    { name: "input", isShared: true, missing: undefined },
+    { name: "none", isShared: true, missing: "expired" },
+    { name: "mask", isShared: false, missing: undefined },
+    { name: "half", isShared: false, missing: undefined },
+  ]);
 });

@@ -34,6 +34,10 @@ export interface ConditionRecord {
   seeds?: { candidate: number[]; baseline: number[]; first: { is_met: boolean; estimate: number } | null };
   /** Whether a margin compares with another stage of the run, and not with a champion. */
   is_against_stage?: boolean;
+  /** The margin as a share of the baseline's value. `bound` is then that much of it. */
+  relative_margin?: number;
+  /** How many examples meet a bound that all must meet, and their total. */
+  checklist?: [number, number];
   reason: string;
 }
 
@@ -43,6 +47,8 @@ export interface CheckRecord {
   /** `mean`, a quantile such as `p95`, or `set` for a metric of the whole set. */
   stat: string;
   goal: Goal;
+  /** Whether neither the file nor the metric's name gave the goal. */
+  is_goal_assumed?: boolean;
   on_fail: "reject" | "warn";
   /** Null if the check was skipped for lack of a champion. */
   verdict: Verdict | null;

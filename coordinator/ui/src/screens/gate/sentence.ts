@@ -1,6 +1,6 @@
 // States a gate's verdict in one sentence.
 
-import { formatBound, formatSize, formatValue, metricName } from "./figures";
+import { assumedGoal, formatBound, formatInterval, formatSize, formatValue, metricName } from "./figures";
 import {
   baselineLabel,
   championConcerns,
@@ -48,6 +48,7 @@ function explain(record: DecisionRecord, check: CheckRecord, condition: Conditio
   }
   // `correct` is the usual name of a column of 0 and 1, and is not a noun.
   const measure = metricName(measureName(check), condition.is_share);
+  if (condition.checklist) return `${formatInterval(condition)} ${check.name}${slice}${verdict === "pass" ? "" : ", and all must"}`;
   const subject = `its ${measure}${slice}`;
   const isLowerBetter = lowerWins(kind, check.goal);
   const worst = isLowerBetter ? condition.high : condition.low;
@@ -57,7 +58,8 @@ function explain(record: DecisionRecord, check: CheckRecord, condition: Conditio
   const claim = isComparison(kind)
     ? comparison(condition, shown, baselineLabel(record, kind), isLowerBetter)
     : absolute(condition, shown);
-  return `${subject} ${claim}`;
+  const caveat = isComparison(kind) ? assumedGoal(check) : "";
+  return `${subject} ${claim}${caveat && `, ${caveat}`}`;
 }
 
 function absolute(condition: ConditionRecord, shown: number): string {

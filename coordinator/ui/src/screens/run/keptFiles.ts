@@ -20,6 +20,7 @@ const KINDS: Record<string, KeptKind> = {
   checkpoint: { label: "checkpoint", flag: "--checkpoint" },
   changes: { label: "changed files", explanation: "These are the files that were created or changed in the shell." },
   wandb: { label: "W&B runs", explanation: "Download these offline runs to upload them with `wandb sync`.", flag: "--wandb" },
+  tensorboard: { label: "TensorBoard files", explanation: "Download these files to see their images and audio with `tensorboard --logdir`.", flag: "--tensorboard" },
   logged_model: { label: "logged model", flag: "--logged-models" },
 };
 
