@@ -33,7 +33,11 @@ fn models(label: &str, percents: &[f64]) -> Vec<Side> {
     percents.iter().enumerate().map(model).collect()
 }
 
-fn judge_seeds(spec: &GateSpec, candidate: &[Side], champion: &[Side]) -> DecisionRecord {
+pub(crate) fn judge_seeds(
+    spec: &GateSpec,
+    candidate: &[Side],
+    champion: &[Side],
+) -> DecisionRecord {
     let siblings = Siblings {
         candidate: candidate[1..].to_vec(),
         champion: champion.iter().skip(1).cloned().collect(),

@@ -302,3 +302,22 @@ fn messages_for_the_forge_quote_no_cells() {
         assert!(!posted.contains("secret"), "{posted}");
     }
 }
+
+#[test]
+fn assumed_direction_stands_beside_the_figure_in_every_report() {
+    let [candidate, champion] = [("new", 900), ("old", 200)]
+        .map(|(label, ms)| side(label, &numbers(40, |i| (ms + i) as f64)));
+    let champion = Against::Model(champion);
+    for is_goal_assumed in [true, false] {
+        let check = CheckSpec { goal: Goal::Max, is_goal_assumed, margin: Some(50.0), ..latency() };
+        let record = judge(&gate([check]), &candidate, &champion);
+        for report in [record.render_text(), record.render_markdown(), record.summary()] {
+            let says_so = |line: &str| {
+                line.contains("+700") && line.contains("assuming that higher is better")
+            };
+            assert_eq!(report.lines().any(says_so), is_goal_assumed, "{report}");
+        }
+        assert!(!record.spec.checks[0].is_goal_assumed, "older clients could not read the spec");
+        assert_eq!(record.recompute(&candidate, &champion, &Against::Nothing), Ok(record));
+    }
+}
