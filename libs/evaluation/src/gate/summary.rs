@@ -50,7 +50,12 @@ impl DecisionRecord {
                     first_line(reason, NOTE_CHARS_MAX)
                 )
             });
-        let notes = self.margin_advice().into_iter().chain(unchecked).chain(notes);
+        let notes = self
+            .correlation_sentence()
+            .into_iter()
+            .chain(self.margin_advice())
+            .chain(unchecked)
+            .chain(notes);
 
         let lines = cause.into_iter().chain(checks.into_iter().map(check_line)).chain(notes);
         let mut lines = Vec::from_iter(lines.map(|line| escape_controls(&line)));

@@ -128,7 +128,12 @@ fn equal_counts_still_allow_for_a_large_unseen_error() {
 
 #[test]
 fn correlated_differences_are_noted_until_the_results_name_clusters() {
-    let is_noted = |record: DecisionRecord| record.render_text().contains("are correlated");
+    let is_noted = |record: DecisionRecord| {
+        let [summary, report] =
+            [record.summary(), record.render_text()].map(|text| text.contains("are correlated"));
+        assert_eq!(summary, report);
+        report
+    };
     for metric in ["mae", "rmse", "sum(absolute_error) / sum(sales)"] {
         assert_eq!(judge_forecasts(metric, "store", f64::from).map(is_noted), [true, false]);
         assert_eq!(judge_forecasts(metric, "cluster_id", f64::from).map(is_noted), [false; 2]);
