@@ -2,8 +2,7 @@
 
 use runyard_harness::{Cluster, write_files};
 
-use super::WebUi;
-use crate::BINARY;
+use super::{BINARY, WebUi};
 
 const PIPELINE: &str = r#"version: 3
 name: masks
