@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use runyard_types::{KnownMetric, SetMetric};
 
+use crate::gate::detectable_difference;
 use crate::results::{
     ASSUMED_DISCORDANCE, ColumnDescription, Description, ErrorRows, Origin, POWER, PairDescription,
     SIGNIFICANCE_LEVEL, SetMetricDescription, Table, apparent_group_count, format_first_five_ids,
@@ -26,10 +27,19 @@ impl Table {
             .keys()
             .map(|name| (name.clone(), self.describe_metric(name, other, pair.as_ref())))
             .collect();
-        let set_metrics = self.describe_set_metrics();
-        let has_metrics = !self.metrics.is_empty() || !set_metrics.is_empty();
+        let mut set_metrics = self.describe_set_metrics();
+        let has_metrics =
+            !self.metrics.is_empty() || !set_metrics.is_empty() || !self.grouped_metrics.is_empty();
         let mut notes = self.advice(has_metrics, pair.as_ref());
         notes.extend(other.and_then(|other| self.check_row_order(other).err()));
+        for name in self.grouped_metrics.keys() {
+            set_metrics.remove(name);
+            let description = self.describe_grouped_metric(name, other, &mut notes);
+            set_metrics.extend(description.map(|description| (name.clone(), description)));
+        }
+        // Settings such as a learning rate repeat too, so one note is enough.
+        let mut names = self.grouped_metrics.keys().chain(self.metrics.keys());
+        notes.extend(names.find_map(|name| self.no_spread_note(name)));
 
         Description {
             examples: self.len(),
@@ -144,10 +154,32 @@ impl Table {
             let score = set_metrics::score(&metric, predictions, &examples, weights.as_deref());
             let value = score.ok().map(|score| score.value).filter(|value| value.is_finite())?;
             let missing = covered_examples.len() - examples.len();
-            Some((name.to_owned(), SetMetricDescription { value, missing }))
+            Some((
+                name.to_owned(),
+                SetMetricDescription { value, missing, groups: None, detectable: None },
+            ))
         };
 
         set_metrics::applicable_names(predictions).into_iter().filter_map(describe).collect()
+    }
+
+    /// Adds to `notes` why a gate could not test the metric, or compare it with `other`.
+    fn describe_grouped_metric(
+        &self,
+        name: &str,
+        other: Option<&Table>,
+        notes: &mut Vec<String>,
+    ) -> Option<SetMetricDescription> {
+        let metric = self.grouped_metric(name)?.map_err(|reason| notes.push(reason)).ok()?;
+        let detectable = other.filter(|other| other.ids == self.ids).and_then(|other| {
+            detectable_difference(self, other, name).unwrap_or_else(|reason| {
+                notes.push(format!("a gate cannot compare `{name}`: {reason}"));
+                None
+            })
+        });
+
+        let groups = Some(metric.groups.names.len());
+        Some(SetMetricDescription { value: metric.values().whole, missing: 0, groups, detectable })
     }
 
     fn describe_pair(&self, other: &Table) -> PairDescription {

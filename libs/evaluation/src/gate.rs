@@ -28,6 +28,7 @@ mod format;
 mod gated_metrics;
 mod identical;
 mod input;
+mod jackknife;
 mod live;
 mod markdown;
 mod named_method;
@@ -70,6 +71,7 @@ pub use diff_slices::{SliceChange, find_column};
 pub use differences::{Differences, TestDifferences, TrainingDifferences};
 pub use gated_metrics::GatedMetric;
 pub use input::{Against, GateInput, ReleasedResults, Side, SinceRelease};
+pub(crate) use jackknife::detectable_difference;
 pub use live::{
     DeploymentLook, LIVE_LEVEL, LabelledAnswer, LiveEstimate, LiveRows, LiveSample, MetricLook,
     PromotedMetric, TESTED_ROWS_MAX, UnexpectedLabels, is_confidence, look_at_deployment,

@@ -16,6 +16,8 @@ mod error;
 mod files;
 mod flat;
 mod formats;
+mod group_table;
+mod grouped_metric;
 mod grouping;
 mod groups;
 mod id_order;
@@ -56,6 +58,7 @@ pub(crate) use error::{
 pub(crate) use files::MetricData;
 pub use files::{Results, ResultsPart, ResultsReader, parse, parse_parts};
 pub use flat::FlatMetrics;
+pub(crate) use grouped_metric::{GROUP_COLUMN, GROUP_TABLE_DOCS, GroupValues, GroupedMetric};
 pub(crate) use grouping::apparent_group_count;
 pub(crate) use json::parse_lenient_json;
 pub(crate) use labels::class_index;

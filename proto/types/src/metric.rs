@@ -26,6 +26,8 @@ pub enum SetMetric {
     R2,
     /// One column's sum divided by another's. [`SetMetric::ratio_columns`] names them.
     RatioOfSums,
+    /// A metric of any name that the evaluation computed with its own tool.
+    Reported,
 }
 
 /// How a per-class metric is combined over classes. The names are scikit-learn's.
@@ -89,7 +91,7 @@ impl SetMetric {
 
     /// Returns whether the metric judges predicted classes, as opposed to quantities.
     pub fn judges_classes(&self) -> bool {
-        !matches!(self, Self::Rmse | Self::R2 | Self::RatioOfSums)
+        !matches!(self, Self::Rmse | Self::R2 | Self::RatioOfSums | Self::Reported)
     }
 
     /// Returns whether the metric lies between 0 and 1.

@@ -58,7 +58,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         Results::Flat(flat) => {
             env.printer.show(&FlatMetricsView(flat.clone()))?;
             flat.warnings.iter().for_each(|warning| env.printer.warn(&escape_controls(warning)));
-            env.printer.note("no per-example rows: only absolute checks are possible, without confidence intervals");
+            env.printer.note("no per-example rows: only absolute checks are possible, without confidence intervals; \
+                 to compare a metric of the whole set, see docs/reference/results.md#your-own-metric");
             return Ok(ExitOutcome::OK);
         }
     };
@@ -212,12 +213,17 @@ impl Printable for ResultsCheckView {
         }
         // Metrics such as F1, which have a value only for the whole set of examples.
         for (name, metric) in &self.0.set_metrics {
+            let source = match metric.groups {
+                Some(groups) => format!("{groups} groups"),
+                None => "from predictions".to_owned(),
+            };
+            let detectable = metric.detectable.map(|value| format!("±{}", number(value)));
             table.row([
                 Cell::new(name),
-                Cell::new("whole set, from predictions"),
+                Cell::new(format!("whole set, {source}")),
                 Cell::new(number(metric.value)),
                 Cell::new(metric.missing),
-                Cell::new(""),
+                Cell::new(detectable.unwrap_or_default()),
                 Cell::new(""),
             ]);
         }

@@ -1,6 +1,7 @@
 //! Says how to go on when a baseline model could not be evaluated, or saw other examples.
 
 use super::comparability::{Tolerance, comparable_tables, table_of};
+use super::decide::results_of;
 use super::input::{Against, GateInput, Side};
 use super::spec::{BaselineEvaluation, OnFail};
 
@@ -10,7 +11,8 @@ pub(super) fn baseline_remedy(input: &GateInput<'_>) -> Option<String> {
     spec.checks.iter().find(|check| check.margin.is_some() && check.on_fail == OnFail::Reject)?;
 
     let fix = fix_for(input.candidate, input.champion, spec.champion_evaluation)
-        .or_else(|| fix_for(input.candidate, input.anchor, spec.anchor_evaluation))?;
+        .or_else(|| fix_for(input.candidate, input.anchor, spec.anchor_evaluation))
+        .or_else(|| fix_for_groups(input))?;
     let fix = if spec.stored && matches!(input.champion, Against::Broken(_)) {
         "No stored results have today's examples, so make the evaluation work for the champion"
     } else {
@@ -57,6 +59,20 @@ fn fix_for(
         }
         (BaselineEvaluation::Stage, _) => "Let both stages evaluate the same examples and labels",
     })
+}
+
+/// A champion that runs its released code writes its old groups, or none.
+fn fix_for_groups(input: &GateInput<'_>) -> Option<&'static str> {
+    let champion = results_of(input.champion)?;
+    let groups = |side: &Side, metric: &str| {
+        Some(table_of(side).ok()?.grouped_metric(metric)?.ok()?.groups.by_example.clone())
+    };
+    let differs = input.spec.checks.iter().filter(|it| it.margin.is_some()).any(|check| {
+        let own = groups(input.candidate, &check.metric);
+        own.is_some() && own != groups(champion, &check.metric)
+    });
+    (differs && input.spec.champion_evaluation == BaselineEvaluation::AsReleased)
+        .then_some("The code that forms the groups and writes their table belongs under `test:`")
 }
 
 pub(super) fn has_only_errors(side: &Side) -> bool {

@@ -6,7 +6,7 @@
 use super::input::Side;
 use super::sample::{renumber_clusters, unequal_weights};
 use super::spec::{BaselineEvaluation, GateSpec};
-use crate::results::{Results, Table, format_first_five_ids};
+use crate::results::{GROUP_TABLE_DOCS, Results, Table, format_first_five_ids};
 
 /// Python snippet that writes per-example rows, suggested to users whose results contain only
 /// aggregate numbers.
@@ -127,7 +127,8 @@ pub(super) fn table_of(side: &Side) -> Result<&Table, String> {
         Ok(Results::Rows(table)) => Ok(table),
         Err(reason) => Err(format!("results of {}: {reason}", side.label)),
         Ok(Results::Flat(_)) => Err(format!(
-            "{} has no per-example rows, which a comparison requires. Write them with these three \
+            "{} has no per-example rows, which a comparison requires. For a metric of the whole \
+             set, such as mAP or BLEU, {GROUP_TABLE_DOCS}. For labels, write them with these three \
              lines:\n{WRITE_ROWS_SNIPPET}",
             side.label
         )),

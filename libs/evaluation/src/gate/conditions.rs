@@ -214,6 +214,13 @@ pub(super) fn evaluate_per_slice(
 
 /// Groups the examples that have the metric by their value of the column `by`.
 fn slices(evidence: &Evidence<'_>, by: &str) -> Result<Vec<(String, Vec<usize>)>, String> {
+    if matches!(evidence.candidate.source, Source::Grouped(_)) {
+        return Err(format!(
+            "`by: {by}`: a group table has no values for slices; remove `by`, and write a metric for \
+             each slice that you want to check"
+        ));
+    }
+
     let table = evidence.candidate.table;
     let column = table.slice_column(by).map_err(|reason| format!("`by: {by}`: {reason}"))?;
 

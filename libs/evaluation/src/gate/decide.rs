@@ -167,7 +167,7 @@ fn check_record(
 ) -> CheckRecord {
     let is_set_metric = match &input.candidate.results {
         Ok(Results::Rows(table)) => Scores::of(table, &check.metric, "candidate")
-            .is_ok_and(|scores| matches!(scores.source, Source::Set(..) | Source::Ratio(_))),
+            .is_ok_and(|scores| !matches!(scores.source, Source::Column(_))),
         Ok(Results::Flat(_)) | Err(_) => false,
     };
 

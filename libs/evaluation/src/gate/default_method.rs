@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use runyard_types::SetMetric;
 
 use super::estimator::Estimator;
+use super::jackknife::jackknife_estimator;
 use super::sample::{ConditionSample, SampleData, Values};
 use super::spec::Stat;
 use crate::set_metrics::{RatioTerms, SetScore};
@@ -36,6 +37,9 @@ pub(super) fn default_estimator_by(
     let design = sample.design();
     match (&sample.data, stat) {
         (SampleData::Values(values), _) if are_identical(values, stat) => Estimator::Exact(0.0),
+        (SampleData::Set { metric: SetMetric::Reported, candidate, baseline }, _) => {
+            jackknife_estimator(candidate, baseline.as_ref(), &design)
+        }
         (SampleData::Set { metric, candidate, baseline }, _) => {
             set_metric_estimator(metric, candidate, baseline.as_ref(), design, has_release_2)
         }

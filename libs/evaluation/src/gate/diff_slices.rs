@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::diff::Diff;
-use crate::results::{Categories, Table};
+use crate::results::{Categories, GROUP_COLUMN, Table};
 
 /// Maximum number of values of a column that is searched for slices.
 const VALUES_MAX: usize = 200;
@@ -51,7 +51,10 @@ impl Diff<'_> {
     /// Returns up to `limit` slices whose mean score got worse, the largest loss first. Every
     /// column with few values is searched, unless it is an output of the models.
     pub fn slices(&self, limit: usize) -> Vec<SliceChange> {
-        self.slices_of(&sampled_value_counts(self.candidate.table), limit)
+        let mut columns = sampled_value_counts(self.candidate.table);
+        // The groups are arbitrary.
+        columns.retain(|name, _| !name.eq_ignore_ascii_case(GROUP_COLUMN));
+        self.slices_of(&columns, limit)
     }
 
     /// Like [`Diff::slices`], for the given result of [`sampled_value_counts`].

@@ -79,6 +79,8 @@ pub(super) fn significance_test(
         |name: &str, p: f64| p.is_finite().then(|| TestRecord { name: name.to_owned(), p });
 
     let values = match &sample.data {
+        // Wald's test needs more than a few groups.
+        SampleData::Set { metric: SetMetric::Reported, .. } => return None,
         SampleData::Set { metric, candidate, baseline } => {
             let baseline = baseline.as_ref()?;
             let pairs = candidate.influence.iter().zip(&baseline.influence);

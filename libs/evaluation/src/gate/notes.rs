@@ -1,7 +1,7 @@
 //! Lists what a gate left out or read in a way that the user may not expect.
 
 use super::input::{GateInput, Side};
-use super::selection::Scores;
+use super::selection::{Scores, Source};
 use super::siblings::Seeds;
 use super::spec::{CheckSpec, Stat};
 use crate::results::{ErrorRows, Results, Table, format_first_five_ids};
@@ -14,7 +14,7 @@ pub(super) fn notes(input: &GateInput<'_>, seeds: &Seeds<'_>) -> Vec<String> {
     for recipe in seeds.recipes() {
         let role = recipe.role;
         let sides = std::iter::once(recipe.first).chain(recipe.siblings.iter().copied());
-        let on_results = sides.flat_map(|side| side_notes(input, side, role));
+        let on_results = sides.flat_map(|side| side_notes(input, side, role, seeds.has_release_2));
         for text in recipe.note_on_copies().into_iter().chain(on_results) {
             match notes.iter_mut().find(|(existing, _)| *existing == text) {
                 Some((_, roles)) if roles.contains(&role) => {}
@@ -27,7 +27,12 @@ pub(super) fn notes(input: &GateInput<'_>, seeds: &Seeds<'_>) -> Vec<String> {
     notes.into_iter().map(|(text, roles)| format!("{}: {text}", roles.join(", "))).collect()
 }
 
-fn side_notes(input: &GateInput<'_>, side: &Side, role: &'static str) -> Vec<String> {
+fn side_notes(
+    input: &GateInput<'_>,
+    side: &Side,
+    role: &'static str,
+    has_release_2: bool,
+) -> Vec<String> {
     let table = match &side.results {
         Ok(Results::Rows(table)) => table,
         Ok(Results::Flat(flat)) => return flat.warnings.clone(),
@@ -49,7 +54,12 @@ fn side_notes(input: &GateInput<'_>, side: &Side, role: &'static str) -> Vec<Str
     for check in &input.spec.checks {
         if let Ok(scores) = Scores::of(table, &check.metric, role) {
             notes.extend(left_out_notes(table, &scores, &check.metric));
-            notes.extend(mean_error_rate_note(table, check));
+            if !matches!(scores.source, Source::Grouped(_)) {
+                notes.extend(mean_error_rate_note(table, check));
+            }
+            if has_release_2 {
+                notes.extend(table.no_spread_note(&check.metric));
+            }
         }
     }
     notes

@@ -50,8 +50,15 @@ fn hidden_harm(
     champion: &Side,
 ) -> Option<&'static str> {
     let (then, now) = (table_of(&released.side).ok()?, table_of(champion).ok()?);
-    if unchanged_examples(then, now, released.has_same_data).is_err() {
+    let Ok((unchanged, _)) = unchanged_examples(then, now, released.has_same_data) else {
         return Some("no example is known to be the same as at the champion's release");
+    };
+    let mut margins =
+        spec.checks.iter().filter(|it| it.margin.is_some() && it.on_fail == OnFail::Reject);
+    if unchanged.len() < then.len().max(now.len())
+        && margins.any(|check| now.grouped_metric(&check.metric).is_some())
+    {
+        return Some("so have the examples, which a group table needs unchanged");
     }
 
     let is_rescored = || {

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use runyard_types::SetMetric;
 
+use super::jackknife::{groups_of, require_same_groups};
 use super::selection::{Scores, Selection, Source};
 use super::spec::Stat;
 use crate::set_metrics::{SetMetricError, SetScore};
@@ -20,6 +21,8 @@ pub(crate) struct ConditionSample {
     pub(crate) clusters: Option<(Vec<usize>, usize)>,
     /// `None` if all examples weigh the same.
     pub(crate) weights: Option<Vec<f64>>,
+    /// Each example's group and the number of groups, if the metric is from a group table.
+    pub(crate) groups: Option<(Vec<usize>, usize)>,
 }
 
 /// What the candidate, and the baseline if there is one, scored on a sample.
@@ -98,6 +101,13 @@ impl ConditionSample {
             _ => {}
         }
 
+        let groups = groups_of(candidate, examples)?;
+        if let Some(baseline) = baseline {
+            require_same_groups(baseline, examples, groups.as_ref())?;
+        }
+        // The evaluation's tool has weighed the examples in its own way.
+        let weights = if groups.is_some() { None } else { weights };
+
         let selected_values =
             |column: &[f64]| examples.iter().map(|example| column[*example]).collect::<Vec<f64>>();
         let score = |source: &Source<'_>| -> Result<(SetMetric, SetScore), SampleError> {
@@ -107,7 +117,7 @@ impl ConditionSample {
         let data = match (&candidate.source, baseline.map(|scores| &scores.source)) {
             (Source::Column(metric), baseline) => {
                 let baseline = match baseline {
-                    Some(Source::Set(..) | Source::Ratio(_)) => {
+                    Some(Source::Set(..) | Source::Ratio(_) | Source::Grouped(_)) => {
                         return Err(SampleError::mixed_sources());
                     }
                     Some(Source::Column(baseline)) => Some(*baseline),
@@ -125,7 +135,7 @@ impl ConditionSample {
                 SampleData::Set { metric, candidate, baseline }
             }
         };
-        Ok(Self { data, clusters, weights })
+        Ok(Self { data, clusters, weights, groups })
     }
 
     /// Returns the number of examples.
@@ -167,7 +177,11 @@ impl ConditionSample {
 
     /// Describes the sample's weights and clusters.
     pub(crate) fn design(&self) -> SampleDesign {
-        SampleDesign::of(self.n(), self.weights.as_deref(), self.clusters.as_ref())
+        let design = SampleDesign::of(self.n(), self.weights.as_deref(), self.clusters.as_ref());
+        match &self.groups {
+            Some((groups, count)) => design.pooled(groups, *count),
+            None => design,
+        }
     }
 }
 

@@ -111,6 +111,7 @@ impl Case {
         let values = Values { candidate: vec![0.0; examples], baseline: None, binary: false };
         ConditionSample {
             data: SampleData::Values(values),
+            groups: None,
             clusters: self
                 .has_design
                 .then(|| ((0..examples).map(|i| i / 2).collect(), examples / 2)),

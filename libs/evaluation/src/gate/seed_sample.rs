@@ -6,10 +6,11 @@
 use runyard_types::SetMetric;
 
 use super::evaluate::Evidence;
+use super::jackknife::{jackknife_score, require_same_groups};
 use super::sample::{ConditionSample, SampleData, SampleError, Values};
 use super::selection::{Scores, Source};
 use super::siblings::SiblingScores;
-use crate::results::{Predictions, SeedSplit};
+use crate::results::{COLUMN_SEEDS_MAX, Predictions, SeedSplit};
 use crate::set_metrics::{self, SetScore};
 
 /// What one seed scored.
@@ -129,8 +130,13 @@ impl<'a> SeedSample<'a> {
             (_, Some(_)) => return Err(SampleError::mixed_sources()),
         };
 
-        let ConditionSample { clusters, weights, .. } = self.layout;
-        Ok(ConditionSample { data, clusters: clusters.clone(), weights: weights.clone() })
+        let ConditionSample { clusters, weights, groups, .. } = self.layout;
+        Ok(ConditionSample {
+            data,
+            clusters: clusters.clone(),
+            weights: weights.clone(),
+            groups: groups.clone(),
+        })
     }
 }
 
@@ -140,6 +146,7 @@ fn whole_score(
     examples: &[usize],
     layout: &ConditionSample,
 ) -> Result<SeedScore, SampleError> {
+    require_same_groups(scores, examples, layout.groups.as_ref())?;
     match (&scores.source, &layout.data) {
         (Source::Column(metric), SampleData::Values(_)) => {
             let values = examples.iter().map(|example| metric.values[*example]).collect();
@@ -172,6 +179,12 @@ fn split_scores(
             let positions: Vec<usize> = (0..examples.len()).collect();
             let split = scores.table.predictions_by_seed(predictions, examples);
             split.try_map(|predictions| set_score(metric, &predictions, &positions, layout))
+        }
+        Source::Grouped(metric) if metric.seeds.len() > COLUMN_SEEDS_MAX => Ok(SeedSplit::Uneven),
+        Source::Grouped(metric) => {
+            let (groups, _) = metric.groups_of(examples).map_err(SampleError::Unsuitable)?;
+            let seeds = metric.seeds.iter().map(|values| jackknife_score(values, &groups));
+            Ok(SeedSplit::Seeds(seeds.map(|it| SeedScore::Set(SetMetric::Reported, it)).collect()))
         }
         Source::Ratio(columns) => {
             let positions: Vec<usize> = (0..examples.len()).collect();

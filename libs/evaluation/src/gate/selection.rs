@@ -7,7 +7,10 @@
 use runyard_types::SetMetric;
 
 use super::drop_limit::reject_excess_drops;
-use crate::results::{ErrorRows, Metric, Missing, Predictions, Table, format_first_five_ids};
+use super::jackknife::jackknife_score;
+use crate::results::{
+    ErrorRows, GroupedMetric, Metric, Missing, Predictions, Table, format_first_five_ids,
+};
 use crate::set_metrics::{self, SetMetricError, SetScore};
 
 /// Where a check's values come from in one model's results.
@@ -19,11 +22,16 @@ pub(crate) enum Source<'a> {
     Set(SetMetric, &'a Predictions),
     /// The sum of the first column divided by that of the second.
     Ratio([&'a Metric; 2]),
+    /// A metric that the evaluation computed on all examples, and without each group.
+    Grouped(&'a GroupedMetric),
 }
 
 impl<'a> Source<'a> {
-    /// Looks up a metric. A column wins over a set metric of the same name.
+    /// Looks up a metric. A group table wins over a column of the same name, and that over a set metric.
     fn of(table: &'a Table, name: &str) -> Result<Self, String> {
+        if let Some(metric) = table.grouped_metric(name) {
+            return metric.map(Self::Grouped);
+        }
         match (table.find_metric(name), SetMetric::ratio_columns(name), SetMetric::parse(name)) {
             (Ok(metric), ..) => Ok(Self::Column(metric)),
             (_, Some([numerator, denominator]), _) => {
@@ -37,11 +45,11 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Returns the columns that the metric reads, which are none if it reads predictions.
+    /// Returns the columns that the metric reads, if any.
     pub(crate) fn columns(&self) -> &[&'a Metric] {
         match self {
             Self::Column(metric) => std::slice::from_ref(metric),
-            Self::Set(..) => &[],
+            Self::Set(..) | Self::Grouped(_) => &[],
             Self::Ratio(columns) => columns,
         }
     }
@@ -54,6 +62,10 @@ impl<'a> Source<'a> {
     ) -> Result<Option<(SetMetric, SetScore)>, SetMetricError> {
         Ok(match self {
             Self::Column(_) => None,
+            Self::Grouped(metric) => {
+                let (groups, _) = metric.groups_of(examples).map_err(SetMetricError::Unsuitable)?;
+                Some((SetMetric::Reported, jackknife_score(&metric.values(), &groups)))
+            }
             Self::Set(metric, predictions) => {
                 Some((metric.clone(), set_metrics::score(metric, predictions, examples, weights)?))
             }
@@ -90,6 +102,7 @@ impl<'a> Scores<'a> {
     pub(crate) fn has_metric_for(&self, example: usize) -> bool {
         match &self.source {
             Source::Column(metric) | Source::Ratio([metric, _]) => metric.is_asked(example),
+            Source::Grouped(metric) => metric.groups.by_example[example].is_some(),
             Source::Set(_, predictions) => {
                 self.table.has_error_row[example] || !predictions.rows_of(example).is_empty()
             }
@@ -100,6 +113,7 @@ impl<'a> Scores<'a> {
     pub(crate) fn is_missing(&self, example: usize) -> bool {
         match &self.source {
             Source::Column(metric) => metric.values[example].is_nan(),
+            Source::Grouped(_) => false,
             Source::Ratio(columns) => columns.iter().any(|column| column.values[example].is_nan()),
             Source::Set(metric, predictions) => {
                 !set_metrics::has_all_inputs(metric, predictions, example)
@@ -114,7 +128,7 @@ impl<'a> Scores<'a> {
             Source::Ratio(columns) => {
                 columns.iter().all(|column| column.values[example].is_finite())
             }
-            Source::Set(..) => !self.is_missing(example),
+            Source::Set(..) | Source::Grouped(_) => !self.is_missing(example),
         };
         has_value && self.has_metric_for(example) && !self.table.is_hurt_by_errors(example)
     }
@@ -153,7 +167,7 @@ impl<'a> Scores<'a> {
             }
             Source::Set(..) if lower_is_better => "would lower the score, and lower is better",
             Source::Ratio(_) => "would be left out of both sums",
-            Source::Column(_) | Source::Set(..) => return Ok(()),
+            Source::Column(_) | Source::Set(..) | Source::Grouped(_) => return Ok(()),
         };
 
         Err(format!(
@@ -234,7 +248,7 @@ pub(crate) fn select_examples(
 
     let set_metric = match &candidate.source {
         Source::Set(metric, _) => Some(metric),
-        Source::Column(_) | Source::Ratio(_) => None,
+        Source::Column(_) | Source::Ratio(_) | Source::Grouped(_) => None,
     };
     reject_excess_drops(
         candidate.table,

@@ -106,6 +106,7 @@ pub(crate) fn aggregate(
     Ok(Table {
         ids,
         metrics,
+        grouped_metrics: BTreeMap::new(),
         targets,
         clusters,
         weights,

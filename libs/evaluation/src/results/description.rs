@@ -32,7 +32,8 @@ pub struct Description {
     pub set_digest: String,
     /// Metrics by name.
     pub metrics: BTreeMap<String, ColumnDescription>,
-    /// The metrics of the whole set that the predictions allow, such as F1, by name.
+    /// The metrics of the whole set by name: those that the predictions allow, such as F1, and those
+    /// of a group table.
     #[serde(default)]
     pub set_metrics: BTreeMap<String, SetMetricDescription>,
     /// The totals of promptfoo's report, by name.
@@ -74,6 +75,12 @@ pub struct SetMetricDescription {
     pub value: f64,
     /// The number of examples that lack something.
     pub missing: usize,
+    /// The number of groups, if the metric is from a group table.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub groups: Option<usize>,
+    /// For such a metric, the minimum detectable difference from the second results.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detectable: Option<f64>,
 }
 
 /// A comparison of two results files.

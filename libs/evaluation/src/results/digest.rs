@@ -91,6 +91,16 @@ impl Table {
             self.notes.error_rows,
         );
         hasher.feed(format!("{policies:?}").as_bytes());
+
+        for (name, metric) in &self.grouped_metrics {
+            hasher.feed(name.as_bytes());
+            let Ok(metric) = metric else { continue };
+            hasher.feed_indices(metric.groups.by_example.iter().map(|it| it.unwrap_or(u32::MAX)));
+            for values in &metric.seeds {
+                hasher.feed_numbers(&[values.whole]);
+                hasher.feed_numbers(&values.without);
+            }
+        }
         hasher.finish()
     }
 }

@@ -8,6 +8,7 @@ use super::aggregate::aggregate;
 use super::error::ResultsError;
 use super::flat::{self, FlatMetrics};
 use super::formats::{self, LimitUsage, ParsedFile, Source};
+use super::group_table::GroupTables;
 use super::id_rules::IdRules;
 use super::options::ResultsOptions;
 use super::raw::RawTable;
@@ -70,7 +71,8 @@ pub struct ResultsReader<'a> {
     /// Whether the task with these matrix axes wrote more than auxiliary files such as `_SUCCESS`.
     has_results: BTreeMap<Vec<(String, String)>, bool>,
     limit_usage: LimitUsage,
-    /// Whether the output of promptfoo, Inspect and pairwise judges is converted, as it is since 0.4.0.
+    /// Whether group tables and the output of promptfoo, Inspect and pairwise judges are recognized.
+    /// Up to 0.3.0, none of them was.
     converts_tools: bool,
 }
 
@@ -174,7 +176,9 @@ impl<'a> ResultsReader<'a> {
             tables.iter_mut().for_each(|table| formats::add_partitions(table, self.options));
         }
         tables.extend(lm_eval::tables(self.lm_eval_samples)?);
+        let mut group_tables = GroupTables::default();
         if self.converts_tools {
+            group_tables = GroupTables::take_from(&mut tables, self.options)?;
             promptfoo::convert(&mut tables, self.options);
             win_rate::add_columns(&mut tables);
         }
@@ -188,7 +192,9 @@ impl<'a> ResultsReader<'a> {
         first_table
             .warnings
             .extend(flat_files.iter().map(|(file, flat)| flat.left_out_warning(file)));
-        aggregate(tables, self.options, id_rules).map(Results::Rows)
+        let mut table = aggregate(tables, self.options, id_rules)?;
+        group_tables.add_to(&mut table);
+        Ok(Results::Rows(table))
     }
 }
 

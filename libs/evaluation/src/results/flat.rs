@@ -6,6 +6,7 @@ use runyard_types::Digest;
 use serde::{Deserialize, Serialize};
 
 use super::error::{ResultsError, format_first_five_ids, shorten};
+use super::grouped_metric::GROUP_TABLE_DOCS;
 
 /// Precomputed aggregate metrics. They support only absolute checks and have no confidence
 /// intervals. Non-finite metrics are listed separately by name.
@@ -49,7 +50,8 @@ impl FlatMetrics {
         let names = format_first_five_ids(self.numbers().map(|(name, _)| name));
         format!(
             "{file} is left out ({names}), because checks use the per-example rows; to check these \
-             numbers, write them as columns or list the file in another stage's results"
+             numbers, write them in a group table ({GROUP_TABLE_DOCS}) or list the file in \
+             another stage's results"
         )
     }
 }

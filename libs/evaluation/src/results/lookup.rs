@@ -3,6 +3,8 @@
 use super::categories::Categories;
 use super::columns::CellCounts;
 use super::flat::FlatMetrics;
+use super::group_table::WITHOUT_COLUMN;
+use super::grouped_metric::{GROUP_COLUMN, GROUP_TABLE_DOCS};
 use super::roles::Role;
 use super::rows::Column;
 use super::table::{Metric, Origin, Table};
@@ -86,12 +88,17 @@ impl Table {
                     _ => Ok(metric),
                 }
             }
+            [] if self.grouped_metric(name).is_some() => Err(format!(
+                "`{name}` has no value for a single example; to rank the examples, give the rows a \
+                 column of that name"
+            )),
             [] => {
                 let reason = no_correct_reason.or_else(|| self.missing_metric_reason(name));
                 let reason = reason.map(|reason| format!(" ({reason})")).unwrap_or_default();
+                let names = Vec::from_iter(self.metrics.keys().chain(self.grouped_metrics.keys()));
                 Err(format!(
                     "no metric `{name}`{reason}; available: {}",
-                    format_names(self.metrics.keys())
+                    format_names(names.into_iter())
                 ))
             }
             ref ambiguous => Err(format!(
@@ -133,6 +140,13 @@ impl Table {
             if reason.is_some() {
                 return reason;
             }
+        }
+
+        if self.grouped_metrics.is_empty() && self.column(GROUP_COLUMN).is_some() {
+            return Some(format!(
+                "the rows have groups, but no file has `{WITHOUT_COLUMN}`; list the group table under \
+                 `results`, and {GROUP_TABLE_DOCS}"
+            ));
         }
 
         (self.notes.error_rows == self.rows.sorted.len())

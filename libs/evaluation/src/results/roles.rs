@@ -151,6 +151,13 @@ impl<'a> RoleMapping<'a> {
     }
 }
 
+/// Returns whether the file has an ID column other than the unnamed index.
+pub(super) fn has_id_column(raw: &RawTable, options: &ResultsOptions) -> bool {
+    let mapped = options.id.as_ref().or(options.columns.get(Role::Id.key()));
+    mapped.is_some_and(|name| columns_named(raw, name).next().is_some())
+        || !candidates(raw, Role::Id).is_empty()
+}
+
 /// Returns the columns with one of the role's conventional names; lower-case names come first.
 fn candidates(raw: &RawTable, role: Role) -> Vec<&String> {
     let (_, _, names) = ROLES[role as usize];

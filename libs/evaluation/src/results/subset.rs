@@ -5,6 +5,7 @@
 use std::sync::OnceLock;
 
 use super::derive::DerivedPredictions;
+use super::grouped_metric::changed_examples_reason;
 use super::rows::Rows;
 use super::table::{Metric, Table};
 
@@ -36,6 +37,9 @@ impl Table {
         Self {
             ids: examples.iter().map(|example| self.id(*example)).collect(),
             metrics: self.metrics.iter().map(metric).collect(),
+            grouped_metrics: (self.grouped_metrics.keys())
+                .map(|name| (name.clone(), Err(changed_examples_reason())))
+                .collect(),
             targets: (self.targets.as_ref())
                 .map(|targets| examples.iter().map(|example| targets.get(*example)).collect()),
             clusters: self.clusters.as_ref().map(|clusters| pick(clusters, examples)),

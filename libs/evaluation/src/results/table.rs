@@ -11,6 +11,7 @@ use runyard_types::Digest;
 use super::cell::CellKind;
 use super::derive::DerivedPredictions;
 use super::flat::FlatMetrics;
+use super::grouped_metric::GroupedMetric;
 use super::options::{ErrorRows, Missing};
 use super::predictions::Predictions;
 use super::raw::RawColumn;
@@ -24,6 +25,8 @@ use super::texts::Texts;
 pub struct Table {
     pub(crate) ids: Texts,
     pub(crate) metrics: BTreeMap<String, Metric>,
+    /// The metrics of the group tables, or why each is unusable.
+    pub(crate) grouped_metrics: BTreeMap<String, Result<GroupedMetric, String>>,
     /// Each example's ground truth.
     pub(crate) targets: Option<RawColumn>,
     pub(crate) clusters: Option<Vec<u32>>,

@@ -80,6 +80,24 @@ impl SampleDesign {
         }
     }
 
+    /// Estimates variances from `count` groups of whole units, for influences that are known only for
+    /// each group. `groups` has each example's group. The effective numbers stay as they are.
+    pub(crate) fn pooled(self, groups: &[usize], count: usize) -> Self {
+        // A group's variance grows with the sum of its units' squared shares.
+        let mut variances = vec![0.0_f64; count];
+        for (example, (share, group)) in self.shares.iter().zip(groups).enumerate() {
+            let unit = self.clusters.as_ref().map_or(example, |(unit_of, _)| unit_of[example]);
+            variances[*group] += share * self.unit_shares()[unit];
+        }
+
+        let squares: f64 = variances.iter().map(|variance| variance * variance).sum();
+        Self {
+            df: (variances.iter().sum::<f64>().powi(2) / squares - 1.0).max(1.0),
+            clusters: Some((groups.to_vec(), sums_by_unit(&self.shares, groups, count))),
+            ..self
+        }
+    }
+
     /// Returns each example's share of the total weight.
     pub(crate) fn weight_shares(&self) -> &[f64] {
         &self.shares

@@ -9,6 +9,7 @@ mod columns;
 mod formats;
 mod gate;
 mod narrowing;
+mod own_metric;
 mod properties;
 mod rates;
 mod reference;

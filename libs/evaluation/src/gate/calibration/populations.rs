@@ -127,7 +127,7 @@ impl Population {
                 SampleData::Set { candidate: score(&first, 2.5)?, baseline, metric }
             }
         };
-        Some(ConditionSample { data, clusters, weights })
+        Some(ConditionSample { data, clusters, weights, groups: None })
     }
 
     /// Returns the true value or difference. That of a set metric is measured on `n` examples.

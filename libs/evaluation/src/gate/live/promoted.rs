@@ -197,6 +197,10 @@ fn limit(checks: &[&CheckSpec], measured: &Measurement, allowance: f64) -> Resul
 }
 
 fn unavailable_reason(table: &Table, name: &str, measured: &Measurement) -> Option<String> {
+    if table.grouped_metric(name).is_some() {
+        return Some(format!("only the evaluation's own tool can compute `{name}`"));
+    }
+
     if measured.is_weighted {
         return Some(format!(
             "the gate weighted its examples for `{name}`, and requests have no weights; remove the \
