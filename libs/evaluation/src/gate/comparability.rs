@@ -126,12 +126,12 @@ pub(super) fn table_of(side: &Side) -> Result<&Table, String> {
     match &side.results {
         Ok(Results::Rows(table)) => Ok(table),
         Err(reason) => Err(format!("results of {}: {reason}", side.label)),
-        Ok(Results::Flat(_)) => Err(format!(
+        Ok(Results::Flat(flat)) => Err(flat.rows_error().unwrap_or_else(|| format!(
             "{} has no per-example rows, which a comparison requires. For a metric of the whole \
              set, such as mAP or BLEU, {GROUP_TABLE_DOCS}. For labels, write them with these three \
              lines:\n{WRITE_ROWS_SNIPPET}",
             side.label
-        )),
+        ))),
     }
 }
 

@@ -2,6 +2,7 @@
 //! clusters. The interval is then too narrow. Only the user knows the right clusters, so the verdict
 //! stands.
 
+mod strata;
 #[cfg(test)]
 mod tests;
 
@@ -9,6 +10,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use self::strata::centred_within_strata;
 use super::evaluate::Evidence;
 use super::figures::model_values;
 use super::record::DecisionRecord;
@@ -57,6 +59,7 @@ impl Correlation {
     }
 
     fn of(table: &Table, baseline: &Table, examples: &[usize], influence: &[f64]) -> Option<Self> {
+        let influence = &centred_within_strata(table, examples, influence);
         let mut tests = prefix_tests(table, examples, influence);
         tests.extend(orders(table, baseline, examples).iter().map(|order| Self {
             prefixes: None,
@@ -128,11 +131,13 @@ impl DecisionRecord {
         })?;
 
         let among = match correlation.prefixes {
-            Some(count) => format!("within {count} ID prefixes"),
-            None => "between neighbouring examples".to_owned(),
+            Some(count) => {
+                format!("within {count} ID prefixes. Unless these are fixed classes or suites,")
+            }
+            None => "between neighbouring examples, so".to_owned(),
         };
         Some(format!(
-            "The differences in {name} are correlated {among}, so its interval may be too narrow. \
+            "The differences in {name} are correlated {among} its interval may be too narrow. \
              Give related examples, such as one speaker's or one month's, the same `cluster_id`."
         ))
     }

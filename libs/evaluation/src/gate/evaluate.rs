@@ -110,7 +110,7 @@ impl ConditionSpec<'_> {
         let Some(value) = flat.values.get(name).copied() else {
             let available: Vec<&str> = flat.values.keys().map(String::as_str).collect();
             let reason = format!("unknown metric `{name}`; available: {}", available.join(", "));
-            return self.cannot_test_record(None, reason);
+            return self.cannot_test_record(None, flat.rows_error().unwrap_or(reason));
         };
 
         let holds = match self.kind {

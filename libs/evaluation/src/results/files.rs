@@ -6,7 +6,7 @@ use runyard_tables::{FileKind, without_compression_suffix};
 
 use super::aggregate::aggregate;
 use super::error::ResultsError;
-use super::flat::{self, FlatMetrics};
+use super::flat::{self, FlatMetrics, UNREADABLE_ROWS};
 use super::formats::{self, LimitUsage, ParsedFile, Source};
 use super::group_table::GroupTables;
 use super::id_rules::IdRules;
@@ -215,7 +215,7 @@ fn with_report_rows(
     match added.and_then(|()| reader.finish()) {
         Ok(Results::Rows(table)) => return Results::Rows(Table { totals: Some(totals), ..table }),
         Ok(Results::Flat(_)) => {}
-        Err(error) => totals.warnings.insert(0, format!("promptfoo's rows are left out: {error}")),
+        Err(error) => totals.warnings.insert(0, format!("{UNREADABLE_ROWS}: {error}")),
     }
     Results::Flat(totals)
 }

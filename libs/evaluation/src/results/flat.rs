@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::error::{ResultsError, format_first_five_ids, shorten};
 use super::grouped_metric::GROUP_TABLE_DOCS;
 
+/// The start of the warning that a report's rows could not be read.
+pub(super) const UNREADABLE_ROWS: &str = "cannot read promptfoo's rows";
+
 /// Precomputed aggregate metrics. They support only absolute checks and have no confidence
 /// intervals. Non-finite metrics are listed separately by name.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -38,6 +41,11 @@ impl FlatMetrics {
         let (values, not_finite): (BTreeMap<_, _>, _) =
             numbers.into_iter().partition(|(_, number)| number.is_finite());
         Self { values, not_finite: not_finite.into_keys().collect(), warnings }
+    }
+
+    /// Returns why the rows beside these totals could not be read, if there were any.
+    pub(crate) fn rows_error(&self) -> Option<String> {
+        self.warnings.first().filter(|warning| warning.starts_with(UNREADABLE_ROWS)).cloned()
     }
 
     pub(super) fn numbers(&self) -> impl Iterator<Item = (&str, f64)> {

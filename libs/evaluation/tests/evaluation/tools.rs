@@ -143,7 +143,13 @@ fn earlier_uses_of_a_promptfoo_report_keep_working() {
 
     let options = ResultsOptions { id: Some("vars.absent".into()), ..ResultsOptions::default() };
     let Ok(Results::Flat(totals)) = parse(&files[..1], &options) else { panic!("only totals") };
-    assert!(totals.warnings[0].contains("vars.absent"), "{:?}", totals.warnings);
+    let model = |name| Side {
+        results: Ok(Results::Flat(totals.clone())),
+        ..side(name, table("r.json", &report))
+    };
+    let spec = gate([CheckSpec { min: Some(0.5), margin: Some(0.1), ..check("success") }]);
+    let reasons = judge(&spec, &model("new"), &Against::Model(model("old"))).reasons;
+    assert!(reasons.iter().all(|reason| reason.contains("vars.absent")), "{reasons:?}");
 
     let parts = [ResultsPart { files: &files[..1], axes: &[] }];
     let recorded = parse_recorded(&parts, &ResultsOptions::default(), &totals.digest().to_string());

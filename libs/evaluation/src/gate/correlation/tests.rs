@@ -84,3 +84,24 @@ fn a_series_is_found_by_its_ids_or_by_an_order_that_both_files_have() {
     assert_eq!(prefixes(&table(hashes()), &table(hashes())), Some(None));
     assert_eq!(prefixes(&table(hashes()), &table(hashes().rev())), None);
 }
+
+#[test]
+fn classes_and_suites_may_gain_different_amounts() {
+    let mut random = Random::new(4);
+    let examples = Vec::from_iter(0..EXAMPLES);
+    let gains = Vec::from_iter((0..EXAMPLES).map(|i| (i / 40) as f64 - 4.5 + random.normal()));
+    let is_found = |column: &str, files: usize| {
+        let texts = Vec::from_iter(examples.chunks(EXAMPLES / files).map(|part| {
+            let rows = String::from_iter(part.iter().map(|i| format!("c{0}/{i},{0},0\n", i / 40)));
+            (format!("{}.csv", part[0]), format!("id,{column},x\n{rows}"))
+        }));
+        let files = Vec::from_iter(texts.iter().map(|(name, csv)| (name.as_str(), csv.as_bytes())));
+        let Ok(Results::Rows(table)) = parse(&files, &ResultsOptions::default()) else {
+            panic!("rows")
+        };
+        Correlation::of(&table, &table, &examples, &gains).is_some()
+    };
+
+    assert!(is_found("store", 1));
+    assert!(!is_found("y_true", 1) && !is_found("suite", 10));
+}
