@@ -32,6 +32,7 @@ impl Table {
             !self.metrics.is_empty() || !set_metrics.is_empty() || !self.grouped_metrics.is_empty();
         let mut notes = self.advice(has_metrics, pair.as_ref());
         notes.extend(other.and_then(|other| self.check_row_order(other).err()));
+        notes.extend(self.check_group_table().err());
         for name in self.grouped_metrics.keys() {
             set_metrics.remove(name);
             let description = self.describe_grouped_metric(name, other, &mut notes);

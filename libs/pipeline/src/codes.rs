@@ -278,7 +278,8 @@ codes! {
          confidence interval can show that F1 or AUC is perfect. A `method` must fit the check (see \
          RY0213). Metrics such as F1 and AUC are computed over all examples, so they take no `stat` or \
          `method` unless the results have a column with that name. Aggregate metrics, as in a \
-         `metrics.json`, support only `min` and `max`.";
+         `metrics.json`, support only `min` and `max`; to compare one, see \
+         docs/reference/results.md#your-own-metric.";
     ImprovementNotRequired = "RY0510", "improvement is not required",
         "`margin: 0` passes only a model that is shown to be better. A model that is about as good, or \
          somewhat worse, is inconclusive, and `inconclusive: allow` promotes it.";

@@ -89,7 +89,9 @@ pub(crate) fn summarize(input: &GateInput<'_>) -> Option<ChangeSummary> {
     value_counts.retain(|column, _| columns.contains(column) || by_columns.contains(column));
 
     let score_changes = |(diff, checks): (Diff<'_>, Vec<&CheckSpec>)| {
-        let has_no_per_example_value = |metric: &String| candidate.find_metric(metric).is_err();
+        let has_no_per_example_value = |metric: &String| {
+            candidate.find_metric(metric).is_err() || candidate.grouped_metric(metric).is_some()
+        };
         let mut stands_in_for: Vec<String> = checks
             .iter()
             .map(|check| check.metric.clone())

@@ -184,6 +184,10 @@ pub(super) fn evaluate_per_slice(
     baseline: Option<(&Table, &Recipe<'_>)>,
 ) -> Vec<ConditionRecord> {
     let evaluate = || -> Result<Vec<ConditionRecord>, String> {
+        if condition.has_release_2 {
+            table.check_group_table()?;
+        }
+
         let name = &condition.check.metric;
         let evidence = Evidence {
             candidate: Scores::of(table, name, candidate.role)?,

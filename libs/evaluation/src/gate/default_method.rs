@@ -21,7 +21,7 @@ use crate::stats::{EffectiveShare, Quantile, QuantileDifference, SampleDesign, S
 const COUNT_MIN: u64 = 30;
 /// With this many distinct values, a metric counts as continuous: two different models would not
 /// get the same values by chance.
-const CONTINUOUS_VALUES_MIN: usize = 20;
+pub(super) const CONTINUOUS_VALUES_MIN: usize = 20;
 
 /// Returns the default estimator of `stat`.
 pub(crate) fn default_estimator(stat: Stat, sample: &ConditionSample) -> Estimator {

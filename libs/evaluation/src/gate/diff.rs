@@ -104,7 +104,8 @@ impl<'a> Diff<'a> {
             Ok::<_, String>(Self { candidate, baseline, score, is_stand_in, goal })
         };
 
-        let problem = match diff_on(&check.metric, check.goal, false) {
+        let is_stand_in = candidate.grouped_metric(&check.metric).is_some();
+        let problem = match diff_on(&check.metric, check.goal, is_stand_in) {
             Ok(diff) => return Ok(diff),
             Err(problem) => problem,
         };

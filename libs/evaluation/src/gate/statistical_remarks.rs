@@ -1,6 +1,7 @@
 //! The sentences that say what a decision's figures mean: whether the model is equal or slightly
 //! worse, which seeds the intervals cover, and what would decide an inconclusive gate.
 
+use super::default_method::CONTINUOUS_VALUES_MIN;
 use super::format;
 use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord, SeedsRecord};
 use super::remark::Remark;
@@ -233,6 +234,13 @@ impl DecisionRecord {
             Some(_) => format!("a slice of {}", check.name),
             None => check.name.clone(),
         };
+        let lacks_spread = condition.method.as_ref().is_some_and(|it| it.ends_with("unbounded/1"));
+        if lacks_spread && condition.n >= CONTINUOUS_VALUES_MIN as u64 && self.has_release_2() {
+            return Some(format!(
+                "There is no interval for {name}, because its values show no spread. Check how the \
+                 evaluation computes and rounds them."
+            ));
+        }
         Some(match &condition.seeds {
             Some(seeds) => remedy_with_seeds(&name, condition, seeds),
             None => remedy_with_one_seed(&name, condition),

@@ -10,6 +10,9 @@ use super::input::Side;
 use super::spec::{GateSpec, OnFail};
 use crate::results::{Metric, Results, Table};
 
+/// The share by which the figure of a group table may move when an evaluation is repeated.
+const FIGURE_TOLERANCE: f64 = 1e-3;
+
 /// How the examples of two evaluations differ. Each field is a number of examples.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExampleDifferences {
@@ -24,7 +27,8 @@ pub struct ExampleDifferences {
     /// Those whose `weight` has changed.
     pub reweighted: u64,
     /// Those with the same label on which the same model now has another 0/1 score, or no score.
-    /// Results without labels show a changed label only in this way.
+    /// Results without labels show a changed label only in this way. All count if a group table has
+    /// another figure for the same examples.
     pub rescored: u64,
 }
 
@@ -65,6 +69,11 @@ impl ExampleDifferences {
             // An error row may lack its weight.
             let has_error = before.has_error_row[old] || now.has_error_row[new];
             counts.reweighted += u64::from(!has_error && weight(before, old) != weight(now, new));
+        }
+
+        let is_same_test = before.ids == now.ids && counts.relabeled == 0;
+        if is_same_model && is_same_test && has_other_figure(before, now, spec) {
+            counts.rescored = shared;
         }
 
         Ok(Self { dropped: counts.before - shared, added: now.len() as u64 - shared, ..counts })
@@ -108,6 +117,17 @@ fn shared_metrics<'a>(
     let names = checks.map(|check| check.metric.as_str()).chain(["correct"]);
     let names = names.flat_map(|name| SetMetric::ratio_columns(name).map_or(vec![name], Vec::from));
     names.filter_map(|name| before.find_metric(name).ok().zip(now.find_metric(name).ok())).collect()
+}
+
+/// Returns whether a deciding check's figure in the earlier group table has moved, or is gone.
+fn has_other_figure(before: &Table, now: &Table, spec: &GateSpec) -> bool {
+    spec.checks.iter().filter(|check| check.on_fail == OnFail::Reject).any(|check| {
+        let figure =
+            |table: &Table| Some(table.grouped_metric(&check.metric)?.ok()?.values().whole);
+        figure(before).is_some_and(|old| {
+            figure(now).is_none_or(|new| (new - old).abs() > FIGURE_TOLERANCE * old.abs())
+        })
+    })
 }
 
 fn is_relabeled((before, old): (&Table, usize), (now, new): (&Table, usize)) -> bool {

@@ -77,7 +77,9 @@ impl ChangeCounts {
     /// values, such as F1, in whose place `score` is compared.
     pub fn sentence(&self, score: &str, goal: Goal, stands_in_for: &[String]) -> String {
         let mut remarks = Vec::new();
-        if !stands_in_for.is_empty() {
+        if stands_in_for == [score] {
+            remarks.push("per example, not the figure of the whole set".to_owned());
+        } else if !stands_in_for.is_empty() {
             remarks.push(format!("standing in for {}", stands_in_for.join(", ")));
         }
         if goal == Goal::Min {

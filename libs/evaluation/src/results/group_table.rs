@@ -16,10 +16,11 @@ use super::labels::{LabelKind, number_label};
 use super::options::ResultsOptions;
 use super::raw::{ColumnHint, INDEX_COLUMN, RawTable};
 use super::roles::{Role, columns_named, has_id_column};
+use super::rows::Column;
 use super::table::Table;
 
 /// The column of a group table that names the group which was left out.
-pub(super) const WITHOUT_COLUMN: &str = "without_group";
+const WITHOUT_COLUMN: &str = "without_group";
 /// The fewest groups for which the interval's level was measured.
 const GROUPS_MIN: usize = 10;
 /// Two calls of a tool on the same examples may differ by this share, as sums on a GPU do.
@@ -108,8 +109,7 @@ impl GroupTables {
         tasks: &BTreeSet<&TaskAxes>,
     ) -> Result<ExampleGroups, String> {
         let rows = &table.rows;
-        let column = rows.columns.iter().find(|it| it.name.eq_ignore_ascii_case(GROUP_COLUMN));
-        let column = column.ok_or_else(|| {
+        let column = table.group_column().ok_or_else(|| {
             format!("the rows have no `{GROUP_COLUMN}` column; write each example's group there")
         })?;
         let is_own_file = Vec::from_iter(self.row_file_tasks.iter().map(|it| tasks.contains(it)));
@@ -180,6 +180,24 @@ impl GroupTables {
         let axis = raw.matrix_axes.iter().find(|(it, _)| Role::from_key(it) == Some(Role::Seed));
         let axis = axis.map(|(_, value)| Cell::new(CellKind::Text, value));
         cell_named(raw, &self.seed_column, row).or(axis).and_then(label)
+    }
+}
+
+impl Table {
+    /// Fails if the rows have groups but no group table. The mean of a column with the metric's name
+    /// must not pass for the tool's figure.
+    pub(crate) fn check_group_table(&self) -> Result<(), String> {
+        if self.group_column().is_none() || !self.grouped_metrics.is_empty() {
+            return Ok(());
+        }
+        Err(format!(
+            "the rows have `{GROUP_COLUMN}`, but no file has `{WITHOUT_COLUMN}` and a metric; list the \
+             group table under `results` ({GROUP_TABLE_DOCS}), or remove that column"
+        ))
+    }
+
+    fn group_column(&self) -> Option<&Column> {
+        self.rows.columns.iter().find(|column| column.name.eq_ignore_ascii_case(GROUP_COLUMN))
     }
 }
 

@@ -3,8 +3,6 @@
 use super::categories::Categories;
 use super::columns::CellCounts;
 use super::flat::FlatMetrics;
-use super::group_table::WITHOUT_COLUMN;
-use super::grouped_metric::{GROUP_COLUMN, GROUP_TABLE_DOCS};
 use super::roles::Role;
 use super::rows::Column;
 use super::table::{Metric, Origin, Table};
@@ -140,13 +138,6 @@ impl Table {
             if reason.is_some() {
                 return reason;
             }
-        }
-
-        if self.grouped_metrics.is_empty() && self.column(GROUP_COLUMN).is_some() {
-            return Some(format!(
-                "the rows have groups, but no file has `{WITHOUT_COLUMN}`; list the group table under \
-                 `results`, and {GROUP_TABLE_DOCS}"
-            ));
         }
 
         (self.notes.error_rows == self.rows.sorted.len())

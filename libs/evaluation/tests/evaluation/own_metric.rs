@@ -1,9 +1,9 @@
 //! Tests gates on a metric that the evaluation computes itself, and writes as a group table.
 
 use runyard_evaluation::gate::{
-    Against, BaselineEvaluation, CheckSpec, DecisionRecord, Diff, GateInput, GateSpec,
-    ReleasedResults, Siblings, Side, SinceRelease, Stat, Verdict, decide, decide_with_release,
-    promoted_metrics,
+    Against, BaselineEvaluation, CheckSpec, DecisionRecord, Diff, ExampleDifferences, GateInput,
+    GateSpec, ReleasedResults, Siblings, Side, SinceRelease, Stat, Verdict, decide,
+    decide_with_release, promoted_metrics,
 };
 use runyard_evaluation::results::{
     Results, ResultsOptions, ResultsPart, Table, parse, parse_parts,
@@ -166,7 +166,7 @@ fn digest_covers_the_values_and_not_their_spelling_and_narrowing_keeps_the_decis
 }
 
 #[test]
-fn rows_with_these_column_names_keep_their_meaning() {
+fn rows_with_these_column_names_are_no_group_table() {
     for name in ["without_group", "jackknife_group"] {
         assert!(table(&side("a", &format!("id,{name}\na,1\nb,2\n"))).metric(name).is_some());
     }
@@ -190,7 +190,8 @@ fn faulty_groups_are_untestable_with_a_remedy() {
     for (faulty, text) in cases {
         assert_untestable(&compare(&faulty.side(), &good.side()), text);
     }
-    assert_untestable(&bound(&side("a", &good.rows)), "no file has `without_group`");
+    let only_rows = side("a", &with_column(&good.rows, "mAP", |i| i)).narrowed_to(&gate([check()]));
+    assert_untestable(&bound(&only_rows), "no file has `without_group`");
     let alone = parse(&[("groups.csv", good.table.as_bytes())], &ResultsOptions::default());
     assert!(alone.is_err_and(|error| error.to_string().contains("needs a second file")));
 
@@ -214,6 +215,7 @@ fn no_spread_is_inconclusive_unless_both_sides_are_identical() {
     for record in [compare(&high, &low), compare(&low, &high), bound(&high)] {
         assert_eq!(record.verdict, Verdict::Inconclusive);
         assert!(record.notes[0].contains("is the same without each group"));
+        assert!(record.render_text().contains("its values show no spread"));
     }
 
     let varied = files(0.4).side();
@@ -274,6 +276,17 @@ fn champion_check_needs_unchanged_examples() {
 }
 
 #[test]
+fn another_figure_for_the_same_model_shows_a_changed_test() {
+    let earlier = files(0.4).side();
+    let rescored = |level, model: &str| {
+        let current = Side { model: model.to_owned(), ..files(level).side() };
+        ExampleDifferences::between(&earlier, &current, &gate([check()])).expect("rows").rescored
+    };
+    let same = &earlier.model;
+    assert_eq!([rescored(0.55, same), rescored(0.4, same), rescored(0.55, "other")], [400, 0, 0]);
+}
+
+#[test]
 fn anchors_last_results_count_only_on_the_same_examples() {
     let spec = &GateSpec {
         anchor_margin: Some(0.03),
@@ -296,6 +309,7 @@ fn column_of_the_same_name_ranks_the_examples_and_is_never_judged() {
     let champion = files(0.4).with_rows(|it| with_column(it, "mAP", |_| 3));
     let record = compare(&candidate, &champion.side());
     assert_eq!(record.verdict, Verdict::Fail);
+    assert!(record.render_text().contains("per example, not the figure"));
     assert_eq!(record.changes.expect("changes").scores[0].counts.worse, 3);
 
     let spec = GateSpec { champion_evaluation: BaselineEvaluation::AsReleased, ..gate([check()]) };

@@ -180,7 +180,10 @@ impl CheckInGate<'_> {
                 format!("`{key}` needs one row per example, which a `metrics.json` rarely has");
             let is_certain = false;
             self.report(cx, key, is_certain, &reason);
-            cx.help(format!("write the rows and list them under `results`, or remove `{key}`"));
+            cx.help(format!(
+                "write the rows and list them under `results`, or remove `{key}`; for a metric such as \
+                 mAP or BLEU, see docs/reference/results.md#your-own-metric"
+            ));
         }
     }
 
