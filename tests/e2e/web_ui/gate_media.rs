@@ -49,6 +49,7 @@ fn worst_example_shows_the_cached_champions_files_beside_the_candidates() {
     // The only check has no score per example, so the column that changed ranks them.
     ui.go("/gates/masks-2/gate");
     ui.wait_for_texts(&format!("{FIRST_ROW} .mono"), &["e39"]);
+    ui.wait_for_text("scored by overlap, assuming that higher is better");
     ui.value("document.querySelector('.examples').scrollIntoView()");
     ui.wait_for_text("viz/page.png could not be loaded");
     ui.wait_for_text("No preview for photo: the file is in none of the evaluation's outputs");

@@ -45,7 +45,7 @@ pub(super) struct GateDiffJob {
     options: ResultsOptions,
     /// The first of these that has a score per example is compared.
     checks: Vec<CheckSpec>,
-    /// Whether the request names what to compare. If not, the first changed column follows `checks`.
+    /// Whether the request names what to compare. If not, a changed column follows `checks`.
     is_chosen: bool,
     limit: usize,
 }
@@ -118,7 +118,7 @@ impl GateDiffJob {
         let role = &self.role;
 
         let scores = Diff::changed_scores(&candidate_table, &baseline_table);
-        let fallback = if self.is_chosen { None } else { scores.first() };
+        let fallback = if self.is_chosen { None } else { closest_score(&scores, &self.checks) };
         let fallback = fallback.map(|score| CheckSpec::for_score(score, None));
         let checks: Vec<&CheckSpec> = self.checks.iter().chain(&fallback).collect();
         let (check, diff) =
@@ -144,6 +144,7 @@ impl GateDiffJob {
 
         let mut json = report.to_json();
         json["scores"] = scores.into();
+        json["is_goal_assumed"] = check.is_goal_assumed.into();
         let sides = [(&candidate_table, candidate), (&baseline_table, baseline)];
         if sides.iter().any(|(table, side)| table.digest().to_string() != side.results_digest) {
             json["warning"] = "this version reads the results differently than the gate did, so \
@@ -197,4 +198,15 @@ impl GateDiffJob {
             ))),
         }
     }
+}
+
+/// Returns the score to open with: one whose name resembles a check's metric, as `iou` does `mIoU`.
+/// Among the others, losses and costs such as latency come last.
+pub(super) fn closest_score<'a>(scores: &'a [String], checks: &[CheckSpec]) -> Option<&'a String> {
+    scores.iter().min_by_key(|score| {
+        let name = score.to_lowercase();
+        let mut metrics = checks.iter().map(|check| check.metric.to_lowercase());
+        let is_related = metrics.any(|metric| metric.contains(&name) || name.contains(&metric));
+        (!is_related, CheckSpec::for_score(score, None).goal == Goal::Min)
+    })
 }

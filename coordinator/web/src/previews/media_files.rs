@@ -46,6 +46,8 @@ pub(super) async fn complete_diff(
         for (TaskCells { side, cells, .. }, outputs) in tasks.iter().zip(outputs) {
             let paths = Vec::from_iter(cells.iter().map(|cell| cell.path.as_str()));
             let found = match outputs {
+                // Such an evaluation only names its inputs.
+                Ok(outputs) if outputs.is_empty() => continue,
                 Ok(outputs) => find_files(store, &project, &outputs, &paths),
                 Err(error) => vec![Err(error); paths.len()],
             };

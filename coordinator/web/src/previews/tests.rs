@@ -6,6 +6,7 @@ use std::sync::Arc;
 use runyard_blobs::BlobStore;
 use runyard_blobs::chunk::{Chunk, split_into_chunks};
 use runyard_blobs::tree::ContentRef;
+use runyard_evaluation::gate::CheckSpec;
 use runyard_types::ProjectName;
 use serde_json::{Value, json};
 use tonic::Code;
@@ -60,4 +61,13 @@ async fn damaged_table_lost_chunk_and_dead_child_each_get_their_error() {
     let dead = supervisor::run("/bin/false".as_ref(), &store, &project, &job).await;
     let dead = dead.expect_err("it gives no answer");
     assert!(dead.message().contains("limit of 1 GiB; download the file"), "{dead}");
+}
+
+#[test]
+fn diff_opens_with_the_score_that_resembles_the_checks_metric_and_not_with_a_cost() {
+    let scores = ["latency", "overlap", "sentence_bleu", "iou"].map(str::to_owned);
+    for (metric, expected) in [("mIoU", "iou"), ("BLEU", "sentence_bleu"), ("Dice", "overlap")] {
+        let closest = gate_diff::closest_score(&scores, &[CheckSpec::for_score(metric, None)]);
+        assert_eq!(closest.map(String::as_str), Some(expected));
+    }
 }

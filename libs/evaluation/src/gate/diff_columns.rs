@@ -11,9 +11,17 @@ impl CheckSpec {
     /// Returns a check with which a [`Diff`] compares the column `score`. Without a `goal`, higher is
     /// better unless the name is that of a known loss.
     pub fn for_score(score: &str, goal: Option<Goal>) -> Self {
-        let is_loss = KnownMetric::of(score).is_some_and(|metric| metric.lower_is_better);
+        let known = KnownMetric::of(score);
+        let is_goal_assumed = goal.is_none() && known.is_none();
+        let is_loss = known.is_some_and(|metric| metric.lower_is_better);
         let goal = goal.unwrap_or(if is_loss { Goal::Min } else { Goal::Max });
-        Self { name: score.to_owned(), metric: score.to_owned(), goal, ..Self::default() }
+        Self {
+            name: score.to_owned(),
+            metric: score.to_owned(),
+            goal,
+            is_goal_assumed,
+            ..Self::default()
+        }
     }
 }
 

@@ -50,7 +50,8 @@ pub(super) fn read(source: &mut Source<'_>, bytes: &[u8]) -> Result<ParsedFile, 
             return Err(ResultsError::Empty { file: file.to_owned() });
         }
         (Contents::LeftOut(_), _) => {
-            return Err(ResultsError::Kind { file: file.to_owned(), hint: "" });
+            let hint = "; keep other files, such as images, in the stage's `outputs`";
+            return Err(ResultsError::Kind { file: file.to_owned(), hint });
         }
     };
 

@@ -147,6 +147,9 @@ impl DiffView<'_> {
         let counts = diff.counts();
         let mut sentence =
             counts.sentence(diff.score(), diff.goal(), self.replaced_metric().as_slice());
+        if self.check.is_goal_assumed {
+            sentence.push_str(", assuming that higher is better (see --goal)");
+        }
         if counts.worse.max(counts.better) > self.limit as u64 {
             sentence.push_str(&format!("; the lists stop at {} (-n 0 shows all)", self.limit));
         }

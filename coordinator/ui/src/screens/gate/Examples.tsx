@@ -128,6 +128,7 @@ function ExampleTable({ diff, baseline }: { diff: GateDiff; baseline: string }) 
       Examples
       <span class="muted check-measure">
         scored by {diff.score}{diff.score !== diff.metric && `, which stands in for ${diff.metric}`}{diff.goal === "min" && "; lower is better"}
+        {diff.is_goal_assumed && <span class="warn">, assuming that higher is better</span>}
       </span>
     </>
   );
@@ -142,7 +143,7 @@ function ExampleTable({ diff, baseline }: { diff: GateDiff; baseline: string }) 
         rowKey={(it) => examples.indexOf(it)}
         empty={<EmptyState title={total === 0 ? `No example got ${change}` : "These examples are no longer available"} />}
       />
-      {files.map(({ name, missing }) => missing && <div key={name} class="table-foot">No preview for {name}: {missing}</div>)}
+      {files.map(({ name, missing }) => missing && texts.includes(name) && <div key={name} class="table-foot">No preview for {name}: {missing}</div>)}
       {total > EXAMPLES_SHOWN && examples.length > 0 && (
         <div class="table-foot">
           The {formatCount(shown.length)} largest of {plural(total, "change")}

@@ -34,6 +34,7 @@ export interface GateDiff {
   /** The score of one example. It stands in for `metric` if that belongs to the whole set, as F1 does. */
   score: string;
   goal: Goal;
+  is_goal_assumed?: boolean;
   is_share?: boolean;
   /** The scores in which the models differ. */
   scores?: string[];
