@@ -1,0 +1,40 @@
+# Trains a segmenter, and gates it on the mIoU that its own script computes.
+version: 3
+name: weeds
+ignore-warnings: [RY0516]           # `data` writes raw examples, not features
+
+params:
+  augment: true
+
+defaults:
+  python: requirements.txt
+  env: { OMP_NUM_THREADS: "1", OPENBLAS_NUM_THREADS: "1" }
+
+stages:
+  data:
+    run: python make_data.py
+    code: [make_data.py]
+    outputs: { training: training, test: test }
+
+  train:
+    run: python train.py --augment "$RUNYARD_PARAM_AUGMENT"
+    code: [train.py, predict.py]
+    inputs: { data: { from: data.training, at: training } }
+    outputs: { model: { path: model, type: model } }
+
+  eval:
+    evaluates: { model: train.model }
+    run: python predict.py "$RUNYARD_INPUT_MODEL" && python score.py
+    code: [predict.py, score.py]
+    inputs: { data: { from: data.test, at: test } }
+    test: { inputs: [data], files: [score.py] }
+    results: [rows.csv, groups.csv]
+    outputs: { pictures: pictures } # the gate's page shows those that rows.csv names
+
+  gate:
+    gate:
+      results: eval
+      against: { model: weeds@champion, if-none: absolute }
+      checks:
+        overlap: { metric: mIoU, goal: max, min: 0.7, margin: 0.02 }
+      promote: { model: train.model, to: weeds@champion }
