@@ -120,7 +120,7 @@ impl Launcher {
         Ok(launcher)
     }
 
-    /// Runs shims in the given v2 cgroup, so that they are unaffected by whatever happens to the
+    /// Runs shims in the given cgroup, so that they are unaffected by whatever happens to the
     /// agent's cgroup. Call this once, before the first launch.
     ///
     /// # Errors

@@ -48,22 +48,25 @@ impl CgroupLayout {
         Self::detect_and_delegate(None)
     }
 
-    /// Like `detect`, but on v2 the workers' cgroups are created under `sibling`, a sibling of this
-    /// process's cgroup.
+    /// Like `detect`, but workers run under `sibling`, a sibling of this process's cgroup.
     ///
     /// This is needed because a service manager cannot restart the agent in a cgroup that still
-    /// delegates controllers to running workers.
+    /// delegates controllers to running workers. It also lets a shutdown stop the workers before
+    /// the services and file systems that they use.
     pub fn detect_with_sibling_cgroup(sibling: &str) -> Self {
         Self::detect_and_delegate(Some(sibling))
     }
 
     fn detect_and_delegate(sibling: Option<&str>) -> Self {
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-        let mut layout = Self::parse(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"));
-        if layout.hierarchy == CgroupHierarchy::V2
-            && let Some(sibling) = sibling
-        {
-            layout.use_sibling_cgroup(sibling);
+        let (proc_cgroup, mountinfo) = (read("/proc/self/cgroup"), read("/proc/self/mountinfo"));
+        let mut layout = Self::parse(&proc_cgroup, &mountinfo);
+        if let Some(sibling) = sibling {
+            if layout.hierarchy == CgroupHierarchy::V2 {
+                layout.use_sibling_cgroup(sibling);
+            } else {
+                layout.use_v1_sibling_cgroup(sibling, systemd_v1_cgroup(&proc_cgroup, &mountinfo));
+            }
         }
         layout.retain_writable_controllers();
 
@@ -152,6 +155,18 @@ impl CgroupLayout {
         }
     }
 
+    /// Uses the sibling only in the tree in which systemd tracks a unit's processes: v2 on a hybrid
+    /// host, and otherwise that of `systemd_cgroup`. The v1 controllers stay below the agent's cgroups.
+    fn use_v1_sibling_cgroup(&mut self, name: &str, systemd_cgroup: Option<PathBuf>) {
+        let sibling_of = |own: &PathBuf| Some(own.with_file_name(name)).filter(|dir| dir.is_dir());
+        if let Some(dir) = self.writable.get("v2").and_then(sibling_of) {
+            self.writable.insert("v2".into(), dir.clone());
+            self.shim_cgroup = Some(dir);
+        } else {
+            self.shim_cgroup = systemd_cgroup.as_ref().and_then(sibling_of);
+        }
+    }
+
     /// Keeps only the controllers in which a directory can be created.
     fn retain_writable_controllers(&mut self) {
         let name = format!("runyard-probe-{}", std::process::id());
@@ -224,6 +239,13 @@ impl CgroupLayout {
         }
         plan
     }
+}
+
+/// Returns this process's directory in systemd's own v1 tree, which has no controller.
+fn systemd_v1_cgroup(proc_cgroup: &str, mountinfo: &str) -> Option<PathBuf> {
+    let (_, path) = proc_cgroup.lines().find_map(|line| line.split_once(":name=systemd:"))?;
+    let mut mounts = mountinfo.lines().filter_map(CgroupMount::parse);
+    Some(mounts.find(|mount| mount.has("name=systemd"))?.directory_of(path))
 }
 
 fn error_at(path: &Path) -> impl FnOnce(std::io::Error) -> String {
@@ -393,6 +415,30 @@ mod tests {
         assert_eq!(with.shim_cgroup, Some(workers.join("runyard-shims")));
         let plan = with.plan("u", &limits(), false);
         assert_eq!(plan, [("v2".to_string(), workers.join("runyard-u"))]);
+    }
+
+    #[test]
+    fn shims_on_v1_join_the_sibling_unit_where_systemd_tracks_it() {
+        let own = "4:memory:/agent.service\n1:name=systemd:/agent.service\n0::/agent.service\n";
+        let root = tempfile::tempdir().expect("a folder");
+        let mounts = format!(
+            "{MOUNTS}42 31 0:39 / /sys/fs/cgroup/systemd rw - cgroup cgroup rw,name=systemd\n"
+        );
+        let mounts = mounts.replace("/sys/fs/cgroup", &root.path().to_string_lossy());
+        let layout = || {
+            let mut layout = CgroupLayout::parse(own, &mounts);
+            layout.use_v1_sibling_cgroup("workers.service", systemd_v1_cgroup(own, &mounts));
+            layout
+        };
+        assert_eq!(layout(), CgroupLayout::parse(own, &mounts));
+
+        for tree in ["systemd", "unified"] {
+            let workers = root.path().join(tree).join("workers.service");
+            std::fs::create_dir_all(&workers).expect("made");
+            assert_eq!(layout().shim_cgroup, Some(workers));
+        }
+        assert_eq!(layout().writable["v2"], root.path().join("unified/workers.service"));
+        assert_eq!(layout().writable["memory"], root.path().join("memory/agent.service"));
     }
 
     #[test]
