@@ -8,7 +8,7 @@ use runyard_state::State;
 use runyard_state::entity::{Attempt, Liveness, Node, RevisionState, Task, TaskState, WorkerPhase};
 use runyard_support::format_rfc3339;
 use runyard_types::states::TaskStatus;
-use runyard_types::{AttemptKey, DeploymentName, Parent, TimestampMs, WorkerKey};
+use runyard_types::{AttemptKey, DeploymentName, Outcome, Parent, TimestampMs, WorkerKey};
 
 use super::{WhyContext, approval, describe_wedged_worker, explain_queued, preparing};
 use crate::api::runs::exclusive;
@@ -80,6 +80,11 @@ pub(super) fn explain(state: &State, ctx: WhyContext<'_>, task: &Task, response:
     if let Some(problem) = describe_connectivity_problem(state, task, attempt) {
         response.sentence +=
             &format!("; its workers may hang waiting for each other, because {problem}");
+    }
+    if let [.., previous, _] = task.attempts.as_slice()
+        && let Some(Outcome::Ended { reason, .. }) = &previous.outcome
+    {
+        response.sentence += &format!("\nattempt {} ended: {reason}", previous.number);
     }
     if let Some(server) = starting_server(ctx.soft_state, state, state.clock.wall, task) {
         response.sentence += &format!("\nits server is not ready yet: {}", server.last_probe);
@@ -280,8 +285,39 @@ mod tests {
     use runyard_state::entity::Role;
     use runyard_state::{Command, STATE_VERSION, SetUnreachableNodes};
     use runyard_test_state::StateFixture;
+    use runyard_types::states::Cause;
 
     use super::*;
+
+    fn why(env: &StateFixture) -> String {
+        let request = WhyRequest { project: String::new(), target: "t-1".into() };
+        let answer = crate::api::runs::why::why(
+            &env.state,
+            WhyContext {
+                soft_state: &runyard_leader::LeaderSoftState::new(),
+                grants: &runyard_state::entity::Grants::everywhere(Role::Viewer),
+                now: env.state.clock.elapsed,
+            },
+            &request,
+        );
+        answer.expect("an answer").sentence
+    }
+
+    #[test]
+    fn why_gives_the_reason_for_a_retry() {
+        let mut env = StateFixture::new();
+        env.node("n1", &[]);
+        env.submit("version: 1\nname: t\nstages: { a: { run: x } }\n");
+        env.queue("t-1/a", Vec::new());
+        let first = env.place("t-1/a", &["n1"]);
+        let outcome = Outcome::Ended { cause: Cause::Error, reason: "the host went down".into() };
+        env.finish(first, outcome, 0, Default::default());
+        env.pass(600_000);
+        env.place("t-1/a", &["n1"]);
+
+        let sentence = why(&env);
+        assert!(sentence.ends_with("\nattempt 1 ended: the host went down"), "{sentence}");
+    }
 
     #[test]
     fn why_reports_running_gang_on_mutually_unreachable_nodes() {
@@ -296,17 +332,7 @@ mod tests {
             node: "n2".parse().expect("a name"),
             gang_exclusions: apart,
         }));
-        let request = WhyRequest { project: String::new(), target: "t-1".into() };
-        let answer = crate::api::runs::why::why(
-            &env.state,
-            WhyContext {
-                soft_state: &runyard_leader::LeaderSoftState::new(),
-                grants: &runyard_state::entity::Grants::everywhere(Role::Viewer),
-                now: env.state.clock.elapsed,
-            },
-            &request,
-        );
-        let sentence = answer.expect("an answer").sentence;
+        let sentence = why(&env);
         assert!(
             sentence.ends_with(
                 "for each other, because n2 has a connectivity problem: n1 can't reach it"
