@@ -4,6 +4,8 @@
 pub(crate) mod debian;
 mod kubernetes;
 mod manifests;
+mod nginx;
+mod reboots;
 pub(crate) mod release;
 mod script;
 mod slurm;

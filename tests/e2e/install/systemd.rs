@@ -8,19 +8,17 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, killpg};
-use nix::unistd::{Pid, Uid};
+use nix::unistd::Pid;
 use runyard_harness::{exclusive_host, skip, wait_for};
 use runyard_testkit::{AllowedSkip, skip_allowed};
 
-use super::debian::{packed, sh};
-use super::release::{find, release, repository};
+use super::debian::unpack_host;
+use super::release::repository;
 
 const STEPS: &str = include_str!("guest.sh");
 const UNIT: &str = "[Unit]\nDescription=The test\nAfter=multi-user.target\n\n[Service]\nType=oneshot\n\
-    Environment=PATIENCE=TIMES\nExecStart=/bin/sh /release/guest.sh\nExecStopPost=/bin/systemctl poweroff -ff\n\
+    Environment=PATIENCE=TIMES\nExecStart=/bin/sh /release/guest.sh\nExecStopPost=/bin/systemctl poweroff -f\n\
     StandardOutput=append:/said\nStandardError=inherit\n";
-/// Units that would only waste time or need something that is unavailable.
-const MASKED: [&str; 3] = ["console-getty", "e2scrub_reap", "systemd-networkd-wait-online"];
 /// The timeout for all steps together.
 const OVER: Duration = Duration::from_secs(600);
 
@@ -52,25 +50,14 @@ fn f24_systemd_packages_units_and_upgrades_do_not_interrupt_running_work() {
 
 /// Returns a directory with the guest's root file system and the release.
 fn debian() -> Result<tempfile::TempDir, String> {
-    for tool in ["unshare", "pivot_root"] {
-        find(tool)?;
-    }
-    if !Uid::effective().is_root() {
-        return Err("it needs root".into());
-    }
-    let release = release()?;
-    let packed = packed()?;
     // Avoid `/tmp`: the guest has a separate one.
     let root = tempfile::tempdir_in(crate::target_tmpdir()).expect("a folder");
-    sh(&format!("tar -xf '{}' -C '{}'", packed.display(), root.path().display()))?;
+    unpack_host(root.path(), "debian")?;
     let units = root.path().join("etc/systemd/system");
     let patience = std::env::var("RUNYARD_TEST_PATIENCE").unwrap_or_else(|_| "1".into());
     for (path, text) in [
         ("release/guest.sh", STEPS),
         ("etc/systemd/system/guest.service", &UNIT.replace("TIMES", &patience)),
-        ("etc/hostname", "debian\n"),
-        ("etc/hosts", "127.0.0.1 localhost debian\n"),
-        ("etc/machine-id", ""),
         ("said", ""),
     ] {
         let path: PathBuf = root.path().join(path);
@@ -79,14 +66,6 @@ fn debian() -> Result<tempfile::TempDir, String> {
     }
     fs_err::create_dir_all(units.join("default.target.wants")).expect("made");
     symlink("../guest.service", units.join("default.target.wants/guest.service")).expect("linked");
-    for unit in MASKED {
-        symlink("/dev/null", units.join(format!("{unit}.service"))).expect("linked");
-    }
-    for file in fs_err::read_dir(release).expect("read") {
-        let file = file.expect("a file");
-        fs_err::copy(file.path(), root.path().join("release").join(file.file_name()))
-            .expect("copied");
-    }
     Ok(root)
 }
 
