@@ -188,7 +188,7 @@ fn describe_skipped(spec: &WorkerSpec, config: &ImageConfig) -> Option<String> {
 
     let skipped = skipped.join(" and ");
     (!skipped.is_empty()).then(|| {
-        format!("; it ran without {skipped}: if it needs that environment, set `entrypoint: true`")
+        format!("; it ran without {skipped}: if it needs that environment, set `entrypoint: true` in a pipeline file")
     })
 }
 

@@ -80,7 +80,7 @@ pub(in crate::api::runs) fn with_lookup_failure(
     response.sentence += &format!("\nthe lookup is being retried after a failure: {reason}");
     if matches!(subject, FingerprintSubject::Image(_)) {
         response.sentence +=
-            "\nto use a node's copy without its registry, write the image as `NAME@sha256:DIGEST`";
+            "\nto run without the registry, use the `NAME@sha256:…` that `runyard cache ls` shows";
     }
     response
 }
