@@ -140,9 +140,11 @@ const COSTS: &str = "cost costs ttft tpot inference_time response_time error_rat
 /// Units and statistics, as in `latency_p95_ms`.
 const QUALIFIERS: &str = "ns us ms millis s sec secs seconds usd eur cents pct percent mean avg median total \
                           p50 p90 p95 p99";
-/// Words that may turn a cost into a score or a flag, as in `saved_cost` or `within_latency_ms`.
+/// Words that may turn a cost into a score or a flag, as in `saved_cost`, `recall_high_cost` or
+/// promptfoo's `namedScores.cost`.
 const REVERSALS: &str = "neg negative no not without inv inverse saved avoided reduced is low under below \
-                         within meets";
+                         within meets namedscores scores correct accuracy acc recall precision f1 auc iou miou \
+                         dice ap map";
 
 impl KnownMetric {
     /// Looks up a metric's name. The filter of an lm-evaluation-harness name such as `acc,none` is
@@ -159,6 +161,11 @@ impl KnownMetric {
         let name = normalized(written);
         if SCORES.contains(&name.as_str()) {
             return Some(Self { lower_is_better: false, is_share: numerator.is_none() });
+        }
+
+        // promptfoo's latency assertion scores 1 for a quick answer.
+        if name == "namedscores.latency" {
+            return None;
         }
 
         let words: Vec<&str> = name.split(['_', '/', '.']).collect();
@@ -263,7 +270,7 @@ mod tests {
             assert_eq!(lower(name), Some(true), "{name}");
         }
         let others = "tokens_per_s|quality_per_cost|saved_cost|cost_saving|latency_score|negMase|noError|\
-                      watch_time|cluster|ms|";
+                      namedScores.cost|namedScores.latency|accuracy_kid|recall_high_cost|watch_time|cluster|ms|";
         for name in others.split('|') {
             assert_eq!(lower(name), None, "{name}");
         }

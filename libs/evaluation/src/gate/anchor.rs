@@ -7,7 +7,7 @@ use super::input::GateInput;
 use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord};
 use super::remark::Remark;
 use super::siblings::Recipe;
-use super::spec::{BaselineEvaluation, CheckSpec, Inconclusive, OnFail};
+use super::spec::{BaselineEvaluation, Inconclusive, OnFail};
 use super::standing::{Standing, is_worse};
 use super::unchanged_examples::{recipe, reduce_seeds, unchanged_examples};
 use super::verdict::Verdict;
@@ -37,12 +37,16 @@ impl DecisionRecord {
         self.anchored_checks().any(is_stopped)
     }
 
-    /// Returns whether the candidate has the champion's score in every deciding check that has a margin.
+    /// Returns whether the candidate has the champion's score in every deciding check that has an absolute margin.
     pub fn equals_champion(&self) -> bool {
         // A change that today's evaluation applies to both models shows only against the release.
-        let mut at_release = self.champion_check.iter().flat_map(|check| &check.metrics);
-        self.deciding_checks(|spec| spec.margin.is_some())
-            .all(|check| check.standing() == Some(Standing::Equal))
+        let at_release = self.champion_check.iter().flat_map(|check| &check.metrics);
+        // Several checks of one metric appear there under the name of one.
+        let mut at_release = at_release.filter(|metric| {
+            let mut named = self.checks.iter().filter(|check| check.name == metric.check);
+            named.any(|check| self.anchored_checks().any(|it| it.metric == check.metric))
+        });
+        self.anchored_checks().all(|check| check.standing() == Some(Standing::Equal))
             && at_release.all(|metric| metric.candidate == metric.released)
     }
 
@@ -56,16 +60,9 @@ impl DecisionRecord {
     }
 
     fn anchored_checks(&self) -> impl Iterator<Item = &CheckRecord> {
-        self.deciding_checks(CheckSpec::has_absolute_margin)
-    }
-
-    fn deciding_checks(
-        &self,
-        is_wanted: fn(&CheckSpec) -> bool,
-    ) -> impl Iterator<Item = &CheckRecord> {
         let checks = self.checks.iter().zip(&self.spec.checks);
         checks
-            .filter(move |(_, spec)| is_wanted(spec) && spec.on_fail == OnFail::Reject)
+            .filter(|(_, spec)| spec.has_absolute_margin() && spec.on_fail == OnFail::Reject)
             .map(|(check, _)| check)
     }
 }

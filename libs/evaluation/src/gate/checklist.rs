@@ -25,13 +25,14 @@ impl ConditionSpec<'_> {
 
         let siblings = evidence.candidate_siblings.iter().map(|sibling| &sibling.scores);
         let seeds = [&evidence.candidate].into_iter().chain(siblings);
-        let seeds: Vec<_> =
-            seeds.map(|seed| Some((seed, shares_of(seed)?))).collect::<Option<_>>()?;
+        let seeds: Vec<_> = seeds
+            .map(|seed| Some((seed, values_up_to_bound(seed, self.kind)?)))
+            .collect::<Option<_>>()?;
         let is_listed =
             |example: &usize| seeds.iter().any(|(seed, _)| seed.has_metric_for(*example));
         let passes = |example: &usize| {
-            seeds.iter().all(|(seed, shares)| {
-                shares[*example] == self.bound && !seed.table.has_error_row[*example]
+            seeds.iter().all(|(seed, values)| {
+                values[*example] == self.bound && !seed.table.has_error_row[*example]
             })
         };
         let (passed, failed): (Vec<usize>, Vec<usize>) =
@@ -47,8 +48,8 @@ impl ConditionSpec<'_> {
             reason.push_str(&format!(" with all {} seeds", seeds.len()));
         }
         let (unanswered, wrong): (Vec<usize>, Vec<usize>) = failed.iter().partition(|example| {
-            seeds.iter().any(|(seed, shares)| {
-                shares[**example].is_nan() || seed.table.has_error_row[**example]
+            seeds.iter().any(|(seed, values)| {
+                values[**example].is_nan() || seed.table.has_error_row[**example]
             })
         });
         for (label, examples) in [("failed", wrong), ("no answer", unanswered)] {
@@ -72,9 +73,11 @@ impl ConditionSpec<'_> {
     }
 }
 
-/// Returns a column whose values lie between 0 and 1, as the means of an example's 0s and 1s do.
-fn shares_of<'a>(scores: &Scores<'a>) -> Option<&'a [f64]> {
+/// Returns a column in which no value can make up for a failed example. Besides 0s and 1s, that holds for
+/// their means over an example's answers, and for counts under `max: 0`.
+fn values_up_to_bound<'a>(scores: &Scores<'a>, kind: ConditionKind) -> Option<&'a [f64]> {
     let Source::Column(metric) = scores.source else { return None };
-    let is_share = |value: &f64| value.is_nan() || (0.0..=1.0).contains(value);
-    metric.values.iter().all(is_share).then_some(metric.values.as_slice())
+    let beats_bound =
+        |value: &f64| if kind == ConditionKind::Min { *value > 1.0 } else { *value < 0.0 };
+    (!metric.values.iter().any(beats_bound)).then_some(metric.values.as_slice())
 }

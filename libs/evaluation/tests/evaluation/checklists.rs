@@ -38,6 +38,7 @@ fn checklist_passes_only_if_every_example_does() {
         ("0,1,", ErrorRows::Zero, Verdict::Fail, "19 of 20 examples pass; failed: last"),
         ("1,0,boom", ErrorRows::Zero, Verdict::Fail, "19 of 20 examples pass; no answer: last"),
         ("1,0,boom", ErrorRows::Drop, Verdict::Fail, "19 of 20 examples pass; no answer: last"),
+        ("0,5,", ErrorRows::Zero, Verdict::Fail, "19 of 20 examples pass; failed: last"),
         (",,", ErrorRows::Zero, Verdict::Fail, "19 of 20 examples pass; no answer: last"),
     ] {
         let model = suite(last, error_rows);

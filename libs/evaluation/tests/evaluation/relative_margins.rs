@@ -86,6 +86,7 @@ fn anchor_neither_applies_to_a_relative_margin_nor_is_replaced_for_it() {
     let input = GateInput { spec, candidate: &model(1.02), champion, anchor, seed: 7, set_uses: 0 };
     let record = decide(&input).expect("a valid gate");
     assert_eq!((record.verdict, record.replaces_anchor()), (Verdict::Pass, false));
+    assert!(record.equals_champion(), "a noisy latency must not keep an outdated anchor");
 }
 
 #[test]
