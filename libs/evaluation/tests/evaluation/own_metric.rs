@@ -185,11 +185,12 @@ fn faulty_groups_are_untestable_with_a_remedy() {
         (good.with_rows(|it| with_column(it, "cluster_id", |i| i / 2)), "hash of `cluster_id`"),
         (good.with_rows(|it| with_column(it, "error", |i| i / 399)), "as empty answers"),
         (grouped(&scores(400, 0.4), |i| i % 9), "needs 10 groups, and the examples form 9"),
-        (grouped(&scores(400, 0.4), |i| i / 20), "`jackknife_group` differs"),
     ];
     for (faulty, text) in cases {
-        assert_untestable(&compare(&faulty.side(), &good.side()), text);
+        assert_untestable(&bound(&faulty.side()), text);
     }
+    let regrouped = grouped(&scores(400, 0.4), |i| i / 20).side();
+    assert_untestable(&compare(&regrouped, &good.side()), "`jackknife_group` differs");
     let only_rows = side("a", &with_column(&good.rows, "mAP", |i| i)).narrowed_to(&gate([check()]));
     assert_untestable(&bound(&only_rows), "no file has `without_group`");
     let alone = parse(&[("groups.csv", good.table.as_bytes())], &ResultsOptions::default());
