@@ -28,6 +28,8 @@ struct Hold {
     good: ReleaseContent,
     /// Whether both come from gated runs after the upgrade, whose sources the cluster must know.
     has_known_sources: bool,
+    /// Whether either was deployed before the upgrade. The cluster then knows only their weights.
+    predates_rules: bool,
     /// Whether another revision served between the two. A change to that one's sources is no fix.
     skips_revision: bool,
     /// The runs whose approver was shown this rollback. The first to go live lifts it.
@@ -170,6 +172,10 @@ impl HoldCheck {
             let run = revision.and_then(|revision| ledger.runs.get(revision.task.as_ref()?.run()?));
             run.is_some_and(|run| run.has_gate && !run.predates_rules)
         });
+        let predates_rules = [Some(bad), good]
+            .into_iter()
+            .flatten()
+            .any(|revision| ledger.revision(deployment, revision).predates_rules);
         let skips_revision = change.old_deployment.zip(good).is_some_and(|(old, good)| {
             let between = good.number + 1..bad.number;
             old.revisions.iter().any(|it| between.contains(&it.number) && it.state.has_served())
@@ -180,6 +186,7 @@ impl HoldCheck {
             bad: content(bad),
             good: good.unwrap_or_default(),
             has_known_sources,
+            predates_rules,
             skips_revision,
             approved_runs: BTreeSet::new(),
         };
@@ -273,7 +280,7 @@ impl Hold {
         let Self { bad, good, .. } = self;
         let is_restored = candidate.weights == good.weights
             && bad.weights != good.weights
-            && bad.server == good.server;
+            && (self.predates_rules || bad.server == good.server);
 
         // Other data is no fix if the training code was new too.
         let mut good_model = good.model.clone();

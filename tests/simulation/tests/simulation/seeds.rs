@@ -250,3 +250,10 @@ fn seed_replays_identically_including_secret_encryption() {
     }
     panic!("no history had secrets");
 }
+
+#[test]
+#[ignore = "long: replays a seed"]
+fn restored_weights_go_out_after_a_rollback_of_revisions_without_sources() {
+    let options = SimOptions { seed: 1_798_890_550_577, steps: 20_000, ..SimOptions::default() };
+    run(options).expect("nothing breaks");
+}
