@@ -19,6 +19,7 @@ pub(super) fn exit_to_wire(status: &ExitStatus) -> Exit {
         cpu_ms: status.cpu_ms,
         started_ms: status.started_ms,
         ended_ms: status.ended_ms,
+        by_host_shutdown: status.reason == ExitReason::HostShutdown,
     }
 }
 

@@ -19,6 +19,8 @@ const BEFORE_STOP_MS: u64 = 4_000;
 pub(super) enum FailureKind {
     /// A device fault makes the others fail, often before its own worker ends.
     DeviceFault,
+    /// So does a shutdown, whose signal ends some of the worker's processes sooner than others.
+    HostShutdown,
     OwnFailure,
     /// The worker had logged an error, but its peers exited sooner.
     StoppedAfterError,
@@ -48,6 +50,9 @@ fn failure_kind(report: &WorkerReport, stop_ms: Option<u64>) -> FailureKind {
     match (cause, &report.logged_error) {
         // `struck` describes the device fault that hit the worker, if any.
         _ if !report.struck.is_empty() => FailureKind::DeviceFault,
+        _ if report.exit.as_ref().is_some_and(|exit| exit.by_host_shutdown) => {
+            FailureKind::HostShutdown
+        }
         (Some(Cause::Cancelled), Some(error))
             if !error.is_lost_peer && Some(error.at_ms) <= stop_ms =>
         {
@@ -101,6 +106,17 @@ mod tests {
             let found = first_failure([&victim, &other].into_iter());
             assert_eq!(found.map(|(_, kind)| kind), Some(expected), "{other:?}");
         }
+    }
+
+    #[test]
+    fn host_shutdown_is_the_cause_although_a_peer_failed_sooner() {
+        let exit = Some(Exit { ended_ms: 9_000, by_host_shutdown: true, ..Exit::default() });
+        let reports =
+            [ended("failure", 1_000, None), WorkerReport { exit, ..ended("error", 0, None) }];
+        assert_eq!(
+            first_failure(reports.iter()).map(|(_, kind)| kind),
+            Some(FailureKind::HostShutdown)
+        );
     }
 
     #[test]
