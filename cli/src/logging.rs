@@ -18,7 +18,8 @@ pub(crate) fn start_logging(verbose: u8, color: Option<ColorChoice>) {
 /// it is for a daemon.
 pub(crate) fn stderr_layer(verbose: u8, color: Option<ColorChoice>) -> impl Layer<Registry> {
     let default = match verbose {
-        0 => "error",
+        // The verifier logs each refused certificate, which the command's own error explains.
+        0 => "error,rustls_platform_verifier=off",
         1 => "info,h2=warn,hyper=warn,rustls=warn",
         _ => "debug,h2=info,hyper=info,rustls=info",
     };

@@ -275,6 +275,12 @@ impl ContainerEngine {
             "image not known",
         ]) {
             ImagePullError::NotFound { image, registry, message }
+        } else if registry == "localhost" && mentions(&["connection refused"]) {
+            let message =
+                "this node does not have that local image, or it was pruned; build it again and \
+                           start a new run, or use a registry"
+                    .to_owned();
+            ImagePullError::Failed { image, registry, message }
         } else {
             ImagePullError::Failed { image, registry, message }
         }
