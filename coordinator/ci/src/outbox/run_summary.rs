@@ -251,7 +251,9 @@ impl RunSummary {
         });
         // Of a sweep, the page shows only the best trial's.
         let has_summary = match &summary {
-            Some(sweep) => sweep.best.as_ref().is_some_and(|it| !it.task.result.summary.is_empty()),
+            Some(sweep) => {
+                sweep.best.as_ref().is_some_and(|it| !it.trial.task.result.summary.is_empty())
+            }
             None => tasks().any(|task| !task.result.summary.is_empty()),
         };
         self.stages.push(StageSummary { name: name.clone(), progress, cached, sweep, has_summary });
