@@ -29,7 +29,9 @@ stages:
     inputs: { data: { from: data.test, at: test } }
     test: { inputs: [data], files: [score.py] }
     results: [rows.csv, groups.csv]
-    outputs: { pictures: pictures } # the gate's page shows those that rows.csv names
+    outputs:
+      masks: masks.npy
+      pictures: pictures            # the gate's page shows those that rows.csv names
 
   gate:
     gate:

@@ -15,7 +15,7 @@ RECIPES = {section.partition("\n")[0].lower(): section for section in SECTIONS}
 
 # A model is the files of its predictions.
 TRAIN = "import shutil; shutil.copytree('predictions', 'model', dirs_exist_ok=True)"
-PREDICT = "import subprocess, sys; subprocess.run(['cp', '-RL', '--no-preserve=mode', sys.argv[1] + '/.', '.'], check=True)"
+PREDICT = "import shutil, sys; shutil.copytree(sys.argv[1], 'pred', dirs_exist_ok=True)"
 CLUSTERS = {"speech": 30, "forecasting": 12}
 
 

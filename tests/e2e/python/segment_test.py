@@ -27,6 +27,12 @@ class Example(unittest.TestCase):
         for condition in gate.record["checks"][0]["conditions"]:
             self.assertEqual((condition["method"], condition["n"]), ("group-jackknife/1", 200))
 
+        pictures = run.download("pictures", stage="eval")["eval/pictures"]
+        worst = runyard.call("gate", "diff", run.name)["items"][0]["candidate"]["columns"]
+        self.assertEqual(worst["light"], "dusk")
+        for column in ["photo", "mask"]:
+            self.assertTrue((pictures / Path(worst[column]).relative_to("pictures")).is_file(), worst)
+
 
 if __name__ == "__main__":
     unittest.main()
