@@ -52,7 +52,7 @@ export function PlotHeading({ axis, condition }: { axis: IntervalAxis; condition
   );
   return (
     <svg class="interval-labels" aria-hidden="true">
-      {label(axis.threshold, !axis.isLowerBetter, "interval-bound-label", boundName(condition))}
+      {label(axis.threshold, !axis.isLowerBetter, "interval-bound-label", condition.relative_margin === undefined ? boundName(condition) : formatBound(condition))}
       {isComparison(condition.kind) && label(0, axis.isLowerBetter, "", "no change")}
     </svg>
   );
