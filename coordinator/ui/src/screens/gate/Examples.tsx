@@ -67,7 +67,7 @@ export function ChangedExamples({ gate, record }: { gate: GateView; record: Deci
       {query.error && !diff && <ErrorBox error={query.error} onRetry={query.refresh} />}
       {query.error && diff && <Notice>These are only the examples that the decision record keeps: {query.error.message}</Notice>}
       {!query.error && !diff && <Loading />}
-      {diff && <ExampleTable diff={diff} baseline={baseline} />}
+      {diff && <ExampleTable diff={diff} baseline={baseline} isOfSet={record.checks.some((it) => it.metric === diff.score && it.stat === "set")} />}
       {diff && diff.slices.length > 0 && <SliceTable diff={diff} baseline={baseline} isShare={diff.is_share ?? recordedDiff(record, diff.check)?.is_share ?? false} />}
     </>
   );
@@ -94,7 +94,8 @@ function ChangedCell({ cells: [before, after] }: { cells: [string, string] }) {
   return <div class="example-text"><del>{before || "–"}</del> → <ins>{after || "–"}</ins></div>;
 }
 
-function ExampleTable({ diff, baseline }: { diff: GateDiff; baseline: string }) {
+/** `isOfSet` says that a metric of the whole set has the same name as the score. */
+function ExampleTable({ diff, baseline, isOfSet }: { diff: GateDiff; baseline: string; isOfSet: boolean }) {
   const [change, setChange] = useParam("change", "worse");
   const [extent, setExtent] = useParam("examples");
   const examples = diff.items.filter((it) => it.change === change);
@@ -127,7 +128,8 @@ function ExampleTable({ diff, baseline }: { diff: GateDiff; baseline: string }) 
     <>
       Examples
       <span class="muted check-measure">
-        scored by {diff.score}{diff.score !== diff.metric && `, which stands in for ${diff.metric}`}{diff.goal === "min" && "; lower is better"}
+        scored by {diff.score}{isOfSet && " per example, not the figure of the whole set"}
+        {diff.score !== diff.metric && `, which stands in for ${diff.metric}`}{diff.goal === "min" && "; lower is better"}
         {diff.is_goal_assumed && <span class="warn">, assuming that higher is better</span>}
       </span>
     </>

@@ -60,11 +60,11 @@ export function cellsOf({ baseline, candidate }: ChangedExample, column: string)
   return [entryOf(baseline.columns, column) ?? "", entryOf(candidate.columns, column) ?? ""];
 }
 
-/** Lists the examples' columns other than the score and the group. Those in which the models differ come last, beside the scores. */
+/** Lists the examples' columns other than the score, the group and the hash. Those in which the models differ come last, beside the scores. */
 export function exampleColumns(examples: ChangedExample[], score: string): string[] {
   const names = new Set(examples.flatMap((it) => [...Object.keys(it.baseline.columns), ...Object.keys(it.candidate.columns)]));
   const differs = (name: string) => Number(examples.some((it) => new Set(cellsOf(it, name)).size > 1));
-  return [...names].filter((name) => name !== score && name !== "jackknife_group").sort((a, b) => differs(a) - differs(b));
+  return [...names].filter((name) => ![score, "jackknife_group", "target_hash"].includes(name)).sort((a, b) => differs(a) - differs(b));
 }
 
 /** Returns the baseline's and the candidate's file in a column. */
