@@ -51,6 +51,7 @@ impl Table {
             metrics,
             set_metrics,
             flat: self.totals.as_ref().map(|totals| totals.values.clone()).unwrap_or_default(),
+            not_finite: self.totals.as_ref().map(|totals| totals.not_finite.clone()),
             slices: self.slice_value_counts(),
             ignored: self.notes.ignored.clone(),
             notes,

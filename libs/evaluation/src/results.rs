@@ -53,12 +53,15 @@ pub(crate) use description::{ASSUMED_DISCORDANCE, POWER, SIGNIFICANCE_LEVEL};
 pub use description::{ColumnDescription, Description, PairDescription, SetMetricDescription};
 pub use error::ResultsError;
 pub(crate) use error::{
-    format_first_five_ids, quote_cell, quote_cells, replace_control_chars, without_cell_values,
+    format_first_five_ids, format_first_ids, quote_cell, quote_cells, replace_control_chars,
+    without_cell_values,
 };
 pub(crate) use files::MetricData;
 pub use files::{Results, ResultsPart, ResultsReader, parse, parse_parts};
 pub use flat::FlatMetrics;
-pub(crate) use grouped_metric::{GROUP_COLUMN, GROUP_TABLE_DOCS, GroupValues, GroupedMetric};
+pub(crate) use grouped_metric::{
+    GROUP_COLUMN, GROUP_TABLE_DOCS, GroupValues, GroupedMetric, changed_examples_reason,
+};
 pub(crate) use grouping::apparent_group_count;
 pub(crate) use json::parse_lenient_json;
 pub(crate) use labels::class_index;

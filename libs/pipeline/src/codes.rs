@@ -341,6 +341,14 @@ codes! {
     SignalEndsLoaders = "RY0525", "the checkpoint signal also ends data loaders",
         "Every process of the stage that handles the signal gets it. The workers of PyTorch's DataLoader \
          handle TERM by exiting, so the training can crash before it saves. Use the default, USR1.";
+    NewMetricDirection = "RY0530", "doubtful direction of a metric",
+        "Like RY0507, for names whose direction is new in 0.5.0, such as `cost` and `latencyMs`. With the \
+         wrong `goal`, a worse model passes.";
+    CachedTiming = "RY0531", "times may come from the cache",
+        "A cached evaluation keeps the times of the day and node on which it ran, and no interval covers \
+         that difference. Give the evaluation `cache: false`, and run it on a quiet node.";
+    PointsWithoutShare = "RY0532", "margin in points on a metric that is not a share",
+        "`1pt` means 0.01. For a metric from 0 to 100, such as BLEU, one point is `margin: 1`.";
     FailureIgnored = "RY0601", "version 1 ignores a failed command",
         "Version 1 runs `run:` with `/bin/sh -c`, so only the last command of the script or of a pipe decides \
          the result. A stage whose training crashed can succeed and be cached. Version 2 uses `bash -eo \

@@ -150,6 +150,18 @@ impl KnownMetric {
     /// Looks up a metric's name. The filter of an lm-evaluation-harness name such as `acc,none` is
     /// ignored. Returns `None` if the name does not say which direction is better.
     pub fn of(name: &str) -> Option<Self> {
+        let column = SetMetric::ratio_columns(name).map_or(name, |[numerator, _]| numerator);
+        let column = column.split_once(',').map_or(column, |(column, _)| column);
+        // promptfoo's latency assertion scores 1 for a quick answer.
+        if normalized(column) == "namedscores.latency" {
+            return None;
+        }
+        Self::in_release_0_4(name)
+            .or_else(|| is_cost(column).then_some(Self { lower_is_better: true, is_share: false }))
+    }
+
+    /// Looks up a name as release 0.4 did. `validate --strict` depends on these answers staying the same.
+    pub fn in_release_0_4(name: &str) -> Option<Self> {
         let numerator = SetMetric::ratio_columns(name).map(|[numerator, _]| numerator);
         if let Some(metric) = SetMetric::parse(name).filter(|_| numerator.is_none()) {
             let lower_is_better = matches!(metric, SetMetric::Ece | SetMetric::Rmse);
@@ -157,15 +169,9 @@ impl KnownMetric {
         }
 
         let name = numerator.unwrap_or(name);
-        let written = name.split_once(',').map_or(name, |(name, _)| name);
-        let name = normalized(written);
+        let name = normalized(name.split_once(',').map_or(name, |(name, _)| name));
         if SCORES.contains(&name.as_str()) {
             return Some(Self { lower_is_better: false, is_share: numerator.is_none() });
-        }
-
-        // promptfoo's latency assertion scores 1 for a quick answer.
-        if name == "namedscores.latency" {
-            return None;
         }
 
         let words: Vec<&str> = name.split(['_', '/', '.']).collect();
@@ -174,8 +180,7 @@ impl KnownMetric {
         let is_loss = words.last().is_some_and(|word| {
             LOSSES.contains(word) || (numerator.is_some() && COUNTED_LOSSES.contains(word))
         }) || OTHER_LOSSES.contains(&name.as_str());
-        (is_loss && !is_negated || is_cost(written))
-            .then_some(Self { lower_is_better: true, is_share: false })
+        (is_loss && !is_negated).then_some(Self { lower_is_better: true, is_share: false })
     }
 }
 

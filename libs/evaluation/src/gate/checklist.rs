@@ -7,6 +7,10 @@ use super::record::{ConditionKind, ConditionRecord};
 use super::selection::{Scores, Source};
 use super::spec::Stat;
 use super::verdict::Verdict;
+use crate::results::format_first_ids;
+
+/// The most examples that are named as failed, and as unanswered.
+const NAMED_EXAMPLES_MAX: usize = 20;
 
 impl ConditionSpec<'_> {
     /// Returns `None` unless the condition is a checklist. An example passes if all its answers do, with
@@ -54,8 +58,9 @@ impl ConditionSpec<'_> {
         });
         for (label, examples) in [("failed", wrong), ("no answer", unanswered)] {
             if !examples.is_empty() {
+                let ids = examples.iter().map(|example| evidence.candidate.table.id(*example));
                 reason
-                    .push_str(&format!("; {label}: {}", evidence.candidate.format_ids(&examples)));
+                    .push_str(&format!("; {label}: {}", format_first_ids(ids, NAMED_EXAMPLES_MAX)));
             }
         }
 

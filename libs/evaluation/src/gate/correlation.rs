@@ -31,9 +31,12 @@ const ROUNDING: f64 = 1e-12;
 /// Evidence that a condition's paired differences are not independent.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Correlation {
-    /// The number of ID prefixes within which they are correlated; `None` if neighbours are.
+    /// The number of ID prefixes within which they are correlated.
     pub prefixes: Option<u64>,
-    /// The p-value, corrected for the prefixes and orders that were tried.
+    /// The same for ID suffixes. If both are `None`, neighbours are correlated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub suffixes: Option<u64>,
+    /// The p-value, corrected for the groups and orders that were tried.
     pub p_value: f64,
 }
 
@@ -60,9 +63,12 @@ impl Correlation {
 
     fn of(table: &Table, baseline: &Table, examples: &[usize], influence: &[f64]) -> Option<Self> {
         let influence = &centred_within_strata(table, examples, influence);
-        let mut tests = prefix_tests(table, examples, influence);
+        let ids = Vec::from_iter(examples.iter().map(|example| table.id(*example)));
+        let mut tests = prefix_tests(&ids, influence, str::bytes);
+        tests.extend(suffix_tests(&ids, influence));
         tests.extend(orders(table, baseline, examples).iter().map(|order| Self {
             prefixes: None,
+            suffixes: None,
             p_value: serial_dependence(order.iter().map(|position| influence[*position])),
         }));
 
@@ -70,7 +76,7 @@ impl Correlation {
         let count = tests.len() as f64;
         let first = tests.iter().find(|test| test.p_value * count <= LEVEL)?;
         let p_value = tests.iter().map(|test| test.p_value * count).fold(1.0, f64::min);
-        Some(Self { prefixes: first.prefixes, p_value })
+        Some(Self { p_value, ..*first })
     }
 }
 
@@ -85,14 +91,18 @@ fn paired_influence(sample: &ConditionSample) -> Option<Vec<f64>> {
 }
 
 /// Tests the groups of IDs that agree up to some separator, the largest groups first.
-fn prefix_tests(table: &Table, examples: &[usize], influence: &[f64]) -> Vec<Correlation> {
+fn prefix_tests<'a, B: Iterator<Item = u8>>(
+    ids: &[&'a str],
+    influence: &[f64],
+    bytes_of: impl Fn(&'a str) -> B,
+) -> Vec<Correlation> {
     // The IDs are sorted, so those with one prefix are consecutive.
-    let shared_separators = |pair: &[usize]| {
-        let bytes = table.id(pair[0]).bytes().zip(table.id(pair[1]).bytes());
+    let shared_separators = |pair: &[&'a str]| {
+        let bytes = bytes_of(pair[0]).zip(bytes_of(pair[1]));
         let shared = bytes.take_while(|(a, b)| a == b);
         shared.filter(|(byte, _)| byte.is_ascii_punctuation() || *byte == b' ').count()
     };
-    let shared = Vec::from_iter(examples.windows(2).map(shared_separators));
+    let shared = Vec::from_iter(ids.windows(2).map(shared_separators));
     let mut depths = BTreeSet::new();
     depths.extend(shared.iter().copied());
 
@@ -101,10 +111,21 @@ fn prefix_tests(table: &Table, examples: &[usize], influence: &[f64]) -> Vec<Cor
         let groups = starts().filter(|is_start| *is_start).count();
         (groups >= GROUPS_MIN).then(|| Correlation {
             prefixes: Some(groups as u64),
+            suffixes: None,
             p_value: group_dependence(influence, starts()),
         })
     };
     depths.into_iter().filter_map(test).take(PREFIX_DEPTHS_MAX).collect()
+}
+
+/// Tests the groups of IDs that agree from some separator on, such as the days of `store/day`.
+fn suffix_tests(ids: &[&str], influence: &[f64]) -> Vec<Correlation> {
+    let mut pairs = Vec::from_iter(ids.iter().copied().zip(influence.iter().copied()));
+    pairs.sort_by(|(a, _), (b, _)| a.bytes().rev().cmp(b.bytes().rev()));
+    let (ids, influence): (Vec<&str>, Vec<f64>) = pairs.into_iter().unzip();
+
+    let tests = prefix_tests(&ids, &influence, |id| id.bytes().rev()).into_iter();
+    tests.map(|test| Correlation { prefixes: None, suffixes: test.prefixes, ..test }).collect()
 }
 
 /// Returns the positions in `examples` in the order of the IDs, and in that of the files.
@@ -130,9 +151,10 @@ impl DecisionRecord {
             Some((&check.name, found.find(|it| it.p_value * comparisons <= LEVEL)?))
         })?;
 
-        let among = match correlation.prefixes {
+        let parts = if correlation.prefixes.is_some() { "prefixes" } else { "suffixes" };
+        let among = match correlation.prefixes.or(correlation.suffixes) {
             Some(count) => {
-                format!("within {count} ID prefixes. Unless these are fixed classes or suites,")
+                format!("within {count} ID {parts}. Unless these are fixed classes or suites,")
             }
             None => "between neighbouring examples, so".to_owned(),
         };

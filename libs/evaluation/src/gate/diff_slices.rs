@@ -43,9 +43,13 @@ struct SliceSums {
 }
 
 impl Diff<'_> {
-    /// Returns the names of the candidate's columns, without the ID.
+    /// Returns the names of the candidate's columns, without the ID and a group table's groups.
     pub fn columns(&self) -> Vec<String> {
-        sampled_value_counts(self.candidate.table).into_keys().collect()
+        let table = self.candidate.table;
+        let is_group = |name: &str| {
+            !table.grouped_metrics.is_empty() && name.eq_ignore_ascii_case(GROUP_COLUMN)
+        };
+        sampled_value_counts(table).into_keys().filter(|name| !is_group(name)).collect()
     }
 
     /// Returns up to `limit` slices whose mean score got worse, the largest loss first. Every

@@ -241,9 +241,16 @@ impl DecisionRecord {
                  evaluation computes and rounds them."
             ));
         }
+        let clusters = if self.has_release_2() { condition.clusters } else { None };
+        let (units, count) = clusters.map_or(("examples", condition.n), |it| ("clusters", it));
+        let more = condition.examples_needed.map(|examples| {
+            let needed =
+                (u128::from(examples) * u128::from(count)).div_ceil(condition.n.max(1).into());
+            format!("about {needed} instead of {count}")
+        });
         Some(match &condition.seeds {
-            Some(seeds) => remedy_with_seeds(&name, condition, seeds),
-            None => remedy_with_one_seed(&name, condition),
+            Some(seeds) => remedy_with_seeds(&name, condition, seeds, units, more),
+            None => remedy_with_one_seed(&name, condition, units, more),
         })
     }
 }
@@ -260,42 +267,49 @@ fn difficulty(condition: &ConditionRecord) -> (bool, u32, u64) {
     )
 }
 
-fn remedy_with_one_seed(name: &str, condition: &ConditionRecord) -> String {
+/// `units` is `examples` or `clusters`, and `more` says how many of them would decide.
+fn remedy_with_one_seed(
+    name: &str,
+    condition: &ConditionRecord,
+    units: &str,
+    more: Option<String>,
+) -> String {
     let is_at_bound =
         condition.estimate.is_some_and(|estimate| estimate.abs() == condition.bound.abs());
-    match condition.examples_needed {
-        Some(needed) => {
-            format!("More examples would decide {name}: about {needed} instead of {}.", condition.n)
-        }
+    match more {
+        Some(more) => format!("More {units} would decide {name}: {more}."),
         None if is_at_bound => {
             format!(
-                "More examples or seeds are unlikely to decide {name}: the estimate is exactly at its limit."
+                "More {units} or seeds are unlikely to decide {name}: the estimate is exactly at its limit."
             )
         }
-        None => format!("More examples are needed to decide {name}."),
+        None => format!("More {units} are needed to decide {name}."),
     }
 }
 
-fn remedy_with_seeds(name: &str, condition: &ConditionRecord, seeds: &SeedsRecord) -> String {
+fn remedy_with_seeds(
+    name: &str,
+    condition: &ConditionRecord,
+    seeds: &SeedsRecord,
+    units: &str,
+    more: Option<String>,
+) -> String {
     let more_seeds = seeds.seeds_needed.map(|needed| {
         match format::baseline_role(condition).filter(|_| seeds.needs_baseline_seeds) {
             Some(baseline) => format!("about {needed}, for the {baseline} too"),
             None => format!("about {needed} instead of {}", seeds.candidate.len()),
         }
     });
-    let more_examples = condition
-        .examples_needed
-        .map(|needed| format!("about {needed} instead of {}", condition.n));
 
-    let remedy = match (more_seeds, more_examples) {
+    let remedy = match (more_seeds, more) {
         (Some(seeds), Some(examples)) => {
-            format!("More seeds would decide {name}: {seeds}. So would more examples: {examples}.")
+            format!("More seeds would decide {name}: {seeds}. So would more {units}: {examples}.")
         }
         (Some(seeds), None) => {
-            format!("More seeds would decide {name}: {seeds}. More examples would not.")
+            format!("More seeds would decide {name}: {seeds}. More {units} would not.")
         }
         (None, Some(examples)) => {
-            format!("More examples would decide {name}: {examples}. More seeds would not.")
+            format!("More {units} would decide {name}: {examples}. More seeds would not.")
         }
         (None, None) if seeds.is_first_unmet() => {
             return format!(
@@ -304,9 +318,9 @@ fn remedy_with_seeds(name: &str, condition: &ConditionRecord, seeds: &SeedsRecor
             );
         }
         (None, None) => format!(
-            "Neither {SUGGESTED_SEEDS_MAX} seeds nor more examples alone would decide {name}, because the \
+            "Neither {SUGGESTED_SEEDS_MAX} seeds nor more {units} alone would decide {name}, because the \
              estimate is too close to its limit. More {} would help most.",
-            if seeds.seeds_dominate { "seeds" } else { "examples" }
+            if seeds.seeds_dominate { "seeds" } else { units }
         ),
     };
     if seeds.is_first_unmet() {

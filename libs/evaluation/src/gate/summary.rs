@@ -12,7 +12,7 @@ use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord}
 use super::spec::{Goal, OnFail};
 use super::standing::Standing;
 use super::verdict::Verdict;
-use crate::results::without_cell_values;
+use crate::results::{changed_examples_reason, without_cell_values};
 
 /// Maximum length of the cause of a "cannot test", which often ends with the remedy.
 const CAUSE_CHARS_MAX: usize = 240;
@@ -45,6 +45,9 @@ impl DecisionRecord {
         let unchecked = unchecked
             .filter(|_| matches!(self.verdict, Verdict::Pass | Verdict::Inconclusive))
             .map(|reason| {
+                if reason.contains(&changed_examples_reason()) {
+                    return "note: skipped the champion's check against its release: the examples changed".to_owned();
+                }
                 format!(
                     "note: could not check the champion against its release: {}",
                     first_line(reason, NOTE_CHARS_MAX)

@@ -39,6 +39,9 @@ pub struct Description {
     /// The totals of promptfoo's report, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub flat: BTreeMap<String, f64>,
+    /// The names of the totals that are NaN or infinite; `None` without such a report.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_finite: Option<Vec<String>>,
     /// The text columns, each with its number of distinct values.
     pub slices: BTreeMap<String, usize>,
     /// Unused columns, each with the reason.

@@ -257,6 +257,15 @@ pub(crate) fn format_first_five_ids<S: AsRef<str>>(ids: impl IntoIterator<Item =
     first_five(ids, shorten)
 }
 
+/// Formats up to `limit` of `ids`, and counts the others.
+pub(crate) fn format_first_ids<'a>(mut ids: impl Iterator<Item = &'a str>, limit: usize) -> String {
+    let named = Vec::from_iter(ids.by_ref().take(limit).map(shorten)).join(", ");
+    match ids.count() {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    }
+}
+
 /// Quotes the first few of these values for a message.
 pub(crate) fn quote_cells<S: AsRef<str>>(values: impl IntoIterator<Item = S>) -> String {
     first_five(values, quote_cell)

@@ -68,7 +68,7 @@ impl GroupedMetric {
     }
 }
 
-pub(super) fn changed_examples_reason() -> String {
+pub(crate) fn changed_examples_reason() -> String {
     "the examples or their labels have changed, and a group table has no value for a part of them"
         .to_owned()
 }

@@ -80,3 +80,11 @@ fn other_columns_and_recorded_decisions_keep_their_interval() {
     let recomputed = recorded.recompute(&model, &none, &none).expect("the same results");
     assert_eq!(recomputed.verdict, Verdict::Inconclusive);
 }
+
+#[test]
+fn checklist_names_twenty_failures_and_counts_the_others() {
+    let rows: String = (1..=23).map(|i| format!("e{i:02},0,0\n")).collect();
+    let model = side("m", &format!("id,ok,leak\n{rows}"));
+    let record = judge(&checklists(None), &model, &Against::Nothing);
+    assert!(reason(&record).ends_with("e19, e20 and 3 more"), "{}", reason(&record));
+}

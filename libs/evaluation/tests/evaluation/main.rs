@@ -13,6 +13,7 @@ mod own_metric;
 mod properties;
 mod rates;
 mod reference;
+mod related_examples;
 mod relative_margins;
 mod report;
 mod results;

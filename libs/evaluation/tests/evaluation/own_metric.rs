@@ -272,6 +272,11 @@ fn champion_check_needs_unchanged_examples() {
         assert!(
             record.champion_remarks()[0].text.contains("examples or their labels have changed")
         );
+        assert!(
+            record.summary().contains("its release: the examples changed"),
+            "{}",
+            record.summary()
+        );
         assert!(released_with(examples, vec!["prepare.py".into()]).approval_reason().is_some());
     }
 }
@@ -319,6 +324,8 @@ fn column_of_the_same_name_ranks_the_examples_and_is_never_judged() {
     assert!(record.remedy.expect("a remedy").contains("under `test:`"));
 
     let (plain, check) = (files(0.4).side(), check());
+    let ranked = Diff::new(table(&candidate), table(&candidate), &check).expect("a score");
+    assert_eq!(ranked.columns(), ["mAP"]);
     let diff = Diff::new(table(&plain), table(&plain), &check);
     assert!(diff.is_err_and(|error| error.to_string().contains("a column of that name")));
 }

@@ -127,6 +127,8 @@ fn a_promptfoo_report_has_rows_and_keeps_its_totals() {
     assert_eq!(rows.metrics(), table("r.jsonl", &lines).metrics());
     assert_figure(&rows, "success", 0.75);
     assert_figure(&rows, "results.stats.failures", 1.0);
+    let json = serde_json::json!(rows.describe(None));
+    assert!(json["flat"].is_object() && json["not_finite"].is_array() && json["notes"].is_array());
     assert_ne!(rows.digest(), table("r.json", report.replace("failures", "errors")).digest());
 
     let spec = gate([CheckSpec { margin: Some(1.0), ..check("results.stats.failures") }]);

@@ -16,6 +16,7 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     for stage in &draft.stages {
         let StageKind::Gate(gate) = &stage.stage.kind else { continue };
         metrics::check(cx, stage, gate);
+        metrics::check_cached_times(cx, draft, stage, gate);
 
         if let Some(baseline) = &gate.against_results {
             check_baseline_stage(cx, draft, stage, gate, baseline);

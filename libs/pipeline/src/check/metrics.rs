@@ -19,6 +19,8 @@ const AVERAGED_METRICS: &[&str] = &["f1", "precision", "recall", "roc_auc", "ave
 const AVERAGES: &[&str] = &["macro", "micro", "weighted"];
 /// Words that show that a metric is a time.
 const TIME_WORDS: &[&str] = &["latency", "ms", "seconds", "duration"];
+/// Parts of a known cost's name that show the same, as in `latencyMs`.
+const TIME_COSTS: &[&str] = &["latency", "ttft", "tpot", "inferencetime", "responsetime"];
 
 pub(super) fn check(cx: &mut ReadContext<'_>, stage: &StageDraft, gate: &Gate) {
     for (name, check) in &gate.checks {
@@ -27,7 +29,9 @@ pub(super) fn check(cx: &mut ReadContext<'_>, stage: &StageDraft, gate: &Gate) {
         if let Some(margin) = check.margin
             && !check.is_relative
         {
-            check_margin_unit(cx, &stage.check_key_span(name, "margin"), margin, &check.metric);
+            let span = stage.check_key_span(name, "margin");
+            check_margin_unit(cx, &span, margin, &check.metric);
+            check_points_fit_bounds(cx, &span, margin, check);
         }
     }
 
@@ -114,32 +118,92 @@ fn check_direction(cx: &mut ReadContext<'_>, stage: &StageDraft, name: &Name, ch
     let is_min = check.goal == Goal::Min;
     let (assumed, opposite) = if is_min { ("lower", "higher") } else { ("higher", "lower") };
 
-    match (KnownMetric::of(&check.metric), goal_span) {
+    let known = KnownMetric::of(&check.metric);
+    // The old code fails `--strict`, so it must not reach further names.
+    let is_new = known != KnownMetric::in_release_0_4(&check.metric);
+    let code = if is_new { Code::NewMetricDirection } else { Code::MetricDirection };
+
+    match (known, goal_span) {
         (Some(properties), Some(span)) if properties.lower_is_better != is_min => {
             let message = format!(
                 "`goal` says that {assumed} is better, but a {opposite} `{metric}` usually is"
             );
-            cx.warn(Code::MetricDirection, span, message);
+            cx.warn(code, span, message);
             cx.help("remove `goal`, or rename the column if it holds something else");
         }
         _ if is_goal_assumed(stage, name, check) => {
             let message = format!(
                 "check `{name}` has a `margin` but no `goal`, so a {assumed} `{metric}` counts as better"
             );
-            cx.warn(Code::MetricDirection, &stage.check_key_span(name, "margin"), message);
+            cx.warn(code, &stage.check_key_span(name, "margin"), message);
             cx.help("add `goal: max` if higher is better, or `goal: min` if lower is better");
         }
         _ => {}
     }
 }
 
+fn has_time_word(metric: &str) -> bool {
+    metric.to_lowercase().split(['_', '-', '/', '.']).any(|word| TIME_WORDS.contains(&word))
+}
+
+/// Excludes scores such as `ms_ssim`, and errors of a predicted time such as `mae_seconds`.
+fn is_measured_time(check: &Check) -> bool {
+    if KnownMetric::of(&check.metric).is_none() {
+        return check.goal == Goal::Min && has_time_word(&check.metric);
+    }
+    let letters = check.metric.to_lowercase().replace(['_', '-', ' '], "");
+    TIME_COSTS.iter().any(|part| letters.contains(*part))
+}
+
+/// Warns once if a gate compares times that an earlier run may have measured.
+pub(super) fn check_cached_times(
+    cx: &mut ReadContext<'_>,
+    draft: &PipelineDraft,
+    stage: &StageDraft,
+    gate: &Gate,
+) {
+    let timed = gate.checks.iter().find(|(_, it)| it.margin.is_some() && is_measured_time(it));
+    let mut stages = draft.stages.iter().map(|it| &it.stage);
+    let cached = stages.find(|it| it.cache && gate.evaluations().any(|name| *name == it.name));
+    let (Some((name, check)), Some(cached)) = (timed, cached) else { return };
+
+    let message = format!(
+        "`{}` may be compared with times from another day, because `{}` lacks `cache: false`",
+        excerpt(&check.metric),
+        cached.name
+    );
+    cx.warn(Code::CachedTiming, &stage.check_key_span(name, "margin"), message);
+    cx.help("add it, and run the evaluation on a quiet node");
+}
+
+/// Returns the `2` of a margin that is written as `2pt`.
+fn points(cx: &ReadContext<'_>, span: &Range<usize>) -> Option<String> {
+    let text = cx.source.text.get(span.clone())?.trim_matches(['"', '\'']);
+    Some(text.strip_suffix("pt")?.trim().to_owned())
+}
+
+/// Warns of a margin in points beside a bound that no share can have. Times and known shares have
+/// their own warnings.
+fn check_points_fit_bounds(
+    cx: &mut ReadContext<'_>,
+    span: &Range<usize>,
+    margin: f64,
+    check: &Check,
+) {
+    let bound = check.min.into_iter().chain(check.max).find(|bound| *bound > 1.0);
+    let (Some(bound), Some(points)) = (bound, points(cx, span)) else { return };
+    if margin > 0.0 && !is_share(&check.metric) && !has_time_word(&check.metric) {
+        let message = format!(
+            "this margin means {margin}, but the bound of {bound} shows that `{}` is not a share",
+            excerpt(&check.metric)
+        );
+        cx.warn(Code::PointsWithoutShare, span, message);
+        cx.help(format!("write it in the metric's unit, as in `margin: {}`", excerpt(&points)));
+    }
+}
+
 /// Warns of a margin that was probably meant in another unit.
 fn check_margin_unit(cx: &mut ReadContext<'_>, span: &Range<usize>, margin: f64, metric: &str) {
-    let source_text = cx.source.text.get(span.clone()).unwrap_or("");
-    let is_in_points = source_text.trim_end_matches(['"', '\'']).ends_with("pt");
-    let lowercase = metric.to_lowercase();
-    let is_time = lowercase.split(['_', '-', '/', '.']).any(|word| TIME_WORDS.contains(&word));
-
     if margin >= 1.0 && is_share(metric) {
         let message = format!(
             "a margin of {margin} lets any model pass if `{}` lies between 0 and 1",
@@ -147,7 +211,7 @@ fn check_margin_unit(cx: &mut ReadContext<'_>, span: &Range<usize>, margin: f64,
         );
         cx.warn(Code::MetricUnit, span, message);
         cx.help(format!("for percentage points, write `{margin}pt`"));
-    } else if is_in_points && is_time && margin > 0.0 {
+    } else if points(cx, span).is_some() && has_time_word(metric) && margin > 0.0 {
         let message = format!(
             "this margin means {margin} in the unit of `{}`, not a relative change",
             excerpt(metric)

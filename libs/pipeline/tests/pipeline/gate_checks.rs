@@ -10,7 +10,7 @@ const ANCHORED: &str = "against: { model: m@c, anchor: { model: m@3, margin: 2pt
 fn file(results: &str, keys: &str, checks: &[&str]) -> String {
     let checks = checks.iter().enumerate().map(|(i, check)| format!("c{i}: {{ metric: {check} }}"));
     with_stages(&format!(
-        "  train: {{ run: x, outputs: {{ model: out }} }}\n  eval: {{ run: x, evaluates: {{ model: train.model }}, results: {results} }}\n  gate: {{ gate: {{ results: eval, {keys}, checks: {{ {} }} }} }}\n",
+        "  train: {{ run: x, outputs: {{ model: out }} }}\n  eval: {{ run: x, cache: false, evaluates: {{ model: train.model }}, results: {results} }}\n  gate: {{ gate: {{ results: eval, {keys}, checks: {{ {} }} }} }}\n",
         checks.collect::<Vec<_>>().join(", ")
     ))
 }
@@ -62,6 +62,7 @@ fn ordinary_checks_have_no_findings() {
         "'acc,none', margin: 0",
         "log_loss, margin: 1",
         "bleu, goal: max, margin: 2",
+        "bleu, goal: max, min: 25%, margin: 1pt",
         "f2_macro, min: 0.5",
         "mcc, min: -0.5",
         "latency_ms, stat: p95, max: 30, margin: 2, method: order-statistics",
@@ -134,6 +135,9 @@ fn doubtful_checks_are_accepted_with_a_warning() {
         ("bleu, margin: 2", "RY0507", "a higher `bleu` counts as better"),
         ("size, max: 9, margin: 2", "RY0507", "a lower `size` counts as better"),
         ("brier, goal: max, margin: 0.1", "RY0507", "a lower `brier` usually is"),
+        ("cost, goal: max, margin: 1", "RY0530", "a lower `cost` usually is"),
+        ("namedScores.latency, margin: 0.1", "RY0530", "counts as better"),
+        ("BLEU, goal: max, min: 25, margin: 1pt", "RY0532", "`margin: 1`"),
         ("correct, margin: 1", "RY0508", "`1pt`"),
         ("ece, max: 5", "RY0508", "`max: 5%`"),
         ("latency_ms, margin: 5pt", "RY0508", "means 0.05 in the unit"),
@@ -244,4 +248,18 @@ fn anchor_without_a_model_needs_a_promotion() {
         &checks,
     ));
     assert_finding(&file("r.csv", &against, &checks), "error[RY0114]", "add `promote`");
+}
+
+#[test]
+fn margin_on_a_time_needs_an_uncached_evaluation() {
+    let cached = |check: &str| compared(check).replace("cache: false, ", "");
+    for metric in ["latency_ms", "latencyMs", "inference_time", "decode_ms, goal: min"] {
+        let source = cached(&format!("{metric}, margin: 5% relative"));
+        assert_finding(&source, "warning[RY0531]", "`eval` lacks `cache: false`");
+    }
+    for check in
+        ["latency_ms, max: 30", "mae_seconds, margin: 1", "ms_ssim, goal: max, margin: 0.1"]
+    {
+        clean(&cached(check));
+    }
 }

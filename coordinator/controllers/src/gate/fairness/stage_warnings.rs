@@ -11,8 +11,13 @@ use runyard_types::StageName;
 
 /// The warnings that can make a bad model pass. Only they get a title, and so a place in a comment's
 /// headline: the others would stand there in every pull request.
-const HEADLINE_CODES: [Code; 4] =
-    [Code::MetricDirection, Code::MetricUnit, Code::OldOutputFiles, Code::OldModelFiles];
+const HEADLINE_CODES: [Code; 5] = [
+    Code::MetricDirection,
+    Code::NewMetricDirection,
+    Code::MetricUnit,
+    Code::OldOutputFiles,
+    Code::OldModelFiles,
+];
 /// Maximum number of warnings that are added to a report.
 const WARNINGS_MAX: usize = 10;
 /// Joins the warnings of an input or a result, and a problem to its remedy.
