@@ -22,7 +22,7 @@ use tokio::sync::watch;
 
 pub(crate) use digest_lookup::handle_digest_request;
 pub(crate) use image_usage::{ImageTracker, ImageUsage};
-pub(crate) use pull::PullRequester;
+pub(crate) use pull::{NodeWorkers, PullRequester};
 pub(crate) use retention::hold_kept_images;
 
 use crate::fault::WorkerFailure;

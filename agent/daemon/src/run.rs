@@ -209,7 +209,8 @@ fn start_services(
     tasks.spawn_io("mlflow", mlflow::serve(agent.mlflow_context(), mlflow_listener));
 
     tasks.spawn("containers", worker::remove_stray_containers(registry.clone(), paths.clone()));
-    tasks.spawn("images", containers::hold_kept_images(agent.stores.clone()));
+    let (manager, images) = (agent.stores.containers.clone(), agent.stores.images.clone());
+    tasks.spawn("images", containers::hold_kept_images(manager, images));
     tasks.spawn("engine", containers::poll_for_engine(agent.stores.containers.clone()));
 }
 

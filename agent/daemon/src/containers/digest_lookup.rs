@@ -15,8 +15,7 @@ use runyard_transport::task::blocking;
 use runyard_types::{Digest, ImageRef};
 use tokio_util::sync::CancellationToken;
 
-use super::pull_failure;
-use crate::cache::CacheContext;
+use super::{ContainerManager, ImageTracker, NodeWorkers, pull_failure};
 use crate::client::AgentChannels;
 use crate::fault::WorkerFailure;
 
@@ -25,11 +24,13 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Resolves an image name to its current digest and reports it to the coordinator.
 pub(crate) async fn handle_digest_request(
-    ctx: &Arc<CacheContext>,
+    containers: Arc<ContainerManager>,
+    images: Arc<ImageTracker>,
+    workers: Arc<dyn NodeWorkers>,
     channels: &AgentChannels,
     request: SurveyRequest,
 ) {
-    let (ctx, name) = (ctx.clone(), request.image.clone());
+    let name = request.image.clone();
     // Cancel the lookup however this function exits: docker may be pulling the whole image for it.
     let cancel = CancellationToken::new();
     let _cancel_on_exit = cancel.clone().drop_guard();
@@ -40,7 +41,7 @@ pub(crate) async fn handle_digest_request(
             if cancel.is_cancelled() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
 
-        Ok(resolve(&ctx, &ctx.stores.containers.engine()?, &image, check_cancelled))
+        Ok(resolve(&containers, &images, &*workers, &containers.engine()?, &image, check_cancelled))
     });
 
     // A registry gives every node the same digest, but a locally built image is specific to its
@@ -84,16 +85,17 @@ pub(crate) async fn handle_digest_request(
 
 /// Returns the digest of `tag`. If that takes a pull, it counts like a worker's. Blocks.
 fn resolve(
-    ctx: &CacheContext,
+    containers: &ContainerManager,
+    images: &ImageTracker,
+    workers: &dyn NodeWorkers,
     engine: &ContainerEngine,
     tag: &ImageRef,
     log: impl Fn(&str) -> ControlFlow<()>,
 ) -> Result<Digest, ImagePullError> {
-    let (images, workers) = (&ctx.stores.images, || ctx.registry.image_users());
     let stored_before = engine.pulls_to_resolve().then(|| engine.stored_digest(tag));
     // Even podman's query writes to the image store.
-    let look_up = || ctx.stores.containers.digests.digest(engine, tag, &log);
-    let digest = images.pull_with_eviction(engine, workers, look_up)?;
+    let look_up = || containers.digests.digest(engine, tag, &log);
+    let digest = images.pull_with_eviction(engine, || workers.by_image(), look_up)?;
 
     if stored_before.is_some_and(|stored| stored != Some(digest)) {
         images.record_use(&tag.at(digest));

@@ -1,5 +1,6 @@
 //! Pulls the image that a worker needs, and reports progress.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
@@ -13,10 +14,15 @@ use tokio_util::sync::CancellationToken;
 use super::{ContainerManager, ImageTracker, pull_failure};
 use crate::fault::WorkerFailure;
 use crate::outbox::ReportOutbox;
-use crate::worker::WorkerRegistry;
 
 /// Minimum interval between progress reports of a pull.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
+
+/// The node's workers, whose images a pull must not evict.
+pub(crate) trait NodeWorkers: std::fmt::Debug + Send + Sync {
+    /// Maps each container image to the workers that use it.
+    fn by_image(&self) -> BTreeMap<String, Vec<String>>;
+}
 
 /// The worker that waits for an image: it gets progress reports and can cancel the pull.
 #[derive(Debug, Clone)]
@@ -24,8 +30,7 @@ pub(crate) struct PullRequester {
     pub(crate) key: WorkerKey,
     pub(crate) cancel: CancellationToken,
     pub(crate) outbox: Arc<ReportOutbox>,
-    /// The node's workers, whose images the pull must not evict.
-    pub(crate) registry: Arc<WorkerRegistry>,
+    pub(crate) registry: Arc<dyn NodeWorkers>,
 }
 
 impl PullRequester {
@@ -129,7 +134,7 @@ fn pull(
             ControlFlow::Continue(())
         }
     };
-    let workers = || requester.registry.image_users();
+    let workers = || requester.registry.by_image();
     let pulled = tracker.pull_with_eviction(engine, workers, || engine.pull(image, &mut log));
     pulled.map_err(|error| pull_failure(&error))?;
     tracker.retention.record_pull(image, /* tag */ None);

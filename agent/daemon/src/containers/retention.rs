@@ -11,8 +11,8 @@ use runyard_types::ImageRef;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
+use super::{ContainerManager, ImageTracker};
 use crate::state_dir::replace_file;
-use crate::stores::LocalStores;
 
 /// Interval between attempts to change tags that the engine did not change before.
 const RETRY_INTERVAL: Duration = Duration::from_secs(300);
@@ -101,15 +101,15 @@ impl ImageRetention {
 }
 
 /// Updates the engine's tags whenever the record or the engine changes.
-pub(crate) async fn hold_kept_images(stores: Arc<LocalStores>) {
-    let mut engine_changes = stores.containers.changes();
+pub(crate) async fn hold_kept_images(containers: Arc<ContainerManager>, images: Arc<ImageTracker>) {
+    let mut engine_changes = containers.changes();
     loop {
-        if let Ok(engine) = stores.containers.engine() {
-            let images = stores.images.clone();
+        if let Ok(engine) = containers.engine() {
+            let images = images.clone();
             let _ = blocking(move || images.retention.update_holds(&engine)).await;
         }
         tokio::select! {
-            () = stores.images.retention.changed.notified() => {}
+            () = images.retention.changed.notified() => {}
             Ok(()) = engine_changes.changed() => {}
             () = tokio::time::sleep(RETRY_INTERVAL) => {}
         }

@@ -91,7 +91,16 @@ impl RequestHandlers {
         } else {
             let ctx = self.cache.clone();
             self.tasks.spawn("survey", async move {
-                containers::handle_digest_request(&ctx, &client.channels, request).await;
+                let (manager, images) = (ctx.stores.containers.clone(), ctx.stores.images.clone());
+                let workers = ctx.registry.clone();
+                containers::handle_digest_request(
+                    manager,
+                    images,
+                    workers,
+                    &client.channels,
+                    request,
+                )
+                .await;
             });
         }
     }

@@ -32,6 +32,12 @@ pub(crate) struct WorkerRegistry {
     devices_by_worker: Mutex<BTreeMap<WorkerKey, BTreeSet<String>>>,
 }
 
+impl crate::containers::NodeWorkers for WorkerRegistry {
+    fn by_image(&self) -> BTreeMap<String, Vec<String>> {
+        self.image_users()
+    }
+}
+
 impl WorkerRegistry {
     /// Creates an empty registry that watches the shim directories in `paths`.
     pub(crate) fn new(
