@@ -74,6 +74,8 @@ pub(crate) fn assert_decisions_recompute(
         // The coordinator adds where the results are stored, and what differs from the champion.
         again.sources = stored.sources;
         again.differences = stored.differences;
+        // Today's rules may add findings of other kinds.
+        again.findings.retain(|new| stored.findings.iter().any(|old| old.title == new.title));
         let mut changed = differences(&again, CHANGEABLE);
         // A method that does not resample has no such count.
         changed.retain(|change| !change.starts_with("checks.conditions.resamples "));

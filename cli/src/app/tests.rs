@@ -214,6 +214,8 @@ fn the_manual_lists_the_variables_that_the_code_reads_and_no_others() {
     code.remove("RUNYARD_COMMIT");
     // Read only by debug builds, for work on the web UI.
     code.remove("RUNYARD_UI_DIR");
+    // Set by the agent, to recognize a container's processes.
+    code.remove("RUNYARD_AFTER_ENTRYPOINT");
 
     let mut listed = std::collections::BTreeSet::new();
     for page in ["reference/cli-conventions.md", "guide/install-hosts.md"].map(read) {

@@ -59,8 +59,8 @@ enum AgentCommand {
 
 #[derive(Debug, clap::Args)]
 struct AgentDirArgs {
-    /// The agent's state directory [default: $XDG_STATE_HOME/runyard/hosts/HOST/agent if the install
-    /// script created it, otherwise $XDG_STATE_HOME/runyard/agent]
+    /// The agent's state directory. If the install script made one for this host, that is used
+    /// [default: $XDG_STATE_HOME/runyard/agent]
     #[arg(long, value_name = "DIR", env = "RUNYARD_AGENT_DIR", hide_env_values = true)]
     dir: Option<PathBuf>,
 }
