@@ -148,7 +148,11 @@ fn follower_serves_login_logs_actions_tables_and_gate_diffs() {
     let table = session.get("table?source=model:m@champion&path=rows.csv");
     assert_eq!(table["columns"], json!(["example_id", "score"]));
     assert_eq!(table["rows"][3], json!(["3", "1"]));
-    let diff = session.get(&format!("gate-diff/{worse}"));
+    let mut diff = session.get(&format!("gate-diff/{worse}"));
+    // Only the gate's page needs these.
+    let fields = diff.as_object_mut().expect("an object");
+    assert_eq!(fields.remove("scores"), Some(json!(["score"])));
+    assert_eq!(fields.remove("is_goal_assumed"), Some(json!(false)));
     assert_eq!(diff["counts"]["worse"], 20);
     assert_eq!(diff, cluster.cli(&folder, &["gate", "diff", &worse, "-o", "json"]).json());
 }

@@ -54,7 +54,7 @@ enum MergeState {
     #[default]
     Unopened,
     Open(Box<MetricMerger>),
-    Finished(MergedSummary),
+    Finished(Box<MergedSummary>),
 }
 
 impl MergedMetrics {
@@ -72,9 +72,9 @@ impl MergedMetrics {
             && !is_adopted
             && merger::has_no_sources(worker_dir, spec, INLINE_ENTRIES_MAX)
         {
-            *state = MergeState::Finished(MergedSummary::default());
+            *state = MergeState::Finished(Box::default());
         }
-        matches!(&*state, MergeState::Finished(summary) if *summary == MergedSummary::default())
+        matches!(&*state, MergeState::Finished(summary) if **summary == MergedSummary::default())
     }
 
     /// Returns how much of a running worker's event files has been read. Blocks during a merge.
@@ -111,7 +111,7 @@ impl MergedMetrics {
     ) -> Result<MergedSummary, WorkerFailure> {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut merger = match &mut *state {
-            MergeState::Finished(summary) => return Ok(summary.clone()),
+            MergeState::Finished(summary) => return Ok(MergedSummary::clone(summary)),
             state => match std::mem::take(state) {
                 MergeState::Open(merger) => merger,
                 _ => Box::new(open()?),
@@ -120,7 +120,7 @@ impl MergedMetrics {
 
         if is_final {
             let summary = merger.finish();
-            *state = MergeState::Finished(summary.clone());
+            *state = MergeState::Finished(Box::new(summary.clone()));
             return Ok(summary);
         }
         let summary = merger.poll(gpu_lines);

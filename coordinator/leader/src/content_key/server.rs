@@ -89,7 +89,7 @@ pub(super) fn settings(evaluation: &Stage) -> Vec<(String, String)> {
         ("the model inputs", json!(replaced)),
     ];
     let model_dir = stage.model_dir().map(|dir| ("`model-dir`", json!(dir)));
-    let entrypoint = stage.uses_entrypoint.then(|| ("`entrypoint`", json!(true)));
+    let entrypoint = stage.uses_entrypoint.then_some(("`entrypoint`", json!(true)));
     settings
         .into_iter()
         .chain(model_dir)
