@@ -4,6 +4,7 @@
 //! version whose basis has changed, so one that a former leader still proposes is harmless.
 
 mod dispatch;
+mod label_delivery;
 mod next_version;
 #[cfg(test)]
 mod tests;
@@ -130,5 +131,6 @@ async fn read_basis(
         latest: view.state.dataset(project, dataset).and_then(Dataset::latest).cloned(),
         elapsed: ctx.replicated.elapsed(&view.state),
         now: TimestampMs(wall_ms()),
+        records_label_deliveries: view.state.version_records_label_deliveries(),
     })
 }

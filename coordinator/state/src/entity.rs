@@ -76,8 +76,8 @@ pub use binding::JoinBinding;
 pub use blocked_trigger::{BlockKind, BlockedTrigger, TriggerSource};
 pub use ca::{CaBundle, StoredCa};
 pub use capture::{
-    Capture, CaptureSkips, CapturedRows, CapturedVersion, PendingSegment, SpoolCursor,
-    WaitingLabels,
+    Capture, CaptureSkips, CapturedRows, CapturedVersion, LabelDelivery, PendingSegment,
+    SpoolCursor, WaitingLabels,
 };
 pub use checkpoint::{Checkpoint, CheckpointPart, CheckpointProgress, CheckpointRef};
 pub use ci::{CiState, RunHold, SecretReservation};

@@ -116,6 +116,9 @@ pub(crate) fn v7_feature(pipeline: &Pipeline) -> Option<&'static str> {
     pipeline.definitions().find_map(|stage| match stage {
         _ if !stage.model_places.is_empty() => Some("`model-dir`"),
         _ if !stage.code_exclude.is_empty() => Some("`code-exclude`"),
+        _ if stage.deploy().and_then(|it| it.capture.as_ref()?.label_reach()).is_some() => {
+            Some("`labels.within`")
+        }
         _ if stage.uses_entrypoint => Some("`entrypoint`"),
         _ if stage.deploy().is_some_and(|it| it.ready.path.is_empty()) => Some("`ready.status`"),
         Stage { kind: StageKind::Gate(gate), .. }

@@ -193,6 +193,7 @@ pub(crate) const V6: u32 = 6;
 /// * A pipeline has `ignore-warnings`, and the warnings about its gates and evaluations.
 /// * Workers keep TensorBoard's event files that hold images or audio.
 /// * A check's margin can be relative, and a pipeline lists the checks whose goal is assumed.
+/// * A capture has `labels.within`, and records when labels last came. With a default label, that makes a look due.
 pub(crate) const V7: u32 = 7;
 
 pub(crate) const NEWEST: u32 = V7;

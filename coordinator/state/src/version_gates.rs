@@ -633,6 +633,11 @@ impl State {
         self.version >= V7
     }
 
+    /// Returns whether a capture records when labels last came.
+    pub fn version_records_label_deliveries(&self) -> bool {
+        self.version >= V7
+    }
+
     /// Returns whether a model's files can take the place of committed ones.
     pub fn version_places_models(&self) -> bool {
         self.version >= V7

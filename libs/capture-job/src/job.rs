@@ -90,6 +90,9 @@ pub struct JobOutcome {
     /// A `key` that no row has, and the warning about it.
     pub missing_key: Option<(String, String)>,
     pub feedback_warning: Option<String>,
+    /// When a gateway got the newest feedback label that found a row.
+    #[serde(default)]
+    pub newest_feedback: Option<TimestampMs>,
 }
 
 /// The feedback labels whose rows may still arrive.

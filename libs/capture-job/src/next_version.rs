@@ -61,6 +61,7 @@ pub fn next_version(store: &dyn ChunkStore, job: &CaptureJob) -> Result<JobOutco
         report,
         missing_key,
         feedback_warning,
+        newest_feedback: records.newest_matched,
     })
 }
 
@@ -140,6 +141,7 @@ fn join_feedback(
     let report = files.join(labels, OnDamage::Skip)?;
 
     records.skip(SkipReason::InvalidLabel.as_str(), report.unfit);
+    records.newest_matched = report.matched_numbers.last().map(|&it| feedback[it].record.received);
 
     // Rejoining a label by key and time would undo its corrections, so later labels are rejoined too.
     let is_by_key = |label: &PendingLabel| matches!(label.record.target, LabelTarget::Key { .. });

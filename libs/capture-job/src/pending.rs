@@ -40,6 +40,8 @@ pub(crate) struct PendingRecords {
     /// The labels that have been waiting, and then the new ones.
     pub(crate) labels: Vec<PendingLabel>,
     pub(crate) skipped: BTreeMap<String, u64>,
+    /// When a gateway got the newest of the labels that have found a row.
+    pub(crate) newest_matched: Option<TimestampMs>,
 }
 
 impl PendingRecords {

@@ -134,8 +134,9 @@ impl<'a> VersionFiles<'a> {
     ) -> Result<JoinReport, Status> {
         let mut schema = self.schema.clone();
         let mut join = Join::new(labels, &mut schema, self.job.now.0).map_err(capture_status)?;
-        let label_settings = self.job.settings.labels.as_ref();
-        join.set_has_default(label_settings.is_some_and(|it| it.default.is_some()));
+        if let Some(settings) = &self.job.settings.labels {
+            join.configure(settings).map_err(capture_status)?;
+        }
 
         let (mut has_changed, mut damage) = (false, None);
         let wanted = join.wanted_ids();
@@ -172,7 +173,7 @@ impl<'a> VersionFiles<'a> {
             self.has_rewritten_files = true;
             self.schema = schema;
         }
-        self.labelled += report.rows_labelled;
+        self.labelled = (self.labelled + report.rows_labelled).saturating_sub(report.rows_cleared);
         self.new_labels += report.rows_labelled + report.rows_corrected;
         Ok(report)
     }

@@ -4,16 +4,19 @@
 //! columns: to see whether any label is for it, to find what changes, and to write it again.
 
 mod index;
+mod long_reach;
 mod unusual_labels;
 
 use std::ops::ControlFlow;
 
 use index::LabelIndex;
+use long_reach::LabelledSpans;
 use runyard_tables::{TableFile, first_five, quote_cell};
+use runyard_types::LabelSettings;
 use serde::{Deserialize, Serialize};
 
 use crate::columns::{COMMENT, LABEL, LABEL_TIME, REQUEST_ID, ROW, SCORE, SCORE_TIME, TIME};
-use crate::error::Result;
+use crate::error::{CaptureError, Result};
 use crate::id_index::WantedIds;
 use crate::labels::{Entry, Fate, Labels, Target};
 use crate::reader::scan;
@@ -37,6 +40,8 @@ pub struct Join {
     label_schema: Schema,
     now_ms: u64,
     has_default: bool,
+    /// `Some` if labels by key have a `delay`, but no `within`.
+    labelled_spans: Option<LabelledSpans>,
     report: JoinReport,
 }
 
@@ -61,8 +66,10 @@ pub struct JoinReport {
     pub matched_numbers: Vec<usize>,
     /// Rows that had no label.
     pub rows_labelled: u64,
-    /// Rows whose label was replaced with a different one.
+    /// Rows whose label was replaced with a different one, or removed.
     pub rows_corrected: u64,
+    /// The corrected rows whose label was removed, because it no longer reaches back to them.
+    pub rows_cleared: u64,
     /// The other rows that matched a label, and kept the one that they had.
     pub rows_unchanged: u64,
     /// Rows that kept an earlier label, although a table has a different one with a later time.
@@ -84,7 +91,8 @@ struct JoinedRow {
 /// A row that takes the label of an entry.
 struct LabelChange {
     row_number: u64,
-    entry: usize,
+    /// `None` removes the row's label.
+    entry: Option<usize>,
 }
 
 impl Join {
@@ -116,6 +124,7 @@ impl Join {
             label_schema,
             now_ms,
             has_default: false,
+            labelled_spans: None,
             report,
         };
         join.widen(schema);
@@ -132,9 +141,30 @@ impl Join {
         )
     }
 
-    /// Says whether rows without a label get a default. Tables with only one value are then usual.
-    pub fn set_has_default(&mut self, has_default: bool) {
-        self.has_default = has_default;
+    /// Applies the capture's `labels:`, before the first file.
+    ///
+    /// # Errors
+    /// Fails if they have `within`, and the labels are a table by key without times.
+    pub fn configure(&mut self, settings: &LabelSettings) -> Result<()> {
+        self.has_default = settings.default.is_some();
+        let entries = &self.index.entries;
+        let is_undated = |entry: &Entry| entry.target == Target::Key && entry.received_ms.is_none();
+
+        match settings.within {
+            Some(_) if entries.iter().any(is_undated) => {
+                return Err(CaptureError::InvalidLabels(
+                    "`capture.labels.within` counts back from each label's time, but the table has \
+                     no times; add a column `time`, or name one with `--time-column`"
+                        .to_owned(),
+                ));
+            }
+            Some(within) => self.index.reach_ms = within.0,
+            None if self.index.has_keys() => {
+                self.labelled_spans = Some(LabelledSpans::new(settings.delay.0, entries.len()));
+            }
+            None => {}
+        }
+        Ok(())
     }
 
     /// Returns the IDs of the labels. A file that has none of them needs no [`Self::apply`].
@@ -195,7 +225,15 @@ impl Join {
         });
         let unusual_warning = unusual_labels::warning(&self.index.entries, self.has_default)
             .filter(|_| matched > 0 && self.comments.is_none());
-        let warnings = [self.report.warning.take(), reuse_warning, kept_warning, unusual_warning];
+        let reach_warning =
+            self.labelled_spans.as_ref().and_then(|spans| spans.warning(&self.index.entries));
+        let warnings = [
+            self.report.warning.take(),
+            reach_warning,
+            reuse_warning,
+            kept_warning,
+            unusual_warning,
+        ];
         let warnings = warnings.into_iter().flatten();
 
         JoinReport {
@@ -266,7 +304,7 @@ impl Join {
         request_group.iter().for_each(|group| self.index.count_request(group));
 
         for (position, row) in (0..).zip(rows) {
-            let mut candidates = Vec::new();
+            let (mut candidates, mut is_out_of_reach) = (Vec::new(), false);
             if let Some(group) = &request_group {
                 // A rating is for the whole response.
                 let position = if self.comments.is_some() { 0 } else { position };
@@ -275,10 +313,17 @@ impl Join {
             }
             if let Some(group) = self.index.of_key(&row.key) {
                 candidates.extend(self.index.match_key(&group, row.time_ms).into_iter().flatten());
+                is_out_of_reach = row
+                    .label_time_ms
+                    .is_some_and(|at| self.index.match_out_of_reach(&group, row.time_ms, at));
             }
 
             if !candidates.is_empty() {
                 changes.extend(self.label_row(row, candidates));
+            } else if is_out_of_reach {
+                self.report.rows_corrected += 1;
+                self.report.rows_cleared += 1;
+                changes.push(LabelChange { row_number: row.number, entry: None });
             }
         }
     }
@@ -302,6 +347,12 @@ impl Join {
             }
         }
 
+        if let (Some(spans), Some(entry)) = (&mut self.labelled_spans, taken)
+            && matches!(entries[entry].target, Target::KeyUntil(_))
+        {
+            spans.add_row(entry, row.time_ms);
+        }
+
         *match &row.label {
             Value::Null => &mut self.report.rows_labelled,
             old if old != label => &mut self.report.rows_corrected,
@@ -309,7 +360,8 @@ impl Join {
             _ => &mut self.report.rows_unchanged,
         } += 1;
         let has_changed = (label, label_time_ms) != (&row.label, row.label_time_ms);
-        taken.filter(|_| has_changed).map(|entry| LabelChange { row_number: row.number, entry })
+        (has_changed && taken.is_some())
+            .then_some(LabelChange { row_number: row.number, entry: taken })
     }
 
     fn label_time_ms(&self, entry: &Entry) -> u64 {
@@ -331,10 +383,13 @@ impl Join {
         let (mut changes, mut number) = (changes.iter().peekable(), 0);
         scan(file, &schema, &schema.names(), &mut |row| {
             if let Some(change) = changes.next_if(|change| change.row_number == number) {
-                let entry = &self.index.entries[change.entry];
-                row[label] = entry.value.clone();
-                row[label_time] = Value::Time(self.label_time_ms(entry));
-                if let Some((comment, comments)) = comment.zip(self.comments.as_ref()) {
+                let entry = change.entry.map(|entry| &self.index.entries[entry]);
+                row[label] = entry.map_or(Value::Null, |it| it.value.clone());
+                row[label_time] =
+                    entry.map_or(Value::Null, |it| Value::Time(self.label_time_ms(it)));
+                if let (Some(entry), Some(comment), Some(comments)) =
+                    (entry, comment, &self.comments)
+                {
                     row[comment] = comments[entry.number as usize].clone();
                 }
             }

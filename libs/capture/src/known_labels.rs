@@ -29,7 +29,7 @@ impl KnownLabels {
         version_time_ms: u64,
         schema: &Schema,
     ) -> Result<Self> {
-        let Some(LabelSettings { delay, default }) = settings else {
+        let Some(LabelSettings { delay, default, .. }) = settings else {
             return Ok(Self { due_until_ms: Some(u64::MAX), default: Value::Null });
         };
 

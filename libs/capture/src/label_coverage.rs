@@ -246,7 +246,7 @@ mod tests {
     #[test]
     fn missed_upload_is_a_gap_if_its_rows_get_the_default() {
         let missed = coverage(|time| time % 10 == 0 && !(6_000..9_000).contains(&time));
-        let mut settings = LabelSettings { delay: DurationMs(1), default: None };
+        let mut settings = LabelSettings { delay: DurationMs(1), default: None, within: None };
         assert!(missed.gaps(Some(&settings)).is_empty());
 
         settings.default = Some("0".to_owned());

@@ -44,6 +44,9 @@ pub struct LabelSettings {
     /// The label of a row that has none by then, as a JSON scalar.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default: Option<String>,
+    /// How much older than a label by key its rows may be. Without this, there is no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub within: Option<DurationMs>,
 }
 
 impl CaptureSettings {
@@ -66,5 +69,15 @@ impl CaptureSettings {
             columns: BTreeMap::new(),
             labels: None,
         }
+    }
+
+    /// Returns `labels.within`.
+    pub fn label_reach(&self) -> Option<DurationMs> {
+        self.labels.as_ref()?.within
+    }
+
+    /// Returns whether `labels.default` is set.
+    pub fn has_default_label(&self) -> bool {
+        self.labels.as_ref().is_some_and(|labels| labels.default.is_some())
     }
 }

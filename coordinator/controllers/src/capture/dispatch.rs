@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use runyard_capture_job::{CaptureJob, JobOutcome};
+use runyard_leader::old_agents::has_agent_before_0_5;
 use runyard_proto::agent::{CaptureJobRequest, to_agent};
 use runyard_requests::grpc_status::internal;
+use runyard_state::entity::Capture;
 use runyard_types::{NodeName, ProjectName};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
@@ -18,7 +20,8 @@ const CONNECT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 const NODES_TRIED_MAX: usize = 3;
 const NO_AGENT: &str = "no node can add rows or labels; start, upgrade or uncordon an agent, which \
-                        must be of release 0.4.0 or later and have no taint (see `runyard nodes`)";
+                        must be of release 0.4.0 or later (0.5.0 for `labels.within`) and have no \
+                        taint (see `runyard nodes`)";
 
 /// Returns the cause and the remedy if no node can make the versions of a project's captured datasets.
 pub fn missing_agent(ctx: &ControllerContext, project: &ProjectName) -> Option<&'static str> {
@@ -52,8 +55,15 @@ pub(super) async fn run(
 /// last, and qualifies only if it already sees the project's data or traffic.
 pub(super) fn candidates(ctx: &ControllerContext, project: &ProjectName) -> Vec<NodeName> {
     let view = ctx.replicated.local_view();
+    let mut captures = view.state.captures.values();
+    let needs_new_agent = captures.any(|it| it.project == *project && needs_agent_0_5(it));
+
     let mut ranked = Vec::from_iter(view.state.nodes.values().filter_map(|node| {
         let session = ctx.soft_state.session(&node.name)?;
+        if needs_new_agent && has_agent_before_0_5(node) {
+            return None;
+        }
+
         let is_open = node.accepts_new_work() && node.all_taints().is_empty();
         let has_access = ctx.soft_state.is_project_granted(&node.name, project)
             || node.workers.iter().any(|worker| worker.attempt.task.project == *project);
@@ -64,6 +74,11 @@ pub(super) fn candidates(ctx: &ControllerContext, project: &ProjectName) -> Vec<
     }));
     ranked.sort();
     ranked.into_iter().map(|(_, node)| node).collect()
+}
+
+/// Returns whether an agent of release 0.4.0 would make a wrong version of the dataset.
+fn needs_agent_0_5(capture: &Capture) -> bool {
+    capture.settings.label_reach().is_some()
 }
 
 async fn run_on_node(

@@ -15,7 +15,7 @@ use runyard_transport::task::blocking;
 use runyard_types::{CaptureSettings, Digest, DurationMs, ProjectName, TimestampMs};
 use tonic::Status;
 
-use super::dispatch;
+use super::{dispatch, label_delivery};
 use crate::capture_writer::CaptureWarnings;
 use crate::context::ControllerContext;
 
@@ -34,6 +34,7 @@ pub(super) struct VersionBasis {
     pub(super) latest: Option<DatasetVersion>,
     pub(super) elapsed: DurationMs,
     pub(super) now: TimestampMs,
+    pub(super) records_label_deliveries: bool,
 }
 
 /// The labels that a user adds in one call.
@@ -83,8 +84,10 @@ pub(super) async fn next_version(
     let (store, project) = (Arc::clone(&ctx.store), capture.project.clone());
     let roots = [job.base, outcome.version].map(|rows| rows.map(|rows| rows.root));
     let waiting_blob = outcome.waiting_labels.map(|waiting| waiting.blob);
-    let tree = blocking(move || list_if_complete(&store, &project, roots, waiting_blob));
-    let tree = tree.await.map_err(task_failed("check the version"))?.map_err(store_status)?;
+    let trees = blocking(move || list_if_complete(&store, &project, roots, waiting_blob));
+    let trees = trees.await.map_err(task_failed("check the version"))?.map_err(store_status)?;
+    let label_delivery = label_delivery::after_job(basis, &outcome, &trees);
+    let [_, tree] = trees;
 
     let (new_rows, new_labels) = (outcome.new_rows, outcome.new_labels);
     let version = tree.zip(outcome.version).map(|(tree, stored)| {
@@ -105,6 +108,7 @@ pub(super) async fn next_version(
         consumed: batch(capture).iter().map(|segment| segment.blob).collect(),
         version,
         waiting_labels,
+        label_delivery,
         skipped: outcome.skipped,
     };
     let warnings =
@@ -159,14 +163,14 @@ fn is_overdue(VersionBasis { capture, elapsed, .. }: &VersionBasis) -> bool {
         .is_some_and(|it| elapsed.0.saturating_sub(it.received_at.0) > patience_ms)
 }
 
-/// Lists the new tree, and checks that the store has what the agent added. The base's files are left
+/// Lists both trees, and checks that the store has what the agent added. The base's files are left
 /// out, so that a damaged one does not hold up new rows.
 pub(super) fn list_if_complete(
     store: &BlobStore,
     project: &ProjectName,
     roots: [Option<Digest>; 2],
     waiting_blob: Option<Digest>,
-) -> Result<Option<TreeListing>, StoreError> {
+) -> Result<[Option<TreeListing>; 2], StoreError> {
     let [base, tree] = roots.map(|root| root.map(|root| store.listing(project, root)).transpose());
     let (base, tree) = (base?, tree?);
     let known = BTreeSet::from_iter(base.iter().flat_map(|it| &it.files).map(|file| file.chunks));
@@ -180,7 +184,7 @@ pub(super) fn list_if_complete(
     }
     match store.try_find_missing(project, &added)?.first() {
         Some(id) => Err(StoreError::NotFound(*id)),
-        None => Ok(tree),
+        None => Ok([base, tree]),
     }
 }
 

@@ -425,3 +425,24 @@ async fn last_warning_about_feedback_outlasts_later_versions() {
     let warnings = fixture.0.ctx.capture_writer.warnings(&key(), None);
     assert!(warnings.concat().contains("the same ID"), "{warnings:?}");
 }
+
+#[tokio::test]
+async fn backfilled_file_is_late_until_matching_labels_or_an_empty_table_come() {
+    let fixture = Fixture::start(|_| {}).await;
+    let after = async |labels: Option<Arc<LabelTable>>| {
+        fixture.commit(labels).await.expect("committed");
+        let delivery = fixture.basis().await.capture.label_delivery;
+        delivery.map(|it| (it.at.0, it.late_files.len()))
+    };
+
+    fixture.upload(1, &[request("a", 10)]).await;
+    assert_eq!(after(None).await, None);
+    fixture.upload(2, &[feedback(by_request("a"), 50)]).await;
+    assert_eq!(after(None).await, Some((50, 0)));
+
+    fixture.upload(3, &[request("backfilled", 5)]).await;
+    assert_eq!(after(None).await, Some((50, 1)));
+    fixture.upload(4, &[request("newer", 60)]).await;
+    assert_eq!(after(table(&[("unknown", "1")])).await, Some((50, 1)));
+    assert!(matches!(after(table(&[])).await, Some((51.., 0))));
+}

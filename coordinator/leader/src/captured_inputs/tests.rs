@@ -78,6 +78,7 @@ fn append(env: &mut StateFixture, oldest_day: u64) -> Digest {
             principal: None,
         }),
         waiting_labels: None,
+        label_delivery: None,
         skipped: Default::default(),
     };
 

@@ -203,6 +203,9 @@ impl State {
         capture.pending.drain(..consumed.len());
         capture.due_segments = capture.due_segments.saturating_sub(consumed.len());
         capture.waiting_labels = command.waiting_labels;
+        if command.label_delivery.is_some() && self.version_records_label_deliveries() {
+            capture.label_delivery = command.label_delivery;
+        }
         add_skips(&mut capture.skipped, command.skipped);
         self.captures.insert_mut(key, Arc::new(capture));
         Ok(CommandReply::Version(latest))

@@ -6,7 +6,7 @@ use runyard_pipeline::{
     DatasetAt, Input, PinnedCapture, Pipeline, Preparation, PreparationStep, Source, Stage,
     StageKind,
 };
-use runyard_types::{DatasetName, Digest, ProjectName};
+use runyard_types::{DatasetName, Digest, LabelSettings, ProjectName};
 
 use crate::entity::{Ancestor, PinnedVersion, Run, Selection, Task};
 use crate::error::CommandError;
@@ -76,8 +76,9 @@ impl State {
             let stored = self.capture(project, name).map(|capture| &capture.settings);
             let Some(settings) = in_file.or(stored) else { continue };
 
-            let (labels, key) =
-                (settings.labels.clone(), rows.exclude_keys.and(settings.key.clone()));
+            // `within` applies when labels are stored, so it must not make this another selection.
+            let labels = settings.labels.clone().map(|it| LabelSettings { within: None, ..it });
+            let key = rows.exclude_keys.and(settings.key.clone());
             if rows.exclude_keys.is_some() && key.is_none() {
                 return Err(format!(
                     "`exclude-keys` needs a key, and `{name}` is captured without one; set \

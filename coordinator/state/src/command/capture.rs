@@ -4,7 +4,9 @@ use runyard_types::{DatasetName, DeploymentName, Digest, ProjectName, TimestampM
 use serde::{Deserialize, Serialize};
 
 use super::VersionContent;
-use crate::entity::{CaptureSkips, CapturedRows, Fingerprint, PendingSegment, WaitingLabels};
+use crate::entity::{
+    CaptureSkips, CapturedRows, Fingerprint, LabelDelivery, PendingSegment, WaitingLabels,
+};
 
 /// Makes a stored segment pending. Does nothing if the spool's cursor has already passed it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,6 +63,9 @@ pub struct CommitCapture {
     pub version: Option<NewCapturedVersion>,
     /// The new value of `Capture::waiting_labels`.
     pub waiting_labels: Option<WaitingLabels>,
+    /// The new value of `Capture::label_delivery`, if it changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub label_delivery: Option<LabelDelivery>,
     /// What the proposer had to leave out.
     pub skipped: CaptureSkips,
 }

@@ -51,6 +51,8 @@ pub struct Capture {
     /// How many of the first pending segments must become rows to complete those tables.
     #[serde(default, skip_serializing_if = "is_default")]
     pub due_segments: usize,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub label_delivery: Option<LabelDelivery>,
 }
 
 impl Capture {
@@ -84,6 +86,7 @@ impl Capture {
             skipped: CaptureSkips::default(),
             tables: Vec::new(),
             due_segments: 0,
+            label_delivery: None,
         }
     }
 
@@ -162,6 +165,22 @@ pub struct WaitingLabels {
     pub newest: TimestampMs,
     /// How many of them have found no row.
     pub unmatched: u64,
+}
+
+/// The last time that labels came. The default covers no row.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LabelDelivery {
+    pub at: TimestampMs,
+    /// The files that were stored afterwards, but have rows from before `at`, as after a backfill.
+    pub late_files: BTreeSet<String>,
+}
+
+impl LabelDelivery {
+    /// Returns whether the labels came after a row was stored in `file`, and after its delay ended.
+    /// Only then does the lack of a label say anything about its outcome.
+    pub fn covers(&self, file: &str, time: TimestampMs, delay: DurationMs) -> bool {
+        time.0.saturating_add(delay.0) <= self.at.0 && !self.late_files.contains(file)
+    }
 }
 
 /// The numbers of requests, answers and labels that are not in the dataset, by reason.

@@ -56,6 +56,9 @@ pub struct LiveBasis {
     /// The capture's `labels`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub labels: Option<LabelSettings>,
+    /// When labels last came, if there is a default label. They need not have made a version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub labels_sent_at: Option<TimestampMs>,
     pub is_training_data_erased: bool,
 }
 

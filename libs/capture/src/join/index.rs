@@ -16,6 +16,8 @@ use crate::value::Value;
 pub(super) struct LabelIndex {
     /// Sorted by ID and target, with one entry for each.
     pub(super) entries: Vec<Entry>,
+    /// How much older than a label by key its rows may be.
+    pub(super) reach_ms: u64,
     by_request: HashMap<Arc<str>, Range<u32>>,
     by_key: HashMap<Arc<str>, Range<u32>>,
     /// The number of each label that a later one repeats or corrects, and that of the later one.
@@ -50,7 +52,15 @@ impl LabelIndex {
         }
 
         let (is_matched, requests_seen) = (vec![false; entries.len()], vec![0; entries.len()]);
-        Ok(Self { entries, by_request, by_key, superseded, is_matched, requests_seen })
+        Ok(Self {
+            entries,
+            reach_ms: u64::MAX,
+            by_request,
+            by_key,
+            superseded,
+            is_matched,
+            requests_seen,
+        })
     }
 
     pub(super) fn has_requests(&self) -> bool {
@@ -94,16 +104,31 @@ impl LabelIndex {
     }
 
     /// Returns the entries of a key's group that are for a row of this time: the one without a
-    /// time, and the earliest one at or after it.
+    /// time, and the earliest one at or after it. Both must reach back to it.
     pub(super) fn match_key(&mut self, group: &Range<usize>, time_ms: u64) -> [Option<usize>; 2] {
+        let reaching_ms = time_ms..=time_ms.saturating_add(self.reach_ms);
+        let reaches_row = |entry: &Entry| matches!(entry.target, Target::KeyUntil(at) if reaching_ms.contains(&at));
         // Otherwise, which later rows feedback reaches would depend on when the period ends.
         let is_for_row = |entry: &Entry| {
-            entry.target == Target::Key && entry.received_ms.is_none_or(|at| time_ms <= at)
+            entry.target == Target::Key
+                && entry.received_ms.is_none_or(|at| reaching_ms.contains(&at))
         };
         [
             self.match_first(group, Target::Key, is_for_row),
-            self.match_first(group, Target::KeyUntil(time_ms), |_| true),
+            self.match_first(group, Target::KeyUntil(time_ms), reaches_row),
         ]
+    }
+
+    /// Returns whether a row has one of the group's dated labels, which no longer reaches back to it.
+    pub(super) fn match_out_of_reach(
+        &mut self,
+        group: &Range<usize>,
+        time_ms: u64,
+        label_time_ms: u64,
+    ) -> bool {
+        let target = Target::KeyUntil(label_time_ms);
+        label_time_ms.saturating_sub(time_ms) > self.reach_ms
+            && self.match_first(group, target, |entry| entry.target == target).is_some()
     }
 
     /// Marks and returns the first entry from `target` on, if it fits.

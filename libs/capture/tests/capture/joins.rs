@@ -1,6 +1,6 @@
 use runyard_capture::record::{LabelRecord, LabelTarget};
 use runyard_capture::{Join, JoinReport, Label, Labels, TableFile, Value};
-use runyard_types::TimestampMs;
+use runyard_types::{DurationMs, LabelSettings, TimestampMs};
 use serde_json::json;
 
 use crate::{Dataset, KEY, NOW_MS, label, request};
@@ -12,6 +12,11 @@ fn dataset() -> Dataset {
     let batch = request("batch", 40, r#"[{"customer":8},{"customer":9}]"#);
     dataset.append(&[request("c", 30, body), batch]);
     dataset
+}
+
+fn settings(delay_ms: u64, within_ms: Option<u64>) -> Option<LabelSettings> {
+    let (delay, within) = (DurationMs(delay_ms), within_ms.map(DurationMs));
+    Some(LabelSettings { delay, default: Some("0".into()), within })
 }
 
 fn counts(report: &JoinReport) -> ([u64; 2], [u64; 3]) {
@@ -207,13 +212,8 @@ fn a_table_of_only_positives_gets_no_warning_if_labels_have_a_default() {
         labels.add(label(&customer.to_string(), "1")).unwrap();
     }
 
-    let mut join = Join::new(labels, &mut dataset.schema, NOW_MS).unwrap();
-    join.set_has_default(true);
-    for bytes in dataset.files.values() {
-        join.apply(TableFile::Memory(bytes)).unwrap();
-    }
-
-    let report = join.finish();
+    dataset.label_settings = settings(10, None);
+    let report = dataset.join(labels).unwrap();
     assert_eq!((report.matched, report.warning), (3, None));
 }
 
@@ -246,4 +246,53 @@ fn a_table_may_not_have_a_time_more_than_a_day_ahead() {
 fn space_around_a_key_does_not_count() {
     let mut dataset = Dataset::of(&[request("a", 1, r#"{"customer":" C20 "}"#)]);
     assert_eq!(dataset.join_table(Some(KEY), &[label("C20", "1")]).unwrap().matched, 1);
+}
+
+#[test]
+fn a_label_by_key_reaches_back_only_as_far_as_within() {
+    let limited = || Dataset { label_settings: settings(15, Some(15)), ..dataset() };
+    for (time_ms, expected) in [(25, "1,1,,,"), (35, ",1,1,,"), (36, ",,1,,"), (46, ",,,,")] {
+        let mut by_table = limited();
+        let report = by_table.join_table(Some(KEY), &[timed(time_ms, "1")]).unwrap();
+        assert_eq!((by_table.text("label").as_str(), report.warning), (expected, None));
+
+        let target = LabelTarget::Key { field: KEY.to_owned(), value: "7".to_owned() };
+        let undated = LabelRecord { target, ..feedback("", json!(1), time_ms) };
+        let mut by_feedback = limited();
+        by_feedback.join(Labels::of_feedback(&[undated], Some(KEY))).unwrap();
+        assert_eq!(by_feedback.text("label"), expected);
+    }
+
+    let error = limited().join_table(Some(KEY), &[label("7", "1")]).unwrap_err();
+    assert!(error.is_bad_input() && error.to_string().contains("--time-column"), "{error}");
+}
+
+#[test]
+fn a_label_whose_rows_span_more_than_the_delay_gets_a_warning() {
+    let last_warning = |delay_ms, times_ms: &[u64]| {
+        let mut dataset = Dataset { label_settings: settings(delay_ms, None), ..dataset() };
+        let mut warning = None;
+        for time_ms in times_ms {
+            warning = dataset.join_table(Some(KEY), &[timed(*time_ms, "1")]).unwrap().warning;
+        }
+        warning
+    };
+
+    assert!(last_warning(19, &[99]).unwrap().contains("`capture.labels.within`"));
+    assert_eq!(last_warning(20, &[99]), None);
+    assert_eq!(last_warning(19, &[15, 99]), None, "the first row keeps its earlier label");
+}
+
+#[test]
+fn a_label_that_is_sent_again_leaves_the_rows_beyond_a_new_within() {
+    let mut dataset = dataset();
+    dataset.join_table(Some(KEY), &[timed(35, "1")]).unwrap();
+    dataset.join_table(None, &[label("b", "2")]).unwrap();
+
+    dataset.label_settings = settings(5, Some(5));
+    let report = dataset.join_table(Some(KEY), &[timed(35, "1")]).unwrap();
+
+    assert_eq!((counts(&report), report.rows_cleared), (([1, 0], [0, 1, 1]), 1));
+    assert_eq!(dataset.text("label"), ",2,1,,");
+    assert_eq!(dataset.values("label_time")[0], Value::Null);
 }

@@ -14,7 +14,7 @@ use runyard_capture::{
     Join, JoinReport, Label, Labels, PeriodFile, Result, RowRange, Schema, TableFile, Value,
     read_rows, select_rows, write_period,
 };
-use runyard_types::TimestampMs;
+use runyard_types::{LabelSettings, TimestampMs};
 
 const KEY: &str = "customer";
 const NOW_MS: u64 = 1_000_000;
@@ -23,6 +23,7 @@ const NOW_MS: u64 = 1_000_000;
 struct Dataset {
     schema: Schema,
     files: BTreeMap<String, Vec<u8>>,
+    label_settings: Option<LabelSettings>,
 }
 
 impl Dataset {
@@ -43,6 +44,9 @@ impl Dataset {
 
     fn join(&mut self, labels: Labels) -> Result<JoinReport> {
         let mut join = Join::new(labels, &mut self.schema, NOW_MS)?;
+        if let Some(settings) = &self.label_settings {
+            join.configure(settings)?;
+        }
         for bytes in self.files.values_mut() {
             if let Some(changed) = join.apply(TableFile::Memory(bytes))? {
                 *bytes = changed;

@@ -38,7 +38,7 @@ fn min_score_selects_rated_rows_whatever_their_labels() {
         Dataset::of(&[("a", 1), ("b", 2), ("c", 3)].map(|(id, at)| request(id, at, chat)));
     dataset.append(&[request("d", 4, "{}")]);
     dataset.join_table(None, &[label("d", "1")]).unwrap();
-    let labels = LabelSettings { delay: DurationMs(100), default: Some("0".into()) };
+    let labels = LabelSettings { delay: DurationMs(100), default: Some("0".into()), within: None };
     let liked = RowRange { min_score: Some(1.0), labels: Some(&labels), ..RowRange::default() };
 
     let error = dataset.select(liked).unwrap_err();

@@ -94,7 +94,7 @@ fn labelled_request_that_failed_is_not_selected() {
 }
 
 fn delayed(default: Option<&str>) -> LabelSettings {
-    LabelSettings { delay: DurationMs(100), default: default.map(str::to_owned) }
+    LabelSettings { delay: DurationMs(100), default: default.map(str::to_owned), within: None }
 }
 
 fn known_at(labels: &LabelSettings, version_time_ms: u64) -> RowRange<'_> {

@@ -111,6 +111,9 @@ schema_maps! {
         delay: Duration,
         /// The label of a row that has none by then. Default: the row is left out.
         default: Option<Scalar>,
+        /// How far back from its `time` a label by `key` reaches: `30d` for "leaves within 30 days".
+        /// Default: to all earlier rows.
+        within: Option<Duration>,
     }
     struct CaptureColumns {
         /// The field with the predicted class or value. Default: recognized by name.

@@ -38,6 +38,8 @@ fn contradictory_settings_are_refused() {
         ("keep: 10m", "shorter than `every`"),
         ("labels: { delay: 90d }", "below `keep`"),
         ("labels: { default: 0 }", "delay"),
+        ("labels: { delay: 1d, within: 1d }", "without `key`"),
+        ("key: id, labels: { delay: 1d, within: 2d, default: 0 }", "at least `within`"),
         ("key: ID, drop: id", "which `key` needs"),
         ("columns: { y_pred: p }, drop: p", "which `y_pred` needs"),
         ("drop: 'user*'", "takes names of fields"),

@@ -117,6 +117,7 @@ pub(super) fn commit(state: &State, random: &mut SimRng) -> Option<Command> {
         consumed: consumed.iter().map(|segment| segment.blob).collect(),
         version: Some(version),
         waiting_labels: None,
+        label_delivery: None,
         skipped: Default::default(),
     })))
 }

@@ -67,6 +67,10 @@ pub(super) fn capture_fields(
 
     let mut fields =
         vec![("capture", settings), ("captured", rows), ("skipped", describe_skips(capture))];
+    if capture.labels_sent_ms > 0 {
+        let sent = age(options.now_ms, capture.labels_sent_ms);
+        fields.push(("labels", format!("last sent {sent} ago")));
+    }
     fields.push(("problem", capture.problem.clone()));
     fields.extend(capture.warnings.iter().map(|warning| ("warning", warning.clone())));
     fields
@@ -180,6 +184,7 @@ mod tests {
             rows: 1_000,
             labelled_rows: 999,
             newest_row_ms: 1_000,
+            labels_sent_ms: 1_000,
             skipped: [("oversized".into(), 2), ("spool_full".into(), 1)].into(),
             ..Default::default()
         };
@@ -188,6 +193,7 @@ mod tests {
         assert!(fields[0].1.starts_with("7% of requests"), "{fields:?}");
         assert_eq!(fields[1].1, "traffic@4: 1000 rows, 999 (99%) with a label; newest 60s ago");
         assert_eq!(fields[2].1, "2 (oversized), 1 (spool full)");
+        assert_eq!(fields[3].1, "last sent 60s ago");
         assert_eq!(labelled_share(1, 1_000), "<1%");
     }
 

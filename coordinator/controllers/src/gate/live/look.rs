@@ -65,7 +65,7 @@ pub(super) struct Look<'a> {
     capture: &'a Capture,
     basis: LiveBasis,
     root: Digest,
-    /// When the dataset's version was created.
+    /// The time up to which the dataset's version has all labels that were sent.
     version_at: TimestampMs,
 }
 
@@ -79,7 +79,8 @@ impl<'a> Look<'a> {
         let revision = deployment.revision(basis.revision)?;
         let capture = state.capture(&deployment.project, &basis.dataset)?;
         let version = state.dataset(&deployment.project, &basis.dataset)?.version(basis.version)?;
-        let (root, version_at) = (version.root, version.created_at);
+        let root = version.root;
+        let version_at = version.created_at.max(basis.labels_sent_at.unwrap_or(TimestampMs(0)));
         Some(Self { ctx, state, deployment, revision, capture, basis, root, version_at })
     }
 

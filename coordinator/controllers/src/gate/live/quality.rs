@@ -100,6 +100,7 @@ impl QualityTest {
             unavailable_reason: String::new(),
             rows: periods().map(|period| period.rows).sum(),
             labelled_rows: periods().map(|period| period.labelled_rows).sum(),
+            waiting_rows: series.waiting_rows,
             level: LIVE_LEVEL,
             metrics,
             replaced_models: self.names(&replaced),

@@ -33,6 +33,8 @@ pub(super) struct Series<'a> {
     pub(super) tested: LiveSample,
     /// The labelled rows whose answers have no recognized field.
     pub(super) unanswered_rows: u64,
+    /// The rows that are old enough, but are left out until labels are sent again.
+    pub(super) waiting_rows: u64,
     /// Whether a model's scores are left out, because they look like its confidence.
     pub(super) has_confidence: bool,
 }
@@ -49,6 +51,7 @@ impl<'a> Series<'a> {
             periods: BTreeMap::new(),
             tested: LiveSample::new(metrics, TESTED_ROWS_MAX),
             unanswered_rows: 0,
+            waiting_rows: 0,
             has_confidence: false,
         }
     }

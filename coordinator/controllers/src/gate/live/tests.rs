@@ -6,7 +6,7 @@ use runyard_capture::{Join, Label, Labels, SCHEMA_FILE, Schema, TableFile, write
 use runyard_evaluation::gate::{CheckSpec, GateSpec, promoted_metrics};
 use runyard_evaluation::results::{ResultsOptions, parse};
 use runyard_proto::v1;
-use runyard_state::entity::ReplacedFall;
+use runyard_state::entity::{LabelDelivery, ReplacedFall};
 use runyard_types::{CaptureSettings, DurationMs, LabelSettings, TimestampMs, decode, encode};
 
 use super::answers::AnswerColumns;
@@ -90,6 +90,7 @@ impl Traffic {
             version_ms: START_MS + 4_000_000,
             key: None,
             labels: None,
+            delivery: None,
             answers: AnswerColumns::of(&self.schema, &Default::default()).expect("an answer field"),
             test: QualityTest { models, look: 1, false_alarm_rate: 0.005 },
         };
@@ -204,14 +205,47 @@ fn early_complaints_raise_no_alarm() {
     assert!(quality.notes[0].contains("capture.labels.delay"), "{quality:?}");
 }
 
+fn default_after(seconds: u64) -> LabelSettings {
+    LabelSettings { delay: DurationMs(1000 * seconds), default: Some("0".into()), within: None }
+}
+
+/// Returns 1,000 right answers, whose positives have a label only before this second.
+fn reported_until(second: u64) -> Traffic {
+    let request = |it: u64| answered(1, "{}".into(), (it % 2).to_string());
+    Traffic::with_labels(1000, request, |it| (it % 2 == 1 && it < second).then(|| "1".to_owned()))
+}
+
+#[test]
+fn row_with_a_default_waits_for_labels_that_follow_its_storing_and_its_delay() {
+    // These labels are too few to show a gap.
+    let traffic = reported_until(150);
+    let look = |second: u64, late_files: BTreeSet<String>| {
+        let delivery = LabelDelivery { at: TimestampMs(START_MS + 1000 * second), late_files };
+        let (quality, _) = traffic.look("accuracy", |job| {
+            (job.labels, job.delivery) = (Some(default_after(100)), Some(delivery));
+        });
+        (quality.rows, quality.waiting_rows, quality.metrics[0].has_fallen)
+    };
+
+    assert_eq!(look(249, BTreeSet::new()), (150, 850, false));
+    assert_eq!(look(2000, BTreeSet::from([traffic.name.clone()])), (0, 1000, false));
+    assert_eq!(look(2000, BTreeSet::new()), (1000, 0, true));
+}
+
+#[test]
+fn gap_raises_no_alarm_although_its_rows_have_a_default() {
+    let (quality, _) =
+        reported_until(600).look("accuracy", |job| job.labels = Some(default_after(1)));
+    assert!(!quality.metrics[0].has_fallen, "{quality:?}");
+    assert!(quality.notes[0].starts_with("some rows raise no alarm"), "{quality:?}");
+}
+
 #[test]
 fn row_counts_with_the_default_label_once_it_is_old_enough() {
     let request = |it: u64| answered(1, "{}".into(), (it % 2).to_string());
     let traffic = Traffic::with_labels(1000, request, |it| (it % 2 == 1).then(|| "1".to_owned()));
-    let with_delay = |seconds: u64| {
-        let labels = LabelSettings { delay: DurationMs(1000 * seconds), default: Some("0".into()) };
-        traffic.look("accuracy", |job| job.labels = Some(labels)).0
-    };
+    let with_delay =
+        |seconds: u64| traffic.look("accuracy", |job| job.labels = Some(default_after(seconds))).0;
 
     let quality = with_delay(3601);
     assert_eq!((quality.rows, quality.labelled_rows), (400, 200));

@@ -8,8 +8,8 @@ use runyard_capture::{
     KnownLabels, LabelCoverage, LabelGap, Schema, TableFile, Value, columns, file_span, read_rows,
 };
 use runyard_evaluation::gate::{LabelledAnswer, is_confidence};
-use runyard_state::entity::ReplacedFall;
-use runyard_types::LabelSettings;
+use runyard_state::entity::{LabelDelivery, ReplacedFall};
+use runyard_types::{LabelSettings, TimestampMs};
 use serde::{Deserialize, Serialize};
 
 use super::answers::AnswerColumns;
@@ -33,10 +33,12 @@ pub(super) struct TrafficJob {
     pub(super) files: Vec<JobFile>,
     /// The earliest time of a row that counts.
     pub(super) since_ms: u64,
-    /// When the dataset's version was created.
+    /// The time at which the rows' age is taken.
     pub(super) version_ms: u64,
     pub(super) key: Option<String>,
     pub(super) labels: Option<LabelSettings>,
+    /// If set, only the rows that it covers count.
+    pub(super) delivery: Option<LabelDelivery>,
     pub(super) answers: AnswerColumns,
     pub(super) test: QualityTest,
 }
@@ -56,16 +58,18 @@ impl TrafficJob {
         let series = rows.series(&survey)?;
 
         let (mut quality, replaced_fall) = self.test.run(&series);
-        let effect = if self.labels.is_none() { "some rows raise no alarm: " } else { "" };
         let gaps = survey.gaps.iter().rev().take(NAMED_GAPS_MAX);
-        quality.notes.extend(gaps.map(|gap| format!("{effect}{gap}")));
+        quality.notes.extend(gaps.map(|gap| format!("some rows raise no alarm: {gap}")));
         quality.notes.extend(series.is_sampled().then(|| SAMPLE_NOTE.to_owned()));
-        if let Some(LabelSettings { delay, default }) = &self.labels {
+        if let Some(LabelSettings { delay, default, .. }) = &self.labels {
             let rule = format!("a row counts once it is {delay} old (`capture.labels.delay`)");
+            let waiting = describe_waiting(series.waiting_rows);
             if quality.rows + series.unanswered_rows == 0 {
-                quality.unavailable_reason = format!("{rule}, and none is yet");
+                quality.unavailable_reason =
+                    waiting.unwrap_or_else(|| format!("{rule}, and none is yet"));
             } else {
                 quality.notes.push(rule);
+                quality.notes.extend(waiting);
             }
             if let (Some(default), rows @ 1..) = (default, quality.rows - quality.labelled_rows) {
                 quality.notes.push(format!(
@@ -77,6 +81,21 @@ impl TrafficJob {
         let labelled_until_ms = series.tested.newest_ms();
         Ok(TrafficAnswer { quality: quality.encode_to_vec(), replaced_fall, labelled_until_ms })
     }
+
+    fn waits_for_labels(&self, file: &JobFile, time_ms: u64) -> bool {
+        let (Some(delivery), Some(labels)) = (&self.delivery, &self.labels) else { return false };
+        !delivery.covers(&file.name, TimestampMs(time_ms), labels.delay)
+    }
+}
+
+fn describe_waiting(rows: u64) -> Option<String> {
+    (rows > 0).then(|| {
+        format!(
+            "rows that wait for labels: {rows}, because none came after they were stored and their \
+             `delay` ended; send their outcomes with `runyard deploy labels`, or a file with only a \
+             header if there are none"
+        )
+    })
 }
 
 /// A successful row of a watched model, which is old enough to count.
@@ -150,27 +169,30 @@ impl<'a> CapturedRows<'a> {
         let mut series = Series::new(job.test.metrics(), end.saturating_sub(start));
         series.has_confidence = !survey.with_confidence.is_empty();
 
-        self.for_each(|Row { time_ms, model, label, has_stored_label, key, answer }| {
-            if answer.iter().all(|value| *value == Value::Null) {
-                series.unanswered_rows += u64::from(label.is_some());
-                return;
-            }
+        let waiting_rows =
+            self.for_each(|Row { time_ms, model, label, has_stored_label, key, answer }| {
+                if answer.iter().all(|value| *value == Value::Null) {
+                    series.unanswered_rows += u64::from(label.is_some());
+                    return;
+                }
 
-            let mut labelled = label.map(|label| job.answers.read(label, key, answer));
-            if let Some(labelled) = &mut labelled {
-                if survey.with_confidence.contains(&model) {
-                    labelled.y_score = serde_json::Value::Null;
+                let mut labelled = label.map(|label| job.answers.read(label, key, answer));
+                if let Some(labelled) = &mut labelled {
+                    if survey.with_confidence.contains(&model) {
+                        labelled.y_score = serde_json::Value::Null;
+                    }
+                    if !survey.gaps.iter().any(|gap| gap.contains(time_ms)) {
+                        series.tested.add(time_ms, model, labelled.clone());
+                    }
                 }
-                if job.labels.is_some() || !survey.gaps.iter().any(|gap| gap.contains(time_ms)) {
-                    series.tested.add(time_ms, model, labelled.clone());
-                }
-            }
-            series.add_to_period(time_ms, model, labelled, has_stored_label);
-        })?;
+                series.add_to_period(time_ms, model, labelled, has_stored_label);
+            })?;
+        series.waiting_rows = waiting_rows;
         Ok(series)
     }
 
-    fn for_each(&self, mut visit: impl FnMut(Row<'_>)) -> Result<(), String> {
+    /// Visits the rows that count, and returns the number of those that wait for labels.
+    fn for_each(&self, mut visit: impl FnMut(Row<'_>)) -> Result<u64, String> {
         let Self { job, schema, known, contents } = self;
         let mut models = BTreeMap::new();
         for (index, model) in job.test.models.iter().enumerate() {
@@ -182,7 +204,8 @@ impl<'a> CapturedRows<'a> {
             vec![columns::TIME, columns::REVISION, columns::OUTCOME, columns::LABEL, &key];
         names.extend(job.answers.names());
 
-        let mut visit_values = |values: &[Value]| {
+        let mut waiting_rows = 0;
+        let mut visit_values = |file: &JobFile, values: &[Value]| {
             if let [Value::Time(time_ms), Value::Int(revision), Value::Text(outcome), rest @ ..] =
                 values
                 && let [label, key, answer @ ..] = rest
@@ -191,15 +214,20 @@ impl<'a> CapturedRows<'a> {
                 && *time_ms >= job.since_ms
                 && known.is_due(*time_ms)
             {
+                if job.waits_for_labels(file, *time_ms) {
+                    waiting_rows += 1;
+                    return;
+                }
+
                 let has_stored_label = *label != Value::Null;
                 let label = known.label(*time_ms, label);
                 visit(Row { time_ms: *time_ms, model, label, has_stored_label, key, answer });
             }
         };
         for (file, bytes) in job.files.iter().zip(contents) {
-            read_rows(TableFile::Memory(bytes), schema, &names, &mut visit_values)
+            read_rows(TableFile::Memory(bytes), schema, &names, &mut |row| visit_values(file, row))
                 .map_err(|error| format!("failed to read {}: {error}", file.name))?;
         }
-        Ok(())
+        Ok(waiting_rows)
     }
 }

@@ -156,7 +156,7 @@ fn other_rows_for_the_test_are_a_committed_change() {
         let mut run = selecting(5);
         Arc::make_mut(&mut run.pipeline).add_preparation_stages(|_| None);
         let delay = runyard_types::DurationMs(delay_ms);
-        let labels = Some(runyard_types::LabelSettings { delay, default: None });
+        let labels = Some(runyard_types::LabelSettings { delay, default: None, within: None });
         let select = stage_mut(&mut run, "test.select").preparation.as_mut().expect("built in");
         select.capture =
             Some(runyard_pipeline::PinnedCapture { labels, key: None, version_time_ms });

@@ -45,6 +45,7 @@ pub(super) fn status(
         skipped: capture.skipped.clone().into_iter().collect(),
         problem: problem(ctx, capture).unwrap_or_default(),
         warnings,
+        labels_sent_ms: capture.label_delivery.as_ref().map_or(0, |delivery| delivery.at.0),
     })
 }
 

@@ -55,6 +55,7 @@ fn capturing(on_alarm: OnAlarm) -> TestEnv {
         consumed: Vec::new(),
         version: Some(version),
         waiting_labels: None,
+        label_delivery: None,
         skipped: Default::default(),
     })));
     env
@@ -169,7 +170,8 @@ fn with_a_label_delay_a_fall_is_repeated_with_new_rows() {
     let mut env = capturing(OnAlarm::Notify);
     env.ok(back(None));
     let mut capture = Capture::clone(env.state.capture(&project(), &traffic()).expect("a capture"));
-    capture.settings.labels = Some(LabelSettings { delay: DurationMs(1000), default: None });
+    capture.settings.labels =
+        Some(LabelSettings { delay: DurationMs(1000), default: None, within: None });
     env.state.captures.insert_mut((project(), traffic()), Arc::new(capture));
 
     for rows in [10, 11] {

@@ -62,6 +62,7 @@ pub(super) fn read_capture(
         labels,
     };
     check_periods(cx, fields, &settings);
+    check_label_reach(cx, fields, &settings);
     check_needed_fields_remain(cx, fields, &settings);
     Some(settings)
 }
@@ -133,7 +134,8 @@ fn read_labels(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<LabelSetting
     let fields = cx.fields(node, &LABELS)?;
     let delay = fields.require(cx, "delay").and_then(|node| cx.nonzero_duration(node, "`delay`"));
     let default = fields.get("default").and_then(|node| read_default_label(cx, node));
-    Some(LabelSettings { delay: delay?, default })
+    let within = read_duration(cx, fields, "within");
+    Some(LabelSettings { delay: delay?, default, within })
 }
 
 /// Returns the label as JSON. As in a table of labels, `007` is text.
@@ -164,6 +166,19 @@ fn check_periods(cx: &mut ReadContext<'_>, fields: MapFields<'_>, settings: &Cap
         let message = format!("`keep` ({keep}) is shorter than `every` ({every})");
         cx.error(Code::OutOfRange, &node.span, message);
         cx.help("rows would expire before they reach the dataset; raise `keep`, or lower `every`");
+    }
+}
+
+fn check_label_reach(cx: &mut ReadContext<'_>, fields: MapFields<'_>, settings: &CaptureSettings) {
+    let (Some(node), Some(labels)) = (fields.get("labels"), &settings.labels) else { return };
+    let Some(within) = labels.within else { return };
+
+    if fields.get("key").is_none() {
+        cx.error(Code::KeyOutOfPlace, &node.span, "`within` has no effect without `key`");
+        cx.help("set `key` to the field by which labels find their rows, or remove `within`");
+    } else if labels.default.is_some() && labels.delay < within {
+        cx.error(Code::OutOfRange, &node.span, "`delay` must be at least `within`");
+        cx.help("rows would get `default` while their outcome can still happen; raise `delay`");
     }
 }
 

@@ -26,10 +26,10 @@ pub(super) struct LabelsReport {
 }
 
 impl LabelsReport {
-    /// Fails if no label found a row.
+    /// Fails if there were labels, and none found a row.
     pub(super) fn check_any_matched(&self) -> Result<()> {
         let response = &self.response;
-        if response.matched > 0 {
+        if response.matched > 0 || response.unmatched == 0 {
             return Ok(());
         }
 
@@ -86,8 +86,8 @@ impl LabelsReport {
         }
         if self.table.join == JoinKind::KeyAndTime {
             causes.push(
-                "a row takes only the earliest label at or after its own time; a date means its \
-                 midnight, and a time without an offset UTC"
+                "a row takes only the earliest label at or after its own time, and no later than \
+                 any `labels.within`; a date means its midnight, and a time without an offset UTC"
                     .to_owned(),
             );
         }
@@ -245,6 +245,7 @@ mod tests {
     #[test]
     fn nothing_matching_is_an_error() {
         assert!(report(1, 9).check_any_matched().is_ok());
+        assert!(report(0, 0).check_any_matched().is_ok(), "a file with only a header");
 
         let error = report(0, 9).check_any_matched().expect_err("no match").render();
         assert!(error.contains("no label matches") && error.contains("`sample: 10%`"), "{error}");

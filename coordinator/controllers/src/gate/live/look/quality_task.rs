@@ -97,6 +97,8 @@ impl Look<'_> {
 
         let earlier_looks = self.state.earlier_looks(self.deployment);
         let look = earlier_looks.saturating_add(self.deployment.next_look_number());
+        let rows_wait = self.capture.settings.has_default_label()
+            && self.state.version_records_label_deliveries();
         let job = TrafficJob {
             schema: job_file(schema_file),
             files,
@@ -104,6 +106,7 @@ impl Look<'_> {
             version_ms: self.version_at.0,
             key: self.basis.key.clone(),
             labels: self.basis.labels.clone(),
+            delivery: rows_wait.then(|| self.capture.label_delivery.clone().unwrap_or_default()),
             answers: AnswerColumns::of(schema, &self.basis.columns)?,
             test: QualityTest { models, look, false_alarm_rate: self.signal_rate() },
         };

@@ -18,7 +18,12 @@ impl State {
             return None;
         }
 
-        let settings = &self.recording_capture(&deployment.project, &deployment.name)?.settings;
+        let capture = self.recording_capture(&deployment.project, &deployment.name)?;
+        let settings = &capture.settings;
+        let labels_sent_at = match &capture.label_delivery {
+            Some(delivery) if settings.has_default_label() => Some(delivery.at),
+            _ => None,
+        };
         Some(LiveBasis {
             revision: serving.number,
             dataset: settings.to.clone(),
@@ -26,6 +31,7 @@ impl State {
             key: settings.key.clone(),
             columns: settings.columns.clone(),
             labels: settings.labels.clone(),
+            labels_sent_at,
             is_training_data_erased: self.is_training_data_erased(deployment, serving),
         })
     }
@@ -109,10 +115,11 @@ impl State {
         command: RecordLook,
     ) -> Result<(), CommandError> {
         let RecordLook { look, training_summary } = command;
-        // A newer dataset version does not outdate a look, or a busy deployment would never get one.
+        // Newer rows or labels do not outdate a look, or a busy deployment would never get one.
+        let LiveBasis { version, labels_sent_at, .. } = look.basis;
         let is_current = self
             .live_basis(deployment)
-            .is_some_and(|basis| LiveBasis { version: look.basis.version, ..basis } == look.basis);
+            .is_some_and(|basis| LiveBasis { version, labels_sent_at, ..basis } == look.basis);
         if !is_current
             || look.basis.revision != revision.number
             || look.number != deployment.next_look_number()
