@@ -64,3 +64,14 @@ fn segmentation_example_rejects_the_worse_model_as_its_readme_says() {
         .start();
     run_script(&cluster, python3(), "segment_test.py", "Example");
 }
+
+#[test]
+#[ignore = "long: scores 120 nights, and needs pandas"]
+fn batch_guide_gives_the_figures_of_pandas_and_alarms_only_on_decay() {
+    let Ok(python) = std::env::var("RUNYARD_TEST_MLFLOW3_PYTHON") else {
+        return skip("RUNYARD_TEST_MLFLOW3_PYTHON names no environment with pandas and pyarrow");
+    };
+    let _host = exclusive_host();
+    let cluster = Cluster::builder(BINARY).agents(1).cpu_milli(3_000).start();
+    run_script(&cluster, python, "churn_test.py", "Churn");
+}

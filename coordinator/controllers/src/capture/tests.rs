@@ -55,7 +55,11 @@ struct Fixture(TestPeer);
 impl Fixture {
     async fn start(change: impl FnOnce(&mut Capture)) -> Self {
         let mut env = serving_fixture();
+        env.state.version = runyard_state::STATE_VERSION;
         env.node("n2", &[]);
+        let node =
+            env.state.nodes.get_mut(&"n2".parse::<runyard_types::NodeName>().expect("a name"));
+        Arc::make_mut(node.expect("a node")).version = "0.4.0".into();
         let node =
             env.state.nodes.get_mut(&"n1".parse::<runyard_types::NodeName>().expect("a name"));
         Arc::make_mut(node.expect("a node")).gateway = "127.0.0.1:1".into();

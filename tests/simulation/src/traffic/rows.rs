@@ -1,7 +1,8 @@
 //! Uploads segments, turns them into versions, expires and removes those, and serves a trigger on them.
 
 use runyard_state::entity::{
-    Capture, CapturedRows, Dataset, Fingerprint, PendingSegment, SubmittedFile, TriggerDeclaration,
+    Capture, CapturedRows, Dataset, Fingerprint, LabelDelivery, PendingSegment, SubmittedFile,
+    TriggerDeclaration,
 };
 use runyard_state::{
     AddCaptureSegment, AddPredictions, Command, CommitCapture, CountNewRows, DataTriggerChange,
@@ -117,7 +118,7 @@ pub(super) fn commit(state: &State, random: &mut SimRng) -> Option<Command> {
         consumed: consumed.iter().map(|segment| segment.blob).collect(),
         version: Some(version),
         waiting_labels: None,
-        label_delivery: None,
+        label_delivery: arrival.map(|at| LabelDelivery { at, ..Default::default() }),
         skipped: Default::default(),
     })))
 }

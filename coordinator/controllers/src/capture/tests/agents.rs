@@ -7,7 +7,7 @@ use runyard_capture_job::{CaptureJob, ChunkStore};
 use runyard_leader::soft_state::AgentCapabilities;
 use runyard_proto::agent::{CaptureJobResult, CheckReport, ToAgent, to_agent};
 use runyard_transport::task;
-use runyard_types::{Digest, NodeName};
+use runyard_types::{Digest, DurationMs, LabelSettings, NodeName};
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -99,4 +99,13 @@ async fn only_what_an_agent_added_must_be_complete() {
     assert!(list_if_complete(store, &project, [None, root], None).is_err());
     assert!(list_if_complete(store, &project, [None, None], Some(id)).is_err());
     assert!(list_if_complete(store, &project, [root, root], None).is_ok());
+}
+
+#[tokio::test]
+async fn job_skips_an_agent_that_would_ignore_within() {
+    let labels = LabelSettings { delay: DurationMs(1), default: None, within: Some(DurationMs(1)) };
+    let fixture = Fixture::start(|capture| capture.settings.labels = Some(labels)).await;
+
+    let _older = open_session(&fixture.0.ctx, "n2", true);
+    assert!(!candidates(&fixture.0.ctx, &key().0).contains(&name("n2")));
 }
