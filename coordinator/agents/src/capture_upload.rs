@@ -168,7 +168,7 @@ fn permitted_record(
 ) -> Result<Record, SkipReason> {
     let is_late = capture.ended_at.is_some_and(|end| record.time().since(end).0 > LATE_REQUESTS_MS);
     match record {
-        _ if record.time() < capture.expired_before => Err(SkipReason::Expired),
+        _ if record.time() < capture.requests_gone_before() => Err(SkipReason::Expired),
         // A late label stays, because its client was told that it is stored.
         Record::Request(_) if is_late => Err(SkipReason::Refused),
         _ => dropped.apply(record, &mut BTreeSet::new()).ok_or(SkipReason::Refused),

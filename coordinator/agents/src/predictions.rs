@@ -1,11 +1,13 @@
 //! Receives a table of predictions from a user or a stage, and makes all of its rows pending, or none.
 
+mod earlier_rows;
 mod repeats;
 mod segments;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use runyard_leader::old_agents::has_agent_before_0_5;
 use runyard_leader::reports::convert;
 use runyard_pipeline::Stage;
 use runyard_proto::v1::{AddPredictionsRequest, AddPredictionsResponse};
@@ -22,11 +24,12 @@ use runyard_state::{Command, CommandError, State};
 use runyard_support::wall_ms;
 use runyard_transport::retry::run_with_timeout;
 use runyard_transport::task::blocking;
-use runyard_types::{DeploymentName, NodeName, TimestampMs};
+use runyard_types::{DeploymentName, Digest, NodeName, TimestampMs};
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
 
-use self::segments::{DefaultModel, SegmentBuilder};
+use self::earlier_rows::EarlierRows;
+use self::segments::{DefaultModel, SegmentBuilder, TableTarget};
 use crate::context::ReportContext;
 
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,13 +50,21 @@ pub async fn receive(
     let first = messages.next().await;
     let first = first.ok_or_else(|| Status::invalid_argument("the request is empty"))??;
     let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
-    let mut builder = Box::new(admit(&view.state, sender, &first)?);
+    let target = Box::new(admit(&view.state, sender, &first)?);
+    let root = latest_root(&view.state, &target.capture);
     drop(view);
-    check_storage_quota(&ctx.replicated, &ctx.store, &builder.capture.project)?;
+    check_storage_quota(&ctx.replicated, &ctx.store, &target.capture.project)?;
 
     // Protects the segments from garbage collection until the state refers to them.
     let _guard = ctx.store.guard_against_collection();
-    let mut next = Some(first);
+    let store = Arc::clone(&ctx.store);
+    let start = move || -> Result<_, Status> {
+        let schema = EarlierRows::open(&store, &target.capture, root)?.schema()?;
+        let builder = SegmentBuilder::new(*target, schema, &first, TimestampMs(wall_ms()));
+        Ok((Box::new(builder), Some(first)))
+    };
+    let (mut builder, mut next) =
+        blocking(start).await.map_err(task_failed("read the columns"))??;
     while let Some(message) = next {
         let store = Arc::clone(&ctx.store);
         let add = move || builder.add(&store, &message).map(|()| builder);
@@ -67,8 +78,8 @@ pub async fn receive(
     let finish = move || {
         let (project, dataset) = (&builder.capture.project, &builder.capture.settings.to);
         let capture = view.state.capture(project, dataset).unwrap_or(&builder.capture);
-        let latest = view.state.dataset(project, dataset).and_then(Dataset::latest);
-        builder.repeats.look_up(&store, capture, latest.map(|version| version.root))?;
+        let earlier = EarlierRows::open(&store, capture, latest_root(&view.state, capture))?;
+        builder.repeats.look_up(&earlier)?;
         builder.finish().map_err(Status::invalid_argument)
     };
     let (command, response) =
@@ -81,6 +92,11 @@ pub async fn receive(
     }
 }
 
+fn latest_root(state: &State, capture: &Capture) -> Option<Digest> {
+    let dataset = state.dataset(&capture.project, &capture.settings.to);
+    dataset.and_then(Dataset::latest).map(|version| version.root)
+}
+
 fn backlog_status() -> Status {
     Status::unavailable("earlier records have yet to become rows; `runyard deploy get` shows them")
 }
@@ -90,34 +106,53 @@ fn admit(
     state: &State,
     sender: PredictionSender<'_>,
     request: &AddPredictionsRequest,
-) -> Result<SegmentBuilder, Status> {
+) -> Result<TableTarget, Status> {
     let project = names::parse_project(&request.project)?;
     let name = DeploymentName::new(&request.deployment)
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
     let (deployment, capture) =
         state.prediction_target(&project, &name).map_err(Status::failed_precondition)?;
 
-    let role = required_role(state, deployment, capture);
-    let denial = |reason: &str| {
-        format!("{reason}; predictions need an operator if they can retrain or roll back {name}")
+    let role = |replaces: bool| {
+        if replaces { Role::Operator } else { required_role(state, deployment, capture) }
     };
-    let default_model = match sender {
+    let denial = |reason: &str| {
+        format!(
+            "{reason}; predictions need an operator if they can retrain or roll back {name}, or \
+             replace rows"
+        )
+    };
+    let (default_model, replaces) = match sender {
         PredictionSender::User(principal) => {
-            require_project_role(state, principal, &project, role)
+            require_project_role(state, principal, &project, role(request.replace))
                 .map_err(|status| Status::permission_denied(denial(status.message())))?;
-            request.model_version.map_or(DefaultModel::Serving, DefaultModel::Version)
+            let model = request.model_version.map_or(DefaultModel::Serving, DefaultModel::Version);
+            (model, request.replace)
         }
         PredictionSender::Node(node) => {
             let (run, stage, task) = sending_task(state, node, request)?;
-            (state.check_running_task_has_role(run, role))
+            let replaces = stage.outputs.iter().any(|(output, it)| {
+                it.replaces
+                    && output.as_str() == request.output
+                    && it.predictions.as_ref() == Some(&name)
+            });
+            (state.check_running_task_has_role(run, role(replaces)))
                 .map_err(|reason| Status::failed_precondition(denial(&reason)))?;
-            model_of_task(state, deployment, (run, stage, task))
+            (model_of_task(state, deployment, (run, stage, task)), replaces)
         }
     };
 
+    // Without such an agent, the table would hold up all later rows.
+    let has_new_agent = state.nodes.values().any(|node| !has_agent_before_0_5(node));
+    if replaces && !(state.version_replaces_rows() && has_new_agent) {
+        return Err(Status::failed_precondition(
+            "replacing rows needs a finalized cluster and an agent of release 0.5.0 or later; run \
+             `runyard nodes upgrade` and `runyard cluster finalize`",
+        ));
+    }
     capture.check_not_full().map_err(|_| backlog_status())?;
-    let now = TimestampMs(wall_ms());
-    Ok(SegmentBuilder::new(deployment.clone(), capture.clone(), default_model, request.total, now))
+    let (deployment, capture) = (deployment.clone(), capture.clone());
+    Ok(TableTarget { deployment, capture, default_model, replaces })
 }
 
 fn required_role(state: &State, deployment: &Deployment, capture: &Capture) -> Role {

@@ -19,6 +19,7 @@ use crate::state::State;
 pub(crate) struct RowExpiry {
     dataset: Arc<Dataset>,
     expired_before: TimestampMs,
+    last_removed_version: u64,
 }
 
 impl RowExpiry {
@@ -31,7 +32,9 @@ impl RowExpiry {
                 Some(format!("been {removal} with dataset {}@{number}", self.dataset.name))
             }
             Some(Some(_)) | None => rows
-                .is_some_and(|rows| rows.oldest < self.expired_before)
+                .is_some_and(|rows| {
+                    rows.oldest < self.expired_before || number <= self.last_removed_version
+                })
                 .then(|| format!("expired with the rows of dataset {}", self.dataset.name)),
         }
     }
@@ -64,9 +67,15 @@ impl Run {
 }
 
 impl State {
-    /// Returns the time before which the rows of a captured dataset have expired. It never goes back.
-    pub fn rows_expired_before(&self, project: &ProjectName, dataset: &DatasetName) -> TimestampMs {
-        self.capture(project, dataset).map_or(TimestampMs(0), |capture| capture.expired_before)
+    /// Returns the time before which the requests of a captured dataset have expired or were removed.
+    /// It never goes back.
+    pub fn requests_gone_before(
+        &self,
+        project: &ProjectName,
+        dataset: &DatasetName,
+    ) -> TimestampMs {
+        self.capture(project, dataset)
+            .map_or(TimestampMs(0), |capture| capture.requests_gone_before())
     }
 
     /// Returns `None` unless the dataset is captured and has had a version.
@@ -75,9 +84,13 @@ impl State {
         project: &ProjectName,
         name: &DatasetName,
     ) -> Option<RowExpiry> {
-        let expired_before = self.capture(project, name)?.expired_before;
+        let capture = self.capture(project, name)?;
         let dataset = Arc::clone(self.datasets.get(&(project.clone(), name.clone()))?);
-        Some(RowExpiry { dataset, expired_before })
+        Some(RowExpiry {
+            dataset,
+            expired_before: capture.expired_before,
+            last_removed_version: capture.removal.last_version,
+        })
     }
 
     /// Returns whether an input's declared source is a captured dataset, or a selection from one.

@@ -653,6 +653,11 @@ impl State {
         self.version >= V7
     }
 
+    /// Returns whether a table can replace rows, or bring back removed ones.
+    pub fn version_replaces_rows(&self) -> bool {
+        self.version >= V7
+    }
+
     /// Returns the word used in a run's cancellation reason. The `next-version` feature changes it,
     /// so that upgrade tests have a behaviour change to observe.
     pub(crate) fn cancelled_word(&self) -> &'static str {

@@ -63,6 +63,7 @@ fn empty_job() -> Result<CaptureJob> {
         waiting_labels: None,
         table: None,
         gives_up: false,
+        replaces: false,
     })
 }
 

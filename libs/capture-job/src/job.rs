@@ -23,6 +23,9 @@ pub struct CaptureJob {
     pub expired_before: TimestampMs,
     pub base: Option<StoredRows>,
     pub segments: Vec<Segment>,
+    /// Whether their rows replace earlier ones. An agent of release 0.4.0 would ignore this.
+    #[serde(default)]
+    pub replaces: bool,
     /// The blob of an earlier job's [`WaitingFeedback`].
     pub waiting_labels: Option<Digest>,
     pub table: Option<StoredLabels>,

@@ -1,7 +1,7 @@
 //! Runs a job: expires rows, converts requests and joins labels.
 
-use runyard_capture::record::{LabelTarget, SkipReason};
-use runyard_capture::{Labels, Repeat, write_period};
+use runyard_capture::record::{LabelTarget, RequestRecord, SkipReason};
+use runyard_capture::{Labels, Repeat, Replacement, write_period};
 use runyard_types::CaptureSettings;
 use tonic::Status;
 
@@ -33,7 +33,11 @@ pub fn next_version(store: &dyn ChunkStore, job: &CaptureJob) -> Result<JobOutco
 
     let mut files = VersionFiles::open(store, job)?;
     files.remove_expired()?;
-    add_requests(&mut files, job, &mut records)?;
+    if job.replaces {
+        replace_rows(&mut files, job, &mut records)?;
+    } else {
+        add_requests(&mut files, job, &mut records)?;
+    }
 
     let key = job.settings.key.as_deref();
     let missing_key = key.and_then(|key| Some((key.to_owned(), files.describe_missing_key(key)?)));
@@ -81,12 +85,43 @@ fn add_requests(
         false
     });
 
+    write_rows(files, job, records, &mut requests, &Replacement::default())?;
+    files.update_recent(&requests)
+}
+
+fn replace_rows(
+    files: &mut VersionFiles<'_>,
+    job: &CaptureJob,
+    records: &mut PendingRecords,
+) -> Result<(), Status> {
+    let mut requests = std::mem::take(&mut records.requests);
+    // A job may have several tables. A row that replaces one of those starts the next round.
+    while !requests.is_empty() {
+        let mut replacement = Replacement::new(job.settings.key.as_deref());
+        let count = requests.iter().take_while(|request| replacement.add(request)).count();
+        let later = requests.split_off(count);
+
+        files.remove_replaced(&mut replacement)?;
+        write_rows(files, job, records, &mut requests, &replacement)?;
+        requests = later;
+    }
+    files.update_recent(&[])
+}
+
+/// Sorts the requests, and writes their rows with the labels of those that they replace.
+fn write_rows(
+    files: &mut VersionFiles<'_>,
+    job: &CaptureJob,
+    records: &mut PendingRecords,
+    requests: &mut [RequestRecord],
+    replacement: &Replacement,
+) -> Result<(), Status> {
     requests.sort_by_key(|request| request.time);
     // A file expires with its newest row, so a gateway's backlog must not share one with new rows.
     let CaptureSettings { every, keep, key, .. } = &job.settings;
     let span_max_ms = every.0.saturating_mul(2).max(keep.0 / 10);
 
-    let mut rest = requests.as_slice();
+    let mut rest = &*requests;
     while let Some(first) = rest.first() {
         let count = rest.partition_point(|request| request.time.0 - first.time.0 <= span_max_ms);
         let (file_requests, later) = rest.split_at(count);
@@ -98,14 +133,14 @@ fn add_requests(
                 records.skip(VALUE_IN_EXTRA, period.extra_values);
                 records.skip(REQUEST_AS_TEXT, period.text_requests);
                 files.schema = schema;
-                files.add_period(period, file_requests)?;
+                files.add_period(period, file_requests, replacement)?;
             }
             Ok(None) => {}
             Err(_) if job.gives_up => records.skip(SkipReason::Damaged.as_str(), count as u64),
             Err(error) => return Err(Status::internal(error.to_string())),
         }
     }
-    files.update_recent(&requests)
+    Ok(())
 }
 
 /// Joins the ratings. Returns those whose rows may still arrive, and a warning.

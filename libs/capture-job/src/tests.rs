@@ -1,4 +1,5 @@
-//! Tests which files a job reads. The capture controller's tests cover what it writes.
+//! Tests which files a job reads, and which rows it replaces.
+//! The capture controller's tests cover what else it writes.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -6,7 +7,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use runyard_blobs::Chunk;
 use runyard_capture::record::{Rating, Record, RequestRecord, RowFingerprint, append_record};
-use runyard_capture::{file_span, indexed_file};
+use runyard_capture::{Schema, TableFile, file_span, indexed_file, read_rows};
 use runyard_proto::v1::RowLabel;
 use runyard_tables::FileKind;
 use runyard_types::{CaptureSettings, Digest, TimestampMs};
@@ -50,6 +51,7 @@ impl Dataset {
             waiting_labels: None,
             table: None,
             gives_up: false,
+            replaces: false,
         };
 
         let mut dataset = Self { store: MemoryStore::default(), job };
@@ -103,6 +105,34 @@ impl Dataset {
 
     fn files(&self) -> StoredFiles<'_> {
         StoredFiles::open(&self.store, self.job.base.map(|base| base.root)).unwrap()
+    }
+
+    /// Adds the row of `customer` at the time 4. A table's row has no path.
+    fn add_prediction(&mut self, id: &str, customer: u32, model: &str, path: &str) {
+        self.add_record(&Record::Request(RequestRecord {
+            request_id: id.into(),
+            time: TimestampMs(4),
+            model: model.into(),
+            path: path.into(),
+            status: 200,
+            request: format!(r#"[{{"customer":{customer}}}]"#),
+            ..Default::default()
+        }));
+    }
+
+    /// Returns the ID, the model and the label of each row of the time 4.
+    fn predictions(&self) -> Vec<String> {
+        let (mut files, mut rows) = (self.files(), Vec::new());
+        let names = self.files().entries.into_keys();
+        for name in names.filter(|name| file_span(name).is_some_and(|span| span.first_ms == 4)) {
+            let (bytes, columns) = (files.read(&name).unwrap(), ["request_id", "model", "label"]);
+            read_rows(TableFile::Memory(&bytes), &Schema::default(), &columns, &mut |row| {
+                rows.push(format!("{},{},{}", row[0], row[1], row[2]));
+            })
+            .unwrap();
+        }
+        rows.sort();
+        rows
     }
 
     fn lose(&self, is_lost: fn(&str) -> bool) {
@@ -211,4 +241,38 @@ fn row_that_tables_share_is_added_once() {
         assert_eq!((outcome.new_rows, outcome.skipped["duplicate"]), (2, 1));
         dataset.run().unwrap();
     }
+}
+
+#[test]
+fn last_table_replaces_the_table_rows_of_all_models_and_keeps_their_labels() {
+    let mut dataset = Dataset::new(Some("customer"));
+    dataset.add_prediction("a", 7, "m1", "");
+    dataset.add_prediction("b", 7, "m2", "");
+    dataset.add_prediction("other", 8, "m1", "");
+    dataset.add_prediction("served", 7, "m1", "/");
+    assert_eq!(dataset.label(None, "b"), Ok(1));
+
+    (dataset.job.table, dataset.job.replaces) = (None, true);
+    dataset.add_prediction("c", 7, "m3", "");
+    dataset.add_prediction("d", 7, "m4", "");
+    dataset.add_prediction("new", 9, "m4", "");
+    assert_eq!(dataset.run(), Ok(0));
+
+    assert_eq!(dataset.predictions(), ["d,m4,1", "new,m4,", "other,m1,", "served,m1,"]);
+    assert_eq!(dataset.job.base.map(|base| (base.rows, base.labelled)), Some((7, 1)));
+    let files = dataset.files().entries;
+    assert!(files.keys().filter_map(|name| indexed_file(name)).all(|it| files.contains_key(&it)));
+}
+
+#[test]
+fn row_with_a_stored_request_id_replaces_only_that_request() {
+    let mut dataset = Dataset::new(Some("customer"));
+    dataset.add_prediction("a", 7, "m1", "");
+    dataset.add_prediction("b", 7, "m1", "");
+    assert_eq!(dataset.label(None, "a"), Ok(1));
+
+    (dataset.job.table, dataset.job.replaces) = (None, true);
+    dataset.add_prediction("b", 7, "m2", "");
+    dataset.run().unwrap();
+    assert_eq!(dataset.predictions(), ["a,m1,1", "b,m2,"]);
 }

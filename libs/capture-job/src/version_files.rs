@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use runyard_capture::record::{DropFields, RequestRecord, filter_segment};
 use runyard_capture::{
-    Join, JoinReport, Labels, PeriodFile, RECENT_FILE, RepeatFilter, RowCounts, SCHEMA_FILE,
-    Schema, TableFile, WantedIds, columns, count_rows, file_span, fingerprint_index, index_name,
-    indexed_file, update_recent, write_index,
+    Join, JoinReport, Labels, PeriodFile, RECENT_FILE, RepeatFilter, Replacement, RowCounts,
+    SCHEMA_FILE, Schema, TableFile, WantedIds, columns, count_rows, file_span, fingerprint_index,
+    index_name, indexed_file, update_recent, write_index,
 };
 use runyard_tables::quote_cell;
 use tonic::Status;
@@ -102,10 +102,41 @@ impl<'a> VersionFiles<'a> {
         Ok(filter)
     }
 
+    /// Takes the replaced rows out of their files. A damaged file stays, so that new rows keep arriving.
+    pub(crate) fn remove_replaced(&mut self, replacement: &mut Replacement) -> Result<(), Status> {
+        let mut matched = Vec::new();
+        for name in self.row_files() {
+            if replacement.may_change(&name)
+                && let Some(bytes) = unless_lost(self.files.read(&name))?
+                && replacement.match_file(TableFile::Memory(&bytes)).unwrap_or(false)
+            {
+                matched.push(name);
+            }
+        }
+
+        for name in matched {
+            let bytes = self.files.read(&name)?;
+            let (rest, removed) = replacement
+                .remove_from(TableFile::Memory(&bytes), &self.schema)
+                .map_err(capture_status)?;
+            self.rows = self.rows.saturating_sub(removed.rows);
+            self.labelled = self.labelled.saturating_sub(removed.labelled);
+            match rest {
+                Some(rest) => self.files.write(&name, rest)?,
+                None => self
+                    .files
+                    .entries
+                    .retain(|path, _| *indexed_file(path).as_ref().unwrap_or(path) != name),
+            }
+        }
+        Ok(())
+    }
+
     pub(crate) fn add_period(
         &mut self,
-        period: PeriodFile,
+        mut period: PeriodFile,
         requests: &[RequestRecord],
+        replacement: &Replacement,
     ) -> Result<(), Status> {
         // The name contains a hash of the rows, so an existing file already has them, perhaps with
         // labels.
@@ -120,6 +151,8 @@ impl<'a> VersionFiles<'a> {
         if let Some((path, index)) = fingerprint_index(&period.name, requests) {
             self.files.write(&path, index)?;
         }
+        self.labelled +=
+            replacement.pass_on_labels(&mut period.bytes, &self.schema).map_err(capture_status)?;
         self.files.write(&period.name, period.bytes)?;
         self.rows += period.rows;
         self.new_rows += period.rows;

@@ -113,15 +113,18 @@ fn widen_schema(schema: &mut Schema, requests: &[&RequestRecord], key: Option<&s
 
     uses.sort_by_key(|(_, usage)| usage.order);
     for (column, ColumnUse { votes, requests_with_words, .. }) in uses {
-        let has_changed_type =
-            requests_with_words >= TYPE_CHANGE_REQUESTS_MIN && votes.words > votes.total() / 2;
         let current = schema.column_type(&column);
-        if Some(&column) == key_column.as_ref() || has_changed_type {
+        if Some(&column) == key_column.as_ref() || turns_to_text(&votes, requests_with_words) {
             schema.widen(&column, votes.exact_type(current));
         } else {
             schema.widen(&column, votes.usual_type(current));
         }
     }
+}
+
+/// Returns whether a numeric column becomes text for these values.
+pub(crate) fn turns_to_text(votes: &TypeVotes, requests_with_words: u64) -> bool {
+    requests_with_words >= TYPE_CHANGE_REQUESTS_MIN && votes.words > votes.total() / 2
 }
 
 /// Counts the values of each column. A request that failed may have any fields, so only its

@@ -1,32 +1,52 @@
 //! Turns the rows of a table of predictions into the records that a gateway would have written.
 
-use runyard_tables::{CellBuffer, CellKind, Json, parse_time_ms, quote_cell};
+mod column;
+mod header;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_tables::{
+    CellBuffer, CellKind, Json, first_five, parse_time_ms, quote_cell, shorten, time_readings,
+};
 use runyard_types::{CaptureSettings, TimestampMs};
 
+use self::column::TableColumn;
+use self::header::{ColumnMeaning, read_header};
 use crate::columns;
-use crate::record::RequestRecord;
+use crate::record::{DropFields, RequestRecord};
+use crate::schema::Schema;
+use crate::shapes::{FIELDS_MAX, is_usable_name};
+use crate::value::ColumnType;
 
 /// The `method` of a record from a table. No server has received it, so it is never replayed.
 pub(crate) const TABLE_METHOD: &str = "(table)";
-/// The columns that belong to the answer without `capture.columns`, besides `proba_CLASS`.
-const ANSWER_COLUMNS: [&str; 4] = [columns::PREDICTION, "y_pred", "y_score", "probability"];
-const MODEL_VERSION: &str = "model_version";
 /// How far a row's time may be ahead of the clock.
 const CLOCK_SKEW_MS: u64 = 600_000;
+/// Bounds the memory and the time that a table's headers take.
+const COLUMNS_MAX: usize = 100_000;
 
-/// What each column of a table of predictions means.
+/// What the sender has found in the whole table, which arrives in parts.
+#[derive(Debug, Default)]
+pub struct TableTraits {
+    /// The columns in which a number has a leading zero.
+    pub code_columns: BTreeSet<String>,
+    pub is_day_first: Option<bool>,
+}
+
+/// Reads the parts of one table of predictions.
 #[derive(Debug)]
-pub struct PredictionColumns(Vec<ColumnMeaning>);
-
-/// The strings are the names of fields, as JSON.
-#[derive(Debug, PartialEq, Eq)]
-enum ColumnMeaning {
-    RequestId,
-    Time,
-    ModelVersion,
-    Key(String),
-    Feature(String),
-    Answer(String),
+pub struct PredictionReader {
+    settings: CaptureSettings,
+    /// The columns that the dataset has.
+    schema: Schema,
+    traits: TableTraits,
+    /// The columns of all headers so far, and the position of each.
+    columns: Vec<TableColumn>,
+    positions: BTreeMap<(ColumnMeaning, String), usize>,
+    /// The current header, and its positions in `columns`.
+    names: Option<Vec<String>>,
+    header: Vec<usize>,
+    rows_dated_now: u64,
 }
 
 /// One row of a table of predictions.
@@ -39,69 +59,81 @@ pub struct Prediction {
     pub has_time: bool,
 }
 
-impl PredictionColumns {
+impl PredictionReader {
+    pub fn new(settings: CaptureSettings, schema: Schema, traits: TableTraits) -> Self {
+        Self {
+            settings,
+            schema,
+            traits,
+            columns: Vec::new(),
+            positions: BTreeMap::new(),
+            names: None,
+            header: Vec::new(),
+            rows_dated_now: 0,
+        }
+    }
+
+    /// Sets the columns of the next rows.
+    ///
     /// # Errors
     /// Returns the cause and the remedy if the rows could not be judged by their labels.
-    pub fn new(names: &[String], settings: &CaptureSettings) -> Result<Self, String> {
-        // Some warehouses export all names in upper case. In other tables, `Time` may be a feature.
-        let is_upper_case = !names.iter().any(|name| name.contains(char::is_lowercase));
-        let meanings = names.iter().map(|name| {
-            let known = known_name(name, settings).filter(|_| is_upper_case);
-            meaning_of(known.as_deref().unwrap_or(name), settings)
-        });
-        let meanings = meanings.collect::<Result<Vec<_>, _>>()?;
+    pub fn set_header(&mut self, names: &[String]) -> Result<(), String> {
+        if self.names.as_deref() == Some(names) {
+            return Ok(());
+        }
+        if names.len().max(self.columns.len()) > COLUMNS_MAX {
+            return Err(format!("the table has over {COLUMNS_MAX} columns; leave some out"));
+        }
+        let meanings = read_header(names, &self.settings, &self.schema)?;
+        self.names = Some(names.to_vec());
+        self.header.clear();
 
-        if !meanings.iter().any(|it| matches!(it, ColumnMeaning::Answer(_))) {
-            return Err(
-                "the table has no column `prediction` or `y_score`; add one, or name yours \
-                        with `capture: { columns: { y_pred: COLUMN } }`"
-                    .to_owned(),
-            );
+        let mut seen = BTreeSet::new();
+        for (name, identity) in names.iter().zip(meanings) {
+            let position =
+                *self.positions.entry(identity).or_insert_with_key(|(meaning, field)| {
+                    self.columns.push(TableColumn::new(name, *meaning, field, &self.schema));
+                    self.columns.len() - 1
+                });
+            self.columns[position].has_codes |= self.traits.code_columns.contains(name);
+            self.columns[position].is_repeated |= !seen.insert(position);
+            self.header.push(position);
         }
-        if !meanings.iter().any(|it| matches!(it, ColumnMeaning::RequestId | ColumnMeaning::Key(_)))
-        {
-            return Err("no label could find these rows; add the column `request_id`, or the one \
-                        that `capture.key` names"
-                .to_owned());
-        }
-        Ok(Self(meanings))
+        Ok(())
     }
 
     /// Reads a row, which is a JSON list. Its time is `now` if the table has no times.
     ///
     /// # Errors
     /// Returns what is wrong with the row.
-    pub fn read_row(&self, line: &str, now: TimestampMs) -> Result<Prediction, String> {
+    pub fn read_row(&mut self, line: &str, now: TimestampMs) -> Result<Prediction, String> {
         let row = Json::parse(line).filter(|row| row.is_list()).ok_or("it is not a JSON list")?;
         let (mut request_id, mut model_version) = (String::new(), None);
-        let has_time = self.0.contains(&ColumnMeaning::Time);
+        let has_time =
+            self.header.iter().any(|it| self.columns[*it].meaning == ColumnMeaning::Time);
+        self.rows_dated_now += u64::from(!has_time);
         let mut time = (!has_time).then_some(now);
         let (mut request, mut answer, mut buffer) = (Vec::new(), Vec::new(), CellBuffer::default());
 
-        for (meaning, value) in self.0.iter().zip(row.items()) {
-            let cell = value.cell(&mut buffer);
-            let text = cell.text;
-            let field = |name: &str| match cell.kind {
-                CellKind::Text => format!("{name}:{}", json_string(text)),
-                _ => format!("{name}:{text}"),
+        for (position, value) in self.header.iter().zip(row.items()) {
+            let (column, cell) = (&mut self.columns[*position], value.cell(&mut buffer));
+            let invalid = |problem: &str| {
+                let (text, name) = (quote_cell(cell.text), shorten(&column.name));
+                format!("{text} in `{name}` {problem} (for a feature, write `request.{name}`)")
             };
-            match meaning {
+            match column.meaning {
                 _ if cell.kind == CellKind::Null => {}
-                ColumnMeaning::RequestId => text.clone_into(&mut request_id),
-                ColumnMeaning::Time => time = Some(read_time(text, now)?),
+                ColumnMeaning::RequestId => cell.text.clone_into(&mut request_id),
+                ColumnMeaning::Time => {
+                    let read = read_time(cell.text, self.traits.is_day_first, now);
+                    time = Some(read.map_err(invalid)?);
+                }
                 ColumnMeaning::ModelVersion => {
-                    model_version = Some(text.parse::<u64>().map_err(|_| {
-                        format!("{} in `{MODEL_VERSION}` is not a version number", quote_cell(text))
-                    })?);
+                    let read = cell.text.parse::<u64>();
+                    model_version = Some(read.map_err(|_| invalid("is not a version number"))?);
                 }
-                // A hexadecimal key such as `12e45` only looks like a number.
-                ColumnMeaning::Key(name) if text.contains(['e', 'E']) => {
-                    request.push(format!("{name}:{}", json_string(text)));
-                }
-                ColumnMeaning::Key(name) | ColumnMeaning::Feature(name) => {
-                    request.push(field(name))
-                }
-                ColumnMeaning::Answer(name) => answer.push(field(name)),
+                ColumnMeaning::Key | ColumnMeaning::Feature => request.push(column.entry(cell)),
+                ColumnMeaning::Answer => answer.push(column.entry(cell)),
             }
         }
 
@@ -117,6 +149,51 @@ impl PredictionColumns {
             ..RequestRecord::default()
         };
         Ok(Prediction { record, model_version, has_time })
+    }
+
+    /// Says what will not be stored as the table has it.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if self.rows_dated_now > 0 {
+            warnings.push(format!(
+                "dated the rows now ({}), because they have no column `time`; if they are older, \
+                 labels with an earlier time miss them",
+                self.rows_dated_now
+            ));
+        }
+        let mut warn = |found: Vec<&TableColumn>, problem: &str| {
+            if !found.is_empty() {
+                let names = found.iter().map(|column| &column.name);
+                let names = first_five(names, |name| format!("`{}`", shorten(name)));
+                warnings.push(format!("cannot store all of {names}: {problem}"));
+            }
+        };
+
+        let dropped = DropFields::new(&self.settings.drop);
+        let sent =
+            || self.columns.iter().filter(|it| it.votes.total() > 0 && !dropped.matches(&it.field));
+        warn(
+            sent().filter(|it| it.has_unfit_values()).collect(),
+            "in a column of numbers, text and codes with a leading zero become null, and go to \
+             `extra`; correct them, or send the column as text under a new name",
+        );
+        warn(
+            sent().filter(|it| it.is_repeated).collect(),
+            "of several columns with one name, only the last counts; rename the others",
+        );
+        warn(
+            sent().filter(|it| !is_usable_name(&it.field)).collect(),
+            "a name with a control character or over 200 bytes leaves its rows as JSON text; rename it",
+        );
+
+        let stored = self.schema.columns().filter_map(|(name, _)| columns::request_field(name));
+        let new = sent()
+            .filter(|it| it.meaning != ColumnMeaning::Answer && it.stored_type == ColumnType::Null);
+        warn(
+            new.skip(FIELDS_MAX.saturating_sub(stored.count())).collect(),
+            &format!("a dataset has columns for {FIELDS_MAX} features; leave some out"),
+        );
+        warnings
     }
 }
 
@@ -136,67 +213,49 @@ pub fn canonical_fields(body: &str) -> Vec<(String, String)> {
     fields
 }
 
-/// Returns the name with a special meaning that `name` is in upper case, if any.
-fn known_name(name: &str, settings: &CaptureSettings) -> Option<String> {
-    let configured = settings.key.iter().chain(settings.columns.values()).map(String::as_str);
-    let fixed = [columns::REQUEST_ID, columns::TIME, columns::LABEL, MODEL_VERSION];
-    let mut known = configured.chain(fixed).chain(ANSWER_COLUMNS);
-    known
-        .find(|it| it.eq_ignore_ascii_case(name))
-        .map(str::to_owned)
-        .or_else(|| name.strip_prefix("PROBA_").map(|class| format!("proba_{class}")))
-}
-
-fn meaning_of(name: &str, settings: &CaptureSettings) -> Result<ColumnMeaning, String> {
-    let is_answer = settings.columns.values().any(|field| field == name)
-        || ANSWER_COLUMNS.contains(&name)
-        || name.starts_with("proba_");
-    if let Some(field) = columns::answer_field(name).or(is_answer.then_some(name)) {
-        return Ok(ColumnMeaning::Answer(json_string(field)));
+/// An error is the end of a sentence about the cell.
+fn read_time(
+    text: &str,
+    is_day_first: Option<bool>,
+    now: TimestampMs,
+) -> Result<TimestampMs, &'static str> {
+    let in_order = is_day_first.and_then(|it| time_readings(text).ok()?[usize::from(it)]);
+    let time_ms = in_order.map_or_else(|| parse_time_ms(text), Ok)?;
+    if time_ms > now.0 + CLOCK_SKEW_MS {
+        return Err("is in the future; a time without an offset is in UTC");
     }
-
-    let field = columns::request_field(name).unwrap_or(name);
-    match name {
-        columns::REQUEST_ID => Ok(ColumnMeaning::RequestId),
-        columns::TIME => Ok(ColumnMeaning::Time),
-        MODEL_VERSION => Ok(ColumnMeaning::ModelVersion),
-        columns::LABEL => {
-            Err("the column `label` may be the prediction or the outcome; rename it \
-                               to `prediction`, or send it with `runyard deploy labels` instead"
-                .to_owned())
-        }
-        _ if settings.key.as_deref() == Some(field) => Ok(ColumnMeaning::Key(json_string(field))),
-        _ => Ok(ColumnMeaning::Feature(json_string(field))),
-    }
-}
-
-fn read_time(text: &str, now: TimestampMs) -> Result<TimestampMs, String> {
-    let problem = match parse_time_ms(text) {
-        Ok(time_ms) if time_ms <= now.0 + CLOCK_SKEW_MS => return Ok(TimestampMs(time_ms)),
-        Ok(_) => "is in the future; a time without an offset is in UTC",
-        Err(problem) => problem,
-    };
-    Err(format!("{} in `time` {problem} (for a feature, write `request.time`)", quote_cell(text)))
-}
-
-fn json_string(text: &str) -> String {
-    serde_json::Value::from(text).to_string()
+    Ok(TimestampMs(time_ms))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::period::write_period;
     use crate::recent::update_recent;
     use crate::shapes::rows_of;
 
     const NOW: TimestampMs = TimestampMs(1_800_000_000_000);
 
-    fn read(header: &str, line: &str) -> Result<Prediction, String> {
+    /// The dataset has the numeric columns `stored`.
+    fn open(header: &str, stored: &[&str]) -> Result<PredictionReader, String> {
         let mut settings = CaptureSettings::new("traffic".parse().expect("a name"));
         settings.key = Some("id".to_owned());
         settings.columns.insert("y_score".to_owned(), "risk".to_owned());
         let names = Vec::from_iter(header.split(',').map(str::to_owned));
-        PredictionColumns::new(&names, &settings)?.read_row(line, NOW)
+        let mut schema = Schema::default();
+        for name in stored {
+            schema.widen(name, ColumnType::Int);
+        }
+
+        let traits =
+            TableTraits { code_columns: ["zip".to_owned()].into(), is_day_first: Some(true) };
+        let mut reader = PredictionReader::new(settings, schema, traits);
+        reader.set_header(&names)?;
+        Ok(reader)
+    }
+
+    fn read(header: &str, line: &str) -> Result<Prediction, String> {
+        open(header, &[])?.read_row(line, NOW)
     }
 
     #[test]
@@ -228,7 +287,33 @@ mod tests {
         assert_eq!(record.time.0, 1_700_000_000_000);
         assert_eq!(record.request, r#"[{"id":7,"AGE":41}]"#);
         assert_eq!(record.answer.as_deref(), Some(r#"[{"risk":0.5}]"#));
-        assert!(!read("id,Time,risk", "[7,406,0.5]").expect("valid").has_time);
+    }
+
+    #[test]
+    fn header_in_words_and_dates_are_read_like_those_of_labels() {
+        let record = read("Request Id,Time,Y Pred", r#"[7,"02/01/1970",1]"#).expect("valid").record;
+        assert_eq!((record.request_id.as_str(), record.time.0), ("7", 86_400_000));
+    }
+
+    #[test]
+    fn stored_columns_keep_their_names() {
+        let mut reader = open("id,Time,Net Spend,risk", &["Time", "net_spend"]).expect("valid");
+        let record = reader.read_row(r#"[7,406,"01.5",1]"#, NOW).expect("valid").record;
+        assert_eq!(record.request, r#"[{"id":7,"Time":406,"net_spend":1.5}]"#);
+        assert!(reader.warnings()[0].starts_with("dated the rows now (1)"));
+    }
+
+    #[test]
+    fn codes_are_text_in_a_new_column_and_reported_in_a_numeric_one() {
+        for (stored, extra_values) in [("age", 0), ("zip", 1)] {
+            let mut reader = open("id,risk,zip", &[stored]).expect("valid");
+            let lines = ["[1,1,10115]", "[2,1,80331]", r#"[3,1,"01067"]"#];
+            let records = lines.map(|line| reader.read_row(line, NOW).expect("valid").record);
+            assert_eq!(reader.warnings().concat().contains("`zip`"), extra_values > 0);
+
+            let file = write_period(&records, None, &mut reader.schema).expect("written");
+            assert_eq!(file.expect("rows").extra_values, extra_values);
+        }
     }
 
     #[test]

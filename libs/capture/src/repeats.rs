@@ -1,6 +1,7 @@
 //! Recognizes the predictions that an earlier table has added. The first copy of each stays.
 //!
-//! A file of rows from tables has an index of their fingerprints, which expires with it.
+//! A file of rows from tables has an index of their fingerprints, which expires with it. It keeps
+//! those of replaced rows.
 
 use std::collections::HashSet;
 

@@ -1,7 +1,10 @@
-//! Reads tables as rows of JSON values, in parts that each fit one message.
+//! Reads the tables that users send to a deployment: their files, and their cells as JSON values.
+
+use std::collections::BTreeSet;
 
 use runyard_tables::{
-    Cell, CellKind, Column, Contents, Json, LeftOutReason, Position, RowSink, Stop,
+    Cell, CellKind, Column, Contents, DateOrder, Json, LeftOutReason, Position, RowSink, Stop,
+    find_column, fold_name, has_leading_zero, time_readings,
 };
 
 use crate::files::DataFile;
@@ -10,6 +13,7 @@ use crate::value::{Value, ValueKind};
 /// The size from which a part is full, which is also the limit for one row.
 const PART_BYTES: usize = 256 << 10;
 const TOTAL_BYTES_MAX: usize = 256 << 20;
+const TIME: &str = "time";
 
 /// Consecutive rows of one file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -19,38 +23,73 @@ pub struct JsonRows {
     pub lines: String,
 }
 
-/// Returns all rows of `files`, and notes on what was read in an unusual way.
+/// A table in parts that each fit one message, with what only the whole of it shows.
+#[derive(Debug, Default)]
+pub struct JsonTable {
+    pub parts: Vec<JsonRows>,
+    /// The columns in which a number has a leading zero.
+    pub code_columns: BTreeSet<String>,
+    /// The order of the dates in the column `time`.
+    pub date_order: DateOrder,
+}
+
+/// Calls `read` for each file. Returns notes on what was read in an unusual way.
 ///
 /// # Errors
-/// Returns the cause if a file is unreadable, or if there is no table or too much data.
-pub fn read_json_rows(files: &[DataFile]) -> Result<(Vec<JsonRows>, Vec<String>), String> {
-    let (mut sink, mut notes) = (JsonSink::default(), Vec::new());
+/// Returns the cause if a file is unreadable, or if none has even a header.
+pub fn read_tables<'a>(
+    files: &'a [DataFile],
+    mut read: impl FnMut(&'a DataFile) -> Result<Contents, String>,
+) -> Result<Vec<String>, String> {
+    let (mut notes, mut has_table) = (Vec::new(), false);
     for file in files {
         let name = &file.name;
-        match file.read(&mut sink) {
+        let problem = match read(file) {
             Ok(Contents::Table(report)) => {
                 notes.extend(report.notes.iter().map(|note| format!("{name}: {note}")));
+                has_table = true;
+                continue;
             }
-            Ok(Contents::LeftOut(LeftOutReason::Empty | LeftOutReason::Auxiliary)) => {}
-            Ok(Contents::LeftOut(reason)) => return Err(format!("{name}: {reason}")),
-            Err(error) => {
-                let problem = sink.problem.unwrap_or_else(|| error.to_string());
-                return Err(format!("{name}: {problem}"));
-            }
-        }
-        sink.finish_part();
-        sink.columns.clear();
+            Ok(Contents::LeftOut(LeftOutReason::Empty | LeftOutReason::Auxiliary)) => continue,
+            // Such as a captured dataset's `_recent-requests`, which no loader reads.
+            Ok(Contents::LeftOut(_)) if files.len() > 1 && name.starts_with('_') => continue,
+            Ok(Contents::LeftOut(reason)) => reason.to_string(),
+            Err(problem) => problem,
+        };
+        return Err(if files.len() > 1 { format!("{name}: {problem}") } else { problem });
     }
 
     if files.is_empty() {
         return Err("it has no CSV, TSV, JSON, Parquet or Arrow table".to_owned());
     }
-    Ok((sink.parts, notes))
+    if !has_table {
+        return Err(
+            "it is empty; if there are no rows, write a table with only a header".to_owned()
+        );
+    }
+    Ok(notes)
+}
+
+/// Returns all rows of `files`, and the notes of [`read_tables`].
+///
+/// # Errors
+/// Returns the cause if a file is unreadable, or if there is no table or too much data.
+pub fn read_json_rows(files: &[DataFile]) -> Result<(JsonTable, Vec<String>), String> {
+    let mut sink = JsonSink::default();
+    let notes = read_tables(files, |file| {
+        let contents = file.read(&mut sink);
+        sink.finish_part();
+        sink.columns.clear();
+        sink.time_column = None;
+        contents.map_err(|error| sink.problem.take().unwrap_or_else(|| error.to_string()))
+    })?;
+    Ok((sink.table, notes))
 }
 
 #[derive(Default)]
 struct JsonSink {
-    parts: Vec<JsonRows>,
+    table: JsonTable,
+    time_column: Option<usize>,
     columns: Vec<String>,
     lines: String,
     row: Vec<String>,
@@ -62,7 +101,8 @@ struct JsonSink {
 impl JsonSink {
     fn finish_part(&mut self) {
         if !self.lines.is_empty() {
-            self.parts.push(JsonRows { columns: self.columns.clone(), lines: self.lines.clone() });
+            let part = JsonRows { columns: self.columns.clone(), lines: self.lines.clone() };
+            self.table.parts.push(part);
             self.lines.clear();
         }
     }
@@ -71,6 +111,9 @@ impl JsonSink {
 impl RowSink for JsonSink {
     fn add_column(&mut self, column: Column<'_>) -> Result<bool, Stop> {
         self.columns.push(column.name.to_owned());
+        if fold_name(column.name) == TIME {
+            self.time_column = find_column(&self.columns, TIME).unwrap_or_default();
+        }
         Ok(!column.is_index)
     }
 
@@ -82,6 +125,15 @@ impl RowSink for JsonSink {
     fn cell(&mut self, column: usize, cell: Cell<'_>) -> Result<(), Stop> {
         self.row.resize_with(self.row.len().max(column + 1), || "null".to_owned());
         self.row[column] = cell_json(cell);
+
+        if has_leading_zero(cell.text.trim()) {
+            self.table.code_columns.extend(self.columns.get(column).cloned());
+        }
+        if self.time_column == Some(column)
+            && let Ok(readings) = time_readings(cell.text)
+        {
+            self.table.date_order.add(readings);
+        }
         Ok(())
     }
 
@@ -107,14 +159,16 @@ impl RowSink for JsonSink {
 }
 
 /// Returns a cell as JSON. Numbers keep their digits, and `007` is a code, which stays text.
-fn cell_json(cell: Cell<'_>) -> String {
+pub fn cell_json(cell: Cell<'_>) -> String {
     let Some(Value { kind, text, number }) = Value::of(cell, None) else {
         return "null".to_owned();
     };
     match number {
         Some(_) if text.parse::<serde_json::Number>().is_ok() => text.to_owned(),
         // Such as `.5`.
-        Some(number) if number.is_finite() && text.contains('.') => number.to_string(),
+        Some(number) if number.is_finite() && text.contains('.') && !has_leading_zero(text) => {
+            number.to_string()
+        }
         None if kind == ValueKind::Bool => text.to_owned(),
         None if cell.kind == CellKind::Nested && Json::parse(text).is_some() => text.to_owned(),
         _ => serde_json::Value::from(text).to_string(),
@@ -130,5 +184,26 @@ mod tests {
         let cells = ["7", "007", ".5", "True", "NA", "a\n\"b"];
         let json = cells.map(|text| cell_json(Cell::new(CellKind::Unquoted, text)));
         assert_eq!(json, ["7", r#""007""#, "0.5", "true", "null", r#""a\n\"b""#]);
+    }
+
+    fn read(text: &str) -> Result<JsonTable, String> {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("a.csv");
+        std::fs::write(&path, text).expect("a file");
+        Ok(read_json_rows(&[DataFile { name: "a.csv".to_owned(), path }])?.0)
+    }
+
+    #[test]
+    fn last_row_can_show_codes_and_the_order_of_dates() {
+        let table = read("Time,code,age\n03/12/2026,10,0\n15/12/2026,01.10,0.5\n").expect("valid");
+        assert!(table.parts[0].lines.contains(r#""01.10""#));
+        assert_eq!(table.date_order.is_day_first(), Some(true));
+        assert_eq!(Vec::from_iter(table.code_columns), ["code"]);
+    }
+
+    #[test]
+    fn header_is_a_table_and_an_empty_file_is_not() {
+        assert!(read("id,prediction\n").expect("valid").parts.is_empty());
+        assert!(read("").expect_err("refused").contains("it is empty"));
     }
 }

@@ -21,7 +21,7 @@ pub use drift::{
     TableDistribution, compare_requests, compare_tables,
 };
 pub use files::{DataFile, list_data_files};
-pub use json_rows::{JsonRows, read_json_rows};
+pub use json_rows::{JsonRows, JsonTable, cell_json, read_json_rows, read_tables};
 pub use runyard_pipeline::ColumnType;
 pub use summary::{ColumnSummary, FileSummary, TableSummary, summarize, summarize_bytes};
 pub use value::Value;

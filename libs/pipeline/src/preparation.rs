@@ -244,6 +244,7 @@ fn built_in_stage(
             register: None,
             logged_model: None,
             predictions: None,
+            replaces: false,
         };
         (Name::new(name).expect("a constant"), output)
     });

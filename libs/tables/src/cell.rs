@@ -38,3 +38,8 @@ impl<'a> Cell<'a> {
 pub fn bool_letter(text: &str) -> Option<bool> {
     matches!(text, "t" | "f").then_some(text == "t")
 }
+
+/// Returns whether a text is a code that only looks like a number, such as `007` or `01.10`.
+pub fn has_leading_zero(text: &str) -> bool {
+    matches!(text.as_bytes(), [b'0', b'0'..=b'9', ..]) && text.parse::<f64>().is_ok()
+}

@@ -6,6 +6,26 @@ use std::ops::Range;
 const SERIAL_DAYS: Range<f64> = 36_526.0..73_051.0;
 const SERIAL_DAY_OF_1970: f64 = 25_569.0;
 
+/// Finds the one order of day and month that fits all dates of a table.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct DateOrder {
+    needs_day_first: bool,
+    needs_month_first: bool,
+}
+
+impl DateOrder {
+    /// Adds the [`time_readings`] of a cell.
+    pub fn add(&mut self, [month_first, day_first]: [Option<u64>; 2]) {
+        self.needs_day_first |= month_first.is_none();
+        self.needs_month_first |= day_first.is_none();
+    }
+
+    /// Returns `None` if both orders fit, or neither.
+    pub fn is_day_first(self) -> Option<bool> {
+        (self.needs_day_first != self.needs_month_first).then_some(self.needs_day_first)
+    }
+}
+
 /// Returns a time in milliseconds since 1970.
 ///
 /// # Errors

@@ -35,7 +35,8 @@ impl AddPredictionsResponse {
         Some(format!(
             "left out rows that were sent before with other values ({}, first in row {}); {} keeps \
              the earlier values. If they are separate predictions, send them with their own `time` \
-             or `request_id`. To correct rows, send all predictions and labels to a new `capture.to`",
+             or `request_id`. To correct rows that have a `time`, use `--replace`, or `replace: true` \
+             on a stage's output",
             self.changed, self.first_changed_row?, self.dataset
         ))
     }

@@ -1,59 +1,63 @@
-//! Tells a table's sender which rows the capture job will skip. This reads no file of rows.
+//! Tells a table's sender which rows the capture job will skip or replace.
 
-use std::collections::HashSet;
-
-use runyard_blobs::tree::{ChunkBudget, ContentRef, TreeLimits, for_each_chunk_list};
-use runyard_blobs::{BlobStore, StoreError};
-use runyard_capture::record::{Record, RequestRecord, RowFingerprint, read_segment};
-use runyard_capture::{Repeat, RepeatFilter};
+use runyard_capture::record::{RequestRecord, RowFingerprint};
+use runyard_capture::{Repeat, RepeatFilter, Replacement, TableFile};
 use runyard_proto::v1::AddPredictionsResponse;
-use runyard_requests::grpc_status::store_status;
-use runyard_state::entity::Capture;
-use runyard_types::{Digest, ProjectName};
 use tonic::Status;
+
+use super::earlier_rows::EarlierRows;
 
 #[derive(Default)]
 pub(super) struct TableRepeats {
     filter: RepeatFilter,
     /// Each with its row's number in the table.
     rows: Vec<(u64, RowFingerprint)>,
+    /// Takes the rows instead, if the table replaces earlier ones.
+    replacement: Option<Replacement>,
 }
 
 impl TableRepeats {
-    pub(super) fn add(&mut self, number: u64, record: &RequestRecord) {
-        self.filter.announce(record);
-        self.rows.extend(record.fingerprint.map(|fingerprint| (number, fingerprint)));
+    pub(super) fn new(replaces: bool, key: Option<&str>) -> Self {
+        Self { replacement: replaces.then(|| Replacement::new(key)), ..Self::default() }
     }
 
-    /// Looks for the table's rows in the version `root` and in the pending tables. This blocks.
-    pub(super) fn look_up(
-        &mut self,
-        store: &BlobStore,
-        capture: &Capture,
-        root: Option<Digest>,
-    ) -> Result<(), Status> {
+    pub(super) fn add(&mut self, number: u64, record: &RequestRecord) -> Result<(), String> {
+        let Some(replacement) = &mut self.replacement else {
+            self.filter.announce(record);
+            self.rows.extend(record.fingerprint.map(|fingerprint| (number, fingerprint)));
+            return Ok(());
+        };
+        if replacement.add(record) {
+            return Ok(());
+        }
+        Err("it would replace an earlier row of this table, which has its time and its key or \
+             `request_id`; keep one of them"
+            .to_owned())
+    }
+
+    /// Looks for the table's rows among the earlier ones. Only a replacement reads files of rows.
+    pub(super) fn look_up(&mut self, earlier: &EarlierRows<'_>) -> Result<(), Status> {
+        if let Some(replacement) = &mut self.replacement {
+            for name in earlier.files.keys() {
+                if replacement.may_change(name) {
+                    // The job passes over a damaged file too.
+                    let _ = replacement.match_file(TableFile::Memory(&earlier.read(name)?));
+                }
+            }
+            return earlier.for_each_pending(|request| replacement.match_record(request));
+        }
         if self.rows.is_empty() {
             return Ok(());
         }
-        store.check_caught_up().map_err(store_status)?;
 
-        let (project, mut pending) = (&capture.project, Vec::new());
-        for segment in capture.pending.iter().take(capture.due_segments) {
-            let bytes = empty_if_lost(store.get_blob(project, &segment.blob))?;
-            for record in read_segment(&bytes).flatten() {
-                if let Record::Request(request) = record {
-                    self.filter.announce(&request);
-                    pending.extend(request.fingerprint);
-                }
-            }
-        }
-
-        if let Some(root) = root {
-            let files = empty_if_lost(store.listing(project, root).map(|listing| listing.files))?;
-            let indexes: HashSet<String> =
-                files.iter().filter_map(|file| self.filter.index_of(file.path.as_str())).collect();
-            for file in files.iter().filter(|file| indexes.contains(file.path.as_str())) {
-                self.filter.add_index(&empty_if_lost(read(store, project, file.chunks))?);
+        let mut pending = Vec::new();
+        earlier.for_each_pending(|request| {
+            self.filter.announce(request);
+            pending.extend(request.fingerprint);
+        })?;
+        for name in earlier.files.keys() {
+            if let Some(index) = self.filter.index_of(name) {
+                self.filter.add_index(&earlier.read(&index)?);
             }
         }
         for fingerprint in pending {
@@ -64,7 +68,8 @@ impl TableRepeats {
 
     /// Returns a response that has only the counts of the repeated rows.
     pub(super) fn count(mut self) -> AddPredictionsResponse {
-        let mut response = AddPredictionsResponse::default();
+        let replaced = self.replacement.as_ref().map(Replacement::matched_rows);
+        let mut response = AddPredictionsResponse { replaced, ..Default::default() };
         for (number, fingerprint) in self.rows {
             match self.filter.check(fingerprint) {
                 Some(Repeat::Identical) => response.duplicates += 1,
@@ -76,22 +81,5 @@ impl TableRepeats {
             }
         }
         response
-    }
-}
-
-fn read(store: &BlobStore, project: &ProjectName, file: ContentRef) -> Result<Vec<u8>, StoreError> {
-    let (mut ids, mut budget) = (Vec::new(), ChunkBudget::new(TreeLimits::default().entries));
-    for_each_chunk_list(&store.chunk_source(project), file, &mut budget, |list| {
-        ids.extend(list.iter().map(|chunk| chunk.id));
-    })?;
-    let chunks = ids.iter().map(|id| store.get_blob(project, id));
-    Ok(chunks.collect::<Result<Vec<_>, _>>()?.concat())
-}
-
-/// As in the job, lost data must not hold up new rows.
-fn empty_if_lost<T: Default>(read: Result<T, StoreError>) -> Result<T, Status> {
-    match read {
-        Err(error) if error.is_transient() => Err(store_status(error)),
-        read => Ok(read.unwrap_or_default()),
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use runyard_blobs::BlobStore;
 use runyard_capture::record::{DropFields, Record, RowFingerprint, append_record};
-use runyard_capture::{Prediction, PredictionColumns, canonical_fields};
+use runyard_capture::{Prediction, PredictionReader, Schema, TableTraits, canonical_fields};
 use runyard_proto::v1::{AddPredictionsRequest, AddPredictionsResponse};
 use runyard_requests::grpc_status::shared_store_status;
 use runyard_state::AddPredictions;
@@ -27,10 +27,20 @@ pub(super) enum DefaultModel {
     Unknown,
 }
 
+/// Where a table goes, and how.
+pub(super) struct TableTarget {
+    pub(super) deployment: Deployment,
+    pub(super) capture: Capture,
+    pub(super) default_model: DefaultModel,
+    pub(super) replaces: bool,
+}
+
 pub(super) struct SegmentBuilder {
     deployment: Deployment,
     pub(super) capture: Capture,
     default_model: DefaultModel,
+    replaces: bool,
+    reader: PredictionReader,
     announced_rows: u64,
     now: TimestampMs,
     /// A hash of the table so far.
@@ -57,17 +67,22 @@ struct OpenSegment {
 
 impl SegmentBuilder {
     pub(super) fn new(
-        deployment: Deployment,
-        capture: Capture,
-        default_model: DefaultModel,
-        announced_rows: u64,
+        target: TableTarget,
+        schema: Schema,
+        first: &AddPredictionsRequest,
         now: TimestampMs,
     ) -> Self {
+        let TableTarget { deployment, capture, default_model, replaces } = target;
+        let code_columns = first.code_columns.iter().cloned().collect();
+        let traits = TableTraits { code_columns, is_day_first: first.is_day_first };
         Self {
+            reader: PredictionReader::new(capture.settings.clone(), schema, traits),
+            repeats: TableRepeats::new(replaces, capture.settings.key.as_deref()),
             deployment,
             capture,
             default_model,
-            announced_rows,
+            replaces,
+            announced_rows: first.total,
             now,
             content: Digest::of(b""),
             rows: 0,
@@ -76,7 +91,6 @@ impl SegmentBuilder {
             models: BTreeSet::new(),
             matched_drop: BTreeSet::new(),
             occurrences: HashMap::new(),
-            repeats: TableRepeats::default(),
             open: OpenSegment::default(),
             stored: Vec::new(),
         }
@@ -92,13 +106,13 @@ impl SegmentBuilder {
             return Ok(());
         }
         self.content = Digest::of(&encode(&(self.content, &message.columns, &message.rows)));
-        let columns = PredictionColumns::new(&message.columns, &self.capture.settings)
-            .map_err(Status::invalid_argument)?;
+        self.reader.set_header(&message.columns).map_err(Status::invalid_argument)?;
         let dropped = DropFields::new(self.capture.dropped_fields());
 
         for line in message.rows.lines() {
             self.rows += 1;
-            let added = columns.read_row(line, self.now).and_then(|it| self.add_row(it, &dropped));
+            let added =
+                self.reader.read_row(line, self.now).and_then(|it| self.add_row(it, &dropped));
             added.map_err(|why| Status::invalid_argument(format!("row {}: {why}", self.rows)))?;
 
             let is_last = self.rows == self.announced_rows && self.open.records > 0;
@@ -107,7 +121,14 @@ impl SegmentBuilder {
                 let (bytes, received_at) = (frames.len() as u64, DurationMs(0));
                 let blob =
                     store.put_blob(&self.capture.project, frames).map_err(shared_store_status)?;
-                self.stored.push(PendingSegment { blob, bytes, records, newest, received_at });
+                self.stored.push(PendingSegment {
+                    blob,
+                    bytes,
+                    records,
+                    newest,
+                    received_at,
+                    replaces: self.replaces,
+                });
             }
         }
         Ok(())
@@ -117,6 +138,9 @@ impl SegmentBuilder {
         let Prediction { mut record, model_version, has_time } = prediction;
         if self.stored.len() >= SEGMENTS_MAX {
             return Err("the table's records exceed 1 GiB; split or sample it".to_owned());
+        }
+        if self.replaces && !has_time {
+            return Err("rows are replaced by their key and time; add the column `time`".to_owned());
         }
         if record.time < self.capture.expired_before
             || self.now.0.saturating_sub(record.time.0) > self.capture.settings.keep.0
@@ -149,16 +173,19 @@ impl SegmentBuilder {
             let key =
                 request.iter().find(|(name, _)| self.capture.settings.key.as_ref() == Some(name));
             let identity = if key.is_none() && record.request_id.is_empty() {
+                if self.replaces {
+                    return Err("to replace a row, it needs a key or a `request_id`".to_owned());
+                }
                 hash
             } else {
                 self.hash_row(&encode(&(&record.request_id, time, model, key)))
             };
             record.fingerprint = Some(RowFingerprint { hash, has_time, identity });
-            self.repeats.add(self.rows, &record);
         }
         if record.request_id.is_empty() {
             record.request_id = format!("{}-{}-{}", self.now.0, self.content.short(), self.rows);
         }
+        self.repeats.add(self.rows, &record)?;
 
         let record = Record::Request(record);
         append_record(&mut self.open.frames, &record);
@@ -184,18 +211,33 @@ impl SegmentBuilder {
             return Err(format!("{rows} of {announced_rows} rows arrived; send the table again"));
         }
 
-        let (table, dataset) = (Fingerprint::of(&self.content), capture.settings.to);
+        // A table that was sent before may be sent again to replace rows, also as another model's.
+        let table = if self.replaces {
+            Fingerprint::of(&(self.content, &self.models))
+        } else {
+            Fingerprint::of(&self.content)
+        };
+        let is_duplicate = capture.has_table(table, self.replaces);
+        let dataset = capture.settings.to;
         let mut response = AddPredictionsResponse {
             dataset: dataset.to_string(),
-            is_duplicate: capture.tables.contains(&table),
+            is_duplicate,
             ..self.repeats.count()
         };
         if response.is_duplicate || rows == 0 {
+            response.replaced = self.replaces.then_some(0);
             return Ok((None, response));
         }
 
         if expired_rows == rows {
-            return Err("every row has expired already; correct `time`, or raise `keep`".to_owned());
+            let is_cut_short = self.now.since(capture.expired_before).0 < capture.settings.keep.0;
+            let remedy = if is_cut_short {
+                "capture to a new dataset, because an earlier removal or a lower `keep` has closed \
+                 this one to older rows"
+            } else {
+                "raise `keep`"
+            };
+            return Err(format!("every row has expired already; correct `time`, or {remedy}"));
         }
         let roots = deployment.current_revisions().iter().map(|it| it.spec.model_root);
         if self.has_rows_before_release && BTreeSet::from_iter(roots).len() > 1 {
@@ -206,7 +248,9 @@ impl SegmentBuilder {
             );
         }
 
-        response.added = rows - expired_rows - response.duplicates - response.changed;
+        let repeated = response.duplicates + response.changed + response.replaced.unwrap_or(0);
+        response.added = rows - expired_rows - repeated;
+        response.warnings = self.reader.warnings();
         response.expired = expired_rows;
         response.models = Vec::from_iter(self.models);
         let command = AddPredictions {
@@ -255,12 +299,13 @@ mod tests {
     use runyard_test_state::deployments::serving_fixture;
     use runyard_types::CaptureSettings;
 
+    use super::super::earlier_rows::EarlierRows;
     use super::*;
 
     const NOW: u64 = 1_800_000_000_000;
 
-    /// Adds rows with these times to a deployment whose second model was released a second ago.
-    fn build(model: DefaultModel, times: &[u64]) -> Result<SegmentBuilder, String> {
+    /// Starts a table for a deployment whose second model was released a second ago.
+    fn start(default_model: DefaultModel, replaces: bool, total: u64) -> SegmentBuilder {
         let state = serving_fixture().state;
         let mut deployment = Deployment::clone(state.deployments.first().expect("one").1);
         deployment.revisions.truncate(1);
@@ -270,14 +315,20 @@ mod tests {
         deployment.revisions.push(second);
         deployment.serving = Some(2);
 
-        let settings = CaptureSettings::new("traffic".parse().expect("a name"));
-        let names = ["request_id", "prediction", "time"].map(str::to_owned);
-        let columns = PredictionColumns::new(&names, &settings)?;
+        let mut settings = CaptureSettings::new("traffic".parse().expect("a name"));
+        settings.key = Some("id".to_owned());
         let capture = Capture::new(deployment.project.clone(), deployment.name.clone(), settings);
-        let mut builder = SegmentBuilder::new(deployment, capture, model, 2, TimestampMs(NOW));
+        let target = TableTarget { deployment, capture, default_model, replaces };
+        let first = AddPredictionsRequest { total, ..Default::default() };
+        SegmentBuilder::new(target, Schema::default(), &first, TimestampMs(NOW))
+    }
+
+    fn build(model: DefaultModel, times: &[u64]) -> Result<SegmentBuilder, String> {
+        let mut builder = start(model, false, 2);
+        builder.reader.set_header(&["request_id", "prediction", "time"].map(str::to_owned))?;
         for time in times {
             builder.rows += 1;
-            let row = columns.read_row(&format!("[1,1,{time}]"), builder.now)?;
+            let row = builder.reader.read_row(&format!("[1,1,{time}]"), builder.now)?;
             builder.add_row(row, &DropFields::default())?;
         }
         Ok(builder)
@@ -304,10 +355,8 @@ mod tests {
     fn response_counts_the_rows_that_a_pending_table_has() {
         let dir = tempfile::tempdir().expect("a folder");
         let store = BlobStore::open(dir.path()).expect("a store");
-        let table = |rows: &[(&str, u64)]| {
-            let mut builder = build(DefaultModel::Serving, &[]).expect("empty");
-            builder.capture.settings.key = Some("id".to_owned());
-            builder.announced_rows = rows.len() as u64;
+        let table = |replaces: bool, rows: &[(&str, u64)]| {
+            let mut builder = start(DefaultModel::Serving, replaces, rows.len() as u64);
             let lines = rows.iter().map(|(id, class)| format!("[{id},{class},{NOW}]"));
             let message = AddPredictionsRequest {
                 columns: ["id", "prediction", "time"].map(str::to_owned).into(),
@@ -317,14 +366,36 @@ mod tests {
             builder.add(&store, &message).expect("added");
             builder
         };
-        let first = table(&[("1", 0), ("2", 0), ("null", 0)]);
+        let first = table(false, &[("1", 0), ("2", 0), ("null", 0)]);
         let capture = Capture { pending: first.stored, due_segments: 1, ..first.capture };
 
-        let mut second = table(&[("1", 0), ("2", 1), ("1", 1), ("3", 0), ("null", 1)]);
-        second.repeats.look_up(&store, &capture, None).expect("readable");
+        let mut second = table(false, &[("1", 0), ("2", 1), ("1", 1), ("3", 0), ("null", 1)]);
+        let earlier = EarlierRows::open(&store, &capture, None).expect("readable");
+        second.repeats.look_up(&earlier).expect("readable");
         let response = second.finish().expect("added").1;
         assert_eq!((response.added, response.duplicates, response.changed), (3, 1, 1));
         assert!(response.describe_changed().expect("a warning").contains("row 2"));
+
+        let mut third = table(true, &[("1", 0), ("2.0", 1), ("3", 0)]);
+        third.repeats.look_up(&earlier).expect("readable");
+        let response = third.finish().expect("added").1;
+        assert_eq!((response.added, response.replaced, response.changed), (1, Some(2), 0));
+    }
+
+    #[test]
+    fn replacement_needs_one_row_for_each_key_and_time() {
+        for (time, id, problem) in
+            [("at", "1", "`time`"), ("time", "null", "needs a key"), ("time", "1", "keep one")]
+        {
+            let mut builder = start(DefaultModel::Serving, true, 2);
+            builder.reader.set_header(&["id", "y_pred", time].map(str::to_owned)).expect("valid");
+            let added = (1..=2).try_for_each(|number| {
+                builder.rows = number;
+                let row = builder.reader.read_row(&format!("[{id},1,{NOW}]"), builder.now)?;
+                builder.add_row(row, &DropFields::default())
+            });
+            assert!(added.expect_err("refused").contains(problem), "{problem}");
+        }
     }
 
     #[test]

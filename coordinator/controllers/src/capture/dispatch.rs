@@ -20,8 +20,8 @@ const CONNECT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 const NODES_TRIED_MAX: usize = 3;
 const NO_AGENT: &str = "no node can add rows or labels; start, upgrade or uncordon an agent, which \
-                        must be of release 0.4.0 or later (0.5.0 for `labels.within`) and have no \
-                        taint (see `runyard nodes`)";
+                        must be of release 0.4.0 or later (0.5.0 for `labels.within` and `replace`) \
+                        and have no taint (see `runyard nodes`)";
 
 /// Returns the cause and the remedy if no node can make the versions of a project's captured datasets.
 pub fn missing_agent(ctx: &ControllerContext, project: &ProjectName) -> Option<&'static str> {
@@ -78,7 +78,7 @@ pub(super) fn candidates(ctx: &ControllerContext, project: &ProjectName) -> Vec<
 
 /// Returns whether an agent of release 0.4.0 would make a wrong version of the dataset.
 fn needs_agent_0_5(capture: &Capture) -> bool {
-    capture.settings.label_reach().is_some()
+    capture.settings.label_reach().is_some() || capture.pending.iter().any(|it| it.replaces)
 }
 
 async fn run_on_node(

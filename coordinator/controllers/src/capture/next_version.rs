@@ -54,13 +54,13 @@ pub(super) struct Findings {
     pub(super) warnings: CaptureWarnings,
 }
 
-/// Returns the first pending segments, as many as one version takes.
+/// Returns the first pending segments, as many as one version takes. All of them replace rows, or none.
 pub(super) fn batch(capture: &Capture) -> &[PendingSegment] {
     let mut bytes = 0;
     let taken = capture.pending.iter().take_while(|segment| {
         let has_space = bytes < BATCH_BYTES_MAX;
         bytes = segment.bytes.saturating_add(bytes);
-        has_space
+        has_space && segment.replaces == capture.pending[0].replaces
     });
     &capture.pending[..taken.count()]
 }
@@ -149,6 +149,7 @@ fn prepare_job(
             StoredRows { root: latest.root, rows: current.rows, labelled: current.labelled }
         }),
         segments: batch(capture).iter().map(segment).collect(),
+        replaces: capture.pending.first().is_some_and(|it| it.replaces),
         waiting_labels: capture.waiting_labels.and_then(|waiting| unless_given_up(waiting.blob)),
         table,
         gives_up,

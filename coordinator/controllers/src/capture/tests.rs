@@ -204,6 +204,7 @@ async fn pending_segments_are_roots_and_bounded_and_lost_ones_are_counted() {
         records: 2,
         newest: TimestampMs(0),
         received_at: DurationMs(0),
+        replaces: false,
     };
     let fixture =
         Fixture::start(|capture| capture.pending = vec![lost; Capture::PENDING_SEGMENTS_MAX]).await;

@@ -41,7 +41,7 @@ impl CapturedRequests {
 
         // `drop` may have grown since a request was recorded.
         let drop = DropFields::new(&capture.settings.drop);
-        let cutoff = state.rows_expired_before(&capture.project, &dataset);
+        let cutoff = state.requests_gone_before(&capture.project, &dataset);
         let mut requests: Vec<RequestRecord> = (records.into_iter().rev())
             .filter(|request| request.outcome == Outcome::Success && request.time >= cutoff)
             .filter_map(|request| without_fields(&drop, RequestRecord { answer: None, ..request }))

@@ -128,13 +128,25 @@ impl State {
             capture.has_traffic_since_change = true;
         }
 
-        capture.pending.extend(command.blob.map(|blob| PendingSegment {
-            blob,
-            bytes: command.bytes,
-            records: command.records,
-            newest: command.newest,
-            received_at,
-        }));
+        let (bytes, records, newest) = (command.bytes, command.records, command.newest);
+        match command.blob {
+            // The rows were removed after the proposer had checked the records.
+            Some(_) if newest < capture.removal.before => {
+                add_skips(&mut capture.skipped, [(EXPIRED.to_owned(), records)].into());
+            }
+            Some(blob) => {
+                let replaces = false;
+                capture.pending.push(PendingSegment {
+                    blob,
+                    bytes,
+                    records,
+                    newest,
+                    received_at,
+                    replaces,
+                });
+            }
+            None => {}
+        }
         expire_pending(capture);
         add_skips(&mut capture.skipped, command.skipped);
         let matched = command.matched_drop.into_iter();
@@ -160,7 +172,7 @@ impl State {
             .capture_mut(&project, &dataset)
             .filter(|capture| capture.is_recording && capture.deployment == deployment)
             .ok_or_else(|| CommandError::not_found("captured dataset", &dataset))?;
-        if capture.tables.contains(&table) {
+        if capture.has_table(table, segments.iter().any(|segment| segment.replaces)) {
             return Ok(CommandReply::Done);
         }
         capture.check_not_full()?;

@@ -10,7 +10,9 @@ use runyard_types::{DatasetName, DurationMs, ProjectName, TimestampMs};
 
 use super::capture::expire_pending;
 use crate::command::ExpireData;
-use crate::entity::{Ancestor, Capture, Dataset, DatasetVersion, VersionRemoval, WatchedData};
+use crate::entity::{
+    Ancestor, Capture, Dataset, DatasetVersion, RowRemoval, VersionRemoval, WatchedData,
+};
 use crate::error::CommandError;
 use crate::state::{CommandReply, State};
 
@@ -297,6 +299,14 @@ impl State {
         let newest = versions.filter_map(|version| version.captured?.current.newest).max();
         let past_newest = TimestampMs(newest.map_or(0, |newest| newest.0.saturating_add(1)));
         let cutoff = self.expiry_time(wall, self.clock.elapsed).max(past_newest.min(wall));
-        self.move_cutoff(project, name, cutoff);
+        let last = self.dataset(project, name).and_then(|dataset| dataset.versions.last());
+        let last_version = last.map_or(0, |version| version.number);
+
+        if !self.version_replaces_rows() {
+            self.move_cutoff(project, name, cutoff);
+        } else if let Some(capture) = self.capture_mut(project, name) {
+            capture.removal =
+                RowRemoval { before: capture.removal.before.max(cutoff), last_version };
+        }
     }
 }

@@ -53,6 +53,17 @@ pub struct Capture {
     pub due_segments: usize,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label_delivery: Option<LabelDelivery>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub removal: RowRemoval,
+}
+
+/// What the last removal of all rows covers. Tables that are sent later may have rows of any time.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RowRemoval {
+    /// Covers what gateways recorded before this time.
+    pub before: TimestampMs,
+    /// Covers the versions up to this number.
+    pub last_version: u64,
 }
 
 impl Capture {
@@ -87,6 +98,7 @@ impl Capture {
             tables: Vec::new(),
             due_segments: 0,
             label_delivery: None,
+            removal: RowRemoval::default(),
         }
     }
 
@@ -98,6 +110,17 @@ impl Capture {
     /// Returns the names of the fields that new rows must not have.
     pub fn dropped_fields(&self) -> impl Iterator<Item = &String> {
         self.settings.drop.iter().chain(&self.later_drop)
+    }
+
+    /// Returns the time before which the records of gateways have expired or were removed.
+    pub fn requests_gone_before(&self) -> TimestampMs {
+        self.expired_before.max(self.removal.before)
+    }
+
+    /// Returns whether adding a table again would change nothing. One that replaces rows may undo a
+    /// later table.
+    pub fn has_table(&self, table: Fingerprint, replaces: bool) -> bool {
+        if replaces { self.tables.last() == Some(&table) } else { self.tables.contains(&table) }
     }
 
     /// Returns whether a table of predictions is pending. It does not wait for the end of a period.
@@ -145,6 +168,9 @@ pub struct PendingSegment {
     pub newest: TimestampMs,
     /// When it arrived, on the elapsed clock.
     pub received_at: DurationMs,
+    /// Whether it is part of a table that replaces earlier rows.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub replaces: bool,
 }
 
 /// The newest segment that has been received from a spool.

@@ -85,3 +85,11 @@ fn stage_that_sends_predictions_is_never_cached() {
     let parsed = runyard_pipeline::parse("runyard.yaml", text).expect("valid");
     assert!(!parsed.pipeline.stages[0].cache);
 }
+
+#[test]
+fn only_predictions_can_replace() {
+    let text = "version: 2\nname: p\nstages:\n  a: { run: x, outputs: { o: { path: o, predictions: d, replace: true } } }";
+    let parsed = runyard_pipeline::parse("runyard.yaml", text).expect("valid");
+    assert!(parsed.pipeline.stages[0].outputs.values().all(|output| output.replaces));
+    assert!(runyard_pipeline::parse("runyard.yaml", &text.replace("predictions: d,", "")).is_err());
+}

@@ -67,7 +67,10 @@ impl TrafficOracle {
             }
             Command::AddCaptureSegment(add) => match add.blob {
                 Some(blob) if self.received.insert(blob) => {
-                    self.pending.push_back((blob, add.records, add.newest))
+                    let capture = applied.before.captures.values().next();
+                    if capture.is_none_or(|it| add.newest >= it.removal.before) {
+                        self.pending.push_back((blob, add.records, add.newest));
+                    }
                 }
                 _ => counts.count("segment uploaded again"),
             },
@@ -131,8 +134,10 @@ impl TrafficOracle {
         if dataset.latest().is_some_and(|latest| latest.number != self.highest_version) {
             return Err(format!("an earlier version than {} is the latest", self.highest_version));
         }
-        let [old_cutoff, cutoff] =
-            [before, after].map(|state| state.rows_expired_before(&dataset.project, &dataset.name));
+        let [old_cutoff, cutoff] = [before, after].map(|state| {
+            let capture = state.capture(&dataset.project, &dataset.name);
+            capture.map(|it| it.expired_before).unwrap_or_default()
+        });
         if cutoff < old_cutoff {
             return Err("expired rows have come back".to_owned());
         }

@@ -67,6 +67,7 @@ pub(super) fn send_table(state: &State, random: &mut SimRng) -> Option<Command> 
         records,
         newest: state.clock.unadjusted_wall,
         received_at: DurationMs(0),
+        replaces: false,
     };
 
     Some(Command::AddPredictions(Box::new(AddPredictions {

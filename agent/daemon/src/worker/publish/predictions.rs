@@ -45,17 +45,20 @@ pub(super) async fn send(
         files.retain(|file| !file.path.is_symlink());
         read_json_rows(&files)
     });
-    let (parts, mut notes) =
+    let (table, mut notes) =
         read.await?.map_err(|cause| WorkerFailure::user_failure(describe(&cause)))?;
 
     let first = AddPredictionsRequest {
         project: worker.key.attempt.task.project.to_string(),
         deployment: deployment.to_owned(),
         worker: worker.key.to_string(),
+        output: output.name.clone(),
+        code_columns: Vec::from_iter(table.code_columns),
+        is_day_first: table.date_order.is_day_first(),
         ..Default::default()
     };
     let messages =
-        PredictionMessages::new(first, parts.into_iter().map(|it| (it.columns, it.lines)));
+        PredictionMessages::new(first, table.parts.into_iter().map(|it| (it.columns, it.lines)));
     let response = retry::retry(RETRY_BACKOFF, || {
         let mut client = AgentClient::new(ctx.client.channels.bulk());
         let stream = futures::stream::iter(messages.copies());
@@ -69,13 +72,14 @@ pub(super) async fn send(
     })?;
 
     let response = response.into_inner();
-    if response.is_duplicate {
+    if response.is_duplicate && response.replaced.is_none() {
         notes
             .push(format!("{deployment} has this table already; a column `time` tells days apart"));
     } else if response.duplicates > 0 {
         notes.push(format!("rows that were sent before were left out ({})", response.duplicates));
     }
     notes.extend(response.describe_changed());
+    notes.extend(response.warnings);
     if response.expired > 0 {
         notes.push(format!("rows older than `keep` were left out ({})", response.expired));
     }

@@ -19,10 +19,13 @@ pub(super) struct Args {
     /// The version of the model that made the rows without a `model_version` (default: the live one)
     #[arg(long, value_name = "N")]
     model_version: Option<u64>,
+    /// Replace earlier tables' rows with the same key and `time`, of any model; they keep their labels
+    #[arg(long)]
+    replace: bool,
 }
 
 pub(super) async fn run(env: &CommandContext, client: &Client, args: Args) -> Result<()> {
-    let Args { name, file, model_version } = args;
+    let Args { name, file, model_version, replace } = args;
     if super::get(client, &name).await?.capture.is_none() {
         let message = format!("{name} has no dataset for predictions");
         return Err(CliError::new(CliErrorKind::Conflict, message)
@@ -35,7 +38,7 @@ pub(super) async fn run(env: &CommandContext, client: &Client, args: Args) -> Re
             CliError::usage(format!("cannot read predictions from {}: {problem}", file.display()))
         })
     };
-    let (parts, notes) = blocking(read).propagate_panic().await?;
+    let (table, notes) = blocking(read).propagate_panic().await?;
     for note in &notes {
         env.printer.warn(&format!("note: {}", escape_controls(note)));
     }
@@ -44,10 +47,13 @@ pub(super) async fn run(env: &CommandContext, client: &Client, args: Args) -> Re
         project: client.project.clone(),
         deployment: name.clone(),
         model_version,
+        replace,
+        code_columns: Vec::from_iter(table.code_columns),
+        is_day_first: table.date_order.is_day_first(),
         ..Default::default()
     };
     let messages =
-        PredictionMessages::new(first, parts.into_iter().map(|it| (it.columns, it.lines)));
+        PredictionMessages::new(first, table.parts.into_iter().map(|it| (it.columns, it.lines)));
     let response = client
         .write_slow(|client| {
             let (mut models, stream) = (client.models(), futures::stream::iter(messages.copies()));
@@ -56,8 +62,13 @@ pub(super) async fn run(env: &CommandContext, client: &Client, args: Args) -> Re
         .await?;
 
     env.printer.note(&escape_controls(&describe(&response)));
-    if let Some(warning) = response.describe_changed() {
-        env.printer.warn(&format!("warning: {}", escape_controls(&warning)));
+    if replace && response.replaced.is_none() {
+        let message = "replaced no row: the coordinator is too old for `--replace`";
+        return Err(CliError::new(CliErrorKind::Conflict, message)
+            .help("upgrade the cluster, and send the table again"));
+    }
+    for warning in response.describe_changed().iter().chain(&response.warnings) {
+        env.printer.warn(&format!("warning: {}", escape_controls(warning)));
     }
     if response.expired > 0 {
         let rows = count(response.expired, "row");
@@ -65,7 +76,9 @@ pub(super) async fn run(env: &CommandContext, client: &Client, args: Args) -> Re
     }
     // The table is already stored, so a failed lookup is not an error.
     let capture = super::get(client, &name).await.ok().and_then(|deployment| deployment.capture);
-    if let Some(capture) = capture.filter(|it| response.added > 0 && !it.problem.is_empty()) {
+    if response.added + response.replaced.unwrap_or(0) > 0
+        && let Some(capture) = capture.filter(|it| !it.problem.is_empty())
+    {
         let problem = escape_controls(&capture.problem);
         env.printer.warn(&format!("warning: the rows are stored, but have to wait: {problem}"));
     }
@@ -79,6 +92,10 @@ fn describe(response: &v1::AddPredictionsResponse) -> String {
     let added = match response.added {
         _ if response.is_duplicate => {
             return format!("added nothing: this table was sent to {dataset} before");
+        }
+        added if response.replaced.is_some() && !models.is_empty() => {
+            let replaced = count(response.replaced.unwrap_or(0), "prediction");
+            format!("replaced {replaced} in {dataset} with those of {models}, and added {added}")
         }
         0 if response.duplicates == 0 && response.changed == 0 => {
             "the table has no rows".to_owned()

@@ -13,7 +13,7 @@ use tonic::Status;
 
 use super::{Fixture, key, request};
 use crate::capture::dispatch::{candidates, missing_agent};
-use crate::capture::next_version::list_if_complete;
+use crate::capture::next_version::{batch, list_if_complete};
 use crate::context::ControllerContext;
 
 struct LocalChunks(std::sync::Arc<BlobStore>);
@@ -105,6 +105,23 @@ async fn only_what_an_agent_added_must_be_complete() {
 async fn job_skips_an_agent_that_would_ignore_within() {
     let labels = LabelSettings { delay: DurationMs(1), default: None, within: Some(DurationMs(1)) };
     let fixture = Fixture::start(|capture| capture.settings.labels = Some(labels)).await;
+
+    let _older = open_session(&fixture.0.ctx, "n2", true);
+    assert!(!candidates(&fixture.0.ctx, &key().0).contains(&name("n2")));
+}
+
+#[tokio::test]
+async fn replacement_has_a_job_of_its_own_on_a_new_agent() {
+    let segment = |replaces| runyard_state::entity::PendingSegment {
+        blob: Digest::of(b"rows"),
+        bytes: 1,
+        records: 1,
+        newest: Default::default(),
+        received_at: DurationMs(0),
+        replaces,
+    };
+    let fixture = Fixture::start(|it| it.pending = [true, true, false].map(segment).into()).await;
+    assert_eq!(batch(&fixture.basis().await.capture).len(), 2);
 
     let _older = open_session(&fixture.0.ctx, "n2", true);
     assert!(!candidates(&fixture.0.ctx, &key().0).contains(&name("n2")));

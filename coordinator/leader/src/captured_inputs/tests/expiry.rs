@@ -1,10 +1,10 @@
 //! Tests the expiry of captured versions and selections, with the runs that read them.
 
 use runyard_pipeline::{DatasetAt, DatasetRef};
-use runyard_state::entity::{PendingSegment, SubmittedFile, TriggerDeclaration};
+use runyard_state::entity::{Fingerprint, PendingSegment, SubmittedFile, TriggerDeclaration};
 use runyard_state::{
-    CancelRun, DataTriggerChange, EntryTimestamp, ExpireData, RemoveDataset, RemoveModelVersion,
-    RetryRun, SetDatasetAlias, check_invariants,
+    AddPredictions, CancelRun, DataTriggerChange, EntryTimestamp, ExpireData, RemoveDataset,
+    RemoveModelVersion, RetryRun, SetDatasetAlias, check_invariants,
 };
 
 use super::*;
@@ -204,7 +204,7 @@ fn clock_that_jumps_ahead_expires_at_most_a_day_per_hour() {
     expire_on(&mut env, 1);
     expire_after(&mut env, 5_000, 3_600_000);
     assert!(is_kept(&env, first_root(&env)));
-    assert!(env.state.rows_expired_before(&project(), &traffic()) < day(0));
+    assert!(env.state.requests_gone_before(&project(), &traffic()) < day(0));
 }
 
 #[test]
@@ -264,12 +264,13 @@ fn removing_all_discards_what_was_recorded_before_the_first_version() {
             records: 1,
             newest: day(0),
             received_at,
+            replaces: false,
         });
         assert!(is_kept(&env, blob));
 
         env.ok(command(removal(None)));
         assert!(!is_kept(&env, blob));
-        assert_eq!(env.state.rows_expired_before(&project(), &traffic()), day(0));
+        assert_eq!(env.state.requests_gone_before(&project(), &traffic()), day(0));
     }
 }
 
@@ -279,7 +280,8 @@ fn pending_segment_makes_its_own_expiry_due() {
     env.state.datasets = Default::default();
     let capture = env.state.captures.get_mut(&(project(), traffic())).expect("it is captured");
     let (blob, received_at) = (Digest::of(b"segment"), DurationMs::ZERO);
-    let segment = PendingSegment { blob, bytes: 1, records: 1, newest: day(0), received_at };
+    let segment =
+        PendingSegment { blob, bytes: 1, records: 1, newest: day(0), received_at, replaces: false };
     Arc::make_mut(capture).pending.push(segment);
 
     let due =
@@ -287,4 +289,48 @@ fn pending_segment_makes_its_own_expiry_due() {
     assert_eq!((due(90).len(), due(91).len()), (0, 1));
     expire_on(&mut env, 91);
     assert!(!is_kept(&env, blob));
+}
+
+/// Sends a table of old rows, and returns the number of pending segments.
+fn send_table(env: &mut StateFixture, number: u8, replaces: bool) -> usize {
+    let capture = env.state.captures.get_mut(&(project(), traffic())).expect("it is captured");
+    Arc::make_mut(capture).is_recording = true;
+
+    let (blob, newest) = (Digest::of(&[number]), TimestampMs(day(0).0 - 1));
+    let received_at = DurationMs::ZERO;
+    let command = AddPredictions {
+        project: project(),
+        deployment: capture.deployment.clone(),
+        dataset: traffic(),
+        table: Fingerprint::of(&number),
+        segments: vec![PendingSegment {
+            blob,
+            bytes: 1,
+            records: 1,
+            newest,
+            received_at,
+            replaces,
+        }],
+        expired_rows: 0,
+        matched_drop: Vec::new(),
+    };
+    env.ok(Command::AddPredictions(Box::new(command)));
+    env.state.capture(&project(), &traffic()).expect("it is captured").pending.len()
+}
+
+#[test]
+fn history_can_be_sent_again_after_a_removal() {
+    for (version, pending) in [(6, 0), (7, 1)] {
+        let mut env = cluster(false);
+        env.state.version = version;
+        send_table(&mut env, 1, false);
+        env.ok(Command::EraseDataset(removal(None)));
+        assert_eq!(send_table(&mut env, 1, false), pending);
+    }
+}
+
+#[test]
+fn replacing_table_is_skipped_only_if_it_was_the_last() {
+    let mut env = cluster(false);
+    assert_eq!([1, 1, 2, 1].map(|number| send_table(&mut env, number, true)), [1, 1, 2, 3]);
 }

@@ -1,6 +1,6 @@
 //! Decides which columns of a table hold the labels, and what they are joined by.
 
-use runyard_tables::{first_five, shorten};
+use runyard_tables::{find_column, first_five, fold_name, shorten};
 
 const REQUEST_ID: &str = "request_id";
 /// Columns of a captured file, whose `time` is that of the request and not of the label.
@@ -70,23 +70,28 @@ impl ColumnChooser {
     }
 
     pub(super) fn may_be_label(&self, name: &str) -> bool {
-        fold(name) == fold(self.label_name())
+        fold_name(name) == fold_name(self.label_name())
     }
 
     pub(super) fn may_be_id(&self, name: &str) -> bool {
-        [self.id_name()].into_iter().chain(self.key_name()).any(|id| fold(id) == fold(name))
+        [self.id_name()]
+            .into_iter()
+            .chain(self.key_name())
+            .any(|id| fold_name(id) == fold_name(name))
     }
 
     /// Returns whether [`Self::choose`] can choose a column with this name.
     pub(super) fn may_be_chosen(&self, name: &str) -> bool {
         self.may_be_label(name)
             || self.may_be_id(name)
-            || [self.row_name(), self.time_name()].iter().any(|other| fold(other) == fold(name))
+            || [self.row_name(), self.time_name()]
+                .iter()
+                .any(|other| fold_name(other) == fold_name(name))
     }
 
     /// Returns the column with the labels, if there is one among `names`.
     pub(super) fn find_label(&self, names: &[String]) -> Result<Option<usize>, String> {
-        find(names, self.label_name())
+        find_column(names, self.label_name())
     }
 
     /// Chooses among the columns `names`. Request IDs come before the key, because they are exact.
@@ -97,7 +102,7 @@ impl ColumnChooser {
         let is_by_key = flags.key_column.is_some()
             || (flags.id_column.is_none()
                 && flags.row_column.is_none()
-                && find(names, REQUEST_ID)?.is_none());
+                && find_column(names, REQUEST_ID)?.is_none());
         if !is_by_key {
             if flags.time_column.is_some() {
                 return Err(format!(
@@ -108,7 +113,7 @@ impl ColumnChooser {
             let id = require(names, self.id_name(), "--id-column")?;
             let row = match &flags.row_column {
                 Some(name) => Some(require(names, name, "--row-column")?),
-                None => find(names, self.row_name())?,
+                None => find_column(names, self.row_name())?,
             };
             return Ok(LabelColumns { is_by_key, id, label, row, time: None });
         }
@@ -116,7 +121,7 @@ impl ColumnChooser {
         let id = match self.key_name() {
             None => return Err(missing_column(names, &format!("`{REQUEST_ID}`"), "--id-column")),
             Some(name) if flags.key_column.is_some() => require(names, name, "--key-column")?,
-            Some(name) => find(names, name)?.ok_or_else(|| {
+            Some(name) => find_column(names, name)?.ok_or_else(|| {
                 let wanted = format!("`{REQUEST_ID}` or `{name}`");
                 missing_column(names, &wanted, "--id-column` or `--key-column")
             })?,
@@ -132,7 +137,7 @@ impl ColumnChooser {
             return Ok(None);
         }
 
-        let time = find(names, self.time_name())?;
+        let time = find_column(names, self.time_name())?;
         if time.is_some() && names.iter().any(|name| CAPTURED_COLUMNS.contains(&name.as_str())) {
             return Err(format!(
                 "it looks like captured rows, whose `time` is that of the request and not of the \
@@ -143,25 +148,8 @@ impl ColumnChooser {
     }
 }
 
-/// Returns the form in which `Request ID` equals `request_id`.
-fn fold(name: &str) -> String {
-    name.to_lowercase().replace([' ', '\u{a0}', '_', '-'], "")
-}
-
-/// Finds the column with exactly this name, or else with another spelling of it.
-fn find(names: &[String], wanted: &str) -> Result<Option<usize>, String> {
-    let has_exact = names.iter().any(|name| name == wanted);
-    let is_match = |name: &str| if has_exact { name == wanted } else { fold(name) == fold(wanted) };
-
-    let mut matches = (0..names.len()).filter(|column| is_match(&names[*column]));
-    match (matches.next(), matches.next()) {
-        (first, None) => Ok(first),
-        _ => Err(format!("it has several columns named `{wanted}`; rename all but one")),
-    }
-}
-
 fn require(names: &[String], wanted: &str, flag: &str) -> Result<usize, String> {
-    find(names, wanted)?.ok_or_else(|| missing_column(names, &format!("`{wanted}`"), flag))
+    find_column(names, wanted)?.ok_or_else(|| missing_column(names, &format!("`{wanted}`"), flag))
 }
 
 fn missing_column(names: &[String], wanted: &str, flag: &str) -> String {

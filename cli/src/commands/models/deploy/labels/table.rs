@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use runyard_checks::list_data_files;
+use runyard_checks::{list_data_files, read_tables};
 use runyard_errors::{CliError, Result};
 use runyard_proto::{LABEL_BYTES_MAX, LABELS_BYTES_MAX, LABELS_MAX, label_bytes, v1};
 use runyard_tables::{
-    Cell, CellKind, Column, ColumnRole, Contents, LeftOutReason, Position, RowSink, Stop,
-    first_five, quote_cell, shorten,
+    Cell, CellKind, Column, ColumnRole, Contents, DateOrder, Position, RowSink, Stop, first_five,
+    quote_cell, shorten,
 };
 
 use super::columns::{ColumnChooser, LabelColumns};
@@ -22,6 +22,16 @@ pub(super) enum JoinKind {
     Request,
     Key,
     KeyAndTime,
+}
+
+impl JoinKind {
+    fn of(columns: LabelColumns) -> Self {
+        match (columns.is_by_key, columns.time) {
+            (false, _) => Self::Request,
+            (true, None) => Self::Key,
+            (true, Some(_)) => Self::KeyAndTime,
+        }
+    }
 }
 
 /// The labels of a table, without repeats.
@@ -38,33 +48,18 @@ pub(super) struct LabelTable {
 
 /// Reads the table or the directory of tables at `path`.
 pub(super) fn read(path: &Path, chooser: &ColumnChooser) -> Result<LabelTable> {
-    let invalid = |path: &Path, problem: String| {
+    let invalid = |problem: String| {
         CliError::usage(format!("cannot read labels from {}: {problem}", path.display()))
     };
-    let files = list_data_files(path).map_err(|error| invalid(path, error.to_string()))?;
-    if files.is_empty() {
-        return Err(invalid(path, "it is no CSV, TSV, JSON, Parquet or Arrow table".to_owned()));
-    }
+    let files = list_data_files(path).map_err(|error| invalid(error.to_string()))?;
 
-    let is_directory = path.is_dir();
-    let (mut collected, mut notes) = (CollectedLabels::default(), Vec::new());
-    for file in &files {
+    let mut collected = CollectedLabels::default();
+    let notes = read_tables(&files, |file| {
         let mut sink = LabelSink::new(chooser, &file.name, &mut collected);
         let contents = file.read(&mut sink);
-        match sink.finish(contents.map_err(|error| error.to_string())) {
-            Ok(Contents::Table(report)) => {
-                notes.extend(report.notes.iter().map(|note| format!("{}: {note}", file.name)));
-            }
-            // Such as a captured dataset's `_recent-requests`, which no loader reads.
-            Ok(Contents::LeftOut(_)) if is_directory && file.name.starts_with('_') => {}
-            Ok(Contents::LeftOut(LeftOutReason::Empty | LeftOutReason::Auxiliary))
-                if is_directory => {}
-            Ok(Contents::LeftOut(reason)) => return Err(invalid(&file.path, reason.to_string())),
-            Err(problem) => return Err(invalid(&file.path, problem)),
-        }
-    }
-
-    collected.into_table(notes, is_directory).map_err(|problem| invalid(path, problem))
+        sink.finish(contents.map_err(|error| error.to_string()))
+    });
+    notes.and_then(|notes| collected.into_table(notes, path.is_dir())).map_err(invalid)
 }
 
 /// A label, and where it was read.
@@ -88,6 +83,9 @@ impl ReadLabel<'_> {
 struct CollectedLabels<'a> {
     /// Set by the first label.
     join: Option<JoinKind>,
+    /// What the header of a file without rows says.
+    header_join: Option<Result<JoinKind, String>>,
+    date_order: DateOrder,
     labels: Vec<ReadLabel<'a>>,
     bytes: u64,
     rows_without_label: u64,
@@ -129,13 +127,12 @@ impl<'a> CollectedLabels<'a> {
         let differing = self.labels.iter().find(|read| read.label.time_ms != read.day_first_ms);
         let Some(position) = differing.map(|read| read.position) else { return Ok(()) };
 
-        let is_day_first = self.labels.iter().all(|read| read.day_first_ms.is_some());
-        if is_day_first == self.labels.iter().all(|read| read.label.time_ms.is_some()) {
+        let Some(is_day_first) = self.date_order.is_day_first() else {
             return Err(format!(
                 "its dates, as in {position}, do not show whether the day or the month comes \
                  first; write them like 2026-05-31"
             ));
-        }
+        };
         if is_day_first {
             self.labels.iter_mut().for_each(|read| read.label.time_ms = read.day_first_ms);
         }
@@ -147,11 +144,10 @@ impl<'a> CollectedLabels<'a> {
         mut notes: Vec<String>,
         names_files: bool,
     ) -> Result<LabelTable, String> {
-        let Some(join) = self.join else {
-            return Err(match self.rows_without_label {
-                0 => "it has no rows".to_owned(),
-                _ => "none of its rows has a label".to_owned(),
-            });
+        let join = match (self.join, self.header_join.take()) {
+            (Some(join), _) => join,
+            (None, Some(join)) if self.rows_without_label == 0 => join?,
+            (None, _) => return Err("none of its rows has a label".to_owned()),
         };
 
         self.settle_date_order()?;
@@ -170,7 +166,7 @@ impl<'a> CollectedLabels<'a> {
         labels.dedup();
         let is_midnight =
             |label: &v1::RowLabel| label.time_ms.is_some_and(|ms| ms.is_multiple_of(DAY_MS));
-        if labels.iter().all(is_midnight) {
+        if !labels.is_empty() && labels.iter().all(is_midnight) {
             notes.push(
                 "a date means its first moment in UTC, so a label is not given to the requests of \
                  its own day; write the end of the day to include them"
@@ -270,6 +266,8 @@ impl<'a, 'b> LabelSink<'a, 'b> {
                     self.collected.ignored_columns.insert(name);
                 }
             }
+        } else if matches!(&contents, Ok(Contents::Table(_))) {
+            self.collected.header_join = Some(self.chooser.choose(&self.names).map(JoinKind::of));
         }
         contents
     }
@@ -318,17 +316,16 @@ impl<'a, 'b> LabelSink<'a, 'b> {
         }
         let row = self.parse(columns.row, values::batch_row)?;
         let times = self.parse(columns.time, values::times)?;
-        let join = match (columns.is_by_key, columns.time) {
-            (false, _) => JoinKind::Request,
-            (true, None) => JoinKind::Key,
-            (true, Some(column)) if times.is_none() => return Err(lacks(column)),
-            (true, Some(_)) => JoinKind::KeyAndTime,
-        };
+        match (times, columns.time) {
+            (Some(readings), _) => self.collected.date_order.add(readings),
+            (None, Some(column)) => return Err(lacks(column)),
+            (None, None) => {}
+        }
 
         let [time_ms, day_first_ms] = times.unwrap_or_default();
         let label = v1::RowLabel { id, label_json, row, time_ms };
         let read = ReadLabel { label, day_first_ms, file: self.file, position: self.position };
-        self.collected.add(join, read)
+        self.collected.add(JoinKind::of(columns), read)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Interprets the cells of a table of labels. An error is the end of a sentence about the cell.
 
-use runyard_checks::Value;
+use runyard_checks::{Value, cell_json};
 use runyard_tables::{Cell, CellKind, time_readings};
 
 /// What a spreadsheet writes for a formula that failed. `#N/A` is null.
@@ -26,9 +26,6 @@ pub(super) fn label_json(cell: Cell<'_>) -> Result<Option<String>, &'static str>
 
 /// Returns the JSON value that the text of a CSV cell stands for. `007` is a code, and stays text.
 fn untyped_json(text: &str) -> Result<String, &'static str> {
-    if ["true", "false"].iter().any(|word| text.eq_ignore_ascii_case(word)) {
-        return Ok(text.to_ascii_lowercase());
-    }
     if SPREADSHEET_ERRORS.contains(&text) {
         return Err("is the error of a formula; correct or empty the cell");
     }
@@ -36,19 +33,15 @@ fn untyped_json(text: &str) -> Result<String, &'static str> {
         return Err("is a Python list; write it as JSON, with double quotes");
     }
 
-    // JSON has no `+1` and no `.5`.
-    let number = match text.as_bytes() {
-        [b'+', b'0'..=b'9', ..] => text[1..].to_owned(),
-        [b'.', ..] | [b'-', b'.', ..] => text.replacen('.', "0.", 1),
-        _ => text.to_owned(),
-    };
-    Ok(match serde_json::from_str(&number) {
-        Ok(serde_json::Value::Number(_)) => number,
-        Ok(nested @ (serde_json::Value::Array(_) | serde_json::Value::Object(_))) => {
-            nested.to_string()
-        }
-        _ => serde_json::Value::from(text).to_string(),
-    })
+    if text.starts_with(['[', '{'])
+        && let Ok(nested) = serde_json::from_str::<serde_json::Value>(text)
+    {
+        return Ok(nested.to_string());
+    }
+
+    // As a label, `+1` is a class and not a phone number.
+    let unsigned = text.strip_prefix('+').filter(|it| it.parse::<serde_json::Number>().is_ok());
+    Ok(cell_json(Cell::new(CellKind::Quoted, unsigned.unwrap_or(text))))
 }
 
 /// Returns a position in a batch. pandas writes `2.0` in a column that has a null.

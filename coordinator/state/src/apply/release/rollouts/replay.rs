@@ -11,7 +11,7 @@ impl State {
     /// Returns the blob of a replay's failures and changed answers, unless a request has expired.
     pub fn replay_details(&self, project: &ProjectName, revision: &Revision) -> Option<Digest> {
         let details = revision.progress.replay.as_ref()?.details.as_ref()?;
-        let cutoff = self.rows_expired_before(project, &details.dataset);
+        let cutoff = self.requests_gone_before(project, &details.dataset);
         (details.oldest_request >= cutoff).then_some(details.digest)
     }
 

@@ -77,7 +77,8 @@ fn bad_tables_are_refused_with_their_cause() {
         ("a.csv", "request_id,label,label\na,1,0\n", "several columns named `label`"),
         ("a.csv", "request_id,label\na,1\n,0\n", "line 3 has a label, but no `request_id`"),
         ("a.csv", "request_id,label\na,\n", "none of its rows has a label"),
-        ("a.csv", "request_id,label\n", "it has no rows"),
+        ("a.csv", "", "it is empty"),
+        ("a.csv", "connection refused\n", "no column `label`"),
         ("a.csv", "customer_id,label\n7,1\n7,0\n", "“1” in line 2 and “0” in line 3"),
         ("a.csv", "customer_id,time,label\n7,01/02/2026,1\n", "the day or the month"),
         ("a.csv", "customer_id,time,label\n7,13/1/2026,1\n8,1/13/2026,1\n", "the day or the month"),
@@ -135,4 +136,10 @@ fn ignored_columns_are_named() {
     let notes = table("a.csv", "customer_id,agent,label_time,label\n7,x,2026-01-01,1\n").notes;
     assert!(notes[0].starts_with("ignored columns: `label_time`, `agent`; if one"), "{notes:?}");
     assert!(table("a.csv", "customer_id,label\n7,1\n").notes.is_empty());
+}
+
+#[test]
+fn header_alone_is_a_table_without_labels() {
+    let read = table("a.csv", "customer_id,time,label\n");
+    assert_eq!((read.join, read.labels.len(), read.notes.len()), (JoinKind::KeyAndTime, 0, 0));
 }
