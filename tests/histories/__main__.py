@@ -21,6 +21,8 @@ from .team import Team
 def play_seed(binary: Path, seed: int, action_count: int, patience: int, has_anchors: bool) -> Outcome:
     pipeline, actions = draw_history(seed, action_count)
     pipeline = replace(pipeline, has_anchor=pipeline.has_anchor and has_anchors)
+    if not has_anchors:
+        actions = [action for action in actions if action.kind != "backfill"]
     oracle = Oracle(pipeline)
     started = time.monotonic()
     shell = Shell(binary, patience)
@@ -48,7 +50,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--seeds", type=int, default=1, help="how many seeds to play (default: 1)")
     parser.add_argument("--actions", type=int, default=20, help="actions in each seed (default: 20)")
     parser.add_argument("--patience", type=int, default=300, metavar="SECONDS", help="the longest wait for one condition (default: 300)")
-    parser.add_argument("--no-anchor", action="store_true", help="for a binary before 0.5.0, which has no automatic anchor")
+    parser.add_argument("--no-anchor", action="store_true", help="for a binary before 0.5.0, which has no automatic anchor and no `--days`")
     parser.add_argument("--scripts", type=Path, metavar="DIR", help="write each failure's script to DIR/seed-N.sh instead of printing it")
 
     arguments = parser.parse_args()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 
 from .edits import possible_test_edits
@@ -57,7 +57,9 @@ class Action:
 def draw_history(seed: int, count: int) -> tuple[Pipeline, list[Action]]:
     """Returns a seed's pipeline and its first `count` actions."""
     random = Random(seed)
-    pipeline = draw_pipeline(random)
+    # Days have a generator of their own, so that they move no other draw.
+    days = Random(f"day {seed}")
+    pipeline = replace(draw_pipeline(random), has_days=seed % 3 == 0)
     habits = _Habits(random, pipeline)
 
     actions: list[Action] = []
@@ -67,6 +69,8 @@ def draw_history(seed: int, count: int) -> tuple[Pipeline, list[Action]]:
         action = Action("unpin") if may_be_pinned and random.random() < 0.6 else habits.draw_action()
         if "pin" in action.variant or "rollback" in action.kind + action.variant or action.kind in ("pin", "unpin"):
             may_be_pinned = action.kind != "unpin"
+        if pipeline.has_days and action.kind == "push" and days.random() < 0.4:
+            action = Action("backfill", reply=action.reply)
         actions.append(action)
     return pipeline, actions
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from datetime import date, timedelta
 
 from .actions import Action
 from .edits import apply_edits
@@ -32,6 +33,7 @@ class Driver:
             "pin": self._pin,
             "unpin": self._unpin,
             "hotfix": self._hotfix,
+            "backfill": self._backfill,
         }
         run = handlers[action.kind](action)
 
@@ -157,6 +159,19 @@ class Driver:
         run = team.submit(command, project)
         team.observe()
         return run
+
+    def _backfill(self, _: Action) -> str | None:
+        """Releases a new day, and then runs the day before it with a newer commit."""
+        team = self._team
+        today = date(2026, 1, 1) + timedelta(days=self._serial)
+
+        def retrain(day: date) -> str:
+            project = self._edit(team.live_commit.project, ("equal weights",))
+            team.repository.branch(team.live_commit, project)
+            return team.run_day(day.isoformat(), project)
+
+        team.reply(retrain(today), "approve")
+        return retrain(today - timedelta(days=1))
 
     def _edit_main(self, action: Action) -> Project:
         main = self._team.repository.main.project

@@ -38,6 +38,7 @@ class Run:
     has_deployed: bool = False
     question: Question | None = None
     explanation: str = ""
+    day: str | None = None  # What `--days` has set.
 
 
 @dataclass(frozen=True)

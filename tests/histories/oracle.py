@@ -46,6 +46,7 @@ class Oracle:
         self._decisions: list[_PastDecision] = []  # Those made against what is live now.
         self._released_tests: dict[Live, Test] = {}
         self._rolled_back: set[str] = set()
+        self._days: dict[str, str] = {}  # The day for which each set of weights was released.
 
     def observe(self, now: Observation) -> None:
         before = self._last or now
@@ -71,6 +72,8 @@ class Oracle:
         if now.rolled_back:
             self._rolled_back.add(before.live.weights)
         for run in deployed:
+            if run.day:
+                self._days[run.project.weights] = run.day
             if run.kind != "only":
                 self._released_tests[now.live] = run.project.test
 
@@ -92,6 +95,9 @@ class Oracle:
             return
         new = now.live
         names = " or ".join(run.name for run in deployed) or "no run"
+        for run in deployed:
+            if run.day:
+                self._expect(now, 3, not self._is_earlier_day(run, old), f"{run.name} replaced a later day's model with that of {run.day} unasked")
 
         old_tests, new_tests = ({(it.examples, it.scoring) for it in now.evaluations if it.weights == side.weights} for side in (old, new))
         is_same_test = bool(old_tests & new_tests)
@@ -109,6 +115,9 @@ class Oracle:
         message = f"{names} took the accuracy from {old.strengths[0]}% to {new.strengths[0]}% unasked"
         self._expect(now, 3, not is_worse(*pair, examples), message)
 
+    def _is_earlier_day(self, run: Run, live: Live) -> bool:
+        return run.day is not None and run.day < self._days.get(live.weights, "")
+
     def _was_asked(self, run: Run) -> bool:
         """Returns whether a person accepted this run, or its pull request's verdict on the same model and champion."""
         return run.name in self._asked or any(
@@ -125,6 +134,9 @@ class Oracle:
             return
         # Condition: pins, `--reuse` and `--only` ask, and so do weights that a person rolled back.
         if now.is_pinned or run.kind in ("reuse", "only") or run.project.weights in self._rolled_back:
+            return
+        # Condition: an earlier day than the live one asks.
+        if self._is_earlier_day(run, before.live):
             return
         # Condition: `approval:` asks.
         is_routine = run.question == "approval" and self._pipeline.needs_approval and run.kind == "full"

@@ -28,6 +28,7 @@ class Pipeline:
     has_nightly_reader: bool = False
     has_pull_requests: bool = False
     has_anchor: bool = False  # an `anchor` without a model
+    has_days: bool = False  # a parameter that `--days` sets
 
 
 def draw_pipeline(random: Random) -> Pipeline:

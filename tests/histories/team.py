@@ -75,6 +75,15 @@ class Team:
         kind: RunKind = "reuse" if "--reuse" in command else "full" if command == "runyard run" else "only"
         return self._await_run(kind, project, known)
 
+    def run_day(self, day: str, project: Project) -> str:
+        """Runs the checked-out commit for one day, until it ends or asks."""
+        known = set(self.cluster.list_runs())
+        self.shell.attempt(f"runyard run --days day={day}")
+        name = self._await_run("full", project, known)
+        self.runs[name] = replace(self.runs[name], day=day)
+        self.observe()
+        return name
+
     def reply(self, name: str, reply: str) -> None:
         """Replies to the questions of a run, with the commands that `why` offers."""
         for _ in range(_QUESTIONS_PER_RUN_MAX):

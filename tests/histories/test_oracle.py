@@ -124,6 +124,15 @@ class NeedlessQuestionTests(unittest.TestCase):
         self.assertEqual(broken(*start, seen(WORSE, passed, released("push", WORSE))), [3])
 
 
+class DayTests(unittest.TestCase):
+    def test_earlier_day_must_ask_and_a_later_one_must_not(self) -> None:
+        tenth = replace(released("tenth", BETTER), day="2026-03-10")
+        equal = replace(BETTER, training=3)
+        for day, if_released, if_asking in ("2026-03-09", [3], []), ("2026-03-11", [], [4]):
+            self.assertEqual(broken(seen(BETTER, tenth), seen(equal, tenth, replace(released("next", equal), day=day))), if_released)
+            self.assertEqual(broken(seen(BETTER, tenth), seen(BETTER, tenth, replace(asking("next", equal, "verdict"), day=day))), if_asking)
+
+
 class DrawingTests(unittest.TestCase):
     def test_seed_gives_one_sequence(self) -> None:
         pipeline, actions = draw_history(7, 20)

@@ -105,14 +105,18 @@ def _render_pipeline(pipeline: Pipeline, project: Project) -> str:
         f"triggers: {{ push: {{ branches: [main] }}{pull_requests} }}",
         'defaults: { resources: { cpu: 0.1, memory: 64MB }, env: { OUTSIDE: "@OUTSIDE@" } }',
     ]
+    params = ["day: undated"] if pipeline.has_days else []
     if pipeline.has_judge:
-        lines.append(f"params: {{ judge: {{ type: int, default: {project.test.judge} }} }}")
+        params.append(f"judge: {{ type: int, default: {project.test.judge} }}")
+    if params:
+        lines.append(f"params: {{ {', '.join(params)} }}")
 
     lines.append("stages:")
     if pipeline.prepares_test:
         lines += ["  prepare:", "    run: python3 -BS prepare.py", "    code: [prepare.py]", f"    inputs: {{ raw: {raw_data} }}"]
         lines.append("    outputs: { train: train, test: test }")
-    lines += ["  train:", "    run: python3 -BS train.py", f"    code: [train.py, {module}]"]
+    day = " $RUNYARD_PARAM_DAY" if pipeline.has_days else ""
+    lines += ["  train:", f"    run: python3 -BS train.py{day}", f"    code: [train.py, {module}]"]
     if pipeline.prepares_test:
         lines.append("    inputs: { data: prepare.train }")
     lines.append("    outputs: { model: { path: out, type: model } }")

@@ -26,6 +26,7 @@ use runyard_types::{ByteSize, Cause};
 
 pub(crate) use self::staging::STAGING_VARIABLE;
 use self::staging::StagingDir;
+use crate::chosen_files::require_data;
 use crate::fault::WorkerFailure;
 
 /// The argument that makes the binary run a built-in stage. The next one is the path of its
@@ -72,9 +73,14 @@ fn run(definition: &Path) -> Result<(), WorkerFailure> {
     let filter = IncludeFilter::new(include).map_err(WorkerFailure::user_failure)?;
     let unmatched_patterns = || filter.unmatched_warning("`include`", &format!("file of {source}"));
 
+    let is_allowed = |error: &RemoteError| preparation.input.optional && error.is_empty_selection();
     let write_listing = |mut manifest: RemoteManifest| {
         if preparation.input.is_streamed_from_bucket() {
             runtime.block_on(client.record_write_times(&mut manifest)).map_err(remote_error)?;
+        }
+        let files = manifest.files.iter().map(|file| (file.path.as_str(), file.size));
+        if !preparation.input.optional {
+            require_data(&source.to_string(), &preparation.input.chosen_patterns, files)?;
         }
         write_manifest(&preparation, &manifest)
     };
@@ -84,8 +90,12 @@ fn run(definition: &Path) -> Result<(), WorkerFailure> {
             let Source::Remote(remote) = source else {
                 return Err(WorkerFailure::system_error(format!("{source} cannot be pinned")));
             };
-            let manifest = runtime.block_on(client.pin_selected(remote, &filter));
-            let manifest = manifest.map_err(remote_error)?;
+            let manifest = match runtime.block_on(client.pin_selected(remote, &filter)) {
+                Err(error) if is_allowed(&error) => {
+                    RemoteManifest { source: source.to_string(), ..RemoteManifest::default() }
+                }
+                pinned => pinned.map_err(remote_error)?,
+            };
             warn(unmatched_patterns())?;
 
             let pin = manifest.content_id();
@@ -95,7 +105,10 @@ fn run(definition: &Path) -> Result<(), WorkerFailure> {
         }
         PreparationStep::Verify => {
             let mut manifest = read_manifest()?;
-            runtime.block_on(client.verify(&manifest, include)).map_err(remote_error)?;
+            match runtime.block_on(client.verify(&manifest, include)) {
+                Err(error) if is_allowed(&error) => {}
+                verified => verified.map_err(remote_error)?,
+            }
             manifest.files.retain(|file| filter.matches(&file.path));
             write_listing(manifest)?;
             warn(unmatched_patterns())?;
@@ -111,7 +124,15 @@ fn run(definition: &Path) -> Result<(), WorkerFailure> {
                      `fetch: false`"
                 ))
             })?;
-            runtime.block_on(fetch(&client, &manifest, include)).map_err(remote_error)?
+            if preparation.input.optional
+                && !manifest.files.iter().any(|it| filter.matches(&it.path))
+            {
+                fs_err::create_dir_all(Preparation::FILES).map_err(host_error)?;
+                warn(Some(format!("the optional input from {source} is an empty folder")))?;
+                "fetched no files".to_owned()
+            } else {
+                runtime.block_on(fetch(&client, &manifest, include)).map_err(remote_error)?
+            }
         }
         PreparationStep::Check => check::run_checks(&preparation, &client, &runtime)?,
         PreparationStep::Overlap => overlap::find_overlap(&preparation)?,

@@ -24,6 +24,7 @@ mod built_in_stage;
 mod cache;
 mod capture_upload;
 mod checkpoints;
+mod chosen_files;
 mod client;
 mod config;
 mod containers;

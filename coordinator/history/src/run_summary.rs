@@ -7,7 +7,7 @@ use runyard_pipeline::{Stage, StageKind};
 use runyard_proto::v1;
 use runyard_state::State;
 use runyard_state::entity::{
-    Attempt, GateDecision, GateVerdict, ResourceUsage, Run, Task, TaskState,
+    Attempt, GateDecision, GateVerdict, ResourceUsage, Run, RunState, Task, TaskState, TriggerEvent,
 };
 use runyard_types::{ProjectName, StageName};
 
@@ -46,9 +46,33 @@ pub fn run_summary(state: &State, run: &Run) -> v1::Run {
             waiting_stages.map(|stage| format!("{}: {}", stage.name, stage.reason)).collect();
         view.reason = wait_reasons.join(", ");
     }
+    if view.reason.is_empty() && is_scheduled(run) && is_wholly_cached(run) {
+        view.reason =
+            "all from the cache; a stage that fetches new data needs `cache: false`".to_owned();
+    }
 
     add_usage_and_cost(&mut view, state, run);
     view
+}
+
+fn is_scheduled(run: &Run) -> bool {
+    run.policy
+        .automatic_trigger()
+        .is_some_and(|it| matches!(it.event, TriggerEvent::Schedule { .. }))
+}
+
+/// Returns whether the run has succeeded without running any of its own commands. This needs no task,
+/// so it also works for an archived run.
+fn is_wholly_cached(run: &Run) -> bool {
+    let commands = run.pipeline.stages.iter().filter(|stage| {
+        matches!(stage.kind, StageKind::Task | StageKind::Evaluation) && stage.preparation.is_none()
+    });
+    let stages = Vec::from_iter(commands.filter_map(|stage| run.stages.get(&stage.name)));
+    run.state == RunState::Succeeded
+        && stages.iter().any(|stage| stage.succeeded > 0)
+        && stages.iter().all(|stage| {
+            stage.recent_durations_ms.is_empty() && stage.spent == ResourceUsage::default()
+        })
 }
 
 /// Returns the summary of a run that has left the state with its `tasks`.
@@ -361,6 +385,20 @@ mod tests {
         let stages: Vec<u64> = shown.stages.iter().map(|stage| stage.cost_micros["EUR"]).collect();
         assert_eq!(stages, [2_000_000, 500_000]);
         assert_eq!(shown.cost_micros["EUR"], 2_500_000);
+    }
+
+    #[test]
+    fn run_is_wholly_cached_only_without_an_attempt() {
+        let mut env = StateFixture::new();
+        env.node("n1", &[]);
+        env.submit("version: 1\nname: t\nstages: { a: { run: x, outputs: { rows: out } } }\n");
+        env.work("t-1/a", "n1", "rows");
+        let mut run = Run::clone(env.state.runs.values().next().expect("a run"));
+        assert!(!is_wholly_cached(&run));
+
+        let restored = runyard_state::entity::StageProgress { succeeded: 1, ..Default::default() };
+        run.stages = [("a".parse().expect("a name"), restored)].into_iter().collect();
+        assert!(is_wholly_cached(&run));
     }
 
     #[test]

@@ -411,12 +411,15 @@ fn replica_spec(
 }
 
 /// Converts an input that consists of files. Returns `None` for an image or a git requirement.
-fn wire_input(WorkerInput { resolved, include, hub }: WorkerInput) -> Option<wire::Input> {
+fn wire_input(input: WorkerInput) -> Option<wire::Input> {
+    let WorkerInput { resolved, include, hub, chosen_patterns, may_be_empty } = input;
     let mut message = wire::Input {
         name: resolved.name,
         at: resolved.workspace_path.unwrap_or_default(),
         folder: resolved.matrix_dir.unwrap_or_default(),
         include,
+        chosen_patterns,
+        may_be_empty,
         hub: hub.map(|HubSnapshot { folder, revision, commit }| wire::HubSnapshot {
             folder,
             revision,

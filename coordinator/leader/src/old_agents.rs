@@ -103,7 +103,10 @@ pub(crate) fn needs_agent_0_5(state: &State, task: &TaskKey) -> bool {
             let stage = found.and_then(|(run, task)| run.definition_of(task));
             stage.into_iter().flat_map(|stage| stage.definitions()).any(|it| {
                 !it.model_places.is_empty()
+                    || it.outputs.values().any(|output| output.replaces)
                     || it.uses_entrypoint
+                    || !it.chosen_by.files.is_empty()
+                    || it.preparation.iter().any(|it| !it.input.chosen_patterns.is_empty())
                     || it.deploy().is_some_and(|it| it.ready.path.is_empty())
             })
         }
@@ -116,7 +119,10 @@ pub(crate) fn needs_agent_0_5(state: &State, task: &TaskKey) -> bool {
 
 pub(crate) fn revision_needs_agent_0_5(spec: &RevisionSpec) -> bool {
     // With `ready.status`, such an agent would not accept 501.
-    !spec.model_places.is_empty() || spec.ready_path.is_empty() || spec.uses_entrypoint
+    !spec.model_places.is_empty()
+        || spec.ready_path.is_empty()
+        || spec.uses_entrypoint
+        || spec.inputs.iter().any(|input| !input.chosen_patterns.is_empty())
 }
 
 /// Returns whether a revision's Python environment is built from a file of its model.

@@ -109,7 +109,7 @@ fn resolve_params(
     {
         None => Ok(params),
         Some(name) => Err(format!(
-            "parameter `{name}` chose a version, an image or resources when the run was submitted; start a \
+            "parameter `{name}` chose a version, files, an image or resources when the run was submitted; start a \
              new run of the file with `-p {name}=VALUE`, from a checkout or with `--ref`"
         )),
     }

@@ -360,12 +360,7 @@ pub fn model_version<'a>(
         ModelAt::Version(number) => *number,
         ModelAt::Alias(alias) => {
             let not_found = || {
-                let remedy = match alias.as_str() {
-                    "latest" => {
-                        "; `latest` is only for datasets, so name a version by its number or an alias"
-                    }
-                    _ => "",
-                };
+                let remedy = reference.missing_alias_remedy();
                 failure(format!("alias `{reference}` not found{remedy}"))
             };
             model.aliases.get(alias).ok_or_else(not_found)?.version

@@ -230,10 +230,21 @@ pub(crate) fn describe_input(
     variables: &BTreeMap<String, String>,
     input: &ResolvedInput,
 ) -> WorkerInput {
+    let declared = match &stage.preparation {
+        Some(built_in) if input.name == runyard_pipeline::Preparation::FILES => {
+            Some(&built_in.input)
+        }
+        _ => stage.inputs.get(input.name.as_str()),
+    };
+    // The tree of a streamed input only lists its files, which were checked when they were pinned.
+    let chosen = declared.filter(|it| !it.chosen_patterns.is_empty() && !it.streamed);
+
     WorkerInput {
         resolved: input.clone(),
         include: include_patterns(stage, &input.name).to_vec(),
         hub: hub_snapshot(stage, variables, &input.name),
+        chosen_patterns: chosen.map(|it| it.chosen_patterns.clone()).unwrap_or_default(),
+        may_be_empty: chosen.is_some_and(|it| it.optional),
     }
 }
 

@@ -199,7 +199,21 @@ pub fn requests_run(comment: &str, head: &str, is_newer: bool) -> bool {
 /// schedule, which does not catch up on the past.
 pub fn schedule_name(schedule: &Schedule) -> String {
     let params = Digest::of(&encode(&schedule.params)).short();
-    format!("{} {} {params}", schedule.cron, schedule.tz)
+    let date = schedule.date.as_ref().map(|it| format!(" {}-{}", it.param, it.days_before));
+    format!("{} {} {params}{}", schedule.cron, schedule.tz, date.unwrap_or_default())
+}
+
+/// Returns a warning if firings between `handled_ms` and the one at `due_ms` were for other days,
+/// because only that one runs.
+pub fn missed_days_warning(schedule: &Schedule, handled_ms: u64, due_ms: u64) -> Option<String> {
+    let param = &schedule.date.as_ref()?.param;
+    let first = schedule.day_of(schedule.next_after(handled_ms)?)?;
+    let last = schedule.day_of(schedule.last_in(handled_ms, due_ms.checked_sub(1)?)?)?;
+    (first < schedule.day_of(due_ms)?).then(|| {
+        format!(
+            "the schedule missed earlier days; run them with `runyard run --days {param}={first}..{last}`"
+        )
+    })
 }
 
 /// What a schedule does now.

@@ -77,7 +77,7 @@ pub use blocked_trigger::{BlockKind, BlockedTrigger, TriggerSource};
 pub use ca::{CaBundle, StoredCa};
 pub use capture::{
     Capture, CaptureSkips, CapturedRows, CapturedVersion, LabelDelivery, PendingSegment,
-    SpoolCursor, WaitingLabels,
+    RowRemoval, SpoolCursor, WaitingLabels,
 };
 pub use checkpoint::{Checkpoint, CheckpointPart, CheckpointProgress, CheckpointRef};
 pub use ci::{CiState, RunHold, SecretReservation};
@@ -141,7 +141,7 @@ pub use rollout::{Alarm, FULL_WEIGHT, MissingEvidence, RevisionProgress};
 pub use run::{GitInfo, ResourceUsage, Run, StageProgress};
 pub use run_env::RunEnv;
 pub use run_labels::RunLabels;
-pub use run_origin::{CommitAncestry, RunOrigin};
+pub use run_origin::{CommitAncestry, RunDate, RunOrigin};
 pub use runyard_types::states::{
     GateVerdict, Liveness, ReplayOutcome, RevisionState, RunState, UpgradeState, VersionStatus,
 };

@@ -113,12 +113,17 @@ pub(crate) fn v7_feature(pipeline: &Pipeline) -> Option<&'static str> {
     if !pipeline.assumed_goals.is_empty() {
         return Some("a `margin` without a `goal`");
     }
+    if pipeline.date_param.is_some() {
+        return Some("a date parameter");
+    }
     pipeline.definitions().find_map(|stage| match stage {
+        _ if !stage.chosen_by.files.is_empty() => Some("a parameter in a path or in `include`"),
         _ if !stage.model_places.is_empty() => Some("`model-dir`"),
         _ if !stage.code_exclude.is_empty() => Some("`code-exclude`"),
         _ if stage.deploy().and_then(|it| it.capture.as_ref()?.label_reach()).is_some() => {
             Some("`labels.within`")
         }
+        _ if stage.outputs.values().any(|it| it.replaces) => Some("`replace`"),
         _ if stage.uses_entrypoint => Some("`entrypoint`"),
         _ if stage.deploy().is_some_and(|it| it.ready.path.is_empty()) => Some("`ready.status`"),
         Stage { kind: StageKind::Gate(gate), .. }

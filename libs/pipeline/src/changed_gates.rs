@@ -112,7 +112,7 @@ impl Pipeline {
             && self.test_data_params(new_evaluation) == base.test_data_params(old_evaluation)
     }
 
-    /// Returns the parameters under `test:`, and those that choose versions for `evaluation` and the
+    /// Returns the parameters under `test:`, and those that choose inputs for `evaluation` and the
     /// stages that make its data. A pull request's run cannot show their changes, because it gets the
     /// base branch's trigger.
     fn test_data_params<'a>(
@@ -127,7 +127,7 @@ impl Pipeline {
         producers.extend(self.lenders(&producers));
 
         let stages = self.stages.iter().filter(|stage| producers.contains(&stage.name));
-        let names = stages.chain([evaluation]).flat_map(|stage| &stage.chosen_by.versions);
+        let names = stages.chain([evaluation]).flat_map(|stage| stage.chosen_by.of_inputs());
         let names = names.chain(evaluation.test_params());
         names.map(|name| (name, self.declared_values(name))).collect()
     }

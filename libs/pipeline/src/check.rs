@@ -73,6 +73,7 @@ pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Optio
         name,
         params,
         stages,
+        date_param: draft.triggers.date_param().cloned(),
         triggers: draft.triggers,
         concurrency,
         notify: draft.notify,

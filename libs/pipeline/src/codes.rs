@@ -349,6 +349,10 @@ codes! {
          that difference. Give the evaluation `cache: false`, and run it on a quiet node.";
     PointsWithoutShare = "RY0532", "margin in points on a metric that is not a share",
         "`1pt` means 0.01. For a metric from 0 to 100, such as BLEU, one point is `margin: 1`.";
+    CachedOnSchedule = "RY0545", "scheduled runs take a first stage from the cache",
+        "A stage runs again only if its code, parameters or inputs change. Runyard cannot see a database or \
+         an API that the command reads, so each scheduled run would get the first run's data. Add `cache: \
+         false`, or let the schedule's `date` set a parameter that the stage uses.";
     FailureIgnored = "RY0601", "version 1 ignores a failed command",
         "Version 1 runs `run:` with `/bin/sh -c`, so only the last command of the script or of a pipe decides \
          the result. A stage whose training crashed can succeed and be cached. Version 2 uses `bash -eo \

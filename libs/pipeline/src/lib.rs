@@ -13,6 +13,7 @@ mod bundle;
 mod changed_gates;
 mod check;
 mod codes;
+mod day;
 mod diagnostic;
 mod env;
 mod evaluation_server;
@@ -35,6 +36,7 @@ mod preparation;
 mod read;
 mod release_params;
 mod schedule;
+mod schedule_warnings;
 mod schema;
 mod script;
 mod seeds;
@@ -53,6 +55,7 @@ mod yaml;
 
 pub use bundle::{main_file_text, resolve_import_path};
 pub use codes::{Code, codes, explain};
+pub use day::Day;
 pub use diagnostic::{Diagnostic, Label, Severity};
 pub use env::{
     command_line, command_with_args, deployment_variable, input_variable, matrix_variable,
@@ -77,7 +80,8 @@ pub use model::{
     RemoteSource, RemoteSourceError, ValueRange, VersionRefError,
 };
 pub use model::{
-    ChoosingParams, CommitImage, EvaluationServer, ModelPlace, Sibling, TestDefinition,
+    ChoosingParams, CommitImage, EvaluationServer, ModelPlace, ScheduleDate, Sibling,
+    TestDefinition,
 };
 pub use model::{DriftBaseline, DriftCheck, ReferenceSlot};
 pub use model::{

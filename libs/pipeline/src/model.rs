@@ -63,7 +63,7 @@ pub use stage::{
 pub use test_definition::TestDefinition;
 pub use triggers::{
     Checkout, Concurrency, Forks, IfRunning, Missed, PullRequestTrigger, PushTrigger, Schedule,
-    Start, TriggerConditions, Triggers,
+    ScheduleDate, Start, TriggerConditions, Triggers,
 };
 pub use tune::{
     CurveScore, EarlyStop, EarlyStopKind, RungUnit, RunsScore, StartWith, Tune, TuneMethod,

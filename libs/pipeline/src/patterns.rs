@@ -102,6 +102,12 @@ enum OnInvalid {
     Skip,
 }
 
+/// Returns a part of a pattern that matches only `text`.
+pub(crate) fn escape(text: &str) -> String {
+    let escaped = |c: char| "\\*?[]{},!".contains(c).then_some('\\').into_iter().chain([c]);
+    text.chars().flat_map(escaped).collect()
+}
+
 /// Checks the syntax that all dialects share, without building a matcher. The error does not repeat
 /// the pattern.
 pub(crate) fn check_glob_syntax(pattern: &str) -> Result<(), String> {

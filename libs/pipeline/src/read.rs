@@ -37,6 +37,7 @@ mod results;
 mod root;
 mod rows;
 mod scalar;
+mod schedule_date;
 mod secrets;
 mod seeds;
 mod server;

@@ -1,10 +1,11 @@
-//! The parameter values with which a release is trained.
+//! The parameter values with which a release is trained, and the stages that name them.
 
 use std::collections::BTreeMap;
 
 use runyard_types::Name;
 
-use crate::model::{Param, ParamValue, Triggers};
+use crate::env::param_variable;
+use crate::model::{Param, ParamValue, Stage, Triggers};
 use crate::params::parse_value;
 
 /// Returns the value that a release gives a parameter: that of the push trigger, without one that of
@@ -27,4 +28,13 @@ pub(crate) fn triggered_value(
         Some(text) => parse_value(name, param.kind, text).ok(),
         None => param.default.clone(),
     }
+}
+
+/// Returns whether the stage's definition passes the parameter to its command.
+pub(crate) fn names_param(stage: &Stage, name: &Name) -> bool {
+    let spellings = [param_variable(name), format!("params.{name}")];
+    let mut texts = stage.command().into_iter().chain(stage.env.values().map(String::as_str));
+    stage.args.is_some()
+        || stage.chosen_by.contains(name)
+        || texts.any(|text| spellings.iter().any(|it| text.contains(it)))
 }

@@ -12,6 +12,7 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 
+use crate::day::Day;
 use crate::model::Schedule;
 
 /// Maximum length of a cron expression, in bytes.
@@ -22,6 +23,13 @@ const NICKNAMES: &[&str] =
     &["@hourly", "@daily", "@midnight", "@weekly", "@monthly", "@yearly", "@annually"];
 
 impl Schedule {
+    /// Returns the value of the date parameter for the firing at `firing_ms`, if the schedule sets one.
+    pub fn day_of(&self, firing_ms: u64) -> Option<Day> {
+        let days_before = jiff::Span::new().try_days(self.date.as_ref()?.days_before).ok()?;
+        let firing = Timestamp::from_millisecond(i64::try_from(firing_ms).ok()?).ok()?;
+        time_zone(&self.tz)?.to_datetime(firing).date().checked_sub(days_before).ok().map(Day)
+    }
+
     /// Returns the first firing after `time_ms`, or `None` if there is none or the schedule is
     /// invalid.
     pub fn next_after(&self, time_ms: u64) -> Option<u64> {

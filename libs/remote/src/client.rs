@@ -411,7 +411,7 @@ fn files_matching<'a>(
     let files: Vec<_> = manifest.files.iter().filter(|file| filter.matches(&file.path)).collect();
     if files.is_empty() && !manifest.files.is_empty() {
         let cause = format!("`include` selects no file of {}", manifest.display_source());
-        return Err(RemoteError::new(RemoteErrorKind::NotFound, cause, "check the patterns"));
+        return Err(RemoteError::empty_selection(&cause, "check the patterns"));
     }
     Ok(files)
 }

@@ -34,12 +34,28 @@ pub struct RemoteError {
     remedy: String,
     /// How long a server with a rate limit has asked to wait.
     requested_wait: Option<Duration>,
+    is_empty_selection: bool,
 }
 
 impl RemoteError {
     pub(crate) fn new(kind: RemoteErrorKind, cause: impl AsRef<str>, remedy: &str) -> Self {
         let cause = cause.as_ref().replace(char::is_control, "\u{fffd}");
-        Self { kind, cause, remedy: remedy.to_owned(), requested_wait: None }
+        Self {
+            kind,
+            cause,
+            remedy: remedy.to_owned(),
+            requested_wait: None,
+            is_empty_selection: false,
+        }
+    }
+
+    pub(crate) fn empty_selection(cause: &str, remedy: &str) -> Self {
+        Self { is_empty_selection: true, ..Self::new(RemoteErrorKind::NotFound, cause, remedy) }
+    }
+
+    /// Returns whether the source could be listed, but has no selected file.
+    pub fn is_empty_selection(&self) -> bool {
+        self.is_empty_selection
     }
 
     pub(crate) fn rate_limited(name: &str, wait: Duration) -> Self {

@@ -59,7 +59,7 @@ impl RemoteManifest {
         if files.is_empty() {
             let cause = format!("{source} has no files, or `include` selects none of them");
             let remedy = "check the name and the patterns";
-            return Err(RemoteError::new(RemoteErrorKind::NotFound, cause, remedy));
+            return Err(RemoteError::empty_selection(&cause, remedy));
         }
 
         files.sort_unstable_by(|a, b| a.path.cmp(&b.path));

@@ -13,11 +13,12 @@ use runyard_pipeline::{IncludeFilter, ReferenceSlot};
 use runyard_proto::agent::{Input, OutputSpec, WorkerSpec};
 use runyard_runtime::workspace::Workspace;
 use runyard_transport::task::blocking;
-use runyard_types::ProjectName;
+use runyard_types::{Digest, ProjectName};
 
 use super::input_plan::{PlannedInput, destination_of};
 use super::large_inputs::TreePlacer;
 use super::{WorkerContext, WorkerHandle, hub_cache};
+use crate::chosen_files::{MountContent, mount_content, no_data, require_data};
 use crate::fault::WorkerFailure;
 use crate::mounts::{canonical_allowed_path, has_changed};
 use crate::stage_files::reject_symlink_in_path;
@@ -47,11 +48,46 @@ pub(super) async fn plan(
             Some(tree)
         } else {
             reject_output_in_mount(input, &spec.outputs)?;
-            None
+            check_chosen_mount(ctx, job, input).await?
         };
         planned.push(PlannedInput::new(input, tree)?);
     }
     Ok(planned)
+}
+
+/// Checks that a mount whose path a parameter chooses has data. Returns an empty tree to take the place
+/// of an optional mount that does not exist.
+async fn check_chosen_mount(
+    ctx: &WorkerContext,
+    job: &WorkerHandle,
+    input: &Input,
+) -> Result<Option<TreeListing>, WorkerFailure> {
+    if input.chosen_patterns.is_empty() {
+        return Ok(None);
+    }
+
+    let (name, path) = (input.name.clone(), PathBuf::from(&input.mount));
+    let (allowed, user) = (ctx.config.mounts.clone(), ctx.stage_user(job).cloned());
+    let inspect = move || {
+        let existing = path.ancestors().find(|it| it.exists()).unwrap_or(path.as_path());
+        check_mount(&name, existing, &allowed).map(|_| mount_content(&path))
+    };
+    let inspected = blocking(move || match &user {
+        Some(user) => user.with_fs_identity(inspect),
+        None => Ok(inspect()),
+    });
+    let content = inspected.await?.map_err(|error| WorkerFailure::system_error_from(&error))??;
+
+    let subject = format!("{}: `mount:{}`", label_of(input), input.mount);
+    match (content, input.may_be_empty) {
+        (MountContent::Present, _) | (MountContent::Empty, true) => Ok(None),
+        (MountContent::Missing, true) => {
+            let (dirs, files, links, nodes) = Default::default();
+            Ok(Some(TreeListing { root: Digest::of(&[]), dirs, files, links, nodes }))
+        }
+        (MountContent::Missing, false) => Err(no_data(&format!("{subject} does not exist"))),
+        (MountContent::Empty, false) => Err(no_data(&format!("{subject} has no data"))),
+    }
 }
 
 /// Downloads an input of a waiting task into the cache. Returns `false` if there is no space for it.
@@ -78,17 +114,21 @@ async fn list(downloader: &Downloader, input: &Input) -> Result<TreeListing, Wor
     included(listed.map_err(|error| fetch_failure(&label, &error))?, input)
 }
 
-/// Reduces an input's listing to the files that its `include` selects.
+/// Reduces an input's listing to the files that its `include` selects, and checks that there are any.
 fn included(mut tree: TreeListing, input: &Input) -> Result<TreeListing, WorkerFailure> {
-    if input.include.is_empty() {
+    let invalid =
+        |reason: &str| WorkerFailure::user_failure(format!("input `{}`: {reason}", input.name));
+    if !input.include.is_empty() {
+        let filter = IncludeFilter::new(&input.include).map_err(|reason| invalid(&reason))?;
+        tree.retain_files(|path| filter.matches(path));
+    }
+    if input.may_be_empty {
         return Ok(tree);
     }
 
-    let invalid =
-        |reason: &str| WorkerFailure::user_failure(format!("input `{}`: {reason}", input.name));
-    let filter = IncludeFilter::new(&input.include).map_err(|reason| invalid(&reason))?;
-    tree.retain_files(|path| filter.matches(path));
-    if tree.files.is_empty() {
+    let files = tree.files.iter().map(|file| (file.path.as_str(), file.size));
+    require_data(&label_of(input), &input.chosen_patterns, files)?;
+    if tree.files.is_empty() && !input.include.is_empty() {
         return Err(invalid("`include` selects none of its files; check the patterns"));
     }
     Ok(tree)

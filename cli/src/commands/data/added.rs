@@ -6,7 +6,7 @@ use runyard_errors::Result;
 use runyard_output::{bytes, count, escape_controls};
 use serde_json::{Value, json};
 
-use super::datasets::changes::{ChangeKind, VersionListing, changes};
+use super::datasets::changes::{ChangeKind, VersionListing, are_removals_moves, changes};
 
 /// A version that was added, or that already had the content.
 pub(crate) struct AddedVersion<'v> {
@@ -42,6 +42,7 @@ pub(crate) struct ChangeCounts {
     pub(crate) dropped: u64,
     /// Files of equal size whose checksums are of different kinds.
     uncompared: u64,
+    /// `None` if the dropped files have only moved.
     pub(crate) first_dropped: Option<String>,
 }
 
@@ -58,7 +59,8 @@ impl ChangeCounts {
         let new = VersionListing::fetch(client, new.root, new.in_place_location).await?;
 
         let mut counts = Self { previous: Some(previous.number), ..Self::default() };
-        for change in changes(&old, &new) {
+        let changes = changes(&old, &new);
+        for change in &changes {
             match change.kind {
                 ChangeKind::Added => counts.added += 1,
                 ChangeKind::Modified => counts.changed += 1,
@@ -68,6 +70,9 @@ impl ChangeCounts {
                     counts.first_dropped.get_or_insert_with(|| change.path.to_owned());
                 }
             }
+        }
+        if are_removals_moves(&changes) {
+            counts.first_dropped = None;
         }
         Ok(counts)
     }

@@ -4,6 +4,7 @@
 mod adhoc;
 pub(crate) mod adhoc_history;
 mod attach;
+mod days;
 pub(crate) mod failure_logs;
 mod file_warnings;
 mod git;
@@ -17,6 +18,7 @@ mod submission;
 mod unused_gpus;
 mod without_checkout;
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use runyard_client::{Client, CommandContext, RunTarget, is_finished};
@@ -55,6 +57,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     without_checkout: without_checkout::WithoutCheckoutArgs,
     #[command(flatten)]
+    range: days::DayRangeArgs,
+    #[command(flatten)]
     labels: super::label::LabelArgs,
     /// Submit the run and return immediately
     #[arg(short, long, conflicts_with_all = ["wait", "exit_status", "timeout"])]
@@ -92,12 +96,23 @@ fn parse_idempotency_key(text: &str) -> Result<Ulid, String> {
 /// Runs `runyard run`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     Box::pin(offer_workstation(env)).await?;
+    if let Some(range) = &args.range.days {
+        return Box::pin(days::run(&args, range, env)).await;
+    }
     let is_local = !args.without_checkout.is_set();
     let file = is_local.then(|| args.source.load_pipeline(env)).transpose()?;
     let client = env.client().await?;
     unused_gpus::warn(&client, env, &args.source).await;
     let progress = Progress::new(&env.printer);
-    let submitting = submit(&client, env, &progress, file.as_ref(), &args);
+    let submitting = submit(
+        &client,
+        env,
+        &progress,
+        file.as_ref(),
+        &args,
+        &args.source,
+        /* first_day */ None,
+    );
     let submitted = tokio::select! {
         submitted = submitting => submitted?,
         // Cancel-safe: uploaded data is kept for the next try, and a submission is a single
@@ -148,12 +163,15 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     finish(&client, env, &progress, &args, finished_run).await
 }
 
+/// `first_day` keeps the first request of a range of days, whose code the others take.
 async fn submit(
     client: &Client,
     env: &CommandContext,
     progress: &Progress,
     file: Option<&PipelineFile>,
     args: &Args,
+    source: &RunSourceArgs,
+    first_day: Option<&OnceLock<v1::SubmitRequest>>,
 ) -> Result<v1::SubmitResponse> {
     Box::pin(args.labels.check(client)).await?;
 
@@ -161,12 +179,17 @@ async fn submit(
     let (key, submitted) = loop {
         let Some(file) = file else {
             let key = args.idempotency_key.unwrap_or_else(Ulid::generate).to_string();
-            let started = Box::pin(args.without_checkout.start(client, &args.source, &key)).await;
+            let started = Box::pin(args.without_checkout.start(client, source, &key)).await;
             break (key, started);
         };
 
         uploads += 1;
-        let mut request = prepare_submission(client, env, progress, file, &args.source).await?;
+        let mut request = prepare_submission(client, env, progress, file, source).await?;
+        if let Some(first_day) = first_day {
+            let first = first_day.get_or_init(|| request.clone()).clone();
+            let v1::SubmitRequest { params, files, idempotency_key, .. } = request;
+            request = v1::SubmitRequest { params, files, idempotency_key, ..first };
+        }
         if let Some(key) = &args.idempotency_key {
             request.idempotency_key = key.to_string();
         }
@@ -179,7 +202,7 @@ async fn submit(
     };
 
     let response = submitted.map_err(|error| match error.kind {
-        CliErrorKind::Unreachable => error.help(format!(
+        CliErrorKind::Unreachable if args.range.days.is_none() => error.help(format!(
             "the run may still have been submitted; retry with `--idempotency-key {key}` to avoid a duplicate"
         )),
         _ => error,

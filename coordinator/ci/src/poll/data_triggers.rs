@@ -100,6 +100,7 @@ impl Poll<'_> {
             status_name,
             file,
             params: &BTreeMap::new(),
+            warning: None,
         };
         let Some(reason) = self.fire(&request).await? else { return Ok(()) };
         // Once the firing is refused, no later poll would report it.

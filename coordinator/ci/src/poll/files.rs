@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use runyard_pipeline::{Parsed, Pipeline, PipelineText, Severity, parse, resolve_import_path};
+use runyard_pipeline::{
+    Diagnostic, Parsed, Pipeline, PipelineText, Severity, parse, parse_with_params,
+    resolve_import_path,
+};
 use runyard_state::PollUpdate;
 use runyard_support::truncate_with_ellipsis;
 use runyard_transport::task::blocking;
@@ -33,6 +36,26 @@ pub(super) struct ValidFile {
     pub(super) parsed: Parsed,
 }
 
+impl ValidFile {
+    /// Returns the file with the paths that `params` choose, or else what is wrong with them. Blocks.
+    pub(super) fn with_params(
+        self: Arc<Self>,
+        path: &str,
+        params: &BTreeMap<String, String>,
+    ) -> Result<Arc<Self>, String> {
+        let pipeline = &self.parsed.pipeline;
+        if pipeline.stages.iter().all(|stage| stage.chosen_by.files.is_empty()) {
+            return Ok(self);
+        }
+
+        let mut parsed = parse_with_params(path, &self.text, params)
+            .map_err(|diagnostics| render_errors(&diagnostics, &self.text))?;
+        // A pull request has the list of its base.
+        parsed.pipeline.ignored_warnings.clone_from(&pipeline.ignored_warnings);
+        Ok(Arc::new(Self { text: self.text.clone(), parsed }))
+    }
+}
+
 /// The repository's pipeline files at one commit, by path.
 pub(super) type PipelineFiles = BTreeMap<String, PipelineFile>;
 
@@ -59,15 +82,15 @@ impl PipelineFile {
     fn parse(path: &str, text: String) -> Self {
         match parse(path, &text) {
             Ok(parsed) => Self::Valid(Arc::new(ValidFile { text, parsed })),
-            Err(diagnostics) => {
-                let errors =
-                    diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error);
-                let errors: Vec<String> =
-                    errors.take(10).map(|diagnostic| diagnostic.render(&text)).collect();
-                Self::Invalid(truncate_with_ellipsis(&errors.join("\n"), DIAGNOSTICS_BYTES_MAX))
-            }
+            Err(diagnostics) => Self::Invalid(render_errors(&diagnostics, &text)),
         }
     }
+}
+
+fn render_errors(diagnostics: &[Diagnostic], text: &str) -> String {
+    let errors = diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error);
+    let errors: Vec<String> = errors.take(10).map(|diagnostic| diagnostic.render(text)).collect();
+    truncate_with_ellipsis(&errors.join("\n"), DIAGNOSTICS_BYTES_MAX)
 }
 
 /// Returns the files that the pipeline file `path` imports at either of two commits.

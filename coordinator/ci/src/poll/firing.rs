@@ -26,6 +26,8 @@ pub(super) struct FiringRequest<'a> {
     pub(super) status_name: &'a str,
     pub(super) file: &'a PipelineFile,
     pub(super) params: &'a BTreeMap<String, String>,
+    /// A warning for the run.
+    pub(super) warning: Option<String>,
 }
 
 impl Poll<'_> {
@@ -91,7 +93,7 @@ impl Poll<'_> {
             event: firing.event.clone(),
             status_name: firing.status_name.to_owned(),
             withheld_secrets: BTreeSet::new(),
-            warnings: warning.into_iter().collect(),
+            warnings: warning.into_iter().chain(firing.warning.clone()).collect(),
         };
         let branch = self.repository.default_branch.clone().unwrap_or_default();
         let params = firing.params;

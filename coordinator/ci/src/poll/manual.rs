@@ -42,6 +42,8 @@ pub struct RefPreview {
 #[derive(Debug)]
 pub struct RefRunOptions {
     pub params: BTreeMap<String, String>,
+    /// For one of a range of days, the parameter that holds the date. Otherwise empty.
+    pub date_param: String,
     pub no_cache: bool,
     pub priority: i32,
     pub idempotency: IdempotencyKey,
@@ -88,6 +90,8 @@ pub async fn start_at_ref(
         priority: options.priority,
         ..prepared.map_err(|failure| poll.failure_status(failure))?
     });
+    let SubmitRun { pipeline, params, .. } = &mut *submission;
+    pipeline.resolve_date_param(&options.date_param, params).map_err(Status::invalid_argument)?;
     submission.policy.groups = concurrency_groups(&submission).map_err(Status::invalid_argument)?;
     ctx.host.check_earlier_sweeps(&submission).await?;
 

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_leader::triggers::{Firing, latest_firing, schedule_name};
+use runyard_leader::triggers::{Firing, latest_firing, missed_days_warning, schedule_name};
 use runyard_pipeline::Schedule;
 use runyard_state::PollUpdate;
 use runyard_state::entity::{TriggerEvent, TriggerSource};
@@ -43,7 +43,10 @@ impl Poll<'_> {
                 let key = (path.clone(), schedule_name(schedule));
                 let mut handled_until = recorded.get(&key).copied().unwrap_or(TimestampMs(now_ms));
                 if let Some(firing) = latest_firing(schedule, handled_until.0, now_ms) {
-                    match self.fire_schedule(&path, &status_name, file, schedule, firing).await {
+                    match self
+                        .fire_schedule(&path, &status_name, file, schedule, firing, handled_until)
+                        .await
+                    {
                         Ok(()) => handled_until = TimestampMs(now_ms),
                         Err(problem) => self.keep_problem(Err(problem)),
                     }
@@ -86,6 +89,7 @@ impl Poll<'_> {
         file: &PipelineFile,
         schedule: &Schedule,
         firing: Firing,
+        handled_until: TimestampMs,
     ) -> Result<(), Problem> {
         let (Firing::Due(at_ms) | Firing::Missed(at_ms)) = firing;
         let fired_at = TimestampMs(at_ms);
@@ -97,6 +101,9 @@ impl Poll<'_> {
             return self.record_no_run(&git_ref, CommitName::unfetched(&head), path, &reason).await;
         }
 
+        let mut params = schedule.params.clone();
+        let date = schedule.date.as_ref().zip(schedule.day_of(at_ms));
+        params.extend(date.map(|(date, day)| (date.param.to_string(), day.to_string())));
         let request = FiringRequest {
             source: TriggerSource::Schedule { file: path.to_owned() },
             event: TriggerEvent::Schedule { schedule: schedule_name(schedule), firing: fired_at },
@@ -104,7 +111,8 @@ impl Poll<'_> {
             path,
             status_name,
             file,
-            params: &schedule.params,
+            params: &params,
+            warning: missed_days_warning(schedule, handled_until.0, at_ms),
         };
         self.fire(&request).await.map(drop)
     }

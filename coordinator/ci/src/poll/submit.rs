@@ -157,10 +157,14 @@ impl Poll<'_> {
         storage_quota::check_storage_quota(&self.ctx.replicated, &self.ctx.store, &project)
             .map_err(|status| Problem::transient(status.message()))?;
 
+        let (file, path, params) =
+            (Arc::clone(request.file), trigger.file.clone(), request.params.clone());
+        let file = blocking(move || file.with_params(&path, &params)).await;
+        let file = file.map_err(Problem::transient)?.map_err(Failure::invalid)?;
+
         let _permit = self.transfer_permits.acquire().await;
         let commits = (commit.id.as_str(), request.trusted_commit);
-        let checkout =
-            snapshot::check_out(&self.mirror, commits, &trigger.file, request.file).await?;
+        let checkout = snapshot::check_out(&self.mirror, commits, &trigger.file, &file).await?;
         let git = v1::Git {
             commit: trigger.commit.clone(),
             branch: request.branch.clone(),
@@ -184,7 +188,6 @@ impl Poll<'_> {
         };
         let ctx = self.ctx.clone();
         let path = trigger.file.clone();
-        let file = Arc::clone(request.file);
         let params = request.params.clone();
         let pinned_inputs = trigger.event.firing().map_or_else(BTreeMap::new, |firing| {
             self.ctx.replicated.local_view().state.pins_of_firing(&project, firing)

@@ -47,6 +47,10 @@ impl SourceReader<'_> {
                     inputs.filter(|it| matches!(it, Source::Dataset(_) | Source::Model(_)));
                 values.extend(versioned.filter_map(input_source));
             }
+            if !stage.chosen_by.files.is_disjoint(&overridden) {
+                let chosen = stage.inputs.values().filter(|it| !it.chosen_patterns.is_empty());
+                values.extend(chosen.filter_map(|it| input_source(&it.source)));
+            }
 
             // A value can name a file, such as a configuration, in place of the default's.
             let files_of = |run: &Run| {

@@ -238,7 +238,7 @@ impl SourceReader<'_> {
             }
             for (name, value) in stage_spec::visible_params(run, stage) {
                 // The version that it chooses is the source. Its number alone must not lift a rollback.
-                if !run.pipeline.stages.iter().any(|it| it.chosen_by.versions.contains(&name)) {
+                if !run.pipeline.stages.iter().any(|it| it.chosen_by.of_inputs().contains(&name)) {
                     sources.add(Declared, parameter_source(&name), &value);
                 }
             }
@@ -314,7 +314,7 @@ impl SourceReader<'_> {
         for (name, value) in stage_spec::visible_params(run, stage) {
             let is_named = stage_spec::mentions_param(&server, &name)
                 || files.variables.contains(&param_variable(&name));
-            if is_named && !stage.chosen_by.versions.contains(&name) {
+            if is_named && !stage.chosen_by.of_inputs().contains(&name) {
                 sources.add(Declared, parameter_source(&name), &value);
             }
         }

@@ -123,6 +123,7 @@ fn outage_leads_to_one_run_or_none() {
         tz: "UTC".into(),
         missed,
         params: Default::default(),
+        date: None,
     };
     let (handled, last) = (490_000 * HOUR_MS, 490_030 * HOUR_MS);
     assert_eq!(latest_firing(&hourly(Missed::Once), handled, handled + HOUR_MS - 1), None);
@@ -133,4 +134,20 @@ fn outage_leads_to_one_run_or_none() {
     let skipping = hourly(Missed::Skip);
     assert_eq!(latest_firing(&skipping, handled, last + HOUR_MS / 2), Some(Firing::Missed(last)));
     assert_eq!(latest_firing(&skipping, handled, last + 20_000), Some(Firing::Due(last)));
+}
+
+#[test]
+fn late_firing_keeps_its_date_and_names_the_missed_days() {
+    let file = "version: 3\nname: t\nparams: { day: x }\nstages: { a: { run: x } }\n\
+                triggers: { schedule: { cron: '0 23 * * *', date: { param: day } } }\n";
+    let schedule =
+        runyard_pipeline::parse("f", file).expect("parses").pipeline.triggers.schedule.remove(0);
+    let due_ms = 71 * HOUR_MS;
+
+    assert_eq!(latest_firing(&schedule, 0, 80 * HOUR_MS), Some(Firing::Due(due_ms)));
+    assert_eq!(schedule.day_of(due_ms), "1970-01-03".parse().ok());
+    let warning = missed_days_warning(&schedule, 0, due_ms).expect("two days were missed");
+    assert!(warning.contains("--days day=1970-01-01..1970-01-02"), "{warning}");
+    assert_eq!(missed_days_warning(&schedule, 48 * HOUR_MS, due_ms), None);
+    assert_ne!(schedule_name(&schedule), schedule_name(&Schedule { date: None, ..schedule }));
 }

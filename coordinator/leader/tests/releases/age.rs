@@ -25,6 +25,50 @@ pub(crate) fn with_two_dataset_versions() -> Cluster {
     cluster
 }
 
+/// Runs a commit for a day of March.
+fn run_day(cluster: &mut Cluster, commit: usize, day: u32) -> &mut Cluster {
+    cluster.run_commit(commit, |run| {
+        run.pipeline.date_param = Some(name("day"));
+        run.params.insert("day".into(), format!("2026-03-{day:02}"));
+    })
+}
+
+/// Returns a cluster in which `m-2` has released version 2 for 10 March.
+fn with_dated_champion() -> Cluster {
+    let mut cluster = with_two_dataset_versions();
+    run_day(&mut cluster, 0, 10).has_live(2);
+    cluster
+}
+
+#[test]
+fn earlier_date_waits_for_one_approval_even_with_a_newer_commit() {
+    for commit in [0, 1] {
+        let mut cluster = with_dated_champion();
+        cluster.repository.commits.push(cluster.repository.working_tree.clone());
+
+        run_day(&mut cluster, commit, 9).says("m-3/gate", "later date 2026-03-10").has_live(2);
+        cluster.approve("m-3/gate").has_live(3);
+    }
+}
+
+#[test]
+fn same_or_later_date_needs_no_approval_and_supersedes_a_backfill() {
+    let mut cluster = with_dated_champion();
+    run_day(&mut cluster, 0, 10).has_live(3);
+    run_day(&mut cluster, 0, 9).has_live(3);
+
+    run_day(&mut cluster, 0, 11).has_live(4).says("m-4/gate", "superseded");
+}
+
+#[test]
+fn date_decides_before_submission() {
+    let mut cluster = with_dated_champion();
+    run_day(cluster.stall("m-3/train"), 0, 12);
+    run_day(&mut cluster, 0, 11).has_live(3);
+
+    cluster.resume("m-3/train").has_live(4);
+}
+
 #[test]
 fn commit_decides_before_data() {
     with_two_dataset_versions().edit_pipeline("rows@2", "rows@1").push().has_live(2);

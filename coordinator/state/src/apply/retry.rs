@@ -82,6 +82,16 @@ impl State {
         self.add_skipped_preparations(&run, &mut keys);
 
         if keys.is_empty() {
+            let is_failed_trial = |task: &Task| {
+                task.trial().is_some() && matches!(task.state, TaskState::Failed | TaskState::Error)
+            };
+            if self.version_keeps_guarantees() && self.tasks_of(&run).any(|it| is_failed_trial(it))
+            {
+                return Err(CommandError::precondition(format!(
+                    "run {name} has nothing to retry: its sweep succeeded although trials failed; \
+                     `runyard run` repeats those, and takes the others from the cache"
+                )));
+            }
             return Err(CommandError::precondition(format!(
                 "run {name} has nothing to retry: all its tasks succeeded"
             )));

@@ -18,6 +18,7 @@ impl State {
     pub(super) fn awaits_capture(&self, project: &ProjectName, input: &Input) -> bool {
         let Source::Dataset(reference) = &input.source else { return false };
         input.optional
+            && input.rows.is_some()
             && reference.at == DatasetAt::Latest
             && self.dataset(project, &reference.name).and_then(|it| it.latest()).is_none()
     }

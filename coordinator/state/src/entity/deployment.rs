@@ -313,6 +313,12 @@ pub struct WorkerInput {
     pub include: Vec<String>,
     /// Set if the files also appear in the Hugging Face cache.
     pub hub: Option<HubSnapshot>,
+    /// Patterns for the files that parameters choose, of which one must have data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub chosen_patterns: Vec<String>,
+    /// Whether the worker also starts without such a file.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_be_empty: bool,
 }
 
 /// A commit of a Hugging Face repository.

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_pipeline::expr::{Env as _, Expr};
-use runyard_pipeline::{DatasetAt, Deploy, ModelAt, ModelRef, Source, Stage, StageKind};
+use runyard_pipeline::{DatasetAt, Day, Deploy, ModelAt, ModelRef, Source, Stage, StageKind};
 
-use super::{RequiredApproval, Run, RunEnv, RunOrigin, StageProgress, TaskState};
+use super::{RequiredApproval, Run, RunDate, RunEnv, RunOrigin, StageProgress, TaskState};
 
 /// Returns the alias that `stage` promotes to, if it is such a gate.
 pub fn promoted_alias(stage: &Stage) -> Option<ModelRef> {
@@ -112,6 +112,19 @@ impl Run {
             commit: self.git.commit.clone(),
             ancestry: self.git.ancestry.clone(),
             datasets,
+            date: self.date(),
         }
+    }
+
+    fn date(&self) -> Option<RunDate> {
+        let param = self.pipeline.date_param.clone()?;
+        let value = self.params.get(param.as_str())?;
+        // A hotfix ships an earlier run's model, about which the default says nothing.
+        let takes_model =
+            self.policy.reuses.is_some() || !self.policy.omitted_promotions.is_empty();
+        if takes_model && self.pipeline.is_default_value(param.as_str(), value) {
+            return None;
+        }
+        Some(RunDate { param, day: value.parse::<Day>().ok()?.to_string() })
     }
 }

@@ -1,8 +1,8 @@
-//! The commit, data and submission of a run, which decide whether it is older than another.
+//! The commit, date, data and submission of a run, which decide whether it is older than another.
 
 use std::collections::BTreeMap;
 
-use runyard_types::{DatasetName, RunName};
+use runyard_types::{DatasetName, Name, RunName};
 use serde::{Deserialize, Serialize};
 
 /// The nearest ancestors of a commit.
@@ -56,6 +56,17 @@ pub struct RunOrigin {
     pub ancestry: CommitAncestry,
     /// The newest version of each dataset that the run read by number or as `latest`.
     pub datasets: BTreeMap<DatasetName, u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub date: Option<RunDate>,
+}
+
+/// The day that a run works on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunDate {
+    /// The parameter that holds it.
+    pub param: Name,
+    /// `YYYY-MM-DD`.
+    pub day: String,
 }
 
 impl RunOrigin {

@@ -3,14 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use runyard_types::{Name, StageName};
+use runyard_types::StageName;
 
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
-use crate::env::param_variable;
-use crate::model::{Gate, Stage, StageKind};
+use crate::model::{Gate, StageKind};
 use crate::read::{PipelineDraft, ReadContext, StagePart};
-use crate::release_params::{release_value, triggered_value};
+use crate::release_params::{names_param, release_value, triggered_value};
 
 pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     let Some(trigger) = &draft.triggers.pull_request else { return };
@@ -72,12 +71,4 @@ fn training_stages<'a>(draft: &'a PipelineDraft, gate: &'a Gate) -> BTreeSet<&'a
         }
     }
     found
-}
-
-fn names_param(stage: &Stage, name: &Name) -> bool {
-    let spellings = [param_variable(name), format!("params.{name}")];
-    let mut texts = stage.command().into_iter().chain(stage.env.values().map(String::as_str));
-    stage.args.is_some()
-        || stage.chosen_by.contains(name)
-        || texts.any(|text| spellings.iter().any(|it| text.contains(it)))
 }

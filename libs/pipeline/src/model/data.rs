@@ -35,6 +35,18 @@ pub struct ModelRef {
     pub at: ModelAt,
 }
 
+impl ModelRef {
+    /// Returns what to append to the message that this alias does not exist. Empty unless it is `latest`.
+    pub fn missing_alias_remedy(&self) -> &'static str {
+        match &self.at {
+            ModelAt::Alias(alias) if alias.as_str() == "latest" => {
+                "; `latest` is only for datasets, so name a version by its number or an alias"
+            }
+            ModelAt::Alias(_) | ModelAt::Version(_) => "",
+        }
+    }
+}
+
 impl fmt::Display for ModelRef {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}@{}", self.name, self.at)
@@ -125,13 +137,17 @@ pub struct Input {
     /// The labelled rows to take from a captured dataset, instead of its files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rows: Option<RowSelector>,
-    /// Whether the input is an empty folder, and no error, while `rows` finds nothing.
+    /// Whether the input is an empty folder, and no error, while `rows` or a parameter finds nothing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub optional: bool,
     /// Whether the input has `fetch: false`: the stage gets a list of the pinned objects, and reads
     /// them itself.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub streamed: bool,
+    /// Patterns for the files that parameters choose: those of `include` that have a parameter, or else
+    /// `*`. Empty if no parameter chooses files. Unless the input is optional, one such file must have data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub chosen_patterns: Vec<String>,
 }
 
 impl Input {
@@ -149,6 +165,7 @@ impl Input {
             rows: None,
             optional: false,
             streamed: false,
+            chosen_patterns: Vec::new(),
         }
     }
 
@@ -205,4 +222,7 @@ pub struct Output {
     /// The deployment to whose captured dataset the output's rows are added.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub predictions: Option<DeploymentName>,
+    /// Whether those rows replace earlier ones with their key and time.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replaces: bool,
 }

@@ -82,7 +82,7 @@ pub struct Param {
     pub help: Option<String>,
 }
 
-/// The parameters that choose a stage's input versions, resources and image.
+/// The parameters that choose a stage's input versions and files, resources and image.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChoosingParams {
     /// Those that choose the version of a dataset or model.
@@ -92,6 +92,9 @@ pub struct ChoosingParams {
     pub resources: BTreeSet<Name>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub image: BTreeSet<Name>,
+    /// Those in an input's path or `include`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub files: BTreeSet<Name>,
 }
 
 impl ChoosingParams {
@@ -104,6 +107,11 @@ impl ChoosingParams {
     }
 
     pub fn names(&self) -> impl Iterator<Item = &Name> {
-        self.versions.union(&self.resources).chain(&self.image)
+        self.versions.union(&self.resources).chain(&self.image).chain(&self.files)
+    }
+
+    /// Returns the parameters that choose an input's version or files.
+    pub fn of_inputs(&self) -> BTreeSet<&Name> {
+        self.versions.union(&self.files).collect()
     }
 }

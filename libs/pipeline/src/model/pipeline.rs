@@ -35,6 +35,9 @@ pub struct Pipeline {
     /// no part of a gate, so writing the same `goal` out changes no check.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub assumed_goals: Vec<(StageName, Name)>,
+    /// The parameter that holds a run's date, because a schedule or a range of days sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub date_param: Option<Name>,
 }
 
 impl Pipeline {
@@ -67,7 +70,7 @@ impl Pipeline {
         warnings.iter().filter(is_shown).map(ToString::to_string).collect()
     }
 
-    /// Returns the parameters that chose a version or resources. Other values for them need the
+    /// Returns the parameters that chose a version, files or resources. Other values for them need the
     /// file to be parsed again.
     pub fn choosing_params(&self) -> BTreeSet<&Name> {
         self.stages.iter().flat_map(|stage| stage.chosen_by.names()).collect()

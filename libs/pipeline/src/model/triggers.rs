@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_types::{DatasetName, DurationMs};
+use runyard_types::{DatasetName, DurationMs, Name};
 use serde::{Deserialize, Serialize};
 
 use crate::model::ModelRef;
@@ -30,6 +30,11 @@ impl Triggers {
         let push = self.push.iter().map(|trigger| &trigger.params);
         let pull_request = self.pull_request.iter().map(|trigger| &trigger.params);
         push.chain(pull_request).chain(self.schedule.iter().map(|schedule| &schedule.params))
+    }
+
+    /// Returns the parameter that the schedules set to a date.
+    pub(crate) fn date_param(&self) -> Option<&Name> {
+        self.schedule.iter().find_map(|schedule| Some(&schedule.date.as_ref()?.param))
     }
 
     /// Returns whether no event starts a run.
@@ -136,6 +141,16 @@ pub struct Schedule {
     pub tz: String,
     pub missed: Missed,
     pub params: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub date: Option<ScheduleDate>,
+}
+
+/// The parameter that a schedule sets to the date of each firing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScheduleDate {
+    pub param: Name,
+    /// The calendar days to subtract.
+    pub days_before: u32,
 }
 
 /// What happens to the firings of a schedule that were missed during an outage.

@@ -13,10 +13,10 @@ use crate::model::{
 };
 use crate::read::connection::read_connection;
 use crate::read::context::{MapFields, MapShape, ReadContext};
-use crate::read::data_checks::{read_checks, read_file_patterns};
+use crate::read::data_checks::{read_checks, read_include};
 use crate::read::draft::{LinkKind, StageDraft, StageLink, StagePart};
 use crate::read::output_exclude::read_exclude;
-use crate::read::param_choices::choose_version;
+use crate::read::param_choices::choose_source;
 use crate::read::rows::read_rows;
 use crate::read::scalar::{host_path, relative_path};
 use crate::read::top_trials::{is_top_trials, read_top_trials};
@@ -44,11 +44,18 @@ pub(crate) fn read_inputs(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft
             }
 
             draft.spans.insert(StagePart::Input(name.clone()), entry.key_span.clone());
-            if let Some(input) = read_input(cx, &entry.node, &mut draft.links) {
+            if let Some(mut input) = read_input(cx, &entry.node, &mut draft.links) {
+                if input.chosen_patterns.is_empty() && !cx.choices.file_params.is_empty() {
+                    input.chosen_patterns.push("*".to_owned());
+                }
                 if key == "evaluates" {
                     draft.stage.evaluates.insert(name.clone());
                 }
                 draft.stage.inputs.insert(name.clone(), input);
+            }
+            for param in std::mem::take(&mut cx.choices.file_params) {
+                draft.stage.chosen_by.files.insert(param.clone());
+                draft.chosen_inputs.push((name.clone(), param));
             }
             for param in std::mem::take(&mut cx.choices.version_params) {
                 draft.stage.chosen_by.versions.insert(param.clone());
@@ -72,7 +79,8 @@ fn read_input(
     let fields = cx.fields(node, &INPUT)?;
     let hashes_mount_contents = fields.get("digest").and_then(|node| cx.boolean(node, "`digest`"));
     let workspace_path = fields.get("at").and_then(|node| cx.workspace_path(node, "`at`"));
-    let include = fields.get("include").map(|node| read_file_patterns(cx, node, "`include`"));
+    let (include, chosen_patterns) =
+        fields.get("include").map(|node| read_include(cx, node)).unwrap_or_default();
     let checks = fields.get("checks").map(|node| read_checks(cx, node));
     let sha256 = fields.get("sha256").and_then(|node| cx.non_blank(node, "`sha256`"));
     let source_node = fields.require(cx, "from")?;
@@ -100,17 +108,35 @@ fn read_input(
         }
     }
 
-    let (rows, optional) = read_rows(cx, fields, &source);
     Some(Input {
-        rows,
-        optional,
+        rows: read_rows(cx, fields, &source),
+        optional: read_optional(cx, fields, &source),
         streamed: read_streamed(cx, fields, &source),
         connection: read_connection(cx, fields, &source),
         source,
         at: workspace_path,
-        include: include.unwrap_or_default(),
+        include,
+        chosen_patterns,
         checks: checks.unwrap_or_default(),
     })
+}
+
+/// Parses `optional:`. The input's source and `include` must already be read.
+fn read_optional(cx: &mut ReadContext<'_>, fields: MapFields<'_>, source: &Source) -> bool {
+    let Some(entry) = fields.entry("optional") else { return false };
+    if fields.entry("rows").is_none() && cx.choices.file_params.is_empty() {
+        let message = "`optional` requires `rows`, or a parameter in the path or in `include`";
+        cx.error(Code::KeyOutOfPlace, &entry.key_span, message);
+        cx.help("remove `optional`");
+        return false;
+    }
+
+    let is_optional = cx.boolean(&entry.node, "`optional`") == Some(true);
+    if is_optional && matches!(source, Source::Remote(RemoteSource::HuggingFace { .. })) {
+        cx.error(Code::KeyOutOfPlace, &entry.key_span, "`optional` is not allowed with `hf://`");
+        cx.help("remove `optional`");
+    }
+    is_optional
 }
 
 /// Parses `fetch:`, and returns whether it is false.
@@ -127,7 +153,7 @@ fn read_streamed(cx: &mut ReadContext<'_>, fields: MapFields<'_>, source: &Sourc
     }
 
     let is_streamed = cx.boolean(&entry.node, "`fetch`") == Some(false);
-    for key in ["checks", "rows"] {
+    for key in ["checks", "rows", "optional"] {
         if is_streamed && let Some(entry) = fields.entry(key) {
             let message =
                 format!("`{key}` needs a copy of the data, but the input has `fetch: false`");
@@ -155,7 +181,7 @@ fn read_source(
         return parse_source(cx, node, text, hashes_mount_contents, sha256, links);
     }
 
-    let text = choose_version(cx, &node.span, text)?;
+    let text = choose_source(cx, &node.span, text)?;
     let source = parse_source(cx, node, &text, hashes_mount_contents, sha256, links)?;
     cx.choices.sources.push((source.to_string(), node.span.clone()));
     Some(source)
@@ -329,6 +355,7 @@ fn read_output(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option
             register: None,
             logged_model: None,
             predictions: None,
+            replaces: false,
         });
     }
 
@@ -361,8 +388,13 @@ fn read_output(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option
     };
     let predictions =
         fields.get("predictions").and_then(|it| cx.name(it, "`predictions`", DeploymentName::new));
+    let replaces = fields.get("replace").and_then(|it| cx.boolean(it, "`replace`")) == Some(true);
+    if let (Some(entry), None) = (fields.entry("replace"), fields.get("predictions")) {
+        cx.error(Code::KeyOutOfPlace, &entry.key_span, "`replace` needs `predictions`");
+        cx.help("name the deployment whose rows the output replaces, or remove `replace`");
+    }
     let from = from.unwrap_or_default();
-    Some(Output { path, kind, from, exclude, register, logged_model, predictions })
+    Some(Output { path, kind, from, exclude, register, logged_model, predictions, replaces })
 }
 
 /// Parses the `logged-model:` of an output with `fields`. In MLflow 2, a model's name is a path.

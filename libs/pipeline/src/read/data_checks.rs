@@ -10,6 +10,7 @@ use crate::diagnostic::excerpt;
 use crate::include::IncludeFilter;
 use crate::model::{CheckLimit, ColumnType, DataCheck, ValueRange};
 use crate::read::context::{MapShape, ReadContext};
+use crate::read::param_choices::choose_pattern;
 use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
@@ -32,14 +33,43 @@ pub(super) fn read_file_patterns(
         let Some(text) = cx.non_blank(item, &format!("a pattern in {subject}")) else { continue };
         if text.contains("${{") {
             cx.error(Code::Interpolation, &item.span, "`${{ }}` is not allowed here");
-        } else if let Err(message) = IncludeFilter::new(&[text.to_owned()]) {
-            cx.error(Code::BadGlob, &item.span, message);
-            cx.help("write relative patterns, such as `train/` or `\"*.parquet\"`");
-        } else {
+        } else if check_pattern(cx, item, text) {
             patterns.push(text.to_owned());
         }
     }
     patterns
+}
+
+/// Parses `include:`. Returns its patterns, and those of them that select files by a parameter.
+pub(super) fn read_include(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+) -> (Vec<String>, Vec<String>) {
+    let (mut patterns, mut chosen) = (Vec::new(), Vec::new());
+    for item in cx.one_or_many(node, "`include`", PATTERNS_MAX) {
+        let Some(text) = cx.non_blank(item, "a pattern in `include`") else { continue };
+        let is_chosen = text.contains("${{");
+        let pattern =
+            if is_chosen { choose_pattern(cx, &item.span, text) } else { Some(text.to_owned()) };
+
+        if let Some(pattern) = pattern
+            && check_pattern(cx, item, &pattern)
+        {
+            if is_chosen && !pattern.starts_with('!') {
+                chosen.push(pattern.clone());
+            }
+            patterns.push(pattern);
+        }
+    }
+    (patterns, chosen)
+}
+
+/// Returns whether the pattern is valid, and otherwise reports it at `node`.
+fn check_pattern(cx: &mut ReadContext<'_>, node: &YamlNode, pattern: &str) -> bool {
+    let Err(message) = IncludeFilter::new(&[pattern.to_owned()]) else { return true };
+    cx.error(Code::BadGlob, &node.span, message);
+    cx.help("write relative patterns, such as `train/` or `\"*.parquet\"`");
+    false
 }
 
 /// Parses `checks:`.

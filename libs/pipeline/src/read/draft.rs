@@ -40,7 +40,7 @@ pub(crate) struct StageDraft {
     pub(crate) seeds: Option<u32>,
     /// The value of `server:`.
     pub(crate) server: Option<StageName>,
-    /// The inputs whose versions are chosen, each with a parameter that chooses it.
+    /// The inputs whose versions or files are chosen, each with a parameter that chooses it.
     pub(crate) chosen_inputs: Vec<(Name, Name)>,
     pub(crate) spans: BTreeMap<StagePart, Range<usize>>,
 }

@@ -1,4 +1,4 @@
-//! Substitutes the parameters that choose an input's version or a stage's resources or image.
+//! Substitutes the parameters that choose an input's version or files, or a stage's resources or image.
 //!
 //! The values go in while the file is read, so they are checked like written ones, and a parsed
 //! pipeline has only concrete versions and resources.
@@ -12,6 +12,7 @@ use crate::codes::Code;
 use crate::diagnostic::{Severity, excerpt};
 use crate::model::{CommitImage, DatasetAt, Param, Source};
 use crate::params::{check_value, parse_value};
+use crate::patterns::escape;
 use crate::read::context::ReadContext;
 use crate::read::draft::{PipelineDraft, StagePart};
 use crate::yaml::{YamlNode, YamlValue};
@@ -24,6 +25,10 @@ const VALUE_BYTES_MAX: usize = 256;
 enum ChosenValue {
     VersionOrResources,
     Image,
+    /// The path of a source. A value is at most one component of it.
+    Path,
+    /// A pattern of `include`. A value is limited as in a path, and matches only itself.
+    Pattern,
 }
 
 /// The parameters that can be substituted, and where that has been done.
@@ -43,6 +48,8 @@ pub(crate) struct ParamChoices {
     pub(super) sources: Vec<(String, Range<usize>)>,
     /// The parameters that choose the version of the input that is being read.
     pub(super) version_params: BTreeSet<Name>,
+    /// The parameters that choose the files of the input that is being read.
+    pub(super) file_params: BTreeSet<Name>,
 }
 
 impl ParamChoices {
@@ -81,18 +88,24 @@ impl ParamChoices {
     }
 }
 
-/// Returns the source `text`, written at `span`, with the parameters in its version substituted.
-pub(super) fn choose_version(
+/// Returns the source `text`, written at `span`, with the parameters in its version or path substituted.
+pub(super) fn choose_source(
     cx: &mut ReadContext<'_>,
     span: &Range<usize>,
     text: &str,
 ) -> Option<String> {
     let (literal, _) = text.split_once("${{").unwrap_or((text, ""));
+    let is_in_key = literal.strip_prefix("s3://").is_some_and(|rest| rest.contains('/'));
+    if is_in_key || literal.starts_with("mount:") || literal.starts_with("file:") {
+        return choose_files(cx, span, text, ChosenValue::Path);
+    }
+
     let is_versioned = literal.starts_with("dataset://") || literal.starts_with("model://");
     if !is_versioned || !literal.contains('@') {
-        let message = "in a source, `${{ }}` can only choose the version of a dataset or model";
+        let message = "in a source, `${{ }}` can only choose the version of a dataset or model, \
+                       or a part of a path or an S3 key";
         cx.error(Code::Interpolation, span, message);
-        cx.help("write `dataset://NAME@${{ params.NAME }}`");
+        cx.help("write `dataset://NAME@${{ params.NAME }}` or `s3://BUCKET/${{ params.NAME }}/`");
         return None;
     }
 
@@ -100,6 +113,39 @@ pub(super) fn choose_version(
     let source = substitute(cx, span, text, ChosenValue::VersionOrResources, &mut params)?;
     cx.choices.version_params.extend(params);
     Some(source)
+}
+
+/// Returns a pattern of `include` with its parameters substituted.
+pub(super) fn choose_pattern(
+    cx: &mut ReadContext<'_>,
+    span: &Range<usize>,
+    text: &str,
+) -> Option<String> {
+    choose_files(cx, span, text, ChosenValue::Pattern)
+}
+
+fn choose_files(
+    cx: &mut ReadContext<'_>,
+    span: &Range<usize>,
+    text: &str,
+    chosen: ChosenValue,
+) -> Option<String> {
+    let mut params = BTreeSet::new();
+    let result = substitute(cx, span, text, chosen, &mut params)?;
+    cx.choices.file_params.extend(params);
+
+    let is_name =
+        |value: &String| !matches!(value.as_str(), "" | "." | "..") && !value.contains(['/', '\\']);
+    if cx.choices.substituted.get(&span.start).is_some_and(|it| it.values().all(is_name)) {
+        return Some(result);
+    }
+    cx.error(
+        Code::BadPath,
+        span,
+        "a value in a path cannot be empty, `.` or `..`, or have a slash",
+    );
+    cx.help("give the name of one file or folder, and use a parameter for each level");
+    None
 }
 
 /// Returns `resources:` with its parameters substituted, and their names.
@@ -187,6 +233,9 @@ fn substitute(
                 ChosenValue::VersionOrResources => {
                     "only `${{ params.NAME }}` can choose a version or resources"
                 }
+                ChosenValue::Path | ChosenValue::Pattern => {
+                    "only `${{ params.NAME }}` can choose an input's files"
+                }
                 ChosenValue::Image => {
                     "only `${{ params.NAME }}` and `${{ git.commit }}` can choose an image"
                 }
@@ -197,7 +246,8 @@ fn substitute(
         };
 
         let value = value_of(cx, span, &name)?;
-        result.extend([value.as_str(), rest]);
+        let literal = if chosen == ChosenValue::Pattern { escape(&value) } else { value.clone() };
+        result.extend([literal.as_str(), rest]);
         values.insert(name, value);
         if result.len() > VALUE_BYTES_MAX {
             break;
@@ -241,7 +291,7 @@ fn value_of(cx: &mut ReadContext<'_>, span: &Range<usize>, name: &Name) -> Optio
 
     let Some(default) = &param.default else {
         let message = format!(
-            "parameter `{name}` chooses a version, an image or resources, but has no default"
+            "parameter `{name}` chooses a version, files, an image or resources, but has no default"
         );
         cx.error(Code::BadParameter, span, message);
         cx.help("give it one, such as `latest` for a version; the file is checked with it");
@@ -276,7 +326,7 @@ fn reject_varied_params(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
         {
             let message = format!(
                 "`{name}` cannot vary between tasks, because parameter `{name}` chooses a version, \
-                 an image or resources for the whole run"
+                 files, an image or resources for the whole run"
             );
             cx.error(Code::BadParameter, span, message);
             cx.help(format!("rename it here, or start one run for each value with `-p {name}=…`"));

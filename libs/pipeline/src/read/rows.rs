@@ -1,4 +1,4 @@
-//! Parses an input's `rows:` and `optional:`.
+//! Parses an input's `rows:`.
 
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
@@ -12,19 +12,13 @@ const ROWS: MapShape = MapShape::new("`rows`", schema::data::Rows::KEYS);
 const ROWS_HELP: &str = "write `rows: labelled` for all labelled rows, or a map such as `rows: { \
                          skip-last: 7d, last: 60d }`";
 
-/// Returns the selector among an input's `fields`, and whether it may find no row.
+/// Returns the selector among an input's `fields`.
 pub(crate) fn read_rows(
     cx: &mut ReadContext<'_>,
     fields: MapFields<'_>,
     source: &Source,
-) -> (Option<RowSelector>, bool) {
-    let Some(entry) = fields.entry("rows") else {
-        if let Some(entry) = fields.entry("optional") {
-            cx.error(Code::KeyOutOfPlace, &entry.key_span, "`optional` requires `rows`");
-            cx.help("only the rows of a captured dataset can be optional");
-        }
-        return (None, false);
-    };
+) -> Option<RowSelector> {
+    let entry = fields.entry("rows")?;
 
     if !matches!(source, Source::Dataset(_)) {
         cx.error(Code::KeyOutOfPlace, &entry.key_span, "`rows` is only allowed with `dataset://`");
@@ -38,8 +32,7 @@ pub(crate) fn read_rows(
         }
     }
 
-    let is_optional = fields.get("optional").and_then(|node| cx.boolean(node, "`optional`"));
-    (read_selector(cx, &entry.node), is_optional.unwrap_or(false))
+    read_selector(cx, &entry.node)
 }
 
 fn read_selector(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<RowSelector> {

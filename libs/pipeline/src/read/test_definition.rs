@@ -58,6 +58,12 @@ pub(super) fn read_test(
         test.params.insert(name);
     }
 
+    // A baseline needs today's value to find today's files, as in `$RUNYARD_INPUT_DATA/dt=$RUNYARD_PARAM_DAY`.
+    for (input, param) in &draft.chosen_inputs {
+        if test.inputs.contains(input) && draft.stage.chosen_by.files.contains(param) {
+            test.params.insert(param.clone());
+        }
+    }
     // A parameter's value is already part of the source, so a baseline gets it only with the input.
     for (input, param) in &draft.chosen_inputs {
         if test.params.contains(param) && !draft.stage.evaluates.contains(input) {

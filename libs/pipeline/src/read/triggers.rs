@@ -17,6 +17,7 @@ use crate::read::data::read_model_ref;
 use crate::read::dataset_triggers::read_dataset_triggers;
 use crate::read::draft::PipelineDraft;
 use crate::read::patterns::read_patterns;
+use crate::read::schedule_date::{check_dates, read_date};
 use crate::schedule::{ever_fires, parse_cron, time_zone, time_zone_names};
 use crate::schema;
 use crate::yaml::{MapEntry, YamlNode};
@@ -53,7 +54,7 @@ pub(super) fn read_triggers(
         fields.get("schedule").map(|node| cx.one_or_many(node, "`schedule`", SCHEDULES_MAX));
     let datasets = fields.get("dataset").map(|node| cx.one_or_many(node, "`dataset`", WATCHED_MAX));
     let datasets = read_dataset_triggers(cx, datasets.unwrap_or_default());
-    Triggers {
+    let triggers = Triggers {
         schedule: schedules
             .into_iter()
             .flatten()
@@ -69,7 +70,11 @@ pub(super) fn read_triggers(
             .filter(|(_, conditions)| *conditions != TriggerConditions::default())
             .collect(),
         model: read_watch_list(cx, fields, "model", read_watched_alias),
+    };
+    if let Some(node) = fields.get("schedule") {
+        check_dates(cx, node, &triggers);
     }
+    triggers
 }
 
 /// Parses the list under `key`, without duplicates.
@@ -107,7 +112,7 @@ fn read_push(
         branches: read_patterns(cx, fields, "branches"),
         tags: read_patterns(cx, fields, "tags"),
         paths: read_patterns(cx, fields, "paths"),
-        params: read_params(cx, fields, &entry.key_span, draft),
+        params: read_params(cx, fields, &entry.key_span, draft, /* date_param */ None),
     })
 }
 
@@ -133,7 +138,7 @@ fn read_pull_request(
             .get("checkout")
             .and_then(|node| cx.choice(node, "`checkout`", CHECKOUTS))
             .unwrap_or_default(),
-        params: read_params(cx, fields, &entry.key_span, draft),
+        params: read_params(cx, fields, &entry.key_span, draft, /* date_param */ None),
     })
 }
 
@@ -175,8 +180,9 @@ fn read_schedule(
     let cron = fields.require(cx, "cron").and_then(|node| read_cron(cx, node));
     let tz = fields.get("tz").map_or_else(|| Some("UTC".to_owned()), |node| read_zone(cx, node));
     let missed = fields.get("missed").and_then(|node| cx.choice(node, "`missed`", MISSED));
-    let params = read_params(cx, fields, &node.span, draft);
-    Some(Schedule { cron: cron?, tz: tz?, missed: missed.unwrap_or_default(), params })
+    let date = fields.get("date").and_then(|node| read_date(cx, node, draft));
+    let params = read_params(cx, fields, &node.span, draft, date.as_ref().map(|it| &it.param));
+    Some(Schedule { cron: cron?, tz: tz?, missed: missed.unwrap_or_default(), params, date })
 }
 
 fn read_cron(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
@@ -229,12 +235,13 @@ fn read_params(
     fields: MapFields<'_>,
     trigger_span: &Range<usize>,
     draft: &PipelineDraft,
+    date_param: Option<&Name>,
 ) -> BTreeMap<String, String> {
     let entries = fields.get("params").map(|node| cx.named_entries(node, "`params`", Name::new));
     let entries: BTreeMap<Name, &MapEntry> = entries.into_iter().flatten().collect();
 
     for (name, (param, declaration_span)) in &draft.params {
-        if param.default.is_none() && !entries.contains_key(name) {
+        if param.default.is_none() && !entries.contains_key(name) && date_param != Some(name) {
             let message = format!("the trigger does not set the required parameter `{name}`");
             cx.error(Code::TriggerParameter, trigger_span, message);
             cx.related(declaration_span, "declared without a default");

@@ -39,7 +39,7 @@ schema_maps! {
         /// The source: `stage.output`, `file:PATH`, `mount:/PATH`, `dataset://NAME@VERSION`,
         /// `model://NAME@ALIAS`, `s3://BUCKET/KEY`, `https://…` or `hf://ORG/NAME@REVISION`. For a
         /// sweep: `stage.best.output`, `stage.top(3)` or `stage.top(3).output`. The version of a dataset
-        /// or model can be `${{ params.NAME }}`.
+        /// or model can be `${{ params.NAME }}`, and so can a part of a path or an S3 key.
         from: String,
         /// Where to place the input, relative to the working directory. Default: `inputs/NAME`, or
         /// the host path for a mount.
@@ -49,7 +49,7 @@ schema_maps! {
         digest: Option<bool>,
         /// Up to 100 patterns for the files to take from a dataset, a model, a bucket or a hub
         /// repository. A pattern without `/` matches a name at any depth, a directory selects its
-        /// contents, and `!` excludes. Default: all files.
+        /// contents, and `!` excludes. May contain `${{ params.NAME }}`. Default: all files.
         include: Option<OneOrMany>,
         /// Conditions that the tables of a dataset or remote input must meet before the stage
         /// starts.
@@ -67,8 +67,8 @@ schema_maps! {
         /// The labelled rows to take from a captured dataset. See [Row selection](capture.md#selecting-rows).
         /// Default: the dataset's files as they are.
         rows: Option<RowsOr>,
-        /// Whether the input is an empty folder while `rows` finds nothing, or the dataset has no
-        /// version. Default: false.
+        /// Whether the input is an empty folder while `rows` finds nothing or its dataset has no
+        /// version, or if a parameter chooses no files. Default: false.
         optional: Option<bool>,
     }
     /// `skip-last` and `last` are a duration such as `7d`, a share such as `20%`, or a number of rows.
@@ -173,6 +173,9 @@ schema_maps! {
         /// The deployment whose captured dataset gets this [table of predictions](../guide/batch.md). The
         /// stage is then never cached.
         predictions: Option<String>,
+        /// Whether the `predictions` [replace](capture.md#tables) earlier ones with the same key and
+        /// time. Default: `false`.
+        replace: Option<bool>,
         /// The output's type, such as `model` or `dataset`. Default: `files`.
         r#type: Option<String>,
         /// Whether a gang's output is collected from the `first` worker or from `all` workers.

@@ -70,6 +70,12 @@ schema_maps! {
         /// Parameter values for these runs. Must include every parameter that has no default.
         params: Option<BTreeMap<String, Scalar>>,
     }
+    struct ScheduleDate {
+        /// The string parameter that gets the date, as `YYYY-MM-DD` in the schedule's time zone.
+        param: String,
+        /// The days to subtract, such as 1 for yesterday. Default: 0.
+        days_before: Option<u32>,
+    }
     struct Schedule {
         /// Five fields (minute, hour, day of month, month, day of week) such as `"0 3 * * *"`, or
         /// `"@hourly"`, `"@daily"`, `"@weekly"`, `"@monthly"` or `"@yearly"`.
@@ -81,6 +87,8 @@ schema_maps! {
         /// Whether firings that were missed during an outage start one run (`once`) or none
         /// (`skip`). Default: `once`.
         missed: Option<Missed>,
+        /// Sets a parameter to the date for which the schedule fires. See [Runs by the day](days.md).
+        date: Option<ScheduleDate>,
         /// Parameter values for these runs. Must include every parameter that has no default.
         params: Option<BTreeMap<String, Scalar>>,
     }

@@ -7,6 +7,7 @@ mod capture;
 mod changed_gates;
 mod common;
 mod data_inputs;
+mod days;
 mod diagnostics;
 mod distributed;
 mod drift;

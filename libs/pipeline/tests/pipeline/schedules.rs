@@ -22,7 +22,13 @@ const CHANGES: [(&str, &str); 6] = [
 ];
 
 fn schedule(cron: &str, tz: &str) -> Schedule {
-    Schedule { cron: cron.into(), tz: tz.into(), missed: Missed::Once, params: Default::default() }
+    Schedule {
+        cron: cron.into(),
+        tz: tz.into(),
+        missed: Missed::Once,
+        params: Default::default(),
+        date: None,
+    }
 }
 
 /// Converts a UTC time in 2026 to milliseconds.

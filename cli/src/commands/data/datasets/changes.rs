@@ -1,6 +1,6 @@
 //! Finds the files that differ between two versions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use runyard_blobs::{FileEntry, TreeLink, TreeListing};
 use runyard_checks::TableSummary;
@@ -157,6 +157,20 @@ pub(in crate::commands::data) fn changes<'l>(
         changes.push(FileChange::new(path, kind, files));
     }
     changes
+}
+
+/// Returns whether each removed file has the content of an added one, as after a move.
+pub(in crate::commands::data) fn are_removals_moves(changes: &[FileChange<'_>]) -> bool {
+    let contents = |kind: ChangeKind| {
+        let files = changes.iter().filter(|it| it.kind == kind).flat_map(|it| it.files).flatten();
+        let contents = files.map(|file| match file {
+            ListedFile::Stored(file) => Some(&file.chunks),
+            ListedFile::Link(_) | ListedFile::InPlace(_) => None,
+        });
+        contents.collect::<HashSet<_>>()
+    };
+    let removed = contents(ChangeKind::Removed);
+    !removed.contains(&None) && removed.is_subset(&contents(ChangeKind::Added))
 }
 
 /// Returns the files of `new` that are not among the sorted `changes`, each as if it had been added.

@@ -48,7 +48,7 @@ pub(crate) struct AdhocResourceArgs {
 }
 
 /// Arguments that select what to run, and which of its stages.
-#[derive(Debug, Default, clap::Args)]
+#[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct RunSourceArgs {
     /// Pipeline file; `-` reads from stdin [default: runyard.yaml]
     #[arg(short, long, value_name = "FILE", conflicts_with = "command")]
@@ -56,6 +56,9 @@ pub(crate) struct RunSourceArgs {
     /// Set a pipeline parameter
     #[arg(short, long = "param", value_name = "KEY=VALUE")]
     pub(super) params: Vec<String>,
+    /// The parameter that `run --days` sets, or empty.
+    #[arg(skip)]
+    pub(super) date_param: String,
     /// Run only this stage and the stages it depends on
     #[arg(long, value_name = "STAGE", conflicts_with = "only")]
     pub(super) stage: Vec<String>,

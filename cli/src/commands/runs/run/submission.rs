@@ -166,6 +166,7 @@ async fn build_request_without_files(
         params,
         commit_log: if git.commit.is_empty() { None } else { git::commit_log(&folder).await },
         git: Some(git),
+        date_param: source.date_param.clone(),
         no_cache: source.no_cache,
         no_promote: source.no_promote,
         strict: source.strict,
@@ -221,13 +222,13 @@ async fn resolve_earlier_run(client: &Client, flag: &str, text: &str) -> Result<
         .help(format!("use {flag} {}, and select stages with --stage or --only", target.run)))
 }
 
-async fn state_version(client: &Client) -> Result<u32> {
+pub(super) async fn state_version(client: &Client) -> Result<u32> {
     let status = retry(|| async { client.fleet().status(v1::StatusRequest {}).await }).await?;
     Ok(status.state_version)
 }
 
 /// Refuses `flag` on an older cluster, whose coordinators would ignore it.
-fn check_supported(flag: &str, needed_version: u32, state_version: u32) -> Result<()> {
+pub(super) fn check_supported(flag: &str, needed_version: u32, state_version: u32) -> Result<()> {
     if state_version >= needed_version {
         return Ok(());
     }

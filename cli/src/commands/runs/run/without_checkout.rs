@@ -76,6 +76,7 @@ impl WithoutCheckoutArgs {
             file: source.file.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
             r#ref: git_ref,
             params: split_params(&source.params)?,
+            date_param: source.date_param.clone(),
             no_promote: source.no_promote,
             no_cache: source.no_cache,
             priority: source.priority,

@@ -31,6 +31,8 @@ pub(super) fn with_test_files(
         if let Some((old, new)) = judged.inputs.get(name).zip(evaluation.inputs.get(name))
             && let Source::File(old_path) = &old.source
             && old.source != new.source
+            // Code whose data a parameter chooses has no fixed path to it.
+            && old.chosen_patterns.is_empty()
             && new.at.as_deref().map(Path::new) != Some(Path::new(old_path))
             && has_files_of(&released, &old.source)
         {

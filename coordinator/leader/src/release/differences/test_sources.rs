@@ -43,6 +43,7 @@ pub(super) fn test_sources(
 
     let reader = SourceReader { snapshots, state, run };
     let mut sources = TestSources::default();
+    let date = run.pipeline.date_param.as_ref().and_then(|name| run.params.get(name.as_str()));
     let baseline = gate.against_results.as_ref().and_then(|it| run.pipeline.stage(it.as_str()));
     let baseline = baseline.map(Stage::client);
     for stage in test_stages.iter().copied().chain(baseline.as_deref()).chain([&evaluation]) {
@@ -54,11 +55,16 @@ pub(super) fn test_sources(
         }
         // As written, so that choosing another version differs from getting a newer one.
         for input in stage.inputs.values().filter(|it| !matches!(it.source, Source::File(_))) {
-            sources.own.add(
-                SourceKind::Declared,
-                format!("input {}", input.source),
-                &input.include,
-            );
+            // Another day is newer data too.
+            let without_date = |text: &str| match date {
+                Some(date) if !input.chosen_patterns.is_empty() => {
+                    text.replace(date.as_str(), "DATE")
+                }
+                _ => text.to_owned(),
+            };
+            let include = Vec::from_iter(input.include.iter().map(|it| without_date(it)));
+            let name = format!("input {}", without_date(&input.source.to_string()));
+            sources.own.add(SourceKind::Declared, name, &include);
         }
         for (name, input) in stage.inputs.iter().filter(|(_, input)| input.rows.is_some()) {
             let select = run.pipeline.preparing_need(stage, input, PreparationStep::Select);

@@ -179,7 +179,13 @@ mod tests {
             warning: None,
             arch: None,
         };
-        WorkerInput { resolved, include: Vec::new(), hub: None }
+        WorkerInput {
+            resolved,
+            include: Vec::new(),
+            hub: None,
+            chosen_patterns: Vec::new(),
+            may_be_empty: false,
+        }
     }
 
     #[test]

@@ -136,7 +136,13 @@ async fn tokens_and_adapters_reach_the_view_and_the_metrics() {
             arch: None,
             warning: None,
         };
-        spec.inputs.push(entity::WorkerInput { resolved, include: Vec::new(), hub: None });
+        spec.inputs.push(entity::WorkerInput {
+            resolved,
+            include: Vec::new(),
+            hub: None,
+            chosen_patterns: Vec::new(),
+            may_be_empty: false,
+        });
     });
     let (server, models) = start(env).await;
     let stats = |times: u64| runyard_proto::v1::TokenStats {

@@ -39,9 +39,10 @@ pub(super) async fn start(
     let target = ref_target(ctx, principal, &request).await?;
     check_storage_quota(&ctx.replicated, &ctx.store, &target.repository.0)?;
 
-    let StartRunRequest { params, no_cache, priority, .. } = request;
+    let StartRunRequest { params, date_param, no_cache, priority, .. } = request;
     let request_key = principal.idempotency_key;
-    let options = RefRunOptions { params, no_cache, priority, idempotency, request_key };
+    let options =
+        RefRunOptions { params, date_param, no_cache, priority, idempotency, request_key };
     let (reply, submission) = Box::pin(start_at_ref(ci, &target, options)).await?;
     response(ctx, principal, &reply, &submission)
 }

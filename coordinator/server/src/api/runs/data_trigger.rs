@@ -16,7 +16,8 @@ pub(super) fn requested_change(
     request: &SubmitRequest,
     file_name: &str,
 ) -> Option<DataTriggerChange> {
-    if request.no_promote || !request.only_stages.is_empty() {
+    // A trigger repeats the parameters, so one of a range of days would fix its date.
+    if request.no_promote || !request.only_stages.is_empty() || !request.date_param.is_empty() {
         return None;
     }
 

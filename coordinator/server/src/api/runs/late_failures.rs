@@ -67,7 +67,7 @@ impl Submission<'_> {
 
         let is_captured = self.state.capture(self.project, &dataset.name).is_some()
             || self.pipeline.stages.iter().any(captures_to_it);
-        (input.optional && !is_captured).then(|| {
+        (input.optional && input.rows.is_some() && !is_captured).then(|| {
             format!(
                 "no deployment captures to `{}`, so its optional input is empty; check the name, or \
                  add `capture:` to a deploy stage",
@@ -130,6 +130,11 @@ impl Submission<'_> {
     }
 
     fn missing_model(&self, stage: &Stage, model: &ModelRef) -> Option<String> {
+        let remedy = model.missing_alias_remedy();
+        if !remedy.is_empty() && self.is_missing(stage, model) {
+            return Some(format!("{model} does not exist{remedy}"));
+        }
+
         // From version 2, a script can register the model through MLflow. That is unlikely to be
         // the plan of a pipeline with a gate that promotes.
         let has_promotion =

@@ -315,6 +315,10 @@ pub(crate) fn validate_except_secrets(
     let mut params = resolve_params(&pipeline, request)?;
 
     let view = ctx.replicated.local_view();
+    if pipeline.date_param.is_none() && request.date_param.is_empty() {
+        pipeline.date_param = view.state.released_date_param(&project, &pipeline);
+    }
+    pipeline.resolve_date_param(&request.date_param, &params).map_err(Status::invalid_argument)?;
     let shell = shell::supported_shell(&view.state, request, &pipeline, &mut warnings)?;
     if request.tracks_mlflow {
         warnings.extend(track_on_request(&view.state, &mut pipeline));

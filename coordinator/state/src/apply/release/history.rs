@@ -64,6 +64,7 @@ impl State {
             commit: release.commit.clone(),
             ancestry: Default::default(),
             datasets: Default::default(),
+            date: None,
         };
         let origin = self.run_of_release(release).map(|run| run.origin());
         origin.or_else(|| release.run.as_ref().map(archived)).map(Arc::new)

@@ -187,7 +187,15 @@ impl State {
         targets.settled = Some(match targets.settled.take() {
             Some(settled) if settled.version == target.version => {
                 let release = self.adopt_evaluation(key, &settled, release);
-                AliasTarget { origin: target.origin, release, ..settled }
+                // The same weights keep their date, as after a hotfix.
+                let mut origin = target.origin;
+                if let Some(origin) = &mut origin
+                    && origin.date.is_none()
+                {
+                    Arc::make_mut(origin).date =
+                        settled.origin.as_ref().and_then(|it| it.date.clone());
+                }
+                AliasTarget { origin, release, ..settled }
             }
             _ => AliasTarget { at: self.clock.wall, ..target },
         });

@@ -1,19 +1,39 @@
-//! Orders runs by commit ancestry, then by dataset versions, then by submission.
-//! A [`RunOrigin`] holds these three for one run.
+//! Orders runs by commit ancestry, then by date, then by dataset versions, then by submission.
+//! A [`RunOrigin`] holds these four for one run.
 //!
 //! A revision is *staging* if its pipeline goes on to deploy the model elsewhere.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use runyard_pipeline::RegisterAs;
+use runyard_pipeline::{ModelAt, Pipeline, RegisterAs};
 use runyard_planted::{Bug, planted};
-use runyard_types::{DatasetName, ProjectName};
+use runyard_types::{DatasetName, Name, ProjectName};
 
-use crate::entity::{Ancestor, Deployment, Release, ReleaseOutcome, Revision, Run, RunOrigin};
+use crate::entity::{
+    Ancestor, Deployment, Release, ReleaseOutcome, Revision, Run, RunOrigin, promoted_alias,
+};
 use crate::state::State;
 
+/// Describes `rival` if both runs have a date, and its date is the later one.
+pub(super) fn describe_later_date(origin: &RunOrigin, rival: &RunOrigin) -> Option<String> {
+    let (own, later) = (&origin.date.as_ref()?.day, &rival.date.as_ref()?.day);
+    (later > own)
+        .then(|| format!("{}, which has the later date {later} (this run has {own})", rival.run))
+}
+
 impl State {
+    /// Returns the date parameter of the pipeline's champion, so that a run with `-p` has a date too
+    /// once a range of days has made a release.
+    pub fn released_date_param(&self, project: &ProjectName, pipeline: &Pipeline) -> Option<Name> {
+        pipeline.stages.iter().filter_map(promoted_alias).find_map(|model| {
+            let ModelAt::Alias(alias) = &model.at else { return None };
+            let targets = self.alias_targets((project, &model.name, alias));
+            let param = &targets.current()?.origin.as_ref()?.date.as_ref()?.param;
+            pipeline.params.contains_key(param).then(|| param.clone())
+        })
+    }
+
     /// Says why `rival` is newer than `origin`, or returns `None` if it is not.
     pub(in crate::apply::release) fn describe_newer_run(
         &self,
@@ -27,6 +47,13 @@ impl State {
         }
         if rival.descends_from(origin) {
             return Some(format!("{run}, which has the newer commit {:.8}", rival.commit));
+        }
+
+        // A backfill reads a later version of a growing dataset, but an earlier part of it.
+        if let (Some(own), Some(other)) = (&origin.date, &rival.date)
+            && own.day != other.day
+        {
+            return describe_later_date(origin, rival);
         }
 
         let find_dataset_ordered = |ordering: Ordering| {

@@ -9,6 +9,7 @@
 use runyard_pipeline::{ApproverRole, Deploy, Gate, ModelAt, ModelRef, OnFail, Stage};
 use runyard_types::{AliasName, DeploymentName, Digest, ModelName, ProjectName, RunName, TaskKey};
 
+use super::age::describe_later_date;
 use super::hotfix::unjudged_files_objection;
 use super::required_approval::meets_approval;
 use crate::apply::release::DeploymentKey;
@@ -147,8 +148,17 @@ impl State {
                 }
 
                 let holder = alias.and_then(|alias| alias.targets().settled?.origin);
-                let newer = holder
-                    .and_then(|holder| self.describe_newer_run(project, &run.origin(), &holder));
+                let (holder, origin) = (holder.as_deref(), run.origin());
+                let is_earlier_day =
+                    holder.is_some_and(|it| describe_later_date(&origin, it).is_some());
+                let (newer, date_objections) =
+                    match self.older_run_objections(run, &name.to_string(), holder) {
+                        Ok(objections) if is_earlier_day => (None, objections),
+                        _ => (
+                            holder.and_then(|it| self.describe_newer_run(project, &origin, it)),
+                            Vec::new(),
+                        ),
+                    };
                 let newer = newer.map(|newer| format!("it was set by {newer}"));
                 if let Some(reason) = rollback.or(newer) {
                     return Ruling::Skip(reason);
@@ -161,6 +171,7 @@ impl State {
                         ..pin.objection(may_end_pin)
                     })
                     .chain(self.reuse_objection(run, change.model, change.root))
+                    .chain(date_objections)
                     .collect(),
                 )
             }
@@ -362,16 +373,19 @@ impl State {
         target: &str,
         holder: Option<&RunOrigin>,
     ) -> Result<Vec<Objection>, String> {
-        let Some((holder, newer)) = holder.and_then(|holder| {
-            Some((holder, self.describe_newer_run(&run.project, &run.origin(), holder)?))
-        }) else {
-            return Ok(Vec::new());
-        };
+        let Some(holder) = holder else { return Ok(Vec::new()) };
+        let origin = run.origin();
+        let newer = self.describe_newer_run(&run.project, &origin, holder);
+        // An earlier day also asks if its commit is newer, or if a trigger started it.
+        let later_date = describe_later_date(&origin, holder);
+        let Some(cause) = newer.as_ref().or(later_date.as_ref()) else { return Ok(Vec::new()) };
 
-        let message = format!("{target} has the release of {newer}");
+        let message = format!("{target} has the release of {cause}");
         let is_by_hand =
             run.policy.automatic_trigger().is_none() && run.policy.data_firing.is_none();
-        if !is_by_hand || run.policy.submission_number <= holder.submission_number {
+        let may_ask = is_by_hand || later_date.is_some() && !holder.descends_from(&origin);
+        if newer.is_some() && (!may_ask || run.policy.submission_number <= holder.submission_number)
+        {
             return Err(message);
         }
 

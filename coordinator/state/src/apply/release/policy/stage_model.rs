@@ -74,7 +74,11 @@ impl State {
             return ungated(number);
         }
 
-        let alias = alias.ok_or_else(|| format!("alias `{reference}` not found"))?;
+        let alias = alias.ok_or_else(|| {
+            let remedy =
+                if self.version_keeps_guarantees() { reference.missing_alias_remedy() } else { "" };
+            format!("alias `{reference}` not found{remedy}")
+        })?;
         let settled = alias.targets().settled.ok_or_else(|| {
             format!(
                 "{reference} is pending, because its first release has not reached production; see \

@@ -10,6 +10,7 @@ use runyard_pipeline::{ModelAt, ModelRef, Stage, StageKind};
 use runyard_planted::{Bug, planted};
 use runyard_types::{DeploymentName, TaskKey};
 
+use super::age::describe_later_date;
 use crate::apply::release::DeploymentKey;
 use crate::entity::{
     Deployment, GateDecision, ModelRollback, Release, ReleaseOutcome, Revision, RevisionState, Run,
@@ -173,7 +174,9 @@ impl State {
         let is_overtaken_by = |rival_origin: &_| {
             self.older_run_objections(run, unnamed_target, Some(rival_origin)).is_err()
         };
-        let mut rivals = releasing.iter().filter(takes_over);
+        // A backfill with newer code does not take the place of a later day.
+        let mut rivals = (releasing.iter().filter(takes_over))
+            .filter(|rival| describe_later_date(&rival.origin(), &origin).is_none());
         if let Some(newer) = rivals
             .find(|rival| self.has_release_candidate(rival) && is_overtaken_by(&rival.origin()))
         {
