@@ -34,7 +34,7 @@ pub struct LabelCoverage {
 pub struct LabelGap {
     span: TimeSpan,
     share: f64,
-    older_share: f64,
+    usual_share: f64,
     has_default: bool,
 }
 
@@ -78,6 +78,14 @@ impl LabelCoverage {
         let periods = Vec::from_iter(self.periods.values().copied());
         let mut segments = steady_segments(&periods).into_iter().peekable();
         let (mut gaps, mut older) = (Vec::new(), Counts::default());
+        if has_default
+            && let Some(length) = segments.peek().map(|first| first.len())
+            && let Some(gap) = leading_gap(&periods[..length], &periods[length..])
+        {
+            gaps.push(gap);
+            segments.next();
+        }
+
         while let Some(segment) = segments.next() {
             let older_share = older.share();
             let is_low = |counts: Counts| counts.share() < ratio * older_share;
@@ -97,13 +105,32 @@ impl LabelCoverage {
                 && (has_default || is_partly_labelled(&gap))
                 && let Some(span) = union(total.labelled_span, total.unlabelled_span)
             {
-                gaps.push(LabelGap { span, share: total.share(), older_share, has_default });
+                gaps.push(LabelGap {
+                    span,
+                    share: total.share(),
+                    usual_share: older_share,
+                    has_default,
+                });
             } else {
                 older.merge(&total);
             }
         }
         gaps
     }
+}
+
+/// Returns the `oldest` rows as a gap if they have almost no labels, as after a backfill whose outcomes
+/// were never sent.
+fn leading_gap(oldest: &[Counts], newer: &[Counts]) -> Option<LabelGap> {
+    let (oldest, newer) = (Counts::total(oldest), Counts::total(newer));
+    let span = union(oldest.labelled_span, oldest.unlabelled_span)?;
+    let (share, usual_share) = (oldest.share(), newer.share());
+
+    // With many labels of their own, the oldest rows show a real rise of the outcome's rate.
+    let is_gap = oldest.labelled < LABELS_MIN
+        && newer.labelled >= LABELS_MIN
+        && share < LOW_REPORTED_RATIO * usual_share;
+    is_gap.then_some(LabelGap { span, share, usual_share, has_default: true })
 }
 
 /// Splits `periods` wherever the labelled share changes, by binary segmentation.
@@ -193,11 +220,11 @@ impl fmt::Display for LabelGap {
         };
         write!(
             f,
-            "only {:.2}% of the rows from {:.0} to {:.0} have a label, against {:.2}% before, {ending}",
+            "only {:.2}% of the rows from {:.0} to {:.0} have a label, against {:.2}% otherwise, {ending}",
             100.0 * self.share,
             timestamp(self.span.first_ms),
             timestamp(self.span.last_ms),
-            100.0 * self.older_share
+            100.0 * self.usual_share
         )
     }
 }
@@ -252,5 +279,8 @@ mod tests {
         settings.default = Some("0".to_owned());
         let found = missed.gaps(Some(&settings));
         assert!(found[0].contains(7_000) && !found[0].contains(9_100), "{found:?}");
+
+        let found = coverage(|time| time % 10 == 0 && time >= 3_000).gaps(Some(&settings));
+        assert!(found[0].contains(0) && !found[0].contains(3_100), "a backfill: {found:?}");
     }
 }

@@ -161,6 +161,27 @@ class Churn(unittest.TestCase):
         self.assertRegex(alarm_of(wait_for_deployment(alarm_of))["reason"], "`(recall|precision)` was")
         self.check_live(is_healthy=False)
         self.check_stored()
+        self.check_rows_that_age_after_the_last_labels()
+
+    def check_rows_that_age_after_the_last_labels(self) -> None:
+        """Stores rows that turn 30 days old in the next ten seconds, which stand for the nights of a stall."""
+        due = pd.date_range(pd.Timestamp.now("UTC").ceil("s"), periods=10, freq="s")
+        self.send_predictions(due - pd.Timedelta(days=HORIZON))
+        self.send_table(self.cancellations.head(0))
+        time.sleep(max(0, due[-1].timestamp() + 1 - time.time()))
+        self.send_predictions(due[-1:])
+
+        def is_current(it: Any) -> bool:
+            has_all_rows = it["capture"]["rows"] == NIGHTS * CUSTOMERS + len(due) + 1
+            return bool(has_all_rows and (it.get("live") or {}).get("dataset_version") == it["capture"]["version"])
+
+        deployment = wait_for_deployment(is_current)
+        sent = pd.Timestamp(deployment["capture"]["labels_sent_ms"], unit="ms", tz="UTC")
+        self.assertEqual(deployment["live"]["quality"]["waiting_rows"], (due > sent).sum())
+
+    def send_predictions(self, times: pd.DatetimeIndex) -> None:
+        pd.DataFrame({"customer_id": "new", "time": times, "prediction": 1}).to_csv(self.scratch / "scores.csv", index=False)
+        cli("deploy", "predictions", "churn", str(self.scratch / "scores.csv"))
 
     def export(self, customers: pd.DataFrame) -> None:
         self.exported = customers
