@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use runyard_tables::{
     Cell, CellKind, Column, Contents, DateOrder, Json, LeftOutReason, Position, RowSink, Stop,
-    find_column, fold_name, has_leading_zero, time_readings,
+    TableFormat, TableReport, find_column, fold_name, has_leading_zero, time_readings,
 };
 
 use crate::files::DataFile;
@@ -64,7 +64,7 @@ pub fn read_tables<'a>(
     }
     if !has_table {
         return Err(
-            "it is empty; if there are no rows, write a table with only a header".to_owned()
+            "it is empty; if there are no rows, write a CSV file with only a header".to_owned()
         );
     }
     Ok(notes)
@@ -81,7 +81,20 @@ pub fn read_json_rows(files: &[DataFile]) -> Result<(JsonTable, Vec<String>), St
         sink.finish_part();
         sink.columns.clear();
         sink.time_column = None;
-        contents.map_err(|error| sink.problem.take().unwrap_or_else(|| error.to_string()))
+        match (contents, TableFormat::of_name(&file.name)) {
+            // These formats have no header, so this is how they write no rows.
+            (
+                Ok(Contents::LeftOut(LeftOutReason::Empty)),
+                Some(format @ (TableFormat::Json | TableFormat::JsonLines)),
+            ) => Ok(Contents::Table(TableReport {
+                format,
+                rows: 0,
+                notes: Vec::new(),
+                decompressed_bytes: 0,
+            })),
+            (Ok(contents), _) => Ok(contents),
+            (Err(error), _) => Err(sink.problem.take().unwrap_or_else(|| error.to_string())),
+        }
     })?;
     Ok((sink.table, notes))
 }
@@ -186,24 +199,26 @@ mod tests {
         assert_eq!(json, ["7", r#""007""#, "0.5", "true", "null", r#""a\n\"b""#]);
     }
 
-    fn read(text: &str) -> Result<JsonTable, String> {
+    fn read(name: &str, text: &str) -> Result<JsonTable, String> {
         let directory = tempfile::tempdir().expect("a directory");
-        let path = directory.path().join("a.csv");
+        let path = directory.path().join(name);
         std::fs::write(&path, text).expect("a file");
-        Ok(read_json_rows(&[DataFile { name: "a.csv".to_owned(), path }])?.0)
+        Ok(read_json_rows(&[DataFile { name: name.to_owned(), path }])?.0)
     }
 
     #[test]
     fn last_row_can_show_codes_and_the_order_of_dates() {
-        let table = read("Time,code,age\n03/12/2026,10,0\n15/12/2026,01.10,0.5\n").expect("valid");
+        let table =
+            read("a.csv", "Time,code,age\n03/12/2026,10,0\n15/12/2026,01.10,0.5\n").expect("valid");
         assert!(table.parts[0].lines.contains(r#""01.10""#));
         assert_eq!(table.date_order.is_day_first(), Some(true));
         assert_eq!(Vec::from_iter(table.code_columns), ["code"]);
     }
 
     #[test]
-    fn header_is_a_table_and_an_empty_file_is_not() {
-        assert!(read("id,prediction\n").expect("valid").parts.is_empty());
-        assert!(read("").expect_err("refused").contains("it is empty"));
+    fn header_is_a_table_and_an_empty_csv_file_is_not() {
+        assert!(read("a.csv", "id,prediction\n").expect("valid").parts.is_empty());
+        assert!(read("a.jsonl", "").is_ok() && read("a.json", "[]").is_ok());
+        assert!(read("a.csv", "").expect_err("refused").contains("it is empty"));
     }
 }

@@ -47,7 +47,7 @@ impl TableFormat {
     }
 
     /// Returns the format that a name's extension indicates, wherever the file is.
-    pub(crate) fn of_name(name: &str) -> Option<Self> {
+    pub fn of_name(name: &str) -> Option<Self> {
         Self::of_extension(without_compression_suffix(name).rsplit_once('.')?.1)
     }
 

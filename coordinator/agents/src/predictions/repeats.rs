@@ -31,7 +31,8 @@ impl TableRepeats {
             return Ok(());
         }
         Err("it would replace an earlier row of this table, which has its time and its key or \
-             `request_id`; keep one of them"
+             `request_id`; give each its own `time`, or remove `capture.key` to match by \
+             `request_id` alone"
             .to_owned())
     }
 

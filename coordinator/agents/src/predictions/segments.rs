@@ -384,9 +384,11 @@ mod tests {
 
     #[test]
     fn replacement_needs_one_row_for_each_key_and_time() {
-        for (time, id, problem) in
-            [("at", "1", "`time`"), ("time", "null", "needs a key"), ("time", "1", "keep one")]
-        {
+        for (time, id, problem) in [
+            ("at", "1", "`time`"),
+            ("time", "null", "needs a key"),
+            ("time", "1", "its own `time`"),
+        ] {
             let mut builder = start(DefaultModel::Serving, true, 2);
             builder.reader.set_header(&["id", "y_pred", time].map(str::to_owned)).expect("valid");
             let added = (1..=2).try_for_each(|number| {
