@@ -18,6 +18,7 @@ mod containers;
 mod contracts;
 mod data_triggers;
 mod datasets;
+mod days;
 mod demo;
 mod dev;
 mod digits;

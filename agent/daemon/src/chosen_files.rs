@@ -5,7 +5,7 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use runyard_pipeline::IncludeFilter;
+use runyard_pipeline::{IncludeFilter, Input};
 
 use crate::fault::WorkerFailure;
 
@@ -40,10 +40,7 @@ pub(crate) fn require_data<'a>(
 
 /// Adds the remedy to `cause`.
 pub(crate) fn no_data(cause: &str) -> WorkerFailure {
-    WorkerFailure::user_failure(format!(
-        "{cause}; check the run's parameters, start a new run when the data has arrived, or give the \
-         input `optional: true`"
-    ))
+    WorkerFailure::user_failure(format!("{cause}; {}", Input::NO_DATA_REMEDY))
 }
 
 /// Looks for the first file with data at or below `path`. Symlinks below it are not followed, and

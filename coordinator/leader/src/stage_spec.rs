@@ -230,15 +230,7 @@ pub(crate) fn describe_input(
     variables: &BTreeMap<String, String>,
     input: &ResolvedInput,
 ) -> WorkerInput {
-    let declared = match &stage.preparation {
-        Some(built_in) if input.name == runyard_pipeline::Preparation::FILES => {
-            Some(&built_in.input)
-        }
-        _ => stage.inputs.get(input.name.as_str()),
-    };
-    // The tree of a streamed input only lists its files, which were checked when they were pinned.
-    let chosen = declared.filter(|it| !it.chosen_patterns.is_empty() && !it.streamed);
-
+    let chosen = chosen_input(stage, &input.name);
     WorkerInput {
         resolved: input.clone(),
         include: include_patterns(stage, &input.name).to_vec(),
@@ -246,6 +238,16 @@ pub(crate) fn describe_input(
         chosen_patterns: chosen.map(|it| it.chosen_patterns.clone()).unwrap_or_default(),
         may_be_empty: chosen.is_some_and(|it| it.optional),
     }
+}
+
+/// Returns the definition of an input if parameters choose the files of its tree or mount.
+pub fn chosen_input<'a>(stage: &'a Stage, input: &str) -> Option<&'a runyard_pipeline::Input> {
+    let declared = match &stage.preparation {
+        Some(built_in) if input == runyard_pipeline::Preparation::FILES => Some(&built_in.input),
+        _ => stage.inputs.get(input),
+    };
+    // The tree of a streamed input only lists its files, which were checked when they were pinned.
+    declared.filter(|it| !it.chosen_patterns.is_empty() && !it.streamed)
 }
 
 /// Returns the patterns that select the files of an input's tree. Empty if it is taken whole.

@@ -205,13 +205,20 @@ pub fn schedule_name(schedule: &Schedule) -> String {
 
 /// Returns a warning if firings between `handled_ms` and the one at `due_ms` were for other days,
 /// because only that one runs.
-pub fn missed_days_warning(schedule: &Schedule, handled_ms: u64, due_ms: u64) -> Option<String> {
+pub fn missed_days_warning(
+    file: &str,
+    schedule: &Schedule,
+    handled_ms: u64,
+    due_ms: u64,
+) -> Option<String> {
     let param = &schedule.date.as_ref()?.param;
     let first = schedule.day_of(schedule.next_after(handled_ms)?)?;
     let last = schedule.day_of(schedule.last_in(handled_ms, due_ms.checked_sub(1)?)?)?;
+    let remark = if schedule.params.is_empty() { "" } else { " and the schedule's `params`" };
     (first < schedule.day_of(due_ms)?).then(|| {
         format!(
-            "the schedule missed earlier days; run them with `runyard run --days {param}={first}..{last}`"
+            "the schedule missed earlier days; run them with `runyard run -f {file} --days \
+             {param}={first}..{last}`{remark}"
         )
     })
 }

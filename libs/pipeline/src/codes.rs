@@ -220,7 +220,8 @@ codes! {
          to float when the two are mixed. `if:` requires a bool.";
     Interpolation = "RY0304", "`${{ }}` not allowed here",
         "`${{ … }}` is substituted only in `env:` values and `concurrency.group`, and the result is never \
-         expanded again. `${{ params.NAME }}` can also stand in `resources:`, and for the version of a \
+         expanded again. `${{ params.NAME }}` can also stand in `resources:`, in an input's path or \
+         `include`, and for the version of a \
          `dataset://` or `model://` input. In `run:` it would allow shell injection; use \
          `$RUNYARD_PARAM_NAME`, `$RUNYARD_INPUT_NAME` or a variable under `env:` instead.";
     ExpressionLimit = "RY0305", "expression too large",

@@ -112,7 +112,7 @@ impl Poll<'_> {
             status_name,
             file,
             params: &params,
-            warning: missed_days_warning(schedule, handled_until.0, at_ms),
+            warning: missed_days_warning(path, schedule, handled_until.0, at_ms),
         };
         self.fire(&request).await.map(drop)
     }

@@ -7,8 +7,8 @@ use std::collections::btree_map::Entry;
 
 use runyard_blobs::{BlobStore, StoreError};
 use runyard_leader::resolve::ResolveFailure;
-use runyard_leader::stage_spec::include_patterns;
-use runyard_pipeline::{IncludeFilter, PreparationStep, Stage};
+use runyard_leader::stage_spec::{chosen_input, include_patterns};
+use runyard_pipeline::{IncludeFilter, Input, PreparationStep, Stage};
 use runyard_state::entity::{ResolvedInput, ResolvedSource, Run};
 use runyard_types::{Cause, Digest, ProjectName};
 
@@ -29,7 +29,7 @@ impl SelectedFiles {
     /// place of the root of each tree that has `include:`.
     ///
     /// # Errors
-    /// Fails if an input's patterns select nothing.
+    /// Fails if an input's patterns select nothing, unless it is optional.
     pub(super) fn cache_key_inputs<'a>(
         &mut self,
         store: &BlobStore,
@@ -44,9 +44,20 @@ impl SelectedFiles {
                 continue;
             }
             let Some(selection) = self.selection(store, project, stage, input)? else { continue };
-            let digest = selection.digest.ok_or_else(|| {
-                input_failure(input, "`include` selects none of its files; check the patterns")
-            })?;
+            let digest = match (selection.digest, chosen_input(stage, &input.name)) {
+                (Some(digest), _) => digest,
+                (None, Some(chosen)) if chosen.optional => Digest::of(b"no files"),
+                (None, Some(chosen)) => {
+                    let patterns = chosen.include.join("`, `");
+                    let reason =
+                        format!("it has no data in `{patterns}`; {}", Input::NO_DATA_REMEDY);
+                    return Err(input_failure(input, &reason));
+                }
+                (None, None) => {
+                    let reason = "`include` selects none of its files; check the patterns";
+                    return Err(input_failure(input, reason));
+                }
+            };
             key_inputs.to_mut()[position].source = ResolvedSource::Tree(digest);
         }
 

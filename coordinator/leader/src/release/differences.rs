@@ -144,6 +144,8 @@ pub fn pull_request_params(
 
     let stages = with_lenders(run, BTreeSet::from([producer.clone()]));
     let params = stages.into_iter().flat_map(|stage| visible_params(run, stage));
+    // Each release has another date, so no pull request could have the same.
+    let params = params.filter(|(name, _)| run.pipeline.date_param.as_ref() != Some(name));
     let differing = BTreeMap::from_iter(params).into_iter().filter_map(|(name, value)| {
         let other = expected(name.as_str(), &value).filter(|other| *other != value)?;
         Some([name.to_string(), shortened(&value), shortened(&other)])

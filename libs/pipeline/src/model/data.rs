@@ -154,6 +154,10 @@ impl Input {
     /// The words by which a gate recognizes a task's warning about a streamed input.
     pub const CHANGE_WARNING: &str = "was modified after it was pinned";
 
+    /// What to do if the files that parameters choose have no data.
+    pub const NO_DATA_REMEDY: &str = "check the run's parameters, start a new run when the data has \
+        arrived, or give the input `optional: true`";
+
     /// Creates an input that takes all of `source`, without checks, at the default path.
     pub fn new(source: Source) -> Self {
         Self {

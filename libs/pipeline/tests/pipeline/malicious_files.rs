@@ -139,7 +139,7 @@ fn a4_expressions_are_bounded_and_never_reach_a_shell() {
     let deploy =
         with_stages("  a: { deploy: { name: d, model: d@c, run: 'x ${{ git.branch }}' } }\n");
     assert!(only(&deploy).contains("RY0304"));
-    let input = with_task("inputs: { i: 'file:${{ params.x }}' }");
+    let input = with_task("inputs: { i: 'https://example.com/${{ params.x }}' }");
     assert!(only(&input).contains("RY0304"));
 }
 

@@ -16,8 +16,10 @@ pub(super) fn requested_change(
     request: &SubmitRequest,
     file_name: &str,
 ) -> Option<DataTriggerChange> {
-    // A trigger repeats the parameters, so one of a range of days would fix its date.
-    if request.no_promote || !request.only_stages.is_empty() || !request.date_param.is_empty() {
+    // A trigger repeats the parameters, so a run for one day would fix its date.
+    let sets_date = !request.date_param.is_empty()
+        || pipeline.date_param.iter().any(|name| request.params.contains_key(name.as_str()));
+    if request.no_promote || !request.only_stages.is_empty() || sets_date {
         return None;
     }
 

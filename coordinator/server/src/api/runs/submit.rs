@@ -15,7 +15,8 @@ use runyard_leader::scheduling::placement::cluster_snapshot;
 use runyard_leader::shell::{host_in_stage, limit_time, shell_policy};
 use runyard_leader::{content_key, git_requirements, model_places, stage_spec, untrusted_labels};
 use runyard_pipeline::{
-    Code, Diagnostic, Parsed, Pipeline, Selection, Source, Stage, StageKind, parse_with_params,
+    Code, Diagnostic, IfRunning, Parsed, Pipeline, Selection, Source, Stage, StageKind,
+    parse_with_params,
 };
 use runyard_proto::v1::{CodeFile, SubmitRequest, SubmitResponse};
 use runyard_requests::admission::storage_quota;
@@ -319,6 +320,12 @@ pub(crate) fn validate_except_secrets(
         pipeline.date_param = view.state.released_date_param(&project, &pipeline);
     }
     pipeline.resolve_date_param(&request.date_param, &params).map_err(Status::invalid_argument)?;
+    // The days of a range must not replace or skip each other.
+    if !request.date_param.is_empty()
+        && let Some(concurrency) = &mut pipeline.concurrency
+    {
+        concurrency.if_running = IfRunning::Queue;
+    }
     let shell = shell::supported_shell(&view.state, request, &pipeline, &mut warnings)?;
     if request.tracks_mlflow {
         warnings.extend(track_on_request(&view.state, &mut pipeline));

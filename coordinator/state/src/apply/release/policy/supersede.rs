@@ -155,6 +155,8 @@ impl State {
                 && rival.policy.no_promote.is_none()
                 && rival.cancelled.is_none()
                 && self.describe_newer_run(&run.project, &origin, &rival.origin()).is_some()
+                // A backfill with newer code does not take the place of a later day.
+                && describe_later_date(&rival.origin(), &origin).is_none()
                 && self.has_same_targets(run, &remaining, rival)
         };
 
@@ -174,9 +176,7 @@ impl State {
         let is_overtaken_by = |rival_origin: &_| {
             self.older_run_objections(run, unnamed_target, Some(rival_origin)).is_err()
         };
-        // A backfill with newer code does not take the place of a later day.
-        let mut rivals = (releasing.iter().filter(takes_over))
-            .filter(|rival| describe_later_date(&rival.origin(), &origin).is_none());
+        let mut rivals = releasing.iter().filter(takes_over);
         if let Some(newer) = rivals
             .find(|rival| self.has_release_candidate(rival) && is_overtaken_by(&rival.origin()))
         {
