@@ -33,6 +33,7 @@ pub fn write_index(file: TableFile<'_>, column: &str) -> Result<Vec<u8>> {
     let mut hashes = Vec::new();
     read_rows(file, &Schema::default(), &[column], &mut |row| match &row[0] {
         Value::Null => {}
+        Value::Text(id) => hashes.push(hash(id)),
         id => hashes.push(hash(&id.to_string())),
     })?;
     Ok(sorted(hashes).into_flattened())

@@ -40,7 +40,7 @@ pub use label_coverage::{LabelCoverage, LabelGap};
 pub use labels::{Label, Labels, check_label_time};
 pub use nested::nested_fields;
 pub use period::{PeriodFile, write_period};
-pub use predictions::{Prediction, PredictionReader, TableTraits, canonical_fields};
+pub use predictions::{Prediction, PredictionReader, RowHasher, TableTraits};
 pub use reader::{RowCounts, count_rows, read_rows};
 pub use recent::{RECENT_REQUESTS_MAX, read_recent, update_recent};
 pub use repeats::{Repeat, RepeatFilter, fingerprint_index};

@@ -1,6 +1,8 @@
 //! Turns the requests of one period into a file of rows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
+
+use foldhash::fast::RandomState;
 
 use crate::columns;
 use crate::error::Result;
@@ -8,7 +10,7 @@ use crate::file_name::{TimeSpan, file_name};
 use crate::nested::nested_fields;
 use crate::record::{Outcome, RequestRecord};
 use crate::schema::Schema;
-use crate::shapes::{FIELDS_MAX, Fields, rows_of};
+use crate::shapes::{FIELDS_MAX, RowBuffer};
 use crate::type_votes::TypeVotes;
 use crate::value::Value;
 use crate::writer::RowWriter;
@@ -50,13 +52,15 @@ pub fn write_period(
     widen_schema(schema, &requests, key);
     let mut writer = RowWriter::new(schema)?;
     let (mut rows, mut extra_values, mut text_requests) = (0, 0, 0);
+    let (mut buffer, mut row) = (RowBuffer::default(), Vec::new());
     for request in requests {
-        for (position, mut fields) in rows_of(request, key).into_iter().enumerate() {
-            let mut row = bookkeeping_values(request, position);
+        for (position, fields) in buffer.read(request, key).iter_mut().enumerate() {
+            row.clear();
+            row.extend(bookkeeping_values(request, position));
             text_requests += u64::from(fields.iter().any(|(name, _)| name == columns::REQUEST));
-            let nested = nested_fields(&fields).into_iter();
-            fields.extend(nested.filter(|(column, _)| schema.find(column).is_some()));
-            extra_values += place_fields(&mut row, fields, schema);
+            let mut nested = Vec::from_iter(nested_fields(fields));
+            nested.retain(|(column, _)| schema.find(column).is_some());
+            extra_values += place_fields(&mut row, fields.iter_mut().chain(&mut nested), schema);
             writer.push(&row)?;
             rows += 1;
         }
@@ -83,6 +87,18 @@ struct ColumnUse {
     votes: TypeVotes,
     requests_with_words: u64,
     last_request_with_word: Option<usize>,
+}
+
+impl ColumnUse {
+    fn add(&mut self, request_number: usize, value: &Value, is_top_level: bool) {
+        self.is_top_level |= is_top_level;
+        let words_before = self.votes.words;
+        self.votes.add(value);
+        if self.votes.words > words_before {
+            let previous = self.last_request_with_word.replace(request_number);
+            self.requests_with_words += u64::from(previous != Some(request_number));
+        }
+    }
 }
 
 fn widen_schema(schema: &mut Schema, requests: &[&RequestRecord], key: Option<&str>) {
@@ -128,49 +144,44 @@ pub(crate) fn turns_to_text(votes: &TypeVotes, requests_with_words: u64) -> bool
 }
 
 /// Counts the values of each column. A request that failed may have any fields, so only its
-/// essential ones count.
+/// essential ones count. The columns are in no order.
 fn count_uses(
     schema: &Schema,
     requests: &[&RequestRecord],
     key: Option<&str>,
     is_essential: &dyn Fn(&str) -> bool,
 ) -> Vec<(String, ColumnUse)> {
-    let mut uses: BTreeMap<String, ColumnUse> = BTreeMap::new();
+    let mut uses: HashMap<String, ColumnUse, RandomState> = HashMap::default();
+    let mut buffer = RowBuffer::default();
     for (number, request) in requests.iter().enumerate() {
-        let fields = rows_of(request, key).into_iter().flat_map(|row| {
-            let nested = nested_fields(&row).into_iter().map(|field| (field, false));
-            row.into_iter().map(|field| (field, true)).chain(nested)
-        });
-        for ((column, value), is_top_level) in fields {
-            let candidates_max = if is_top_level { CANDIDATES_MAX } else { CANDIDATES_MAX / 2 };
-            let order = uses.len();
-            let has_room = || {
-                order < candidates_max
-                    || uses.contains_key(&column)
-                    || schema.find(&column).is_some()
-            };
-            let counts =
-                is_essential(&column) || (request.outcome == Outcome::Success && has_room());
-            if value == Value::Null || !counts {
-                continue;
+        let mut count = |column: &str, value: &Value, is_top_level: bool| {
+            let counts = request.outcome == Outcome::Success || is_essential(column);
+            if matches!(value, Value::Null) || !counts {
+                return;
+            }
+            if let Some(usage) = uses.get_mut(column) {
+                return usage.add(number, value, is_top_level);
             }
 
-            let usage = uses.entry(column).or_insert(ColumnUse { order, ..ColumnUse::default() });
-            usage.is_top_level |= is_top_level;
-            let words_before = usage.votes.words;
-            usage.votes.add(&value);
-            if usage.votes.words > words_before {
-                let previous = usage.last_request_with_word.replace(number);
-                usage.requests_with_words += u64::from(previous != Some(number));
+            let candidates_max = if is_top_level { CANDIDATES_MAX } else { CANDIDATES_MAX / 2 };
+            let order = uses.len();
+            if order < candidates_max || is_essential(column) || schema.find(column).is_some() {
+                let mut usage = ColumnUse { order, ..ColumnUse::default() };
+                usage.add(number, value, is_top_level);
+                uses.insert(column.to_owned(), usage);
             }
+        };
+        for row in buffer.read(request, key) {
+            row.iter().for_each(|(column, value)| count(column, value, true));
+            nested_fields(row).iter().for_each(|(column, value)| count(column, value, false));
         }
     }
     uses.into_iter().collect()
 }
 
 /// Returns the values of [`columns::BOOKKEEPING`] that come before `label`.
-fn bookkeeping_values(request: &RequestRecord, position: usize) -> Vec<Value> {
-    vec![
+fn bookkeeping_values(request: &RequestRecord, position: usize) -> [Value; 9] {
+    [
         Value::Text(request.request_id.clone()),
         Value::Int(position as i64),
         Value::Time(request.time.0),
@@ -183,12 +194,17 @@ fn bookkeeping_values(request: &RequestRecord, position: usize) -> Vec<Value> {
     ]
 }
 
-/// Completes a row with its fields. Returns the number of those that went to `extra`.
-fn place_fields(row: &mut Vec<Value>, fields: Fields, schema: &Schema) -> u64 {
-    row.resize(schema.width(), Value::Null);
+/// Moves the values of its fields into a row. Returns the number of those that went to `extra`.
+fn place_fields<'a>(
+    row: &mut Vec<Value>,
+    fields: impl Iterator<Item = &'a mut (String, Value)>,
+    schema: &Schema,
+) -> u64 {
+    row.resize_with(schema.width(), Value::default);
     let mut extra = BTreeMap::new();
     for (column, value) in fields {
-        let unfit = match schema.find(&column) {
+        let value = std::mem::take(value);
+        let unfit = match schema.find(column) {
             Some((position, column_type)) => {
                 let (stored, unfit) = match value.cast(column_type) {
                     Ok(value) => (value, Value::Null),
@@ -200,7 +216,7 @@ fn place_fields(row: &mut Vec<Value>, fields: Fields, schema: &Schema) -> u64 {
             None => value,
         };
         if unfit != Value::Null {
-            extra.insert(column, unfit.into_json());
+            extra.insert(column.clone(), unfit.into_json());
         }
     }
 

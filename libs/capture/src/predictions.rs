@@ -1,6 +1,7 @@
 //! Turns the rows of a table of predictions into the records that a gateway would have written.
 
 mod column;
+mod fingerprint;
 mod header;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +12,7 @@ use runyard_tables::{
 use runyard_types::{CaptureSettings, TimestampMs};
 
 use self::column::TableColumn;
+pub use self::fingerprint::RowHasher;
 use self::header::{ColumnMeaning, read_header};
 use crate::columns;
 use crate::record::{DropFields, RequestRecord};
@@ -47,6 +49,8 @@ pub struct PredictionReader {
     names: Option<Vec<String>>,
     header: Vec<usize>,
     rows_dated_now: u64,
+    /// Reused for the request and the answer of each row.
+    bodies: [String; 2],
 }
 
 /// One row of a table of predictions.
@@ -70,6 +74,7 @@ impl PredictionReader {
             names: None,
             header: Vec::new(),
             rows_dated_now: 0,
+            bodies: Default::default(),
         }
     }
 
@@ -107,15 +112,19 @@ impl PredictionReader {
     /// # Errors
     /// Returns what is wrong with the row.
     pub fn read_row(&mut self, line: &str, now: TimestampMs) -> Result<Prediction, String> {
-        let row = Json::parse(line).filter(|row| row.is_list()).ok_or("it is not a JSON list")?;
+        let row = Json::parse_list(line).ok_or("it is not a JSON list")?;
         let (mut request_id, mut model_version) = (String::new(), None);
         let has_time =
             self.header.iter().any(|it| self.columns[*it].meaning == ColumnMeaning::Time);
         self.rows_dated_now += u64::from(!has_time);
         let mut time = (!has_time).then_some(now);
-        let (mut request, mut answer, mut buffer) = (Vec::new(), Vec::new(), CellBuffer::default());
+        let mut buffer = CellBuffer::default();
+        // Wrap the row in a batch of one, so that none of its fields is mistaken for a batch.
+        let [request, answer] = &mut self.bodies;
+        "[{".clone_into(request);
+        "[{".clone_into(answer);
 
-        for (position, value) in self.header.iter().zip(row.items()) {
+        for (position, value) in self.header.iter().zip(row) {
             let (column, cell) = (&mut self.columns[*position], value.cell(&mut buffer));
             let invalid = |problem: &str| {
                 let (text, name) = (quote_cell(cell.text), shorten(&column.name));
@@ -132,20 +141,18 @@ impl PredictionReader {
                     let read = cell.text.parse::<u64>();
                     model_version = Some(read.map_err(|_| invalid("is not a version number"))?);
                 }
-                ColumnMeaning::Key | ColumnMeaning::Feature => request.push(column.entry(cell)),
-                ColumnMeaning::Answer => answer.push(column.entry(cell)),
+                ColumnMeaning::Key | ColumnMeaning::Feature => column.write_entry(request, cell),
+                ColumnMeaning::Answer => column.write_entry(answer, cell),
             }
         }
 
-        // Wrap the row in a batch of one, so that none of its fields is mistaken for a batch.
-        let batch = |fields: &[String]| format!("[{{{}}}]", fields.join(","));
         let record = RequestRecord {
             request_id,
             time: time.ok_or("it has no `time`; give one to every row, or to none")?,
             method: TABLE_METHOD.to_owned(),
             status: 200,
-            request: batch(&request),
-            answer: Some(batch(&answer)),
+            request: [request.as_str(), "}]"].concat(),
+            answer: Some([answer.as_str(), "}]"].concat()),
             ..RequestRecord::default()
         };
         Ok(Prediction { record, model_version, has_time })
@@ -195,22 +202,6 @@ impl PredictionReader {
         );
         warnings
     }
-}
-
-/// Returns the fields of a prediction's request or answer in a form that does not depend on the
-/// table's order of columns, or on how it writes numbers: `14.0` is `14`, and `1e-03` is `0.001`.
-pub fn canonical_fields(body: &str) -> Vec<(String, String)> {
-    let mut buffer = CellBuffer::default();
-    let rows = Json::parse(body).into_iter().flat_map(Json::items);
-    let mut fields = Vec::from_iter(rows.flat_map(Json::entries).map(|(name, value)| {
-        let cell = value.cell(&mut buffer);
-        // A long integer would lose digits as a float.
-        let is_float = cell.kind == CellKind::Number && cell.text.contains(['.', 'e', 'E']);
-        let float = cell.text.parse::<f64>().ok().filter(|_| is_float);
-        (name.into_owned(), float.map_or_else(|| cell.text.to_owned(), |it| it.to_string()))
-    }));
-    fields.sort_unstable();
-    fields
 }
 
 /// An error is the end of a sentence about the cell.
@@ -269,16 +260,6 @@ mod tests {
         let fields = Vec::from_iter(fields.iter().map(|(name, value)| format!("{name}={value}")));
         assert_eq!(fields, ["id=12e45", "inputs=[1,2]", "request.time=9", "answer.risk=0.5"]);
         assert!(update_recent(&[], &[record], 0).expect("readable").is_empty());
-    }
-
-    #[test]
-    fn canonical_fields_ignore_column_order_and_number_format() {
-        let fields = |header: &str, line: &str| {
-            canonical_fields(&read(header, line).expect("valid").record.request)
-        };
-        let row = fields("id,risk,age,rate", "[9007199254740993,1,14,0.00002]");
-        assert_eq!(row, fields("id,risk,rate,age", "[9007199254740993,1,2e-05,14.0]"));
-        assert_ne!(row, fields("id,risk,age,rate", "[9007199254740992,1,14,0.00002]"));
     }
 
     #[test]

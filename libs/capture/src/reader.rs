@@ -5,13 +5,13 @@ use std::ops::ControlFlow;
 
 use runyard_tables::{
     Cell, CellKind, Column, Contents, DeclaredType, Position, ReadOptions, RowSink, Stop,
-    TableError, TableFile, shorten,
+    StoredNumber, TableError, TableFile, shorten,
 };
 
 use crate::columns;
 use crate::error::{CaptureError, Result};
 use crate::schema::Schema;
-use crate::value::{ColumnType, Value, parse_time_ms};
+use crate::value::{ColumnType, TIME_MS_MAX, Value, parse_time_ms};
 
 /// The number of a file's rows, and of those that have a label.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -103,6 +103,17 @@ struct SourceColumn {
 }
 
 impl TypedSink<'_, '_> {
+    /// Puts a value into the row. Returns `false` if it does not fit the wanted type.
+    fn store(&mut self, column: usize, value: Value) -> bool {
+        let source = &self.sources[column];
+        let Ok(value) = value.cast(source.wanted_type) else { return false };
+        if let Some((&first, others)) = source.positions.split_first() {
+            others.iter().for_each(|&position| self.row[position] = value.clone());
+            self.row[first] = value;
+        }
+        true
+    }
+
     fn fail(&mut self, error: CaptureError) -> Stop {
         self.error = Some(error);
         Stop
@@ -133,22 +144,33 @@ impl RowSink for TypedSink<'_, '_> {
     }
 
     fn start_row(&mut self, _: Position) -> Result<(), Stop> {
-        self.row.fill(Value::Null);
+        self.row.fill_with(Value::default);
         Ok(())
     }
 
     fn cell(&mut self, column: usize, cell: Cell<'_>) -> Result<(), Stop> {
-        let source = &self.sources[column];
-        let value = parse_cell(cell, source.stored_type);
-        let Some(value) = value.and_then(|value| value.cast(source.wanted_type).ok()) else {
-            return Err(self.fail(CaptureError::Unreadable("a value has the wrong type".into())));
-        };
-
-        if let Some((&first, others)) = source.positions.split_first() {
-            others.iter().for_each(|&position| self.row[position] = value.clone());
-            self.row[first] = value;
+        let value = parse_cell(cell, self.sources[column].stored_type);
+        if value.is_some_and(|value| self.store(column, value)) {
+            return Ok(());
         }
-        Ok(())
+        Err(self.fail(CaptureError::Unreadable("a value has the wrong type".into())))
+    }
+
+    fn takes_numbers(&self) -> bool {
+        true
+    }
+
+    fn take_number(&mut self, column: usize, number: StoredNumber) -> bool {
+        let value = match number {
+            StoredNumber::Int(value) => Value::Int(value),
+            // As text, every NaN gets the same bits.
+            StoredNumber::Float(value) if !value.is_nan() => Value::Float(value),
+            StoredNumber::TimeMs(time_ms) if time_ms.cast_unsigned() <= TIME_MS_MAX => {
+                Value::Time(time_ms.cast_unsigned())
+            }
+            _ => return false,
+        };
+        value.column_type() == self.sources[column].stored_type && self.store(column, value)
     }
 
     fn end_row(&mut self) -> Result<(), Stop> {

@@ -5,6 +5,8 @@
 
 use std::collections::HashSet;
 
+use foldhash::fast::RandomState;
+
 use crate::file_name::file_span;
 use crate::id_index::index_name;
 use crate::record::{RequestRecord, RowFingerprint};
@@ -24,7 +26,7 @@ pub enum Repeat {
 #[derive(Debug, Default)]
 pub struct RepeatFilter {
     /// The expected hashes and identities that no row has had yet.
-    unseen: HashSet<u64>,
+    unseen: HashSet<u64, RandomState>,
     /// The earliest time that a copy can have.
     since_ms: Option<u64>,
 }

@@ -1,6 +1,8 @@
 //! The columns of a file, or of all files of a dataset.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
+
+use foldhash::fast::RandomState;
 
 use crate::columns;
 use crate::value::ColumnType;
@@ -10,7 +12,7 @@ use crate::value::ColumnType;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Schema {
     columns: Vec<(String, ColumnType)>,
-    positions: BTreeMap<String, usize>,
+    positions: HashMap<String, usize, RandomState>,
 }
 
 impl Default for Schema {
@@ -18,7 +20,7 @@ impl Default for Schema {
         use ColumnType::{Float, Int, Null, Text, Time};
 
         let types = [Text, Int, Time, Int, Text, Text, Text, Int, Float, Null, Time, Text];
-        let mut schema = Self { columns: Vec::new(), positions: BTreeMap::new() };
+        let mut schema = Self { columns: Vec::new(), positions: HashMap::default() };
         for (name, column_type) in columns::BOOKKEEPING.into_iter().zip(types) {
             schema.widen(name, column_type);
         }

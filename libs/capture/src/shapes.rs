@@ -3,9 +3,11 @@
 mod answer;
 mod chat;
 mod request;
+mod row_buffer;
 
 use runyard_tables::Json;
 
+pub(crate) use self::row_buffer::RowBuffer;
 use crate::columns;
 use crate::record::RequestRecord;
 use crate::value::Value;

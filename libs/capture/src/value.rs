@@ -40,11 +40,13 @@ impl Value {
     pub(crate) fn of_json(json: Json<'_>) -> Self {
         let mut buffer = CellBuffer::default();
         let cell = json.cell(&mut buffer);
-        let number = || Self::parse_number(cell.text).filter(|_| cell.kind == CellKind::Number);
         match cell.kind {
             CellKind::Null => Self::Null,
             CellKind::Bool => Self::Bool(cell.text == "true"),
-            _ => number().unwrap_or_else(|| Self::Text(cell.text.to_owned())),
+            CellKind::Number => {
+                Self::parse_number(cell.text).unwrap_or_else(|| Self::Text(cell.text.to_owned()))
+            }
+            _ => Self::Text(cell.text.to_owned()),
         }
     }
 
@@ -86,10 +88,14 @@ impl Value {
     }
 
     /// Converts the value for a column of this type, or gives it back if it does not fit.
+    #[inline]
     pub(crate) fn cast(self, column_type: ColumnType) -> Result<Self, Self> {
+        let fits = matches!(self, Self::Null) || self.column_type() == column_type;
+        if fits { Ok(self) } else { self.convert(column_type) }
+    }
+
+    fn convert(self, column_type: ColumnType) -> Result<Self, Self> {
         match (&self, column_type) {
-            (Self::Null, _) => Ok(self),
-            _ if self.column_type() == column_type => Ok(self),
             (_, ColumnType::Text) => Ok(Self::Text(self.to_string())),
             (Self::Bool(value), ColumnType::Int) => Ok(Self::Int((*value).into())),
             (Self::Bool(_) | Self::Int(_), ColumnType::Float) => {

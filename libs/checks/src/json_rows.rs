@@ -1,10 +1,12 @@
 //! Reads the tables that users send to a deployment: their files, and their cells as JSON values.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use runyard_tables::{
     Cell, CellKind, Column, Contents, DateOrder, Json, LeftOutReason, Position, RowSink, Stop,
-    TableFormat, TableReport, find_column, fold_name, has_leading_zero, time_readings,
+    TableFormat, TableReport, find_column, fold_name, has_leading_zero, is_plain_decimal,
+    time_readings, write_json_string,
 };
 
 use crate::files::DataFile;
@@ -105,7 +107,9 @@ struct JsonSink {
     time_column: Option<usize>,
     columns: Vec<String>,
     lines: String,
-    row: Vec<String>,
+    /// The JSON of the current row's cells, and the place of each column in it. It is empty without a cell.
+    cells: String,
+    row: Vec<Range<usize>>,
     total_bytes: usize,
     /// Why the read was stopped.
     problem: Option<String>,
@@ -131,13 +135,16 @@ impl RowSink for JsonSink {
     }
 
     fn start_row(&mut self, _position: Position) -> Result<(), Stop> {
+        self.cells.clear();
         self.row.clear();
         Ok(())
     }
 
     fn cell(&mut self, column: usize, cell: Cell<'_>) -> Result<(), Stop> {
-        self.row.resize_with(self.row.len().max(column + 1), || "null".to_owned());
-        self.row[column] = cell_json(cell);
+        let start = self.cells.len();
+        write_cell_json(&mut self.cells, cell);
+        self.row.resize(self.row.len().max(column + 1), 0..0);
+        self.row[column] = start..self.cells.len();
 
         if has_leading_zero(cell.text.trim()) {
             self.table.code_columns.extend(self.columns.get(column).cloned());
@@ -151,9 +158,20 @@ impl RowSink for JsonSink {
     }
 
     fn end_row(&mut self) -> Result<(), Stop> {
-        let line = format!("[{}]\n", self.row.join(","));
-        self.total_bytes += line.len();
-        if line.len() > PART_BYTES || self.total_bytes > TOTAL_BYTES_MAX {
+        let start = self.lines.len();
+        self.lines.push('[');
+        for (column, place) in self.row.iter().enumerate() {
+            if column > 0 {
+                self.lines.push(',');
+            }
+            let json = &self.cells[place.clone()];
+            self.lines.push_str(if json.is_empty() { "null" } else { json });
+        }
+        self.lines.push_str("]\n");
+
+        let line_bytes = self.lines.len() - start;
+        self.total_bytes += line_bytes;
+        if line_bytes > PART_BYTES || self.total_bytes > TOTAL_BYTES_MAX {
             self.problem = Some(format!(
                 "as text, a row may have {} KiB and all rows {} MiB; leave out large columns, or \
                  split or sample the table",
@@ -163,7 +181,6 @@ impl RowSink for JsonSink {
             return Err(Stop);
         }
 
-        self.lines.push_str(&line);
         if self.lines.len() >= PART_BYTES {
             self.finish_part();
         }
@@ -173,18 +190,32 @@ impl RowSink for JsonSink {
 
 /// Returns a cell as JSON. Numbers keep their digits, and `007` is a code, which stays text.
 pub fn cell_json(cell: Cell<'_>) -> String {
+    let mut json = String::new();
+    write_cell_json(&mut json, cell);
+    json
+}
+
+fn write_cell_json(out: &mut String, cell: Cell<'_>) {
+    // Most cells are numbers that need no parsing, because they are too short to be infinite.
+    if matches!(cell.kind, CellKind::Unquoted | CellKind::Quoted | CellKind::Number)
+        && cell.text.len() < f64::MAX_10_EXP as usize
+        && is_plain_decimal(cell.text)
+    {
+        return out.push_str(cell.text);
+    }
+
     let Some(Value { kind, text, number }) = Value::of(cell, None) else {
-        return "null".to_owned();
+        return out.push_str("null");
     };
     match number {
-        Some(_) if text.parse::<serde_json::Number>().is_ok() => text.to_owned(),
+        Some(_) if text.parse::<serde_json::Number>().is_ok() => out.push_str(text),
         // Such as `.5`.
         Some(number) if number.is_finite() && text.contains('.') && !has_leading_zero(text) => {
-            number.to_string()
+            out.push_str(&number.to_string());
         }
-        None if kind == ValueKind::Bool => text.to_owned(),
-        None if cell.kind == CellKind::Nested && Json::parse(text).is_some() => text.to_owned(),
-        _ => serde_json::Value::from(text).to_string(),
+        None if kind == ValueKind::Bool => out.push_str(text),
+        None if cell.kind == CellKind::Nested && Json::parse(text).is_some() => out.push_str(text),
+        _ => write_json_string(out, text),
     }
 }
 

@@ -5,9 +5,12 @@ pub(crate) mod scan;
 use std::borrow::Cow;
 use std::fmt::Write;
 
-use scan::{EntrySpan, end_of_value, end_of_value_with_entries, skip_space};
+use scan::{EntrySpan, end_of_container, end_of_value, end_of_value_with_entries, skip_space};
 
 use crate::cell::{Cell, CellKind};
+
+/// The number of values for which a row has room at first.
+const ROW_CAPACITY: usize = 32;
 
 /// The text of one valid value, without surrounding space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +31,33 @@ impl<'a> Json<'a> {
     pub fn parse(text: &'a str) -> Option<Self> {
         let (position, depth) = (0, 0);
         Some(Self(&text[..end_of_value(text.as_bytes(), position, depth).ok()?]))
+    }
+
+    /// Returns the items of the valid list with which `text` starts, in one pass.
+    pub fn parse_list(text: &'a str) -> Option<Vec<Self>> {
+        if !text.starts_with('[') {
+            return None;
+        }
+        let (mut items, start, depth) = (Vec::with_capacity(ROW_CAPACITY), 0, 0);
+        let visit = |(_, item): EntrySpan| items.push(Self(&text[item]));
+        end_of_container(text.as_bytes(), start, b']', depth, visit).ok()?;
+        Some(items)
+    }
+
+    /// Returns the entries of the only object in a valid `[{…}]`, in one pass.
+    pub fn parse_only_row(text: &'a str) -> Option<Vec<(Cow<'a, str>, Self)>> {
+        if !text.starts_with("[{") {
+            return None;
+        }
+        let (mut entries, start, depth) = (Vec::with_capacity(ROW_CAPACITY), 1, 1);
+        let has_escapes = text.contains('\\');
+        let visit = |(key, value): EntrySpan| {
+            let key = Self(&text[key]);
+            let name = if has_escapes { key.string() } else { Cow::Borrowed(key.inside_quotes()) };
+            entries.push((name, Self(&text[value])));
+        };
+        let end = end_of_container(text.as_bytes(), start, b'}', depth, visit).ok()?;
+        (&text[end..] == "]").then_some(entries)
     }
 
     /// Returns the value's position in the text that it was parsed from.
@@ -98,6 +128,7 @@ impl<'a> Json<'a> {
     }
 
     /// Returns the value as a cell, whose text may be kept in `buffer`. Numbers keep their digits.
+    #[inline]
     pub fn cell<'b>(self, buffer: &'b mut CellBuffer) -> Cell<'b>
     where
         'a: 'b,
@@ -110,6 +141,7 @@ impl<'a> Json<'a> {
         Cell::new(CellKind::Nested, &buffer.text)
     }
 
+    #[inline]
     fn scalar_cell<'b>(self, buffer: &'b mut String) -> Cell<'b>
     where
         'a: 'b,
@@ -200,7 +232,8 @@ pub(crate) fn write_cell(out: &mut String, cell: Cell<'_>) {
     }
 }
 
-fn write_string(out: &mut String, mut rest: &str) {
+/// Appends a text as a JSON string.
+pub fn write_string(out: &mut String, mut rest: &str) {
     out.push('"');
     while let Some(index) = rest.bytes().position(|byte| byte < b' ' || b"\"\\".contains(&byte)) {
         out.push_str(&rest[..index]);
@@ -222,6 +255,17 @@ fn write_string(out: &mut String, mut rest: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn numbers_have_the_syntax_of_serde_json() {
+        let signs = ["", "0", "1", "-", "+", ".", "e"];
+        for number in 0..7_usize.pow(5) {
+            let text = String::from_iter((0..5).map(|it| signs[number / 7_usize.pow(it) % 7]));
+            let is_valid = serde_json::from_str::<serde_json::Number>(&text).is_ok();
+            assert_eq!(Json::parse(&text).is_some(), is_valid, "{text}");
+            assert_eq!(scan::is_plain_decimal(&text), is_valid && !text.contains('e'), "{text}");
+        }
+    }
 
     #[test]
     fn strings_are_read_and_written_as_serde_json_does() {

@@ -7,7 +7,7 @@ use crate::error::TableError;
 use crate::input::COLUMNS_MAX;
 use crate::partitions::Partition;
 use crate::report::Note;
-use crate::sink::{Column, Position, RowSink, Stop};
+use crate::sink::{Column, Position, RowSink, Stop, StoredNumber};
 
 pub(crate) struct Output<'a> {
     pub(crate) sink: &'a mut dyn RowSink,
@@ -97,6 +97,12 @@ impl<'a> Output<'a> {
         }
         state.last_row = self.rows;
         self.sink.cell(column, cell)
+    }
+
+    /// Returns whether the sink has taken this value of a wanted column.
+    pub(crate) fn offer_number(&mut self, column: usize, number: StoredNumber) -> bool {
+        self.columns[column].last_row = self.rows;
+        self.sink.take_number(column, number)
     }
 
     pub(crate) fn end_row(&mut self) -> Result<(), TableError> {

@@ -123,6 +123,7 @@ fn read_group(
     };
     let batch_rows = batch_rows(&all_chunks, rows, source.purpose);
     let mut buffer = String::new();
+    let takes_numbers = output.sink.takes_numbers();
     // The last batch asks for more rows than are left, so that surplus values are noticed.
     for start in (0..=rows).step_by(batch_rows) {
         source.start_batch();
@@ -132,6 +133,13 @@ fn read_group(
         for _ in start..rows.min(start + batch_rows) {
             output.start_row(None)?;
             for (wanted, leaves) in &mut readers {
+                if takes_numbers
+                    && let Some(number) = wanted.field.peek_number(leaves)
+                    && output.offer_number(wanted.column, number)
+                {
+                    leaves[0].skip_value();
+                    continue;
+                }
                 let cell = wanted.field.next_cell(leaves, &mut buffer);
                 output.cell(wanted.column, cell.ok_or_else(|| count_mismatch(wanted))?)?;
             }

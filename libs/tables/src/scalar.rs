@@ -97,7 +97,8 @@ pub(crate) fn write_float32(out: &mut String, value: f32) -> CellKind {
     CellKind::Number
 }
 
-pub(crate) fn write_float64(out: &mut String, value: f64) -> CellKind {
+/// Appends what `{value:?}` writes, but faster.
+pub fn write_float64(out: &mut String, value: f64) -> CellKind {
     // Recorded decisions depend on the text. `ryu` is faster, but uses exponents from other sizes
     // on, and rounds the other way if the exact value has one digit too many, and that is a 5.
     let has_long_fraction = (value.abs() * f64::from(1 << 26)).fract() != 0.0;

@@ -17,6 +17,16 @@ pub trait RowSink {
     /// Receives at most one cell for each row and column. A key that a JSON row lacks gives none.
     fn cell(&mut self, column: usize, cell: Cell<'_>) -> Result<(), Stop>;
 
+    /// Returns whether Parquet's numbers are first offered to [`Self::take_number`].
+    fn takes_numbers(&self) -> bool {
+        false
+    }
+
+    /// Receives a value without its text. If this returns `false`, [`Self::cell`] gets it instead.
+    fn take_number(&mut self, _column: usize, _number: StoredNumber) -> bool {
+        false
+    }
+
     fn end_row(&mut self) -> Result<(), Stop> {
         Ok(())
     }
@@ -41,6 +51,15 @@ pub trait RowSink {
     fn json_without_table(&mut self, _object: Json<'_>) -> Result<(), Stop> {
         Ok(())
     }
+}
+
+/// A 64-bit value of a Parquet file.
+#[derive(Debug, Clone, Copy)]
+pub enum StoredNumber {
+    Int(i64),
+    Float(f64),
+    /// Milliseconds since 1970.
+    TimeMs(i64),
 }
 
 /// Ends a read with [`TableError::Stopped`]. The sink keeps the reason.

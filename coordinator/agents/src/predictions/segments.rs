@@ -1,10 +1,10 @@
 //! Gives each prediction its revision, applies the capture's settings, and stores the segments.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 
 use runyard_blobs::BlobStore;
-use runyard_capture::record::{DropFields, Record, RowFingerprint, append_record};
-use runyard_capture::{Prediction, PredictionReader, Schema, TableTraits, canonical_fields};
+use runyard_capture::record::{DropFields, Record, append_record};
+use runyard_capture::{Prediction, PredictionReader, RowHasher, Schema, TableTraits};
 use runyard_proto::v1::{AddPredictionsRequest, AddPredictionsResponse};
 use runyard_requests::grpc_status::shared_store_status;
 use runyard_state::AddPredictions;
@@ -45,14 +45,15 @@ pub(super) struct SegmentBuilder {
     now: TimestampMs,
     /// A hash of the table so far.
     content: Digest,
+    /// The start of the request IDs for the rows of this message that have none.
+    id_prefix: String,
     rows: u64,
     expired_rows: u64,
     /// Whether a row was given to the serving model, although it is older than that model's release.
     has_rows_before_release: bool,
     models: BTreeSet<String>,
     matched_drop: BTreeSet<String>,
-    /// How often each row and identity has occurred, by its hash.
-    occurrences: HashMap<u64, u64>,
+    hasher: RowHasher,
     pub(super) repeats: TableRepeats,
     open: OpenSegment,
     stored: Vec<PendingSegment>,
@@ -85,12 +86,13 @@ impl SegmentBuilder {
             announced_rows: first.total,
             now,
             content: Digest::of(b""),
+            id_prefix: String::new(),
             rows: 0,
             expired_rows: 0,
             has_rows_before_release: false,
             models: BTreeSet::new(),
             matched_drop: BTreeSet::new(),
-            occurrences: HashMap::new(),
+            hasher: RowHasher::default(),
             open: OpenSegment::default(),
             stored: Vec::new(),
         }
@@ -106,6 +108,7 @@ impl SegmentBuilder {
             return Ok(());
         }
         self.content = Digest::of(&encode(&(self.content, &message.columns, &message.rows)));
+        self.id_prefix = format!("{}-{}-", self.now.0, self.content.short());
         self.reader.set_header(&message.columns).map_err(Status::invalid_argument)?;
         let dropped = DropFields::new(self.capture.dropped_fields());
 
@@ -155,7 +158,9 @@ impl SegmentBuilder {
             model == DefaultModel::Serving && record.time < revision.created_at;
         record.revision = revision.number;
         record.model = format!("{}@{}", revision.spec.model, revision.spec.model_version);
-        self.models.insert(record.model.clone());
+        if !self.models.contains(&record.model) {
+            self.models.insert(record.model.clone());
+        }
 
         let record = dropped.apply(Record::Request(record), &mut self.matched_drop);
         let Some(Record::Request(mut record)) = record else {
@@ -165,25 +170,17 @@ impl SegmentBuilder {
         // Without a time or a request ID, an identical row may be another day's prediction.
         if has_time || !record.request_id.is_empty() {
             // The fingerprint omits values that depend on when the table is sent.
-            let time = has_time.then_some(record.time);
-            let model = (has_time || model != DefaultModel::Serving).then_some(&record.model);
-            let request = canonical_fields(&record.request);
-            let answer = record.answer.as_deref().map(canonical_fields);
-            let hash = self.hash_row(&encode(&(&record.request_id, time, model, &request, answer)));
-            let key =
-                request.iter().find(|(name, _)| self.capture.settings.key.as_ref() == Some(name));
-            let identity = if key.is_none() && record.request_id.is_empty() {
-                if self.replaces {
-                    return Err("to replace a row, it needs a key or a `request_id`".to_owned());
-                }
-                hash
-            } else {
-                self.hash_row(&encode(&(&record.request_id, time, model, key)))
-            };
-            record.fingerprint = Some(RowFingerprint { hash, has_time, identity });
+            let model =
+                (has_time || model != DefaultModel::Serving).then_some(record.model.as_str());
+            let key = self.capture.settings.key.as_deref();
+            let fingerprint = self.hasher.fingerprint(&record, has_time, model, key);
+            if self.replaces && fingerprint.identity == fingerprint.hash {
+                return Err("to replace a row, it needs a key or a `request_id`".to_owned());
+            }
+            record.fingerprint = Some(fingerprint);
         }
         if record.request_id.is_empty() {
-            record.request_id = format!("{}-{}-{}", self.now.0, self.content.short(), self.rows);
+            record.request_id = [self.id_prefix.as_str(), self.rows.to_string().as_str()].concat();
         }
         self.repeats.add(self.rows, &record)?;
 
@@ -192,15 +189,6 @@ impl SegmentBuilder {
         self.open.records += 1;
         self.open.newest = self.open.newest.max(record.time());
         Ok(())
-    }
-
-    /// Equal rows of one table are separate predictions, so each gets its own hash.
-    fn hash_row(&mut self, row: &[u8]) -> u64 {
-        let digest = Digest::of(row);
-        let hash = u64::from_be_bytes(std::array::from_fn(|position| digest.as_bytes()[position]));
-        let occurrences = self.occurrences.entry(hash).or_default();
-        *occurrences += 1;
-        hash.wrapping_add(*occurrences)
     }
 
     /// Returns the command, unless there is nothing to add, and the response for its success.

@@ -13,6 +13,7 @@ mod promotion;
 mod quality;
 mod sample;
 mod series;
+mod table_wait;
 #[cfg(test)]
 mod tests;
 mod traffic;
@@ -67,7 +68,7 @@ pub(crate) async fn run(ctx: ControllerContext, stop: CancellationToken) {
     stop.run_until_cancelled(passes).await;
 }
 
-/// Returns whether nothing has to be retried.
+/// Returns whether nothing waits or has to be retried.
 async fn pass(
     ctx: &ControllerContext,
     memories: &mut BTreeMap<(ProjectName, DeploymentName), LookMemory>,
@@ -83,6 +84,11 @@ async fn pass(
     let mut is_done = true;
     for key in due {
         let memory = memories.entry(key.clone()).or_default();
+        let is_storing = is_storing_table(ctx, &key);
+        if memory.table_wait.holds_back(is_storing, Instant::now()) {
+            is_done = false;
+            continue;
+        }
         let error = match AssertUnwindSafe(update(ctx, &key, memory)).catch_unwind().await {
             Ok(Ok(())) => continue,
             Ok(Err(status)) => status.message().to_owned(),
@@ -97,6 +103,18 @@ async fn pass(
 fn is_due(state: &State, deployment: &Deployment) -> bool {
     let recorded = deployment.live.as_ref().map(|look| &look.basis);
     deployment.serving.is_some() && state.live_basis(deployment).as_ref() != recorded
+}
+
+/// Returns whether a table of predictions is becoming rows, and that has not failed.
+fn is_storing_table(
+    ctx: &ControllerContext,
+    (project, name): &(ProjectName, DeploymentName),
+) -> bool {
+    let view = ctx.replicated.local_view();
+    view.state.recording_capture(project, name).is_some_and(|capture| {
+        let key = (project.clone(), capture.settings.to.clone());
+        capture.has_pending_table() && ctx.capture_writer.failure(&key).is_none()
+    })
 }
 
 /// Records a new look, or forgets the last one if traffic is no longer watched.

@@ -1,6 +1,6 @@
 //! Gives the cells of one column of predictions their type, and counts those that will not fit it.
 
-use runyard_tables::{Cell, CellKind, has_leading_zero};
+use runyard_tables::{Cell, CellKind, has_leading_zero, write_json_string};
 
 use super::header::ColumnMeaning;
 use crate::columns;
@@ -37,7 +37,7 @@ impl TableColumn {
             name: name.to_owned(),
             meaning,
             field: field.to_owned(),
-            field_json: json_string(field),
+            field_json: serde_json::Value::from(field).to_string(),
             stored_type: schema.column_type(&stored_name),
             has_codes: false,
             is_repeated: false,
@@ -45,9 +45,15 @@ impl TableColumn {
         }
     }
 
-    /// Returns a cell that is not null as an entry of a JSON object.
-    pub(super) fn entry(&mut self, Cell { kind, text }: Cell<'_>) -> String {
-        let (field, is_key) = (&self.field_json, self.meaning == ColumnMeaning::Key);
+    /// Appends a cell that is not null to an open JSON object.
+    pub(super) fn write_entry(&mut self, object: &mut String, Cell { kind, text }: Cell<'_>) {
+        if !object.ends_with('{') {
+            object.push(',');
+        }
+        object.push_str(&self.field_json);
+        object.push(':');
+
+        let is_key = self.meaning == ColumnMeaning::Key;
         let is_numeric = !matches!(self.stored_type, ColumnType::Null | ColumnType::Text);
         // Among numbers, `01.5` is a padded one.
         if is_numeric
@@ -58,7 +64,7 @@ impl TableColumn {
             && number.is_finite()
         {
             self.votes.numbers += 1;
-            return format!("{field}:{number}");
+            return object.push_str(&number.to_string());
         }
 
         let is_text = kind == CellKind::Text
@@ -76,7 +82,7 @@ impl TableColumn {
             self.votes.numbers += 1;
         }
 
-        if is_text { format!("{field}:{}", json_string(text)) } else { format!("{field}:{text}") }
+        if is_text { write_json_string(object, text) } else { object.push_str(text) }
     }
 
     /// Returns whether the column will be numeric, although some of its values are no numbers.
@@ -86,8 +92,4 @@ impl TableColumn {
             && self.votes.usual_type(self.stored_type) != ColumnType::Text
             && !turns_to_text(&self.votes, self.votes.words)
     }
-}
-
-fn json_string(text: &str) -> String {
-    serde_json::Value::from(text).to_string()
 }

@@ -12,6 +12,9 @@ use crate::value::Value;
 /// The fields in which MLflow, TensorFlow Serving and KServe take a batch.
 const BATCH_FIELDS: [&str; 4] = ["dataframe_records", "dataframe_split", "instances", "inputs"];
 
+/// The fields that make an object a tensor.
+pub(super) const TENSOR_FIELDS: [&str; 3] = ["datatype", "shape", "data"];
+
 /// Returns a request's rows, or `None` if it has no known shape.
 pub(super) fn rows(request: Json<'_>) -> Option<(Vec<Fields>, RequestShape)> {
     let has_batch =
@@ -69,7 +72,7 @@ fn list_of_rows(list: Json<'_>) -> Option<Vec<Fields>> {
 /// In the Open Inference Protocol, an item of `inputs` is a tensor for all rows.
 fn is_tensor(item: Json<'_>) -> bool {
     let has = |wanted: &str| item.entries().any(|(name, _)| name == wanted);
-    has("datatype") && has("shape") && has("data")
+    TENSOR_FIELDS.into_iter().all(has)
 }
 
 /// A list of numbers is no batch, because it may as well be the features of one row.

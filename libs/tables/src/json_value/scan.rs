@@ -51,9 +51,11 @@ pub(crate) fn end_of_value(
         _ => {
             let is_word_byte =
                 |byte: &&u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'+' | b'.');
-            let end = position + bytes[position..].iter().take_while(is_word_byte).count();
+            let plain_end = position + plain_decimal_len(&bytes[position..]);
+            let end = plain_end + bytes[plain_end..].iter().take_while(is_word_byte).count();
             let word = &bytes[position..end];
-            let is_value = is_number(word)
+            let is_value = (end == plain_end && end > position)
+                || is_number(word)
                 || matches!(word, b"true" | b"false" | b"null")
                 || is_not_finite(word);
             if is_value { Ok(end) } else { invalid(bytes, position, "expected a value") }
@@ -73,7 +75,7 @@ pub(crate) fn end_of_value_with_entries(
     }
 }
 
-fn end_of_container(
+pub(super) fn end_of_container(
     bytes: &[u8],
     start: usize,
     closing_bracket: u8,
@@ -129,20 +131,31 @@ fn end_of_string(bytes: &[u8], start: usize) -> Result<usize, SyntaxError> {
     }
 }
 
-fn is_number(word: &[u8]) -> bool {
-    fn after_digits(bytes: &[u8]) -> Option<&[u8]> {
-        let digits = bytes.iter().take_while(|byte| byte.is_ascii_digit()).count();
-        (digits > 0).then(|| &bytes[digits..])
-    }
+/// Returns whether `text` is a number in JSON's syntax, without an exponent.
+pub fn is_plain_decimal(text: &str) -> bool {
+    !text.is_empty() && plain_decimal_len(text.as_bytes()) == text.len()
+}
 
-    let word = word.strip_prefix(b"-").unwrap_or(word);
-    let rest = word.strip_prefix(b"0").or_else(|| after_digits(word));
-    let rest = rest.and_then(|rest| rest.strip_prefix(b".").map_or(Some(rest), after_digits));
-    match rest {
-        Some([b'e' | b'E', b'+' | b'-', exponent @ ..] | [b'e' | b'E', exponent @ ..]) => {
-            after_digits(exponent).is_some_and(<[u8]>::is_empty)
+/// Returns the length of the number without an exponent with which `bytes` start, or 0.
+fn plain_decimal_len(bytes: &[u8]) -> usize {
+    let end_of_digits =
+        |start: usize| start + bytes[start..].iter().take_while(|it| it.is_ascii_digit()).count();
+    let start = usize::from(bytes.first() == Some(&b'-'));
+    let end = match bytes.get(start) {
+        Some(b'0') => start + 1,
+        Some(b'1'..=b'9') => end_of_digits(start),
+        _ => return 0,
+    };
+    if matches!(bytes[end..], [b'.', b'0'..=b'9', ..]) { end_of_digits(end + 1) } else { end }
+}
+
+fn is_number(word: &[u8]) -> bool {
+    match word.split_at(plain_decimal_len(word)) {
+        ([], _) => false,
+        (_, [b'e' | b'E', b'+' | b'-', exponent @ ..] | [b'e' | b'E', exponent @ ..]) => {
+            !exponent.is_empty() && exponent.iter().all(u8::is_ascii_digit)
         }
-        rest => rest.is_some_and(<[u8]>::is_empty),
+        (_, rest) => rest.is_empty(),
     }
 }
 

@@ -9,6 +9,7 @@ use super::leaf::Leaf;
 use crate::cell::{Cell, CellKind};
 use crate::input::BATCH_BYTES_MAX;
 use crate::json_value::write_cell;
+use crate::sink::StoredNumber;
 
 /// Maximum nesting of a schema. A list takes two levels.
 pub(super) const DEPTH_MAX: usize = 64;
@@ -115,6 +116,17 @@ impl Field {
         json.clear();
         self.write(leaves, json)?;
         Some(Cell::new(CellKind::Nested, json))
+    }
+
+    /// Returns the next row's value, if it is one number.
+    pub(super) fn peek_number(&self, leaves: &[Leaf]) -> Option<StoredNumber> {
+        let leaf = leaves.first()?;
+        let is_scalar = !self.is_repeated && matches!(self.shape, Shape::Primitive);
+        if is_scalar && leaf.peek_definition_level()? >= self.definition {
+            leaf.peek_number()
+        } else {
+            None
+        }
     }
 
     fn skip_if_absent(&self, leaves: &mut [Leaf]) -> Option<bool> {

@@ -12,7 +12,10 @@ use super::{damaged_file_error, types};
 use crate::cell::{Cell, CellKind};
 use crate::error::TableError;
 use crate::input::Purpose;
-use crate::scalar::{NANOS_PER_DAY, write_bool, write_float32, write_float64, write_instant};
+use crate::scalar::{
+    NANOS_PER_DAY, ValueType, write_bool, write_float32, write_float64, write_instant,
+};
+use crate::sink::StoredNumber;
 
 const JULIAN_DAY_OF_1970: i128 = 2_440_588;
 
@@ -46,14 +49,22 @@ impl Leaf {
             R::Int32ColumnReader(reader) => values(reader, move |out, value| {
                 value_type.write_integer(out, (*value).into(), value.cast_unsigned().into())
             }),
-            R::Int64ColumnReader(reader) => values(reader, move |out, value| {
-                value_type.write_integer(out, *value, value.cast_unsigned())
-            }),
+            R::Int64ColumnReader(reader) => numbers(
+                reader,
+                move |out, value| value_type.write_integer(out, *value, value.cast_unsigned()),
+                move |value| match value_type {
+                    ValueType::Plain => Some(StoredNumber::Int(*value)),
+                    ValueType::Instant { unit: 1_000_000 } => Some(StoredNumber::TimeMs(*value)),
+                    _ => None,
+                },
+            ),
             R::Int96ColumnReader(reader) => values(reader, write_int96),
             R::FloatColumnReader(reader) => values(reader, |out, value| write_float32(out, *value)),
-            R::DoubleColumnReader(reader) => {
-                values(reader, |out, value| write_float64(out, *value))
-            }
+            R::DoubleColumnReader(reader) => numbers(
+                reader,
+                |out, value| write_float64(out, *value),
+                |value| Some(StoredNumber::Float(*value)),
+            ),
             R::ByteArrayColumnReader(reader) => {
                 values(reader, move |out, value| value_type.write_bytes(out, value.data()))
             }
@@ -93,12 +104,21 @@ impl Leaf {
         self.next_entry += 1;
     }
 
+    pub(super) fn peek_number(&self) -> Option<StoredNumber> {
+        self.values.number(self.next_value)
+    }
+
+    /// Consumes an entry that has a value.
+    pub(super) fn skip_value(&mut self) {
+        self.next_entry += 1;
+        self.next_value += 1;
+    }
+
     /// Consumes an entry and returns its value.
     pub(super) fn take_value(&mut self) -> Option<Cell<'_>> {
         self.text.clear();
         let kind = self.values.write(self.next_value, &mut self.text)?;
-        self.next_entry += 1;
-        self.next_value += 1;
+        self.skip_value();
         Some(Cell::new(kind, &self.text))
     }
 
@@ -112,22 +132,37 @@ impl Leaf {
 trait Values {
     fn read(&mut self, rows: usize, batch: &mut Batch) -> Result<(), ParquetError>;
     fn write(&self, index: usize, out: &mut String) -> Option<CellKind>;
+    fn number(&self, index: usize) -> Option<StoredNumber>;
 }
 
-struct TypedValues<T: DataType, W> {
+struct TypedValues<T: DataType, W, N> {
     reader: ColumnReaderImpl<T>,
     values: Vec<T::T>,
     write: W,
+    number: N,
 }
 
 fn values<T: DataType>(
     reader: ColumnReaderImpl<T>,
     write: impl Fn(&mut String, &T::T) -> CellKind + 'static,
 ) -> Box<dyn Values> {
-    Box::new(TypedValues { reader, values: Vec::new(), write })
+    numbers(reader, write, |_| None)
 }
 
-impl<T: DataType, W: Fn(&mut String, &T::T) -> CellKind> Values for TypedValues<T, W> {
+fn numbers<T: DataType>(
+    reader: ColumnReaderImpl<T>,
+    write: impl Fn(&mut String, &T::T) -> CellKind + 'static,
+    number: impl Fn(&T::T) -> Option<StoredNumber> + 'static,
+) -> Box<dyn Values> {
+    Box::new(TypedValues { reader, values: Vec::new(), write, number })
+}
+
+impl<T, W, N> Values for TypedValues<T, W, N>
+where
+    T: DataType,
+    W: Fn(&mut String, &T::T) -> CellKind,
+    N: Fn(&T::T) -> Option<StoredNumber>,
+{
     fn read(&mut self, rows: usize, batch: &mut Batch) -> Result<(), ParquetError> {
         self.values.clear();
         batch.definitions.clear();
@@ -143,6 +178,10 @@ impl<T: DataType, W: Fn(&mut String, &T::T) -> CellKind> Values for TypedValues<
 
     fn write(&self, index: usize, out: &mut String) -> Option<CellKind> {
         Some((self.write)(out, self.values.get(index)?))
+    }
+
+    fn number(&self, index: usize) -> Option<StoredNumber> {
+        (self.number)(self.values.get(index)?)
     }
 }
 

@@ -21,6 +21,7 @@ use runyard_types::{Digest, TimestampMs};
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::table_wait::TableWait;
 use crate::captured_files;
 use crate::context::ControllerContext;
 
@@ -32,13 +33,14 @@ const REASON_BYTES_MAX: usize = 1_000;
 
 type MarginAndRate = (Option<f64>, f64);
 
-/// What need not be computed again for each look at one deployment.
+/// What the leader keeps between its looks at one deployment.
 #[derive(Debug, Default)]
 pub(super) struct LookMemory {
     /// By decision record.
     metrics: BTreeMap<Digest, Remembered<MarginAndRate, Vec<PromotedMetric>>>,
     /// By revision and fields. It holds only failures, because a summary is stored.
     training: Option<Remembered<(u32, BTreeSet<String>), ()>>,
+    pub(super) table_wait: TableWait,
 }
 
 #[derive(Debug)]
