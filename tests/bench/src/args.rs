@@ -112,6 +112,12 @@ pub(crate) struct Args {
     /// Requests per second, for `rollouts`
     #[arg(long, value_name = "N", default_value = "1000")]
     pub(crate) request_rate: NonZeroU32,
+    /// Rows of the table, for `predictions`
+    #[arg(long, value_name = "N", default_value = "500000")]
+    pub(crate) predictions: NonZeroU32,
+    /// A Python interpreter with `pandas` and `pyarrow` installed, for `predictions`
+    #[arg(long, value_name = "PATH", default_value = "python3")]
+    pub(crate) pandas: PathBuf,
     /// Keep the cluster's directory for inspection
     #[arg(long)]
     pub(crate) keep: bool,
@@ -189,4 +195,6 @@ pub(crate) enum Benchmark {
     Gateway,
     /// Failed requests during cycles of deploy and rollback
     Rollouts,
+    /// CPU time to store and watch a table of predictions, compared with converting it in pandas
+    Predictions,
 }

@@ -22,6 +22,7 @@ mod logs;
 mod memory;
 mod object_store;
 mod overhead;
+mod predictions;
 mod profile;
 mod replace;
 mod repositories;
@@ -77,6 +78,7 @@ pub(crate) async fn run(args: &Args) -> ExitCode {
         Benchmark::Repositories,
         Benchmark::Gateway,
         Benchmark::Rollouts,
+        Benchmark::Predictions,
     ];
     let mut failed = Vec::new();
     for row in all {
@@ -127,6 +129,7 @@ async fn one(row: Benchmark, args: &Args) -> Result<(), BenchError> {
         Benchmark::Repositories => repositories::measure(args).await,
         Benchmark::Gateway => gateway::measure(args).await,
         Benchmark::Rollouts => rollouts::measure(args).await,
+        Benchmark::Predictions => predictions::measure(args).await,
         // These block: they spawn processes and sleep.
         Benchmark::Lineage => tokio::task::block_in_place(|| lineage::measure(args)),
         Benchmark::Fleet => tokio::task::block_in_place(|| fleet::measure(args)),
