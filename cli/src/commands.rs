@@ -184,10 +184,7 @@ macro_rules! verbs {
 
         /// The subcommands of `runyard`.
         #[derive(Debug, Subcommand)]
-        #[cfg_attr(
-            not(feature = "host"),
-            expect(clippy::large_enum_variant, reason = "a process parses one command")
-        )]
+        #[expect(clippy::large_enum_variant, reason = "a process parses one command")]
         pub(crate) enum Command {
             $($($(#[$meta])* $variant($subject::$module::Args),)*)*
         }
