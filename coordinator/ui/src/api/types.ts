@@ -398,6 +398,7 @@ export interface CaptureStatus {
   skipped: Record<string, number>;
   problem: string;
   warnings: string[];
+  labels_sent_ms: number;
 }
 
 export interface CapturedRows {
@@ -1337,6 +1338,7 @@ export interface LiveQuality {
   metrics: LiveMetric[];
   replaced_models: string[];
   notes: string[];
+  waiting_rows: number;
 }
 
 export interface LiveReport {
@@ -2372,6 +2374,7 @@ export interface StartRunRequest {
   no_cache: boolean;
   priority: number;
   idempotency_key: string;
+  date_param: string;
 }
 
 export interface StartingServer {
@@ -2458,6 +2461,7 @@ export interface SubmitRequest {
   resume_from: string;
   shell?: ShellRequest;
   tracks_mlflow: boolean;
+  date_param: string;
 }
 
 export interface SubmitResponse {
