@@ -2,6 +2,7 @@
 //! retraining, publishing and a rollback.
 
 use runyard_harness::{Cluster, wait_for};
+use runyard_support::wall_ms;
 
 use super::fixture::{BINARY, Shop, TIMEOUT};
 
@@ -44,6 +45,43 @@ stages:
 
 fn table(header: &str, row: impl Fn(u32) -> String) -> String {
     format!("{header}\n{}\n", Vec::from_iter((1..=1000).map(row)).join("\n"))
+}
+
+#[test]
+#[ignore = "long: a release and two scoring runs"]
+fn submitter_adds_predictions_but_cannot_replace_them() {
+    let shop = Shop::on(Cluster::builder(BINARY).agents(1).start());
+    let release =
+        RELEASE.replace("PUBLISHED", "class").replace("on-alarm: run", "on-alarm: notify");
+    let nightly = NIGHTLY
+        .replace("> out.csv", "; cp night.csv out.csv")
+        .replace("shop }", "shop, replace: true }");
+    shop.write(&[
+        ("runyard.yaml", &release),
+        ("nightly.yaml", &nightly),
+        ("test.csv", &table("id,y_true,y_pred", |row| format!("{row},{0},{0}", row % 2))),
+        ("night.csv", &format!("customer,time,prediction\n1,{},1\n", wall_ms())),
+    ]);
+    shop.cli(&["run", "--wait"]).exits(0);
+
+    let token =
+        shop.cli(&["token", "create", "user", "admin", "--role", "submitter"]).exits(0).stdout;
+    let token_file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&token_file, token).expect("written");
+    let token_path = token_file.path().to_string_lossy();
+    let as_submitter = |args: &[&str]| shop.cli(&[args, &["--token-file", &token_path]].concat());
+
+    as_submitter(&["deploy", "predictions", "shop", "night.csv"]).exits(0);
+    let replacements: [&[&str]; 2] = [
+        &["deploy", "predictions", "shop", "night.csv", "--replace"],
+        &["run", "-f", "nightly.yaml", "--wait"],
+    ];
+    for replace in replacements {
+        let refusal = as_submitter(replace).to_string();
+        assert!(refusal.contains("operator"), "{refusal}");
+        shop.cli(replace).exits(0);
+    }
+    shop.stop();
 }
 
 #[test]

@@ -9,6 +9,7 @@ use runyard_proto::v1::{AddPredictionsRequest, AddPredictionsResponse};
 use runyard_requests::grpc_status::shared_store_status;
 use runyard_state::AddPredictions;
 use runyard_state::entity::{Capture, Deployment, Fingerprint, PendingSegment, Revision};
+use runyard_support::format_utc_minute;
 use runyard_types::states::RevisionState;
 use runyard_types::{Digest, DurationMs, TimestampMs, encode};
 use tonic::Status;
@@ -18,6 +19,8 @@ use super::repeats::TableRepeats;
 /// The size from which a segment is full.
 const SEGMENT_BYTES: usize = 2 << 20;
 const SEGMENTS_MAX: usize = 512;
+/// Rows that are this much older than the last labels have missed some. A nightly job's are younger.
+const BACKFILL_AGE: DurationMs = DurationMs(3 * 86_400_000);
 
 /// The model for rows without a `model_version`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,6 +52,7 @@ pub(super) struct SegmentBuilder {
     id_prefix: String,
     rows: u64,
     expired_rows: u64,
+    oldest: TimestampMs,
     /// Whether a row was given to the serving model, although it is older than that model's release.
     has_rows_before_release: bool,
     models: BTreeSet<String>,
@@ -89,6 +93,7 @@ impl SegmentBuilder {
             id_prefix: String::new(),
             rows: 0,
             expired_rows: 0,
+            oldest: now,
             has_rows_before_release: false,
             models: BTreeSet::new(),
             matched_drop: BTreeSet::new(),
@@ -186,6 +191,7 @@ impl SegmentBuilder {
 
         let record = Record::Request(record);
         append_record(&mut self.open.frames, &record);
+        self.oldest = self.oldest.min(record.time());
         self.open.records += 1;
         self.open.newest = self.open.newest.max(record.time());
         Ok(())
@@ -206,7 +212,7 @@ impl SegmentBuilder {
             Fingerprint::of(&self.content)
         };
         let is_duplicate = capture.has_table(table, self.replaces);
-        let dataset = capture.settings.to;
+        let dataset = capture.settings.to.clone();
         let mut response = AddPredictionsResponse {
             dataset: dataset.to_string(),
             is_duplicate,
@@ -239,6 +245,9 @@ impl SegmentBuilder {
         let repeated = response.duplicates + response.changed + response.replaced.unwrap_or(0);
         response.added = rows - expired_rows - repeated;
         response.warnings = self.reader.warnings();
+        if response.added > 0 {
+            response.warnings.extend(missed_labels_warning(&capture, self.oldest));
+        }
         response.expired = expired_rows;
         response.models = Vec::from_iter(self.models);
         let command = AddPredictions {
@@ -252,6 +261,20 @@ impl SegmentBuilder {
         };
         Ok((Some(command), response))
     }
+}
+
+/// Warns if new rows would get the default label because their outcomes were sent before them.
+fn missed_labels_warning(capture: &Capture, oldest: TimestampMs) -> Option<String> {
+    let default = capture.settings.labels.as_ref()?.default.as_ref()?;
+    if capture.label_delivery.as_ref()?.at.since(oldest) < BACKFILL_AGE {
+        return None;
+    }
+    Some(format!(
+        "new rows do not get labels that were sent earlier, and would count as {default}; include \
+         all outcomes since {} in the next `runyard deploy labels {}`",
+        format_utc_minute(oldest),
+        capture.deployment
+    ))
 }
 
 /// Returns the serving revision if it has the model, and otherwise the newest revision with that
@@ -284,8 +307,9 @@ fn find_revision(deployment: &Deployment, model: DefaultModel) -> Result<&Revisi
 #[cfg(test)]
 mod tests {
     use runyard_capture::record::read_segment;
+    use runyard_state::entity::LabelDelivery;
     use runyard_test_state::deployments::serving_fixture;
-    use runyard_types::CaptureSettings;
+    use runyard_types::{CaptureSettings, LabelSettings};
 
     use super::super::earlier_rows::EarlierRows;
     use super::*;
@@ -324,6 +348,24 @@ mod tests {
 
     fn add(model: DefaultModel, times: &[u64]) -> Result<AddPredictionsResponse, String> {
         Ok(build(model, times)?.finish()?.1)
+    }
+
+    #[test]
+    fn only_a_backfill_under_a_default_label_asks_for_earlier_outcomes() {
+        for (days, default, warns) in
+            [(9, Some("0"), true), (1, Some("0"), false), (9, None, false)]
+        {
+            let times = [NOW, NOW - days * 86_400_000];
+            let mut builder = build(DefaultModel::Version(9), &times).expect("added");
+            let default = default.map(str::to_owned);
+            builder.capture.settings.labels =
+                Some(LabelSettings { delay: DurationMs(0), default, within: None });
+            builder.capture.label_delivery =
+                Some(LabelDelivery { at: TimestampMs(NOW), ..Default::default() });
+
+            let warnings = builder.finish().expect("added").1.warnings;
+            assert_eq!(warnings.concat().contains("outcomes since"), warns, "{warnings:?}");
+        }
     }
 
     #[test]
