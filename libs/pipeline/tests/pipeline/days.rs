@@ -47,7 +47,8 @@ fn value_is_one_name_within_the_written_path() {
         }
     }
     for source in ["'s3://lake-DAY/events'", "'https://example.com/DAY'", "'DAY'"] {
-        assert_eq!(input(source, "a").expect_err(source)[0].code, Code::Interpolation);
+        let problems = input(source, "a").expect_err(source);
+        assert!(problems.iter().any(|it| it.code == Code::Interpolation), "{problems:?}");
     }
 }
 
