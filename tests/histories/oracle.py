@@ -46,7 +46,7 @@ class Oracle:
         self._decisions: list[_PastDecision] = []  # Those made against what is live now.
         self._released_tests: dict[Live, Test] = {}
         self._rolled_back: set[str] = set()
-        self._days: dict[str, str] = {}  # The day for which each set of weights was released.
+        self._days: dict[str, str] = {}  # The day for which each set of weights was released, or else that of its predecessor.
 
     def observe(self, now: Observation) -> None:
         before = self._last or now
@@ -72,8 +72,7 @@ class Oracle:
         if now.rolled_back:
             self._rolled_back.add(before.live.weights)
         for run in deployed:
-            if run.day:
-                self._days[run.project.weights] = run.day
+            self._days[run.project.weights] = run.day or self._days.get(before.live.weights, "")
             if run.kind != "only":
                 self._released_tests[now.live] = run.project.test
 

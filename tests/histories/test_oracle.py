@@ -132,6 +132,12 @@ class DayTests(unittest.TestCase):
             self.assertEqual(broken(seen(BETTER, tenth), seen(equal, tenth, replace(released("next", equal), day=day))), if_released)
             self.assertEqual(broken(seen(BETTER, tenth), seen(BETTER, tenth, replace(asking("next", equal, "verdict"), day=day))), if_asking)
 
+    def test_undated_release_keeps_the_day(self) -> None:
+        second, third = replace(BETTER, training=3), replace(BETTER, training=4)
+        tenth, undated = replace(released("tenth", BETTER), day="2026-03-10"), released("undated", second)
+        ninth = replace(asking("ninth", third, "verdict"), day="2026-03-09")
+        self.assertEqual(broken(seen(BETTER, tenth), seen(second, tenth, undated), seen(second, tenth, undated, ninth)), [])
+
 
 class DrawingTests(unittest.TestCase):
     def test_seed_gives_one_sequence(self) -> None:

@@ -138,6 +138,12 @@ fn admit(
             });
             (state.check_running_task_has_role(run, role(replaces)))
                 .map_err(|reason| Status::failed_precondition(denial(&reason)))?;
+            if replaces && let Some(cause) = state.describe_rolled_back_input(run, stage) {
+                return Err(Status::failed_precondition(format!(
+                    "{cause}; start a new run, or name the version by its number to replace rows \
+                     with it anyway"
+                )));
+            }
             (model_of_task(state, deployment, (run, stage, task)), replaces)
         }
     };

@@ -374,7 +374,7 @@ fn decide_from(
                 .map_err(|reason| (Cause::Error, reason))?,
         ),
     };
-    let key_inputs = selected.cache_key_inputs(&ctx.store, &run.project, stage, &inputs)?;
+    let key_inputs = selected.cache_key_inputs(&ctx.store, run, stage, &inputs)?;
     let mut components = content_key::components(run, stage, task, &key_inputs, &variables, files);
     let committed =
         CommittedModels::of_task(&*ctx.store, (run, stage, task), &inputs, *planned_files)

@@ -354,6 +354,10 @@ codes! {
         "A stage runs again only if its code, parameters or inputs change. Runyard cannot see a database or \
          an API that the command reads, so each scheduled run would get the first run's data. Add `cache: \
          false`, or let the schedule's `date` set a parameter that the stage uses.";
+    FixedDefaultDate = "RY0546", "a trigger runs for the default date",
+        "Only a schedule's `date` sets the date parameter. Other triggers use its default, so each of their \
+         runs works on that one day. Use a default that is no date, such as `latest`, and handle it in the \
+         stage.";
     FailureIgnored = "RY0601", "version 1 ignores a failed command",
         "Version 1 runs `run:` with `/bin/sh -c`, so only the last command of the script or of a pipe decides \
          the result. A stage whose training crashed can succeed and be cached. Version 2 uses `bash -eo \

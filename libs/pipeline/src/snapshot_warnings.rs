@@ -7,7 +7,7 @@ use crate::diagnostic::excerpt;
 use crate::model::{Pipeline, Python, Stage, StageKind, StageWarning};
 use crate::output_path::{self, OutputMatcher};
 use crate::path_warnings::path_warnings;
-use crate::schedule_warnings::cached_on_schedule;
+use crate::schedule_warnings::{cached_on_schedule, fixed_default_date};
 use crate::script::InvokedKind;
 use crate::snapshot_paths::{FreshPathMatcher, invoked_files, unmatched_code_patterns};
 
@@ -41,6 +41,7 @@ pub fn all_snapshot_warnings(
             (Code::OldOutputFiles, Vec::from_iter(uncleared_match(stage, paths))),
             (Code::CachedWithoutOutputs, Vec::from_iter(skipped_after_rollback(pipeline, stage))),
             (Code::CachedOnSchedule, Vec::from_iter(cached_on_schedule(pipeline, stage))),
+            (Code::FixedDefaultDate, Vec::from_iter(fixed_default_date(pipeline, stage))),
             (Code::SuspiciousPath, path_warnings(stage)),
         ];
         for (code, messages) in problems {

@@ -18,6 +18,7 @@ mod submission;
 mod unused_gpus;
 mod without_checkout;
 
+use std::collections::BTreeSet;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -125,6 +126,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
     };
 
+    announce(env, &progress, file.as_ref(), &submitted, &mut BTreeSet::new());
     let run = submitted.run.clone();
     if let Some(link) = run_link(&client, &run).await {
         progress.print_line(&format!("  {link} (`runyard open` logs in)"));
@@ -212,19 +214,32 @@ async fn submit(
     if let Some(submission) = file.and_then(|file| file.adhoc.as_ref()) {
         adhoc_history::save(env, &response.uid, submission);
     }
+    Ok(response)
+}
 
+/// Prints the run's name, and those of its warnings and notes that are not yet in `shown`.
+fn announce(
+    env: &CommandContext,
+    progress: &Progress,
+    file: Option<&PipelineFile>,
+    response: &v1::SubmitResponse,
+    shown: &mut BTreeSet<String>,
+) {
     let warnings: Vec<&String> = match file {
         Some(file) => Vec::from_iter(file.unprinted_warnings(&response.warnings)),
         None => response.warnings.iter().collect(),
     };
     for warning in warnings {
-        env.printer.warn(&format!("warning: {}", escape_controls(warning)));
+        if shown.insert(warning.clone()) {
+            env.printer.warn(&format!("warning: {}", escape_controls(warning)));
+        }
     }
     progress.print_line(&format!("● {} submitted", escape_controls(&response.run)));
     for note in &response.notes {
-        progress.print_line(&format!("  {}", escape_controls(note)));
+        if shown.insert(note.clone()) {
+            progress.print_line(&format!("  {}", escape_controls(note)));
+        }
     }
-    Ok(response)
 }
 
 /// Prints the result of a finished run and returns the matching exit code.

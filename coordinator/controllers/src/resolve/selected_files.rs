@@ -33,7 +33,7 @@ impl SelectedFiles {
     pub(super) fn cache_key_inputs<'a>(
         &mut self,
         store: &BlobStore,
-        project: &ProjectName,
+        run: &Run,
         stage: &Stage,
         inputs: &'a [ResolvedInput],
     ) -> Result<Cow<'a, [ResolvedInput]>, ResolveFailure> {
@@ -43,14 +43,20 @@ impl SelectedFiles {
             if stage.server.is_some() && stage.evaluates.contains(input.name.as_str()) {
                 continue;
             }
-            let Some(selection) = self.selection(store, project, stage, input)? else { continue };
+            let Some(selection) = self.selection(store, &run.project, stage, input)? else {
+                continue;
+            };
             let digest = match (selection.digest, chosen_input(stage, &input.name)) {
                 (Some(digest), _) => digest,
                 (None, Some(chosen)) if chosen.optional => Digest::of(b"no files"),
                 (None, Some(chosen)) => {
                     let patterns = chosen.include.join("`, `");
+                    let subject = match run.pin_for(&stage.name, &chosen.source) {
+                        Some(pin) => format!("this run's version, {},", pin.number),
+                        None => "it".to_owned(),
+                    };
                     let reason =
-                        format!("it has no data in `{patterns}`; {}", Input::NO_DATA_REMEDY);
+                        format!("{subject} has no data in `{patterns}`; {}", Input::NO_DATA_REMEDY);
                     return Err(input_failure(input, &reason));
                 }
                 (None, None) => {

@@ -61,6 +61,29 @@ fn same_or_later_date_needs_no_approval_and_supersedes_a_backfill() {
 }
 
 #[test]
+fn undated_release_keeps_the_date_even_after_a_rollback_to_it() {
+    let mut cluster = with_dated_champion();
+    cluster.run_commit(0, |_| {}).has_live(3);
+    run_day(&mut cluster.clone(), 0, 9)
+        .says("m-4/gate", "later date 2026-03-10")
+        .has_live(3)
+        .approve("m-4/gate")
+        .has_live(4);
+
+    run_day(&mut cluster, 0, 11).has_live(4).roll_back().has_live(3);
+    run_day(&mut cluster, 0, 9).says("m-5/gate", "later date 2026-03-10").has_live(3);
+}
+
+#[test]
+fn kept_date_does_not_let_an_earlier_submission_win() {
+    let mut cluster = with_dated_champion();
+    run_day(cluster.stall("m-3/train"), 0, 11);
+    cluster.run_commit(0, |_| {}).has_live(3);
+
+    cluster.resume("m-3/train").has_live(3);
+}
+
+#[test]
 fn date_decides_before_submission() {
     let mut cluster = with_dated_champion();
     run_day(cluster.stall("m-3/train"), 0, 12);

@@ -146,3 +146,21 @@ fn run_without_a_gate_is_refused_until_the_first_release_is_live() {
     let error = pins.expect_err("a refusal").to_string();
     assert!(error.contains("no live version") && error.contains("runyard releases m"), "{error}");
 }
+
+#[test]
+fn input_counts_as_rolled_back_unless_it_was_named_by_number() {
+    let is_rolled_back = |cluster: &Cluster| {
+        let state = &cluster.env.state;
+        let run = state.run(&project(), &name("nightly-1")).expect("a run");
+        state.describe_rolled_back_input(run, &run.pipeline.stages[0]).is_some()
+    };
+    for (model, expected) in [("m@champion", true), ("m@2", false)] {
+        let mut cluster = Cluster::live();
+        cluster.train("b").has_live(2).env.submit(&NIGHTLY.replace("m@champion", model));
+        cluster.settle();
+        cluster.has_read("nightly-1/score", 2);
+
+        assert!(!is_rolled_back(cluster.clone().train("c").has_live(3)));
+        assert_eq!(is_rolled_back(cluster.roll_back().has_live(1)), expected, "{model}");
+    }
+}

@@ -125,6 +125,6 @@ impl Run {
         if takes_model && self.pipeline.is_default_value(param.as_str(), value) {
             return None;
         }
-        Some(RunDate { param, day: value.parse::<Day>().ok()?.to_string() })
+        Some(RunDate { param, day: value.parse::<Day>().ok()?.to_string(), is_inherited: false })
     }
 }

@@ -67,9 +67,21 @@ pub struct RunDate {
     pub param: Name,
     /// `YYYY-MM-DD`.
     pub day: String,
+    /// Whether the run had no date, and keeps that of the release which it replaced.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_inherited: bool,
 }
 
 impl RunOrigin {
+    /// Gives a run without a date that of `previous`, so that earlier days remain older.
+    pub(crate) fn replacing(mut self, previous: Option<&Self>) -> Self {
+        if self.date.is_none() {
+            let date = previous.and_then(|it| it.date.clone());
+            self.date = date.map(|date| RunDate { is_inherited: true, ..date });
+        }
+        self
+    }
+
     /// Returns whether this run's commit comes after that of `other`.
     pub(crate) fn descends_from(&self, other: &Self) -> bool {
         // A commit that is older than all recorded ancestors counts as one of them, but only within

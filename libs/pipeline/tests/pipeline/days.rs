@@ -142,3 +142,19 @@ fn first_stage_that_a_schedule_never_runs_again_gives_a_warning() {
         assert_eq!(warns(&file), expected, "{keys}");
     }
 }
+
+#[test]
+fn trigger_that_always_gets_the_default_date_gives_one_warning() {
+    for (default, trigger, expected) in [
+        ("'2026-03-01'", "", 0),
+        ("'2026-03-01'", "push: { branches: [main] },", 1),
+        ("'2026-03-01'", "push: { params: { day: '2026-03-01' } },", 0),
+        ("latest", "push: { branches: [main] },", 0),
+    ] {
+        let file = SCHEDULED
+            .replace("latest", default)
+            .replace("schedule:", &format!("{trigger} schedule:"));
+        let warnings = snapshot_warnings(&accepted(&file).pipeline, &[], &[], "").concat();
+        assert_eq!(warnings.matches("works on 2026-03-01").count(), expected, "{file}");
+    }
+}

@@ -2,6 +2,7 @@
 
 mod report;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::OnceLock;
 
@@ -13,10 +14,10 @@ use runyard_output::{Progress, escape_controls};
 use runyard_pipeline::{Code, Day};
 use runyard_proto::v1;
 
-use self::report::{DayOutcome, RangeReport, awaits_person};
+use self::report::{DayOutcome, RangeReport, awaits_person, first_line};
 use super::attach::summary_line;
 use super::submission::{check_supported, state_version};
-use super::{Args, submit};
+use super::{Args, announce, submit};
 
 /// The first state version in which a run has a date.
 const DAYS_STATE_VERSION: u32 = 7;
@@ -91,6 +92,9 @@ pub(super) async fn run(
 
     if !report.days.is_empty() {
         env.printer.show(&report)?;
+        for warning in report.warning_summary() {
+            env.printer.warn(&format!("warning: {}", escape_controls(&warning)));
+        }
         let DayRange { param, first, last } = range;
         if let Some(next) = first.through(*last).nth(report.days.len()) {
             env.printer.warn(&format!(
@@ -117,11 +121,12 @@ impl RangeRunner<'_> {
         let parallel = usize::from(self.args.range.parallel.unwrap_or(3));
         let mut days = self.range.first.through(self.range.last);
         let mut running = FuturesUnordered::new();
+        let mut shown = BTreeSet::new();
         loop {
             while running.len() < parallel
                 && let Some(day) = days.next()
             {
-                let outcome = Box::pin(self.submit_day(day)).await?;
+                let outcome = Box::pin(self.submit_day(day, &mut shown)).await?;
                 if let DayOutcome::Submitted(run) = &outcome {
                     running.push(self.wait_until_at_rest(day, run.name.clone()));
                 }
@@ -148,7 +153,7 @@ impl RangeRunner<'_> {
     }
 
     /// Submits the run of one day. Fails only if the other days would fail in the same way.
-    async fn submit_day(&self, day: Day) -> Result<DayOutcome> {
+    async fn submit_day(&self, day: Day, shown: &mut BTreeSet<String>) -> Result<DayOutcome> {
         let Self { client, env, progress, args, range, first_day } = *self;
         let mut source = args.source.clone();
         source.params.push(format!("{}={day}", range.param));
@@ -157,8 +162,12 @@ impl RangeRunner<'_> {
         let submitting = async {
             let is_local = !args.without_checkout.is_set();
             let file = is_local.then(|| source.load_pipeline(env)).transpose()?;
-            Box::pin(submit(client, env, progress, file.as_ref(), args, &source, Some(first_day)))
-                .await
+            let file = file.as_ref();
+            let response =
+                Box::pin(submit(client, env, progress, file, args, &source, Some(first_day)))
+                    .await?;
+            announce(env, progress, file, &response, shown);
+            Ok::<_, CliError>(response)
         };
         match submitting.await {
             Ok(response) => {
@@ -167,8 +176,9 @@ impl RangeRunner<'_> {
                 Ok(DayOutcome::Submitted(Box::new(run)))
             }
             Err(error) if is_missing_input(&error) => {
-                progress.print_line(&format!("{day}: {}", escape_controls(error.message())));
-                Ok(DayOutcome::NotSubmitted(error.message().to_owned()))
+                let reason = first_line(error.message());
+                progress.print_line(&format!("{day}: {}", escape_controls(reason)));
+                Ok(DayOutcome::NotSubmitted(reason.to_owned()))
             }
             Err(error) => Err(error),
         }

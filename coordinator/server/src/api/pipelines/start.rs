@@ -22,7 +22,9 @@ use runyard_types::{Digest, ProjectName, Uid};
 use tonic::Status;
 
 use crate::api::runs::submission_limits::{check_priority, check_size};
-use crate::api::runs::{check_code_retained, check_still_stored, full_submission};
+use crate::api::runs::{
+    check_code_retained, check_still_stored, full_submission, unsent_predictions,
+};
 use crate::context::ServerContext;
 
 /// Maximum number of pipeline files that an error lists.
@@ -216,7 +218,7 @@ fn response(
         warnings.push(format!("nothing will be registered, promoted or deployed: {reason}"));
     }
 
-    let mut notes = Vec::new();
+    let mut notes = Vec::from_iter(unsent_predictions::note(pipeline, policy));
     let is_repeat = policy.manual.as_ref().is_some_and(|manual| manual.repeats.is_some());
     if let Some(trigger) =
         policy.trigger.as_ref().filter(|it| !is_repeat && it.git_ref != it.commit)

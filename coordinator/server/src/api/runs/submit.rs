@@ -40,7 +40,7 @@ use super::param_usage::{ParamUsage, param_usage};
 use super::plan::predict::predict;
 use super::rerun_commands::uncached_remedy;
 use super::submission_limits::{RUN_BYTES_MAX, check_priority, check_size};
-use super::{data_trigger, hotfix, shell, test_files};
+use super::{data_trigger, hotfix, shell, test_files, unsent_predictions};
 use crate::api::secrets;
 use crate::context::ServerContext;
 
@@ -120,6 +120,7 @@ pub(super) async fn submit(
         &submission.pipeline.name,
         &mut submission.data_trigger,
     ));
+    submission.notes.extend(unsent_predictions::note(&submission.pipeline, &submission.policy));
     let (mut warnings, notes) = (submission.warnings.clone(), submission.notes.clone());
     let (project, before) =
         (submission.project.clone(), Arc::clone(&ctx.replicated.local_view().state));

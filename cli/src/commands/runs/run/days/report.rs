@@ -1,6 +1,6 @@
 //! What became of each day of `runyard run --days`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_client::is_finished;
 use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
@@ -12,6 +12,11 @@ use runyard_pipeline::Day;
 use runyard_proto::v1;
 use runyard_types::states::{GateStatus, RunOutcome, RunState};
 use serde_json::{Value, json};
+
+use crate::commands::runs::run::failure_logs::failed_tasks;
+
+/// Maximum number of different warnings after the table.
+const WARNINGS_MAX: usize = 10;
 
 pub(super) enum DayOutcome {
     /// The run, as it was last seen.
@@ -31,7 +36,34 @@ pub(super) fn awaits_person(run: &v1::Run) -> bool {
     !is_finished(&run.state) && (has_waiting_gate || stages_awaiting_approval(run).next().is_some())
 }
 
+pub(super) fn first_line(text: &str) -> &str {
+    text.lines().next().unwrap_or_default()
+}
+
+/// Returns the reason of the first task that failed the run, or else the run's own.
+fn describe_reason(run: &v1::Run) -> String {
+    let has_failed = run.state == RunState::Failed || run.state == RunState::Error;
+    if has_failed && run.outcome != RunOutcome::Rejected {
+        for stage in &run.stages {
+            if let Some(task) = failed_tasks(stage).find(|task| !task.reason.is_empty()) {
+                return format!("{}: {}", stage.name, first_line(&task.reason));
+            }
+        }
+    }
+    run_reason_label(run)
+}
+
 impl DayOutcome {
+    fn warnings(&self) -> Vec<String> {
+        let Self::Submitted(run) = self else { return Vec::new() };
+        let mut warnings = run.alias_warnings.clone();
+        for stage in &run.stages {
+            let tasks = stage.tasks.iter().filter(|task| !task.warning.is_empty());
+            warnings.extend(tasks.map(|task| format!("{}: {}", stage.name, task.warning)));
+        }
+        warnings
+    }
+
     /// Returns the run's name, its state and the reason.
     fn columns(&self) -> (&str, &str, String) {
         match self {
@@ -39,9 +71,7 @@ impl DayOutcome {
             Self::Submitted(run) if awaits_person(run) => {
                 (run.name.as_str(), "waiting", "it needs an approval".to_owned())
             }
-            Self::Submitted(run) => {
-                (run.name.as_str(), run_state_label(run), run_reason_label(run))
-            }
+            Self::Submitted(run) => (run.name.as_str(), run_state_label(run), describe_reason(run)),
         }
     }
 
@@ -59,6 +89,32 @@ impl DayOutcome {
 }
 
 impl RangeReport {
+    /// Returns the stages' warnings. Of those that differ only in numbers, the earliest day's stands for all.
+    pub(super) fn warning_summary(&self) -> Vec<String> {
+        let mut groups: BTreeMap<String, (String, BTreeSet<Day>)> = BTreeMap::new();
+        for (day, outcome) in &self.days {
+            for warning in outcome.warnings() {
+                let wording = warning.replace(|c: char| c.is_ascii_digit(), "");
+                let (_, days) = groups
+                    .entry(wording)
+                    .or_insert_with(|| (format!("{day}: {warning}"), BTreeSet::new()));
+                days.insert(*day);
+            }
+        }
+
+        let mut lines =
+            Vec::from_iter(groups.into_values().map(|(first, days)| match days.len() - 1 {
+                0 => first,
+                others => format!("{first} (similar on {})", count(others as u64, "later day")),
+            }));
+        lines.sort();
+        if lines.len() > WARNINGS_MAX {
+            lines.truncate(WARNINGS_MAX);
+            lines.push("there are more warnings; `runyard describe RUN` shows a day's".to_owned());
+        }
+        lines
+    }
+
     /// Returns an error that names the failed days, or else the unfinished ones.
     pub(super) fn exit_outcome(&self, param: &str) -> Result<ExitOutcome> {
         let days_that = |has_property: fn(&DayOutcome) -> bool| {
@@ -90,7 +146,8 @@ impl Printable for RangeReport {
     fn json(&self) -> Result<Value> {
         let items = Vec::from_iter(self.days.iter().map(|(day, outcome)| {
             let (run, state, reason) = outcome.columns();
-            json!({ "day": day.to_string(), "run": run, "state": state, "reason": reason })
+            let (day, warnings) = (day.to_string(), outcome.warnings());
+            json!({ "day": day, "run": run, "state": state, "reason": reason, "warnings": warnings })
         }));
         Ok(json!({ "index": 0, "items": items }))
     }
@@ -113,6 +170,29 @@ impl Printable for RangeReport {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn days_show_their_tasks_reason_and_share_a_warning() {
+        let mut report = RangeReport::default();
+        for day in ["2026-03-01", "2026-03-02", "2026-03-03"] {
+            let task = v1::Task {
+                state: "failed".into(),
+                reason: "no data\ndetails".into(),
+                warning: format!("since {day}"),
+                ..Default::default()
+            };
+            let stages =
+                vec![v1::Stage { name: "score".into(), tasks: vec![task], ..Default::default() }];
+            let run = v1::Run { state: "failed".into(), stages, ..Default::default() };
+            let outcome = DayOutcome::Submitted(Box::new(run));
+            assert_eq!(outcome.columns().2, "score: no data");
+            report.days.insert(day.parse().expect("a date"), outcome);
+        }
+        assert_eq!(
+            report.warning_summary(),
+            ["2026-03-01: score: since 2026-03-01 (similar on 2 later days)"]
+        );
+    }
 
     #[test]
     fn failed_day_outranks_a_waiting_one_and_a_superseded_one_is_no_failure() {

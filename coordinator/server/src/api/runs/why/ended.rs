@@ -98,6 +98,9 @@ pub(super) fn explain(state: &State, task: &Task, response: &mut WhyResponse) {
         response.sentence.push_str(&format!("\n{wedged}"));
     }
 
+    let kept_datasets = super::retry_advice::describe_kept_datasets(state, task);
+    response.sentence.extend(kept_datasets.as_deref());
+
     let retry_command = |run: &Option<String>| match run {
         Some(run) => format!("runyard retry {run}"),
         None => format!("runyard logs {}", task.key),
@@ -105,6 +108,9 @@ pub(super) fn explain(state: &State, task: &Task, response: &mut WhyResponse) {
     // `next` is the command that is suggested to the user.
     response.next = match task.state {
         _ if task.gate.is_some() => format!("runyard gate show {}", task.key),
+        _ if kept_datasets.is_some() => {
+            run.map(|run| format!("runyard describe {run}")).unwrap_or_default()
+        }
         TaskState::Failed | TaskState::Error if task.attempts.is_empty() => retry_command(&run),
         TaskState::Failed | TaskState::Error => format!("runyard logs {}", task.key),
         _ if task.is_stopped_early() => format!("runyard logs {}", task.key),

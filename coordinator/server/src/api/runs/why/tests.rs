@@ -35,6 +35,31 @@ fn deploying_run_fixture(devices: u32) -> StateFixture {
 }
 
 #[test]
+fn retry_is_not_suggested_for_files_that_a_dataset_version_may_lack() {
+    for (include, next) in [(", include: [monday/]", "describe"), ("", "retry")] {
+        let mut env = StateFixture::finalized();
+        let root = runyard_types::Digest::of(b"rows");
+        env.ok(Command::AddDatasetVersion(Box::new(runyard_state::AddDatasetVersion {
+            project: task("t-1/a").project,
+            dataset: "rows".parse().expect("a name"),
+            content: runyard_state::VersionContent { root, bytes: 1, files: 1 },
+            in_place: None,
+            base: None,
+            message: String::new(),
+            principal: "ann".into(),
+        })));
+        let stage = format!("{{ run: x, inputs: {{ i: {{ from: 'dataset://rows'{include} }} }} }}");
+        env.submit(&format!("version: 3\nname: t\nstages: {{ a: {stage} }}\n"));
+        let failure = Resolution::Fail { cause: runyard_types::Cause::Failure, reason: "x".into() };
+        env.ok(Command::ResolveTasks(ResolveTasks { items: vec![(task("t-1/a"), failure)] }));
+
+        let answer = ask(&env, "t-1");
+        assert_eq!(answer.next, format!("runyard {next} t-1"));
+        assert_eq!(answer.sentence.contains("rows@1 again"), next == "describe");
+    }
+}
+
+#[test]
 fn rehearsal_is_the_reason_only_for_unfinished_tasks() {
     for (state, is_replaced) in
         [("waiting", true), ("running", true), ("unknown", true), ("failed", false)]

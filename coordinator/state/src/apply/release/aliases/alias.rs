@@ -172,12 +172,15 @@ impl State {
         // A person's move keeps the previous origin, so that runs which were too old to move the
         // alias before still are.
         let previous = self.alias_targets((change.project, change.model, change.alias)).settled;
+        let previous = previous.and_then(|target| target.origin);
         AliasTarget {
             version: version.number,
             at: self.clock.wall,
             by_hand: run.is_none(),
             release,
-            origin: run.map(|run| Arc::new(run.origin())).or_else(|| previous?.origin),
+            origin: run
+                .map(|run| Arc::new(run.origin().replacing(previous.as_deref())))
+                .or(previous),
         }
     }
 

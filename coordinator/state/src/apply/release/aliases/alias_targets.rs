@@ -184,20 +184,14 @@ impl State {
             return false;
         };
 
+        let previous = targets.settled.as_ref().and_then(|it| it.origin.as_deref());
+        let origin = target.origin.as_deref().map(|it| Arc::new(it.clone().replacing(previous)));
         targets.settled = Some(match targets.settled.take() {
             Some(settled) if settled.version == target.version => {
                 let release = self.adopt_evaluation(key, &settled, release);
-                // The same weights keep their date, as after a hotfix.
-                let mut origin = target.origin;
-                if let Some(origin) = &mut origin
-                    && origin.date.is_none()
-                {
-                    Arc::make_mut(origin).date =
-                        settled.origin.as_ref().and_then(|it| it.date.clone());
-                }
                 AliasTarget { origin, release, ..settled }
             }
-            _ => AliasTarget { at: self.clock.wall, ..target },
+            _ => AliasTarget { at: self.clock.wall, origin, ..target },
         });
 
         let by = run.name.to_string();

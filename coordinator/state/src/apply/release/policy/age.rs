@@ -17,9 +17,11 @@ use crate::state::State;
 
 /// Describes `rival` if both runs have a date, and its date is the later one.
 pub(super) fn describe_later_date(origin: &RunOrigin, rival: &RunOrigin) -> Option<String> {
-    let (own, later) = (&origin.date.as_ref()?.day, &rival.date.as_ref()?.day);
+    let date = rival.date.as_ref()?;
+    let (own, later) = (&origin.date.as_ref()?.day, &date.day);
+    let has = if date.is_inherited { "follows a run with" } else { "has" };
     (later > own)
-        .then(|| format!("{}, which has the later date {later} (this run has {own})", rival.run))
+        .then(|| format!("{}, which {has} the later date {later} (this run has {own})", rival.run))
 }
 
 impl State {
@@ -50,8 +52,10 @@ impl State {
         }
 
         // A backfill reads a later version of a growing dataset, but an earlier part of it.
+        // An inherited date is only a lower bound.
         if let (Some(own), Some(other)) = (&origin.date, &rival.date)
             && own.day != other.day
+            && (own.day < other.day || !other.is_inherited)
         {
             return describe_later_date(origin, rival);
         }
@@ -85,7 +89,7 @@ impl State {
     /// Returns the runs whose releases the deployment serves or is rolling out. On a staging
     /// deployment, a release that went no further or was rolled back elsewhere is left out, so that
     /// it does not block older runs.
-    pub(super) fn deployed_run_origins<'a>(
+    pub(in crate::apply::release) fn deployed_run_origins<'a>(
         &'a self,
         deployment: &'a Deployment,
     ) -> impl Iterator<Item = &'a RunOrigin> {
@@ -135,7 +139,9 @@ impl State {
     pub(in crate::apply) fn record_registering_run(&mut self, run: &Run, target: &RegisterAs) {
         if self.version_has_release_policy() && self.newer_registering_run(run, target).is_none() {
             let key = (run.project.clone(), target.clone());
-            self.releases.newest_registering_runs.insert_mut(key, Arc::new(run.origin()));
+            let previous = self.releases.newest_registering_runs.get(&key).map(|it| &**it);
+            let origin = run.origin().replacing(previous);
+            self.releases.newest_registering_runs.insert_mut(key, Arc::new(origin));
         }
     }
 }

@@ -9,13 +9,16 @@
 
 use std::sync::Arc;
 
+use runyard_pipeline::{ModelAt, Source, Stage};
 use runyard_types::{Digest, ProjectName, TimestampMs};
 
 use super::hold::rollback_cause;
 use crate::apply::release::DeploymentKey;
 use crate::apply::release::policy::{Ruling, ServeCause};
 use crate::command::Rollback;
-use crate::entity::{Deployment, ModelRollback, Revision, RevisionRef, RevisionSpec};
+use crate::entity::{
+    Deployment, ModelRollback, ResolvedSource, Revision, RevisionRef, RevisionSpec, Run,
+};
 use crate::error::CommandError;
 use crate::state::State;
 
@@ -73,6 +76,32 @@ impl State {
             spec.model_version,
             rollback.format_time()
         ))
+    }
+
+    /// Describes a model that `stage` or a stage before it has read by an alias, if the model was
+    /// rolled back and the alias has left it.
+    pub fn describe_rolled_back_input(&self, run: &Run, stage: &Stage) -> Option<String> {
+        let project = &run.project;
+        run.upstream(stage).into_iter().chain([stage]).find_map(|reader| {
+            let tasks = self.stage_tasks(project, &run.name, &reader.name);
+            let mut inputs =
+                tasks.filter(|it| it.variant.is_none()).flat_map(|it| it.inputs.iter());
+            inputs.find_map(|input| {
+                let declared = &reader.inputs.get(input.name.as_str())?.source;
+                let (Source::Model(model), ResolvedSource::Tree(root)) = (declared, &input.source)
+                else {
+                    return None;
+                };
+                if matches!(model.at, ModelAt::Version(_))
+                    || self.model_at(project, model).is_some_and(|current| current.root == *root)
+                {
+                    return None;
+                }
+                let rollback = (self.describe_blocking_rollback(project, *root, &[]))
+                    .or_else(|| Some(self.alias_rollback_objection(project, *root)?.message))?;
+                Some(format!("the run keeps an earlier {model}, and {rollback}"))
+            })
+        })
     }
 
     /// Checks that no rollback keeps the model of `spec` out of the deployment `name`. A deployment

@@ -32,9 +32,11 @@ struct StageRelease<'a> {
 impl StageRelease<'_> {
     fn revision_record(&self, state: &State) -> RevisionRelease {
         let Self { run, stage, deploy, key: (_, _, release_number), sources, .. } = self;
+        let deployment = state.deployment(&run.project, &deploy.name);
+        let previous = deployment.and_then(|it| state.deployed_run_origins(it).next());
         RevisionRelease {
             number: *release_number,
-            origin: Some(Arc::new(run.origin())),
+            origin: Some(Arc::new(run.origin().replacing(previous))),
             server_code: sources
                 .as_ref()
                 .and_then(|sources| sources.servers.get(&deploy.name)?.code),
