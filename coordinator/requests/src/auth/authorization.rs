@@ -228,13 +228,17 @@ pub fn authorize_pipeline_run(
     })
 }
 
-/// Describes the first stage that requires the operator role, because it deploys or moves an alias.
+/// Describes the first stage that requires the operator role, because it deploys, moves an alias or
+/// replaces predictions.
 pub fn describe_operator_stage(pipeline: &Pipeline) -> Option<String> {
     pipeline.stages.iter().find_map(|stage| match &stage.kind {
         StageKind::Deploy(deploy) => Some(format!("stage {} deploys {}", stage.name, deploy.name)),
         StageKind::Gate(gate) => gate.promote.as_ref().map(|promote| {
             format!("stage {} moves {}@{}", stage.name, promote.model, promote.alias)
         }),
-        StageKind::Task | StageKind::Evaluation => None,
+        StageKind::Task | StageKind::Evaluation => {
+            let replaces = stage.outputs.values().any(|output| output.replaces);
+            replaces.then(|| format!("stage {} replaces predictions", stage.name))
+        }
     })
 }
