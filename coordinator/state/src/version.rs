@@ -194,6 +194,7 @@ pub(crate) const V6: u32 = 6;
 /// * Workers keep TensorBoard's event files that hold images or audio.
 /// * A check's margin can be relative, and a pipeline lists the checks whose goal is assumed.
 /// * A capture has `labels.within`, and records when labels last came. With a default label, that makes a look due.
+/// * Findings and alarms record the metric that has fallen.
 /// * A table of predictions can replace rows. Removing all rows keeps out only the gateways' earlier records.
 /// * Parameters can choose an input's files. A run can have a date, which orders releases: one with an
 ///   earlier date than the champion's waits for an operator. One without a date keeps the champion's.

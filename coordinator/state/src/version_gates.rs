@@ -97,6 +97,11 @@ impl Command {
                 | RevisionUpdate::RaiseAlarm { fails_nearly_all: false, .. }
                 | RevisionUpdate::ExpireAlarm { .. } => V4,
                 RevisionUpdate::RecordLook(ref record)
+                    if record.look.findings.iter().any(|it| it.metric.is_some()) =>
+                {
+                    V7
+                }
+                RevisionUpdate::RecordLook(ref record)
                     if record.look.earlier_looks > 0 || record.look.replaced_fall.is_some() =>
                 {
                     V6
@@ -630,6 +635,11 @@ impl State {
 
     /// Returns whether workers keep TensorBoard's event files.
     pub fn version_keeps_tensorboard_files(&self) -> bool {
+        self.version >= V7
+    }
+
+    /// Returns whether findings and alarms record the metric that has fallen.
+    pub fn version_records_fallen_metrics(&self) -> bool {
         self.version >= V7
     }
 

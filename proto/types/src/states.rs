@@ -18,8 +18,8 @@ pub use cluster::{
     NodeUpgradeState, PeerRole, UpgradeState, is_healthy,
 };
 pub use releases::{
-    DeploymentHealth, GateStatus, GateVerdict, ReleaseState, RemovalState, ReplayOutcome,
-    ReproductionVerdict, RevisionState, VersionStatus,
+    AlarmKind, DeploymentHealth, GateStatus, GateVerdict, ReleaseState, RemovalState,
+    ReplayOutcome, ReproductionVerdict, RevisionState, VersionStatus,
 };
 pub use runs::{
     ApprovalState, FiringState, QueueStatus, RunOutcome, RunState, TaskStatus, TrialStatus,

@@ -68,6 +68,9 @@ pub struct LiveFinding {
     /// The requests have drifted. Otherwise a metric has fallen.
     pub is_drift: bool,
     pub reason: String,
+    /// The metric that has fallen. Recorded from state version 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metric: Option<String>,
 }
 
 /// What the alarms that looks have raised for a revision leave behind after their cool-down.

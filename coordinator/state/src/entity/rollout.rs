@@ -90,6 +90,9 @@ pub struct Alarm {
     pub fails_nearly_all: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub cause: AlarmCause,
+    /// The [metric](super::LiveFinding::metric) of the finding that raised it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metric: Option<String>,
 }
 
 impl From<ApproverRole> for Role {

@@ -2063,6 +2063,8 @@ export interface RevisionAlarm {
   reason: string;
   action: string;
   at_ms: number;
+  kind: string;
+  metric: string;
 }
 
 export interface RevokeTokenRequest {

@@ -205,3 +205,16 @@ named_enum! {
         Interrupted = "interrupted",
     }
 }
+
+named_enum! {
+    /// What a revision's alarm is about.
+    pub enum AlarmKind {
+        /// A signal of a gateway's watch.
+        Gateway = "gateway",
+        /// A metric of the serving model fell on labelled rows.
+        Quality = "quality",
+        Drift = "drift",
+        /// A metric fell for a model that no longer serves.
+        ReplacedModel = "replaced_model",
+    }
+}

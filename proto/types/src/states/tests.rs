@@ -48,6 +48,7 @@ fn every_state_keeps_its_name() {
     assert_names!(RevisionState, "starting canary serving warm retired rolled_back failed");
     assert_names!(DeploymentHealth, "healthy degraded down");
     assert_names!(ReplayOutcome, "running passed failed inconclusive skipped interrupted");
+    assert_names!(AlarmKind, "gateway quality drift replaced_model");
     assert_names!(Liveness, "joined ready unreachable lost");
     assert_names!(EligibilityStatus, "open cordoned draining drained");
     assert_names!(MaintenanceState, "planned draining away");

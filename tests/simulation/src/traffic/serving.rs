@@ -96,7 +96,9 @@ pub(super) fn look_at_traffic(state: &State, random: &mut SimRng) -> Option<Comm
     let deployment = deployment(state)?;
     let basis = state.live_basis(deployment)?;
     let (revision, number) = (basis.revision, deployment.next_look_number());
-    let finding = LiveFinding { is_drift: random.chance(800), reason: "it has changed".to_owned() };
+    let is_drift = random.chance(800);
+    let metric = (!is_drift && state.version_records_fallen_metrics()).then(|| "f1".to_owned());
+    let finding = LiveFinding { is_drift, reason: "it has changed".to_owned(), metric };
     let capture = state.capture(&deployment.project, &basis.dataset)?;
     let replaced =
         deployment.replaced_models(deployment.serving_revision()?, capture.expired_before);

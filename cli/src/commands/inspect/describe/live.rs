@@ -7,6 +7,7 @@ use runyard_output::{
     Cell, Column, RenderOptions, Table, age, count, escape_controls, number, time,
 };
 use runyard_proto::v1;
+use runyard_types::states::AlarmKind;
 
 use super::capture::{describe_rows, exact_percent, labelled_share};
 use crate::commands::data::datasets::column_ranking;
@@ -43,25 +44,24 @@ pub(super) fn render_live(report: &v1::LiveReport, options: &RenderOptions) -> S
     text
 }
 
-/// Returns whether a look raised `alarm`, which only its reason tells, and a later one has measured the
-/// same thing and found it well.
+/// Returns whether a look raised `alarm`, and a later one has measured the same thing and found it well.
 pub(super) fn no_longer_finds(report: &v1::LiveReport, alarm: &v1::RevisionAlarm) -> bool {
-    let reason = &alarm.reason;
-    let mut metrics = report.quality.iter().flat_map(|quality| &quality.metrics);
-    let is_fall_over = reason.contains("labelled rows")
+    let is_well = match AlarmKind::parse(&alarm.kind) {
+        Some(AlarmKind::Quality) => {
+            // An alarm from before state version 7 names no metric, so it can be about any.
+            let metrics = report.quality.iter().flat_map(|quality| &quality.metrics);
+            let suspects = Vec::from_iter(
+                metrics.filter(|it| alarm.metric.is_empty() || it.name == alarm.metric),
+            );
+            !suspects.is_empty() && suspects.iter().all(|it| it.recent.is_some() && !it.has_fallen)
+        }
+        Some(AlarmKind::Drift) => {
+            report.drift.iter().any(|it| !it.has_drifted && it.unavailable_reason.is_empty())
+        }
         // A replaced model is not tested again.
-        && !alarm.action.contains("replaced model")
-        && metrics.any(|metric| {
-            reason.contains(&format!("`{}` was ", metric.name))
-                && metric.recent.is_some()
-                && !metric.has_fallen
-        });
-    let is_drift_over = reason.contains("drifted from the training data")
-        && report
-            .drift
-            .as_ref()
-            .is_some_and(|it| !it.has_drifted && it.unavailable_reason.is_empty());
-    report.computed_ms > alarm.at_ms && (is_fall_over || is_drift_over)
+        Some(AlarmKind::Gateway | AlarmKind::ReplacedModel) | None => false,
+    };
+    is_well && report.computed_ms > alarm.at_ms
 }
 
 fn render_quality(model: &str, quality: &v1::LiveQuality, options: &RenderOptions) -> String {
@@ -282,19 +282,40 @@ mod tests {
 
     #[test]
     fn alarm_is_over_only_if_a_later_look_measured_its_metric_as_well() {
-        let is_over = |reason: &str, computed_ms, recent, has_fallen| {
-            let metric =
-                v1::LiveMetric { name: "f1".into(), recent, has_fallen, ..Default::default() };
-            let quality = Some(v1::LiveQuality { metrics: vec![metric], ..Default::default() });
-            let alarm = v1::RevisionAlarm { reason: reason.into(), at_ms: 5, ..Default::default() };
-            no_longer_finds(&v1::LiveReport { computed_ms, quality, ..Default::default() }, &alarm)
+        let metric = |name: &str, recent, has_fallen| v1::LiveMetric {
+            name: name.into(),
+            recent,
+            has_fallen,
+            ..Default::default()
+        };
+        let metrics = [
+            metric("well", estimate(0.9), false),
+            metric("fallen", estimate(0.5), true),
+            metric("unmeasured", None, false),
+        ];
+        let is_over = |kind: &str, name: &str, at_ms, metrics: &[v1::LiveMetric]| {
+            let report = v1::LiveReport {
+                computed_ms: 6,
+                quality: Some(v1::LiveQuality { metrics: metrics.to_vec(), ..Default::default() }),
+                drift: Some(v1::LiveDrift::default()),
+                ..Default::default()
+            };
+            let (kind, metric) = (kind.to_owned(), name.to_owned());
+            no_longer_finds(
+                &report,
+                &v1::RevisionAlarm { kind, metric, at_ms, ..Default::default() },
+            )
         };
 
-        let fall = "`f1` was 50.00 % on the newest 250 labelled rows";
-        assert!(is_over(fall, 6, estimate(0.9), false));
-        assert!(!is_over(fall, 6, estimate(0.5), true) && !is_over(fall, 6, None, false));
-        assert!(!is_over(fall, 4, estimate(0.9), false));
-        assert!(!is_over("the error rate rose", 6, estimate(0.9), false));
+        assert!(is_over("quality", "well", 5, &metrics) && is_over("drift", "", 5, &metrics));
+        assert!(!is_over("quality", "well", 7, &metrics));
+        assert!(is_over("quality", "", 5, &metrics[..1]));
+        for name in ["fallen", "unmeasured", "absent", ""] {
+            assert!(!is_over("quality", name, 5, &metrics), "{name}");
+        }
+        for kind in ["gateway", "replaced_model", ""] {
+            assert!(!is_over(kind, "well", 5, &metrics), "{kind}");
+        }
     }
 
     #[test]

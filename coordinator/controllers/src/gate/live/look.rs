@@ -117,7 +117,7 @@ impl<'a> Look<'a> {
             used_fields: drift.used_fields,
             rows_added: self.capture.rows_added,
             labels_added: self.capture.labels_added,
-            findings: findings(&report, drift.can_alarm),
+            findings: findings(self.state, &report, drift.can_alarm),
             replaced_fall: quality.replaced_fall,
             basis: self.basis,
         };
@@ -155,19 +155,23 @@ impl<'a> Look<'a> {
 }
 
 /// Returns what in `report` raises an alarm, the gravest first.
-pub(super) fn findings(
+fn findings(
+    state: &State,
     report: &v1::LiveReport,
     has_rows_for_drift_alarm: bool,
 ) -> Vec<LiveFinding> {
     let mut metrics = report.quality.iter().flat_map(|quality| &quality.metrics);
-    let fall = metrics.find(|metric| metric.has_fallen).map(|metric| (false, &metric.detail));
-    let drift = report.drift.as_ref().filter(|drift| drift.has_drifted && has_rows_for_drift_alarm);
+    let fall = metrics.find(|metric| metric.has_fallen).map(|metric| LiveFinding {
+        is_drift: false,
+        reason: truncate_with_ellipsis(&metric.detail, REASON_BYTES_MAX),
+        metric: state.version_records_fallen_metrics().then(|| metric.name.clone()),
+    });
 
-    let found = fall.into_iter().chain(drift.map(|drift| (true, &drift.detail)));
-    found
-        .map(|(is_drift, reason)| LiveFinding {
-            is_drift,
-            reason: truncate_with_ellipsis(reason, REASON_BYTES_MAX),
-        })
-        .collect()
+    let drift = report.drift.as_ref().filter(|drift| drift.has_drifted && has_rows_for_drift_alarm);
+    let drift = drift.map(|drift| LiveFinding {
+        is_drift: true,
+        reason: truncate_with_ellipsis(&drift.detail, REASON_BYTES_MAX),
+        metric: None,
+    });
+    fall.into_iter().chain(drift).collect()
 }

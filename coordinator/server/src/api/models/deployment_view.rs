@@ -10,8 +10,9 @@ use runyard_pipeline::git_requirements::without_credentials;
 use runyard_proto::agent::RevisionReport;
 use runyard_proto::v1;
 use runyard_state::State;
-use runyard_state::entity::{Deployment, Revision, RevisionState, Task};
+use runyard_state::entity::{AlarmCause, Deployment, Revision, RevisionState, Task};
 use runyard_support::wall_ms;
+use runyard_types::states::AlarmKind;
 use runyard_types::{DurationMs, Protocol, TimestampMs};
 
 use crate::context::ServerContext;
@@ -191,6 +192,13 @@ fn revision(
             reason: alarm.reason.clone(),
             action: alarm.action.clone(),
             at_ms: alarm.at.0,
+            kind: String::from(match alarm.cause {
+                AlarmCause::Gateway => AlarmKind::Gateway,
+                AlarmCause::Quality => AlarmKind::Quality,
+                AlarmCause::Drift | AlarmCause::DriftWithRun => AlarmKind::Drift,
+                AlarmCause::ReplacedModel => AlarmKind::ReplacedModel,
+            }),
+            metric: alarm.metric.clone().unwrap_or_default(),
         }),
         autoscaling: revision.autoscale().map(|rule| v1::Autoscaling {
             min: rule.min,

@@ -90,7 +90,7 @@ fn look_at(env: &TestEnv, [rows_added, labels_added]: [u64; 2], found: &[bool]) 
         labels_added,
         findings: found
             .iter()
-            .map(|&is_drift| LiveFinding { is_drift, reason: "it changed".into() })
+            .map(|&is_drift| LiveFinding { is_drift, reason: "it changed".into(), metric: None })
             .collect(),
     };
     let training_summary = Some(Digest::of(b"summary"));
@@ -128,6 +128,25 @@ fn looks_are_counted_once_each_and_anew_for_another_model() {
         assert_eq!(env.state.earlier_looks(env.deployment()), 1);
         env.ok(look(&env, None));
     }
+}
+
+#[test]
+fn alarm_names_the_fallen_metric_from_state_version_7() {
+    let mut env = rolled_out(OnAlarm::Notify);
+    let mut command = look(&env, FALL);
+    let Command::UpdateRevision(change) = &mut command else { unreachable!() };
+    let RevisionUpdate::RecordLook(record) = &mut change.update else { unreachable!() };
+    record.look.findings[0].metric = Some("f1".into());
+
+    env.state.version = 6;
+    env.refused(command.clone());
+    env.state.version = 7;
+    env.ok(command);
+    env.ok(raise(2, 0));
+    env.restart();
+
+    let raised = env.deployment().revisions[1].progress.alarm.as_ref().expect("an alarm");
+    assert_eq!(raised.metric.as_deref(), Some("f1"));
 }
 
 /// Records a look that finds a fall of revision 1, and returns the alarm's reason at revision 2.

@@ -22,6 +22,7 @@ pub(in crate::apply::release) struct AlarmReport {
     pub(crate) affected_requests: u64,
     pub(crate) fails_nearly_all: bool,
     pub(crate) cause: AlarmCause,
+    pub(crate) metric: Option<String>,
 }
 
 impl State {
@@ -32,7 +33,8 @@ impl State {
         revision: &Revision,
         report: AlarmReport,
     ) -> Result<(), CommandError> {
-        let AlarmReport { epoch, reason, affected_requests, fails_nearly_all, cause } = report;
+        let AlarmReport { epoch, reason, affected_requests, fails_nearly_all, cause, metric } =
+            report;
         let Deployment { project, name, .. } = deployment;
         let number = revision.number;
         let progress = &revision.progress;
@@ -64,6 +66,7 @@ impl State {
                 (AlarmCause::Drift, OnAlarm::Run) => AlarmCause::DriftWithRun,
                 _ => cause,
             },
+            metric,
         });
 
         let kind = EventKind::RevisionAlarm {
@@ -107,6 +110,7 @@ impl State {
             until: cool_down_end(serving, self.clock.elapsed),
             fails_nearly_all: false,
             cause: AlarmCause::ReplacedModel,
+            metric: None,
         };
         let recorded = &mut self.revision_progress_mut(deployment, serving)?.alarm;
         if recorded.as_ref().is_none_or(|recorded| recorded.cause == alarm.cause) {

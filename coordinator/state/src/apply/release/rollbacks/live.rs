@@ -206,9 +206,14 @@ impl State {
             }
         }
 
-        let reason = finding.reason.clone();
-        let report =
-            AlarmReport { epoch, reason, affected_requests: 0, fails_nearly_all: false, cause };
+        let report = AlarmReport {
+            epoch,
+            reason: finding.reason.clone(),
+            affected_requests: 0,
+            fails_nearly_all: false,
+            cause,
+            metric: finding.metric.clone(),
+        };
         self.raise_alarm(ctx, deployment, revision, report)?;
         self.revision_progress_mut(deployment, revision)?.past_live_alarms = past;
         Ok(())

@@ -38,9 +38,14 @@ impl State {
                     .insert(replica, attempt);
             }
             RevisionUpdate::RaiseAlarm { epoch, reason, affected, fails_nearly_all } => {
-                let (affected_requests, cause) = (affected, AlarmCause::Gateway);
-                let report =
-                    AlarmReport { epoch, reason, affected_requests, fails_nearly_all, cause };
+                let report = AlarmReport {
+                    epoch,
+                    reason,
+                    affected_requests: affected,
+                    fails_nearly_all,
+                    cause: AlarmCause::Gateway,
+                    metric: None,
+                };
                 self.raise_alarm(ctx, deployment, revision, report)?;
             }
             RevisionUpdate::RecordLook(look) => {
