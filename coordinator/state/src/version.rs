@@ -189,6 +189,7 @@ pub(crate) const V6: u32 = 6;
 /// * Verdicts record their basis. Repositories keep each branch's last verdict and their pull requests'
 ///   accepted ones, which settle equal verdicts. A waiting gate's reason includes its verdict.
 /// * A retry repeats the evaluations that had error rows.
+/// * A task's result records that its inputs may have been misread.
 /// * A release's evaluation has the automatic anchor. An approved run with the champion's weights replaces it.
 /// * A pipeline has `ignore-warnings`, and the warnings about its gates and evaluations.
 /// * Workers keep TensorBoard's event files that hold images or audio.

@@ -27,6 +27,7 @@ impl Command {
             Self::SubmitRun(run) if v7_feature(&run.pipeline).is_some() => V7,
             Self::SubmitRun(run) if run.policy.full_pipeline.is_some() => V7,
             Self::DecideGate(gate) if gate.basis.is_some() => V7,
+            Self::FinishAttempt(finish) if finish.result.has_misread_inputs => V7,
             Self::KeepFiles(KeepFiles { step: KeepStep::Stored(files), .. })
                 if files.iter().any(|it| it.kind == KeptKind::Tensorboard) =>
             {
@@ -660,6 +661,11 @@ impl State {
 
     /// Returns whether the rules behind the guarantees in `docs/reference/releases.md` apply.
     pub fn version_keeps_guarantees(&self) -> bool {
+        self.version >= V7
+    }
+
+    /// Returns whether a task's result records that its inputs may have been misread.
+    pub fn version_records_misread_inputs(&self) -> bool {
         self.version >= V7
     }
 

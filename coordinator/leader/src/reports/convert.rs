@@ -200,6 +200,7 @@ pub(crate) fn task_result(report: &wire::WorkerReport) -> Result<TaskResult, Sta
         rank_error: None,
         logged_params: Default::default(),
         device_kinds: Default::default(),
+        has_misread_inputs: false,
         objective: None,
         mlflow: None,
         unverified_mounts: report.mounts_unsure.iter().cloned().collect(),

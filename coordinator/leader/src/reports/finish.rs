@@ -86,6 +86,8 @@ pub(super) fn finish(
     });
     complete_result(state, &key.attempt, attempt, &final_reports, &mut result);
     result.device_kinds = server_device_kinds(state, &key.attempt).unwrap_or_default();
+    result.has_misread_inputs = state.version_records_misread_inputs()
+        && final_reports.iter().any(|report| report.has_misread_inputs);
     if outcome == Outcome::Succeeded {
         match collect_outputs(ctx, state, &key.attempt.task, outputs_by_rank) {
             Ok(outputs) => result.outputs = outputs,

@@ -194,6 +194,10 @@ pub struct TaskResult {
     /// For an evaluation with `server:`, the models of the GPUs that it ran on, or `CPU`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub device_kinds: BTreeSet<String>,
+    /// A streamed input may have changed, or a process outside the stage read a shared input as
+    /// zeros. Recorded from state version 7.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_misread_inputs: bool,
 }
 
 impl DefaultRef for TaskResult {
@@ -210,6 +214,7 @@ impl DefaultRef for TaskResult {
             rank_error: None,
             logged_params: BTreeMap::new(),
             device_kinds: BTreeSet::new(),
+            has_misread_inputs: false,
             mlflow: None,
         };
         &EMPTY

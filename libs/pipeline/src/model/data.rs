@@ -151,7 +151,8 @@ pub struct Input {
 }
 
 impl Input {
-    /// The words by which a gate recognizes a task's warning about a streamed input.
+    /// The words in a task's warning about a streamed input. Before state version 7, they are a
+    /// result's only record of the change.
     pub const CHANGE_WARNING: &str = "was modified after it was pinned";
 
     /// What to do if the files that parameters choose have no data.
