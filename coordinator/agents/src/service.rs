@@ -34,7 +34,7 @@ use runyard_requests::auth::revocation::StreamOwner;
 use runyard_requests::grpc_status::proposal_status;
 use runyard_state::{Command, NodeHello};
 use runyard_support::wall_ms;
-use runyard_transport::{ClientIdentity, ConnectInfo, task};
+use runyard_transport::{ClientIdentity, ConnectInfo, membership, task};
 use runyard_types::{NodeName, WorkerKey};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -99,16 +99,12 @@ impl AgentService {
         };
 
         let view = self.ctx.replicated.local_view();
-        // A gateway fails its health check after a denial that contains `node NAME`.
-        match view.state.nodes.get(node) {
-            Some(enrolled) if enrolled.fingerprint == *fingerprint => Ok(node.clone()),
-            Some(_) => {
-                Err(Status::permission_denied(format!("node {node} joined with a different key")))
-            }
-            None => Err(Status::permission_denied(format!(
-                "node {node} is not a member of this cluster; join it first"
-            ))),
-        }
+        let reason = match view.state.nodes.get(node) {
+            Some(enrolled) if enrolled.fingerprint == *fingerprint => return Ok(node.clone()),
+            Some(_) => "joined with a different key",
+            None => "is not a member of this cluster; join it first",
+        };
+        Err(membership::denial(node.as_str(), reason))
     }
 }
 

@@ -13,6 +13,7 @@ pub mod contexts;
 pub mod flow_control;
 pub mod identity;
 pub mod limits;
+pub mod membership;
 pub mod retry;
 pub mod server_tls;
 pub mod task;

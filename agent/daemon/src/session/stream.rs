@@ -14,13 +14,13 @@ use runyard_proto::{MESSAGE_BYTES_MAX, SESSION_PROTOCOL, v1};
 use runyard_runtime::clock;
 use runyard_support::{error_chain, wall_ms};
 use runyard_transport::retry::Backoff;
-use runyard_transport::{ClusterTarget, task};
+use runyard_transport::{ClusterTarget, membership, task};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
 use super::hello::InventoryChanges;
 use super::{
@@ -79,7 +79,7 @@ pub(crate) async fn run(mut session: CoordinatorSession) {
             Ok(reason) => tracing::info!(why = reason, "session ended"),
             Err(status) => {
                 if let Some(gateway) = &session.ctx.gateway
-                    && denies_membership(&status, session.ctx.config.node.as_str())
+                    && membership::is_denial(&status, session.ctx.config.node.as_str())
                 {
                     gateway.mark_removed();
                 }
@@ -89,12 +89,6 @@ pub(crate) async fn run(mut session: CoordinatorSession) {
         tokio::time::sleep(RECONNECT_BACKOFF.delay(failures, rand::random())).await;
         failures = failures.saturating_add(1);
     }
-}
-
-/// Returns whether the cluster says that `node` is not its member. A coordinator that forwards the
-/// request can be denied too, but that error does not name the node.
-fn denies_membership(status: &Status, node: &str) -> bool {
-    status.code() == Code::PermissionDenied && status.message().contains(&format!("node {node} "))
 }
 
 /// Returns the count of consecutive failures after an attempt. `open_for` is how long its session
@@ -450,17 +444,6 @@ async fn gateway_changed(changes: &mut Option<watch::Receiver<u64>>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_a_denial_of_this_node_ends_its_membership() {
-        let statuses = [
-            Status::permission_denied("node a is not a member of this cluster; join it first"),
-            Status::permission_denied("peers must contact the leader directly"),
-            Status::failed_precondition("node a has already acted on generation 2"),
-            Status::unavailable("connection refused"),
-        ];
-        assert_eq!(statuses.map(|it| denies_membership(&it, "a")), [true, false, false, false]);
-    }
 
     #[test]
     fn reconnect_backoff_resets_after_session_of_a_few_seconds() {
