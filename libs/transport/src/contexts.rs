@@ -1,6 +1,5 @@
 //! CLI contexts: the stored addresses, CA and token for each cluster.
 
-use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -17,9 +16,6 @@ pub enum ContextError {
     /// The context does not exist.
     #[error("context `{name}` not found in `{}`; run `runyard login` to create it", folder.display())]
     Unknown { name: Name, folder: PathBuf },
-    /// The configuration directory cannot be determined.
-    #[error("cannot locate the contexts directory: neither XDG_CONFIG_HOME nor HOME is set")]
-    NoHome,
     /// The file could not be read or written, or its permissions are too open.
     #[error(transparent)]
     File(#[from] SecretFileError),
@@ -123,24 +119,6 @@ impl ContextStore {
     /// Creates a store rooted at `folder`.
     pub fn at(folder: impl Into<PathBuf>) -> Self {
         Self { folder: folder.into() }
-    }
-
-    /// Returns the user's store: `$XDG_CONFIG_HOME/runyard`, or else `$HOME/.config/runyard`.
-    pub fn user_context_store() -> Result<Self, ContextError> {
-        Self::from_environment(std::env::var_os("XDG_CONFIG_HOME"), std::env::var_os("HOME"))
-    }
-
-    fn from_environment(
-        xdg: Option<OsString>,
-        home: Option<OsString>,
-    ) -> Result<Self, ContextError> {
-        let absolute =
-            |value: Option<OsString>| value.map(PathBuf::from).filter(|p| p.is_absolute());
-        // The XDG specification requires relative paths to be ignored.
-        absolute(xdg)
-            .or_else(|| absolute(home).map(|home| home.join(".config")))
-            .map(|config| Self::at(config.join("runyard")))
-            .ok_or(ContextError::NoHome)
     }
 
     /// Returns the path of the context `name`.
@@ -368,17 +346,5 @@ mod tests {
         }
         let shown = format!("{:?}", credentials());
         assert!(!shown.contains("secret"), "{shown}");
-    }
-
-    #[test]
-    fn context_directory_follows_xdg_config_home_then_home() {
-        let at = |xdg: Option<&str>, home: Option<&str>| {
-            ContextStore::from_environment(xdg.map(Into::into), home.map(Into::into))
-                .map(|contexts| contexts.folder)
-        };
-        assert_eq!(at(Some("/c"), Some("/h")).expect("found"), Path::new("/c/runyard"));
-        assert_eq!(at(None, Some("/h")).expect("found"), Path::new("/h/.config/runyard"));
-        assert_eq!(at(Some("rel"), Some("/h")).expect("found"), Path::new("/h/.config/runyard"));
-        assert!(matches!(at(None, None), Err(ContextError::NoHome)));
     }
 }

@@ -101,13 +101,6 @@ impl Segment {
         self.records(block, offset)
     }
 
-    /// Iterates over the records, starting at the first block that may contain a record at or after
-    /// `at_ms`. Some of them may be older.
-    pub fn records_since(&self, at_ms: u64) -> SegmentRecords<'_> {
-        let block = self.blocks.partition_point(|block| block.at_ms < at_ms).saturating_sub(1);
-        self.records(block, 0)
-    }
-
     /// Returns where to start searching for the last `lines` lines: the offset of the last block
     /// that has more than `lines` newlines from there on, or else the segment's start.
     pub fn tail_offset(&self, lines: u64) -> u64 {

@@ -1,13 +1,10 @@
 //! `StoreFiles`, the files of a blob store in either kind of location.
 
-use std::io::Write as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use fs_err::File;
-use fs_err::os::unix::fs::OpenOptionsExt as _;
 use runyard_s3::S3Settings;
 
 use super::backend::{
@@ -134,15 +131,6 @@ impl StoreFiles {
             Err(PackReadError::Damaged(_)) => Ok(None),
             Err(PackReadError::Unavailable(error)) => Err(error),
         }
-    }
-
-    /// Copies a file to the local file `dest`, which only its owner may read if it is new. Returns
-    /// `false` if `name` does not exist.
-    pub fn download_to(&self, name: &str, dest: &Path) -> Result<bool, StoreError> {
-        let Some(data) = self.get(name)? else { return Ok(false) };
-        let opened = File::options().write(true).create(true).truncate(true).mode(0o600).open(dest);
-        opened.and_then(|mut file| file.write_all(&data)).map_err(StoreError::io("write", dest))?;
-        Ok(true)
     }
 
     /// Creates or replaces a file, atomically and durably.
