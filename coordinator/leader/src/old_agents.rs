@@ -101,14 +101,7 @@ pub(crate) fn needs_agent_0_5(state: &State, task: &TaskKey) -> bool {
         Parent::Stage { run, .. } => {
             let found = state.run(&task.project, run).zip(state.tasks.get(task));
             let stage = found.and_then(|(run, task)| run.definition_of(task));
-            stage.into_iter().flat_map(|stage| stage.definitions()).any(|it| {
-                !it.model_places.is_empty()
-                    || it.outputs.values().any(|output| output.replaces)
-                    || it.uses_entrypoint
-                    || !it.chosen_by.files.is_empty()
-                    || it.preparation.iter().any(|it| !it.input.chosen_patterns.is_empty())
-                    || it.deploy().is_some_and(|it| it.ready.path.is_empty())
-            })
+            stage.is_some_and(runyard_state::stage_needs_agent_0_5)
         }
         Parent::Revision { deployment, revision } => state
             .deployment(&task.project, deployment)
@@ -118,11 +111,21 @@ pub(crate) fn needs_agent_0_5(state: &State, task: &TaskKey) -> bool {
 }
 
 pub(crate) fn revision_needs_agent_0_5(spec: &RevisionSpec) -> bool {
+    // No `..`: ignore a new field only if agents do not act on it.
+    #[rustfmt::skip]
+    let RevisionSpec {
+        model_places, ready_path, uses_entrypoint, inputs,
+        model: _, model_version: _, model_root: _, alias: _, code_root: _, python: _, image: _,
+        port: _, command: _, pipeline_version: _, shell: _, env: _, secrets: _, resources: _,
+        replicas: _, ready_within: _, warm_up: _, canary_permille: _, canary_hold: _,
+        drain_timeout: _, keep_warm: _, protocol: _, options: _,
+    } = spec;
+
     // With `ready.status`, such an agent would not accept 501.
-    !spec.model_places.is_empty()
-        || spec.ready_path.is_empty()
-        || spec.uses_entrypoint
-        || spec.inputs.iter().any(|input| !input.chosen_patterns.is_empty())
+    !model_places.is_empty()
+        || ready_path.is_empty()
+        || *uses_entrypoint
+        || inputs.iter().any(|input| !input.chosen_patterns.is_empty())
 }
 
 /// Returns whether a revision's Python environment is built from a file of its model.

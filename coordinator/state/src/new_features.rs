@@ -2,6 +2,8 @@
 //! needs state version 4 and a newer agent. Those that 0.2.0 lacks need state version 5,
 //! those that 0.3.0 lacks need version 6, and those that 0.4.0 lacks need version 7.
 
+mod reviewed_fields;
+
 use runyard_pipeline::{
     DataCheck, Deploy, Input, Pipeline, PythonSource, Source, Stage, StageKind,
 };
@@ -116,28 +118,48 @@ pub(crate) fn v7_feature(pipeline: &Pipeline) -> Option<&'static str> {
     if pipeline.date_param.is_some() {
         return Some("a date parameter");
     }
-    pipeline.definitions().find_map(|stage| match stage {
-        _ if !stage.chosen_by.files.is_empty() => Some("a parameter in a path or in `include`"),
-        _ if !stage.model_places.is_empty() => Some("`model-dir`"),
-        _ if !stage.code_exclude.is_empty() => Some("`code-exclude`"),
-        _ if stage.deploy().and_then(|it| it.capture.as_ref()?.label_reach()).is_some() => {
-            Some("`labels.within`")
-        }
-        _ if stage.outputs.values().any(|it| it.replaces) => Some("`replace`"),
-        _ if stage.uses_entrypoint => Some("`entrypoint`"),
-        _ if stage.deploy().is_some_and(|it| it.ready.path.is_empty()) => Some("`ready.status`"),
-        Stage { kind: StageKind::Gate(gate), .. }
-            if gate.against.iter().any(|it| it.has_automatic_anchor()) =>
-        {
-            Some("an `anchor` without `model`")
-        }
-        Stage { kind: StageKind::Gate(gate), .. }
-            if gate.checks.values().any(|it| it.is_relative) =>
-        {
-            Some("a relative `margin`")
-        }
-        _ => None,
-    })
+    pipeline.definitions().flat_map(v7_stage_features).next().map(|(name, _)| name)
+}
+
+/// Returns whether a stage or its server has a key that an agent of release 0.4.0 would ignore.
+pub fn stage_needs_agent_0_5(stage: &Stage) -> bool {
+    stage.definitions().flat_map(v7_stage_features).any(|(_, needs)| needs == Upgrade::Agent)
+}
+
+/// What must be upgraded before a stage can use a feature.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Upgrade {
+    Coordinators,
+    /// Also the agent that runs the stage.
+    Agent,
+}
+
+/// Names the stage's features that release 0.4.0 lacks.
+fn v7_stage_features(stage: &Stage) -> impl Iterator<Item = (&'static str, Upgrade)> {
+    use Upgrade::{Agent, Coordinators};
+
+    let deploy = stage.deploy();
+    let gate = if let StageKind::Gate(gate) = &stage.kind { Some(gate) } else { None };
+    let has_chosen_files = !stage.chosen_by.files.is_empty()
+        || stage.preparation.iter().any(|it| !it.input.chosen_patterns.is_empty());
+    let label_reach = deploy.and_then(|it| it.capture.as_ref()?.label_reach());
+    let against = gate.and_then(|it| it.against.as_ref());
+    let has_automatic_anchor = against.is_some_and(|it| it.has_automatic_anchor());
+    let has_relative_margin = gate.is_some_and(|it| it.checks.values().any(|it| it.is_relative));
+
+    let features = [
+        ("a parameter in a path or in `include`", Agent, has_chosen_files),
+        ("`model-dir`", Agent, !stage.model_places.is_empty()),
+        ("`code-exclude`", Coordinators, !stage.code_exclude.is_empty()),
+        // The capture controller chooses the agent that applies it.
+        ("`labels.within`", Coordinators, label_reach.is_some()),
+        ("`replace`", Agent, stage.outputs.values().any(|it| it.replaces)),
+        ("`entrypoint`", Agent, stage.uses_entrypoint),
+        ("`ready.status`", Agent, deploy.is_some_and(|it| it.ready.path.is_empty())),
+        ("an `anchor` without `model`", Coordinators, has_automatic_anchor),
+        ("a relative `margin`", Coordinators, has_relative_margin),
+    ];
+    features.into_iter().filter_map(|(name, needs, is_used)| is_used.then_some((name, needs)))
 }
 
 /// Returns whether a task, of a stage or of a revision, uses features that release 0.1.0 lacks.
