@@ -69,8 +69,8 @@ fn command_with_short_help() -> clap::Command {
     }
     template += "\nStart with `runyard run -- python train.py`; it offers a workstation. Then\n\
         `runyard init --from-run RUN --serve COMMAND`, and `runyard run` for a verdict.\n\
-        Example: `runyard demo`. Team cluster: `runyard login`. All: `runyard --help`.";
-    template += concat!("\nManual: ", env!("CARGO_PKG_REPOSITORY"), "/blob/main/docs/SUMMARY.md");
+        Example: `runyard demo`. Team cluster: `runyard login`. All: `runyard --help`.\n\
+        Manual: `runyard docs`. It also prints any page that a message names.";
 
     command.help_template(template)
 }

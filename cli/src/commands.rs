@@ -127,11 +127,12 @@ mod runs {
 }
 
 mod setup {
-    //! Setup of this client: login, contexts, configuration and shell completions.
+    //! Setup of this client: login, contexts, configuration, shell completions and the manual.
 
     pub(super) mod completions;
     pub(super) mod config;
     pub(super) mod context;
+    pub(super) mod docs;
     pub(super) mod login;
     pub(super) mod logout;
     mod sso_login;
@@ -262,6 +263,8 @@ verbs! {
         Validate => pipelines::validate,
         /// Preview a run: stage graph, cache hits and nodes
         Plan => runs::plan,
+        /// Print a page of the manual, or list the pages
+        Docs => setup::docs,
         /// Explain a diagnostic code, e.g. RY0101
         Explain => pipelines::explain,
         /// Print the JSON Schema of runyard.yaml

@@ -42,7 +42,7 @@ fn long_help_lists_every_verb_once_under_a_heading() {
 fn short_help_fits_one_screen_and_names_existing_verbs() {
     for page in ["runyard -h", "runyard --project vision -h", "runyard"].map(help_page) {
         assert!(page.lines().count() < 24, "{page}");
-        assert!(page.contains("\nManual: https://"), "{page}");
+        assert!(page.contains("\nManual: `runyard docs`"), "{page}");
         assert!(page.lines().all(|line| line.chars().count() <= 80), "{page}");
         assert!(page.contains("\n  run ") && page.contains("`runyard --help`"), "{page}");
     }

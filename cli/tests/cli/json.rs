@@ -198,6 +198,8 @@ fn each_command_prints_one_json_document_with_api_version() {
         ("doctor", vec!["doctor", "--node", &node], 0),
         ("config explain", vec!["config", "explain"], 0),
         ("watch", vec!["watch", &train, "--wait-for", "succeeded"], 0),
+        ("docs", vec!["docs"], 0),
+        ("docs", vec!["docs", "tutorial"], 0),
         ("explain", vec!["explain"], 0),
         ("explain", vec!["explain", "RY0105"], 0),
         ("completions", vec!["completions", "bash"], 0),

@@ -1,6 +1,7 @@
 //! Integration tests of the command line: output formats, exit codes, prompts and permissions.
 
 mod cloned_agent;
+mod docs_paths;
 mod json;
 mod offline;
 mod operator;

@@ -1,6 +1,5 @@
 //! Checks of the repository itself: crate layering, module cycles, and references to and from the docs.
 
-mod docs_paths;
 mod faults;
 mod interruption;
 mod layers;
