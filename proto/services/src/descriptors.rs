@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 
 use prost_reflect::{DescriptorPool, MessageDescriptor, ServiceDescriptor};
 
-include!(concat!(env!("OUT_DIR"), "/files.rs"));
+include!("../generated/files.rs");
 
 struct ProtoFile {
     package: &'static str,
@@ -36,7 +36,7 @@ impl ProtoFile {
 
 /// Returns the encoded `FileDescriptorSet` of all packages.
 pub fn descriptor_set() -> &'static [u8] {
-    include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"))
+    include_bytes!("../generated/descriptors.bin")
 }
 
 pub(crate) fn find_message(full_name: &str) -> Option<MessageDescriptor> {

@@ -30,16 +30,16 @@ pub use predictions::PredictionMessages;
 )]
 mod runyard {
     pub mod v1 {
-        tonic::include_proto!("runyard.v1");
+        include!("../generated/runyard.v1.rs");
     }
     pub mod agent {
         pub mod v1 {
-            tonic::include_proto!("runyard.agent.v1");
+            include!("../generated/runyard.agent.v1.rs");
         }
     }
     pub mod peer {
         pub mod v1 {
-            tonic::include_proto!("runyard.peer.v1");
+            include!("../generated/runyard.peer.v1.rs");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Passes the messages of unary RPCs through tonic as encoded bytes.
 //!
 //! tonic compiles its request handling again for every pair of message types, and there are over a
-//! hundred. `build.rs` makes the generated clients and servers call these functions, which share
+//! hundred. `generate.rs` makes the generated clients and servers call these functions, which share
 //! one copy. Streams keep their types, so that bulk data is not copied once more.
 
 use bytes::{Buf as _, BufMut as _, Bytes};

@@ -3,32 +3,36 @@
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use prost::Message as _;
+use protox::prost_reflect::prost::Message as _;
 
-const FILES: [&str; 15] = [
-    "runyard/v1/common.proto",
-    "runyard/v1/runs.proto",
-    "runyard/v1/sweeps.proto",
-    "runyard/v1/experiments.proto",
-    "runyard/v1/fleet.proto",
-    "runyard/v1/models.proto",
-    "runyard/v1/datasets.proto",
-    "runyard/v1/provenance.proto",
-    "runyard/v1/repositories.proto",
-    "runyard/v1/pipelines.proto",
-    "runyard/v1/blobs.proto",
-    "runyard/v1/storage.proto",
-    "runyard/v1/workers.proto",
-    "runyard/agent/v1/agent.proto",
-    "runyard/peer/v1/peer.proto",
-];
+use crate::{CHECKSUM, FILES, source_checksum};
 
-fn main() -> Result<(), Box<dyn std::error::Error>> {
-    println!("cargo:rerun-if-changed=proto");
-    let descriptors = protox::compile(FILES, ["proto"])?;
+/// Updates the committed files. Unchanged ones are not written, because Cargo would rebuild their users.
+pub(crate) fn update_files() -> Result<(), Box<dyn std::error::Error>> {
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
+    compile(&out)?;
+
+    for entry in std::fs::read_dir(out)? {
+        let entry = entry?;
+        write_if_changed(
+            &Path::new("generated").join(entry.file_name()),
+            &std::fs::read(entry.path())?,
+        )?;
+    }
+    Ok(write_if_changed(Path::new(CHECKSUM), source_checksum()?.as_bytes())?)
+}
+
+fn write_if_changed(path: &Path, content: &[u8]) -> std::io::Result<()> {
+    if std::fs::read(path).is_ok_and(|old| old == content) {
+        return Ok(());
+    }
+    std::fs::write(path, content)
+}
+
+fn compile(out: &Path) -> Result<(), Box<dyn std::error::Error>> {
+    let descriptors = protox::compile(FILES, ["proto"])?;
     std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
-    write_file_table(&out)?;
+    write_file_table(out)?;
 
     // Messages that hold secrets have a custom `Debug` that shows only the length: see
     // `src/hidden.rs`.
