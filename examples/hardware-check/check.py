@@ -25,7 +25,7 @@ PASSED, FAILED, NOT_CHECKED = "passed", "FAILED", "not checked"
 CHECKS: dict[str, tuple[Callable[[Checks], str], str]] = {
     "devices": (Checks.devices, "run `nvidia-smi` and `runyard doctor`; docs/reference/health.md explains each fault of a GPU"),
     "telemetry": (Checks.telemetry, "stop other programs on the GPU and check again; if it persists, report it with `nvidia-smi -q`"),
-    "container": (Checks.container, "install the NVIDIA Container Toolkit and generate its CDI file, as in docs/reference/environments.md"),
+    "container": (Checks.container, "install the NVIDIA Container Toolkit and generate its CDI file, as in docs/reference/host-setup.md"),
     "all-reduce": (Checks.all_reduce, "use --venv with a PyTorch for this driver; set NCCL_DEBUG=INFO for details, or NCCL_P2P_DISABLE=1 if it hangs"),
     "resume": (Checks.resume, "see whether `nvidia-smi` still lists the killed process, and whether the disk is full; otherwise report it"),
     "serve": (Checks.serve, "fix `devices` first if that failed too; otherwise report it with this table"),

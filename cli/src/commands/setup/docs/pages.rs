@@ -79,6 +79,7 @@ pub(super) static PAGES: &[Page] = pages![
     "guide/operate",
     "guide/upgrade",
     "guide/recover",
+    "reference/host-setup",
     "reference/cluster-settings",
     "reference/availability",
     "reference/object-storage",
