@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use http::Request;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -135,15 +136,18 @@ impl GatewayServer {
                 std::future::pending::<()>().await;
             }
         };
-        // Every poll locks the token, so each connection has its own.
-        let stop = self.stop.child_token();
-        // Cancel-safe: the connection is polled again below, and the other branches hold no data.
+        // The set polls its future only when that was woken, and not for every request.
+        let mut interruption = FuturesUnordered::new();
+        interruption.push(self.stop.run_until_cancelled(first_request_timeout));
+        // Cancel-safe: the connection is polled again below, and the other branch holds no data.
         // Biased, because a random order costs time on every poll.
-        tokio::select! {
+        let has_timed_out = tokio::select! {
             biased;
             result = connection.as_mut() => return result,
-            () = first_request_timeout => return Ok(()),
-            () = stop.cancelled() => {}
+            timeout = interruption.next() => timeout.flatten().is_some(),
+        };
+        if has_timed_out {
+            return Ok(());
         }
 
         connection.as_mut().graceful_shutdown();
