@@ -161,6 +161,13 @@ pub(crate) fn strip_reserved(headers: &mut HeaderMap) {
 /// Removes hop-by-hop headers (RFC 9110 §7.6.1), except for the upgrade headers if `keep_upgrade`
 /// is set. `TE: trailers` is kept because gRPC servers require it.
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap, keep_upgrade: bool) {
+    let hop_by_hop = |(name, value): (&HeaderName, &HeaderValue)| match name.as_str() {
+        "connection" | "keep-alive" | "transfer-encoding" | "upgrade" => Some(name.clone()),
+        "proxy-connection" | "proxy-authenticate" | "proxy-authorization" => Some(name.clone()),
+        "te" if value != "trailers" => Some(name.clone()),
+        _ => None,
+    };
+    let Some(first) = headers.iter().find_map(hop_by_hop) else { return };
     let upgrade = keep_upgrade.then(|| headers.get(header::UPGRADE).cloned()).flatten();
 
     let connection_options: Vec<HeaderName> = list_items(headers, header::CONNECTION)
@@ -171,12 +178,7 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap, keep_upgrade: bool) {
         headers.remove(name);
     }
 
-    let hop_by_hop = |(name, value): (&HeaderName, &HeaderValue)| match name.as_str() {
-        "connection" | "keep-alive" | "transfer-encoding" | "upgrade" => Some(name.clone()),
-        "proxy-connection" | "proxy-authenticate" | "proxy-authorization" => Some(name.clone()),
-        "te" if value != "trailers" => Some(name.clone()),
-        _ => None,
-    };
+    headers.remove(first);
     while let Some(name) = headers.iter().find_map(hop_by_hop) {
         headers.remove(name);
     }
@@ -201,8 +203,12 @@ pub(crate) fn add_forwarded(
         set(headers, FORWARDED_FOR, hops);
     }
 
-    let scheme = if is_https { "https" } else { "http" };
-    headers.insert(FORWARDED_PROTO, HeaderValue::from_static(scheme));
+    let scheme = if is_https {
+        const { HeaderValue::from_static("https") }
+    } else {
+        const { HeaderValue::from_static("http") }
+    };
+    headers.insert(FORWARDED_PROTO, scheme);
     if let Some(host) = headers.get(header::HOST).cloned() {
         headers.entry(FORWARDED_HOST).or_insert(host);
     }

@@ -294,7 +294,7 @@ fn host_name(host: &str) -> Cow<'_, str> {
 pub(crate) fn split_path(uri: &Uri) -> (&str, &str) {
     let text = uri.path_and_query().map_or("/", |path| path.as_str());
     let text = text.strip_prefix('/').unwrap_or(text);
-    text.split_at(text.find(['/', '?']).unwrap_or(text.len()))
+    text.split_at(text.bytes().position(|byte| matches!(byte, b'/' | b'?')).unwrap_or(text.len()))
 }
 
 /// Returns the path and query without the deployment name.
