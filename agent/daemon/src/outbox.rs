@@ -22,7 +22,7 @@ const COALESCE_DELAY: Duration = Duration::from_millis(8);
 const SEND_INTERVAL_MIN: Duration = Duration::from_millis(4);
 /// The interval while the node has a backlog, so that no slot waits for the leader. Each message costs
 /// the leader a Raft log entry and a pass of its controllers.
-const BACKLOG_SEND_INTERVAL: Duration = Duration::from_millis(20);
+const BACKLOG_SEND_INTERVAL: Duration = Duration::from_millis(50);
 /// A node has a backlog if this many workers wait to start for each running one. The leader prefetches
 /// further very short tasks only when no more than this many are left.
 const BACKLOG_PER_RUNNING_WORKER: usize = 8;
@@ -208,12 +208,7 @@ impl ReportOutbox {
         loop {
             let (send_now, send_by) = self.with_state(|state| (state.send_now, state.send_by));
             if send_now {
-                while let Some(pause) =
-                    self.with_state(|state| state.batching_pause(Instant::now()))
-                {
-                    tokio::time::sleep(pause).await;
-                }
-                return;
+                break;
             }
 
             let notified = self.wake_sender.notified();
@@ -221,10 +216,14 @@ impl ReportOutbox {
                 None => notified.await,
                 // Cancel-safe: a timer, and a notification that only triggers another check.
                 Some(at) => tokio::select! {
-                    () = tokio::time::sleep_until(at) => return,
+                    () = tokio::time::sleep_until(at) => break,
                     () = notified => {}
                 },
             }
+        }
+
+        while let Some(pause) = self.with_state(|state| state.batching_pause(Instant::now())) {
+            tokio::time::sleep(pause).await;
         }
     }
 }
@@ -284,6 +283,20 @@ mod tests {
                 assert_eq!(state.batching_pause(due), None);
             });
         }
+    }
+
+    #[tokio::test]
+    async fn start_of_a_worker_does_not_end_the_batch_of_a_backlog() {
+        let outbox = ReportOutbox::default();
+        for number in 0..=BACKLOG_PER_RUNNING_WORKER as u32 {
+            outbox.update_now(&key(number), |report| report.set_phase(Phase::Prepared));
+        }
+        let begun = Instant::now();
+        outbox.take(false).expect("a message");
+
+        outbox.update_soon(&key(0), |report| report.set_phase(Phase::Running));
+        outbox.wait_until_due().await;
+        assert!(begun.elapsed() >= BACKLOG_SEND_INTERVAL, "{:?}", begun.elapsed());
     }
 
     #[test]
