@@ -14,6 +14,10 @@ use super::{check_retained, selected_workers};
 
 /// Minimum interval between scans, for each task of the target.
 const SCAN_INTERVAL_PER_TASK: Duration = Duration::from_micros(25);
+/// Added for each prefetched worker, up to `PREFETCH_DELAY_MAX`. A scan opens a live tail for each
+/// running worker, which is wasted on one that ends within milliseconds.
+const PREFETCH_DELAY_PER_WORKER: Duration = Duration::from_millis(4);
+const PREFETCH_DELAY_MAX: Duration = Duration::from_millis(150);
 
 /// A log that is ready to be read.
 #[derive(Debug)]
@@ -103,7 +107,10 @@ impl LogQueue {
 
     /// Returns the interval at which scans take only a small share of a core.
     pub(super) fn scan_interval(&self) -> Duration {
-        SCAN_INTERVAL_PER_TASK * u32::try_from(self.task_count).unwrap_or(u32::MAX)
+        let [tasks, prefetched] = [self.task_count, self.prefetched.len()]
+            .map(|count| u32::try_from(count).unwrap_or(u32::MAX));
+        let prefetch_delay = (PREFETCH_DELAY_PER_WORKER * prefetched).min(PREFETCH_DELAY_MAX);
+        SCAN_INTERVAL_PER_TASK * tasks + prefetch_delay
     }
 
     fn is_skipped(&self, state: &State, worker: &WorkerKey) -> bool {
@@ -139,14 +146,17 @@ mod tests {
 
         let request = LogsRequest { follow: true, together: true, ..LogsRequest::default() };
         let mut queue = LogQueue::default();
+        let mut intervals = Vec::new();
         let mut take_all = |state: &State, may_be_serial| {
             let target = names::resolve_target(state, &ProjectName::default_project(), "p-1");
             queue.scan(state, &target.expect("a run"), &request);
+            intervals.push(queue.scan_interval());
             let logs = std::iter::from_fn(|| queue.take(state, &request, may_be_serial));
             logs.map(|log| log.worker.to_string()).collect::<Vec<_>>()
         };
         assert_eq!(take_all(&earlier, false), ["p-1/b.1:0"]);
         assert_eq!(take_all(&earlier, true), ["p-1/a.1:0"]);
         assert_eq!(take_all(&env.state, true), ["p-1/c.1:0"]);
+        assert_eq!(intervals[1], intervals[2] + PREFETCH_DELAY_PER_WORKER);
     }
 }
