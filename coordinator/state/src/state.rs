@@ -440,8 +440,9 @@ impl State {
 
     /// Returns the deployment name and revision number that a deploy task created.
     pub fn revision_of(&self, task: &Task) -> Option<(&DeploymentName, u32)> {
+        let number = task.revision?;
         match self.stage_kind_of(&task.key)? {
-            StageKind::Deploy(deploy) => Some((&deploy.name, task.revision?)),
+            StageKind::Deploy(deploy) => Some((&deploy.name, number)),
             _ => None,
         }
     }
