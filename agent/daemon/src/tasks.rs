@@ -54,6 +54,8 @@ impl TaskSpawner {
         F: Future<Output = ()> + Send + 'static,
     {
         let stop = self.stop.clone();
+        // Otherwise the block below would hold a large future twice, and each wrapper would copy it.
+        let work = Box::pin(work);
         let work = self.tracker.track_future(async move {
             // Cancel-safe: the next agent process redoes any work interrupted by the stop.
             tokio::select! {

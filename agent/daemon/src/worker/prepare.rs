@@ -191,7 +191,10 @@ async fn materialise_workspace(
     if needs_fetching(&spec) {
         let earlier_changes = std::mem::take(&mut prepared.earlier_changes);
         kept_files::record_baseline(&ctx.paths, job, earlier_changes).await?;
-        kept_files::record_start_paths(&ctx.paths, job).await;
+        if spec.python.is_some() {
+            let (ctx, job) = (ctx.clone(), job.clone());
+            let _ = blocking(move || kept_files::record_start_paths(&ctx.paths, &job)).await;
+        }
     }
 
     if let Some(image) = container::image(&spec)? {
@@ -285,6 +288,11 @@ async fn fetch_all(
     }
     for overlay in changes {
         overlays::place(&ctx.blobs(job), overlay, &workspace.work_dir(), &mut prepared).await?;
+    }
+
+    // Only an environment build changes the files after this, so others need no further thread.
+    if spec.python.is_none() {
+        kept_files::record_start_paths(&ctx.paths, job);
     }
     Ok(prepared)
 }

@@ -53,11 +53,11 @@ const TOOL_ENDINGS: [&str; 3] = [".egg-info", ".lock", ".pyc"];
 /// Lightning's copy of the parameters, which it writes beside its event files.
 const LOGGER_FILE: &str = "hparams.yaml";
 
-/// Records the paths that a prepared worker starts with. After a failure, it gets no notice.
-pub(in crate::worker) async fn record_start_paths(paths: &AgentPaths, worker: &WorkerHandle) {
+/// Records the paths that a prepared worker starts with. After a failure, it gets no notice. Blocks.
+pub(in crate::worker) fn record_start_paths(paths: &AgentPaths, worker: &WorkerHandle) {
     let (folder, spec) = (worker.folder(paths), worker.spec());
     if is_checked(&spec) && starts_with_files(&spec) {
-        let _ = blocking(move || UnkeptSearch::new(&folder, &spec).save_start_paths()).await;
+        let _ = UnkeptSearch::new(&folder, &spec).save_start_paths();
     }
 }
 
