@@ -23,6 +23,8 @@ const SET_BYTES_MAX: usize = MESSAGE_BYTES_MAX - (1 << 20);
 /// How long to delay an update that only removes workers. The delay costs the agent nothing, and
 /// lets the update be coalesced with the next one.
 const REMOVAL_DELAY_MS: u64 = 20;
+/// The delay for a node with prefetched workers. Its set is large, and the next refill replaces it.
+const PREFETCH_REMOVAL_DELAY_MS: u64 = 200;
 /// How often to check whether a stopping replica has drained.
 const DRAIN_POLL_MS: u64 = 100;
 
@@ -58,7 +60,10 @@ impl PushState {
         let current_and_last = inputs.as_ref().zip(self.last_inputs.as_ref());
         let only_removes =
             current_and_last.is_some_and(|(inputs, before)| inputs.only_removes_workers(before));
-        if only_removes && *self.recheck_at_ms.get_or_insert(now_ms + REMOVAL_DELAY_MS) > now_ms {
+        let has_prefetched =
+            view.state.nodes.get(node).is_some_and(|node| !node.prefetch_successors.is_empty());
+        let delay_ms = if has_prefetched { PREFETCH_REMOVAL_DELAY_MS } else { REMOVAL_DELAY_MS };
+        if only_removes && *self.recheck_at_ms.get_or_insert(now_ms + delay_ms) > now_ms {
             // Check again at the next state change or at `recheck_at_ms`.
             return None;
         }
@@ -145,5 +150,40 @@ impl PartialEq for DesiredSetInputs {
         all_ptr_eq(&self.nodes, &other.nodes)
             && all_ptr_eq(&self.tasks, &other.tasks)
             && all_ptr_eq(&self.deployments, &other.deployments)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_test_state::StateFixture;
+    use runyard_types::Outcome;
+
+    use super::*;
+
+    #[test]
+    fn removal_waits_for_the_next_refill_of_prefetched_workers() {
+        let (mut env, soft_state) = (StateFixture::new(), LeaderSoftState::new());
+        env.node("n1", &[]);
+        env.submit(
+            "version: 1\nname: p\nstages: { a: { run: x }, b: { run: x }, c: { run: x } }\n",
+        );
+        let [a, b, c] = ["p-1/a", "p-1/b", "p-1/c"].map(|task| {
+            env.queue(task, Vec::new());
+            env.place(task, &["n1"])
+        });
+        let name: NodeName = "n1".parse().expect("a name");
+        let mut push = PushState::default();
+        let mut sent_count = |state: &State, now_ms: u64| {
+            let view = StateView { index: 1, state: Arc::new(state.clone()) };
+            push.next_update(&soft_state, &view, 1, &name, now_ms).map(|set| set.workers.len())
+        };
+        assert_eq!(sent_count(&env.state, 0), Some(3));
+
+        env.finish(a, Outcome::Succeeded, 0, Default::default());
+        let node = Arc::make_mut(env.state.nodes.get_mut(&name).expect("a node"));
+        node.prefetch_successors.insert(b, c);
+        let counts = [0, REMOVAL_DELAY_MS, PREFETCH_REMOVAL_DELAY_MS]
+            .map(|now_ms| sent_count(&env.state, now_ms));
+        assert_eq!(counts, [None, None, Some(2)]);
     }
 }
