@@ -10063,6 +10063,12 @@ pub struct RevisionAlarm {
     pub action: ::prost::alloc::string::String,
     #[prost(uint64, tag = "3")]
     pub at_ms: u64,
+    /// gateway, quality, drift, replaced_model; empty from a coordinator before 0.5.0
+    #[prost(string, tag = "4")]
+    pub kind: ::prost::alloc::string::String,
+    /// for `quality`, the metric that fell; empty if it was not recorded
+    #[prost(string, tag = "5")]
+    pub metric: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Revision {
