@@ -22,7 +22,7 @@ export DEBIAN_FRONTEND=noninteractive
 
 # Programs that are unpacked here instead of installed on the host.
 tools=/var/tmp/runyard-ci
-export PATH="$PATH:$tools/python/bin:$tools/lint/bin:$tools/docs/bin:$tools/gitea/bin:$tools/s3/bin"
+export PATH="$PATH:$tools/python/bin:$tools/lint/bin:$tools/actionlint/bin:$tools/docs/bin:$tools/gitea/bin:$tools/s3/bin"
 # Agents look for a Docker daemon. Keep them away from the host's; the Docker tests start their own.
 export DOCKER_HOST="unix://$tools/no-docker.sock"
 
@@ -80,6 +80,7 @@ install_default_tools() {
   python3 -m venv "$tools/python"
   "$tools/python/bin/pip" install --quiet --disable-pip-version-check uv 'ruff==0.17.*' 'mypy==2.5.*'
   conda_install lint cargo-deny
+  conda_install actionlint actionlint
   conda_install docs 'mdbook=0.5' lychee
   if ! command -v npm >/dev/null || ! node -e 'process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)'; then
     conda_install node nodejs
