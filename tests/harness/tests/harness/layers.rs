@@ -141,7 +141,7 @@ const PURE: &[&str] = &[
     "runyard-tuning",
 ];
 
-/// The README's first command does not name a binary, and the workspace has several.
+/// `cargo run -- demo` does not name a binary, and the workspace has several.
 #[test]
 fn cargo_run_defaults_to_the_runyard_cli() {
     let packages = packages();
