@@ -13,6 +13,7 @@ mod derive;
 mod description;
 mod digest;
 mod error;
+mod example_orders;
 mod files;
 mod flat;
 mod formats;

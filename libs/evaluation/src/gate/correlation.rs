@@ -62,15 +62,29 @@ impl Correlation {
     }
 
     fn of(table: &Table, baseline: &Table, examples: &[usize], influence: &[f64]) -> Option<Self> {
-        let influence = &centred_within_strata(table, examples, influence);
-        let ids = Vec::from_iter(examples.iter().map(|example| table.id(*example)));
-        let mut tests = prefix_tests(&ids, influence, str::bytes);
-        tests.extend(suffix_tests(&ids, influence));
-        tests.extend(orders(table, baseline, examples).iter().map(|order| Self {
+        let orders = table.orders_of(examples);
+        let influence = &centred_within_strata(table, examples, &orders.by_row, influence);
+        let at = |position: &u32| influence[*position as usize];
+
+        // The IDs are sorted, so those with one prefix are consecutive.
+        let prefixes = group_tests(&orders.prefix_depths, influence.iter().copied())
+            .map(|(groups, p_value)| Self { prefixes: Some(groups), suffixes: None, p_value });
+        // Such as the days of `store/day`.
+        let suffixes = group_tests(&orders.suffix_depths, orders.by_suffix.iter().map(at))
+            .map(|(groups, p_value)| Self { prefixes: None, suffixes: Some(groups), p_value });
+        let mut tests = Vec::from_iter(prefixes.chain(suffixes));
+
+        let serial_test = |order: &[u32]| Self {
             prefixes: None,
             suffixes: None,
-            p_value: serial_dependence(order.iter().map(|position| influence[*position])),
-        }));
+            p_value: serial_dependence(order.iter().map(at)),
+        };
+        tests.push(serial_test(&orders.by_id));
+        // An order that differs between the models, such as worst first, does not come from the data.
+        let baseline_row = |position: &u32| baseline.file_position(examples[*position as usize]);
+        if orders.by_row != orders.by_id && orders.by_row.is_sorted_by_key(baseline_row) {
+            tests.push(serial_test(&orders.by_row));
+        }
 
         // Groups make neighbours alike too, and say more about the remedy.
         let count = tests.len() as f64;
@@ -90,55 +104,22 @@ fn paired_influence(sample: &ConditionSample) -> Option<Vec<f64>> {
     })
 }
 
-/// Tests the groups of IDs that agree up to some separator, the largest groups first.
-fn prefix_tests<'a, B: Iterator<Item = u8>>(
-    ids: &[&'a str],
-    influence: &[f64],
-    bytes_of: impl Fn(&'a str) -> B,
-) -> Vec<Correlation> {
-    // The IDs are sorted, so those with one prefix are consecutive.
-    let shared_separators = |pair: &[&'a str]| {
-        let bytes = bytes_of(pair[0]).zip(bytes_of(pair[1]));
-        let shared = bytes.take_while(|(a, b)| a == b);
-        shared.filter(|(byte, _)| byte.is_ascii_punctuation() || *byte == b' ').count()
-    };
-    let shared = Vec::from_iter(ids.windows(2).map(shared_separators));
+/// Tests the groups of IDs that agree up to some separator, the largest groups first. `shared` counts
+/// the separators that neighbours share. Returns each test's number of groups and p-value.
+fn group_tests(
+    shared: &[u16],
+    influence: impl Iterator<Item = f64> + Clone,
+) -> impl Iterator<Item = (u64, f64)> {
     let mut depths = BTreeSet::new();
-    depths.extend(shared.iter().copied());
+    depths.extend(shared.chunk_by(|a, b| a == b).map(|run| run[0]));
 
-    let test = |depth: usize| {
+    let test = move |depth: u16| {
         let starts = || std::iter::once(true).chain(shared.iter().map(|count| *count < depth));
         let groups = starts().filter(|is_start| *is_start).count();
-        (groups >= GROUPS_MIN).then(|| Correlation {
-            prefixes: Some(groups as u64),
-            suffixes: None,
-            p_value: group_dependence(influence, starts()),
-        })
+        (groups >= GROUPS_MIN)
+            .then(|| (groups as u64, group_dependence(influence.clone(), starts())))
     };
-    depths.into_iter().filter_map(test).take(PREFIX_DEPTHS_MAX).collect()
-}
-
-/// Tests the groups of IDs that agree from some separator on, such as the days of `store/day`.
-fn suffix_tests(ids: &[&str], influence: &[f64]) -> Vec<Correlation> {
-    let mut pairs = Vec::from_iter(ids.iter().copied().zip(influence.iter().copied()));
-    pairs.sort_by(|(a, _), (b, _)| a.bytes().rev().cmp(b.bytes().rev()));
-    let (ids, influence): (Vec<&str>, Vec<f64>) = pairs.into_iter().unzip();
-
-    let tests = prefix_tests(&ids, &influence, |id| id.bytes().rev()).into_iter();
-    tests.map(|test| Correlation { prefixes: None, suffixes: test.prefixes, ..test }).collect()
-}
-
-/// Returns the positions in `examples` in the order of the IDs, and in that of the files.
-fn orders(table: &Table, baseline: &Table, examples: &[usize]) -> Vec<Vec<usize>> {
-    let mut by_id = Vec::from_iter(0..examples.len());
-    // This puts `9` before `10`.
-    by_id.sort_by_key(|position| table.id(examples[*position]).len());
-
-    let mut by_row = by_id.clone();
-    by_row.sort_by_cached_key(|position| table.file_position(examples[*position]));
-    // An order that differs between the models, such as worst first, does not come from the data.
-    let is_shared = by_row.is_sorted_by_key(|position| baseline.file_position(examples[*position]));
-    if is_shared && by_row != by_id { vec![by_id, by_row] } else { vec![by_id] }
+    depths.into_iter().filter_map(test).take(PREFIX_DEPTHS_MAX)
 }
 
 impl DecisionRecord {

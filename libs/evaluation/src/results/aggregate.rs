@@ -124,6 +124,7 @@ pub(crate) fn aggregate(
         slices: OnceLock::new(),
         label_amounts: Default::default(),
         id_strings: OnceLock::new(),
+        orders: OnceLock::new(),
         set_digest: OnceLock::new(),
         digest: OnceLock::new(),
     })

@@ -55,6 +55,7 @@ impl Table {
             slices: OnceLock::new(),
             label_amounts: Default::default(),
             id_strings: OnceLock::new(),
+            orders: OnceLock::new(),
             set_digest: OnceLock::new(),
             digest: self.digest().into(),
             ..*self

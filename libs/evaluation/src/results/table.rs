@@ -3,6 +3,7 @@
 //! An *error row* is a row of a file that has no answer. A *cluster* is a group of examples that
 //! are not independent, and a *slice* is the examples that share a text column's value.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 
@@ -10,6 +11,7 @@ use runyard_types::Digest;
 
 use super::cell::CellKind;
 use super::derive::DerivedPredictions;
+use super::example_orders::ExampleOrders;
 use super::flat::FlatMetrics;
 use super::grouped_metric::GroupedMetric;
 use super::options::{ErrorRows, Missing};
@@ -54,6 +56,7 @@ pub struct Table {
     /// The ground truth and the prediction as numbers, once a check sums them.
     pub(super) label_amounts: [OnceLock<Option<Metric>>; 2],
     pub(super) id_strings: OnceLock<Vec<String>>,
+    pub(super) orders: OnceLock<ExampleOrders>,
     pub(super) set_digest: OnceLock<Digest>,
     pub(super) digest: OnceLock<Digest>,
 }
@@ -183,8 +186,19 @@ impl Table {
     }
 
     /// Returns the indices of the file and the row in which an example's first answer is.
+    #[inline]
     pub(crate) fn file_position(&self, example: usize) -> Option<(u32, u32)> {
         self.rows.example_rows(example).first().map(|first| (first.file, first.row))
+    }
+
+    /// Returns the orders of `examples`, which are in ascending order.
+    pub(crate) fn orders_of(&self, examples: &[usize]) -> Cow<'_, ExampleOrders> {
+        let orders = || ExampleOrders::of(&self.ids, &self.rows, examples);
+        if examples.len() == self.len() {
+            Cow::Borrowed(self.orders.get_or_init(orders))
+        } else {
+            Cow::Owned(orders())
+        }
     }
 
     /// Names the files that these examples came from, for a message.

@@ -1,5 +1,7 @@
 //! A list of strings in one allocation.
 
+use std::ops::Range;
+
 /// A list of strings, at four bytes each plus their text. The limits on results keep the text of
 /// all files together below 4 GiB.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -16,8 +18,19 @@ impl Texts {
 
     #[inline(always)]
     pub(crate) fn get(&self, index: usize) -> &str {
+        &self.text[self.range(index)]
+    }
+
+    /// Like [`Texts::get`], but does not touch the text to check its character boundaries.
+    #[inline(always)]
+    pub(crate) fn bytes(&self, index: usize) -> &[u8] {
+        &self.text.as_bytes()[self.range(index)]
+    }
+
+    #[inline(always)]
+    fn range(&self, index: usize) -> Range<usize> {
         let start = index.checked_sub(1).map_or(0, |previous| self.ends[previous]);
-        &self.text[start as usize..self.ends[index] as usize]
+        start as usize..self.ends[index] as usize
     }
 
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &str> + Clone {

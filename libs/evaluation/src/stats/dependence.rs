@@ -17,12 +17,15 @@ pub(crate) fn serial_dependence(influence: impl Iterator<Item = f64>) -> f64 {
 }
 
 /// Returns the p-value for groups of consecutive examples. `starts` flags the first of each group.
-pub(crate) fn group_dependence(influence: &[f64], starts: impl Iterator<Item = bool>) -> f64 {
+pub(crate) fn group_dependence(
+    influence: impl Iterator<Item = f64>,
+    starts: impl Iterator<Item = bool>,
+) -> f64 {
     let mut group_sum = 0.0;
-    p_value(influence.iter().zip(starts).map(|(value, is_start)| {
+    p_value(influence.zip(starts).map(|(value, is_start)| {
         let earlier = if is_start { 0.0 } else { group_sum };
         group_sum = earlier + value;
-        (*value, earlier)
+        (value, earlier)
     }))
 }
 

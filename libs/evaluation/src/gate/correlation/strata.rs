@@ -1,7 +1,7 @@
 //! Removes the effect of *strata*: the fixed parts of a test, such as its suites and classes. Two
 //! models may differ by another amount in each, and the interval still holds.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use crate::results::Table;
 
@@ -12,34 +12,41 @@ const STRATUM_SIZE_MIN: usize = 5;
 pub(super) fn centred_within_strata(
     table: &Table,
     examples: &[usize],
+    by_row: &[u32],
     influence: &[f64],
 ) -> Vec<f64> {
-    let row = |position: usize| table.file_position(examples[position]);
-    let class = |position: usize| table.target(examples[position]);
+    let file =
+        |position: u32| table.file_position(examples[position as usize]).map(|(file, _)| file);
+    let class = |position: u32| table.target(examples[position as usize]);
 
     let mut centred = influence.to_vec();
-    let mut order = Vec::from_iter(0..examples.len());
-    centre_runs(&mut centred, &order, class);
-    order.sort_by_cached_key(|position| row(*position));
-    centre_runs(&mut centred, &order, class);
-    centre_runs(&mut centred, &order, |position| row(position).map(|(file, _)| file));
+    centre_runs(&mut centred, &Vec::from_iter(0..examples.len() as u32), class);
+    centre_runs(&mut centred, by_row, class);
+    centre_runs(&mut centred, by_row, file);
     centred
 }
 
 /// Centres each run of equal keys in `order`, unless a key recurs or the runs are short.
-fn centre_runs<K: Ord>(values: &mut [f64], order: &[usize], key: impl Fn(usize) -> K) {
-    let runs = || order.chunk_by(|a, b| key(*a) == key(*b));
-    let mut seen = BTreeSet::new();
-    if !runs().all(|run| seen.insert(key(run[0])) && seen.len() * STRATUM_SIZE_MIN <= order.len()) {
-        return;
+fn centre_runs<K: Ord>(values: &mut [f64], order: &[u32], key: impl Fn(u32) -> K) {
+    let mut runs = BTreeMap::new();
+    let mut rest = order;
+    while let Some(first) = rest.first().map(|position| key(*position)) {
+        let length = rest.iter().take_while(|position| key(**position) == first).count();
+        if runs.insert(first, &rest[..length]).is_some()
+            || runs.len() * STRATUM_SIZE_MIN > order.len()
+        {
+            return;
+        }
+        rest = &rest[length..];
     }
 
-    for run in runs() {
+    for run in runs.into_values() {
+        let positions = run.iter().map(|position| *position as usize);
         // Starting from one of the values makes equal ones exactly 0.
-        let origin = values[run[0]];
-        let sum: f64 = run.iter().map(|position| values[*position] - origin).sum();
-        for position in run {
-            values[*position] = values[*position] - origin - sum / run.len() as f64;
+        let origin = values[run[0] as usize];
+        let sum: f64 = positions.clone().map(|position| values[position] - origin).sum();
+        for position in positions {
+            values[position] = values[position] - origin - sum / run.len() as f64;
         }
     }
 }
