@@ -88,6 +88,10 @@ impl<'a> Text<'a> {
     pub(crate) fn line_at(&self, offset: usize) -> u64 {
         let rest = &self.window.as_bytes()[self.position..];
         let bytes = &rest[..offset.min(rest.len())];
+        if bytes == b"\n" {
+            return self.line + u64::from(!self.is_after_carriage_return);
+        }
+
         let follows_carriage_return = |index: usize| match index.checked_sub(1) {
             Some(previous) => bytes[previous] == b'\r',
             None => self.is_after_carriage_return,
@@ -108,6 +112,13 @@ impl<'a> Text<'a> {
             self.position += length;
             self.is_after_carriage_return = self.window.as_bytes()[self.position - 1] == b'\r';
         }
+    }
+
+    /// Like [`Text::consume`], for text that is known to end inside `line`.
+    pub(crate) fn consume_into_line(&mut self, length: usize, line: u64) {
+        self.line = line;
+        self.position += length;
+        self.is_after_carriage_return = false;
     }
 
     /// Appends more of the file to the rest. A long rest doubles, so that parsing it again from its

@@ -58,6 +58,11 @@ impl Header {
     /// Returns whether a record has no numbers or booleans, and repeats the ID's name or most of
     /// the names.
     pub(super) fn resembles(&self, record: &Record) -> bool {
+        // Most rows need no trimming to show a number.
+        if record.texts().any(|cell| cell.as_bytes().first().is_some_and(u8::is_ascii_digit)) {
+            return false;
+        }
+
         let cells = record.texts().map(str::trim);
         let is_value = |cell: &str| {
             cell.starts_with(|c: char| c.is_ascii_digit() || c == '-' || c == '.')

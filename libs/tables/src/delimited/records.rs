@@ -27,7 +27,7 @@ impl Dialect {
 #[derive(Debug, Default)]
 pub(super) struct Record {
     text: String,
-    /// Where each cell ends in `text`, which holds the cells without delimiters.
+    /// Where each cell ends in `text`, which has one byte between two cells.
     ends: Vec<(usize, CellKind)>,
     /// The record's position in the text.
     pub(super) span: Range<usize>,
@@ -41,7 +41,8 @@ pub(super) struct Record {
 impl Record {
     /// Returns a record of empty cells.
     pub(super) fn empty(width: usize) -> Self {
-        Self { ends: vec![(0, CellKind::Unquoted); width], ..Self::default() }
+        let ends = (0..width).map(|end| (end, CellKind::Unquoted)).collect();
+        Self { text: " ".repeat(width), ends, ..Self::default() }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -50,7 +51,7 @@ impl Record {
 
     pub(super) fn cells(&self) -> impl Iterator<Item = Cell<'_>> + Clone {
         self.ends.iter().scan(0, |start, (end, kind)| {
-            Some(Cell::new(*kind, &self.text[std::mem::replace(start, *end)..*end]))
+            Some(Cell::new(*kind, &self.text[std::mem::replace(start, *end + 1)..*end]))
         })
     }
 
@@ -59,7 +60,8 @@ impl Record {
     }
 
     pub(super) fn is_blank(&self) -> bool {
-        self.text.trim_start().is_empty()
+        let surplus = &self.text[self.ends.last().map_or(0, |(end, _)| *end)..];
+        self.texts().chain([surplus]).all(|text| text.trim_start().is_empty())
     }
 }
 
@@ -107,6 +109,10 @@ impl<'a> Records<'a> {
         record.spans_lines = false;
         record.has_escapes = false;
 
+        if self.read_unquoted_line(record) {
+            return Ok(true);
+        }
+
         let bytes = self.text.as_bytes();
         loop {
             let mut kind = CellKind::Unquoted;
@@ -126,8 +132,27 @@ impl<'a> Records<'a> {
                 record.span.end = end;
                 return Ok(true);
             }
+            record.text.push(' ');
             self.position = end + 1;
         }
+    }
+
+    /// Reads the next line at once, which is faster than cell by cell. Returns false if it has a quote.
+    fn read_unquoted_line(&mut self, record: &mut Record) -> bool {
+        let rest = &self.text[self.position..];
+        let length = memchr::memchr3(b'\n', b'\r', b'"', rest.as_bytes()).unwrap_or(rest.len());
+        if rest[length..].starts_with('"') || length >= Self::CELLS_MAX {
+            return false;
+        }
+
+        record.text.push_str(&rest[..length]);
+        for_each_position(record.text.as_bytes(), self.dialect.delimiter, |end| {
+            record.ends.push((end, CellKind::Unquoted))
+        });
+        record.ends.push((length, CellKind::Unquoted));
+        self.position += length;
+        record.span.end = self.position;
+        true
     }
 
     /// Reads the next record that is not blank.
@@ -194,5 +219,40 @@ impl<'a> Records<'a> {
         record.has_escapes |= !is_followed_by_text
             && (has_doubled_quote || (!spans_lines && cell.contains(&self.dialect.delimiter)));
         Ok(())
+    }
+}
+
+/// Finds `needle` eight bytes at a time. Cells are too short to repay a call of `memchr` each.
+fn for_each_position(bytes: &[u8], needle: u8, mut visit: impl FnMut(usize)) {
+    const LOW_BITS: u64 = u64::from_le_bytes([0x7f; 8]);
+
+    let (words, tail) = bytes.as_chunks::<8>();
+    let last = tail
+        .iter()
+        .rfold(u64::from_le_bytes([!needle; 8]), |word, byte| (word << 8) | u64::from(*byte));
+    for (index, word) in words.iter().copied().map(u64::from_le_bytes).chain([last]).enumerate() {
+        let difference = word ^ u64::from_le_bytes([needle; 8]);
+        // The top bit of each byte that is 0 in `difference`.
+        let mut matches = !(((difference & LOW_BITS) + LOW_BITS) | difference | LOW_BITS);
+        while matches != 0 {
+            visit(8 * index + matches.trailing_zeros() as usize / 8);
+            matches &= matches - 1;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_delimiter_is_found_at_every_position_beside_every_other_byte() {
+        for (other, length) in (0..=u8::MAX).flat_map(|other| (0..18).map(move |n| (other, n))) {
+            let bytes =
+                Vec::from_iter([b',', other, other].into_iter().cycle().skip(length).take(length));
+            let mut found = Vec::new();
+            for_each_position(&bytes, b',', |position| found.push(position));
+            assert!((0..length).filter(|index| bytes[*index] == b',').eq(found), "{bytes:?}");
+        }
     }
 }

@@ -94,7 +94,11 @@ impl<'a> Rows<'a> {
                 lacks_last_cells = lacks_last_cells
                     && record.texts().last().is_some_and(|text| text.trim().is_empty());
             }
-            self.text.consume(record.span.end);
+            if record.spans_lines {
+                self.text.consume(record.span.end);
+            } else {
+                self.text.consume_into_line(record.span.end, line);
+            }
         }
 
         if lacks_last_cells && self.is_strict {
