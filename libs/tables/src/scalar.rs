@@ -32,6 +32,7 @@ impl ValueType {
     }
 
     /// Writes an integer, given as its bits read with and without a sign.
+    #[inline]
     pub(crate) fn write_integer(self, out: &mut String, signed: i64, unsigned: u64) -> CellKind {
         match self {
             Self::Unsigned => write_integer(out, unsigned),
@@ -99,11 +100,12 @@ pub(crate) fn write_float32(out: &mut String, value: f32) -> CellKind {
 
 /// Appends what `{value:?}` writes, but faster.
 pub fn write_float64(out: &mut String, value: f64) -> CellKind {
-    // Recorded decisions depend on the text. `ryu` is faster, but uses exponents from other sizes
+    // Recorded decisions depend on the text. `zmij` is faster, but uses exponents from other sizes
     // on, and rounds the other way if the exact value has one digit too many, and that is a 5.
-    let has_long_fraction = (value.abs() * f64::from(1 << 26)).fract() != 0.0;
-    if value.is_finite() && value.abs() >= 1e-4 && has_long_fraction {
-        out.push_str(ryu::Buffer::new().format_finite(value));
+    let scaled = value * f64::from(1 << 26);
+    let has_long_fraction = scaled != scaled as i64 as f64;
+    if (1e-4..1e9).contains(&value.abs()) && has_long_fraction {
+        out.push_str(zmij::Buffer::new().format_finite(value));
     } else {
         let _ = write!(out, "{value:?}");
     }
