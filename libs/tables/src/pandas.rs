@@ -12,7 +12,8 @@ pub(crate) const METADATA_KEY: &str = "pandas";
 
 /// Describes a stored column.
 pub(crate) fn typed_column(name: &str, declared_type: DeclaredType) -> Column<'_> {
-    Column { name, declared_type: Some(declared_type), is_index: name == "__index_level_0__" }
+    let is_index = name == "__index_level_0__";
+    Column { declared_type: Some(declared_type), is_index, ..Column::untyped(name) }
 }
 
 /// A `RangeIndex`, which is stored only as metadata.

@@ -19,12 +19,14 @@ use std::sync::Arc;
 use field::Field;
 use leaf::Leaf;
 use pages::{PageSource, Pages};
+use parquet::basic::Type as PhysicalType;
 use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData, RowGroupMetaData};
 
 use crate::error::{TableError, shorten};
 use crate::input::{Input, Purpose};
 use crate::output::Output;
 use crate::pandas::{self, RangeIndex};
+use crate::sink::Column;
 
 /// A wanted top-level field.
 struct WantedField {
@@ -91,8 +93,10 @@ fn add_columns(
         let leaves = first_leaf..first_leaf + field.leaves.len();
         first_leaf = leaves.end;
 
-        let column =
-            output.add_column(pandas::typed_column(node.name(), types::declared_type(node)))?;
+        let column = output.add_column(Column {
+            has_doubles: node.is_primitive() && node.get_physical_type() == PhysicalType::DOUBLE,
+            ..pandas::typed_column(node.name(), types::declared_type(node))
+        })?;
         if output.wants(column) {
             fields.push(WantedField { column, field, leaves });
         }

@@ -80,10 +80,13 @@ pub struct Column<'a> {
     pub declared_type: Option<DeclaredType>,
     /// Whether this is the unnamed index that pandas and R write.
     pub is_index: bool,
+    /// Whether all numbers are known to be as [`crate::write_float64`] writes them.
+    pub has_doubles: bool,
 }
 
 impl<'a> Column<'a> {
-    pub(crate) const UNNAMED_INDEX: Self = Self { name: "", declared_type: None, is_index: true };
+    pub(crate) const UNNAMED_INDEX: Self =
+        Self { name: "", declared_type: None, is_index: true, has_doubles: false };
 
     /// Returns whether a CSV file has no name for the column, or the one that pandas makes up.
     pub fn is_unnamed(&self) -> bool {
@@ -91,7 +94,7 @@ impl<'a> Column<'a> {
     }
 
     pub(crate) fn untyped(name: &'a str) -> Self {
-        Self { name, declared_type: None, is_index: false }
+        Self { name, declared_type: None, is_index: false, has_doubles: false }
     }
 }
 

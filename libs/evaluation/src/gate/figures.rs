@@ -37,10 +37,7 @@ pub(super) fn model_values(stat: Stat, sample: &ConditionSample) -> (f64, Option
             let (quantile, _) = Quantile::of(values, q, &design);
             quantile.estimate
         }
-        Stat::Mean => {
-            let (mean, _) = design.mean_and_influence(values);
-            mean
-        }
+        Stat::Mean => design.mean(values),
     };
     (statistic(&values.candidate), values.baseline.as_deref().map(statistic))
 }

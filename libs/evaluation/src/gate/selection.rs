@@ -99,6 +99,7 @@ impl<'a> Scores<'a> {
     }
 
     /// Returns whether the example's file has the metric.
+    #[inline]
     pub(crate) fn has_metric_for(&self, example: usize) -> bool {
         match &self.source {
             Source::Column(metric) | Source::Ratio([metric, _]) => metric.is_asked(example),
@@ -110,6 +111,7 @@ impl<'a> Scores<'a> {
     }
 
     /// Returns whether an example that was not dropped lacks a value.
+    #[inline]
     pub(crate) fn is_missing(&self, example: usize) -> bool {
         match &self.source {
             Source::Column(metric) => metric.values[example].is_nan(),
@@ -122,6 +124,7 @@ impl<'a> Scores<'a> {
     }
 
     /// Returns whether the example has a finite value that no error row has affected.
+    #[inline]
     pub(crate) fn is_answered(&self, example: usize) -> bool {
         let has_value = match &self.source {
             Source::Column(metric) => metric.values[example].is_finite(),
@@ -131,6 +134,12 @@ impl<'a> Scores<'a> {
             Source::Set(..) | Source::Grouped(_) => !self.is_missing(example),
         };
         has_value && self.has_metric_for(example) && !self.table.is_hurt_by_errors(example)
+    }
+
+    /// Returns whether the results have no error rows, and all of `examples` are answered.
+    fn is_complete(&self, examples: &[usize]) -> bool {
+        self.table.notes().error_rows == 0
+            && examples.iter().all(|example| self.is_answered(*example))
     }
 
     /// Lists the first few IDs of `examples` for a message.
@@ -221,6 +230,13 @@ pub(crate) fn select_examples(
     lower_is_better: bool,
     has_negative_bound: bool,
 ) -> Result<Selection, String> {
+    if !examples.is_empty()
+        && candidate.is_complete(examples)
+        && baseline.is_none_or(|side| side.is_complete(examples))
+    {
+        return Ok(Selection { examples: examples.to_vec(), left_out: 0 });
+    }
+
     let sides = || std::iter::once(candidate).chain(baseline);
     let covered =
         filter_examples(examples, |example| sides().any(|side| side.has_metric_for(example)));

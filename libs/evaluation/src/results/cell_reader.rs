@@ -2,8 +2,6 @@
 //!
 //! An *entry* is a stored cell, which the rows with equal cells may share.
 
-use std::collections::BTreeMap;
-
 use super::cell::Cell;
 use super::raw::RawColumn;
 use super::rows::{Column, RowRef};
@@ -13,20 +11,24 @@ pub(super) struct CellReader<'a, T, F> {
     pub(super) column: &'a Column,
     interpret: F,
     /// Each file's cells, and the results so far by entry.
-    by_file: BTreeMap<u32, (&'a RawColumn, Vec<Option<T>>)>,
+    by_file: Vec<(Option<&'a RawColumn>, Vec<Option<T>>)>,
 }
 
 impl<'a, T: Clone, F: FnMut(Cell<'a>) -> T> CellReader<'a, T, F> {
     pub(super) fn new(column: &'a Column, interpret: F) -> Self {
-        let by_file = column.by_file.iter().map(|(file, (_, cells))| (*file, (cells, Vec::new())));
-        Self { column, interpret, by_file: by_file.collect() }
+        let mut by_file = Vec::new();
+        for (file, (_, cells)) in &column.by_file {
+            by_file.resize(*file as usize, (None, Vec::new()));
+            by_file.push((Some(cells), Vec::new()));
+        }
+        Self { column, interpret, by_file }
     }
 
     /// Returns `None` if the row's file does not have the column.
-    #[inline]
+    #[inline(always)]
     pub(super) fn read(&mut self, row_ref: RowRef) -> Option<T> {
-        let (cells, results) = self.by_file.get_mut(&row_ref.file)?;
-        let (cells, row): (&'a RawColumn, _) = (cells, row_ref.row as usize);
+        let (cells, results) = self.by_file.get_mut(row_ref.file as usize)?;
+        let (cells, row) = ((*cells)?, row_ref.row as usize);
         let Some(entry) = cells.shared_entry(row) else {
             return Some((self.interpret)(cells.get(row)));
         };

@@ -74,6 +74,11 @@ pub(super) struct CellCounts {
 
 impl CellCounts {
     pub(super) fn of(rows: &Rows, column: &Column) -> Self {
+        if column.entries().all(is_plain_number) {
+            let numbers = column.by_file.values().map(|(_, cells)| cells.len()).sum();
+            return Self { numbers, has_content: numbers > 0, ..Self::default() };
+        }
+
         let mut counts = Self::default();
         let mut reader = CellReader::new(column, |cell| (CellContent::of(cell), cell.kind));
         for row_ref in column.rows() {

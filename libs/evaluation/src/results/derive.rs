@@ -108,7 +108,7 @@ pub(super) fn derive(
 
     for (name, values) in values {
         let derived =
-            per_example(name, &values, &predictions, &uncovered, &row_answers, seeded_answers);
+            per_example(name, values, &predictions, &uncovered, &row_answers, seeded_answers);
         let Some(column_metric) = metrics.get(name) else {
             metrics.insert(name.to_owned(), derived);
             continue;
@@ -151,6 +151,18 @@ impl<'a> Derivation<'a> {
         let kind = self.label_kind;
         let mut reader = CellReader::new(truth, |cell| kind.has_label(cell));
         let mut has_label = |row_ref: &RowRef| reader.read(*row_ref) == Some(true);
+
+        // Usually each example is one row, which has a ground truth and is no error row.
+        let count = rows.sorted.len();
+        if count == rows.examples().len()
+            && rows.sorted.iter().all(|row_ref| has_label(row_ref) && !rows.is_error(*row_ref))
+        {
+            self.answer_indices = (0..count as u32).collect();
+            self.predictions.example_starts = (0..count as u32 + 1).collect();
+            self.predictions.is_error_row = vec![false; count];
+            self.truth = CellList::of(truth, rows.sorted.iter().copied().map(Some));
+            return vec![false; count];
+        }
 
         let mut truth_rows = Vec::with_capacity(rows.rows_by_answer.len());
         self.answer_indices.reserve(rows.rows_by_answer.len());
@@ -317,7 +329,7 @@ impl<'a> Derivation<'a> {
 
 fn per_example(
     name: &str,
-    values: &[f64],
+    mut values: Vec<f64>,
     predictions: &Predictions,
     uncovered: &[bool],
     row_answers: &[u32],
@@ -325,15 +337,23 @@ fn per_example(
 ) -> Metric {
     // All other derived metrics are losses, in which 0 would reward an error row.
     let error_score = if name == "correct" { 0.0 } else { f64::NAN };
-    let value =
-        |answer: usize| if predictions.is_error_row[answer] { error_score } else { values[answer] };
-    let means = (0..uncovered.len()).map(|example| mean(predictions.rows_of(example).map(value)));
+    for (value, is_error) in values.iter_mut().zip(&predictions.is_error_row) {
+        *value = if *is_error { error_score } else { *value };
+    }
 
     let mut by_answer = vec![f64::NAN; seeded_answers];
-    for (row, answer) in row_answers.iter().enumerate() {
-        by_answer[*answer as usize] = value(row);
+    for (value, answer) in values.iter().zip(row_answers) {
+        by_answer[*answer as usize] = *value;
     }
-    Metric::new(means.collect(), by_answer, Origin::Predictions, uncovered.to_vec())
+
+    if predictions.example_starts.iter().zip(0..).all(|(start, example)| *start == example) {
+        // The mean of one value is that value, except that -0 becomes 0.
+        values.iter_mut().for_each(|value| *value += 0.0);
+    } else {
+        let mean_of = |example| mean(values[predictions.rows_of(example)].iter().copied());
+        values = (0..uncovered.len()).map(mean_of).collect();
+    }
+    Metric::new(values, by_answer, Origin::Predictions, uncovered.to_vec())
 }
 
 /// Returns NaN if there are no values.

@@ -139,7 +139,7 @@ impl BufferedHasher {
         self.write(&(length as u64).to_le_bytes());
     }
 
-    #[inline]
+    #[inline(always)]
     fn feed(&mut self, bytes: &[u8]) {
         self.write_length(bytes.len());
         self.write(bytes);
@@ -147,10 +147,10 @@ impl BufferedHasher {
 
     fn feed_numbers(&mut self, values: &[f64]) {
         self.write_length(size_of_val(values));
-        for value in values {
-            // Canonicalize NaNs, whose payload bits are meaningless.
-            self.write(&if value.is_nan() { f64::NAN } else { *value }.to_le_bytes());
-        }
+        // Canonicalize NaNs, whose payload bits are meaningless.
+        self.write_each(values, |value| {
+            if value.is_nan() { f64::NAN } else { value }.to_le_bytes()
+        });
     }
 
     #[inline]
@@ -161,7 +161,13 @@ impl BufferedHasher {
 
     fn feed_flags(&mut self, flags: &[bool]) {
         self.write_length(flags.len());
-        flags.iter().for_each(|flag| self.write(&[u8::from(*flag)]));
+        self.write_each(flags, |flag| [u8::from(flag)]);
+    }
+
+    fn write_each<T: Copy, const N: usize>(&mut self, items: &[T], bytes: impl Fn(T) -> [u8; N]) {
+        for chunk in items.chunks(1024) {
+            self.write(Vec::from_iter(chunk.iter().copied().map(&bytes)).as_flattened());
+        }
     }
 
     /// Hashes how the cells were read as labels. Scores and numbers follow from the cells.

@@ -17,6 +17,7 @@ impl Groups {
     }
 
     /// Appends a group of this many items.
+    #[inline]
     pub(super) fn push(&mut self, size: usize) {
         if self.starts.is_empty() && size != 1 {
             self.starts.extend(0..=self.count as u32);

@@ -76,10 +76,9 @@ fn visit_in_order<'a>(
 
 /// Returns the first `KEY_BYTES` bytes, followed by the length up to one more than that.
 fn sort_key(bytes: &[u8]) -> u64 {
-    let mut key = [0; KEY_BYTES + 1];
-    key[..KEY_BYTES].iter_mut().zip(bytes).for_each(|(slot, byte)| *slot = *byte);
-    key[KEY_BYTES] = bytes.len().min(KEY_BYTES + 1) as u8;
-    u64::from_be_bytes(key)
+    let byte = |index: usize| u64::from(bytes.get(index).copied().unwrap_or(0));
+    let start = (0..KEY_BYTES).fold(0, |key, index| (key << 8) | byte(index));
+    (start << 8) | bytes.len().min(KEY_BYTES + 1) as u64
 }
 
 #[cfg(test)]

@@ -53,6 +53,7 @@ pub(super) struct Column {
 
 impl Column {
     /// Returns whether the tool that wrote the row leaves it out of this metric.
+    #[inline]
     pub(super) fn leaves_out(&self, row_ref: RowRef) -> bool {
         self.sparse_files.contains(&row_ref.file) && self.get(row_ref) == Some(Cell::null())
     }
@@ -118,6 +119,7 @@ impl Rows {
         self.rows_of_answers(answer..answer + 1)
     }
 
+    #[inline]
     pub(super) fn example_rows(&self, example: usize) -> &[RowRef] {
         self.rows_of_answers(self.answers(example))
     }
@@ -136,14 +138,15 @@ impl Rows {
 
     /// Returns the row with an answer's cell and whether it is an error row, or `None` if the answer
     /// is not expected to have the column. An expected cell that no file has is without a row.
-    #[inline]
+    #[inline(always)]
     pub(super) fn answer_source(
         &self,
         column: &Column,
         answer: usize,
     ) -> Option<(Option<RowRef>, bool)> {
+        let is_in_all_files = column.by_file.len() == self.files.len();
         match self.answer_rows(answer) {
-            [row_ref] if column.by_file.contains_key(&row_ref.file) => {
+            [row_ref] if is_in_all_files || column.by_file.contains_key(&row_ref.file) => {
                 Some((Some(*row_ref), self.is_error(*row_ref)))
             }
             rows => self.source_among(column, rows),
@@ -175,6 +178,10 @@ impl Rows {
         example: usize,
         id: &str,
     ) -> Result<Option<T>, ResultsError> {
+        if let [row_ref] = self.example_rows(example) {
+            return Ok(reader.read(*row_ref).flatten());
+        }
+
         let column = reader.column;
         let rows = self.example_rows(example).iter();
         let mut values = rows.filter_map(|row_ref| Some((*row_ref, reader.read(*row_ref)??)));

@@ -201,11 +201,15 @@ fn store_outcomes(derivation: &mut Derivation<'_>, outcome_of: impl Fn(usize) ->
     let row_count = derivation.truth.len();
     let [mut correct, mut brier, mut loss] = [(); 3].map(|()| Vec::with_capacity(row_count));
     let mut labels = Labels::default();
+    let has_predictions = derivation.predictions.predicted.is_some()
+        && derivation.metric_values.contains_key("correct");
     for RowOutcome { predicted, truth } in (0..row_count).map(outcome_of) {
-        labels.push(predicted.as_ref().map(std::slice::from_ref));
-        correct.push(
-            truth.map_or(f64::NAN, |(class, ..)| f64::from(u8::from(predicted == Some(class)))),
-        );
+        if !has_predictions {
+            labels.push(predicted.as_ref().map(std::slice::from_ref));
+            correct.push(
+                truth.map_or(f64::NAN, |(class, ..)| f64::from(u8::from(predicted == Some(class)))),
+            );
+        }
         brier.push(truth.map_or(f64::NAN, |(.., brier)| brier));
         loss.push(
             truth.map_or(f64::NAN, |(_, p, _)| {

@@ -1,6 +1,7 @@
 //! Reads a column as one text value per example, by which examples are sliced.
 
 use std::borrow::Cow;
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 
 use super::categories::Categories;
@@ -17,17 +18,26 @@ const BYTES_MAX: usize = 256;
 
 /// Returns a function that formats the column's cells. Text is kept as written; numbers and
 /// booleans are normalized, so that they read the same whichever library wrote them.
-pub(super) fn cell_formatter(column: &Column) -> for<'a> fn(Cell<'a>) -> Cow<'a, str> {
-    if column.entries().all(|cell| is_plain_number(cell) || cell.number().is_some()) {
-        |cell| match cell.kind {
-            CellKind::Number if is_shortest_fraction(cell.text) => cell.text.into(),
-            _ => text_label(cell).unwrap_or_default(),
+pub(super) fn cell_formatter<'a>(column: &'a Column) -> impl Fn(Cell<'a>) -> Cow<'a, str> {
+    let is_numeric = LazyCell::new(|| {
+        column.entries().all(|cell| is_plain_number(cell) || cell.number().is_some())
+    });
+    let has_doubles = column.by_file.values().all(|(_, cells)| cells.has_doubles);
+
+    move |cell| match (cell.kind, cell.text.as_bytes()) {
+        // There is no space and no `.0` to remove.
+        (CellKind::Untyped, [b'-' | b'0'..=b'9', .., b'1'..=b'9']) => cell.text.into(),
+        // A double was written with the fewest digits. An exponent has at most three.
+        (CellKind::Number, [.., a, b, c, d, b'1'..=b'9'])
+            if has_doubles && ![a, b, c, d].contains(&&b'e') =>
+        {
+            cell.text.into()
         }
-    } else {
-        |cell| match cell.kind {
-            CellKind::Number => text_label(cell).unwrap_or_default(),
-            _ => cell.trimmed().into(),
+        (CellKind::Number, _) if is_shortest_fraction(cell.text) => cell.text.into(),
+        (kind, _) if kind == CellKind::Number || *is_numeric => {
+            text_label(cell).unwrap_or_default()
         }
+        _ => cell.trimmed().into(),
     }
 }
 
@@ -78,4 +88,35 @@ fn read_values(
     drop(reader);
     numbers.extend(has_empty.then_some((Cow::Borrowed(""), EMPTY)));
     Ok(Categories::from_numbered(numbers, codes))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::results::raw::RawColumn;
+
+    proptest! {
+        #[test]
+        fn doubles_are_formatted_as_their_labels(
+            value in prop_oneof![prop::num::f64::ANY, -2.0..2.0, (0..99_999).prop_map(f64::from)],
+            kind in prop::sample::select(vec![CellKind::Number, CellKind::Untyped]),
+        ) {
+            let mut text = String::new();
+            runyard_tables::write_float64(&mut text, value);
+            let cell = Cell::new(kind, &text);
+            let mut cells = RawColumn::from_iter([cell]);
+            cells.has_doubles = true;
+            let column = Column {
+                name: String::new(),
+                role: None,
+                is_metadata: false,
+                sparse_files: [].into(),
+                by_file: [(0, (String::new(), cells))].into(),
+            };
+
+            prop_assert_eq!(cell_formatter(&column)(cell), text_label(cell).unwrap_or_default());
+        }
+    }
 }

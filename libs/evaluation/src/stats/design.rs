@@ -110,6 +110,16 @@ impl SampleDesign {
 
     /// Returns the weighted mean of `values` and each example's influence on it.
     pub(crate) fn mean_and_influence(&self, values: &[f64]) -> (f64, Vec<f64>) {
+        let (mean, influence) = self.mean_and_lazy_influence(values);
+        (mean, influence.collect())
+    }
+
+    /// Returns the weighted mean of `values`.
+    pub(crate) fn mean(&self, values: &[f64]) -> f64 {
+        self.mean_and_lazy_influence(values).0
+    }
+
+    fn mean_and_lazy_influence(&self, values: &[f64]) -> (f64, impl Iterator<Item = f64>) {
         let pairs = || values.iter().zip(&self.shares);
         // Centre on a value of the sample, so that equal values have exactly no influence.
         let origin = values.first().copied().unwrap_or(0.0);
@@ -121,7 +131,7 @@ impl SampleDesign {
         } else {
             values.iter().sum::<f64>() / values.len() as f64
         };
-        (mean, pairs().map(|(value, share)| (value - origin - offset) * share).collect())
+        (mean, pairs().map(move |(value, share)| (value - origin - offset) * share))
     }
 
     /// Returns the variation of an estimate with these influences.

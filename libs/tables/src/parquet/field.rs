@@ -101,6 +101,7 @@ impl Field {
 
     /// Returns the next row's cell, or `None` if the columns' levels contradict each other, or if
     /// its text exceeds `BATCH_BYTES_MAX`.
+    #[inline]
     pub(super) fn next_cell<'a>(
         &self,
         leaves: &'a mut [Leaf],
@@ -129,6 +130,7 @@ impl Field {
         }
     }
 
+    #[inline]
     fn skip_if_absent(&self, leaves: &mut [Leaf]) -> Option<bool> {
         let is_absent = leaves[self.leaves.start].peek_definition_level()? < self.definition;
         if is_absent {

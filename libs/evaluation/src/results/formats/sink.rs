@@ -73,6 +73,7 @@ impl<'s, 'a> TableSink<'s, 'a> {
         Ok(RawTable { warnings, ..self.source.build_table(self.rows, named_columns)? })
     }
 
+    #[inline]
     fn stop_on_error<T>(&mut self, result: Result<T, ResultsError>) -> Result<T, Stop> {
         result.map_err(|error| {
             self.error = Some(error);
@@ -86,10 +87,12 @@ impl RowSink for TableSink<'_, '_> {
         self.stop_on_error(check_column_name(self.source.file, column.name))?;
         self.stop_on_error(self.source.check_table_size(self.rows, self.columns.len() + 1))?;
 
+        let mut cells = RawColumn::default();
+        cells.has_doubles = column.has_doubles;
         self.columns.push(CollectedColumn {
             name: if column.is_index { INDEX_COLUMN } else { column.name }.to_owned(),
             is_unnamed: column.is_unnamed() && !column.is_index,
-            cells: RawColumn::default(),
+            cells,
         });
         Ok(true)
     }
@@ -101,7 +104,9 @@ impl RowSink for TableSink<'_, '_> {
 
     fn cell(&mut self, column: usize, cell: tables::Cell<'_>) -> Result<(), Stop> {
         let cells = &mut self.columns[column].cells;
-        cells.pad_to(self.rows - 1, CellKind::Null);
+        if cells.len() + 1 < self.rows {
+            cells.pad_to(self.rows - 1, CellKind::Null);
+        }
         let pushed = self.source.push_cell(cells, results_cell(cell));
         self.stop_on_error(pushed)
     }

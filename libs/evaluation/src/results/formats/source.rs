@@ -60,11 +60,13 @@ impl Source<'_> {
         }
     }
 
+    #[cold]
     fn over_limit(&self, limit: String) -> ResultsError {
         ResultsError::Limit { file: self.file.to_owned(), limit }
     }
 
     /// Appends a cell to a column, within the limit on text.
+    #[inline(always)]
     pub(super) fn push_cell(
         &mut self,
         column: &mut RawColumn,
@@ -76,6 +78,7 @@ impl Source<'_> {
     }
 
     /// Counts the text of cells towards its limit.
+    #[inline(always)]
     pub(super) fn add_text_bytes(&mut self, bytes: usize) -> Result<(), ResultsError> {
         self.used.text_bytes += bytes;
         if self.used.text_bytes > TEXT_BYTES_MAX {
@@ -85,6 +88,7 @@ impl Source<'_> {
     }
 
     /// Checks that another table of this size is within the limits.
+    #[inline(always)]
     pub(super) fn check_table_size(&self, rows: usize, columns: usize) -> Result<(), ResultsError> {
         if columns > COLUMNS_MAX {
             return Err(self.over_limit(format!("{COLUMNS_MAX} columns")));
@@ -95,6 +99,7 @@ impl Source<'_> {
         self.check_cell_limit(rows * columns)
     }
 
+    #[inline(always)]
     pub(super) fn check_cell_limit(&self, cells: usize) -> Result<(), ResultsError> {
         if self.used.cells.saturating_add(cells) > CELLS_MAX {
             return Err(self.over_limit(format!("{CELLS_MAX} cells")));

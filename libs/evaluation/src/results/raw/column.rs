@@ -24,6 +24,8 @@ pub(crate) struct RawColumn {
     codes: Vec<u16>,
     /// A hash table of the entries, while the column is dictionary-encoded.
     slots: Vec<u16>,
+    /// Whether all numbers are known to be as `runyard_tables::write_float64` writes them.
+    pub(crate) has_doubles: bool,
 }
 
 impl PartialEq for RawColumn {
@@ -110,14 +112,16 @@ impl RawColumn {
     #[inline]
     fn find_entry(&self, cell: Cell<'_>) -> Option<u16> {
         // Labels are short, and a loop compares them faster than a call does.
-        let is_equal = |entry: Cell<'_>| match cell.text.len() {
-            0..=8 => entry.kind == cell.kind && entry.text.bytes().eq(cell.text.bytes()),
-            _ => entry == cell,
+        let text = cell.text.as_bytes();
+        let is_equal = |entry: &[u8]| match text.len() {
+            0..=8 => entry.len() == text.len() && entry.iter().zip(text).all(|(a, b)| a == b),
+            _ => entry == text,
         };
         let codes = probes(cell, self.slots.len()).map(|slot| self.slots[slot]);
-        codes
-            .take_while(|code| *code != FREE_SLOT)
-            .find(|code| is_equal(self.entry(usize::from(*code))))
+        codes.take_while(|code| *code != FREE_SLOT).find(|code| {
+            let index = usize::from(*code);
+            self.kinds[index] == cell.kind && is_equal(self.texts.bytes(index))
+        })
     }
 
     /// Appends a cell that the dictionary lacks. A full dictionary is given up.
@@ -125,7 +129,7 @@ impl RawColumn {
     fn push_new_cell(&mut self, cell: Cell<'_>) {
         let index = self.kinds.len();
         if index == DICTIONARY_ENTRIES_MAX {
-            let mut plain = Self::default();
+            let mut plain = Self { has_doubles: self.has_doubles, ..Self::default() };
             self.iter().chain([cell]).for_each(|cell| plain.push_entry(cell));
             *self = plain;
             return;
