@@ -50,7 +50,7 @@ pub(crate) enum SetMetricError {
 
 /// Returns whether the example has rows, and all that `metric` needs in each of them. An error row
 /// needs only its ground truth. A column that is absent altogether is left for [`score`] to report.
-#[inline]
+#[inline(always)]
 pub(crate) fn has_all_inputs(
     metric: &SetMetric,
     predictions: &Predictions,

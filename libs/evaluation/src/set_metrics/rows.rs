@@ -60,12 +60,14 @@ impl<'a> Rows<'a> {
     }
 
     /// Returns the row's true classes.
+    #[inline]
     pub(super) fn truth(&self, row: Row) -> &'a [u32] {
         let labels = self.predictions.truth.as_ref();
         labels.and_then(|labels| labels.get(row.index())).unwrap_or_default()
     }
 
     /// Returns the row's predicted classes; none for an error row.
+    #[inline]
     pub(super) fn predicted(&self, row: Row) -> &'a [u32] {
         if self.is_error(row) {
             return &[];

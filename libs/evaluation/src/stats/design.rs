@@ -67,13 +67,18 @@ impl SampleDesign {
             .map(|(unit_of, count)| (unit_of.clone(), sums_by_unit(&shares, unit_of, *count)));
         let unit_shares = clusters.as_ref().map_or(&shares, |(_, unit_shares)| unit_shares);
 
-        let power_sum =
-            |shares: &[f64], exponent| shares.iter().map(|share| share.powi(exponent)).sum::<f64>();
-        let squares = power_sum(unit_shares, 2);
+        let power_sums = |shares: &[f64]| {
+            let squares = shares.iter().map(|share| share * share);
+            squares.fold((-0.0_f64, -0.0_f64), |(second, fourth), square| {
+                (second + square, fourth + square * square)
+            })
+        };
+        let (squares, fourth_powers) = power_sums(unit_shares);
+        let example_squares = if clusters.is_some() { power_sums(&shares).0 } else { squares };
         Self {
-            effective_examples: 1.0 / power_sum(&shares, 2),
+            effective_examples: 1.0 / example_squares,
             effective_units: 1.0 / squares,
-            df: (squares * squares / power_sum(unit_shares, 4) - 1.0).max(1.0),
+            df: (squares * squares / fourth_powers - 1.0).max(1.0),
             is_weighted: weights.is_some(),
             shares,
             clusters,

@@ -75,7 +75,7 @@ impl RawColumn {
         self.codes.iter().position(|code| usize::from(*code) == index).or(Some(index))
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn push(&mut self, cell: Cell<'_>) {
         let is_plain = self.codes.len() < self.kinds.len();
         if is_plain {
