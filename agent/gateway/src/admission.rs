@@ -41,7 +41,7 @@ pub(crate) enum RevisionSelection {
 
 impl RevisionSelection {
     pub(crate) fn from_headers(request: &HeaderMap, split: &TrafficSplit) -> Result<Self, Refusal> {
-        let Some(number) = request.get(headers::REVISION) else {
+        let Some(number) = headers::optional(request, headers::REVISION) else {
             return Ok(Self::Weighted { user: split.user_hash(request) });
         };
         let number = number.to_str().ok().and_then(|text| text.parse().ok());

@@ -55,9 +55,21 @@ impl ClientOrigin {
     }
 }
 
+/// Returns whether a header is present. Comparing a message's few names costs less than hashing one.
+#[inline]
+pub(crate) fn contains(headers: &HeaderMap, name: &HeaderName) -> bool {
+    headers.keys().any(|present| present == name)
+}
+
+/// Returns the first value of a header that most messages lack.
+#[inline]
+pub(crate) fn optional(headers: &HeaderMap, name: HeaderName) -> Option<&HeaderValue> {
+    if contains(headers, &name) { headers.get(name) } else { None }
+}
+
 /// Returns the first value of a header, if it is ASCII.
 pub(crate) fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
-    headers.get(name)?.to_str().ok()
+    optional(headers, name)?.to_str().ok()
 }
 
 /// Returns the items of a header whose values are lists.
@@ -88,7 +100,7 @@ pub(crate) fn lacks_single_host(request: &Parts) -> bool {
 /// Returns whether the message requests a protocol upgrade that the gateway passes on. An upgrade
 /// to HTTP/2 is not one, because the requests in its tunnel would escape all checks.
 pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {
-    headers.contains_key(header::UPGRADE)
+    contains(headers, &header::UPGRADE)
         && has_connection_option(headers, "upgrade")
         && !list_items(headers, header::UPGRADE)
             .any(|protocol| protocol.eq_ignore_ascii_case(b"h2c"))
@@ -111,7 +123,7 @@ pub(crate) fn normalize_request(request: &mut Parts, keep_upgrade: bool) {
         set(headers, header::HOST, authority.as_str().into());
     }
 
-    if headers.contains_key(header::COOKIE) {
+    if contains(headers, &header::COOKIE) {
         let forwarded =
             list_items(headers, header::COOKIE).filter(|cookie| !cookie.starts_with(LOGIN_COOKIE));
         let cookies = forwarded.collect::<Vec<_>>().join(&b"; "[..]);
@@ -130,7 +142,7 @@ fn strip_unreadable_codings(headers: &mut HeaderMap) {
         decoder::can_decode(coding.trim_ascii())
     };
     let accepted = || list_items(headers, header::ACCEPT_ENCODING).filter(|item| !item.is_empty());
-    if accepted().all(|item| is_readable(&item)) {
+    if !contains(headers, &header::ACCEPT_ENCODING) || accepted().all(|item| is_readable(&item)) {
         return;
     }
 
@@ -248,7 +260,7 @@ fn set(headers: &mut HeaderMap, name: HeaderName, value: Vec<u8>) {
 
 /// Returns the client's request ID if it is short and printable, or otherwise a new one.
 pub(crate) fn request_id(headers: &HeaderMap, generate: impl FnOnce() -> u64) -> HeaderValue {
-    let client_id = headers.get(&REQUEST_ID).filter(|value| {
+    let client_id = optional(headers, REQUEST_ID).filter(|value| {
         let bytes = value.as_bytes();
         (1..=REQUEST_ID_MAX).contains(&bytes.len()) && bytes.iter().all(u8::is_ascii_graphic)
     });

@@ -57,10 +57,11 @@ impl Proxy {
         let (parts, body) = request.into_parts();
         let body = ReplayableBody::new(body);
         let is_http1 = parts.version <= Version::HTTP_11;
-        let awaits_continue = parts.headers.contains_key(http::header::EXPECT);
+        let awaits_continue = headers::contains(&parts.headers, &http::header::EXPECT);
 
         let mut response = self.answer(origin, parts, &body).await;
-        if !is_http1 || response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        let is_upgraded = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+        if !is_http1 || is_upgraded || !body.has_unread_part() {
             return response;
         }
 

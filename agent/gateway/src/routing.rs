@@ -113,7 +113,7 @@ impl RoutingTable {
                 .map(Destination::Unprefixed);
         }
 
-        if let Some(name) = request.headers.get(headers::DEPLOYMENT) {
+        if let Some(name) = headers::optional(&request.headers, headers::DEPLOYMENT) {
             let name = String::from_utf8_lossy(name.as_bytes());
             return self.find_by_name(&name, request).map(Destination::Unprefixed);
         }

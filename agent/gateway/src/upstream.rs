@@ -53,8 +53,7 @@ impl UpstreamRequest {
     /// Returns the failure that the head of `response` shows, if any.
     pub(crate) fn failure(&self, response: &Response<UpstreamBody>) -> Option<RequestEnding> {
         let (status, headers) = (response.status(), response.headers());
-        if status.is_server_error() || headers.get(headers::ERROR).is_some_and(|value| value == "1")
-        {
+        if status.is_server_error() || headers::text(headers, headers::ERROR) == Some("1") {
             return Some(RequestEnding::ServerError);
         }
 

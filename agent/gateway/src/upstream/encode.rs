@@ -10,6 +10,8 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, Method, header};
 use hyper::body::Frame;
 
+use crate::headers;
+
 /// Writes the head of a request. The body is chunked unless it has a `length`.
 pub(super) fn head(output: &mut BytesMut, request: &Parts, address: &str, length: Option<u64>) {
     let Parts { method, uri, headers, .. } = request;
@@ -19,13 +21,13 @@ pub(super) fn head(output: &mut BytesMut, request: &Parts, address: &str, length
     }
 
     write_fields(output, headers);
-    if !headers.contains_key(header::HOST) {
+    if !headers::contains(headers, &header::HOST) {
         write_field(output, &header::HOST, address.as_bytes());
     }
 
     let expects_body = matches!(*method, Method::POST | Method::PUT | Method::PATCH);
     match length {
-        Some(0) if !expects_body && !headers.contains_key(header::CONTENT_LENGTH) => {}
+        Some(0) if !expects_body && !headers::contains(headers, &header::CONTENT_LENGTH) => {}
         Some(length) => write!(output, "content-length: {length}\r\n").expect("the buffer grows"),
         None => write_field(output, &header::TRANSFER_ENCODING, b"chunked"),
     }

@@ -36,7 +36,7 @@ impl RequestProfile {
     pub(crate) fn new(request: &Parts, user: Option<u64>, ready_path: &str) -> Self {
         let Parts { method, uri, headers, .. } = request;
         let is_read =
-            matches!(*method, Method::GET | Method::HEAD) && !headers.contains_key(UPGRADE);
+            matches!(*method, Method::GET | Method::HEAD) && !headers::contains(headers, &UPGRADE);
         let path = uri.path().trim_end_matches('/');
         let segments = path.as_bytes().split(|byte| *byte == b'/');
         let kind_hash = segments.fold(hash(HASH_START, method.as_str().as_bytes()), |sum, name| {
