@@ -6,6 +6,7 @@
 use std::collections::HashSet;
 
 use foldhash::fast::RandomState;
+use runyard_types::TimestampMs;
 
 use crate::file_name::file_span;
 use crate::id_index::index_name;
@@ -34,9 +35,20 @@ pub struct RepeatFilter {
 impl RepeatFilter {
     /// Announces a record, before any index is added.
     pub fn announce(&mut self, request: &RequestRecord) {
-        let Some(RowFingerprint { hash, has_time, identity }) = request.fingerprint else { return };
-        self.unseen.extend([hash, identity]);
-        let time_ms = if has_time { request.time.0 } else { 0 };
+        if let Some(fingerprint) = request.fingerprint {
+            self.announce_row(fingerprint, request.time);
+        }
+    }
+
+    /// Makes room for announcing this many records.
+    pub fn reserve(&mut self, records: usize) {
+        self.unseen.reserve(2 * records);
+    }
+
+    /// Like [`Self::announce`], for a record with this fingerprint and time.
+    pub fn announce_row(&mut self, fingerprint: RowFingerprint, time: TimestampMs) {
+        self.unseen.extend([fingerprint.hash, fingerprint.identity]);
+        let time_ms = if fingerprint.has_time { time.0 } else { 0 };
         self.since_ms = Some(self.since_ms.unwrap_or(time_ms).min(time_ms));
     }
 

@@ -143,7 +143,7 @@ fn is_integer(text: &str) -> bool {
 /// ` UTC`.
 fn is_timestamp(text: &str) -> bool {
     let text = text.strip_suffix(" UTC").unwrap_or(text);
-    text.as_bytes().get(4) == Some(&b'-')
+    matches!(text.as_bytes(), [b'0'..=b'9', _, _, _, b'-', ..])
         && (text.parse::<jiff::civil::DateTime>().is_ok()
             || text.parse::<jiff::Timestamp>().is_ok())
 }

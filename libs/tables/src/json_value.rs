@@ -50,7 +50,7 @@ impl<'a> Json<'a> {
             return None;
         }
         let (mut entries, start, depth) = (Vec::with_capacity(ROW_CAPACITY), 1, 1);
-        let has_escapes = text.contains('\\');
+        let has_escapes = memchr::memchr(b'\\', text.as_bytes()).is_some();
         let visit = |(key, value): EntrySpan| {
             let key = Self(&text[key]);
             let name = if has_escapes { key.string() } else { Cow::Borrowed(key.inside_quotes()) };
@@ -255,6 +255,18 @@ pub fn write_string(out: &mut String, mut rest: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn any_character_is_noticed_at_any_place_in_a_string() {
+        for character in (0..=u8::MAX).map(char::from) {
+            for place in 0..20 {
+                let text =
+                    format!("\"{}{character}{}\"", "x".repeat(place), "x".repeat(20 - place));
+                let is_valid = serde_json::from_str::<String>(&text).is_ok();
+                assert_eq!(Json::parse(&text) == Some(Json(&text)), is_valid, "{text}");
+            }
+        }
+    }
 
     #[test]
     fn numbers_have_the_syntax_of_serde_json() {

@@ -3,15 +3,17 @@
 use runyard_capture::record::{RequestRecord, RowFingerprint};
 use runyard_capture::{Repeat, RepeatFilter, Replacement, TableFile};
 use runyard_proto::v1::AddPredictionsResponse;
+use runyard_types::TimestampMs;
 use tonic::Status;
 
 use super::earlier_rows::EarlierRows;
 
 #[derive(Default)]
 pub(super) struct TableRepeats {
-    filter: RepeatFilter,
-    /// Each with its row's number in the table.
-    rows: Vec<(u64, RowFingerprint)>,
+    /// Made by `look_up`, when its size is known.
+    filter: Option<RepeatFilter>,
+    /// Each with its row's number in the table, and its time.
+    rows: Vec<(u64, TimestampMs, RowFingerprint)>,
     /// Takes the rows instead, if the table replaces earlier ones.
     replacement: Option<Replacement>,
 }
@@ -23,8 +25,7 @@ impl TableRepeats {
 
     pub(super) fn add(&mut self, number: u64, record: &RequestRecord) -> Result<(), String> {
         let Some(replacement) = &mut self.replacement else {
-            self.filter.announce(record);
-            self.rows.extend(record.fingerprint.map(|fingerprint| (number, fingerprint)));
+            self.rows.extend(record.fingerprint.map(|it| (number, record.time, it)));
             return Ok(());
         };
         if replacement.add(record) {
@@ -51,28 +52,35 @@ impl TableRepeats {
             return Ok(());
         }
 
+        let filter = self.filter.insert(RepeatFilter::default());
+        filter.reserve(self.rows.len());
+        for (_, time, fingerprint) in &self.rows {
+            filter.announce_row(*fingerprint, *time);
+        }
+
         let mut pending = Vec::new();
         earlier.for_each_pending(|request| {
-            self.filter.announce(request);
+            filter.announce(request);
             pending.extend(request.fingerprint);
         })?;
         for name in earlier.files.keys() {
-            if let Some(index) = self.filter.index_of(name) {
-                self.filter.add_index(&earlier.read(&index)?);
+            if let Some(index) = filter.index_of(name) {
+                filter.add_index(&earlier.read(&index)?);
             }
         }
         for fingerprint in pending {
-            self.filter.check(fingerprint);
+            filter.check(fingerprint);
         }
         Ok(())
     }
 
     /// Returns a response that has only the counts of the repeated rows.
-    pub(super) fn count(mut self) -> AddPredictionsResponse {
+    pub(super) fn count(self) -> AddPredictionsResponse {
         let replaced = self.replacement.as_ref().map(Replacement::matched_rows);
         let mut response = AddPredictionsResponse { replaced, ..Default::default() };
-        for (number, fingerprint) in self.rows {
-            match self.filter.check(fingerprint) {
+        let Some(mut filter) = self.filter else { return response };
+        for (number, _, fingerprint) in self.rows {
+            match filter.check(fingerprint) {
                 Some(Repeat::Identical) => response.duplicates += 1,
                 Some(Repeat::Changed) => {
                     response.changed += 1;

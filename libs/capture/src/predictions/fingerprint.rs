@@ -4,10 +4,18 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 
 use foldhash::fast::RandomState;
+use rmp::Marker;
 use runyard_tables::{CellBuffer, CellKind, Json, is_plain_decimal, write_float64};
 use serde::Serialize;
 
 use crate::record::{RequestRecord, RowFingerprint};
+
+/// MessagePack's markers for a list of two, and for a string of under 32 bytes plus its length.
+const PAIR: u8 = 0x92;
+const SHORT_STRING: u8 = 0xa0;
+
+/// A name and a value.
+type Field<'a> = (Cow<'a, str>, Cow<'a, str>);
 
 /// Hashes the rows of one table.
 #[derive(Debug, Default)]
@@ -27,21 +35,36 @@ impl RowHasher {
         model: Option<&str>,
         key: Option<&str>,
     ) -> RowFingerprint {
-        let (id, time) = (&record.request_id, has_time.then_some(record.time));
+        // The MessagePack of `(request_id, time, model, request, answer)`.
+        let out = &mut self.encoded;
+        out.clear();
+        out.push(Marker::FixArray(5).to_u8());
+        write_value(out, &record.request_id);
+        write_value(out, &has_time.then_some(record.time));
+        write_value(out, &model);
+        let shared_bytes = out.len();
+
         let request = canonical_fields(&record.request);
-        let answer = record.answer.as_deref().map(canonical_fields);
-        let hash = self.hash(&(id, time, model, &request, answer));
+        write_fields(out, &request);
+        match &record.answer {
+            Some(answer) => write_fields(out, &canonical_fields(answer)),
+            None => out.push(Marker::Null.to_u8()),
+        }
+        let hash = self.hash_encoded();
 
         let key = request.iter().find(|(name, _)| key == Some(&**name));
-        let identity =
-            if key.is_none() && id.is_empty() { hash } else { self.hash(&(id, time, model, key)) };
-        RowFingerprint { hash, has_time, identity }
+        if key.is_none() && record.request_id.is_empty() {
+            return RowFingerprint { hash, has_time, identity: hash };
+        }
+        // That of `(request_id, time, model, key)`.
+        self.encoded.truncate(shared_bytes);
+        self.encoded[0] = Marker::FixArray(4).to_u8();
+        write_value(&mut self.encoded, &key);
+        RowFingerprint { hash, has_time, identity: self.hash_encoded() }
     }
 
     /// Equal rows of one table are separate predictions, so each gets its own hash.
-    fn hash(&mut self, row: &impl Serialize) -> u64 {
-        self.encoded.clear();
-        rmp_serde::encode::write(&mut self.encoded, row).expect("a row serializes into memory");
+    fn hash_encoded(&mut self) -> u64 {
         let digest = blake3::hash(&self.encoded);
         let hash = u64::from_be_bytes(std::array::from_fn(|position| digest.as_bytes()[position]));
         let occurrences = self.occurrences.entry(hash).or_default();
@@ -50,9 +73,29 @@ impl RowHasher {
     }
 }
 
+fn write_value(out: &mut Vec<u8>, value: &impl Serialize) {
+    rmp_serde::encode::write(out, value).expect("a value serializes into memory");
+}
+
+/// Writes what [`write_value`] would, without its several calls for each cell.
+fn write_fields(out: &mut Vec<u8>, fields: &[Field<'_>]) {
+    rmp::encode::write_array_len(out, fields.len() as u32).expect("it is written into memory");
+    for (name, value) in fields {
+        out.push(PAIR);
+        for text in [name, value] {
+            if text.len() < 32 {
+                out.push(SHORT_STRING | text.len() as u8);
+                out.extend_from_slice(text.as_bytes());
+            } else {
+                write_value(out, text);
+            }
+        }
+    }
+}
+
 /// Returns the fields of a request or an answer in a form that does not depend on the table's order
 /// of columns, or on how it writes numbers: `14.0` is `14`, and `1e-03` is `0.001`.
-fn canonical_fields(body: &str) -> Vec<(Cow<'_, str>, Cow<'_, str>)> {
+fn canonical_fields(body: &str) -> Vec<Field<'_>> {
     let entries = Json::parse_only_row(body).unwrap_or_default().into_iter();
     let mut fields = Vec::from_iter(entries.map(|(name, value)| (name, canonical_text(value))));
     fields.sort_unstable();
@@ -129,7 +172,8 @@ mod tests {
         }
 
         for (number, value) in values.iter().enumerate() {
-            let body = format!(r#"[{{"z":{value},"id":{value},"\"":1,"z":2}}]"#);
+            let more = format!(r#","z{}":2"#, "z".repeat(number % 41)).repeat(number % 20);
+            let body = format!(r#"[{{"z":{value},"id":{value},"\"":1{more}}}]"#);
             let fields = fields_in_0_4(&body);
             let record = RequestRecord {
                 request_id: "r".repeat(number % 2),

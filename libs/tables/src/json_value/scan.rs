@@ -101,7 +101,11 @@ pub(super) fn end_of_container(
             position = skip_space(bytes, position + 1);
         }
 
-        let end = end_of_value(bytes, position, depth + 1)?;
+        // Most values are plain numbers, which need no recursive call.
+        let mut end = position + plain_decimal_len(&bytes[position..]);
+        if end == position || bytes.get(end) != Some(&b',') {
+            end = end_of_value(bytes, position, depth + 1)?;
+        }
         visit((key, position..end));
         position = skip_space(bytes, end);
         match bytes.get(position) {
@@ -112,11 +116,36 @@ pub(super) fn end_of_container(
     }
 }
 
+/// Returns the position of the next quote, backslash or control character, or the end.
+#[inline]
+fn end_of_plain_text(bytes: &[u8], mut position: usize) -> usize {
+    const ONES: u64 = u64::from_le_bytes([1; 8]);
+    let each = |byte: u8| ONES * u64::from(byte);
+    // The lowest bit that this sets is in the first byte below `limit`.
+    let below = |word: u64, limit: u8| word.wrapping_sub(each(limit)) & !word & each(0x80);
+
+    while let Some(word) = bytes[position..].first_chunk::<8>() {
+        let word = u64::from_le_bytes(*word);
+        let found = below(word, b' ') | below(word ^ each(b'"'), 1) | below(word ^ each(b'\\'), 1);
+        if found != 0 {
+            return position + found.trailing_zeros() as usize / 8;
+        }
+        position += 8;
+    }
+    let is_plain = |byte: &&u8| **byte >= b' ' && **byte != b'"' && **byte != b'\\';
+    position + bytes[position..].iter().take_while(is_plain).count()
+}
+
+#[inline]
 fn end_of_string(bytes: &[u8], start: usize) -> Result<usize, SyntaxError> {
-    let mut position = start + 1;
+    let end = end_of_plain_text(bytes, start + 1);
+    if bytes.get(end) == Some(&b'"') { Ok(end + 1) } else { end_of_escaped_string(bytes, end) }
+}
+
+#[inline(never)]
+fn end_of_escaped_string(bytes: &[u8], mut position: usize) -> Result<usize, SyntaxError> {
     loop {
-        let is_plain = |byte: &&u8| **byte >= b' ' && **byte != b'"' && **byte != b'\\';
-        position += bytes[position..].iter().take_while(is_plain).count();
+        position = end_of_plain_text(bytes, position);
         position += match &bytes[position..] {
             [b'"', ..] => return Ok(position + 1),
             [b'\\', b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't', ..] => 2,
@@ -137,6 +166,7 @@ pub fn is_plain_decimal(text: &str) -> bool {
 }
 
 /// Returns the length of the number without an exponent with which `bytes` start, or 0.
+#[inline]
 fn plain_decimal_len(bytes: &[u8]) -> usize {
     let end_of_digits =
         |start: usize| start + bytes[start..].iter().take_while(|it| it.is_ascii_digit()).count();
