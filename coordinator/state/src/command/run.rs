@@ -105,6 +105,7 @@ pub struct ResolveTasks {
 
 /// The resolver's decision for a waiting task.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "it is held only until its command is applied")]
 pub enum Resolution {
     /// Queue the task, because it must run.
     Queue {
