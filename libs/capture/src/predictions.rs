@@ -15,13 +15,11 @@ use self::column::TableColumn;
 pub use self::fingerprint::RowHasher;
 use self::header::{ColumnMeaning, read_header};
 use crate::columns;
-use crate::record::{DropFields, RequestRecord};
+use crate::record::{DropFields, RequestRecord, TABLE_METHOD};
 use crate::schema::Schema;
 use crate::shapes::{FIELDS_MAX, is_usable_name};
 use crate::value::ColumnType;
 
-/// The `method` of a record from a table. No server has received it, so it is never replayed.
-pub(crate) const TABLE_METHOD: &str = "(table)";
 /// How far a row's time may be ahead of the clock.
 const CLOCK_SKEW_MS: u64 = 600_000;
 /// Bounds the memory and the time that a table's headers take.

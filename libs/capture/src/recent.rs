@@ -1,8 +1,7 @@
 //! The last requests of a deployment, as they were sent, for replay.
 
 use crate::error::{CaptureError, Result};
-use crate::predictions::TABLE_METHOD;
-use crate::record::{Outcome, Record, RequestRecord, append_record, read_segment};
+use crate::record::{Outcome, Record, RequestRecord, TABLE_METHOD, append_record, read_segment};
 
 /// Maximum number of requests that are kept.
 pub const RECENT_REQUESTS_MAX: usize = 2000;

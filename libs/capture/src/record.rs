@@ -19,6 +19,8 @@ pub use self::segment::{
 
 /// Maximum size of a captured request body, and of a captured answer.
 pub const BODY_BYTES_MAX: usize = 256 * 1024;
+/// The `method` of a record from a table. No server has received it, so it is never replayed.
+pub(crate) const TABLE_METHOD: &str = "(table)";
 
 /// One entry of a segment. Fields are stored by position, so a new one goes last, with a serde
 /// default.

@@ -5,8 +5,7 @@ use runyard_tables::Json;
 use super::request::TENSOR_FIELDS;
 use super::{FIELDS_MAX, Fields, is_scalar, is_usable_name, rows_of};
 use crate::columns;
-use crate::predictions::TABLE_METHOD;
-use crate::record::RequestRecord;
+use crate::record::{RequestRecord, TABLE_METHOD};
 use crate::value::Value;
 
 #[derive(Default)]
