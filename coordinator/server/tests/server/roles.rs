@@ -176,9 +176,11 @@ async fn a22_project_scoped_user_sees_nothing_of_other_projects() {
         ..NodeHealth::default()
     };
     session.health(health).await;
+    // The owners show at once, but the trouble only once it is committed.
+    let parts = ["its disk is full", "by one-1/a.1:0"];
     wait_for_async("who has the most of the disk", DEADLINE, async || {
         match nodes(&group.admin).await.remove(0) {
-            node if node.health.contains("by one-1/a.1:0") => Ok(()),
+            node if parts.iter().all(|part| node.health.contains(part)) => Ok(()),
             node => Err(node.health),
         }
     })
