@@ -41,7 +41,7 @@ enum MatchedBy {
     Request,
 }
 
-/// The new rows of a replacement, by number. The hash maps are only looked up.
+/// The new rows of a replacement, by number. Nothing depends on the order of the hash maps.
 #[derive(Debug, Default)]
 pub struct Replacement {
     key: Option<String>,
@@ -100,6 +100,13 @@ impl Replacement {
     /// Returns the number of new rows that have matched an earlier one.
     pub fn matched_rows(&self) -> u64 {
         self.best_matches.iter().flatten().count() as u64
+    }
+
+    /// Returns the earliest time of a new row that has matched none.
+    pub fn oldest_unmatched_ms(&self) -> Option<u64> {
+        let unmatched =
+            self.by_request.iter().filter(|(_, row)| self.best_matches[**row].is_none());
+        unmatched.map(|((time_ms, _), _)| *time_ms).min()
     }
 
     /// Returns the file without its replaced rows, unless none is left, and the counts of those rows.

@@ -74,21 +74,49 @@ impl TableRepeats {
         Ok(())
     }
 
-    /// Returns a response that has only the counts of the repeated rows.
-    pub(super) fn count(self) -> AddPredictionsResponse {
+    /// Returns a response that has only the counts of the repeated rows, and the earliest time of
+    /// another row.
+    pub(super) fn count(self) -> (AddPredictionsResponse, Option<TimestampMs>) {
+        let mut oldest_new =
+            self.replacement.as_ref().and_then(Replacement::oldest_unmatched_ms).map(TimestampMs);
         let replaced = self.replacement.as_ref().map(Replacement::matched_rows);
         let mut response = AddPredictionsResponse { replaced, ..Default::default() };
-        let Some(mut filter) = self.filter else { return response };
-        for (number, _, fingerprint) in self.rows {
-            match filter.check(fingerprint) {
+        let mut filter = self.filter;
+        for (number, time, fingerprint) in self.rows {
+            match filter.as_mut().and_then(|filter| filter.check(fingerprint)) {
                 Some(Repeat::Identical) => response.duplicates += 1,
                 Some(Repeat::Changed) => {
                     response.changed += 1;
                     response.first_changed_row.get_or_insert(number);
                 }
-                None => {}
+                None => oldest_new = Some(oldest_new.unwrap_or(time).min(time)),
             }
         }
-        response
+        (response, oldest_new)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn days_that_a_rolling_export_repeats_are_no_backfill() {
+        let rows = [1, 2, 3].map(|day| {
+            (
+                day,
+                TimestampMs(day),
+                RowFingerprint { hash: day, identity: 10 + day, has_time: true },
+            )
+        });
+        let mut filter = RepeatFilter::default();
+        for (_, time, fingerprint) in rows {
+            filter.announce_row(fingerprint, time);
+        }
+        assert_eq!(filter.check(rows[0].2), None);
+
+        let repeats = TableRepeats { filter: Some(filter), rows: rows.into(), replacement: None };
+        let (counts, oldest_new) = repeats.count();
+        assert_eq!((counts.duplicates, oldest_new), (1, Some(TimestampMs(2))));
     }
 }

@@ -20,7 +20,7 @@ use super::repeats::TableRepeats;
 const SEGMENT_BYTES: usize = 2 << 20;
 const SEGMENTS_MAX: usize = 512;
 /// Rows that are this much older than the last labels have missed some. A nightly job's are younger.
-const BACKFILL_AGE: DurationMs = DurationMs(3 * 86_400_000);
+const BACKFILL_AGE: DurationMs = DurationMs(2 * 86_400_000);
 
 /// The model for rows without a `model_version`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,7 +52,6 @@ pub(super) struct SegmentBuilder {
     id_prefix: String,
     rows: u64,
     expired_rows: u64,
-    oldest: TimestampMs,
     /// Whether a row was given to the serving model, although it is older than that model's release.
     has_rows_before_release: bool,
     models: BTreeSet<String>,
@@ -93,7 +92,6 @@ impl SegmentBuilder {
             id_prefix: String::new(),
             rows: 0,
             expired_rows: 0,
-            oldest: now,
             has_rows_before_release: false,
             models: BTreeSet::new(),
             matched_drop: BTreeSet::new(),
@@ -191,7 +189,6 @@ impl SegmentBuilder {
 
         let record = Record::Request(record);
         append_record(&mut self.open.frames, &record);
-        self.oldest = self.oldest.min(record.time());
         self.open.records += 1;
         self.open.newest = self.open.newest.max(record.time());
         Ok(())
@@ -213,11 +210,9 @@ impl SegmentBuilder {
         };
         let is_duplicate = capture.has_table(table, self.replaces);
         let dataset = capture.settings.to.clone();
-        let mut response = AddPredictionsResponse {
-            dataset: dataset.to_string(),
-            is_duplicate,
-            ..self.repeats.count()
-        };
+        let (counts, oldest_new) = self.repeats.count();
+        let mut response =
+            AddPredictionsResponse { dataset: dataset.to_string(), is_duplicate, ..counts };
         if response.is_duplicate || rows == 0 {
             response.replaced = self.replaces.then_some(0);
             return Ok((None, response));
@@ -245,9 +240,7 @@ impl SegmentBuilder {
         let repeated = response.duplicates + response.changed + response.replaced.unwrap_or(0);
         response.added = rows - expired_rows - repeated;
         response.warnings = self.reader.warnings();
-        if response.added > 0 {
-            response.warnings.extend(missed_labels_warning(&capture, self.oldest));
-        }
+        response.warnings.extend(oldest_new.and_then(|time| missed_labels_warning(&capture, time)));
         response.expired = expired_rows;
         response.models = Vec::from_iter(self.models);
         let command = AddPredictions {
