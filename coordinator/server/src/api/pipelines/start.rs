@@ -8,10 +8,11 @@ use runyard_leader::model_places;
 use runyard_leader::publishing_stages::leave_out_publishing_stages;
 use runyard_leader::repeat::{repeating_run, unpinned_alias_warnings};
 use runyard_leader::run_policy::concurrency_groups;
+use runyard_pipeline::StageKind;
 use runyard_proto::v1::{RepeatRunRequest, StartRunRequest, SubmitResponse};
 use runyard_requests::admission::storage_quota::check_storage_quota;
 use runyard_requests::auth::authentication::Principal;
-use runyard_requests::auth::authorization::{describe_operator_stage, require_project_role};
+use runyard_requests::auth::authorization::require_project_role;
 use runyard_requests::grpc_status::{proposal_status, task_failed, unexpected_reply};
 use runyard_requests::names;
 use runyard_requests::proposals::propose_idempotent;
@@ -211,9 +212,11 @@ fn response(
         let withheld = trigger.withheld_secrets.iter();
         warnings.extend(withheld.map(|secret| format!("this code does not get secret {secret}")));
     }
-    let mut outputs = pipeline.stages.iter().flat_map(|stage| stage.outputs.values());
-    let publishes =
-        describe_operator_stage(pipeline).is_some() || outputs.any(|it| it.register.is_some());
+    let publishes = pipeline.stages.iter().any(|stage| match &stage.kind {
+        StageKind::Deploy(_) => true,
+        StageKind::Gate(gate) if gate.promote.is_some() => true,
+        _ => stage.outputs.values().any(|output| output.register.is_some()),
+    });
     if let Some(reason) = policy.no_promote.as_ref().filter(|_| publishes) {
         warnings.push(format!("nothing will be registered, promoted or deployed: {reason}"));
     }
