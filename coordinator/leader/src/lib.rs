@@ -69,6 +69,7 @@ pub mod session;
 pub mod shell;
 pub mod soft_state;
 pub mod stage_spec;
+pub mod stalled_labels;
 pub mod sweep;
 #[cfg(test)]
 mod tests;

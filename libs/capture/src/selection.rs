@@ -46,7 +46,7 @@ pub struct RowRange<'a> {
     pub last: Option<Extent>,
     pub min_score: Option<f64>,
     pub labels: Option<&'a LabelSettings>,
-    /// When the version was created.
+    /// The time at which the rows' age is taken.
     pub version_time_ms: u64,
     pub exclusion: Option<KeyExclusion<'a>>,
 }
@@ -273,7 +273,7 @@ fn choose(requests: &[LabelledRequest], range: RowRange<'_>) -> Result<Range<usi
         None => CaptureError::NoLabelledRows,
         Some(_) => CaptureError::AllRowsLeftOut(
             "no row with a label was as old as `capture.labels.delay` when this version was created; \
-             wait for a later one",
+             wait for a later one, and keep sending labels",
         ),
     })?;
     let labelled_rows = count_labelled(requests);

@@ -14,7 +14,7 @@ use runyard_leader::release::{
     SourcePart, changed_files, changed_model_sources, model_stage, pull_request_params,
 };
 use runyard_leader::resolve::model_version;
-use runyard_leader::untrusted_labels;
+use runyard_leader::{stalled_labels, untrusted_labels};
 use runyard_pipeline::{Gate, Input};
 use runyard_state::State;
 use runyard_state::entity::Run;
@@ -87,6 +87,10 @@ pub(super) async fn review(
     if let Some(warning) = untrusted_labels::verdict_warning(state, run, stage) {
         let text = leaks::as_sentence(&warning);
         record.remarks.push(Remark::warning("tested only on captured labels", text));
+    }
+    if let Some(warning) = stalled_labels::warning(state, &run.project, &run.pipeline, &run.pinned)
+    {
+        record.remarks.push(Remark::warning("labels have stalled", leaks::as_sentence(&warning)));
     }
 
     let results = gate.results.clone();

@@ -1,9 +1,12 @@
 mod expiry;
+mod stalled_labels;
 
 use std::sync::Arc;
 
 use runyard_pipeline::{Preparation, PreparationStep};
-use runyard_state::entity::{Capture, CapturedRows, Dataset, OutputRoot, TaskResult};
+use runyard_state::entity::{
+    Capture, CapturedRows, Dataset, LabelDelivery, OutputRoot, TaskResult,
+};
 use runyard_state::{
     Command, CommitCapture, NewCapturedVersion, Resolution, ResolveTasks, VersionContent,
 };
@@ -59,6 +62,24 @@ fn cluster(keep_for_models: bool) -> StateFixture {
 
 /// Adds a version with rows from `oldest_day` to day 89, and returns its tree.
 fn append(env: &mut StateFixture, oldest_day: u64) -> Digest {
+    append_with_labels(env, oldest_day, None)
+}
+
+fn append_with_labels(
+    env: &mut StateFixture,
+    oldest_day: u64,
+    sent_at: Option<TimestampMs>,
+) -> Digest {
+    let (command, root) = next_commit(env, oldest_day, sent_at);
+    env.ok(Command::CommitCapture(Box::new(command)));
+    root
+}
+
+fn next_commit(
+    env: &StateFixture,
+    oldest_day: u64,
+    sent_at: Option<TimestampMs>,
+) -> (CommitCapture, Digest) {
     let commits = env.state.capture(&project(), &traffic()).expect("it is captured").commits;
     let latest = env.state.dataset(&project(), &traffic()).and_then(Dataset::latest);
     let root = Digest::of(&commits.to_le_bytes());
@@ -78,12 +99,10 @@ fn append(env: &mut StateFixture, oldest_day: u64) -> Digest {
             principal: None,
         }),
         waiting_labels: None,
-        label_delivery: None,
+        label_delivery: sent_at.map(|at| LabelDelivery { at, ..Default::default() }),
         skipped: Default::default(),
     };
-
-    env.ok(Command::CommitCapture(Box::new(command)));
-    root
+    (command, root)
 }
 
 /// Submits the pipeline `t`, whose stage `train` has this input and `output`. `report` follows it.

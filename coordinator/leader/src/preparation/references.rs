@@ -51,9 +51,10 @@ pub fn add_drift_references(
                 work.inputs.extend(resolved_inputs(slot, &reference));
                 if input.rows.is_some()
                     && let Ancestor::Dataset { name, version } = reference.data
-                    && state.capture(&run.project, name).is_some()
+                    && let Some(capture) = state.capture(&run.project, name)
                 {
-                    let time_ms = state.version_time_ms(&run.project, name, *version);
+                    let time_ms =
+                        state.selection_time_ms(&run.project, &capture.settings, *version);
                     work.env.insert(slot.unselected_variable(), time_ms.to_string());
                 }
                 if has_alternative {

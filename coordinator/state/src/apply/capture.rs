@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use runyard_pipeline::{Deploy, StageKind};
-use runyard_types::{DatasetName, DeploymentName, ProjectName, TaskKey};
+use runyard_types::{DatasetName, DeploymentName, ProjectName, TaskKey, TimestampMs};
 
 use crate::command::{AddCaptureSegment, AddPredictions, CommitCapture, NewCapturedVersion};
 use crate::entity::{
@@ -200,6 +200,9 @@ impl State {
         let mut capture = self.capture_to_commit(&command)?.clone();
         let CommitCapture { project, dataset, base, consumed, version, .. } = command;
         let key = (project, dataset);
+        if command.label_delivery.is_some() && self.version_records_label_deliveries() {
+            capture.label_delivery = command.label_delivery;
+        }
 
         let mut latest = base;
         if let Some(new) = version {
@@ -209,18 +212,29 @@ impl State {
             let causing_pipelines = &[];
             (latest, _) =
                 self.push_dataset_version(ctx, key.clone(), version, causing_pipelines)?;
+        } else if let Some(delivery) = &capture.label_delivery {
+            self.confirm_labels(&key, base, delivery.at);
         }
 
         capture.commits += 1;
         capture.pending.drain(..consumed.len());
         capture.due_segments = capture.due_segments.saturating_sub(consumed.len());
         capture.waiting_labels = command.waiting_labels;
-        if command.label_delivery.is_some() && self.version_records_label_deliveries() {
-            capture.label_delivery = command.label_delivery;
-        }
         add_skips(&mut capture.skipped, command.skipped);
         self.captures.insert_mut(key, Arc::new(capture));
         Ok(CommandReply::Version(latest))
+    }
+
+    /// Records labels that changed no row, such as a file with only a header. They show that the
+    /// version `number` lacked none at that time.
+    fn confirm_labels(&mut self, key: &(ProjectName, DatasetName), number: u64, at: TimestampMs) {
+        if let Some(dataset) = self.datasets.get_mut(key).map(Arc::make_mut)
+            && let Some(position) = dataset.versions.iter().position(|it| it.number == number)
+            && let Some(captured) =
+                dataset.versions.get_mut(position).and_then(|it| it.captured.as_mut())
+        {
+            captured.labels_sent_at = Some(at);
+        }
     }
 
     /// Returns the capture, unless something that the proposer relied on has changed.
@@ -252,6 +266,7 @@ impl State {
             rows_added: capture.rows_added,
             labels_added: capture.labels_added,
             adds_nothing: new_rows == 0 && new_labels == 0,
+            labels_sent_at: capture.label_delivery.as_ref().map(|delivery| delivery.at),
         };
         let message = format!("new rows: {new_rows}, new labels: {new_labels}");
         let principal = principal.unwrap_or_else(|| format!("deployment {}", capture.deployment));

@@ -6,7 +6,7 @@ use runyard_pipeline::{
     DatasetAt, Input, PinnedCapture, Pipeline, Preparation, PreparationStep, Source, Stage,
     StageKind,
 };
-use runyard_types::{DatasetName, Digest, LabelSettings, ProjectName};
+use runyard_types::{CaptureSettings, Digest, LabelSettings, ProjectName};
 
 use crate::entity::{Ancestor, PinnedVersion, Run, Selection, Task};
 use crate::error::CommandError;
@@ -87,19 +87,39 @@ impl State {
                 ));
             }
             if labels.is_some() || key.is_some() {
-                let pin = pins.get(&source.to_string()).filter(|_| labels.is_some());
-                let version_time_ms =
-                    pin.map_or(0, |pin| self.version_time_ms(project, name, pin.number));
+                let version_time_ms = match pins.get(&source.to_string()) {
+                    Some(pin) if labels.is_some() => {
+                        self.selection_time_ms(project, settings, pin.number)
+                    }
+                    _ => 0,
+                };
                 preparation.capture = Some(PinnedCapture { labels, key, version_time_ms });
             }
         }
         Ok(())
     }
 
-    /// Returns when a dataset's version was created, or 0 if it does not exist.
-    pub fn version_time_ms(&self, project: &ProjectName, name: &DatasetName, number: u64) -> u64 {
-        let version = self.dataset(project, name).and_then(|dataset| dataset.version(number));
-        version.map_or(0, |version| version.created_at.0)
+    /// Returns the time at which a selection takes the age of a version's rows, or 0 if the version
+    /// does not exist. That is when it was created, or so much earlier that no row gets the default
+    /// label before its outcome can have been sent.
+    pub fn selection_time_ms(
+        &self,
+        project: &ProjectName,
+        settings: &CaptureSettings,
+        number: u64,
+    ) -> u64 {
+        let version =
+            self.dataset(project, &settings.to).and_then(|dataset| dataset.version(number));
+        let Some(version) = version else { return 0 };
+
+        match (&settings.labels, version.captured.and_then(|it| it.labels_sent_at)) {
+            (Some(LabelSettings { delay, within, default: Some(_) }), Some(sent_at)) => {
+                // What `delay` has beyond `within` is the time that it allows for uploads.
+                let allowance_ms = delay.0.saturating_sub(within.map_or(0, |within| within.0));
+                version.created_at.0.min(sent_at.0.saturating_add(allowance_ms))
+            }
+            _ => version.created_at.0,
+        }
     }
 
     /// Returns the folder that was selected for `input` of `stage`, even if it is empty.

@@ -237,4 +237,7 @@ pub struct CapturedVersion {
     /// rows. It then fires no trigger.
     #[serde(default, skip_serializing_if = "is_default")]
     pub adds_nothing: bool,
+    /// When the last labels came before the next version, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub labels_sent_at: Option<TimestampMs>,
 }

@@ -63,7 +63,7 @@ pub struct PinnedCapture {
     pub labels: Option<LabelSettings>,
     /// The capture's `key`, if the selection excludes keys.
     pub key: Option<String>,
-    /// When the version was created, which gives the rows their age.
+    /// When the rows' age is taken: at the version's creation, or earlier if labels were overdue.
     pub version_time_ms: u64,
 }
 

@@ -13,7 +13,9 @@ use runyard_leader::reuse::select_for_reuse;
 use runyard_leader::run_policy::concurrency_groups;
 use runyard_leader::scheduling::placement::cluster_snapshot;
 use runyard_leader::shell::{host_in_stage, limit_time, shell_policy};
-use runyard_leader::{content_key, git_requirements, model_places, stage_spec, untrusted_labels};
+use runyard_leader::{
+    content_key, git_requirements, model_places, stage_spec, stalled_labels, untrusted_labels,
+};
 use runyard_pipeline::{
     Code, Diagnostic, IfRunning, Parsed, Pipeline, Selection, Source, Stage, StageKind,
     parse_with_params,
@@ -377,6 +379,7 @@ pub(crate) fn validate_except_secrets(
 
     warnings.extend(check_placement(&view.state, &project, &pipeline, request.strict)?);
     warnings.extend(oversized_input_warnings(ctx, &project, &pipeline, &pinned, &files));
+    warnings.extend(stalled_labels::warning(&view.state, &project, &pipeline, &pinned));
     warnings.extend(late_failure_warnings(&view.state, &project, &pipeline, !request.no_promote));
 
     let code_files = match (code_root, blobs) {
