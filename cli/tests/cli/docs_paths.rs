@@ -105,7 +105,10 @@ fn docs_refuses_unknown_and_ambiguous_names() {
     for (name, exit_code, remedy) in [
         ("", 5, "lists"),
         ("design/serving.md", 5, "source"),
-        ("recover#gone", 5, "rotate"),
+        ("tutoral", 5, "try guide/tutorial"),
+        ("deployment", 5, "try guide/deploy"),
+        ("rollback", 5, "reference/releases"),
+        ("./Recover.md#gone", 5, "rotate"),
         ("pipeline", 3, "reference/pipeline"),
     ] {
         let output = home.run(&["docs", name]);

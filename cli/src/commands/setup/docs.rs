@@ -47,7 +47,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
 /// Returns the page at `path`, which may lack its directories and extension, or end a sentence.
 fn find_page(path: &str) -> Result<&'static Page> {
-    let name = path.trim_start_matches("../").trim_start_matches("docs/");
+    let lowercase = path.to_lowercase();
+    let name = lowercase.trim_start_matches(['.', '/']).trim_start_matches("docs/");
     let name = name.trim_end_matches('.').trim_end_matches(".md");
     let is_named = |page: &&Page| page.name == name || page.name.rsplit('/').next() == Some(name);
 
@@ -59,8 +60,28 @@ fn find_page(path: &str) -> Result<&'static Page> {
                 .help(format!("use `{}` or `{}`", first.name, second.name)))
         }
         (None, _) => Err(CliError::not_found(format!("the manual has no page `{path}`"))
-            .help("`runyard docs` lists the pages; design pages are only in the source tree")),
+            .help(suggest_pages(name))),
     }
+}
+
+/// Names the pages whose names resemble `word`, and then those that use it most.
+fn suggest_pages(word: &str) -> String {
+    let mut ranked = Vec::new();
+    for page in PAGES {
+        let stem = page.name.rsplit('/').next().unwrap_or_default();
+        let is_similar = strsim::jaro_winkler(word, stem) >= 0.9;
+        let mentions = page.markdown.to_lowercase().matches(word).count();
+        if is_similar || mentions > 0 {
+            ranked.push((is_similar, mentions, page.name));
+        }
+    }
+    if ranked.is_empty() || word.contains('/') {
+        return "`runyard docs` lists the guides and reference pages; other files are only in the source tree".to_owned();
+    }
+
+    ranked.sort_unstable();
+    let names = Vec::from_iter(ranked.iter().rev().take(3).map(|(_, _, name)| *name));
+    format!("try {}; `runyard docs` lists all pages", names.join(", "))
 }
 
 fn unknown_section(page: &Page, name: &str) -> CliError {

@@ -8,12 +8,14 @@ pub(super) struct Heading {
     start: usize,
 }
 
-/// Returns the first section with this heading or anchor, including its subsections.
+/// Returns the first section with this heading or anchor, including its subsections. Without one,
+/// the shortest heading that has these words stands for it.
 pub(super) fn find_section<'a>(markdown: &'a str, name: &str) -> Option<&'a str> {
-    let anchor = anchor_of(name);
-    let mut headings = headings(markdown).into_iter();
-    let first = headings.find(|heading| heading.anchor == anchor)?;
-    let next = headings.find(|heading| heading.level <= first.level);
+    let (words, headings) = (format!("-{}-", anchor_of(name)), headings(markdown));
+    let matches =
+        headings.iter().filter(|heading| format!("-{}-", heading.anchor).contains(&words));
+    let first = matches.min_by_key(|heading| heading.anchor.len())?;
+    let next = headings.iter().find(|it| it.start > first.start && it.level <= first.level);
     markdown.get(first.start..next.map_or(markdown.len(), |heading| heading.start))
 }
 
@@ -49,6 +51,7 @@ mod tests {
         let page = format!("# Title\n{section}## Last\ntext");
         assert_eq!(find_section(&page, "a-shells-gc"), Some(section));
         assert_eq!(find_section(&page, "A shell's gc"), Some(section));
+        assert_eq!(find_section(&page, "gc"), Some(section));
         assert_eq!(find_section(&page, "last"), Some("## Last\ntext"));
         assert_eq!(find_section(&page, "comment"), None);
     }
