@@ -7,6 +7,7 @@ from pathlib import Path
 import lightning
 import torch
 from lightning.pytorch.callbacks import ModelCheckpoint
+from lightning.pytorch.plugins.environments import LightningEnvironment
 
 LAST = Path("checkpoints/last.ckpt")
 MAY_FINISH = Path("/srv/may-finish")
@@ -33,6 +34,8 @@ class Model(lightning.LightningModule):
 
 
 trainer = lightning.Trainer(
+    # Lightning would otherwise look for MPI. The environment has mpi4py, but these hosts lack its library.
+    plugins=[LightningEnvironment()],
     max_epochs=12,
     accelerator="cpu",
     callbacks=[ModelCheckpoint(dirpath=LAST.parent, save_last=True, enable_version_counter=False)],
