@@ -256,7 +256,10 @@ fn read_anchor(
         cx.help("remove `model` for an automatic anchor, or use another version");
         return None;
     }
-    if !draft.spans.keys().any(|part| matches!(part, StagePart::CheckKey(_, "margin"))) {
+    // An earlier error may be a misspelt `margin`.
+    if !cx.has_errors()
+        && !draft.spans.keys().any(|part| matches!(part, StagePart::CheckKey(_, "margin")))
+    {
         let message = "the anchor applies to checks that have a `margin`, but no check has one";
         cx.error(Code::KeyOutOfPlace, &node.span, message);
         cx.help("add a `margin` to a check, or remove `anchor`");

@@ -212,6 +212,7 @@ fn anchor_must_differ_from_the_baseline_and_fit_the_margins() {
     for (old, new, head, part) in [
         ("m@3", "m@c", "error[RY0114]", "the baseline model itself"),
         ("margin: 1pt", "min: 0.9", "error[RY0112]", "no check has one"),
+        ("margin: 1pt", "min: 0.9, margn: 1pt", "error[", "`margn`"),
         (", margin: 2pt", "", "error[RY0107]", "key `margin`"),
         ("{ model: m@3, margin: 2pt }", "m@3", "error[RY0106]", "the model and its margin"),
         ("2pt", "2%", "error[RY0113]", "`2pt`"),
