@@ -32,11 +32,20 @@ pub fn warning(
         {
             return None;
         }
+
+        let current = state.capture(project, &dataset.name)?;
+        let remedy = if current.label_delivery.as_ref().is_some_and(|it| it.at > sent_at) {
+            "labels have come since, so start a new run on the latest version".to_owned()
+        } else {
+            format!(
+                "the last came on {}, so send newer outcomes with `runyard deploy labels {}`, or \
+                 add the time between uploads to `delay`",
+                format_utc_minute(sent_at),
+                current.deployment
+            )
+        };
         Some(format!(
-            "`rows` leaves out the newer rows of {source}, which last got labels on {}; send their \
-             outcomes with `runyard deploy labels {}`, or add the time between uploads to `delay`",
-            format_utc_minute(sent_at),
-            state.capture(project, &dataset.name)?.deployment
+            "`rows` leaves out the newer rows of {source}, which waited for labels; {remedy}"
         ))
     })
 }

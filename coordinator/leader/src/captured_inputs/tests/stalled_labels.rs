@@ -2,6 +2,11 @@ use super::*;
 
 /// Returns by how many days a selection from `version` is held back, and whether it gets a warning.
 fn select(env: &StateFixture, version: u64, labels: &str) -> (u64, bool) {
+    let (days, warning) = select_with_warning(env, version, labels);
+    (days, warning.is_some())
+}
+
+fn select_with_warning(env: &StateFixture, version: u64, labels: &str) -> (u64, Option<String>) {
     let text = format!(
         "version: 3\nname: t\nstages:\n  train: {{ run: x, inputs: {{ data: {{ from: \
          'dataset://traffic@{version}', rows: labelled }} }} }}\n  serve: {{ deploy: {{ name: churn, \
@@ -18,7 +23,7 @@ fn select(env: &StateFixture, version: u64, labels: &str) -> (u64, bool) {
     let pinned = preparation.and_then(|it| it.capture.as_ref()).expect("it has label settings");
     let created_at = dataset(env).version(version).expect("a version").created_at;
     let warning = crate::stalled_labels::warning(&env.state, &project(), &pipeline, &pins);
-    ((created_at.0 - pinned.version_time_ms) / DAY_MS, warning.is_some())
+    ((created_at.0 - pinned.version_time_ms) / DAY_MS, warning)
 }
 
 #[test]
@@ -50,4 +55,16 @@ fn labels_that_make_no_version_end_a_stall() {
     let command = CommitCapture { version: None, ..next_commit(&env, 0, Some(day(0))).0 };
     env.ok(Command::CommitCapture(Box::new(command)));
     assert_eq!(select(&env, 2, labels), (0, false));
+}
+
+#[test]
+fn warning_stops_asking_for_labels_once_they_have_come() {
+    let (mut env, labels) = (cluster(false), "within: 30d, delay: 30d, default: 0");
+    append_with_labels(&mut env, 0, Some(TimestampMs(day(0).0 - 7 * DAY_MS)));
+    let warning = select_with_warning(&env, 2, labels).1.expect("a warning");
+    assert!(warning.contains("`runyard deploy labels churn`"), "{warning}");
+
+    append_with_labels(&mut env, 0, Some(day(1)));
+    let warning = select_with_warning(&env, 2, labels).1.expect("a warning");
+    assert!(warning.ends_with("start a new run on the latest version"), "{warning}");
 }
