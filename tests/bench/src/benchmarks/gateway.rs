@@ -70,7 +70,8 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
     }
     let ratio = |index: usize| over_rounds(&|round| round[index].per_second / round[0].per_second);
     line("ratio with a key and a watch", &ratio(2).spread(2));
-    goal("ratio of requests a second", ratio(1).median(), Threshold::AtLeast(0.8), 2);
+    goal("ratio of requests a second", ratio(1).median(), Threshold::AtLeast(1.0), 2);
+    goal("the same with a key and a watch", ratio(2).median(), Threshold::AtLeast(0.9), 2);
     let excess = over_rounds(&|round| round[1].p99_ms - round[0].p99_ms);
     goal("p99 above nginx's, in ms", excess.median(), Threshold::Below(1.0), 2);
     capture::measure(args, &serving, &run).await
