@@ -11,6 +11,16 @@ macro_rules! assert_fields {
     )+};
 }
 
+/// Compiles only if each enum variant has exactly the listed fields.
+macro_rules! assert_variant_fields {
+    ($($name:ident::$variant:ident { $($field:ident)+ })+) => {$(
+        const _: fn(pipeline::$name) -> pipeline::$name = |it| match it {
+            pipeline::$name::$variant { $($field,)+ .. } => pipeline::$name::$variant { $($field),+ },
+            other => other,
+        };
+    )+};
+}
+
 assert_fields! { // Before you list a field, detect its use in `new_features.rs`.
     pipeline::Against { model if_none stored_allow anchor }
     pipeline::Anchor { model margin }
@@ -92,4 +102,22 @@ assert_fields! { // Before you list a field, detect its use in `new_features.rs`
     types::VersionRange { min max }
     types::WatchSettings { latency first_byte feedback is_feedback_optional fields
         false_alarm_permille on_alarm cool_down warm_up quality drift }
+}
+
+assert_variant_fields! { // Before you list a field, detect its use in `new_features.rs`.
+    Distribution::Beta { a b step }
+    Distribution::Int { min max }
+    Distribution::Normal { mu sigma log step }
+    Distribution::Uniform { min max log step }
+    Distribution::Values { values probabilities }
+    Missing::Drop { at_most }
+    NotifyFormat::Json { signing_key }
+    RemoteSource::Https { url sha256 }
+    RemoteSource::HuggingFace { kind repo revision }
+    RemoteSource::S3 { bucket key }
+    Source::BestTrial { stage output }
+    Source::Mount { path digest }
+    Source::Output { stage output }
+    Source::TopTrials { stage count output }
+    StartWith::Sweep { run stage }
 }
