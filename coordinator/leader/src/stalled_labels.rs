@@ -28,13 +28,14 @@ pub fn warning(
         let sent_at = version.captured?.labels_sent_at?;
 
         let uses_delay = capture.labels.is_some() && preparation.input.rows?.min_score.is_none();
-        if !uses_delay || version.created_at.since(TimestampMs(capture.version_time_ms)) < STALL_MIN
-        {
+        let selected_at = TimestampMs(capture.version_time_ms);
+        if !uses_delay || version.created_at.since(selected_at) < STALL_MIN {
             return None;
         }
 
         let current = state.capture(project, &dataset.name)?;
-        let remedy = if current.label_delivery.as_ref().is_some_and(|it| it.at > sent_at) {
+        // Not compared with `sent_at`, which labels that make no version move forward.
+        let remedy = if current.label_delivery.as_ref().is_some_and(|it| it.at > selected_at) {
             "labels have come since, so start a new run on the latest version".to_owned()
         } else {
             format!(

@@ -1,3 +1,7 @@
+use std::collections::BTreeMap;
+
+use runyard_state::entity::PinnedVersion;
+
 use super::*;
 
 /// Returns by how many days a selection from `version` is held back, and whether it gets a warning.
@@ -6,7 +10,12 @@ fn select(env: &StateFixture, version: u64, labels: &str) -> (u64, bool) {
     (days, warning.is_some())
 }
 
-fn select_with_warning(env: &StateFixture, version: u64, labels: &str) -> (u64, Option<String>) {
+/// Returns the pipeline and the pins of a run that selects the labelled rows of `version`.
+fn pinned_run(
+    env: &StateFixture,
+    version: u64,
+    labels: &str,
+) -> (runyard_pipeline::Pipeline, BTreeMap<String, PinnedVersion>) {
     let text = format!(
         "version: 3\nname: t\nstages:\n  train: {{ run: x, inputs: {{ data: {{ from: \
          'dataset://traffic@{version}', rows: labelled }} }} }}\n  serve: {{ deploy: {{ name: churn, \
@@ -18,7 +27,11 @@ fn select_with_warning(env: &StateFixture, version: u64, labels: &str) -> (u64, 
     let pins = env.state.resolve_pins(&project(), &pipeline, &Default::default()).expect("pins");
     pipeline.add_preparation_stages(|_| None);
     env.state.pin_captures(&project(), &mut pipeline, &whole, &pins).expect("pinned");
+    (pipeline, pins)
+}
 
+fn select_with_warning(env: &StateFixture, version: u64, labels: &str) -> (u64, Option<String>) {
+    let (pipeline, pins) = pinned_run(env, version, labels);
     let preparation = pipeline.stage("data.select").and_then(|it| it.preparation.as_deref());
     let pinned = preparation.and_then(|it| it.capture.as_ref()).expect("it has label settings");
     let created_at = dataset(env).version(version).expect("a version").created_at;
@@ -66,5 +79,18 @@ fn warning_stops_asking_for_labels_once_they_have_come() {
 
     append_with_labels(&mut env, 0, Some(day(1)));
     let warning = select_with_warning(&env, 2, labels).1.expect("a warning");
+    assert!(warning.ends_with("start a new run on the latest version"), "{warning}");
+}
+
+#[test]
+fn warning_stops_asking_for_labels_that_came_during_the_run_and_made_no_version() {
+    let mut env = cluster(false);
+    append_with_labels(&mut env, 0, Some(TimestampMs(day(0).0 - 7 * DAY_MS)));
+    let (pipeline, pins) = pinned_run(&env, 2, "within: 30d, delay: 30d, default: 0");
+
+    let command = CommitCapture { version: None, ..next_commit(&env, 0, Some(day(0))).0 };
+    env.ok(Command::CommitCapture(Box::new(command)));
+    let warning = crate::stalled_labels::warning(&env.state, &project(), &pipeline, &pins);
+    let warning = warning.expect("the run still lacks the rows");
     assert!(warning.ends_with("start a new run on the latest version"), "{warning}");
 }
