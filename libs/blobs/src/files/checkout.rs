@@ -78,9 +78,9 @@ impl Checkout {
 
         fs_err::create_dir_all(dest).map_err(io_error("create", dest))?;
         let dest = RootDir::open(&dest.canonicalize().map_err(io_error("open", dest))?)?;
-        let lock = File::from(dest.open_dir(&RelPath::default())?);
+        let lock = DirectoryLock(File::from(dest.open_dir(&RelPath::default())?));
         // Other errors mean that the file system cannot lock a directory, as NFS cannot.
-        if let Err(TryLockError::WouldBlock) = lock.try_lock() {
+        if let Err(TryLockError::WouldBlock) = lock.0.try_lock() {
             return Err(FileError::Locked(dest.path().to_owned()));
         }
 
@@ -102,7 +102,7 @@ impl Checkout {
             return Err(FileError::WouldOverwrite { first, count, has_directory });
         }
 
-        Ok(Self { tree, dest, delete: options.delete, difference, _lock: DirectoryLock(lock) })
+        Ok(Self { tree, dest, delete: options.delete, difference, _lock: lock })
     }
 
     pub fn tree(&self) -> &Tree {

@@ -87,6 +87,25 @@ fn only_differing_files_are_written_and_nothing_is_destroyed_without_permission(
 }
 
 #[test]
+fn refused_checkout_unlocks_at_once_while_children_are_being_started() {
+    let dir = tempfile::tempdir().expect("a directory");
+    write(dir.path(), &[("a", "mine")]);
+    let start_children = || {
+        for _ in 0..50 {
+            std::process::Command::new("true").status().expect("starts");
+        }
+    };
+
+    std::thread::scope(|scope| {
+        let children = scope.spawn(start_children);
+        while !children.is_finished() {
+            let refused = check_out(&[("a", "1")], dir.path(), &allow(false, false));
+            assert!(matches!(refused, Err(FileError::WouldOverwrite { .. })), "{refused:?}");
+        }
+    });
+}
+
+#[test]
 fn interrupted_download_keeps_only_verified_bytes() {
     let dir = tempfile::tempdir().expect("a directory");
     let staged = [
