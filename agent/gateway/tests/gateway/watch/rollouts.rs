@@ -48,6 +48,8 @@ async fn canary_that_no_client_waits_for_is_rolled_back() {
     let watch = WatchSettings { latency: TIMING, ..Default::default() };
     let env = start(&canary(&old, &new, 300, watch)).await;
     let impatient = async || {
+        // At this weight, only one request in 30 ms is timed. The pause makes that every request.
+        tokio::time::sleep(Duration::from_millis(35)).await;
         let _ = tokio::time::timeout(Duration::from_millis(120), send(&env, 1)).await;
     };
     let report = until_crossed(&env, 2, impatient).await;
