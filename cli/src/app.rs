@@ -2,8 +2,8 @@
 
 use std::ffi::OsString;
 
-use clap::{CommandFactory, FromArgMatches};
-use runyard_client::CommandContext;
+use clap::{Args as _, CommandFactory, FromArgMatches};
+use runyard_client::{CommandContext, GlobalArgs};
 use runyard_errors::{CliErrorKind, ExitOutcome};
 use runyard_output::report;
 
@@ -21,6 +21,9 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<App, Exi
         args.remove(1);
         args.push("--help".into());
     }
+    if let Some(app) = parse_one_verb(&args) {
+        return Ok(app);
+    }
 
     let matches = command_for(&args).try_get_matches_from(&args);
     matches.and_then(|mut matches| App::from_arg_matches_mut(&mut matches)).map_err(|mut error| {
@@ -32,6 +35,14 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<App, Exi
             _ => ExitOutcome::of(CliErrorKind::Usage),
         }
     })
+}
+
+/// Parses a valid `runyard VERB …` without defining the other verbs, which is most of the cost of a
+/// start. Returns `None` for everything else: help and errors need the whole command tree.
+fn parse_one_verb(args: &[OsString]) -> Option<App> {
+    let root = GlobalArgs::augment_args(clap::Command::new("runyard"));
+    let root = Command::add_one(root, args.get(1)?.to_str()?)?;
+    App::from_arg_matches_mut(&mut root.try_get_matches_from(args).ok()?).ok()
 }
 
 /// The commands of `runyard -h`, which must fit a terminal of 80 by 24 characters.

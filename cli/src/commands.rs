@@ -191,6 +191,20 @@ macro_rules! verbs {
         }
 
         impl Command {
+            /// Adds only the subcommand `name` to `root`. Returns `None` for an alias or an unknown name.
+            pub(crate) fn add_one(root: clap::Command, name: &str) -> Option<clap::Command> {
+                $($({
+                    #[derive(Subcommand)]
+                    enum One {
+                        $(#[$meta])* $variant($subject::$module::Args),
+                    }
+                    if One::has_subcommand(name) {
+                        return Some(One::augment_subcommands(root));
+                    }
+                })*)*
+                None
+            }
+
             /// Runs the subcommand.
             pub(crate) async fn run(self, env: &CommandContext) -> Result<ExitOutcome, CliError> {
                 match self {

@@ -3,11 +3,13 @@
 //! A `yaml` block is a complete pipeline file, a `yaml stages` block holds entries of `stages:`,
 //! and a `yaml stage` block holds keys of one stage. A `yaml other` block is not checked.
 
+use std::ffi::OsString;
 use std::path::Path;
 
 use clap::Parser;
 use clap::error::ErrorKind;
 
+use crate::app::parse_one_verb;
 use crate::commands::App;
 
 /// The pages of the manual that tests write.
@@ -71,6 +73,21 @@ fn documented_commands_parse() {
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     assert!(checked >= 100, "found only {checked} commands");
+}
+
+#[test]
+fn one_verb_parses_as_in_the_whole_command_tree() {
+    let mut checked = 0;
+    for block in documented_blocks().iter().filter(|block| block.language == "sh") {
+        for words in runyard_commands(&block.text) {
+            let args: Vec<OsString> = words.iter().map(OsString::from).collect();
+            let Some(app) = parse_one_verb(&args) else { continue };
+            let whole = App::try_parse_from(&args).expect("a valid command");
+            assert_eq!(format!("{app:?}"), format!("{whole:?}"), "{}", block.location);
+            checked += 1;
+        }
+    }
+    assert!(checked >= 100, "parsed only {checked} commands");
 }
 
 #[test]
