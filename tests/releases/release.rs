@@ -38,16 +38,20 @@ impl Release {
         releases
     }
 
+    /// Like `since`, but the default tier takes only `first` and the newest release.
+    pub(crate) fn sampled_since(first: &str) -> Vec<Self> {
+        let mut releases = Self::since(first);
+        releases.sort_by_key(|release| numbers(&release.version));
+        let step = case_step((releases.len() - 1).max(1));
+        releases.into_iter().step_by(step).collect()
+    }
+
     pub(crate) fn is_since(&self, first: &str) -> bool {
         numbers(&self.version) >= numbers(first)
     }
 
-    /// Like `is_since`, but the default tier takes only `first` and the newest release.
     pub(crate) fn is_sampled_since(&self, first: &str) -> bool {
-        let mut releases = Self::since(first);
-        releases.sort_by_key(|release| numbers(&release.version));
-        let step = case_step((releases.len() - 1).max(1));
-        releases.iter().step_by(step).any(|release| release.version == self.version)
+        Self::sampled_since(first).iter().any(|release| release.version == self.version)
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {

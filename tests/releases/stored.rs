@@ -66,7 +66,7 @@ fn coordinator_directory_gives_the_recorded_answers_before_and_after_finalize() 
 
 #[test]
 fn backup_verifies_and_restores() {
-    in_parallel(Release::all(), |release| {
+    in_parallel(Release::sampled_since("0.1.0"), |release| {
         let answers: Vec<RecordedAnswer> = release.json("answers.json");
         let mut cluster = RecordedCluster::unpack(&release);
         let backup = "../state.backup --key ../server/sealing.key";

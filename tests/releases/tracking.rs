@@ -12,7 +12,7 @@ const API: &str = "/mlflow/data/api/2.0/mlflow";
 
 #[test]
 fn mlflow_runs_and_artifacts_survive_collection_and_an_open_run_continues() {
-    for release in Release::since("0.2.0") {
+    for release in Release::sampled_since("0.2.0") {
         let responses: BTreeMap<String, Value> = release.json("mlflow.json");
         let mut cluster = RecordedCluster::unpack(&release);
         cluster.start_server("server");
