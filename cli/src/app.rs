@@ -37,8 +37,8 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<App, Exi
     })
 }
 
-/// Parses a valid `runyard VERB …` without defining the other verbs, which is most of the cost of a
-/// start. Returns `None` for everything else: help and errors need the whole command tree.
+/// Parses a valid `runyard VERB …` with only that verb defined, because defining all verbs is slow.
+/// Returns `None` for everything else: help, errors and aliases need the whole command tree.
 fn parse_one_verb(args: &[OsString]) -> Option<App> {
     let root = GlobalArgs::augment_args(clap::Command::new("runyard"));
     let root = Command::add_one(root, args.get(1)?.to_str()?)?;
