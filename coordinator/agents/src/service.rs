@@ -168,17 +168,7 @@ runyard_requests::grpc_service!(
             let rival_session = self.rival_session(&node, nonce);
 
             let (sender, receiver) = mpsc::channel(32);
-            let capabilities = AgentCapabilities {
-                fingerprints_mounts: hello.surveys,
-                allows_exec: hello.enters,
-                upgrades_itself: hello.upgrades,
-                probes_peers: hello.meets,
-                watches_preparation: hello.watches_preparation,
-                runs_evaluation_servers: hello.runs_evaluation_servers,
-                runs_capture_jobs: hello.runs_capture_jobs,
-                supports_cache_scopes: hello.cache_scopes,
-                supports_pipeline_v2: hello.pipeline_version >= 2,
-            };
+            let capabilities = AgentCapabilities::from(&hello);
             let session = self.ctx.soft_state.open_session(&node, sender.clone(), capabilities);
             self.ctx.soft_state.set_health(&node, hello.health.unwrap_or_default());
             if let StreamOwner::Agent { not_after_ms: Some(until_ms), .. } = &caller {

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_consensus::PeerId;
+use runyard_leader::forks::is_fork_task;
 use runyard_state::{ApplyResult, Command, CommandError, CommandReply, EventKind, State};
 use runyard_types::{Digest, NodeName, ProjectName, RunName, Uid};
 
@@ -236,7 +237,12 @@ impl AppliedHistory {
                 EventKind::AttemptKept { .. } => summary.kept += 1,
                 EventKind::AttemptPreempted { .. } => summary.preempted += 1,
                 EventKind::MaintenancePlanned { .. } => summary.maintained += 1,
-                EventKind::AttemptPlaced { from, .. } if !from.is_empty() => summary.resumed += 1,
+                EventKind::AttemptPlaced { task, from, .. } => {
+                    summary.resumed += u64::from(!from.is_empty());
+                    if is_fork_task(state, task) {
+                        summary.releases.count("fork's task placed");
+                    }
+                }
                 EventKind::AttemptFinished { attempt, task, reason, .. } => {
                     summary.lost += u64::from(reason.contains(" was lost: no heartbeat"));
                     self.ended.note(state, task, attempt);

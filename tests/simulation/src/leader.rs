@@ -190,13 +190,9 @@ impl SimServer {
         if leader.sessions.get(&node).is_some_and(|session| session.number > number) {
             return Ok(());
         }
-        let new_pipelines = hello.pipeline_version >= 2;
-        let can = AgentCapabilities {
-            supports_pipeline_v2: new_pipelines,
-            ..AgentCapabilities::default()
-        };
+        let capabilities = AgentCapabilities::from(&hello);
         // The channel is unused: messages go over the simulated network.
-        let id = leader.live.open_session(&node, mpsc::channel(1).0, can);
+        let id = leader.live.open_session(&node, mpsc::channel(1).0, capabilities);
         let known = |report: &WorkerReport| {
             WorkerKey::parse(&ProjectName::new(&report.project).ok()?, &report.key).ok()
         };

@@ -50,6 +50,7 @@ impl SimAgent {
             workers: self.reports(),
             protocol: 1,
             chains: !self.is_older(),
+            cache_scopes: true,
             pipeline_version: 2,
             ..Hello::default()
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use runyard_proto::agent::{NodeHealth, ToAgent};
+use runyard_proto::agent::{Hello, NodeHealth, ToAgent};
 use runyard_state::State;
 use runyard_state::entity::Liveness;
 use runyard_types::NodeName;
@@ -49,6 +49,22 @@ pub struct AgentCapabilities {
     /// The agent supports version 2 of the pipeline file, the keys that were added with it, and git
     /// lookups.
     pub supports_pipeline_v2: bool,
+}
+
+impl From<&Hello> for AgentCapabilities {
+    fn from(hello: &Hello) -> Self {
+        Self {
+            fingerprints_mounts: hello.surveys,
+            allows_exec: hello.enters,
+            upgrades_itself: hello.upgrades,
+            probes_peers: hello.meets,
+            watches_preparation: hello.watches_preparation,
+            runs_evaluation_servers: hello.runs_evaluation_servers,
+            runs_capture_jobs: hello.runs_capture_jobs,
+            supports_cache_scopes: hello.cache_scopes,
+            supports_pipeline_v2: hello.pipeline_version >= 2,
+        }
+    }
 }
 
 /// The state of a node's connection. Times are on the [`LeaderSoftState::leadership_age_ms`] clock.

@@ -108,9 +108,7 @@ fn open_pull_request(
         changed_gates: vec![name("gate")],
         ..Default::default()
     };
-    let mut submission = repository.submission(state, ReleasePipeline::Ship, commit, now, random);
-    // No simulated host may run a fork's code.
-    submission.no_cache = false;
+    let submission = repository.submission(state, ReleasePipeline::Ship, commit, now, random);
     poller::triggered(submission, "refs/pull/1/head", TriggerEvent::PullRequest(origin))
 }
 

@@ -15,7 +15,7 @@ const SEEDS_MAX: u64 = 300;
 const RELEASE_SEEDS_MAX: u64 = 1_500;
 
 /// The cases of the release rules that must occur, or the oracle has checked little.
-const RELEASE_CASES: [&str; 25] = [
+const RELEASE_CASES: [&str; 26] = [
     "approved despite a pin",
     "older release asked for",
     "older gate left the alias",
@@ -41,6 +41,7 @@ const RELEASE_CASES: [&str; 25] = [
     "superseded",
     "revert asked for approval",
     "started by new data",
+    "fork's task placed",
 ];
 
 /// The cases of the traffic workload that must occur.
