@@ -199,16 +199,13 @@ impl WalWriter {
         let compaction_index = self.metadata.compaction_index();
         let mut deleted_any = false;
         // Delete from the oldest and stop at the first segment that must stay, so that no gap
-        // arises.
+        // arises. Sync each deletion, or a power failure could undo one and keep the next.
         while self.segments.len() > 1 && self.segments[0].last_index <= compaction_index {
             let path = self.dir.join(segment::file_name(self.segments[0].sequence));
             self.disk.remove(&path).map_err(|e| FatalError::new("removing", &path, e))?;
+            self.disk.sync_dir(&self.dir).map_err(|e| FatalError::new("syncing", &self.dir, e))?;
             self.segments.pop_front();
             deleted_any = true;
-        }
-
-        if deleted_any {
-            self.disk.sync_dir(&self.dir).map_err(|e| FatalError::new("syncing", &self.dir, e))?;
         }
         Ok(deleted_any)
     }

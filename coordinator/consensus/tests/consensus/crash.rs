@@ -237,6 +237,38 @@ fn restart_increments_incarnation_and_duplicates_no_entry() {
     }
 }
 
+#[test]
+fn power_loss_while_several_segments_are_deleted_leaves_no_gap() {
+    let has_segment = |disk: &SimDisk, sequence: u64| {
+        disk.files().iter().any(|(path, _)| path.ends_with(format!("{sequence:016}.log")))
+    };
+    // Returns the number of entries and of disk operations before the step that compacts the WAL.
+    let live_until_compaction = |disk: &SimDisk| {
+        found(disk).expect("founded");
+        let settings = RaftConfig { snapshot_every_entries: 100, ..config(&dir(), PEER) };
+        let mut peer = start_with(disk, settings).expect("started");
+        let last_step = (0..1_000).find_map(|acked| {
+            let first = disk.operations();
+            let has_failed = propose(&mut peer, acked..acked + 1).is_err();
+            (has_failed || !has_segment(disk, 1)).then_some((acked, first))
+        });
+        last_step.expect("the WAL is compacted")
+    };
+
+    let whole = SimDisk::new();
+    let (acked, first) = live_until_compaction(&whole);
+    assert!(!has_segment(&whole, 2), "one step must delete several segments");
+    for operation in first..whole.operations() {
+        let disk = SimDisk::new();
+        disk.fail(operation, DiskFault::PowerCut);
+        live_until_compaction(&disk);
+        for seed in 0..8 {
+            let what = format!("cut at operation {operation}, seed {seed}");
+            check_after(&disk, &CrashMode::Seeded(seed), acked, 1, &what);
+        }
+    }
+}
+
 /// Each segment must repeat the metadata of older ones, which are eventually deleted. This includes
 /// a segment that a power failure left without a record.
 #[test]
