@@ -145,6 +145,14 @@ impl ChampionCheck {
                 // A deploy stage creates an alias again that a person has removed.
                 let is_other = claim.weights.is_some() && claim.weights != run.weights;
                 (claim.by == Claimant::Person && is_other).then_some(false)
+            } else if let Claimant::Run(holder) = &claim.by
+                && ledger.is_older(seen, holder, name) == Some(true)
+                && ledger.was_asked_for(holder, name)
+                && ledger.runs[holder].passed_at > run.passed_at
+                && claim.weights == champion_in(seen.before)
+            {
+                // A person has put an older release in the place of this run's pending move.
+                None
             } else {
                 claim.yields_to(seen, ledger, name)
             };

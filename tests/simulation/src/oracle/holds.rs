@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_state::Command;
 use runyard_state::entity::Revision;
+use runyard_state::{Command, Rollback};
 use runyard_types::{DeploymentName, Digest, RunName};
 
 use super::ledger::{Ledger, approval};
@@ -57,11 +57,13 @@ impl HoldCheck {
             self.check_releases(seen, ledger, counts)?;
         }
 
-        for change in seen.revisions.iter().copied() {
+        // A canary gives way to the serving revision, which the same command may roll back too.
+        for change in seen.revisions.iter().rev().copied() {
             let is_rolled_back = seen.is_rolled_back(change);
             if is_rolled_back {
                 self.check_target(seen, ledger, change)?;
                 self.add(seen, ledger, change);
+                self.doubt_skipped(seen, ledger, change);
             } else if change.is_superseded_while_paused() && change.run().is_some() {
                 self.add(seen, ledger, change);
             }
@@ -70,6 +72,21 @@ impl HoldCheck {
             }
         }
         Ok(())
+    }
+
+    /// `rollback --to` also rolls back the releases between its target and the one that it leaves.
+    fn doubt_skipped(
+        &mut self,
+        seen: &Observation<'_>,
+        ledger: &Ledger,
+        change: RevisionChange<'_>,
+    ) {
+        let Command::Rollback(Rollback { to: Some(to), .. }) = seen.command else { return };
+        let skipped = (change.deployment.revisions.iter())
+            .filter(|it| *to < it.number && it.number < change.new.number && it.state.has_served());
+        let recipe = |revision: &Revision| ledger.recipe(revision.spec.model_root);
+        let restored = change.deployment.revision(*to).map(recipe);
+        self.doubted.extend(skipped.map(recipe).filter(|it| Some(it) != restored.as_ref()));
     }
 
     /// Checks each release that takes the alias, starts a revision or gains traffic.
@@ -182,21 +199,19 @@ impl HoldCheck {
         });
         let content = |revision| ReleaseContent::of_revision(seen, ledger, revision);
         let (key, good) = ((deployment.name.clone(), bad.number), good.map(content));
+        // After an alarm during a rollout, the same rollback is seen again when the revision leaves.
+        let approved_runs = self.holds.remove(&key).map(|it| it.approved_runs).unwrap_or_default();
         let hold = Hold {
             bad: content(bad),
             good: good.unwrap_or_default(),
             has_known_sources,
             predates_rules,
             skips_revision,
-            approved_runs: BTreeSet::new(),
+            approved_runs,
         };
 
-        // A rollback between equal sources suspects nothing, until its target is rolled back too.
         self.holds.retain(|(name, _), earlier| {
-            *name != deployment.name
-                || earlier.good.weights != hold.bad.weights
-                || !earlier.bad.has_sources_of(&earlier.good)
-                || !earlier.bad.has_sources_of(&hold.bad)
+            *name != deployment.name || !earlier.is_replaced_by(&hold, seen)
         });
         self.holds.insert(key, hold);
     }
@@ -276,6 +291,18 @@ impl HoldCheck {
 }
 
 impl Hold {
+    /// Returns whether this hold suspects nothing, and `later` takes its place.
+    fn is_replaced_by(&self, later: &Self, seen: &Observation<'_>) -> bool {
+        let Self { bad, good, .. } = self;
+        let has_unknown_server = self.predates_rules && bad.weights == good.weights;
+        let is_repeated = bad.has_sources_of(&later.bad);
+        // The upgrade derives no hold on a server if the weights were rolled back afterwards.
+        let is_forgotten = has_unknown_server && !seen.has_rules();
+
+        good.weights == later.bad.weights
+            && (is_repeated && (bad.has_sources_of(good) || has_unknown_server) || is_forgotten)
+    }
+
     fn keeps_out(&self, candidate: &ReleaseContent) -> bool {
         let Self { bad, good, .. } = self;
         let is_restored = candidate.weights == good.weights

@@ -252,9 +252,28 @@ fn seed_replays_identically_including_secret_encryption() {
     panic!("no history had secrets");
 }
 
+/// In each of these histories, the oracle must accept a rare outcome that the rules allow.
 #[test]
-#[ignore = "long: replays a seed"]
-fn restored_weights_go_out_after_a_rollback_of_revisions_without_sources() {
-    let options = SimOptions { seed: 1_798_890_550_577, steps: 20_000, ..SimOptions::default() };
-    run(options).expect("nothing breaks");
+#[ignore = "long: replays seeds"]
+fn oracle_accepts_rare_outcomes() {
+    let histories = [
+        // Restored weights go out after a rollback of revisions without sources.
+        (1_798_890_550_577, None),
+        // A revert to a release that `rollback --to` skipped is rejected.
+        (1_799_039_603_293, None),
+        // An approved older release keeps the alias when the newer one goes live.
+        (1_799_039_605_244, Some("disk,pause,clock,full,slow,rot,outage,restore")),
+        // Before the upgrade, a server is rolled back, and then its weights are.
+        (1_799_041_196_291, None),
+        // The same server is rolled back twice, to a revision without sources.
+        (1_799_041_196_880, None),
+        // A release is approved between an alarm and the end of the rollout that delays its rollback.
+        (1_799_041_197_405, None),
+        (1_799_041_198_114, None),
+    ];
+    for (seed, without) in histories {
+        let without = without.map(|kinds| kinds.parse().expect("known faults")).unwrap_or_default();
+        let options = SimOptions { seed, steps: 20_000, without, ..SimOptions::default() };
+        run(options).unwrap_or_else(|broken| panic!("{broken}"));
+    }
 }
