@@ -127,7 +127,8 @@ impl SecretsDelivery {
         match &key.task.parent {
             Parent::Stage { run, stage } => {
                 let run = state.run(&key.task.project, run)?;
-                let acts_for_repository = run.policy.trigger.is_some() && run.retried_by.is_none();
+                let acts_for_repository =
+                    run.policy.automatic_trigger().is_some() && run.retried_by.is_none();
                 let may = acts_for_repository
                     || !state.version_records_retrying_user()
                     || has_role(state, run.owner(), Role::Submitter);

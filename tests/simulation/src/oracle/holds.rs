@@ -57,14 +57,18 @@ impl HoldCheck {
             self.check_releases(seen, ledger, counts)?;
         }
 
-        // A canary gives way to the serving revision, which the same command may roll back too.
-        for change in seen.revisions.iter().rev().copied() {
+        // One command may roll back a canary and the serving revision, in either order.
+        let mut changes = seen.revisions.clone();
+        changes.sort_by_key(|change| seen.rollback_position(*change));
+        for change in changes {
             let is_rolled_back = seen.is_rolled_back(change);
             if is_rolled_back {
                 self.check_target(seen, ledger, change)?;
                 self.add(seen, ledger, change);
                 self.doubt_skipped(seen, ledger, change);
-            } else if change.is_superseded_while_paused() && change.run().is_some() {
+            } else if change.is_superseded_while_paused()
+                && !change.deployment.is_restart(change.new)
+            {
                 self.add(seen, ledger, change);
             }
             if is_rolled_back || change.new.progress.paused_by.is_some() {

@@ -101,6 +101,14 @@ impl<'a> Observation<'a> {
         (task.state == TaskState::Succeeded).then_some((task.key.run()?, deployment, revision))
     }
 
+    /// Returns the position of the event that reports the rollback of this revision.
+    pub(super) fn rollback_position(&self, change: RevisionChange<'a>) -> Option<usize> {
+        self.events.iter().position(|event| {
+            matches!(event, EventKind::RolledBack { deployment, from, .. }
+                if *deployment == change.deployment.name && *from == change.new.number)
+        })
+    }
+
     /// Returns the revision that an event names as the replacement of a rolled-back one.
     pub(super) fn restored(&self, change: RevisionChange<'a>) -> Option<&'a Revision> {
         self.events.iter().find_map(|event| {

@@ -270,6 +270,12 @@ fn oracle_accepts_rare_outcomes() {
         // A release is approved between an alarm and the end of the rollout that delays its rollback.
         (1_799_041_197_405, None),
         (1_799_041_198_114, None),
+        // `rollback --to` during a rollout leaves the serving revision before the canary.
+        (1_799_043_204_034, None),
+        // A paused rollout that follows the alias is superseded.
+        (1_799_043_206_526, None),
+        // The user who started a run at a ref is disabled before its worker gets the secrets.
+        (1_799_043_207_599, None),
     ];
     for (seed, without) in histories {
         let without = without.map(|kinds| kinds.parse().expect("known faults")).unwrap_or_default();
