@@ -111,6 +111,10 @@ impl Ledger {
             (EventKind::StageApprovalRequested { run, reason, .. }, _) => {
                 self.runs.get_mut(run)?.request.clone_from(reason);
             }
+            (EventKind::TaskSkipped { task, .. }, Command::Deploy(_)) => {
+                let stage = seen.after.tasks.get(task)?.stage.as_ref()?;
+                self.runs.get_mut(task.run()?)?.has_stopped |= stage.as_str() == "production";
+            }
             _ => {}
         }
         Some(())

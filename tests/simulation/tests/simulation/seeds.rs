@@ -276,6 +276,9 @@ fn oracle_accepts_rare_outcomes() {
         (1_799_043_206_526, None),
         // The user who started a run at a ref is disabled before its worker gets the secrets.
         (1_799_043_207_599, None),
+        // An older run replaces a release on staging whose stage `production` was skipped.
+        (1_799_045_151_647, None),
+        (1_799_045_152_964, None),
     ];
     for (seed, without) in histories {
         let without = without.map(|kinds| kinds.parse().expect("known faults")).unwrap_or_default();
