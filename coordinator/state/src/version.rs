@@ -199,6 +199,7 @@ pub(crate) const V6: u32 = 6;
 /// * A table of predictions can replace rows. Removing all rows keeps out only the gateways' earlier records.
 /// * Parameters can choose an input's files. A run can have a date, which orders releases: one with an
 ///   earlier date than the champion's waits for an operator. One without a date keeps the champion's.
+/// * A revision records that it follows an alias, and so never counts as a restart.
 pub(crate) const V7: u32 = 7;
 
 pub(crate) const NEWEST: u32 = V7;

@@ -669,6 +669,11 @@ impl State {
         self.version >= V7
     }
 
+    /// Returns whether a revision records that it follows an alias.
+    pub(crate) fn version_records_followed_aliases(&self) -> bool {
+        self.version >= V7
+    }
+
     /// Returns whether a table can replace rows, or bring back removed ones.
     pub fn version_replaces_rows(&self) -> bool {
         self.version >= V7

@@ -4,6 +4,7 @@ mod age;
 mod capture;
 mod champion;
 mod cluster;
+mod followed_alias;
 mod gate_override;
 mod hotfix;
 mod live_champion;

@@ -376,6 +376,11 @@ pub struct Revision {
 }
 
 impl Revision {
+    /// Returns whether neither a deploy stage nor a move of the alias is known to have created it.
+    pub fn may_be_restart(&self) -> bool {
+        self.task.is_none() && !self.progress.follows_alias
+    }
+
     /// Returns whether the revision's pipeline goes on to deploy the model elsewhere.
     pub(crate) fn is_staging(&self) -> bool {
         self.release.as_ref().is_some_and(|release| release.is_staging)

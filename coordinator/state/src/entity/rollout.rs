@@ -66,6 +66,9 @@ pub struct RevisionProgress {
     /// The replay of captured requests, once it has started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replay: Option<Box<Replay>>,
+    /// A person's move of the alias created the revision. False before state version 7.
+    #[serde(skip_serializing_if = "is_default")]
+    pub follows_alias: bool,
 }
 
 /// What the gateways have yet to see of a revision.
@@ -235,8 +238,7 @@ impl Deployment {
     pub fn is_restart(&self, revision: &Revision) -> bool {
         let mut earlier =
             self.current_revisions().iter().filter(|candidate| candidate.number < revision.number);
-        // `task` is the deploy task that created the revision. A restart has none.
-        revision.task.is_none()
+        revision.may_be_restart()
             && earlier.any(|candidate| candidate.spec.for_restart() == revision.spec)
     }
 

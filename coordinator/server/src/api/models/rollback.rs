@@ -151,7 +151,7 @@ pub(super) fn undone_rollback_note(deployment: &Deployment, from: u32) -> Option
 fn original_number(deployment: &Deployment, revision: &Revision) -> u32 {
     let release_of = |revision: &Revision| revision.release.as_ref().map(|release| release.number);
     let original = deployment.current_revisions().iter().find(|earlier| {
-        revision.task.is_none()
+        revision.may_be_restart()
             && earlier.state.has_served()
             && earlier.spec.for_restart() == revision.spec
             && release_of(earlier) == release_of(revision)

@@ -12,3 +12,5 @@ mod revision;
 mod rollout;
 mod scale;
 mod stage_release;
+
+pub(super) use deploy::RevisionCause;

@@ -65,9 +65,8 @@ impl State {
 
         for deployment in self.deployments.clone().values() {
             if let Some(rolling) = deployment.rolling_revision()
-                // `task` is the deploy task that created the revision.
                 // The revision that a rollback restarts is exempt.
-                && (rolling.task.is_some() || deployment.rolling_back_from.is_none())
+                && (!rolling.may_be_restart() || deployment.rolling_back_from.is_none())
                 && let Some(release) = self.release_of(&deployment.project, rolling)
                 && let Some(reason) = describe_new_holds(self, release, Some(&deployment.name))
             {

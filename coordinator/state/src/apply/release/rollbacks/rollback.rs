@@ -8,6 +8,7 @@ use runyard_types::DeploymentName;
 
 use super::rollback_target::is_recreated_by_rollback;
 use crate::apply::release::DeploymentKey;
+use crate::apply::release::rollouts::RevisionCause;
 use crate::command::Rollback;
 use crate::entity::{Deployment, Revision, RevisionState, VersionStatus};
 use crate::error::CommandError;
@@ -287,12 +288,11 @@ impl State {
         self.record_model_rollback(deployment_key, bad, Some(earlier), by, reason);
         self.mark_model_rolled_back(ctx, deployment_key, bad, earlier);
 
-        let deploy_task = None;
         let number = self.start_revision(
             ctx,
             deployment_key,
             earlier.spec.for_restart(),
-            deploy_task,
+            RevisionCause::Restart,
             earlier.release.clone(),
         )?;
         let entity = self.deployment_mut(project, name)?;

@@ -169,7 +169,7 @@ pub(in crate::apply::release) fn is_recreated_by_rollback(
     deployment: &Deployment,
     revision: &Revision,
 ) -> bool {
-    let (Some(leaving), None) = (deployment.rolling_back_from, &revision.task) else {
+    let Some(leaving) = deployment.rolling_back_from.filter(|_| revision.may_be_restart()) else {
         return false;
     };
     let mut earlier =

@@ -16,6 +16,14 @@ use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
 
+/// Why a revision is created.
+pub(in crate::apply::release) enum RevisionCause {
+    DeployStage(TaskKey),
+    FollowedAlias,
+    /// An earlier revision is started again.
+    Restart,
+}
+
 impl State {
     pub(crate) fn deploy(
         &mut self,
@@ -82,7 +90,14 @@ impl State {
         {
             return self.finish_unchanged_deploy(ctx, task, &name, number);
         }
-        Ok(CommandReply::Revision(self.start_revision(ctx, deployment_key, spec, task, release)?))
+        let cause = task.map_or(RevisionCause::FollowedAlias, RevisionCause::DeployStage);
+        Ok(CommandReply::Revision(self.start_revision(
+            ctx,
+            deployment_key,
+            spec,
+            cause,
+            release,
+        )?))
     }
 
     /// Ends a deploy stage whose deployment already serves what it asks for.
@@ -193,9 +208,14 @@ impl State {
         ctx: &mut ApplyContext,
         (project, name): DeploymentKey<'_>,
         spec: RevisionSpec,
-        task: Option<TaskKey>,
+        cause: RevisionCause,
         release: Option<RevisionRelease>,
     ) -> Result<u32, CommandError> {
+        let (task, follows_alias) = match cause {
+            RevisionCause::DeployStage(task) => (Some(task), false),
+            RevisionCause::FollowedAlias => (None, self.version_records_followed_aliases()),
+            RevisionCause::Restart => (None, false),
+        };
         let key = (project.clone(), name.clone());
         let mut deployment = self.deployments.get(&key).map_or_else(
             || Deployment::empty(project.clone(), name.clone()),
@@ -221,6 +241,7 @@ impl State {
             progress: deployment.inherited_size(&spec, task.is_some()),
             release,
         };
+        revision.progress.follows_alias = follows_alias;
         // A worker has no requests to be judged by, and a restarted revision has served before.
         revision.progress.is_unproven = self.version_requires_evidence()
             && spec.protocol != Protocol::None

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use super::RevisionCause;
 use crate::apply::release::DeploymentKey;
 use crate::apply::release::policy::{Ruling, ServeCause, approver_role};
 use crate::command::{ControlRollout, RolloutAction};
@@ -151,12 +152,11 @@ impl State {
         self.deployment_mut(project, name)?.follow_request = None;
         let release = (serving.release.clone().zip(target.release))
             .map(|(serving, number)| RevisionRelease { number, ..serving });
-        let deploy_task = None;
         Ok(CommandReply::Revision(self.start_revision(
             ctx,
             deployment_key,
             spec,
-            deploy_task,
+            RevisionCause::FollowedAlias,
             release,
         )?))
     }

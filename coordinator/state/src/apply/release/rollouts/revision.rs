@@ -7,6 +7,7 @@
 use runyard_pipeline::StageKind;
 use runyard_types::{DeploymentName, ProjectName, TaskKey};
 
+use super::RevisionCause;
 use crate::apply::release::DeploymentKey;
 use crate::apply::release::rollbacks::{GATEWAY_WATCH, RollbackDetails, is_recreated_by_rollback};
 use crate::command::{AdvanceRevision, ReportRevision, RevisionOutcome, RevisionStep};
@@ -336,12 +337,11 @@ impl State {
         next: &Revision,
     ) -> Result<(), CommandError> {
         let (project, name) = deployment_key;
-        let deploy_task = None;
         let number = self.start_revision(
             ctx,
             deployment_key,
             next.spec.for_restart(),
-            deploy_task,
+            RevisionCause::Restart,
             next.release.clone(),
         )?;
         let stored_deployment = self.deployment_mut(project, name)?;

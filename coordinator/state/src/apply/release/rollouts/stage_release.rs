@@ -8,6 +8,7 @@ use std::sync::Arc;
 use runyard_pipeline::{Deploy, Stage, StageKind};
 use runyard_types::TaskKey;
 
+use super::RevisionCause;
 use crate::apply::release::policy::{Ruling, ServeCause, approver_role};
 use crate::entity::{
     Objection, ObjectionKind, ReleaseKey, ReleaseOutcome, ReleaseSources, RevisionRelease,
@@ -179,13 +180,12 @@ impl State {
             self.finish_deploy_by_scaling(ctx, task, &deploy.name, number, size)?
         } else {
             self.set_capture(ctx, task);
-            let task = Some(task.clone());
             let record = Some(release.revision_record(self));
             CommandReply::Revision(self.start_revision(
                 ctx,
                 deployment_key,
                 release.spec,
-                task,
+                RevisionCause::DeployStage(task.clone()),
                 record,
             )?)
         };
