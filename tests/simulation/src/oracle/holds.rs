@@ -67,7 +67,7 @@ impl HoldCheck {
                 self.add(seen, ledger, change);
                 self.doubt_skipped(seen, ledger, change);
             } else if change.is_superseded_while_paused()
-                && !change.deployment.is_restart(change.new)
+                && !ledger.revision(change.deployment, change.new).is_restart
             {
                 self.add(seen, ledger, change);
             }
@@ -265,10 +265,11 @@ impl HoldCheck {
         // A release that was already rolling out at such a rollback counts as the next one.
         if seen.starts_rules() {
             for deployment in seen.before.deployments.values() {
-                let Some(rolling) = deployment.rolling_revision() else { continue };
-                self.holds.retain(|(name, number), _| {
-                    *name != deployment.name || rolling.task.is_none() || rolling.number < *number
-                });
+                for next in deployment.rolling_revision().into_iter().chain(incumbent(deployment)) {
+                    self.holds.retain(|(name, number), _| {
+                        *name != deployment.name || next.task.is_none() || next.number <= *number
+                    });
+                }
             }
         }
     }

@@ -58,6 +58,8 @@ pub(super) struct RevisionRecord {
     pub(super) predates_rules: bool,
     /// Whether it has had all traffic.
     pub(super) has_served: bool,
+    /// Whether the cluster knows of no deploy stage or followed alias that asked for it.
+    pub(super) is_restart: bool,
 }
 
 impl Ledger {
@@ -161,7 +163,8 @@ impl Ledger {
         if let Some(run) = change.run() {
             let predates_rules =
                 matches!(seen.command, Command::Deploy(it) if it.sources.is_none());
-            return RevisionRecord { holder: Some(run.clone()), predates_rules, has_served: false };
+            let holder = Some(run.clone());
+            return RevisionRecord { holder, predates_rules, ..RevisionRecord::default() };
         }
 
         let old = change.old_deployment.unwrap_or(change.deployment);
@@ -176,12 +179,18 @@ impl Ledger {
             holder: if is_clear { holder } else { None },
             predates_rules: records.iter().any(|record| record.predates_rules),
             has_served: false,
+            is_restart: seen.deployed().is_none_or(|asked| !std::ptr::eq(asked.new, change.new))
+                || !seen.records_followed_aliases() && change.deployment.is_restart(change.new),
         }
     }
 
     pub(super) fn revision(&self, deployment: &Deployment, revision: &Revision) -> &RevisionRecord {
-        const UNKNOWN: &RevisionRecord =
-            &RevisionRecord { holder: None, predates_rules: false, has_served: false };
+        const UNKNOWN: &RevisionRecord = &RevisionRecord {
+            holder: None,
+            predates_rules: false,
+            has_served: false,
+            is_restart: false,
+        };
         self.revisions.get(&(deployment.name.clone(), revision.number)).unwrap_or(UNKNOWN)
     }
 

@@ -10,6 +10,8 @@ use crate::state_machine::AppliedCommand;
 
 /// The state version with which the six rules start.
 const RULES_VERSION: u32 = 5;
+/// Before this state version, a followed alias with the spec of an earlier revision is a restart.
+const FOLLOWED_ALIASES_VERSION: u32 = 7;
 
 pub(super) struct Observation<'a> {
     pub(super) command: &'a Command,
@@ -57,6 +59,10 @@ impl<'a> Observation<'a> {
 
     pub(super) fn has_rules(&self) -> bool {
         self.before.version >= RULES_VERSION
+    }
+
+    pub(super) fn records_followed_aliases(&self) -> bool {
+        self.before.version >= FOLLOWED_ALIASES_VERSION
     }
 
     pub(super) fn starts_rules(&self) -> bool {

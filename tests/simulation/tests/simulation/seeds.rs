@@ -279,6 +279,8 @@ fn oracle_accepts_rare_outcomes() {
         // An older run replaces a release on staging whose stage `production` was skipped.
         (1_799_045_151_647, None),
         (1_799_045_152_964, None),
+        // The release that was rolling out at an alarm goes live before the upgrade.
+        (1_799_053_350_320, None),
     ];
     for (seed, without) in histories {
         let without = without.map(|kinds| kinds.parse().expect("known faults")).unwrap_or_default();
