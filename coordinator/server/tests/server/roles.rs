@@ -252,10 +252,13 @@ async fn changes_and_denials_are_audited_with_user_address_and_subject() {
         call: call.into(),
         ..Default::default()
     };
-    let refused = wait_for_async("the refusal", DEADLINE, async || {
-        group.noted(of("bob", "")).await.into_iter().next().ok_or_else(|| "nothing".to_owned())
+    // Records are written in the background, in order. A read of the log is recorded too.
+    wait_for_async("the record of a read", DEADLINE, async || {
+        group.noted(of("admin", "audit")).await.pop().ok_or_else(|| "nothing".to_owned())
     })
     .await;
+
+    let refused = group.noted(of("bob", "")).await.pop().expect("the refusal");
     assert_eq!(
         (refused.call.as_str(), refused.result.as_str(), refused.address.as_str()),
         ("Models/Rollback", "refused", "127.0.0.1")
@@ -267,13 +270,8 @@ async fn changes_and_denials_are_audited_with_user_address_and_subject() {
     assert_eq!(refused.token, bob.id.as_str());
     assert!(refused.message.contains("requires the operator role"), "{refused:?}");
     assert_eq!(group.noted(of("bob", "")).await.len(), 1, "the others are counted");
-    let changes = wait_for_async("the changes", DEADLINE, async || {
-        match group.noted(of("admin", "user")).await {
-            found if found.len() == 1 => Ok(found),
-            found => Err(format!("{found:?}")),
-        }
-    })
-    .await;
+    let changes = group.noted(of("admin", "user")).await;
+    assert_eq!(changes.len(), 1, "{changes:?}");
     assert_eq!((changes[0].call.as_str(), changes[0].subject.as_str()), ("Fleet/SetUser", "bob"));
     assert_eq!(changes[0].result, "ok");
     let strangers =
