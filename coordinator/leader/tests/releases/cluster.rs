@@ -22,7 +22,8 @@ use crate::repository::Repository;
 pub(crate) struct Cluster {
     pub(crate) env: StateFixture,
     pub(crate) repository: Repository,
-    /// The tasks that do not end, and the revisions (`m@2`) that stay in their rollout step.
+    /// The tasks that do not end, and the revisions that stay in their rollout step (`m@2`) or do not
+    /// become ready (`m@2 start`).
     pub(crate) stalled: BTreeSet<String>,
     /// The tasks and revisions that fail.
     pub(crate) failing: BTreeSet<String>,
@@ -195,7 +196,8 @@ impl Cluster {
                 let to = if has_steps { RevisionStep::Canary } else { RevisionStep::Serving };
                 let advance =
                     AdvanceRevision { project, deployment, revision, to, reason: String::new() };
-                return Some(Command::AdvanceRevision(advance));
+                let is_ready = !self.stalled.contains(&format!("{name} start"));
+                return is_ready.then_some(Command::AdvanceRevision(advance));
             }
 
             let progress = &rolling.progress;

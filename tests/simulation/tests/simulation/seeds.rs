@@ -288,3 +288,10 @@ fn oracle_accepts_rare_outcomes() {
         run(options).unwrap_or_else(|broken| panic!("{broken}"));
     }
 }
+
+#[test]
+#[ignore = "long: replays a seed"]
+fn failure_on_staging_does_not_undo_a_rollback_in_production() {
+    let options = SimOptions { seed: 1_799_061_283_561, steps: 20_000, ..SimOptions::default() };
+    run(options).unwrap_or_else(|broken| panic!("{broken}"));
+}

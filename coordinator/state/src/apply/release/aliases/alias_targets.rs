@@ -344,8 +344,8 @@ impl State {
         })
     }
 
-    /// If `deployment` is a staging deployment, returns what production serves under the alias of
-    /// `bad`. A revision that has the model of `bad` is preferred.
+    /// If `deployment` is a staging deployment, returns what production serves, or is rolling back to,
+    /// under the alias of `bad`. A revision that has the model of `bad` is preferred.
     pub(in crate::apply::release) fn production_revision(
         &self,
         (project, deployment): DeploymentKey<'_>,
@@ -358,12 +358,9 @@ impl State {
             return None;
         }
 
-        let siblings = self.deployments.values().filter(|sibling| {
-            sibling.project == *project
-                && sibling.name != *deployment
-                && sibling.rolling_back_from.is_none()
-        });
-        (siblings.filter_map(|sibling| sibling.serving_or_stopped_for_capacity()))
+        let siblings = (self.deployments.values())
+            .filter(|sibling| sibling.project == *project && sibling.name != *deployment);
+        (siblings.filter_map(|sibling| self.serving_or_rollback_target(sibling)))
             .filter(|serving| {
                 !serving.is_staging() && serving.spec.model_ref() == bad.spec.model_ref()
             })

@@ -65,6 +65,24 @@ impl State {
             .find(|earlier| newest_same_spec_served(deployment, earlier))
     }
 
+    /// Returns the serving revision or, during a rollback, the one to which the alias has returned:
+    /// the restart, or the revision that is restarted if the rollout in progress fails.
+    pub(in crate::apply::release) fn serving_or_rollback_target<'a>(
+        &self,
+        deployment: &'a Deployment,
+    ) -> Option<&'a Revision> {
+        let Some(from) = deployment.rolling_back_from else {
+            return deployment.serving_or_stopped_for_capacity();
+        };
+
+        let rolling = deployment.rolling_revision().filter(|_| self.version_keeps_guarantees())?;
+        if deployment.is_restart(rolling) {
+            Some(rolling)
+        } else {
+            self.restartable_rollback_target(deployment, from)
+        }
+    }
+
     /// Returns the baseline for the next candidate after `ended` has failed to replace `serving`.
     ///
     /// Normally this is `serving`. If that is being rolled back, it is its replacement, if it has one.
