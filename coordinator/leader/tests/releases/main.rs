@@ -16,6 +16,7 @@ mod repository;
 mod reuse;
 mod rollbacks;
 mod skipped_releases;
+mod staging_after_rollback;
 mod table;
 mod team;
 mod upgrade;

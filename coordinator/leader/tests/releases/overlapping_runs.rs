@@ -73,28 +73,6 @@ fn failure_on_staging_returns_the_alias_to_what_production_serves() {
 }
 
 #[test]
-fn failure_on_staging_returns_the_alias_to_what_a_rollback_is_starting() {
-    let mut cluster = with_staging();
-    cluster.train("b").train("c").retire(1).retire(2).stall("m@4 start").roll_back();
-    cluster.serves(3).has_alias("champion", "2");
-
-    cluster.fail("staging@3").override_champion(1);
-
-    cluster.has_alias("champion", "2");
-}
-
-#[test]
-fn failure_on_staging_does_not_undo_an_alarm_that_waits_for_a_rollout() {
-    let mut cluster = with_staging();
-    cluster.train("b").train("c").retire(2).retire(1);
-    cluster.stall("m@4").stall("staging@3 start").override_champion(2).override_champion(3);
-
-    cluster.raise_alarm().fail("staging@3").settle();
-
-    cluster.has_alias("champion", "2");
-}
-
-#[test]
 fn stage_after_a_gate_reads_the_model_that_this_gate_passed() {
     let mut cluster = Cluster::live();
     let export = "  export: { run: x, needs: smoke, inputs: { model: 'model://m@champion' } }";

@@ -221,9 +221,9 @@ impl State {
         );
     }
 
-    /// Moves an alias that a stage of `run` moved back to what the deployment serves. A stage's MLflow
-    /// call comes before the release's sources are known, so only its deploy stage finds that they
-    /// were rolled back.
+    /// Moves an alias that a stage of `run` moved back to what is live, or on its way there. A stage's
+    /// MLflow call comes before the release's sources are known, so only its deploy stage finds that
+    /// they were rolled back.
     pub(in crate::apply::release) fn withdraw_stage_alias_move(
         &mut self,
         ctx: &mut ApplyContext,
@@ -243,7 +243,12 @@ impl State {
             return None;
         }
 
-        *settled = AliasTarget::of_revision(serving, self.clock.wall);
+        let is_on_its_way = (self.release_of(&run.project, serving))
+            .is_some_and(|it| it.outcome == ReleaseOutcome::Open && it.rollbacks.is_empty());
+        let live = (self.production_revision((&run.project, &deploy.name), serving, serving))
+            .filter(|_| self.version_keeps_guarantees() && !is_on_its_way)
+            .unwrap_or(serving);
+        *settled = AliasTarget::of_revision(live, self.clock.wall);
         let cause =
             if self.pins_on_move(run, &deploy.model).is_empty() { "rollback" } else { "pin" };
         let by = format!("{}, which a {cause} keeps out", run.name);

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use runyard_pipeline::{ModelAt, ModelRef};
-use runyard_types::{DeploymentName, Digest, ModelName, ProjectName};
+use runyard_types::{DeploymentName, Digest, ModelName, PipelineName, ProjectName};
 
 use super::hold::rollback_cause;
 use crate::apply::release::DeploymentKey;
@@ -151,10 +151,8 @@ impl State {
                 continue;
             }
 
-            let deployer = bad.release.as_ref().and_then(|it| it.origin.as_ref());
-            let is_own_move = deployer
-                .zip(target.origin.as_ref())
-                .is_some_and(|(deployer, mover)| deployer.run.pipeline == mover.run.pipeline);
+            let is_own_move = (bad.deploying_pipeline().zip(target.origin.as_ref()))
+                .is_some_and(|(deployer, mover)| *deployer == mover.run.pipeline);
             let is_released = restored.outcome == ReleaseOutcome::Released;
             let should_return = if is_undone {
                 !is_released
@@ -244,12 +242,26 @@ impl State {
         let is_in_production = bad.is_staging()
             && self.release_of(project, bad).is_some_and(|it| it.rollbacks.contains_key(name))
             && self.deployments_in(project).any(|it| {
+                let target = it.rolling_back_from.and(self.serving_or_rollback_target(it));
                 it.name != *name
-                    && it.serving_revision().is_some_and(|serving| serving.has_weights(root))
+                    && it
+                        .serving_revision()
+                        .into_iter()
+                        .chain(target)
+                        .any(|it| it.has_weights(root))
             });
         if !is_of_bad || target.by_hand || is_in_production {
             return None;
         }
+
+        // Staging keeps an input that was rolled back in production.
+        let is_rolled_back = |root| self.alias_rollback_objection(project, root).is_some();
+        let good = (self.production_revision((project, name), bad, good))
+            .filter(|_| self.version_keeps_guarantees())
+            .filter(|it| it.deploying_pipeline() == bad.deploying_pipeline())
+            .filter(|it| it.input_root(&alias.name).is_some())
+            .filter(|_| good.input_root(&alias.name).is_some_and(is_rolled_back))
+            .unwrap_or(good);
 
         // If `good` lacks the input, the alias returns to where the run of `bad` found it.
         let is_restored = |it: &&Release| match good.input_root(&alias.name) {
@@ -372,6 +384,10 @@ impl Release {
 }
 
 impl Revision {
+    fn deploying_pipeline(&self) -> Option<&PipelineName> {
+        Some(&self.release.as_ref()?.origin.as_ref()?.run.pipeline)
+    }
+
     fn input_root(&self, model: &ModelName) -> Option<Digest> {
         self.spec.input_models().find(|(it, _)| it.name == *model).map(|(_, root)| root)
     }

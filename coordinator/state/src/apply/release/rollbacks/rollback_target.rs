@@ -71,15 +71,17 @@ impl State {
         &self,
         deployment: &'a Deployment,
     ) -> Option<&'a Revision> {
-        let Some(from) = deployment.rolling_back_from else {
-            return deployment.serving_or_stopped_for_capacity();
-        };
+        let serving = deployment.serving_or_stopped_for_capacity();
+        let Some(from) = deployment.rolling_back_from else { return serving };
+        if !self.version_keeps_guarantees() {
+            return None;
+        }
 
-        let rolling = deployment.rolling_revision().filter(|_| self.version_keeps_guarantees())?;
-        if deployment.is_restart(rolling) {
-            Some(rolling)
-        } else {
-            self.restartable_rollback_target(deployment, from)
+        match deployment.rolling_revision() {
+            Some(rolling) if deployment.is_restart(rolling) => Some(rolling),
+            Some(_) => self.restartable_rollback_target(deployment, from).or(serving),
+            // The rollback has failed, or has no target.
+            None => serving,
         }
     }
 
