@@ -26,6 +26,8 @@ struct Hold {
     bad: ReleaseContent,
     /// Empty if there was nothing to return to.
     good: ReleaseContent,
+    /// The revision of `good`.
+    restored: Option<RevisionKey>,
     /// Whether both come from gated runs after the upgrade, whose sources the cluster must know.
     has_known_sources: bool,
     /// Whether either was deployed before the upgrade. The cluster then knows only their weights.
@@ -202,12 +204,14 @@ impl HoldCheck {
             old.revisions.iter().any(|it| between.contains(&it.number) && it.state.has_served())
         });
         let content = |revision| ReleaseContent::of_revision(seen, ledger, revision);
+        let restored = good.map(|good| (deployment.name.clone(), good.number));
         let (key, good) = ((deployment.name.clone(), bad.number), good.map(content));
         // After an alarm during a rollout, the same rollback is seen again when the revision leaves.
         let approved_runs = self.holds.remove(&key).map(|it| it.approved_runs).unwrap_or_default();
         let hold = Hold {
             bad: content(bad),
             good: good.unwrap_or_default(),
+            restored,
             has_known_sources,
             predates_rules,
             skips_revision,
@@ -224,7 +228,11 @@ impl HoldCheck {
     fn lift(&mut self, seen: &Observation<'_>, ledger: &Ledger, counts: &mut ReleaseCounts) {
         if let Some((run, _)) = approval(seen.command) {
             for (key, hold) in &mut self.holds {
-                if names_rollback(&ledger.runs[run].request, key) {
+                // If a later rollback skips the restored revision, that one's hold replaces a hold
+                // without suspects.
+                let successor =
+                    hold.restored.iter().filter(|_| hold.bad.has_sources_of(&hold.good));
+                if successor.chain([key]).any(|it| names_rollback(&ledger.runs[run].request, it)) {
                     hold.approved_runs.insert(run.clone());
                     counts.count("approved despite a rollback");
                 }

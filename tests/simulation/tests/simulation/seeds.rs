@@ -281,6 +281,8 @@ fn oracle_accepts_rare_outcomes() {
         (1_799_045_152_964, None),
         // The release that was rolling out at an alarm goes live before the upgrade.
         (1_799_053_350_320, None),
+        // A rollback skips the revision that an earlier one had restored.
+        (1_799_063_605_866, None),
     ];
     for (seed, without) in histories {
         let without = without.map(|kinds| kinds.parse().expect("known faults")).unwrap_or_default();
