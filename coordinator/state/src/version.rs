@@ -200,6 +200,7 @@ pub(crate) const V6: u32 = 6;
 /// * Parameters can choose an input's files. A run can have a date, which orders releases: one with an
 ///   earlier date than the champion's waits for an operator. One without a date keeps the champion's.
 /// * A revision records that it follows an alias, and so never counts as a restart.
+/// * When staging returns an alias, it takes rollbacks in production into account.
 pub(crate) const V7: u32 = 7;
 
 pub(crate) const NEWEST: u32 = V7;

@@ -58,7 +58,8 @@ pub(super) struct RevisionRecord {
     pub(super) predates_rules: bool,
     /// Whether it has had all traffic.
     pub(super) has_served: bool,
-    /// Whether the cluster knows of no deploy stage or followed alias that asked for it.
+    /// Whether the revision restarts an earlier one. Before state version 7, a revision that follows
+    /// an alias counts too if it has an earlier revision's spec.
     pub(super) is_restart: bool,
 }
 

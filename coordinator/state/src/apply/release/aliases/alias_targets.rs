@@ -221,9 +221,11 @@ impl State {
         );
     }
 
-    /// Moves an alias that a stage of `run` moved back to what is live, or on its way there. A stage's
-    /// MLflow call comes before the release's sources are known, so only its deploy stage finds that
-    /// they were rolled back.
+    /// Undoes an alias move by a stage of `run`. The stage's MLflow call comes before the release's
+    /// sources are known, so only the deploy stage finds that they were rolled back.
+    ///
+    /// The alias returns to the deployment's serving model. For staging it returns to production's
+    /// model instead, unless staging's release may still reach production.
     pub(in crate::apply::release) fn withdraw_stage_alias_move(
         &mut self,
         ctx: &mut ApplyContext,

@@ -254,7 +254,8 @@ impl State {
             return None;
         }
 
-        // Staging keeps an input that was rolled back in production.
+        // The revision that staging restores may have an input that production has rolled back.
+        // The alias then takes the input of the same pipeline's production revision.
         let is_rolled_back = |root| self.alias_rollback_objection(project, root).is_some();
         let good = (self.production_revision((project, name), bad, good))
             .filter(|_| self.version_keeps_guarantees())
