@@ -4,7 +4,7 @@
 use runyard_state::{Command, Rollback};
 
 use crate::cluster::Cluster;
-use crate::team::{name, rollback};
+use crate::team::{name, project, rollback};
 
 /// Returns a cluster in which both deployments serve version 3, and a rollback of `m` needs a restart.
 fn with_staging() -> Cluster {
@@ -99,6 +99,19 @@ fn rollback_leaves_an_input_alias_with_what_production_is_starting() {
     cluster.stall("m@5 start").roll_back().has_alias("champion", "3");
 
     roll_back_staging(roll_back_staging(&mut cluster)).has_alias("champion", "3");
+}
+
+#[test]
+fn rollback_keeps_the_block_on_an_input_that_production_could_not_leave() {
+    let mut cluster = with_adapter_on_staging();
+    let root = cluster.model().versions[3].root;
+    cluster.fail("m@5").roll_back().has_alias("champion", "4").set_pin("m", false);
+    cluster.stall("m-5/smoke").train("e").has_alias("champion", "5");
+    assert!(cluster.env.state.are_weights_kept_out(&project(), root));
+
+    roll_back_staging(&mut cluster).has_alias("champion", "4");
+
+    assert!(cluster.env.state.are_weights_kept_out(&project(), root));
 }
 
 #[test]

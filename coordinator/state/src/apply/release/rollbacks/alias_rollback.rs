@@ -165,12 +165,22 @@ impl State {
                 }
                 if !self.version_keeps_guarantees()
                     || deployment.rolling_back_from != Some(good.number)
+                        && !(bad.is_staging() && self.is_production_leaving(&restored))
                 {
                     self.reinstate_release(&restored);
                 }
                 self.return_alias(ctx, &restored, by.to_owned());
             }
         }
+    }
+
+    /// Returns whether a production deployment is rolling back from a revision with the input `release`.
+    fn is_production_leaving(&self, release: &Release) -> bool {
+        self.deployments_in(&release.project)
+            .filter_map(|deployment| deployment.revision(deployment.rolling_back_from?))
+            .any(|left| {
+                !left.is_staging() && left.has_input_release(&release.model.name, release.number)
+            })
     }
 
     /// Returns whether giving `restored` its alias back would take that from another deployment's model.
