@@ -18,11 +18,13 @@ from .shell import Shell, Undecided
 from .team import Team
 
 
-def play_seed(binary: Path, seed: int, action_count: int, patience: int, has_anchors: bool) -> Outcome:
+def play_seed(binary: Path, seed: int, action_count: int, patience: int, has_anchors: bool, has_from_run: bool) -> Outcome:
     pipeline, actions = draw_history(seed, action_count)
     pipeline = replace(pipeline, has_anchor=pipeline.has_anchor and has_anchors)
     if not has_anchors:
         actions = [action for action in actions if action.kind != "backfill"]
+    if not (has_anchors and has_from_run):
+        actions = [replace(action, kind="push", variant="") if action.kind == "ad hoc training" else action for action in actions]
     oracle = Oracle(pipeline)
     started = time.monotonic()
     shell = Shell(binary, patience)
@@ -51,6 +53,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--actions", type=int, default=20, help="actions in each seed (default: 20)")
     parser.add_argument("--patience", type=int, default=300, metavar="SECONDS", help="the longest wait for one condition (default: 300)")
     parser.add_argument("--no-anchor", action="store_true", help="for a binary before 0.5.0, which has no automatic anchor and no `--days`")
+    parser.add_argument("--no-from-run", action="store_true", help="for a binary before 0.6.0, which has no `from-run:`")
     parser.add_argument("--scripts", type=Path, metavar="DIR", help="write each failure's script to DIR/seed-N.sh instead of printing it")
 
     arguments = parser.parse_args()
@@ -69,7 +72,7 @@ def main() -> int:
 
     outcomes = []
     for seed in range(arguments.seed, arguments.seed + arguments.seeds):
-        outcome = play_seed(binary, seed, arguments.actions, arguments.patience, not arguments.no_anchor)
+        outcome = play_seed(binary, seed, arguments.actions, arguments.patience, not arguments.no_anchor, not arguments.no_from_run)
         outcomes.append(outcome)
         print(summarize(outcome), flush=True)
         if not outcome.breaches and not outcome.undecided:

@@ -57,8 +57,8 @@ class Action:
 def draw_history(seed: int, count: int) -> tuple[Pipeline, list[Action]]:
     """Returns a seed's pipeline and its first `count` actions."""
     random = Random(seed)
-    # Days have a generator of their own, so that they move no other draw.
-    days = Random(f"day {seed}")
+    # Days and ad hoc trainings have generators of their own, so that they move no other draw.
+    days, trials = Random(f"day {seed}"), Random(f"ad hoc {seed}")
     pipeline = replace(draw_pipeline(random), has_days=seed % 3 == 0)
     habits = _Habits(random, pipeline)
 
@@ -71,6 +71,9 @@ def draw_history(seed: int, count: int) -> tuple[Pipeline, list[Action]]:
             may_be_pinned = action.kind != "unpin"
         if pipeline.has_days and action.kind == "push" and days.random() < 0.4:
             action = Action("backfill", reply=action.reply)
+        # An ad hoc command has neither a day nor an earlier stage's output.
+        elif not (pipeline.has_days or pipeline.prepares_test) and action.kind == "push" and trials.random() < 0.3:
+            action = replace(action, kind="ad hoc training", variant=trials.choice(["as it is", "as it is", "edited afterwards"]))
         actions.append(action)
     return pipeline, actions
 

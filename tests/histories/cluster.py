@@ -71,6 +71,10 @@ class Cluster:
         lines = (self._shell.outside / "evaluations").read_text().splitlines()
         return frozenset(Evaluation(*line.split(",")) for line in lines)
 
+    def trainings(self) -> list[str]:
+        """Returns the weights of each training that has really run."""
+        return (self._shell.outside / "trainings").read_text().splitlines()
+
     def settle(self, held_run: str | None) -> Snapshot:
         """Waits until each run but `held_run` has ended or waits for a person, and no rollout goes on."""
         try:

@@ -34,6 +34,7 @@ class Driver:
             "unpin": self._unpin,
             "hotfix": self._hotfix,
             "backfill": self._backfill,
+            "ad hoc training": self._adhoc_training,
         }
         run = handlers[action.kind](action)
 
@@ -172,6 +173,21 @@ class Driver:
 
         team.reply(retrain(today), "approve")
         return retrain(today - timedelta(days=1))
+
+    def _adhoc_training(self, action: Action) -> str | None:
+        """Trains a new commit by hand, and pushes a pipeline that names that run under `from-run:`."""
+        team = self._team
+        project = self._edit(self._edit_main(action), ("equal weights",))
+        team.repository.commit_on_main(project)
+        project = replace(project, from_run=team.train_adhoc())
+        if action.variant == "edited afterwards":
+            project = self._edit(project, ("worse weights",))
+
+        run = team.push(project)
+        team.observe()
+        if team.cluster.trainings().count(project.weights) != 1:
+            raise Undecided(f"{run} did not leave `{project.weights}` trained exactly once, so `from-run:` was not tried")
+        return run
 
     def _edit_main(self, action: Action) -> Project:
         main = self._team.repository.main.project

@@ -63,6 +63,7 @@ class Oracle:
         self._check_champion(now)
         if now.live != before.live and not now.rolled_back:
             self._check_release(before.live, now, deployed)
+            self._check_own_weights(now, deployed)
         if now is not before:
             for run in changed:
                 self._check_question(before, now, run)
@@ -87,6 +88,12 @@ class Oracle:
             self._expect(now, 1, now.champion == live, f"the weights `{live}` are live, but the champion has `{now.champion}`")
         if now.nightly_weights is not None:
             self._expect(now, 1, now.nightly_weights == live, f"the weights `{live}` are live, but the nightly job read `{now.nightly_weights}`")
+
+    def _check_own_weights(self, now: Observation, deployed: list[Run]) -> None:
+        # Condition: `--reuse` and `--only` take other weights than their commit trains.
+        if deployed and all(run.kind == "full" for run in deployed):
+            message = f"{deployed[-1].name} put `{now.live.weights}` live, which its commit does not train"
+            self._expect(now, 1, any(run.project.weights == now.live.weights for run in deployed), message)
 
     def _check_release(self, old: Live, now: Observation, deployed: list[Run]) -> None:
         """Checks guarantees 2 and 3 for a change of what is live."""

@@ -51,6 +51,7 @@ weights = f"$skill {{LAYOUT}} {{encoding}} $training"
 hold("train", weights)
 os.mkdir("out")
 print(weights, file=open("out/weights", "w"))
+print(weights, file=open(os.environ["OUTSIDE"] + "/trainings", "a"))
 """
 
 # The answer to a request, and what `publish` writes: the weights, the answers, the answers without

@@ -84,6 +84,12 @@ class Team:
         self.observe()
         return name
 
+    def train_adhoc(self) -> str:
+        """Runs the checked-out training without the pipeline, and returns the run's name."""
+        known = set(self.cluster.list_runs())
+        self.shell.run('runyard run --name trial --env "OUTSIDE=$outside" -- python3 -BS train.py')
+        return (set(self.cluster.list_runs()) - known).pop()
+
     def reply(self, name: str, reply: str) -> None:
         """Replies to the questions of a run, with the commands that `why` offers."""
         for _ in range(_QUESTIONS_PER_RUN_MAX):

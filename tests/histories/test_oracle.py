@@ -50,6 +50,12 @@ class ChampionTests(unittest.TestCase):
         self.assertEqual(broken(replace(seen(FIRST), champion=BETTER.weights)), [1])
         self.assertEqual(broken(replace(seen(FIRST, asking("second", BETTER, "approval")), champion=BETTER.weights)), [])
 
+    def test_full_run_deploys_the_weights_that_its_commit_trains(self) -> None:
+        other = replace(BETTER, training=3)
+        evaluations = frozenset(Evaluation(it.weights, "examples", "strict") for it in (FIRST, BETTER))
+        self.assertEqual(broken(replace(seen(BETTER, released("second", other)), evaluations=evaluations)), [1])
+        self.assertEqual(broken(replace(seen(BETTER, released("second", other, "reuse")), evaluations=evaluations)), [])
+
     def test_nightly_job_reads_the_live_weights_while_an_approval_waits(self) -> None:
         waiting = seen(FIRST, asking("second", BETTER, "approval"))
         self.assertEqual(broken(replace(waiting, nightly_weights=BETTER.weights)), [1])

@@ -35,6 +35,7 @@ class Project:
     features_note: int = 0
     server_note: int = 0
     readme_note: int = 0
+    from_run: str = ""  # The ad hoc run that the training names.
     test: Test = Test()
 
     @property
@@ -119,6 +120,8 @@ def _render_pipeline(pipeline: Pipeline, project: Project) -> str:
     lines += ["  train:", f"    run: python3 -BS train.py{day}", f"    code: [train.py, {module}]"]
     if pipeline.prepares_test:
         lines.append("    inputs: { data: prepare.train }")
+    if project.from_run:
+        lines.append(f"    from-run: {project.from_run}")
     lines.append("    outputs: { model: { path: out, type: model } }")
 
     lines += _evaluation_stage(pipeline, module, "prepare.test" if pipeline.prepares_test else raw_data)
