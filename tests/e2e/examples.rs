@@ -37,7 +37,7 @@ fn champion_is_judged_on_todays_images_even_if_git_ignores_them() {
     export_images(1);
     write_files(
         &code,
-        &[("train.sh", TRAIN), ("recipe", "40"), (".gitignore", "*.jpg\nout/"), (".git/HEAD", "")],
+        &[("train.sh", TRAIN), ("recipe", "40"), (".gitignore", "*.jpg"), (".git/HEAD", "")],
     );
 
     cli("run --name toy -- sh train.sh").exits(0);
@@ -104,7 +104,7 @@ fn worse_model_does_not_win_through_a_renamed_class_and_a_shell_opens_broken_dat
     cluster.cli(&desk, &["run", "--detach"]).exits(0);
     wait_for("the gate's question", Duration::from_secs(60), || {
         let why = cluster.cli(&desk, &["why", "toy-2"]).stdout;
-        if why.contains("A class seems to be renamed") { Ok(()) } else { Err(why) }
+        if why.contains("50 of 100 examples have another label") { Ok(()) } else { Err(why) }
     });
 
     write_files(&desk, &[("val/stray.jpg", "1")]);

@@ -99,6 +99,20 @@ impl Job {
         Ok(job)
     }
 
+    /// Returns only the resources and gaps that follow from the launchers in `command`, for a stage
+    /// that keeps the command as it is.
+    pub(crate) fn of_launchers(root: &Path, repository: &Repository, command: &str) -> Self {
+        let mut job = Self::default();
+        let finder = repository.script_finder(root);
+        // A command that cannot be parsed names no launcher.
+        for words in &parse(command).unwrap_or_default() {
+            if let Some(program) = Program::find(words, &finder) {
+                program.read_launcher(&mut job);
+            }
+        }
+        job
+    }
+
     /// Finds the command of `source` that trains, and makes parameters of its options.
     fn read_training_command(
         &mut self,

@@ -33,6 +33,7 @@ mod live;
 mod markdown;
 mod named_method;
 mod narrow;
+mod new_labels;
 mod notes;
 mod questions;
 mod recompute;

@@ -78,15 +78,17 @@ def ask_all(examples: list[Example], ask: Callable[[Example], None], in_flight: 
     """Calls `ask` for each example. One that fails twice gets the column `error`."""
     progress = Progress("asked about", "examples", len(examples))
     pending = deque(examples)
-    failure_count = retry_count = 0
+    failure_count = retry_count = burst = 0
     while pending:
+        # A request that fails while it is the only one in flight says nothing about load.
+        burst = burst + 1 if in_flight > 1 else 1
         for example, first_error in ask_until_failure(pending, ask, in_flight, progress):
             if not isinstance(first_error, Exception):
                 raise first_error
             try:
                 ask(example)
                 if not isinstance(first_error, ScoringError):
-                    example.columns["retried"] = 1
+                    example.columns["retried"] = burst
                     retry_count += 1
                     if retry_count == 1:
                         print(f"predict() failed on the example at {example.source}, and succeeded alone: {describe(first_error)}", flush=True)

@@ -224,7 +224,12 @@ fn training_keys(
 
     let mut text = format!("    run: {}\n", yaml::script(&command, 6));
     text.extend(stage.iter().map(|(key, value)| format!("    {key}: {}\n", flow(value))));
-    text += &release::code_exclude_line(run, other_files);
+    if other_files.iter().any(|path| path != "runyard.yaml") {
+        text += "    # A change to these files does not train again, so remove any that the training reads.\n";
+    }
+    // The stage starts without the files at its outputs, such as a model that was fetched to try it.
+    let model = declared.model.as_ref().and_then(|it| outputs.get(&it.output)?["path"].as_str());
+    text += &release::code_exclude_line(run, other_files, model);
     for guess in guesses {
         text += &format!(
             "    # Unconfirmed, inferred from file names: {}\n",

@@ -40,6 +40,21 @@ fn sweep_gets_the_environment_and_data_of_its_program() {
 }
 
 #[test]
+fn trial_gets_the_gpus_of_its_launcher() {
+    let launched = |launcher: &str| {
+        let sweep = format!("command: [{launcher}, '${{program}}', '${{args}}']\n{SWEEP}");
+        let (stage, gaps) = generated(&sweep, &[("src/fit.py", "import torch\n")]);
+        (stage.resources.gpu.count, gaps.contains("how many GPUs"))
+    };
+    assert_eq!(launched("torchrun, --nproc_per_node=4"), (4, false));
+    assert_eq!(
+        launched("'${env}', '${interpreter}', -m, torch.distributed.run, --nproc-per-node, 2"),
+        (2, false)
+    );
+    assert_eq!(launched("accelerate, launch"), (1, true));
+}
+
+#[test]
 fn missing_program_is_a_gap() {
     assert!(generated(SWEEP, &[]).1.contains("cannot read src/fit.py"));
     let (stage, gaps) = generated(&SWEEP.replace("program: src/fit.py\n", ""), &[]);

@@ -17,11 +17,12 @@ use super::sample::{ConditionSample, SampleError};
 use super::selection::{Scores, Selection};
 use super::siblings::{Recipe, Seeds};
 use super::spec::{CheckSpec, Goal, OnFail};
+use super::test_changes::moved_examples;
 use super::unchanged_examples::{
     describe_relabeled, recipe, reduce, reduce_seeds, unchanged_examples,
 };
 use super::verdict::Verdict;
-use crate::results::Results;
+use crate::results::{Results, Table};
 use crate::stats::PairedCounts;
 
 /// The probability that noise alone makes the champion worse in any metric.
@@ -42,7 +43,7 @@ pub(super) fn check_champion(
 
     let mut record = ChampionCheck::default();
     if has_release_2 && let (Ok(then), Ok(now)) = (table_of(&released.side), table_of(champion)) {
-        let shared = then.shared_examples(now).count();
+        let shared = then.shared_examples(now).count() + moved_examples(then, now);
         let [dropped, added] = [then, now].map(|table| (table.len() - shared) as u64);
         record.exchanged = (dropped > 0 && added > 0).then_some([dropped, added]);
     }
@@ -204,6 +205,14 @@ impl<'a> SharedResults<'a> {
             evaluate_per_slice(&condition, (table, &candidate), Some((released_table, &released)));
         Verdict::all(records.iter().map(|record| record.verdict)) == Verdict::Pass
     }
+}
+
+/// Returns the check's value on all answered examples, and whether it is a share.
+pub(super) fn whole_value(table: &Table, check: &CheckSpec) -> Option<(f64, bool)> {
+    let scores = Scores::of(table, &check.metric, "champion").ok()?;
+    let sample = paired_sample(&scores, &scores).ok()?;
+    let (value, _) = model_values(check.stat, &sample);
+    value.is_finite().then(|| (value, sample.is_share(check.stat)))
 }
 
 /// Pairs the examples that both sides answered, with the weights and clusters of the release.

@@ -1,25 +1,22 @@
 //! Asks a person if the scores may favour the candidate, as when the two models had different tests.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use super::comparability::table_of;
 use super::decide::results_of;
 use super::differences::name_list;
 use super::input::{GateInput, ReleasedResults, Side};
+use super::new_labels::new_labels_question;
 use super::remark::Remark;
 use super::spec::{GateSpec, OnFail};
 use super::test_changes::ExampleDifferences;
 use super::unchanged_examples::unchanged_examples;
 use super::unchanged_model::scores_alike;
 
-/// Fewer rows could be a rare class that has left a rolling test by chance.
-const RENAMED_ROWS_MIN: usize = 5;
-/// One hiccup of a server can fail all requests in flight.
-const RETRIED_ROWS_MIN: usize = 10;
+/// One pause of a server can fail all requests in flight, so the failures must keep coming back.
+const FAILURE_BURSTS_MIN: usize = 5;
 
 pub(super) fn test_questions(input: &GateInput<'_>, released: &ReleasedResults) -> Vec<Remark> {
     let mut questions = changed_code_questions(input, released);
-    questions.extend(renamed_class_question(input, released));
+    questions.extend(new_labels_question(input, released));
     questions
 }
 
@@ -81,43 +78,19 @@ fn hidden_harm(
         .then_some("so have the champion's scores and another part of the test")
 }
 
-/// Asks if the champion loses most of a new class by answering with one that the test no longer has.
-fn renamed_class_question(input: &GateInput<'_>, released: &ReleasedResults) -> Option<Remark> {
-    input.spec.checks.iter().find(|it| it.margin.is_some() && it.on_fail == OnFail::Reject)?;
-    let then = table_of(&released.side).ok()?.predictions().ok()?;
-    let now = table_of(results_of(input.champion)?).ok()?.predictions().ok()?;
-    let old_classes: BTreeSet<&str> = then.single_labels().map(|(truth, _)| truth).collect();
-    let classes: BTreeSet<&str> = now.single_labels().map(|(truth, _)| truth).collect();
-
-    // For each new class, the number of its rows and of those that got a class that is gone.
-    let mut counts = BTreeMap::<&str, (usize, usize)>::new();
-    for (truth, answer) in now.single_labels().filter(|(truth, _)| !old_classes.contains(truth)) {
-        let (rows, lost) = counts.entry(truth).or_default();
-        *rows += 1;
-        *lost += usize::from(old_classes.contains(answer) && !classes.contains(answer));
-    }
-    let is_renamed = |(rows, lost): &(usize, usize)| *lost >= RENAMED_ROWS_MIN && 2 * lost > *rows;
-    let lost: usize = counts.into_values().filter(is_renamed).map(|(_, lost)| lost).sum();
-
-    // Reports are posted to the forge, so they must not quote the classes.
-    let text = format!(
-        "A class seems to be renamed: on {lost} examples of a new class, the champion gives one that the test no longer \
-         has, and counts as wrong. Map its old name to the new one in the evaluation, so that both models are scored alike."
-    );
-    (lost > 0).then(|| Remark::warning("the champion loses a renamed class", text))
-}
-
 /// Asks if the candidate's server fails under a load that the champion's takes. The scores do not show it,
-/// because each failed request was repeated alone.
+/// because each failed request was repeated alone. Without a champion, only the note on retries says so.
 pub(super) fn load_question(input: &GateInput<'_>) -> Option<Remark> {
-    let candidate = table_of(input.candidate).ok()?.notes();
-    let champion = table_of(results_of(input.champion)?).ok()?.notes();
-    let (new, old) = (candidate.retried_rows, champion.retried_rows);
-    let text = format!(
-        "The candidate failed on {new} of {} requests until they were repeated, and the champion on {old}. Its \
-         server may fail like that in service; the evaluation's log has the first error.",
-        candidate.rows
-    );
-    (new > 2 * old + RETRIED_ROWS_MIN.max(candidate.rows / 20))
-        .then(|| Remark::warning("the candidate's server fails more often", text))
+    let new = table_of(input.candidate).ok()?.notes();
+    let old = table_of(results_of(input.champion)?).ok()?.notes();
+    // Other results have no count of repeated requests.
+    if !old.is_from_runner || new.failure_bursts < FAILURE_BURSTS_MIN {
+        return None;
+    }
+
+    let text = "The candidate failed on far more concurrent requests than the champion, and answered them when they were \
+        repeated alone. It may fail like that in service. The evaluation's log has the first error, and `in-flight` under \
+        `examples:` sets the load.";
+    (new.retried_rows > 2 * old.retried_rows + new.rows / 20)
+        .then(|| Remark::warning("the candidate fails under load", text))
 }

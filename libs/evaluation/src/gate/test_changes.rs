@@ -3,6 +3,8 @@
 //! A gate evaluates both of its models with today's test, so their examples always match. A test
 //! that has become easier shows only against earlier results.
 
+use std::collections::BTreeMap;
+
 use runyard_types::SetMetric;
 use serde::{Deserialize, Serialize};
 
@@ -76,7 +78,14 @@ impl ExampleDifferences {
             counts.rescored = shared;
         }
 
-        Ok(Self { dropped: counts.before - shared, added: now.len() as u64 - shared, ..counts })
+        let moved = moved_examples(before, now) as u64;
+        let (kept, relabeled) = (shared + moved, counts.relabeled + moved);
+        Ok(Self {
+            dropped: counts.before - kept,
+            added: now.len() as u64 - kept,
+            relabeled,
+            ..counts
+        })
     }
 
     /// Returns whether examples were dropped, relabeled or reweighted.
@@ -104,6 +113,40 @@ impl ExampleDifferences {
         parts.extend((self.added > 0).then(|| format!("{} added", self.added)));
         parts.join(", ")
     }
+}
+
+/// Counts the files that are now in another class's folder. Their IDs are `CLASS/NAME`, so they share none.
+pub(super) fn moved_examples(before: &Table, now: &Table) -> usize {
+    if !now.notes().is_from_runner || !has_class_folders(before) || !has_class_folders(now) {
+        return 0;
+    }
+    let (old, new) = (unshared_names(before, now), unshared_names(now, before));
+    old.iter().filter_map(|(name, count)| Some(*count.min(new.get(name)?))).sum()
+}
+
+/// Returns whether each ID starts with a folder, all of whose examples have one label.
+fn has_class_folders(table: &Table) -> bool {
+    let mut labels = BTreeMap::new();
+    (0..table.len()).all(|example| {
+        match (table.id(example).split_once('/'), table.target(example)) {
+            (Some((folder, _)), Some(label)) => *labels.entry(folder).or_insert(label) == label,
+            _ => false,
+        }
+    })
+}
+
+/// Counts the examples of `table` that `other` lacks, by their paths below the class's folder.
+fn unshared_names<'a>(table: &'a Table, other: &Table) -> BTreeMap<&'a str, usize> {
+    let mut shared = table.shared_examples(other).map(|(own, _)| own).peekable();
+    let mut counts = BTreeMap::new();
+    for example in 0..table.len() {
+        if shared.next_if_eq(&example).is_none()
+            && let Some((_, name)) = table.id(example).split_once('/')
+        {
+            *counts.entry(name).or_default() += 1;
+        }
+    }
+    counts
 }
 
 /// Returns both tables' columns for each deciding check that has a value per example.

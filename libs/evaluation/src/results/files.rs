@@ -198,7 +198,9 @@ impl<'a> ResultsReader<'a> {
             win_rate::add_columns(&mut tables);
         }
         add_row_numbers(&mut tables, self.options)?;
-        let retried_rows = if self.is_from_runner { mark_display_columns(&mut tables) } else { 0 };
+        let is_from_runner = self.is_from_runner;
+        let (retried_rows, failure_bursts) =
+            if is_from_runner { mark_display_columns(&mut tables) } else { (0, 0) };
 
         let (names, metrics): (Vec<String>, Vec<FlatMetrics>) = self.flat_files.into_iter().unzip();
         let flat_files: Vec<_> = names.iter().map(String::as_str).zip(metrics).collect();
@@ -210,6 +212,8 @@ impl<'a> ResultsReader<'a> {
             .extend(flat_files.iter().map(|(file, flat)| flat.left_out_warning(file)));
         let mut table = aggregate(tables, self.options, id_rules, self.lone_probability)?;
         table.notes.retried_rows = retried_rows;
+        table.notes.failure_bursts = failure_bursts;
+        table.notes.is_from_runner = is_from_runner;
         group_tables.add_to(&mut table);
         Ok(Results::Rows(table))
     }

@@ -16,7 +16,7 @@ pub(crate) struct TableUsage<'a> {
 }
 
 impl Table {
-    /// Frees all metrics, scores and cells outside `usage`. The digests stay those of the whole
+    /// Frees all metrics, predictions and cells outside `usage`. The digests stay those of the whole
     /// table.
     pub(crate) fn narrow_to(&mut self, usage: &TableUsage<'_>) {
         // The digests are stored when they are first computed.
@@ -38,8 +38,9 @@ impl Table {
             }
         }
 
-        // Every gate reads the labels, to notice a renamed class.
-        if usage.set_metrics.iter().all(reads_only_labels)
+        if usage.set_metrics.is_empty() {
+            self.derived.predictions = Err("the predictions were not kept".to_owned());
+        } else if usage.set_metrics.iter().all(reads_only_labels)
             && let Ok(predictions) = &mut self.derived.predictions
         {
             predictions.scores = Vec::new();

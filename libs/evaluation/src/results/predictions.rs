@@ -36,16 +36,6 @@ impl Predictions {
         self.example_starts[example] as usize..self.example_starts[example + 1] as usize
     }
 
-    /// Returns the true and the predicted class of each answered row that has one of each.
-    pub(crate) fn single_labels(&self) -> impl Iterator<Item = (&str, &str)> {
-        let class = |labels: &Option<Labels>, row: usize| match labels.as_ref()?.get(row)? {
-            [class] => self.classes.get(*class as usize).map(String::as_str),
-            _ => None,
-        };
-        let rows = (0..self.is_error_row.len()).filter(|row| !self.is_error_row[*row]);
-        rows.filter_map(move |row| class(&self.truth, row).zip(class(&self.predicted, row)))
-    }
-
     /// Copies `rows`, and divides them into examples at `example_starts`.
     pub(super) fn select(&self, example_starts: Vec<u32>, rows: &[u32]) -> Self {
         let rows = || rows.iter().map(|row| *row as usize);

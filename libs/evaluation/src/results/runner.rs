@@ -11,7 +11,7 @@ use super::raw::{ColumnHint, RawTable};
 pub const COLUMN_DIGESTS_FILE: &str = "columns.sha256";
 /// Starts the names of the columns that repeat an example's own data, for display.
 pub const EXAMPLE_COLUMN_PREFIX: &str = "example.";
-/// Is 1 where the first request failed, and was repeated alone.
+/// Where the first request failed and was repeated alone, the number of that burst of failures, from 1.
 const RETRIED_COLUMN: &str = "retried";
 /// Stands for the user's scoring function among the digests.
 const SCORER_NAME: &str = "score()";
@@ -22,17 +22,18 @@ pub(super) fn is_display_column(name: &str) -> bool {
         || name.starts_with(EXAMPLE_COLUMN_PREFIX)
 }
 
-/// Keeps the display columns from becoming metrics. Returns the number of retried rows.
-pub(super) fn mark_display_columns(tables: &mut [RawTable]) -> usize {
-    let mut retried_rows = 0;
+/// Keeps the display columns from becoming metrics. Returns the number of retried rows, and of their bursts.
+pub(super) fn mark_display_columns(tables: &mut [RawTable]) -> (usize, usize) {
+    let mut bursts = Vec::new();
     for raw in tables {
         let names = raw.columns.keys().filter(|name| is_display_column(name));
         raw.hints.extend(names.map(|name| (name.clone(), ColumnHint::Metadata)));
         if let Some(cells) = raw.columns.get(RETRIED_COLUMN) {
-            retried_rows += cells.iter().filter(|it| it.lenient_number() == Some(1.0)).count();
+            let numbers = cells.iter().filter_map(|it| it.lenient_number());
+            bursts.extend(numbers.filter(|number| *number >= 1.0).map(f64::to_bits));
         }
     }
-    retried_rows
+    (bursts.len(), bursts.iter().collect::<BTreeSet<_>>().len())
 }
 
 /// Compares two texts of [`COLUMN_DIGESTS_FILE`]. Returns the names of the columns that `today` adds,

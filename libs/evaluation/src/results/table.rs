@@ -132,6 +132,11 @@ pub struct TableNotes {
     pub error_rows: usize,
     /// The number of rows for which Runyard's runner repeated a failed request.
     pub retried_rows: usize,
+    /// How often concurrent requests of Runyard's runner failed, and succeeded when repeated alone. Those
+    /// that were in flight together count once.
+    pub failure_bursts: usize,
+    /// Whether Runyard's runner wrote the results.
+    pub is_from_runner: bool,
     /// The largest number of rows for one example (samples × seeds). An example's value is the mean
     /// of its rows.
     pub rows_per_example_max: usize,

@@ -8,15 +8,20 @@ use runyard_evaluation::results::{Results, ResultsOptions, parse};
 use crate::champion::{decide, margin, model, release};
 use crate::gate::{accuracy, gate, judge, reason, side};
 
-/// Returns a model that gets `percent` of 1,000 examples right, and retried the first `retried`.
+/// Returns a model that gets `percent` of 1,000 examples right, and retried the first `retried`, in
+/// bursts of 32.
 fn runner_side(label: &str, percent: usize, retried: usize) -> Side {
     let row = |i: usize| {
-        let (answer, retried) = (u8::from(i % 100 < percent), u8::from(i < retried));
+        let (answer, retried) =
+            (u8::from(i % 100 < percent), if i < retried { i / 32 + 1 } else { 0 });
         let age = if i == 0 { "unknown".to_owned() } else { (i % 7).to_string() };
         format!("e{i},1,{answer},{retried},{age},secret {i}\n")
     };
     let rows: String = (0..1000).map(row).collect();
-    let rows = format!("id,y_true,y_pred,retried,example.age,example.text\n{rows}");
+    with_rows(label, &format!("id,y_true,y_pred,retried,example.age,example.text\n{rows}"))
+}
+
+fn with_rows(label: &str, rows: &str) -> Side {
     let files = [("columns.sha256", b"ab  age\n".as_slice()), ("rows.csv", rows.as_bytes())];
     let results = Ok(parse(&files, &ResultsOptions::default()).expect("understood"));
     Side { results, ..model(label, 0) }
@@ -65,35 +70,71 @@ fn retried_requests_of_both_sides_are_counted_in_one_line() {
 
 #[test]
 fn server_that_fails_far_more_often_than_the_champions_waits() {
-    for (new, old, waits) in [(650, 0, true), (40, 0, false), (650, 600, false)] {
+    for (new, old, waits) in [(650, 0, true), (96, 0, false), (650, 600, false)] {
         let record = compare(&margin(0.02), runner_side("b", 90, new), runner_side("a", 80, old));
         assert_eq!((record.verdict, record.approval_reason().is_some()), (Verdict::Pass, waits));
     }
 }
 
+/// Returns the rows of 300 examples, for which `row` gives the ID, the label and the answer or score.
+fn rows_of(header: &str, row: impl Fn(usize) -> String) -> String {
+    (0..300).fold(format!("{header}\n"), |text, i| text + &row(i) + "\n")
+}
+
 #[test]
-fn champion_that_loses_a_renamed_class_makes_the_gate_wait() {
-    // A third of the examples have the class `folder`, and the model calls them `answer`.
-    let results = |label: &str, folder: &str, answer: &str| {
-        let row = |i: usize| match i % 3 {
-            0 => format!("{folder}/{i},{folder},{answer}\n"),
-            _ => format!("cat/{i},cat,cat\n"),
-        };
-        let rows: String = (0..300).map(row).collect();
-        Side {
-            results: side(label, &format!("id,y_true,y_pred\n{rows}")).results,
-            ..model(label, 0)
-        }
+fn champion_that_loses_on_new_labels_makes_the_gate_wait() {
+    // Example `i` has the class `labels[i % 3]`, and the model answers `answers[i % 3]`.
+    let folders = |labels: [&str; 3], answers: [&str; 3]| {
+        rows_of("id,y_true,y_pred", |i| {
+            format!("{0}/{i}.jpg,{0},{1}", labels[i % 3], answers[i % 3])
+        })
     };
-    let reason = |champions_answer| {
-        let released = release(results("a", "dog", "dog"));
-        let (today, candidate) =
-            (results("a", "hound", champions_answer), results("b", "hound", "hound"));
-        decide(&margin(0.02), released, today, candidate).approval_reason()
+    let old = ["cat", "dog", "puppy"];
+    let judge = |new: [&str; 3], side: fn(&str, &str) -> Side| {
+        let released = release(side("a", &folders(old, old)));
+        let (today, candidate) = (side("a", &folders(new, old)), side("b", &folders(new, new)));
+        decide(&margin(0.02), released, today, candidate)
     };
-    assert!(reason("dog").is_some_and(|it| it.contains("renamed: on 100 examples")));
-    // The champion does not know a class that is really new.
-    assert_eq!(reason("cat"), None);
+
+    let (renamed, merged, swapped) =
+        (["cat", "hound", "puppy"], ["cat", "dog", "dog"], ["dog", "cat", "puppy"]);
+    for (new, count) in [(renamed, 100), (merged, 100), (swapped, 200)] {
+        let record = judge(new, with_rows);
+        let reason = record.approval_reason().unwrap_or_default();
+        assert!(
+            reason.contains(&format!("{count} of 300 examples have another label")),
+            "{reason}"
+        );
+        assert!(!record.render_markdown().contains("random split"));
+    }
+    assert_eq!(judge(old, with_rows).approval_reason(), None);
+    let own_script =
+        |label: &str, rows: &str| Side { results: side(label, rows).results, ..model(label, 0) };
+    assert_eq!(judge(renamed, own_script).approval_reason(), None);
+}
+
+#[test]
+fn files_of_another_day_with_the_same_names_have_no_new_labels() {
+    let day = |label: &str, day: u8, wrong: usize| {
+        let row =
+            |i: usize| format!("day{day}/{i}.jpg,{},{}", i % 2, (i + usize::from(i < wrong)) % 2);
+        with_rows(label, &rows_of("id,y_true,y_pred", row))
+    };
+    let record = decide(&margin(0.02), release(day("a", 1, 0)), day("a", 2, 90), day("b", 2, 0));
+    assert_eq!((record.verdict, record.approval_reason()), (Verdict::Pass, None));
+}
+
+#[test]
+fn new_labels_ask_only_if_they_are_many_and_the_champions_own_score_falls() {
+    let scored = |label: &str, relabeled: usize, wrong: usize| {
+        let row = |i| format!("e{i},h{},{}", u8::from(i < relabeled), u8::from(i >= wrong));
+        with_rows(label, &rows_of("id,target_hash,correct", row))
+    };
+    for (relabeled, wrong, waits) in [(100, 100, true), (100, 3, false), (2, 2, false)] {
+        let (today, candidate) = (scored("a", relabeled, wrong), scored("b", relabeled, 0));
+        let record = decide(&margin(0.02), release(scored("a", 0, 0)), today, candidate);
+        assert_eq!(record.approval_reason().is_some(), waits, "{relabeled} {wrong}");
+    }
 }
 
 #[test]

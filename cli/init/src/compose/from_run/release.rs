@@ -54,9 +54,14 @@ fn readme_patterns(run: &ObservedRun) -> Vec<String> {
 }
 
 /// Returns the line that keeps READMEs, the evaluation and `other_files` out of a stage's code.
-pub(super) fn code_exclude_line(run: &ObservedRun, other_files: &[String]) -> String {
+pub(super) fn code_exclude_line(
+    run: &ObservedRun,
+    other_files: &[String],
+    model: Option<&str>,
+) -> String {
     let mut patterns = [readme_patterns(run), vec![SCRIPT.to_owned()]].concat();
     patterns.extend(other_files.iter().map(|path| literal(path)));
+    patterns.extend(model.map(str::to_owned));
     format!("    code-exclude: {}\n", yaml::list(&patterns))
 }
 
@@ -153,7 +158,7 @@ impl ReleaseStages<'_> {
         text += &format!(
             "    needs: gate\n{}{}",
             self.model_dir_line(),
-            code_exclude_line(self.run, &[])
+            code_exclude_line(self.run, &[], None)
         );
         if !self.server.secrets.is_empty() {
             text += &format!("    secrets: {}\n", yaml::list(&self.server.secrets));

@@ -4,6 +4,7 @@ use runyard_pipeline::{Args, WandbSweep};
 
 use super::super::yaml;
 use super::{KEY_INDENT, PipelineComposer};
+use crate::job::Job;
 use crate::repository::Script;
 
 /// A command longer than this many bytes gets one line for each argument.
@@ -26,15 +27,9 @@ impl PipelineComposer<'_> {
             self.write_inputs(script);
         }
 
-        let environment = &self.repository.environment;
-        let needs_gpu = environment.uses_gpu
-            || environment.dependency_file.is_none()
-                && script.is_some_and(|script| script.source_contains("cuda"));
-        if needs_gpu {
-            self.mark_unconfirmed("resources");
-        }
-        let gpu = if needs_gpu { "gpu: 1, " } else { "" };
-        self.write_line(&format!("    resources: {{ {gpu}cpu: 1 }}"));
+        let job = Job::of_launchers(self.root, self.repository, &sweep.run.join(" "));
+        job.todos.iter().for_each(|message| self.add_todo(KEY_INDENT, message));
+        self.write_resources(script.unwrap_or(&Script::default()), Some(&job));
 
         self.add_todo(KEY_INDENT, "a trial's files are discarded: declare its model under `outputs:` to use `search.best.model`");
         self.write_line("    # outputs: { model: { path: out, type: model } }");

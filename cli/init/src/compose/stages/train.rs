@@ -131,7 +131,7 @@ impl PipelineComposer<'_> {
         command
     }
 
-    fn write_resources(&mut self, script: &Script, job: Option<&Job>) {
+    pub(super) fn write_resources(&mut self, script: &Script, job: Option<&Job>) {
         let environment = &self.repository.environment;
         let needs_gpu = environment.uses_gpu
             || environment.dependency_file.is_none() && script.source_contains("cuda");

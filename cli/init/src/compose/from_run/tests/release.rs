@@ -196,7 +196,7 @@ fn test_data_that_the_run_lacked_does_not_make_it_train_again() {
         )
         .expect("fits");
         assert_eq!(
-            generated.text.contains("runyard_eval.py, test.csv]\n"),
+            generated.text.contains("runyard_eval.py, test.csv, m.pt"),
             is_excluded,
             "{}",
             generated.text
