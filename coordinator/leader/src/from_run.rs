@@ -26,6 +26,14 @@ const IGNORE_FILE: &str = ".runyardignore";
 /// `init` writes this file even for a stage that then keeps the run's `venv:`.
 const PACKAGES_FILE: &str = "runyard-requirements.txt";
 
+/// Returns whether `stage` has the form in which the CLI submits an ad hoc command.
+pub fn is_adhoc_stage(stage: &Stage) -> bool {
+    stage.name.as_str() == ADHOC_STAGE
+        && !stage.cache
+        && stage.matrix.is_none()
+        && stage.tune.is_none()
+}
+
 /// The successful task of an ad hoc run.
 #[derive(Debug)]
 pub struct AdhocTask<'a> {
@@ -61,8 +69,7 @@ impl<'a> AdhocTask<'a> {
             state.run(&reader.project, name).ok_or("it is archived, or of another cluster")?;
         let policy = &run.policy;
         let is_plain = policy.trigger.is_none() && policy.shell.is_none();
-        let stage = run.pipeline.stage(ADHOC_STAGE).filter(|stage| is_plain && !stage.cache);
-        let stage = stage.filter(|it| it.matrix.is_none() && it.tune.is_none());
+        let stage = run.pipeline.stage(ADHOC_STAGE).filter(|it| is_plain && is_adhoc_stage(it));
         let stage = stage.ok_or("it is no ad hoc run")?;
 
         let task = state.stage_tasks(&run.project, name, &stage.name).next();
@@ -96,7 +103,11 @@ impl<'a> AdhocTask<'a> {
         }
 
         let mut differences = Vec::new();
-        let mut generated_files = vec![IGNORE_FILE, PACKAGES_FILE];
+        let mut generated_files = vec![IGNORE_FILE];
+        // If the run's own environment was built from that file, a change to it counts.
+        if stage_packages_file(self.stage) != Some(PACKAGES_FILE) {
+            generated_files.push(PACKAGES_FILE);
+        }
         if let Some(PythonSource::Venv(prefix)) = self.stage.python.as_ref().map(|it| &it.source)
             && self.stage.python != wanted.stage.python
         {
@@ -107,7 +118,7 @@ impl<'a> AdhocTask<'a> {
             generated_files.extend(stage_packages_file(wanted.stage));
             let is_commit = |it: &&ResolvedInput| matches!(it.source, ResolvedSource::Git { .. });
             inputs.extend(wanted.inputs.iter().filter(is_commit).cloned());
-            // A conda environment's activation set these, and sets them again in one that is built.
+            // A conda environment's activation set these, and sets them again in a built environment.
             variables
                 .retain(|name, it| wanted.variables.contains_key(name) || !it.contains(prefix));
         }
@@ -156,7 +167,7 @@ fn stage_packages_file(stage: &Stage) -> Option<&str> {
     stage.python.as_ref()?.snapshot_file()
 }
 
-/// Returns whether the stage's environment is still the one that `init` listed for `from-run:`.
+/// Returns whether the stage's environment still has the packages that `init` listed for `from-run:`.
 fn has_listed_packages(adhoc: &Run, stage: &Stage, snapshot: &[CodeFile]) -> bool {
     let digest = || {
         let python = stage.python.as_ref()?;

@@ -113,6 +113,14 @@ class Script:
         self.scorer_source = "".join(map(ast.dump, others)) if self.score or self.score_all else ""
 
 
+def check_metric(columns: dict[str, Any], function: str, settings: Settings) -> None:
+    """Fails unless `columns` has the metric. Like the gate, it ignores case."""
+    metric = str(settings.metric)
+    # The gate can compute a name such as `sum(errors) / sum(words)` from other columns.
+    if settings.needs_score and metric.isidentifier() and metric.lower() not in map(str.lower, columns):
+        raise SystemExit(f"error: the metric is `{metric}`, but the dict of {function}() has no such key; it has {', '.join(columns)}")
+
+
 def ask(example: Example, script: Script, classes: set[str], settings: Settings) -> None:
     """Sets the example's answer and columns."""
     returned = runyard_examples._returned
@@ -129,9 +137,12 @@ def ask(example: Example, script: Script, classes: set[str], settings: Settings)
         columns["answer_file"] = str(returned.path)
     if script.score:
         try:
-            columns.update(runyard_rows.score_columns(script.score(dict(example.values), answer), "score", settings))
+            scores = runyard_rows.score_columns(script.score(dict(example.values), answer), "score", settings)
         except Exception as error:
             raise ScoringError from error
+        if not script.score_all:
+            check_metric(scores, "score", settings)
+        columns.update(scores)
     example.answer, example.columns = answer if script.score_all else None, columns
 
 
@@ -145,7 +156,9 @@ def group_table(examples: list[Example], rows: list[dict[str, Any]], score_all: 
         kept = [example for example, group in zip(examples, groups) if group != without]
         if kept:
             score = score_all([dict(example.values) for example in kept], [example.answer for example in kept])
-            table.append({"without_group": without, **runyard_rows.score_columns(score, "score_all", settings)})
+            columns = runyard_rows.score_columns(score, "score_all", settings)
+            check_metric({**examples[0].columns, **columns}, "score_all", settings)
+            table.append({"without_group": without, **columns})
         progress.advance()
     return table
 
@@ -199,9 +212,6 @@ def main() -> None:
         runyard_rows.write_table(results / "groups.csv", groups)
         answered.update(groups[0])
         print("score_all(): " + ", ".join(f"{name} {value:.4g}" for name, value in groups[0].items() if name != "without_group"))
-    # The gate can compute a name such as `sum(errors) / sum(words)` from other columns.
-    if settings.needs_score and str(settings.metric).isidentifier() and settings.metric not in answered:
-        raise SystemExit(f"error: the metric is `{settings.metric}`, but the dict of the script's scoring function has no such key")
     observer.check_files()
     runyard_rows.write_table(results / "rows.csv", rows)
     runyard_rows.write_column_digests(results / "columns.sha256", examples, script.scorer_source, observer.other_files(examples, script), settings)

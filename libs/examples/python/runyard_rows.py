@@ -186,6 +186,9 @@ def score_columns(score: Any, function: str, settings: Settings) -> dict[str, An
     if not isinstance(score, dict) and settings.metric is None:
         raise ValueError(f"{function}() returned no dict, so its number needs a name: set `metric` under `examples`")
     columns = {str(name): plain(value) for name, value in (score if isinstance(score, dict) else {settings.metric: score}).items()}
+    # A cluster may be any value, such as a date. None and NaN are refused below.
+    if function == "score" and not isinstance(columns.get("cluster_id"), (type(None), int, float)):
+        columns["cluster_id"] = str(columns["cluster_id"])
     for name, value in columns.items():
         is_text = isinstance(value, str) and function == "score" and name != settings.metric
         if name in RESERVED:

@@ -153,11 +153,13 @@ fn pair<'a>(
     notes: &mut Vec<String>,
 ) -> Result<Vec<&'a str>, ExamplesError> {
     let (mut wanted, mut offered) = (stems(names), stems(labels));
-    for shorten in [without_shared_ending, without_shared_start] {
-        let offered_set: BTreeSet<&str> = offered.iter().copied().collect();
-        if !wanted.iter().any(|stem| offered_set.contains(stem)) {
-            (wanted, offered) = (shorten(wanted), shorten(offered));
-        }
+    if !has_common_stem(&wanted, &offered) {
+        (wanted, offered) = (without_shared_ending(wanted), without_shared_ending(offered));
+    }
+    // A start may also name a split, as `val_` and `train_` do, so both folders must be equally large.
+    let ignores_starts = !has_common_stem(&wanted, &offered) && wanted.len() == offered.len();
+    if ignores_starts {
+        (wanted, offered) = (without_shared_start(wanted), without_shared_start(offered));
     }
 
     let mut by_stem = BTreeMap::<&str, Vec<&str>>::new();
@@ -177,10 +179,20 @@ fn pair<'a>(
     };
     let paired: Vec<&str> = wanted.iter().zip(names).map(label_of).collect::<Result<_, _>>()?;
 
+    if ignores_starts && let Some((name, label)) = names.first().zip(paired.first()) {
+        notes.push(format!(
+            "the names in `{from}` and `{folder}` start differently, so `{label}` is the label of `{name}`"
+        ));
+    }
     let used: BTreeSet<&str> = paired.iter().copied().collect();
     let unused: Vec<&String> = labels.iter().filter(|it| !used.contains(it.as_str())).collect();
     notes.extend(left_out_note(folder, &unused, "the label of no example"));
     Ok(paired)
+}
+
+fn has_common_stem(first: &[&str], second: &[&str]) -> bool {
+    let second: BTreeSet<&&str> = second.iter().collect();
+    first.iter().any(|stem| second.contains(stem))
 }
 
 fn stems(names: &[String]) -> Vec<&str> {

@@ -167,7 +167,7 @@ impl WaitReasonPoll {
     }
 }
 
-/// Returns whether a run has no active task, and one that is queued or whose inputs are being looked up.
+/// Returns whether a run has no active task, but a task in the queue or in the lookup of its inputs.
 pub fn is_run_waiting(run: &v1::Run) -> bool {
     let tasks = run.stages.iter().flat_map(|stage| &stage.tasks);
     let mut states = tasks.filter_map(|task| TaskStatus::parse(&task.state));

@@ -1,4 +1,4 @@
-//! Lets a baseline's released results stand in for its evaluation, if the test data has only gained
+//! Uses a baseline's released results instead of its evaluation, if the test data has only gained
 //! columns since. A server often refuses a feature that its model was not trained on.
 
 use runyard_blobs::BlobStore;

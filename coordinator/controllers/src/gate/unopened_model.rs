@@ -7,7 +7,7 @@ use runyard_state::State;
 use runyard_state::entity::Run;
 use runyard_types::TaskKey;
 
-/// The anchor does not count, because no change could mend its released server.
+/// The anchor does not count, because no change could fix its released server.
 pub(super) fn find(
     state: &State,
     (run, gate): (&Run, &Gate),

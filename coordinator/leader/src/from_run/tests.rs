@@ -99,6 +99,16 @@ fn only_what_init_adds_may_differ_from_the_adhoc_run() {
 }
 
 #[test]
+fn change_to_the_requirements_that_the_adhoc_run_installed_counts() {
+    let python = "python: { requirements: runyard-requirements.txt }";
+    let adhoc =
+        ADHOC.replace("python: { venv: /env }", python).replace(", CUDA_HOME: /env/cuda", "");
+    let pipeline = PIPELINE.replace("python: { requirements: list.txt, version: '3.12' }", python);
+    let found = differences(&adhoc, &pipeline, "train.py=1 runyard-requirements.txt=jax");
+    assert!(found.contains("file runyard-requirements.txt"), "{found}");
+}
+
+#[test]
 fn definition_of_source_is_no_part_of_the_command() {
     let command = "source env.sh\ntrain".to_owned();
     let adhoc = format!("command -v source || exec bash -c '{command}'\neval x\n{command}");

@@ -67,12 +67,17 @@ fn two_folders_pair_their_files_by_name() {
         );
     }
 
-    let refusal = |names| Project::new(&named(names), PAIRED).run(SHOW_LABEL);
+    let refusal = |names: &[&str]| Project::new(&named(names), PAIRED).run(SHOW_LABEL);
     assert_refused(
         refusal(&["in/1.jpg", "in/2.jpg", "out/1.png"]),
         "`in/2.jpg` has no file of the same name",
     );
     assert_refused(refusal(&["in/1.jpg", "out/1.png", "out/1.json"]), "could be the label");
+    let splits = ["in/val_1.jpg", "in/val_2.jpg", "out/train_1.png", "out/train_2.png"];
+    let notes = refusal(&splits).expect("succeeds").notes;
+    assert!(notes[0].ends_with("`train_1.png` is the label of `val_1.jpg`"), "{notes:?}");
+    let larger = [splits.as_slice(), &["out/train_3.png"]].concat();
+    assert_refused(refusal(&larger), "has no file of the same name");
     let unused = refusal(&["in/1.jpg", "out/1.png", "out/2.png"]).expect("succeeds");
     assert_eq!(unused.notes, ["left out `out/2.png`: the label of no example"]);
 }

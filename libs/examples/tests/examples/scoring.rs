@@ -57,8 +57,12 @@ fn score_gets_the_label_and_its_number_has_the_metrics_name() {
     );
     assert_refused(with_score("float('nan')"), "must return a finite number");
     assert_refused(with_score("{'id': 1}"), "a column of Runyard's");
-    let misnamed = "def predict(e): return 1\ndef score(e, a): return {'Dice': 1}";
-    assert_refused(labelled(&["2"], "metric: dice").run(misnamed), "has no such key");
+    for function in ["score", "score_all"] {
+        let script =
+            format!("def predict(e): return 1\ndef {function}(e, a): return {{'Dice': 1}}");
+        labelled(&["2"; 40], "metric: dice").run(&script).expect("case does not count");
+        assert_refused(labelled(&["2"], "metric: iou").run(&script), "no such key; it has");
+    }
     assert_refused(project.predict("1"), "needs score(example, answer) or score_all");
 }
 
@@ -86,6 +90,16 @@ fn whole_set_is_scored_again_without_each_group() {
         labelled(&["1"; 20], "metric: total").run(&failing),
         "score_all() needs every answer",
     );
+}
+
+#[test]
+fn dates_are_clusters() {
+    let script = "from datetime import date\ndef predict(example): return 1\n\
+                  def score(example, answer): return {'hit': 1, 'cluster_id': date(2026, 3, 1 + example['x'] % 12)}\n\
+                  def score_all(examples, answers): return len(answers)";
+    let outcome = labelled(&["1"; 24], "metric: total").run(script).expect("succeeds");
+    assert_eq!(outcome.column("cluster_id")[13], "2026-03-02");
+    assert_eq!(outcome.column_of("groups.csv", "without_group").len(), 1 + 12);
 }
 
 #[test]

@@ -301,7 +301,7 @@ fn limits(
 struct Dialogue<R, W> {
     keyboard: R,
     terminal: W,
-    /// Whether nobody can answer, so that an optional question is left out.
+    /// Whether there is no terminal to ask, so that an optional question is left out.
     is_silent: bool,
 }
 

@@ -45,7 +45,7 @@ pub(super) fn add(
         let is_link_to_result =
             || resolve_link(&root, &found.path, &[]).is_ok_and(|it| written.contains(it.as_str()));
         if let Ok(file) = found.entry.metadata()
-            // Any other file with content is one that `.runyardscratch` lists.
+            // `.runyardscratch` lists any other file with content.
             && (file.is_file() && (file.len() == 0 || path.contains("/.") || search.is_ignored(found))
                 || file.is_symlink() && is_link_to_result())
         {
