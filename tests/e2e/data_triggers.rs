@@ -99,6 +99,27 @@ fn new_version_repeats_the_latest_trusted_run_once_and_untrusted_results_are_nev
 }
 
 #[test]
+fn adhoc_command_of_the_same_name_leaves_the_trigger_and_the_last_result() {
+    let cluster = Cluster::builder(env!("CARGO_BIN_EXE_runyard")).agents(1).start();
+    let code = cluster.folder("clean");
+    write_files(&code, &[("runyard.yaml", CLEAN), ("main.sh", MAIN), ("extra.txt", "")]);
+    let listed_runs = || {
+        let runs = json(&cluster, &["pipelines"])["items"][0]["runs"].take();
+        runs.as_array().expect("runs").iter().map(|run| run["name"].clone()).collect::<Value>()
+    };
+    cluster.cli(&code, &["run", "--", "true"]).exits(0);
+    assert_eq!(listed_runs(), json!(["clean-1"]));
+    add_rows(&cluster, "a\n");
+    cluster.cli(&code, &["run", "--wait"]).exits(0);
+
+    let adhoc = cluster.cli(&code, &["run", "--", "true"]).exits(0);
+    assert!(!adhoc.stderr.contains("trigger"), "{adhoc}");
+    assert_eq!(listed_runs(), json!(["clean-2"]));
+    add_rows(&cluster, "b\n");
+    assert_eq!(succeeded(&cluster, "clean-4")["trigger"]["data"], "dataset://raw");
+}
+
+#[test]
 fn version_starts_a_run_only_with_enough_new_rows_in_its_tables() {
     let mut cluster = Cluster::builder(env!("CARGO_BIN_EXE_runyard")).agents(1).start();
     let code = cluster.folder("code");

@@ -209,8 +209,9 @@ pub fn run_base(state: &State, run: &Run) -> v1::Run {
 
 /// Returns the shortened command of a run whose only stage is `main`, as `run -- COMMAND` submits it.
 fn adhoc_command(run: &Run) -> Option<String> {
-    let [stage] = &run.pipeline.stages[..] else { return None };
-    if stage.name.as_str() != "main" || run.policy.shell.is_some() {
+    let mut stages = run.pipeline.stages.iter().filter(|stage| stage.preparation.is_none());
+    let stage = stages.next().filter(|stage| stage.name.as_str() == "main")?;
+    if stages.next().is_some() || run.policy.shell.is_some() {
         return None;
     }
 

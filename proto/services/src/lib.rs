@@ -59,5 +59,7 @@ pub const ROAMING_SERVER_NAME: &str = "roaming.runyard";
 pub const SESSION_PROTOCOL: u32 = 1;
 /// The project whose blobs hold the binaries for agent upgrades.
 pub const PROGRAMS_PROJECT: &str = "runyard.programs";
+/// The `file_name` with which the CLI of every release submits an ad hoc command.
+pub const ADHOC_FILE_NAME: &str = "(command)";
 /// Maximum size of a message on any service, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;

@@ -231,8 +231,8 @@ impl RunSourceArgs {
         let python = host_python::select(env, self, &folder)?;
         let submission = AdhocSubmission { folder, stage, python };
         let text = adhoc::pipeline_text(self, &submission);
-        let mut file =
-            pipeline_file::parse(env, PathBuf::from("(command)"), text, DiagnosticFormat::Human)?;
+        let name = PathBuf::from(runyard_proto::ADHOC_FILE_NAME);
+        let mut file = pipeline_file::parse(env, name, text, DiagnosticFormat::Human)?;
         file.adhoc = Some(Box::new(submission));
         Ok(file)
     }

@@ -18,6 +18,8 @@ use crate::context::ServerContext;
 
 /// Number of runs that are listed for each pipeline.
 const RECENT_RUNS: usize = 5;
+/// Number of a pipeline's newest runs among which those are looked for. The others may be ad hoc commands.
+const SEARCHED_RUNS: usize = 200;
 /// Maximum number of listed pipelines.
 const PIPELINES_MAX: usize = 500;
 
@@ -125,14 +127,15 @@ fn run_numbers<'a>(state: &'a State, project: &ProjectName) -> RunNumbers<'a> {
 
     for (name, archived) in state.archives.get(project).into_iter().flat_map(|it| &it.pipelines) {
         let ranges = archived.runs.iter().rev();
-        for number in ranges.flat_map(|&(first, last)| (first..=last).rev()).take(RECENT_RUNS) {
+        for number in ranges.flat_map(|&(first, last)| (first..=last).rev()).take(SEARCHED_RUNS) {
             numbers.entry(name).or_default().insert(number);
         }
     }
     numbers
 }
 
-/// Adds each pipeline's newest runs. Returns a note if some are missing.
+/// Adds each pipeline's newest runs. Ad hoc commands of the same name would hide its last result, so they
+/// are listed only under a name that has nothing else. Returns a note if some runs are missing.
 fn add_recent_runs(
     ctx: &ServerContext,
     state: &State,
@@ -154,10 +157,19 @@ fn add_recent_runs(
     let mut is_complete = true;
     for (pipeline, numbers) in numbers {
         for item in items.iter_mut().filter(|item| item.name == pipeline.as_str()) {
-            for &number in numbers.iter().rev().take(RECENT_RUNS) {
-                let run = summary(RunName { pipeline: PipelineName::clone(pipeline), number });
-                is_complete &= run.is_some();
-                item.runs.extend(run);
+            let mut commands = Vec::new();
+            for &number in numbers.iter().rev().take(SEARCHED_RUNS) {
+                match summary(RunName { pipeline: PipelineName::clone(pipeline), number }) {
+                    Some(run) if run.command.is_empty() => item.runs.push(run),
+                    Some(run) => commands.push(run),
+                    None => is_complete = false,
+                }
+                if item.runs.len() == RECENT_RUNS {
+                    break;
+                }
+            }
+            if item.runs.is_empty() {
+                item.runs.extend(commands.into_iter().take(RECENT_RUNS));
             }
         }
     }

@@ -1,14 +1,15 @@
 //! Decides what a user's submission does to its pipeline's data trigger.
 
 use runyard_pipeline::Pipeline;
+use runyard_proto::ADHOC_FILE_NAME;
 use runyard_proto::v1::SubmitRequest;
 use runyard_requests::auth::authentication::Principal;
 use runyard_state::entity::{Role, SsoAccount, SubmittedFile, TriggerDeclaration, TriggerOwner};
 use runyard_state::{DataTriggerChange, State};
 use runyard_types::{PipelineName, ProjectName};
 
-/// Returns the change that the pipeline file asks for. A partial run or one with `--no-promote`
-/// changes nothing.
+/// Returns the change that the pipeline file asks for. A partial run, one with `--no-promote`, a shell
+/// and an ad hoc command change nothing.
 pub(super) fn requested_change(
     state: &State,
     project: &ProjectName,
@@ -16,6 +17,10 @@ pub(super) fn requested_change(
     request: &SubmitRequest,
     file_name: &str,
 ) -> Option<DataTriggerChange> {
+    // These only share the pipeline's name, and are no new version of its file.
+    if request.shell.is_some() || file_name == ADHOC_FILE_NAME {
+        return None;
+    }
     // A trigger repeats the parameters, so a run for one day would fix its date.
     let sets_date = !request.date_param.is_empty()
         || pipeline.date_param.iter().any(|name| request.params.contains_key(name.as_str()));

@@ -460,7 +460,7 @@ pub(crate) fn validate_except_secrets(
         policy,
         ancestry,
         pinned,
-        data_trigger: data_trigger.filter(|_| request.shell.is_none()),
+        data_trigger,
     })
 }
 
