@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import hashlib
+import json
 import os
+import ssl
 import time
 import urllib.request
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
 import telemetry
@@ -23,48 +26,144 @@ class Checks:
     cluster: Cluster
     image: str | None
     venv: str | None
+    is_workstation: bool
+    #: The lines above the report's table.
+    facts: dict[str, str]
 
     def gpus(self) -> list[Document]:
-        """Returns the GPUs that a stage can get."""
+        """Returns the GPUs that a stage can get now."""
         devices = self.cluster.node()["devices"]
         usable = [device for device in devices if not obstacle(device)]
         if not usable:
             raise NotChecked("; ".join(filter(None, map(obstacle, devices))) or "the agent found no GPU; `runyard doctor` may say why")
         return usable
 
+    @contextmanager
+    def first_gpu_taken(self) -> Iterator[None]:
+        """Keeps stages off the node's first GPU if another is free. On the first, number 0 is right even if hiding does not renumber."""
+        first = self.cluster.node()["devices"][0]["uuid"]
+        free = [gpu["uuid"] for gpu in self.gpus()]
+        if first not in free or len(free) == 1:
+            yield
+            return
+
+        with ExitStack() as kept:
+            # The scheduler may give out other GPUs before the first. Those are held only until it does.
+            with ExitStack() as others:
+                for _ in free:
+                    holder = others.enter_context(ExitStack())
+                    run = holder.enter_context(self.cluster.stage("hold", 1, run="python3 hold.py"))
+                    if self.cluster.first_report(run)["device"] == first:
+                        kept.push(holder.pop_all())
+                        break
+            yield
+
+    def require_second_gpu(self) -> None:
+        first = self.cluster.node()["devices"][0]["uuid"]
+        if all(gpu["uuid"] == first for gpu in self.gpus()):
+            raise NotChecked("it takes a free GPU other than the first")
+
+    def pytorch(self) -> Document | str:
+        """Returns the `python:` of a stage that needs PyTorch."""
+        if self.venv:
+            return {"venv": self.venv}
+        if self.cluster.is_simulated:
+            raise NotChecked("PyTorch is not downloaded for simulated GPUs; name an environment with --venv")
+        # PyPI's later releases of PyTorch need a driver for CUDA 13.
+        torch = "torch<2.11" if self.gpus()[0]["cuda"].startswith("12.") else "torch"
+        (self.cluster.work / "requirements.txt").write_text(f"{torch}\nnumpy\n")
+        return "requirements.txt"
+
+    def doctor(self) -> str:
+        # It exits with an error if a check fails.
+        done = self.cluster.call("--output=json", "doctor", f"--node={self.cluster.node_name}")
+        checks = json.loads(done.stdout or "{}").get("items")
+        if not checks:
+            raise NotChecked(done.stderr.strip())
+        findings = [f"{check['name']}: {check['found']}; {check['remedy']}" for check in checks if check["state"] != "ok"]
+        if done.returncode != 0:
+            raise Failed("\n".join(findings))
+        return "\n".join([f"{len(checks)} checks, of which {len(findings)} warn", *findings])
+
+    def stage_user(self) -> str:
+        with self.cluster.stage("host", 0, run="python3 host.py") as run:
+            try:
+                self.cluster.finish(run)
+            finally:
+                report = self.cluster.reports(run)
+                self.facts["system"] = report.get("system", "unknown")
+        user = report["user"] if report["user"] in ("root", "runyard-stage") else "an ordinary user"
+        return f"stages run as {user}, who can write to the home, temporary and cache directories"
+
     def devices(self) -> str:
         devices = self.cluster.node()["devices"]
-        unlisted = ""
-        if not self.cluster.is_simulated:
-            try:
-                listed, found = set(telemetry.query()), {device["slice_of"] or device["uuid"] for device in devices}
-                if listed != found:
-                    raise Failed(f"nvidia-smi lists {sorted(listed)}, but the agent found {sorted(found)}")
-            except NotChecked as error:
-                unlisted = str(error)
         if faults := [obstacle(device) for device in devices if device["health"] != "ok"]:
             raise Failed("\n".join(faults))
 
-        gpus = self.gpus()
-        counts = sorted({0, 1, len(gpus)})
+        counts = sorted({0, 1, len(self.gpus())})
         for count in counts:
             expect_own_gpus(self.cluster.run("devices", count, run="python3 devices.py"), count)
-
-        models = ", ".join(sorted({gpu["model"] for gpu in gpus}))
-        summary = f"stages with {', '.join(map(str, counts))} GPUs saw exactly their own ({models}, driver {gpus[0]['driver'] or 'none'})"
-        if gaps := list(filter(None, [unlisted, *map(obstacle, devices)])):
+        summary = f"stages with {', '.join(map(str, counts))} GPUs saw exactly their own"
+        if gaps := list(filter(None, map(obstacle, devices))):
             raise NotChecked("\n".join([*gaps, summary]))
         return summary
 
-    def telemetry(self) -> str:
+    def second_gpu(self) -> str:
+        self.require_second_gpu()
+        with self.first_gpu_taken():
+            report = self.cluster.run("second-gpu", 1, run="python3 devices.py")
+        expect_own_gpus(report, 1)
+        others = "the others are hidden" if report["reachable"] == report["assigned"] else "the others are not hidden, so do not overwrite that variable"
+        return f"while the first GPU was taken, a stage got {report['assigned'][0]} as CUDA_VISIBLE_DEVICES={report['variable']}; {others}"
+
+    def ad_hoc(self) -> str:
+        if self.cluster.node()["taints"]:
+            raise NotChecked("the node has a taint, which a command cannot tolerate")
+        # Only the workstation takes an environment by its path.
+        python = [f"--python={self.venv}"] if self.venv and self.is_workstation else []
+        flags = ["--gpus=1", "--cpus=0.25", f"--env=SIMULATED={str(self.cluster.is_simulated).lower()}", *python]
+        with self.first_gpu_taken():
+            # A command has normal priority, so it would preempt low work if nothing were free.
+            self.require_room()
+            with self.cluster.submit(*flags, "--", "python3", "devices.py") as run:
+                report = self.cluster.finish(run)
+        expect_own_gpus(report, 1)
+        if self.cluster.attempts(run)[-1]["workers"][0]["node"] != self.cluster.node_name:
+            raise NotChecked("a command cannot select a node, and this one succeeded on another")
+        advice = "" if report["variable"].isdigit() else "; it gets a UUID, so give vLLM and DeepSpeed `--pipeline-version 3`"
+        return f"`run --gpus 1 -- COMMAND` saw exactly its GPU{advice}"
+
+    def require_room(self) -> None:
         self.gpus()
+        node = self.cluster.node()
+        if node["cpu_milli"] - node["cpu_milli_used"] < 250:
+            raise NotChecked("other work holds all of the node's CPUs")
+
+    def data_loader(self) -> str:
+        self.gpus()
+        report = self.cluster.run("data-loader", 1, may_download=True, run="python loader.py", python=self.pytorch())
+        return f"two workers loaded {report['batches']} batches, and a model trained on them"
+
+    def vllm(self) -> str:
+        python: Document = {"python": {"venv": self.venv}} if self.venv else {}
+        with self.first_gpu_taken():
+            needs = self.cluster.run("vllm-needs", 1, run="python3 vllm_needs.py", **python)
+            if needs["is_installed"] and not self.cluster.is_simulated:
+                report = self.cluster.run("vllm", 1, may_download=True, run="python3 vllm_generate.py", **python)
+                return f"vLLM generated {report['tokens']} tokens"
+        compiler = "" if needs["has_compiler"] else "; its Triton kernels also need a C compiler, which the node lacks"
+        return f"vLLM itself did not run (name an environment that has it with --venv), but its socket, shared memory and GPU numbers work{compiler}"
+
+    def telemetry(self) -> str:
+        gpus = self.gpus()
         if self.cluster.is_simulated:
             raise NotChecked("nvidia-smi does not know simulated GPUs")
         fields = [quantity.smi_field for quantity in telemetry.QUANTITIES]
-        telemetry.query(fields)
+        if gpus[0]["uuid"] not in telemetry.query(fields):
+            raise NotChecked("this host's nvidia-smi does not list the node's GPUs; run the check on the node")
 
         with self.cluster.stage("load", 1, run="python3 load.py") as run:
-            self.cluster.wait_for("the load to start", lambda: self.cluster.has_ended(run) or self.cluster.reports(run))
+            self.cluster.first_report(run)
             samples: dict[int, Document] = {}
             smi_samples: list[dict[str, float]] = []
             settled_ms = 1000 * time.time() + SETTLE_MS
@@ -91,31 +190,33 @@ class Checks:
 
         image = self.image or DEFAULT_IMAGE
         script = "if command -v python3; then python3 devices.py; fi"
-        report = self.cluster.run("container", 1, image=image, run=script)
+        with self.first_gpu_taken():
+            report = self.cluster.run("container", 1, image=image, run=script)
         if not report:
             raise NotChecked(f"{image} has no python3; name another with --image")
         expect_own_gpus(report, 1)
         return f"a container saw exactly its GPU ({engine.partition(',')[0]})"
 
     def all_reduce(self) -> str:
-        gpus = self.gpus()
-        count = len(gpus)
-        if self.cluster.is_simulated and not self.venv:
-            raise NotChecked("PyTorch is not downloaded for simulated GPUs; name an environment with --venv")
+        count = len(self.gpus())
+        summary = self.sum_over(count)
+        if count == 1:
+            raise NotChecked(f"it takes two free GPUs; {summary}")
+        return summary
 
-        # PyPI's later releases of PyTorch need a driver for CUDA 13.
-        torch = "torch<2.11" if gpus[0]["cuda"].startswith("12.") else "torch"
-        (self.cluster.work / "requirements.txt").write_text(f"{torch}\nnumpy\n")
-        python = {"venv": self.venv} if self.venv else "requirements.txt"
-        with self.cluster.stage("all-reduce", count, run="python all_reduce.py", python=python, launch="torchrun") as run:
-            # PyTorch is a download of some gigabytes.
-            self.cluster.finish(run, 3 * self.cluster.timeout)
-            report = self.cluster.reports(run)
+    def nccl_hidden(self) -> str:
+        self.require_second_gpu()
+        with self.first_gpu_taken():
+            count = len(self.gpus())
+            # NCCL would report the same fault only as a system error.
+            self.cluster.run("nvml", count, run="python3 nvml.py")
+            return f"while the first GPU was taken, {self.sum_over(count)}"
+
+    def sum_over(self, count: int) -> str:
+        report = self.cluster.run("all-reduce", count, may_download=True, run="python all_reduce.py", python=self.pytorch(), launch="torchrun")
         if report["ranks"] != count:
             raise Failed(f"{count} GPUs had {report['ranks']} ranks")
-        if count == 1:
-            raise NotChecked(f"it takes two GPUs; PyTorch and {report['backend']} ran on the one")
-        return f"{report['backend']} summed {report['megabytes']:.1f} MB over {count} ranks in {1000 * report['seconds']:.0f} ms"
+        return f"{report['backend']} summed {report['megabytes']:.1f} MB over {count} rank(s) in {1000 * report['seconds']:.0f} ms"
 
     def resume(self) -> str:
         self.gpus()
@@ -128,31 +229,39 @@ class Checks:
         return "a killed stage got a GPU again, and its checkpoint"
 
     def serve(self) -> str:
-        self.gpus()
-        weights, model = os.urandom(1 << 20), self.cluster.directory / "model"
+        # A replica would preempt low work too.
+        self.require_room()
+        name, weights, model = self.cluster.unique_name, os.urandom(1 << 20), self.cluster.directory / "model"
         model.mkdir()
         (model / "weights.bin").write_bytes(weights)
-        self.cluster.json("models", "add", "check", str(model), "--alias=champion")
-
         ready = {"path": "/", "within": f"{self.cluster.timeout:.0f}s"}
-        deploy = {"name": "check", "model": "check@champion", "run": "python3 serve.py", "ready": ready, "drain": "1s"}
-        try:
+        deploy = {"name": name, "model": f"{name}@1", "run": "python3 serve.py", "ready": ready, "drain": "1s"}
+
+        with ExitStack() as stack:
+            self.cluster.json("models", "add", name, str(model))
+            stack.callback(self.cluster.clean_up, "models", "rm", f"{name}@1", "--yes")
+            stack.callback(self.remove_deployment, name)
             with self.cluster.stage("serve", 1, deploy=deploy) as run:
                 self.cluster.finish(run, 2 * self.cluster.timeout)
-            answer = self.cluster.wait_for("an answer through the gateway", self.request)
-        finally:
-            with suppress(Failed):
-                self.cluster.json("deploy", "rm", "check", "--yes")
+            urls = self.cluster.json("deploy", "get", name)["addresses"]
+            if not urls:
+                raise NotChecked("a server started on its GPU, but no node has a gateway")
+            answer = self.cluster.wait_for("an answer through a gateway", lambda: next(filter(None, map(self.request, urls)), None))
         if answer != hashlib.sha256(weights).hexdigest():
             raise Failed(f"the server's answer is not the digest of the model: {answer[:200]}")
-
-        self.cluster.wait_for("the server's GPU to be free", lambda: not any(gpu["held_by"] for gpu in self.cluster.node()["devices"]))
         return "a server answered from its GPU through the gateway, and freed the GPU"
 
-    def request(self) -> str | None:
-        without_proxy = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    def remove_deployment(self, name: str) -> None:
+        self.cluster.clean_up("deploy", "rm", name, "--yes")
+        self.cluster.wait_for("the server's GPU to be free", lambda: not any(name in gpu["held_by"] for gpu in self.cluster.node()["devices"]))
+
+    def request(self, url: str) -> str | None:
+        # The gateway may have a certificate from the cluster.
+        trust = ssl.create_default_context()
+        trust.load_verify_locations(cadata=self.cluster.text("cert", "ca"))
+        without_proxy = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=trust))
         try:
-            with without_proxy.open(f"http://{self.cluster.gateway}/check/", timeout=30) as response:
+            with without_proxy.open(url, timeout=30) as response:
                 return str(response.read().decode(errors="replace"))
         except OSError:
             return None
@@ -164,7 +273,8 @@ def obstacle(device: Document) -> str:
         return f"GPU {device['index']}: {device['health']}"
     if device["divided"] or device["slice_of"]:
         return f"GPU {device['index']} is in MIG mode, which these checks do not cover"
-    return f"GPU {device['index']} is in use ({device['busy']}); stop that program" if device["busy"] else ""
+    # The report does not name other people's work.
+    return f"GPU {device['index']} is in use" if device["busy"] or device["held_by"] else ""
 
 
 def expect_own_gpus(report: Document, count: int) -> None:

@@ -33,7 +33,7 @@ QUANTITIES = [
 ]
 
 
-def query(fields: Sequence[str] = ()) -> dict[str, dict[str, float]]:
+def query(fields: Sequence[str]) -> dict[str, dict[str, float]]:
     """Returns the fields of each GPU by its UUID, without those that it does not support."""
     command = ["nvidia-smi", f"--query-gpu={','.join(['uuid', *fields])}", "--format=csv,noheader,nounits"]
     try:

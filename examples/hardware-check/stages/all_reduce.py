@@ -11,9 +11,13 @@ ELEMENTS = 1 << (16 if gpu.IS_SIMULATED else 24)
 ROUNDS = 5
 
 rank, ranks = int(os.environ["RANK"]), int(os.environ["WORLD_SIZE"])
+if rank == 0:
+    gpu.report(versions={"PyTorch": torch.__version__})
 device = torch.device("cpu" if gpu.IS_SIMULATED else f"cuda:{os.environ['LOCAL_RANK']}")
 if not gpu.IS_SIMULATED:
     torch.cuda.set_device(device)
+    if rank == 0:
+        gpu.report(versions={"NCCL": ".".join(map(str, torch.cuda.nccl.version()))})
 dist.init_process_group("gloo" if gpu.IS_SIMULATED else "nccl")
 
 seconds = []

@@ -1,5 +1,5 @@
 /* The calls of CUDA's driver API that the stages of examples/hardware-check make, on the host's memory.
- * The devices are those of CUDA_VISIBLE_DEVICES, as UUIDs or as positions in RUNYARD_DEVICES. */
+ * The devices are those of CUDA_VISIBLE_DEVICES, as UUIDs or as positions in FAKE_GPUS, or else all of those. */
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -17,8 +17,8 @@ static const char *item(const char *variable, int index) {
 }
 
 static const char *device(int index) {
-  const char *shown = item("CUDA_VISIBLE_DEVICES", index);
-  return shown && *shown != 'G' ? item("RUNYARD_DEVICES", atoi(shown)) : shown;
+  const char *shown = item(getenv("CUDA_VISIBLE_DEVICES") ? "CUDA_VISIBLE_DEVICES" : "FAKE_GPUS", index);
+  return shown && *shown != 'G' ? item("FAKE_GPUS", atoi(shown)) : shown;
 }
 
 int cuInit(unsigned flags) { return device(0) ? SUCCESS : NO_DEVICE; }
