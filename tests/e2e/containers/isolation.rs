@@ -143,12 +143,19 @@ fn a_container_gets_the_gpus_of_its_stage_by_cdi() {
         });
         doctor_says("which has CDI version 0.7.0");
     }
-    // Only starting a container shows that a specification is outdated.
+    write_with(&|spec| {
+        spec["devices"][0]["containerEdits"]["deviceNodes"][0]["major"] = 510.into();
+    });
+    doctor_says("the device number 510:0, but the host has 1:5");
+    // Only starting a container shows that a specification names a file that is gone.
     write_with(&|spec| {
         spec["devices"][0]["containerEdits"]["deviceNodes"][0]["path"] = "/dev/runyard-gone".into();
     });
     doctor_says("a test container failed to start");
-    write_with(&|_| {});
+    write_with(&|spec| {
+        spec["devices"][0]["containerEdits"]["deviceNodes"][0] =
+            serde_json::json!({ "path": node, "major": 1, "minor": 5 });
+    });
     doctor_says("a test container started with 2 GPU");
 
     let script = format!(

@@ -1,12 +1,15 @@
 //! Decides how an engine passes GPUs to a container: by CDI, or by Docker's `--gpus`.
 
-use super::cdi::{GPU_KIND, GpuCdiSpec};
+use super::cdi::{GPU_KIND, GpuCdiSpec, RenumberedDevice};
 use super::engine::{ContainerEngine, EngineKind, major_minor};
 use super::host_devices::{HostDevices, HostProblem};
 
 /// Keeps NVIDIA's runtime, where it is the default, from adding the GPUs that an image asks for.
 /// NVIDIA's own images ask for all.
 const NO_OTHER_GPUS: &str = "--env=NVIDIA_VISIBLE_DEVICES=void";
+
+/// The toolkit's service that writes `/var/run/cdi/nvidia.yaml` at boot and after a driver upgrade.
+const REFRESH_SERVICE: &str = "nvidia-cdi-refresh";
 
 /// How an engine is asked for GPUs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -125,15 +128,24 @@ impl ContainerEngine {
             .cdi_specs
             .iter()
             .partition(|spec| self.reads_cdi_0_7() || major_minor(&spec.version) < (0, 7));
-        let device_names = || readable.iter().flat_map(|spec| &spec.names);
-        let missing_gpu = match gpus {
-            [] => (!device_names()
-                .any(|name| name.starts_with("GPU-") || name.starts_with("MIG-")))
-            .then_some("any GPU"),
+        let last_with = |is_wanted: &dyn Fn(&String) -> bool| {
+            readable.iter().copied().rfind(|spec| spec.names.iter().any(is_wanted))
+        };
+        let used_specs: Result<Vec<&GpuCdiSpec>, &str> = match gpus {
+            [] => last_with(&|name| name.starts_with("GPU-") || name.starts_with("MIG-"))
+                .map(|spec| vec![spec])
+                .ok_or("any GPU"),
             _ => {
-                gpus.iter().find(|gpu| !device_names().any(|name| name == *gpu)).map(String::as_str)
+                gpus.iter().map(|gpu| last_with(&|name| name == gpu).ok_or(gpu.as_str())).collect()
             }
-        }?;
+        };
+        let missing_gpu = match used_specs {
+            // Such a container would start, but most scripts in it would then train on the CPU.
+            Ok(specs) => {
+                return problem_with(specs.into_iter().find_map(describe_outdated)?, advice);
+            }
+            Err(gpu) => gpu,
+        };
 
         match too_new.first() {
             Some(GpuCdiSpec { path, version, .. }) => problem_with(
@@ -161,15 +173,30 @@ impl ContainerEngine {
     }
 
     fn cdi_generate_advice(&self) -> String {
-        let advice = "run `nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml` as root";
+        let advice = format!(
+            "run `systemctl restart {REFRESH_SERVICE}` as root (before toolkit 1.18: `nvidia-ctk cdi \
+             generate --output=/etc/cdi/nvidia.yaml`)"
+        );
         if self.reads_cdi_0_7() {
-            advice.to_owned()
-        } else {
-            format!(
-                "{advice}, adding `--feature-flag no-additional-gids-for-device-nodes` for toolkit 1.19.1 or newer"
-            )
+            return advice;
         }
+        format!(
+            "add `NVIDIA_CTK_CDI_GENERATE_FEATURE_FLAGS=no-additional-gids-for-device-nodes` to \
+             /etc/nvidia-container-toolkit/{REFRESH_SERVICE}.env, and {advice}"
+        )
     }
+}
+
+fn describe_outdated(spec: &GpuCdiSpec) -> Option<String> {
+    let RenumberedDevice { path, recorded, actual } = spec.renumbered.as_ref()?;
+    Some(format!(
+        "{} is outdated: it gives {path} the device number {}:{}, but the host has {}:{}",
+        spec.path.display(),
+        recorded.0,
+        recorded.1,
+        actual.0,
+        actual.1
+    ))
 }
 
 #[cfg(test)]
@@ -185,8 +212,12 @@ mod tests {
 
     fn host(version: &str, names: &[&str]) -> HostDevices {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
-        let spec =
-            GpuCdiSpec { path: "/etc/cdi/nvidia.yaml".into(), version: version.into(), names };
+        let spec = GpuCdiSpec {
+            path: "/etc/cdi/nvidia.yaml".into(),
+            version: version.into(),
+            names,
+            renumbered: None,
+        };
         HostDevices { cdi_specs: vec![spec], ..HostDevices::default() }
     }
 
@@ -204,7 +235,7 @@ mod tests {
             ("4.9.3", host("0.5.0", BOTH), CDI),
             ("5.1.0", host("0.7.0", BOTH), CDI),
             ("4.9.3", HostDevices::default(), CDI),
-            ("4.9.3", host("0.7.0", BOTH), "which has CDI version 0.7.0; run"),
+            ("4.9.3", host("0.7.0", BOTH), "which has CDI version 0.7.0; add"),
             ("4.9.3", host("0.7.0", BOTH), "no-additional-gids-for-device-nodes"),
             ("4.9.3", host("0.5.0", &["0", "all"]), "names GPU-a by its UUID"),
             ("4.9.3", host("0.5.0", &["GPU-a"]), "names GPU-b by its UUID"),
@@ -212,6 +243,25 @@ mod tests {
         ] {
             let found = options(&engine(EngineKind::Podman, version, true), &host);
             assert!(found.contains(expected), "{version}: {found}");
+        }
+    }
+
+    #[test]
+    fn outdated_specification_is_refused_unless_a_later_one_replaces_it() {
+        let mut stale = host("0.5.0", BOTH);
+        let path = "/dev/nvidia-uvm".into();
+        stale.cdi_specs[0].renumbered =
+            Some(RenumberedDevice { path, recorded: (510, 0), actual: (511, 0) });
+        let followed_by = |version| {
+            let cdi_specs = [stale.cdi_specs.clone(), host(version, BOTH).cdi_specs].concat();
+            HostDevices { cdi_specs, ..HostDevices::default() }
+        };
+        let podman = engine(EngineKind::Podman, "4.9.3", true);
+        assert_eq!(options(&podman, &followed_by("0.5.0")), CDI);
+        for host in [&stale, &followed_by("0.7.0")] {
+            let found = options(&podman, host);
+            assert!(found.contains("510:0, but the host has 511:0"), "{found}");
+            assert!(found.contains("systemctl restart nvidia-cdi-refresh"), "{found}");
         }
     }
 

@@ -37,6 +37,17 @@ pub enum ImagePullError {
         /// The engine's error message.
         message: String,
     },
+    /// Docker was asked for a `localhost/` image, which it looks for in a registry on this host.
+    #[error(
+        "Docker cannot use the local image {image}: push it to a registry and use that name, such as \
+         `localhost:5000/NAME` on a single host, or install Podman and build it with that ({message})"
+    )]
+    NeedsRegistry {
+        /// The image.
+        image: String,
+        /// The engine's error message.
+        message: String,
+    },
     /// The node has no free disk space for the image.
     #[error(
         "not enough disk space on this node for image {image} ({message}); run `runyard cache prune`, \
@@ -70,13 +81,13 @@ impl ImagePullError {
     /// Returns whether this is a user error (a wrong image name) rather than a problem with the
     /// node or the registry.
     pub fn is_user_error(&self) -> bool {
-        matches!(self, Self::NotFound { .. })
+        matches!(self, Self::NotFound { .. } | Self::NeedsRegistry { .. })
     }
 
-    /// Returns whether the error is permanent rather than transient: the registry responded, and
-    /// would respond the same to a prompt retry.
+    /// Returns whether the error is permanent rather than transient: a prompt retry would end the
+    /// same way.
     pub fn is_permanent(&self) -> bool {
-        matches!(self, Self::NotFound { .. } | Self::Denied { .. })
+        self.is_user_error() || matches!(self, Self::Denied { .. })
     }
 }
 
@@ -166,12 +177,22 @@ impl ContainerEngine {
         log: impl FnMut(&str) -> ControlFlow<()>,
     ) -> Result<(), ImagePullError> {
         let pulled = self.run(["pull", &image.to_string()], log);
-        match pulled.map_err(EngineError::from) {
-            Ok(Ok(())) => Ok(()),
+        let error = match pulled.map_err(EngineError::from) {
+            Ok(Ok(())) => return Ok(()),
             Ok(Err(EngineError::TimedOut { .. })) => {
-                Err(ImagePullError::Cancelled { image: image.to_string() })
+                return Err(ImagePullError::Cancelled { image: image.to_string() });
             }
-            Ok(Err(error)) | Err(error) => Err(self.classify_error(image, &error)),
+            Ok(Err(error)) | Err(error) => self.classify_error(image, &error),
+        };
+
+        match error {
+            ImagePullError::Failed { image, registry, message }
+            | ImagePullError::NotFound { image, registry, message }
+                if self.kind == EngineKind::Docker && registry == "localhost" =>
+            {
+                Err(ImagePullError::NeedsRegistry { image, message })
+            }
+            other => Err(other),
         }
     }
 
@@ -235,17 +256,22 @@ impl ContainerEngine {
         output
     }
 
-    /// Returns the command that stores a login where this process finds it. Podman's default file is
-    /// under `/run`: it differs between a shell and a service, and is lost in a reboot.
-    fn login_command(&self) -> String {
-        if self.kind == EngineKind::Docker {
+    /// Returns the command that stores a login where an engine finds it, given the agent's variables.
+    fn login_command(&self, variable: impl Fn(&str) -> Option<PathBuf>) -> String {
+        let own_file = variable("REGISTRY_AUTH_FILE");
+        // With `DOCKER_CONFIG`, Podman 5 reads only Docker's file. `podman login` must not write
+        // that file, because it drops Docker's other settings.
+        if self.kind == EngineKind::Docker
+            || own_file.is_none() && variable("DOCKER_CONFIG").is_some()
+        {
             return "docker login".to_owned();
         }
 
-        let path = |name| std::env::var_os(name).map(PathBuf::from);
+        // Podman's default file is under `/run`: it differs between a shell and a service, and is
+        // lost in a reboot.
         let home = std::env::home_dir().unwrap_or_else(|| "~".into());
-        let folder = path("DOCKER_CONFIG").unwrap_or_else(|| home.join(".docker"));
-        let file = path("REGISTRY_AUTH_FILE").unwrap_or_else(|| folder.join("config.json"));
+        let config = variable("XDG_CONFIG_HOME").unwrap_or_else(|| home.join(".config"));
+        let file = own_file.unwrap_or_else(|| config.join("containers/auth.json"));
         format!("podman login --authfile {}", file.display())
     }
 
@@ -266,7 +292,9 @@ impl ContainerEngine {
         if mentions(&["no space left", "disk quota"]) {
             ImagePullError::DiskFull { image, message }
         } else if mentions(&["unauthorized", "denied", "authentication required"]) {
-            ImagePullError::Denied { image, registry, login: self.login_command(), message }
+            let variable = |name: &str| std::env::var_os(name).filter(|it| !it.is_empty());
+            let login = self.login_command(|name| variable(name).map(PathBuf::from));
+            ImagePullError::Denied { image, registry, login, message }
         } else if mentions(&[
             "manifest unknown",
             "name unknown",
@@ -275,7 +303,10 @@ impl ContainerEngine {
             "image not known",
         ]) {
             ImagePullError::NotFound { image, registry, message }
-        } else if registry == "localhost" && mentions(&["connection refused"]) {
+        } else if self.kind == EngineKind::Podman
+            && registry == "localhost"
+            && mentions(&["connection refused"])
+        {
             let message =
                 "this node does not have that local image, or it was pruned; build it again and \
                            start a new run, or use a registry"
@@ -306,13 +337,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn denied_pull_advises_a_login_that_outlasts_a_reboot() {
-        let image = ImageRef::parse("r.example/a").expect("an image");
-        let error = EngineError::Failed { command: String::new(), output: "unauthorized".into() };
-        let advice =
-            |kind| ContainerEngine::fake_engine(kind).classify_error(&image, &error).to_string();
-        assert!(advice(EngineKind::Podman).contains("`podman login --authfile /"));
-        assert!(advice(EngineKind::Docker).contains("`docker login r.example`"));
+    fn advised_login_outlasts_a_reboot_and_lets_only_docker_write_its_file() {
+        for (kind, variables, ending) in [
+            (EngineKind::Podman, "", "/.config/containers/auth.json"),
+            (EngineKind::Podman, "XDG_CONFIG_HOME", "--authfile /set/containers/auth.json"),
+            (EngineKind::Podman, "REGISTRY_AUTH_FILE DOCKER_CONFIG", "--authfile /set"),
+            (EngineKind::Podman, "DOCKER_CONFIG", "docker login"),
+            (EngineKind::Docker, "REGISTRY_AUTH_FILE", "docker login"),
+        ] {
+            let variable = |name: &str| variables.contains(name).then(|| "/set".into());
+            let command = ContainerEngine::fake_engine(kind).login_command(variable);
+            assert!(command.ends_with(ending), "{variables}: {command}");
+        }
+    }
+
+    #[test]
+    fn docker_says_at_once_that_a_local_image_needs_a_registry() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let mut engine = ContainerEngine::fake_engine(EngineKind::Docker);
+        engine.program = dir.path().join("docker");
+        let script = "#!/bin/sh\necho 'dial tcp 127.0.0.1:80: connect: connection refused'; exit 1";
+        runyard_testkit::write_script(&engine.program, script);
+        let error = |name| {
+            let image = ImageRef::parse(name).expect("an image");
+            engine.digest(&image, |_| ControlFlow::Continue(())).expect_err("refused")
+        };
+        let local = error("localhost/py:1");
+        assert!(local.is_permanent() && local.to_string().contains("push it to a"), "{local}");
+        assert!(!error("localhost:5000/py:1").is_permanent());
     }
 
     #[test]
