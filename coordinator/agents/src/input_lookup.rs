@@ -22,7 +22,7 @@ use runyard_replication::ReplicatedState;
 use runyard_requests::audit::AuditLog;
 use runyard_scheduler::Demand;
 use runyard_state::{StageRef, State};
-use runyard_types::{Arch, Digest, ImageRef, ProjectName};
+use runyard_types::{Arch, Digest, ImageRef, ProjectName, RunName};
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -186,6 +186,21 @@ impl FingerprintLookups {
             });
             underway
                 .find_map(|((_, subject), it)| Some((subject.clone(), it.last_failure.clone()?)))
+        })
+    }
+
+    /// Describes the first lookup for which a run waits, with its latest failure.
+    pub fn describe_underway(&self, project: &ProjectName, run: &RunName) -> Option<String> {
+        self.with_lookups(|lookups| {
+            let (((_, _, stage), subject), lookup) =
+                lookups.iter().find(|(((lookup_project, lookup_run, _), _), lookup)| {
+                    (lookup_project, lookup_run) == (project, run)
+                        && lookup.status == LookupStatus::Underway
+                })?;
+            Some(match &lookup.last_failure {
+                Some(failure) => format!("{stage}: looking up {subject} again; {failure}"),
+                None => format!("{stage}: looking up {subject}"),
+            })
         })
     }
 

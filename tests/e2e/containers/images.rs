@@ -15,6 +15,11 @@ impl Registry {
     /// Starts the registry. Reports a skip and returns `None` if `docker-registry` is not
     /// installed.
     pub(crate) fn start(podman: &Podman) -> Option<Self> {
+        Self::start_with(podman, "")
+    }
+
+    /// Like `start`, with further `settings` in the registry's configuration.
+    fn start_with(podman: &Podman, settings: &str) -> Option<Self> {
         let Some(program) = found("docker-registry") else {
             runyard_harness::skip("no docker-registry");
             return None;
@@ -22,7 +27,7 @@ impl Registry {
         let address = runyard_harness::free_address().to_string();
         let dir = podman.dir();
         let config = format!(
-            "version: 0.1\nstorage: {{ filesystem: {{ rootdirectory: {} }} }}\nhttp: {{ addr: {address} }}\n",
+            "version: 0.1\nstorage: {{ filesystem: {{ rootdirectory: {} }} }}\nhttp: {{ addr: {address} }}\n{settings}",
             dir.join("registry").display()
         );
         fs_err::write(dir.join("registry.yml"), config).expect("written");
@@ -221,7 +226,32 @@ fn entrypoint_runs_only_on_request_and_a_failure_names_it() {
 }
 
 #[test]
-fn why_names_an_unreachable_registry() {
+fn login_that_a_denied_pull_advises_reaches_the_agent() {
+    /// The user `ann` with the password `secret`.
+    const USERS: &str = "ann:$2b$04$aaaaaaaaaaaaaaaaaaaaa.fCUukM8wxlkijLL0zqLJ7P25p5pLFj6";
+
+    let Some(podman) = Podman::here() else { return };
+    let Some(open) = Registry::start(&podman) else { return };
+    open.push(&podman, "busy:v1", "private");
+    drop(open);
+    write_files(podman.dir(), &[("users", USERS)]);
+    let dir = podman.dir().display();
+    let settings = format!("auth: {{ htpasswd: {{ realm: test, path: {dir}/users }} }}");
+    let Some(registry) = Registry::start_with(&podman, &settings) else { return };
+
+    let cluster = podman.builder(1).env("XDG_CONFIG_HOME", format!("{dir}/config")).start();
+    let stages = format!("  one: {{ run: 'true', image: '{}/busy:v1' }}\n", registry.address);
+    let denied = cluster.wait_over(&submit(&cluster, "private", &stages), OVER).to_string();
+    let login = format!("login --authfile {dir}/config/containers/auth.json {}", registry.address);
+    assert!(denied.contains(&format!("`podman {login}`")), "{denied}");
+
+    podman.run(&login.split(' ').chain(["-u", "ann", "-p", "secret"]).collect::<Vec<_>>());
+    let run = cluster.wait_over(&submit(&cluster, "private", &stages), OVER);
+    assert_eq!(run["state"], "succeeded", "{run}");
+}
+
+#[test]
+fn why_and_ps_name_an_unreachable_registry() {
     let Some(podman) = Podman::here() else { return };
     // The registry stops at once.
     let Some(address) = Registry::start(&podman).map(|it| it.address.clone()) else { return };
@@ -231,6 +261,10 @@ fn why_names_an_unreachable_registry() {
         let why = cluster.cli(cluster.root(), &["why", &run]).stdout;
         if why.contains("refused") && why.contains("NAME@sha256") { Ok(()) } else { Err(why) }
     });
+    let listed = cluster.cli(cluster.root(), &["ps", "-o", "json"]).exits(0).json();
+    let reason = listed["items"][0]["reason"].as_str().expect("a reason");
+    let lookup = format!("one: looking up the image {address}/a");
+    assert!(reason.starts_with(&lookup) && reason.contains("refused"), "{reason}");
 }
 
 #[test]

@@ -10,6 +10,11 @@ use super::step_runner::StepRunner;
 use super::variables::BuildVariables;
 use super::{CondaPackages, EnvironmentError, EnvironmentSpec};
 
+/// What micromamba prints before and after the packages that it cannot find or combine.
+const UNSOLVABLE: &str = "Could not solve for environment specs";
+/// Maximum number of lines of the solver's error that are kept. The stage's log has all of them.
+const SOLVER_LINES_MAX: usize = 6;
+
 /// Installs the conda packages into the empty environment, and returns what activating it sets.
 pub(super) fn create(
     runner: &mut StepRunner<'_>,
@@ -29,7 +34,7 @@ pub(super) fn create(
     create
         .arg("--file")
         .arg(runner.write_scratch_file("environment.yml", &environment_file(spec))?);
-    runner.run(&mut create, &variables, "create -f environment.yml")?;
+    runner.run(&mut create, &variables, "create -f environment.yml").map_err(explain_unsolvable)?;
 
     // Activation scripts are run once, here. They see no secret, because the result is stored.
     let mut before = BuildVariables::default();
@@ -51,6 +56,26 @@ pub(super) fn create(
         return Err(EnvironmentError::Step { key, step, status: "not activated".into(), tail });
     }
     Ok(Activation::from_difference(&before, &after, runner.scratch))
+}
+
+/// Reduces a failure of the solver to the packages that it names, and adds the usual remedy.
+fn explain_unsolvable(mut error: EnvironmentError) -> EnvironmentError {
+    let EnvironmentError::Step { tail, .. } = &mut error else { return error };
+    // After a long list of packages, the tail has only the second marker.
+    let Some(packages) = tail.rsplit(UNSOLVABLE).nth(1) else { return error };
+
+    let lines = packages.lines().filter(|line| line.starts_with(' ')).map(str::trim);
+    let kept: Vec<&str> = lines.take(SOLVER_LINES_MAX).collect();
+    if !kept.is_empty() {
+        *tail = kept.join("\n");
+    }
+    error.with_hint(|_| {
+        Some(
+            "a file that was exported on Windows or macOS names builds that Linux lacks; export it with \
+             `conda env export --from-history`, and add its `pip:` section again"
+                .to_owned(),
+        )
+    })
 }
 
 /// Returns the file for micromamba, which expands the `${NAME}` in it.

@@ -300,6 +300,24 @@ fn pyenv_shim_counts_only_if_the_stage_user_can_read_its_uv() {
 }
 
 #[test]
+fn conda_file_of_another_platform_gets_only_the_solver_error_and_a_remedy() {
+    if skip_without(&["micromamba", "bash"]) {
+        return;
+    }
+    let host = IndexedHost::start(&["micromamba"]);
+    let channel = host.url.replace("://", &format!("://ci:{PASSWORD}@")) + "/private";
+    for count in [1, 50] {
+        let packages = (0..count).map(|n| format!("vc{n}=14.2=h21ff451_1")).collect();
+        let channels = vec![channel.clone(), "nodefaults".into()];
+        let spec =
+            EnvironmentSpec { conda: Some(CondaPackages { channels, packages }), ..list("") };
+        let error = get(&host.cache(), &spec).expect_err("unsolvable");
+        assert!(error.contains("h21ff451_1") && error.contains("--from-history"), "{error}");
+        assert!(error.lines().count() < 10 && !error.contains("Starting"), "{error}");
+    }
+}
+
+#[test]
 fn conda_environment_is_built_activated_and_evicted() {
     if skip_without(&["micromamba", "bash"]) {
         return;

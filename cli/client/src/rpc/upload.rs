@@ -315,7 +315,13 @@ pub(super) fn transfer_error(error: TransferError, failure_message: &str) -> Cli
         TransferError::Remote { source, .. } => {
             let error = CliError::from(source);
             let message = format!("{failure_message}: {}", error.message());
-            error.with_message(message)
+            match error.kind {
+                CliErrorKind::NotFound => error.with_message(message).help(
+                    "the store may have lost data; an admin's `runyard storage check` shows what is \
+                     missing and what it affects",
+                ),
+                _ => error.with_message(message),
+            }
         }
         TransferError::File(FileError::NameClash { .. }) => {
             let help =

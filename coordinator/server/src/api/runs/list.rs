@@ -80,7 +80,15 @@ pub(super) async fn page(
     live_runs.sort_by_key(|(sort_key, _)| Reverse(*sort_key));
     // The map deduplicates a run that was archived after the view was taken.
     let newest = live_runs.into_iter().take(limit + 1);
-    runs.extend(newest.map(|(sort_key, run)| (Reverse(sort_key), listed_run(&view.state, run))));
+    for (sort_key, run) in newest {
+        let mut listed = listed_run(&view.state, run);
+        // Only the leader's memory has the lookups. Those of a run that has just ended may remain.
+        if listed.reason.is_empty() && !run.state.is_final() {
+            let lookup = ctx.fingerprint_lookups.describe_underway(&project, &run.name);
+            listed.reason = lookup.unwrap_or_default();
+        }
+        runs.insert(Reverse(sort_key), listed);
+    }
 
     let page_end = if runs.len() > limit { runs.keys().nth(limit - 1) } else { None };
     let next_page_token = page_end
