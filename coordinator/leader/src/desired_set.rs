@@ -232,7 +232,9 @@ fn stage_spec(
     }
 
     let mut spec = base_spec(task, attempt, key);
-    for (name, value) in stage_spec::task_params(run, stage, task) {
+    let params = stage_spec::task_params(run, stage, task);
+    spec.env.extend(runyard_pipeline::argument_variables(stage, &params));
+    for (name, value) in params {
         spec.env.insert(runyard_pipeline::param_variable(&name), value);
     }
     spec.env.extend(stage_spec::seed_variables(run, stage, task));

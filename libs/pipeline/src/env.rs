@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use runyard_text::shell_quote_if_needed;
 use runyard_types::{DeploymentName, Name};
 
+use crate::hydra;
 use crate::model::{Args, ParamValue, Pipeline, Stage, TuneParameter};
 use crate::switches::hyperparameter;
 
@@ -67,10 +68,33 @@ pub fn command_line(pipeline: &Pipeline, stage: &Stage, params: &BTreeMap<Name, 
                     command += &format!(" {}", shell_quote_if_needed(word));
                 }
             }
-            _ => command += &format_argument(args, name, written_name),
+            _ => match rewritten_argument(stage, name, value) {
+                // A stored command can reach a leader of an earlier release, which sets no such
+                // variable. With `?`, it then fails instead of passing an empty value.
+                Some((variable, _)) => command += &format!(" {written_name}=\"${{{variable}?}}\""),
+                None => command += &format_argument(args, name, written_name),
+            },
         }
     }
     command
+}
+
+/// Returns the variables that [`command_line`] refers to, apart from those of the parameters.
+pub fn argument_variables(
+    stage: &Stage,
+    params: &BTreeMap<Name, String>,
+) -> BTreeMap<String, String> {
+    params.iter().filter_map(|(name, value)| rewritten_argument(stage, name, value)).collect()
+}
+
+/// Returns a variable and its value, if the stage's `args:` cannot pass `value` as it is.
+fn rewritten_argument(stage: &Stage, name: &Name, value: &str) -> Option<(String, String)> {
+    if stage.args != Some(Args::Hydra) {
+        return None;
+    }
+    // Agents of every release accept this prefix, and no parameter's variable has lower case.
+    let variable = format!("RUNYARD_PARAM_hydra_{}", variable_suffix(name.as_str()));
+    Some((variable, hydra::rewrite(value)?))
 }
 
 /// Appends the parameters to the command as in version 1, where a boolean has a value like any other

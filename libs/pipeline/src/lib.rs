@@ -19,6 +19,7 @@ mod env;
 mod evaluation_server;
 pub mod expr;
 pub mod git_requirements;
+mod hydra;
 mod imports;
 mod include;
 mod lookalikes;
@@ -58,8 +59,8 @@ pub use codes::{Code, codes, explain};
 pub use day::Day;
 pub use diagnostic::{Diagnostic, Label, Severity};
 pub use env::{
-    command_line, command_with_args, deployment_variable, input_variable, matrix_variable,
-    param_variable, params_env, variable_suffix,
+    argument_variables, command_line, command_with_args, deployment_variable, input_variable,
+    matrix_variable, param_variable, params_env, variable_suffix,
 };
 pub use imports::PipelineText;
 pub use include::{IncludeFilter, include_matches};

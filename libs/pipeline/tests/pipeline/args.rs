@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::process::Command;
 
-use runyard_pipeline::{Pipeline, command_line, param_variable};
+use runyard_pipeline::{Pipeline, argument_variables, command_line, param_variable};
 
 use crate::common::{accepted, codes, name, only, version_2, with_script, with_stages};
 
@@ -14,6 +14,7 @@ fn received(pipeline: &Pipeline, values: &[(&str, &str)]) -> String {
     let output = Command::new("/bin/sh")
         .args(["-ec", &format!("show() {{ printf '[%s]' \"$@\"; }}\n{command}")])
         .envs(params.iter().map(|(name, value)| (param_variable(name), value)))
+        .envs(argument_variables(&pipeline.stages[0], &params))
         .output()
         .expect("sh starts");
     assert!(output.status.success(), "{command}: {output:?}");
@@ -91,6 +92,18 @@ fn args_error_points_into_a_block_and_args_none_overrides_the_default() {
         version_2(&with_stages(stages)) + "KEYS\nparams: { lr: 1 }\ndefaults: { args: flags }";
     assert!(only(&file.replace("KEYS", "")).starts_with("7:13 RY0121"));
     assert_eq!(accepted(&file.replace("KEYS", "    args: none")).pipeline.stages[0].args, None);
+}
+
+#[test]
+fn hydra_gets_a_value_in_quotes_only_if_it_needs_them() {
+    let pipeline = accepted(&version_2(&with_script("show", "args: hydra"))).pipeline;
+    let values = [("a", "[1, 2]"), ("b", "dt=$(exit 1)")];
+    assert_eq!(received(&pipeline, &values), "[a=[1, 2]][b='dt=$(exit 1)']");
+
+    // The command is in the cache key, so that of a plain value must never change.
+    let params = values.iter().map(|(k, v)| (name(k), (*v).to_owned())).collect();
+    let command = command_line(&pipeline, &pipeline.stages[0], &params);
+    assert!(command.contains(r#" a="$RUNYARD_PARAM_A" "#) && !command.contains("exit"));
 }
 
 #[test]

@@ -46,6 +46,18 @@ fn bad_trials_do_not_fail_the_stage_and_later_stages_get_the_confirmed_winner() 
 }
 
 #[test]
+fn trial_gets_a_map_as_json_and_in_hydras_grammar() {
+    let tune = "method: grid, parameters: { x: { values: [{ lr: 1 }, { lr: 1, b: 2 }] } }";
+    let mut it = SweepCluster::new(&file(tune, "").replace("args: flags", "args: hydra"));
+    it.start(0);
+    let set = desired_set(&it.env.state, 1, 1, &"n1".parse().expect("a name"));
+    let spec = set.workers[0].spec.as_ref().expect("a spec");
+    assert_eq!(spec.command, r#"train x="${RUNYARD_PARAM_hydra_X?}""#);
+    assert!(spec.env["RUNYARD_PARAM_hydra_X"].starts_with("{lr:1"), "{:?}", spec.env);
+    assert!(spec.env["RUNYARD_PARAM_X"].starts_with(r#"{"lr": 1"#), "{:?}", spec.env);
+}
+
+#[test]
 fn worker_gets_the_trials_values_as_parameters_and_its_rungs() {
     let tune = format!(
         "{RANDOM}, trials: 2, early-stop: {{ type: asha, min-step: 1, max-step: 9, eta: 3 }}"
