@@ -250,6 +250,15 @@ an_ordinary_user_has_an_agent_of_his_own() {
   as_somebody sh /release/install.sh uninstall --purge && is '' pgrep -u somebody runyard
 }
 
+a_workstation_leaves_the_scope_of_its_shell() {
+  as_somebody systemd-run --user --scope --unit pane runyard dev --workstation || return
+  scope=$(basename "$(group_of "$(pgrep -u somebody -f -- --supervise)" | sed 's|\.scope/.*|.scope|')")
+  case $scope in runyard-workstation-*.scope) ;; *) echo "it is in $scope" && return 1 ;; esac
+  is yes as_somebody systemctl --user show -P Delegate "$scope" || return
+  is continue as_somebody systemctl --user show -P OOMPolicy "$scope" || return
+  as_somebody runyard dev --workstation --stop && until_true 'its end' is '' pgrep -u somebody runyard
+}
+
 the_script_takes_it_off() {
   sh /release/install.sh uninstall --purge || return
   is '' stage && is '' pgrep runyard && is '' find /usr /etc /var/lib -name '*runyard*' -not -path '/var/lib/dpkg/*'
@@ -259,7 +268,8 @@ for name in the_package_starts_nothing the_units_are_sound a_coordinator_starts 
   the_doctor_looks_at_the_host_of_the_package a_stage_runs_apart_from_the_agent ssh_leads_into_the_stage_and_nowhere_else \
   it_outlives_every_way_to_replace_the_agent a_bad_version_is_taken_back \
   it_ends_with_one_attempt_and_a_whole_log stopping_the_workers_ends_all a_purge_leaves_nothing \
-  the_script_installs_a_coordinator_and_an_agent an_ordinary_user_has_an_agent_of_his_own the_script_takes_it_off; do
+  the_script_installs_a_coordinator_and_an_agent an_ordinary_user_has_an_agent_of_his_own \
+  a_workstation_leaves_the_scope_of_its_shell the_script_takes_it_off; do
   echo "--- $name"
   if $name; then
     echo "passed: $name"

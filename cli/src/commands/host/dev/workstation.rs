@@ -2,6 +2,7 @@
 //! resources.
 
 mod installation;
+mod scope;
 mod shell_env;
 mod status;
 mod supervisor;
@@ -20,9 +21,10 @@ use tokio::task::block_in_place;
 
 use super::handle::{DevClusterHandle, admin_client};
 use super::{local_config, shutdown};
+use crate::commands::build_info::is_older;
 use crate::commands::host::gpu_flags::GPU_FLAGS;
 pub(super) use installation::WorkstationSettings;
-use installation::{installed_version, is_older};
+use installation::installed_version;
 
 /// How long cancelled stages may take to save a checkpoint and exit at a stop.
 const RUN_CANCEL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -133,7 +135,7 @@ async fn start(
                 installation::install_this_binary(layout)?;
             }
             settings.save(layout)?;
-            supervisor::spawn(layout)
+            supervisor::spawn(layout, env)
         })?;
     }
     supervisor::wait_until_ready(layout).await?;

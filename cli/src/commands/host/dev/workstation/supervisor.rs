@@ -10,9 +10,11 @@ use runyard_client::workstation::SUPERVISOR;
 use runyard_client::{Client, CommandContext, request_once};
 use runyard_devcluster::{Cluster, ClusterLayout};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
+use runyard_output::escape_controls;
 use runyard_proto::v1;
 
 use super::installation::{self, WorkstationSettings};
+use super::scope::SystemdHost;
 use super::shell_env::deactivate_python;
 use super::status::connected_node;
 use crate::commands::host::dev::handle::{DevClusterHandle, cluster_error};
@@ -23,12 +25,22 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Starts the supervisor from the workstation's copy of the binary.
-pub(super) fn spawn(layout: &ClusterLayout) -> Result<()> {
+pub(super) fn spawn(layout: &ClusterLayout, env: &CommandContext) -> Result<()> {
     let _ = std::fs::remove_file(ready_file(layout));
     let log = fs_err::File::create(layout.log_file(SUPERVISOR))
         .context(CliErrorKind::Failed, || "failed to create the workstation's log".into())?;
 
-    let mut command = Command::new(installation::binary(layout));
+    let binary = installation::binary(layout);
+    let scoped = SystemdHost::current().scoped_command(&binary).unwrap_or_else(|cause| {
+        env.printer.warn(&format!(
+            "warning: the workstation has no systemd scope of its own ({}), so a stage that runs out \
+             of memory may stop all of it; restart it from a shell in which `systemd-run --user \
+             --scope true` works",
+            escape_controls(&cause)
+        ));
+        None
+    });
+    let mut command = scoped.unwrap_or_else(|| Command::new(&binary));
     command.args(["dev", "--workstation", "--supervise", "--color", "never"]);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.into_parts().0);
     command.current_dir("/").env_remove("RUNYARD_TOKEN");
