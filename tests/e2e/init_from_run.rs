@@ -17,9 +17,10 @@ const INSTALL: &str = "python3 -m venv --without-pip venv && home=$PWD && cd ven
 
 /// Saves a model and its preprocessor in the root, where the repository has old ones.
 const TRAIN_IN_ROOT: &str = "open('limit.pkl', 'w').write('25'); open('scale.txt', 'w').write('1')";
-/// Has only `POST`, so that `GET /` gets 501.
+/// Has only `POST`, so that `GET /` gets 501. Takes `MASTER_PORT`, as a process group does.
 const SERVE: &str = r#"
-import http.server, json, os
+import http.server, json, os, socket
+store = socket.create_server(("127.0.0.1", int(os.environ["MASTER_PORT"])))
 limit, scale = int(open("limit.pkl").read()), int(open("scale.txt").read())
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_POST(self):

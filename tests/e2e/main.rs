@@ -53,6 +53,7 @@ mod monitoring;
 mod network;
 mod object_store;
 mod onboarding;
+mod ordinary_user;
 mod overload;
 mod placement;
 mod power_loss;

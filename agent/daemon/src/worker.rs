@@ -50,6 +50,7 @@ mod output_files;
 mod output_values;
 mod outside_reads;
 mod overlays;
+mod own_user;
 mod prepare;
 mod prepared;
 mod private_caches;
@@ -71,6 +72,7 @@ mod stray_containers;
 mod streamed_inputs;
 mod supervise;
 mod sync_batcher;
+mod tmp_link;
 mod unsaved_outputs;
 mod watcher;
 

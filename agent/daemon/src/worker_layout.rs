@@ -7,6 +7,7 @@
 //! * `baseline`: the files that the stage started with, where they could be taken for its own.
 //! * `start-paths`: all paths that the stage started with, to find the files that nothing keeps.
 //! * `space/`: the workspace.
+//! * `tmp-link`: a symlink to the stage's `TMPDIR` in `/tmp`, if it has no private `/tmp`.
 //! * `shared-files`: the cached files that the workspace shares, if it has large inputs.
 //! * `overlay/`: the other directories of the workspace's overlay mount, if it has one.
 //! * `mlflow-points`, `merged-points`, `merged-progress`, `series-positions`: the metrics that are
@@ -23,6 +24,7 @@ pub(crate) const SPEC_FILE: &str = "worker";
 pub(crate) const WORKSPACE_DIR: &str = "space";
 /// The paths that the worker started with and their stamps, each followed by a NUL.
 pub(crate) const START_PATHS_FILE: &str = "start-paths";
+pub(crate) const TMP_LINK_RECORD: &str = "tmp-link";
 pub(crate) const SHARED_FILES_LIST: &str = "shared-files";
 /// The directory that passes environment variables to exec sessions in a container.
 pub(crate) const EXEC_ENV_DIR: &str = "doors";
@@ -31,6 +33,8 @@ pub(crate) const EXEC_ENV_DIR: &str = "doors";
 pub(crate) const SAVE_REQUESTED_MARKER: &str = "doors/save-requested";
 /// A marker file: the container engine reported an OOM kill.
 pub(crate) const OOM_MARKER: &str = "oom";
+/// A marker file: the container engine's daemon was down after the container's end.
+pub(crate) const DAEMON_DOWN_MARKER: &str = "daemon-down";
 /// The model that a replica serves, inside [`WORKSPACE_DIR`].
 pub(crate) const MODEL_DIR: &str = "space/model";
 /// The worker's usage and faults of its devices. It exists once the worker has left them.

@@ -13,7 +13,9 @@ use runyard_support::error_chain;
 use runyard_types::{ProjectName, WorkerKey};
 
 use super::handle::{AdoptedWorker, open_shim_dir, unique_worker_name};
-use super::{WorkerContext, WorkerHandle, device_handover, directory, publish, ready_files};
+use super::{
+    WorkerContext, WorkerHandle, device_handover, directory, publish, ready_files, tmp_link,
+};
 use crate::state_dir::{AgentPaths, is_non_worker_dir};
 use crate::worker_layout::SHARED_FILES_LIST;
 
@@ -58,6 +60,7 @@ pub(crate) fn adopt_all(ctx: &WorkerContext) -> std::io::Result<Vec<RecoveredWor
 }
 
 fn remove(folder: &Path) {
+    tmp_link::remove(folder);
     if let Err(error) = remove_all(folder) {
         tracing::warn!(%error, "failed to remove workspace");
     }

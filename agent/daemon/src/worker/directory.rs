@@ -16,7 +16,7 @@ use runyard_transport::task::blocking;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::directory_pool::write_file_hidden_from_stages;
-use super::{WorkerContext, WorkerHandle, WorkspacePool};
+use super::{WorkerContext, WorkerHandle, WorkspacePool, tmp_link};
 use crate::fault::WorkerFailure;
 use crate::state_dir::replace_file;
 use crate::worker_layout::{SPEC_FILE, WORKSPACE_DIR};
@@ -45,6 +45,7 @@ pub(super) fn create(folder: &Path, desired: &DesiredWorker) -> Result<Workspace
     };
     match fs::create_dir(folder) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+            tmp_link::remove(folder);
             remove_all(folder).map_err(create_error)?;
             fs::create_dir(folder).map_err(create_error)?;
         }
@@ -181,6 +182,7 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
         }
     }
 
+    tmp_link::remove(&folder);
     let is_pooled = match job.take_workspace_fingerprint() {
         Some(fingerprint) if is_reusable => {
             ctx.host.workspace_pool.take_back(&folder, &fingerprint)

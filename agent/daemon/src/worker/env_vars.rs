@@ -9,10 +9,10 @@ use runyard_runtime::environment::{Activation, private_cache_variables};
 use runyard_runtime::workspace::{GangEnv, StageEnv, Workspace, host_environment};
 
 use super::cache_scope::is_fork_host_process;
-use super::mlflow_server;
 use super::prepared::PreparedWorker;
 use super::ranks::process_count;
 use super::shell_activity::idle_marker;
+use super::{mlflow_server, own_user};
 use crate::fault::WorkerFailure;
 use crate::host;
 
@@ -36,7 +36,8 @@ const CONTRACT_PREFIXES: &[&str] = &[
 /// The properties of the node that the variables depend on.
 #[derive(Debug, Clone, Default)]
 pub(super) struct NodeEnvContext<'a> {
-    pub(super) private_tmp: bool,
+    /// The `TMPDIR` of a stage that has no private `/tmp`.
+    pub(super) tmpdir: Option<&'a Path>,
     /// Whether the stage runs in a container, with the image's binaries and directories instead of
     /// the host's.
     pub(super) is_container: bool,
@@ -73,7 +74,7 @@ pub(super) fn variables(
     let mut host_env = match node.user {
         _ if node.is_container => host_environment_for_container(),
         Some((name, home)) => user_environment(name, home),
-        None => host_environment().to_vec(),
+        None => [host_environment(), &own_user::directories(spec)].concat(),
     };
     // The library variables have the operator's `HF_HOME` if it applies. Later entries replace
     // earlier ones of the same name.
@@ -97,7 +98,7 @@ pub(super) fn variables(
         fencing_token: Some(spec.fencing_token).filter(|token| *token > 0),
         declared_variables: stage_env,
         host_variables: &host_env,
-        private_tmp: node.private_tmp,
+        tmpdir: node.tmpdir,
         checkpoint: spec.checkpoints.as_ref().map(|rule| workspace.work_dir().join(&rule.path)),
         ..StageEnv::default()
     };
@@ -234,7 +235,7 @@ fn gang(spec: &WorkerSpec, prepared: &PreparedWorker, node: &NodeEnvContext<'_>)
         node_rank: spec.rank,
         nodes: spec.nnodes.max(1),
         master_addr: if is_single_node { "127.0.0.1".into() } else { node.master_addr.to_owned() },
-        master_port: if is_single_node { prepared.port } else { node.master_port },
+        master_port: if is_single_node { prepared.master_port } else { node.master_port },
         processes_per_node: process_count(spec),
         interface: if is_single_node { None } else { host::interface_with_address(node.own_addr) },
         // The launcher sets it for each process.
@@ -320,7 +321,7 @@ mod tests {
         let prepared = PreparedWorker {
             inputs: vec![("train-set".into(), "/s/work/inputs/train-set".into())],
             venv: Some("/cache/envs/k".into()),
-            port: 4711,
+            master_port: 4711,
             ..PreparedWorker::default()
         };
         let env = variables(&spec(), &space, &prepared, &NodeEnvContext::default()).expect("fine");
@@ -346,6 +347,7 @@ mod tests {
             ("MASTER_PORT", "4711"),
             ("MODE", "fast"),
             ("CI", "true"),
+            ("TORCHINDUCTOR_ERROR_ON_CUSTOM_OP_ALIASING", "0"),
             ("PYTHONUNBUFFERED", "1"),
             ("VIRTUAL_ENV", "/cache/envs/k"),
         ] {

@@ -35,16 +35,14 @@ pub(crate) fn try_prepare_inline(ctx: &WorkerContext, job: &WorkerHandle) -> Opt
     }
     let Ok(None) = job.open_shim_dir(&ctx.paths) else { return None };
 
-    let (port, listener) = reserve_port(&spec, job.desired().master_port).ok()?;
+    let mut prepared = PreparedWorker::default();
+    reserve_ports(&mut prepared, &spec, job.desired().master_port).ok()?;
     let folder = job.folder(&ctx.paths);
     let (_, fingerprint) =
         directory::take_pooled_directory(&ctx.host.workspace_pool, &folder, &job.desired())?;
     // The fingerprint later shows whether the stage has changed the pooled workspace.
     job.set_workspace_fingerprint(Some(fingerprint));
-    Some(mark_worker_prepared(
-        job,
-        PreparedWorker { port, port_reservation: listener, ..PreparedWorker::default() },
-    ))
+    Some(mark_worker_prepared(job, prepared))
 }
 
 fn mark_worker_prepared(job: &WorkerHandle, prepared: PreparedWorker) -> CoreInput {
@@ -221,7 +219,7 @@ async fn materialise_workspace(
         }
     }
 
-    (prepared.port, prepared.port_reservation) = reserve_port(&spec, job.desired().master_port)?;
+    reserve_ports(&mut prepared, &spec, job.desired().master_port)?;
     Ok(prepared)
 }
 
@@ -306,28 +304,34 @@ async fn fetch_all(
     Ok(prepared)
 }
 
-/// Picks a free port and returns a listener that reserves it on this host. A gang's first worker
-/// that was prepared before keeps the port that the cluster already knows.
-/// A port of 0 means none.
-fn reserve_port(
+/// Picks the worker's ports. A gang's first worker that was prepared before keeps the port that the
+/// cluster already knows, and its other workers need none.
+fn reserve_ports(
+    prepared: &mut PreparedWorker,
     spec: &wire::WorkerSpec,
     assigned_port: u32,
-) -> Result<(u16, Option<TcpListener>), WorkerFailure> {
+) -> Result<(), WorkerFailure> {
     if spec.serve.is_none() && spec.rank != 0 {
-        return Ok((0, None));
+        return Ok(());
     }
     if spec.nnodes > 1
         && let Ok(port @ 1..) = u16::try_from(assigned_port)
     {
-        return Ok((port, None));
+        prepared.port = port;
+        return Ok(());
     }
 
-    let listener = TcpListener::bind(("0.0.0.0", 0)).map_err(|error| {
-        WorkerFailure::system_error(format!("cannot find a free port: {error}"))
-    })?;
-    let port = listener.local_addr().map(|addr| addr.port());
-    let port = port.map_err(|error| {
-        WorkerFailure::system_error(format!("cannot find a free port: {error}"))
-    })?;
-    Ok((port, Some(listener)))
+    let mut reserve = || {
+        let reserved = TcpListener::bind(("0.0.0.0", 0))
+            .and_then(|listener| Ok((listener.local_addr()?.port(), listener)));
+        let (port, listener) = reserved.map_err(|error| {
+            WorkerFailure::system_error(format!("cannot find a free port: {error}"))
+        })?;
+        prepared.port_reservations.push(listener);
+        Ok::<_, WorkerFailure>(port)
+    };
+    prepared.port = reserve()?;
+    // A server may start a process group before it listens.
+    prepared.master_port = if spec.serve.is_some() { reserve()? } else { prepared.port };
+    Ok(())
 }

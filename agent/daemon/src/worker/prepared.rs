@@ -32,9 +32,12 @@ pub(crate) struct PreparedWorker {
     pub(super) image_config: Option<ImageConfig>,
     /// The path of the served model.
     pub(super) model: Option<PathBuf>,
-    /// The port for a replica or a gang's rendezvous. `port_reservation` reserves it until the start.
+    /// The port that others connect to: that of a server, or else of a gang's rendezvous.
     pub(super) port: u16,
-    pub(super) port_reservation: Option<TcpListener>,
+    /// The `MASTER_PORT` of a worker that is alone. A server's is not its `port`.
+    pub(super) master_port: u16,
+    /// Listeners that reserve the ports until the start.
+    pub(super) port_reservations: Vec<TcpListener>,
     /// The port of the worker's evaluation server.
     pub(super) server_port: Option<u16>,
     /// For an evaluation's server, the files of its model and its inputs.

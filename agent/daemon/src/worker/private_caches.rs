@@ -51,8 +51,18 @@ pub(super) struct WorkerPaths<'a> {
     pub(super) data: Vec<PathBuf>,
     /// The home of a host process.
     pub(super) home: Option<PathBuf>,
+    /// The `XDG_CACHE_HOME` that a host process inherits.
+    pub(super) xdg_cache: Option<PathBuf>,
     /// The user who reads the shared caches; `None` for the agent's own.
     pub(super) user: Option<&'a Account>,
+}
+
+impl WorkerPaths<'_> {
+    /// Returns where a host process's `library` has its cache if no variable of its own moves it.
+    fn default_cache(&self, library: &str) -> Option<PathBuf> {
+        let in_home = || Some(self.home.as_ref()?.join(".cache"));
+        Some(self.xdg_cache.clone().or_else(in_home)?.join(library))
+    }
 }
 
 /// Points the variables in `setup` at private caches, and links the shared downloads into them. A
@@ -105,8 +115,7 @@ fn redirect_hugging_face(
             Some(relative) => paths.home.as_ref().map(|home| home.join(relative)),
             None => Some(dir.into()),
         },
-        None => value_of(variables, HF_HOME)
-            .or_else(|| Some(paths.home.as_ref()?.join(".cache/huggingface"))),
+        None => value_of(variables, HF_HOME).or_else(|| paths.default_cache("huggingface")),
     };
     let shared_dir = |variable, name| {
         value_of(variables, variable).or_else(|| Some(hf_home.as_ref()?.join(name)))
@@ -192,8 +201,7 @@ fn redirect_torch_hub(
         return Vec::new();
     }
 
-    let shared =
-        value_of(variables, TORCH_HOME).or_else(|| Some(paths.home.as_ref()?.join(".cache/torch")));
+    let shared = value_of(variables, TORCH_HOME).or_else(|| paths.default_cache("torch"));
     set(variables, TORCH_HOME, &paths.tmp.join(TORCH_DIR));
     let Some(shared) = shared.filter(|dir| dir.is_absolute()) else { return Vec::new() };
 

@@ -30,8 +30,8 @@ use super::private_caches::{WorkerPaths, make_private};
 use super::secrets::{self, WorkerSecrets};
 use super::{
     FrameworkCaches, WorkerContext, WorkerHandle, cache_scope, container, container_cas,
-    entrypoint, evaluation_server, gateway_ca, hub_cache, launcher, ranks, ready_files,
-    streamed_inputs,
+    entrypoint, evaluation_server, gateway_ca, hub_cache, launcher, own_user, ranks, ready_files,
+    streamed_inputs, tmp_link,
 };
 use crate::built_in_stage::BUILT_IN_STAGE_VERB;
 use crate::fault::WorkerFailure;
@@ -180,7 +180,7 @@ fn shim_spec(
     };
 
     let libraries = set_up_libraries(ctx, worker, prepared, user, home.as_deref())?;
-    let libraries = with_fetch_staging(libraries, ctx, worker, user);
+    let mut libraries = with_fetch_staging(libraries, ctx, worker, user);
     let gpus = if spec.devices.is_empty() {
         None
     } else {
@@ -188,10 +188,12 @@ fn shim_spec(
         let all_files = ctx.devices.files_of_other_devices(&[]);
         gpu_numbers(&spec, &ctx.devices.host_devices(), all_files, ctx.host.isolation.device_limits)
     };
+    let has_private_tmp = ctx.host.isolation.private_tmp || image.is_some();
+    let tmpdir = (!has_private_tmp).then(|| short_tmpdir(ctx, worker, &mut libraries.notices));
     let node = NodeEnvContext {
         library_variables: &libraries.variables,
         numbered_devices: gpus.as_ref().map(|gpus| gpus.uuids.as_slice()),
-        private_tmp: ctx.host.isolation.private_tmp || image.is_some(),
+        tmpdir: tmpdir.as_deref(),
         is_container: image.is_some(),
         address: &ctx.address_for(worker),
         user: account.map(|account| account.name.as_str()).zip(home.as_deref()),
@@ -236,7 +238,7 @@ fn shim_spec(
                 shim.closed_devices = gpus.other_gpu_files;
                 shim.env_if_devices_closed = gpus.variables;
             }
-            WorkerSpec { argv, direct_argv: direct, env, ..shim }
+            own_user::with_umask(WorkerSpec { argv, direct_argv: direct, env, ..shim })
         }
         Some(image) => {
             let argv = with_container_defaults(
@@ -276,6 +278,17 @@ fn shim_spec(
     // item.
     shim.check().map_err(|error| WorkerFailure::user_failure(error.to_string()))?;
     Ok(shim)
+}
+
+/// Returns a short path to the worker's temporary directory, or else the long one and a notice.
+fn short_tmpdir(ctx: &WorkerContext, worker: &WorkerHandle, notices: &mut Vec<String>) -> PathBuf {
+    tmp_link::create(&worker.folder(&ctx.paths)).unwrap_or_else(|error| {
+        notices.push(format!(
+            "warning: TMPDIR may be too long for a socket, which hangs a DataLoader with workers \
+             ({error}); make /tmp writable on this node, or set a short TMPDIR in `env:`"
+        ));
+        worker.workspace(&ctx.paths).tmp()
+    })
 }
 
 /// Returns the command line of the worker's own command, and creates the files that it needs.
@@ -338,10 +351,16 @@ fn set_up_libraries(
 
     let inputs = prepared.inputs.iter().map(|(_, path)| path).chain(&prepared.model).cloned();
     let home = user_home.map(Path::to_owned).or_else(|| std::env::var_os("HOME").map(Into::into));
+    let mut own_directories = own_user::directories(&spec).into_iter();
+    let moved_cache = own_directories.find(|(name, _)| name == own_user::XDG_CACHE_HOME);
     let paths = WorkerPaths {
         tmp: host.tmp,
         data: inputs.chain([worker.workspace(&ctx.paths).work_dir()]).collect(),
         home: home.filter(|_| spec.image.is_empty()),
+        xdg_cache: match moved_cache {
+            Some((_, dir)) if spec.image.is_empty() && user.is_none() => Some(dir.into()),
+            _ => None,
+        },
         user,
     };
     make_private(&mut setup, &spec, &paths).map_err(|error| {

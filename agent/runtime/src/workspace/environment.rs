@@ -80,9 +80,8 @@ pub struct StageEnv<'a> {
     pub declared_variables: Vec<(String, String)>,
     /// Variables passed on from the host. See [`host_environment`].
     pub host_variables: &'a [(OsString, OsString)],
-    /// Whether the stage has a private `/tmp`. Otherwise `TMPDIR` points to its temporary
-    /// directory.
-    pub private_tmp: bool,
+    /// The `TMPDIR` of a stage that has no private `/tmp`.
+    pub tmpdir: Option<&'a Path>,
 }
 
 impl Workspace {
@@ -92,6 +91,8 @@ impl Workspace {
         let mut set = |name: &str, value: OsString| env.insert(name.into(), value);
 
         set("CI", "true".into());
+        // Wherever `CI` is set, `torch.compile` would turn this warning into an error.
+        set("TORCHINDUCTOR_ERROR_ON_CUSTOM_OP_ALIASING", "0".into());
         set("GIT_CEILING_DIRECTORIES", git_ceiling(&self.work_dir()));
         set("RUNYARD_RUN", stage.run.into());
         set("RUNYARD_STAGE", stage.stage.into());
@@ -106,8 +107,8 @@ impl Workspace {
         set("RUNYARD_CHECKPOINT_DIR", checkpoint.into());
         set("CUDA_VISIBLE_DEVICES", stage.devices.join(",").into());
 
-        if !stage.private_tmp {
-            set("TMPDIR", self.tmp().into());
+        if let Some(tmpdir) = stage.tmpdir {
+            set("TMPDIR", tmpdir.into());
         }
         if let Some(token) = stage.fencing_token {
             set("RUNYARD_FENCING_TOKEN", token.to_string().into());
@@ -220,7 +221,7 @@ pub fn host_environment() -> &'static [(OsString, OsString)] {
 }
 
 fn read_host_environment() -> Vec<(OsString, OsString)> {
-    const INHERITED: [&str; 20] = [
+    const INHERITED: &[&str] = &[
         "PATH",
         "HOME",
         "USER",
@@ -230,10 +231,19 @@ fn read_host_environment() -> Vec<(OsString, OsString)> {
         "LC_ALL",
         "TZ",
         "LD_LIBRARY_PATH",
+        "LIBRARY_PATH",
+        "CPATH",
+        "C_INCLUDE_PATH",
+        "CPLUS_INCLUDE_PATH",
         "CUDA_HOME",
+        "CUDA_PATH",
+        "JAVA_HOME",
         "SSL_CERT_FILE",
         "SSL_CERT_DIR",
         "REQUESTS_CA_BUNDLE",
+        "CURL_CA_BUNDLE",
+        "GIT_SSL_CAINFO",
+        "NODE_EXTRA_CA_CERTS",
         "http_proxy",
         "https_proxy",
         "no_proxy",

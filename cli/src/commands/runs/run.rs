@@ -11,6 +11,7 @@ mod file_warnings;
 mod git;
 mod host_python;
 mod includes;
+mod older_coordinator;
 mod quota_check;
 mod report;
 mod slow_servers;
@@ -37,6 +38,7 @@ use failure_logs::{failed_tasks, is_failed_sweep};
 pub(crate) use file_warnings::snapshot_warnings;
 pub(crate) use git::{work_tree_paths, work_tree_root};
 pub(crate) use includes::include_in_snapshot;
+pub(crate) use older_coordinator::explain_refusal;
 pub(crate) use slow_servers::SlowServerNotes;
 pub(crate) use source::{AdhocResourceArgs, RunSourceArgs};
 pub(crate) use submission::{UploadEstimate, prepare_plan, prepare_submission, state_version};
@@ -210,6 +212,7 @@ async fn submit(
             // A chunk that the store had during the upload has been collected since.
             (_, Err(error))
                 if uploads < UPLOADS_MAX && error.message().contains(INCOMPLETE_UPLOAD_ERROR) => {}
+            (key, Err(error)) => break (key, Err(Box::pin(explain_refusal(client, error)).await)),
             outcome => break outcome,
         }
     };
@@ -308,6 +311,7 @@ async fn finish(
 
     if !env.printer.is_machine_readable() {
         note_ignored_files(env, &run);
+        adhoc::note_missing_environment(env, &run);
         adhoc::suggest_next_command(env, &run).await;
     }
 

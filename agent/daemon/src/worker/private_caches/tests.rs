@@ -32,7 +32,7 @@ impl Node {
         };
         let mut setup = library_setup(spec, &host);
         let (data, home) = (vec![self.path("work")], Some(self.path("home")));
-        let paths = WorkerPaths { tmp: self.path("tmp"), data, home, user: None };
+        let paths = WorkerPaths { tmp: self.path("tmp"), data, home, xdg_cache: None, user: None };
         make_private(&mut setup, spec, &paths).expect("linked");
 
         let defaults = setup.image_defaults.into_iter().flat_map(|cache| cache.variables);

@@ -145,6 +145,29 @@ pub(crate) fn note_ignored_files(env: &CommandContext, run: &v1::Run) {
     }
 }
 
+/// If `run` is an ad hoc command that had no environment and did not find a program, names `--python`.
+pub(super) fn note_missing_environment(env: &CommandContext, run: &v1::Run) {
+    const COMMAND_NOT_FOUND: u8 = 127;
+    if super::remote_exit_code(run) != Some(COMMAND_NOT_FOUND) {
+        return;
+    }
+    let Some(AdhocSubmission { stage, python: None, .. }) = adhoc_history::load(env, &run.uid)
+    else {
+        return;
+    };
+    if stage.contains_key("python") || stage.contains_key("image") {
+        return;
+    }
+    let remedy = if env.is_workstation() {
+        "activate one, or name it with `--python DIR` before `--`"
+    } else {
+        "add `--python requirements.txt` before `--`"
+    };
+    env.printer.note(&format!(
+        "note: the command had no Python environment; if it lacks `python` or a package's program, {remedy}"
+    ));
+}
+
 /// After an ad hoc run, suggests making a pipeline of it. If it ran in a subdirectory of a repository,
 /// also says how to give it the rest.
 pub(super) async fn suggest_next_command(env: &CommandContext, run: &v1::Run) {

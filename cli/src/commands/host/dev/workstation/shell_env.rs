@@ -5,6 +5,19 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::Command;
 
+/// The variables that stages inherit and that can point into an environment.
+const SEARCH_PATHS: [&str; 9] = [
+    "PATH",
+    "LD_LIBRARY_PATH",
+    "LIBRARY_PATH",
+    "CPATH",
+    "C_INCLUDE_PATH",
+    "CPLUS_INCLUDE_PATH",
+    "CUDA_HOME",
+    "CUDA_PATH",
+    "JAVA_HOME",
+];
+
 /// Deactivates a venv and a conda environment for `command`. Conda's `base` stays in the search
 /// paths, because it is the user's default Python.
 pub(super) fn deactivate_python(
@@ -17,7 +30,7 @@ pub(super) fn deactivate_python(
         prefixes.iter().flatten().any(|prefix| !prefix.is_empty() && dir.starts_with(prefix))
     };
 
-    for name in ["PATH", "LD_LIBRARY_PATH", "CUDA_HOME"] {
+    for name in SEARCH_PATHS {
         let Some(value) = variable(name) else { continue };
         match std::env::join_paths(std::env::split_paths(&value).filter(|dir| !is_active(dir))) {
             Ok(rest) if !rest.is_empty() => command.env(name, rest),
