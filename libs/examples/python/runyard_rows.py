@@ -210,7 +210,10 @@ def shown(value: Any) -> Any:
 def row_of(example: Example, settings: Settings) -> dict[str, Any]:
     row: dict[str, Any] = {"id": example.id}
     label = settings.label
-    if label is not None and example.label_text is not None and not settings.needs_score:
+    if label is not None and example.label_text and label not in example.files and settings.needs_score:
+        # The same text as in `y_true`, so that a change of the metric relabels nothing.
+        row["target_hash"] = example.label_text
+    elif label is not None and example.label_text is not None and not settings.needs_score:
         row["y_true"] = example.label_text
     elif label is not None:
         row["target_hash"] = "h" + value_digest(example, label, settings)[:16]

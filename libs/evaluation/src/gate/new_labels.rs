@@ -10,8 +10,9 @@ use super::decide::results_of;
 use super::format;
 use super::input::{GateInput, ReleasedResults};
 use super::remark::Remark;
-use super::spec::{Goal, OnFail};
+use super::spec::{CheckSpec, Goal, OnFail};
 use super::test_changes::ExampleDifferences;
+use crate::results::Table;
 
 /// Fewer corrected labels are routine, and a fall beside them has another cause, such as drift.
 const RELABELED_MIN: u64 = 5;
@@ -34,19 +35,24 @@ pub(super) fn new_labels_question(
     }
 
     let mut deciding = input.spec.checks.iter().filter(|it| it.on_fail == OnFail::Reject);
-    deciding.find_map(|check| {
-        let ((old, is_share), (new, _)) = (whole_value(then, check)?, whole_value(now, check)?);
-        let margin = check.margin? * if check.is_relative { old.abs() } else { 1.0 };
-        let loss = if check.goal == Goal::Max { old - new } else { new - old };
-        // Reports are posted to the forge, so they must not quote the classes.
-        let text = format!(
-            "{relabeled} of {before} examples have another label than at the champion's release, and its {} went from {} \
-             to {}. If classes were renamed, merged or renumbered, map the old ones to the new in the evaluation, so that \
-             both models are scored alike.",
-            check.name,
-            format::value(old, is_share),
-            format::value(new, is_share),
-        );
-        (loss > margin).then(|| Remark::warning("the champion scores worse on new labels", text))
-    })
+    let effect = deciding.find_map(|check| describe_loss(check, then, now))?;
+    // Reports are posted to the forge, so they must not quote the classes.
+    let text = format!(
+        "{relabeled} of {before} examples have another label than at the champion's release, and {effect}. If classes were \
+         renamed, merged or renumbered, let predict() translate the old ones to the new, so that both models are scored alike."
+    );
+    Some(Remark::warning("the champion may lose on new labels", text))
+}
+
+/// Describes the champion's fall since its release, unless that is known to be within the check's margin.
+fn describe_loss(check: &CheckSpec, then: &Table, now: &Table) -> Option<String> {
+    let (margin, (new, is_share)) = (check.margin?, whole_value(now, check)?);
+    let Some((old, _)) = whole_value(then, check) else {
+        return Some(format!("it had no score for `{}` then to compare with", check.name));
+    };
+
+    let margin = if check.is_relative { margin * old.abs() } else { margin };
+    let loss = if check.goal == Goal::Max { old - new } else { new - old };
+    let [old, new] = [old, new].map(|value| format::value(value, is_share));
+    (loss > margin).then(|| format!("its score for `{}` went from {old} to {new}", check.name))
 }

@@ -89,8 +89,8 @@ pub(super) fn load_question(input: &GateInput<'_>) -> Option<Remark> {
     }
 
     let text = "The candidate failed on far more concurrent requests than the champion, and answered them when they were \
-        repeated alone. It may fail like that in service. The evaluation's log has the first error, and `in-flight` under \
-        `examples:` sets the load.";
+        repeated alone. It may fail like that in service, so fix the server; the evaluation's log has the first error. \
+        Lower `in-flight` under `examples:` only if it never gets that many requests at once.";
     (new.retried_rows > 2 * old.retried_rows + new.rows / 20)
         .then(|| Remark::warning("the candidate fails under load", text))
 }

@@ -135,6 +135,12 @@ fn new_labels_ask_only_if_they_are_many_and_the_champions_own_score_falls() {
         let record = decide(&margin(0.02), release(scored("a", 0, 0)), today, candidate);
         assert_eq!(record.approval_reason().is_some(), waits, "{relabeled} {wrong}");
     }
+
+    // The release had another metric, so no fall can be ruled out.
+    let released =
+        release(with_rows("a", &rows_of("id,target_hash,dice", |i| format!("e{i},h0,1"))));
+    let record = decide(&margin(0.02), released, scored("a", 100, 100), scored("b", 100, 0));
+    assert!(record.approval_reason().is_some_and(|it| it.contains("had no score")));
 }
 
 #[test]

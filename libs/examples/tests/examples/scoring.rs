@@ -67,6 +67,14 @@ fn score_gets_the_label_and_its_number_has_the_metrics_name() {
 }
 
 #[test]
+fn own_metric_records_the_same_labels_as_a_known_one() {
+    let script = "def predict(e): return 'a'\ndef score(e, a): return 1";
+    let column =
+        |keys, name| labelled(&["a", "b"], keys).run(script).expect("succeeds").column(name);
+    assert_eq!(column("metric: hit", "target_hash"), column("metric: accuracy", "y_true"));
+}
+
+#[test]
 fn whole_set_is_scored_again_without_each_group() {
     let script = "def predict(example): return example['x']\n\
                   def score_all(examples, answers): return sum(a + e['y'] for e, a in zip(examples, answers))";
