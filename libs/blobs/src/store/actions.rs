@@ -34,7 +34,18 @@ const FILES_PER_LIMIT: u64 = 64;
 /// The size of a full file that is mirrored to a bucket, where every change uploads all of it.
 const MIRRORED_FILE_BYTES: u64 = 512 << 10;
 /// The file numbers reserved for the mirrored files of one Raft term.
-const FILES_PER_TERM: u64 = 10_000_000;
+const FILES_PER_TERM: FileNumber = 10_000_000;
+
+/// Newer files have higher numbers. With a restored cluster's high terms, they exceed 64 bits.
+pub(super) type FileNumber = u128;
+
+pub(super) fn file_name(number: FileNumber) -> String {
+    format!("{number:016}.log")
+}
+
+pub(super) fn parse_file_name(name: &str) -> Option<FileNumber> {
+    name.strip_suffix(".log")?.parse().ok()
+}
 
 /// One project's action objects.
 #[derive(Debug)]
@@ -45,7 +56,7 @@ pub(super) struct ActionCache {
     /// The size at which a new file is started.
     file_bytes: u64,
     /// The lowest number for a new file.
-    first_file: u64,
+    first_file: FileNumber,
     /// The index, loaded on first use.
     index: Option<ActionIndex>,
 }
@@ -53,10 +64,10 @@ pub(super) struct ActionCache {
 #[derive(Debug, Default)]
 struct ActionIndex {
     locations: HashMap<Digest, ActionLocation>,
-    /// File lengths by file number. Newer files have higher numbers.
-    files: BTreeMap<u64, u64>,
+    /// File lengths by file number.
+    files: BTreeMap<FileNumber, u64>,
     /// The file that this process appends to.
-    active_file: Option<(u64, File)>,
+    active_file: Option<(FileNumber, File)>,
 }
 
 impl ActionIndex {
@@ -66,11 +77,11 @@ impl ActionIndex {
     }
 
     /// Returns the oldest file, unless it is the only one.
-    fn oldest(&self) -> Option<u64> {
+    fn oldest(&self) -> Option<FileNumber> {
         if self.files.len() > 1 { self.files.keys().next().copied() } else { None }
     }
 
-    fn actions_in_file(&self, file: u64) -> Vec<(Digest, ActionLocation)> {
+    fn actions_in_file(&self, file: FileNumber) -> Vec<(Digest, ActionLocation)> {
         let in_file = self.locations.iter().filter(|(_, location)| location.file == file);
         in_file.map(|(key, location)| (*key, *location)).collect()
     }
@@ -79,7 +90,7 @@ impl ActionIndex {
 /// The location of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct ActionLocation {
-    file: u64,
+    file: FileNumber,
     offset: u64,
     /// Length of the record in bytes, including its header.
     length: usize,
@@ -93,7 +104,7 @@ impl ActionCache {
     /// Makes new files suitable for mirroring to a bucket by the writer of `term`.
     pub(super) fn mirror_in_term(&mut self, term: u64) {
         self.file_bytes = self.file_bytes.min(MIRRORED_FILE_BYTES);
-        self.first_file = term.saturating_mul(FILES_PER_TERM);
+        self.first_file = FileNumber::from(term) * FILES_PER_TERM;
     }
 
     /// Returns all objects without recording a use. Fails if a file is temporarily unreadable.
@@ -149,8 +160,8 @@ impl ActionCache {
         Ok(())
     }
 
-    fn path(&self, file: u64) -> PathBuf {
-        self.dir.join(format!("{file:016}.log"))
+    fn path(&self, file: FileNumber) -> PathBuf {
+        self.dir.join(file_name(file))
     }
 
     fn index(&mut self) -> &mut ActionIndex {
@@ -166,11 +177,10 @@ impl ActionCache {
     }
 
     /// Returns the numbers of the files, oldest first.
-    fn file_numbers(&self) -> Result<Vec<u64>, StoreError> {
+    fn file_numbers(&self) -> Result<Vec<FileNumber>, StoreError> {
         let names = list(&self.dir)?;
-        let parse_number =
-            |name: &str| name.strip_suffix(".log").and_then(|stem| stem.parse().ok());
-        let mut files: Vec<u64> = names.iter().filter_map(|(name, _)| parse_number(name)).collect();
+        let mut files: Vec<_> =
+            names.iter().filter_map(|(name, _)| parse_file_name(name)).collect();
         files.sort_unstable();
         Ok(files)
     }
@@ -229,7 +239,7 @@ impl ActionCache {
     }
 
     /// Returns the number of the file to append to, creating a new file if necessary.
-    fn open_file(&mut self) -> Result<u64, StoreError> {
+    fn open_file(&mut self) -> Result<FileNumber, StoreError> {
         let max_file_bytes = self.file_bytes;
         let first_file = self.first_file;
         let index = self.index();
@@ -337,7 +347,7 @@ fn encode_record(key: &Digest, value: &[u8]) -> Vec<u8> {
 
 /// Iterates over the keys and locations of a file's records. Yields nothing for an unknown format
 /// version, and stops at a torn record.
-fn records(file: u64, bytes: &[u8]) -> impl Iterator<Item = (Digest, ActionLocation)> {
+fn records(file: FileNumber, bytes: &[u8]) -> impl Iterator<Item = (Digest, ActionLocation)> {
     let mut offset = if bytes.starts_with(MAGIC) { MAGIC.len() } else { bytes.len() };
     std::iter::from_fn(move || {
         let header = ActionHeader::parse(&bytes[offset..])?;

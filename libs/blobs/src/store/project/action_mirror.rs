@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use fs_err as fs;
 
 use super::ProjectStore;
+use crate::store::actions::{FileNumber, file_name, parse_file_name};
 use crate::store::durable::{create_dir_unsynced, write_atomic};
 use crate::store::parallel::try_map_parallel;
 use crate::store::{StoreError, StoreFiles};
@@ -23,8 +24,8 @@ const UPLOAD_DELAY: Duration = Duration::from_secs(2);
 /// How often a follower fetches new action files, which shortens its takeover.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(60);
 
-/// File sizes by name. The names sort by age.
-type FileSizes = BTreeMap<String, u64>;
+/// File sizes, oldest file first.
+type FileSizes = BTreeMap<FileNumber, u64>;
 
 #[derive(Debug, Default)]
 pub(super) struct ActionMirror {
@@ -37,10 +38,7 @@ pub(super) struct ActionMirror {
 impl ProjectStore {
     fn action_file_sizes(&self, files: &StoreFiles) -> Result<FileSizes, StoreError> {
         let listed = files.backend.list(&self.actions_dir)?.files.into_iter();
-        Ok(listed
-            .filter(|file| file.name.ends_with(".log"))
-            .map(|file| (file.name, file.size))
-            .collect())
+        Ok(listed.filter_map(|file| Some((parse_file_name(&file.name)?, file.size))).collect())
     }
 
     fn local_action_files(&self) -> Result<FileSizes, StoreError> {
@@ -66,8 +64,8 @@ impl ProjectStore {
 
         let dir = self.store_dir.join(&self.actions_dir);
         create_dir_unsynced(&dir)?;
-        let is_newer = |(name, size): &(&String, &u64)| local.get(*name) < Some(*size);
-        let newer: Vec<&String> = remote.iter().filter(is_newer).map(|(name, _)| name).collect();
+        let newer = remote.iter().filter(|(number, size)| local.get(*number) < Some(*size));
+        let newer: Vec<String> = newer.map(|(number, _)| file_name(*number)).collect();
         try_map_parallel(&newer, self.options.scan_threads, |name| {
             let data = self.files.backend.get(&format!("{}/{name}", self.actions_dir))?;
             let is_durable = false;
@@ -76,8 +74,8 @@ impl ProjectStore {
 
         // The writer has evicted everything before its oldest file.
         let oldest = remote.keys().next();
-        for name in local.keys().filter(|name| Some(*name) < oldest) {
-            let _ = fs::remove_file(dir.join(name));
+        for number in local.keys().filter(|number| Some(*number) < oldest) {
+            let _ = fs::remove_file(dir.join(file_name(*number)));
         }
 
         *uploaded = remote;
@@ -99,24 +97,24 @@ impl ProjectStore {
         }
 
         writer.write_claim.check_not_fenced()?;
-        for (name, size) in &local {
-            if uploaded.get(name) >= Some(size) {
+        for (number, size) in &local {
+            if uploaded.get(number) >= Some(size) {
                 continue;
             }
-            let file = format!("{}/{name}", self.actions_dir);
+            let file = format!("{}/{}", self.actions_dir, file_name(*number));
             let data = match fs::read(self.store_dir.join(&file)) {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 read => read.map_err(StoreError::io("read", self.store_dir.join(&file)))?,
             };
             let size = data.len() as u64;
             self.files.put(&file, data)?;
-            uploaded.insert(name.clone(), size);
+            uploaded.insert(*number, size);
         }
 
-        let evicted = uploaded.keys().filter(|name| Some(*name) < local.keys().next());
-        for name in evicted.cloned().collect::<Vec<String>>() {
-            self.files.backend.delete(&format!("{}/{name}", self.actions_dir))?;
-            uploaded.remove(&name);
+        let evicted = uploaded.keys().filter(|number| Some(*number) < local.keys().next());
+        for number in evicted.copied().collect::<Vec<_>>() {
+            self.files.backend.delete(&format!("{}/{}", self.actions_dir, file_name(number)))?;
+            uploaded.remove(&number);
         }
         Ok(())
     }

@@ -152,6 +152,23 @@ async fn store_can_be_called_and_dropped_on_a_single_threaded_runtime() {
 }
 
 #[test]
+fn stage_cache_keeps_its_order_in_the_terms_of_a_restored_cluster() {
+    let (bucket, key) = (TestBucket::new(), Digest::of(b"key"));
+    // Where release 0.5.0 left the entries of such a term.
+    let saturated = format!("projects/default/actions/{}.log", u64::MAX);
+    bucket.files().put(&saturated, &b"RYACTS\x01\x00"[..]).expect("written");
+
+    let mut latest = None;
+    for term in 1_800_000_000_000_000..1_800_000_000_000_003_u64 {
+        let store = leader(&bucket, term);
+        assert_eq!(store.get_stage_cache_entry(&project(), &key), latest);
+        store.put_stage_cache_entry(&project(), &key, &term.to_le_bytes()).expect("stored");
+        store.flush_stage_cache().expect("uploaded");
+        latest = Some(term.to_le_bytes().to_vec());
+    }
+}
+
+#[test]
 fn stage_cache_survives_a_failover_and_never_waits_for_the_bucket() {
     let bucket = TestBucket::new();
     let key = |n: u8| Digest::of(&[n]);
