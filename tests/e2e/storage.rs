@@ -54,6 +54,13 @@ fn retention_frees_outputs_but_keeps_versions_and_check_names_damage() {
     {
         assert!((least..least + 100_000).contains(&bytes_of(&usage, kind)), "{kind}: {usage}");
     }
+    // The run has the dataset's files too, but they count for the version.
+    for (rank, name, least) in [(0, "keep-1", 3_000_000), (1, "rows@1", 2_000_000)] {
+        let owner = &usage["largest"][rank];
+        let bytes = owner["bytes"].as_u64().expect("a size");
+        assert!(owner["name"] == name && (least..least + 400_000).contains(&bytes), "{usage}");
+    }
+    assert!(cli("storage du").exits(0).stdout.contains("dataset rows@1"));
     let why = cli("storage why keep-1/prepare:raw -o csv").exits(0).stdout;
     assert!(why.contains("as long as dataset rows@1 exists"), "{why}");
     let digest = json("storage why rows@latest")["items"][0]["digest"]
@@ -103,6 +110,7 @@ fn retention_frees_outputs_but_keeps_versions_and_check_names_damage() {
     fs_err::remove_file(&largest).expect("removed");
     let missing = cli("storage check").exits(1).stdout;
     assert!(missing.contains("missing") && missing.contains("affects dataset rows@1"), "{missing}");
+    refuses("datasets pull rows@1 --into pulled", 5, "`runyard storage check`");
 }
 
 const FIT: &str = r#"version: 2

@@ -350,6 +350,25 @@ pub struct NodeHealth {
     /// absent if the agent does not know it
     #[prost(message, optional, tag = "120")]
     pub input_space: ::core::option::Option<InputSpace>,
+    /// absent if the node's gateway presents none
+    #[prost(message, optional, tag = "880")]
+    pub gateway_certificate: ::core::option::Option<GatewayCertificate>,
+}
+/// The certificate that a gateway presents to its clients.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GatewayCertificate {
+    /// expiry
+    #[prost(uint64, tag = "1")]
+    pub until_ms: u64,
+    /// fingerprint of its key
+    #[prost(string, tag = "2")]
+    pub fingerprint: ::prost::alloc::string::String,
+    /// the value of `--gateway-cert`; empty if the cluster issues the certificate
+    #[prost(string, tag = "3")]
+    pub file: ::prost::alloc::string::String,
+    /// why the files on disk cannot replace it; empty if they are in use
+    #[prost(string, tag = "4")]
+    pub reload_error: ::prost::alloc::string::String,
 }
 /// A node's disk space for the inputs of further workers.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -4051,6 +4051,9 @@ pub struct Node {
     /// a notice for operators; the node is still schedulable
     #[prost(string, tag = "33")]
     pub warning: ::prost::alloc::string::String,
+    /// it is unreachable or lost only because its job has ended
+    #[prost(bool, tag = "34")]
+    pub gone: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WedgedWorker {
@@ -4097,7 +4100,7 @@ pub struct ListCertificatesResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Certificate {
-    /// authority (the CA), coordinator (shown to users and agents), peer (shown to other coordinators) or node
+    /// authority (the CA), coordinator (shown to users and agents), peer (shown to other coordinators), node, or gateway (shown to a model's clients)
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// the CA's or node's name, or the coordinator's address on that port
@@ -4864,6 +4867,9 @@ pub struct UsageRequest {
     /// user, project, or empty for both
     #[prost(string, tag = "2")]
     pub by: ::prost::alloc::string::String,
+    /// rounded up to the end of its UTC day; absent: now. Releases before 0.6.0 ignore it
+    #[prost(uint64, optional, tag = "880")]
+    pub until_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UsageResponse {
@@ -5172,7 +5178,7 @@ pub struct StatusResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EndingCertificate {
-    /// authority (the CA), users or peers (the coordinator's certificates for those), or node
+    /// authority (the CA), users or peers (the coordinator's certificates for those), node or gateway
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// the CA's or node's name
@@ -17575,6 +17581,24 @@ pub struct MeasureStorageResponse {
 pub struct StorageUsageReport {
     #[prost(message, repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<StorageUsage>,
+    /// at most ten, largest first
+    #[prost(message, repeated, tag = "880")]
+    pub largest: ::prost::alloc::vec::Vec<StorageOwner>,
+}
+/// The part of the stored bytes that counts for one run or version. Bytes that several share count for
+/// the first kind that has them, and within it for the first by name and number.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StorageOwner {
+    #[prost(string, tag = "1")]
+    pub project: ::prost::alloc::string::String,
+    /// dataset, model or run
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    /// such as `digits-42` or `digits@3`
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub bytes: u64,
 }
 /// Stored bytes of one kind. Bytes that several kinds share count for the first in this order:
 /// models, datasets, deployments, provenance, code, outputs, checkpoints, logs, history, binaries,

@@ -20,7 +20,8 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum StorageCommand {
-    /// Show stored bytes by project and kind; covers all projects unless --project is given
+    /// Show stored bytes by project and kind, and the ten largest runs and versions; covers all
+    /// projects unless --project is given
     ///
     /// Sizes are after deduplication. Shared bytes count for the first of these kinds: models,
     /// datasets, deployments, provenance (what versions were made from), code, outputs,

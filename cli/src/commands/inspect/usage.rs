@@ -1,7 +1,7 @@
 //! `runyard usage`: reports GPU-hours and utilization by project and user.
 
 use runyard_client::CommandContext;
-use runyard_errors::{ExitOutcome, Result};
+use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{
     Cell, Column, Printable, RenderOptions, Table, json_of, percent, time_to_minute,
 };
@@ -11,6 +11,8 @@ use serde_json::Value;
 use super::queue::{OTHER_PROJECTS, format_hours};
 use crate::commands::runs::logs::parse_past_time;
 
+const DAY_MS: u64 = 86_400_000;
+
 /// Arguments of `runyard usage`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -18,6 +20,9 @@ pub(crate) struct Args {
     /// recorded by UTC day, so the whole of that day counts
     #[arg(long, value_name = "WHEN", default_value = "30d")]
     since: String,
+    /// End of the period, in the format of --since; the whole of that day counts [default: now]
+    #[arg(long, value_name = "WHEN")]
+    until: Option<String>,
     /// Show one row per user or per project, instead of one per user in each project
     #[arg(long, value_enum)]
     by: Option<UsageGrouping>,
@@ -31,18 +36,27 @@ enum UsageGrouping {
 
 /// Runs `runyard usage`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let since_ms = period_start(&args.since, env.printer.render_options().now_ms)?;
+    let now_ms = env.printer.render_options().now_ms;
+    let since_ms = parse_time_or_date("--since", &args.since, "00:00:00", now_ms)?;
+    let until_ms = args.until.as_deref().map(|text| period_end(text, now_ms)).transpose()?;
     let by = args.by.map_or("", |by| match by {
         UsageGrouping::User => "user",
         UsageGrouping::Project => "project",
     });
 
     let client = env.read_only_client().await?;
-    let read = client.read(|client| {
-        let mut fleet = client.fleet();
-        async move { fleet.get_usage(v1::UsageRequest { since_ms, by: by.to_owned() }).await }
-    });
+    let read =
+        client.read(|client| {
+            let mut fleet = client.fleet();
+            async move {
+                fleet.get_usage(v1::UsageRequest { since_ms, until_ms, by: by.to_owned() }).await
+            }
+        });
     let report = UsageView { response: read.await?, by: args.by };
+    if until_ms.is_some_and(|until_ms| report.response.until_ms > until_ms) {
+        return Err(CliError::failed("the coordinator is too old for --until")
+            .help("upgrade it, or subtract the report of a later --since"));
+    }
 
     env.printer.show(&report)?;
     match report.response.recorded_since_ms {
@@ -58,11 +72,16 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(ExitOutcome::OK)
 }
 
-/// Parses `--since`, which also takes a date without a time.
-fn period_start(text: &str, now_ms: u64) -> Result<u64> {
-    parse_past_time("--since", text, now_ms)
+/// Parses `--until`, and rounds it up to the end of its UTC day.
+fn period_end(text: &str, now_ms: u64) -> Result<u64> {
+    Ok(parse_time_or_date("--until", text, "23:59:59", now_ms)?.next_multiple_of(DAY_MS))
+}
+
+/// Parses a time, or a date, which stands for `time_of_day` on that date.
+fn parse_time_or_date(flag: &str, text: &str, time_of_day: &str, now_ms: u64) -> Result<u64> {
+    parse_past_time(flag, text, now_ms)
         .or_else(|error| {
-            parse_past_time("--since", &format!("{text}T00:00:00Z"), now_ms).map_err(|_| error)
+            parse_past_time(flag, &format!("{text}T{time_of_day}Z"), now_ms).map_err(|_| error)
         })
         .map_err(|error| error.help("use a duration (7d) or a UTC date (2026-01-31)"))
 }
@@ -200,7 +219,15 @@ mod tests {
     }
 
     #[test]
+    fn until_includes_its_date_but_not_the_day_after_a_midnight() {
+        for text in ["1970-01-03", "1970-01-03T12:00:00Z", "1970-01-04T00:00:00Z"] {
+            assert_eq!(period_end(text, 9).ok(), Some(3 * DAY_MS), "{text}");
+        }
+    }
+
+    #[test]
     fn since_takes_a_date() {
+        let period_start = |text, now_ms| parse_time_or_date("--since", text, "00:00:00", now_ms);
         assert_eq!(period_start("1970-01-03", 9).ok(), Some(2 * 86_400_000));
         assert_eq!(period_start("1d", 86_400_005).ok(), Some(5));
         let error = period_start("May", 9).expect_err("it is no time").render();

@@ -7,7 +7,7 @@ use runyard_proto::v1::{Usage, UsageRequest, UsageResponse};
 use runyard_requests::grpc_status::proposal_status;
 use runyard_state::State;
 use runyard_state::entity::{Grants, USAGE_DAY, UsageTotals};
-use runyard_support::wall_ms;
+use runyard_support::{format_utc_minute, wall_ms};
 use runyard_types::TimestampMs;
 use tonic::Status;
 
@@ -44,11 +44,25 @@ fn report(
     if since_ms > now.0 {
         return Err(Status::invalid_argument("the start of the period is in the future"));
     }
+    let until_ms = request.until_ms.and_then(|ms| ms.checked_next_multiple_of(USAGE_DAY.0));
+    let until = TimestampMs(until_ms.unwrap_or(u64::MAX));
+    if until.0 <= since_ms {
+        return Err(Status::invalid_argument(
+            "the period ends before it starts; give an earlier start",
+        ));
+    }
+    let recorded_since = state.usage.since.or(state.version_records_usage().then_some(now));
+    if let Some(since) = recorded_since.filter(|since| until <= *since) {
+        return Err(Status::invalid_argument(format!(
+            "the period ends before the records begin, at {}",
+            format_utc_minute(since)
+        )));
+    }
 
     let mut groups: BTreeMap<(String, String), UsageTotals> = BTreeMap::new();
     let mut hidden_total = None::<UsageTotals>;
     let mut total = UsageTotals::default();
-    for ((project, user), usage) in state.usage_totals(TimestampMs(since_ms), now) {
+    for ((project, user), usage) in state.usage_totals(TimestampMs(since_ms), until, now) {
         total += usage;
         if grants.role_in(Some(&project)).is_none() {
             *hidden_total.get_or_insert_default() += usage;
@@ -65,13 +79,12 @@ fn report(
     items.sort_by_key(|item| Reverse((item.gpu_ms, item.cpu_ms)));
     items.extend(hidden_total.map(|usage| Usage { hidden: true, ..row(usage) }));
 
-    let recorded_since = state.usage.since.or(state.version_records_usage().then_some(now));
     Ok(UsageResponse {
         index: 0,
         items,
         total: Some(row(total)),
         since_ms: since_ms.max(recorded_since.unwrap_or_default().0),
-        until_ms: now.0,
+        until_ms: now.min(until).0,
         recorded_since_ms: recorded_since.map(|since| since.0),
     })
 }
@@ -115,7 +128,7 @@ mod tests {
     }
 
     fn two_hours_later(env: &StateFixture, grants: &Grants, by: &str) -> UsageResponse {
-        let request = UsageRequest { since_ms: 0, by: by.into() };
+        let request = UsageRequest { since_ms: 0, by: by.into(), until_ms: None };
         let now = TimestampMs(env.state.clock.wall.0 + 7_200_000);
         report(&env.state, grants, &request, now).expect("a report")
     }
@@ -138,6 +151,28 @@ mod tests {
     }
 
     #[test]
+    fn adjacent_periods_add_up_and_consist_of_whole_days() {
+        let mut env = cluster_with_running_task();
+        env.ok(Command::SetVersion(SetVersion { version: STATE_VERSION, principal: "ada".into() }));
+        let (start, day) = (env.state.clock.wall.0, USAGE_DAY.0);
+        let (midnight, now) = ((start + 1).next_multiple_of(day), TimestampMs(start + 3 * day));
+        let gpu_ms = |since_ms, until_ms| {
+            let request = UsageRequest { since_ms, until_ms, by: String::new() };
+            let report = report(&env.state, &Grants::default(), &request, now)?;
+            assert_eq!(report.until_ms, until_ms.map_or(now.0, |ms| ms.next_multiple_of(day)));
+            Ok::<_, Status>(report.total.expect("a total").gpu_ms)
+        };
+
+        assert_eq!(gpu_ms(midnight, Some(midnight + day)).ok(), Some(day));
+        assert_eq!(gpu_ms(midnight, Some(midnight + 1)).ok(), Some(day), "the whole day counts");
+        let parts = [(0, Some(midnight)), (midnight, None)];
+        let sum: u64 = parts.iter().map(|(from, to)| gpu_ms(*from, *to).expect("a report")).sum();
+        assert_eq!(Some(sum), gpu_ms(0, None).ok());
+        assert!(gpu_ms(midnight, Some(midnight)).is_err(), "the period is empty");
+        assert!(gpu_ms(0, Some(midnight - day)).is_err(), "nothing was recorded then");
+    }
+
+    #[test]
     fn unreadable_projects_appear_only_as_a_total() {
         let report = two_hours_later(&cluster_with_running_task(), &Grants::default(), "");
         let [item] = &report.items[..] else { panic!("{report:?}") };
@@ -149,7 +184,7 @@ mod tests {
     fn unknown_grouping_and_future_period_are_refused() {
         let state = State::default();
         for (since_ms, by) in [(0, "node"), (u64::MAX, "")] {
-            let request = UsageRequest { since_ms, by: by.into() };
+            let request = UsageRequest { since_ms, by: by.into(), until_ms: None };
             assert!(report(&state, &Grants::default(), &request, TimestampMs(1)).is_err());
         }
     }

@@ -70,18 +70,20 @@ impl State {
         by_account
     }
 
-    /// Returns each account's usage from the start of the UTC day of `from` until `now`, including
-    /// live attempts. Nothing before [`UsageLedger::since`] counts.
+    /// Returns each account's usage from the start of the UTC day of `from` to `until`, which is the
+    /// end of a day. Live attempts count up to `now`. Nothing before [`UsageLedger::since`] counts.
     pub fn usage_totals(
         &self,
         from: TimestampMs,
+        until: TimestampMs,
         now: TimestampMs,
     ) -> BTreeMap<UsageAccount, UsageTotals> {
         let first_day = from.0 / USAGE_DAY.0;
         let from = TimestampMs(first_day * USAGE_DAY.0).max(self.usage.since.unwrap_or_default());
         let mut by_account: BTreeMap<UsageAccount, UsageTotals> = BTreeMap::new();
+        let days = first_day..until.0 / USAGE_DAY.0;
         for ((_, account), totals) in
-            self.usage.days.iter().filter(|((day, _), _)| *day >= first_day)
+            self.usage.days.iter().filter(|((day, _), _)| days.contains(day))
         {
             *by_account.entry(account.clone()).or_default() += *totals;
         }
@@ -89,7 +91,7 @@ impl State {
         for (task, attempt) in self.live_attempts() {
             for period in self.usage_periods(task, attempt, now.max(self.clock.wall)) {
                 *by_account.entry(self.usage_account(&task.key)).or_default() +=
-                    period.between(from.0, period.end);
+                    period.between(from.0, until.0);
             }
         }
 

@@ -43,7 +43,11 @@ fn recent(env: &TestEnv, later_ms: u64) -> RecentUsage {
 }
 
 fn totals(env: &TestEnv, from_day: u64) -> UsageTotals {
-    let all = env.state.usage_totals(TimestampMs(START_MS + from_day * DAY), TimestampMs(env.wall));
+    let all = env.state.usage_totals(
+        TimestampMs(START_MS + from_day * DAY),
+        TimestampMs(u64::MAX),
+        TimestampMs(env.wall),
+    );
     all.get(&(project(), "ann".to_owned())).copied().unwrap_or_default()
 }
 
@@ -90,6 +94,9 @@ fn long_attempt_is_spread_over_its_days_and_outlives_its_run() {
     let check = |env: &TestEnv| {
         for (from_day, hours) in [(0, 108), (1, 60), (2, 12), (3, 0)] {
             assert_near(totals(env, from_day).gpu_ms, hours * HOUR);
+            let (until, now) = (TimestampMs(START_MS + from_day * DAY), TimestampMs(env.wall));
+            let before = env.state.usage_totals(TimestampMs(0), until, now);
+            assert_near(before.values().map(|it| it.gpu_ms).sum(), (108 - hours) * HOUR);
         }
     };
     check(&env);
@@ -201,7 +208,9 @@ fn replicas_count_for_their_project_and_lost_nodes_hold_nothing() {
     serve(&mut env);
     env.pass(HOUR);
     let (account, now) = ((project(), REPLICA_USER.to_owned()), TimestampMs(env.wall));
-    assert!(env.state.usage_totals(TimestampMs(0), now)[&account].cpu_ms > 0);
+    assert!(
+        env.state.usage_totals(TimestampMs(0), TimestampMs(u64::MAX), now)[&account].cpu_ms > 0
+    );
     assert!(env.state.recent_usage(now)[&account].cpu_milli_held > 0);
     env.lose_node("n1");
     assert_eq!(env.state.recent_usage(now)[&account].cpu_milli_held, 0);

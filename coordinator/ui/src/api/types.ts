@@ -1519,6 +1519,7 @@ export interface Node {
   link_bytes_per_second: number;
   link_slow: string;
   warning: string;
+  gone: boolean;
 }
 
 export interface NodeBinding {
@@ -2686,6 +2687,7 @@ export interface Usage {
 export interface UsageRequest {
   since_ms: number;
   by: string;
+  until_ms?: number;
 }
 
 export interface UsageResponse {

@@ -36,7 +36,7 @@ mod walk;
 pub(super) use attempt_uploads::AttemptUploads;
 pub use attempt_uploads::UploadOwner;
 pub use audit::{PackAudit, PackProblem};
-pub use chunk_set::{ChunkMarks, ChunkSet, SpillingSet};
+pub use chunk_set::{ChunkMarks, ChunkSet, GroupedMarks, SpillingSet};
 pub use collection::{CollectReport, Collection, CollectionMode, GracePeriod};
 pub use error::CollectError;
 pub(super) use guards::GuardSet;

@@ -36,6 +36,9 @@ pub type ChunkSet = SpillingSet<32>;
 /// Marks that cannot be written stay in memory, so that collection can free a full disk.
 pub type ChunkMarks = SpillingSet<MARK_BYTES>;
 
+/// Marks that each have the number of a group. Like [`ChunkMarks`], they work on a full disk.
+pub type GroupedMarks = SpillingSet<{ MARK_BYTES + 4 }>;
+
 /// A set of the first `N` bytes of digests. Its methods block. They fail if the temporary file
 /// is damaged, or if that of a [`ChunkSet`] cannot be written.
 #[derive(Debug)]
@@ -167,6 +170,30 @@ impl ChunkSet {
     }
 }
 
+impl GroupedMarks {
+    pub fn insert_in_group(&mut self, id: &Digest, group: u32) -> Result<(), StoreError> {
+        let mut key = key_of(id);
+        key[MARK_BYTES..].copy_from_slice(&group.to_be_bytes());
+        self.insert_key(key)
+    }
+
+    /// Returns a function that gives the lowest group of a chunk. Call it in digest order.
+    pub fn lowest_groups(
+        &mut self,
+    ) -> Result<impl FnMut(&Digest) -> Result<Option<u32>, StoreError>, StoreError> {
+        let mut keys = self.sorted_keys()?;
+        let mut next = keys.next().transpose()?;
+        Ok(move |id: &Digest| {
+            let mark = &id.as_bytes()[..MARK_BYTES];
+            while next.is_some_and(|key| key[..MARK_BYTES] < *mark) {
+                next = keys.next().transpose()?;
+            }
+            let key = next.filter(|key| key.starts_with(mark));
+            Ok(key.and_then(|key| key.last_chunk().copied()).map(u32::from_be_bytes))
+        })
+    }
+}
+
 fn key_of<const N: usize>(id: &Digest) -> [u8; N] {
     *id.as_bytes().first_chunk().expect("a key is at most as long as a digest")
 }
@@ -230,7 +257,7 @@ impl SpillFile {
             if !self.unwritten.is_empty() {
                 self.unwritten.extend_from_slice(bytes);
             } else if let Err(cause) = self.append(bytes) {
-                if N != MARK_BYTES {
+                if N == size_of::<Digest>() {
                     return Err(self.error(&cause));
                 }
                 tracing::warn!(%cause, "failed to write marks to disk; keeping them in memory");
