@@ -1,5 +1,6 @@
 //! Tests clusters whose blobs are in a bucket of a real MinIO or Garage.
 
+mod copies;
 mod faults;
 mod moves;
 

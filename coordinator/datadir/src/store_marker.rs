@@ -17,17 +17,19 @@ pub(crate) const INCOMING_DIR: &str = "coming";
 const INCOMING_OWNER: &str = "coming/group";
 const MIGRATION_NUMBER: &str = "move";
 /// The names in the top directory of a store.
-const STORE_ENTRIES: [&str; 10] = [
+const STORE_ENTRIES: [&str; 12] = [
     OWNER,
     INCOMING_DIR,
     MIGRATION_NUMBER,
     "format",
+    "lock",
     "writers",
     "probe",
     "projects",
     "backups",
     "saved-backups",
     "audit",
+    "traffic",
 ];
 
 /// What a store's markers say about its owner.

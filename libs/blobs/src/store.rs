@@ -28,6 +28,7 @@ mod availability;
 mod backend;
 mod blocking;
 mod collect;
+mod copied_directory;
 mod direct;
 mod durable;
 mod fence;
@@ -63,8 +64,8 @@ pub use availability::unless_unavailable;
 pub use backend::{StoredFile, WriteBan};
 pub use collect::{
     ChunkMarks, ChunkSet, ChunkWalk, CollectError, CollectReport, Collection, CollectionGuard,
-    CollectionMode, CollectionPause, CollectionPermit, GracePeriod, PackAudit, PackProblem,
-    RootShape, SpillingSet, UploadOwner, WalkError,
+    CollectionMode, CollectionPause, CollectionPermit, GracePeriod, GroupedMarks, PackAudit,
+    PackProblem, RootShape, SpillingSet, UploadOwner, WalkError,
 };
 pub use direct::{DIRECT_URL_TTL, DirectUpload};
 pub use fence::{last_writer_term, reset_fence};

@@ -29,18 +29,22 @@
 //! contents. The `nocto` mount option breaks this guarantee.
 //!
 //! In a bucket, `writers/TERM-PEER` is an empty object, and the directory of that name is in the
-//! local scratch directory. The argument is the same, and needs no conditional write.
+//! local scratch directory. The argument is the same, and needs no conditional write. If a bucket is
+//! copied to a directory, those objects become files, which count as directories without contents.
 
 use std::fmt;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use runyard_types::ProjectName;
 
-use super::durable::{create_dir_durably, create_dir_unsynced, list, remove_all, rename, sync_dir};
+use super::durable::{
+    DirListing, create_dir_durably, create_dir_unsynced, list, remove, remove_all, rename, sync_dir,
+};
 use super::pack_name::random_number;
-use super::{PackName, StoreError, StoreFiles};
+use super::{PackName, StoreError, StoreFiles, copied_directory};
 use crate::pack::PackId;
 
 /// The directory that names all current and former writers.
@@ -58,7 +62,7 @@ pub(super) struct FenceOwner {
 }
 
 impl FenceOwner {
-    fn parse(name: &str) -> Option<Self> {
+    pub(super) fn parse(name: &str) -> Option<Self> {
         let (term, peer) = name.split_once('-')?;
         let owner = Self { term: term.parse().ok()?, peer: u64::from_str_radix(peer, 16).ok()? };
         (owner.to_string() == name).then_some(owner)
@@ -74,6 +78,16 @@ impl fmt::Display for FenceOwner {
 /// Returns the directory that contains the directories of all current and former writers.
 pub(super) fn writers_dir(store: &Path) -> PathBuf {
     store.join(WRITERS_DIR)
+}
+
+/// Lists a writer's directory or one of its subdirectories.
+pub(super) fn list_writer_dir(dir: &Path) -> Result<DirListing, StoreError> {
+    match list(dir) {
+        Err(StoreError::Io { source, .. }) if source.kind() == ErrorKind::NotADirectory => {
+            Ok(Vec::new())
+        }
+        listing => listing,
+    }
 }
 
 fn owners(files: &StoreFiles) -> Result<Vec<FenceOwner>, StoreError> {
@@ -95,6 +109,7 @@ pub(super) fn highest_owner(files: &StoreFiles) -> Result<Option<FenceOwner>, St
 /// Fails if the store cannot be changed. The call may be repeated.
 pub fn reset_fence(files: &StoreFiles) -> Result<(), StoreError> {
     files.check_writable()?;
+    copied_directory::convert(files)?;
     let mut owners = owners(files)?;
     owners.retain(|owner| owner.term > 0);
     // The highest goes last, so that an interrupted reset lets no leader in.
@@ -280,7 +295,8 @@ impl WriteClaim {
         for dir in earlier_dirs.iter().filter(|dir| writer_dir.as_ref() != Some(*dir)) {
             // A stale writer may still be writing there, or hold a file open on NFS. The next
             // writer retries.
-            if let Err(error) = remove_all(dir) {
+            let removed = if dir.is_file() { remove(dir) } else { remove_all(dir) };
+            if let Err(error) = removed {
                 tracing::warn!(%error, "failed to remove unfinished files of a previous writer");
             }
         }

@@ -11,7 +11,7 @@ use super::backend::{
     BannableBackend, BucketBackend, FolderBackend, PackReadError, StoreBackend, StoredFile,
     WaitPermit, WriteBan, WriteOptions,
 };
-use super::{BlobLocation, StoreError, fence, format};
+use super::{BlobLocation, StoreError, copied_directory, fence, format};
 
 /// Reads and writes named files in a store's location, such as the backups beside the packs. It
 /// works whether or not the store is open, and whether or not this process is its writer.
@@ -156,7 +156,9 @@ impl StoreFiles {
 
     /// Returns whether blobs have been stored here.
     pub fn has_blobs(&self) -> Result<bool, StoreError> {
-        Ok(self.backend.names("")?.iter().any(|name| name == "projects"))
+        // A bucket has no empty directories, so a copy there may consist of journals alone.
+        Ok(self.backend.names("")?.iter().any(|name| name == "projects")
+            || !copied_directory::journals(self)?.is_empty())
     }
 
     /// Returns the term of the last cluster leader that wrote here, or 0 if there was none.

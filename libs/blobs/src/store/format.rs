@@ -10,6 +10,8 @@ use super::backend::WriteOptions;
 use super::{StoreError, StoreFiles};
 
 pub(super) const FORMAT_FILE: &str = "format";
+/// Only a store in a directory has this file.
+pub(super) const LOCK_FILE: &str = "lock";
 
 /// A store's format only rises. Versions that do not know a format refuse the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,7 +69,7 @@ pub(super) fn lock(
     dir: &Path,
     is_shared: bool,
 ) -> Result<Option<Flock<std::fs::File>>, StoreError> {
-    let path = dir.join("lock");
+    let path = dir.join(LOCK_FILE);
     let options = File::options().read(true).write(true).create(true).truncate(false).clone();
     let file = options.open(&path).map_err(StoreError::io("open", &path))?.into_file();
 

@@ -203,8 +203,12 @@ impl RecoveredJournal {
 /// Reads a journal and verifies its chunks. After unparsable data, resumes at the next valid
 /// record.
 pub(super) fn read_journal(path: &Path) -> Result<RecoveredJournal, StoreError> {
-    let bytes = Bytes::from(fs::read(path).map_err(StoreError::io("read", path))?);
-    check_version(path, &bytes)?;
+    parse_journal(path, &fs::read(path).map_err(StoreError::io("read", path))?.into())
+}
+
+/// Like [`read_journal`], with the contents of `path`.
+pub(super) fn parse_journal(path: &Path, bytes: &Bytes) -> Result<RecoveredJournal, StoreError> {
+    check_version(path, bytes)?;
 
     let mut recovered = RecoveredJournal {
         chunks: Vec::new(),
@@ -216,7 +220,7 @@ pub(super) fn read_journal(path: &Path) -> Result<RecoveredJournal, StoreError> 
     // Unparsable bytes since the last valid record.
     let mut unparsable_bytes = if bytes.starts_with(MAGIC) { 0 } else { position };
     while position < bytes.len() {
-        let (len_to_skip, chunk) = parse_record(&bytes, position).unwrap_or((1, None));
+        let (len_to_skip, chunk) = parse_record(bytes, position).unwrap_or((1, None));
         match chunk {
             None => unparsable_bytes += len_to_skip,
             Some((entry, chunk)) => {

@@ -12,10 +12,11 @@ use runyard_types::{Digest, ProjectName};
 
 use super::availability::note_if_transient;
 use super::collect::{AttemptUploads, GuardSet};
+use super::copied_directory::{self, StoredJournal};
 use super::durable::{create_dir_durably, list};
 use super::fence::{self, FenceOwner, WriteClaim, fenced_write_error};
 use super::format::{self, StoreFormat, lock};
-use super::index::StoreIndex;
+use super::index::{ChunkFile, StoreIndex};
 use super::large_trees::LargeTreeChecks;
 use super::parallel::try_map_parallel;
 use super::prefetch::Prefetcher;
@@ -177,10 +178,14 @@ impl BlobStore {
             fs::metadata(dir).map_err(StoreError::io("access", dir))?;
         }
 
-        let writer = fence::highest_owner(&files)?;
+        // The journals of a copy remain until a later writer has completed its takeover.
+        let copied = copied_directory::journals(&files)?;
+        let copied_writer = copied.iter().filter_map(|journal| journal.writer).max();
+        let writer = copied_writer.or(fence::highest_owner(&files)?);
         let peer = writer.map(|writer| writer.peer);
         let mut store = Self::new(files, None, StoreOptions::default(), peer)?;
         store.index = open_index(scratch);
+        store.index_copied_journals(&copied, writer)?;
 
         let writer_dir =
             writer.zip(dir).map(|(writer, dir)| fence::writers_dir(&dir).join(writer.to_string()));
@@ -189,6 +194,21 @@ impl BlobStore {
             project.index_read_only(writer, store.options.scan_threads)
         })?;
         Ok(store)
+    }
+
+    /// Indexes the journals that a directory's last writer had when it was copied into a bucket.
+    fn index_copied_journals(
+        &self,
+        journals: &[StoredJournal],
+        writer: Option<FenceOwner>,
+    ) -> Result<(), StoreError> {
+        for stored in journals.iter().filter(|it| it.writer.is_none() || it.writer == writer) {
+            let Some(journal) = stored.read(&self.files)? else { continue };
+            let term = stored.writer.map_or(0, |writer| writer.term);
+            let file = ChunkFile::Journal { term, number: stored.number };
+            self.project_or_new(&stored.project).index.add_journal_chunks(file, &journal.entries);
+        }
+        Ok(())
     }
 
     fn new(
@@ -440,6 +460,7 @@ impl BlobStore {
         {
             claim.use_unique_names();
         }
+        copied_directory::convert(&self.files)?;
 
         let projects =
             self.all_projects(if self.files.is_bucket() { &[] } else { &earlier_dirs })?;
@@ -469,7 +490,7 @@ impl BlobStore {
     fn all_projects(&self, earlier_dirs: &[PathBuf]) -> Result<Vec<Arc<ProjectStore>>, StoreError> {
         let mut dir_names = Vec::new();
         for folder in earlier_dirs {
-            dir_names.extend(list(folder)?.into_iter().map(|(name, _)| name));
+            dir_names.extend(fence::list_writer_dir(folder)?.into_iter().map(|(name, _)| name));
         }
         dir_names.extend(self.files.backend.names("projects")?);
 
@@ -503,16 +524,20 @@ impl BlobStore {
         self.projects.read().unwrap_or_else(PoisonError::into_inner).get(project).cloned()
     }
 
+    fn project_or_new(&self, name: &ProjectName) -> Arc<ProjectStore> {
+        self.existing_project(name).unwrap_or_else(|| {
+            let mut projects = self.projects.write().unwrap_or_else(PoisonError::into_inner);
+            projects.entry(name.clone()).or_insert_with(|| self.new_project(name)).clone()
+        })
+    }
+
     /// Returns the project and its writer, creating the project if necessary.
     pub(super) fn project_and_writer(
         &self,
         name: &ProjectName,
     ) -> Result<(Arc<ProjectStore>, Arc<ProjectWriter>), StoreError> {
         let claim = self.require_write_claim()?;
-        let project = self.existing_project(name).unwrap_or_else(|| {
-            let mut projects = self.projects.write().unwrap_or_else(PoisonError::into_inner);
-            projects.entry(name.clone()).or_insert_with(|| self.new_project(name)).clone()
-        });
+        let project = self.project_or_new(name);
 
         let writer = match project.writer().filter(|writer| writer.can_serve_claim(&claim)) {
             Some(writer) => writer,

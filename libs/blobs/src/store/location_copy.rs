@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::channel;
 
 use super::backend::WriteOptions;
+use super::copied_directory::StoredJournal;
 use super::durable::{TEMP_PREFIX, create_dir_durably, list, remove, sync_dir};
 use super::format::{self, StoreFormat};
-use super::journal::{JOURNAL_SUFFIX, read_journal};
+use super::journal::JOURNAL_SUFFIX;
 use super::parallel::try_map_parallel;
-use super::project::build_packs;
 use super::{PackName, StoreError, StoreFiles};
 use crate::pack::verify_pack;
 
@@ -203,34 +203,15 @@ impl StoreCopy<'_> {
 
     /// Stores the contents of all journals as packs at the destination. Returns their size.
     fn copy_journals(&self, has_unique_names: bool) -> Result<u64, StoreError> {
-        let Some(from) = self.from.location().folder() else { return Ok(0) };
-        let mut dirs = Vec::new();
-        for project in self.from.list_dirs("projects")? {
-            dirs.push((format!("projects/{project}/packs"), project));
-        }
-        for writer in self.from.list_dirs("writers")? {
-            for project in self.from.list_dirs(&format!("writers/{writer}"))? {
-                dirs.push((format!("writers/{writer}/{project}"), project));
-            }
+        if self.from.is_bucket() {
+            return Ok(0);
         }
 
         let mut copied = 0;
-        for (dir, project) in dirs {
-            let listed = list(&from.join(dir))?;
-            for (_, path) in listed.iter().filter(|(name, _)| name.ends_with(JOURNAL_SUFFIX)) {
-                let recovered = read_journal(path)?;
-                if recovered.damaged_bytes > 0 {
-                    tracing::error!(path = %path.display(), "copying the readable part of corrupt journal");
-                }
-                build_packs(&recovered.chunks, |pack| {
-                    let name_pack =
-                        if has_unique_names { PackName::unique } else { PackName::plain };
-                    let file =
-                        format!("projects/{project}/packs/{}", name_pack(pack.id).file_name());
-                    copied += pack.size;
-                    self.to.backend.put(&file, &pack.buffers, WriteOptions::default())
-                })?;
-            }
+        for stored in StoredJournal::list(self.from)? {
+            let journal = stored.read(self.from)?;
+            let journal = journal.ok_or_else(|| StoreError::vanished(self.from.location()))?;
+            copied += stored.write_as_packs(&journal, self.to, has_unique_names)?;
         }
         Ok(copied)
     }

@@ -208,7 +208,13 @@ impl StoreBackend for FolderBackend {
 
     fn create_marker(&self, name: &str) -> Result<(), StoreError> {
         let path = self.dir.join(name);
+        // A copy of a bucket has files as markers.
+        if path.is_file() {
+            self.delete(name)?;
+        }
         create_dir_durably(&path)?;
+        // Only a copy into a bucket needs this file, because an empty directory would vanish there.
+        let _ = File::create(path.join(".keep"));
         // The directory may have existed already without being durable.
         sync_dir(path.parent().unwrap_or(&self.dir))
     }

@@ -15,7 +15,7 @@ use super::scanning::ScanRole;
 use super::{ProjectStore, ProjectWriter};
 use crate::store::StoreError;
 use crate::store::durable::{
-    DirListing, TEMP_PREFIX, create_dir_durably, list, list_matching, remove, rename, sync_dir,
+    DirListing, TEMP_PREFIX, create_dir_durably, list_matching, remove, rename, sync_dir,
 };
 use crate::store::fence::{self, FenceOwner, WriteClaim};
 use crate::store::index::ChunkFile;
@@ -169,7 +169,7 @@ impl ProjectStore {
         add(packs_listing, "");
         for dir in earlier_dirs {
             let owner = dir.file_name().unwrap_or_default().to_string_lossy();
-            add(&list(&dir.join(self.name.as_str()))?, &format!("{owner}-"));
+            add(&fence::list_writer_dir(&dir.join(self.name.as_str()))?, &format!("{owner}-"));
         }
         journals.sort();
         Ok(journals)

@@ -97,3 +97,89 @@ fn last_round_is_complete_or_fails_whichever_request_fails() {
         }
     }
 }
+
+/// Copies as rclone does: every file, and no empty directory.
+fn copy_files(from: &StoreFiles, to: &StoreFiles, dir: &str) {
+    for file in from.list(dir).expect("listed") {
+        let name = format!("{dir}{}", file.name);
+        to.put(&name, from.get(&name).expect("read").expect("there")).expect("written");
+    }
+    for name in from.list_dirs(dir).expect("listed") {
+        copy_files(from, to, &format!("{dir}{name}/"));
+    }
+}
+
+#[test]
+fn bucket_copied_to_a_folder_is_read_and_taken_over() {
+    let bucket = TestBucket::new();
+    let mut kept = write_in_every_way(&bucket, &leader(&bucket, 1), 1);
+    kept.extend(write_in_every_way(&bucket, &leader(&bucket, 2), 2));
+
+    // As a standalone coordinator, in the term of the copy, and in a later one.
+    for term in [None, Some(2), Some(3)] {
+        let dir = tempfile::tempdir().expect("a folder");
+        let copy = StoreFiles::folder(dir.path());
+        copy_files(&bucket.files(), &copy, "");
+        assert_has(&BlobStore::open_read_only(dir.path()).expect("opens"), &kept);
+
+        let store = match term {
+            None => BlobStore::open(dir.path()).expect("opens"),
+            Some(term) => {
+                let store = BlobStore::open_shared(dir.path(), term).expect("opens");
+                assert!(matches!(store.take_over_writing(1), Err(StoreError::Fenced { .. })));
+                store.take_over_writing(term).expect("takes over");
+                store
+            }
+        };
+        store.put_chunks(&project(), vec![chunk(99, 50)]).expect("written");
+        assert_has(&store, &kept);
+        assert_eq!(copy.list("writers").expect("listed"), []);
+    }
+}
+
+/// Returns a bucket with the copy of a running store, in which a journal has the returned chunk.
+fn copy_with_a_journal(term: Option<u64>) -> (TestBucket, [Digest; 1]) {
+    let (bucket, dir) = (TestBucket::new(), tempfile::tempdir().expect("a folder"));
+    let store = term.map_or_else(|| BlobStore::open(&dir), |_| BlobStore::open_shared(&dir, 7));
+    let (store, small) = (store.expect("opens"), chunk(1, 50));
+    store.take_over_writing(term.unwrap_or(0)).expect("takes over");
+    store.put_chunks(&project(), vec![small.clone()]).expect("written");
+    copy_files(store.raw_files(), &bucket.files(), "");
+    (bucket, [small.id])
+}
+
+#[test]
+fn folder_copied_to_a_bucket_keeps_its_journals_whichever_request_fails() {
+    for term in [None, Some(2)] {
+        for step in 0.. {
+            let (bucket, kept) = copy_with_a_journal(term);
+            assert!(bucket.files().has_blobs().expect("asked"));
+            assert_has(&BlobStore::open_read_only_at(bucket.files()).expect("opens"), &kept);
+
+            let first = bucket.open(3);
+            let was_reached = at_request(&bucket, step, || BucketFault::Refuse);
+            let _ = first.take_over_writing(3);
+            heal(&bucket);
+            assert_has(&BlobStore::open_read_only_at(bucket.files()).expect("opens"), &kept);
+            assert_has(&leader(&bucket, 4), &kept);
+            assert_eq!(bucket.files().list_dirs("writers").expect("listed"), [""; 0]);
+            if !was_reached() {
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn fence_survives_a_copy_to_a_bucket_and_can_be_reset_there() {
+    let (idle, dir) = (TestBucket::new(), tempfile::tempdir().expect("a folder"));
+    let store = BlobStore::open_shared(&dir, 7).expect("opens");
+    store.take_over_writing(5).expect("takes over");
+    copy_files(store.raw_files(), &idle.files(), "");
+    assert_eq!(idle.files().last_writer_term().expect("asked"), 5);
+
+    let (bucket, kept) = copy_with_a_journal(Some(5));
+    assert!(matches!(bucket.open(1).take_over_writing(1), Err(StoreError::Fenced { .. })));
+    crate::store::reset_fence(&bucket.files()).expect("reset");
+    assert_has(&leader(&bucket, 1), &kept);
+}
