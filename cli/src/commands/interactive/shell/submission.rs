@@ -11,7 +11,7 @@ use super::changes;
 use super::host_stage::HostStage;
 use crate::commands::interactive::remote_command::WorkerTargetArgs;
 use crate::commands::pipelines::pipeline_file::PipelineFile;
-use crate::commands::runs::run::{RunSourceArgs, prepare_submission};
+use crate::commands::runs::run::{RunSourceArgs, explain_refusal, prepare_submission};
 use crate::commands::runs::watch::has_ended;
 
 /// The first state version in which every coordinator honours `SubmitRequest.shell`.
@@ -185,7 +185,10 @@ pub(super) async fn submit<'a>(
     request.shell = is_supported.then_some(shell);
     request.resume_from = resume_from;
 
-    let response = client.submit(request).await?;
+    let response = match client.submit(request).await {
+        Ok(response) => response,
+        Err(error) => return Err(explain_refusal(&client, error).await),
+    };
     let warnings: Vec<&String> = match &setup {
         ShellSetup::Local { file, .. } => file.unprinted_warnings(&response.warnings).collect(),
         ShellSetup::EndedTask { .. } => response.warnings.iter().collect(),

@@ -137,14 +137,6 @@ pub(super) fn record_this_version(layout: &ClusterLayout) -> Result<()> {
     write(&layout.root.join("version"), 0o600, |file| file.write_all(VERSION.as_bytes()))
 }
 
-/// Compares releases by their numbers.
-pub(super) fn is_older(version: &str, other: &str) -> bool {
-    let numbers = |text: &str| -> Vec<u32> {
-        text.split(['.', '-', '+']).take(3).map_while(|number| number.parse().ok()).collect()
-    };
-    numbers(version) < numbers(other)
-}
-
 fn write(
     path: &Path,
     mode: u32,
