@@ -63,7 +63,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The certificate of {{ $labels.kind }} {{ $labels.name }} expires in {{ $value | humanizeDuration }}."
-          remedy: "List the certificates with `runyard cert ls`. For the CA certificate, see docs/guide/recover.md."
+          remedy: "List the certificates with `runyard cert ls`; `runyard doctor` gives the remedy for each. Renew a gateway's `--gateway-cert` yourself, and replace its files on the node. For the CA certificate, see docs/guide/recover.md."
       - alert: RunyardBackupFailing
         expr: max(max_over_time(runyard_backup_failing[2m])) > 0
         for: 1h

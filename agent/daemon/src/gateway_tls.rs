@@ -9,9 +9,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use runyard_proto::agent as wire;
 use runyard_support::wall_ms;
 use runyard_transport::task::blocking;
 use rustls::ServerConfig;
+use tokio::sync::watch;
 
 use current::CurrentCertificate;
 pub use pem_files::GatewayTlsError;
@@ -47,10 +49,12 @@ impl GatewayTls {
             GatewayCertificate::Cluster => (dir.join("chain.pem"), dir.join("key.pem")),
         };
         let required_host = public_url.map(|url| url.host().to_owned());
+        let is_from_cluster = *source == GatewayCertificate::Cluster;
+        let file = if is_from_cluster { String::new() } else { chain.display().to_string() };
         let tls = Self {
             files: PemFiles { chain, key, required_host },
-            is_from_cluster: *source == GatewayCertificate::Cluster,
-            current: Arc::default(),
+            is_from_cluster,
+            current: Arc::new(CurrentCertificate::new(file)),
         };
 
         match tls.files.load() {
@@ -73,6 +77,11 @@ impl GatewayTls {
             .with_cert_resolver(self.current.clone());
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Arc::new(config)
+    }
+
+    /// Returns the description of the certificate that the gateway presents.
+    pub(crate) fn report(&self) -> watch::Receiver<Option<wire::GatewayCertificate>> {
+        self.current.report.subscribe()
     }
 
     /// Renews or reloads the certificate until the agent stops. `url_at` gives the gateway's URL for an
@@ -125,8 +134,8 @@ impl GatewayTls {
     async fn reload(&self) -> Result<(), String> {
         let files = self.files.clone();
         let loaded = blocking(move || files.load()).await;
-        let loaded = loaded.map_err(|error| error.to_string())?;
-        self.current.set(loaded.map_err(|error| error.to_string())?);
+        let loaded = loaded.map_err(|error| error.to_string())?.map_err(|error| error.to_string());
+        self.current.set(loaded.inspect_err(|reason| self.current.update_report(reason.clone()))?);
 
         if self.current.validity().is_some_and(|validity| validity.is_expired(wall_ms())) {
             return Err(format!("`{}` has expired; renew it", self.files.chain.display()));

@@ -19,6 +19,8 @@ use std::sync::Arc;
 use runyard_blobs::BlobCache;
 use runyard_devices::DeviceManager;
 use runyard_gateway::Gateway;
+use runyard_proto::agent::GatewayCertificate;
+use tokio::sync::watch;
 
 use heartbeat::HeartbeatConfig;
 pub(crate) use heartbeat::{HeartbeatContext, start as start_heartbeat};
@@ -46,8 +48,15 @@ pub(crate) struct SessionContext {
     pub(crate) cache: Arc<BlobCache>,
     pub(crate) devices: Arc<DeviceManager>,
     pub(crate) gateway: Option<Arc<Gateway>>,
+    pub(crate) gateway_certificate: Option<watch::Receiver<Option<GatewayCertificate>>>,
     pub(crate) registry: Arc<WorkerRegistry>,
     pub(crate) outbox: Arc<ReportOutbox>,
     pub(crate) inbox: ReconcilerInbox,
     pub(crate) client: Arc<CoordinatorClient>,
+}
+
+impl SessionContext {
+    fn gateway_certificate(&self) -> Option<GatewayCertificate> {
+        self.gateway_certificate.as_ref()?.borrow().clone()
+    }
 }

@@ -1,10 +1,11 @@
-//! Lists when the certificates of the CA, this coordinator and the nodes expire.
+//! Lists when the certificates of the CA, this coordinator, the nodes and their gateways expire.
 
 use std::collections::BTreeMap;
 
 use runyard_leader::soft_state::LeaderSoftState;
 use runyard_pki::expiry::{DAY_MS, expiring_cluster_certificates};
 use runyard_pki::identity::ClusterIdentity;
+use runyard_proto::agent::GatewayCertificate;
 use runyard_proto::v1::EndingCertificate;
 use runyard_replication::ReplicatedState;
 use runyard_state::entity::{Grants, Liveness};
@@ -13,6 +14,9 @@ use runyard_transport::ca::Ca;
 /// Warning threshold for node certificates. They are renewed ten days before expiry, so with this
 /// little left, renewal has been failing for days.
 const NODE_WARNING_MS: u64 = 5 * DAY_MS;
+/// Warning threshold for gateway certificates. It leaves a person time, and is later than the
+/// renewals of certbot and of the cluster.
+const GATEWAY_WARNING_MS: u64 = 14 * DAY_MS;
 
 /// Returns the kind, name and expiry time of every certificate that this coordinator knows.
 pub fn certificate_expiries(
@@ -37,7 +41,37 @@ pub fn certificate_expiries(
     expiries.extend(
         node_expiries(replicated, soft_state).map(|(name, until_ms)| ("node", name, until_ms)),
     );
+    let gateways = gateway_certificates(replicated, soft_state).into_iter();
+    expiries.extend(gateways.map(|(name, certificate)| ("gateway", name, certificate.until_ms)));
     expiries
+}
+
+/// Returns the nodes whose gateways use TLS, with their certificates. A gateway serves without a
+/// session, so only lost nodes are left out.
+pub fn gateway_certificates(
+    replicated: &ReplicatedState,
+    soft_state: &LeaderSoftState,
+) -> Vec<(String, GatewayCertificate)> {
+    let view = replicated.local_view();
+    let nodes = view.state.nodes.values().filter(|node| node.liveness != Liveness::Lost);
+    nodes
+        .filter_map(|node| {
+            Some((node.name.to_string(), soft_state.gateway_certificate(&node.name)?))
+        })
+        .collect()
+}
+
+fn gateway_remedy(node: &str, certificate: &GatewayCertificate) -> String {
+    match (certificate.file.as_str(), certificate.reload_error.as_str()) {
+        ("", _) => format!(
+            "its agent failed to renew it: see `runyard logs --system {node}` for the cause"
+        ),
+        (file, "") => format!(
+            "Runyard does not renew it: get a new one from its issuer, and replace `{file}` and its \
+             key on {node}; the gateway needs no restart"
+        ),
+        (_, error) => format!("the files on {node} have not replaced it: {error}"),
+    }
 }
 
 /// Returns the connected nodes and the expiry times of their certificates.
@@ -55,8 +89,8 @@ fn node_expiries(
     expiries.into_iter()
 }
 
-/// Returns the certificates that expire soon or failed to renew. Node certificates are included
-/// only if `grants` allows listing nodes.
+/// Returns the certificates that expire soon or failed to renew. Those of nodes and gateways are
+/// included only if `grants` allows listing nodes.
 pub fn expiring_certificates(
     replicated: &ReplicatedState,
     soft_state: &LeaderSoftState,
@@ -80,6 +114,16 @@ pub fn expiring_certificates(
         ),
         name,
         until_ms,
+    }));
+
+    let expiring_gateways = gateway_certificates(replicated, soft_state)
+        .into_iter()
+        .filter(|(_, certificate)| certificate.until_ms < now_ms + GATEWAY_WARNING_MS);
+    expiring.extend(expiring_gateways.map(|(name, certificate)| EndingCertificate {
+        kind: "gateway".into(),
+        remedy: gateway_remedy(&name, &certificate),
+        name,
+        until_ms: certificate.until_ms,
     }));
     expiring
 }

@@ -42,12 +42,20 @@ fn curl(folder: &Path, args: &str) -> String {
 }
 
 /// Creates `NAME.pem` and `NAME.key` for the host `models.test`.
-fn self_signed(folder: &Path, name: &str) {
+fn self_signed(folder: &Path, name: &str, days: u32) {
     let args = format!(
-        "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} \
+        "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days {days} -subj /CN={name} \
          -addext subjectAltName=DNS:models.test -out {name}.pem -keyout {name}.key"
     );
     command(folder, "openssl", &args).exits(0);
+}
+
+/// Returns the expiry that `cert ls` gives for the gateway's certificate.
+fn gateway_expiry(shop: &Shop) -> u64 {
+    let listed = shop.cli(&["cert", "ls", "-o", "json"]).exits(0).json();
+    let mut items = listed["items"].as_array().expect("certificates").iter();
+    let gateway = items.find(|item| item["kind"] == "gateway" && item["name"] == "node-1");
+    gateway.and_then(|item| item["until_ms"].as_u64()).expect("the gateway's certificate")
 }
 
 #[track_caller]
@@ -121,7 +129,7 @@ fn cluster_certifies_neither_a_coordinators_host_nor_another_machine() {
 }
 
 #[test]
-fn operators_certificate_is_replaced_once_both_files_are_renewed() {
+fn operators_certificate_is_reported_and_replaced_once_both_files_are_renewed() {
     if skip_without(&["curl", "openssl"]) {
         return;
     }
@@ -134,8 +142,8 @@ fn operators_certificate_is_replaced_once_both_files_are_renewed() {
         fs_err::write(files.join(to), text).expect("written");
         files.join(to).display().to_string()
     };
-    self_signed(files, "old");
-    self_signed(files, "new");
+    self_signed(files, "old", 1);
+    self_signed(files, "new", 90);
     let (chain, key) = (install("old.pem", "chain"), install("old.key", "key"));
     let flags =
         ["--gateway-cert", &chain, "--gateway-key", &key, "--gateway-url=https://models.test"];
@@ -145,11 +153,30 @@ fn operators_certificate_is_replaced_once_both_files_are_renewed() {
     shop.wait_until("the public URL", |it| it["addresses"][0] == "https://models.test/shop/");
     let request = format!("--fail --connect-to ::{} https://models.test/shop/", shop.gateway());
 
+    let doctor_says = |text: &str| {
+        wait_for(text, TIMEOUT, || {
+            let said = shop.cli(&["doctor", "-o", "json"]);
+            if said.stdout.contains(text) { Ok(()) } else { Err(said.to_string()) }
+        });
+    };
+    doctor_says("the certificate of the gateway on node-1 expires");
+    doctor_says(&format!("replace `{chain}`"));
+    let old_expiry = gateway_expiry(&shop);
+    save_cluster_ca(&shop);
+    let token = fs_err::read_to_string(shop.cluster.coordinator_dir().join("admin.token"));
+    let (token, address) = (token.expect("a token"), shop.cluster.address());
+    let scrape = format!("--cacert ca.pem --oauth2-bearer {token} https://{address}/metrics");
+    let sample = format!("{{kind=\"gateway\",name=\"node-1\"}} {}", old_expiry / 1_000);
+    assert!(curl(&shop.folder, &scrape).contains(&sample));
+
     install("new.pem", "chain");
-    wait_for_agent_log(&shop.cluster, "does not match the key");
+    doctor_says("does not match the key");
+    assert_eq!(gateway_expiry(&shop), old_expiry);
     assert!(curl(files, &format!("{request} --cacert old.pem")).contains("cat"));
     install("new.key", "key");
     assert!(curl(files, &format!("{request} --cacert new.pem")).contains("cat"));
+    doctor_says("none expires soon");
+    assert!(gateway_expiry(&shop) > old_expiry);
     shop.stop();
 }
 
@@ -160,8 +187,8 @@ fn agent_names_the_unusable_file_and_does_not_start() {
     }
     let files = tempfile::tempdir().expect("a folder");
     let files = files.path();
-    self_signed(files, "a");
-    self_signed(files, "b");
+    self_signed(files, "a", 1);
+    self_signed(files, "b", 1);
     command(files, "openssl", "pkey -in a.key -aes128 -passout pass:secret -out locked.key")
         .exits(0);
     command(files, "openssl", "x509 -in a.pem -outform der -out a.der").exits(0);

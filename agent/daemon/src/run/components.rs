@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use runyard_devices::DeviceManager;
 use runyard_gateway::Gateway;
+use runyard_proto::agent::GatewayCertificate;
 use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::cache::CacheContext;
@@ -36,6 +37,7 @@ pub(super) struct Components {
     pub(super) stores: Arc<LocalStores>,
     pub(super) devices: Arc<DeviceManager>,
     pub(super) gateway: Option<Arc<Gateway>>,
+    pub(super) gateway_certificate: Option<watch::Receiver<Option<GatewayCertificate>>>,
     pub(super) mlflow: Arc<MlflowAccess>,
     pub(super) mount_scanner: Arc<MountScanner>,
     pub(super) registry: Arc<WorkerRegistry>,
@@ -155,6 +157,7 @@ impl Components {
             containers: self.stores.containers.clone(),
             devices: self.devices.clone(),
             gateway: self.gateway.clone(),
+            gateway_certificate: self.gateway_certificate.clone(),
             registry: self.registry.clone(),
             outbox: self.outbox.clone(),
             inbox: self.inbox.clone(),

@@ -306,6 +306,7 @@ impl CoordinatorSession {
         let mut gateway_changes = ctx.gateway.as_deref().map(runyard_gateway::Gateway::changes);
         let mut reported_revisions = Vec::new();
         let mut reported_trees = None;
+        let mut reported_certificate = None;
 
         loop {
             // Cancel-safe: each branch only observes.
@@ -330,10 +331,13 @@ impl CoordinatorSession {
             // Repeat the shutdown notice on every tick: the coordinator may fail to apply it, and
             // time is short.
             let is_leaving = ctx.config.drain_and_exit.is_cancelled();
-            let has_health_changed =
-                pressure.has_changed().unwrap_or(false) || upgrade.has_changed().unwrap_or(false);
+            let has_health_changed = pressure.has_changed().unwrap_or(false)
+                || upgrade.has_changed().unwrap_or(false)
+                || ctx.gateway_certificate() != reported_certificate;
             if is_tick && (is_leaving || has_health_changed) {
-                extra.health = Some(health(ctx, &mut pressure, &mut upgrade));
+                let health = health(ctx, &mut pressure, &mut upgrade);
+                reported_certificate.clone_from(&health.gateway_certificate);
+                extra.health = Some(health);
             }
             if is_gateway_due && let Some(gateway) = &ctx.gateway {
                 let replicas_in_use = gateway.replicas_in_use();
@@ -413,6 +417,7 @@ fn health(
         upgrade,
         owners: pressure.largest_disk_users,
         input_space: pressure.input_space,
+        gateway_certificate: ctx.gateway_certificate(),
     }
 }
 

@@ -28,8 +28,8 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum CertCommand {
-    /// List the certificates of the CA, the coordinators (client-facing and peer) and the nodes;
-    /// all but the CA's renew automatically
+    /// List the certificates of the CA, the coordinators (client-facing and peer), the nodes and
+    /// their gateways; all renew automatically except the CA's and those of `agent --gateway-cert`
     Ls,
     /// Print the CA certificate (PEM) for browsers, Prometheus and other clients that must trust
     /// the cluster; prints both CAs during a rotation
@@ -120,7 +120,11 @@ async fn renew(env: &CommandContext, rotate: RotateArgs) -> Result<()> {
         let (available, unavailable): (Vec<_>, Vec<_>) =
             node_list.items.into_iter().partition(|node| node.liveness == Liveness::Ready);
         for node in unavailable {
-            env.printer.warn(&format!("skipped {}: the node is {}", node.name, node.liveness));
+            env.printer.warn(&format!(
+                "skipped {}: the node is {}",
+                node.name,
+                super::nodes::shown_liveness(&node)
+            ));
         }
         nodes = available.into_iter().map(|node| node.name).collect();
     }

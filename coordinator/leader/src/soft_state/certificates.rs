@@ -2,6 +2,7 @@
 //!
 //! `authorities` are the fingerprints of CAs. An agent without support for CA rotation has none.
 
+use runyard_proto::agent::GatewayCertificate;
 use runyard_types::NodeName;
 
 use super::{LeaderSoftState, SessionSender};
@@ -32,6 +33,11 @@ impl LeaderSoftState {
                 inner.connections.get(node).filter(|connection| connection.session.is_some());
             connection.map_or(0, |connection| connection.certificate_until_ms)
         })
+    }
+
+    /// Returns the certificate that a node's gateway presented at its agent's last report.
+    pub fn gateway_certificate(&self, node: &NodeName) -> Option<GatewayCertificate> {
+        self.with_inner(|inner| inner.connections.get(node)?.health.gateway_certificate.clone())
     }
 
     /// Returns the CAs that a node's agent trusts, or `None` if no session is open.

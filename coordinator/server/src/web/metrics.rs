@@ -179,8 +179,8 @@ fn encode_halted_peers(state: &ClusterState, encoder: &mut PrometheusEncoder) {
 fn encode_certificates(ctx: &ServerContext, encoder: &mut PrometheusEncoder) {
     let mut family = encoder.gauge(
         "runyard_certificate_expiry_timestamp_seconds",
-        "Expiry time of the CA certificate, this coordinator's certificates and, on the leader, node \
-         certificates. All but the CA's are renewed when a third of their lifetime remains.",
+        "Expiry time of the CA certificate, this coordinator's certificates and, on the leader, those \
+         of nodes and gateways. Only the CA's and those of `--gateway-cert` need a person to renew them.",
     );
     for (kind, name, until_ms) in
         expiry::certificate_expiries(&ctx.replicated, &ctx.soft_state, &ctx.identity)
@@ -276,13 +276,16 @@ fn encode_queue(ctx: &ServerContext, state: &ClusterState, encoder: &mut Prometh
 }
 
 fn encode_fleet(state: &ClusterState, encoder: &mut PrometheusEncoder) {
-    let now_ms = wall_ms();
+    let now = TimestampMs(wall_ms());
     let mut nodes: BTreeMap<_, u64> = BTreeMap::new();
     let mut devices: BTreeMap<_, u64> = BTreeMap::new();
     for node in state.nodes.values() {
         let health = if node.unavailable_reason().is_none() { "ok" } else { "ill" };
-        let labels = (liveness(node, now_ms), node.eligibility.as_str(), health);
+        let labels = (node.shown_liveness(now), node.eligibility.as_str(), health);
         *nodes.entry(labels).or_default() += 1;
+        if node.is_gone(now) {
+            continue;
+        }
         for device in &node.devices {
             *devices.entry((device_state(node, device), device.model.as_str())).or_default() += 1;
         }
@@ -330,15 +333,6 @@ fn encode_connectivity(ctx: &ServerContext, state: &ClusterState, encoder: &mut 
         if speed > 0 {
             family.sample(&[("node", node.name.as_str())], speed as f64);
         }
-    }
-}
-
-/// Returns a node's `liveness` label. A node that left at its announced end time, such as the end
-/// of a Slurm job, is `gone` rather than `lost`.
-fn liveness(node: &Node, now_ms: u64) -> &'static str {
-    match node.liveness {
-        Liveness::Lost if node.ends_at.is_some_and(|until| until.0 <= now_ms) => "gone",
-        other => other.as_str(),
     }
 }
 

@@ -127,6 +127,7 @@ pub(crate) fn describe_expiry(cert: &v1::EndingCertificate, now_ms: u64) -> Stri
     let subject = match kind.as_str() {
         "authority" => format!("CA certificate {name}"),
         "node" => format!("the certificate of node {name}"),
+        "gateway" => format!("the certificate of the gateway on {name}"),
         kind => format!("the coordinator's certificate for {kind}"),
     };
     let verb = if *until_ms < now_ms { "expired" } else { "expires" };

@@ -8,8 +8,8 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use runyard_cluster::admin;
 use runyard_cluster::certificates::{PeerCertificates, certificates};
+use runyard_cluster::{admin, expiry};
 use runyard_pki::authority::CaSet;
 use runyard_proto::agent::{RenewNow, ToAgent, to_agent};
 use runyard_proto::v1::{
@@ -34,7 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum number of lagging nodes or coordinators that an error message names.
 const NAMED_MAX: usize = 5;
 
-/// Lists the certificates of the CAs, the coordinators and the nodes.
+/// Lists the certificates of the CAs, the coordinators, the nodes and their gateways.
 pub(crate) async fn list(ctx: &ServerContext) -> Result<ListCertificatesResponse, Status> {
     let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let authorities = authorities(ctx, &view.state)?;
@@ -79,6 +79,15 @@ pub(crate) async fn list(ctx: &ServerContext) -> Result<ListCertificatesResponse
             },
             ..Certificate::default()
         }
+    }));
+
+    let gateways = expiry::gateway_certificates(&ctx.replicated, &ctx.soft_state).into_iter();
+    items.extend(gateways.map(|(name, certificate)| Certificate {
+        kind: "gateway".to_owned(),
+        name,
+        fingerprint: certificate.fingerprint,
+        until_ms: certificate.until_ms,
+        ..Certificate::default()
     }));
 
     Ok(ListCertificatesResponse { index: view.index, items })
