@@ -1,5 +1,6 @@
 //! Deployments behind a real gateway.
 
+mod agent_restart;
 mod alarms;
 mod autoscaling;
 mod batch_loop;

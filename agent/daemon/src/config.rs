@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use runyard_devices::GpuPolicy;
+use runyard_gateway::ListenerSlot;
 use runyard_transport::token::JoinToken;
 use runyard_types::{ByteSize, CpuMilli, NodeName, Taint};
 use tokio::sync::{mpsc, watch};
@@ -67,6 +68,9 @@ pub struct AgentConfig {
     pub address: Option<String>,
     /// The gateway's listen address. `None` disables the gateway.
     pub gateway: Option<SocketAddr>,
+    /// The gateway's socket: that of the previous agent at the start, and this agent's after a
+    /// [restart](Self::restart).
+    pub gateway_listener: ListenerSlot,
     /// The gateway's certificate. With `None`, it serves plain HTTP.
     pub gateway_certificate: Option<GatewayCertificate>,
     /// The URL under which clients reach the gateway. `None` uses its address.
@@ -99,6 +103,9 @@ pub struct AgentConfig {
     /// Cancel this when the host is about to shut down. The cluster drains the node, and the agent
     /// then exits.
     pub drain_and_exit: CancellationToken,
+    /// Cancel this if another agent follows at once. The agent stops at a moment when its gateway
+    /// has no request in flight.
+    pub restart: CancellationToken,
     /// Publishes the agent's phase. The code that supervises the process subscribes to it.
     pub phase: watch::Sender<AgentPhase>,
     /// The buffer from which the agent's log is served through the coordinator. The code that sets
@@ -135,6 +142,7 @@ impl AgentConfig {
             networks: Vec::new(),
             address: None,
             gateway: None,
+            gateway_listener: ListenerSlot::default(),
             gateway_certificate: None,
             gateway_url: None,
             metrics: None,
@@ -147,6 +155,7 @@ impl AgentConfig {
             environments: None,
             workers_cgroup: None,
             drain_and_exit: CancellationToken::new(),
+            restart: CancellationToken::new(),
             phase: watch::Sender::default(),
             log: AgentLogBuffer::default(),
             sync_file: crate::host::sync,

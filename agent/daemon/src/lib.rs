@@ -74,6 +74,7 @@ pub use host::{SyncFile, SyncScope, host_memory_bytes};
 pub use object_check::{OBJECT_CHECK_VERB, object_check_main};
 pub use run::run;
 pub use runyard_devices::{GpuPolicy, GpuSelection};
+pub use runyard_gateway::ListenerSlot;
 pub use runyard_runtime::Account;
 pub use session::capture_job::child::{CAPTURE_JOB_VERB, capture_job_main};
 pub use stage_users::StageUsers;

@@ -56,8 +56,8 @@ const PROBE_TIMEOUT_WHEN_ADOPTING: Duration = Duration::from_secs(1);
 /// Interval between passes that expire old workers and enforce the cache limits.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Runs an agent until `stop` is cancelled. Its workers keep running, and the next agent process
-/// adopts them.
+/// Runs an agent until `stop` or [`AgentConfig::restart`] is cancelled. Its workers keep running, and
+/// the next agent process adopts them.
 ///
 /// # Errors
 /// Fails only during startup, for example if another agent uses the state directory, the join token
@@ -79,6 +79,7 @@ pub async fn run(config: AgentConfig, stop: CancellationToken) -> Result<(), Age
         joined = session::load_or_join(&config, &paths, &mut persisted) => joined?,
         () = stop.cancelled() => return Ok(()),
         () = config.drain_and_exit.cancelled() => return Ok(()),
+        () = config.restart.cancelled() => return Ok(()),
     };
     persisted.save(&paths)?;
     let target = ClusterTarget::for_agent(&addresses, &identity)?;
@@ -117,6 +118,7 @@ pub async fn run(config: AgentConfig, stop: CancellationToken) -> Result<(), Age
         }),
         devices: host.devices,
         gateway: gateway.map(Arc::new),
+        gateway_certificate: tls.as_ref().map(GatewayTls::report),
         mlflow: mlflow_listener.access.clone(),
         mount_scanner: Arc::new(MountScanner::new(config.mounts.clone())),
         outbox: Arc::default(),
@@ -178,8 +180,9 @@ pub async fn run(config: AgentConfig, stop: CancellationToken) -> Result<(), Age
         drain::stop_when_drained(config.drain_and_exit.clone(), registry.clone(), stop.clone()),
     );
 
-    stop.cancelled().await;
-    shut_down(&agent).await;
+    let is_restart = stop.run_until_cancelled(wait_to_restart(&agent)).await.is_some();
+    tasks.stop.cancel();
+    shut_down(&agent, is_restart).await;
     drop(dir);
     Ok(())
 }
@@ -236,6 +239,7 @@ async fn start_gateway(
     };
 
     let mut options = GatewayOptions::new(address, paths.gateway_dir());
+    options.listener = config.gateway_listener.clone();
     options.tls = tls.map(GatewayTls::server_config);
     options.boot_id = runyard_runtime::clock::boot_id();
     options.leaving = config.drain_and_exit.clone();
@@ -331,16 +335,30 @@ fn start_session(
     Ok(())
 }
 
+/// Waits until a restart is requested and the gateway is ready for it. The agent works meanwhile.
+async fn wait_to_restart(agent: &Components) {
+    agent.config.restart.cancelled().await;
+    if let Some(gateway) = &agent.gateway {
+        tracing::info!("waiting for the gateway's requests before the restart");
+        gateway.hand_over().await;
+    }
+}
+
 /// Drains the gateway, saves device usage, and then stops all tasks. Workers keep running.
-async fn shut_down(agent: &Components) {
+async fn shut_down(agent: &Components, is_restart: bool) {
     tracing::info!("agent stopping; workers keep running");
     // Drain while the session is still open: a node that is silent for two seconds becomes
     // unreachable.
     if let Some(gateway) = &agent.gateway {
         // The gateway's directory may be on a hung disk.
-        let drained = gateway.shutdown(DRAIN_TIMEOUT);
-        let _ = tokio::time::timeout(DRAIN_TIMEOUT + STOP_TIMEOUT, drained).await;
-        capture_upload::finish(&gateway.capture_spools(), &agent.client).await;
+        let drain = |time| tokio::time::timeout(time + STOP_TIMEOUT, gateway.shutdown(time));
+        if is_restart {
+            // Clients are waiting for the next agent, which also uploads the captured requests.
+            let _ = drain(Duration::ZERO).await;
+        } else {
+            let _ = drain(DRAIN_TIMEOUT).await;
+            capture_upload::finish(&gateway.capture_spools(), &agent.client).await;
+        }
     }
 
     // Save the usage so far; the next agent process takes over reading the devices.

@@ -14,12 +14,14 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use runyard_transport::task;
 use runyard_types::{DeploymentName, ProjectName};
+use socket2::SockRef;
 use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use crate::capture::{CaptureSpools, CaptureWriter};
+use crate::connections::OpenConnections;
 use crate::deployment::{Deployment, GatewayContext};
 use crate::drain::ReplicasInUse;
 use crate::key_store::{self, KeyStore};
@@ -33,7 +35,7 @@ use crate::route::{RevisionReport, Route};
 use crate::routing::RoutingTable;
 use crate::server::GatewayServer;
 use crate::upstream::Upstream;
-use crate::{route_store, threads};
+use crate::{handover, route_store, threads};
 
 /// Interval at which concurrency meters advance, and idle connections and drains expire.
 const TICK: Duration = Duration::from_millis(250);
@@ -74,7 +76,10 @@ pub struct Gateway {
     address: SocketAddr,
     runtime: tokio::runtime::Handle,
     stop: CancellationToken,
-    connections: TaskTracker,
+    handover: CancellationToken,
+    /// Cancelled once the gateway accepts no further connection.
+    has_stopped_accepting: CancellationToken,
+    connections: Arc<OpenConnections>,
     capture_spools: Arc<CaptureSpools>,
     _capture_writer: CaptureWriter,
     /// Tracks the tasks that persist rollback latches, routes and captured records.
@@ -108,10 +113,10 @@ impl Gateway {
 
         let address = options.address;
         let listen_error = |source| GatewayError::Listen { address, source };
-        let listener = TcpListener::bind(address).await.map_err(listen_error)?;
+        let listener = listen(&options).await.map_err(listen_error)?;
         let address = listener.local_addr().map_err(listen_error)?;
 
-        let connections = TaskTracker::new();
+        let connections = Arc::new(OpenConnections::default());
         let proxy = Arc::new(Proxy {
             routing_table: ArcSwap::default(),
             upstream: Arc::new(Upstream::new(options.response_timeout)),
@@ -122,14 +127,17 @@ impl Gateway {
 
         let exit = CancellationToken::new();
         let stop = exit.child_token();
+        let (handover, has_stopped_accepting) =
+            (CancellationToken::new(), CancellationToken::new());
         let _exit = exit.clone().drop_guard();
         let threads = threads::start(&exit).map_err(GatewayError::Threads)?;
         let server = Arc::new(GatewayServer {
             proxy: Arc::clone(&proxy),
             tls: options.tls.map(Into::into),
-            connections_max: options.connections_max,
+            slots: Arc::new(Semaphore::new(options.connections_max)),
             header_timeout: options.header_timeout,
             stop: stop.clone(),
+            handover: handover.clone(),
             connections: connections.clone(),
         });
 
@@ -151,10 +159,22 @@ impl Gateway {
         }
         let first_probes =
             wait_for_first_probes(Arc::clone(&inner), inner.replicas_in_use.to_vec());
-        task::spawn("gateway accept", async move {
+        let accepting = has_stopped_accepting.clone().drop_guard();
+        let accept_until_handover = async move {
+            let _accepting = accepting;
             first_probes.await;
-            server.accept(listener, threads).await;
-        });
+            let accept = || server.accept(&listener, &threads);
+            server.handover.run_until_cancelled(accept()).await;
+            handover::wait_for_gap(&server.connections, options.handover_patience, accept).await;
+            match listener.into_std() {
+                Ok(listener) => options.listener.put(listener),
+                Err(error) => tracing::warn!(%error, "failed to keep the gateway's socket"),
+            }
+        };
+        task::spawn(
+            "gateway accept",
+            stop.clone().run_until_cancelled_owned(accept_until_handover),
+        );
 
         let runtime = tokio::runtime::Handle::current();
         Ok(Self {
@@ -162,6 +182,8 @@ impl Gateway {
             address,
             runtime,
             stop,
+            handover,
+            has_stopped_accepting,
             connections,
             capture_spools,
             _capture_writer,
@@ -241,15 +263,23 @@ impl Gateway {
         Arc::clone(&self.capture_spools)
     }
 
+    /// Serves until no request is in flight, or until waiting for that has failed. Then stops
+    /// accepting, and leaves the socket in [`GatewayOptions::listener`], where it queues connections
+    /// for the next gateway. Call [`Self::shutdown`] afterwards.
+    pub async fn hand_over(&self) {
+        self.handover.cancel();
+        self.has_stopped_accepting.cancelled().await;
+    }
+
     /// Shuts down gracefully: stops accepting, waits up to `drain_timeout` for open connections to
     /// finish, and persists the rollback latches, the routes and the captured records.
     pub async fn shutdown(&self, drain_timeout: Duration) {
         self.inner.proxy.leaving.cancel();
         self.stop.cancel();
-        self.connections.close();
-        if tokio::time::timeout(drain_timeout, self.connections.wait()).await.is_err() {
+        self.connections.all.close();
+        if tokio::time::timeout(drain_timeout, self.connections.all.wait()).await.is_err() {
             tracing::warn!(
-                left = self.connections.len(),
+                left = self.connections.all.len(),
                 "drain timed out with connections still open"
             );
         }
@@ -305,6 +335,19 @@ impl GatewayInner {
     fn deployments(&self) -> MutexGuard<'_, BTreeMap<DeploymentKey, Arc<Deployment>>> {
         self.deployments.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+async fn listen(options: &GatewayOptions) -> io::Result<TcpListener> {
+    let listener = match options.listener.take() {
+        Some(listener) => {
+            listener.set_nonblocking(true)?;
+            TcpListener::from_std(listener)?
+        }
+        None => TcpListener::bind(options.address).await?,
+    };
+    // Connections queue during a handover, so ask for the longest queue that the kernel allows.
+    SockRef::from(&listener).listen(i32::MAX)?;
+    Ok(listener)
 }
 
 /// Waits for the first probe of each restored replica that was ready before. Connections wait in the

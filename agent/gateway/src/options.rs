@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
+use crate::handover::ListenerSlot;
 use crate::health::HealthTiming;
 
 /// Options for starting a gateway.
@@ -14,6 +15,11 @@ use crate::health::HealthTiming;
 pub struct GatewayOptions {
     /// The address on which to listen for clients. Port 0 picks a free port.
     pub address: SocketAddr,
+    /// If this has a socket, the gateway uses it instead of binding `address`. A
+    /// [handover](crate::Gateway::hand_over) leaves the socket here.
+    pub listener: ListenerSlot,
+    /// How long a handover waits for long requests.
+    pub handover_patience: Duration,
     /// The directory for this gateway's routes, baselines, own rollbacks and captured records.
     /// Created if missing.
     pub state_dir: PathBuf,
@@ -44,6 +50,8 @@ impl GatewayOptions {
         let header_timeout = Duration::from_secs(30);
         Self {
             address,
+            listener: ListenerSlot::default(),
+            handover_patience: Duration::from_secs(60),
             state_dir,
             response_timeout,
             connections_max: 10_000,

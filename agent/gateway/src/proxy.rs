@@ -13,11 +13,11 @@ use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use crate::admission::RevisionSelection;
 use crate::body::{ResponseBody, full_body};
 use crate::capture::Recording;
+use crate::connections::OpenConnections;
 use crate::deployment::Deployment;
 use crate::exchange::RequestAttempt;
 use crate::grpc::{self, GrpcCall};
@@ -41,7 +41,7 @@ pub(crate) struct Proxy {
     pub(crate) routing_table: ArcSwap<RoutingTable>,
     pub(crate) upstream: Arc<Upstream>,
     /// The tasks that relay upgraded connections, such as WebSockets.
-    pub(crate) tunnel_tasks: TaskTracker,
+    pub(crate) tunnel_tasks: Arc<OpenConnections>,
     /// Cancelled when the gateway shuts down, or is about to.
     pub(crate) leaving: CancellationToken,
     /// The cluster has said that this node is not a member, so the routes get no more updates.

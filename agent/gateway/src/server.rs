@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use http::Request;
+use http::header::CONNECTION;
+use http::{HeaderValue, Request, StatusCode, Version};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -19,9 +20,9 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use crate::body::BoxError;
+use crate::connections::OpenConnections;
 use crate::headers::ClientOrigin;
 use crate::proxy::Proxy;
 
@@ -37,17 +38,23 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const DEAD_CLIENT_TIMEOUT: Duration = Duration::from_secs(300);
 /// Idle time before the kernel probes a client.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(60);
+/// How long a connection stays open once a handover has begun. A busy HTTP/1.1 client gets
+/// `connection: close` with a response meanwhile, so the closing cannot cross its next request.
+const HANDOVER_GRACE: Duration = Duration::from_millis(500);
 
 /// The settings and state shared by all client connections.
 pub(crate) struct GatewayServer {
     pub(crate) proxy: Arc<Proxy>,
     pub(crate) tls: Option<TlsAcceptor>,
-    pub(crate) connections_max: usize,
+    /// One permit for each connection that may be open.
+    pub(crate) slots: Arc<Semaphore>,
     /// Timeout for the TLS handshake and for receiving request headers, including those of the
     /// first request. Also the idle timeout of HTTP/1.1 connections.
     pub(crate) header_timeout: Duration,
     pub(crate) stop: CancellationToken,
-    pub(crate) connections: TaskTracker,
+    /// Once this is cancelled, every connection closes after its requests.
+    pub(crate) handover: CancellationToken,
+    pub(crate) connections: Arc<OpenConnections>,
 }
 
 /// What the requests of one connection share.
@@ -55,25 +62,20 @@ struct ClientConnection {
     proxy: Arc<Proxy>,
     origin: ClientOrigin,
     has_sent_request: AtomicBool,
+    is_closing: AtomicBool,
 }
 
 impl GatewayServer {
-    /// Accepts connections until `stop` is cancelled, and hands them to the threads in turn. At the
+    /// Accepts connections until the future is dropped, and hands them to the threads in turn. At the
     /// connection limit it applies backpressure: further connections wait in the kernel's accept
     /// queue.
-    pub(crate) async fn accept(self: Arc<Self>, listener: TcpListener, threads: Vec<Handle>) {
-        let slots = Arc::new(Semaphore::new(self.connections_max));
+    pub(crate) async fn accept(self: &Arc<Self>, listener: &TcpListener, threads: &[Handle]) {
         for thread in threads.iter().cycle() {
-            let next_connection = async {
-                let slot = Arc::clone(&slots).acquire_owned().await;
-                let (stream, peer) = listener.accept().await?;
-                std::io::Result::Ok((slot, stream.into_std()?, peer))
-            };
-
-            match self.stop.run_until_cancelled(next_connection).await {
-                None => return,
-                Some(Ok((slot, stream, peer))) => {
-                    let server = Arc::clone(&self);
+            let slot = Arc::clone(&self.slots).acquire_owned().await;
+            let accepted = listener.accept().await;
+            match accepted.and_then(|(stream, peer)| Ok((stream.into_std()?, peer))) {
+                Ok((stream, peer)) => {
+                    let server = Arc::clone(self);
                     let serve = async move {
                         if let Err(error) = server.handle_connection(stream, peer).await {
                             tracing::debug!(error, %peer, "connection closed with an error");
@@ -82,9 +84,9 @@ impl GatewayServer {
                     };
                     // Not `task::spawn`: entering its span takes the log filters' shared locks on
                     // every poll, which is several times per request.
-                    thread.spawn(self.connections.track_future(serve));
+                    thread.spawn(self.connections.track(serve));
                 }
-                Some(Err(error)) => {
+                Err(error) => {
                     tracing::warn!(%error, "failed to accept connection");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
@@ -117,11 +119,22 @@ impl GatewayServer {
             proxy: Arc::clone(&self.proxy),
             origin: ClientOrigin::new(peer, self.tls.is_some()),
             has_sent_request: AtomicBool::new(false),
+            is_closing: AtomicBool::new(self.handover.is_cancelled()),
         });
         let service = service_fn(|request: Request<Incoming>| {
             client.has_sent_request.store(true, Ordering::Relaxed);
             let client = Arc::clone(&client);
-            async move { Ok::<_, Infallible>(client.proxy.handle(&client.origin, request).await) }
+            async move {
+                let is_http1 = request.version() < Version::HTTP_2;
+                let mut response = client.proxy.handle(&client.origin, request).await;
+                if client.is_closing.load(Ordering::Relaxed)
+                    && is_http1
+                    && response.status() != StatusCode::SWITCHING_PROTOCOLS
+                {
+                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                }
+                Ok::<_, Infallible>(response)
+            }
         });
 
         let builder = self.builder();
@@ -136,15 +149,22 @@ impl GatewayServer {
                 std::future::pending::<()>().await;
             }
         };
+        let timeout_or_handover = async {
+            // Cancel-safe: both branches only wait.
+            tokio::select! {
+                () = first_request_timeout => true,
+                () = self.wait_to_close_for_handover(&client) => false,
+            }
+        };
         // The set polls its future only when that was woken, and not for every request.
         let mut interruption = FuturesUnordered::new();
-        interruption.push(self.stop.run_until_cancelled(first_request_timeout));
+        interruption.push(self.stop.run_until_cancelled(timeout_or_handover));
         // Cancel-safe: the connection is polled again below, and the other branch holds no data.
         // Biased, because a random order costs time on every poll.
         let has_timed_out = tokio::select! {
             biased;
             result = connection.as_mut() => return result,
-            timeout = interruption.next() => timeout.flatten().is_some(),
+            timeout = interruption.next() => timeout.flatten() == Some(true),
         };
         if has_timed_out {
             return Ok(());
@@ -152,6 +172,16 @@ impl GatewayServer {
 
         connection.as_mut().graceful_shutdown();
         connection.await
+    }
+
+    async fn wait_to_close_for_handover(&self, client: &ClientConnection) {
+        self.handover.cancelled().await;
+        client.is_closing.store(true, Ordering::Relaxed);
+        tokio::time::sleep(HANDOVER_GRACE).await;
+        // Clients do not repeat the first request of a connection.
+        while !client.has_sent_request.load(Ordering::Relaxed) {
+            tokio::time::sleep(HANDOVER_GRACE).await;
+        }
     }
 
     fn builder(&self) -> auto::Builder<TokioExecutor> {

@@ -4,9 +4,9 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio_util::io::InspectReader;
-use tokio_util::task::TaskTracker;
 
 use crate::body::BoxError;
+use crate::connections::OpenConnections;
 use crate::exchange::RequestAttempt;
 use crate::health::Activity;
 use crate::outcome::RequestEnding;
@@ -16,7 +16,7 @@ use crate::websocket::ReplicaSocket;
 /// Spawns a task that waits for the client to upgrade, and then copies bytes until the connection
 /// ends.
 pub(crate) fn spawn_tunnel(
-    tasks: &TaskTracker,
+    tasks: &OpenConnections,
     client: OnUpgrade,
     replica: Http1Exchange,
     is_websocket: bool,
@@ -43,7 +43,7 @@ pub(crate) fn spawn_tunnel(
         }
         attempt.finish(ending);
     };
-    runyard_transport::task::spawn("gateway upgrade", tasks.track_future(tunnelling));
+    runyard_transport::task::spawn("gateway upgrade", tasks.track(tunnelling));
 }
 
 async fn tunnel(

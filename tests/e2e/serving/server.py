@@ -1,7 +1,7 @@
 """A model server whose answers depend on the parameter `mode`. SIGTERM ends it at once.
 
 The query can override the mode's behaviour: `?sleep=SECONDS`, `?label=TEXT`. A request with
-`?hold=1` is answered after one with `?release=1`. `?crash=1` ends the server.
+`?hold=1` is answered after one with `?release=1`, and later answers have `held`. `?crash=1` ends the server.
 """
 
 import json
@@ -12,6 +12,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import parse_qsl, urlsplit
 
 MODE = os.environ["RUNYARD_PARAM_MODE"]
+held = threading.Event()
 released = threading.Event()
 
 
@@ -24,9 +25,10 @@ class Handler(BaseHTTPRequestHandler):
         if "crash" in query:
             os._exit(3)
         if "hold" in query:
+            held.set()
             released.wait()
         answer = {"mode": MODE, "label": query.get("label", "cat"), "replica": os.environ["RUNYARD_REPLICA"]}
-        body = json.dumps(answer).encode()
+        body = json.dumps({**answer, "held": True} if held.is_set() else answer).encode()
         self.send_response(500 if MODE == "broken" and url.path != "/" else 200)
         self.send_header("content-type", "application/json")
         self.send_header("content-length", str(len(body)))

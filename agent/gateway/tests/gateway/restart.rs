@@ -3,12 +3,18 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::{Duration, SystemTime};
 
-use runyard_gateway::{GatewayOptions, Route, RouteKey, remove_stored_routes};
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::TokioExecutor;
+use runyard_gateway::{GatewayOptions, ListenerSlot, Route, RouteKey, remove_stored_routes};
+use runyard_testkit::within;
+use runyard_transport::task;
 use runyard_types::Digest;
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 
-use crate::common::holding::wait_for;
+use crate::common::holding::{blocked, wait_for};
 use crate::common::{Backend, Env, SOON, revision, route, with_status};
 
 const KEY: [(&str, &str); 1] = [("x-api-key", "web-secret")];
@@ -157,4 +163,44 @@ async fn keys_that_a_restore_lost_are_required_until_a_user_disables_them() {
     env.gateway.set_routes(vec![Route { generation: 2, ..guarded(&backend) }]);
     env.gateway.set_routes(vec![open(2, 0)]);
     assert_eq!(env.get("/digits/").await.status, 200);
+}
+
+async fn start_on(listener: &ListenerSlot, folder: TempDir, handover_patience: Duration) -> Env {
+    Env::start_with(folder, |options| GatewayOptions {
+        boot_id: "boot".into(),
+        listener: listener.clone(),
+        handover_patience,
+        ..options
+    })
+    .await
+}
+
+#[tokio::test]
+async fn handover_closes_idle_http2_connections_and_queues_new_ones() {
+    let (backend, listener) = (Backend::saying("hello").await, ListenerSlot::default());
+    let env = start_on(&listener, tempfile::tempdir().expect("a folder"), SOON * 100).await;
+    env.gateway.set_routes(vec![route(1, vec![revision(1, 1_000, &[backend.address])])]);
+    env.until_ready(1).await;
+    let client = Client::builder(TokioExecutor::new()).http2_only(true).build_http::<Full<Bytes>>();
+    let uri: http::Uri = env.uri("/digits/").parse().expect("a URI");
+    assert_eq!(client.get(uri.clone()).await.expect("an answer").status(), 200);
+
+    within("the handover", SOON, env.gateway.hand_over()).await;
+    let queued = task::spawn("user", client.get(uri));
+    tokio::net::TcpStream::connect(env.gateway.address()).await.expect("the socket listens");
+    let _next = start_on(&listener, stop(env).await, SOON).await;
+    assert_eq!(queued.await.expect("no panic").expect("an answer").status(), 200);
+}
+
+#[tokio::test]
+async fn handover_gives_up_on_a_request_that_never_ends() {
+    let ((backend, _block), listener) = (blocked("late").await, ListenerSlot::default());
+    let env = start_on(&listener, tempfile::tempdir().expect("a folder"), Duration::ZERO).await;
+    env.gateway.set_routes(vec![route(1, vec![revision(1, 1_000, &[backend.address])])]);
+    env.until_ready(1).await;
+    let endless = env.begin_on(1).await;
+
+    within("the handover", SOON, env.gateway.hand_over()).await;
+    assert!(listener.take().is_some() && !endless.is_finished());
+    endless.abort();
 }

@@ -1,6 +1,7 @@
 //! `runyard agent`, which offers this host's resources to a cluster, and its `upgrade` subcommand.
 
 mod gateway_flags;
+mod gateway_socket;
 mod reexec;
 mod remote_upgrade;
 mod status_file;
@@ -118,8 +119,8 @@ struct AgentRunArgs {
     /// coordinators]
     #[arg(long, value_name = "HOST")]
     advertise: Option<String>,
-    /// When this host goes away, in Unix seconds, such as the end of a Slurm job; only stages whose
-    /// `timeout:` expires earlier are placed here
+    /// When this host goes away, in Unix seconds, such as the end of a Slurm job; only stages with
+    /// `checkpoint:`, or whose `timeout:` expires earlier, are placed here
     #[arg(long, value_name = "TIME")]
     until: Option<u64>,
     #[command(flatten)]
@@ -171,6 +172,9 @@ struct AgentRunArgs {
     /// With --supervise: seconds that workers get to shut down gracefully
     #[arg(long, value_name = "SECONDS", default_value_t = 30)]
     grace: u64,
+    /// Exit successfully, which tells the previous agent that this binary takes over its socket
+    #[arg(long, hide = true)]
+    check_socket_handover: bool,
 }
 
 fn parse_cpus(text: &str) -> Result<CpuMilli, String> {
@@ -203,6 +207,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         Some(AgentCommand::Upgrade(args)) => return upgrade::run(args, env).await,
         None => args.run_args,
     };
+    if run_args.check_socket_handover {
+        return Ok(ExitOutcome::OK);
+    }
     let (global, _) = env.flags_and_config();
     if run_args.supervise {
         start_daemon_logging(global.verbose, global.color, /* log buffer */ None);
@@ -217,10 +224,13 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
     // Workers are not the agent's children, so they keep running however it exits.
     let stop = signals::stop_on_signals(/* allows_forced_exit */ true)?;
-    let reexec_request = ReexecRequest::on_signal(stop.clone())?;
     let drain = supervise::drain_on_signal()?;
     let accepts_upgrades = !run_args.no_upgrades;
     let mut config = AgentConfig { log, drain_and_exit: drain, ..build_config(run_args)? };
+    if let Some(listener) = gateway_socket::take_inherited(config.gateway) {
+        config.gateway_listener.put(listener);
+    }
+    let reexec_request = ReexecRequest::on_signal(&config)?;
     config.upgrades =
         accepts_upgrades.then(|| remote_upgrade::spawn_upgrader(config.state_dir.clone()));
 
@@ -233,8 +243,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     ));
 
     start_jemalloc_background_thread();
-    runyard_daemon::run(config, stop).await.map_err(agent_error)?;
-    reexec_request.exec_if_requested()?;
+    runyard_daemon::run(config, stop.clone()).await.map_err(agent_error)?;
+    reexec_request.exec_if_requested(&stop).await?;
     Ok(ExitOutcome::OK)
 }
 

@@ -6,38 +6,52 @@
 use std::ffi::CString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::sys::wait::waitpid;
 use nix::unistd::{Pid, execvp};
+use runyard_daemon::{AgentConfig, ListenerSlot};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
 use runyard_transport::task;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
+use super::gateway_socket;
 use crate::commands::host;
 
 /// Tracks whether a re-exec was requested, and which binary to execute.
 #[derive(Debug)]
 pub(super) struct ReexecRequest {
     program: PathBuf,
-    is_requested: Arc<AtomicBool>,
+    requested: CancellationToken,
+    gateway_listener: ListenerSlot,
+    pending_file: PathBuf,
+}
+
+/// Returns the file that exists while the agent in `dir` has been asked to restart, but is still
+/// waiting for its gateway's requests.
+pub(super) fn pending_file(dir: &Path) -> PathBuf {
+    dir.join("restart-pending")
 }
 
 impl ReexecRequest {
-    /// Cancels `stop` on SIGUSR2. Call `exec_if_requested` once the agent has stopped.
-    pub(super) fn on_signal(stop: CancellationToken) -> Result<Self> {
+    /// Requests the agent's restart on SIGUSR2. Call `exec_if_requested` once the agent has stopped.
+    pub(super) fn on_signal(config: &AgentConfig) -> Result<Self> {
         let mut sigusr2 = signal(SignalKind::user_defined2())
             .context(CliErrorKind::Failed, || "failed to install signal handlers".into())?;
-        let request = Self { program: current_binary()?, is_requested: Arc::default() };
-        let is_requested = request.is_requested.clone();
+        let request = Self {
+            program: current_binary()?,
+            requested: config.restart.clone(),
+            gateway_listener: config.gateway_listener.clone(),
+            pending_file: pending_file(&config.state_dir),
+        };
+        let (requested, pending_file) = (request.requested.clone(), request.pending_file.clone());
 
         drop(task::spawn("again", async move {
             if sigusr2.recv().await.is_some() {
                 tracing::info!(signal = "SIGUSR2", "restarting agent");
-                is_requested.store(true, Ordering::Release);
-                stop.cancel();
+                // Without the file, an upgrade only has less time.
+                let _ = std::fs::File::create(pending_file);
+                requested.cancel();
             }
         }));
         Ok(request)
@@ -48,13 +62,18 @@ impl ReexecRequest {
         &self.program
     }
 
-    /// Re-executes the binary with the same arguments if that was requested, and otherwise returns.
+    /// Re-executes the binary with the same arguments if that was requested and `stop` was not, and
+    /// otherwise returns.
     ///
     /// # Errors
     /// Fails if the binary cannot be executed. A service manager may still be able to restart the
     /// agent.
-    pub(super) fn exec_if_requested(&self) -> Result<()> {
-        if !self.is_requested.load(Ordering::Acquire) {
+    pub(super) async fn exec_if_requested(&self, stop: &CancellationToken) -> Result<()> {
+        let _ = std::fs::remove_file(&self.pending_file);
+        if let Some(listener) = self.gateway_listener.take() {
+            gateway_socket::pass_on(listener, &self.program).await;
+        }
+        if !self.requested.is_cancelled() || stop.is_cancelled() {
             return Ok(());
         }
         Err(exec_binary(&self.program))

@@ -14,9 +14,9 @@ use runyard_daemon::UpgradeRecord;
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
 use serde_json::json;
 
-use super::AgentDirArgs;
 use super::status_file::AgentProcessInfo;
 use super::systemd_unit::SystemdUnit;
+use super::{AgentDirArgs, reexec};
 use crate::commands::build_info::probe_binary_version;
 use crate::commands::host;
 
@@ -42,6 +42,8 @@ pub(super) struct Args {
 
 /// How often the agent's status file is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// An agent that waits this long for its gateway's requests hangs.
+const PENDING_RESTART_MAX: Duration = Duration::from_secs(120);
 
 pub(super) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let dir = args.dir.resolve()?;
@@ -149,8 +151,17 @@ async fn wait_for_restart(
     version: &str,
     timeout: Duration,
 ) -> Result<(), String> {
-    let deadline = Instant::now() + timeout;
+    let requested_at = Instant::now();
+    let mut deadline = requested_at + timeout;
     loop {
+        // The timeout is for the new version, so it begins when the old one has stopped.
+        if reexec::pending_file(dir).exists()
+            && old.process.is_alive()
+            && requested_at.elapsed() < PENDING_RESTART_MAX
+        {
+            deadline = Instant::now() + timeout;
+        }
+
         let current = AgentProcessInfo::read(dir).ok().flatten();
         let new = current.filter(|current| current.started_ms != old.started_ms);
         match &new {
