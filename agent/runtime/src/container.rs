@@ -18,8 +18,8 @@ mod start_check;
 mod vulnerabilities;
 
 pub use command::{
-    BindMount, ContainerError, ContainerSpec, NetworkMode, PublishedPort, container_user,
-    published_address, published_port,
+    BindMount, ContainerError, ContainerSpec, ENGINE_STOP_SIGNAL, NetworkMode, PublishedPort,
+    container_user, published_address, published_port,
 };
 pub use engine::{ContainerEngine, EngineError, EngineUnavailable};
 pub use exec::{AFTER_ENTRYPOINT_VARIABLE, ContainerExec, ExecProcesses};

@@ -55,7 +55,8 @@ pub enum ExitReason {
     Timeout,
     /// The stage never started. `error` has the reason.
     NotStarted,
-    /// The shim got SIGTERM from outside the stage, as at a shutdown or a logout.
+    /// The shim got SIGTERM from outside the stage, as at a shutdown or a logout. The agent also
+    /// gives this reason to a container that its engine has stopped or lost, and says so in `error`.
     HostShutdown,
 }
 

@@ -11,7 +11,9 @@ use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 use runyard_agent_core::CoreInput;
 use runyard_proto::agent::WorkerSpec as DesiredSpec;
-use runyard_runtime::container::{BindMount, ContainerEngine, ContainerSpec, NetworkMode};
+use runyard_runtime::container::{
+    BindMount, ContainerEngine, ContainerSpec, ENGINE_STOP_SIGNAL, NetworkMode,
+};
 use runyard_runtime::{Account, CgroupLimits, ExitReason, ExitStatus, IsolationMode, WorkerSpec};
 use runyard_transport::task::blocking;
 use runyard_types::ImageRef;
@@ -30,10 +32,17 @@ use crate::worker_layout;
 const CLIENT_EXIT_CODES: std::ops::RangeInclusive<i32> = 125..=127;
 /// The exit status of a client that lost its daemon.
 const LOST_DAEMON_EXIT_CODE: i32 = 125;
+/// The exit status of a container that its engine has stopped.
+const ENGINE_STOP_EXIT_CODE: i32 = 128 + ENGINE_STOP_SIGNAL as i32;
+/// The exit status of a container that was killed.
+const KILLED_EXIT_CODE: i32 = 128 + nix::libc::SIGKILL;
 /// Interval between attempts to remove a container.
 const REMOVE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum time that a worker's result waits for its container to be removed.
 const RESULT_DELAY_MAX: Duration = Duration::from_secs(10);
+/// That time for a stage that the engine has interrupted. The removal succeeds once the engine is back,
+/// and until then each retry would fail at once.
+const INTERRUPTED_RESULT_DELAY_MAX: Duration = Duration::from_secs(120);
 
 /// Returns the image that a worker runs in, or `None` for a host process.
 pub(super) fn image(spec: &DesiredSpec) -> Result<Option<ImageRef>, WorkerFailure> {
@@ -220,6 +229,8 @@ pub(crate) fn engine_client_environment() -> Vec<(OsString, OsString)> {
 pub(super) struct ContainerExitInfo {
     /// Whether a process in the container was OOM-killed.
     ran_out_of_memory: bool,
+    /// Whether the daemon was down after the container's end.
+    was_daemon_down: bool,
 }
 
 /// Returns the exit status of a worker's command, in a container or not, if one was recorded.
@@ -263,6 +274,18 @@ pub(super) fn stage_status(
         None => client_status,
     };
 
+    let is_stopped_by_engine = match client_status.code {
+        Some(ENGINE_STOP_EXIT_CODE) => true,
+        // A daemon that shuts down kills what ignores its signal, or what it cannot signal without
+        // containerd.
+        Some(KILLED_EXIT_CODE) => exit_info.is_some_and(|info| info.was_daemon_down),
+        _ => false,
+    };
+    let interrupted = |cause: &str| ExitStatus {
+        reason: ExitReason::HostShutdown,
+        error: Some(cause.to_owned()),
+        ..client_status.clone()
+    };
     match client_status.code {
         Some(code)
             if client_status.reason == ExitReason::Exit
@@ -279,10 +302,14 @@ pub(super) fn stage_status(
         Some(LOST_DAEMON_EXIT_CODE)
             if client_status.reason == ExitReason::Exit && has_started && exit_info.is_some() =>
         {
-            let error =
-                "container lost, possibly because the Docker daemon restarted (exit status 125)";
-            ExitStatus { error: Some(error.to_owned()), ..client_status }
+            interrupted(
+                "container lost, possibly because the Docker daemon restarted (exit status 125)",
+            )
         }
+        _ if is_stopped_by_engine && client_status.reason == ExitReason::Exit => interrupted(
+            "the container engine stopped the container (a restart of Docker, a shutdown or an \
+             administrator)",
+        ),
         Some(code @ 129..=159) => {
             ExitStatus { code: None, signal: Some(code - 128), ..client_status }
         }
@@ -317,24 +344,44 @@ pub(super) fn exit_info(
 ) -> Option<ContainerExitInfo> {
     let has_daemon =
         worker_container_engine(paths, containers, worker).is_ok_and(|engine| engine.has_daemon());
-    let ran_out_of_memory = worker.folder(paths).join(worker_layout::OOM_MARKER).exists();
-    has_daemon.then_some(ContainerExitInfo { ran_out_of_memory })
+    let has_marker = |name| worker.folder(paths).join(name).exists();
+    has_daemon.then(|| ContainerExitInfo {
+        ran_out_of_memory: has_marker(worker_layout::OOM_MARKER),
+        was_daemon_down: has_marker(worker_layout::DAEMON_DOWN_MARKER),
+    })
 }
 
-/// Removes a worker's container, first recording whether it ran out of memory.
+/// Removes a worker's container, and records its [`ContainerExitInfo`].
 fn remove(ctx: &WorkerContext, worker: &WorkerHandle) -> Result<(), WorkerFailure> {
     let engine = worker_container_engine(&ctx.paths, &ctx.stores.containers, worker)?;
-    // If the query fails, either the container is gone or the engine is down, in which case the
-    // removal fails too.
-    if engine.has_daemon() && engine.ran_out_of_memory(&worker.unique_name).unwrap_or(false) {
-        let recorded = fs_err::write(worker.folder(&ctx.paths).join(worker_layout::OOM_MARKER), "");
-        if let Err(error) = recorded {
-            tracing::warn!(worker = %worker.key, %error, "failed to record OOM kill");
+    let record = |marker| {
+        if let Err(error) = fs_err::write(worker.folder(&ctx.paths).join(marker), "") {
+            tracing::warn!(worker = %worker.key, %error, "failed to record how the container ended");
         }
+    };
+
+    let oom_query = engine.has_daemon().then(|| engine.ran_out_of_memory(&worker.unique_name));
+    if matches!(oom_query, Some(Ok(true))) {
+        record(worker_layout::OOM_MARKER);
     }
-    engine
-        .remove_container(&worker.unique_name)
-        .map_err(|error| WorkerFailure::system_error_from(&error))
+    let removal = engine.remove_container(&worker.unique_name);
+    // The query also fails if the container is gone, but then the removal succeeds.
+    if matches!(oom_query, Some(Err(_))) && removal.is_err() {
+        record(worker_layout::DAEMON_DOWN_MARKER);
+    }
+    removal.map_err(|error| WorkerFailure::system_error_from(&error))
+}
+
+/// Returns how long the worker's result waits for its container to be removed.
+fn result_delay_max(ctx: &WorkerContext, worker: &WorkerHandle) -> Duration {
+    let status = final_status(ctx, worker).ok().flatten();
+    let is_interrupted = status.is_some_and(|status| status.reason == ExitReason::HostShutdown);
+    // A replica has no retries to lose, and its replacement must not wait.
+    if is_interrupted && worker.spec().serve.is_none() {
+        INTERRUPTED_RESULT_DELAY_MAX
+    } else {
+        RESULT_DELAY_MAX
+    }
 }
 
 /// Removes a worker's container, retrying until it is gone. Not needed if podman exited normally,
@@ -358,7 +405,7 @@ pub(super) async fn remove_with_retries(ctx: &Arc<WorkerContext>, worker: &Arc<W
         let Err(fault) = WorkerFailure::flatten(removed.await) else { return };
 
         tracing::warn!(worker = %worker.key, reason = fault.reason, "failed to remove container; retrying");
-        if started_at.elapsed() >= RESULT_DELAY_MAX {
+        if started_at.elapsed() >= result_delay_max(ctx, worker) {
             // `Wedged` lets the result be published while the worker still holds its resources.
             let text = format!("failed to remove the container: {}", fault.reason);
             ctx.outbox.update_now(&worker.key, |report| report.wedged = text);
@@ -401,11 +448,12 @@ mod tests {
         let exit_info = Some(ContainerExitInfo::default());
         assert_eq!(stage_status(stopped, true, exit_info).signal, Some(15));
         assert_eq!(stage_status(exit(1), true, exit_info), exit(1));
-        let lost = stage_status(exit(125), true, exit_info);
-        assert!(
-            lost.error.is_some_and(|error| error.contains("daemon")),
-            "no failure of the stage"
-        );
+        let down = Some(ContainerExitInfo { was_daemon_down: true, ..Default::default() });
+        assert_eq!(stage_status(exit(0), true, down), exit(0), "it ended before the daemon did");
+        assert_eq!(stage_status(exit(137), true, exit_info).reason, ExitReason::Exit);
+        for (code, exit_info) in [(125, exit_info), (158, exit_info), (158, None), (137, down)] {
+            assert_eq!(stage_status(exit(code), true, exit_info).reason, ExitReason::HostShutdown);
+        }
     }
 
     #[test]
@@ -416,8 +464,11 @@ mod tests {
             cpu_ms: 40,
             ..ExitStatus::default()
         };
-        let seen =
-            stage_status(client.clone(), true, Some(ContainerExitInfo { ran_out_of_memory: true }));
+        let seen = stage_status(
+            client.clone(),
+            true,
+            Some(ContainerExitInfo { ran_out_of_memory: true, was_daemon_down: false }),
+        );
         assert!(seen.oom());
         assert_eq!((seen.signal, seen.peak_memory_bytes, seen.cpu_ms), (Some(9), 0, 0));
         assert!(!stage_status(client, true, Some(ContainerExitInfo::default())).oom());

@@ -158,10 +158,10 @@ pub(super) fn classify_failure(
             });
         }
         ExitReason::HostShutdown => {
-            return Some(WorkerFailure::system_error(
+            return Some(WorkerFailure::system_error(status.error.as_deref().unwrap_or(
                 "the host went down while the worker was running (SIGTERM from a shutdown, a logout or an \
                  administrator)",
-            ));
+            )));
         }
         ExitReason::LeaseExpired => {
             let text = "lease expired: the node could not reach the cluster in time";

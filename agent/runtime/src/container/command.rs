@@ -7,6 +7,7 @@ use std::net::SocketAddrV4;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
+use nix::sys::signal::Signal;
 use runyard_text::shell_quote;
 use runyard_types::ImageRef;
 
@@ -25,6 +26,10 @@ const CAPABILITIES: [&str; 8] =
 /// ([`crate::WorkerSpec::container_env`]), creates a file to signal that it has started, and executes the
 /// command. If the variables cannot be read, it runs nothing.
 const ENTRY_SCRIPT: &str = r#"eval "$(cat || echo exit 127)"; : >"$0"; exec "$@" </dev/null"#;
+/// The signal with which the engine stops a container, as Docker does when it restarts. Runyard never
+/// sends it and programs do not handle it, so the exit status shows who ended the container. After
+/// SIGTERM, an unfinished training may exit with status 0.
+pub const ENGINE_STOP_SIGNAL: Signal = Signal::SIGPWR;
 /// The option that sets the user of a container's processes.
 const USER_OPTION: &str = "--user=";
 /// The option that publishes a container port on the host.
@@ -158,6 +163,8 @@ impl ContainerEngine {
         argv.add(format!("--label={AGENT_LABEL}={}", container.agent));
         // The name and this variable identify the worker's processes, whatever happens to the rest.
         argv.add(format!("--env={WORKER_MARKER}={}", container.worker_uid));
+
+        argv.add(format!("--stop-signal={ENGINE_STOP_SIGNAL}"));
 
         argv.add("--cap-drop=all");
         // Podman would give them to any user, who could then read every file of a mount.
