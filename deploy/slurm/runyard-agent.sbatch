@@ -5,7 +5,8 @@
 #   RUNYARD_JOIN=$token@HOST:7443 sbatch --gpus 4 --time 8:00:00 deploy/slurm/runyard-agent.sbatch
 #
 # Give each job its own token, which must outlast its wait in the queue. Only the first job on a host uses it; later
-# jobs reuse that identity. A stage is scheduled here only if its `timeout:` expires before the allocation ends.
+# jobs reuse that identity. A stage is scheduled here only if it has `checkpoint:`, or if its `timeout:` expires before
+# the allocation ends.
 #SBATCH --job-name=runyard
 #SBATCH --nodes=1
 #SBATCH --exclusive

@@ -125,7 +125,7 @@ async fn ingest_host_health(
 
     if let Some(health) = health {
         ctx.soft_state.set_health(node, health.clone());
-        if let Err(error) = propose_health(ctx, node, convert::unhealthy_reason(health)).await {
+        if let Err(error) = propose_health(ctx, node, health).await {
             tracing::warn!(%node, %error, "failed to record host health; will retry");
             uncommitted.health = Some(health.clone());
         }
@@ -154,23 +154,22 @@ async fn ingest_work(ctx: &ReportContext, node: &NodeName, report: Report) -> Re
     crate::orphans::propose_orphan_changes(ctx, node).await
 }
 
-/// Proposes the reason why `node` should get no new work, if it has changed.
+/// Proposes why `node` should get no new work and whether it is leaving, if either has changed.
 async fn propose_health(
     ctx: &ReportContext,
     node: &NodeName,
-    health_problem: Option<String>,
+    health: &NodeHealth,
 ) -> Result<(), Status> {
     let view = ctx.replicated.local_view();
-    if view
-        .state
-        .nodes
-        .get(node)
-        .is_some_and(|stored_node| stored_node.health_problem == health_problem)
-    {
+    let health_problem = convert::unhealthy_reason(health);
+    let is_leaving = health.leaving && view.state.version_records_departures();
+    if view.state.nodes.get(node).is_some_and(|stored_node| {
+        stored_node.health_problem == health_problem && stored_node.is_leaving == is_leaving
+    }) {
         return Ok(());
     }
 
-    let command = SetHealth { node: node.clone(), health_problem };
+    let command = SetHealth { node: node.clone(), health_problem, is_leaving };
     ctx.replicated
         .propose(Command::SetHealth(command))
         .await

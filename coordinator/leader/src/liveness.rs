@@ -12,7 +12,7 @@ use crate::drain;
 use crate::node_timeouts::NodeTimeouts;
 use crate::preparation_timeout::stop_timed_out_gangs;
 use crate::reports::{checkpoints, exit, idle, ingest};
-use crate::scheduling::{gangs, maintenance};
+use crate::scheduling::{end_times, gangs, maintenance};
 use crate::soft_state::{LeaderSoftState, RevisionKey};
 use crate::upgrade;
 
@@ -56,6 +56,7 @@ pub fn liveness_commands(
 
     commands.extend(maintenance::due_commands(state, now));
     commands.extend(drain::due_evictions(soft_state, state, now));
+    commands.extend(end_times::due_evictions(state, now));
     commands.extend(stop_timed_out_gangs(soft_state, state, now));
     commands.extend(upgrade::due_commands(soft_state, state, now));
     commands.extend(gangs::stop_survivors_command(soft_state, state, now));
@@ -191,7 +192,8 @@ fn lose_expired_attempts(
         }
         None => {
             !state.replaceable_tasks.contains_key(&key.attempt.task)
-                && lost_after(state, timeouts, key).is_some_and(|limit| unreachable_ms >= limit)
+                && lost_after(state, timeouts, node, key)
+                    .is_some_and(|limit| unreachable_ms >= limit)
         }
     };
 
@@ -199,11 +201,15 @@ fn lose_expired_attempts(
         .iter()
         .filter(has_expired)
         .map(|key| {
-            let reason = format!(
-                "node {} was lost: no heartbeat for {} s",
-                node.name,
-                unreachable_ms / 1_000
-            );
+            let reason = if node.is_gone(state.clock.wall) {
+                format!("node {} is gone: its job has ended", node.name)
+            } else {
+                format!(
+                    "node {} was lost: no heartbeat for {} s",
+                    node.name,
+                    unreachable_ms / 1_000
+                )
+            };
             Command::LoseAttempt(LoseAttempt { attempt: key.attempt.clone(), reason })
         })
         .collect()
@@ -227,7 +233,7 @@ pub fn replaceable_at(
 
     let since = state.clock.wall.0.saturating_sub(unreachable_ms);
     // An attempt is never lost before its node is.
-    let limit = lost_after(state, timeouts, key)?.max(timeouts.lost_ms());
+    let limit = lost_after(state, timeouts, node, key)?.max(timeouts.lost_ms());
     Some((since, since.saturating_add(limit)))
 }
 
@@ -245,7 +251,7 @@ fn unreachable_for(node: &Node, timeouts: NodeTimeouts, now: DurationMs) -> u64 
 
 /// Returns the timeout after which the worker's attempt is declared lost, or `None` if the attempt
 /// is no longer active.
-fn lost_after(state: &State, timeouts: NodeTimeouts, key: &WorkerKey) -> Option<u64> {
+fn lost_after(state: &State, timeouts: NodeTimeouts, node: &Node, key: &WorkerKey) -> Option<u64> {
     let (task, attempt) = state.attempt(&key.attempt)?;
     if attempt.outcome.is_some() || attempt.number != task.newest_attempt_number() {
         return None;
@@ -263,7 +269,8 @@ fn lost_after(state: &State, timeouts: NodeTimeouts, key: &WorkerKey) -> Option<
     };
 
     let age = attempt.allocation_time(state.clock, state.clock.elapsed).0;
-    let default = if age < OLD_ATTEMPT_MS { timeouts.lost_ms() } else { OLD_ATTEMPT_LOST_AFTER_MS };
+    let is_worth_waiting = age >= OLD_ATTEMPT_MS && !node.is_gone(state.clock.wall);
+    let default = if is_worth_waiting { OLD_ATTEMPT_LOST_AFTER_MS } else { timeouts.lost_ms() };
     Some(stage_limit.map_or(default, |limit| limit.0))
 }
 

@@ -1,6 +1,7 @@
 //! Where tasks run and when they must leave: queue demands, placement, preemption and maintenance windows.
 
 pub mod demands;
+pub mod end_times;
 mod failed_placements;
 pub(crate) mod gangs;
 mod input_prefetch;

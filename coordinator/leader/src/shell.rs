@@ -121,7 +121,7 @@ fn make_host(stage: &mut Stage, host: ShellHost, script: &str) {
 }
 
 /// Gives the stage that hosts a shell a timeout, unless `timeout_ms` is 0. A node with a time limit
-/// accepts no stage without one.
+/// accepts no shell without one.
 pub fn limit_time(pipeline: &mut Pipeline, timeout_ms: u64) {
     let hosts = pipeline.stages.iter_mut().filter(|stage| stage.shell_host.is_some());
     for stage in hosts.filter(|_| timeout_ms > 0) {

@@ -81,7 +81,12 @@ fn attributes(kind: &EventKind) -> BTreeMap<String, String> {
         }
         EventKind::NodeOrphans { workers, .. } => put("orphans", workers.len().to_string()),
         EventKind::OrphanStopping { worker, .. } => put("worker", worker.clone()),
-        EventKind::NodeLiveness { liveness, .. } => put("liveness", liveness.clone()),
+        EventKind::NodeLiveness { liveness, is_gone, .. } => {
+            put("liveness", liveness.clone());
+            if *is_gone {
+                put("gone", true.to_string());
+            }
+        }
         EventKind::NodeHealth { trouble, .. } => put("trouble", trouble.clone()),
         // The node failed connectivity probes, so it cannot join gangs.
         EventKind::NodeApart { why: reason, .. } => put("why", reason.clone()),

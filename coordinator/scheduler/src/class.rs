@@ -42,6 +42,7 @@ pub(crate) struct DemandShape<'a> {
     cached_inputs: &'a BTreeMap<NodeName, ByteSize>,
     large_inputs: &'a [LargeInput],
     max_duration_ms: Option<u64>,
+    unsaved_ms: Option<u64>,
     expected_ms: u64,
     constraints: Option<&'a Constraints>,
 }
@@ -73,6 +74,7 @@ impl<'a> DemandShape<'a> {
             cached_inputs: &demand.cached_inputs,
             large_inputs: &demand.large_inputs,
             max_duration_ms: demand.max_duration_ms,
+            unsaved_ms: demand.unsaved_ms,
             expected_ms: demand.expected_duration_ms,
             constraints: demand.resources.constraints.as_deref(),
         }
@@ -112,7 +114,7 @@ pub(crate) struct DemandClass {
     pub(crate) needs_agent_0_4: bool,
     pub(crate) needs_agent_0_5: bool,
     pub(crate) needs_agent_0_6: bool,
-    /// Nodes whose end time comes before the task is certain to have finished.
+    /// Nodes whose end time comes before the task is certain to have finished, or can have saved.
     pub(crate) ending_too_soon: BTreeSet<usize>,
     /// Nodes whose maintenance window starts before the task is expected to finish.
     pub(crate) maintenance_too_soon: BTreeSet<usize>,

@@ -56,6 +56,8 @@ pub enum Availability {
     Unreachable,
     /// The agent has been silent for so long that its attempts may be rescheduled elsewhere.
     Lost,
+    /// The agent is silent because the node's job has ended.
+    Gone,
     /// The agent has reconnected. Its devices are unavailable until it has reconciled.
     Reconciling,
 }

@@ -133,6 +133,7 @@ fn order_and_amount(blocker: Option<Blocker>, availability: &Availability) -> (u
             Availability::Lost => (10, 0),
             Availability::Reconciling => (11, 0),
             Availability::Unhealthy(_) => (19, 0),
+            Availability::Gone => (37, 0),
         },
         Some(Blocker::Network) => (12, 0),
         Some(Blocker::DeviceMemory(count)) => (13, count as u64),
@@ -229,13 +230,19 @@ fn to_wait_reason(
         Blocker::MaintenanceTooSoon => {
             WaitReason::MaintenanceTooSoon { expected_ms: demand.expected_duration_ms }
         }
-        Blocker::EndsTooSoon => WaitReason::EndsTooSoon { max_duration_ms: demand.max_duration_ms },
+        Blocker::EndsTooSoon => match (demand.max_duration_ms, demand.unsaved_ms) {
+            (Some(needed_ms), Some(unsaved_ms)) => {
+                WaitReason::EndsBeforeSave { needed_ms, unsaved_ms }
+            }
+            (max_duration_ms, _) => WaitReason::EndsTooSoon { max_duration_ms },
+        },
         // These are the numbers that `order_and_amount` gives to each `Availability`.
         Blocker::NotOpen => match order {
             8 => WaitReason::Draining { reason: detail.to_owned() },
             9 => WaitReason::Unreachable,
             10 => WaitReason::Lost,
             11 => WaitReason::Reconciling,
+            37 => WaitReason::Gone,
             19 => WaitReason::Unhealthy { reason: detail.to_owned() },
             _ => WaitReason::Cordoned { reason: detail.to_owned() },
         },

@@ -51,9 +51,12 @@ pub struct Demand {
     /// For a replica, the number of its revision's other replicas on each node. It goes to a node
     /// with the fewest.
     pub sibling_replicas: BTreeMap<NodeName, u32>,
-    /// The task's maximum duration, or `None` if unknown. The task is not placed on a node whose
-    /// end time comes sooner.
+    /// The time that the task needs to finish or to save a checkpoint, or `None` if unknown. The task
+    /// is not placed on a node whose end time comes sooner.
     pub max_duration_ms: Option<u64>,
+    /// Set if `max_duration_ms` is the time to save a checkpoint. Holds how long the task has repeatedly
+    /// run without saving one, or else 0.
+    pub unsaved_ms: Option<u64>,
     /// The task's expected duration, or 0 if it can be interrupted at any time. The task is not
     /// placed on a node whose maintenance window starts sooner.
     pub expected_duration_ms: u64,
@@ -112,6 +115,7 @@ impl Demand {
             large_inputs: Vec::new(),
             sibling_replicas: BTreeMap::new(),
             max_duration_ms: None,
+            unsaved_ms: None,
             expected_duration_ms: 0,
             time_limit_ms: None,
             on_preemption: PreemptionBehavior::Forbidden,

@@ -111,6 +111,12 @@ pub enum WaitReason {
     EndsTooSoon {
         max_duration_ms: Option<u64>,
     },
+    /// The nodes reach their end time before the task can have saved a checkpoint.
+    EndsBeforeSave {
+        needed_ms: u64,
+        /// How long the task has repeatedly run without saving one, or else 0.
+        unsaved_ms: u64,
+    },
     /// An operator cordoned the nodes. The reason may be empty.
     Cordoned {
         reason: String,
@@ -124,6 +130,8 @@ pub enum WaitReason {
     },
     Unreachable,
     Lost,
+    /// The nodes' jobs have ended.
+    Gone,
     /// The nodes have just reconnected.
     Reconciling,
     /// The nodes' free resources are reserved for a demand that is ahead in the queue.
@@ -307,7 +315,7 @@ impl fmt::Display for WaitReason {
                 )
             }
             Self::EndsTooSoon { max_duration_ms: None } => {
-                f.write_str("temporary, and the stage has no `timeout:` that ends in time")
+                f.write_str("temporary, and the stage has neither `checkpoint:` nor `timeout:`")
             }
             Self::EndsTooSoon { max_duration_ms: Some(duration_ms) } => {
                 write!(
@@ -316,11 +324,24 @@ impl fmt::Display for WaitReason {
                     duration_ms.div_ceil(60_000)
                 )
             }
+            Self::EndsBeforeSave { needed_ms, unsaved_ms: 0 } => write!(
+                f,
+                "shutting down within the {} min that the stage needs to start and save a checkpoint",
+                needed_ms.div_ceil(60_000)
+            ),
+            Self::EndsBeforeSave { needed_ms, unsaved_ms } => write!(
+                f,
+                "shutting down within {} min, and the stage has twice run for {} min without saving a \
+                 checkpoint; start a longer job, or make the stage save more often or on SIGUSR1",
+                needed_ms.div_ceil(60_000),
+                unsaved_ms.div_ceil(60_000)
+            ),
             Self::Cordoned { reason } => write_with_detail(f, "cordoned", reason),
             Self::Draining { reason } => write_with_detail(f, "draining", reason),
             Self::Unhealthy { reason } => write_with_detail(f, "not accepting work", reason),
             Self::Unreachable => f.write_str("unreachable"),
             Self::Lost => f.write_str("lost"),
+            Self::Gone => f.write_str("gone (its job has ended)"),
             Self::Reconciling => f.write_str("just reconnected, not reconciled yet"),
             Self::Reserved { task } => write!(f, "reserved for task {task}"),
             Self::BeingFreed { task } => write!(f, "being freed for task {task}"),

@@ -304,8 +304,10 @@ impl SuggestionFinder<'_, '_> {
         let view = &self.pass.view;
         let reservations_due =
             self.pass.holds.iter().take(self.holds_ahead).filter_map(|hold| hold.starts_within_ms);
+        // A task that moves from node to node would only fail at such a timeout.
+        let end_times = if self.demand.unsaved_ms.is_some() { &[][..] } else { &view.end_times };
         let node_deadlines =
-            view.end_times.iter().chain(&view.maintenance_starts).map(|(_, left_ms)| *left_ms);
+            end_times.iter().chain(&view.maintenance_starts).map(|(_, left_ms)| *left_ms);
         let minutes =
             |left_ms: u64| left_ms.saturating_sub(time_limit_ms(DurationMs::ZERO)) / MINUTE_MS;
         let minutes: BTreeSet<u64> = reservations_due.chain(node_deadlines).map(minutes).collect();

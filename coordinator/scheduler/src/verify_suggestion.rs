@@ -26,7 +26,10 @@ pub(crate) fn starts_after_change(
         }
         SuggestedChange::Timeout { to } => {
             let limit = time_limit_ms(*to);
-            (demand.time_limit_ms, demand.max_duration_ms) = (Some(limit), Some(limit));
+            demand.time_limit_ms = Some(limit);
+            if demand.unsaved_ms.is_none() {
+                demand.max_duration_ms = Some(limit);
+            }
             // 0 means that the task can be interrupted at any time, which a timeout does not change.
             if demand.expected_duration_ms > 0 {
                 demand.expected_duration_ms = limit;
@@ -41,6 +44,8 @@ pub(crate) fn starts_after_change(
         SuggestedChange::FewerNodes { to } => demand.nodes = *to as u32,
         SuggestedChange::Checkpoint => {
             (demand.on_preemption, demand.expected_duration_ms) = (PreemptionBehavior::Resumes, 0);
+            let save_ms = time_limit_ms(runyard_types::CHECKPOINT_GRACE);
+            demand.max_duration_ms = demand.max_duration_ms.into_iter().chain([save_ms]).min();
         }
         SuggestedChange::Share { thousandths } => {
             demand.resources.gpu.share = Some(GpuShare::Thousandths(*thousandths));

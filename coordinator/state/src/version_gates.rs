@@ -28,6 +28,7 @@ impl Command {
         match self {
             Self::SubmitRun(run) if v8_feature(&run.pipeline).is_some() => V8,
             Self::FinishAttempt(finish) if finish.result.has_unopened_model => V8,
+            Self::SetHealth(set) if set.is_leaving => V8,
             Self::SubmitRun(run) if v7_feature(&run.pipeline).is_some() => V7,
             Self::SubmitRun(run) if run.policy.full_pipeline.is_some() => V7,
             Self::DecideGate(gate) if gate.basis.is_some() => V7,
@@ -678,6 +679,11 @@ impl State {
 
     /// Returns whether an evaluation's result records that its server opened no file of the model.
     pub fn version_records_unopened_models(&self) -> bool {
+        self.version >= V8
+    }
+
+    /// Returns whether nodes record that their host shuts down, and events that a node is gone.
+    pub fn version_records_departures(&self) -> bool {
         self.version >= V8
     }
 

@@ -5,6 +5,8 @@ use crate::DurationMs;
 
 /// The grace period that a stage has to exit after it is asked to stop.
 pub const STAGE_GRACE: DurationMs = DurationMs(10_000);
+/// The default time that a stage has to save a checkpoint before it is stopped.
+pub const CHECKPOINT_GRACE: DurationMs = DurationMs(300_000);
 /// The default lease of an exclusive stage.
 pub const LEASE_DEFAULT: DurationMs = DurationMs(300_000);
 /// The minimum lease, chosen so that four fifths of it equal the grace period plus 30 seconds. With

@@ -37,7 +37,7 @@ pub use ids::{
 };
 pub use image::{ImageError, ImageRef};
 pub use keys::{AttemptKey, KeyError, Parent, RunName, TaskKey, WorkerKey};
-pub use lease::{LEASE_DEFAULT, LEASE_MIN, STAGE_GRACE, lease_holds};
+pub use lease::{CHECKPOINT_GRACE, LEASE_DEFAULT, LEASE_MIN, STAGE_GRACE, lease_holds};
 pub use metric::{Average, KnownMetric, SetMetric};
 pub use node_fault::NodeFault;
 pub use price::{PRICE_LABEL, Price};

@@ -14,7 +14,7 @@ mod tests;
 
 pub use attempts::{AttemptOutcome, AttemptState, Cause, HangState, LogState, WorkerStatus};
 pub use cluster::{
-    AuditResult, DiskStatus, EligibilityStatus, HEALTHY, Liveness, MaintenanceState,
+    AuditResult, DiskStatus, EligibilityStatus, GONE, HEALTHY, Liveness, MaintenanceState,
     NodeUpgradeState, PeerRole, UpgradeState, is_healthy,
 };
 pub use releases::{

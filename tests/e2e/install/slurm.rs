@@ -34,6 +34,23 @@ stages:
     inputs: { hold: { from: "mount:HOLD", at: hold } }
 "#;
 
+/// A training of two days that may not be retried. It saves only when it is asked to, and ends once it has
+/// resumed twice.
+const TRAINING: &str = r#"version: 3
+name: days
+stages:
+  train:
+    run: |
+      mkdir -p ckpt; echo "resumed after [$(cat ckpt/jobs 2>/dev/null)]"
+      [ "$(cat ckpt/jobs 2>/dev/null)" != xx ] || exit 0
+      trap 'printf x >> ckpt/jobs; exit 3' USR1
+      echo "training in $RUNYARD_ATTEMPT"; while :; do sleep 0.1; done
+    resources: { cpu: 0.1 }
+    checkpoint: ckpt/
+    timeout: 48h
+    retry: 0
+"#;
+
 /// A Slurm installation on loopback, in its own directory. Its processes stop on drop.
 struct Slurm {
     dir: PathBuf,
@@ -177,6 +194,34 @@ fn wait_attempt(cluster: &Cluster, run: &str, stage: &str, (count, state): (usiz
     })
 }
 
+/// Waits until the node is gone, and checks that no view takes that for a fault.
+#[track_caller]
+fn wait_gone(cluster: &Cluster, waiting_task: &str) {
+    let view = |args: &[&str]| cluster.cli(cluster.root(), args);
+    let node = wait_for("the node to be gone", OVER, || {
+        let node = view(&["nodes", "get", "slurm", "-o", "json"]).exits(0).json();
+        if node["gone"] == true { Ok(node) } else { Err(node.to_string()) }
+    });
+    assert!(node["liveness"] == "unreachable" || node["liveness"] == "lost", "{node}");
+
+    let views: [&[&str]; 5] = [
+        &["nodes", "ls"],
+        &["nodes", "get", "slurm"],
+        &["top"],
+        &["why", waiting_task],
+        &["doctor"],
+    ];
+    for args in views {
+        let shown = view(args);
+        let is_alarming = ["unreachable", "not ready", "✗ lost", "✗ bad", "✗ the node"]
+            .iter()
+            .any(|word| shown.stdout.contains(word));
+        assert!(shown.stdout.contains("gone") && !is_alarming, "{shown}");
+    }
+    let events = view(&["events"]).exits(0);
+    assert!(events.stdout.contains("gone") && !events.stdout.contains("unreachable"), "{events}");
+}
+
 #[test]
 #[ignore = "long: starts Slurm"]
 fn slurm_allocation_joins_as_node_and_requeues_its_work_when_it_ends() {
@@ -188,7 +233,7 @@ fn slurm_allocation_joins_as_node_and_requeues_its_work_when_it_ends() {
     let slurm = Slurm::start(cluster.folder("scheduler"), "pgid");
     let said = cluster.cli(cluster.root(), &["token", "create", "agent", "-o", "json"]).exits(0);
     let join = format!("{}@{}", said.json()["token"].as_str().expect("a token"), cluster.address());
-    let job = slurm.submit(&cluster, "--time=10", Some(&join));
+    let job = slurm.submit(&cluster, "--time=60", Some(&join));
     cluster.wait_nodes("ready", 1);
     let node =
         cluster.cli(cluster.root(), &["nodes", "get", "slurm", "-o", "json"]).exits(0).json();
@@ -204,6 +249,19 @@ fn slurm_allocation_joins_as_node_and_requeues_its_work_when_it_ends() {
     let why = cluster.cli(cluster.root(), &["why", &format!("{run}/endless")]).exits(0);
     assert!(why.stdout.contains("`timeout:`"), "{why}");
 
+    // One that saves checkpoints is.
+    let days = cluster.folder("days");
+    write_files(&days, &[("runyard.yaml", TRAINING)]);
+    let training = cluster.cli(&days, &["run", "-d"]).exits(0).stdout.trim().to_owned();
+    let train = format!("{training}/train");
+    let wait_training = |attempt: u32| {
+        wait_for(&format!("attempt {attempt} to train"), OVER, || {
+            let log = cluster.cli(&days, &["logs", "--no-follow", &train]).stdout;
+            if log.contains(&format!("training in {train}.{attempt}")) { Ok(()) } else { Err(log) }
+        });
+    };
+    wait_training(1);
+
     // The agent leaves before the allocation ends: Slurm has nothing to kill, and the work is
     // requeued.
     slurm.says("scontrol", &["update", &format!("JobId={job}"), "TimeLimit=3"]).expect("shortened");
@@ -216,12 +274,14 @@ fn slurm_allocation_joins_as_node_and_requeues_its_work_when_it_ends() {
         "{left}"
     );
     wait_none_left(&cluster.folder("slurm"));
+    wait_gone(&cluster, &train);
 
     // An unlimited allocation takes both stages and needs no token. Cancelling it leaves nothing
     // behind.
     let job = slurm.submit(&cluster, "--time=UNLIMITED", None);
     wait_attempt(&cluster, &run, "endless", (1, "running"));
     wait_attempt(&cluster, &run, "short", (2, "running"));
+    wait_training(2);
     slurm.says("scancel", &[&job]).expect("cancelled");
     slurm.wait_idle();
     wait_none_left(&cluster.folder("slurm"));
@@ -231,6 +291,13 @@ fn slurm_allocation_joins_as_node_and_requeues_its_work_when_it_ends() {
         "{left}"
     );
     cluster.cli(cluster.root(), &["cancel", &run]).exits(0);
+    wait_gone(&cluster, &train);
+
+    // The training has saved at the end of both jobs, and finishes in the third.
+    slurm.submit(&cluster, "--time=60", None);
+    let ended = cluster.wait_over(&training, OVER);
+    assert_eq!(ended["state"], "succeeded", "{ended}");
+    assert_eq!(attempts(&ended, "train").len(), 3, "{ended}");
 }
 
 /// Runs the manual's recipe. Its three jobs run one after another, as if on the hosts 1, 0 and 1.

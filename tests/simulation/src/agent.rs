@@ -83,6 +83,8 @@ pub(crate) struct SimAgent {
     /// The agent's incarnation number. Events scheduled by an earlier incarnation are dropped.
     pub(crate) life: u64,
     pub(crate) gateway: Option<SimGateway>,
+    /// The host's wall clock at its last tick.
+    pub(crate) wall_ms: u64,
     memory: Option<AgentVolatileState>,
 }
 
@@ -124,6 +126,7 @@ impl SimAgent {
             processes: BTreeMap::new(),
             life: 0,
             gateway: None,
+            wall_ms: clock.wall(0),
             memory: None,
         }
     }
@@ -488,6 +491,7 @@ impl SimAgent {
     /// Runs the agent's once-per-second work: sends a full report and seals pending log data. Fails
     /// over to the next coordinator if the current one is silent.
     pub(crate) fn tick(&mut self, now: u64, random: &mut SimRng) -> AgentOutput {
+        self.wall_ms = self.clock.wall(now);
         let mut wishes = AgentOutput::default();
         self.silent += 1;
         self.is_redirected = false;

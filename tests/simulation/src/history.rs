@@ -234,6 +234,20 @@ impl AppliedHistory {
                 EventKind::SecretSet { revision: 2.., .. } => summary.secrets_replaced += 1,
                 EventKind::SecretRemoved { .. } => summary.secrets_removed += 1,
                 EventKind::TriggerFired { .. } => summary.releases.count("started by new data"),
+                EventKind::NodeLiveness { node, is_gone: true, .. } => {
+                    if state.nodes.get(node).is_some_and(|node| node.ends_at.is_none()) {
+                        return Err(format!("{node} is called gone, but is a permanent host"));
+                    }
+                    summary.gone += 1;
+                }
+                EventKind::AttemptStopping { task, reason, .. }
+                    if reason.ends_with("reach its end time") =>
+                {
+                    if state.stage_checkpoint_config(task).is_none() {
+                        return Err(format!("{task} saves no checkpoints, but {reason}"));
+                    }
+                    summary.evicted_before_end += 1;
+                }
                 EventKind::AttemptKept { .. } => summary.kept += 1,
                 EventKind::AttemptPreempted { .. } => summary.preempted += 1,
                 EventKind::MaintenancePlanned { .. } => summary.maintained += 1,

@@ -255,7 +255,13 @@ fn change_node(state: &State, random: &mut SimRng) -> Option<Command> {
             Command::LabelNode(LabelNode { node, add, remove, principal })
         }
         1 => Command::SetDevices(SetDevices { node, devices: entity.devices.clone() }),
-        2 => Command::SetHealth(SetHealth { node: name("n5"), health_problem: trouble }),
+        2 if entity.ends_at.is_some() => {
+            Command::SetHealth(SetHealth { node, health_problem: None, is_leaving: true })
+        }
+        2 => {
+            let is_leaving = trouble.is_some() && state.version_records_departures();
+            Command::SetHealth(SetHealth { node: name("n5"), health_problem: trouble, is_leaving })
+        }
         _ => {
             let apart = trouble.into_iter().map(|reason| (String::new(), reason)).collect();
             Command::SetApart(SetUnreachableNodes { node: name("n5"), gang_exclusions: apart })

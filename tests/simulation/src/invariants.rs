@@ -160,6 +160,7 @@ pub(crate) fn check_touched(
         };
         let known = state.tasks.get(task).ok_or_else(|| format!("{task} is gone"))?;
         check_wishes(known)?;
+        check_evictions_are_free(known)?;
         let live = known.attempts.iter().filter(|attempt| attempt.outcome.is_none()).count();
         if live > 1
             || (live == 1) != (known.state == TaskState::Active && !known.attempts.is_empty())
@@ -194,6 +195,19 @@ pub(crate) fn check_touched(
                 check_worker(hosts, &key, worker, attempt.outcome.as_ref())?;
             }
         }
+    }
+    Ok(())
+}
+
+/// Checks that no evicted attempt of a stage has used a retry.
+fn check_evictions_are_free(task: &Task) -> Result<(), String> {
+    let is_counted = |attempt: &&Attempt| {
+        matches!(attempt.outcome, Some(Outcome::Ended { cause: Cause::Error, .. }))
+            && !attempt.stop.as_ref().is_some_and(|stop| stop.is_requeued)
+    };
+    let errors = task.attempts.iter().filter(is_counted).count();
+    if task.key.run().is_some() && task.errors as usize > errors {
+        return Err(format!("{} has used {} retries for {errors} errors", task.key, task.errors));
     }
     Ok(())
 }

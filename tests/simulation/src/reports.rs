@@ -21,6 +21,17 @@ impl SimAgent {
         self.name.as_str() == "n4"
     }
 
+    /// Returns the end time that the host announces, or 0. In three of eight sessions, `n4` is a job: a long
+    /// one, one in which it is time to save, and one that is over. Every run can finish without it.
+    fn until_ms(&self) -> u64 {
+        match (self.name.as_str(), self.disk.session % 8) {
+            ("n4", 2) => self.wall_ms + 3_600_000,
+            ("n4", 3) => self.wall_ms + runyard_types::CHECKPOINT_GRACE.0,
+            ("n4", 4) => self.wall_ms,
+            _ => 0,
+        }
+    }
+
     pub(crate) fn hello(&self) -> Hello {
         let device = |index| Device {
             index,
@@ -39,6 +50,7 @@ impl SimAgent {
                 .as_ref()
                 .map(|_| format!("{}:7445", self.name))
                 .unwrap_or_default(),
+            until_ms: self.until_ms(),
             ..Inventory::default()
         };
         Hello {

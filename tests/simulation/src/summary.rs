@@ -55,6 +55,10 @@ pub struct SimSummary {
     pub handed_over: u64,
     /// Nodes that were drained.
     pub drained: u64,
+    /// Attempts that were evicted so that they could save before their node's end time.
+    pub evicted_before_end: u64,
+    /// Nodes that fell silent because their job had ended.
+    pub gone: u64,
     /// Maintenance windows that were planned.
     pub maintained: u64,
     /// Attempts preempted by higher-priority work.
@@ -143,6 +147,8 @@ impl SimSummary {
         self.slow += other.slow;
         self.handed_over += other.handed_over;
         self.drained += other.drained;
+        self.evicted_before_end += other.evicted_before_end;
+        self.gone += other.gone;
         self.maintained += other.maintained;
         self.preempted += other.preempted;
         self.wiped += other.wiped;

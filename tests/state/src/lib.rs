@@ -27,6 +27,8 @@ pub struct StateFixture {
     pub state: State,
     /// How far each command advances the wall clock, which stands still by default.
     pub wall_step_ms: u64,
+    /// What is added to the wall clock.
+    pub wall_offset_ms: u64,
     index: u64,
 }
 
@@ -57,7 +59,7 @@ impl StateFixture {
 
     fn apply_after(&mut self, ms: u64, command: Command) -> ApplyResult {
         self.index += 1;
-        let wall = TimestampMs(START_MS + self.index * self.wall_step_ms);
+        let wall = TimestampMs(START_MS + self.wall_offset_ms + self.index * self.wall_step_ms);
         self.state.apply(self.index, EntryTimestamp { wall, delta: DurationMs(ms) }, command)
     }
 

@@ -13,7 +13,7 @@ use runyard_output::{
 };
 use runyard_proto::v1;
 use runyard_types::Taint;
-use runyard_types::states::{EligibilityStatus, HEALTHY, is_healthy};
+use runyard_types::states::{EligibilityStatus, GONE, HEALTHY, is_healthy};
 use serde_json::Value;
 
 use crate::commands::inspect::describe::NodeView;
@@ -450,10 +450,11 @@ impl Printable for NodeList {
             };
             table.row([
                 Cell::new(&node.name),
-                Cell::state(&node.liveness),
+                Cell::state(shown_liveness(node)),
                 Cell::state_with_details(&node.eligibility, &eligibility_reason_and_taints(node))
                     .with_short_form(Cell::state(&node.eligibility)),
                 match node.health.as_str() {
+                    _ if node.gone => Cell::default(),
                     health if is_healthy(health) => match node_warnings(node) {
                         Some(warnings) => Cell::new(format!("! {warnings}"))
                             .with_tone(Tone::Waiting)
@@ -484,6 +485,11 @@ impl Printable for NodeList {
         }
         table
     }
+}
+
+/// Returns a node's liveness as it is shown to users.
+pub(crate) fn shown_liveness(node: &v1::Node) -> &str {
+    if node.gone { GONE } else { &node.liveness }
 }
 
 /// Returns a node's labels as `KEY=VALUE` strings.

@@ -201,7 +201,8 @@ fn built_in_stage_fits_before_a_nodes_end_time_if_a_stage_that_needs_it_does() {
   b: { run: x, timeout: 1h, inputs: { data: SOURCE } }
 ";
     submit(&mut env, "p", stages);
-    let lasts = |key| crate::scheduling::demands::required_node_time_ms(&env.state, &task(key));
+    let lasts =
+        |key| crate::scheduling::end_times::RequiredTime::of_task(&env.state, &task(key))?.ms;
     assert!(lasts("p-1/b").is_some());
     assert_eq!((lasts("p-1/data.fetch"), lasts("p-1/other.fetch")), (lasts("p-1/b"), None));
 }

@@ -13,6 +13,7 @@ use runyard_state::entity::{ResolvedSource, Task, TaskState};
 use runyard_state::{State, is_trial, needs_new_agent};
 use runyard_types::{DurationMs, NodeName, Parent, TaskKey};
 
+use super::end_times::RequiredTime;
 use super::failed_placements::{failed_placements, hung_nodes};
 use crate::forks::is_fork_task;
 use crate::old_agents::{needs_agent_0_3, needs_agent_0_4, needs_agent_0_5, needs_agent_0_6};
@@ -165,7 +166,9 @@ fn collect_demands(
     // durations as identical.
     if state.nodes.values().any(|node| node.ends_at.is_some()) {
         for demand in &mut queue.demands {
-            demand.max_duration_ms = required_node_time_ms(state, &demand.key);
+            if let Some(time) = RequiredTime::of_task(state, &demand.key) {
+                (demand.max_duration_ms, demand.unsaved_ms) = (time.ms, time.unsaved_ms);
+            }
         }
     }
     if !state.maintenance.is_empty() {
@@ -334,24 +337,8 @@ pub(super) fn preemption_behavior(stage: &Stage) -> PreemptionBehavior {
 
 /// Returns the longest time that a task can take until it is killed, or `None` if the stage has no
 /// timeout.
-pub fn max_duration_ms(stage: &Stage) -> Option<u64> {
+fn max_duration_ms(stage: &Stage) -> Option<u64> {
     stage.timeout.map(time_limit_ms)
-}
-
-/// Returns the time that a node with an end time must have left for a task. A built-in stage has no
-/// timeout, and may run wherever a stage that needs it could.
-pub(crate) fn required_node_time_ms(state: &State, key: &TaskKey) -> Option<u64> {
-    let stage = stage_of(state, key)?;
-    if stage.preparation.is_none() {
-        return max_duration_ms(stage);
-    }
-
-    let stages = &state.run(&key.project, key.run()?)?.pipeline.stages;
-    stages
-        .iter()
-        .filter(|consumer| consumer.needs.contains(&stage.name))
-        .filter_map(max_duration_ms)
-        .min()
 }
 
 /// Estimates a task's duration. Returns 0 for tasks that can be evicted at any time, such as

@@ -68,7 +68,7 @@ fn without_attempt(fleet: &ClusterSnapshot, task: &Task, attempt: &Attempt) -> C
         node.cpu_used = node.cpu_used.saturating_sub(task.resources.cpu);
         node.memory_used = node.memory_used.saturating_sub(task.resources.memory);
         release_devices(node, &WorkerKey { attempt: key.clone(), rank }, worker);
-        if node.availability != Availability::Lost {
+        if !matches!(node.availability, Availability::Lost | Availability::Gone) {
             release_quota(fleet.gpu_quotas.get_mut(&task.key.project), worker.gpu_thousandths());
         }
     }

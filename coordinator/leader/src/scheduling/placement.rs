@@ -359,7 +359,9 @@ pub fn cluster_snapshot(state: &State) -> ClusterSnapshot {
         .nodes
         .values()
         .map(|node| {
+            let is_gone = node.is_gone(state.clock.wall);
             let availability = match (node.liveness, node.eligibility) {
+                _ if is_gone => Availability::Gone,
                 (Liveness::Lost | Liveness::Joined, _) => Availability::Lost,
                 (Liveness::Unreachable, _) => Availability::Unreachable,
                 (Liveness::Ready, Eligibility::Cordoned) => {
@@ -399,7 +401,11 @@ pub fn cluster_snapshot(state: &State) -> ClusterSnapshot {
                 arch: Arch::of_platform(&node.platform),
                 taints: node.all_taints().into_iter().cloned().collect(),
                 labels: node.all_labels(),
-                ends_in_ms: node.ends_at.map(|until| until.since(state.clock.wall).0),
+                // The wait reason for an end time would hide that the node is gone.
+                ends_in_ms: match node.ends_at {
+                    Some(until) if !is_gone => Some(until.since(state.clock.wall).0),
+                    _ => None,
+                },
                 maintenance_in_ms: state
                     .next_maintenance_deadline(node)
                     .map(|deadline| deadline.since(state.clock.wall).0),

@@ -129,7 +129,11 @@ fn upgrade_halts_if_a_node_does_not_return_healthy() {
     fleet.says("n1", "");
     fleet.pass();
     let trouble = Some("its disk is full".to_owned());
-    fleet.env.ok(Command::SetHealth(SetHealth { node: name("n1"), health_problem: trouble }));
+    fleet.env.ok(Command::SetHealth(SetHealth {
+        node: name("n1"),
+        health_problem: trouble,
+        is_leaving: false,
+    }));
     fleet.env.pass(SETTLE_MS + HEALTHY_TIMEOUT_MS + 1);
     assert_eq!(fleet.pass(), ["n1 Fail"]);
     let reason = fleet.env.state.upgrade.as_ref().expect("begun").reason.clone();

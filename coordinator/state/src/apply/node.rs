@@ -68,6 +68,7 @@ impl State {
             mounts: Vec::new(),
             container_runtime: String::new(),
             ends_at: None,
+            is_leaving: false,
             operator_taints: Default::default(),
             agent_taints: Default::default(),
             join_binding: binding.unwrap_or_default(),
@@ -125,6 +126,7 @@ impl State {
         node.mounts = command.mounts;
         node.container_runtime = command.container_runtime;
         node.ends_at = command.ends_at;
+        node.is_leaving = false;
         node.agent_taints = command.taints;
         node.supports_prefetch = command.supports_prefetch;
         node.forgotten_attempts = forgotten;
@@ -136,7 +138,7 @@ impl State {
             self.emit(
                 ctx,
                 NO_PROJECT,
-                EventKind::NodeLiveness { node: command.name.clone(), liveness },
+                EventKind::NodeLiveness { node: command.name.clone(), liveness, is_gone: false },
             );
             self.retain_reconnected_attempts(ctx, &command.name);
         }
@@ -153,8 +155,7 @@ impl State {
         ctx: &mut ApplyContext,
         command: SetHealth,
     ) -> Result<CommandReply, CommandError> {
-        // Only checks that the node exists.
-        self.node_mut(&command.node)?;
+        self.node_mut(&command.node)?.is_leaving = command.is_leaving;
         self.record_health(ctx, command.node, command.health_problem);
         Ok(CommandReply::Done)
     }
@@ -282,7 +283,9 @@ impl State {
         command: SetLiveness,
     ) -> Result<CommandReply, CommandError> {
         let elapsed = self.clock.elapsed;
+        let wall = self.clock.wall;
         let has_leases = self.version_supports_exclusive_stages();
+        let records_departures = self.version_records_departures();
         let node = self.node_mut(&command.node)?;
         if node.liveness == command.liveness {
             return Ok(CommandReply::Done);
@@ -297,10 +300,11 @@ impl State {
         node.liveness_since = elapsed;
 
         let liveness = command.liveness.as_str().to_owned();
+        let is_gone = records_departures && node.is_gone(wall);
         self.emit(
             ctx,
             NO_PROJECT,
-            EventKind::NodeLiveness { node: command.node.clone(), liveness },
+            EventKind::NodeLiveness { node: command.node.clone(), liveness, is_gone },
         );
         self.retain_reconnected_attempts(ctx, &command.node);
         Ok(CommandReply::Done)

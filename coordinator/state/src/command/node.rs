@@ -176,6 +176,9 @@ pub struct SetHealth {
     /// Why the node should get no new work, or `None` if it is healthy.
     #[serde(rename = "trouble")]
     pub health_problem: Option<String>,
+    /// Whether the host is shutting down.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_leaving: bool,
 }
 
 /// Records the result of connectivity probes between a node and its neighbours.

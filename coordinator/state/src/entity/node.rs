@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_types::states::{EligibilityStatus, Liveness};
+use runyard_types::states::{EligibilityStatus, GONE, Liveness};
 use runyard_types::{
     AttemptKey, ByteSize, CpuMilli, DeviceVersions, Digest, DurationMs, NodeName, PRICE_LABEL,
     Price, Taint, TimestampMs, WHOLE_GPU, WorkerKey,
@@ -12,6 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{JoinBinding, ReleaseVersion, StopRequest};
 use crate::wording::Wording;
+
+/// The label that `deploy/slurm` gives a node, which also marks a job without a time limit.
+const SLURM_JOB_LABEL: &str = "slurm-job";
 
 /// A host that runs an agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,10 +80,14 @@ pub struct Node {
     /// The container runtime, such as `podman 4.3.1`, or empty if there is none.
     #[serde(rename = "containers", default, skip_serializing_if = "String::is_empty")]
     pub container_runtime: String,
-    /// The node's end time, such as the end of its Slurm job. Tasks that might run past it are not
-    /// placed here.
+    /// The node's end time, such as the end of its Slurm job. Tasks that might run past it are placed
+    /// here only if they save checkpoints.
     #[serde(rename = "until", default, skip_serializing_if = "Option::is_none")]
     pub ends_at: Option<TimestampMs>,
+    /// Whether the agent has announced in its latest session that its host shuts down. Recorded from
+    /// state version 8.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_leaving: bool,
     /// Taints set by operators. Each excludes the tasks that do not tolerate it.
     #[serde(rename = "taints", default, skip_serializing_if = "BTreeSet::is_empty")]
     pub operator_taints: BTreeSet<Taint>,
@@ -124,6 +131,21 @@ impl Node {
             (address, "") => Some(format!("http://{address}")),
             (_, url) => Some(url.to_owned()),
         }
+    }
+
+    /// Returns whether the node is silent because its job has ended, which is no fault. A permanent host
+    /// is never gone: it is missed if it does not return from a shutdown.
+    pub fn is_gone(&self, now: TimestampMs) -> bool {
+        let has_ended = match self.ends_at {
+            Some(ends_at) => self.is_leaving || ends_at <= now,
+            None => self.is_leaving && self.labels.contains_key(SLURM_JOB_LABEL),
+        };
+        has_ended && matches!(self.liveness, Liveness::Unreachable | Liveness::Lost)
+    }
+
+    /// Returns the node's liveness as it is shown to users.
+    pub fn shown_liveness(&self, now: TimestampMs) -> &'static str {
+        if self.is_gone(now) { GONE } else { self.liveness.as_str() }
     }
 
     /// Returns whether new work may be placed on the node, which must be ready, open and healthy.

@@ -334,10 +334,15 @@ event_kinds! {
         subject: node.to_string(),
         message: "joined".into(),
     }
-    NodeLiveness { node: NodeName, liveness: String } => {
+    NodeLiveness {
+        node: NodeName,
+        liveness: String,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_gone: bool,
+    } => {
         name: "node.liveness",
         subject: node.to_string(),
-        message: liveness.clone(),
+        message: if *is_gone { "gone: its job has ended".into() } else { liveness.clone() },
     }
     NodeEligibility { node: NodeName, eligibility: String, reason: String, principal: String } => {
         name: "node.eligibility",

@@ -6,7 +6,7 @@ use runyard_state::{
     RevokeToken, SetDevices, SetEligibility, SetHealth, SetLiveness, SetOrphans,
     SetUnreachableNodes, StopOrphan,
 };
-use runyard_types::{ByteSize, CpuMilli, Digest, DurationMs, Outcome};
+use runyard_types::{ByteSize, CpuMilli, Digest, DurationMs, Outcome, TimestampMs};
 
 use super::common::{TestEnv, hello, node, worker};
 use super::pipelines::{GANG, TWO};
@@ -157,6 +157,41 @@ fn unready_or_ineligible_node_rejects_placement() {
     assert_eq!(env.refused(Command::SetLiveness(unknown)), "node `n9` not found");
 }
 
+#[test]
+fn only_a_silent_node_whose_job_has_ended_is_gone() {
+    let (past, future) = (Some(TimestampMs(1)), Some(TimestampMs(u64::MAX)));
+    for (ends_at, is_slurm_job, is_leaving, is_gone) in [
+        (past, false, false, true),
+        (future, false, true, true),
+        (None, true, true, true),
+        (future, true, false, false),
+        (None, false, true, false),
+    ] {
+        let mut env = TestEnv::with_nodes(1, 1);
+        env.finalize();
+        let labels = is_slurm_job.then(|| ("slurm-job".into(), "7".into())).into_iter().collect();
+        let greeting = NodeHello { ends_at, labels, session_counter: 9, ..hello("n1", 1, 1) };
+        let shown =
+            |env: &TestEnv| env.state.nodes[&node("n1")].shown_liveness(env.state.clock.wall);
+        let lose = Command::SetLiveness(SetLiveness { node: node("n1"), liveness: Liveness::Lost });
+
+        env.ok(Command::NodeHello(Box::new(greeting.clone())));
+        env.ok(Command::SetHealth(SetHealth {
+            node: node("n1"),
+            health_problem: None,
+            is_leaving,
+        }));
+        assert_eq!(shown(&env), "ready");
+        env.ok(lose.clone());
+        assert_eq!(shown(&env), if is_gone { "gone" } else { "lost" });
+
+        // The host's next job can be lost again.
+        env.ok(Command::NodeHello(Box::new(NodeHello { ends_at: future, ..greeting })));
+        env.ok(lose);
+        assert_eq!(shown(&env), "lost");
+    }
+}
+
 /// The agent reports health, which changes independently of the eligibility that an operator sets.
 #[test]
 fn f34_unhealthy_node_rejects_placement_until_it_recovers() {
@@ -165,7 +200,11 @@ fn f34_unhealthy_node_rejects_placement_until_it_recovers() {
     env.resolve();
     let say = |trouble: Option<&str>| {
         let trouble = trouble.map(ToOwned::to_owned);
-        Command::SetHealth(SetHealth { node: node("n1"), health_problem: trouble })
+        Command::SetHealth(SetHealth {
+            node: node("n1"),
+            health_problem: trouble,
+            is_leaving: false,
+        })
     };
     env.ok(say(Some("its disk is full")));
     let refused = env.try_place("two-1/train", &["n1"]).unwrap_err().to_string();

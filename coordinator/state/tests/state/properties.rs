@@ -107,6 +107,7 @@ fn command(env: &mut TestEnv, (kind, a, b): Draw) -> Option<Command> {
             health_problem: a
                 .is_multiple_of(2)
                 .then(|| format!("its disk is full: {b} bytes free")),
+            is_leaving: a.is_multiple_of(4),
         }),
         22 if b.is_multiple_of(5) => {
             let name = format!("n{}", a % 5 + 1);

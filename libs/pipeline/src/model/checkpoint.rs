@@ -1,6 +1,6 @@
 //! Checkpoint settings, which let a later attempt of a stage resume from saved progress.
 
-use runyard_types::DurationMs;
+use runyard_types::{CHECKPOINT_GRACE, DurationMs};
 use serde::{Deserialize, Serialize};
 
 use crate::model::Collect;
@@ -43,7 +43,7 @@ impl Default for Checkpoint {
             path: Self::PATH.to_owned(),
             keep: 3,
             signal: Notice::Usr1,
-            grace: DurationMs(300_000),
+            grace: CHECKPOINT_GRACE,
             from: collect_all(),
             own_shards: Vec::new(),
         }

@@ -7,6 +7,9 @@ use super::named_enum::named_enum;
 /// The `health` of a node or a device that has no fault. Any other text describes the fault.
 pub const HEALTHY: &str = "ok";
 
+/// What views show in place of the [`Liveness`] of a node whose job has ended.
+pub const GONE: &str = "gone";
+
 /// Returns whether the `health` of a node or a device names no fault.
 pub fn is_healthy(health: &str) -> bool {
     health.is_empty() || health == HEALTHY

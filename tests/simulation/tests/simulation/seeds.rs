@@ -63,7 +63,7 @@ fn scale() -> u64 {
 
 /// Returns the coverage counters. Each must be nonzero across all histories, or the test proves
 /// little.
-fn met(total: &SimSummary) -> [(&'static str, u64); 52] {
+fn met(total: &SimSummary) -> [(&'static str, u64); 54] {
     [
         ("coordinators crashed", total.coordinator_crashes),
         ("elections", total.elections),
@@ -91,6 +91,8 @@ fn met(total: &SimSummary) -> [(&'static str, u64); 52] {
         ("secrets in snapshots that were sent", total.secrets_fetched),
         ("secrets in backups that were restored", total.secrets_restored),
         ("nodes drained", total.drained),
+        ("attempts evicted before their node's end time", total.evicted_before_end),
+        ("nodes gone", total.gone),
         ("nodes planned to be away", total.maintained),
         ("attempts that gave way", total.preempted),
         ("slow disks", total.slow),

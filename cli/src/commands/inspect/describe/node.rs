@@ -202,9 +202,10 @@ fn header(node: &v1::Node, options: &RenderOptions) -> String {
         "default (shared by nodes that declare no network)".to_owned()
     };
 
+    let liveness = crate::commands::admin::nodes::shown_liveness(node);
     format_fields(&[
         ("node", node.name.clone()),
-        ("liveness", format!("{} {}", glyph(&node.liveness), node.liveness)),
+        ("liveness", format!("{} {liveness}", glyph(liveness))),
         ("eligibility", eligibility),
         (
             "evicts in",
@@ -215,7 +216,7 @@ fn header(node: &v1::Node, options: &RenderOptions) -> String {
                 Some(ms) => DurationMs(ms).to_string(),
             },
         ),
-        ("health", node.health.clone()),
+        ("health", if node.gone { String::new() } else { node.health.clone() }),
         ("seen", format!("{} ago", age(options.now_ms, node.last_seen_ms))),
         ("CPUs", format!("{} of {} in use", cpus(node.cpu_milli_used), cpus(node.cpu_milli))),
         (
@@ -225,6 +226,7 @@ fn header(node: &v1::Node, options: &RenderOptions) -> String {
         (
             "shutdown",
             match node.until_ms.saturating_sub(options.now_ms) {
+                _ if node.gone => "its job has ended".to_owned(),
                 _ if node.until_ms == 0 => String::new(),
                 remaining_ms => format!("in {} min", remaining_ms / 60_000),
             },

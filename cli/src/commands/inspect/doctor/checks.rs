@@ -261,6 +261,7 @@ async fn check_nodes(client: &Client, checks: &mut Vec<HostCheck>) {
         }
     };
 
+    let (gone, nodes): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| node.gone);
     let not_ready: Vec<&str> = nodes
         .iter()
         .filter(|node| node.liveness != Liveness::Ready)
@@ -275,6 +276,9 @@ async fn check_nodes(client: &Client, checks: &mut Vec<HostCheck>) {
 
     let remedy = "run `runyard nodes get NAME` for details";
     checks.push(match (nodes.len(), not_ready.len()) {
+        (ready, 0) if !gone.is_empty() => {
+            HostCheck::ok("nodes", format!("{ready} ready, {} gone with their jobs", gone.len()))
+        }
         (0, _) => HostCheck::warn(
             "nodes",
             "none",

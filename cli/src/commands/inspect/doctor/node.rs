@@ -110,6 +110,10 @@ fn check_liveness(node: &v1::Node, now_ms: u64) -> HostCheck {
     if node.liveness == Liveness::Ready {
         return HostCheck::ok("liveness", seen);
     }
+    if node.gone {
+        let remedy = "start another job on its host, or remove it with `runyard nodes rm`";
+        return HostCheck::fail("liveness", format!("gone: its job has ended, {seen}"), remedy);
+    }
     HostCheck::fail(
         "liveness",
         format!("{}, {seen}", node.liveness),

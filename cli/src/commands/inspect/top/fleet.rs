@@ -65,19 +65,21 @@ impl FleetSnapshot {
     }
 
     fn new(index: u64, read_ms: u64, mut nodes: Vec<v1::Node>, runs: Vec<v1::Run>) -> Self {
-        nodes.sort_by_key(is_healthy_and_open);
+        nodes.sort_by_key(|node| (node.gone, is_healthy_and_open(node)));
         Self { index, read_at_ms: read_ms, nodes, runs, deployments: Vec::new() }
     }
 
     /// Summarizes nodes, GPUs and runs in one line.
     fn summary(&self) -> String {
-        let devices = || self.nodes.iter().flat_map(|node| &node.devices);
+        let (gone, nodes): (Vec<_>, Vec<_>) = self.nodes.iter().partition(|node| node.gone);
+        let devices = || nodes.iter().flat_map(|node| &node.devices);
         let allocated = gpu_amount(devices().map(allocated_thousandths).sum());
         let unhealthy = devices().filter(|device| is_unhealthy(device)).count();
-        let not_ready = self.nodes.iter().filter(|node| node.liveness != Liveness::Ready).count();
+        let not_ready = nodes.iter().filter(|node| node.liveness != Liveness::Ready).count();
 
-        let mut facts = vec![count(self.nodes.len() as u64, "node")];
+        let mut facts = vec![count(nodes.len() as u64, "node")];
         facts.extend((not_ready > 0).then(|| format!("{not_ready} not ready")));
+        facts.extend((!gone.is_empty()).then(|| format!("{} gone", gone.len())));
         facts.push(format!("{allocated} of {} in use", count(devices().count() as u64, "GPU")));
         facts.extend((unhealthy > 0).then(|| format!("{unhealthy} unhealthy")));
         facts.push(count(self.runs.len() as u64, "run"));
@@ -319,7 +321,7 @@ fn is_fully_schedulable(node: &v1::Node) -> bool {
 /// Returns a cell with the node's most important status.
 fn state_cell(node: &v1::Node) -> Cell {
     if node.liveness != Liveness::Ready {
-        Cell::state(&node.liveness)
+        Cell::state(crate::commands::admin::nodes::shown_liveness(node))
     } else if node.eligibility != EligibilityStatus::Open {
         Cell::state_with_details(&node.eligibility, &node.reason)
     } else if !is_healthy(&node.health) {
@@ -336,7 +338,7 @@ fn state_cell(node: &v1::Node) -> Cell {
 /// Returns a short cell for a device: its utilization if it is allocated, followed by the allocated
 /// part if that is not all of it, or otherwise its status.
 fn device_cell(node: &v1::Node, device: &v1::Device) -> Cell {
-    if is_unhealthy(device) {
+    if is_unhealthy(device) && !node.gone {
         return Cell::new("✗ bad").with_tone(Tone::Bad);
     }
 

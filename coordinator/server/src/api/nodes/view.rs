@@ -65,6 +65,7 @@ pub(crate) fn node(ctx: &ServerContext, state: &State, node: &Node) -> v1::Node 
     v1::Node {
         name: node.name.to_string(),
         liveness: node.liveness.as_str().to_owned(),
+        gone: node.is_gone(TimestampMs(wall_ms())),
         eligibility: eligibility(node).to_owned(),
         health: health(node, &soft_state.largest_disk_users(&node.name), &wedged),
         warning: clock_warning(soft_state.clock_ahead_ms(&node.name)).unwrap_or_default(),

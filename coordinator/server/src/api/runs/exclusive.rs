@@ -25,7 +25,7 @@ pub(crate) fn describe_unreachable_attempt(
         "it is on {}, which has been {} since {}; the stage is exclusive, so it stops itself within its \
          lease of {lease}, and a new attempt may start at {} unless the node returns first",
         node.name,
-        node.liveness.as_str(),
+        node.shown_liveness(state.clock.wall),
         format_rfc3339(TimestampMs(since)),
         format_rfc3339(TimestampMs(until)),
     ))

@@ -4,7 +4,7 @@ pub(super) mod predict;
 
 use runyard_leader::deploy::held_gpus::held_gpus;
 use runyard_leader::old_agents::mark_old_agents;
-use runyard_leader::scheduling::demands::max_duration_ms;
+use runyard_leader::scheduling::end_times::RequiredTime;
 use runyard_leader::scheduling::placement::{cluster_snapshot, without_allocations};
 use runyard_leader::stage_spec;
 use runyard_pipeline::{Input, Source};
@@ -92,13 +92,15 @@ fn build_plan(
                 },
                 index: None,
             };
+            let required_time = RequiredTime::of_stage(stage);
             let demand = Demand {
                 nodes: stage.nodes,
                 network: stage.network.clone(),
                 mounts: stage.inputs.values().filter_map(mount_path).collect(),
                 needs_container: stage.definitions().any(|it| it.image.is_some()),
                 needs_new_agent: stage_uses_v4_features(&submission.pipeline, stage),
-                max_duration_ms: max_duration_ms(stage),
+                max_duration_ms: required_time.ms,
+                unsaved_ms: required_time.unsaved_ms,
                 ..Demand::new(key, stage.resources.clone())
             };
 

@@ -2,7 +2,7 @@ import type { Node } from "../../api";
 import { Card } from "../../components";
 import { formatPercent } from "../../format";
 import { hrefWith } from "../../router";
-import { gpuStatus, hasProblem } from "./gpus";
+import { gpuStatus, hasProblem, shownLiveness } from "./gpus";
 import { GPU_STATUSES } from "./GpuTile";
 
 /** Shows every GPU of a large fleet as one cell. Selecting a node moves its card to the top of the list. */
@@ -17,7 +17,7 @@ export function HeatMap({ nodes, selected, nowMs }: { nodes: Node[]; selected: s
       <div class="heat-map">
         {nodes.map((node) => (
           <a key={node.name} class="heat-node" href={hrefWith({ node: node.name })} aria-current={node.name === selected ? "true" : undefined}>
-            <span class={hasProblem(node) ? "truncate bad" : "truncate"}>{node.name}{node.liveness !== "ready" && ` (${node.liveness})`}</span>
+            <span class={hasProblem(node) ? "truncate bad" : "truncate"}>{node.name}{node.liveness !== "ready" && ` (${shownLiveness(node)})`}</span>
             <span class="heat-cells">
               {node.devices.map((device) => {
                 const status = gpuStatus(node, device, nowMs);

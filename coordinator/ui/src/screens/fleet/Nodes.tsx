@@ -4,7 +4,7 @@ import type { Node } from "../../api";
 import { Card, EmptyState, SearchInput, Segmented, StateBadge } from "../../components";
 import { formatAge, formatBytes, formatCount, plural } from "../../format";
 import { useParam } from "../../router";
-import { gpuStatus, hasProblem, nodeNotes } from "./gpus";
+import { gpuStatus, hasProblem, nodeNotes, shownLiveness } from "./gpus";
 import { Gauge, GpuTile } from "./GpuTile";
 import { HeatMap } from "./HeatMap";
 import { WorkerLink } from "./ProjectLink";
@@ -55,16 +55,16 @@ function NodeCard({ node, nowMs }: { node: Node; nowMs: number }) {
       <div class="node-summary">
         <div class="row">
           <h2>{node.name}</h2>
-          <StateBadge state={node.liveness} />
+          <StateBadge state={shownLiveness(node)} />
           {node.eligibility !== "open" && <StateBadge state={node.eligibility} />}
         </div>
-        {node.liveness !== "ready" && node.last_seen_ms > 0 && <p class="warn small">Last seen {formatAge(nowMs - node.last_seen_ms)}</p>}
+        {node.liveness !== "ready" && node.last_seen_ms > 0 && <p class={node.gone ? "muted small" : "warn small"}>Last seen {formatAge(nowMs - node.last_seen_ms)}</p>}
         <Gauge label="CPUs reserved" ratio={cpu_milli_used / cpu_milli} text={`${cpu_milli_used / 1000} of ${cpu_milli / 1000}`} />
         <Gauge label="Memory reserved" ratio={memory_bytes_used / memory_bytes} text={`${formatBytes(memory_bytes_used)} of ${formatBytes(memory_bytes)}`} />
         <p class="muted small">{[plural(node.workers.length, "worker"), `runyard ${node.version}`, node.gateway && "gateway"].filter(Boolean).join(" · ")}</p>
       </div>
       <div class="node-work">
-        {node.health !== "ok" && <p class="bad">{node.health}</p>}
+        {node.health !== "ok" && !node.gone && <p class="bad">{node.health}</p>}
         {nodeNotes(node, nowMs).map((note) => <p key={note} class="warn">{note}</p>)}
         {node.devices.length === 0 ? <p class="muted">No GPUs</p> : (
           <div class="gpus">{node.devices.map((device) => <GpuTile key={device.uuid} node={node} device={device} nowMs={nowMs} />)}</div>

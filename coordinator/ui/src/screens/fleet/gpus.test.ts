@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import type { Device, Node } from "../../api/types";
-import { gpuStatus, parseWorker } from "./gpus";
+import { gpuStatus, hasProblem, parseWorker, shownLiveness } from "./gpus";
 
 const NOW_MS = 1_000_000;
 
@@ -31,4 +31,10 @@ test("a worker's name tells its project", () => {
     { project: "vision", key: "a-1/b.1:0" },
     undefined,
   ]);
+});
+
+test("a node whose job has ended is gone, which is no problem", () => {
+  const node = { liveness: "lost", health: "terminating", gone: true } as Node;
+  assert.deepEqual([shownLiveness(node), hasProblem(node)], ["gone", false]);
+  assert.deepEqual([shownLiveness({ ...node, gone: false }), hasProblem({ ...node, gone: false })], ["lost", true]);
 });

@@ -26,12 +26,19 @@ export function gpuStatus(node: Node, device: Device, nowMs: number): GpuStatus 
   return node.liveness === "ready" && node.eligibility === "open" ? "free" : "unavailable";
 }
 
+/** Returns a node's liveness as it is shown to users. */
+export function shownLiveness(node: Node): string {
+  return node.gone ? "gone" : node.liveness;
+}
+
 export function hasProblem(node: Node): boolean {
+  if (node.gone) return false;
   return node.liveness !== "ready" || node.health !== "ok" || node.warning !== "" || node.devices.some((it) => it.sign || it.warning);
 }
 
 /** Lists why a node does not take all work, or soon takes none. */
 export function nodeNotes(node: Node, nowMs: number): string[] {
+  if (node.gone) return [];
   return [
     node.reason,
     node.warning,

@@ -34,7 +34,7 @@ export function FleetScreen() {
   const hasGpus = nodes.data?.items.some((node) => node.devices.length > 0) ?? true;
   return (
     <Page title="Fleet" cli={tab === "nodes" ? ["nodes", "ls"] : ["queue"]}>
-      {nodes.data && <FleetStats nodes={nodes.data.items} queue={queue.data} nowMs={nowMs} />}
+      {nodes.data && <FleetStats nodes={nodes.data.items.filter((node) => !node.gone)} queue={queue.data} nowMs={nowMs} />}
       <Tabs tabs={tabs} current={tab} />
       {tab === "nodes" && <Loaded query={nodes}>{({ items }) => <Nodes nodes={items} nowMs={nowMs} />}</Loaded>}
       {tab === "queue" && <Loaded query={queue}>{(shown) => <Queue queue={shown} />}</Loaded>}

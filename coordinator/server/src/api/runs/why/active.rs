@@ -175,7 +175,7 @@ fn describe_unreachable_worker(
             "it is on {}, which has been {} since {}; a new attempt will replace it {when}, unless the node \
              returns first ({meanwhile})",
             node.name,
-            node.liveness.as_str(),
+            node.shown_liveness(state.clock.wall),
             format_rfc3339(TimestampMs(silent_since_ms)),
         ));
     }
@@ -209,7 +209,7 @@ fn describe_unreachable_worker(
         "it is on {}, which has been {} since {}; {fate} at {}{capacity_clause} unless the node returns first (it may \
          still be running, and is kept if the node returns)",
         node.name,
-        node.liveness.as_str(),
+        node.shown_liveness(state.clock.wall),
         format_rfc3339(TimestampMs(silent_since_ms)),
         format_rfc3339(TimestampMs(replaceable_at_ms)),
     ))
