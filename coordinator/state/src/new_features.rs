@@ -141,6 +141,7 @@ fn v8_stage_features(stage: &Stage) -> impl Iterator<Item = (&'static str, Upgra
     let features = [
         ("`examples`", Upgrade::Agent, stage.examples.is_some()),
         ("`from-run`", Upgrade::Coordinators, stage.from_run.is_some()),
+        ("a comma under `args: hydra`", Upgrade::Coordinators, stage.quotes_commas),
     ];
     features.into_iter().filter_map(|(name, needs, is_used)| is_used.then_some((name, needs)))
 }

@@ -207,6 +207,7 @@ pub(crate) const V7: u32 = 7;
 /// * An evaluation can have `examples`.
 /// * An evaluation's result records that its server opened no file of the model.
 /// * A stage can have `from-run`. A version that is made from that run's result records it.
+/// * A stage records that `args: hydra` passes `a,b` as a string.
 /// * A node records that its host shuts down, and its liveness events that it is gone.
 pub(crate) const V8: u32 = 8;
 

@@ -682,6 +682,11 @@ impl State {
         self.version >= V8
     }
 
+    /// Returns whether a stage records that `args: hydra` passes `a,b` as a string.
+    pub fn version_quotes_hydra_commas(&self) -> bool {
+        self.version >= V8
+    }
+
     /// Returns whether nodes record that their host shuts down, and events that a node is gone.
     pub fn version_records_departures(&self) -> bool {
         self.version >= V8

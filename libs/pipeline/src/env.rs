@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use runyard_text::shell_quote_if_needed;
 use runyard_types::{DeploymentName, Name};
 
-use crate::hydra;
+use crate::hydra::{self, Commas};
 use crate::model::{Args, ParamValue, Pipeline, Stage, TuneParameter};
 use crate::switches::hyperparameter;
 
@@ -94,7 +94,8 @@ fn rewritten_argument(stage: &Stage, name: &Name, value: &str) -> Option<(String
     }
     // Agents of every release accept this prefix, and no parameter's variable has lower case.
     let variable = format!("RUNYARD_PARAM_hydra_{}", variable_suffix(name.as_str()));
-    Some((variable, hydra::rewrite(value)?))
+    let commas = if stage.quotes_commas { Commas::Text } else { Commas::MaySweep };
+    Some((variable, hydra::rewrite(value, commas)?))
 }
 
 /// Appends the parameters to the command as in version 1, where a boolean has a value like any other

@@ -11,19 +11,27 @@ const FUNCTIONS: &str =
 /// Bounds the parser's stack.
 const DEPTH_MAX: usize = 64;
 
-/// Returns the form in which Hydra accepts `value`, or `None` if it is passed unchanged.
-///
-/// Every value of Hydra's grammar is unchanged. That includes `a,b`, which is a sweep if the
-/// script's configuration turns on multirun; otherwise Hydra asks what it means.
-pub(crate) fn rewrite(value: &str) -> Option<String> {
+/// What a comma outside brackets and quotes means.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Commas {
+    Text,
+    /// With multirun, it separates the values of a sweep.
+    MaySweep,
+}
+
+/// Returns the form in which Hydra accepts `value`, or `None` if it is passed unchanged, as is every
+/// single value of Hydra's grammar.
+pub(crate) fn rewrite(value: &str, commas: Commas) -> Option<String> {
     if is_in_grammar(value) {
-        return None;
+        let after_first = skip_element(skip_blanks(value), 0)?;
+        let is_sweep = skip_sign(after_first, ',').is_some();
+        return (is_sweep && commas == Commas::Text).then(|| quote(value));
     }
-    // A list or map with a mistake gets Hydra's error, and does not become a string.
+    // A list, map or sweep with a mistake gets Hydra's error, and does not become a string.
     if is_container(value.trim()) {
         return from_json(value).filter(|text| is_in_grammar(text));
     }
-    Some(quote(value))
+    (commas == Commas::Text || !value.contains(',')).then(|| quote(value))
 }
 
 /// Returns whether `text` starts with a bracket that does not close before its end.
@@ -181,13 +189,13 @@ mod tests {
             "s3://b/x-*.csv",
             "'a=b'",
             r"a\=b",
-            "a,b",
+            "'a,b'",
             r#"[1, "é", [x] ]"#,
             "{a: 1, b: {c: 'd'}}",
             "${oc.env:HOME,x}/data",
             "range(1, 9, step=2)",
         ] {
-            assert_eq!(rewrite(value), None, "{value}");
+            assert_eq!(rewrite(value, Commas::Text), None, "{value}");
         }
     }
 
@@ -202,14 +210,22 @@ mod tests {
             (r"it's \' \n \", r"'it\'s \\\' \n \\'"),
             (r#"{"z": 1.50, "a:b": ["]\n", null]}"#, "{z:1.50,a\\:b:[']\n',null]}"),
         ] {
-            assert_eq!(rewrite(value).as_deref(), Some(expected));
+            assert_eq!(rewrite(value, Commas::Text).as_deref(), Some(expected));
+        }
+    }
+
+    #[test]
+    fn commas_are_quoted_only_where_they_cannot_be_a_sweep() {
+        for value in ["a,b", "Hello, world", "dt=1,dt=2"] {
+            assert_eq!(rewrite(value, Commas::Text), Some(format!("'{value}'")));
+            assert_eq!(rewrite(value, Commas::MaySweep), None);
         }
     }
 
     #[test]
     fn list_or_map_that_hydra_cannot_take_does_not_become_a_string() {
         for value in ["[64, 128", "[dt=1, dt=2]", r#"{"é": 1}"#, &"[".repeat(100_000)] {
-            assert_eq!(rewrite(value), None, "{value}");
+            assert_eq!(rewrite(value, Commas::Text), None, "{value}");
         }
     }
 }

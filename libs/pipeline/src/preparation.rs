@@ -291,6 +291,7 @@ fn built_in_stage(
         code_exclude: Vec::new(),
         model_places: Vec::new(),
         tracks_mlflow: false,
+        quotes_commas: false,
         if_false: Default::default(),
     }
 }

@@ -10,6 +10,7 @@ mod events;
 mod exclusive;
 mod expiry;
 pub(super) mod hotfix;
+mod hydra_commas;
 mod kept_files;
 mod label;
 mod large_inputs;

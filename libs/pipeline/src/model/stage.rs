@@ -181,6 +181,9 @@ pub struct Stage {
     /// Whether the stage gets a tracking URI although its file has version 1. Set for ad hoc commands.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub tracks_mlflow: bool,
+    /// Whether `args: hydra` passes `a,b` as a string. A submission sets it if no multirun is possible.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub quotes_commas: bool,
     /// The parameters whose values went into `inputs`, `resources` and `image` when the file was parsed.
     #[serde(default, skip_serializing_if = "ChoosingParams::is_empty")]
     pub chosen_by: ChoosingParams,
@@ -374,6 +377,11 @@ pub enum Priority {
 }
 
 impl Stage {
+    /// Returns whether the stage has the form in which the CLI submits an ad hoc command.
+    pub fn is_adhoc(&self) -> bool {
+        self.name.as_str() == "main" && !self.cache && self.matrix.is_none() && self.tune.is_none()
+    }
+
     /// Returns the command of a task, evaluation or deployment as written, without appended
     /// parameters.
     pub fn command(&self) -> Option<&str> {

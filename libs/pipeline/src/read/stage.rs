@@ -269,6 +269,7 @@ fn empty_stage(name: StageName) -> Stage {
         chosen_by: Default::default(),
         imported_files: Default::default(),
         tracks_mlflow: false,
+        quotes_commas: false,
         name,
         kind: StageKind::Task,
         needs: Vec::new(),

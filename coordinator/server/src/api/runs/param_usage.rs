@@ -52,7 +52,8 @@ pub(crate) fn param_usage(
         .collect();
 
     for file in files {
-        let Some(text) = text_if_uses_params(store, project, file) else { continue };
+        let text = script_text(store, project, file);
+        let Some(text) = text.filter(|text| text.contains(VARIABLE_PREFIX)) else { continue };
         for (name, variable, other_stages) in &params_to_scan {
             // A script that builds the variable name from the bare prefix may read any parameter.
             if stage_spec::contains_word(&text, variable)
@@ -71,8 +72,8 @@ pub(crate) fn param_usage(
     usage
 }
 
-/// Returns the file's text if it mentions any parameter variable.
-fn text_if_uses_params(
+/// Returns the file's text, unless it is binary, too large for a script, or not in the store.
+pub(super) fn script_text(
     store: &BlobStore,
     project: &ProjectName,
     file: &CodeFile,
@@ -87,8 +88,7 @@ fn text_if_uses_params(
         bytes.extend_from_slice(&source.chunk(&Digest::parse(chunk).ok()?).ok()?);
     }
 
-    let text = String::from_utf8(bytes).ok()?;
-    text.contains(VARIABLE_PREFIX).then_some(text)
+    String::from_utf8(bytes).ok()
 }
 
 #[cfg(test)]

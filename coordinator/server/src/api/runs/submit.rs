@@ -42,7 +42,7 @@ use super::param_usage::{ParamUsage, param_usage};
 use super::plan::predict::predict;
 use super::rerun_commands::uncached_remedy;
 use super::submission_limits::{RUN_BYTES_MAX, check_priority, check_size};
-use super::{data_trigger, hotfix, shell, test_files, unsent_predictions};
+use super::{data_trigger, hotfix, hydra_commas, shell, test_files, unsent_predictions};
 use crate::api::secrets;
 use crate::context::ServerContext;
 
@@ -61,7 +61,7 @@ pub(crate) struct ValidatedSubmission {
     /// The files of the code snapshot.
     pub(super) code_files: Vec<CodeFile>,
     pub(super) warnings: Vec<String>,
-    /// What the run takes over from an earlier one.
+    /// Remarks that are no warnings, such as what the run takes over from an earlier one.
     pub(super) notes: Vec<String>,
     /// The origin of the code, if the run has that of an earlier run instead of the request's.
     pub(super) git: Option<GitInfo>,
@@ -423,6 +423,11 @@ pub(crate) fn validate_except_secrets(
         warnings.extend(untrusted_labels::submission_warnings(&view.state, &project, &pipeline));
     }
 
+    let mut notes = Vec::new();
+    if view.state.version_quotes_hydra_commas() {
+        let snapshot = (&*ctx.store, &project);
+        notes.extend(hydra_commas::mark_stages(snapshot, &code_files, &params, &mut pipeline));
+    }
     let param_usage = param_usage(&ctx.store, &project, &code_files, &full_pipeline);
     stage_spec::retain_params_of(&pipeline, &full_pipeline, &param_usage, &mut params);
 
@@ -455,7 +460,7 @@ pub(crate) fn validate_except_secrets(
         cached_upstream,
         code_files,
         warnings,
-        notes: Vec::new(),
+        notes,
         git: None,
         policy,
         ancestry,
