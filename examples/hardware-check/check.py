@@ -17,8 +17,8 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+import node_choice
 import report
-import target
 from checks import DEFAULT_IMAGE, Checks
 from cluster import Cluster, Document, Failed, NotChecked, fake_driver_variables
 
@@ -94,16 +94,16 @@ def describe(cluster: Cluster, node: Document, kind: str) -> dict[str, str]:
 
 
 def run_checks(arguments: argparse.Namespace, cluster: Cluster, stack: ExitStack, facts: dict[str, str], results: dict[str, tuple[str, str]]) -> None:
-    is_workstation = arguments.simulate is None and arguments.context in (None, target.WORKSTATION)
+    is_workstation = arguments.simulate is None and arguments.context in (None, node_choice.WORKSTATION)
     try:
         if arguments.simulate is not None:
-            target.use_simulated_gpus(cluster, stack, arguments.simulate)
+            node_choice.use_simulated_gpus(cluster, stack, arguments.simulate)
         elif is_workstation:
-            target.use_workstation(cluster, stack)
+            node_choice.use_workstation(cluster, stack)
         else:
             cluster.flags.append(f"--context={arguments.context}")
         cluster.flags += [f"--project={arguments.project}"] if arguments.project else []
-        node = target.choose_node(cluster, stack, arguments.node)
+        node = node_choice.choose_node(cluster, stack, arguments.node)
         cluster.is_simulated = any(gpu["simulated"] for gpu in node["devices"])
         facts.update(describe(cluster, node, "workstation" if is_workstation else "cluster"))
     except (Failed, TimeoutError) as error:

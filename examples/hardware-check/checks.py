@@ -35,14 +35,14 @@ class Checks:
         devices = self.cluster.node()["devices"]
         usable = [device for device in devices if not obstacle(device)]
         if not usable:
-            raise NotChecked("; ".join(filter(None, map(obstacle, devices))) or "the agent found no GPU; `runyard doctor` may say why")
+            raise NotChecked("; ".join(filter(None, map(obstacle, devices))) or "the agent found no GPU; the row `doctor` may say why")
         return usable
 
     @contextmanager
     def first_gpu_taken(self) -> Iterator[None]:
         """Keeps stages off the node's first GPU if another is free. On the first, number 0 is right even if hiding does not renumber."""
-        first = self.cluster.node()["devices"][0]["uuid"]
         free = [gpu["uuid"] for gpu in self.gpus()]
+        first = self.cluster.node()["devices"][0]["uuid"]
         if first not in free or len(free) == 1:
             yield
             return
@@ -59,8 +59,7 @@ class Checks:
             yield
 
     def require_second_gpu(self) -> None:
-        first = self.cluster.node()["devices"][0]["uuid"]
-        if all(gpu["uuid"] == first for gpu in self.gpus()):
+        if all(gpu["uuid"] == self.cluster.node()["devices"][0]["uuid"] for gpu in self.gpus()):
             raise NotChecked("it takes a free GPU other than the first")
 
     def pytorch(self) -> Document | str:
@@ -152,7 +151,7 @@ class Checks:
                 report = self.cluster.run("vllm", 1, may_download=True, run="python3 vllm_generate.py", **python)
                 return f"vLLM generated {report['tokens']} tokens"
         compiler = "" if needs["has_compiler"] else "; its Triton kernels also need a C compiler, which the node lacks"
-        return f"vLLM itself did not run (name an environment that has it with --venv), but its socket, shared memory and GPU numbers work{compiler}"
+        raise NotChecked(f"vLLM itself did not run (name an environment that has it with --venv), but its socket, shared memory and GPU numbers work{compiler}")
 
     def telemetry(self) -> str:
         gpus = self.gpus()
@@ -210,7 +209,7 @@ class Checks:
             count = len(self.gpus())
             # NCCL would report the same fault only as a system error.
             self.cluster.run("nvml", count, run="python3 nvml.py")
-            return f"while the first GPU was taken, {self.sum_over(count)}"
+            return f"while the first GPU was taken (`second-gpu` says whether it is hidden), {self.sum_over(count)}"
 
     def sum_over(self, count: int) -> str:
         report = self.cluster.run("all-reduce", count, may_download=True, run="python all_reduce.py", python=self.pytorch(), launch="torchrun")

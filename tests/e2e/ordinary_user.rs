@@ -30,7 +30,7 @@ done
 printf %s "$NEEDED" | cut -d: -f1 | sort -u | while read -r closed; do
   mount --rbind "$0$closed" "$closed" || exit
 done
-umask 027
+umask 002
 exec setpriv --reuid=65534 --regid=65534 --clear-groups "$@"
 "#;
 /// Runs its arguments without capabilities, in the last user namespace that may be created.
@@ -127,7 +127,7 @@ fn stage_without_namespaces_has_the_users_settings_and_a_short_tmpdir_until_it_e
     let Some(user) = OrdinaryUser::new(runyard_testkit::python3()) else { return };
     user.cli(&["dev", "--workstation"]).exits(0);
     let shown = user.cli(&["run", "--", "python3", "-c", SHOW]).exits(0);
-    let expected = format!("{NOBODY} 0o27 {}/scratch /opt/include", user.home().display());
+    let expected = format!("{NOBODY} 0o2 {}/scratch /opt/include", user.home().display());
     assert!(shown.stdout.contains(&expected), "{shown}");
 
     let missing = user.cli(&["run", "--", "python0"]);

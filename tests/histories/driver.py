@@ -9,6 +9,7 @@ from datetime import date, timedelta
 
 from .actions import Action
 from .edits import apply_edits
+from .shell import Undecided
 from .team import Team
 from .toy import Project
 

@@ -19,6 +19,10 @@ impl OpenConnections {
         self.all.track_future(self.recent.load().track_future(connection))
     }
 
+    pub(crate) fn has_recent(&self) -> bool {
+        !self.recent.load().is_empty()
+    }
+
     /// Returns the connections that were opened since the last call, so that they can be awaited.
     pub(crate) fn take_recent(&self) -> Arc<TaskTracker> {
         let recent = self.recent.swap(Arc::default());

@@ -49,7 +49,9 @@ pub(crate) async fn wait_for_gap<F: Future<Output = ()>>(
 
         open = connections.take_recent();
         let pause = if is_last { PAUSE_MAX } else { pause };
-        if timeout(pause, open.wait()).await.is_ok() || is_last {
+        let has_ended = timeout(pause, open.wait()).await.is_ok();
+        // A connection that became a tunnel during the pause is still open.
+        if is_last || has_ended && !connections.has_recent() {
             return;
         }
     }

@@ -17,7 +17,7 @@ use runyard_blobs::store::unless_unavailable;
 use runyard_leader::cache_trust::{CacheAccess, cache_access};
 use runyard_leader::content_key::{self, CacheKeyInputs};
 use runyard_leader::evaluation_server::server_input;
-use runyard_leader::from_run::{WantedWork, is_adhoc_stage};
+use runyard_leader::from_run::WantedWork;
 use runyard_leader::model_places::CommittedModels;
 use runyard_leader::release::{mentions_datasets_library, mentions_registry};
 use runyard_leader::requeue::Requeue;
@@ -221,7 +221,7 @@ fn resolutions(
                     // Later runs and plans explain cache misses from this history, so keep out the
                     // inputs of forks, of shells, of ad hoc commands and of reproductions of old runs.
                     if !run.policy.is_fork()
-                        && !is_adhoc_stage(stage)
+                        && !stage.is_adhoc()
                         && stage.shell_host.is_none()
                         && run.policy.reproduces.is_none()
                     {

@@ -207,11 +207,11 @@ pub fn run_base(state: &State, run: &Run) -> v1::Run {
     }
 }
 
-/// Returns the shortened command of a run whose only stage is `main`, as `run -- COMMAND` submits it.
+/// Returns the shortened command of a run that `run -- COMMAND` has submitted.
 fn adhoc_command(run: &Run) -> Option<String> {
     let mut stages = run.pipeline.stages.iter().filter(|stage| stage.preparation.is_none());
-    let stage = stages.next().filter(|stage| stage.name.as_str() == "main")?;
-    if stages.next().is_some() || run.policy.shell.is_some() {
+    let stage = stages.next().filter(|stage| stage.is_adhoc())?;
+    if stages.next().is_some() || run.policy.shell.is_some() || run.policy.trigger.is_some() {
         return None;
     }
 
@@ -365,13 +365,17 @@ mod tests {
             env.submit(&format!("version: 1\nname: t\nstages: {{ {stages} }}\n"));
             run_summary(&env.state, env.state.runs.values().next().expect("a run")).command
         };
-        assert_eq!(command("main: { run: python a.py }"), "python a.py");
-        assert_eq!(command(r#"main: { run: "export PYTHONPATH=\"$PWD\"\nls" }"#), "ls");
+        assert_eq!(command("main: { run: python a.py, cache: false }"), "python a.py");
+        assert_eq!(command("main: { run: python a.py }"), "");
+        assert_eq!(
+            command(r#"main: { run: "export PYTHONPATH=\"$PWD\"\nls", cache: false }"#),
+            "ls"
+        );
         assert_eq!(command("train: { run: ls }"), "");
         assert_eq!(command("main: { run: ls }, other: { run: ls }"), "");
 
         let long = "é".repeat(COMMAND_CHARS_MAX);
-        assert_eq!(command(&format!("main: {{ run: {long}x }}")), format!("{long}…"));
+        assert_eq!(command(&format!("main: {{ run: {long}x, cache: false }}")), format!("{long}…"));
     }
 
     #[test]

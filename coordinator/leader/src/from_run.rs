@@ -19,20 +19,10 @@ pub use self::outputs::{OutputSource, select_written_files};
 use crate::cache_trust::may_take_adhoc_result;
 use crate::content_key::{self, CacheKeyInputs};
 
-/// The name of an ad hoc run's only stage.
-const ADHOC_STAGE: &str = "main";
 /// `init` may add to this file. Its effect shows in the other files of the snapshot.
 const IGNORE_FILE: &str = ".runyardignore";
 /// `init` writes this file even for a stage that then keeps the run's `venv:`.
 const PACKAGES_FILE: &str = "runyard-requirements.txt";
-
-/// Returns whether `stage` has the form in which the CLI submits an ad hoc command.
-pub fn is_adhoc_stage(stage: &Stage) -> bool {
-    stage.name.as_str() == ADHOC_STAGE
-        && !stage.cache
-        && stage.matrix.is_none()
-        && stage.tune.is_none()
-}
 
 /// The successful task of an ad hoc run.
 #[derive(Debug)]
@@ -69,7 +59,7 @@ impl<'a> AdhocTask<'a> {
             state.run(&reader.project, name).ok_or("it is archived, or of another cluster")?;
         let policy = &run.policy;
         let is_plain = policy.trigger.is_none() && policy.shell.is_none();
-        let stage = run.pipeline.stage(ADHOC_STAGE).filter(|it| is_plain && is_adhoc_stage(it));
+        let stage = run.pipeline.stages.iter().find(|it| is_plain && it.is_adhoc());
         let stage = stage.ok_or("it is no ad hoc run")?;
 
         let task = state.stage_tasks(&run.project, name, &stage.name).next();

@@ -40,7 +40,7 @@ const KILLED_EXIT_CODE: i32 = 128 + nix::libc::SIGKILL;
 const REMOVE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum time that a worker's result waits for its container to be removed.
 const RESULT_DELAY_MAX: Duration = Duration::from_secs(10);
-/// That time for a stage that the engine has interrupted. The removal succeeds once the engine is back,
+/// Replaces [`RESULT_DELAY_MAX`] for a stage that the engine has interrupted. The removal succeeds once the engine is back,
 /// and until then each retry would fail at once.
 const INTERRUPTED_RESULT_DELAY_MAX: Duration = Duration::from_secs(120);
 

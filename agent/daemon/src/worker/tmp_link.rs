@@ -16,6 +16,8 @@ use crate::worker_layout::{TMP_LINK_RECORD, WORKSPACE_DIR};
 
 /// Creates the link for the worker whose directory is `folder`, and returns its path.
 pub(super) fn create(folder: &Path) -> io::Result<PathBuf> {
+    // An earlier try to start the worker may have left one.
+    remove(folder);
     let link = PathBuf::from(format!("/tmp/runyard-{:016x}", rand::random::<u64>()));
     // The record comes first, so that a crash leaves no link that the next agent cannot find.
     symlink(&link, folder.join(TMP_LINK_RECORD))?;
@@ -48,7 +50,9 @@ mod tests {
     fn link_is_removed_only_while_it_is_the_workers() {
         let folder = tempfile::tempdir().expect("a directory");
         let folder = folder.path();
-        let link = create(folder).expect("created");
+        let first = create(folder).expect("created");
+        let link = create(folder).expect("created again");
+        assert!(!first.is_symlink());
         assert_eq!(fs::read_link(&link).expect("a link"), folder.join("space/tmp"));
         remove(folder);
         assert!(!link.is_symlink());

@@ -140,6 +140,8 @@ impl ContainerEngine {
             }
         };
         let missing_gpu = match used_specs {
+            // A rootless engine mounts the host's device files, whatever their recorded numbers.
+            Ok(_) if self.rootless => return None,
             // Such a container would start, but most scripts in it would then train on the CPU.
             Ok(specs) => {
                 return problem_with(specs.into_iter().find_map(describe_outdated)?, advice);
@@ -256,7 +258,10 @@ mod tests {
             let cdi_specs = [stale.cdi_specs.clone(), host(version, BOTH).cdi_specs].concat();
             HostDevices { cdi_specs, ..HostDevices::default() }
         };
-        let podman = engine(EngineKind::Podman, "4.9.3", true);
+        let mut podman = engine(EngineKind::Podman, "4.9.3", true);
+        podman.rootless = true;
+        assert_eq!(options(&podman, &stale), CDI);
+        podman.rootless = false;
         assert_eq!(options(&podman, &followed_by("0.5.0")), CDI);
         for host in [&stale, &followed_by("0.7.0")] {
             let found = options(&podman, host);

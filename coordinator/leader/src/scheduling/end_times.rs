@@ -4,7 +4,7 @@
 
 use runyard_pipeline::{Checkpoint, Stage};
 use runyard_scheduler::time_limit_ms;
-use runyard_state::entity::{Attempt, Node, Task};
+use runyard_state::entity::{Attempt, Node};
 use runyard_state::{Command, EvictAttempt, State};
 use runyard_types::{DurationMs, TaskKey, TimestampMs, WorkerKey};
 
@@ -43,8 +43,11 @@ impl RequiredTime {
         let (run, task) = (state.run(&key.project, key.run()?)?, state.tasks.get(key)?);
         let stage = run.definition_of(task)?;
         if stage.preparation.is_none() {
-            let unsaved_ms = run.started_at.map_or(0, |since| unsaved_ms(task, since));
-            return Some(Self::new(stage, unsaved_ms));
+            // A retry renews the run's start.
+            let is_recent =
+                |it: &&Attempt| run.started_at.is_some_and(|since| it.placed_at >= since);
+            let attempts: Vec<&Attempt> = task.attempts.iter().filter(is_recent).collect();
+            return Some(Self::new(stage, unsaved_ms(&attempts)));
         }
 
         // A built-in stage has no timeout, and may run wherever a stage that needs it could.
@@ -58,21 +61,24 @@ fn resumable(stage: &Stage) -> Option<&Checkpoint> {
     if stage.shell_host.is_some() { None } else { stage.checkpoint.as_ref() }
 }
 
-/// Returns the longest time for which two attempts since the last checkpoint have run and, although asked
-/// to, saved none. One such attempt may be a mishap. `since` is the run's start, which a retry renews.
-fn unsaved_ms(task: &Task, since: TimestampMs) -> u64 {
+/// Returns the longest time for which two attempts since the last checkpoint have had a node and, although
+/// asked to, saved none. One such attempt may be a mishap.
+fn unsaved_ms(attempts: &[&Attempt]) -> u64 {
     let has_saved =
         |it: &Attempt| it.checkpoints.as_ref().is_some_and(|it| it.newest_complete.is_some());
-    let mut lost_ms: Vec<u64> = task
-        .attempts
-        .iter()
-        .rev()
-        .take_while(|attempt| attempt.placed_at >= since && !has_saved(attempt))
-        .filter(|attempt| attempt.stop.as_ref().is_some_and(|stop| stop.is_requeued))
-        .filter_map(|attempt| Some(attempt.checkpoints.as_ref()?.lost_work?.0))
-        .collect();
+    let unsaved = attempts.iter().rev().take_while(|attempt| !has_saved(attempt));
+    let mut lost_ms: Vec<u64> = unsaved.filter_map(|attempt| requeued_ms(attempt)).collect();
     lost_ms.sort_unstable();
     lost_ms.into_iter().nth_back(1).unwrap_or(0)
+}
+
+/// Returns how long an attempt had its node, if it was stopped to run elsewhere. Its preparation counts,
+/// because the next node may need that time too.
+fn requeued_ms(attempt: &Attempt) -> Option<u64> {
+    if !attempt.stop.as_ref()?.is_requeued {
+        return None;
+    }
+    Some(attempt.ended_at?.since(attempt.placed_at).0)
 }
 
 /// Returns commands that evict the attempts which need their node's remaining time to save a checkpoint.

@@ -187,7 +187,7 @@ pub(super) async fn submit<'a>(
 
     let response = match client.submit(request).await {
         Ok(response) => response,
-        Err(error) => return Err(explain_refusal(&client, error).await),
+        Err(error) => return Err(explain_refusal(client, error).await),
     };
     let warnings: Vec<&String> = match &setup {
         ShellSetup::Local { file, .. } => file.unprinted_warnings(&response.warnings).collect(),

@@ -114,6 +114,19 @@ fn training_that_saved_nothing_in_two_jobs_waits_for_a_longer_one() {
 }
 
 #[test]
+fn jobs_that_end_during_the_preparation_count_as_unsaved() {
+    let mut env = cluster("checkpoint: c");
+    for _ in 0..2 {
+        start_job(&mut env, JOB_MS);
+        let attempt = env.place(TRAIN, &["n1"]);
+        pass(&mut env, JOB_MS - 5 * MINUTE_MS);
+        end_evicted(&mut env, attempt);
+    }
+    start_job(&mut env, JOB_MS);
+    assert!(wait_reason(&env).is_some_and(|reason| reason.contains("without saving")));
+}
+
+#[test]
 fn stage_whose_timeout_fits_is_not_evicted() {
     let mut env = cluster("checkpoint: c, timeout: 2m");
     start_job(&mut env, 4 * MINUTE_MS);

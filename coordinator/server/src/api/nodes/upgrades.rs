@@ -136,7 +136,7 @@ fn select_nodes(state: &State, request: &UpgradeNodesRequest) -> Result<Vec<Node
         state.nodes.get(&name).ok_or_else(|| node_not_found_error(&name))
     });
     let candidates: Vec<_> = if request.nodes.is_empty() {
-        state.nodes.values().collect()
+        state.nodes.values().filter(|node| !node.is_gone(state.clock.wall)).collect()
     } else {
         named.collect::<Result<_, Status>>()?
     };
