@@ -14,7 +14,7 @@ pub(super) struct CurrentCertificate {
     key: RwLock<Option<Arc<CertifiedKey>>>,
     /// The operator's file, or empty for a certificate from the cluster.
     file: String,
-    /// What the session tells the leader, which warns before the certificate expires.
+    /// The summary that the session sends to the leader, which warns before the certificate expires.
     pub(super) report: watch::Sender<Option<GatewayCertificate>>,
 }
 

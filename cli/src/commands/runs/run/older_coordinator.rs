@@ -1,6 +1,6 @@
 //! Explains why an older coordinator refuses a pipeline file that this CLI has accepted.
 //!
-//! Released coordinators send their diagnostics only as rendered text. What is read here is the part
+//! Released coordinators send their diagnostics only as rendered text. This reads only the parts
 //! that no release changes: a diagnostic's code, and the mark of its hint.
 
 use runyard_client::Client;
@@ -48,7 +48,7 @@ fn with_version_difference(error: CliError, status: &v1::StatusResponse) -> CliE
     );
     error.with_message(message).help(format!(
         "ask an admin to upgrade the coordinators to {VERSION} and run `runyard cluster finalize`, or \
-         do without what is marked"
+         remove the marked part"
     ))
 }
 

@@ -28,7 +28,7 @@ impl SystemdHost<'_> {
         if !self.needs_scope() {
             return Ok(None);
         }
-        // The caller could not tell a failure of `systemd-run` from one of `program`.
+        // The caller could not distinguish a failure of `systemd-run` from one of `program`.
         let trial = self.systemd_run(Path::new("true")).stdin(Stdio::null()).output();
         let trial = trial.map_err(|error| format!("failed to run systemd-run: {error}"))?;
         if !trial.status.success() {
