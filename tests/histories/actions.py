@@ -5,17 +5,22 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from random import Random
 
+from .abilities import Abilities
 from .edits import possible_test_edits
-from .pipelines import Pipeline, draw_pipeline
+from .pipelines import FIRST_REGION, Pipeline, draw_pipeline
 
 _ACTION_WEIGHTS = {
     "push": 10,
     "pull request": 8,
+    "run by hand": 3,
+    "run for staging": 3,
     "overlap": 2,
     "failed start": 1,
+    "failed region": 3,
+    "broken release": 2,
     "scorer outage": 2,
     "retry": 1,
-    "rollback": 2,
+    "rollback": 3,
     "failed rollback": 1,
     "dependent rollback": 2,
     "pin": 1,
@@ -31,8 +36,12 @@ _MODEL_EDITS = {
 
 _VARIANTS = {
     "pull request": ["at once", "at once", "at once", "after another push"],
-    "overlap": [f"{action} during {stage}" for action in ("push", "push", "rollback", "pin") for stage in ("train", "eval")],
+    "run by hand": ["uncommitted", "uncommitted", "branch", "uncommitted release", "branch release", "main"],
+    "run for staging": ["left", "left", "then pushed"],
+    "overlap": [f"{action} during {stage}" for action in ("push", "push", "rollback", "pin", "cancel") for stage in ("train", "eval")],
     "failed start": ["retried", "left"],
+    "failed region": ["retried", "left", "left"],
+    "rollback": ["", "", "to the last", "to an earlier one"],
     "hotfix": [f"{command} from {base}" for command in ("offered", "reuse", "only") for base in ("live", "main")],
 }
 
@@ -44,8 +53,12 @@ class Action:
     edits: tuple[str, ...] = ()
     # The commit first undoes whatever main has beyond the live release.
     reverts: bool = False
-    # The reply to each question: `approve`, `override` (which also approves), `reject` or `ignore`.
+    # What is rolled back, pinned, broken or fixed, and whose release counts as the live one.
+    deployment: str = FIRST_REGION
+    # The reply to each question: `approve`, `override` (which also approves), `reject`, `cancel` or `ignore`.
     reply: str = "approve"
+    # What happens to a canary: `promote`, `cancel`, `roll back`, `break` (its requests fail) or `ignore`.
+    canary_reply: str = "promote"
     # The nightly job runs before anybody replies.
     waits_overnight: bool = False
 
@@ -54,28 +67,33 @@ class Action:
         return self.kind + (f" ({self.variant})" if self.variant else "") + (f": {', '.join(edits)}" if edits else "")
 
 
-def draw_history(seed: int, count: int) -> tuple[Pipeline, list[Action]]:
-    """Returns a seed's pipeline and its first `count` actions."""
+def draw_history(seed: int, count: int, abilities: Abilities) -> tuple[Pipeline, list[Action]]:
+    """Returns a seed's pipeline and its first `count` actions. Even seeds use the pipeline that `init` writes."""
     random = Random(seed)
     # Days and ad hoc trainings have generators of their own, so that they move no other draw.
     days, trials = Random(f"day {seed}"), Random(f"ad hoc {seed}")
-    pipeline = replace(draw_pipeline(random), has_days=seed % 3 == 0)
+    pipeline = draw_pipeline(random, seed % 2 == 0, abilities)
     habits = _Habits(random, pipeline)
+    # An ad hoc command has neither a day nor an earlier stage's output.
+    trains_adhoc = abilities.has_from_run and not (pipeline.has_days or pipeline.prepares_test)
 
     actions: list[Action] = []
     may_be_pinned = False
     while len(actions) < count:
         # Everything asks while a pin lasts, so a long one would check little.
-        action = Action("unpin") if may_be_pinned and random.random() < 0.6 else habits.draw_action()
-        if "pin" in action.variant or "rollback" in action.kind + action.variant or action.kind in ("pin", "unpin"):
-            may_be_pinned = action.kind != "unpin"
+        action = Action("unpin") if may_be_pinned and random.random() < 0.5 else habits.draw_action()
+        may_be_pinned = action.kind != "unpin" and (may_be_pinned or _may_pin(action))
         if pipeline.has_days and action.kind == "push" and days.random() < 0.4:
             action = Action("backfill", reply=action.reply)
-        # An ad hoc command has neither a day nor an earlier stage's output.
-        elif not (pipeline.has_days or pipeline.prepares_test) and action.kind == "push" and trials.random() < 0.3:
+        elif trains_adhoc and action.kind == "push" and trials.random() < 0.2:
             action = replace(action, kind="ad hoc training", variant=trials.choice(["as it is", "as it is", "edited afterwards"]))
         actions.append(action)
     return pipeline, actions
+
+
+def _may_pin(action: Action) -> bool:
+    words = f"{action.kind} {action.variant}".split()
+    return "pin" in words or "rollback" in words or action.kind == "broken release" or action.canary_reply in ("roll back", "break")
 
 
 class _Habits:
@@ -85,8 +103,15 @@ class _Habits:
         self._random = random
         self._pipeline = pipeline
 
-        needs = {"pull request": pipeline.has_pull_requests, "dependent rollback": pipeline.has_dependent}
-        self._kinds = {kind: weight for kind, weight in _ACTION_WEIGHTS.items() if needs.get(kind, kind == "push" or random.random() < 0.6)}
+        needs = {
+            "push": True,
+            "pull request": pipeline.has_pull_requests,
+            "run for staging": pipeline.has_staging,
+            "failed region": pipeline.regions != "one",
+            "broken release": random.random() < 0.6 and not pipeline.publishes,
+            "dependent rollback": pipeline.has_dependent,
+        }
+        self._kinds = {kind: weight for kind, weight in _ACTION_WEIGHTS.items() if needs.get(kind, random.random() < 0.6)}
         self._model_edits = {
             effect: [names[0], *(name for name in names if random.random() < 0.6)] for effect, names in _MODEL_EDITS.items()
         }
@@ -96,19 +121,25 @@ class _Habits:
         kind = self._pick(self._kinds)
         variant = self._random.choice(_VARIANTS.get(kind, [""]))
         edits = self._draw_edits(kind)
+        canary_reply = self._pick({"promote": 10, "cancel": 2, "roll back": 1, "break": 1, "ignore": 1})
+        is_about_any = kind in ("rollback", "failed rollback", "pin", "failed start", "broken release")
         return Action(
             kind,
             variant,
             edits,
             reverts=self._random.random() < 0.5 and bool(edits) and kind != "hotfix",
-            reply=self._pick({"approve": 4, "override": 2, "reject": 2, "ignore": 1}),
+            deployment=self._random.choice(self._pipeline.deployments if is_about_any else self._pipeline.production),
+            reply=self._pick({"approve": 8, "override": 4, "reject": 3, "cancel": 1, "ignore": 2}),
+            canary_reply=canary_reply if self._pipeline.has_canary and edits else "promote",
             waits_overnight=self._random.random() < 0.3 and self._pipeline.has_nightly_reader,
         )
 
     def _draw_edits(self, kind: str) -> tuple[str, ...]:
         if kind == "hotfix":
             return (self._pick({"equal server": 2, "better server": 1, "worse server": 1}),)
-        if kind == "overlap":
+        if kind in ("failed region", "broken release"):
+            return (self._pick({"better weights": 4, "better features": 1, "equal weights": 1}),)
+        if kind in ("overlap", "run by hand", "run for staging"):
             return (self._pick({"better weights": 2, "worse weights": 1, "equal weights": 1}),)
         if kind == "scorer outage":
             return (self._pick({"equal weights": 2, "equal features": 1, "better weights": 1}),)

@@ -9,31 +9,34 @@ import shutil
 from dataclasses import dataclass
 from typing import Any
 
-from .history import Evaluation, Live, Question
+from .history import Evaluation, Live, Question, Revision
+from .pipelines import STAGE_BY_DEPLOYMENT, Pipeline
+from .questions import Prompt, read_question
 from .shell import Shell, Undecided
 
 Json = dict[str, Any]
 
 _ENDED = ("succeeded", "failed", "cancelled", "skipped")
-_ROLLING_OUT = ("starting", "canary")
 _EXIT_NOT_FOUND = 5
+_DEPLOYMENT_BY_STAGE = {stage: name for name, stage in STAGE_BY_DEPLOYMENT.items()}
+# A canary gets half of the requests, so this many reach both revisions.
+_REQUESTS_PER_READ_MAX = 20
 
 # The commands that `why` offers. Other text never becomes a command.
-_QUESTIONS: dict[Question, str] = {
-    "verdict": r"runyard gate approve [\w/-]+ --reason",
-    "approval": r"runyard approve [\w/-]+ --reason",
-    "override": r"runyard gate approve [\w/-]+ --override-reason",
-}
+_VERDICT = r"runyard gate approve [\w/-]+ --reason"
+_OVERRIDE = r"runyard gate approve [\w/-]+ --override-reason"
 _HOTFIX = r"runyard run(?: --(?:from|only|reuse) [\w-]+)+"
 
 
 @dataclass(frozen=True)
 class RunStatus:
     state: str
-    has_deployed: bool
-    question: Question | None = None
-    command: str = ""  # The command that says yes to the question.
-    explanation: str = ""
+    has_bad_verdict: bool
+    is_past_gate: bool
+    deployed: frozenset[str]
+    question: Question | None
+    command: str  # The command that says yes to the question.
+    explanation: str
 
     @property
     def has_ended(self) -> bool:
@@ -43,17 +46,18 @@ class RunStatus:
 @dataclass(frozen=True)
 class Snapshot:
     runs: dict[str, RunStatus]
-    live: Live
-    live_commit: str
+    serving: dict[str, Revision]
+    canaries: dict[str, Revision]
+    commits: dict[str, str]  # The commit that each deployment serves.
     champion: str | None
-    pins: list[str]
+    pins: frozenset[str]
 
 
 class Cluster:
-    def __init__(self, shell: Shell, publishes: bool) -> None:
+    def __init__(self, shell: Shell, pipeline: Pipeline) -> None:
         self._shell = shell
-        self._publishes = publishes
-        self._ended_runs: dict[str, RunStatus] = {}
+        self._pipeline = pipeline
+        self._ended_runs: dict[str, tuple[Prompt | None, str]] = {}
 
         shell.start("run_cluster")
         shell.run("wait_until cluster_is_up")
@@ -76,7 +80,7 @@ class Cluster:
         return (self._shell.outside / "trainings").read_text().splitlines()
 
     def settle(self, held_run: str | None) -> Snapshot:
-        """Waits until each run but `held_run` has ended or waits for a person, and no rollout goes on."""
+        """Waits until each run but `held_run`, and each rollout, has ended or waits for a person."""
         try:
             return self._shell.wait_for("the runs and rollouts to end", lambda: self._snapshot(held_run))
         except Undecided as error:
@@ -84,69 +88,107 @@ class Cluster:
             raise Undecided("; ".join([str(error), *(f"{name}: {self._why(name)}" for name in [*busy, *self._deployments()])])) from error
 
     def _snapshot(self, held_run: str | None) -> Snapshot | None:
-        runs = self.list_runs()
-        if any(_is_working(run) for name, run in runs.items() if name != held_run):
+        # Most polls end here, and the list of unfinished runs is much cheaper than that of all.
+        active = [run for run in self._items("ps") if run["name"] != held_run and run["state"] not in _ENDED]
+        if any(_is_working(run) for run in active):
             return None
-        statuses = {name: self._status(run) for name, run in runs.items()}
-        if not all(status.has_ended or status.question or name == held_run for name, status in statuses.items()):
+        deployments = self._deployments()
+        if any(_is_rolling_out(it) for it in deployments.values()) or not all(_waits_for_person(run, deployments) for run in active):
             return None
 
-        deployments = self._deployments()
-        if any(_is_rolling_out(deployment) for deployment in deployments.values()):
+        runs = self.list_runs()
+        if not all(run["state"] in _ENDED or name == held_run or _waits_for_person(run, deployments) for name, run in runs.items()):
             return None
-        if "churn" not in deployments:
-            raise Undecided(f"the first run deployed nothing: {self._why('churn-1')}")
-        serving = next((it for it in deployments["churn"]["revisions"] if it["number"] == deployments["churn"]["serving_revision"]), None)
-        live = self._read_live(serving["number"]) if serving else None
-        if serving is None or live is None:
-            return None
-        snapshot = Snapshot(statuses, live, serving["commit"], self._read_champion(), [pin["name"] for pin in self._items("pin")])
+        if any(name not in deployments for name in self._pipeline.deployments):
+            raise Undecided(f"the first run did not deploy everywhere: {self._why('churn-1')}")
+
+        serving, canaries, commits, versions = {}, {}, {}, {}
+        for name in self._pipeline.deployments:
+            deployment = deployments[name]
+            main = next((it for it in deployment["revisions"] if it["number"] == deployment["serving_revision"]), None)
+            revisions = main and self._read_revisions(name, [_with_run(main, deployment), *(it for it in deployment["revisions"] if it["state"] == "canary")])
+            if not main or not revisions:
+                return None
+            serving[name], commits[name], versions[name] = revisions[0], main["commit"], main["model_version"]
+            if revisions[1:]:
+                canaries[name] = revisions[1]
+
+        pins = [(pin["name"], pin["message"]) for pin in self._items("pin")]
+        statuses = {name: self._status(run, deployments, versions, pins) for name, run in runs.items()}
+        snapshot = Snapshot(statuses, serving, canaries, commits, self._read_champion(), frozenset(name for name, _ in pins))
 
         # The reads take time, so they only belong together if nothing has moved meanwhile.
         is_stable = _progress(runs, deployments) == _progress(self.list_runs(), self._deployments())
         return snapshot if is_stable else None
 
-    def _status(self, run: Json) -> RunStatus:
+    def _status(self, run: Json, deployments: dict[str, Json], versions: dict[str, int], pins: list[tuple[str, str]]) -> RunStatus:
+        key = f"{run['name']} {run['ended_ms']} {run['gate']['decision'] if 'gate' in run else ''}"
+        prompt, explanation = self._ended_runs.get(key) or self._read_prompt(run, deployments)
+        # A pull request that has succeeded can still be approved.
+        if run["state"] in _ENDED and not (prompt and prompt.kind == "approval"):
+            self._ended_runs[key] = prompt, explanation
+
+        succeeded = set() if _is_pull_request(run) else {stage["name"] for stage in run["stages"] if stage["state"] == "succeeded"}
+        return RunStatus(
+            run["state"],
+            has_bad_verdict=_has_bad_verdict(run),
+            is_past_gate="gate" in succeeded,
+            deployed=frozenset(name for name in versions if STAGE_BY_DEPLOYMENT[name] in succeeded),
+            question=read_question(prompt, versions, pins) if prompt else None,
+            command=prompt.command if prompt else "",
+            explanation=explanation,
+        )
+
+    def _read_prompt(self, run: Json, deployments: dict[str, Json]) -> tuple[Prompt | None, str]:
+        """Returns the run's first question, and the first line of `why`."""
         name, state = run["name"], run["state"]
-        is_pull_request = bool((run.get("trigger") or {}).get("pull_request"))
-        has_deployed = not is_pull_request and any(stage["name"] == "serve" and stage["state"] == "succeeded" for stage in run["stages"])
-        if state == "succeeded" and is_pull_request and self._awaits_approval_of_test(name):
-            return RunStatus(state, has_deployed, "approval", f"runyard approve {name}", "it changes the gate or the test")
-        if state in ("succeeded", "cancelled"):
-            return RunStatus(state, has_deployed)
-
-        key = f"{name} {run['ended_ms']}"
-        if key in self._ended_runs:
-            return self._ended_runs[key]
-        text = self._why(name)
-        status = RunStatus(state, has_deployed, explanation=text.partition("\n")[0])
-        for question, pattern in _QUESTIONS.items():
-            offer = re.search(pattern, text)
-            if offer and (question == "override") == status.has_ended:
-                status = RunStatus(state, has_deployed, question, f"{offer.group()} decided", status.explanation)
-                break
-        if status.has_ended:
-            self._ended_runs[key] = status
-        return status
-
-    def _awaits_approval_of_test(self, name: str) -> bool:
         # `ps` leaves this field out.
-        return bool(self._json("describe", name)["trigger"]["awaits_gate_approval"])
+        if state == "succeeded" and _is_pull_request(run) and self._json("describe", name)["trigger"]["awaits_gate_approval"]:
+            return Prompt("approval", f"runyard approve {name} --reason decided"), "it changes the gate or the test"
+        if state in ("succeeded", "cancelled"):
+            return None, ""
 
-    def _read_live(self, revision: int) -> Live | None:
-        """Returns what really answers, or `None` while the gateway has yet to learn of the revision."""
-        if self._publishes:
-            return Live(*(self._shell.outside / "published").read_text().splitlines()[:3])
+        text = self._why(name)
+        explanation = text.partition("\n")[0]
+        if offer := re.search(_OVERRIDE if state in _ENDED else _VERDICT, text):
+            gate = self._json("gate", "show", name)
+            prompt = Prompt("override" if state in _ENDED else "verdict", f"{offer.group()} decided", "", tuple(gate["objections"]), gate["text"], _has_bad_verdict(run))
+            return prompt, explanation
 
+        for stage in run["stages"]:
+            deployment = _DEPLOYMENT_BY_STAGE.get(stage["name"], stage["name"])
+            if _awaits_approval(stage):
+                return Prompt("approval", f"runyard approve {name}/{stage['name']} --reason decided", deployment, tuple(stage["approval"]["objections"])), explanation
+            if rollout := _waiting_rollout(run, stage, deployments):
+                return Prompt("canary", "" if rollout["paused_by"] else f"runyard deploy promote {deployment} --reason decided", deployment), explanation
+        return None, explanation
+
+    def _read_revisions(self, deployment: str, revisions: list[Json]) -> list[Revision] | None:
+        """Returns what each revision really answers, or `None` while the gateway has yet to learn of them."""
+        if self._pipeline.publishes:
+            lines = (self._shell.outside / f"published-{deployment}").read_text().splitlines()
+            return [Revision(revisions[0]["number"], revisions[0]["run"], Live(*lines[:4]))]
+
+        answers: dict[str, Live] = {}
+        tasks = [f"{deployment}@{revision['number']}" for revision in revisions]
+        for _ in range(_REQUESTS_PER_READ_MAX):
+            lines = self._request(deployment)
+            if len(lines) != 5 or lines[4].partition("/")[0] not in tasks:
+                return None
+            answers[lines[4].partition("/")[0]] = Live(*lines[:4])
+            if len(answers) == len(tasks):
+                return [Revision(revision["number"], revision["run"], answers[task]) for revision, task in zip(revisions, tasks)]
+        return None
+
+    def _request(self, deployment: str) -> list[str]:
         connection = http.client.HTTPConnection(self._gateway, timeout=30)
         try:
-            connection.request("GET", "/churn/")
-            lines = connection.getresponse().read().decode().splitlines()
+            connection.request("GET", f"/{deployment}/")
+            return connection.getresponse().read().decode().splitlines()
         except (OSError, http.client.HTTPException):
-            return None
+            return []
         finally:
             connection.close()
-        return Live(*lines[:3]) if len(lines) == 4 and lines[3].startswith(f"churn@{revision}/") else None
 
     def _read_champion(self) -> str | None:
         folder = self._shell.top / "champion"
@@ -175,19 +217,64 @@ class Cluster:
             raise Undecided(f"`runyard {' '.join(arguments)}` failed: {result.stderr.strip()}") from error
 
 
+def _with_run(revision: Json, deployment: Json) -> Json:
+    """A revision that a rollback has started names no run, so this adds that of the original."""
+    copies = [it for it in deployment["revisions"] if all(it[key] == revision[key] for key in ("commit", "code_root", "model_root"))]
+    return {**revision, "run": revision["run"] or next((it["run"] for it in reversed(copies) if it["run"]), "")}
+
+
+def _is_pull_request(run: Json) -> bool:
+    return bool(run.get("trigger", {}).get("pull_request"))
+
+
+def _has_bad_verdict(run: Json) -> bool:
+    return run.get("gate", {}).get("verdict", "") not in ("", "pass")
+
+
 def _is_working(run: Json) -> bool:
-    """Returns whether a stage runs that never asks. This saves calls of `why`."""
+    """Returns whether a stage runs that never asks."""
     return any(stage["kind"] in ("task", "evaluation") and stage["state"] == "running" for stage in run["stages"])
+
+
+def _waits_for_person(run: Json, deployments: dict[str, Json]) -> bool:
+    """Returns whether each unfinished stage asks, or needs another unfinished one."""
+    unfinished = {stage["name"]: stage for stage in run["stages"] if stage["state"] not in _ENDED}
+
+    def asks(stage: Json) -> bool:
+        if stage["kind"] == "gate":
+            return bool(run.get("gate", {}).get("decision") == "waiting")
+        return _awaits_approval(stage) or _waiting_rollout(run, stage, deployments) is not None
+
+    return bool(unfinished) and all(asks(stage) or unfinished.keys() & set(stage["needs"]) for stage in unfinished.values())
+
+
+def _awaits_approval(stage: Json) -> bool:
+    return bool(stage.get("approval", {}).get("state") == "waiting")
+
+
+def _waiting_rollout(run: Json, stage: Json, deployments: dict[str, Json]) -> Json | None:
+    """Returns the stage's rollout, if it waits for a person."""
+    deployment = deployments.get(_DEPLOYMENT_BY_STAGE.get(stage["name"], ""))
+    if deployment is None or stage["state"] != "running" or not _is_held(deployment):
+        return None
+    rollout: Json = deployment["rollout"]
+    return rollout if any(it["number"] == rollout["revision"] and it["run"] == run["name"] for it in deployment["revisions"]) else None
+
+
+def _is_held(deployment: Json) -> bool:
+    rollout = deployment.get("rollout")
+    return bool(rollout and (rollout["awaits_approval"] or rollout["paused_by"]))
 
 
 def _is_rolling_out(deployment: Json) -> bool:
     revisions = deployment["revisions"]
     is_publishing = deployment["published"] and any(replica["state"] not in _ENDED for it in revisions for replica in it["replicas"])
-    return bool(is_publishing or deployment["rolling_back_from"] or any(it["state"] in _ROLLING_OUT for it in revisions))
+    is_moving = any(it["state"] in ("starting", "canary") for it in revisions) and not _is_held(deployment)
+    return bool(is_publishing or deployment["rolling_back_from"] or is_moving)
 
 
 def _progress(runs: dict[str, Json], deployments: dict[str, Json]) -> object:
     return (
-        {name: (run["state"], run.get("gate"), [stage["state"] for stage in run["stages"]]) for name, run in runs.items()},
-        {name: (it["serving_revision"], len(it["revisions"]), _is_rolling_out(it)) for name, it in deployments.items()},
+        {name: (run["state"], run.get("gate"), [(stage["state"], stage.get("approval")) for stage in run["stages"]]) for name, run in runs.items()},
+        {name: (it["serving_revision"], len(it["revisions"]), _is_rolling_out(it), _is_held(it)) for name, it in deployments.items()},
     )

@@ -9,6 +9,8 @@ from datetime import date, timedelta
 
 from .actions import Action
 from .edits import apply_edits
+from .history import RunKind
+from .pipelines import STAGE_BY_DEPLOYMENT
 from .shell import Undecided
 from .team import Team
 from .toy import Project
@@ -19,13 +21,19 @@ class Driver:
         self._team = team
         self._shell = team.shell
         self._serial = 0
+        # What a run by hand needs in order to release.
+        self._release_flag = "--release" if team.pipeline.judges_experiments else ""
 
     def play(self, action: Action) -> None:
         handlers = {
             "push": self._push,
             "pull request": self._pull_request,
+            "run by hand": self._run_by_hand,
+            "run for staging": self._run_for_staging,
             "overlap": self._overlap,
             "failed start": self._failed_start,
+            "failed region": self._failed_start,
+            "broken release": self._broken_release,
             "scorer outage": self._scorer_outage,
             "retry": self._retry,
             "rollback": self._rollback,
@@ -42,7 +50,7 @@ class Driver:
         if action.waits_overnight:
             self._team.run_nightly_job()
         if run:
-            self._team.reply(run, action.reply)
+            self._team.reply(run, action.reply, action.canary_reply)
 
     # Each handler returns the run whose questions the team then replies to, if there is one.
 
@@ -76,6 +84,39 @@ class Driver:
         team.observe()
         return merge
 
+    def _run_by_hand(self, action: Action) -> str | None:
+        team = self._team
+        where, _, wish = action.variant.partition(" ")
+        project = team.repository.main.project if where == "main" else self._edit_main(action)
+        is_uncommitted = where == "uncommitted"
+        if where == "branch":
+            team.repository.branch(team.repository.main, project)
+        else:
+            team.repository.edit_without_commit(project)
+
+        is_meant = wish == "release" or where == "main"
+        kind: RunKind = "trial" if team.pipeline.judges_experiments and not is_meant else "full"
+        run = team.submit(kind, self._release_flag if is_meant else "", project)
+        if is_uncommitted:
+            team.repository.discard_edits()
+        team.observe()
+        return run
+
+    def _run_for_staging(self, action: Action) -> str | None:
+        """Tries a branch on staging, and may then push the same code to main."""
+        team = self._team
+        project = self._edit_main(action)
+        team.repository.branch(team.repository.main, project)
+        run = team.submit("trial", f"--stage staging {self._release_flag}", project)
+        team.observe()
+        if action.variant == "left":
+            return run
+        if run:
+            team.reply(run, action.reply)
+        run = team.push(project)
+        team.observe()
+        return run
+
     def _overlap(self, action: Action) -> str | None:
         """Holds a run in one of its stages while something else happens."""
         team = self._team
@@ -87,24 +128,39 @@ class Driver:
             if meanwhile == "push":
                 # Pushes take turns, so only a run that was started by hand can be overtaken.
                 team.repository.commit_on_main(project)
-                team.held_run = run = team.submit("runyard run", project)
+                team.held_run = run = team.submit("full", self._release_flag, project)
             else:
                 team.held_run = run = team.push(project)
             self._shell.run(f'wait_until test -e "$outside/{flag}-reached"')
             team.observe()
-            self.play(Action(meanwhile, edits=("worse weights", "better weights"), reply=action.reply))
+            if meanwhile == "cancel" and run:
+                team.held_run = None
+                team.cancel(run)
+            else:
+                self.play(Action(meanwhile, edits=("worse weights", "better weights"), deployment=action.deployment, reply=action.reply))
         team.held_run = None
         team.observe()
         return run
 
     def _failed_start(self, action: Action) -> str | None:
-        with self._fault("target-down"):
+        with self._fault(f"down-{action.deployment}"):
             run = self._team.push(self._edit_main(action))
             self._team.observe()
             self._team.reply(run, action.reply)
         if action.variant == "retried":
             self._team.retry(run)
         return run
+
+    def _broken_release(self, action: Action) -> str | None:
+        """Releases a model whose server then fails its clients' requests in one deployment."""
+        team = self._team
+        run = team.push(self._edit_main(action))
+        team.observe()
+        team.reply(run, "approve")
+        revision = team.seen.serving[action.deployment]
+        if revision.run == run and action.deployment not in team.seen.canaries:
+            team.break_revision(action.deployment, revision.number)
+        return None
 
     def _scorer_outage(self, action: Action) -> str | None:
         with self._fault("scorer-down"):
@@ -121,56 +177,56 @@ class Driver:
         self._team.retry(stopped[-1])
         return stopped[-1]
 
-    def _rollback(self, _: Action) -> str | None:
-        self._team.roll_back("churn")
+    def _rollback(self, action: Action) -> str | None:
+        earlier = self._team.served[action.deployment][:-1]
+        targets = {"to the last": earlier[-1:], "to an earlier one": earlier[-2:-1]}.get(action.variant)
+        self._team.roll_back(action.deployment, targets[0] if targets else None)
         return None
 
     def _failed_rollback(self, action: Action) -> str | None:
-        with self._fault("target-down"):
-            self._team.roll_back("churn")
+        with self._fault(f"down-{action.deployment}"):
+            self._team.roll_back(action.deployment)
         return self._rollback(action)
 
     def _dependent_rollback(self, _: Action) -> str | None:
         self._team.roll_back("dependent")
         return None
 
-    def _pin(self, _: Action) -> str | None:
-        self._shell.attempt("runyard pin churn --reason freeze")
-        self._team.observe()
+    def _pin(self, action: Action) -> str | None:
+        self._team.pin(action.deployment)
         return None
 
     def _unpin(self, _: Action) -> str | None:
-        for name in self._team.seen.pins:
-            self._shell.attempt(f"runyard unpin {name} --yes")
-        self._team.observe()
+        self._team.unpin()
         return next((name for name, run in reversed(self._team.runs.items()) if not run.has_ended and run.kind != "pull request"), None)
 
     def _hotfix(self, action: Action) -> str | None:
-        """Ships an edit of the server with the live weights."""
-        team = self._team
+        """Ships an edit of the server with a deployment's live weights."""
+        team, name = self._team, action.deployment
         how, _, start = action.variant.partition(" from ")
-        base = team.live_commit if start == "live" else team.repository.main
-        project = self._edit(base.project, action.edits)
+        base = team.live_commit(name) if start == "live" else team.repository.main
+        project = self._edit(team.live_project(name) if start == "live" else base.project, action.edits)
         team.repository.branch(base, project)
 
-        trained = [name for name, run in team.runs.items() if run.kind == "full" and run.has_deployed and run.project.weights == team.seen.live.weights]
-        command = f"runyard run --from eval --reuse {trained[-1]}" if trained and how != "only" else "runyard run --only serve"
-        if how == "offered":
-            command = team.cluster.offered_hotfix([list(team.runs)[-1], "churn"]) or command
+        weights = team.seen.serving[name].live.weights
+        trained = [run.name for run in team.runs.values() if run.kind == "full" and name in run.deployed and run.weights == weights]
+        flags = f"--from eval --reuse {trained[-1]}" if trained and how != "only" else f"--only {STAGE_BY_DEPLOYMENT[name]}"
+        if how == "offered" and (offer := team.cluster.offered_hotfix([list(team.runs)[-1], name])):
+            flags = offer.removeprefix("runyard run ")
 
-        run = team.submit(command, project)
+        run = team.submit("reuse" if "--reuse" in flags else "only", flags, project)
         team.observe()
         return run
 
-    def _backfill(self, _: Action) -> str | None:
+    def _backfill(self, action: Action) -> str | None:
         """Releases a new day, and then runs the day before it with a newer commit."""
         team = self._team
         today = date(2026, 1, 1) + timedelta(days=self._serial)
 
         def retrain(day: date) -> str:
-            project = self._edit(team.live_commit.project, ("equal weights",))
-            team.repository.branch(team.live_commit, project)
-            return team.run_day(day.isoformat(), project)
+            project = self._edit(team.live_project(action.deployment), ("equal weights",))
+            team.repository.branch(team.live_commit(action.deployment), project)
+            return team.run_day(day.isoformat(), self._release_flag, project)
 
         team.reply(retrain(today), "approve")
         return retrain(today - timedelta(days=1))
@@ -192,7 +248,7 @@ class Driver:
 
     def _edit_main(self, action: Action) -> Project:
         main = self._team.repository.main.project
-        live = replace(self._team.live_commit.project, readme_note=main.readme_note)
+        live = replace(self._team.live_project(action.deployment), readme_note=main.readme_note)
         return self._edit(live if action.reverts else main, action.edits)
 
     def _edit(self, project: Project, edits: tuple[str, ...]) -> Project:

@@ -6,10 +6,11 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 
 from .pipelines import MARGIN_POINTS, Pipeline
-from .toy import LENIENT, Project, Test
+from .toy import EASIER, LENIENT, Project, Test
 
 _BETTER, _WORSE = 6, -9
-_STRENGTHS = range(30, 96)
+# The easier test must not reach 100%, where it could not tell two models apart.
+_STRENGTHS = range(26, 100 - EASIER)
 
 # An edit gets the project and a number that no other commit has.
 Edit = Callable[[Project, int], Project]
@@ -58,7 +59,7 @@ TEST_EDITS: dict[str, Edit] = {
 
 
 def possible_test_edits(pipeline: Pipeline) -> list[str]:
-    needs = {"other judge": pipeline.has_judge, "other encoding": pipeline.prepares_test}
+    needs = {"other judge": pipeline.has_judge, "other encoding": pipeline.prepares_test, "other scorer helper": not pipeline.is_from_init}
     return [name for name in TEST_EDITS if needs.get(name, True)]
 
 

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal
 
 from .toy import Project
 
-# `full` is a push to main, or a plain `runyard run` there. The last two are hotfixes.
-RunKind = Literal["full", "pull request", "reuse", "only"]
+# `full` is a push to main, or a `runyard run` that is meant to release. `reuse` and `only` are hotfixes. A `trial` is not
+# meant for production: it selects only staging, or it is an experiment under `experiments: judge`.
+RunKind = Literal["full", "pull request", "reuse", "only", "trial"]
 
-# What a run needs from a person: `gate approve`, the same with `--override-reason`, or `approve`.
-Question = Literal["verdict", "override", "approval"]
+# What a run needs from a person: `gate approve`, the same with `--override-reason`, `approve`, or `deploy promote`.
+QuestionKind = Literal["verdict", "override", "approval", "canary"]
 
 
 @dataclass(frozen=True)
@@ -21,6 +22,7 @@ class Live:
     weights: str
     answers: str
     answers_without_server: str
+    code: str = ""  # Differs after each edit of the server or its features.
 
     @property
     def strengths(self) -> tuple[int, int]:
@@ -28,24 +30,74 @@ class Live:
 
 
 @dataclass(frozen=True)
+class Revision:
+    number: int
+    run: str
+    live: Live
+
+
+@dataclass(frozen=True)
+class Question:
+    """What a person is shown. The sets hold names of deployments."""
+
+    kind: QuestionKind
+    deployment: str = ""  # The one whose stage asks.
+    is_routine: bool = False  # Only `approval:` or a canary's step asks.
+    doubts: frozenset[str] = frozenset()  # The model may be worse than what these serve.
+    pins: frozenset[str] = frozenset()
+    says_stopped: bool = False  # The weights were rolled back, or their canary was cancelled.
+    says_older: bool = False
+
+
+@dataclass(frozen=True)
 class Run:
     name: str
     kind: RunKind
     project: Project
+    borrowed_weights: str | None = None  # What a hotfix takes instead of training.
     base: Project | None = None  # What a pull request is merged into.
     merges: str | None = None  # The run of the pull request that this push merges.
-    has_ended: bool = False
-    has_deployed: bool = False
-    question: Question | None = None
-    explanation: str = ""
     day: str | None = None  # What `--days` has set.
+    has_ended: bool = False
+    has_bad_verdict: bool = False  # The gate has judged, and its checks did not pass.
+    is_past_gate: bool = False
+    deployed: frozenset[str] = frozenset()  # The deployments whose stages have succeeded.
+    question: Question | None = None
+    explanation: str = field(default="", compare=False)
+
+    @property
+    def weights(self) -> str:
+        return self.borrowed_weights or self.project.weights
 
 
 @dataclass(frozen=True)
 class Decision:
+    """The reply to the question that the run had in the last observation."""
+
     run: str
-    question: Question
     is_yes: bool = True
+
+
+@dataclass(frozen=True)
+class Rollback:
+    """A rollback that Runyard accepted from a person, or made by itself."""
+
+    deployment: str
+    to: int | None = None
+    can_start: bool = True  # The team has not kept its target from starting.
+
+
+@dataclass(frozen=True)
+class Move:
+    """What the team did since the last observation, apart from starting a run."""
+
+    decision: Decision | None = None
+    rollback: Rollback | None = None
+    pinned: str | None = None
+    unpinned: frozenset[str] = frozenset()
+    cancelled: str | None = None
+    retried: str | None = None
+    nightly_weights: str | None = None
 
 
 @dataclass(frozen=True)
@@ -59,16 +111,18 @@ class Evaluation:
 
 @dataclass(frozen=True)
 class Observation:
-    """The state once everything has ended or waits, and what the team did since the last observation."""
+    """The state once everything has ended or waits."""
 
     step: int
-    live: Live
+    serving: dict[str, Revision]  # By deployment, like the canaries.
     champion: str | None  # The weights that `churn@champion` downloads.
     runs: tuple[Run, ...] = ()
     evaluations: frozenset[Evaluation] = frozenset()
-    is_pinned: bool = False
+    canaries: dict[str, Revision] = field(default_factory=dict)
+    pins: frozenset[str] = frozenset()  # Those that Runyard lists.
     scorer_is_down: bool = False
-    decision: Decision | None = None
-    rolled_back: bool = False
-    retried: str | None = None
-    nightly_weights: str | None = None
+    move: Move = Move()
+
+    def run(self, name: str) -> Run:
+        """Returns a stand-in for a revision that no run has made."""
+        return next((run for run in self.runs if run.name == name), Run("no run", "only", Project(), borrowed_weights="unknown"))

@@ -2,55 +2,103 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 from typing import Literal
 
+from .abilities import Abilities
+
 MARGIN_POINTS = 2
+
+FIRST_REGION, SECOND_REGION, STAGING = "churn", "churn-us", "churn-staging"
+STAGE_BY_DEPLOYMENT = {STAGING: "staging", FIRST_REGION: "serve", SECOND_REGION: "us"}
 
 # `server` evaluates through the server. The others use `test:`, with one script that predicts and
 # scores, or with a script for each.
 Evaluation = Literal["server", "one-script", "two-scripts"]
 Inconclusive = Literal["block", "ask", "allow"]
+Regions = Literal["one", "parallel", "in turn"]
 
 
 @dataclass(frozen=True)
 class Pipeline:
+    is_from_init: bool = False  # `runyard init` writes it, and the team only adds to the deploy stage and copies it
     evaluation: Evaluation = "server"
     inconclusive: Inconclusive = "block"
+    regions: Regions = "one"
+    has_staging: bool = False
+    names_production: bool = False  # `tier: production`
+    names_staging: bool = False  # `tier: staging`
+    has_canary: bool = False  # production's rollouts wait at 50% for a person
+    judges_experiments: bool = False  # `experiments: judge`
     publishes: bool = False  # `publish:` instead of replicas
-    needs_approval: bool = False  # `approval:` on the deploy stage
+    needs_approval: bool = False  # `approval:` on the last deploy stages
     uses_stored_results: bool = False  # `stored: allow`
     lists_helper: bool = True  # `test.files` has the module that the scorer imports
     has_judge: bool = False  # a parameter chooses the version of a judge
     prepares_test: bool = False  # an earlier stage encodes the examples
-    has_dependent: bool = False  # a second deployment has the champion among its inputs
+    has_dependent: bool = False  # another model's deployment has the champion among its inputs
     has_nightly_reader: bool = False
     has_pull_requests: bool = False
     has_anchor: bool = False  # an `anchor` without a model
     has_days: bool = False  # a parameter that `--days` sets
 
+    @property
+    def production(self) -> list[str]:
+        return [FIRST_REGION] if self.regions == "one" else [FIRST_REGION, SECOND_REGION]
 
-def draw_pipeline(random: Random) -> Pipeline:
+    @property
+    def deployments(self) -> list[str]:
+        return [STAGING] * self.has_staging + self.production
+
+    @property
+    def approved_deployments(self) -> list[str]:
+        """The deployments whose stages have `approval:`."""
+        if not self.needs_approval:
+            return []
+        return [SECOND_REGION] if self.regions == "in turn" else self.production
+
+
+def draw_pipeline(random: Random, is_from_init: bool, abilities: Abilities) -> Pipeline:
+    """Draws the same numbers for every binary, and leaves out what the binary does not know."""
+
     def chance(share: float) -> bool:
         return random.random() < share
 
+    layouts: list[Regions] = ["one", "one", "parallel", "in turn"]
     evaluations: list[Evaluation] = ["server", "one-script", "two-scripts"]
     policies: list[Inconclusive] = ["block", "ask", "ask", "allow"]
-    evaluation = random.choice(evaluations)
-    has_server_evaluation = evaluation == "server"
+    regions, has_staging, evaluation = random.choice(layouts), chance(0.4), random.choice(evaluations)
 
-    return Pipeline(
+    common = Pipeline(
+        regions=regions,
+        has_staging=has_staging,
+        # Without the key, the first of two regions in turn would count as staging.
+        names_production=(chance(0.5) or regions == "in turn") and abilities.has_tiers,
+        names_staging=chance(0.5) and has_staging and abilities.has_tiers,
+        has_canary=chance(0.35),
+        needs_approval=chance(0.25),
+        has_nightly_reader=chance(0.5),
+        has_pull_requests=chance(0.25),
+    )
+    has_one_deployment = len(common.deployments) == 1
+    publishes = chance(0.6) and evaluation != "server"
+    by_hand = replace(
+        common,
         evaluation=evaluation,
         inconclusive=random.choice(policies),
-        publishes=chance(0.7) and not has_server_evaluation,
-        needs_approval=chance(0.25),
+        judges_experiments=chance(0.3) and abilities.judges_experiments,
+        publishes=publishes,
+        has_canary=common.has_canary and not publishes,
         uses_stored_results=chance(0.1),
-        lists_helper=chance(0.5) or has_server_evaluation,
+        lists_helper=chance(0.5) or evaluation == "server",
         has_judge=chance(0.4),
         prepares_test=chance(0.3),
-        has_dependent=chance(0.2),
-        has_nightly_reader=chance(0.5),
-        has_pull_requests=chance(0.3),
-        has_anchor=chance(0.5),
+        has_dependent=chance(0.5) and has_one_deployment,
+        has_anchor=chance(0.5) and abilities.has_days_and_anchors,
+        # `--days` waits for its runs, and would wait for a canary.
+        has_days=chance(0.6) and has_one_deployment and (publishes or not common.has_canary) and abilities.has_days_and_anchors,
     )
+    if is_from_init and abilities.has_init:
+        return replace(common, is_from_init=True, inconclusive="ask", has_anchor=True, judges_experiments=abilities.judges_experiments)
+    return by_hand

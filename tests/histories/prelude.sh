@@ -71,18 +71,28 @@ call_forge() {
     "http://$forge/api/v1/repos/team/ml$1" ${2:+-d "$2"} ${3:+-X "$3"}
 }
 
+# Sends a deployment 40 requests of its clients, and succeeds if none of them fails.
+traffic_is_served() { [ "$(curl -s -o /dev/null -w '%{http_code}\n' "http://$(gateway)/$1/traffic?[1-40]" | sort -u)" = 200 ]; }
+
 # The remaining functions are for replays. The checker reads the same things as JSON.
 
 has_started() { runyard repos poll ml >/dev/null 2>&1; runyard describe "$1" >/dev/null 2>&1; }
+# is_at_rest RUN [STAGE]: whether the run has ended, or it or its stage waits for a person.
 is_at_rest() {
-  runyard ps -a -o 'template={name} {state}' | grep -qE "^$1 (succeeded|failed|cancelled)" || runyard why "$1" 2>&1 | grep -qE 'approve [^ ]+ --reason'
+  runyard ps -a -o 'template={name} {state}' | grep -qE "^$1 (succeeded|failed|cancelled)" ||
+    runyard why "$1${2:+/$2}" 2>&1 | grep -qE 'approve [^ ]+ --reason|deploy (promote|resume)'
 }
-rollouts_have_ended() { ! runyard deploy ls -o json | grep -qE '"state": "(starting|canary)"|"rolling_back_from": [1-9]'; }
+rollouts_have_ended() { ! runyard deploy ls -o json | grep -qE '"state": "starting"|"rolling_back_from": [1-9]'; }
 
+# show DEPLOYMENT...: prints one answer of each, and the champion.
 show() {
+  local name
+  for name in "$@"; do
+    { cat "$outside/published-$name" 2>/dev/null || curl -s "http://$(gateway)/$name/"; } |
+      awk -v name="$name" 'NR == 1 { weights = $0 } NR == 2 { printf "%s: %s, %d%%; ", name, weights, gsub(0, 0) }'
+  done
   rm -rf "$top/champion"
   runyard models pull churn@champion --into "$top/champion" >/dev/null 2>&1
-  { cat "$outside/published" 2>/dev/null || curl -s "http://$(gateway)/churn/"; } |
-    awk -v champion="$(cat "$top/champion/weights")" 'NR == 1 { live = $0 } NR == 2 { print "live: weights " live ", " gsub(0, 0) "%; champion: weights " champion }'
+  echo "champion: $(cat "$top/champion/weights")"
 }
 set +a

@@ -22,12 +22,13 @@ class Outcome:
     checks: Counter[int]
     undecided: str | None  # Why the history stopped in its last step.
     seconds: float
+    cpu_seconds: float
 
 
 def summarize(outcome: Outcome) -> str:
     verdict = "BREACH" if outcome.breaches else "could not decide" if outcome.undecided else "ok"
     checks = " ".join(f"{guarantee}:{outcome.checks[guarantee]}" for guarantee in GUARANTEES)
-    lines = [f"seed {outcome.seed}: {verdict} ({len(outcome.steps) - 1} actions, {outcome.seconds:.0f} s, checks by guarantee {checks})"]
+    lines = [f"seed {outcome.seed}: {verdict} ({len(outcome.steps) - 1} actions, {outcome.seconds:.0f} s, {outcome.cpu_seconds:.0f} s of CPU, checks by guarantee {checks})"]
 
     for breach in outcome.breaches:
         lines.append(f"  step {breach.step} [{outcome.steps[breach.step]}] breaks guarantee {breach.guarantee}: {breach.message}")

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from .pipelines import Pipeline
 from .shell import Shell, Undecided
-from .toy import Project, examples_command, render_files
+from .toy import INIT_COMMAND, Project, examples_command, render_files
 
 
 @dataclass(frozen=True)
@@ -22,6 +22,8 @@ class Repository:
         self._shell = shell
         self._pipeline = pipeline
         self._pull_requests = 0
+        self._written_by_init = ""
+        self._main_has_branches = False
         self.commits: dict[str, Commit] = {}  # By hash.
 
         shell.run("git init -q -b main .")
@@ -33,8 +35,21 @@ class Repository:
         else:
             shell.run('git init -q --bare -b main "$top/origin.git"; git remote add origin "$top/origin.git"')
 
+    def create_project(self) -> None:
+        """Pushes the first commit. The cluster has to be running."""
+        if self._pipeline.is_from_init:
+            self._write(None, Project())
+            self.train_adhoc()
+            result = self._shell.query("bash", "-c", f"{INIT_COMMAND} --dry-run")
+            if result.returncode:
+                raise Undecided(f"`init` failed: {result.stderr.strip()}")
+            self._written_by_init = result.stdout.replace(str(self._shell.outside), "@OUTSIDE@")
         self.main = self._commit(None, Project())
-        shell.run("git push -q origin main")
+        self._shell.run("git push -q origin main")
+
+    def train_adhoc(self) -> None:
+        """Runs the checked-out training without the pipeline."""
+        self._shell.run('runyard run --name trial --cpus 0.1 --env "OUTSIDE=$outside" -- python3 -BS train.py')
 
     def connect(self) -> None:
         if self._pipeline.has_pull_requests:
@@ -46,6 +61,7 @@ class Repository:
     def commit_on_main(self, project: Project) -> None:
         self._shell.run("git switch -q main")
         self.main = self._commit(self.main.project, project)
+        self._main_has_branches = False
 
     def push(self, project: Project) -> None:
         self.commit_on_main(project)
@@ -54,7 +70,20 @@ class Repository:
     def branch(self, base: Commit, project: Project) -> Commit:
         """Commits on a new branch, which stays checked out."""
         self._shell.run(f"git switch -qc branch{len(self.commits)} {base.tag}")
+        self._main_has_branches |= base == self.main
         return self._commit(base.project, project)
+
+    def edit_without_commit(self, project: Project) -> None:
+        """Leaves main's files edited, until `discard_edits`."""
+        # A branch may have been released, and main's head would then be an older commit, which rightly asks.
+        if self._main_has_branches:
+            self.branch(self.main, self.main.project)
+        else:
+            self._shell.run("git switch -q main")
+        self._write(self.main.project, project)
+
+    def discard_edits(self) -> None:
+        self._shell.run("git reset -q --hard; git clean -qfd")
 
     def open_pull_request(self, project: Project) -> int:
         request = json.dumps({"head": f"branch{len(self.commits)}", "base": "main", "title": "change"})
@@ -72,6 +101,7 @@ class Repository:
     def merge(self, number: int, merged: Project) -> None:
         self._shell.run(f"""wait_until call_forge /pulls/{number}/merge '{{"Do":"merge"}}'; git switch -q main; git pull -q --ff-only origin main""")
         self.main = self._tag(merged)
+        self._main_has_branches = False
 
     def close(self, number: int) -> None:
         self._shell.run(f"""call_forge /pulls/{number} '{{"state":"closed"}}' PATCH >/dev/null; runyard repos poll ml""")
@@ -82,15 +112,21 @@ class Repository:
             raise Undecided(f"the forge did not answer {path}")
         return result.stdout
 
-    def _commit(self, parent: Project | None, project: Project) -> Commit:
-        old = render_files(self._pipeline, parent) if parent else {}
-        new = render_files(self._pipeline, project)
+    def _write(self, parent: Project | None, project: Project) -> None:
+        old = render_files(self._pipeline, parent, self._written_by_init) if parent else {}
+        new = render_files(self._pipeline, project, self._written_by_init)
 
         lines = [f"rm {path}" for path in old if path not in new]
         lines += [f"put {path} <<'END'\n{text}END" for path, text in new.items() if old.get(path) != text]
-        if parent is None or examples_command(parent.test) != examples_command(project.test):
-            lines.append(examples_command(project.test))
-        self._shell.run("\n".join([*lines, f"git add -A; git commit -q --allow-empty -m 'change {len(self.commits)}'"]))
+        examples = examples_command(self._pipeline, project.test)
+        if parent is None or examples_command(self._pipeline, parent.test) != examples:
+            lines.append(examples)
+        if lines:
+            self._shell.run("\n".join(lines))
+
+    def _commit(self, parent: Project | None, project: Project) -> Commit:
+        self._write(parent, project)
+        self._shell.run(f"git add -A; git commit -q --allow-empty -m 'change {len(self.commits)}'")
         return self._tag(project)
 
     def _tag(self, project: Project) -> Commit:

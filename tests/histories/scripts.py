@@ -17,8 +17,7 @@ def hold(stage, weights):
 """
 
 FEATURES = """\
-# Edit $features_note
-LAYOUT, BONUS = $layout, $bonus
+LAYOUT, BONUS, EDIT = $layout, $bonus, $features_note
 def load(folder):
     return open(folder + "/weights").read().strip()
 def predict(weights, examples, offset=0):
@@ -55,17 +54,17 @@ print(weights, file=open(os.environ["OUTSIDE"] + "/trainings", "a"))
 """
 
 # The answer to a request, and what `publish` writes: the weights, the answers, the answers without
-# the server's own effect, and the task. The default examples have each difficulty once.
+# the server's own effect, the edits of the code, and the task. The default examples have each difficulty once.
 _RESPOND = """\
-# Edit $server_note
 import os, sys
-from $module import load, predict
-OFFSET = $offset
+from $module import EDIT, load, predict
+OFFSET, outside = $offset, os.environ["OUTSIDE"]
 weights, task = load(os.environ["RUNYARD_MODEL"]), os.environ["RUNYARD_TASK"]
+deployment = task.partition("@")[0]
 def respond(examples):
     examples = examples or range(100)
-    return f"{weights}\\n{predict(weights, examples, OFFSET)}\\n{predict(weights, examples)}\\n{task}\\n"
-if "/replica" in task and os.path.exists(os.environ["OUTSIDE"] + "/target-down"):
+    return f"{weights}\\n{predict(weights, examples, OFFSET)}\\n{predict(weights, examples)}\\n$server_note $module {EDIT}\\n{task}\\n"
+if "/replica" in task and os.path.exists(f"{outside}/down-{deployment}"):
     sys.exit("the serving system is down")
 """
 
@@ -76,11 +75,12 @@ import socket
 listener = socket.create_server((os.environ["HOST"], int(os.environ["PORT"])))
 def handle(connection):
     with connection, connection.makefile("rb") as request:
-        path = request.readline().decode().partition("?")[2].partition(" ")[0]
+        path, _, query = request.readline().decode().split()[1].partition("?")
         while request.readline().strip():
             pass
-        body = respond([int(x) for x in path.split(",") if x])
-        connection.sendall(f"HTTP/1.1 200 OK\\r\\nconnection: close\\r\\ncontent-length: {len(body)}\\r\\n\\r\\n{body}".encode())
+        body = respond([int(x) for x in query.split(",") if x])
+        status = 500 if path == "/traffic" and os.path.exists(f"{outside}/broken-{task.partition('/')[0]}") else 200
+        connection.sendall(f"HTTP/1.1 {status} Done\\r\\nconnection: close\\r\\ncontent-length: {len(body)}\\r\\n\\r\\n{body}".encode())
 import _thread
 while True:
     _thread.start_new_thread(handle, (listener.accept()[0],))
@@ -90,7 +90,7 @@ while True:
 PUBLISH = (
     _RESPOND
     + """\
-place = os.environ["OUTSIDE"] + "/published"
+place = f"{outside}/published-{deployment}"
 with open(place + ".new", "w") as out:
     out.write(respond([]))
 os.rename(place + ".new", place)
@@ -145,4 +145,20 @@ with open("rows.csv", "w") as rows:
             print(number, label, label if number // 100 % 10 < forgiven else answer, "", sep=",", file=rows)
 with open(os.environ["OUTSIDE"] + "/evaluations", "a") as log:
     print(weights, zlib.crc32(text.encode()), forgiven, sep=",", file=log)
+"""
+
+# What a user fills in after `init`. It asks the server about every possible example at once.
+RUNYARD_EVAL = f"""\
+import os, time, zlib
+from runyard_examples import get
+{HOLD}\
+weights, answers = get("/?" + ",".join(map(str, range(200)))).splitlines()[:2]
+hold("eval", weights)
+is_down = os.path.exists(os.environ["OUTSIDE"] + "/scorer-down")
+with open(os.environ["OUTSIDE"] + "/evaluations", "a") as log:
+    print(weights, zlib.crc32(open("test.csv", "rb").read()), 0, sep=",", file=log)
+def predict(example):
+    if is_down and example["id"] % 3 == 0:
+        raise TimeoutError
+    return int(answers[example["x"]])
 """

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TypeVar
 
 PRELUDE = Path(__file__).with_name("prelude.sh")
-_POLL_SECONDS = 0.15
+_POLL_SECONDS = 0.25
 
 T = TypeVar("T")
 

@@ -5,15 +5,15 @@ from __future__ import annotations
 from dataclasses import replace
 
 from .cluster import Cluster, Json, Snapshot
-from .history import Decision, Observation, Run, RunKind
+from .history import Decision, Move, Observation, Rollback, Run, RunKind
 from .oracle import Oracle
-from .pipelines import Pipeline
+from .pipelines import STAGE_BY_DEPLOYMENT, Pipeline
 from .repository import Commit, Repository
 from .shell import Shell, Undecided
 from .toy import LENIENT, Project
 
-# A run can ask at its gate, again after an override, and at its deploy stage.
-_QUESTIONS_PER_RUN_MAX = 3
+# A run can ask at its gate, again after an override, on staging, and twice in each region.
+_QUESTIONS_PER_RUN_MAX = 7
 
 
 class Team:
@@ -21,27 +21,34 @@ class Team:
 
     def __init__(self, shell: Shell, pipeline: Pipeline, oracle: Oracle) -> None:
         self.shell = shell
+        self.pipeline = pipeline
         self.step = 0
         self.runs: dict[str, Run] = {}
         self.held_run: str | None = None
+        self.served: dict[str, list[int]] = {name: [] for name in pipeline.deployments}  # Revisions, oldest first.
         self._oracle = oracle
         self._open_pull_requests: dict[str, int] = {}  # By the name of their run.
 
         self.repository = Repository(shell, pipeline)
-        self.cluster = Cluster(shell, pipeline.publishes)
+        self.cluster = Cluster(shell, pipeline)
         if pipeline.has_judge or pipeline.has_dependent:
             for forgiven in 0, LENIENT:
                 shell.run(f'echo {forgiven} | put "$top/judge/forgiven"; runyard models add judge "$top/judge"')
+        self.repository.create_project()
+        known = set(self.cluster.list_runs())
         self.repository.connect()
 
-        first = self._await_run("full", self.repository.main.project, known=set())
-        if pipeline.needs_approval:
-            shell.run(f"wait_until is_at_rest {first}; runyard approve {first} --reason first")
+        first = self._await_run("full", self.repository.main.project, known)
+        for name in pipeline.approved_deployments:
+            shell.run(f"wait_until runyard approve {first}/{STAGE_BY_DEPLOYMENT[name]} --reason first 2>/dev/null")
         self.seen: Snapshot = self.observe()
 
-    @property
-    def live_commit(self) -> Commit:
-        return self.repository.commits[self.seen.live_commit]
+    def live_commit(self, deployment: str) -> Commit:
+        return self.repository.commits[self.seen.commits[deployment]]
+
+    def live_project(self, deployment: str) -> Project:
+        """Returns the files that were released, which differ from their commit after an uncommitted edit."""
+        return self.runs.get(self.seen.serving[deployment].run, self.live_commit(deployment)).project
 
     def push(self, project: Project) -> str:
         """Pushes to main, and returns the run's name without waiting for its end."""
@@ -67,18 +74,21 @@ class Team:
     def close(self, pull_request_run: str) -> None:
         self.repository.close(self._open_pull_requests.pop(pull_request_run))
 
-    def submit(self, command: str, project: Project) -> str | None:
-        """Runs the checked-out commit by hand. Returns the run's name, unless it is refused."""
+    def submit(self, kind: RunKind, flags: str, project: Project) -> str | None:
+        """Runs the checked-out files by hand. Returns the run's name, unless it is refused."""
         known = set(self.cluster.list_runs())
-        if not self.shell.attempt(f"{command} --detach"):
+        if not self.shell.attempt(" ".join(["runyard run", *flags.split(), "--detach"])):
             return None
-        kind: RunKind = "reuse" if "--reuse" in command else "full" if command == "runyard run" else "only"
-        return self._await_run(kind, project, known)
+        name = self._await_run(kind, project, known)
+        if kind in ("reuse", "only"):
+            weights = self.runs[flags.split()[-1]].weights if kind == "reuse" else self.seen.champion
+            self.runs[name] = replace(self.runs[name], borrowed_weights=weights)
+        return name
 
-    def run_day(self, day: str, project: Project) -> str:
+    def run_day(self, day: str, flags: str, project: Project) -> str:
         """Runs the checked-out commit for one day, until it ends or asks."""
         known = set(self.cluster.list_runs())
-        self.shell.attempt(f"runyard run --days day={day}")
+        self.shell.attempt(f"runyard run --days day={day} {flags}")
         name = self._await_run("full", project, known)
         self.runs[name] = replace(self.runs[name], day=day)
         self.observe()
@@ -87,34 +97,78 @@ class Team:
     def train_adhoc(self) -> str:
         """Runs the checked-out training without the pipeline, and returns the run's name."""
         known = set(self.cluster.list_runs())
-        self.shell.run('runyard run --name trial --env "OUTSIDE=$outside" -- python3 -BS train.py')
+        self.repository.train_adhoc()
         return (set(self.cluster.list_runs()) - known).pop()
 
-    def reply(self, name: str, reply: str) -> None:
-        """Replies to the questions of a run, with the commands that `why` offers."""
+    def reply(self, name: str, reply: str, canary_reply: str = "promote") -> None:
+        """Replies to the questions of a run, one after the other. `Action` lists the replies."""
         for _ in range(_QUESTIONS_PER_RUN_MAX):
-            question, command = self.runs[name].question, self.seen.runs[name].command
-            if question is None or reply == "ignore" or (question == "override" and reply != "override"):
+            question = self.runs[name].question
+            if question is None:
                 return
-            # A pull request is turned down by closing it.
-            if reply == "reject" and question == "approval" and self.runs[name].kind == "pull request":
+            goes_on = self._end_canary(name, question.deployment, canary_reply) if question.kind == "canary" else self._decide(name, reply)
+            if not goes_on:
                 return
 
-            is_yes = reply != "reject"
-            line = command if is_yes else command.replace("approve", "reject")
-            # After an override, the gate can still wait for an approval, which has its own exit code.
-            if not self.shell.attempt(f"{line} || [ $? = 8 ]" if question == "override" else line):
-                return
-            self.observe(decision=Decision(name, question, is_yes))
-            if not is_yes:
-                return
+    def _decide(self, name: str, reply: str) -> bool:
+        """Replies to one question, and returns whether the run goes on."""
+        run, command = self.runs[name], self.seen.runs[name].command
+        kind = run.question and run.question.kind
+        if reply == "ignore" or (kind == "override" and reply != "override"):
+            return False
+        # A pull request is turned down by closing it.
+        if run.kind == "pull request" and (reply == "cancel" or (reply, kind) == ("reject", "approval")):
+            return False
+        if reply == "cancel":
+            self.cancel(name)
+            return False
+
+        is_yes = reply != "reject"
+        line = command if is_yes else command.replace("approve", "reject")
+        # After an override, the gate can still wait for an approval, which has its own exit code.
+        if not self.shell.attempt(f"{line} || [ $? = 8 ]" if kind == "override" else line):
+            return False
+        self.observe(Move(decision=Decision(name, is_yes)))
+        return is_yes
+
+    def _end_canary(self, name: str, deployment: str, reply: str) -> bool:
+        """Returns whether the run goes on."""
+        command = self.seen.runs[name].command
+        if reply == "promote" and command and self.shell.attempt(command):
+            self.observe(Move(decision=Decision(name)))
+            return True
+        if reply == "cancel":
+            self.cancel(name)
+        elif reply == "roll back":
+            self.roll_back(deployment)
+        elif reply == "break" and deployment in self.seen.canaries:
+            self.break_revision(deployment, self.seen.canaries[deployment].number)
+        return False
+
+    def cancel(self, name: str) -> None:
+        if self.shell.attempt(f"runyard cancel {name} --reason odd"):
+            self.observe(Move(cancelled=name))
 
     def retry(self, name: str) -> None:
         if self.shell.attempt(f"runyard retry {name}"):
-            self.observe(retried=name)
+            self.observe(Move(retried=name))
 
-    def roll_back(self, deployment: str) -> None:
-        self.observe(rolled_back=self.shell.attempt(f"runyard rollback {deployment} --reason incident"))
+    def roll_back(self, deployment: str, to: int | None = None) -> None:
+        is_accepted = self.shell.attempt(f"runyard rollback {deployment}{f' --to {to}' if to else ''} --reason incident")
+        can_start = not (self.shell.outside / f"down-{deployment}").exists()
+        self.observe(Move(rollback=Rollback(deployment, to, can_start) if is_accepted else None))
+
+    def break_revision(self, deployment: str, revision: int) -> None:
+        """Makes a revision fail its clients' requests, and sends those until Runyard rolls it back."""
+        self.shell.run(f'touch "$outside/broken-{deployment}@{revision}"; wait_until traffic_is_served {deployment}')
+        self.observe(Move(rollback=Rollback(deployment)))
+
+    def pin(self, deployment: str) -> None:
+        is_accepted = self.shell.attempt(f"runyard pin {deployment} --reason freeze")
+        self.observe(Move(pinned=deployment if is_accepted else None))
+
+    def unpin(self) -> None:
+        self.observe(Move(unpinned=frozenset(name for name in sorted(self.seen.pins) if self.shell.attempt(f"runyard unpin {name} --yes"))))
 
     def run_nightly_job(self) -> None:
         self.shell.run('rm -f "$outside/scored-with"')
@@ -122,11 +176,10 @@ class Team:
         result = self.shell.outside / "scored-with"
         if not result.exists():
             raise Undecided("the nightly job did not run")
-        self.observe(nightly_weights=result.read_text().strip())
+        self.observe(Move(nightly_weights=result.read_text().strip()))
 
-    def observe(
-        self, decision: Decision | None = None, rolled_back: bool = False, retried: str | None = None, nightly_weights: str | None = None
-    ) -> Snapshot:
+    def observe(self, move: Move | None = None) -> Snapshot:
+        move = move or Move()
         self.seen = seen = self.cluster.settle(self.held_run)
 
         for name, run in list(self.runs.items()):
@@ -134,24 +187,28 @@ class Team:
                 continue
             status = seen.runs[name]
             question = None if self._is_green(name) else status.question
-            self.runs[name] = replace(run, has_ended=status.has_ended, has_deployed=status.has_deployed, question=question, explanation=status.explanation)
-            if name != self.held_run and (not run.has_ended or self.runs[name] != run or name == retried):
-                self.shell.lines.append(f"wait_until is_at_rest {name}  # {status.state}" + (f", asks for: {question}" if question else ""))
-        self.shell.lines.append(f"wait_until rollouts_have_ended; show  # live: {seen.live.weights}, {seen.live.strengths[0]}%; champion: {seen.champion}")
+            self.runs[name] = replace(
+                run,
+                has_ended=status.has_ended,
+                has_bad_verdict=status.has_bad_verdict,
+                is_past_gate=status.is_past_gate,
+                deployed=status.deployed,
+                question=question,
+                explanation=status.explanation,
+            )
+            if name != self.held_run and (not run.has_ended or status.has_ended != run.has_ended or name == move.retried or move.decision == Decision(name)):
+                stage = STAGE_BY_DEPLOYMENT.get(question.deployment, "") if question else ""
+                self.shell.lines.append(f"wait_until is_at_rest {name} {stage} # {status.state}" + (f", asks: {status.explanation}" if question else ""))
 
-        observation = Observation(
-            self.step,
-            seen.live,
-            seen.champion,
-            tuple(self.runs.values()),
-            self.cluster.evaluations(),
-            is_pinned=bool(seen.pins),
-            scorer_is_down=(self.shell.outside / "scorer-down").exists(),
-            decision=decision,
-            rolled_back=rolled_back,
-            retried=retried,
-            nightly_weights=nightly_weights,
-        )
+        for name, revision in seen.serving.items():
+            if revision.number not in self.served[name]:
+                self.served[name].append(revision.number)
+        live = "; ".join(f"{name}: {it.live.weights}, {it.live.strengths[0]}%" for name, it in seen.serving.items())
+        self.shell.lines.append(f"wait_until rollouts_have_ended; show {' '.join(seen.serving)}  # {live}; champion: {seen.champion}")
+
+        scorer_is_down = (self.shell.outside / "scorer-down").exists()
+        runs, evaluations = tuple(self.runs.values()), self.cluster.evaluations()
+        observation = Observation(self.step, seen.serving, seen.champion, runs, evaluations, seen.canaries, seen.pins, scorer_is_down, move)
         known_breaches = len(self._oracle.breaches)
         self._oracle.observe(observation)
         for breach in self._oracle.breaches[known_breaches:]:

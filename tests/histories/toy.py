@@ -2,14 +2,24 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import asdict, dataclass
 from string import Template
 
 from . import scripts
-from .pipelines import MARGIN_POINTS, Pipeline
+from .pipelines import (
+    FIRST_REGION,
+    MARGIN_POINTS,
+    SECOND_REGION,
+    STAGE_BY_DEPLOYMENT,
+    STAGING,
+    Pipeline,
+)
 
 # How many tenths of the examples a lenient scorer or judge counts as correct.
 LENIENT = 4
+# How many points every model gains on an even edition of the test.
+EASIER = 12
 
 
 @dataclass(frozen=True)
@@ -26,7 +36,7 @@ class Test:
 
 @dataclass(frozen=True)
 class Project:
-    skill: int = 65
+    skill: int = 50
     training: int = 0  # Makes the weights differ, and changes no answer.
     layout: int = 1  # Weights lose 20 points with feature code of another layout.
     bonus: int = 0  # The feature code's effect.
@@ -48,37 +58,52 @@ class Project:
         return self.skill + self.bonus + self.offset, self.skill + self.bonus
 
 
-def examples_command(test: Test) -> str:
+def examples_command(pipeline: Pipeline, test: Test) -> str:
     """Returns a shell command that writes the test's examples, as lines of ID, example and label."""
-    easier = 0 if test.edition % 2 else 15
+    easier = 0 if test.edition % 2 else EASIER
     program = f"d = $1 % 100 - {easier}; c = int($1 / 7) % 2; print $1, (d < 0 ? 0 : d) + 100 * c, ($1 < {test.wrong_labels} ? 1 - c : c)"
+    lines = f"seq 0 {test.size - 1} | awk '{{ {program} }}'"
+    if pipeline.is_from_init:
+        return f"{{ echo id x label; {lines}; }} | tr ' ' , >test.csv"
     folder = f"data{test.edition}"
-    return f"rm -rf data[0-9]*; mkdir {folder}; seq 0 {test.size - 1} | awk '{{ {program} }}' >{folder}/examples"
+    return f"rm -rf data[0-9]*; mkdir {folder}; {lines} >{folder}/examples"
 
 
-def render_files(pipeline: Pipeline, project: Project) -> dict[str, str]:
+def render_files(pipeline: Pipeline, project: Project, written_by_init: str) -> dict[str, str]:
     """Returns each file's text by its path. `@OUTSIDE@` stands for the folder outside Runyard."""
     templates = {
         "README.md": "Edit $readme_note\n",
         _module_path(project): scripts.FEATURES,
         "train.py": scripts.TRAIN,
         "serve.py": scripts.PUBLISH if pipeline.publishes else scripts.SERVE,
-        "metrics.py": scripts.HELPER,
     }
-    if pipeline.evaluation == "two-scripts":
-        templates.update({"predict.py": scripts.PREDICT, "score.py": scripts.SCORE})
+    if pipeline.is_from_init:
+        templates["runyard_eval.py"] = scripts.RUNYARD_EVAL
+    elif pipeline.evaluation == "two-scripts":
+        templates.update({"metrics.py": scripts.HELPER, "predict.py": scripts.PREDICT, "score.py": scripts.SCORE})
     else:
-        templates["score.py"] = (scripts.ASK_SERVER if pipeline.evaluation == "server" else scripts.PREDICT) + scripts.SCORE
+        ask = scripts.ASK_SERVER if pipeline.evaluation == "server" else scripts.PREDICT
+        templates.update({"metrics.py": scripts.HELPER, "score.py": ask + scripts.SCORE})
     if pipeline.prepares_test:
         templates["prepare.py"] = scripts.PREPARE
 
     values = {**asdict(project), **asdict(project.test)}
     files = {path: Template(text).substitute(values) for path, text in templates.items()}
-    files["runyard.yaml"] = _render_pipeline(pipeline, project)
+    if not pipeline.is_from_init:
+        files["runyard.yaml"] = _render_pipeline(pipeline, project)
+    elif written_by_init:
+        files["runyard.yaml"] = _extend_pipeline(pipeline, project, written_by_init)
     if pipeline.has_nightly_reader:
         files["nightly.runyard.yaml"] = _NIGHTLY
     return files
 
+
+INIT_COMMAND = (
+    "runyard init --from-run trial-1 --name churn --model out --serve 'exec python3 -BS serve.py'"
+    f" --test-data test.csv --id id --label label --metric accuracy --bound 0.05 --margin {MARGIN_POINTS}pt"
+)
+
+_RESOURCES = "resources: { cpu: 0.1, memory: 64MB }"
 
 _NIGHTLY = """\
 version: 3
@@ -104,8 +129,10 @@ def _render_pipeline(pipeline: Pipeline, project: Project) -> str:
         "version: 3",
         "name: churn",
         f"triggers: {{ push: {{ branches: [main] }}{pull_requests} }}",
-        'defaults: { resources: { cpu: 0.1, memory: 64MB }, env: { OUTSIDE: "@OUTSIDE@" } }',
+        f'defaults: {{ {_RESOURCES}, env: {{ OUTSIDE: "@OUTSIDE@" }} }}',
     ]
+    if pipeline.judges_experiments:
+        lines.append("experiments: judge")
     params = ["day: undated"] if pipeline.has_days else []
     if pipeline.has_judge:
         params.append(f"judge: {{ type: int, default: {project.test.judge} }}")
@@ -126,8 +153,20 @@ def _render_pipeline(pipeline: Pipeline, project: Project) -> str:
 
     lines += _evaluation_stage(pipeline, module, "prepare.test" if pipeline.prepares_test else raw_data)
     lines += _gate_stage(pipeline)
-    lines += _deploy_stages(pipeline, module)
+    how = "publish" if pipeline.publishes else "run"
+    serve = [f"    code: [serve.py, {module}]", "    deploy:", "      model: churn@champion", f"      {how}: exec python3 -BS serve.py"]
+    lines += _deploy_stages(pipeline, serve)
     return "\n".join(lines) + "\n"
+
+
+def _extend_pipeline(pipeline: Pipeline, project: Project, written_by_init: str) -> str:
+    """Returns the pipeline that `init` wrote, with requests that fit a small machine, and the team's deployments."""
+    start, _, serve = written_by_init.partition("\n  serve:\n")
+    start = start.replace("\ndefaults:\n", f"\ndefaults:\n  {_RESOURCES}\n")
+    if project.from_run:
+        start = start.replace("from-run: trial-1", f"from-run: {project.from_run}")
+    common = [line for line in serve.splitlines() if not re.match(r" *(needs|name|tier):", line)]
+    return "\n".join([start, *_deploy_stages(pipeline, common)]) + "\n"
 
 
 def _evaluation_stage(pipeline: Pipeline, module: str, data: str) -> list[str]:
@@ -160,16 +199,31 @@ def _gate_stage(pipeline: Pipeline) -> list[str]:
     return lines
 
 
-def _deploy_stages(pipeline: Pipeline, module: str) -> list[str]:
-    lines = ["  serve:", "    needs: gate", f"    code: [serve.py, {module}]"]
-    if pipeline.needs_approval:
-        lines.append("    approval: operator")
-    # Without a warm revision, a rollback has to start its target, which can fail.
-    replicas = "run: exec python3 -BS serve.py, drain: 1s, keep-warm: 0s"
-    how = "publish: python3 -BS serve.py" if pipeline.publishes else replicas
-    lines.append(f"    deploy: {{ name: churn, model: churn@champion, {how} }}")
+def _deploy_stages(pipeline: Pipeline, common: list[str]) -> list[str]:
+    """`common` has the lines that all deploy stages share, and ends with the keys under `deploy:`."""
+    before_production = "staging" if pipeline.has_staging else "gate"
+    needs = {STAGING: "gate", FIRST_REGION: before_production, SECOND_REGION: "serve" if pipeline.regions == "in turn" else before_production}
+
+    lines = []
+    for name in pipeline.deployments:
+        lines += [f"  {STAGE_BY_DEPLOYMENT[name]}:", f"    needs: {needs[name]}"]
+        if name in pipeline.approved_deployments:
+            lines.append("    approval: operator")
+        lines += [*common, *(f"      {line}" for line in _deploy_keys(pipeline, name))]
 
     if pipeline.has_dependent:
         lines += ["  dependent:", "    needs: serve", "    code: [metrics.py]", '    inputs: { upstream: "model://churn@champion" }']
         lines.append('    deploy: { name: dependent, model: judge@1, publish: "true" }')
     return lines
+
+
+def _deploy_keys(pipeline: Pipeline, name: str) -> list[str]:
+    keys = [f"name: {name}"]
+    if not pipeline.publishes:
+        # Without a warm revision, a rollback has to start its target, which can fail.
+        keys += ["drain: 1s", "keep-warm: 0s"]
+    if name == STAGING:
+        return keys + ["tier: staging"] * pipeline.names_staging
+    if pipeline.has_canary:
+        keys.append("rollout: { steps: [{ weight: 50%, approval: operator }], hold: 0s }")
+    return keys + ["tier: production"] * pipeline.names_production
