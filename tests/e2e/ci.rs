@@ -3,6 +3,7 @@
 mod blocked_triggers;
 mod changed_test;
 mod data_triggers;
+mod experiments;
 mod forge_faults;
 mod git_repo;
 mod gitea;

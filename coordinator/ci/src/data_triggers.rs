@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use runyard_leader::run_policy::concurrency_groups;
 use runyard_pipeline::Notify;
-use runyard_proto::v1::SubmitRequest;
+use runyard_proto::v1::{Git, SubmitRequest};
 use runyard_replication::ProposalError;
 use runyard_requests::admission::storage_quota;
 use runyard_requests::auth::authorization::describe_operator_stage;
@@ -134,7 +134,11 @@ async fn submit(
     firing: &DataFiring,
 ) -> Result<(), Status> {
     let _guard = ctx.store.guard_against_collection();
+    let (commit, branch) = (template.git.commit.clone(), template.git.branch.clone());
     let request = SubmitRequest {
+        // Only a run that may release sets a trigger. If it was an experiment, so are the trigger's runs.
+        git: Some(Git { commit, branch, dirty: template.git.dirty, ..Default::default() }),
+        release: true,
         project: project.to_string(),
         pipeline: template.file.text.clone(),
         file_name: template.file.name.clone(),

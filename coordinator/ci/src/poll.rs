@@ -19,6 +19,7 @@ mod pull_reruns;
 mod pull_start;
 mod pushes;
 mod ref_names;
+mod release_scopes;
 mod run_requests;
 mod schedules;
 mod snapshot;

@@ -158,6 +158,7 @@ pub fn run_base(state: &State, run: &Run) -> v1::Run {
         created_ms: run.created_at.0,
         started_ms: run.started_at.map_or(0, |at| at.0),
         ended_ms: run.ended_at.map_or(0, |at| at.0),
+        still_serving: Vec::new(),
         alias_warnings: run
             .alias_moves
             .values()
@@ -203,6 +204,7 @@ pub fn run_base(state: &State, run: &Run) -> v1::Run {
             .collect(),
         // Why the run may not promote or deploy. Empty if it may.
         no_promote: run.policy.no_promote.clone().unwrap_or_default(),
+        experiment: run.policy.experiment_code().unwrap_or_default(),
         waiting_for: String::new(),
     }
 }
@@ -430,6 +432,7 @@ mod tests {
             champion_evaluation: None,
             overridden: None,
             basis: None,
+            served: None,
             precedent: None,
         }));
         env.state.tasks.insert_mut(key, Arc::new(gate));

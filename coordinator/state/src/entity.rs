@@ -17,6 +17,7 @@ mod deployment;
 mod diagnosis;
 mod drift_reference;
 mod evaluation;
+mod experiment;
 mod gate;
 mod kept_files;
 mod live;
@@ -94,7 +95,8 @@ pub use drift_reference::DriftReference;
 pub use evaluation::{
     AutomaticAnchor, JudgedEvaluation, ReleaseEvaluation, ReleaseMetric, ReleasedStage,
 };
-pub use gate::{GateDecision, GateOutcome, GateOverride};
+pub use experiment::{Experiment, ReleaseScope};
+pub use gate::{GateDecision, GateOutcome, GateOverride, ServedResult, ServedVerdict};
 pub use kept_files::{KeptFiles, KeptKind};
 pub use live::{AlarmCause, LiveBasis, LiveFinding, LiveLook, PastLiveAlarms, ReplacedFall};
 pub use maintenance::{Maintenance, NodeSelector};
@@ -103,8 +105,8 @@ pub use metric_summary::{MetricSummary, ObjectiveRun, ObjectiveSummary};
 pub use model::{
     Alias, AliasMove, Model, ModelNotes, ModelVersion, RemovedModelVersion, SiblingModel,
 };
-pub(crate) use model_rollback::format_utc_minute;
 pub use model_rollback::{ModelRollback, RevisionRef};
+pub(crate) use model_rollback::{RecentRollback, format_utc_minute};
 pub use node::{AllocatedResources, Eligibility, Node, NodeDevice, NodeReachability};
 pub use outage::Outage;
 pub use outbox::{OutboxItem, OutboxKey, OutboxMessage};
@@ -116,8 +118,8 @@ pub use pull_verdict::{BasePosition, ComparedChampion, Rerun, RerunCause, Unrele
 pub use quota::{PROJECT_WEIGHT_MAX, Quota};
 pub(crate) use release::RollbackHold;
 pub use release::{
-    AliasTarget, AliasTargets, FollowRequest, Objection, ObjectionKind, Release, ReleaseKey,
-    ReleaseOutcome, ReleaseState, RequiredApproval, RevisionRelease, StageAliasMove,
+    AliasTarget, AliasTargets, FollowRequest, Objection, ObjectionKind, Release, ReleaseIdentity,
+    ReleaseKey, ReleaseOutcome, ReleaseState, RequiredApproval, RevisionRelease, StageAliasMove,
 };
 pub use release_pin::{PinTarget, ReleasePin};
 pub use release_plan::promoted_alias;

@@ -5,7 +5,7 @@
 mod reviewed_fields;
 
 use runyard_pipeline::{
-    DataCheck, Deploy, Input, Pipeline, PythonSource, Source, Stage, StageKind,
+    DataCheck, Deploy, Experiments, Input, Pipeline, PythonSource, Source, Stage, StageKind,
 };
 use runyard_types::{Launch, Parent, Protocol};
 
@@ -128,6 +128,9 @@ pub fn stage_needs_agent_0_5(stage: &Stage) -> bool {
 
 /// Names a feature of the pipeline that a coordinator of release 0.5.0 would drop or misread.
 pub(crate) fn v8_feature(pipeline: &Pipeline) -> Option<&'static str> {
+    if pipeline.experiments == Experiments::Judge {
+        return Some("`experiments: judge`");
+    }
     pipeline.definitions().flat_map(v8_stage_features).next().map(|(name, _)| name)
 }
 
@@ -141,6 +144,7 @@ fn v8_stage_features(stage: &Stage) -> impl Iterator<Item = (&'static str, Upgra
     let features = [
         ("`examples`", Upgrade::Agent, stage.examples.is_some()),
         ("`from-run`", Upgrade::Coordinators, stage.from_run.is_some()),
+        ("`tier`", Upgrade::Coordinators, stage.deploy().is_some_and(|it| it.tier.is_some())),
         ("a comma under `args: hydra`", Upgrade::Coordinators, stage.quotes_commas),
     ];
     features.into_iter().filter_map(|(name, needs, is_used)| is_used.then_some((name, needs)))

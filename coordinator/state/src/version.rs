@@ -208,7 +208,19 @@ pub(crate) const V7: u32 = 7;
 /// * An evaluation's result records that its server opened no file of the model.
 /// * A stage can have `from-run`. A version that is made from that run's result records it.
 /// * A stage records that `args: hydra` passes `a,b` as a string.
+/// * A deploy stage's `approval:` is waived if neither it nor a later stage changes anything.
+/// * A pipeline has `experiments`. Repositories record what they release, and runs and releases that they
+///   are experiments.
+/// * A verdict records the other releases that production serves. A deploy stage waits unless its model
+///   has passed against the release that it replaces.
+/// * A deploy stage has a `tier`, which otherwise follows from the whole file. A run that reaches only
+///   staging moves no alias, and a later run of its code deploys its model.
 /// * A node records that its host shuts down, and its liveness events that it is gone.
+/// * The weights of a canary that a person cancels need an approval.
+/// * A rollback shortly after another user's, or after an automatic one, must name its target. One that
+///   keeps the weights can be given another target while it starts.
+/// * A gate leaves a deployment's pin to that stage's `approval:`. A stage that waits for its approval
+///   fails when its staging revision is rolled back.
 pub(crate) const V8: u32 = 8;
 
 pub(crate) const NEWEST: u32 = V8;

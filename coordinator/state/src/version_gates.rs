@@ -29,6 +29,19 @@ impl Command {
             Self::SubmitRun(run) if v8_feature(&run.pipeline).is_some() => V8,
             Self::FinishAttempt(finish) if finish.result.has_unopened_model => V8,
             Self::SetHealth(set) if set.is_leaving => V8,
+            Self::DecideGate(gate) if gate.served.is_some() => V8,
+            Self::SubmitRun(run) if !run.policy.staging_stages.is_empty() => V8,
+            Self::ResolveTasks(resolve)
+                if resolve.items.iter().any(|(_, it)| *it == crate::Resolution::WaiveApproval) =>
+            {
+                V8
+            }
+            Self::SubmitRun(run) if run.policy.experiment.is_some() => V8,
+            Self::RecordPoll(poll)
+                if poll.updates.iter().any(|it| matches!(it, PollUpdate::ReleaseScopes(_))) =>
+            {
+                V8
+            }
             Self::SubmitRun(run) if v7_feature(&run.pipeline).is_some() => V7,
             Self::SubmitRun(run) if run.policy.full_pipeline.is_some() => V7,
             Self::DecideGate(gate) if gate.basis.is_some() => V7,
@@ -682,13 +695,34 @@ impl State {
         self.version >= V8
     }
 
+    /// Returns whether a deploy stage that changes nothing can pass its `approval:`.
+    pub fn version_waives_approvals(&self) -> bool {
+        self.version >= V8
+    }
+
     /// Returns whether a stage records that `args: hydra` passes `a,b` as a string.
     pub fn version_quotes_hydra_commas(&self) -> bool {
         self.version >= V8
     }
 
+    /// Returns whether repositories record what they release, so that experiments are recognized.
+    pub fn version_marks_experiments(&self) -> bool {
+        self.version >= V8
+    }
+
+    /// Returns whether deploy stages have tiers, and a model must pass against what production serves.
+    pub fn version_protects_production(&self) -> bool {
+        self.version >= V8
+    }
+
     /// Returns whether nodes record that their host shuts down, and events that a node is gone.
     pub fn version_records_departures(&self) -> bool {
+        self.version >= V8
+    }
+
+    /// Returns whether cancelled canaries stay out, a second rollback needs a target, and a release
+    /// after a rollback asks only what still needs a person.
+    pub(crate) fn version_makes_stops_hold(&self) -> bool {
         self.version >= V8
     }
 

@@ -30,6 +30,7 @@ class Client:
         stage: str | Sequence[str] | None = None,
         no_cache: bool = False,
         no_promote: bool = False,
+        release: bool = False,
         resume_from: str | None = None,
         from_stage: str | Sequence[str] | None = None,
         reuse: str | None = None,
@@ -39,7 +40,7 @@ class Client:
         """Submits a pipeline with its code, and returns without waiting. The options are those of `runyard run`."""
         assignments = [_assignment(name, value) for name, value in (params or {}).items()]
         flags = options(file=file, param=assignments, stage=stage, no_cache=bool(no_cache), no_promote=bool(no_promote))
-        flags += options(reuse=reuse, **{"from": from_stage})
+        flags += options(release=bool(release), reuse=reuse, **{"from": from_stage})
         flags += label_options(title, tags)
         command = self._command.pinned()
         submitted = command.json("run", "--detach", *flags, *options(resume_from=resume_from))

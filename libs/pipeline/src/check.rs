@@ -80,5 +80,6 @@ pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Optio
         ignored_warnings: cx.ignored_warnings.clone(),
         verdict_warnings: Vec::new(),
         assumed_goals: Vec::new(),
+        experiments: draft.experiments,
     })
 }

@@ -46,6 +46,7 @@ mod snapshot_paths;
 mod snapshot_warnings;
 mod switches;
 mod test_code;
+mod tiers;
 mod trigger_filters;
 mod trigger_paths;
 mod trigger_warnings;
@@ -67,15 +68,17 @@ pub use include::{IncludeFilter, include_matches};
 pub use matrix::{MatrixError, Point, RUN_TASKS_MAX, STAGE_TASKS_MAX, expand_matrix};
 pub use model::{
     Against, Anchor, Args, Canary, Check, Checkout, Checkpoint, Collect, Concurrency, Correction,
-    CurveScore, Deploy, Distribution, EarlyStop, EarlyStopKind, ErrorRows, Forks, Gate, Goal, Idle,
-    IfNone, IfRunning, Inconclusive, Input, Matrix, Missed, Missing, ModelAt, ModelRef, Notice,
-    Notify, NotifyFormat, NotifyOn, OnFail, Output, Param, ParamType, ParamValue, Pipeline,
-    Priority, Promote, Protocol, Publish, PullRequestTrigger, PushTrigger, Python, PythonSource,
-    Ready, Results, Retry, RetryOn, RungUnit, RunsScore, Schedule, SearchPoint, SecretName,
-    SecretNameError, ShellHost, Source, Stage, StageKind, Start, StartWith, Triggers, Tune,
-    TuneMethod, TuneMetric, TuneParameter, WhenIdle,
+    CurveScore, Deploy, Distribution, EarlyStop, EarlyStopKind, ErrorRows, Experiments, Forks,
+    Gate, Goal, Idle, IfNone, IfRunning, Inconclusive, Input, Matrix, Missed, Missing, ModelAt,
+    ModelRef, Notice, Notify, NotifyFormat, NotifyOn, OnFail, Output, Param, ParamType, ParamValue,
+    Pipeline, Priority, Promote, Protocol, Publish, PullRequestTrigger, PushTrigger, Python,
+    PythonSource, Ready, Results, Retry, RetryOn, RungUnit, RunsScore, Schedule, SearchPoint,
+    SecretName, SecretNameError, ShellHost, Source, Stage, StageKind, Start, StartWith, Triggers,
+    Tune, TuneMethod, TuneMetric, TuneParameter, WhenIdle,
 };
-pub use model::{ApproverRole, Autoscale, Hang, ReadyCheck, RolloutStep, ServingOptions, WhenHung};
+pub use model::{
+    ApproverRole, Autoscale, Hang, ReadyCheck, RolloutStep, ServingOptions, Tier, WhenHung,
+};
 pub use model::{
     CheckLimit, ColumnType, DataCheck, DatasetAt, DatasetRef, HubRepoKind, RegisterAs,
     RemoteSource, RemoteSourceError, ValueRange, VersionRefError,

@@ -39,6 +39,7 @@ pub use data_check::{CheckLimit, ColumnType, DataCheck, ValueRange};
 pub use dataset::{DatasetAt, DatasetRef, RegisterAs, VersionRefError};
 pub use deploy::{
     Autoscale, Canary, Deploy, Protocol, Publish, Ready, ReadyCheck, RolloutStep, ServingOptions,
+    Tier,
 };
 pub use drift::{DriftBaseline, DriftCheck, ReferenceSlot};
 pub use examples::{ExampleColumns, ExampleId, ExampleLayout, Examples};
@@ -52,7 +53,7 @@ pub use model_place::ModelPlace;
 pub use notify::{Notify, NotifyFormat, NotifyOn};
 pub use overlap::{OverlapCheck, OverlapMatch, OverlapSide};
 pub use param::{ChoosingParams, Param, ParamType, ParamValue};
-pub use pipeline::Pipeline;
+pub use pipeline::{Experiments, Pipeline};
 pub use preparation::{Preparation, PreparationStep, RecordedOutput, RecordedPreparation};
 pub use remote::{HubRepoKind, RemoteSource, RemoteSourceError};
 pub use rows::{ExcludedKeys, FeedbackScore, PinnedCapture, RowSelector, RowSpan, SelectedRows};

@@ -191,6 +191,7 @@ schema_keywords! {
     enum WhenHung { Allow, Warn, Retry, }
     enum Role { Submitter, Operator, Admin, }
     enum IfRunning { Queue, Skip, Replace, }
+    enum Experiments { Judge, Release, }
     enum NotifyFormat { Slack, Json, }
     enum Event { RunFailed, GateWaiting, GateRejected, ModelPromoted, RolledBack, Alarm, ApprovalWaiting, }
 }
@@ -213,6 +214,11 @@ schema_maps! {
         /// The events that start a run. `push`, `pull_request` and `schedule` need a repository that
         /// is connected with `runyard repos add`.
         triggers: Option<Triggers>,
+        /// What a run by hand does in a connected repository, unless its code is a release ref's head
+        /// without changes. With `judge` it releases nothing without `runyard run --release`. With
+        /// `release` it promotes and deploys after a warning. The key counts as the release ref has
+        /// it. See [Experiments](repositories.md#experiments). Default: `release`.
+        experiments: Option<Experiments>,
         /// The pipeline's parameters, set with `runyard run -p NAME=VALUE`. Commands read them from
         /// `$RUNYARD_PARAM_NAME`.
         params: Option<BTreeMap<String, ParamOr>>,

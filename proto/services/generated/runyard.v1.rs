@@ -1082,6 +1082,9 @@ pub struct SubmitRequest {
     /// gates judge, but nothing is promoted or deployed
     #[prost(bool, tag = "14")]
     pub no_promote: bool,
+    /// release an experiment despite `experiments: judge`; `no_promote` takes precedence
+    #[prost(bool, tag = "830")]
+    pub release: bool,
     /// tells whether the run is older than another
     #[prost(message, optional, tag = "15")]
     pub commit_log: ::core::option::Option<CommitLog>,
@@ -1310,6 +1313,9 @@ pub struct Run {
     /// why the run may not promote or deploy; empty if it may
     #[prost(string, tag = "21")]
     pub no_promote: ::prost::alloc::string::String,
+    /// for a run by hand of what a repository releases: its code, unless that is a release ref's head
+    #[prost(string, tag = "830")]
+    pub experiment: ::prost::alloc::string::String,
     /// why the run has not started: an approval, or an earlier run of its concurrency group
     #[prost(string, tag = "22")]
     pub waiting_for: ::prost::alloc::string::String,
@@ -1331,6 +1337,9 @@ pub struct Run {
     /// `rejected` or `superseded` if that is why it released nothing; else empty
     #[prost(string, tag = "33")]
     pub outcome: ::prost::alloc::string::String,
+    /// for an unsuccessful run: lines that name each deployment with its release, and the command that takes it back
+    #[prost(string, repeated, tag = "890")]
+    pub still_serving: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// the run named by `--reuse`
     #[prost(string, tag = "340")]
     pub reuses: ::prost::alloc::string::String,
@@ -1712,10 +1721,13 @@ pub struct CancelRequest {
     #[prost(string, tag = "3")]
     pub reason: ::prost::alloc::string::String,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CancelResponse {
     #[prost(uint32, tag = "1")]
     pub stopped: u32,
+    /// what became of the run's rollouts, and the deployments that still serve its release
+    #[prost(string, repeated, tag = "2")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RetryRequest {
@@ -1936,6 +1948,9 @@ pub struct LineageResponse {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// as in `Deployment`, for the releases of this model
+    #[prost(string, repeated, tag = "890")]
+    pub still_serving: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DataInput {
@@ -9797,6 +9812,9 @@ pub struct GateView {
     /// why the gate's run may not promote; empty if it may
     #[prost(string, tag = "10")]
     pub no_promote: ::prost::alloc::string::String,
+    /// as in `Run`; empty unless the gate's run is an experiment
+    #[prost(string, tag = "830")]
+    pub experiment: ::prost::alloc::string::String,
     /// why the release policy asks for an approval
     #[prost(string, repeated, tag = "11")]
     pub objections: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -9929,6 +9947,9 @@ pub struct Deployment {
     /// those that make releases to it wait
     #[prost(message, repeated, tag = "60")]
     pub pins: ::prost::alloc::vec::Vec<ReleasePin>,
+    /// lines that name each deployment with a release that was rolled back or has failed here, and its command; only from `GetDeployment`
+    #[prost(string, repeated, tag = "890")]
+    pub still_serving: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// how to ship a fix of the server with the live weights; only from `GetDeployment`
     #[prost(string, tag = "700")]
     pub hotfix_advice: ::prost::alloc::string::String,
@@ -9938,6 +9959,9 @@ pub struct Deployment {
     /// the role that must approve each release; empty if none must
     #[prost(string, tag = "340")]
     pub required_approval: ::prost::alloc::string::String,
+    /// one sentence for each of its aliases whose production deployments serve different releases
+    #[prost(string, repeated, tag = "895")]
+    pub production_differences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// only from `GetDeployment`; absent until traffic has been captured
     #[prost(message, optional, tag = "230")]
     pub live: ::core::option::Option<LiveReport>,
@@ -10663,6 +10687,9 @@ pub struct ListReleasesResponse {
     pub items: ::prost::alloc::vec::Vec<Release>,
     #[prost(uint64, tag = "3")]
     pub total: u64,
+    /// as in `Deployment`, for the aliases of these releases
+    #[prost(string, repeated, tag = "895")]
+    pub production_differences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// What one run, or one person's move of an alias, put forward.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10694,7 +10721,7 @@ pub struct Release {
     pub verdict: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "11")]
     pub approvers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// waiting, pending, live, replaced, rolled_back, rejected, superseded, stopped
+    /// waiting, pending, live, replaced, rolled_back, rejected, superseded, stopped, staged
     #[prost(string, tag = "12")]
     pub state: ::prost::alloc::string::String,
     /// the reason, or what it waits for
@@ -10709,6 +10736,9 @@ pub struct Release {
     /// absent unless an admin overrode a gate's rejection
     #[prost(message, optional, tag = "16")]
     pub overridden: ::core::option::Option<GateOverride>,
+    /// as in `Run`; empty unless the release's run was an experiment
+    #[prost(string, tag = "830")]
+    pub experiment: ::prost::alloc::string::String,
 }
 /// The candidate's value on the whole test, for one check of the release's gate.
 #[derive(Clone, PartialEq, ::prost::Message)]

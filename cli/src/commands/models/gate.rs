@@ -208,7 +208,10 @@ impl GateOutput {
     /// Returns what the release policy said about the candidate, as labels and unescaped texts.
     fn policy_notes(&self) -> impl Iterator<Item = (&'static str, &str)> {
         let objections = self.0.objections.iter().map(|message| ("objection", message.as_str()));
-        let notes = objections.chain([("not promoted", self.0.not_promoted.as_str())]);
+        let notes = objections.chain([
+            ("not promoted", self.0.not_promoted.as_str()),
+            ("experiment", self.0.experiment.as_str()),
+        ]);
         notes.filter(|(_, text)| !text.is_empty())
     }
 }

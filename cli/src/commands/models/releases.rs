@@ -33,7 +33,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let history = list(&client, request).await?;
 
     let (shown, total) = (history.items.len() as u64, history.total);
+    let differences = history.production_differences.clone();
     env.printer.show(&ReleaseHistory(history))?;
+    differences.iter().for_each(|difference| env.printer.note(difference));
     if shown < total {
         env.printer.note(&format!("showing the newest {shown} of {total} releases; see --limit"));
     }
@@ -47,6 +49,14 @@ pub(super) async fn list_for_model(client: &Client, name: &str) -> Vec<v1::Relea
     // A limit of 0 asks for the most that the coordinator returns.
     let history = list(client, v1::ListReleasesRequest { project, name, kind, limit: 0 }).await;
     history.map(|history| history.items).unwrap_or_default()
+}
+
+/// Says how the production deployments of a model's aliases differ. Says nothing on an error.
+pub(crate) async fn note_production_differences(env: &CommandContext, client: &Client, name: &str) {
+    let (project, name, kind) = (client.project.clone(), name.to_owned(), "model".to_owned());
+    let history = list(client, v1::ListReleasesRequest { project, name, kind, limit: 1 }).await;
+    let differences = history.iter().flat_map(|history| &history.production_differences);
+    differences.for_each(|difference| env.printer.note(difference));
 }
 
 async fn list(
@@ -130,10 +140,15 @@ fn metrics_cell(metrics: &[v1::ReleaseMetric]) -> Cell {
 }
 
 fn reason_cell(release: &v1::Release) -> Cell {
-    match release.overridden.as_ref().map(describe_override) {
-        Some(overridden) => Cell::lines(format!("{}\n{overridden}", release.detail).trim_start()),
-        None => Cell::lines(&release.detail),
+    let mut lines = Vec::new();
+    if !release.experiment.is_empty() {
+        lines.push(format!("experiment: {}", release.experiment));
     }
+    if !release.detail.is_empty() {
+        lines.push(release.detail.clone());
+    }
+    lines.extend(release.overridden.as_ref().map(describe_override));
+    Cell::lines(&lines.join("\n"))
 }
 
 /// Returns `MODEL@VERSION`, or only the name for a candidate that got no version.

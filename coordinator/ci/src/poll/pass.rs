@@ -149,6 +149,8 @@ impl<'a> Poll<'a> {
                 let result = poll.handle_pushes(&remote).await;
                 poll.keep_poll_problem(result);
                 poll.stale_head_problem = poll.check_default_head(&remote).err();
+                let result = Box::pin(poll.record_release_scopes()).await;
+                poll.keep_problem(result);
                 let result = poll.handle_pull_requests(&remote).await;
                 poll.keep_poll_problem(result);
             }

@@ -8,6 +8,7 @@ mod diagnosis;
 mod earlier_run;
 mod events;
 mod exclusive;
+mod experiments;
 mod expiry;
 pub(super) mod hotfix;
 mod hydra_commas;
@@ -160,7 +161,12 @@ runyard_requests::grpc_service!(
             let (project, view) = self.view_including_run(&request.project, &request.run).await?;
             let run = names::resolve_run(&view.state, &project, &request.run)?.name.clone();
 
-            let command = CancelRun { project, run, reason: request.reason, principal: principal.name };
+            let command = CancelRun {
+                project: project.clone(),
+                run: run.clone(),
+                reason: request.reason,
+                principal: principal.name,
+            };
             let reply = propose_idempotent(
                 &self.ctx.replicated,
                 principal.idempotency_key,
@@ -171,7 +177,9 @@ runyard_requests::grpc_service!(
                 CommandReply::Tasks(tasks) => tasks.len() as u32,
                 _ => 0,
             };
-            Ok(Response::new(CancelResponse { stopped }))
+            let state = &self.ctx.replicated.local_view().state;
+            let notes = state.run(&project, &run).map(|run| deploy_notes::stop_notes(state, run));
+            Ok(Response::new(CancelResponse { stopped, notes: notes.unwrap_or_default() }))
         }
 
         async fn decide_stage(

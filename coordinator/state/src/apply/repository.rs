@@ -123,6 +123,7 @@ impl State {
             blocked: Default::default(),
             webhooks: Default::default(),
             precedents: Default::default(),
+            release_scopes: Default::default(),
         };
         self.ci.repositories.insert_mut(key.clone(), Arc::new(repository));
         Ok(())
@@ -172,6 +173,7 @@ impl State {
                     }
                 }
                 PollUpdate::Webhooks(webhooks) => repository.webhooks = webhooks,
+                PollUpdate::ReleaseScopes(scopes) => repository.release_scopes = scopes,
                 PollUpdate::Blocked(source, blocked) => {
                     self.block_trigger(ctx, &key, source, blocked);
                 }

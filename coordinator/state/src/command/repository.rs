@@ -7,8 +7,8 @@ use runyard_types::{ProjectName, RunName, TimestampMs};
 use serde::{Deserialize, Serialize};
 
 use crate::entity::{
-    BlockedTrigger, CommitCheck, OutboxKey, PullRequestSeen, RepositoryRef, RepositorySettings,
-    TriggerDecision, TriggerSource,
+    BlockedTrigger, CommitCheck, OutboxKey, PullRequestSeen, ReleaseScope, RepositoryRef,
+    RepositorySettings, TriggerDecision, TriggerSource,
 };
 
 /// Adds, changes or removes a repository.
@@ -86,6 +86,8 @@ pub enum PollUpdate {
         head: String,
         commit: String,
     },
+    /// Replaces [`Repository::release_scopes`](crate::entity::Repository::release_scopes).
+    ReleaseScopes(BTreeMap<String, ReleaseScope>),
 }
 
 impl PollUpdate {

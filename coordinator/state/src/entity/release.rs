@@ -11,8 +11,9 @@ use runyard_types::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Fingerprint, GateOverride, GateVerdict, ModelRollback, Overrides, ReleaseEvaluation,
-    ReleaseMetric, ReleasePin, ReleaseSources, Revision, RevisionRef, RunOrigin, SuspectSources,
+    Fingerprint, GateOverride, GateVerdict, ModelRollback, Overrides, RecentRollback,
+    ReleaseEvaluation, ReleaseMetric, ReleasePin, ReleaseSources, Revision, RevisionRef, RunOrigin,
+    SuspectSources,
 };
 use crate::compact_types::is_default;
 
@@ -45,6 +46,14 @@ pub struct ReleaseState {
     /// The weights that were rolled back as an alias or as a server's input, with a description.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) alias_rollbacks: RedBlackTreeMapSync<(ProjectName, Digest), String>,
+    /// The weights of the canaries that a person cancelled, until that deployment serves them. Like the
+    /// next field, empty before state version 8.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) cancelled_canaries:
+        RedBlackTreeMapSync<(ProjectName, Digest, DeploymentName), Objection>,
+    /// The last rollback of each deployment and alias, by its name.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) recent_rollbacks: RedBlackTreeMapSync<(ProjectName, String), RecentRollback>,
 }
 
 /// What one run, or one person's move of an alias, put forward.
@@ -84,6 +93,16 @@ pub struct Release {
     pub metrics: Vec<ReleaseMetric>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overridden: Option<GateOverride>,
+    /// The releases against which it passed, or over which a person accepted it. `None` unless a gate
+    /// that compares with its alias has let it through, and before state version 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub may_replace: Option<BTreeSet<ReleaseIdentity>>,
+    /// The number of the [staged](ReleaseOutcome::Staged) release that this one continues.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub continues: Option<u64>,
+    /// Describes the code if the run was an [`Experiment`](super::Experiment).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub experiment: Option<String>,
 }
 
 impl Release {
@@ -94,6 +113,23 @@ impl Release {
 
     pub(crate) fn key(&self) -> ReleaseKey {
         (self.project.clone(), self.model.name.clone(), self.number)
+    }
+}
+
+/// What a gate compares of a release: its weights, and the evaluation that stands for everything
+/// around them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ReleaseIdentity {
+    pub root: Digest,
+    /// The evaluation key, if it is known.
+    pub evaluation: Option<Digest>,
+}
+
+impl ReleaseIdentity {
+    /// Returns whether nothing is known to differ between the two.
+    pub fn matches(self, other: Self) -> bool {
+        self.root == other.root
+            && self.evaluation.zip(other.evaluation).is_none_or(|(own, other)| own == other)
     }
 }
 
@@ -110,6 +146,8 @@ pub enum ReleaseOutcome {
     Stopped(String),
     /// It was released, and its alias was rolled back. A revision's rollback is in `rollbacks`.
     RolledBack(String),
+    /// Its run, which had this code snapshot, deployed it only to staging.
+    Staged(Option<Digest>),
 }
 
 /// The release that a revision serves.
@@ -121,7 +159,7 @@ pub struct RevisionRelease {
     /// Identifies the server's code; see [`ServerSources::code`](super::ServerSources::code).
     #[serde(rename = "code")]
     pub server_code: Option<Fingerprint>,
-    /// Whether the pipeline goes on to deploy the model elsewhere.
+    /// Whether its stage deploys to staging.
     pub is_staging: bool,
     /// Whether the pipeline file has `version: 3` or later, so that a rollback pins.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -199,6 +237,10 @@ pub enum ObjectionKind {
     Reused,
     /// The run leaves out its gate, and changes files that the server shares with the training.
     UnjudgedFiles,
+    /// The model has not passed against this release, which the deployment serves.
+    NotPassedAgainst(ReleaseIdentity),
+    /// The release has weights of this canary, which a person cancelled.
+    CancelledCanary(RevisionRef),
 }
 
 /// The stage whose `approval:` every release to a deployment needs.
@@ -262,11 +304,20 @@ impl AliasTargets {
     }
 }
 
-/// What became of a stage's attempt to move an alias.
+/// What became of a stage's attempt to move an alias, or the move that a staged release has left to the run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StageAliasMove {
     /// The version that the alias was moved to, or `None` if it was removed or not moved.
     pub version: Option<u64>,
     /// What the user must know about it, if anything.
     pub warning: Option<String>,
+    /// The number of that staged release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub staged_release: Option<u64>,
+}
+
+impl StageAliasMove {
+    pub(crate) fn new(version: Option<u64>, warning: Option<String>) -> Self {
+        Self { version, warning, staged_release: None }
+    }
 }

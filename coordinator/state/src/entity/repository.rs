@@ -7,7 +7,9 @@ use runyard_pipeline::{Notify, SecretName};
 use runyard_types::{Digest, DurationMs, Name, ProjectName, RunName, TimestampMs};
 use serde::{Deserialize, Serialize};
 
-use super::{BlockedTrigger, ComparedChampion, Precedents, ReleaseLine, TriggerSource};
+use super::{
+    BlockedTrigger, ComparedChampion, Precedents, ReleaseLine, ReleaseScope, TriggerSource,
+};
 use crate::compact_types::is_default;
 
 /// Identifies a repository by project and name.
@@ -56,6 +58,9 @@ pub struct Repository {
     /// Empty before state version 7.
     #[serde(default, skip_serializing_if = "is_default")]
     pub precedents: Precedents,
+    /// By file, what the repository releases. Empty before state version 8.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub release_scopes: BTreeMap<String, ReleaseScope>,
 }
 
 impl Repository {

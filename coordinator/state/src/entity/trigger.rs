@@ -42,6 +42,10 @@ pub struct RunPolicy {
     /// The stages between a model and its deploy stages that a partial run leaves out.
     #[serde(default, skip_serializing_if = "is_default")]
     pub omitted_tests: BTreeSet<runyard_types::StageName>,
+    /// The deploy stages of a partial run that test a model for the whole file's production. Empty before
+    /// state version 8.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub staging_stages: BTreeSet<runyard_types::StageName>,
     /// All stages of the file, if the run deploys a model without the gate that promotes it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub full_pipeline: Option<Arc<Pipeline>>,
@@ -60,6 +64,9 @@ pub struct RunPolicy {
     /// Set for a run that a user started at a ref or as a repeat.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub manual: Option<Box<ManualStart>>,
+    /// Set for an experiment, whether or not it may release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub experiment: Option<Box<super::Experiment>>,
 }
 
 // A pipeline's numbers are finite.
@@ -73,6 +80,22 @@ impl RunPolicy {
             self.is_partial = true;
             self.omitted_promotions.extend(promoted_alias(stage));
         }
+    }
+
+    /// Describes the run's code if the run is an experiment.
+    pub fn experiment_code(&self) -> Option<String> {
+        self.experiment.as_ref().map(|experiment| experiment.code.clone())
+    }
+
+    /// Records the stages of `partial` that only the whole file `full` may show to be staging.
+    pub fn note_staging_stages(&mut self, partial: &Pipeline, full: &Pipeline) {
+        let stages = full.stages.iter().filter(|stage| {
+            self.is_partial
+                && partial.stage(stage.name.as_str()).is_some()
+                && full.is_staging_for_production(stage)
+        });
+        let names = Vec::from_iter(stages.map(|stage| stage.name.clone()));
+        self.staging_stages.extend(names);
     }
 
     /// Returns whether the run executes code from a fork.

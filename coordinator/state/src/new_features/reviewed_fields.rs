@@ -33,7 +33,7 @@ assert_fields! { // Before you list a field, detect its use in `new_features.rs`
     pipeline::DataCheck { files columns min_rows max_nulls ranges unique values drift }
     pipeline::DatasetRef { name at }
     pipeline::Deploy { name model run port ready replicas canary protocol drain keep_warm options
-        capture }
+        capture tier }
     pipeline::DriftCheck { against tolerance columns ignore row_ratio on_fail rejects_rare_classes }
     pipeline::EarlyStop { kind min_step max_step eta by }
     pipeline::EvaluationServer { stage aliases client_resources }
@@ -54,7 +54,7 @@ assert_fields! { // Before you list a field, detect its use in `new_features.rs`
     pipeline::Param { kind default min max choices help }
     pipeline::PinnedCapture { labels key version_time_ms }
     pipeline::Pipeline { version name params stages triggers concurrency notify ignored_warnings
-        verdict_warnings assumed_goals date_param }
+        verdict_warnings assumed_goals date_param experiments }
     pipeline::Preparation { step input overlap reuses_result recorded capture }
     pipeline::Promote { stage output model alias }
     pipeline::Publish { timeout lease }

@@ -378,6 +378,7 @@ export interface CancelRequest {
 
 export interface CancelResponse {
   stopped: number;
+  notes: string[];
 }
 
 export interface CaptureStatus {
@@ -655,9 +656,11 @@ export interface Deployment {
   published: boolean;
   gateways_keeping_keys: string[];
   pins: ReleasePin[];
+  still_serving: string[];
   hotfix_advice: string;
   capture?: CaptureStatus;
   required_approval: string;
+  production_differences: string[];
   live?: LiveReport;
 }
 
@@ -909,6 +912,7 @@ export interface GateView {
   approver: string;
   reason: string;
   no_promote: string;
+  experiment: string;
   objections: string[];
   not_promoted: string;
   overridden?: GateOverride;
@@ -1117,6 +1121,7 @@ export interface LineageResponse {
   events: Event[];
   status: string;
   params: Record<string, string>;
+  still_serving: string[];
 }
 
 export interface ListBackupsRequest {
@@ -1240,6 +1245,7 @@ export interface ListReleasesResponse {
   index: number;
   items: Release[];
   total: number;
+  production_differences: string[];
 }
 
 export interface ListRepositoriesRequest {
@@ -1754,6 +1760,7 @@ export interface Release {
   revisions: string[];
   metrics: ReleaseMetric[];
   overridden?: GateOverride;
+  experiment: string;
 }
 
 export interface ReleaseMetric {
@@ -2158,11 +2165,13 @@ export interface Run {
   cost_micros: Record<string, number>;
   trigger?: Trigger;
   no_promote: string;
+  experiment: string;
   waiting_for: string;
   pinned: Record<string, number>;
   registered: Record<string, string>;
   alias_warnings: string[];
   outcome: string;
+  still_serving: string[];
   reuses: string;
   reuse_command: string;
   resumed_from: string;
@@ -2459,6 +2468,7 @@ export interface SubmitRequest {
   priority: number;
   code_files: CodeFile[];
   no_promote: boolean;
+  release: boolean;
   commit_log?: CommitLog;
   reuse: string;
   resume_from: string;

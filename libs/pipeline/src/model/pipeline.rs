@@ -38,6 +38,26 @@ pub struct Pipeline {
     /// The parameter that holds a run's date, because a schedule or a range of days sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub date_param: Option<Name>,
+    /// Counts only as the release ref of a connected repository has it.
+    #[serde(default, skip_serializing_if = "Experiments::is_default")]
+    pub experiments: Experiments,
+}
+
+/// What becomes of a run by hand whose code is not that of a release ref.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Experiments {
+    /// It promotes and deploys, after a warning.
+    #[default]
+    Release,
+    /// Its gates judge, but it releases nothing unless the user asks for that.
+    Judge,
+}
+
+impl Experiments {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 impl Pipeline {

@@ -6,7 +6,7 @@ use std::ops::Range;
 use runyard_types::{Name, PipelineName, StageName};
 
 use crate::model::{
-    CheckLimit, Concurrency, Notify, OverlapMatch, Param, SecretName, Stage, Triggers,
+    CheckLimit, Concurrency, Experiments, Notify, OverlapMatch, Param, SecretName, Stage, Triggers,
 };
 
 /// A parsed file whose references have not been resolved yet.
@@ -23,6 +23,7 @@ pub(crate) struct PipelineDraft {
     pub(crate) triggers: Triggers,
     /// The `concurrency:` block, with the span of its `group`.
     pub(crate) concurrency: Option<(Concurrency, Range<usize>)>,
+    pub(crate) experiments: Experiments,
     pub(crate) notify: Vec<Notify>,
     /// The secrets that `notify:` uses, each with the span of its first mention.
     pub(crate) notify_secrets: BTreeMap<SecretName, Range<usize>>,

@@ -6,7 +6,7 @@ use runyard_types::{Name, PipelineName, StageName};
 
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
-use crate::model::Pipeline;
+use crate::model::{Experiments, Pipeline};
 use crate::read::context::{MapShape, ReadContext};
 use crate::read::draft::PipelineDraft;
 use crate::read::{
@@ -18,6 +18,9 @@ use crate::yaml::{MapEntry, YamlNode, YamlValue};
 const ROOT: MapShape = MapShape::new("the file", schema::File::KEYS);
 
 const IMPORTED_ROOT: MapShape = MapShape::new("an imported file", &["version", "import", "stages"]);
+
+const EXPERIMENTS: &[(&str, Experiments)] =
+    &[("judge", Experiments::Judge), ("release", Experiments::Release)];
 
 /// The YAML trees of a pipeline's files.
 #[derive(Debug)]
@@ -59,6 +62,9 @@ pub(crate) fn read_root(cx: &mut ReadContext<'_>, trees: &FileTrees) -> Pipeline
     }
     if let Some(node) = fields.get("concurrency") {
         draft.concurrency = concurrency::read_concurrency(cx, node);
+    }
+    if let Some(node) = fields.get("experiments") {
+        draft.experiments = cx.choice(node, "`experiments`", EXPERIMENTS).unwrap_or_default();
     }
     if let Some(node) = fields.get("notify") {
         notify::read_notify(cx, node, &mut draft);

@@ -146,6 +146,16 @@ fn trigger_fields_are_typed_and_a_stage_may_still_be_named_trigger() {
 }
 
 #[test]
+fn experiments_release_unless_the_file_says_judge() {
+    use runyard_pipeline::Experiments;
+
+    assert_eq!(clean(&file("experiments: judge")).experiments, Experiments::Judge);
+    let released = clean(&file("experiments: release"));
+    assert_eq!(released.to_canonical_json(), clean(&file("")).to_canonical_json());
+    assert_eq!(codes(&file("experiments: never")).len(), 1);
+}
+
+#[test]
 fn concurrency_group_uses_only_what_is_known_at_submission() {
     for (expression, code, words) in [
         ("matrix.seed", Code::UnknownName, "not available"),

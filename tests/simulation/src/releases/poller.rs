@@ -4,8 +4,8 @@
 use runyard_leader::run_policy::concurrency_groups;
 use runyard_pipeline::{Notify, NotifyFormat, NotifyOn, SecretName};
 use runyard_state::entity::{
-    BlockKind, BlockedTrigger, ForgeKind, Repository, RepositoryRef, RepositorySettings,
-    RunTrigger, TriggerDeclaration, TriggerEvent, TriggerOwner, TriggerSource,
+    BlockKind, BlockedTrigger, ForgeKind, ReleaseScope, Repository, RepositoryRef,
+    RepositorySettings, RunTrigger, TriggerDeclaration, TriggerEvent, TriggerOwner, TriggerSource,
 };
 use runyard_state::{
     ChangeRepository, ClearOutbox, Command, DataTriggerChange, PollUpdate, RecordPoll,
@@ -65,7 +65,15 @@ pub(crate) fn poll(
     let mut run_of_head =
         || repository.submission(state, ReleasePipeline::Ship, repository.head, now, random);
     if connected.heads.get(RELEASE_REF) != Some(head) {
-        commands.extend(handle_push(run_of_head()));
+        let submission = run_of_head();
+        let scope = ReleaseScope::of(&submission.pipeline, head);
+        commands.extend(handle_push(submission));
+        if state.version_marks_experiments() {
+            let updates =
+                vec![PollUpdate::ReleaseScopes([(PIPELINE_FILE.to_owned(), scope)].into())];
+            commands
+                .push(Command::RecordPoll(RecordPoll { repository: repository_ref(), updates }));
+        }
         if state.version_tracks_triggers() {
             commands.push(toggle_schedule(connected, head));
         }

@@ -74,6 +74,9 @@ pub(crate) fn trigger_facts(run: &v1::Run) -> Vec<(&'static str, String)> {
     let warnings = run.start_warnings.iter().chain(&run.alias_warnings);
     facts.extend(warnings.map(|warning| ("warning", warning.clone())));
 
+    if !run.experiment.is_empty() {
+        facts.push(("experiment", run.experiment.clone()));
+    }
     let is_release_stage = |stage: &v1::Stage| matches!(stage.kind.as_str(), "gate" | "deploy");
     // `no_promote` is the reason why the run may not promote or deploy.
     if !run.no_promote.is_empty() && run.stages.iter().any(is_release_stage) {

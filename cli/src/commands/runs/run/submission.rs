@@ -169,6 +169,7 @@ async fn build_request_without_files(
         date_param: source.date_param.clone(),
         no_cache: source.no_cache,
         no_promote: source.no_promote,
+        release: source.release,
         strict: source.strict,
         only_stages,
         priority: source.priority,

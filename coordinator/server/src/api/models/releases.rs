@@ -59,7 +59,12 @@ pub(super) fn list(
         let only_deployment = if is_of_model(release) { None } else { deployment.as_ref() };
         to_message(release, &state.release_status(release, only_deployment))
     });
+    let aliases = std::collections::BTreeSet::from_iter(releases.iter().map(|it| &it.model));
+    let differences = aliases
+        .into_iter()
+        .filter_map(|alias| state.describe_production_difference(&project, alias));
     Ok(v1::ListReleasesResponse {
+        production_differences: differences.collect(),
         index: view.index,
         items: items.collect(),
         total: releases.len() as u64,
@@ -91,6 +96,7 @@ fn to_message(release: &Release, status: &ReleaseStatus) -> v1::Release {
             .map(|(name, number)| format!("{name}@{number}"))
             .collect(),
         metrics: release.metrics.iter().map(metric_message).collect(),
+        experiment: release.experiment.clone().unwrap_or_default(),
         overridden: release.overridden.as_ref().map(gate_override::to_message),
     }
 }

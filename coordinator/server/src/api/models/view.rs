@@ -131,6 +131,7 @@ pub(crate) fn gate(ctx: &ServerContext, state: &State, task: &Task) -> v1::GateV
         task: task.key.to_string(),
         reason: task.reason.clone(),
         no_promote: no_promote_reason.cloned().unwrap_or_default(),
+        experiment: run.and_then(|run| run.policy.experiment_code()).unwrap_or_default(),
         ..Default::default()
     };
     let Some(gate) = &task.gate else { return view };
@@ -215,7 +216,8 @@ fn describe_undone_release(state: &State, task: &Task) -> Option<String> {
         ReleaseState::Waiting
         | ReleaseState::Pending
         | ReleaseState::Live
-        | ReleaseState::Replaced => return None,
+        | ReleaseState::Replaced
+        | ReleaseState::Staged => return None,
     };
     Some(format!("its release was then {outcome} ({detail}); see `runyard releases {model}`"))
 }

@@ -15,6 +15,9 @@ pub(super) fn resume_command(run: &Run) -> String {
     if run.policy.reuses.is_some() {
         flags += &format!(" --reuse {}", run.name);
     }
+    if run.policy.experiment.as_ref().is_some_and(|it| it.is_release_requested) {
+        flags += " --release";
+    }
     let is_partial = run.policy.is_partial || run.policy.reuses.is_some();
     let stages = user_stages(&run.pipeline).map(|stage| &stage.name);
     command(run, &flags, stages.filter(|it| is_partial && run.policy.reused_stage(it).is_none()))

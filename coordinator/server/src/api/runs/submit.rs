@@ -42,7 +42,9 @@ use super::param_usage::{ParamUsage, param_usage};
 use super::plan::predict::predict;
 use super::rerun_commands::uncached_remedy;
 use super::submission_limits::{RUN_BYTES_MAX, check_priority, check_size};
-use super::{data_trigger, hotfix, hydra_commas, shell, test_files, unsent_predictions};
+use super::{
+    data_trigger, experiments, hotfix, hydra_commas, shell, test_files, unsent_predictions,
+};
 use crate::api::secrets;
 use crate::context::ServerContext;
 
@@ -369,6 +371,14 @@ pub(crate) fn validate_except_secrets(
         .pin_captures(&project, &mut pipeline, &full_pipeline, &pinned)
         .map_err(Status::failed_precondition)?;
 
+    let ruling = experiments::rule(&view.state, &project, &pipeline, request);
+    warnings.extend(ruling.warning);
+    let requested = request.no_promote.then(|| "the run has `--no-promote`".to_owned());
+    let no_promote = requested.or(ruling.no_promote);
+    if no_promote.is_some() {
+        data_trigger = None;
+    }
+
     check_priority(request.priority)?;
     check_size(&pipeline, &params)?;
     let code_root = match request.code_root.as_str() {
@@ -380,7 +390,7 @@ pub(crate) fn validate_except_secrets(
     warnings.extend(check_placement(&view.state, &project, &pipeline, request.strict)?);
     warnings.extend(oversized_input_warnings(ctx, &project, &pipeline, &pinned, &files));
     warnings.extend(stalled_labels::warning(&view.state, &project, &pipeline, &pinned));
-    warnings.extend(late_failure_warnings(&view.state, &project, &pipeline, !request.no_promote));
+    warnings.extend(late_failure_warnings(&view.state, &project, &pipeline, no_promote.is_none()));
 
     let code_files = match (code_root, blobs) {
         (Some(root), BlobRequirement::Stored) => {
@@ -417,13 +427,13 @@ pub(crate) fn validate_except_secrets(
         &code_files,
         &pipeline,
     ));
-    if !request.no_promote && shell.is_none() {
-        warnings.extend(omitted_deploy_warnings(&pipeline, &full_pipeline));
+    if no_promote.is_none() && shell.is_none() {
+        warnings.extend(omitted_deploy_warnings(&view.state, &pipeline, &full_pipeline));
         warnings.extend(label_warnings);
         warnings.extend(untrusted_labels::submission_warnings(&view.state, &project, &pipeline));
     }
 
-    let mut notes = Vec::new();
+    let mut notes = Vec::from_iter(ruling.note);
     if view.state.version_quotes_hydra_commas() {
         let snapshot = (&*ctx.store, &project);
         notes.extend(hydra_commas::mark_stages(snapshot, &code_files, &params, &mut pipeline));
@@ -431,16 +441,18 @@ pub(crate) fn validate_except_secrets(
     let param_usage = param_usage(&ctx.store, &project, &code_files, &full_pipeline);
     stage_spec::retain_params_of(&pipeline, &full_pipeline, &param_usage, &mut params);
 
-    let no_promote = request.no_promote.then(|| "the run has `--no-promote`".to_owned());
     let mut policy = match shell {
         Some(shell) => {
             shell_policy(ShellSetup { script: shell.script.clone(), ..Default::default() })
         }
-        None => RunPolicy { no_promote, ..RunPolicy::default() },
+        None => RunPolicy { no_promote, experiment: ruling.experiment, ..RunPolicy::default() },
     };
     let mut ancestry = CommitAncestry::default();
     if view.state.version_has_release_policy() {
         policy.note_omitted_stages(&pipeline, &full_pipeline);
+        if view.state.version_protects_production() {
+            policy.note_staging_stages(&pipeline, &full_pipeline);
+        }
         policy.omitted_tests = view.state.omitted_tests(&pipeline, &full_pipeline);
         policy.full_pipeline = pipeline_to_record(&view.state, &pipeline, &full_pipeline);
         if let Some(log) = &request.commit_log {

@@ -124,6 +124,9 @@ impl State {
             sources: None,
             metrics: Vec::new(),
             overridden: None,
+            may_replace: None,
+            continues: None,
+            experiment: None,
         }
     }
 
@@ -139,6 +142,7 @@ impl State {
         let new_release = Release {
             run: Some(run.name.clone()),
             commit: run.git.commit.clone(),
+            experiment: run.policy.experiment_code(),
             outcome: ReleaseOutcome::Open,
             ..self.next_release(&run.project, model.clone(), version, run.owner())
         };
@@ -156,6 +160,8 @@ impl State {
         release.gate = None;
         if let Some(gate) = gate {
             self.copy_gate_outcome(run, gate, &mut release);
+        } else {
+            self.copy_staged_verdict(run, &mut release);
         }
 
         self.releases.open.insert_mut(release.key());

@@ -31,6 +31,7 @@ export function VerdictBanner({ gate, record, isOver, children }: VerdictProps) 
       <div class="verdict-text">
         <p class="verdict-sentence">{record ? verdictSentence(record) : `The verdict is: ${gate.verdict.replace("_", " ")}.`}</p>
         <p class="muted verdict-outcome">{describeOutcome(gate, isOver)}</p>
+        {gate.experiment && <p class="warn small">Experiment: {gate.experiment}</p>}
         <Objections gate={gate} />
         {gate.override_command && <p class="muted small">An admin can release this run with <code>{gate.override_command}</code></p>}
       </div>
@@ -60,6 +61,7 @@ export function DecisionButtons({ gate, candidate }: { gate: GateView; candidate
         The gate fails, and the stages after it are skipped. Your name and reason are recorded.
       </ActionButton>
       <ActionButton label="Approve" title={`Approve ${candidate}?`} kind="primary" {...action(true)}>
+        {gate.experiment && <p class="warn">Experiment: {gate.experiment}</p>}
         <Objections gate={gate} />
         {gate.no_promote
           ? `The run continues, but the candidate is not promoted: ${gate.no_promote}.`

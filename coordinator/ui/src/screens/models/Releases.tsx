@@ -40,9 +40,10 @@ function metricColumn(check: string): Column<Release> {
   return { key: `check ${check}`, title: check, numeric: true, class: "release-metric", render };
 }
 
-function Reason({ release: { detail, overridden } }: { release: Release }) {
+function Reason({ release: { detail, experiment, overridden } }: { release: Release }) {
   return (
     <>
+      {experiment && <div class="warn">Experiment: {experiment}</div>}
       {overridden && <div>Overridden by {overridden.principal}: “{overridden.reason}”</div>}
       <Message text={detail} />
     </>

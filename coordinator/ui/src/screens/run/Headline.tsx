@@ -32,6 +32,7 @@ export function Headline({ run }: { run: Run }) {
             {git.dirty && <span class="warn"> with uncommitted changes</span>}
           </li>
         )}
+        {run.experiment && <li class="warn" title={run.experiment}>experiment</li>}
         {trigger && <li><ForgeLink url={forge.pullRequest}>{describeTrigger(trigger)}</ForgeLink></li>}
         {run.reuses && <li>reuses results of <a href={links.run(run.reuses)}>{run.reuses}</a></li>}
         {run.resumed_from && <li>resumed from <a href={links.run(run.resumed_from)}>{run.resumed_from}</a></li>}

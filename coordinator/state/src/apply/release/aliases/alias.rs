@@ -47,7 +47,7 @@ impl State {
             Ruling::Allow => {}
             Ruling::Skip(reason) => {
                 let warning = Some(format!("{model}@{alias} was not moved: {reason}"));
-                self.record_stage_move(ctx, command, StageAliasMove { version: None, warning });
+                self.record_stage_move(ctx, command, StageAliasMove::new(None, warning));
                 return Ok(CommandReply::Done);
             }
             Ruling::Ask(objections) => {
@@ -69,7 +69,7 @@ impl State {
                 let reason = Objection::describe_all(&objections);
                 let warning = Some(format!("{model}@{alias} was not moved: {reason}; {remedy}"));
                 let version = command.version.filter(|_| will_deploy);
-                self.record_stage_move(ctx, command, StageAliasMove { version, warning });
+                self.record_stage_move(ctx, command, StageAliasMove::new(version, warning));
                 return Ok(CommandReply::Done);
             }
             Ruling::Refuse(message) => return Err(CommandError::Denied { what: message }),
@@ -107,7 +107,7 @@ impl State {
         );
 
         let warning = run.and_then(|run| self.describe_unfollowed_move(&run, change));
-        self.record_stage_move(ctx, command, StageAliasMove { version: command.version, warning });
+        self.record_stage_move(ctx, command, StageAliasMove::new(command.version, warning));
         Ok(CommandReply::Version(command.version.unwrap_or(0)))
     }
 
@@ -161,6 +161,7 @@ impl State {
             let sources = ReleaseSources { model, ..Default::default() };
             let release = Release {
                 run: run.map(|run| run.name.clone()),
+                experiment: run.and_then(|run| run.policy.experiment_code()),
                 // The leader finds a run's sources when a stage deploys the model.
                 sources: run.is_none().then(|| Arc::new(sources)),
                 ..self.next_release(change.project, change.model_ref(), version, principal)
