@@ -82,7 +82,7 @@ pub use chain::PREFETCH_CHAIN_MAX;
 pub(crate) use concurrency::check_concurrency_groups;
 pub(crate) use quota::check_task_count_invariant;
 pub use registry_use::REGISTRY_READS_MAX;
-pub use release::{ReleaseStatus, StageModel};
+pub use release::{ReleaseStatus, ReleaseSubject, ServedRelease, ServedRole, StageModel};
 pub use secret::SECRETS_MAX;
 pub(crate) use user::check_users;
 

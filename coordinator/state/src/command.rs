@@ -111,7 +111,7 @@ macro_rules! commands {
 commands! {
     |state, ctx, command|
     SubmitRun(Box<SubmitRun>) since V1, reserve(false) => state.submit_run(ctx, *command);
-    CancelRun(CancelRun) since V1, reserve(true) => state.cancel_run(ctx, &command);
+    CancelRun(CancelRun) since V1, reserve(true) => state.cancel_run_on_request(ctx, &command);
     RetryRun(RetryRun) since V1, reserve(false) => state.retry_run(ctx, &command);
     ResolveTasks(ResolveTasks) since V1, reserve(false) => Ok(state.resolve_tasks(ctx, command));
     AddReferenceTask(AddReferenceTask) since V1, reserve(false) => state.add_reference_task(ctx, command);

@@ -32,7 +32,10 @@ mod version_gates;
 mod wording;
 
 pub use apply::REGISTRY_READS_MAX;
-pub use apply::{PREFETCH_CHAIN_MAX, ReleaseStatus, SECRETS_MAX, StageModel};
+pub use apply::{
+    PREFETCH_CHAIN_MAX, ReleaseStatus, ReleaseSubject, SECRETS_MAX, ServedRelease, ServedRole,
+    StageModel,
+};
 pub use blob_lifetime::{BlobLifetime, RetentionRules, RunRetention};
 pub use blob_ref::{BlobOwner, BlobPart, BlobRef, BlobShape, StorageKind};
 pub use clock::{EntryTimestamp, StateClock};

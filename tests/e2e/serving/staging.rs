@@ -46,7 +46,7 @@ fn production_gets_only_what_passed_the_smoke_test_and_was_approved() {
     shop.submit("three");
     wait_for_approver("shop-3");
     shop.cli(&["rollback", "shop-staging"]).exits(0);
-    assert_eq!(approve("shop-3"), "failed");
+    assert_eq!(shop.cluster.wait_over("shop-3", TIMEOUT)["state"], "failed");
     shop.assert_prints(&["why", "shop-3"], "of shop-staging was rolled back");
 
     // With and without staging, an approval is for the model of its time.

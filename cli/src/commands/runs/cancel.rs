@@ -2,6 +2,7 @@
 
 use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
+use runyard_output::escape_controls;
 use runyard_proto::v1;
 use serde_json::json;
 
@@ -37,13 +38,16 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             .await?;
 
         let stop_note = match response.stopped {
-            0 => "no attempts were running".to_owned(),
-            1 => "stopping 1 running attempt".to_owned(),
-            count => format!("stopping {count} running attempts"),
+            // A rollout is no attempt, and the notes say what was stopped.
+            0 if !response.notes.is_empty() => String::new(),
+            0 => "; no attempts were running".to_owned(),
+            1 => "; stopping 1 running attempt".to_owned(),
+            count => format!("; stopping {count} running attempts"),
         };
-        env.printer.note(&format!("cancelled {run}; {stop_note}"));
+        env.printer.note(&format!("cancelled {run}{stop_note}"));
+        response.notes.iter().for_each(|note| env.printer.note(&escape_controls(note)));
         env.printer.suggest_command(&format!("runyard describe {run}"));
-        Ok(json!({ "run": run, "stopped": response.stopped }))
+        Ok(json!({ "run": run, "stopped": response.stopped, "notes": response.notes }))
     };
     batch::for_each_run(env, &client, &names, "cancel", cancel).await
 }

@@ -268,6 +268,7 @@ async fn finish(
     if args.wait || env.printer.is_machine_readable() {
         let report = report::RunReport::collect(client, run.clone()).await?;
         env.printer.show(&report)?;
+        note_still_serving(env, &run);
     } else {
         // The logs of trials were not shown, and one usually says why a sweep has failed. In a
         // gang's log, the errors of the other ranks bury the cause.
@@ -291,6 +292,7 @@ async fn finish(
         for endpoint in describe_endpoints(&run) {
             env.printer.note(&format!("  {}", escape_controls(&endpoint)));
         }
+        note_still_serving(env, &run);
         if run.state == RunState::Failed {
             let gates = report::fetch_gates(client, &run).await.unwrap_or_default();
             for advice in gates.iter().filter_map(crate::commands::models::gate::override_advice) {
@@ -321,6 +323,11 @@ async fn finish(
         return Ok(outcome);
     }
     client.run_exit_outcome(&run).await
+}
+
+/// Names the deployments that still serve the release of an unsuccessful run.
+pub(super) fn note_still_serving(env: &CommandContext, run: &v1::Run) {
+    run.still_serving.iter().for_each(|line| env.printer.note(&escape_controls(line)));
 }
 
 /// Returns the outcome for `--exit-status`, and warns if it hides a failure, such as a gate's rejection.

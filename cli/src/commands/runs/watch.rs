@@ -115,6 +115,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         };
 
     env.printer.show(&crate::commands::inspect::describe::RunView::new(finished_run.clone()))?;
+    super::run::note_still_serving(env, &finished_run);
     if args.exit_status
         && let Some(outcome) = super::run::exit_status_outcome(env, &finished_run)
     {

@@ -11,7 +11,7 @@ use runyard_state::entity::{
 };
 use runyard_types::{ProjectName, RunName, StageName, TaskKey};
 
-use super::pull_remarks;
+use super::pull_remarks::{self, Staleness};
 
 /// Maximum number of failed tasks that are shown, each of a different stage.
 const FAILURES_MAX: usize = 3;
@@ -52,8 +52,8 @@ pub(super) struct RunSummary {
     pub(super) warnings: Vec<String>,
     /// What a reviewer should know about the commit that was judged.
     pub(super) remarks: Vec<Remark>,
-    /// Why a success does not pass the status, if its verdict no longer applies.
-    pub(super) stale_reason: Option<&'static str>,
+    /// Why its verdict no longer applies, if it does not.
+    pub(super) staleness: Option<Staleness>,
     /// The promotions and deployments that the run may not make, and the reason.
     pub(super) skipped_releases: Option<(Vec<String>, String)>,
     /// What merging will do. Empty until `run_details` has read the code snapshot.
@@ -165,7 +165,7 @@ impl RunSummary {
             withheld_secrets: withheld.map(ToString::to_string).collect(),
             warnings: trigger_warnings.chain(alias_warnings).cloned().collect(),
             remarks: pull_remarks::of(state, run),
-            stale_reason: pull_remarks::stale_reason(state, run),
+            staleness: pull_remarks::staleness(state, run),
             skipped_releases: no_promote.map(|reason| (releases, reason)),
             forecast: MergeForecast::default(),
             stages: Vec::new(),
@@ -183,6 +183,16 @@ impl RunSummary {
     /// Returns whether the run has finished, but the log of a failed task is still being uploaded.
     pub(super) fn awaits_logs(&self) -> bool {
         self.state.is_final() && self.failures.iter().any(|task| !task.is_log_complete)
+    }
+
+    /// Returns whether a new champion leaves the pull request without a result. The failure of any
+    /// other stage than a gate does not depend on the champion.
+    pub(super) fn is_outdated(&self) -> bool {
+        match self.staleness {
+            Some(Staleness::NotRenewed) => true,
+            Some(Staleness::NewChampion) => self.failures.is_empty(),
+            Some(Staleness::NewerGates) | None => false,
+        }
     }
 
     /// Returns whether the pull request changes a gate or its test, which an operator must accept.
@@ -303,18 +313,23 @@ impl GateSummary {
             Some(ObjectionKind::RolledBack(_) | ObjectionKind::RolledBackWeights(_)) => {
                 "held by a rollback"
             }
+            Some(ObjectionKind::CancelledCanary(_)) => "its canary was cancelled",
             Some(ObjectionKind::Pinned { .. }) => "held by a pin",
             Some(ObjectionKind::FailedTest(_)) => "failed an earlier test",
             Some(ObjectionKind::Reused) => "reuses an earlier run's results",
             Some(ObjectionKind::UnjudgedFiles) => "changes files that no gate has judged",
             Some(ObjectionKind::Older(_)) => "older than the current release",
             Some(ObjectionKind::NotCompared) => "not compared with the champion",
+            Some(ObjectionKind::NotPassedAgainst(_)) => "not passed against what production serves",
             Some(ObjectionKind::Restores) => "restores an earlier release",
             Some(ObjectionKind::Unapproved(_)) => "not approved for its deployment",
             Some(ObjectionKind::ChampionScoresWorse) => {
                 match (&self.unopened_model, &self.champion_scores) {
                     (Some(title), _) => title,
                     (None, Some(_)) => "the champion scores worse than at its release",
+                    (None, None) if self.outcome.asks_about_production() => {
+                        "not passed against what production serves"
+                    }
                     (None, None) => "the comparison needs a review",
                 }
             }

@@ -296,6 +296,7 @@ runyard_requests::grpc_service!(
             response.get_mut().live = live_view::report(&self.ctx.store, deployment).await;
             let advice = crate::api::runs::hotfix::deployment_advice(&self.ctx, deployment).await;
             response.get_mut().hotfix_advice = advice.unwrap_or_default();
+            response.get_mut().still_serving = rollback::still_serving(&view.state, deployment);
             Ok(response)
         }
 
@@ -350,7 +351,9 @@ runyard_requests::grpc_service!(
                 let warnings = &mut response.get_mut().warnings;
                 warnings.extend(rollback::changed_inputs_note(deployment, from));
                 warnings.extend(rollback::newer_target_note(deployment, from));
-                warnings.extend(rollback::other_release_notes(state, deployment, from));
+                warnings.extend(state.describe_kept_weights(deployment, from).into_iter().flatten());
+                warnings.extend(rollback::input_alias_notes(state, deployment, from));
+                warnings.extend(rollback::still_serving(state, deployment));
                 warnings.extend(rollback::old_secret_note(state, deployment));
                 warnings.extend(rollback::pin_note(state, deployment));
                 if request.to_revision == 0 {

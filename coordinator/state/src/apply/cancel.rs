@@ -9,6 +9,20 @@ use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
 
 impl State {
+    /// Applies the command. If the run has a canary, a person has sent it: a repository cancels only
+    /// runs that release nothing, and the state's own cancellations call [`Self::cancel_run`].
+    pub(crate) fn cancel_run_on_request(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: &CancelRun,
+    ) -> Result<CommandReply, CommandError> {
+        self.all_or_nothing(ctx, |state, ctx| {
+            // This comes first, because the cancellation ends the canaries.
+            state.keep_out_canaries(command);
+            state.cancel_run(ctx, command)
+        })
+    }
+
     pub(crate) fn cancel_run(
         &mut self,
         ctx: &mut ApplyContext,

@@ -17,7 +17,8 @@ mod version_use;
 
 use runyard_types::{DeploymentName, ProjectName};
 
-pub use policy::StageModel;
+pub use policy::{ServedRelease, ServedRole, StageModel};
+pub use rollbacks::ReleaseSubject;
 pub use status::ReleaseStatus;
 
 /// Identifies a deployment by project and name.

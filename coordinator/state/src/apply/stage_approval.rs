@@ -1,9 +1,9 @@
-//! Asks for the approval of a stage, and applies `DecideStage`.
+//! Asks for the approval of a stage or waives it, and applies `DecideStage`.
 
-use runyard_pipeline::ApproverRole;
+use runyard_pipeline::{ApproverRole, StageKind};
 use runyard_types::{Parent, StageName, TaskKey};
 
-use crate::command::DecideStage;
+use crate::command::{DecideStage, Resolution};
 use crate::entity::{ApprovalDecision, Objection, Run, StageApproval, Task, TaskState};
 use crate::error::CommandError;
 use crate::event::EventKind;
@@ -29,26 +29,73 @@ impl State {
         // A pin would otherwise ask for a second approval right after this one.
         let objections = self
             .run(&key.project, run)
-            .and_then(|run| Some(self.deploy_pin_objections(run, run.stage_of(key)?)))
+            .and_then(|run| Some(self.known_deploy_objections(run, run.stage_of(key)?)))
             .unwrap_or_default();
         let role = if objections.is_empty() { role } else { role.max(ApproverRole::Operator) };
-        let reason = Objection::describe_all(&objections);
-        let request =
-            StageApproval { role, requested_at: self.clock.wall, decision: None, objections };
         self.record_run_asking_approval(key);
 
-        let approvals = &mut self.run_mut(&key.project, run)?.approvals;
-        if !approvals.contains_key(stage) {
-            approvals.insert(stage.clone(), request);
-            let event = EventKind::StageApprovalRequested {
-                run: run.clone(),
-                stage: stage.clone(),
-                role: role.as_str().to_owned(),
-                reason,
-            };
-            self.emit(ctx, Some(&key.project), event);
+        if self.run_of(key)?.approvals.contains_key(stage) {
+            return Ok(());
         }
+        self.record_approval_request(ctx, key, role, objections)
+    }
+
+    /// Makes the task's stage wait for `role`, in place of any earlier request.
+    pub(super) fn record_approval_request(
+        &mut self,
+        ctx: &mut ApplyContext,
+        key: &TaskKey,
+        role: ApproverRole,
+        objections: Vec<Objection>,
+    ) -> Result<(), CommandError> {
+        let Parent::Stage { run, stage } = &key.parent else { return Ok(()) };
+        let event = EventKind::StageApprovalRequested {
+            run: run.clone(),
+            stage: stage.clone(),
+            role: role.as_str().to_owned(),
+            reason: Objection::describe_all(&objections),
+        };
+        let request =
+            StageApproval { role, requested_at: self.clock.wall, decision: None, objections };
+        self.run_mut(&key.project, run)?.approvals.insert(stage.clone(), request);
+        self.emit(ctx, Some(&key.project), event);
         Ok(())
+    }
+
+    /// Lets a deploy stage that has not asked for its approval begin without it.
+    pub(super) fn waive_approval(&mut self, key: &TaskKey) -> Result<(), CommandError> {
+        let is_deploy = matches!(self.stage_kind_of(key), Some(StageKind::Deploy(_)));
+        if let Parent::Stage { run, stage } = &key.parent
+            && is_deploy
+            && !self.run_of(key)?.approvals.contains_key(stage)
+            && self.run_mut(&key.project, run)?.waived_approvals.insert(stage.clone())
+        {
+            return Ok(());
+        }
+        Err(CommandError::precondition(format!("{key} has no approval that can be waived")))
+    }
+
+    /// Returns the waived approval that the task must ask for, because `resolution` may change something.
+    pub(super) fn approval_owed_for(
+        &self,
+        key: &TaskKey,
+        resolution: &Resolution,
+    ) -> Option<(ApproverRole, Objection)> {
+        // Variants and trials belong to a gate or a sweep, which has asked before it began.
+        let task = self.tasks.get(key).filter(|it| it.variant.is_none() && it.trial().is_none())?;
+        let run = self.run(&key.project, key.run()?)?;
+        let stage = run.definition_of(task)?;
+        let may_change = match resolution {
+            Resolution::Queue { .. } => true,
+            Resolution::Restore { .. } => stage.outputs.values().any(|it| it.register.is_some()),
+            // A deploy stage asks once its revision is known.
+            Resolution::Begin { .. } => !matches!(stage.kind, StageKind::Deploy(_)),
+            Resolution::Skip { .. }
+            | Resolution::Fail { .. }
+            | Resolution::RequestApproval
+            | Resolution::WaiveApproval => false,
+        };
+        if may_change { run.owed_approval(stage) } else { None }
     }
 
     /// Makes the stage of a retried task ask again. A sweep reruns its trials without asking.
@@ -56,7 +103,9 @@ impl State {
         if let Parent::Stage { run, stage } = &key.parent
             && self.tasks.get(key).is_some_and(|task| task.trial().is_none())
         {
-            self.run_mut(&key.project, run)?.approvals.remove(stage);
+            let run = self.run_mut(&key.project, run)?;
+            run.approvals.remove(stage);
+            run.waived_approvals.remove(stage);
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! The record of a model that was rolled back, which keeps it from being deployed again unnoticed.
 
-use runyard_types::{DeploymentName, TimestampMs};
+use runyard_types::{DeploymentName, DurationMs, TimestampMs};
 use serde::{Deserialize, Serialize};
 
 /// Identifies a revision within a project by its deployment and number.
@@ -38,6 +38,19 @@ impl ModelRollback {
     pub(crate) fn format_time(&self) -> String {
         format_utc_minute(self.at)
     }
+}
+
+/// The last rollback of a deployment or an alias, after which another user's must name its target.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RecentRollback {
+    /// The user, or the watch that rolled back automatically.
+    pub(crate) by: String,
+    /// Who rolled back what, when and why.
+    pub(crate) description: String,
+    /// When it ceases to be recent, on the elapsed clock.
+    pub(crate) until: DurationMs,
+    /// The revision that the deployment left, or the version to which the alias returned.
+    pub(crate) number: u64,
 }
 
 /// Formats a time in UTC, such as `2026-01-31 09:05Z`.

@@ -35,6 +35,8 @@ pub(super) fn explain(deployment: &v1::Deployment) -> TaskExplanation {
             "`runyard logs {revision}` shows its output, and `--previous` that before a crash"
         ));
     }
+    lines.extend(deployment.still_serving.iter().cloned());
+    lines.extend(deployment.production_differences.iter().cloned());
     lines.extend(deployment.pins.iter().map(|pin| pin.message.clone()));
     lines.extend(deployment.hotfix_advice.lines().map(str::to_owned));
     lines.extend(deployment.rollout.iter().map(|rollout| rollout.status.clone()));

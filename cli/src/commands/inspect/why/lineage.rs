@@ -62,6 +62,13 @@ impl Printable for LineageView {
             ("record", short_digest(&lineage.gate_record)),
         ]);
 
+        if !lineage.still_serving.is_empty() {
+            out.push('\n');
+            for line in &lineage.still_serving {
+                out.push_str(&wrap_with_indent(&escape_controls(line), options.width));
+            }
+        }
+
         if !lineage.data.is_empty() {
             out.push_str("\ndata\n");
             for data in &lineage.data {

@@ -58,6 +58,7 @@ const NOT_ROOTS: &[(&str, &str)] = &[
     ("Release.root", "a model version has it, or it only identifies a rejected model"),
     ("ObjectionKind.RolledBackWeights", "a model version has it"),
     ("ReleaseState.alias_rollbacks", "a model version has it"),
+    ("ReleaseState.cancelled_canaries", "a model version has it"),
     ("Repository.started", "the keys of trigger events"),
     ("Repository.started_order", "the keys of trigger events"),
     ("ResolvedSource.Mount", "the fingerprint of a host directory"),

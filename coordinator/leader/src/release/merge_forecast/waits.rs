@@ -12,7 +12,7 @@ impl Merge<'_> {
         let mut sentences = Vec::new();
         for stage in stages.iter().flat_map(|stage| self.path_to(stage)) {
             let approvals = [
-                stage.approval.map(|role| (role, "it has `approval:`".to_owned())),
+                self.approval_wait(stage),
                 self.gate_wait(stage).map(|cause| (ApproverRole::Operator, cause)),
                 self.deployment_wait(stage),
             ];
@@ -32,6 +32,16 @@ impl Merge<'_> {
             }
         }
         sentences
+    }
+
+    fn approval_wait(&self, stage: &Stage) -> Option<(ApproverRole, String)> {
+        let role = stage.approval?;
+        // Only the merged commit's run can tell whether `replicas` or a later stage makes it ask.
+        let may_be_waived = self.state.version_waives_approvals()
+            && deploy_of(stage).is_some()
+            && self.changes_nothing(stage);
+        let exception = if may_be_waived { ", unless the release changes nothing" } else { "" };
+        Some((role, format!("it has `approval:`{exception}")))
     }
 
     fn gate_wait(&self, stage: &Stage) -> Option<String> {
@@ -92,6 +102,16 @@ impl Merge<'_> {
         if root.is_some_and(|root| self.state.are_weights_kept_out(&self.run.project, root)) {
             return Some(
                 "These weights were rolled back, so they need an operator's approval".to_owned(),
+            );
+        }
+
+        let mut canaries = root
+            .iter()
+            .flat_map(|root| self.state.cancelled_canary_objections(&self.run.project, *root));
+        if canaries.next().is_some() {
+            return Some(
+                "A canary of these weights was cancelled, so they need an operator's approval"
+                    .to_owned(),
             );
         }
 

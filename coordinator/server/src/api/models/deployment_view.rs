@@ -76,6 +76,8 @@ pub(super) fn deployment(
         rolling_back_from: state.revision_awaiting_rollback(deployment).unwrap_or(0),
         pins: super::pins::of_deployment(state, deployment),
         hotfix_advice: String::new(),
+        production_differences: state.production_differences_of(deployment),
+        still_serving: Vec::new(),
         waiting_release: state.awaited_follow_request(deployment).map(|request| {
             v1::WaitingRelease {
                 model_version: request.version,

@@ -9,7 +9,7 @@ use runyard_history::lookup::run_events;
 use runyard_proto::v1::{self, DataInput, Git, LineageRequest, LineageResponse};
 use runyard_requests::{event_view, names};
 use runyard_state::entity::{ModelVersion, ResolvedInput, ResolvedSource, Run, Task};
-use runyard_state::{Event, EventKind, EventNumber, State};
+use runyard_state::{Event, EventKind, EventNumber, ReleaseSubject, State};
 use runyard_types::{AliasName, ModelName, ProjectName, TaskKey};
 use tonic::Status;
 
@@ -60,6 +60,7 @@ pub(crate) fn lineage(
         approver: version.approver.clone().unwrap_or_default(),
         principal: version.principal.clone(),
         status: version.status.as_str().to_owned(),
+        still_serving: state.describe_remaining_deployments(&project, ReleaseSubject::Model(&name)),
         gate_task: version.gate.as_ref().map(ToString::to_string).unwrap_or_default(),
         gate_record: version.gate_record.map(|record| record.to_string()).unwrap_or_default(),
         ..Default::default()

@@ -7,7 +7,7 @@ use runyard_requests::grpc_status::proposal_status;
 use runyard_requests::names;
 use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::{Deployment, Model, PinTarget, ReleasePin};
-use runyard_state::{Command, CommandReply, RollBackAlias, SetPin, State};
+use runyard_state::{Command, CommandReply, ReleaseSubject, RollBackAlias, SetPin, State};
 use runyard_types::{AliasName, ProjectName};
 use tonic::Status;
 
@@ -139,15 +139,8 @@ pub(super) async fn roll_back_alias(
     let to_version = model.version_at(&alias.at).map_or(0, |version| version.number);
     let mut notes =
         vec![format!("rolled {alias} back from version {from_version} to {to_version}")];
-    let bad_root = model.version(from_version).map(|version| version.root);
-    for deployment in state.deployments.values().filter(|it| it.project == project) {
-        let mut served = deployment.serving_revision().into_iter().flat_map(|it| it.spec.models());
-        if deployment.rolling_back_from.is_none() && served.any(|(_, root)| Some(root) == bad_root)
-        {
-            let name = &deployment.name;
-            notes.push(format!("deployment {name} still serves version {from_version}; `runyard rollback {name}` returns that too"));
-        }
-    }
+    notes
+        .extend(state.describe_remaining_deployments(&project, ReleaseSubject::Model(&alias.name)));
     notes.push(describe_pinned(&PinTarget::Alias(alias)));
     Ok(v1::Pins { from_version, to_version, ..list(state, &project, notes) })
 }

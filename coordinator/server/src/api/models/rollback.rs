@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::ModelAt;
-use runyard_state::State;
+use runyard_pipeline::{ModelAt, ModelRef};
 use runyard_state::entity::{Deployment, PinTarget, Revision, RevisionState};
+use runyard_state::{Command, ReleaseSubject, RollBackAlias, State};
+use runyard_types::ProjectName;
 
 /// Says that the deployment is pinned, or else that a commit can undo its rollback.
 pub(super) fn pin_note(state: &State, deployment: &Deployment) -> Option<String> {
@@ -38,51 +39,61 @@ pub(super) fn old_secret_note(state: &State, deployment: &Deployment) -> Option<
     ))
 }
 
-/// Says what became of the aliases under the `inputs:` of revision `from`, and names the other
-/// deployments that still serve what its run released.
-pub(super) fn other_release_notes(
-    state: &State,
-    deployment: &Deployment,
-    from: u32,
-) -> Vec<String> {
+/// Names the deployments that still serve a release that was rolled back or has failed in this one.
+pub(super) fn still_serving(state: &State, deployment: &Deployment) -> Vec<String> {
+    let subject = ReleaseSubject::Deployment(&deployment.name);
+    state.describe_remaining_deployments(&deployment.project, subject)
+}
+
+/// Says what became of the aliases under the `inputs:` of revision `from`.
+pub(super) fn input_alias_notes(state: &State, deployment: &Deployment, from: u32) -> Vec<String> {
+    let project = &deployment.project;
     let restored = deployment.rolling_revision().or(deployment.serving_revision());
     let (Some(bad), Some(good)) = (deployment.revision(from), restored) else { return Vec::new() };
     let changed = bad.spec.input_models().filter(|input| {
         matches!(input.0.at, ModelAt::Alias(_))
             && good.spec.input_models().all(|other| other != *input)
     });
-    let aliases = changed.filter_map(|(alias, bad_root)| {
-        let version = state.model(&deployment.project, &alias.name)?.version_at(&alias.at)?;
-        let owner = state.other_deployment_of(deployment, &alias, version.root);
-Some(if version.root == bad_root && let Some(owner) = owner {
-            format!(
-                "{alias} stays at version {}, which {owner} serves; `runyard rollback {owner}` returns both",
-                version.number
-            )
-} else if version.root == bad_root {
-            format!(
-                "{alias} stays at version {}; `runyard rollback {alias}` returns it too",
-                version.number
-            )
-        } else {
-            format!("{alias} is now version {}", version.number)
-        })
-    });
 
-    let run_of = |revision: &Revision| revision.task.as_ref()?.run().cloned();
-    let others = state.deployments.values().filter(|it| {
-        it.project == deployment.project
-            && it.name != deployment.name
-            && it.rolling_back_from.is_none()
+    let notes = changed.filter_map(|(alias, bad_root)| {
+        let version = state.model_at(project, &alias)?;
+        if version.root != bad_root {
+            return Some(format!("{alias} is now version {}", version.number));
+        }
+
+        let mut note = format!("{alias} stays at version {}", version.number);
+        if let Some(owner) = state.other_deployment_of(deployment, &alias, bad_root) {
+            note += &format!(", which {owner} serves");
+            // For weights that are kept out, `still_serving` has the command.
+            if !state.are_weights_kept_out(project, bad_root)
+                && let Some(to) =
+                    state.rollback_target_without(state.deployment(project, owner)?, bad_root)
+            {
+                note += &format!("; `runyard rollback {owner} --to {to}` returns both");
+            }
+        } else if let Some(to) = alias_rollback_target(state, project, &alias, good) {
+            note += &format!("; `runyard rollback {alias} --to {to}` returns it too");
+        }
+        Some(note)
     });
-    let others = others.filter_map(|other| {
-        let (run, name) = (run_of(bad)?, &other.name);
-        let mut revisions = other.rolling_revision().into_iter().chain(other.serving_revision());
-        revisions.any(|it| run_of(it).as_ref() == Some(&run)).then(|| {
-            format!("{run} also released to {name}, which keeps that release; `runyard rollback {name}` returns it too")
-        })
-    });
-    aliases.chain(others).collect()
+    notes.collect()
+}
+
+/// Returns the version with the input of `good` to which `alias` can be rolled back now.
+fn alias_rollback_target(
+    state: &State,
+    project: &ProjectName,
+    alias: &ModelRef,
+    good: &Revision,
+) -> Option<u64> {
+    let (_, root) = good.spec.input_models().find(|(input, _)| input == alias)?;
+    let versions = state.model(project, &alias.name)?.versions.iter();
+    versions.filter(|version| version.root == root).map(|version| version.number).rfind(|to| {
+        let (project, alias, to) = (project.clone(), alias.clone(), Some(*to));
+        let (principal, reason) = (String::new(), String::new());
+        let rollback = RollBackAlias { project, alias, to, principal, reason };
+        state.dry_run(Command::RollBackAlias(rollback)).is_ok()
+    })
 }
 
 /// Names the inputs that differ between revision `from`, which was just rolled back, and its
@@ -163,9 +174,9 @@ fn original_number(deployment: &Deployment, revision: &Revision) -> u32 {
 #[cfg(test)]
 mod tests {
     use runyard_state::entity::{ResolvedInput, ResolvedSource, WorkerInput};
-    use runyard_state::{Command, CommandReply, RevisionStep, Rollback};
+    use runyard_state::{CommandReply, RevisionStep, Rollback};
     use runyard_test_state::StateFixture;
-    use runyard_types::{Digest, ProjectName};
+    use runyard_types::Digest;
 
     use super::*;
 

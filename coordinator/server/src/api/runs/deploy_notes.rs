@@ -4,8 +4,8 @@ use runyard_leader::deploy::warnings::rollout_wait_warning;
 use runyard_leader::routes::deployment_urls;
 use runyard_leader::soft_state::LeaderSoftState;
 use runyard_proto::v1;
-use runyard_state::entity::{Revision, RevisionState, Task, TaskState};
-use runyard_state::{EventKind, State};
+use runyard_state::entity::{Revision, RevisionState, Run, Task, TaskState};
+use runyard_state::{EventKind, ReleaseSubject, State};
 use runyard_types::{AttemptKey, DeploymentName, Protocol, WorkerKey};
 
 /// The number of warnings shown. `runyard events` has all of them.
@@ -86,6 +86,20 @@ pub(super) fn rollback_note(state: &State, task: &Task) -> Option<String> {
     };
     (revision.state == RevisionState::RolledBack)
         .then(|| format!("{name} revision {number} was later rolled back{cause}"))
+}
+
+/// Says what a cancellation did to the run's rollouts, and where its stopped release still serves.
+pub(super) fn stop_notes(state: &State, run: &Run) -> Vec<String> {
+    let mut notes = state.describe_cancelled_rollouts(run);
+    notes.extend(still_serving(state, run));
+    notes
+}
+
+pub(super) fn still_serving(state: &State, run: &Run) -> Vec<String> {
+    if run.deploy_stages().next().is_none() {
+        return Vec::new();
+    }
+    state.describe_remaining_deployments(&run.project, ReleaseSubject::Run(&run.name))
 }
 
 /// Returns an agent's warning about a replica of the task's revision, such as that the model was

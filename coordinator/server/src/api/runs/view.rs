@@ -22,7 +22,7 @@ use runyard_proto::agent::{Phase, WorkerReport};
 use runyard_proto::v1;
 use runyard_state::State;
 use runyard_state::entity::{
-    Attempt, CheckpointRef, Liveness, Run, Task, TaskState, Worker, WorkerPhase,
+    Attempt, CheckpointRef, Liveness, Run, RunState, Task, TaskState, Worker, WorkerPhase,
 };
 use runyard_support::wall_ms;
 use runyard_types::states::{AttemptState, LogState, TaskStatus, WorkerStatus};
@@ -90,6 +90,9 @@ pub(crate) fn run(state: &State, soft_state: &LeaderSoftState, run: &Run) -> v1:
     add_usage_and_cost(&mut view, state, run);
     super::resume::add_to_view(&mut view, state, run);
     view.reuse_command = super::rerun_commands::reuse_command(state, run).unwrap_or_default();
+    if run.state.is_final() && run.state != RunState::Succeeded {
+        view.still_serving = deploy_notes::still_serving(state, run);
+    }
     expiry::mark_expired_outputs(&mut view, state, run);
     view
 }

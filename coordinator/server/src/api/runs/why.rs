@@ -39,7 +39,7 @@ use tonic::Status;
 
 pub(super) use self::faults::{with_lookup_failure, with_store_fault};
 use self::holders::HolderTotals;
-use super::{diagnosis, exclusive};
+use super::{deploy_notes, diagnosis, exclusive};
 use crate::api::nodes::view;
 
 /// What an explanation depends on besides the replicated state.
@@ -112,6 +112,13 @@ pub(super) fn why(
     }
     faults::add_node_faults(state, task, &mut response);
     response.sentence.extend(approval::describe_other_choices(state, task));
+    // A queued task's explanation is also its line in a progress display.
+    if let Some(run) = run
+        && task.state != TaskState::Queued
+    {
+        let notes = deploy_notes::stop_notes(state, run);
+        response.sentence.extend(notes.iter().map(|note| format!("\n{note}")));
+    }
     if task.sweep().is_some() && !matches!(task.state, TaskState::Waiting | TaskState::Skipped) {
         response.next = format!("runyard sweep show {}", task.key);
     }

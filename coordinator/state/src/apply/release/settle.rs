@@ -21,6 +21,7 @@ impl State {
     /// release state from before the command.
     pub(crate) fn settle_releases(&mut self, ctx: &mut ApplyContext, before: &ReleaseState) {
         self.record_test_results(ctx);
+        self.settle_approval_requests(ctx);
         self.end_finished_releases(ctx);
         self.supersede_waiting_runs(ctx);
 
@@ -176,14 +177,20 @@ impl State {
             let approved = self.approved_objections(&run, release.stages_in(&run));
             self.lift_rollbacks(&release.project, release.root, &approved);
 
+            // An `if:` may have turned production off only after the gate.
+            let stays_on_staging = self.stays_on_staging(&run, &release);
+            if stays_on_staging {
+                let by = format!("{}, which reached only staging", run.name);
+                self.withdraw_alias_move(ctx, &release, by);
+            }
             let has_moved = self.finalize_alias_move(ctx, &run, &release);
             self.end_approved_pins(ctx, &run, &release);
-            if !self.is_release_in_use(key) {
-                let current = self.model_at(&release.project, &release.model);
-                if has_moved
-                    || release.gate.is_none()
-                    || current.is_some_and(|version| version.root == release.root)
-                {
+            let current = self.model_at(&release.project, &release.model);
+            let is_current = current.is_some_and(|version| version.root == release.root);
+            if stays_on_staging && (!is_current || self.is_release_in_use(key)) {
+                outcome = ReleaseOutcome::Staged(run.code_root);
+            } else if !self.is_release_in_use(key) {
+                if has_moved || release.gate.is_none() || is_current {
                     // The run changed nothing, so the history does not list it as a release.
                     self.releases.history.remove_mut(key);
                 }

@@ -88,11 +88,7 @@ impl State {
     }
 
     /// Returns the objections of the unapproved pins, if `stage` is a deploy stage.
-    pub(in crate::apply) fn deploy_pin_objections(
-        &self,
-        run: &Run,
-        stage: &Stage,
-    ) -> Vec<Objection> {
+    pub(super) fn deploy_pin_objections(&self, run: &Run, stage: &Stage) -> Vec<Objection> {
         let StageKind::Deploy(deploy) = &stage.kind else { return Vec::new() };
         let has_own_model = run.moved_alias_to(&deploy.model).is_some()
             || run.upstream(stage).into_iter().any(|it| promoted_alias(it).is_some());
@@ -271,7 +267,7 @@ impl Deployment {
 }
 
 /// Returns the model of a deploy stage, and those under its `inputs:`.
-fn deployed_models(stage: &Stage) -> impl Iterator<Item = &ModelRef> {
+pub(super) fn deployed_models(stage: &Stage) -> impl Iterator<Item = &ModelRef> {
     let model =
         if let StageKind::Deploy(deploy) = &stage.kind { Some(&deploy.model) } else { None };
     let inputs = stage.inputs.values().filter_map(|input| {
@@ -281,7 +277,7 @@ fn deployed_models(stage: &Stage) -> impl Iterator<Item = &ModelRef> {
     model.into_iter().chain(inputs)
 }
 
-fn deploys_alias(stage: &Stage, alias: &ModelRef) -> bool {
+pub(super) fn deploys_alias(stage: &Stage, alias: &ModelRef) -> bool {
     deployed_models(stage).any(|model| model == alias)
 }
 

@@ -172,6 +172,12 @@ impl State {
                     })
                     .chain(self.reuse_objection(run, change.model, change.root))
                     .chain(date_objections)
+                    .chain(
+                        change
+                            .root
+                            .iter()
+                            .flat_map(|it| self.cancelled_canary_objections(project, *it)),
+                    )
                     .collect(),
                 )
             }
@@ -212,7 +218,8 @@ impl State {
                     objections.push(Objection { kind: ObjectionKind::NotCompared, message });
                 }
 
-                objections.extend(pins);
+                let stops = pins.chain(self.cancelled_canary_objections(project, root));
+                objections.extend(stops.filter(|it| !self.is_left_to_approval(run, &name, it)));
                 objections.extend(reuse);
                 objections.extend(self.alias_rollback_objection(project, root));
                 let candidate = Candidate { project, model: change.model, root, sources };
@@ -309,6 +316,7 @@ impl State {
                 let more = self.deploy_objections(run, stage, deploy, spec).into_iter();
                 let more = more.chain(self.rollback_objections(candidate, Some(name)));
                 let more = more.chain(sources.and_then(unjudged_files_objection));
+                let more = more.chain(self.replacement_objections(run, stage, spec));
                 objections.extend(more.filter(|objection| !approved.contains(&objection.kind)));
                 Ruling::from_objections(objections)
             }
@@ -336,6 +344,7 @@ impl State {
         objections.extend(reused.next().or_else(|| reusing_run_objection(run)));
         for (model, root) in new_models {
             objections.extend(self.alias_rollback_objection(&run.project, root));
+            objections.extend(self.cancelled_canary_objections(&run.project, root));
             objections.extend(self.failed_test_objections(run, &model, root));
         }
         objections
@@ -549,9 +558,11 @@ pub(in crate::apply::release) fn approver_role(objections: &[Objection]) -> Appr
         | ObjectionKind::NotCompared
         | ObjectionKind::Pinned { .. }
         | ObjectionKind::RolledBackWeights(_)
+        | ObjectionKind::CancelledCanary(_)
         | ObjectionKind::FailedTest(_)
         | ObjectionKind::Reused
         | ObjectionKind::UnjudgedFiles
+        | ObjectionKind::NotPassedAgainst(_)
         | ObjectionKind::ChampionScoresWorse
         | ObjectionKind::Restores => ApproverRole::Operator,
     });
@@ -569,7 +580,7 @@ fn reusing_run_objection(run: &Run) -> Option<Objection> {
 }
 
 /// Returns whether the gate rejects a model that is worse than `alias`.
-fn compares_with(gate: &Gate, alias: &ModelRef) -> bool {
+pub(super) fn compares_with(gate: &Gate, alias: &ModelRef) -> bool {
     gate.against.as_ref().is_some_and(|against| against.model == *alias)
         && gate
             .checks

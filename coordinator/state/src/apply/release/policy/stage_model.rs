@@ -160,26 +160,17 @@ impl State {
     ) -> Result<(), String> {
         self.check_may_release(run)?;
 
-        // The smoke tests may have passed against the old revision.
-        for (_, Deploy { name, .. }, revision) in self.upstream_revisions(run, stage) {
-            let rolling_back_from =
-                self.deployment(&run.project, name).and_then(|staging| staging.rolling_back_from);
-            if revision.state == RevisionState::RolledBack
-                || rolling_back_from == Some(revision.number)
-            {
-                return Err(format!(
-                    "this run's revision {} of {name} was rolled back, so nothing was deployed; see \
-                     `runyard events {name}`, and start a new run",
-                    revision.number
-                ));
-            }
-        }
+        self.check_staging_stands(run, stage)?;
 
         let model = self.stage_model(run, stage, &deploy.model)?;
         let unapproved = run.upstream(stage).into_iter().find(|earlier| {
             let is_approved =
                 run.approvals.get(&earlier.name).and_then(|request| request.approver()).is_some();
-            earlier.approval.is_some() && !is_approved && !run.is_turned_off(earlier)
+            // The deploy stage itself asks for a waived approval, if it changes anything.
+            earlier.approval.is_some()
+                && !is_approved
+                && !run.is_approval_waived(&earlier.name)
+                && !run.is_turned_off(earlier)
         });
         if let Some(Stage { name, .. }) = unapproved {
             return Err(format!(
@@ -213,6 +204,25 @@ impl State {
                  `runyard why {0}`, and start a new run",
                 deploy.model
             ));
+        }
+        Ok(())
+    }
+
+    /// Checks that none of the run's revisions before `stage` was rolled back.
+    pub(super) fn check_staging_stands(&self, run: &Run, stage: &Stage) -> Result<(), String> {
+        // The smoke tests may have passed against the old revision.
+        for (_, Deploy { name, .. }, revision) in self.upstream_revisions(run, stage) {
+            let rolling_back_from =
+                self.deployment(&run.project, name).and_then(|staging| staging.rolling_back_from);
+            if revision.state == RevisionState::RolledBack
+                || rolling_back_from == Some(revision.number)
+            {
+                return Err(format!(
+                    "this run's revision {} of {name} was rolled back, so nothing was deployed; see \
+                     `runyard events {name}`, and start a new run",
+                    revision.number
+                ));
+            }
         }
         Ok(())
     }

@@ -33,8 +33,10 @@ impl State {
         let bad = self
             .current_target(project, alias)
             .ok_or_else(|| CommandError::not_found("alias", alias))?;
-        let good = self
-            .alias_rollback_target(command, &bad)
+        let good = self.alias_rollback_target(command, &bad);
+        let target = good.as_ref().ok().and_then(|good| good.version);
+        self.check_second_alias_rollback(command, bad.version, target)?;
+        let good = good
             .map_err(|problem| {
                 CommandError::precondition(format!("cannot roll back {alias}: {problem}"))
             })?
@@ -45,6 +47,8 @@ impl State {
         self.roll_back_releases_after(&good, &bad, &cause);
         self.reinstate_release(&good);
         self.return_alias(ctx, &good, format!("rollback {cause}"));
+        let what = format!("version {}", bad.version);
+        self.remember_alias_rollback(project, alias, &what, (principal, reason));
         let event = EventKind::AliasRolledBack {
             model: alias.name.clone(),
             alias: alias.at.to_string(),

@@ -50,11 +50,21 @@ impl State {
         let leaving =
             self.deployment(project, name).and_then(|it| self.revision_awaiting_rollback(it));
         if let Some(leaving) = leaving.filter(|leaving| *to != Some(*leaving)) {
+            if self.goes_on_to_other_weights(command, leaving) {
+                return self.all_or_nothing(ctx, |state, ctx| {
+                    state.rollback(ctx, &Rollback { to: Some(leaving), ..command.clone() })?;
+                    state.rollback(ctx, command)
+                });
+            }
+
+            let first = self.recent_rollback_by_other(project, name, principal);
+            let first = first.map(|it| format!(" ({})", it.description)).unwrap_or_default();
             return Err(CommandError::precondition(format!(
-                "{name} is already being rolled back from revision {leaving}; wait until its replacement has \
+                "{name} is already being rolled back from revision {leaving}{first}; wait until its replacement has \
                  started, or undo that rollback with `runyard rollback {name} --to {leaving} --reason TEXT`"
             )));
         }
+        self.check_second_rollback(command)?;
 
         // Undoing a rollback frees the model in this deployment alone.
         let model_to_allow = self.check_rollback_target(command)?.filter(|_| leaving.is_none());
@@ -63,12 +73,19 @@ impl State {
             target.is_some_and(|target| self.is_skipped_revision(deployment, target))
         });
 
+        let before = self.clone();
         let reply = self.all_or_nothing(ctx, |state, ctx| {
             if to.is_none() {
                 state.skip_revisions_with_same_sources(ctx, (project, name), principal, reason);
             }
             state.roll_back_deployment(ctx, command)
         })?;
+
+        if leaving.is_some() {
+            self.releases.recent_rollbacks.remove_mut(&(project.clone(), name.to_string()));
+        } else if let CommandReply::Revision(from) = reply {
+            self.remember_rollback(&before, (project, name), from, (principal, reason));
+        }
 
         match model_to_allow {
             // A skipped release keeps its holds until it serves, because its start may fail or be undone.
@@ -88,6 +105,18 @@ impl State {
         deployment.rolling_back_from.filter(|_| {
             self.version_has_release_policy() && is_recreated_by_rollback(deployment, starting)
         })
+    }
+
+    /// Returns whether the rollback from `leaving`, whose target is starting, keeps the weights, and
+    /// `command` names a revision with others. That need not wait for a start that it makes useless.
+    fn goes_on_to_other_weights(&self, command: &Rollback, leaving: u32) -> bool {
+        let revisions = self.deployment(&command.project, &command.deployment).and_then(|it| {
+            Some((it.revision(leaving)?, it.rolling_revision()?, it.revision(command.to?)?))
+        });
+        self.version_makes_stops_hold()
+            && revisions.is_some_and(|(leaving, starting, target)| {
+                leaving.has_weights_of(starting) && !leaving.has_weights_of(target)
+            })
     }
 
     fn roll_back_deployment(
@@ -223,6 +252,19 @@ impl State {
     /// fallback has been stopped, as it may be while a gateway is partitioned, an earlier revision
     /// is recreated.
     pub(in crate::apply::release) fn roll_back_automatically(
+        &mut self,
+        ctx: &mut ApplyContext,
+        deployment_key: DeploymentKey<'_>,
+        from: u32,
+        details: RollbackDetails<'_>,
+    ) -> Result<(), CommandError> {
+        let before = self.clone();
+        self.leave_failing_revision(ctx, deployment_key, from, details)?;
+        self.remember_rollback(&before, deployment_key, from, (details.by, details.reason));
+        Ok(())
+    }
+
+    fn leave_failing_revision(
         &mut self,
         ctx: &mut ApplyContext,
         deployment_key: DeploymentKey<'_>,

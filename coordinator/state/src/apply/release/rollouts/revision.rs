@@ -154,6 +154,7 @@ impl State {
         let has_served = true;
         self.set_served_since_rollback((project, name), revision.spec.model_root, has_served);
         self.stop_blaming_model_of(deployment, revision);
+        self.forget_cancelled_canaries(deployment, revision);
         if is_recreated_by_rollback(deployment, revision)
             && self.is_release_rolled_back(deployment, revision)
         {

@@ -1,0 +1,94 @@
+//! Lets a deploy stage's `approval:` ask everything that is known about the release, so that one
+//! decision is enough, and ends a request that no decision can help any more.
+
+use runyard_pipeline::{ModelRef, Stage, StageKind};
+use runyard_types::TaskKey;
+
+use crate::entity::{Objection, ObjectionKind, PinTarget, Run, TaskState};
+use crate::state::{ApplyContext, State};
+
+impl State {
+    /// Returns whether a gate that promotes to `alias` leaves `objection` to a later `approval:`. It does
+    /// for the pin or the cancelled canary of a deployment whose stage has one, unless that would let
+    /// another region go out unasked.
+    pub(super) fn is_left_to_approval(
+        &self,
+        run: &Run,
+        alias: &ModelRef,
+        objection: &Objection,
+    ) -> bool {
+        let pin = objection.pin().and_then(|id| self.releases.pins.get(&id));
+        let name = match (&objection.kind, pin.map(|pin| &pin.target)) {
+            (ObjectionKind::CancelledCanary((name, _)), _)
+            | (_, Some(PinTarget::Deployment(name))) => name,
+            _ => return false,
+        };
+        let gate = None;
+        let stages = run.release_deploy_stages(alias, gate);
+        let Some((approving, _)) = stages.iter().find(|(_, deploy)| deploy.name == *name) else {
+            return false;
+        };
+
+        self.version_makes_stops_hold()
+            && approving.approval.is_some()
+            && stages.iter().all(|(other, _)| {
+                other.approval.is_some()
+                    || run.comes_after(other, approving)
+                    || run.is_staging(other)
+            })
+    }
+
+    /// Returns the objections for which a deploy stage would otherwise ask again right after its approval.
+    pub(in crate::apply) fn known_deploy_objections(
+        &self,
+        run: &Run,
+        stage: &Stage,
+    ) -> Vec<Objection> {
+        let mut objections = self.deploy_pin_objections(run, stage);
+        let StageKind::Deploy(deploy) = &stage.kind else { return objections };
+
+        let deployment = self.deployment(&run.project, &deploy.name);
+        let serving = deployment.and_then(|it| it.serving_or_stopped_for_capacity());
+        let approved = self.approved_objections(run, run.upstream(stage));
+        for model in super::pins::deployed_models(stage) {
+            let Ok(model) = self.stage_model(run, stage, model) else { continue };
+            if serving.is_none_or(|serving| !serving.has_weights(model.version.root)) {
+                let canaries = self.cancelled_canary_objections(&run.project, model.version.root);
+                objections.extend(canaries.into_iter().filter(|it| !approved.contains(&it.kind)));
+            }
+        }
+        objections
+    }
+
+    /// Updates the deploy stages that wait for an approval. One fails if its staging revision was rolled
+    /// back. One that waits for a pin gives up its pending alias, so that a hotfix meets the live model.
+    pub(in crate::apply::release) fn settle_approval_requests(&mut self, ctx: &mut ApplyContext) {
+        if !self.version_makes_stops_hold() {
+            return;
+        }
+
+        for run in self.releasing_runs() {
+            for (stage, deploy) in run.deploy_stages() {
+                if run.awaited_approver(&stage.name).is_none() {
+                    continue;
+                }
+
+                if let Err(reason) = self.check_staging_stands(&run, stage) {
+                    let tasks = self.stage_tasks(&run.project, &run.name, &stage.name);
+                    let waiting = tasks.filter(|task| task.state == TaskState::Waiting);
+                    for key in waiting.map(|task| task.key.clone()).collect::<Vec<TaskKey>>() {
+                        self.transition_task(ctx, &key, TaskState::Failed, &reason);
+                    }
+                } else if self.awaited_objections(&run, stage).iter().any(|it| it.pin().is_some()) {
+                    let own = (self.open_releases()).filter(|release| {
+                        release.belongs_to(&run) && release.model == deploy.model
+                    });
+                    for release in own.cloned().collect::<Vec<_>>() {
+                        let by = format!("{}, which waits for a pin", run.name);
+                        self.withdraw_alias_move(ctx, &release, by);
+                    }
+                }
+            }
+        }
+    }
+}
