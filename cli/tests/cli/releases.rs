@@ -162,7 +162,8 @@ fn commands_say_why_a_model_did_not_reach_production() {
     let production = "  smoke: { needs: serve, run: 'false' }\n  \
         production: { needs: smoke, deploy: { name: live, model: tiny@champion, run: serve } }\n";
     write(&(PIPELINE.replace("weights", "staged") + production));
-    assert_contains(&call("plan --stage serve").stderr, "`--from smoke`");
+    assert_contains(&call("plan --stage gate").stderr, "`--from serve`");
+    assert!(!call("plan --stage serve").stderr.contains("moves for good"));
     call("run").exits(1);
     assert_contains(&call("models get tiny").stdout, "– stopped");
     assert_contains(&call("models get tiny@4 -o json").stdout, "\"status\": \"served\"");

@@ -16,6 +16,7 @@ mod prepare;
 mod released_run;
 pub(crate) mod row_count_job;
 mod rows;
+mod served;
 mod server_warnings;
 mod settings;
 mod siblings;
@@ -122,7 +123,7 @@ async fn advance(
     let Some(task) = view.state.tasks.get(key) else { return Ok(Requeue::OnChange) };
     let Some((run, gate)) = gate_of(&view.state, task) else { return Ok(Requeue::OnChange) };
 
-    if awaits_baselines(&view.state, run, gate) {
+    if awaits_baselines(&view.state, run, (gate, key)) {
         return Ok(Requeue::OnChange);
     }
 
@@ -130,8 +131,9 @@ async fn advance(
     let champion =
         ReleasedRun::load(ctx, &current, gate, gate.against.as_ref().map(|it| &it.model));
     let anchor = anchor::load_release(ctx, &current, gate);
-    let releases = match tokio::try_join!(champion, anchor) {
-        Ok((champion, anchor)) => [champion, anchor],
+    let served = served::load(ctx, &current, key);
+    let (releases, served) = match tokio::try_join!(champion, anchor, served) {
+        Ok((champion, anchor, served)) => ([champion, anchor], served),
         Err(status) => {
             tracing::debug!(gate = %key, %status, "gate is waiting for the archive");
             return Ok(Requeue::After(RETRY_INTERVAL));
@@ -148,7 +150,7 @@ async fn advance(
             (ctx.clone(), current.clone(), gate.clone(), Task::clone(task));
         blocking(move || {
             unless_unavailable(|| {
-                prepare(&ctx.store, current.in_state(), (&gate, &task), &releases)
+                prepare(&ctx.store, current.in_state(), (&gate, &task), &releases, served)
             })
         })
         .await
@@ -162,9 +164,7 @@ async fn advance(
         Ok(GateStep::Reference(command)) => *command,
         Ok(GateStep::Judge(job, mut notes, fallbacks)) => {
             let awaits_store = AtomicBool::new(false);
-            let remarks = &mut notes.remarks;
-            let judged =
-                judge(ctx, (&run.project, gate), job, fallbacks, remarks, &awaits_store).await;
+            let judged = judge(ctx, (run, gate), job, fallbacks, &mut notes, &awaits_store).await;
             match judged {
                 Err(_) if awaits_store.load(Ordering::Relaxed) => return Err(store_unavailable()),
                 // An alias moved during the evaluation. The next pass compares against the new model.

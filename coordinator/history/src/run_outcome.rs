@@ -98,6 +98,7 @@ mod tests {
                 champion_evaluation: None,
                 overridden: None,
                 basis: None,
+                served: None,
                 precedent: None,
             })
         });

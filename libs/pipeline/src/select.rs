@@ -189,7 +189,7 @@ impl Pipeline {
         included
     }
 
-    fn with_dependants(&self, mut included: BTreeSet<StageName>) -> BTreeSet<StageName> {
+    pub(crate) fn with_dependants(&self, mut included: BTreeSet<StageName>) -> BTreeSet<StageName> {
         for stage in &self.stages {
             if stage.needs.iter().any(|need| included.contains(need)) {
                 included.insert(stage.name.clone());

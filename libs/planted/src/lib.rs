@@ -36,6 +36,8 @@ pub enum Bug {
     AliasResolvedLate,
     /// The alias stays on a release that failed to reach production.
     FailedReleaseStaysChampion,
+    /// A deploy stage replaces a release in production against which its model has not passed.
+    ProductionNotCompared,
     /// Releases are not ordered, so an older run can replace a newer run's release.
     OlderReleaseWins,
     /// A rollback blocks only the same weights, not others built from the same sources.

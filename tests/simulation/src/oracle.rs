@@ -1,4 +1,4 @@
-//! Checks the six rules of docs/reference/releases.md after every command.
+//! Checks the rules of docs/reference/releases.md after every command.
 //!
 //! Invariant: nothing below this module calls the release policy or reads its records. The oracle
 //! knows the workload's commits, and sees commands, events, alias versions, revisions and tasks.
@@ -10,6 +10,7 @@ mod ledger;
 mod observation;
 mod passed;
 mod pins;
+mod production;
 mod revisions;
 mod sources;
 mod unchanged;
@@ -21,6 +22,7 @@ use self::ledger::Ledger;
 use self::observation::Observation;
 use self::passed::PassedCheck;
 use self::pins::PinCheck;
+use self::production::ProductionCheck;
 use crate::releases::repository::SimRepository;
 use crate::state_machine::AppliedCommand;
 use crate::summary::ReleaseCounts;
@@ -34,6 +36,7 @@ pub(crate) struct ReleaseOracle {
     champion: ChampionCheck,
     holds: HoldCheck,
     pins: PinCheck,
+    production: ProductionCheck,
     traffic: TrafficOracle,
 }
 
@@ -45,7 +48,7 @@ impl ReleaseOracle {
         repository: &SimRepository,
         counts: &mut ReleaseCounts,
     ) -> Result<(), String> {
-        let Self { ledger, passed, champion, holds, pins, traffic } = self;
+        let Self { ledger, passed, champion, holds, pins, production, traffic } = self;
         // The checks of the six rules know only the pipelines of the release workload.
         if has_begun(&applied.after) {
             return traffic.check(applied, counts);
@@ -54,6 +57,11 @@ impl ReleaseOracle {
         let seen = &Observation::of(applied, repository);
         let rule = |number: u8| move |fault: String| format!("release rule {number}: {fault}");
 
+        production.check(seen, counts).map_err(rule(1))?;
+        // The other checks know one production deployment.
+        if repository.habits.has_regions(seen.before) {
+            return Ok(());
+        }
         // The other checks predict each move of the alias by the rule of files before version 3.
         if repository.habits.uses_pins(seen.before) {
             return pins.check(seen, counts).map_err(rule(4));

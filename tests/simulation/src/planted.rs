@@ -10,7 +10,7 @@ use crate::admin_actions::has_releases;
 use crate::summary::{InvariantViolation, SimOptions};
 use crate::world::run;
 
-const BUGS: [(&str, Bug); 19] = [
+const BUGS: [(&str, Bug); 20] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("stale-read", Bug::StaleRead),
     ("lost-fence", Bug::LostFence),
@@ -30,6 +30,7 @@ const BUGS: [(&str, Bug); 19] = [
     ("rollback-by-weights-only", Bug::RollbackByWeightsOnly),
     ("waiting-release-blocks", Bug::WaitingReleaseBlocks),
     ("unchanged-release-deploys", Bug::UnchangedReleaseDeploys),
+    ("production-not-compared", Bug::ProductionNotCompared),
 ];
 
 /// The names that [`detect`] accepts.
@@ -79,7 +80,7 @@ fn plant(_: Option<Bug>) {
 /// Returns the number of the release rule that `bug` breaks.
 fn release_rule(bug: Bug) -> Option<u8> {
     match bug {
-        Bug::AliasResolvedLate => Some(1),
+        Bug::AliasResolvedLate | Bug::ProductionNotCompared => Some(1),
         Bug::FailedReleaseStaysChampion => Some(2),
         Bug::OlderReleaseWins => Some(3),
         Bug::RollbackByWeightsOnly => Some(4),

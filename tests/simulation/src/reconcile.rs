@@ -6,15 +6,18 @@ use std::collections::BTreeSet;
 
 use runyard_consensus::FatalError;
 use runyard_leader as leader;
+use runyard_leader::approval_waiver::request_or_waive;
 use runyard_leader::release::{changed_servers, gate_sources};
 use runyard_leader::{RetentionPolicy, TaskReadiness};
 use runyard_pipeline::{Inconclusive, Stage, StageKind};
 use runyard_replication::ArchiveWriteResult;
 use runyard_state::entity::{
-    GateVerdict, JudgedEvaluation, OutputRoot, ReleaseMetric, Run, Task, TaskResult, TaskState,
-    VerdictBasis,
+    GateVerdict, JudgedEvaluation, OutputRoot, ReleaseIdentity, ReleaseMetric, Run, ServedResult,
+    ServedVerdict, Task, TaskResult, TaskState, VerdictBasis, promoted_alias,
 };
-use runyard_state::{ArchiveRuns, Command, DecideGate, FailTask, Resolution, ResolveTasks, State};
+use runyard_state::{
+    ArchiveRuns, Command, DecideGate, FailTask, Resolution, ResolveTasks, ServedRole, State,
+};
 use runyard_types::{Cause, Digest, DurationMs, TaskKey, TimestampMs, encode};
 
 use crate::clock::START_MS;
@@ -35,7 +38,8 @@ impl SimServer {
         self.relieve(turn)?;
         self.monitor(turn)?;
         let view = self.view();
-        let items = resolutions(&view.state, turn.repository);
+        let mut items = resolutions(&view.state, turn.repository);
+        waive_approvals(&view.state, turn.repository, &mut items);
         if !items.is_empty() {
             let resolve = Command::ResolveTasks(ResolveTasks { items });
             self.propose(turn, vec![resolve], ProposalContinuation::Nothing)?;
@@ -168,6 +172,19 @@ fn resolutions(state: &State, repository: &SimRepository) -> Vec<(TaskKey, Resol
     items
 }
 
+/// Replaces the requests for approvals that the leader waives.
+fn waive_approvals(state: &State, repository: &SimRepository, items: &mut [(TaskKey, Resolution)]) {
+    let resolve = |trial: &State, run: &Run| {
+        let mut items = resolutions(trial, repository);
+        items.retain(|(key, _)| key.project == run.project && key.run() == Some(&run.name));
+        items
+    };
+    let read = |_: &Run, _, path: &str| Err(format!("no simulated run has {path}"));
+    for (key, resolution) in items.iter_mut().filter(|(_, it)| *it == Resolution::RequestApproval) {
+        *resolution = request_or_waive(state, key, &resolve, &read, repository);
+    }
+}
+
 fn resolution(
     state: &State,
     repository: &SimRepository,
@@ -246,6 +263,8 @@ fn decide_gate(state: &State, key: &TaskKey, turn: &mut StepContext<'_>) -> Opti
         comparison,
         stages_with_error_rows: flaky.into_iter().collect(),
     });
+    let served = served_verdicts(state, run, stage, evaluation.as_ref());
+    let is_asked = served.iter().flatten().any(|verdict| verdict.result == ServedResult::Asked);
     Some(Command::DecideGate(Box::new(DecideGate {
         task: key.clone(),
         verdict,
@@ -258,10 +277,41 @@ fn decide_gate(state: &State, key: &TaskKey, turn: &mut StepContext<'_>) -> Opti
         basis,
         evaluation,
         champion_evaluation: state.champion_evaluation_of(key),
-        champion_drop: has_champion_dropped.then(|| "the champion scores worse".to_owned()),
+        champion_drop: (has_champion_dropped || is_asked)
+            .then(|| "a person must decide".to_owned()),
+        served,
         promote,
         sources: gate_sources(turn.repository, state, run, stage),
     })))
+}
+
+/// Compares a gate's candidate with the other releases in production. Two of three pairs of weights pass.
+fn served_verdicts(
+    state: &State,
+    run: &Run,
+    gate: &Stage,
+    evaluation: Option<&JudgedEvaluation>,
+) -> Option<Vec<ServedVerdict>> {
+    // Only the histories with the repository's code have approvers.
+    let own = ReleaseIdentity {
+        root: state.gate_candidate(run, gate)?,
+        evaluation: Some(evaluation?.key),
+    };
+    let alias = promoted_alias(gate)?;
+    let served = state.served_releases(run, gate)?.into_iter();
+    let verdicts = served.filter(|it| it.role != ServedRole::AssumedStaging).map(|served| {
+        let draw = Digest::of(&encode(&(own.root, served.identity.root))).as_bytes()[0];
+        let has_passed = own.root == served.identity.root
+            || !draw.is_multiple_of(3)
+            || state.may_replace(&run.project, &alias, own, served.identity);
+        let result = match (has_passed, served.role) {
+            (true, _) => ServedResult::Passed,
+            (false, ServedRole::Replaced) => ServedResult::Asked,
+            (false, _) => ServedResult::NotPassed,
+        };
+        ServedVerdict { release: served.identity, result }
+    });
+    Some(verdicts.collect())
 }
 
 /// Draws the evaluation of a run with the repository's code. It depends on the server's files, as it

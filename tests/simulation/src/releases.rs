@@ -1,6 +1,6 @@
 //! The release workload: a team that pushes commits, adds data, approves, overrides and rolls back.
 //!
-//! It has one model, which gates promote to one alias, and up to two deployments.
+//! It has one model, which gates promote to one alias, and up to three deployments.
 
 pub(crate) mod approvers;
 pub(crate) mod developers;
@@ -19,6 +19,8 @@ pub(crate) const CHAMPION: &str = "champion";
 pub(crate) const REGISTERED_MODEL: &str = "trained";
 /// The deployment of the stage `production`.
 pub(crate) const PRODUCTION: &str = "digits";
+/// A second production deployment, and its stage.
+pub(crate) const REGION: &str = "region";
 pub(crate) const DATASET: &str = "rows";
 /// The user who approves, overrides and rolls back.
 pub(crate) const ADMIN: &str = "ops";

@@ -73,7 +73,7 @@ const TONE_LOOKUPS: &[fn(&str) -> Option<Tone>] = tone_lookups! {
         Live => Good,
         RolledBack | Rejected => Bad,
         Waiting => Waiting,
-        Pending | Replaced | Superseded | Stopped => Muted,
+        Pending | Replaced | Superseded | Stopped | Staged => Muted,
     }
     RevisionState {
         Serving => Good,

@@ -18,7 +18,7 @@ use runyard_types::GpuMilli;
 use runyard_types::states::TaskStatus;
 use serde_json::{Value, json};
 
-use crate::commands::models::deploy;
+use crate::commands::models::{deploy, releases};
 use crate::commands::runs::logs::TailFilter;
 use crate::commands::runs::run::failure_logs::describe_first_rank_error;
 use crate::commands::runs::run::note_ignored_files;
@@ -42,6 +42,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     {
         let lineage = fetch_lineage(&client, model, selector).await?;
         env.printer.show(&lineage::LineageView(lineage))?;
+        releases::note_production_differences(env, &client, model).await;
         return Ok(ExitOutcome::OK);
     }
 

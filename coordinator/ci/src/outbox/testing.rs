@@ -35,7 +35,7 @@ pub(super) fn with_run(state: RunState, change: impl FnOnce(&mut RunSummary)) ->
         withheld_secrets: Vec::new(),
         warnings: Vec::new(),
         remarks: Vec::new(),
-        stale_reason: None,
+        staleness: None,
         skipped_releases: None,
         forecast: MergeForecast::default(),
         stages: Vec::new(),
@@ -71,6 +71,7 @@ pub(super) fn gate(decision: GateDecision, markdown: &str) -> GateSummary {
         champion_evaluation: None,
         overridden: None,
         basis: None,
+        served: None,
         precedent: None,
     };
     let (stage, task) = (name("gate"), task("digits-3/gate"));

@@ -45,15 +45,7 @@ pub(super) async fn load_release(
         return ReleasedRun::load(ctx, current, gate, anchor.map(|it| &it.model)).await;
     };
 
-    let Some(((key, record), name)) =
-        anchor.released_by.as_ref().and_then(|it| Some((it, it.0.run()?)))
-    else {
-        return Ok(Err("no gate released it".to_owned()));
-    };
-    Ok(match current.load_required(ctx, name).await? {
-        Some(loaded) => Ok(ReleasedRun::of_gate(loaded, key.clone(), *record)),
-        None => Err(format!("its run {name} is no longer stored")),
-    })
+    ReleasedRun::load_judged(ctx, current, anchor.released_by.as_ref()).await
 }
 
 /// Lists the results of the automatic anchor's last evaluation, unless they are gone. Blocks.

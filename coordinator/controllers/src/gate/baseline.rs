@@ -50,9 +50,9 @@ pub(super) enum Baseline<'a> {
     },
 }
 
-/// A champion or an anchor.
+/// A champion, an anchor, or another release that production serves.
 pub(super) struct BaselineModel<'a> {
-    /// `champion` or `anchor`.
+    /// `champion`, `anchor` or `production`.
     pub(super) role: &'static str,
     pub(super) reference: &'a ModelRef,
     pub(super) version: &'a ModelVersion,

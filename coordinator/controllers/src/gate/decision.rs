@@ -39,13 +39,15 @@ pub(super) async fn decision_command(
     mut notes: ComparisonNotes,
 ) -> Result<Command, Status> {
     notes.remarks.extend(unused_weights_warning(ctx, run, gate, &result.record).await);
+    let (served, questions) = notes.served.conclude(&result.record, &mut notes.remarks);
     let line = |remark: &Remark| {
         let level = if remark.is_warning() { "warning" } else { "note" };
         format!("\n{level}: {}", escape_controls(&remark.text))
     };
     let mut summary = result.summary + &notes.remarks.iter().map(line).collect::<String>();
-    let ReviewedRecord { record: reviewed, changed_test } =
+    let ReviewedRecord { record: mut reviewed, changed_test } =
         review(ctx, state, (run, gate), key, &result.record, notes).await?;
+    reviewed.questions.extend(questions);
     // If the gate waits for it, the state puts it first.
     let unopened = reviewed.unopened_model.iter().filter(|it| !it.needs_approval);
     summary.extend(unopened.map(|it| line(&it.warning)));
@@ -69,7 +71,7 @@ pub(super) async fn decision_command(
     };
 
     let read_sources = || gate_sources(&*ctx.store, state, run, run.stage_of(key)?);
-    let read_basis = || verdict_basis(&*ctx.store, (state, run), key, &reviewed);
+    let read_basis = || verdict_basis(&*ctx.store, (state, run), key, &reviewed, served.as_deref());
     let (sources, basis) = ctx
         .store
         .without_waiting(|| unless_unavailable(|| (read_sources(), read_basis())))
@@ -86,6 +88,7 @@ pub(super) async fn decision_command(
         changed_test,
         sources,
         basis,
+        served,
         evaluation: judged_evaluation(
             &reviewed,
             next_anchor(RunInState { state, run }, (gate, key), (&reviewed, record)),

@@ -56,7 +56,7 @@ pub(super) struct JobRelease {
 }
 
 /// One model and its results.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct JobSide {
     /// The model's name in messages.
     pub(super) label: String,
@@ -70,14 +70,14 @@ pub(super) struct JobSide {
 }
 
 /// The results of one task.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct JobPart {
     pub(super) source: ResultsSource,
     pub(super) files: Vec<JobFile>,
 }
 
 /// A results file.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct JobFile {
     /// The source's prefix and the file's path.
     pub(super) name: String,

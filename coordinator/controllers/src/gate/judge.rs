@@ -1,16 +1,17 @@
-//! Runs a gate's job, and falls back if its record shows that a baseline's results are of no use.
+//! Runs a gate's jobs, and falls back if a record shows that a baseline's results are of no use.
 
 use std::sync::atomic::AtomicBool;
 
 use runyard_evaluation::gate::{BaselineEvaluation, DecisionRecord, Remark};
 use runyard_pipeline::Gate;
 use runyard_state::Command;
+use runyard_state::entity::Run;
 use runyard_types::ProjectName;
 
 use super::added_columns::replace_failed_baselines;
 use super::child_process::evaluate_in_child;
 use super::job::{GateJob, GateJobResult, JobBaseline};
-use super::prepare::Fallbacks;
+use super::prepare::{ComparisonNotes, Fallbacks};
 use super::rows::child_input;
 use crate::context::ControllerContext;
 
@@ -20,8 +21,33 @@ pub(super) enum Judgement {
     NeedsReference(Box<Command>),
 }
 
-/// `remarks` gets the notes on a fallback. `awaits_store` is set after a failure that the blob store caused.
+/// Judges `job`, and compares its candidate with the other releases in production, which `notes` gets.
+/// `awaits_store` is set after a failure that the blob store caused.
 pub(super) async fn judge(
+    ctx: &ControllerContext,
+    (run, gate): (&Run, &Gate),
+    job: Box<GateJob>,
+    mut fallbacks: Fallbacks,
+    notes: &mut ComparisonNotes,
+    awaits_store: &AtomicBool,
+) -> Result<Judgement, String> {
+    let (subject, remarks) = ((&run.project, gate), &mut notes.remarks);
+    for served in std::mem::take(&mut fallbacks.served) {
+        let (release, job, fallbacks) = served.into_job(&job);
+        match judge_one(ctx, subject, job, fallbacks, remarks, awaits_store).await? {
+            Judgement::Decided(result) => notes.served.add(&release, &record_of(&result)?),
+            needs_reference @ Judgement::NeedsReference(_) => return Ok(needs_reference),
+        }
+    }
+    judge_one(ctx, subject, job, fallbacks, remarks, awaits_store).await
+}
+
+fn record_of(result: &GateJobResult) -> Result<DecisionRecord, String> {
+    DecisionRecord::from_bytes(result.record.as_bytes()).map_err(|it| it.to_string())
+}
+
+/// `remarks` gets the notes on a fallback.
+async fn judge_one(
     ctx: &ControllerContext,
     (project, gate): (&ProjectName, &Gate),
     mut job: Box<GateJob>,
@@ -34,9 +60,6 @@ pub(super) async fn judge(
             &ctx.identity.executable,
             child_input(&ctx.store, project, job, awaits_store),
         )
-    };
-    let record_of = |result: &GateJobResult| {
-        DecisionRecord::from_bytes(result.record.as_bytes()).map_err(|it| it.to_string())
     };
     let mut result = evaluate(&job).await?;
     let mut record = record_of(&result)?;

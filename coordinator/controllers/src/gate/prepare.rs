@@ -17,6 +17,7 @@ use super::baseline::{Baseline, BaselineModel, Evaluation, reference_tasks};
 use super::job::{GateJob, JobBaseline, JobSide};
 use super::released_run::{ReleaseLookup, releasing_gate};
 use super::rows;
+use super::served::{self, ServedBaseline, ServedComparisons, ServedLookup};
 use super::server_warnings::device_warning;
 use super::settings::{gate_spec, results_options};
 use super::siblings::{
@@ -40,6 +41,8 @@ pub(super) struct Fallbacks {
     pub(super) narrower_results: Box<[Option<NarrowerResults>; 2]>,
     /// The last results of an automatic anchor.
     pub(super) last_anchor_results: Option<JobSide>,
+    /// The other releases in production, each of which needs a job of its own.
+    pub(super) served: Vec<ServedBaseline>,
 }
 
 /// What the decision record must say about how the baselines were evaluated.
@@ -48,6 +51,7 @@ pub(super) struct ComparisonNotes {
     pub(super) remarks: Vec<Remark>,
     /// What of the model differs, if the champion was evaluated as released.
     pub(super) model_changes: Option<Vec<String>>,
+    pub(super) served: ServedComparisons,
 }
 
 /// A model that a gate compares with, and the gate that released it, with that one's decision record.
@@ -72,9 +76,10 @@ pub(super) fn baselines(today: RunInState<'_>, gate: &Gate) -> [Option<BaselineR
 
 /// Returns whether all evaluations of the gate's baselines have been added, and one has not ended.
 /// A waiting gate is rechecked on every state change, so this reads neither archive nor store.
-pub(super) fn awaits_baselines(state: &State, run: &Run, gate: &Gate) -> bool {
+pub(super) fn awaits_baselines(state: &State, run: &Run, (gate, key): (&Gate, &TaskKey)) -> bool {
     let mut is_waiting = false;
-    for (model, released_by) in baselines(RunInState { state, run }, gate).into_iter().flatten() {
+    let baselines = baselines(RunInState { state, run }, gate).into_iter().flatten();
+    for (model, released_by) in baselines.chain(served::baselines(state, run, key)) {
         let Ok(version) = model_version(state, &run.project, &model) else { continue };
         for root in version.roots() {
             // Only the archive can tell whether a deploy task has replaced the gate's server.
@@ -99,6 +104,7 @@ pub(super) fn prepare(
     RunInState { state, run }: RunInState<'_>,
     (gate, task): (&Gate, &Task),
     releases: &[ReleaseLookup; 2],
+    served: Option<Vec<ServedLookup>>,
 ) -> Result<GateStep, String> {
     let evaluation_named = |name: &StageName| -> Result<_, String> {
         let stage =
@@ -149,6 +155,13 @@ pub(super) fn prepare(
     };
 
     let candidate = own_results(evaluation, run.name.to_string())?;
+    if let Some(served) = served
+        && let Some(step) =
+            served::prepare(evaluation, gate, &candidate, served, &mut notes, &mut fallbacks)?
+    {
+        return Ok(step);
+    }
+
     for (baseline, release) in [&champion, &anchor].into_iter().zip(releases) {
         let (label, tasks) = match (baseline, &gate.against_results, release) {
             (Baseline::Evaluated { label, tasks, .. }, ..) => (label, tasks.clone()),
@@ -219,43 +232,11 @@ fn find_baselines<'a>(
     remarks: &mut Vec<Remark>,
     fallbacks: &mut Fallbacks,
 ) -> Result<[Baseline<'a>; 2], String> {
-    let Evaluation { state, run, stage, .. } = evaluation;
+    let Evaluation { state, run, .. } = evaluation;
     let mut find = |model: BaselineModel<'_>,
                     how: &mut BaselineEvaluation,
                     fallback: &mut Option<Box<Command>>| {
-        let separates_test = stage.test.is_some() || stage.server.is_some();
-        let released = separates_test.then(|| evaluation.released_stage(&model)).transpose();
-        let mut baseline =
-            evaluation.baseline(&model, released.as_ref().ok().and_then(Option::as_ref));
-
-        if against.stored_allow
-            && let Ok(release) = model.release
-            && let Ok(stored) =
-                evaluation.released_results(model.release, &model.label(), model.version.root)
-        {
-            baseline = match baseline {
-                Ok(Baseline::Add(command)) if !has_other_test_data(evaluation, release) => {
-                    *fallback = Some(command);
-                    return Ok(Baseline::Stored(stored));
-                }
-                // The stage cannot evaluate another model.
-                Err(_) => return Ok(Baseline::Stored(stored)),
-                evaluated => evaluated,
-            };
-        }
-
-        match &released {
-            Ok(Some(_)) => *how = BaselineEvaluation::AsReleased,
-            Ok(None) => {}
-            // The champion's warning covers an anchor that is the champion.
-            Err(_) if model.role == "anchor" && *model.reference == against.model => {}
-            // Nothing would notice if today's code harmed it, so its last results count instead.
-            Err(reason) if model.role == "anchor" && against.has_automatic_anchor() => {
-                return Ok(Baseline::Broken(reason.clone()));
-            }
-            Err(reason) => remarks.push(fallback_warning(&model, reason)),
-        }
-        baseline
+        find_baseline(evaluation, against, &model, (how, fallback), remarks)
     };
 
     let reference = &against.model;
@@ -291,6 +272,49 @@ fn find_baselines<'a>(
     Ok([champion, anchor])
 }
 
+/// Looks up one baseline, and notes in `how` and `remarks` how it is evaluated. If stored results are
+/// used, `fallback` gets the command that evaluates it.
+pub(super) fn find_baseline<'a>(
+    evaluation @ Evaluation { stage, .. }: Evaluation<'a>,
+    against: &Against,
+    model: &BaselineModel<'_>,
+    (how, fallback): (&mut BaselineEvaluation, &mut Option<Box<Command>>),
+    remarks: &mut Vec<Remark>,
+) -> Result<Baseline<'a>, String> {
+    let separates_test = stage.test.is_some() || stage.server.is_some();
+    let released = separates_test.then(|| evaluation.released_stage(model)).transpose();
+    let mut baseline = evaluation.baseline(model, released.as_ref().ok().and_then(Option::as_ref));
+
+    if against.stored_allow
+        && let Ok(release) = model.release
+        && let Ok(stored) =
+            evaluation.released_results(model.release, &model.label(), model.version.root)
+    {
+        baseline = match baseline {
+            Ok(Baseline::Add(command)) if !has_other_test_data(evaluation, release) => {
+                *fallback = Some(command);
+                return Ok(Baseline::Stored(stored));
+            }
+            // The stage cannot evaluate another model.
+            Err(_) => return Ok(Baseline::Stored(stored)),
+            evaluated => evaluated,
+        };
+    }
+
+    match &released {
+        Ok(Some(_)) => *how = BaselineEvaluation::AsReleased,
+        Ok(None) => {}
+        // The champion's warning covers an anchor that is the champion.
+        Err(_) if model.role == "anchor" && *model.reference == against.model => {}
+        // Nothing would notice if today's code harmed it, so its last results count instead.
+        Err(reason) if model.role == "anchor" && against.has_automatic_anchor() => {
+            return Ok(Baseline::Broken(reason.clone()));
+        }
+        Err(reason) => remarks.push(fallback_warning(model, reason)),
+    }
+    baseline
+}
+
 fn narrower_results(
     evaluation @ Evaluation { store, state, run, .. }: Evaluation<'_>,
     gate: &Gate,
@@ -308,7 +332,8 @@ fn narrower_results(
 }
 
 fn fallback_warning(model: &BaselineModel<'_>, reason: &str) -> Remark {
-    let (role, label) = (model.role, model.label());
+    let role = if model.role == "production" { "production model" } else { model.role };
+    let label = model.label();
     let text = format!(
         "The {role} {label} ran with today's evaluation, not as it was released: {reason}."
     );
@@ -328,7 +353,10 @@ fn own_results(evaluation: Evaluation<'_>, label: String) -> Result<JobSide, Str
     with_siblings(store, first_seed, &evaluated_siblings(state, run, stage))
 }
 
-fn job_baseline(evaluation: Evaluation<'_>, baseline: Baseline<'_>) -> Result<JobBaseline, String> {
+pub(super) fn job_baseline(
+    evaluation: Evaluation<'_>,
+    baseline: Baseline<'_>,
+) -> Result<JobBaseline, String> {
     Ok(match baseline {
         Baseline::Nothing | Baseline::Wait | Baseline::Add(_) => JobBaseline::Nothing,
         Baseline::Broken(reason) => JobBaseline::Broken(reason),
@@ -401,9 +429,17 @@ mod tests {
             let gate = &env.state.tasks[&task("digits-1/gate")];
             let (run, rule) = gate_of(&env.state, gate).expect("a gate");
             let store = &stage.ctx.store;
-            let step =
-                prepare(store, RunInState { state: &env.state, run }, (rule, gate), &IMPORTED);
-            assert_eq!(awaits_baselines(&env.state, run, rule), matches!(step, Ok(GateStep::Wait)));
+            let step = prepare(
+                store,
+                RunInState { state: &env.state, run },
+                (rule, gate),
+                &IMPORTED,
+                None,
+            );
+            assert_eq!(
+                awaits_baselines(&env.state, run, (rule, &gate.key)),
+                matches!(step, Ok(GateStep::Wait))
+            );
             step
         };
         let Ok(GateStep::Reference(command)) = step(&env) else {
@@ -448,6 +484,7 @@ mod tests {
                 RunInState { state: &env.state, run },
                 (rule, gate),
                 &IMPORTED,
+                None,
             )
             .err()
         };
@@ -476,6 +513,7 @@ mod tests {
             champion_evaluation: None,
             overridden: None,
             basis: None,
+            served: None,
             precedent: None,
         };
         for key in [task("digits-1/gate"), TaskKey { project: other, ..task("digits-1/gate") }] {

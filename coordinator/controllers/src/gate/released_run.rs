@@ -101,9 +101,22 @@ impl ReleasedRun {
         Ok(Ok(Self { loaded, gate: key.clone(), record, redeployed }))
     }
 
-    /// Returns the release that `gate` of `loaded` judged, with the server that it judged.
-    pub(super) fn of_gate(loaded: LoadedRun, gate: TaskKey, record: Digest) -> Self {
-        Self { loaded, gate, record, redeployed: None }
+    /// Like [`Self::load`], for the release that a gate judged with this record, and the server that it judged.
+    pub(super) async fn load_judged(
+        ctx: &ControllerContext,
+        current: &LoadedRun,
+        released_by: Option<&(TaskKey, Digest)>,
+    ) -> Result<ReleaseLookup, Status> {
+        let Some(((gate, record), name)) = released_by.and_then(|it| Some((it, it.0.run()?)))
+        else {
+            return Ok(Err("no gate released it".to_owned()));
+        };
+        Ok(match current.load_required(ctx, name).await? {
+            Some(loaded) => {
+                Ok(Self { loaded, gate: gate.clone(), record: *record, redeployed: None })
+            }
+            None => Err(format!("its run {name} is no longer stored")),
+        })
     }
 
     /// Finds the gate of `loaded` that passed the weights of `alias`, unless its results have expired.

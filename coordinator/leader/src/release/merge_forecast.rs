@@ -171,10 +171,18 @@ impl<'a> Merge<'a> {
             }
             (Some(deploy), false) => format!("deploy to {}", deploy.name),
             (None, true) => format!("keep the weights of {}", promoted_alias(stage)?),
+            (None, false) if self.stays_on_staging(stage) => {
+                format!("leave {} as it is", promoted_alias(stage)?)
+            }
             (None, false) => format!("promote the model to {}", promoted_alias(stage)?),
         };
         let condition = if self.is_enabled(stage).is_none() { " (subject to `if:`)" } else { "" };
         Some(action + condition)
+    }
+
+    fn stays_on_staging(&self, gate: &Stage) -> bool {
+        self.state.version_protects_production()
+            && promoted_alias(gate).is_some_and(|it| self.run.reaches_only_staging(&it, Some(gate)))
     }
 
     /// Returns whether a gate's alias, or a deploy stage's deployment, has this release already.

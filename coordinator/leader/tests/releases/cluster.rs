@@ -2,16 +2,18 @@
 
 use std::collections::BTreeSet;
 
+use runyard_leader::approval_waiver::request_or_waive;
 use runyard_leader::release::gate_sources;
 use runyard_leader::{LeaderSoftState, TaskReadiness, gate_promotion, task_readiness};
 use runyard_pipeline::{Stage, StageKind};
 use runyard_state::entity::{
-    GateVerdict, JudgedEvaluation, OutputRoot, ResolvedInput, ResolvedSource, RevisionState, Run,
-    Task, TaskResult, TaskState,
+    GateVerdict, JudgedEvaluation, OutputRoot, ReleaseIdentity, ResolvedInput, ResolvedSource,
+    RevisionState, Run, ServedResult, ServedVerdict, Task, TaskResult, TaskState, promoted_alias,
 };
 use runyard_state::{
     AdvanceRevision, Command, DecideGate, ReportRevision, ReportWorkers, Resolution, ResolveTasks,
-    RevisionOutcome, RevisionStep, RevisionUpdate, UpdateRevision, WorkerStep, check_invariants,
+    RevisionOutcome, RevisionStep, RevisionUpdate, ServedRole, State, UpdateRevision, WorkerStep,
+    check_invariants,
 };
 use runyard_test_state::StateFixture;
 use runyard_types::{AttemptKey, Cause, Digest, Outcome, WorkerKey, decode, encode};
@@ -29,6 +31,8 @@ pub(crate) struct Cluster {
     pub(crate) failing: BTreeSet<String>,
     /// Whether the same `layers.py` gives the same weights, as it does from the cache.
     pub(crate) is_training_repeatable: bool,
+    /// Whether the leader waives every deploy stage's approval, as if all changes came after its forecast.
+    pub(crate) waives_blindly: bool,
 }
 
 impl Cluster {
@@ -41,6 +45,7 @@ impl Cluster {
             stalled: BTreeSet::new(),
             failing: BTreeSet::new(),
             is_training_repeatable: true,
+            waives_blindly: false,
         }
     }
 
@@ -94,6 +99,26 @@ impl Cluster {
 
     fn resolve(&self, task: &Task) -> Option<Command> {
         let (state, run) = (&self.env.state, self.run_of(task)?);
+        let resolve_run = |trial: &State, run: &Run| {
+            let item = |it: &Task| Some((it.key.clone(), self.resolution(trial, run, it)?));
+            trial.tasks_of(run).filter_map(|task| item(task)).collect()
+        };
+        let is_deploy = matches!(run.stage_of(&task.key)?.kind, StageKind::Deploy(_));
+        let resolution = match self.resolution(state, run, task)? {
+            Resolution::RequestApproval if self.waives_blindly && is_deploy => {
+                Resolution::WaiveApproval
+            }
+            Resolution::RequestApproval => {
+                let read = |_: &Run, _, _: &str| Ok(String::new());
+                request_or_waive(state, &task.key, &resolve_run, &read, &self.repository)
+            }
+            resolution => resolution,
+        };
+        Some(Command::ResolveTasks(ResolveTasks { items: vec![(task.key.clone(), resolution)] }))
+    }
+
+    /// A stage with the command `cached` is restored from the cache.
+    fn resolution(&self, state: &State, run: &Run, task: &Task) -> Option<Resolution> {
         let stage = run.stage_of(&task.key)?;
         let is_due = state.resolvable_stages.contains(&(
             run.project.clone(),
@@ -107,16 +132,23 @@ impl Cluster {
             return None;
         }
 
-        let resolution = match task_readiness(state, run, stage, task).expect("its inputs exist") {
+        Some(match task_readiness(state, run, stage, task).expect("its inputs exist") {
             TaskReadiness::Resolved(resolution) => resolution,
+            TaskReadiness::Runs(inputs) if stage.command() == Some("cached") => {
+                Resolution::Restore {
+                    content_key: Digest::of(b"key"),
+                    inputs,
+                    result: TaskResult::default(),
+                    reason: String::new(),
+                }
+            }
             TaskReadiness::Runs(inputs) => Resolution::Queue {
                 content_key: None,
                 inputs: inputs.into_iter().chain(self.git_requirement(run, stage)).collect(),
                 env: Default::default(),
                 reason: String::new(),
             },
-        };
-        Some(Command::ResolveTasks(ResolveTasks { items: vec![(task.key.clone(), resolution)] }))
+        })
     }
 
     /// A gate is inconclusive if `layers.py` reads "unclear".
@@ -138,6 +170,9 @@ impl Cluster {
         let files = self.repository.snapshot(run.code_root?)?;
         let key = Digest::of(&encode(&["prompt.txt", "eval.py"].map(|path| files.get(path))));
         let evaluation = JudgedEvaluation { key, metrics: Vec::new(), anchor: None };
+        let served = self.served_verdicts(run, stage, key);
+        let is_asked = served.iter().flatten().any(|it| it.result == ServedResult::Asked);
+        let question = is_asked.then(|| "production serves a better model".to_owned());
         Some(Command::DecideGate(Box::new(DecideGate {
             task: task.key.clone(),
             verdict,
@@ -150,9 +185,29 @@ impl Cluster {
             evaluation: state.version_records_evaluations().then_some(evaluation),
             champion_evaluation: state.champion_evaluation_of(&task.key),
             basis: None,
-            champion_drop: files.get("champion drop").cloned(),
+            champion_drop: files.get("champion drop").cloned().or(question),
+            served,
             sources: gate_sources(&self.repository, state, run, stage),
         })))
+    }
+
+    /// A candidate passes against every served release, except the versions in `failing` (`against m@2`).
+    fn served_verdicts(&self, run: &Run, gate: &Stage, key: Digest) -> Option<Vec<ServedVerdict>> {
+        let state = &self.env.state;
+        let own = ReleaseIdentity { root: state.gate_candidate(run, gate)?, evaluation: Some(key) };
+        let alias = promoted_alias(gate)?;
+        let served = state.served_releases(run, gate)?.into_iter();
+        let verdicts = served.filter(|it| it.role != ServedRole::AssumedStaging).map(|served| {
+            let is_worse = self.failing.contains(&format!("against {}", served.model))
+                && !state.may_replace(&run.project, &alias, own, served.identity);
+            let result = match (is_worse, served.role) {
+                (false, _) => ServedResult::Passed,
+                (true, ServedRole::Replaced) => ServedResult::Asked,
+                (true, _) => ServedResult::NotPassed,
+            };
+            ServedVerdict { release: served.identity, result }
+        });
+        Some(verdicts.collect())
     }
 
     fn deploy(&self) -> Option<Command> {

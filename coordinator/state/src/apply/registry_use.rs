@@ -270,7 +270,7 @@ impl State {
 
             let message =
                 format!("{subject} was not registered or changed through MLflow: {reason}");
-            let warning = StageAliasMove { version: None, warning: Some(message.clone()) };
+            let warning = StageAliasMove::new(None, Some(message.clone()));
             run.alias_moves.insert(subject, warning);
             let event = EventKind::RegistrationSkipped { task: task.clone(), message };
             self.emit(ctx, Some(&task.project), event);

@@ -47,6 +47,7 @@ impl State {
         self.check_reused_data(&command)?;
         name_commit_images(&mut command.pipeline, &command.git.commit)?;
         let (task_count, points) = expand_pipeline(&command.pipeline, self.limits.open_tasks)?;
+        let alias_moves = self.take_over_staged_releases(&mut command);
         let pinned = self.resolve_pins(&command.project, &command.pipeline, &command.pinned)?;
         self.check_run_limits(&command.project, task_count)?;
 
@@ -108,7 +109,8 @@ impl State {
             repeated_evaluations: Default::default(),
             registered: BTreeMap::new(),
             approvals: BTreeMap::new(),
-            alias_moves: BTreeMap::new(),
+            waived_approvals: Default::default(),
+            alias_moves,
         };
 
         // A resubmitted archived run is a retry, and a retry cancels no other runs.

@@ -43,6 +43,9 @@ pub struct DecideGate {
     /// `None` before state version 7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub basis: Option<VerdictBasis>,
+    /// One verdict for each of [`State::served_releases`](crate::State::served_releases) that was compared.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub served: Option<Vec<crate::entity::ServedVerdict>>,
 }
 
 /// The model to register and the alias to move when a gate passes.

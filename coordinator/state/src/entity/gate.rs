@@ -4,7 +4,7 @@ use runyard_types::states::{GateStatus, GateVerdict};
 use runyard_types::{Digest, RunName};
 use serde::{Deserialize, Serialize};
 
-use super::{JudgedEvaluation, Objection, ObjectionKind, Precedent, VerdictBasis};
+use super::{JudgedEvaluation, Objection, ObjectionKind, Precedent, ReleaseIdentity, VerdictBasis};
 use crate::compact_types::is_default;
 
 /// The decision that follows from a gate's verdict and any approval.
@@ -69,6 +69,27 @@ pub struct GateOutcome {
     pub basis: Option<VerdictBasis>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub precedent: Option<Precedent>,
+    /// The comparisons with what production serves besides the champion. `None` unless the gate compares
+    /// with the alias that it promotes to, and before state version 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub served: Option<Vec<ServedVerdict>>,
+}
+
+/// How a gate's candidate compares with a release that a production deployment serves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServedVerdict {
+    pub release: ReleaseIdentity,
+    pub result: ServedResult,
+}
+
+/// The result of a [`ServedVerdict`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ServedResult {
+    Passed,
+    /// It did not pass, and a person who accepts the verdict accepts that too.
+    Asked,
+    /// It did not pass, and the run does not replace that release.
+    NotPassed,
 }
 
 impl Objection {
@@ -86,6 +107,11 @@ impl GateOutcome {
             Precedent::Base(run) => Some(run),
             Precedent::Answer(_) => None,
         }
+    }
+
+    /// Returns whether the candidate has not passed against a release that its run would replace.
+    pub fn asks_about_production(&self) -> bool {
+        self.served.iter().flatten().any(|verdict| verdict.result == ServedResult::Asked)
     }
 
     /// Returns the weights and the evaluation key of the champion that the verdict is about.

@@ -57,6 +57,21 @@ impl Run {
         self.deploy_stages().filter(is_in_release).collect()
     }
 
+    /// Returns whether `stage` deploys to staging, by the whole file.
+    pub(crate) fn is_staging(&self, stage: &Stage) -> bool {
+        self.policy.staging_stages.contains(&stage.name) || self.pipeline.is_staging(stage)
+    }
+
+    /// Returns whether the release of `model` goes to staging, and leaves out the file's production.
+    pub fn reaches_only_staging(&self, model: &ModelRef, gate: Option<&Stage>) -> bool {
+        let stages = self.release_deploy_stages(model, gate);
+        !stages.is_empty()
+            && stages.iter().all(|(stage, _)| {
+                self.policy.staging_stages.contains(&stage.name)
+                    || self.pipeline.is_staging_for_production(stage)
+            })
+    }
+
     /// Returns whether the stage's own `if:` keeps it from running even if all that it needs succeeds.
     pub(crate) fn is_turned_off(&self, stage: &Stage) -> bool {
         let Some(Ok(condition)) = stage.condition.as_deref().map(Expr::parse) else { return false };
@@ -86,6 +101,11 @@ impl Run {
     /// Returns the version to which one of the run's stages has moved `alias`.
     pub(crate) fn moved_alias_to(&self, alias: &ModelRef) -> Option<u64> {
         self.alias_moves.get(&alias.to_string())?.version
+    }
+
+    /// Returns the number of the staged release that the run deploys as `alias`.
+    pub(crate) fn staged_release(&self, alias: &ModelRef) -> Option<u64> {
+        self.alias_moves.get(&alias.to_string())?.staged_release
     }
 
     /// Returns the commit, data and submission that decide whether the run is older than another.

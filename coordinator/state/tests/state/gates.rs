@@ -43,6 +43,7 @@ pub(crate) fn decide(env: &TestEnv, run: &str, verdict: GateVerdict) -> DecideGa
         champion_evaluation: None,
         champion_drop: None,
         basis: None,
+        served: None,
         inconclusive: Inconclusive::Ask,
         promote: Some(promotion(run)),
         champion: env.state.champion_of(&task(&format!("{run}/gate"))),

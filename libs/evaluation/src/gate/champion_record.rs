@@ -117,7 +117,8 @@ impl DecisionRecord {
             .reduce(|a, b| a + "; " + &b)
     }
 
-    fn is_rejected(&self) -> bool {
+    /// Returns whether the verdict turns the candidate down without asking a person.
+    pub fn is_rejected(&self) -> bool {
         match self.verdict {
             Verdict::Pass => false,
             Verdict::Inconclusive => self.spec.inconclusive == Inconclusive::Block,

@@ -58,6 +58,21 @@ impl DecisionRecord {
     }
 }
 
+impl DecisionRecord {
+    /// Returns both scores of the most severe comparison with the champion, such as `accuracy 65% against
+    /// 80%`; `None` if it has none.
+    pub fn deciding_scores(&self) -> Option<String> {
+        let checks = self.checks.iter().filter(|check| check.on_fail != OnFail::Warn);
+        let conditions = checks.flat_map(|check| check.comparisons().map(move |it| (check, it)));
+        let (check, condition) =
+            conditions.min_by_key(|(_, condition)| severity_rank(Some(condition.verdict)))?;
+        let [candidate, champion] = [condition.candidate?, condition.champion?]
+            .map(|value| super::format::value(value, condition.is_share));
+        let slice = condition.slice.as_ref().map(|it| format!(" for {it}")).unwrap_or_default();
+        Some(format!("{}{slice} {candidate} against {champion}", check.name))
+    }
+}
+
 impl CheckRecord {
     /// Returns the conditions that compare the candidate with the champion.
     pub(super) fn comparisons(&self) -> impl Iterator<Item = &ConditionRecord> {

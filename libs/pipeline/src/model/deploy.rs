@@ -36,6 +36,19 @@ pub struct Deploy {
     /// What the deployment records. It is no part of a revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub capture: Option<Box<CaptureSettings>>,
+    /// `None` if the file does not say; see [`Pipeline::is_staging`](crate::Pipeline::is_staging).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tier: Option<Tier>,
+}
+
+/// What a deployment is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Tier {
+    /// It tests releases, so any model that has passed its gate may replace what it serves.
+    Staging,
+    /// It serves users.
+    Production,
 }
 
 /// The readiness probe that a replica must pass before it receives traffic.

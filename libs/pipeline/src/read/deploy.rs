@@ -16,7 +16,7 @@ use runyard_types::{DeploymentName, DurationMs, TrafficSettings};
 use self::extra_args::{ExtraArgs, read_extra_args};
 use self::preset::PresetSettings;
 use crate::codes::Code;
-use crate::model::{Deploy, Protocol, ServingOptions, Source};
+use crate::model::{Deploy, Protocol, ServingOptions, Source, Tier};
 use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::data::{read_inputs, read_model_ref};
 use crate::read::draft::{StageDraft, StagePart};
@@ -146,7 +146,13 @@ pub(crate) fn read_deploy(
         keep_warm,
         options: Box::new(options),
         capture: capture.map(Box::new),
+        tier: read_tier(cx, fields),
     })
+}
+
+fn read_tier(cx: &mut ReadContext<'_>, fields: MapFields<'_>) -> Option<Tier> {
+    const TIERS: &[(&str, Tier)] = &[("staging", Tier::Staging), ("production", Tier::Production)];
+    cx.choice(fields.get("tier")?, "`tier`", TIERS)
 }
 
 /// Parses the `inputs:` of a deploy stage, whose keys are `fields`.

@@ -22,6 +22,7 @@ schema_alternatives! {
 
 schema_keywords! {
     enum Preset { Vllm, Mlflow, Triton, }
+    enum Tier { Staging, Production, }
     enum Protocol { Http, Grpc, None, }
     enum Strategy { Canary, BlueGreen, Shadow, }
     enum ReadyStatus { Any, }
@@ -34,6 +35,9 @@ schema_maps! {
         name: NameText,
         /// The model to serve, such as `digits@champion`.
         model: String,
+        /// Whether the deployment tests releases or serves users. A model must pass against what a
+        /// production deployment serves. Default: `staging` if a later stage deploys the same model.
+        tier: Option<Tier>,
         /// Fills in `run`, `ready` and, with an `image`, `port` for a well-known server. Explicit
         /// keys take precedence. Default: none.
         preset: Option<Preset>,
@@ -44,7 +48,7 @@ schema_maps! {
         /// `publish`, a `preset`, or an `image`, whose command is then the default.
         run: Option<String>,
         /// A repeatable command that puts `$RUNYARD_MODEL` into service elsewhere, for each release
-        /// and rollback. Only `capture` and `watch` apply with it. Default: Runyard serves the model.
+        /// and rollback. Only `tier`, `capture` and `watch` apply with it. Default: Runyard serves the model.
         publish: Option<PublishOr>,
         /// A fixed port on which the server listens inside its container; it cannot conflict with
         /// other servers. Requires `image`. Default: a free port, passed in `$PORT`.

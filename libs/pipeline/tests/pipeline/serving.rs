@@ -307,3 +307,22 @@ fn deployment_variable_must_belong_to_one_upstream_deployment() {
     // No stage gets both variables.
     clean(&file.replace("other", "chat_a").replace("needs: b", "needs: a"));
 }
+
+#[test]
+fn stage_without_a_tier_is_staging_if_a_later_one_may_deploy_its_model_to_production() {
+    for (first, second, expected) in [
+        ("", "", [true, false]),
+        ("tier: production,", "", [false, false]),
+        ("", "tier: staging,", [false, true]),
+        ("tier: staging,", "tier: staging,", [true, true]),
+    ] {
+        let pipeline = accepted(&with_stages(&format!(
+            "  a: {{ deploy: {{ name: a, {first} model: m@1, run: x }} }}
+  b: {{ needs: a, deploy: {{ name: b, {second} model: m@1, publish: x }} }}"
+        )))
+        .pipeline;
+        let found = Vec::from_iter(pipeline.stages.iter().map(|it| pipeline.is_staging(it)));
+        assert_eq!(found, expected, "{first} {second}");
+    }
+    assert!(only(&deploy("tier: prod")).contains("`tier`"));
+}

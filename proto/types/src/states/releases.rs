@@ -74,6 +74,8 @@ named_enum! {
         Superseded = "superseded",
         /// It stopped short of production for another reason.
         Stopped = "stopped",
+        /// Its run deployed it only to staging.
+        Staged = "staged",
     }
 }
 
@@ -87,7 +89,8 @@ impl ReleaseState {
             | Self::RolledBack
             | Self::Rejected
             | Self::Superseded
-            | Self::Stopped => false,
+            | Self::Stopped
+            | Self::Staged => false,
         }
     }
 
@@ -100,7 +103,8 @@ impl ReleaseState {
             | Self::RolledBack
             | Self::Rejected
             | Self::Superseded
-            | Self::Stopped => false,
+            | Self::Stopped
+            | Self::Staged => false,
         }
     }
 }

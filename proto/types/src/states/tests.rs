@@ -43,7 +43,7 @@ fn every_state_keeps_its_name() {
     assert_names!(ReproductionVerdict, "same different missing");
     assert_names!(
         ReleaseState,
-        "waiting pending live replaced rolled_back rejected superseded stopped"
+        "waiting pending live replaced rolled_back rejected superseded stopped staged"
     );
     assert_names!(RevisionState, "starting canary serving warm retired rolled_back failed");
     assert_names!(DeploymentHealth, "healthy degraded down");

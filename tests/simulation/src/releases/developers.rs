@@ -11,7 +11,7 @@ use runyard_types::{Digest, ProjectName};
 
 use super::pipelines::ReleasePipeline;
 use super::repository::SimRepository;
-use super::{ADMIN, DATASET, MODEL, name, poller};
+use super::{ADMIN, DATASET, MODEL, REGION, name, poller};
 use crate::random::SimRng;
 
 /// Developers start nothing while this many runs of the repository's code are unfinished.
@@ -60,7 +60,30 @@ pub(crate) fn start_run(
             (ReleasePipeline::Redeploy { version, is_large: random.chance(600) }, recent)
         }
     };
-    Some(Command::SubmitRun(Box::new(repository.submission(state, pipeline, commit, now, random))))
+    let mut submission = repository.submission(state, pipeline, commit, now, random);
+    if matches!(pipeline, ReleasePipeline::Ship) && repository.habits.has_regions(state) {
+        leave_out_stages(&mut submission, random);
+    }
+    Some(Command::SubmitRun(Box::new(submission)))
+}
+
+/// Makes half of the runs partial: up to staging, without one region, or without the gate.
+fn leave_out_stages(submission: &mut SubmitRun, random: &mut SimRng) {
+    let omitted: &[&str] = match random.below(8) {
+        0 => &["smoke", "production", REGION],
+        1 => &[REGION],
+        2 => &["train", "eval", "gate", "staging", "smoke"],
+        3 => &["train", "eval", "gate", "staging", "smoke", "production"],
+        _ => return,
+    };
+
+    let full = submission.pipeline.clone();
+    let names = full.stages.iter().map(|stage| stage.name.clone());
+    submission
+        .pipeline
+        .retain_stages(&names.filter(|it| !omitted.contains(&it.as_str())).collect());
+    submission.policy.note_omitted_stages(&submission.pipeline, &full);
+    submission.policy.note_staging_stages(&submission.pipeline, &full);
 }
 
 /// Builds a user's run at the head of the release ref, or a repeat of an earlier run.

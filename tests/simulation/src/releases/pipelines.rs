@@ -3,8 +3,8 @@
 use runyard_state::entity::{CommitAncestry, GitInfo};
 use runyard_state::{State, SubmitRun};
 
-use super::DEVELOPER;
 use super::repository::{CommitNumber, PIPELINE_FILE, SimRepository};
+use super::{DEVELOPER, REGION};
 use crate::client::submission_of;
 use crate::random::SimRng;
 
@@ -35,6 +35,8 @@ pub(crate) struct TeamHabits {
     pub(crate) intervention_permille: u64,
     /// Whether the team writes `version: 3` and sets pins, once the cluster can.
     wants_pins: bool,
+    /// The stage that the stage of a second region needs, if the team wants one once the cluster has tiers.
+    region_needs: Option<&'static str>,
 }
 
 /// A pipeline file in the repository.
@@ -52,7 +54,12 @@ pub(crate) enum ReleasePipeline {
 impl TeamHabits {
     pub(crate) fn draw(random: &mut SimRng, seed: u64) -> Self {
         Self {
-            wants_pins: seed % 7 == 5,
+            wants_pins: seed % 7 >= 5,
+            region_needs: matches!(seed % 7, 2 | 6).then_some(if seed.is_multiple_of(2) {
+                "gate"
+            } else {
+                "production"
+            }),
             has_staging: random.chance(500),
             has_approval: random.chance(500),
             lists_server_code: random.chance(700),
@@ -66,8 +73,12 @@ impl TeamHabits {
         self.wants_pins && state.version_has_pins()
     }
 
+    pub(crate) fn has_regions(self, state: &State) -> bool {
+        self.region_needs.is_some() && state.version_protects_production()
+    }
+
     /// Returns the text of a pipeline file whose servers have the variable `WORKERS`.
-    fn text(self, pipeline: ReleasePipeline, workers: usize) -> String {
+    fn text(self, state: &State, pipeline: ReleasePipeline, workers: usize) -> String {
         let code = if self.lists_server_code { "code: [serve.py]," } else { "" };
         let server = |stage: &str, keys: &str, deploy: &str| {
             format!(
@@ -92,7 +103,12 @@ impl TeamHabits {
                 let needs = if self.has_staging { "smoke" } else { "gate" };
                 let approval = if self.has_approval { "approval: operator," } else { "" };
                 let keys = format!("needs: {needs}, {approval} {small}");
-                text + &server("production", &keys, &target("champion"))
+                let Some(needs) = self.region_needs.filter(|_| self.has_regions(state)) else {
+                    return text + &server("production", &keys, &target("champion"));
+                };
+                let region = format!("name: {REGION}, model: digits@champion, {}", self.rollout);
+                text += &server("production", &keys, &(target("champion") + " tier: production,"));
+                text + &server(REGION, &format!("needs: {needs}, {small}"), &region)
             }
             ReleasePipeline::Rival => {
                 format!("version: 2\nname: {RIVAL}\n{}", gated_training("", ""))
@@ -147,7 +163,7 @@ impl SimRepository {
             git.ancestry = CommitAncestry::from_log(log, false);
         }
 
-        let mut text = self.habits.text(pipeline, checkout.files[PIPELINE_FILE]);
+        let mut text = self.habits.text(state, pipeline, checkout.files[PIPELINE_FILE]);
         if self.habits.uses_pins(state) {
             text = text.replacen("version: 2", "version: 3", 1);
         }

@@ -15,7 +15,7 @@ const SEEDS_MAX: u64 = 300;
 const RELEASE_SEEDS_MAX: u64 = 1_500;
 
 /// The cases of the release rules that must occur, or the oracle has checked little.
-const RELEASE_CASES: [&str; 26] = [
+const RELEASE_CASES: [&str; 30] = [
     "approved despite a pin",
     "older release asked for",
     "older gate left the alias",
@@ -42,6 +42,10 @@ const RELEASE_CASES: [&str; 26] = [
     "revert asked for approval",
     "started by new data",
     "fork's task placed",
+    "replaced a model in production",
+    "passed against another served release",
+    "gate asked about another served release",
+    "deploy stage asked about its served release",
 ];
 
 /// The cases of the traffic workload that must occur.

@@ -170,7 +170,7 @@ impl ReleaseStages<'_> {
 
         let command = if self.options.serve.is_some() { &self.server.run } else { EXAMPLE_SERVER };
         text + &format!(
-            "    deploy:\n      name: {}\n      model: {}\n      run: {}\n      \
+            "    deploy:\n      name: {}\n      tier: production\n      model: {}\n      run: {}\n      \
              ready: {{ status: any }}    # or the path of a health check, such as /health\n",
             yaml::string(self.name),
             self.alias(),

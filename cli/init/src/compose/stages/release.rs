@@ -95,7 +95,7 @@ impl PipelineComposer<'_> {
 
         let command = format!("{}{}", command_prefix.unwrap_or_default(), line.text(script));
         let block = format!(
-            "    deploy:\n      name: {name}\n      model: {name}@champion\n      \
+            "    deploy:\n      name: {name}\n      tier: production\n      model: {name}@champion\n      \
              run: {}\n      ready: {{ path: {}, within: 60s }}\n      \
              rollout: {{ strategy: canary, steps: [20%, 100%], hold: 1m }}\n",
             yaml::command(&command),

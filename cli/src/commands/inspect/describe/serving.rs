@@ -32,7 +32,8 @@ impl ModelView {
                 | ReleaseState::Pending
                 | ReleaseState::Rejected
                 | ReleaseState::Superseded
-                | ReleaseState::Stopped,
+                | ReleaseState::Stopped
+                | ReleaseState::Staged,
             )
             | None => 3,
         };

@@ -32,11 +32,16 @@ pub(super) async fn describe(client: &Client, deployment: &v1::Deployment) -> Op
         ));
     }
 
-    let has_pending_release = releases::list_for_model(client, model).await.iter().any(|release| {
-        release.model_root == version.root
-            && ReleaseState::parse(&release.state).is_some_and(ReleaseState::is_open)
+    let is_expected = releases::list_for_model(client, model).await.iter().any(|release| {
+        match ReleaseState::parse(&release.state) {
+            // A run that reaches only staging leaves the alias behind.
+            Some(ReleaseState::Staged) => {
+                release.revisions.contains(&format!("{name}@{serving_revision}"))
+            }
+            state => release.model_root == version.root && state.is_some_and(ReleaseState::is_open),
+        }
     });
-    (!has_pending_release).then(|| {
+    (!is_expected).then(|| {
         format!(
             "warning: {model}@{alias} is version {}, but {name} serves version {served} and no \
              rollout is under way; see `runyard releases {model}`",

@@ -80,6 +80,7 @@ fn retry_reruns_the_gate_if_the_alias_went_back_to_another_trial() {
             champion_evaluation: None,
             champion_drop: None,
             basis: None,
+            served: None,
             sources: None,
         })));
         let (project, run) = (it.run().project.clone(), it.run().name.clone());

@@ -185,6 +185,9 @@ fn submission_from_stage(
             .omitted_tests
             .extend(state.omitted_tests(&submission.pipeline, &run.pipeline));
     }
+    if state.version_protects_production() {
+        submission.policy.note_staging_stages(&submission.pipeline, &run.pipeline);
+    }
     if submission.policy.full_pipeline.is_none() {
         submission.policy.full_pipeline =
             pipeline_to_record(state, &submission.pipeline, &run.pipeline);

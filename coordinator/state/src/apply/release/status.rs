@@ -36,7 +36,6 @@ impl State {
             .filter(|(_, revision)| revision.release_key(&release.project) == Some(release.key()))
             .collect();
 
-        // A staging revision's pipeline goes on to deploy the model elsewhere.
         let is_serving = revisions.iter().any(|(deployment, revision)| {
             revision.state == RevisionState::Serving
                 && deployment.rolling_back_from.is_none()
@@ -58,6 +57,9 @@ impl State {
             (ReleaseOutcome::Open, None) => self.open_status(release),
             (ReleaseOutcome::Rejected(reason), None) => (ReleaseState::Rejected, reason.clone()),
             (ReleaseOutcome::Stopped(reason), None) => (ReleaseState::Stopped, reason.clone()),
+            (ReleaseOutcome::Staged(_), None) => {
+                (ReleaseState::Staged, "its run left out production".to_owned())
+            }
             (ReleaseOutcome::Released, None) => {
                 self.unserved_status(release, &deployments, &revisions)
             }
@@ -131,6 +133,12 @@ impl State {
                 if last.state == RevisionState::Failed && !has_served(deployment) =>
             {
                 (ReleaseState::Stopped, last.reason.clone())
+            }
+            // A file may have only staging deployments.
+            Some((_, last))
+                if has_alias && last.is_staging() && last.state == RevisionState::Serving =>
+            {
+                (ReleaseState::Live, format!("as {}", release.model))
             }
             None if has_alias => (ReleaseState::Live, format!("as {}", release.model)),
             _ => (ReleaseState::Replaced, String::new()),

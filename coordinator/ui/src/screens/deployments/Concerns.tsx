@@ -24,6 +24,7 @@ export function ReleaseNotices({ deployment }: { deployment: Deployment }) {
   return (
     <>
       {failures.length > 0 && <Notice>{failures.map((it) => <p key={it}><Message text={it} /></p>)}</Notice>}
+      {deployment.production_differences.map((it) => <Notice key={it} tone={deployment.rollout ? "busy" : "warn"}><Message text={it} /></Notice>)}
       <Pins pins={deployment.pins} />
     </>
   );

@@ -15,7 +15,7 @@ use crate::yaml::{MapEntry, YamlValue};
 const TIMEOUT_DEFAULT: DurationMs = DurationMs(60 * 60_000);
 
 const PUBLISH: MapShape = MapShape::new("`publish`", schema::deploy::Publish::KEYS);
-const ALLOWED_KEYS: &[&str] = &["name", "model", "publish", "capture", "watch"];
+const ALLOWED_KEYS: &[&str] = &["name", "model", "tier", "publish", "capture", "watch"];
 /// The keys within the allowed blocks that only a gateway acts on.
 const GATEWAY_KEYS: &[(&str, &[&str])] = &[
     ("capture", &["sample"]),
@@ -65,6 +65,7 @@ pub(super) fn read_published(
         keep_warm: DurationMs::ZERO,
         options: Box::new(ServingOptions { watch, publish: Some(publish), ..Default::default() }),
         capture: capture.map(Box::new),
+        tier: super::read_tier(cx, fields),
     })
 }
 

@@ -17,7 +17,7 @@ use crate::event::EventKind;
 use crate::state::{ApplyContext, State};
 
 /// Identifies an alias.
-pub(super) type AliasKey<'a> = (&'a ProjectName, &'a ModelName, &'a AliasName);
+pub(in crate::apply::release) type AliasKey<'a> = (&'a ProjectName, &'a ModelName, &'a AliasName);
 
 /// The new value of an alias.
 pub(in crate::apply::release) struct AliasWrite {
@@ -119,7 +119,8 @@ impl State {
     }
 
     /// Adds the pending move of a release, behind those of newer releases, if its gate or one of its
-    /// stages asked for the move. Does nothing if it has one, or if a newer release is final.
+    /// stages asked for the move. Does nothing if it has one, if it reaches only staging, or if a newer
+    /// release is final.
     pub(in crate::apply::release) fn add_pending_alias_move(
         &mut self,
         ctx: &mut ApplyContext,
@@ -130,7 +131,9 @@ impl State {
         let mut targets = self.alias_targets(key);
         let is_settled = targets.settled.as_ref().is_some_and(|target| target.version == version);
         let by = match &release.gate {
+            _ if self.stays_on_staging(run, release) => return,
             Some((gate, _)) => format!("gate {}/{gate}", run.name),
+            None if release.continues.is_some() => run.name.to_string(),
             None if run.moved_alias_to(&release.model) == Some(version) && !is_settled => {
                 run.name.to_string()
             }
@@ -163,7 +166,7 @@ impl State {
             key,
             AliasWrite { targets, moved_by: by, is_explicit: false, causing_pipelines: None },
         );
-        if release.gate.is_some() {
+        if release.gate.is_some() || release.continues.is_some() {
             self.protect_alias(key, &run.name.pipeline);
         }
     }

@@ -19,6 +19,16 @@ impl Release {
     }
 }
 
+impl Release {
+    /// Returns whether the release's evaluation makes it a new release of the weights of `holder`.
+    fn replaces_evaluation_of(&self, holder: &Self) -> bool {
+        let has_same_scores = holder.metrics.is_empty() || holder.metrics == self.metrics;
+        self.overridden.is_some()
+            || holder.evaluation_key() != self.evaluation_key()
+                && (self.deployments.is_empty() || !has_same_scores)
+    }
+}
+
 impl State {
     /// Returns the digest of the model that the gate currently compares against. `None` if the gate
     /// has no comparison or that model does not exist yet.
@@ -105,7 +115,11 @@ impl State {
         self.holder(key, self.alias_targets(key).current()?)?.evaluation.as_ref()
     }
 
-    fn holder(&self, (project, model, _): AliasKey<'_>, target: &AliasTarget) -> Option<&Release> {
+    pub(in crate::apply::release) fn holder(
+        &self,
+        (project, model, _): AliasKey<'_>,
+        target: &AliasTarget,
+    ) -> Option<&Release> {
         self.release(&(project.clone(), model.clone(), target.release?))
     }
 
@@ -159,6 +173,10 @@ impl State {
             self.result_task(run, &stage.name)?.gate.as_ref()?.overridden.clone()
         });
 
+        if let Some(replaceable) = outcome.replaceable_releases() {
+            release.may_replace.get_or_insert_default().extend(replaceable);
+        }
+
         let StageKind::Gate(gate) = &gate.kind else { return None };
         let judged = outcome.evaluation.as_ref()?;
         release.metrics.clone_from(&judged.metrics);
@@ -172,6 +190,17 @@ impl State {
         Some(())
     }
 
+    /// Returns whether the release's alias keeps its version and its scores if the release goes live.
+    pub(in crate::apply::release) fn keeps_alias(&self, release: &Release) -> bool {
+        let Some(key) = release.alias_key() else { return true };
+        let targets = self.alias_targets(key);
+        let Some(settled) = &targets.settled else { return false };
+        let mut versions = targets.pending.iter().chain([settled]).map(|target| target.version);
+        versions.all(|version| Some(version) == release.version)
+            && (release.gate.is_none()
+                || self.holder(key, settled).is_some_and(|it| !release.replaces_evaluation_of(it)))
+    }
+
     /// Makes the evaluation of `release`, which has the weights of `settled`, the champion's.
     /// Returns the number of the release that holds the alias from now on.
     ///
@@ -182,8 +211,8 @@ impl State {
         settled: &AliasTarget,
         release: &Release,
     ) -> Option<u64> {
-        let Some(evaluation) = release.evaluation.as_ref().filter(|_| release.gate.is_some())
-        else {
+        let is_judged = release.gate.is_some() || release.continues.is_some();
+        let Some(evaluation) = release.evaluation.as_ref().filter(|_| is_judged) else {
             return settled.release;
         };
         let deployments =
@@ -201,8 +230,7 @@ impl State {
         let has_same_key = holder.evaluation_key() == Some(evaluation.key);
         let has_same_scores = holder.metrics.is_empty() || holder.metrics == release.metrics;
         let has_same_test = holder.evaluation.as_ref().is_some_and(|it| it.test == evaluation.test);
-        let is_new = release.overridden.is_some()
-            || !has_same_key && (release.deployments.is_empty() || !has_same_scores);
+        let is_new = release.replaces_evaluation_of(holder);
         if !is_new {
             // Later gates look at this one to see which checks and anchor a person has accepted.
             let is_answered = self.version_keeps_guarantees() && !release.approvers.is_empty();

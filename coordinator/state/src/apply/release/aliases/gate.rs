@@ -37,8 +37,10 @@ impl State {
             champion_evaluation,
             champion_drop,
             basis,
+            served,
         } = command;
         self.check_undecided(&key)?;
+        self.check_served_verdicts(&key, served.as_deref(), "the gate will be re-evaluated")?;
         self.check_champion(
             &key,
             [champion, champion_evaluation],
@@ -64,6 +66,7 @@ impl State {
             overridden: None,
             basis,
             precedent: None,
+            served,
         };
         outcome.objections =
             self.all_objections(&run, &key, &outcome, champion_drop, sources.as_ref());
@@ -305,6 +308,7 @@ impl State {
 
         let remedy = "the gate will be re-evaluated; check the result with `runyard gate show`";
         self.check_champion(key, gate.compared_with(), remedy)?;
+        self.check_served_verdicts(key, gate.served.as_deref(), remedy)?;
         if let Some(Objection { message, .. }) = self.unshown_objection(key, gate) {
             return Err(CommandError::precondition(format!("{message}; {remedy}")));
         }
@@ -441,11 +445,12 @@ impl State {
     }
 
     /// Returns whether the gate needs a verdict: it has none, or it awaits approval of a verdict
-    /// that a new champion, a new objection or the end of a pin has outdated.
+    /// that a new champion, a change in production, a new objection or the end of a pin has outdated.
     pub fn needs_verdict(&self, gate: &Task) -> bool {
         gate.gate.as_ref().is_none_or(|outcome| {
             outcome.decision == GateDecision::Waiting
                 && (outcome.compared_with() != self.current_champion(&gate.key)
+                    || self.has_production_changed(&gate.key, outcome.served.as_deref())
                     || self.unshown_objection(&gate.key, outcome).is_some()
                     || self.waits_for_removed_pin(outcome))
         })

@@ -47,6 +47,7 @@ impl State {
         };
         let version = existing
             .or_else(version_of_earlier_try)
+            .or_else(|| self.staged_version(&run.project, model, *root))
             .unwrap_or_else(|| self.register_promoted_version(ctx, run, gate, promotion));
         self.record_registering_run(run, &RegisterAs::Model(model.clone()));
         self.record_siblings(run, gate, model, version);
@@ -57,10 +58,12 @@ impl State {
         }
         self.record_judged_data(run, gate, Some(Ancestor::Model { name: model.clone(), version }));
 
+        let mut stays_on_staging = false;
         if let Some(release) = release.and_then(|key| self.release_mut(key)) {
             release.version = Some(version);
             let release = release.clone();
             self.add_pending_alias_move(ctx, run, &release);
+            stays_on_staging = self.stays_on_staging(run, &release);
         } else if existing.is_none() {
             let target = AliasTarget {
                 version,
@@ -90,6 +93,11 @@ impl State {
             });
         }
 
+        if stays_on_staging {
+            let reason = "this run reaches only staging";
+            return self.note_unmoved_alias(gate, promotion, version, reason);
+        }
+
         let after = self.alias_targets(key);
         let champion_origin =
             after.current().filter(|champion| champion.version != version)?.origin.as_ref()?;
@@ -98,10 +106,20 @@ impl State {
             "it has the release of {}",
             newer.unwrap_or_else(|| champion_origin.run.to_string())
         );
-        let suffix =
-            format!("; registered as {model}@{version}, but {model}@{alias} stays: {reason}");
-        self.task_mut(gate).ok()?.gate.as_mut()?.not_promoted =
-            Some(format!("{model}@{alias} stays: {reason}"));
+        self.note_unmoved_alias(gate, promotion, version, &reason)
+    }
+
+    /// Records why a gate that has passed leaves its alias, and returns that as a suffix for its summary.
+    fn note_unmoved_alias(
+        &mut self,
+        gate: &TaskKey,
+        Promotion { model, alias, .. }: &Promotion,
+        version: u64,
+        reason: &str,
+    ) -> Option<String> {
+        let stays = format!("{model}@{alias} stays: {reason}");
+        let suffix = format!("; registered as {model}@{version}, but {stays}");
+        self.task_mut(gate).ok()?.gate.as_mut()?.not_promoted = Some(stays);
         Some(suffix)
     }
 

@@ -1,7 +1,5 @@
 //! Orders runs by commit ancestry, then by date, then by dataset versions, then by submission.
 //! A [`RunOrigin`] holds these four for one run.
-//!
-//! A revision is *staging* if its pipeline goes on to deploy the model elsewhere.
 
 use std::cmp::Ordering;
 use std::sync::Arc;

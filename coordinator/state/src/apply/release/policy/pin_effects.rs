@@ -289,7 +289,12 @@ impl State {
         let gated = self.releases_in(project).filter(|it| {
             let run = it.run.as_ref().and_then(|run| self.run(project, run));
             it.gate.is_some()
-                && !matches!(it.outcome, ReleaseOutcome::Rejected(_) | ReleaseOutcome::Stopped(_))
+                && !matches!(
+                    it.outcome,
+                    ReleaseOutcome::Rejected(_)
+                        | ReleaseOutcome::Stopped(_)
+                        | ReleaseOutcome::Staged(_)
+                )
                 && it.created_at >= pin.at
                 && self.is_pin_on_alias(pin, &it.model)
                 && !run.is_some_and(|run| self.is_hotfix(run))

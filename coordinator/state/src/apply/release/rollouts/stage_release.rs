@@ -41,7 +41,11 @@ impl StageRelease<'_> {
             server_code: sources
                 .as_ref()
                 .and_then(|sources| sources.servers.get(&deploy.name)?.code),
-            is_staging: !run.release_deploy_stages(&deploy.model, Some(stage)).is_empty(),
+            is_staging: if state.version_protects_production() {
+                run.is_staging(stage)
+            } else {
+                !run.release_deploy_stages(&deploy.model, Some(stage)).is_empty()
+            },
             pins_on_rollback: run.pipeline.version >= 3,
             input_releases: state.input_releases(run, &self.spec),
         }
@@ -110,6 +114,26 @@ impl State {
         let cause =
             ServeCause::DeployStage { run, stage, deploy, sources: release.sources.as_ref() };
 
+        if let Some((_, owed)) = run.owed_approval(stage) {
+            let mut objections = vec![owed];
+            match self.may_serve(deployment_key, spec, cause) {
+                Ruling::Allow
+                    if identical_revision.is_some()
+                        && keeps_settings
+                        && !is_rolling
+                        && self.ends_without_effect(&release) =>
+                {
+                    objections.clear();
+                }
+                Ruling::Ask(others) => objections.extend(others),
+                // The policy rules again after the approval.
+                Ruling::Allow | Ruling::Skip(_) | Ruling::Refuse(_) => {}
+            }
+            if !objections.is_empty() {
+                return self.hold_stage(ctx, &release, objections);
+            }
+        }
+
         let only_scales = identical_revision.is_some() && self.keeps_capture(project, deploy);
         let ruling = match self.may_serve(deployment_key, spec, cause) {
             Ruling::Ask(objections)
@@ -150,6 +174,17 @@ impl State {
                 Ok(CommandReply::Done)
             }
         }
+    }
+
+    /// Returns whether a deploy stage that keeps its revision also keeps all else: the alias and its
+    /// scores, the pins and rollbacks, and the deployment's webhooks.
+    fn ends_without_effect(&self, release: &StageRelease<'_>) -> bool {
+        let StageRelease { run, stage, deploy, ref key, .. } = *release;
+        // A release that goes live ends the pins and rollbacks whose objections were approved.
+        let path = run.upstream(stage).into_iter().chain([stage]);
+        self.approved_objections(run, path).is_empty()
+            && self.release(key).is_some_and(|recorded| self.keeps_alias(recorded))
+            && self.keeps_webhooks(run, &deploy.name)
     }
 
     /// Starts a revision for a release that the policy allows, or confirms `identical_revision`,

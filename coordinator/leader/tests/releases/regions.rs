@@ -1,0 +1,162 @@
+//! A model replaces what a production deployment serves only if it passed against that release, or a
+//! person agreed.
+
+use runyard_state::{Command, Rollback, ServedRole};
+
+use crate::cluster::Cluster;
+use crate::team::{name, project};
+
+const QUESTION: &str = "production serves a better model";
+
+impl Cluster {
+    /// Adds the deployment `us`, whose stage has these `needs`.
+    fn add_region(&mut self, needs: &str) -> &mut Self {
+        let stage = format!(
+            "  us: {{ needs: {needs}, code: [serve.py], deploy: {{ name: us, model: m@champion, run: serve }} }}\n"
+        );
+        let text = self.repository.working_tree["runyard.yaml"].clone() + &stage;
+        self.edit("runyard.yaml", &text)
+    }
+
+    fn declare_production(&mut self) -> &mut Self {
+        self.edit_pipeline("      name: m\n", "      name: m\n      tier: production\n")
+    }
+
+    #[track_caller]
+    fn serves_in_us(&mut self, version: u64) -> &mut Self {
+        let us = self.env.state.deployment(&project(), &name("us")).expect("a deployment");
+        assert_eq!(us.serving_revision().map(|it| it.spec.model_version), Some(version));
+        self
+    }
+
+    fn roll_back_us(&mut self) -> &mut Self {
+        let (principal, reason) = ("ann".into(), "errors".into());
+        let (project, deployment) = (project(), name("us"));
+        self.apply(Command::Rollback(Rollback { project, deployment, to: None, principal, reason }))
+    }
+
+    fn difference(&self) -> Option<String> {
+        self.env.state.describe_production_difference(&project(), &name("m@champion"))
+    }
+
+    fn served_roles(&self, run: &str) -> Vec<(String, ServedRole)> {
+        let run = self.env.state.run(&project(), &name(run)).expect("a run");
+        let served =
+            self.env.state.served_releases(run, run.pipeline.stage("gate").expect("a gate"));
+        served.into_iter().flatten().map(|it| (it.model.to_string(), it.role)).collect()
+    }
+}
+
+/// Version 2 is live in `m`, and has failed to start in `us`, so the champion is version 1 again.
+fn split(needs: &str) -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.add_region(needs).declare_production().train("first").fail("us@2").train("second");
+    cluster.serves(2).serves_in_us(1).has_alias("champion", "1").clone()
+}
+
+#[test]
+fn gate_asks_once_before_a_worse_model_replaces_the_release_of_one_region() {
+    for needs in ["gate", "serve"] {
+        let mut cluster = split(needs);
+        cluster.fail("against m@2").train("third").says("m-3/gate", QUESTION).serves(2);
+        cluster.approve("m-3/gate").has_live(3).serves_in_us(3);
+        assert_eq!(cluster.difference(), None);
+    }
+}
+
+#[test]
+fn model_that_passes_against_both_regions_needs_no_person() {
+    split("gate").train("third").has_live(3).serves_in_us(3);
+}
+
+#[test]
+fn difference_names_what_each_region_serves() {
+    let text = "the production deployments of m@champion differ: m serves m@2 from m-2, us serves m@1 from m-1";
+    assert_eq!(split("gate").difference().as_deref(), Some(text));
+}
+
+#[test]
+fn regions_that_agree_need_no_further_comparison() {
+    let mut cluster = Cluster::new();
+    cluster.add_region("gate").train("first");
+    // Only `m` gets a revision for this release, whose evaluation is new.
+    cluster.edit("eval.py", "new").edit_pipeline("python serve.py", "python serve.py 2").push();
+    cluster.push_readme().stall("m-4/eval").train("second");
+    assert_eq!((cluster.served_roles("m-4"), cluster.difference()), (Vec::new(), None));
+}
+
+#[test]
+fn rollback_in_one_region_does_not_expose_the_other() {
+    let mut cluster = Cluster::new();
+    cluster.add_region("gate").train("first").train("second").roll_back_us();
+    cluster.has_alias("champion", "1").fail("against m@2").train("third");
+    cluster.says("m-3/gate", QUESTION).serves(2);
+}
+
+#[test]
+fn first_of_two_stages_without_a_tier_is_taken_for_staging() {
+    let mut cluster = Cluster::new();
+    cluster.add_region("serve").train("first").fail("us@2").train("second");
+    cluster.stall("m-3/eval").train("third");
+    assert_eq!(cluster.served_roles("m-3"), [("m@2".to_owned(), ServedRole::AssumedStaging)]);
+    assert_eq!(cluster.difference(), None);
+}
+
+#[test]
+fn declared_staging_is_never_compared() {
+    let mut cluster = Cluster::new();
+    cluster.add_staging().edit_pipeline("name: staging,", "name: staging, tier: staging,");
+    cluster.train("first").fail("m-2/smoke").train("second").stall("m-3/eval").train("third");
+    assert_eq!(cluster.served_roles("m-3"), []);
+}
+
+#[test]
+fn deploy_stage_asks_if_its_deployment_has_changed_since_the_gate() {
+    let mut cluster = Cluster::live();
+    cluster.train("second").train("third").stall("m-4/smoke").train("fourth");
+    cluster.roll_back().serves(2).resume("m-4/smoke");
+    cluster.says("m-4/serve", "m serves m@2, against which this model has not passed").serves(2);
+    cluster.approve("m-4/serve").has_live(4);
+}
+
+#[test]
+fn waiting_gate_is_judged_again_when_its_question_has_gone() {
+    let mut cluster = split("gate");
+    cluster.fail("against m@2").train("third").says("m-3/gate", QUESTION);
+    cluster.roll_back().has_live(3);
+}
+
+#[test]
+fn accepted_replacement_is_not_asked_about_again() {
+    let mut cluster = split("gate");
+    cluster.fail("against m@2").fail("m-3/smoke").train("third").approve("m-3/gate").serves(2);
+    cluster.push_readme().has_live(4);
+}
+
+#[test]
+fn run_without_a_gate_asks_before_the_champion_replaces_a_later_release() {
+    let mut cluster = split("gate");
+    cluster.edit("README.md", "new").push_only(&["serve"]);
+    cluster.says("m-3/serve", "m serves m@2, against which").serves(2);
+    cluster.approve("m-3/serve").has_live(1);
+}
+
+#[test]
+fn separate_deploy_pipeline_asks_only_if_the_gate_did_not_pass_against_production() {
+    for is_worse in [false, true] {
+        let mut cluster = Cluster::live();
+        let promote = ["train", "eval", "gate"];
+        cluster.edit("layers.py", "second").push_only(&promote);
+        cluster.failing.extend(is_worse.then(|| "against m@1".to_owned()));
+        cluster.edit("layers.py", "third").push_only(&promote).has_alias("champion", "3");
+        cluster.ship("m@champion").serves(if is_worse { 1 } else { 3 });
+    }
+}
+
+#[test]
+fn older_run_is_not_asked_about_a_release_that_it_cannot_replace() {
+    let mut cluster = Cluster::new();
+    cluster.add_region("gate").train("first").stall("m-2/eval").train("second");
+    cluster.fail("us@2").train("third").fail("against m@2").resume("m-2/eval");
+    cluster.says("m-2/serve", "superseded").serves(2);
+}
