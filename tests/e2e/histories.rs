@@ -21,10 +21,10 @@ fn oracle_tells_breaches_from_what_the_team_chose() {
 }
 
 #[test]
-fn generated_history_keeps_the_four_guarantees() {
+fn generated_history_keeps_the_five_guarantees() {
     if runyard_testkit::skip_without(&["bash", "git"]) {
         return;
     }
-    // This seed needs no forge, and release 0.4.0 fails it.
-    run_module(&["tests.histories", BINARY, "--seed", "1", "--actions", "6"]);
+    // This seed needs no forge, and release 0.5.0 fails it.
+    run_module(&["tests.histories", BINARY, "--seed", "5", "--actions", "4"]);
 }

@@ -10,7 +10,7 @@ from pathlib import Path
 @dataclass(frozen=True)
 class Abilities:
     has_days_and_anchors: bool = True  # `--days` came in the same release as an anchor without a model.
-    has_init: bool = True  # `init --serve`
+    has_init: bool = True  # `init` writes an evaluation with `examples:`, and takes `--id`.
     has_from_run: bool = True
     has_tiers: bool = True
     judges_experiments: bool = True  # `experiments:` and `--release`
@@ -23,7 +23,7 @@ def ask_abilities(binary: Path) -> Abilities:
     schema = output("schema")
     return Abilities(
         has_days_and_anchors="--days" in output("run", "--help"),
-        has_init="--serve" in output("init", "--help"),
+        has_init="--id" in output("init", "--help"),
         has_from_run='"from-run":' in schema,
         has_tiers='"tier":' in schema,
         judges_experiments='"experiments":' in schema,

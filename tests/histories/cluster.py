@@ -79,6 +79,9 @@ class Cluster:
         """Returns the weights of each training that has really run."""
         return (self._shell.outside / "trainings").read_text().splitlines()
 
+    def dependent_weights(self) -> str | None:
+        return (self._shell.outside / "upstream").read_text().strip() if self._pipeline.has_dependent else None
+
     def settle(self, held_run: str | None) -> Snapshot:
         """Waits until each run but `held_run`, and each rollout, has ended or waits for a person."""
         try:

@@ -122,6 +122,7 @@ class Observation:
     pins: frozenset[str] = frozenset()  # Those that Runyard lists.
     scorer_is_down: bool = False
     move: Move = Move()
+    dependent_weights: str | None = None  # What the dependent deployment has as its input, if there is one.
 
     def run(self, name: str) -> Run:
         """Returns a stand-in for a revision that no run has made."""

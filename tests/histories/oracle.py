@@ -62,6 +62,7 @@ class Oracle:
 
         # By deployment, oldest first. A rollback removes the revisions that it passes.
         self._served: dict[str, list[Revision]] = {name: [] for name in pipeline.deployments}
+        self._ever_served: dict[tuple[str, int], Revision] = {}  # By deployment and number.
         self._pinned: set[str] = set()
         self._held_by_rollback: set[str] = set()
         self._may_pass_pin: set[tuple[str, str]] = set()  # A run and a deployment.
@@ -146,6 +147,7 @@ class Oracle:
         if self._production(now) != self._production(before):
             self._standing_verdicts.clear()
         for name, served in self._served.items():
+            self._ever_served[name, now.serving[name].number] = now.serving[name]
             if now.serving[name] not in served[-1:]:
                 served.append(now.serving[name])
         for run in now.runs:
@@ -190,14 +192,14 @@ class Oracle:
             return
 
         old_tests, new_tests = ({(it.examples, it.scoring) for it in now.evaluations if it.weights == side.weights} for side in (old, new))
-        is_same_test = bool(old_tests & new_tests)
-        has_same_examples = bool({examples for examples, _ in old_tests} & {examples for examples, _ in new_tests})
+        shared_examples = {examples for examples, _ in old_tests} & {examples for examples, _ in new_tests}
+        scorings = {scoring for examples, scoring in old_tests | new_tests if examples in shared_examples}
         # Condition: `stored: allow` accepts results that an older scorer gave for the same examples.
-        if self._pipeline.uses_stored_results and has_same_examples and not is_same_test:
+        if self._pipeline.uses_stored_results and len(scorings) > 1:
             return
         if old.weights != new.weights:
             message = f"{run.name} replaced `{old.weights}` with `{new.weights}` on {name} unasked, and they never took the same test"
-            self._expect(now, 2, is_same_test, message)
+            self._expect(now, 2, bool(old_tests & new_tests), message)
 
         # Condition: only `server:` covers the server, and `--only` leaves that evaluation out.
         covers_server = self._pipeline.evaluation == "server" and run.kind != "only"
@@ -268,12 +270,11 @@ class Oracle:
             if run.project.test != run.base.test:
                 return False
         rivals = self._rivals(before, run)
-        return rivals is not None and all(rival == run.project.strengths for rival in rivals)
+        # Condition: a dependent deployment that has kept other weights would get new ones.
+        keeps_dependent = before.dependent_weights in (None, *(live.weights for live in self._production(before)))
+        return keeps_dependent and rivals is not None and all(rival == run.project.strengths for rival in rivals)
 
     def _is_deployed_everywhere(self, before: Observation, run: Run) -> bool:
-        # Condition: the dependent deployment is not observed, so it may have something to deploy.
-        if self._pipeline.has_dependent:
-            return False
         origins = [before.run(revision.run) for revision in before.serving.values()]
         return all(origin.weights == run.weights and _has_same_code(origin.project, run.project) for origin in origins)
 
@@ -297,15 +298,19 @@ class Oracle:
 
         self._note_stopped(left.live, got.live)
         if has_left and target is not None:
-            index = served.index(target)
+            # The target may be in the list only as the copy that an earlier rollback started.
+            copies = [index for index, it in enumerate(served) if it.live == target.live]
+            index = served.index(target) if target in served else max(copies, default=len(served))
             self._suspect_weights.update(it.live.weights for it in served[index + 1 :])
             del served[index:]
 
     def _rollback_targets(self, rollback: Rollback, left: Revision) -> list[Revision]:
         """Returns the revisions that count as the earlier release, newest first."""
+        if rollback.to is not None:
+            return [self._ever_served[rollback.deployment, rollback.to]]
         targets = []
         for revision in reversed(self._served[rollback.deployment]):
-            if revision != left and rollback.to in (None, revision.number):
+            if revision != left:
                 targets.append(revision)
                 # Condition: a rollback may pass releases that look the same, or that were rolled back before.
                 if revision.live != left.live and revision.live.weights not in self._suspect_weights:

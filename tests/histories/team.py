@@ -206,9 +206,18 @@ class Team:
         live = "; ".join(f"{name}: {it.live.weights}, {it.live.strengths[0]}%" for name, it in seen.serving.items())
         self.shell.lines.append(f"wait_until rollouts_have_ended; show {' '.join(seen.serving)}  # {live}; champion: {seen.champion}")
 
-        scorer_is_down = (self.shell.outside / "scorer-down").exists()
-        runs, evaluations = tuple(self.runs.values()), self.cluster.evaluations()
-        observation = Observation(self.step, seen.serving, seen.champion, runs, evaluations, seen.canaries, seen.pins, scorer_is_down, move)
+        observation = Observation(
+            self.step,
+            seen.serving,
+            seen.champion,
+            tuple(self.runs.values()),
+            self.cluster.evaluations(),
+            seen.canaries,
+            seen.pins,
+            scorer_is_down=(self.shell.outside / "scorer-down").exists(),
+            move=move,
+            dependent_weights=self.cluster.dependent_weights(),
+        )
         known_breaches = len(self._oracle.breaches)
         self._oracle.observe(observation)
         for breach in self._oracle.breaches[known_breaches:]:

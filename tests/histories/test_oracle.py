@@ -262,6 +262,9 @@ class HoldTests(unittest.TestCase):
         for project, to, broken in (BETTER, None, []), (FIRST, None, [5]), (FIRST, 1, []), (BETTER, 1, [5]):
             self.assertEqual(History().release("second", BETTER).release("third", BEST).roll_back(project, to).broken, broken)
 
+    def test_rollback_may_name_a_revision_that_an_earlier_one_has_restarted(self) -> None:
+        self.assertEqual(self.rolled_back().unpin().release("third", BEST).roll_back(FIRST, 1).broken, [])
+
     def test_rollback_holds_until_a_yes_or_an_unpin(self) -> None:
         self.assertEqual(self.rolled_back().release("third", BEST).broken, [5])
         self.assertEqual(self.rolled_back().ask("third", BEST, PIN).agree("third").broken, [])

@@ -60,8 +60,9 @@ class Project:
 
 def examples_command(pipeline: Pipeline, test: Test) -> str:
     """Returns a shell command that writes the test's examples, as lines of ID, example and label."""
-    easier = 0 if test.edition % 2 else EASIER
-    program = f"d = $1 % 100 - {easier}; c = int($1 / 7) % 2; print $1, (d < 0 ? 0 : d) + 100 * c, ($1 < {test.wrong_labels} ? 1 - c : c)"
+    # In the same order, a weaker model on the easier edition would get exactly the same examples right as a stronger one before.
+    difficulty = "$1 % 100" if test.edition % 2 else f"$1 * 7 % 100 - {EASIER}"
+    program = f"d = {difficulty}; c = int($1 / 7) % 2; print $1, (d < 0 ? 0 : d) + 100 * c, ($1 < {test.wrong_labels} ? 1 - c : c)"
     lines = f"seq 0 {test.size - 1} | awk '{{ {program} }}'"
     if pipeline.is_from_init:
         return f"{{ echo id x label; {lines}; }} | tr ' ' , >test.csv"
@@ -213,7 +214,7 @@ def _deploy_stages(pipeline: Pipeline, common: list[str]) -> list[str]:
 
     if pipeline.has_dependent:
         lines += ["  dependent:", "    needs: serve", "    code: [metrics.py]", '    inputs: { upstream: "model://churn@champion" }']
-        lines.append('    deploy: { name: dependent, model: judge@1, publish: "true" }')
+        lines.append("""    deploy: { name: dependent, model: judge@1, publish: 'cat "$RUNYARD_INPUT_UPSTREAM/weights" >"$OUTSIDE/upstream"' }""")
     return lines
 
 
