@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use runyard_harness::{CliOutput, Cluster, wait_for, write_files};
+use runyard_harness::{CliOutput, Cluster, skip_without, wait_for, write_files};
 use serde_json::Value;
 
 use crate::web_ui::user_token;
@@ -143,4 +143,54 @@ fn sweep_and_gate_are_decided_separately() {
     project.check("watch p-1", 1, "gate was rejected by");
     let run = project.cluster.wait_over("p-1", TIMEOUT);
     assert_eq!(stage(&run, "search")["state"], "succeeded", "{run}");
+}
+
+const REGIONS: &str = r#"version: 3
+name: p
+defaults: { resources: { cpu: 0.1 } }
+stages:
+  train: { run: mkdir out && cp skill out, code: [skill], outputs: { model: out } }
+  eval:
+    evaluates: { model: train.model }
+    code: [skill]
+    run: (echo id,correct; seq -f e%g,1 100) > rows.csv
+    results: rows.csv
+  gate:
+    gate:
+      results: eval
+      checks: { correct: { metric: correct, min: 0.5 } }
+      promote: { model: train.model, to: p@champion }
+  eu:
+    needs: gate
+    approval: operator
+    code: [serve.sh]
+    deploy: { name: eu, model: p@champion, run: sh serve.sh }
+  smoke: { needs: eu, cache: true, code: [smoke.sh], run: sh smoke.sh }
+  us: { needs: smoke, code: [serve.sh], deploy: { name: us, model: p@champion, run: sh serve.sh } }
+"#;
+
+#[test]
+fn deploy_stage_asks_nobody_if_later_stages_are_cached_or_unchanged() {
+    if skip_without(&["python3"]) {
+        return;
+    }
+    let cluster = Cluster::builder(BINARY).agents(1).gateway().start();
+    let project = Project { folder: cluster.folder("project"), cluster };
+    let serve = r#"exec python3 -S -m http.server "$PORT" --bind "$HOST""#;
+    let submit = |files: &[(&str, &str)]| {
+        write_files(&project.folder, files);
+        project.check("run --detach", 0, "p-");
+    };
+
+    submit(&[("runyard.yaml", REGIONS), ("skill", "1"), ("serve.sh", serve), ("smoke.sh", "true")]);
+    project.wait_for_request("p-1", "eu");
+    project.check("approve p-1 --reason first", 0, "approved p-1/eu");
+    assert_eq!(project.cluster.wait_over("p-1", TIMEOUT)["state"], "succeeded");
+
+    submit(&[("README.md", "text")]);
+    assert_eq!(project.cluster.wait_over("p-2", TIMEOUT)["state"], "succeeded");
+    project.check("describe p-2", 0, "there was nothing to approve");
+
+    submit(&[("smoke.sh", "echo changed")]);
+    project.wait_for_request("p-3", "eu");
 }

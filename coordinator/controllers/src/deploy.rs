@@ -35,7 +35,7 @@ pub(crate) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
         .map_or(Requeue::OnChange, |ms| Requeue::After(Duration::from_millis(ms.clamp(10, 1_000)))))
 }
 
-fn read_warm_up_file(
+pub(crate) fn read_warm_up_file(
     ctx: &ControllerContext,
     run: &Run,
     root: Digest,

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use runyard_blobs::store::unless_unavailable;
+use runyard_leader::approval_waiver::request_or_waive;
 use runyard_leader::cache_trust::{CacheAccess, cache_access};
 use runyard_leader::content_key::{self, CacheKeyInputs};
 use runyard_leader::evaluation_server::server_input;
@@ -40,6 +41,7 @@ use self::mounts::{FingerprintStatus, MountPolicy};
 use self::previous_inputs::CacheKeyHistory;
 use self::selected_files::SelectedFiles;
 use crate::context::ControllerContext;
+use crate::deploy::read_warm_up_file;
 
 /// Maximum number of tasks resolved per log entry.
 const BATCH_TASKS_MAX: usize = 256;
@@ -208,9 +210,14 @@ fn resolutions(
                 planned_files: None,
             };
             // An outage of the store must neither fail the task nor count as a cache miss.
-            let Some(decision) =
-                unless_unavailable(|| decide(ctx, state, run, stage, task, resolvers))
-            else {
+            let decision =
+                unless_unavailable(|| match decide(ctx, state, run, stage, task, resolvers) {
+                    Ok(ResolveDecision::Resolved(Resolution::RequestApproval)) => {
+                        Ok(ResolveDecision::Resolved(resolve_approval(ctx, state, &task.key)))
+                    }
+                    decision => decision,
+                });
+            let Some(decision) = decision else {
                 requeue = Requeue::After(crate::RETRY_INTERVAL);
                 break;
             };
@@ -242,6 +249,20 @@ fn resolutions(
     }
 
     (items, requeue)
+}
+
+/// Asks for a task's approval, or waives it. Later stages are resolved as in a plan, because a lookup
+/// would delay the question, and its result would be stale after the answer.
+fn resolve_approval(ctx: &ControllerContext, state: &State, key: &TaskKey) -> Resolution {
+    let resolve = |trial: &State, run: &Run| {
+        let files = match run.code_root {
+            Some(root) => content_key::list_snapshot_files(&ctx.store, &run.project, root).ok(),
+            None => Some(Vec::new()),
+        };
+        files.map(|files| dry_run(ctx, trial, run, &files)).unwrap_or_default()
+    };
+    let read_file = |run: &Run, root, path: &str| read_warm_up_file(ctx, run, root, path);
+    request_or_waive(state, key, &resolve, &read_file, &*ctx.store)
 }
 
 /// The digests of a stage's code files, once its first task has read them.

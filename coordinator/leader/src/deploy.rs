@@ -160,7 +160,7 @@ fn follow_alias_command(
 }
 
 /// Returns the command that creates the revision that a deploy stage requests.
-fn deploy_stage_command(
+pub(crate) fn deploy_stage_command(
     read_text: ReadText<'_>,
     snapshots: &dyn CodeSnapshots,
     state: &State,

@@ -14,6 +14,7 @@
 //! | Upkeep of the cluster | [`session`], [`liveness`], [`upgrade`], [`membership`], [`retention`] |
 
 mod agent_release;
+pub mod approval_waiver;
 pub mod cache_trust;
 pub mod cache_use;
 mod captured_inputs;

@@ -88,7 +88,7 @@ fn stage_after_a_gate_reads_the_model_that_this_gate_passed() {
 fn approval_that_is_turned_off_does_not_count_for_another_pipeline() {
     let mut cluster = Cluster::live();
     let original = cluster.repository.working_tree.clone();
-    cluster.require_approval().push().approve("m-2/serve");
+    cluster.require_approval().push();
 
     cluster.repository.working_tree = original;
     cluster.edit_pipeline("name: m", "name: other");
@@ -110,7 +110,7 @@ fn first_approval_already_binds_another_pipeline() {
 #[test]
 fn retried_approval_is_superseded_too() {
     let mut cluster = Cluster::live();
-    cluster.require_approval().push().reject("m-2/serve").retry("m-2");
+    cluster.require_approval().edit("codec.py", "b").push().reject("m-2/serve").retry("m-2");
 
     cluster.train("b").says("m-2/serve", "superseded by m-3");
 }

@@ -177,7 +177,10 @@ const APPROVAL: [Cell; 6] = [
         cluster.approve("m-3/serve").has_live(3)
     }),
     ("no new revision", |cluster| {
-        cluster.require_approval().push().approve("m-2/serve").has_revisions(1)
+        cluster
+            .require_approval()
+            .edit_pipeline("      rollout:", "      replicas: 2\n      rollout:");
+        cluster.push().approve("m-2/serve").has_revisions(1)
     }),
 ];
 

@@ -174,6 +174,16 @@ impl State {
         }
     }
 
+    /// Returns whether [`Self::adopt_webhooks`] would leave the deployment's webhooks as they are.
+    pub(super) fn keeps_webhooks(
+        &self,
+        run: &crate::entity::Run,
+        deployment: &DeploymentName,
+    ) -> bool {
+        let current = self.ci.rollback_webhooks.get(&(run.project.clone(), deployment.clone()));
+        run.pipeline.notify.is_empty() || current == Some(&run.pipeline.notify)
+    }
+
     /// Keeps the webhooks of a deploy stage that creates no revision, so that adding `notify:` to a
     /// pipeline is enough. A run without any silences nothing.
     pub(super) fn adopt_webhooks(&mut self, task: &TaskKey, deployment: &DeploymentName) {

@@ -67,7 +67,10 @@ impl State {
         let fits_executor = match resolution {
             Resolution::Queue { .. } | Resolution::Restore { .. } => !runs_on_leader,
             Resolution::Begin { .. } => runs_on_leader,
-            Resolution::Skip { .. } | Resolution::Fail { .. } | Resolution::RequestApproval => true,
+            Resolution::Skip { .. }
+            | Resolution::Fail { .. }
+            | Resolution::RequestApproval
+            | Resolution::WaiveApproval => true,
         };
         if !fits_executor {
             return Err(CommandError::precondition(if runs_on_leader {
@@ -94,10 +97,15 @@ impl State {
         resolution: Resolution,
     ) -> Result<(), CommandError> {
         self.check_resolution(key, &resolution)?;
+        if let Some((role, objection)) = self.approval_owed_for(key, &resolution) {
+            self.record_run_asking_approval(key);
+            return self.record_approval_request(ctx, key, role, vec![objection]);
+        }
 
         let no_reason = "";
         match resolution {
             Resolution::RequestApproval => self.request_approval(ctx, key)?,
+            Resolution::WaiveApproval => self.waive_approval(key)?,
             Resolution::Queue { content_key, inputs, env, reason } => {
                 let task = self.task_mut(key)?;
                 if !are_inputs_unchanged(&task.inputs, &inputs) || *task.env != env {

@@ -138,6 +138,10 @@ pub enum Resolution {
     /// Ask for the approval of the task's stage. The task keeps waiting, and is resolved again once
     /// the stage is approved. Only a run submitted at state version 4 has such a stage.
     RequestApproval,
+    /// Let a deploy stage begin without its approval, because neither it nor a later stage is expected
+    /// to change anything. The task keeps waiting, and is resolved again. The first of these stages
+    /// that would change something after all asks for the approval.
+    WaiveApproval,
 }
 
 /// Adds a task that runs a run's evaluation stage on another model, for comparison in its gate. A

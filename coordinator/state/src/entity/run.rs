@@ -88,6 +88,9 @@ pub struct Run {
     /// The approvals that stages have asked for.
     #[serde(default, skip_serializing_if = "is_default")]
     pub approvals: BTreeMap<StageName, StageApproval>,
+    /// The deploy stages that began without their `approval:`, because nothing was expected to change.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub waived_approvals: BTreeSet<StageName>,
     /// What became of the aliases that stages asked to move, by `MODEL@ALIAS`. An entry `model://MODEL`
     /// says that their changes to a model were only drafts.
     #[serde(default, skip_serializing_if = "is_default")]

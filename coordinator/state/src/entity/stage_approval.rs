@@ -4,7 +4,7 @@ use runyard_pipeline::{ApproverRole, Stage};
 use runyard_types::{StageName, TimestampMs};
 use serde::{Deserialize, Serialize};
 
-use super::{Objection, Run, Task};
+use super::{Objection, ObjectionKind, Run, Task};
 
 /// A request to let a stage start. It covers all tasks of the stage, and a retry removes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,12 +63,47 @@ impl Run {
     /// none.
     pub fn missing_approval(&self, stage: &Stage, task: &Task) -> Option<ApproverRole> {
         let role = self.approver_role(stage)?;
-        if task.variant.is_some() || task.trial().is_some() {
+        if task.variant.is_some() || task.trial().is_some() || self.is_approval_waived(&stage.name)
+        {
             return None;
         }
 
         let decision =
             self.approvals.get(&stage.name).and_then(|request| request.decision.as_ref());
         decision.is_none_or(|decision| !decision.approved).then_some(role)
+    }
+
+    /// Returns whether the stage's `approval:` was waived, and the stage has not asked since.
+    pub fn is_approval_waived(&self, stage: &StageName) -> bool {
+        self.waived_approvals.contains(stage) && !self.approvals.contains_key(stage)
+    }
+
+    /// Returns the approval that `stage` needs before it changes anything, with its role: the highest
+    /// that was waived at this stage or before it, and that no stage on the way has obtained since.
+    pub(crate) fn owed_approval(&self, stage: &Stage) -> Option<(ApproverRole, Objection)> {
+        if self.waived_approvals.is_empty() {
+            return None;
+        }
+
+        let mut path = self.upstream(stage);
+        path.push(stage);
+        let is_obtained = |role: ApproverRole, waived: &Stage| {
+            let later = path.iter().filter(|later| self.comes_after(later, waived));
+            later
+                .flat_map(|later| self.approved_objections(later))
+                .any(|it| matches!(it.kind, ObjectionKind::Unapproved(given) if given >= role))
+        };
+        let (role, waived) = (path.iter())
+            .filter(|earlier| self.is_approval_waived(&earlier.name))
+            .filter_map(|waived| Some((waived.approval?, *waived)))
+            .filter(|(role, waived)| !is_obtained(*role, waived))
+            .max_by_key(|(role, _)| *role)?;
+
+        let message = format!(
+            "stage {} has `approval: {}`, and has not asked because nothing was going to change",
+            waived.name,
+            role.as_str()
+        );
+        Some((role, Objection { kind: ObjectionKind::Unapproved(role), message }))
     }
 }

@@ -20,6 +20,7 @@ pub(super) fn check(
             return Err(format!("{run} changes {}, and got no revision", deploy.deployment));
         }
         counts.count("no change");
+        check_waiver(seen, counts)?;
     }
 
     if let Some(change) = seen.deployed()
@@ -39,6 +40,30 @@ pub(super) fn check(
             return Err(format!("{run} created {change}, the same as revision {}", serving.number));
         }
     }
+    Ok(())
+}
+
+/// Checks that a deploy stage that has passed its `approval:` unasked made no move of an alias final.
+fn check_waiver(seen: &Observation<'_>, counts: &mut ReleaseCounts) -> Result<(), String> {
+    let Command::Deploy(deploy) = seen.command else { return Ok(()) };
+    let Some(key) = &deploy.task else { return Ok(()) };
+    let run = key.run().and_then(|run| seen.after.run(&key.project, run));
+    let is_unasked = run.is_some_and(|run| {
+        let stage = run.stage_of(key);
+        stage.is_some_and(|it| it.approval.is_some() && !run.approvals.contains_key(&it.name))
+    });
+    if !is_unasked {
+        return Ok(());
+    }
+
+    let settled = [seen.before, seen.after].map(|state| {
+        let model = state.model(&key.project, &deploy.spec.model)?;
+        Some(model.aliases.get(deploy.spec.alias.as_ref()?)?.targets().settled?.version)
+    });
+    if settled[0] != settled[1] {
+        return Err(format!("{key} moved its alias without its approval"));
+    }
+    counts.count("approval waived");
     Ok(())
 }
 

@@ -272,7 +272,7 @@ impl StageOutcomeCounts {
             Resolution::Queue { reason, .. } => (&mut self.queued, reason),
             Resolution::Skip { reason } => (&mut self.skipped, reason),
             Resolution::Fail { reason, .. } => (&mut self.failed, reason),
-            Resolution::RequestApproval => return,
+            Resolution::RequestApproval | Resolution::WaiveApproval => return,
             Resolution::Begin { .. } => {
                 self.on_coordinator += 1;
                 return;

@@ -109,6 +109,10 @@ impl State {
         number: u32,
     ) -> Result<CommandReply, CommandError> {
         let mut reason = self.wording().deploy_unchanged(name, number);
+        let run = self.run_of(task)?;
+        if run.stage_of(task).is_some_and(|stage| run.is_approval_waived(&stage.name)) {
+            reason += "; there was nothing to approve";
+        }
         // A revert has nothing to approve, so its author would not notice the pin.
         let target = PinTarget::Deployment(name.clone());
         if self.pins_in(&task.project).any(|pin| pin.target == target) {
