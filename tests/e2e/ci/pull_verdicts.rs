@@ -105,6 +105,7 @@ fn new_champion_renews_a_verdict_only_without_training() {
     repository.poll();
     let renewal = repository.wait_run("ml-5", "cancelled");
     assert_contains(&renewal.to_string(), "starts no training");
+    repository.wait_comment(pull, "Outdated: the champion has changed");
     repository.wait_status(pull, "pending", "outdated");
 
     assert_contains(&ask(&repository, pull, "maintainer", "/runyard run"), "Started ml-6");

@@ -8,6 +8,7 @@ use runyard_pipeline::OverlapCheck;
 use runyard_state::entity::{CheckOutcome, GateDecision, GateVerdict, RunState};
 
 use super::markup::{escape, message, name_list, sentence};
+use super::pull_remarks::NEW_CHAMPION;
 use super::run_summary::{CheckReport, GateSummary, HoldReason, RunSummary};
 use super::status;
 
@@ -22,6 +23,7 @@ const UNTESTED_SERVER: &str = "the server changed and was not started";
 enum Advice {
     Merge,
     Check,
+    Outdated,
     Wait,
     Stop,
 }
@@ -92,6 +94,7 @@ impl Advice {
         match self {
             Self::Merge => "✅ Ready to merge",
             Self::Check => "⚠️ Check before merging",
+            Self::Outdated => "⏳ Outdated",
             Self::Wait => "⏳ Do not merge yet",
             Self::Stop => "❌ Do not merge",
         }
@@ -120,6 +123,11 @@ fn headline(report: &CheckReport) -> Headline {
     };
 
     match run.state {
+        _ if run.is_outdated() => {
+            // The warning that precedes the figures has the remedy.
+            let gate = run.gates.iter().find(|gate| gate.has_rejected()).or(run.gates.first());
+            Headline::new(Advice::Outdated, NEW_CHAMPION, gate.map(evidence).unwrap_or_default())
+        }
         RunState::Cancelled => described(Advice::Stop, "cancelled"),
         RunState::Failed | RunState::Error => {
             failure_headline(run).unwrap_or_else(|| described(Advice::Stop, "the run failed"))
@@ -195,7 +203,7 @@ fn unapproved_change_headline(report: &CheckReport, run: &RunSummary) -> Option<
     Some(Headline::new(Advice::Wait, title, change_notice(report)?))
 }
 
-/// `is_final` is false if the status of the succeeded run is pending, as for an outdated verdict.
+/// `is_final` is false if the status of the succeeded run is pending, as when the base has newer gates.
 fn success_headline(run: &RunSummary, is_final: bool) -> Headline {
     let gate = run.gates.iter().min_by_key(|gate| match gate.standing {
         _ if exception(gate).is_some() => -1,

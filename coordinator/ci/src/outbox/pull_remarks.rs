@@ -3,7 +3,20 @@
 
 use runyard_evaluation::gate::Remark;
 use runyard_state::State;
-use runyard_state::entity::Run;
+use runyard_state::entity::{Run, RunState};
+
+/// Why a verdict is outdated.
+pub(super) const NEW_CHAMPION: &str = "the champion has changed";
+
+/// Why a run's verdict no longer applies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Staleness {
+    /// The base branch has changed its gates.
+    NewerGates,
+    NewChampion,
+    /// The run was to renew a verdict for a new champion, and was cancelled.
+    NotRenewed,
+}
 
 /// Returns the remarks on a run, warnings first. There are none unless it is for a pull request.
 pub(super) fn of(state: &State, run: &Run) -> Vec<Remark> {
@@ -11,9 +24,9 @@ pub(super) fn of(state: &State, run: &Run) -> Vec<Remark> {
     let base = &pull.base;
     let mut remarks = Vec::new();
 
-    if state.is_verdict_outdated(run) {
+    if state.is_verdict_outdated(run) || is_cancelled_renewal(run) {
         remarks.push(Remark::warning(
-            "the verdict is outdated",
+            NEW_CHAMPION,
             "The champion has changed, and all figures here are against the earlier one. Comment \
              `/runyard run` for a new verdict.",
         ));
@@ -58,15 +71,23 @@ pub(super) fn of(state: &State, run: &Run) -> Vec<Remark> {
     remarks
 }
 
-/// Returns why the run's success does not pass its status, if its verdict no longer applies.
-pub(super) fn stale_reason(state: &State, run: &Run) -> Option<&'static str> {
+/// Returns whether only a new champion asked for the run, and it was cancelled. A comment or a status
+/// that was queued at its start may be sent after that.
+fn is_cancelled_renewal(run: &Run) -> bool {
+    run.state == RunState::Cancelled
+        && run.policy.pull_request().is_some_and(|pull| pull.renews_unasked().is_some())
+}
+
+/// Returns why the run's verdict does not decide its status, if it no longer applies.
+pub(super) fn staleness(state: &State, run: &Run) -> Option<Staleness> {
     let position = run.policy.pull_request()?.base_position.as_ref();
-    if position.is_some_and(|position| position.has_newer_gates) {
-        return Some("the base branch has changed its gates; merge or rebase");
+    if is_cancelled_renewal(run) {
+        Some(Staleness::NotRenewed)
+    } else if position.is_some_and(|position| position.has_newer_gates) {
+        Some(Staleness::NewerGates)
+    } else {
+        state.is_verdict_outdated(run).then_some(Staleness::NewChampion)
     }
-    state
-        .is_verdict_outdated(run)
-        .then_some("the champion has changed; if no run follows, comment `/runyard run`")
 }
 
 /// Returns whether a gate of the run compared with the model whose short digest is `champion`. The

@@ -8,6 +8,7 @@ use runyard_forge::{CommitStatus, StatusState};
 use runyard_state::entity::{CheckOutcome, GateDecision, GateOverride, GateVerdict, RunState};
 use runyard_text::escape_controls;
 
+use super::pull_remarks::{NEW_CHAMPION, Staleness};
 use super::run_summary::{CheckReport, GateSummary, HoldReason, RunSummary};
 
 /// Returns the status of a check. Forges show its description as plain text.
@@ -48,6 +49,11 @@ fn run_status(run: &RunSummary, are_gate_changes_approved: bool) -> (StatusState
     let failure =
         run.failures.first().map(|task| format!("{} {}", task.name, task.describe_ending()));
     match run.state {
+        _ if run.is_outdated() => {
+            let text =
+                format!("outdated: {NEW_CHAMPION}; if no run follows, comment `/runyard run`");
+            (StatusState::Pending, text)
+        }
         RunState::Running if run.hold.is_none() && run.waiting_gate().is_none() => {
             (StatusState::Running, describe_unfinished(run))
         }
@@ -59,8 +65,9 @@ fn run_status(run: &RunSummary, are_gate_changes_approved: bool) -> (StatusState
             (StatusState::Pending, format!("succeeded with {change}; waiting for `{command}`"))
         }
         RunState::Succeeded => {
-            if let Some(reason) = run.stale_reason {
-                return (StatusState::Pending, reason.to_owned());
+            if run.staleness == Some(Staleness::NewerGates) {
+                let text = "the base branch has changed its gates; merge or rebase";
+                return (StatusState::Pending, text.to_owned());
             }
 
             if let Some((_, base)) = run.inherited_verdict() {

@@ -7,6 +7,7 @@ use runyard_state::entity::{
     RunState, TaskState,
 };
 
+use crate::outbox::pull_remarks::Staleness;
 use crate::outbox::run_summary::{CheckReport, RunSummary};
 use crate::outbox::testing::{failure, follows_run, gate, with_run, without_run};
 use crate::outbox::{comment, status};
@@ -212,4 +213,23 @@ fn untested_server_of_any_pipeline_is_in_the_first_line() {
     let [first, _] = first_lines(&[quantised, server]);
     let cause = "equal to the baseline (the server changed and was not started)";
     assert_eq!(first, format!("## ⚠️ Check before merging: {cause}"));
+}
+
+#[test]
+fn outdated_verdict_is_pending_and_advises_nothing_unless_another_stage_failed() {
+    let outdate = |run: &mut RunSummary| run.staleness = Some(Staleness::NewChampion);
+    let renewal = with_run(RunState::Cancelled, |run| run.staleness = Some(Staleness::NotRenewed));
+    for report in [judged(Standing::Better, outdate), judged(Standing::Worse, outdate), renewal] {
+        let status = status::render(&report);
+        assert!(status.state == StatusState::Pending && status.description.starts_with("outdated"));
+        assert_eq!(first_lines(&[report])[0], "## ⏳ Outdated: the champion has changed");
+    }
+
+    let broken = judged(Standing::Better, |run| {
+        outdate(run);
+        run.state = RunState::Failed;
+        run.failures.push(failure(TaskState::Failed, "exit status 1", ""));
+    });
+    assert_eq!(status::render(&broken).state, StatusState::Failure);
+    assert_eq!(first_lines(&[broken])[0], "## ❌ Do not merge: train failed");
 }
