@@ -132,15 +132,15 @@ fn verdict_of_the_base_is_not_held_against_a_pull_request_and_an_override_reache
 }
 
 #[test]
-#[ignore = "long: a release and three pull requests"]
+#[ignore = "long: a release and four pull requests"]
 fn comment_warns_only_of_servers_that_no_evaluation_started() {
     if skip_without(&["git", "python3"]) {
         return;
     }
     let deploy = |name: &str, command: &str| {
         format!(
-            "  {name}: {{ needs: gate, code: [serve.sh], deploy: {{ name: {name}, model: app@champion, \
-             run: {command} }} }}\n"
+            "  {name}: {{ needs: gate, code: [serve.sh, other.sh], env: {{ PLACE: {name} }}, \
+             deploy: {{ name: {name}, model: app@champion, run: {command} }} }}\n"
         )
     };
     let (head, _) = PIPELINE.split_once("  serve:").expect("a deploy stage");
@@ -149,13 +149,14 @@ fn comment_warns_only_of_servers_that_no_evaluation_started() {
         .replace("run: sh eval.sh", "server: shop, code: [eval.sh], run: sh eval.sh")
         + &deploy("shop", "sh serve.sh")
         + &deploy("twin", "sh serve.sh")
-        + &deploy("other", "sh -e serve.sh");
+        + &deploy("other", "sh other.sh");
     let pipeline = pipeline.replace("  train:\n", "  train:\n    code: [skill, scaling]\n");
 
     let cluster = Cluster::builder(env!("CARGO_BIN_EXE_runyard")).agents(1).gateway().start();
     let files = [
         (FILE, pipeline.as_str()),
         ("eval.sh", &EVAL.replace("$(cat scaling)", "a")),
+        ("other.sh", SERVE),
         ("serve.sh", SERVE),
         ("skill", "180"),
         ("scaling", "a"),
@@ -165,10 +166,12 @@ fn comment_warns_only_of_servers_that_no_evaluation_started() {
     repository.wait_run("app-1", "succeeded");
 
     let edited = format!("# edited\n{SERVE}");
+    let moved = pipeline.replace("PLACE: twin", "PLACE: elsewhere");
     let failing = pipeline.replace("run: mkdir out", "run: exit 1 && mkdir out");
     for (branch, extra, state, expected) in [
-        ("started", ("README.md", "one"), "app: succeeded", ["other"].as_slice()),
-        ("cached", ("README.md", "two"), "app: succeeded", &["other"]),
+        ("started", ("other.sh", edited.as_str()), "app: succeeded", ["other"].as_slice()),
+        ("shared", ("README.md", "two"), "app: succeeded", &[]),
+        ("variable", (FILE, moved.as_str()), "app: succeeded", &["twin"]),
         ("skipped", (FILE, failing.as_str()), "app: failed", &["shop", "twin", "other"]),
     ] {
         let pull = repository.open(MockPullRequest::new(branch), &[("serve.sh", &edited), extra]);

@@ -6,30 +6,28 @@ use runyard_pipeline::{Deploy, Stage};
 use runyard_state::entity::{ReleaseSource, Revision, ServerSources, SourceKind, promoted_alias};
 
 use super::{Merge, deploy_of};
-use crate::release::sources::{deploy_sources, gate_sources};
+use crate::release::sources::{
+    COMMAND_SOURCE, StageFiles, deploy_sources, file_source, gate_sources,
+};
 use crate::resolve::model_version;
 
 /// Maximum number of changes that a sentence names.
 const NAMES_SHOWN_MAX: usize = 3;
 
 impl Merge<'_> {
-    /// Says how the server of a deploy stage differs from the one that serves, if it is known to and
-    /// no evaluation starts it.
+    /// Says how the server of a deploy stage is known to differ from the one that serves, apart from
+    /// the changes that an evaluated server runs too.
     pub(super) fn untested_server(&self, stage: &Stage) -> Option<String> {
         let deploy = deploy_of(stage)?;
         let server = self.server(stage, deploy)?;
-        // Staging and production often have the same server, and an evaluation names only one.
-        let is_same_server = |other: &Stage| {
-            deploy_of(other).is_some_and(|it| {
-                it.model.name == deploy.model.name
-                    && self.server(other, it).as_ref() == Some(&server)
-            })
-        };
-        if self.evaluated_servers().any(|it| it.name == stage.name || is_same_server(it)) {
-            return None;
+        let mut changes = self.server_changes(deploy, &server)?;
+        // Staging and production often have nearly the same server, and an evaluation names only one.
+        for evaluated in self.evaluated_servers() {
+            if let Some(was_run) = self.change_check(evaluated, (stage, deploy), &server) {
+                changes.retain(|name| !was_run(name));
+            }
         }
 
-        let changes = self.server_changes(deploy, &server)?;
         let (shown, others) = changes.split_at(changes.len().min(NAMES_SHOWN_MAX));
         let names = match (shown.len(), others.len()) {
             (0, _) => return None,
@@ -37,6 +35,41 @@ impl Merge<'_> {
             (_, more) => format!("{} and {more} more", shown.join(", ")),
         };
         Some(format!("The server of {} changed ({names}), and was not started", deploy.name))
+    }
+
+    /// Returns a function that tells whether the server of `evaluated` runs the change of a source of
+    /// `server`, given the source's name. `None` if it serves another model, or cannot be read.
+    fn change_check<'s>(
+        &self,
+        evaluated: &Stage,
+        (stage, deploy): (&Stage, &Deploy),
+        server: &'s ServerSources,
+    ) -> Option<impl Fn(&str) -> bool + use<'s>> {
+        let tested_deploy = deploy_of(evaluated).filter(|it| it.model.name == deploy.model.name)?;
+        let tested = self.server(evaluated, tested_deploy)?;
+        let tested_changes = self.server_changes(tested_deploy, &tested).unwrap_or_default();
+        let (own_files, tested_files) = (self.named_files(stage)?, self.named_files(evaluated)?);
+        let is_same_server = evaluated.name == stage.name || tested == *server;
+
+        Some(move |name: &str| {
+            let values = |server: &ServerSources, name: &str| -> Vec<_> {
+                server.sources.0.iter().filter(|it| it.name == name).map(|it| it.value).collect()
+            };
+            let has_same = |name: &str| values(&tested, name) == values(server, name);
+            // The lack of a source tests its removal only in a server that had it.
+            let has_change = has_same(name)
+                && (!values(server, name).is_empty() || tested_changes.iter().any(|it| it == name));
+            // `code:` may match a file that only the other server's command runs.
+            let uses_source = tested_files.contains(name)
+                || has_same(COMMAND_SOURCE) && !own_files.contains(name);
+            is_same_server || has_change && uses_source
+        })
+    }
+
+    /// Returns the files that a stage's command names or imports, as sources.
+    fn named_files(&self, stage: &Stage) -> Option<BTreeSet<String>> {
+        let files = StageFiles::read(self.snapshots, &self.run, self.run.code_root, stage)?;
+        Some(files.named.keys().map(|path| file_source(path)).collect())
     }
 
     /// Returns the deploy stages whose server an evaluation has started, or may still start. A cached
