@@ -459,11 +459,17 @@ impl SimAgent {
                 let after = random.between(1, grace_ms.max(1));
                 wishes.later.push((after, HostEvent::End { key, stopped: true }));
             }
-            CoreEffect::Publish { key, .. } => {
+            CoreEffect::Publish { key, stopped } => {
                 let outcome = match self.processes.get(&key).map(|process| process.end) {
                     Some(ProcessExit::Success) => Outcome::Succeeded,
                     Some(ProcessExit::Failure) => failure(Cause::Failure, "exit status 1"),
-                    Some(ProcessExit::Stopped) => failure(Cause::Failure, "signal 15"),
+                    Some(ProcessExit::Stopped) if stopped => {
+                        failure(Cause::Cancelled, "stopped on request")
+                    }
+                    // The shim records the stop, but a restarted agent no longer knows who asked for it.
+                    Some(ProcessExit::Stopped) => {
+                        failure(Cause::Error, "stopped locally on its host")
+                    }
                     Some(ProcessExit::Lease) => failure(Cause::Error, "lease expired"),
                     Some(ProcessExit::PowerCut) | None => {
                         failure(Cause::Error, "the host went down")

@@ -149,7 +149,7 @@ impl AppliedHistory {
         let moves = Vec::from_iter(changes.filter(|change| secrets::may_change(change)).cloned());
         let AppliedEntry { commands, state, .. } = record;
         self.secrets.check_entry(index, (&self.newest.1, &state), &moves, &applied)?;
-        sweeps::check_entry((&self.newest.1, &state), &applied, hosts, &mut summary.research)?;
+        sweeps::check_entry((&self.newest.1, &state), &applied, &mut summary.research)?;
         if state.clock.elapsed.0 * 1_000 > (now + 1_000) * (1_000 + RATE_OFF_MAX) {
             return Err(format!("after {now} ms the state's clock is at {}", state.clock.elapsed));
         }

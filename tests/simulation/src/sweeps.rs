@@ -1,23 +1,19 @@
 //! Checks sweeps against the simulation's own knowledge of what their trials must report.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use runyard_leader::sweep::{TrialStatus, summarize_sweep};
 use runyard_state::entity::{ResolvedSource, Task, TaskState, Trial};
 use runyard_state::{ApplyResult, EventKind, State};
-use runyard_types::{NodeName, TaskKey};
+use runyard_types::TaskKey;
 
-use crate::agent::SimAgent;
 use crate::summary::ResearchCounts;
 use crate::trial::TrialInputs;
-
-type Hosts = BTreeMap<NodeName, SimAgent>;
 
 /// Checks every sweep that runs before or after one log entry.
 pub(crate) fn check_entry(
     (before, after): (&State, &State),
     applied: &[ApplyResult],
-    hosts: &Hosts,
     counts: &mut ResearchCounts,
 ) -> Result<(), String> {
     let events = || applied.iter().flat_map(|one| &one.events).map(|event| &event.kind);
@@ -36,7 +32,7 @@ pub(crate) fn check_entry(
             }
             EventKind::TaskFinished { task, .. } => {
                 let Some(task) = after.tasks.get(task) else { continue };
-                check_trial_result(after, task, hosts, counts)?;
+                check_trial_result(after, task, counts)?;
                 check_winner(after, task, counts)?;
             }
             EventKind::TaskQueued { task, .. } => check_best_is_used(after, task, counts)?,
@@ -111,7 +107,6 @@ fn check_trials(
 fn check_trial_result(
     state: &State,
     task: &Task,
-    hosts: &Hosts,
     counts: &mut ResearchCounts,
 ) -> Result<(), String> {
     let Some(((run, tune), inputs)) = state.run_and_tune_of(task).zip(TrialInputs::of(task)) else {
@@ -123,13 +118,10 @@ fn check_trial_result(
     let Some(trial) = summary.trials.iter().find(|trial| trial.task.key == task.key) else {
         return Ok(());
     };
-    // A re-bootstrapped cluster may not know that its predecessor stopped a worker.
-    let mut processes = hosts.values().flat_map(|host| &host.processes);
-    let mut is_inherited = || processes.any(|(key, it)| it.is_old && key.attempt.task == task.key);
     let due = inputs.valid_loss().map(|loss| tune.metric.value(loss));
     let (is_right, count) = match trial.status {
         TrialStatus::Complete => (due.is_some() && trial.value == due, &mut counts.trials_complete),
-        TrialStatus::Failed => (due.is_none() || is_inherited(), &mut counts.trials_failed),
+        TrialStatus::Failed => (due.is_none(), &mut counts.trials_failed),
         TrialStatus::Stopped => (tune.early_stop.is_some(), &mut counts.trials_stopped),
         TrialStatus::Pending | TrialStatus::Running | TrialStatus::Abandoned => return Ok(()),
     };
