@@ -156,7 +156,9 @@ impl Table<'_> {
             (Some(name), _) => (name, columns()),
             (None, Some(name)) => (
                 name,
-                "restore it, or remove it from `examples.id`, which gives every example a new ID"
+                "restore it, or change the list in `examples.id`, which gives every example a new ID. \
+                 To rename or remove columns freely, first release `id: COLUMN`, with a column that \
+                 identifies each row"
                     .into(),
             ),
             (None, None) => return Ok(()),

@@ -43,5 +43,5 @@ fn released_results_stand_in_only_if_the_test_data_has_just_gained_columns() {
     assert_estimate(condition(&better, "margin"), 0.2);
     assert_estimate(condition(&better, "anchor_margin"), 0.2);
     let remarks = better["remarks"].to_string();
-    assert_eq!(remarks.matches("only gained columns: `y`").count(), 1, "{remarks}");
+    assert_eq!(remarks.matches("only gained or renamed columns: `y`").count(), 1, "{remarks}");
 }

@@ -1,5 +1,5 @@
-//! Uses a baseline's released results instead of its evaluation, if the test data has only gained
-//! columns since. A server often refuses a feature that its model was not trained on.
+//! Uses a baseline's released results instead of its evaluation, if the test data has only gained or
+//! renamed columns since. A server often refuses a feature that its model was not trained on.
 
 use runyard_blobs::BlobStore;
 use runyard_blobs::tree::ContentReader;
@@ -51,7 +51,7 @@ impl NarrowerResults {
         let more = (self.added_columns.len() > NAMES_MAX).then(|| "more".to_owned());
         Remark::note(format!(
             "{} could not be evaluated, so the candidate is compared with the results of its release. \
-             Since then, the test data has only gained columns: {}.",
+             Since then, the test data has only gained or renamed columns: {}.",
             self.results.label,
             shown.chain(more).collect::<Vec<_>>().join(", ")
         ))

@@ -64,6 +64,11 @@ impl TestDifferences {
     pub fn describe_examples(&self) -> String {
         let reason = self.unknown.as_deref().unwrap_or("the reason is unknown");
         match &self.examples {
+            Some(examples) if examples.has_only_new_ids() => format!(
+                "{} (if only their columns changed, the IDs are hashes of those: an ID column, as in \
+                 `examples.id: COLUMN`, keeps them)",
+                examples.describe()
+            ),
             Some(examples) => examples.describe(),
             None => format!("could not compare the examples: {reason}"),
         }

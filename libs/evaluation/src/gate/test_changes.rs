@@ -93,6 +93,11 @@ impl ExampleDifferences {
         self.dropped + self.relabeled + self.reweighted > 0
     }
 
+    /// Returns whether the test has as many examples as before, and none of the earlier IDs.
+    pub fn has_only_new_ids(&self) -> bool {
+        self.before > 0 && self.dropped == self.before && self.added == self.before
+    }
+
     /// Describes the counts, such as `500 of 1000 examples dropped, 20 added`.
     pub fn describe(&self) -> String {
         let counts = [

@@ -3,7 +3,7 @@
 //! Its column names are special only beside its list of digests, because other results may have a
 //! metric such as `example.score`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::raw::{ColumnHint, RawTable};
 
@@ -37,17 +37,31 @@ pub(super) fn mark_display_columns(tables: &mut [RawTable]) -> (usize, usize) {
 }
 
 /// Compares two texts of [`COLUMN_DIGESTS_FILE`]. Returns the names of the columns that `today` adds,
-/// if there are any and nothing else has changed.
+/// if there are any and nothing else has changed. A column that only has a new name counts as added.
 pub fn only_added_columns<'a>(released: &str, today: &'a str) -> Option<Vec<&'a str>> {
-    let mut missing: BTreeSet<&str> = released.lines().collect();
+    let mut missing: BTreeMap<&str, &str> = BTreeMap::new();
+    for line in released.lines() {
+        let (digest, name) = line.split_once("  ")?;
+        missing.insert(name, digest);
+    }
     if missing.is_empty() {
         return None;
     }
 
-    let added = today.lines().filter(|line| !missing.remove(line));
-    let added: Vec<&str> =
-        added.map(|line| Some(line.split_once("  ")?.1)).collect::<Option<_>>()?;
-    (missing.is_empty() && !added.is_empty() && !added.contains(&SCORER_NAME)).then_some(added)
+    let (mut added, mut added_digests) = (Vec::new(), BTreeSet::new());
+    for line in today.lines() {
+        let (digest, name) = line.split_once("  ")?;
+        match missing.remove(name) {
+            Some(earlier) if earlier == digest => {}
+            Some(_) => return None,
+            None => {
+                added.push(name);
+                added_digests.insert(digest);
+            }
+        }
+    }
+    let has_all_values = missing.values().all(|digest| added_digests.contains(digest));
+    (has_all_values && !added.is_empty() && !added.contains(&SCORER_NAME)).then_some(added)
 }
 
 #[cfg(test)]
@@ -60,7 +74,10 @@ mod tests {
         let added = |today| only_added_columns(released, today);
 
         assert_eq!(added("1  x\n3  a  b\n2  label\n4  z\n"), Some(vec!["a  b", "z"]));
+        assert_eq!(added("1  renamed\n2  label\n"), Some(vec!["renamed"]));
         for today in [
+            "9  renamed\n2  label\n",
+            "2  x\n1  label\n3  y\n",
             released,
             "9  x\n2  label\n3  y\n",
             "2  label\n3  y\n4  z\n",

@@ -173,6 +173,26 @@ impl TestSource {
         }
     }
 
+    /// Offers an ID column if the IDs are hashes. It names one that is called an ID and has no repeats.
+    fn id_note(&self, survey: &TableSurvey, columns: &ExampleColumns) -> Option<String> {
+        let ExampleId::Hash(_) = columns.id else { return None };
+        let is_id = |name: &&String| {
+            let by_column =
+                ExampleColumns { id: ExampleId::Column((*name).clone()), ..columns.clone() };
+            name.to_lowercase().rsplit(['_', '-', ' ']).next() == Some("id")
+                && self.read(&ExampleLayout::Rows(by_column), None, drop).is_ok()
+        };
+        let remedy = match survey.columns.iter().find(is_id) {
+            Some(name) => {
+                format!("`--id` can take them from the column `{}`", escape_controls(name))
+            }
+            None => "if a column identifies each row, name it with `--id COLUMN`".to_owned(),
+        };
+        Some(format!(
+            "the examples' IDs are hashes of today's columns, so renaming or removing one changes them all; {remedy}"
+        ))
+    }
+
     /// Counts the examples of each label.
     pub(super) fn labels(&self, layout: &ExampleLayout) -> Result<LabelCounts> {
         let mut labels = LabelCounts::new();
@@ -221,6 +241,7 @@ impl TestSource {
         data.examples.layout = layout;
         if let (Some(survey), ExampleLayout::Rows(columns)) = (survey, &data.examples.layout) {
             data.gaps.extend(file_columns::gaps(&survey.samples, &columns.files));
+            data.notes.extend(self.id_note(survey, columns));
         }
 
         let mut paths: BTreeSet<String> = further_paths.iter().cloned().collect();

@@ -196,3 +196,15 @@ fn data_in_another_format_needs_the_users_function() {
         ["predict()", "examples()"]
     );
 }
+
+#[test]
+fn id_column_is_offered_in_place_of_a_hash() {
+    let notes = |table, id: Option<&str>| {
+        let args = ReleaseArgs { id: id.map(str::to_owned), ..flags(Some("left"), "accuracy") };
+        described(&[("test.csv", table)], "test.csv", &args).expect("fits").notes.concat()
+    };
+    let with_ids = "shop_id,Customer ID,left\n1,a,yes\n1,b,no\n";
+    assert!(notes(TABLE.1, None).contains("`--id COLUMN`"));
+    assert!(notes(with_ids, None).contains("from the column `Customer ID`"));
+    assert!(!notes(with_ids, Some("Customer ID")).contains("--id"));
+}
