@@ -136,7 +136,7 @@ async fn submit(
     let _guard = ctx.store.guard_against_collection();
     let (commit, branch) = (template.git.commit.clone(), template.git.branch.clone());
     let request = SubmitRequest {
-        // Only a run that may release sets a trigger. If it was an experiment, so are the trigger's runs.
+        // Only a run that may release sets a trigger. Its runs are marked if a release ref has other code.
         git: Some(Git { commit, branch, dirty: template.git.dirty, ..Default::default() }),
         release: true,
         project: project.to_string(),

@@ -48,7 +48,10 @@ pub(crate) fn run_outcome<'a>(
 /// Returns whether a newer release made this deploy task skip, or kept this gate from promoting.
 pub fn is_overtaken(task: &Task) -> bool {
     task.state == TaskState::Skipped && task.reason.starts_with("superseded: ")
-        || task.gate.as_ref().is_some_and(|gate| gate.not_promoted.is_some())
+        || task
+            .gate
+            .as_ref()
+            .is_some_and(|gate| gate.not_promoted.is_some() && !gate.stays_on_staging)
 }
 
 /// Returns the stages whose failure makes the run fail.
@@ -94,6 +97,7 @@ mod tests {
                 champion: None,
                 objections: Vec::new(),
                 not_promoted: None,
+                stays_on_staging: false,
                 evaluation: None,
                 champion_evaluation: None,
                 overridden: None,

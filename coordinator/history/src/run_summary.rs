@@ -428,6 +428,7 @@ mod tests {
             champion: None,
             objections: Vec::new(),
             not_promoted: None,
+            stays_on_staging: false,
             evaluation: None,
             champion_evaluation: None,
             overridden: None,

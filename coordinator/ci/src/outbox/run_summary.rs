@@ -327,7 +327,7 @@ impl GateSummary {
                 match (&self.unopened_model, &self.champion_scores) {
                     (Some(title), _) => title,
                     (None, Some(_)) => "the champion scores worse than at its release",
-                    (None, None) if self.outcome.asks_about_production() => {
+                    (None, None) if !self.outcome.questioned_weights().is_empty() => {
                         "not passed against what production serves"
                     }
                     (None, None) => "the comparison needs a review",

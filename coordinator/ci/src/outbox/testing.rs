@@ -67,6 +67,7 @@ pub(super) fn gate(decision: GateDecision, markdown: &str) -> GateSummary {
         champion: None,
         objections: Vec::new(),
         not_promoted: None,
+        stays_on_staging: false,
         evaluation: None,
         champion_evaluation: None,
         overridden: None,

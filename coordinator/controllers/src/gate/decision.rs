@@ -47,6 +47,8 @@ pub(super) async fn decision_command(
     let mut summary = result.summary + &notes.remarks.iter().map(line).collect::<String>();
     let ReviewedRecord { record: mut reviewed, changed_test } =
         review(ctx, state, (run, gate), key, &result.record, notes).await?;
+    // The state knows which other releases an answer covers, so they are no part of the basis.
+    let without_served = reviewed.clone();
     reviewed.questions.extend(questions);
     // If the gate waits for it, the state puts it first.
     let unopened = reviewed.unopened_model.iter().filter(|it| !it.needs_approval);
@@ -71,7 +73,7 @@ pub(super) async fn decision_command(
     };
 
     let read_sources = || gate_sources(&*ctx.store, state, run, run.stage_of(key)?);
-    let read_basis = || verdict_basis(&*ctx.store, (state, run), key, &reviewed, served.as_deref());
+    let read_basis = || verdict_basis(&*ctx.store, (state, run), key, &without_served);
     let (sources, basis) = ctx
         .store
         .without_waiting(|| unless_unavailable(|| (read_sources(), read_basis())))

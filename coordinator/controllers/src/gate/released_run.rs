@@ -10,7 +10,7 @@ use runyard_leader::release::{RunInState, TestChanges, changed_test_helpers, tes
 use runyard_leader::released_stage::{judged_stage, released_stage};
 use runyard_leader::resolve::model_root;
 use runyard_pipeline::{Gate, ModelRef, Stage};
-use runyard_state::entity::{ReleasedStage, RetainedData, Task, promoted_alias};
+use runyard_state::entity::{ReleaseOutcome, ReleasedStage, RetainedData, Task, promoted_alias};
 use runyard_types::{Digest, RunName, TaskKey};
 use tonic::Status;
 
@@ -61,6 +61,15 @@ fn redeploying_run<'a>(
     let deployment = &server.stage.deploy()?.name;
     let revision = state.deployment(&run.project, deployment)?.restored_or_serving()?;
     let name = &revision.release.as_ref()?.origin.as_ref()?.run;
+    // A release that did not stay the champion is compared as one that production serves.
+    let is_former_champion = state.release_of(&run.project, revision).is_some_and(|release| {
+        release.may_replace.is_some()
+            && (matches!(release.outcome, ReleaseOutcome::Stopped(_))
+                || !release.rollbacks.is_empty())
+    });
+    if is_former_champion {
+        return None;
+    }
 
     let (stage, _) = judged.run.deploy_stages().find(|(_, deploy)| deploy.name == *deployment)?;
     let own_revision = judged.state.result_task(judged.run, &stage.name)?.revision?;

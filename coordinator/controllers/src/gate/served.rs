@@ -75,7 +75,7 @@ pub(super) async fn load(
 
 /// Gives `fallbacks` the results of the served releases. Returns the step that must come first, if any. Blocks.
 pub(super) fn prepare(
-    evaluation @ Evaluation { store, state, run, .. }: Evaluation<'_>,
+    evaluation @ Evaluation { store, state, run, stage }: Evaluation<'_>,
     gate: &Gate,
     candidate: &JobSide,
     releases: Vec<ServedLookup>,
@@ -87,6 +87,17 @@ pub(super) fn prepare(
     };
     let own = ReleaseIdentity { root, evaluation: Digest::parse(&candidate.evaluation_key).ok() };
     let verdicts = notes.served.verdicts.insert(Vec::new());
+
+    if let Some(server) = stage.server.as_ref().and_then(|server| server.stage.deploy()) {
+        for (deployment, hotfix) in state.unjudged_hotfixes(run, &server.name) {
+            let text = format!(
+                "{deployment} serves the hotfix of {hotfix}, which this commit does not contain. This \
+                 model was not compared with it, because the evaluation starts the server of {}.",
+                server.name
+            );
+            notes.remarks.push(Remark::warning("it would replace a hotfix", text));
+        }
+    }
 
     let mut next_step = None;
     for (release, released_run) in releases {

@@ -160,3 +160,41 @@ fn older_run_is_not_asked_about_a_release_that_it_cannot_replace() {
     cluster.fail("us@2").train("third").fail("against m@2").resume("m-2/eval");
     cluster.says("m-2/serve", "superseded").serves(2);
 }
+
+#[test]
+fn move_by_hand_does_not_agree_to_replace_a_later_release() {
+    let mut cluster = Cluster::new();
+    cluster.add_region("gate").train("first").train("second").override_champion(1).serves(1);
+    cluster.fail("us@4").train("third").serves(3).has_alias("champion", "1");
+    cluster.edit("README.md", "new").push_only(&["serve"]);
+    cluster.says("m-4/serve", "m serves m@3, against which").serves(3);
+}
+
+#[test]
+fn approval_of_a_stage_also_asks_about_the_release_that_it_replaces() {
+    let mut cluster = split("gate");
+    cluster.require_approval().push_only(&["serve"]);
+    cluster.has_event("m serves m@2, against which").approve("m-3/serve").has_live(1);
+}
+
+#[test]
+fn deployment_of_a_pipeline_without_a_gate_does_not_differ_after_a_change_of_the_test() {
+    let mut cluster = Cluster::live();
+    let original = cluster.repository.working_tree["runyard.yaml"].clone();
+    cluster.edit_pipeline("      name: m\n", "      name: us\n").ship("m@champion");
+    cluster.edit("runyard.yaml", &original).edit("eval.py", "new").edit("codec.py", "new").push();
+    assert_eq!(cluster.serves_in_us(1).difference(), None);
+}
+
+#[test]
+fn hotfix_of_another_region_than_the_evaluated_one_is_named_until_it_is_merged() {
+    let mut cluster = Cluster::new();
+    cluster.add_region("gate").train("first").edit("codec.py", "fix").push_only(&["serve"]);
+    cluster.stall("m-3/eval").run_commit(0, |_| {}).stall("m-4/eval").train("second");
+
+    let hotfixes = |run: &str, evaluated: &str| {
+        let run = cluster.env.state.run(&project(), &name(run)).expect("a run");
+        cluster.env.state.unjudged_hotfixes(run, &name(evaluated)).len()
+    };
+    assert_eq!([hotfixes("m-3", "us"), hotfixes("m-3", "m"), hotfixes("m-4", "us")], [1, 0, 0]);
+}

@@ -101,3 +101,49 @@ fn file_with_only_staging_moves_its_alias() {
     cluster.edit_pipeline("      name: m\n", "      name: m\n      tier: staging\n");
     cluster.train("first").train("second").has_live(2).has_history("replaced live");
 }
+
+#[test]
+fn staged_model_that_a_whole_run_released_is_not_continued_after_its_rollback() {
+    let mut cluster = staged();
+    cluster
+        .push()
+        .has_live(2)
+        .roll_back()
+        .select(&["serve"])
+        .has_live(1)
+        .says("m-4/serve", "no change");
+}
+
+#[test]
+fn whole_run_after_a_continued_release_changes_nothing() {
+    staged().select(&["smoke", "serve"]).push().has_history("replaced staged live");
+}
+
+#[test]
+fn continued_release_with_the_live_weights_must_have_passed_against_the_served_prompt() {
+    let mut cluster = Cluster::new();
+    cluster
+        .add_staging()
+        .train("first")
+        .edit("prompt.txt", "better")
+        .edit("codec.py", "new")
+        .push();
+    cluster.commit("prompt.txt", "worst").select(&["train", "eval", "gate"]);
+    cluster
+        .fail("against m@1")
+        .edit("codec.py", "newer")
+        .commit("prompt.txt", "worse")
+        .select(&TO_STAGING);
+    cluster.select(&["serve"]).says("m-5/serve", "against which this model has not passed");
+}
+
+#[test]
+fn staged_model_is_continued_after_a_release_that_keeps_the_champion() {
+    let mut cluster = staged();
+    let trial = cluster.repository.working_tree.clone();
+    cluster.edit("layers.py", "first").push_readme().has_live(1).repository.commits.push(trial);
+
+    let run = cluster.env.state.run(&project(), &name("m-2")).expect("a run");
+    assert!(cluster.env.state.would_continue_release(&project(), &run.pipeline, run.code_root));
+    cluster.select(&["serve"]).has_live(2);
+}

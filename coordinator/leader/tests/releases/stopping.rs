@@ -260,7 +260,15 @@ fn rollback_that_keeps_the_weights_names_a_command_that_works_at_once() {
 fn fix_after_a_rollback_needs_only_the_approval_of_its_stage() {
     let mut cluster = Cluster::live();
     cluster.upgrade_file().add_staging().require_approval().train("bad").approve("m-2/serve");
-    cluster.roll_back().train("fix").has_live(1);
+    // Without the key, the first deployment may be a region, which the pin must hold too.
+    cluster.roll_back().clone().train("fix").says("m-3/gate", "is pinned");
+
+    cluster.edit_pipeline("name: staging,", "name: staging, tier: staging,");
+    let mut skippable = cluster.clone();
+    skippable.edit_pipeline("needs: smoke", "needs: smoke\n    if: git.tag != 'v0'");
+    skippable.train("fix").says("m-3/gate", "is pinned");
+
+    cluster.stall("m-3/smoke").train("fix").has_live(1).resume("m-3/smoke").has_live(1);
 
     let run = cluster.env.state.run(&project(), &name("m-3")).expect("a run");
     assert!(

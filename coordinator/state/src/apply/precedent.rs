@@ -8,7 +8,9 @@
 //!
 //! All of this needs a [`VerdictBasis`], which no verdict has before state version 7.
 
-use runyard_types::{RunName, StageName, TaskKey};
+use std::collections::BTreeSet;
+
+use runyard_types::{Digest, RunName, StageName, TaskKey};
 
 use crate::entity::{
     AcceptedPull, AnswerKind, BranchVerdict, GateOutcome, Objection, Precedent, Precedents,
@@ -21,12 +23,12 @@ const ACCEPTED_PULLS_MAX: usize = 200;
 
 impl State {
     /// Returns the answer that a person has given to this verdict. Only an override answers one that
-    /// `is_rejected`, and would otherwise fail its gate.
+    /// `is_rejected`, and would otherwise fail its gate. A yes also holds if less is `replaced` than it allowed.
     pub(super) fn earlier_answer<'a>(
         &'a self,
         run: &'a Run,
         key: &TaskKey,
-        basis: &VerdictBasis,
+        (basis, replaced): (&VerdictBasis, &BTreeSet<Digest>),
         is_rejected: bool,
     ) -> Option<&'a VerdictAnswer> {
         let gate = &run.stage_of(key)?.name;
@@ -43,6 +45,12 @@ impl State {
         accepted.chain(last.and_then(|last| last.refusal.as_ref())).find(|answer| {
             (&answer.gate, answer.comparison) == (gate, basis.comparison)
                 && (!is_rejected || answer.kind == AnswerKind::Override)
+                && match answer.kind {
+                    AnswerKind::Refusal => answer.replaced.is_subset(replaced),
+                    AnswerKind::Approval | AnswerKind::Override => {
+                        replaced.is_subset(&answer.replaced)
+                    }
+                }
         })
     }
 
@@ -105,6 +113,7 @@ impl State {
             run: run.name.clone(),
             gate: gate.clone(),
             comparison: basis.comparison,
+            replaced: outcome.questioned_weights(),
         };
 
         let accepted = &mut self.run_mut(&run.project, &run.name).ok()?.accepted_verdicts;

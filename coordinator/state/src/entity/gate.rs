@@ -1,5 +1,7 @@
 //! The verdicts and decisions of gates.
 
+use std::collections::BTreeSet;
+
 use runyard_types::states::{GateStatus, GateVerdict};
 use runyard_types::{Digest, RunName};
 use serde::{Deserialize, Serialize};
@@ -56,6 +58,9 @@ pub struct GateOutcome {
     /// Why the alias was not moved although the gate passed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_promoted: Option<String>,
+    /// Whether that is because the run reaches only staging, and not because of a newer release.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub stays_on_staging: bool,
     /// `None` before state version 6, like the fields below.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub evaluation: Option<JudgedEvaluation>,
@@ -109,9 +114,10 @@ impl GateOutcome {
         }
     }
 
-    /// Returns whether the candidate has not passed against a release that its run would replace.
-    pub fn asks_about_production(&self) -> bool {
-        self.served.iter().flatten().any(|verdict| verdict.result == ServedResult::Asked)
+    /// Returns the weights that the run would replace, and against which its candidate has not passed.
+    pub fn questioned_weights(&self) -> BTreeSet<Digest> {
+        let asked = self.served.iter().flatten().filter(|it| it.result == ServedResult::Asked);
+        asked.map(|verdict| verdict.release.root).collect()
     }
 
     /// Returns the weights and the evaluation key of the champion that the verdict is about.

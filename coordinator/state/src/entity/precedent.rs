@@ -37,6 +37,9 @@ pub struct VerdictAnswer {
     pub gate: StageName,
     /// See [`VerdictBasis::comparison`].
     pub comparison: Digest,
+    /// The weights in production against which the model had not passed.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub replaced: BTreeSet<Digest>,
 }
 
 /// What a person did with a verdict.

@@ -111,6 +111,11 @@ impl Release {
         !matches!(self.outcome, ReleaseOutcome::Open | ReleaseOutcome::Released)
     }
 
+    /// Returns whether a gate judged this release itself, in its own run or in the staged one.
+    pub fn is_judged(&self) -> bool {
+        self.gate.is_some() || self.continues.is_some()
+    }
+
     pub(crate) fn key(&self) -> ReleaseKey {
         (self.project.clone(), self.model.name.clone(), self.number)
     }

@@ -104,7 +104,7 @@ impl Run {
     }
 
     /// Returns the number of the staged release that the run deploys as `alias`.
-    pub(crate) fn staged_release(&self, alias: &ModelRef) -> Option<u64> {
+    pub fn staged_release(&self, alias: &ModelRef) -> Option<u64> {
         self.alias_moves.get(&alias.to_string())?.staged_release
     }
 

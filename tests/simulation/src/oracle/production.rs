@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_state::entity::ServedResult;
 use runyard_state::{Command, DecideGate, EventKind};
-use runyard_types::{Digest, RunName, StageName};
+use runyard_types::{Digest, ProjectName, RunName, StageName};
 
 use super::observation::Observation;
 use crate::releases::{PRODUCTION, REGION};
@@ -18,10 +18,12 @@ type Replacement = (Digest, Digest);
 pub(super) struct ProductionCheck {
     /// The last verdict of each run's gate.
     verdicts: BTreeMap<RunName, DecideGate>,
-    /// The new weights that a comparing gate has let through, unless a person has since chosen them.
+    /// The new weights that a comparing gate has let through.
     judged: BTreeSet<Digest>,
-    /// What each waiting deploy stage has asked about.
-    questions: BTreeMap<(RunName, StageName), Replacement>,
+    /// The served weights that each waiting deploy stage has asked about.
+    questions: BTreeMap<(RunName, StageName), Digest>,
+    /// The served weights that a person has let a run replace.
+    agreed: BTreeSet<(RunName, Digest)>,
     allowed: BTreeSet<Replacement>,
 }
 
@@ -53,7 +55,7 @@ impl ProductionCheck {
         }
 
         counts.count("replaced a model in production");
-        if self.allowed.contains(&replacement) {
+        if self.allowed.contains(&replacement) || self.agreed.contains(&(run.clone(), old)) {
             return Ok(());
         }
         Err(format!("{run} created {change}, whose model has not passed against {}", old.short()))
@@ -86,30 +88,36 @@ impl ProductionCheck {
 
     fn record_people(&mut self, seen: &Observation<'_>, counts: &mut ReleaseCounts) -> Option<()> {
         if let Some(request) = seen.alias_request().filter(|request| request.run.is_none()) {
-            self.judged.remove(&request.weights?);
+            let chosen = request.weights?;
+            let revisions = seen.before.deployments.values().flat_map(|it| it.revisions.iter());
+            self.allowed.extend(revisions.map(|revision| (chosen, revision.spec.model_root)));
         }
 
-        match seen.command {
-            Command::Deploy(deploy) => {
-                let deployment = seen.before.deployment(&deploy.project, &deploy.deployment)?;
-                let served = &deployment.restored_or_serving()?.spec;
-                let named = format!("serves {}@{},", served.model, served.model_version);
-                for event in &seen.events {
-                    if let EventKind::StageApprovalRequested { run, stage, reason, .. } = event
-                        && reason.contains(&named)
-                    {
-                        let question = (deploy.spec.model_root, served.model_root);
-                        self.questions.insert((run.clone(), stage.clone()), question);
-                    }
-                }
+        for event in &seen.events {
+            if let EventKind::StageApprovalRequested { run, stage, reason, .. } = event {
+                self.record_question(seen, (run, stage), reason);
             }
-            Command::DecideStage(answer) => {
-                let question =
-                    self.questions.remove(&(answer.run.clone(), answer.stage.clone()))?;
-                self.allowed.extend(answer.approve.then_some(question));
-                counts.count("deploy stage asked about its served release");
-            }
-            _ => {}
+        }
+
+        let Command::DecideStage(answer) = seen.command else { return None };
+        let asked = self.questions.remove(&(answer.run.clone(), answer.stage.clone()))?;
+        self.agreed.extend(answer.approve.then(|| (answer.run.clone(), asked)));
+        counts.count("deploy stage asked about its served release");
+        Some(())
+    }
+
+    /// Records the weights of the stage's deployment, if the request names them.
+    fn record_question(
+        &mut self,
+        seen: &Observation<'_>,
+        (run, stage): (&RunName, &StageName),
+        reason: &str,
+    ) -> Option<()> {
+        let project = ProjectName::default_project();
+        let name = &seen.after.run(&project, run)?.pipeline.stage(stage.as_str())?.deploy()?.name;
+        let served = &seen.after.deployment(&project, name)?.restored_or_serving()?.spec;
+        if reason.contains(&format!("{name} serves {}@{},", served.model, served.model_version)) {
+            self.questions.insert((run.clone(), stage.clone()), served.model_root);
         }
         Some(())
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use runyard_evaluation::gate::{DecisionRecord, OnFail, ResultsSource, SideRecord, Verdict};
 use runyard_leader::release::{CodeSnapshots, gated_servers};
 use runyard_state::State;
-use runyard_state::entity::{Run, ServedResult, ServedVerdict, VerdictBasis};
+use runyard_state::entity::{Run, VerdictBasis};
 use runyard_types::{Digest, Parent, StageName, TaskKey, encode};
 use serde::Serialize;
 
@@ -15,7 +15,6 @@ pub(super) fn verdict_basis(
     (state, run): (&State, &Run),
     key: &TaskKey,
     record: &DecisionRecord,
-    served: Option<&[ServedVerdict]>,
 ) -> Option<VerdictBasis> {
     if !state.version_keeps_guarantees() {
         return None;
@@ -29,15 +28,9 @@ pub(super) fn verdict_basis(
     let champion = (state.champion_of(key), unscored);
 
     let results = Vec::from_iter(seeds(&record.candidate).map(|side| &side.results_digest));
-    // An answer covers only the other releases in production that its verdict named.
-    let asked = served.into_iter().flatten().filter(|it| it.result == ServedResult::Asked);
-    let comparison = asked
-        .fold(digest_of(&(release, champion, scores_digest(record))), |sum, it| {
-            digest_of(&(sum, it.release.root))
-        });
     Some(VerdictBasis {
         candidate: digest_of(&(release, results)),
-        comparison,
+        comparison: digest_of(&(release, champion, scores_digest(record))),
         stages_with_error_rows: stages_with_error_rows(run, record),
     })
 }

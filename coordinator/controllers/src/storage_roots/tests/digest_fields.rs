@@ -75,6 +75,7 @@ const NOT_ROOTS: &[(&str, &str)] = &[
     ("Task.content_key", "the key of an action object"),
     ("Token.hash", "the hash of a secret"),
     ("VerdictAnswer.comparison", "it only identifies a verdict"),
+    ("VerdictAnswer.replaced", "it only identifies models"),
     ("VerdictBasis.candidate", "it only identifies a verdict"),
     ("VerdictBasis.comparison", "it only identifies a verdict"),
 ];

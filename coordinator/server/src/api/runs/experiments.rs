@@ -6,7 +6,7 @@ use runyard_proto::v1::{Git, SubmitRequest};
 use runyard_state::State;
 use runyard_state::entity::{Experiment, Repository};
 use runyard_support::truncate_with_ellipsis;
-use runyard_types::ProjectName;
+use runyard_types::{Digest, ProjectName};
 
 const BRANCH_BYTES_MAX: usize = 100;
 
@@ -54,8 +54,10 @@ pub(super) fn rule(
     let experiment = Experiment { code, is_release_requested: request.release };
     let mut ruling =
         ExperimentRuling { experiment: Some(Box::new(experiment)), ..Default::default() };
+    let code_root = Digest::parse(&request.code_root).ok();
+    let deploys_own_model = state.would_continue_release(project, pipeline, code_root);
     match setting {
-        _ if request.release || is_hotfix(pipeline, request) => {
+        _ if request.release || is_hotfix(pipeline, request, deploys_own_model) => {
             ruling.note =
                 Some(format!("this run can release {target}, with {}", describe_code(&git)));
         }
@@ -88,12 +90,13 @@ fn is_release_head(repository: &Repository, commit: &str) -> bool {
 }
 
 /// Returns whether the request has one of the two forms of a hotfix. With `--reuse`, the release waits
-/// for an operator. A selection of only deploy stages makes no model.
-fn is_hotfix(pipeline: &Pipeline, request: &SubmitRequest) -> bool {
+/// for an operator. A selection of only deploy stages makes no model, but may deploy one that its code has staged.
+fn is_hotfix(pipeline: &Pipeline, request: &SubmitRequest, deploys_own_model: bool) -> bool {
     let deploys =
         |name: &String| pipeline.stage(name).is_some_and(|stage| stage.deploy().is_some());
     let selected = &request.only_stages;
-    !request.reuse.is_empty() || (!selected.is_empty() && selected.iter().all(deploys))
+    !request.reuse.is_empty()
+        || (!selected.is_empty() && selected.iter().all(deploys) && !deploys_own_model)
 }
 
 fn describe_code(git: &Git) -> String {

@@ -19,6 +19,10 @@ pub(super) fn ungated_server_warnings(
     run: &Run,
 ) -> Vec<String> {
     let warning = |stage: &Stage| {
+        // The gate of a staged release has judged this very code.
+        if run.staged_release(&stage.deploy()?.model).is_some() {
+            return None;
+        }
         let files = server_changes(snapshots, state, run, stage)?.differing;
         if files.is_empty() {
             return None;

@@ -125,7 +125,7 @@ pub(super) async fn submit(
         &mut submission.data_trigger,
     ));
     submission.notes.extend(unsent_predictions::note(&submission.pipeline, &submission.policy));
-    let (mut warnings, notes) = (submission.warnings.clone(), submission.notes.clone());
+    let (mut warnings, mut notes) = (submission.warnings.clone(), submission.notes.clone());
     let (project, before) =
         (submission.project.clone(), Arc::clone(&ctx.replicated.local_view().state));
 
@@ -146,6 +146,7 @@ pub(super) async fn submit(
             if let Some(run) = ctx.replicated.local_view().state.run(&project, &name).cloned()
                 && run.policy.full_pipeline.is_some()
             {
+                notes.extend(before.describe_continued_releases(&run));
                 let store = Arc::clone(&ctx.store);
                 let compare = move || hotfix::ungated_server_warnings(&*store, &before, &run);
                 warnings.extend(blocking(compare).await.unwrap_or_default());

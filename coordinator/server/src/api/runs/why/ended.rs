@@ -42,6 +42,9 @@ pub(super) fn decisive_task<'a, 'b>(state: &State, tasks: &'b [&'a Task]) -> Opt
         .or_else(|| non_trials().rfind(|task| deploy_notes::rollback_note(state, task).is_some()))
         .or_else(|| non_trials().rfind(|task| is_overtaken(task)))
         .or_else(|| {
+            non_trials().find(|task| task.gate.as_ref().is_some_and(|it| it.stays_on_staging))
+        })
+        .or_else(|| {
             // Only a deploy task has a `revision`.
             let last = non_trials().rfind(|task| task.revision.is_some() || task.gate.is_some());
             last.filter(|task| task.gate.is_some() || task.reason.starts_with("no change: "))

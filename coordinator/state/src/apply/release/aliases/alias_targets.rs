@@ -166,7 +166,7 @@ impl State {
             key,
             AliasWrite { targets, moved_by: by, is_explicit: false, causing_pipelines: None },
         );
-        if release.gate.is_some() || release.continues.is_some() {
+        if release.is_judged() {
             self.protect_alias(key, &run.name.pipeline);
         }
     }

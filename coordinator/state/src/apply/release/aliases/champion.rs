@@ -211,8 +211,7 @@ impl State {
         settled: &AliasTarget,
         release: &Release,
     ) -> Option<u64> {
-        let is_judged = release.gate.is_some() || release.continues.is_some();
-        let Some(evaluation) = release.evaluation.as_ref().filter(|_| is_judged) else {
+        let Some(evaluation) = release.evaluation.as_ref().filter(|_| release.is_judged()) else {
             return settled.release;
         };
         let deployments =

@@ -61,6 +61,7 @@ impl State {
             champion,
             objections: Vec::new(),
             not_promoted: None,
+            stays_on_staging: false,
             evaluation,
             champion_evaluation,
             overridden: None,
@@ -205,7 +206,8 @@ impl State {
 
         let is_rejected =
             outcome.decision == GateDecision::Rejected && outcome.objections.is_empty();
-        let Some(answer) = self.earlier_answer(run, key, basis, is_rejected) else {
+        let question = (basis, &outcome.questioned_weights());
+        let Some(answer) = self.earlier_answer(run, key, question, is_rejected) else {
             let base = self.base_with_same_model(run, key, basis)?;
             if outcome.objections.iter().all(Objection::is_about_verdict) {
                 outcome.turn_down(GateDecision::Rejected);

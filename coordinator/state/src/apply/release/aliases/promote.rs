@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use runyard_pipeline::{RegisterAs, StageKind};
+use runyard_pipeline::{ModelAt, ModelRef, RegisterAs, StageKind};
 use runyard_types::{Digest, ModelName, Parent, ProjectName, StageName, TaskKey};
 
 use super::alias_targets::AliasWrite;
@@ -58,11 +58,15 @@ impl State {
         }
         self.record_judged_data(run, gate, Some(Ancestor::Model { name: model.clone(), version }));
 
+        let name = ModelRef { name: model.clone(), at: ModelAt::Alias(alias.clone()) };
+        let waits_for_pin = existing.is_none() && self.leaves_pin_to_approval(run, &name);
         let mut stays_on_staging = false;
         if let Some(release) = release.and_then(|key| self.release_mut(key)) {
             release.version = Some(version);
             let release = release.clone();
-            self.add_pending_alias_move(ctx, run, &release);
+            if !waits_for_pin {
+                self.add_pending_alias_move(ctx, run, &release);
+            }
             stays_on_staging = self.stays_on_staging(run, &release);
         } else if existing.is_none() {
             let target = AliasTarget {
@@ -94,8 +98,14 @@ impl State {
         }
 
         if stays_on_staging {
-            let reason = "this run reaches only staging";
+            self.task_mut(gate).ok()?.gate.as_mut()?.stays_on_staging = true;
+            let reason = "this run reaches only staging, and a run of its code that selects production \
+                          releases the model";
             return self.note_unmoved_alias(gate, promotion, version, reason);
+        }
+
+        if waits_for_pin {
+            return Some(format!("; {model}@{alias} moves once the deployment is approved"));
         }
 
         let after = self.alias_targets(key);

@@ -1,7 +1,7 @@
 //! Lets a deploy stage's `approval:` ask everything that is known about the release, so that one
 //! decision is enough, and ends a request that no decision can help any more.
 
-use runyard_pipeline::{ModelRef, Stage, StageKind};
+use runyard_pipeline::{ModelRef, Stage, StageKind, Tier};
 use runyard_types::TaskKey;
 
 use crate::entity::{Objection, ObjectionKind, PinTarget, Run, TaskState};
@@ -9,8 +9,8 @@ use crate::state::{ApplyContext, State};
 
 impl State {
     /// Returns whether a gate that promotes to `alias` leaves `objection` to a later `approval:`. It does
-    /// for the pin or the cancelled canary of a deployment whose stage has one, unless that would let
-    /// another region go out unasked.
+    /// for the pin or the cancelled canary of a deployment whose stage has one, unless an `if:` could
+    /// skip that stage, or a deployment that is not declared as staging could go out unasked.
     pub(super) fn is_left_to_approval(
         &self,
         run: &Run,
@@ -31,11 +31,23 @@ impl State {
 
         self.version_makes_stops_hold()
             && approving.approval.is_some()
-            && stages.iter().all(|(other, _)| {
+            && approving.condition.is_none()
+            && stages.iter().all(|(other, deploy)| {
                 other.approval.is_some()
                     || run.comes_after(other, approving)
-                    || run.is_staging(other)
+                    || deploy.tier == Some(Tier::Staging)
             })
+    }
+
+    /// Returns whether a gate leaves a pin to a later `approval:`, so that `alias` must not move before that.
+    pub(in crate::apply::release) fn leaves_pin_to_approval(
+        &self,
+        run: &Run,
+        alias: &ModelRef,
+    ) -> bool {
+        let may_end_pin = false;
+        let mut pins = self.pins_on_move(run, alias).into_iter();
+        pins.any(|pin| self.is_left_to_approval(run, alias, &pin.objection(may_end_pin)))
     }
 
     /// Returns the objections for which a deploy stage would otherwise ask again right after its approval.
@@ -50,12 +62,14 @@ impl State {
         let deployment = self.deployment(&run.project, &deploy.name);
         let serving = deployment.and_then(|it| it.serving_or_stopped_for_capacity());
         let approved = self.approved_objections(run, run.upstream(stage));
-        for model in super::pins::deployed_models(stage) {
-            let Ok(model) = self.stage_model(run, stage, model) else { continue };
-            if serving.is_none_or(|serving| !serving.has_weights(model.version.root)) {
-                let canaries = self.cancelled_canary_objections(&run.project, model.version.root);
-                objections.extend(canaries.into_iter().filter(|it| !approved.contains(&it.kind)));
+        for alias in super::pins::deployed_models(stage) {
+            let Ok(model) = self.stage_model(run, stage, alias) else { continue };
+            let root = model.version.root;
+            let mut more = Vec::from_iter(self.replacement_objection(run, stage, (alias, root)));
+            if serving.is_none_or(|serving| !serving.has_weights(root)) {
+                more.extend(self.cancelled_canary_objections(&run.project, root));
             }
+            objections.extend(more.into_iter().filter(|it| !approved.contains(&it.kind)));
         }
         objections
     }

@@ -345,10 +345,10 @@ impl State {
             "is under way, and will go out if it passes".to_owned()
         } else if !others.is_empty() {
             format!("will still wait for an approval: {others}")
-        } else if gate.is_some_and(|gate| !gate.passes_by_checks(stage))
-            || remaining.clone().any(|it| it.approval.is_some())
-        {
+        } else if gate.is_some_and(|gate| !gate.passes_by_checks(stage)) {
             "will still need an approval".to_owned()
+        } else if remaining.clone().any(|it| it.approval.is_some()) {
+            "will still need an approval, unless it changes nothing".to_owned()
         } else {
             "will go out".to_owned()
         };

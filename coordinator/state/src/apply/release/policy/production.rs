@@ -15,7 +15,7 @@ use super::pins::deploys_alias;
 use super::rulings::compares_with;
 use crate::entity::{
     Deployment, GateDecision, GateOutcome, Objection, ObjectionKind, Release, ReleaseIdentity,
-    Revision, RevisionSpec, Run, ServedResult, ServedVerdict, promoted_alias,
+    Revision, Run, ServedResult, ServedVerdict, promoted_alias,
 };
 use crate::error::CommandError;
 use crate::state::State;
@@ -221,61 +221,93 @@ impl State {
         Ok(())
     }
 
-    /// Returns an objection for each model of `spec` that may not replace what the stage's deployment serves.
-    pub(super) fn replacement_objections(
-        &self,
-        run: &Run,
-        stage: &Stage,
-        spec: &RevisionSpec,
-    ) -> Vec<Objection> {
-        let objection = |(alias, root): (ModelRef, Digest)| {
-            let deployment = self.deployment(&run.project, &stage.deploy()?.name)?;
-            let place = (&alias, alias == spec.model_ref());
-            let revision = deployment.restored_or_serving()?;
-            let served = self.served_release(deployment, revision, place, ServedRole::Replaced)?;
-
-            let message = format!(
-                "{} serves {}, against which this model has not passed a gate",
-                deployment.name, served.model
-            );
-            let kind = ObjectionKind::NotPassedAgainst(served.identity);
-            self.lacks_comparison(run, stage, (&alias, root), served.identity)?
-                .then_some(Objection { kind, message })
-        };
-        if run.is_staging(stage) || planted(Bug::ProductionNotCompared) {
-            return Vec::new();
-        }
-        spec.models().filter_map(objection).collect()
-    }
-
-    /// Returns whether the weights `root`, which `stage` deploys as `alias`, have yet to pass against
-    /// `served`. `None` if the rule does not cover them.
-    fn lacks_comparison(
+    /// Returns an objection if the weights `root`, which `stage` deploys as `alias`, may not replace what
+    /// its deployment serves.
+    pub(super) fn replacement_objection(
         &self,
         run: &Run,
         stage: &Stage,
         (alias, root): (&ModelRef, Digest),
-        served: ReleaseIdentity,
-    ) -> Option<bool> {
-        let (project, ModelAt::Alias(name)) = (&run.project, &alias.at) else { return None };
-        if let Some(gate) = self.stage_model(run, stage, alias).ok()?.gate {
-            let outcome = self.result_task(run, &gate.name)?.gate.as_ref()?;
-            let evaluation = outcome.evaluation.as_ref().map(|evaluation| evaluation.key);
-            let candidate = ReleaseIdentity { root, evaluation };
-            let has_passed = outcome.replaceable_releases()?.iter().any(|it| it.matches(served));
-            return Some(!has_passed && !self.may_replace(project, alias, candidate, served));
-        }
+    ) -> Option<Objection> {
+        let deploy = stage.deploy().filter(|_| !run.is_staging(stage))?;
+        let deployment = self.deployment(&run.project, &deploy.name)?;
+        let (revision, place) =
+            (deployment.restored_or_serving()?, (alias, deploy.model == *alias));
+        let served = self.served_release(deployment, revision, place, ServedRole::Replaced)?;
 
-        // Without a gate the server is this run's own, so only the weights can have been judged.
-        let settled = self.alias_targets((project, &alias.name, name)).settled;
-        let is_chosen_by_person = settled.is_some_and(|target| {
-            target.by_hand && self.model_root(project, &alias.name, target.version) == Some(root)
+        let is_allowed = match self.stage_model(run, stage, alias).ok()?.gate {
+            Some(gate) => {
+                let outcome = self.result_task(run, &gate.name)?.gate.as_ref()?;
+                let evaluation = outcome.evaluation.as_ref().map(|evaluation| evaluation.key);
+                let candidate = ReleaseIdentity { root, evaluation };
+                outcome.replaceable_releases()?.iter().any(|it| it.matches(served.identity))
+                    || self.may_replace(&run.project, alias, candidate, served.identity)
+            }
+            None => self.may_replace_without_gate(run, (alias, root), revision, served.identity),
+        };
+        let message = format!(
+            "{} serves {}, against which this model has not passed a gate",
+            deployment.name, served.model
+        );
+        (!is_allowed && !planted(Bug::ProductionNotCompared)).then_some(Objection {
+            kind: ObjectionKind::NotPassedAgainst(served.identity),
+            message,
+        })
+    }
+
+    /// Returns whether a run without a gate may put the weights `root` in the place of `served`, which
+    /// `revision` has.
+    fn may_replace_without_gate(
+        &self,
+        run: &Run,
+        (alias, root): (&ModelRef, Digest),
+        revision: &Revision,
+        mut served: ReleaseIdentity,
+    ) -> bool {
+        let (project, ModelAt::Alias(name)) = (&run.project, &alias.at) else { return true };
+        let is_compared = |root| {
+            let mut releases = self.releases_of(project, &alias.name);
+            releases.any(|it| it.root == root && it.model == *alias && it.may_replace.is_some())
+        };
+
+        // A move of the alias can mean to replace only what was live before it.
+        let key = (project, &alias.name, name);
+        let later_move = self.alias_targets(key).settled.filter(|target| {
+            self.holder(key, target)
+                .is_some_and(|it| it.root == root && it.created_at > revision.created_at)
         });
-        let mut releases = self.releases_of(project, &alias.name);
-        releases.find(|it| it.root == root && it.model == *alias && it.may_replace.is_some())?;
-        let [candidate, served] =
-            [root, served.root].map(|root| ReleaseIdentity { root, evaluation: None });
-        Some(!is_chosen_by_person && !self.may_replace(project, alias, candidate, served))
+        let is_covered = match later_move {
+            Some(target) => is_compared(root) && !target.by_hand,
+            None => is_compared(root) || is_compared(served.root),
+        };
+
+        // The server is this run's own, so only the weights were judged, unless it continues a release.
+        let staged = run.staged_release(alias).map(|it| (project.clone(), alias.name.clone(), it));
+        let evaluation = staged.and_then(|key| self.release(&key)?.evaluation_key());
+        served.evaluation = evaluation.and(served.evaluation);
+        !is_covered
+            || self.may_replace(project, alias, ReleaseIdentity { root, evaluation }, served)
+    }
+
+    /// Returns the deployments in which the run replaces a hotfix that its commit lacks, each with the
+    /// hotfix's run. The one whose server `evaluated` names is left out, with those that have the same
+    /// hotfix, because the gate evaluates that.
+    pub fn unjudged_hotfixes<'a>(
+        &'a self,
+        run: &'a Run,
+        evaluated: &DeploymentName,
+    ) -> Vec<(&'a DeploymentName, &'a RunName)> {
+        let hotfix = |name| {
+            let revision = self.deployment(&run.project, name)?.restored_or_serving()?;
+            let release = self.release_of(&run.project, revision).filter(|it| !it.is_judged())?;
+            let origin = revision.release.as_ref()?.origin.as_deref()?;
+            (release.run.as_ref() == Some(&origin.run) && !run.origin().descends_from(origin))
+                .then_some(&origin.run)
+        };
+        let production = run.deploy_stages().filter(|(stage, _)| !run.is_staging(stage));
+        let hotfixes =
+            production.filter_map(|(_, deploy)| Some((&deploy.name, hotfix(&deploy.name)?)));
+        hotfixes.filter(|(_, by)| hotfix(evaluated) != Some(by)).collect()
     }
 
     /// Says what each production deployment of `alias` serves, unless they agree.
@@ -289,18 +321,25 @@ impl State {
             let is_main = false;
             let served =
                 self.served_release(deployment, revision, (alias, is_main), ServedRole::Production);
-            Some((&deployment.name, served?, last_run(revision)))
+            let mut served = served?;
+            // Without a gate, a release only inherits the evaluation of its time.
+            if self.release_of(project, revision).is_some_and(|release| !release.is_judged()) {
+                served.identity.evaluation = None;
+            }
+            Some((&deployment.name, served, revision))
         }));
-        let (_, first, first_run) = served.first()?;
-        let agrees = |(_, other, run): &(_, ServedRelease, _)| {
+        let (_, first, first_revision) = served.first()?;
+        let agrees = |(_, other, revision): &(_, ServedRelease, &Revision)| {
             other.identity.matches(first.identity)
-                || other.identity.root == first.identity.root && run == first_run
+                || other.identity.root == first.identity.root
+                    && last_run(revision) == last_run(first_revision)
         };
         if served.iter().all(agrees) {
             return None;
         }
 
-        let places = served.iter().map(|(name, served, run)| {
+        let places = served.iter().map(|(name, served, revision)| {
+            let run = self.release_of(project, revision).and_then(|release| release.run.as_ref());
             let from = run.map(|run| format!(" from {run}")).unwrap_or_default();
             format!("{name} serves {}{from}", served.model)
         });

@@ -316,7 +316,9 @@ impl State {
                 let more = self.deploy_objections(run, stage, deploy, spec).into_iter();
                 let more = more.chain(self.rollback_objections(candidate, Some(name)));
                 let more = more.chain(sources.and_then(unjudged_files_objection));
-                let more = more.chain(self.replacement_objections(run, stage, spec));
+                let more = more.chain(spec.models().filter_map(|(alias, root)| {
+                    self.replacement_objection(run, stage, (&alias, root))
+                }));
                 objections.extend(more.filter(|objection| !approved.contains(&objection.kind)));
                 Ruling::from_objections(objections)
             }

@@ -1,13 +1,13 @@
 //! The rules for a run that reaches only staging. Its release is *staged*: it moves no alias. A later
 //! run of the same code that leaves out the gate *continues* it, and deploys its model.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_pipeline::{ModelAt, ModelRef, Source};
+use runyard_pipeline::{ModelRef, Pipeline, Source};
 use runyard_types::{Digest, ModelName, ProjectName};
 
 use crate::command::SubmitRun;
-use crate::entity::{Release, ReleaseOutcome, Run, StageAliasMove};
+use crate::entity::{Release, ReleaseKey, ReleaseOutcome, Run, StageAliasMove};
 use crate::state::State;
 
 impl State {
@@ -38,67 +38,111 @@ impl State {
         submission: &mut SubmitRun,
     ) -> BTreeMap<String, StageAliasMove> {
         let mut moves = BTreeMap::new();
-        for alias in &submission.policy.omitted_promotions {
-            let staged = self.releases_to_continue(submission, alias);
-            let own =
-                staged.iter().find(|it| it.outcome == ReleaseOutcome::Staged(submission.code_root));
-            let Some(release) = own.or(staged.first()) else { continue };
-            let model = self.model(&submission.project, &alias.name);
+        let SubmitRun { project, pipeline, policy, code_root, pinned, .. } = submission;
+        for alias in policy.omitted_promotions.iter().filter(|_| policy.no_promote.is_none()) {
+            let staged = self.unreleased_staged_releases(project, pipeline, alias);
+            let own = staged.iter().find(|it| it.outcome == ReleaseOutcome::Staged(*code_root));
+            let other = staged.first().filter(|it| !self.is_overtaken_on_staging(it));
+            let Some(release) = own.or(other) else { continue };
+            let model = self.model(project, &alias.name);
             let Some(version) = model.and_then(|model| model.version(release.version?)) else {
                 continue;
             };
 
-            let alias_move = if own.is_some() {
-                submission.pinned.insert(Source::Model(alias.clone()).to_string(), version.into());
-                let staged_release = Some(release.number);
-                StageAliasMove { version: release.version, warning: None, staged_release }
+            let problem = if own.is_none() {
+                "other code put it on staging"
+            } else if self.is_overtaken_on_staging(release) {
+                "the champion has changed since it was put on staging"
             } else {
-                let warning = format!(
-                    "this run does not release {}@{}, which other code put on staging; run the \
-                     whole pipeline to release a model of this code",
-                    alias.name, version.number
+                pinned.insert(Source::Model(alias.clone()).to_string(), version.into());
+                let (version, staged_release) = (release.version, Some(release.number));
+                moves.insert(
+                    alias.to_string(),
+                    StageAliasMove { version, warning: None, staged_release },
                 );
-                StageAliasMove::new(None, Some(warning))
+                continue;
             };
-            moves.insert(alias.to_string(), alias_move);
+            let warning = format!(
+                "this run does not release {}@{}, because {problem}; it deploys the champion, and a \
+                 run of the whole pipeline releases a model of this code",
+                alias.name, version.number
+            );
+            moves.insert(alias.to_string(), StageAliasMove::new(None, Some(warning)));
         }
         moves
     }
 
-    /// Returns the staged releases of a submission's pipeline since the champion's, newest first, if it
-    /// deploys `alias`. One that was continued and then rolled back is left out.
-    fn releases_to_continue<'a>(
-        &'a self,
-        SubmitRun { project, pipeline, policy, .. }: &SubmitRun,
-        alias: &ModelRef,
-    ) -> Vec<&'a Release> {
-        let ModelAt::Alias(name) = &alias.at else { return Vec::new() };
-        let mut deploys = pipeline.stages.iter().filter_map(|stage| stage.deploy());
-        if policy.no_promote.is_some() || !deploys.any(|deploy| deploy.model == *alias) {
-            return Vec::new();
-        }
+    /// Returns whether a run of `pipeline` without its gates would continue a staged release of `code`.
+    pub fn would_continue_release(
+        &self,
+        project: &ProjectName,
+        pipeline: &Pipeline,
+        code: Option<Digest>,
+    ) -> bool {
+        let deploys = pipeline.stages.iter().filter_map(|stage| stage.deploy());
+        deploys.flat_map(|it| self.unreleased_staged_releases(project, pipeline, &it.model)).any(
+            |it| it.outcome == ReleaseOutcome::Staged(code) && !self.is_overtaken_on_staging(it),
+        )
+    }
 
-        let champion = self.alias_targets((project, &alias.name, name)).settled;
-        let champion = champion.and_then(|target| target.release);
-        let later =
-            self.releases_of(project, &alias.name).take_while(|it| Some(it.number) > champion);
-        let later = Vec::from_iter(later.filter(|release| release.model == *alias));
-        let has_gone_live = |staged: &Release| {
-            later.iter().any(|release| {
-                release.continues == Some(staged.number)
-                    && matches!(
-                        release.outcome,
-                        ReleaseOutcome::Released | ReleaseOutcome::RolledBack(_)
-                    )
-            })
-        };
-        let staged = later.iter().copied().filter(|release| {
-            matches!(release.outcome, ReleaseOutcome::Staged(_))
+    /// Returns the staged releases of `pipeline` that no later run has released, newest first, if it
+    /// deploys `alias`.
+    fn unreleased_staged_releases(
+        &self,
+        project: &ProjectName,
+        pipeline: &Pipeline,
+        alias: &ModelRef,
+    ) -> Vec<&Release> {
+        let mut deploys = pipeline.stages.iter().filter_map(|stage| stage.deploy());
+        let is_deployed = deploys.any(|deploy| deploy.model == *alias);
+
+        let (mut staged, mut released) = (Vec::new(), BTreeSet::new());
+        for release in self.releases_of(project, &alias.name).filter(|it| it.model == *alias) {
+            let identity = (release.root, release.evaluation_key());
+            let is_own = release.run.as_ref().is_some_and(|run| run.pipeline == pipeline.name);
+            if matches!(release.outcome, ReleaseOutcome::Released | ReleaseOutcome::RolledBack(_)) {
+                released.insert(identity);
+            } else if matches!(release.outcome, ReleaseOutcome::Staged(_))
+                && is_deployed
+                && is_own
                 && release.gate.is_some()
-                && release.run.as_ref().is_some_and(|run| run.pipeline == pipeline.name)
-                && !has_gone_live(release)
+                && !released.contains(&identity)
+            {
+                staged.push(release);
+            }
+        }
+        staged
+    }
+
+    /// Returns whether a later release has given the alias another version. One that keeps the version,
+    /// as after a change of a README, does not count.
+    fn is_overtaken_on_staging(&self, staged: &Release) -> bool {
+        let champion = staged.alias_key().and_then(|key| self.alias_targets(key).settled);
+        champion.is_some_and(|it| it.release > Some(staged.number) && it.at > staged.created_at)
+    }
+
+    /// Returns whether the release is a staged one that a later run has released.
+    pub(in crate::apply::release) fn has_gone_on_to_production(
+        &self,
+        (project, model, number): &ReleaseKey,
+    ) -> bool {
+        let mut later = self.releases_of(project, model).take_while(|it| it.number > *number);
+        later.any(|it| it.continues == Some(*number) && it.outcome == ReleaseOutcome::Released)
+    }
+
+    /// Describes each staged release that `run` continues.
+    pub fn describe_continued_releases(&self, run: &Run) -> Vec<String> {
+        let releases = run.policy.omitted_promotions.iter().filter_map(|alias| {
+            let key = (run.project.clone(), alias.name.clone(), run.staged_release(alias)?);
+            let Release { version, run: staged_by, .. } = self.release(&key)?;
+            Some(format!(
+                "this run deploys {}@{}, which {} put on staging from the same code",
+                alias.name,
+                (*version)?,
+                staged_by.as_ref()?
+            ))
         });
-        staged.collect()
+        releases.collect()
     }
 
     /// Gives a release without a gate the verdict of the staged release that it continues.

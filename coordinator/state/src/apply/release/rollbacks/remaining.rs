@@ -232,12 +232,15 @@ impl State {
         {
             effect += &format!(", and ends the rollout of revision {}", other.number);
         }
+        if current.is_staging() && deployment.pins_on_rollback(current) {
+            effect += ", and pins it; otherwise the next release replaces this staging revision";
+        }
         format!("`runyard rollback {name} --to {}` returns {name} to {effect}", target.number)
     }
 
     /// Returns the last good revision before `current` that `is_wanted` selects, if a rollback to it
     /// would be accepted now.
-    fn suggested_target<'a>(
+    pub(super) fn suggested_target<'a>(
         &self,
         deployment: &'a Deployment,
         current: &Revision,

@@ -104,7 +104,9 @@ impl State {
         let target = (self.last_differing_revision(deployment, current).map(|(it, _)| it.number))
             .or(deployment.rollback_successor(number))
             .or(self.retired_rollback_target(deployment, number, requested).map(|it| it.number));
-        Err(refusal(name, first, &format!("revision {number} serves"), target.map(u64::from)))
+        let target = self.suggested_target(deployment, current, |it| Some(it.number) <= target);
+        let target = target.map(|it| u64::from(it.number));
+        Err(refusal(name, first, &format!("revision {number} serves"), target))
     }
 
     /// Like [`Self::check_second_rollback`], for an alias at `version` that would go to `target`.

@@ -262,11 +262,12 @@ impl State {
         let revision =
             self.deployment(&run.project, name).and_then(|deployment| deployment.revision(number));
         let key = revision.and_then(|revision| revision.release_key(&run.project));
+        let was_continued = key.as_ref().is_some_and(|key| self.has_gone_on_to_production(key));
         let release = key.and_then(|key| self.release_mut(&key));
 
         // The revision keeps its release, unless that stopped at staging. Then it gets the new one.
         let mut release_number = newer.number;
-        if let Some(release) = release.filter(|release| !release.has_ended_unreleased()) {
+        if let Some(release) = release.filter(|it| was_continued || !it.has_ended_unreleased()) {
             release.sources = release.sources.take().or(sources.map(Arc::new));
             release_number = release.number;
         }
