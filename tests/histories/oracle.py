@@ -163,8 +163,8 @@ class Oracle:
             message = f"{changed[-1].name} was not meant for production, but made `{now.champion}` the champion"
             self._expect(now, 1, now.champion == before.champion, message)
 
-        # Condition: the production deployments serve the same weights.
-        live, *others = {it.weights for it in self._production(now)}
+        # Condition: the production deployments serve the same release: its weights and its code.
+        (live, _), *others = {(it.weights, it.code) for it in self._production(now)}
         if others:
             return
         # Condition: a release that has passed its gate and waits for a person may have the alias already.

@@ -37,7 +37,9 @@ def read_question(prompt: Prompt, versions: dict[str, int], pins: Iterable[tuple
     doubts = set(compared) if prompt.has_bad_verdict else set()
     for objection in objections:
         if not re.search(_NOT_ABOUT_QUALITY, objection):
-            doubts |= {name for name in versions if _names(objection, name)} or compared
+            # A gate joins its doubts about the champion and about other deployments.
+            for clause in objection.split("; "):
+                doubts |= {name for name in versions if _names(clause, name)} or compared
 
     return Question(
         prompt.kind,

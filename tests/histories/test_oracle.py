@@ -329,6 +329,9 @@ class QuestionTests(unittest.TestCase):
     def test_objection_doubts_only_the_deployment_that_it_names(self) -> None:
         self.assertEqual(self.read("churn-9 has not passed against churn@12, which churn-us serves").doubts, {US})
 
+    def test_one_objection_can_doubt_the_champion_and_another_deployment(self) -> None:
+        self.assertEqual(self.read("the champion scores worse; churn-us serves churn@12, and this model is worse").doubts, {EU, US})
+
     def test_pin_and_rollback_are_separate_questions(self) -> None:
         self.assertEqual(self.read("churn is pinned, because it was rolled back (approving this release ends that pin)"), PIN)
         self.assertEqual(self.read("churn@2 was rolled back on churn"), STOPPED)

@@ -177,7 +177,7 @@ async fn advance(
                 Ok(Judgement::NeedsReference(command)) => *command,
                 Ok(Judgement::Decided(result)) => {
                     notes.remarks.extend(anchor::renewal_warning(gate, &result.record));
-                    decision_command(ctx, &view.state, (run, gate), key, result, notes).await?
+                    decision_command(ctx, &view.state, (run, gate), key, result, *notes).await?
                 }
                 Err(reason) => fail_command(key, Cause::Error, reason),
             }

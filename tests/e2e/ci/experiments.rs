@@ -71,7 +71,7 @@ fn try_weights(
 }
 
 fn shown(cluster: &Cluster, args: &[&str]) -> String {
-    cluster.cli(cluster.root(), args).exits(0).stdout.clone()
+    cluster.cli(cluster.root(), args).exits(0).stdout
 }
 
 /// Returns the run and the mark of each release, newest first.

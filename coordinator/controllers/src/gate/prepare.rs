@@ -29,7 +29,7 @@ pub(super) enum GateStep {
     Wait,
     /// The champion or the anchor must first be evaluated.
     Reference(Box<Command>),
-    Judge(Box<GateJob>, ComparisonNotes, Fallbacks),
+    Judge(Box<GateJob>, Box<ComparisonNotes>, Fallbacks),
 }
 
 /// What to do if a job's record shows that a baseline's results are of no use.
@@ -220,7 +220,7 @@ pub(super) fn prepare(
         // How often the evaluation set has been used.
         set_uses: earlier_evaluations(state, run, task),
     };
-    Ok(GateStep::Judge(Box::new(job), notes, fallbacks))
+    Ok(GateStep::Judge(Box::new(job), Box::new(notes), fallbacks))
 }
 
 /// Looks up the champion and the anchor, and notes in `spec` and `remarks` how each is evaluated.

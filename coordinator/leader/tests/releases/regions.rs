@@ -198,3 +198,13 @@ fn hotfix_of_another_region_than_the_evaluated_one_is_named_until_it_is_merged()
     };
     assert_eq!([hotfixes("m-3", "us"), hotfixes("m-3", "m"), hotfixes("m-4", "us")], [1, 0, 0]);
 }
+
+#[test]
+fn alias_follows_a_fix_that_each_pinned_region_has_approved() {
+    let mut cluster = Cluster::new();
+    cluster.upgrade_file().add_region("gate").train("first").train("bad");
+    cluster.roll_back().roll_back_us().has_pins(2).require_approval();
+    cluster.edit_pipeline("us: { needs: gate,", "us: { needs: gate, approval: operator,");
+    cluster.train("fix").has_live(1).approve("m-3/serve").approve("m-3/us");
+    cluster.has_live(3).serves_in_us(3).has_pins(0);
+}

@@ -1,5 +1,8 @@
 //! A run that reaches only staging leaves the champion alone, and a later run of its code continues it.
 
+use runyard_state::entity::PinTarget;
+use runyard_state::{Command, SetPin};
+
 use crate::cluster::Cluster;
 use crate::team::{name, project};
 
@@ -146,4 +149,16 @@ fn staged_model_is_continued_after_a_release_that_keeps_the_champion() {
     let run = cluster.env.state.run(&project(), &name("m-2")).expect("a run");
     assert!(cluster.env.state.would_continue_release(&project(), &run.pipeline, run.code_root));
     cluster.select(&["serve"]).has_live(2);
+}
+
+#[test]
+fn alias_follows_a_continued_release_while_staging_is_pinned() {
+    let pin = SetPin {
+        project: project(),
+        target: PinTarget::Deployment(name("staging")),
+        is_pinned: true,
+        principal: "ann".into(),
+        reason: "it is being tested".into(),
+    };
+    staged().apply(Command::SetPin(pin)).select(&["serve"]).has_live(2);
 }

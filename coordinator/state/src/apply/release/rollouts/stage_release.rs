@@ -233,8 +233,14 @@ impl State {
     /// only the pins at which it will wait, or its alias would not follow what serves.
     fn may_renew_alias_move(&self, release: &StageRelease<'_>) -> bool {
         let StageRelease { run, stage, deploy, has_gate, .. } = *release;
-        let pins = self.unapproved_pins(run, stage, self.pins_on_move(run, &deploy.model));
-        pins.iter().all(|pin| has_gate && !pin.is_reached_by(run))
+        let mut pins = self.pins_on_move(run, &deploy.model);
+        // Each of several parallel regions may have had its own pin approved.
+        let regions = run.deploy_stages().filter(|_| self.version_protects_production());
+        for stage in regions.map(|(stage, _)| stage).chain([stage]) {
+            pins = self.unapproved_pins(run, stage, pins);
+        }
+        let is_judged = has_gate || run.staged_release(&deploy.model).is_some();
+        pins.iter().all(|pin| is_judged && !pin.is_reached_by(run))
     }
 
     /// Returns whether the release has a gate, or its run has all stages of the pipeline that deployed
