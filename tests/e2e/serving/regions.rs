@@ -52,6 +52,31 @@ fn release_only_to_eu(shop: &Shop) {
     shop.cli(&["run", "--wait", "-p", "skill=80", "-p", "us=false"]).exits(1);
 }
 
+fn question_of(shop: &Shop, run: &str) -> String {
+    wait_for("the gate's question", TIMEOUT, || {
+        let why = shop.cli(&["why", run, "-o", "json"]).stdout;
+        if why.contains("runyard gate approve") { Ok(why) } else { Err(why) }
+    })
+}
+
+#[test]
+fn release_of_one_region_must_take_the_same_test_too() {
+    let shop = Shop::on(Cluster::builder(BINARY).agents(1).gateway().start());
+    let pipeline = (GATED.replace("TIER", "tier: production"))
+        .replace("    results: rows.csv", "    results: rows.csv\n    test: { files: [score.py] }");
+    let score =
+        format!("from helper import BONUS\n{}", SCORE.replace("< skill", "< skill + BONUS"));
+    shop.write(&[("runyard.yaml", &pipeline), ("score.py", &score), ("helper.py", "BONUS = 0")]);
+    shop.cli(&["run", "--wait"]).exits(0);
+    release_only_to_eu(&shop);
+
+    shop.write(&[("helper.py", "BONUS = 25")]);
+    shop.cli(&["run", "--detach", "-p", "skill=65"]).exits(0);
+    let question = question_of(&shop, "shop-3");
+    assert!(question.contains("this model may not be comparable with it"), "{question}");
+    shop.stop();
+}
+
 #[test]
 fn worse_model_waits_once_before_it_replaces_the_release_of_one_region() {
     let shop = live("tier: production");
@@ -63,10 +88,7 @@ fn worse_model_waits_once_before_it_replaces_the_release_of_one_region() {
     }
 
     shop.cli(&["run", "--detach", "-p", "skill=65"]).exits(0);
-    let question = wait_for("the gate's question", TIMEOUT, || {
-        let why = shop.cli(&["why", "shop-3", "-o", "json"]).stdout;
-        if why.contains("runyard gate approve") { Ok(why) } else { Err(why) }
-    });
+    let question = question_of(&shop, "shop-3");
     let expected =
         "eu serves churn@2, which is not the champion, and this model is worse: accuracy 65";
     assert!(question.contains(expected), "{question}");

@@ -156,8 +156,14 @@ pub(super) fn prepare(
 
     let candidate = own_results(evaluation, run.name.to_string())?;
     if let Some(served) = served
-        && let Some(step) =
-            served::prepare(evaluation, gate, &candidate, served, &mut notes, &mut fallbacks)?
+        && let Some(step) = served::prepare(
+            evaluation,
+            (gate, task),
+            &candidate,
+            served,
+            &mut notes,
+            &mut fallbacks,
+        )?
     {
         return Ok(step);
     }
@@ -178,12 +184,10 @@ pub(super) fn prepare(
     // The anchor may be the champion.
     notes.remarks.dedup();
 
-    let released = champion_release(
-        evaluation,
-        (gate, task),
-        (&champion, spec.champion_evaluation),
-        &releases[0],
-    );
+    let released = gate.against.as_ref().and_then(|against| {
+        let baseline = (&against.model, &champion, spec.champion_evaluation);
+        champion_release(evaluation, (gate, task), baseline, &releases[0])
+    });
     *fallbacks.narrower_results = narrower_results(evaluation, gate, releases, &candidate);
     fallbacks.last_anchor_results = last_results(store, RunInState { state, run }, gate);
     if let Baseline::Evaluated { root, tasks, .. } = &champion

@@ -8,7 +8,7 @@ use runyard_evaluation::gate::{
 };
 use runyard_leader::resolve::model_version;
 use runyard_pipeline::Gate;
-use runyard_state::entity::{ReleaseIdentity, Run, ServedResult, ServedVerdict};
+use runyard_state::entity::{ReleaseIdentity, Run, ServedResult, ServedVerdict, Task};
 use runyard_state::{ServedRelease, ServedRole, State};
 use runyard_types::{Digest, TaskKey};
 use tonic::Status;
@@ -16,11 +16,12 @@ use tonic::Status;
 use super::added_columns::NarrowerResults;
 use super::baseline::{Baseline, BaselineModel, Evaluation};
 use super::earlier_runs::LoadedRun;
-use super::job::{GateJob, JobBaseline, JobSide};
+use super::job::{GateJob, JobBaseline, JobRelease, JobSide};
 use super::prepare::{
     BaselineRelease, ComparisonNotes, Fallbacks, GateStep, find_baseline, job_baseline,
 };
 use super::released_run::{ReleaseLookup, ReleasedRun};
+use super::since_release::champion_release;
 use crate::context::ControllerContext;
 
 /// A served release, and the run that released it.
@@ -30,6 +31,8 @@ pub(super) type ServedLookup = (ServedRelease, ReleaseLookup);
 pub(super) struct ServedBaseline {
     release: ServedRelease,
     results: JobBaseline,
+    /// Its results at its release, which show whether it has taken the same test today.
+    released: Option<Result<JobRelease, String>>,
     evaluation: BaselineEvaluation,
     fallbacks: Fallbacks,
 }
@@ -76,7 +79,7 @@ pub(super) async fn load(
 /// Gives `fallbacks` the results of the served releases. Returns the step that must come first, if any. Blocks.
 pub(super) fn prepare(
     evaluation @ Evaluation { store, state, run, stage }: Evaluation<'_>,
-    gate: &Gate,
+    (gate, task): (&Gate, &Task),
     candidate: &JobSide,
     releases: Vec<ServedLookup>,
     notes: &mut ComparisonNotes,
@@ -119,21 +122,27 @@ pub(super) fn prepare(
             let outputs = (&mut how, &mut own_fallbacks.evaluations[0]);
             find_baseline(evaluation, against, &model, outputs, &mut notes.remarks)
         });
-        let results = match found.unwrap_or_else(Baseline::Broken) {
+        let found = match found.unwrap_or_else(Baseline::Broken) {
             Baseline::Add(command) => return Ok(Some(GateStep::Reference(command))),
             Baseline::Wait => {
                 next_step = Some(GateStep::Wait);
                 continue;
             }
-            ready => job_baseline(evaluation, ready).unwrap_or_else(JobBaseline::Broken),
+            ready => ready,
         };
+        let baseline = (&release.model, &found, how);
+        let released = champion_release(evaluation, (gate, task), baseline, &released_run);
+        let results = job_baseline(evaluation, found).unwrap_or_else(JobBaseline::Broken);
 
-        let label = release.model.to_string();
-        let released = evaluation.released_results(&released_run, &label, release.identity.root);
-        own_fallbacks.narrower_results[0] =
-            released.ok().and_then(|it| NarrowerResults::of((store, &run.project), candidate, it));
-        let baseline =
-            ServedBaseline { release, results, evaluation: how, fallbacks: own_fallbacks };
+        own_fallbacks.narrower_results[0] = (released.iter().flatten().next())
+            .and_then(|it| NarrowerResults::of((store, &run.project), candidate, it.side.clone()));
+        let baseline = ServedBaseline {
+            release,
+            results,
+            released,
+            evaluation: how,
+            fallbacks: own_fallbacks,
+        };
         fallbacks.served.push(baseline);
     }
     Ok(next_step)
@@ -157,7 +166,7 @@ impl ServedBaseline {
             candidate: main.candidate.clone(),
             champion: self.results,
             anchor: JobBaseline::Nothing,
-            released: None,
+            released: self.released,
             seed: main.seed,
             set_uses: main.set_uses,
         };
@@ -168,14 +177,17 @@ impl ServedBaseline {
 impl ServedComparisons {
     /// Adds the comparison with `release`, which `record` has in the champion's place.
     pub(super) fn add(&mut self, release: &ServedRelease, record: &DecisionRecord) {
+        let doubt = record.approval_reason();
         let outcome = match record.verdict {
+            _ if doubt.is_some() => Some("may not be comparable with it"),
             Verdict::Pass => None,
             Verdict::Inconclusive if record.spec.inconclusive == Inconclusive::Allow => None,
             Verdict::Inconclusive => Some("may be worse"),
             Verdict::Fail => Some("is worse"),
             Verdict::CannotTest => Some("could not be compared with it"),
         };
-        let detail = (record.champion_broken.clone())
+        let detail = (doubt.map(|it| it.replace("the champion", &release.model.to_string())))
+            .or_else(|| record.champion_broken.clone())
             .or_else(|| record.deciding_scores())
             .or_else(|| record.reasons.first().cloned())
             .map_or_else(String::new, |detail| format!(": {}", detail.trim_end_matches('.')));

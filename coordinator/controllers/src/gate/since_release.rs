@@ -2,7 +2,7 @@
 
 use runyard_evaluation::gate::{BaselineEvaluation, SinceRelease};
 use runyard_leader::release::RunInState;
-use runyard_pipeline::{Gate, Source};
+use runyard_pipeline::{Gate, ModelRef, Source};
 use runyard_state::entity::{ResolvedSource, Task};
 use runyard_types::{Digest, Name};
 
@@ -11,14 +11,14 @@ use super::job::JobRelease;
 use super::released_run::{ReleaseLookup, ReleasedRun};
 use super::settings::results_options;
 
-/// Lists the results with which the champion was released, or says why there are none.
+/// Lists the results with which `reference` was released, or says why there are none. That model has the
+/// champion's place in the comparison.
 pub(super) fn champion_release(
     evaluation @ Evaluation { store, state, run, stage }: Evaluation<'_>,
     (gate, task): (&Gate, &Task),
-    (champion, how): (&Baseline<'_>, BaselineEvaluation),
+    (reference, champion, how): (&ModelRef, &Baseline<'_>, BaselineEvaluation),
     release: &ReleaseLookup,
 ) -> Option<Result<JobRelease, String>> {
-    let reference = &gate.against.as_ref()?.model;
     let version = state.model_at(&run.project, reference)?;
     let today = RunInState { state, run };
 
