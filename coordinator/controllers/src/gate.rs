@@ -24,6 +24,7 @@ mod since_release;
 mod test_comparison;
 mod unopened_model;
 mod unused_weights;
+mod wear;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

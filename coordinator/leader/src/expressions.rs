@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use runyard_pipeline::expr::{Env, Reference, Status, Template, Value};
-use runyard_pipeline::{ParamValue, Preparation, Stage};
+use runyard_pipeline::{ParamValue, Stage};
 use runyard_state::State;
 use runyard_state::entity::{Run, RunEnv, StageProgress, Task};
 use runyard_types::StageName;
@@ -84,10 +84,8 @@ impl Env for TaskEnv<'_> {
     }
 
     fn status(&self, status: Status) -> bool {
-        // Leave out the built-in stages that prepare inputs.
-        let declared_needs =
-            self.stage.needs.iter().filter(|need| !Preparation::is_stage_name(need));
-        let mut needs = declared_needs.filter_map(|need| self.run.stages.get(need));
+        let needs = self.run.deciding_needs(self.stage);
+        let mut needs = needs.filter_map(|need| self.run.stages.get(need));
         match status {
             Status::Success => needs.all(StageProgress::is_success),
             Status::Failure => needs.any(|progress| progress.failed + progress.error > 0),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use runyard_pipeline::expr::Expr;
-use runyard_pipeline::{ModelAt, ModelRef, Preparation, Source, Stage, StageKind};
+use runyard_pipeline::{ModelAt, ModelRef, Source, Stage, StageKind};
 use runyard_state::entity::{
     ModelVersion, RecordedTask, ResolvedInput, ResolvedSource, Run, StageProgress, Task,
 };
@@ -40,6 +40,10 @@ pub fn task_readiness(
     if let Some(reason) = &run.cancelled {
         let reason = reason.clone();
         return Ok(TaskReadiness::Resolved(Resolution::Fail { cause: Cause::Cancelled, reason }));
+    }
+
+    if let Some(reason) = run.holdout_skip_reason(stage) {
+        return Ok(TaskReadiness::Resolved(Resolution::Skip { reason }));
     }
 
     let env = TaskEnv { state, run, stage, task };
@@ -107,10 +111,7 @@ fn skip_reason(
     env: &TaskEnv<'_>,
 ) -> Result<Option<String>, ResolveFailure> {
     let blocking_need = || {
-        stage
-            .needs
-            .iter()
-            .filter(|need| !Preparation::is_stage_name(need))
+        run.deciding_needs(stage)
             .filter_map(|need| Some((need, run.stages.get(need)?)))
             .find(|(_, progress)| !progress.is_success())
             .map(|(need, progress): (_, &StageProgress)| {

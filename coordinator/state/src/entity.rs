@@ -61,6 +61,7 @@ mod sweep;
 mod task;
 mod task_input;
 mod task_mlflow;
+mod test_wear;
 mod token;
 mod trigger;
 mod trigger_kind;
@@ -162,6 +163,8 @@ pub use sweep::{
 pub use task::{ArchivedAttempts, OutputRoot, Task, TaskResult, TaskState};
 pub use task_input::{ResolvedInput, ResolvedSource};
 pub use task_mlflow::{DraftChange, LoggedModelFiles, RegistryRead, RegistryUse, TaskMlflow};
+pub use test_wear::{ExampleSketch, TestUse};
+pub(crate) use test_wear::{TestWear, TestWearKey};
 pub use token::{Token, TokenKind};
 pub use trigger::{
     Approval, ConcurrencyGroup, GroupName, PullRequestOrigin, ReleaseLine, RunPolicy, RunTrigger,

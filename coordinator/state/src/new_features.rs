@@ -143,6 +143,7 @@ pub fn stage_needs_agent_0_6(stage: &Stage) -> bool {
 fn v8_stage_features(stage: &Stage) -> impl Iterator<Item = (&'static str, Upgrade)> {
     let features = [
         ("`examples`", Upgrade::Agent, stage.examples.is_some()),
+        ("`holdout`", Upgrade::Coordinators, stage.holdout().is_some()),
         ("`from-run`", Upgrade::Coordinators, stage.from_run.is_some()),
         ("`tier`", Upgrade::Coordinators, stage.deploy().is_some_and(|it| it.tier.is_some())),
         ("a comma under `args: hydra`", Upgrade::Coordinators, stage.quotes_commas),

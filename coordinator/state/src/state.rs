@@ -24,7 +24,8 @@ use crate::entity::{
     Archive, Attempt, BackupStatus, BlobMoveStatus, CaBundle, Capture, CiState, ClusterRetention,
     ClusterSettings, DataTriggers, Dataset, Deployment, EncryptionKeyChain, Liveness, Maintenance,
     Model, ModelRollback, Node, Peer, PreemptionReservation, Quota, ReleaseState, Run, RunLabels,
-    Secret, Sso, Task, Token, Upgrade, UsageLedger, User, Worker, WorkerPhase,
+    Secret, Sso, Task, TestWear, TestWearKey, Token, Upgrade, UsageLedger, User, Worker,
+    WorkerPhase,
 };
 use crate::error::CommandError;
 use crate::event::{Event, EventKind, EventNumber};
@@ -190,6 +191,9 @@ pub struct State {
     /// The archive metadata of each project.
     #[serde(default)]
     pub archives: RedBlackTreeMapSync<ProjectName, Arc<Archive>>,
+    /// The models that were judged on each test. Empty before state version 8.
+    #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
+    pub(crate) test_wear: RedBlackTreeMapSync<TestWearKey, TestWear>,
     /// The titles and tags of the runs that have any, including archived runs.
     #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
     pub(crate) run_labels:
@@ -289,6 +293,7 @@ impl Default for State {
             events_floor: (0, 0),
             newest_lost_event: (0, 0),
             archives: RedBlackTreeMapSync::new_sync(),
+            test_wear: RedBlackTreeMapSync::new_sync(),
             run_labels: RedBlackTreeMapSync::new_sync(),
             run_numbers: RedBlackTreeMapSync::new_sync(),
             run_numbers_floor: 0,

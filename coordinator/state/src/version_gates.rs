@@ -30,6 +30,7 @@ impl Command {
             Self::FinishAttempt(finish) if finish.result.has_unopened_model => V8,
             Self::SetHealth(set) if set.is_leaving => V8,
             Self::DecideGate(gate) if gate.served.is_some() => V8,
+            Self::DecideGate(gate) if gate.test_use.is_some() => V8,
             Self::SubmitRun(run) if !run.policy.staging_stages.is_empty() => V8,
             Self::ResolveTasks(resolve)
                 if resolve.items.iter().any(|(_, it)| *it == crate::Resolution::WaiveApproval) =>
@@ -692,6 +693,11 @@ impl State {
 
     /// Returns whether an evaluation's result records that its server opened no file of the model.
     pub fn version_records_unopened_models(&self) -> bool {
+        self.version >= V8
+    }
+
+    /// Returns whether the state counts the models that were judged on a test.
+    pub fn version_counts_test_uses(&self) -> bool {
         self.version >= V8
     }
 

@@ -42,6 +42,7 @@ mod rows;
 mod runner;
 mod scores;
 mod seed_column;
+mod sketch;
 mod slices;
 mod subset;
 mod summary_rows;

@@ -10,6 +10,7 @@ mod drift;
 mod expressions;
 mod gates;
 mod graph;
+mod holdouts;
 mod launchers;
 mod links;
 mod metrics;
@@ -40,6 +41,7 @@ pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Optio
     expressions::check(cx, &mut draft);
     links::check(cx, &draft);
     gates::check(cx, &draft);
+    holdouts::check(cx, &draft);
     test_definitions::check(cx, &draft);
     pull_request_params::check(cx, &draft);
     args::check(cx, &draft);

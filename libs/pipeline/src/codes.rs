@@ -201,6 +201,10 @@ codes! {
         "`server:` names a deploy stage with an HTTP or gRPC server. The one model under `evaluates:` replaces \
          the alias to which a gate promotes it, so that stage must use the alias as `deploy.model` or as a \
          `model://` input. The baseline stage of `against: { results }` replaces the same alias.";
+    BadHoldout = "RY0219", "invalid holdout",
+        "A gate with `holdout: true` is a second test that only releases take. It needs an evaluation of \
+         its own, and the gate that promotes the model must name it under `needs`. It has no `promote`, \
+         and no `show` or `by`, because its reports show no examples or slices.";
     ExpressionSyntax = "RY0301", "invalid expression",
         "Expressions are a small subset of CEL, such as `params.lr < 0.1 && git.branch == \"main\"` or \
          `train.metrics[\"val/acc\"] >= 0.9`. They also support `size`, `startsWith`, `endsWith`, \

@@ -13,6 +13,7 @@ mod examples;
 mod from_run;
 mod gate;
 mod hang;
+mod holdout;
 mod idle;
 mod model_place;
 mod notify;

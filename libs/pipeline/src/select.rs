@@ -67,7 +67,7 @@ fn required_stages(stage: &Stage) -> BTreeSet<StageName> {
 
 impl Pipeline {
     /// Returns the stages of a run. Combining `--stage` and `--from` selects their intersection:
-    /// the stages between the two. A stage's name selects all its seeds.
+    /// the stages between the two. A stage's name selects all its seeds, and a gate's its holdouts.
     ///
     /// # Errors
     /// Fails on the first unknown name, or with [`SelectError::OnlyWithOthers`].
@@ -77,7 +77,7 @@ impl Pipeline {
             if !stages.is_empty() || !from.is_empty() {
                 return Err(SelectError::OnlyWithOthers);
             }
-            return self.lookup_all(only);
+            return Ok(self.with_siblings(self.with_holdouts(self.lookup_all(only)?)));
         }
 
         let all_stages = || self.stages.iter().map(|stage| stage.name.clone()).collect();
@@ -91,7 +91,8 @@ impl Pipeline {
         } else {
             self.with_dependants(self.lookup_all(from)?)
         };
-        Ok(upstream.intersection(&downstream).cloned().collect())
+        let between = upstream.intersection(&downstream).cloned().collect();
+        Ok(self.with_siblings(self.with_holdouts(between)))
     }
 
     /// Returns the stages on any dependency path from `from` to `to`, inclusive.

@@ -12,8 +12,9 @@ use runyard_leader::{RetentionPolicy, TaskReadiness};
 use runyard_pipeline::{Inconclusive, Stage, StageKind};
 use runyard_replication::ArchiveWriteResult;
 use runyard_state::entity::{
-    GateVerdict, JudgedEvaluation, OutputRoot, ReleaseIdentity, ReleaseMetric, Run, ServedResult,
-    ServedVerdict, Task, TaskResult, TaskState, VerdictBasis, promoted_alias,
+    ExampleSketch, GateVerdict, JudgedEvaluation, OutputRoot, ReleaseIdentity, ReleaseMetric, Run,
+    ServedResult, ServedVerdict, Task, TaskResult, TaskState, TestUse, VerdictBasis,
+    promoted_alias,
 };
 use runyard_state::{
     ArchiveRuns, Command, DecideGate, FailTask, Resolution, ResolveTasks, ServedRole, State,
@@ -280,6 +281,9 @@ fn decide_gate(state: &State, key: &TaskKey, turn: &mut StepContext<'_>) -> Opti
         champion_drop: (has_champion_dropped || is_asked)
             .then(|| "a person must decide".to_owned()),
         served,
+        test_use: state
+            .version_counts_test_uses()
+            .then(|| TestUse { model: run.name.number, examples: ExampleSketch([(0, 0)].into()) }),
         promote,
         sources: gate_sources(turn.repository, state, run, stage),
     })))

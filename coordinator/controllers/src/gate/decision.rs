@@ -21,6 +21,7 @@ use super::fairness::{ReviewedRecord, review};
 use super::job::GateJobResult;
 use super::prepare::ComparisonNotes;
 use super::unused_weights::unused_weights_warning;
+use super::wear;
 use crate::context::ControllerContext;
 
 /// Maximum size of the summary stored in the state. The decision record has the full text.
@@ -39,6 +40,9 @@ pub(super) async fn decision_command(
     mut notes: ComparisonNotes,
 ) -> Result<Command, Status> {
     notes.remarks.extend(unused_weights_warning(ctx, run, gate, &result.record).await);
+    let test_use = result.test_use.filter(|_| state.version_counts_test_uses());
+    let (set_uses, wear_note) = wear::assess(state, (run, gate), key, test_use.as_ref());
+    notes.remarks.extend(wear_note);
     let (served, questions) = notes.served.conclude(&result.record, &mut notes.remarks);
     let line = |remark: &Remark| {
         let level = if remark.is_warning() { "warning" } else { "note" };
@@ -47,6 +51,7 @@ pub(super) async fn decision_command(
     let mut summary = result.summary + &notes.remarks.iter().map(line).collect::<String>();
     let ReviewedRecord { record: mut reviewed, changed_test } =
         review(ctx, state, (run, gate), key, &result.record, notes).await?;
+    reviewed.set_uses = set_uses;
     // The state knows which other releases an answer covers, so they are no part of the basis.
     let without_served = reviewed.clone();
     reviewed.questions.extend(questions);
@@ -91,6 +96,7 @@ pub(super) async fn decision_command(
         sources,
         basis,
         served,
+        test_use,
         evaluation: judged_evaluation(
             &reviewed,
             next_anchor(RunInState { state, run }, (gate, key), (&reviewed, record)),

@@ -12,10 +12,12 @@ use runyard_evaluation::gate::{
     Siblings, Side, SinceRelease, Verdict, decide_with_release,
 };
 use runyard_evaluation::results::{ResultsError, ResultsOptions, ResultsReader};
-use runyard_state::entity::GateVerdict;
+use runyard_state::entity::{GateVerdict, TestUse};
 use runyard_types::{decode, encode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+
+use super::wear::test_use;
 
 /// Maximum size of an encoded job, which is mostly file names.
 const JOB_BYTES_MAX: usize = 64 << 20;
@@ -31,8 +33,6 @@ pub(super) struct GateJob {
     /// The champion's released results, or why there are none.
     pub(super) released: Option<Result<JobRelease, String>>,
     pub(super) seed: u64,
-    /// How many times this gate has been evaluated before, and so has used its evaluation set.
-    pub(super) set_uses: u32,
 }
 
 /// A model that the candidate is compared with: the champion, or a second baseline, the anchor.
@@ -94,6 +94,7 @@ pub(super) struct GateJobResult {
     pub(super) record: String,
     pub(super) verdict: GateVerdict,
     pub(super) summary: String,
+    pub(super) test_use: Option<TestUse>,
 }
 
 impl JobBaseline {
@@ -275,7 +276,8 @@ pub(super) fn judge(mut input: impl Read) -> Result<GateJobResult, String> {
         champion: &champion,
         anchor: &anchor,
         seed: job.seed,
-        set_uses: job.set_uses,
+        // The controller counts them, by this job's result.
+        set_uses: 0,
     };
     let mut record = decide_with_release(&first_seeds, &siblings, released.as_ref())
         .map_err(|error| error.to_string())?;
@@ -289,6 +291,7 @@ pub(super) fn judge(mut input: impl Read) -> Result<GateJobResult, String> {
             Verdict::CannotTest => GateVerdict::CannotTest,
         },
         summary: record.summary(),
+        test_use: test_use(&candidate, &record),
         record: String::from_utf8(record.to_bytes()).map_err(|error| error.to_string())?,
     })
 }
@@ -345,7 +348,6 @@ mod tests {
             anchor: JobBaseline::Model(side("anchor", anchor_nth, &mut contents)),
             released: None,
             seed: 7,
-            set_uses: 0,
         };
         assert_eq!(job.files().map(|file| file.size).sum::<u64>(), contents.len() as u64);
         [job.to_header().expect("a small job"), contents].concat()

@@ -82,9 +82,10 @@ pub(super) fn awaits_baselines(state: &State, run: &Run, (gate, key): (&Gate, &T
     for (model, released_by) in baselines.chain(served::baselines(state, run, key)) {
         let Ok(version) = model_version(state, &run.project, &model) else { continue };
         for root in version.roots() {
-            // Only the archive can tell whether a deploy task has replaced the gate's server.
+            // Only the archive can tell whether a deploy task has replaced the gate's server, or which
+            // gate of the release's run was its holdout.
             let running_servers = run.released_stages.iter().filter(|(name, released)| {
-                released.definition.server.is_some()
+                (released.definition.server.is_some() || gate.is_holdout)
                     && run.stages.get(*name).is_some_and(|progress| !progress.is_final())
             });
             let mut found = running_servers
@@ -221,8 +222,6 @@ pub(super) fn prepare(
         released,
         // Seed from the task key, so that the same gate of the same run draws the same resamples.
         seed: u64::from_le_bytes(digest_prefix_bytes(&Digest::of(task.key.to_string().as_bytes()))),
-        // How often the evaluation set has been used.
-        set_uses: earlier_evaluations(state, run, task),
     };
     Ok(GateStep::Judge(Box::new(job), Box::new(notes), fallbacks))
 }
@@ -378,37 +377,12 @@ fn digest_prefix_bytes(digest: &Digest) -> [u8; 8] {
     bytes
 }
 
-/// Returns how many times this gate of this pipeline has been evaluated before.
-fn earlier_evaluations(state: &State, run: &Run, task: &Task) -> u32 {
-    let in_state = state
-        .tasks
-        .values()
-        // Re-evaluating the same gate task counts only once.
-        .filter(|earlier| {
-            earlier.gate.is_some() && earlier.stage == task.stage && earlier.key != task.key
-        })
-        .filter(|earlier| {
-            let pipeline = earlier.key.run().map(|name| &name.pipeline);
-            earlier.key.project == run.project && pipeline == Some(&run.name.pipeline)
-        })
-        .count();
-
-    let archive = state.archives.get(&run.project);
-    let archived = archive
-        .zip(task.stage.as_ref())
-        .map_or(0, |(archive, stage)| archive.verdict_count(&run.name.pipeline, stage));
-    u32::try_from(in_state).unwrap_or(u32::MAX).saturating_add(archived)
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use runyard_state::entity::{
-        GateDecision, GateOutcome, GateVerdict, ResolvedInput, ResolvedSource,
-    };
+    use runyard_state::entity::{ResolvedInput, ResolvedSource};
     use runyard_test_state::{StateFixture, task};
-    use runyard_types::ProjectName;
 
     use super::*;
     use crate::gate::gate_of;
@@ -494,39 +468,5 @@ mod tests {
         };
         assert_eq!(step(["same", "same"]), None);
         assert!(step(["one", "other"]).is_some_and(|reason| reason.contains("input `test`")));
-    }
-
-    #[test]
-    fn a22_evaluation_set_use_count_excludes_other_projects() {
-        let mut env = StateFixture::new();
-        let other: ProjectName = "vision".parse().expect("a name");
-        env.submit(GATED);
-        env.submit(GATED);
-        env.submit_to(&other, GATED);
-        let judged = GateOutcome {
-            verdict: GateVerdict::Pass,
-            decision: GateDecision::Passed,
-            record: Digest::of(b"record"),
-            summary: String::new(),
-            approver: None,
-            reason: String::new(),
-            champion: None,
-            objections: Vec::new(),
-            not_promoted: None,
-            stays_on_staging: false,
-            evaluation: None,
-            champion_evaluation: None,
-            overridden: None,
-            basis: None,
-            served: None,
-            precedent: None,
-        };
-        for key in [task("digits-1/gate"), TaskKey { project: other, ..task("digits-1/gate") }] {
-            let gate = env.state.tasks.get_mut(&key).map(Arc::make_mut).expect("a gate");
-            gate.gate = Some(Box::new(judged.clone()));
-        }
-        let gate = &env.state.tasks[&task("digits-2/gate")];
-        let (run, _) = gate_of(&env.state, gate).expect("a gate");
-        assert_eq!(earlier_evaluations(&env.state, run, gate), 1);
     }
 }

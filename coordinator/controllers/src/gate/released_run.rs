@@ -78,6 +78,20 @@ fn redeploying_run<'a>(
     (is_replaced && revision.spec.models().any(|(_, served)| served == root)).then_some(name)
 }
 
+/// If `today` is a holdout, returns the one that the gate `promoting` of a release needed, and its record.
+fn same_holdout(
+    released: &LoadedRun,
+    promoting: &TaskKey,
+    today: &Gate,
+) -> Option<(TaskKey, Digest)> {
+    let RunInState { state, run } = released.in_state();
+    let mut holdouts = run.pipeline.holdouts_of(run.stage_of(promoting)?);
+    let (stage, _) =
+        holdouts.find(|(_, gate)| today.is_holdout && gate.results == today.results)?;
+    let task = state.result_task(run, &stage.name)?;
+    Some((task.key.clone(), task.gate.as_ref()?.record))
+}
+
 impl ReleasedRun {
     /// Loads the run that released `model`. Fails while the archive cannot be read.
     pub(super) async fn load(
@@ -107,7 +121,8 @@ impl ReleasedRun {
             Some(name) => Some(current.load_required(ctx, name).await?.ok_or_else(|| gone(name))),
             None => None,
         };
-        Ok(Ok(Self { loaded, gate: key.clone(), record, redeployed }))
+        let (gate, record) = same_holdout(&loaded, key, gate).unwrap_or((key.clone(), record));
+        Ok(Ok(Self { loaded, gate, record, redeployed }))
     }
 
     /// Like [`Self::load`], for the release that a gate judged with this record, and the server that it judged.

@@ -168,7 +168,6 @@ impl ServedBaseline {
             anchor: JobBaseline::Nothing,
             released: self.released,
             seed: main.seed,
-            set_uses: main.set_uses,
         };
         (self.release, Box::new(job), self.fallbacks)
     }

@@ -40,6 +40,7 @@ pub(super) fn gate_spec(
         stored: against.is_some_and(|against| against.stored_allow),
         anchor_margin: against.and_then(|against| Some(against.anchor.as_ref()?.margin)),
         show: gate.show.clone(),
+        is_holdout: gate.is_holdout,
         ..GateSpec::default()
     })
 }

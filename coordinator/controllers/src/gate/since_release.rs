@@ -2,7 +2,7 @@
 
 use runyard_evaluation::gate::{BaselineEvaluation, SinceRelease};
 use runyard_leader::release::RunInState;
-use runyard_pipeline::{Gate, ModelRef, Source};
+use runyard_pipeline::{Gate, ModelRef, Source, Stage};
 use runyard_state::entity::{ResolvedSource, Task};
 use runyard_types::{Digest, Name};
 
@@ -26,6 +26,10 @@ pub(super) fn champion_release(
         let label = format!("{}@{}", reference.name, version.number);
         let side = evaluation.released_results(release, &label, version.root)?;
         let release = release.as_ref().map_err(String::clone)?;
+        let judged_by = release.loaded.run.stage_of(&release.gate);
+        if gate.is_holdout && judged_by.and_then(Stage::holdout).is_none() {
+            return Err("it was released without this holdout".to_owned());
+        }
         let options = results_options(release.evaluation().ok_or("its release has no evaluation")?);
         let mut since = unchanged_settings(release, gate).unwrap_or_default();
         if matches!(champion, Baseline::Stored(_)) {

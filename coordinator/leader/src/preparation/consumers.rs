@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use runyard_pipeline::expr::{Expr, Value};
-use runyard_pipeline::{Preparation, Stage, StageKind};
+use runyard_pipeline::{Stage, StageKind};
 use runyard_state::State;
 use runyard_state::entity::Run;
 use runyard_types::StageName;
@@ -53,7 +53,7 @@ impl StageOutlooks {
         let mut has_unfinished_need = false;
         let mut has_undecided_need = false;
         let mut has_unsuccessful_need = false;
-        for need in stage.needs.iter().filter(|need| !Preparation::is_stage_name(need)) {
+        for need in run.deciding_needs(stage) {
             match run.stages.get(need) {
                 Some(progress) if progress.is_final() => {
                     has_unsuccessful_need |= !progress.is_success()
@@ -73,7 +73,8 @@ impl StageOutlooks {
         // `no_promote` is the reason why the run may neither promote nor deploy.
         let is_forbidden_deploy =
             matches!(stage.kind, StageKind::Deploy(_)) && run.policy.no_promote.is_some();
-        if is_forbidden_deploy || has_unsuccessful_need && !calls_status_function {
+        let is_forbidden = is_forbidden_deploy || run.holdout_skip_reason(stage).is_some();
+        if is_forbidden || has_unsuccessful_need && !calls_status_function {
             return StageOutlook::Skipped;
         }
 

@@ -174,6 +174,7 @@ impl Cluster {
         let is_asked = served.iter().flatten().any(|it| it.result == ServedResult::Asked);
         let question = is_asked.then(|| "production serves a better model".to_owned());
         Some(Command::DecideGate(Box::new(DecideGate {
+            test_use: None,
             task: task.key.clone(),
             verdict,
             record: Digest::of(b"record"),

@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use runyard_agents::predictions::{self, PredictionSender};
 use runyard_leader::gate_promotion;
-use runyard_pipeline::StageKind;
+use runyard_pipeline::{Stage, StageKind};
 use runyard_proto::v1::models_server::Models;
 use runyard_proto::v1::{
     AddApiKeyRequest, AddLabelsRequest, AddLabelsResponse, AddModelRequest, AddModelResponse,
@@ -39,7 +39,7 @@ use runyard_requests::auth::authentication;
 use runyard_requests::grpc_status::proposal_status;
 use runyard_requests::names::{self, ResolvedTarget};
 use runyard_requests::proposals::propose_idempotent;
-use runyard_state::entity::{self, Task};
+use runyard_state::entity::{self, Task, TaskState};
 use runyard_state::{
     ApiKeyChange, ApproveGate, Command, DeploymentAction, RemoveDeployment, Rollback, SetAlias,
     State,
@@ -75,13 +75,25 @@ impl ModelsService {
 fn gate_task<'a>(state: &'a State, project: &str, target: &str) -> Result<&'a Task, Status> {
     let project = names::parse_project(project)?;
     let resolved = names::resolve_target(state, &project, target)?;
-    let is_gate = |task: &Task| {
-        let run = task.key.run().and_then(|run| state.run(&project, run));
-        run.and_then(|run| run.pipeline.stage(task.stage.as_ref()?.as_str()))
-            .is_some_and(|stage| matches!(stage.kind, StageKind::Gate(_)))
+    let stage_of = |task: &Task| {
+        let run = state.run(&project, task.key.run()?)?;
+        run.pipeline.stage(task.stage.as_ref()?.as_str())
     };
+    let is_gate =
+        |task: &Task| stage_of(task).is_some_and(|it| matches!(it.kind, StageKind::Gate(_)));
 
-    let mut gates = resolved.tasks(state).into_iter().filter(|task| is_gate(task));
+    let mut gates = resolved.tasks(state);
+    gates.retain(|task| is_gate(task));
+    // A run's holdout is meant only if it holds up the other gate.
+    let is_holdout = |task: &Task| stage_of(task).and_then(Stage::holdout).is_some();
+    let holds_up = |task: &Task| task.state != TaskState::Succeeded && task.gate.is_some();
+    if gates.iter().any(|task| is_holdout(task) && holds_up(task)) {
+        gates.retain(|task| is_holdout(task) && holds_up(task));
+    } else if !gates.iter().all(|task| is_holdout(task)) {
+        gates.retain(|task| !is_holdout(task));
+    }
+
+    let mut gates = gates.into_iter();
     let first = gates.next().ok_or_else(|| Status::not_found(format!("`{target}` has no gate")))?;
     match (gates.next(), &resolved) {
         (Some(second), ResolvedTarget::Run(_)) => Err(Status::invalid_argument(format!(

@@ -46,6 +46,9 @@ pub struct DecideGate {
     /// One verdict for each of [`State::served_releases`](crate::State::served_releases) that was compared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub served: Option<Vec<crate::entity::ServedVerdict>>,
+    /// `None` before state version 8, and unless the verdict scores a model on examples with IDs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub test_use: Option<crate::entity::TestUse>,
 }
 
 /// The model to register and the alias to move when a gate passes.

@@ -39,7 +39,7 @@ pub struct DeletedRuns {
 pub struct PipelineArchive {
     /// The run numbers, as sorted inclusive ranges.
     pub runs: Vec<(u64, u64)>,
-    /// The number of verdicts of each gate in the archived runs.
+    /// The number of verdicts of each gate in the archived runs. Only release 0.5.0 and earlier read it.
     #[serde(rename = "judged")]
     pub verdict_counts: BTreeMap<StageName, u32>,
 }
@@ -48,15 +48,6 @@ impl Archive {
     /// Returns whether `run` is archived.
     pub fn has(&self, run: &RunName) -> bool {
         self.pipelines.get(&run.pipeline).is_some_and(|archived| archived.has(run.number))
-    }
-
-    /// Returns the number of verdicts of `gate` in the archived runs of `pipeline`.
-    pub fn verdict_count(&self, pipeline: &PipelineName, gate: &StageName) -> u32 {
-        self.pipelines
-            .get(pipeline)
-            .and_then(|archived| archived.verdict_counts.get(gate))
-            .copied()
-            .unwrap_or(0)
     }
 }
 

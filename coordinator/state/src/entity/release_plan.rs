@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_pipeline::expr::{Env as _, Expr};
-use runyard_pipeline::{DatasetAt, Day, Deploy, ModelAt, ModelRef, Source, Stage, StageKind};
+use runyard_pipeline::{
+    DatasetAt, Day, Deploy, ModelAt, ModelRef, Preparation, Source, Stage, StageKind,
+};
+use runyard_types::StageName;
 
 use super::{RequiredApproval, Run, RunDate, RunEnv, RunOrigin, StageProgress, TaskState};
 
@@ -15,6 +18,23 @@ pub fn promoted_alias(stage: &Stage) -> Option<ModelRef> {
 }
 
 impl Run {
+    /// Returns why the run skips `stage`, if that belongs to a holdout and the run may not release.
+    pub fn holdout_skip_reason(&self, stage: &Stage) -> Option<String> {
+        let reason = self.policy.no_promote.as_ref()?;
+        (stage.shell_host.is_none() && self.pipeline.is_part_of_holdout(stage))
+            .then(|| format!("only releases take the holdout: {reason}"))
+    }
+
+    /// Returns the stages that must succeed for `stage` to run. Those are not the built-in stages that
+    /// prepare its inputs, nor the holdouts of a gate if the run skips them.
+    pub fn deciding_needs<'a>(&'a self, stage: &'a Stage) -> impl Iterator<Item = &'a StageName> {
+        let is_waived = move |need: &StageName| {
+            self.policy.no_promote.is_some()
+                && self.pipeline.holdouts_of(stage).any(|(holdout, _)| holdout.name == *need)
+        };
+        stage.needs.iter().filter(move |need| !Preparation::is_stage_name(need) && !is_waived(need))
+    }
+
     /// Returns the stages that `stage` needs, directly or not, later ones first.
     pub fn upstream<'a>(&'a self, stage: &Stage) -> Vec<&'a Stage> {
         let mut needed: BTreeSet<_> = stage.needs.iter().collect();

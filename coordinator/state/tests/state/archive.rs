@@ -330,8 +330,8 @@ fn models_gates_and_deployments_outlive_their_originating_run() {
     let refused = env.refused(Command::DeleteRun(delete));
     assert!(refused.contains("produced model digits@1"), "{refused}");
     let known = env.state.archives.get(&project()).expect("an archive");
-    let (pipeline, gate) = ("digits".parse().expect("a name"), "gate".parse().expect("a name"));
-    assert_eq!(known.verdict_count(&pipeline, &gate), 1, "the gate's next verdict counts it");
+    let counts = known.pipelines.values().flat_map(|it| it.verdict_counts.values());
+    assert_eq!(counts.sum::<u32>(), 1);
 
     // The next candidate is compared with the archived run's model.
     env.submit(DIGITS);

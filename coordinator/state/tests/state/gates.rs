@@ -34,6 +34,7 @@ pub(crate) fn promotion(run: &str) -> Promotion {
 /// Builds a verdict against the current champion.
 pub(crate) fn decide(env: &TestEnv, run: &str, verdict: GateVerdict) -> DecideGate {
     DecideGate {
+        test_use: None,
         task: task(&format!("{run}/gate")),
         verdict,
         record: Digest::of(b"record"),

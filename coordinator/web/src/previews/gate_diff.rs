@@ -63,6 +63,11 @@ impl GateDiffJob {
 
         let record = DecisionRecord::from_bytes(gate.record_json.as_bytes());
         let record = record.map_err(|error| grpc_status::internal(&error))?;
+        if record.spec.is_holdout {
+            let problem = format!("{task} is a holdout, which shows no examples");
+            return Err(Status::failed_precondition(problem));
+        }
+
         let name = query.check.as_deref().filter(|name| !name.is_empty());
         let checks = record.checks_to_diff(name).ok_or_else(|| {
             Status::not_found(format!("{task} has no check `{}`", name.unwrap_or_default()))

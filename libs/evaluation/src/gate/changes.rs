@@ -67,9 +67,13 @@ pub struct WorseExample {
     pub cells: Vec<String>,
 }
 
-/// Summarizes the changes; `None` if the two models' results cannot be compared.
+/// Summarizes the changes; `None` for a holdout, and if the two models' results cannot be compared.
 pub(crate) fn summarize(input: &GateInput<'_>) -> Option<ChangeSummary> {
     let spec = input.spec;
+    if spec.is_holdout {
+        return None;
+    }
+
     let Against::Model(champion) = input.champion else { return None };
     let tolerance = Tolerance::of(spec, spec.champion_evaluation);
     let (candidate, baseline) = comparable_tables(input.candidate, champion, tolerance).ok()?;

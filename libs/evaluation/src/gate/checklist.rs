@@ -57,7 +57,7 @@ impl ConditionSpec<'_> {
             })
         });
         for (label, examples) in [("failed", wrong), ("no answer", unanswered)] {
-            if !examples.is_empty() {
+            if !examples.is_empty() && !self.is_holdout {
                 let ids = examples.iter().map(|example| evidence.candidate.table.id(*example));
                 reason
                     .push_str(&format!("; {label}: {}", format_first_ids(ids, NAMED_EXAMPLES_MAX)));

@@ -99,6 +99,7 @@ pub(super) fn condition_spec<'a>(
         splits_seed_column: seeds.splits_seed_column,
         has_release_2: seeds.has_release_2,
         promotes_inconclusive: input.spec.inconclusive == Inconclusive::Allow,
+        is_holdout: input.spec.is_holdout,
         is_against_stage: kind == ConditionKind::Margin
             && input.spec.champion_evaluation == BaselineEvaluation::Stage,
     }

@@ -133,7 +133,6 @@ pub(super) fn decide_by(
         reasons,
         spec,
         seed: input.seed,
-        // How often the set was used before.
         set_uses: input.set_uses,
         candidate: side_record(input.candidate, &siblings.candidate),
         champion,

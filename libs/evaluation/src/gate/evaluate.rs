@@ -52,6 +52,8 @@ pub(crate) struct ConditionSpec<'a> {
     pub(crate) promotes_inconclusive: bool,
     /// Whether the baseline is another stage of the run.
     pub(crate) is_against_stage: bool,
+    /// Whether the reason must name no example.
+    pub(crate) is_holdout: bool,
 }
 
 impl ConditionSpec<'_> {

@@ -81,7 +81,6 @@ pub struct GateInput<'a> {
     pub anchor: &'a Against,
     /// The seed from which all random streams are derived.
     pub seed: u64,
-    /// How many times this evaluation set has been used before. P-values become optimistic with
-    /// reuse.
+    /// The value of [`DecisionRecord::set_uses`](super::DecisionRecord::set_uses). No verdict depends on it.
     pub set_uses: u32,
 }

@@ -4,7 +4,7 @@ use super::comparability::table_of;
 use super::input::{GateInput, Side};
 use super::selection::{Scores, Source};
 use super::siblings::{Recipe, Seeds};
-use super::spec::{CheckSpec, Stat};
+use super::spec::{CheckSpec, GateSpec, Stat};
 use crate::results::{ErrorRows, Results, Table, format_first_five_ids};
 
 /// Returns the notes on each side's results: those of the candidate, the champion and the anchor (a
@@ -74,11 +74,11 @@ fn side_notes(
         ("candidate", _) => "their error rows score 0",
         _ => "they have error rows, and are left out of the comparison",
     };
-    notes.extend(note_on_examples(table, &examples_with_errors, effect));
+    notes.extend(note_on_examples(input.spec, table, &examples_with_errors, effect));
 
     for check in &input.spec.checks {
         if let Ok(scores) = Scores::of(table, &check.metric, role) {
-            notes.extend(left_out_notes(table, &scores, &check.metric));
+            notes.extend(left_out_notes(input.spec, table, &scores, &check.metric));
             if !matches!(scores.source, Source::Grouped(_)) {
                 notes.extend(mean_error_rate_note(table, check));
             }
@@ -107,7 +107,12 @@ fn mean_error_rate_note(table: &Table, check: &CheckSpec) -> Option<String> {
 }
 
 /// Says which examples a check of this metric does not count, and why.
-fn left_out_notes(table: &Table, scores: &Scores<'_>, metric: &str) -> Vec<String> {
+fn left_out_notes(
+    spec: &GateSpec,
+    table: &Table,
+    scores: &Scores<'_>,
+    metric: &str,
+) -> Vec<String> {
     let (mut uncovered, mut missing) = (Vec::new(), Vec::new());
     for example in (0..table.len()).filter(|example| !table.dropped[*example]) {
         if !scores.has_metric_for(example) {
@@ -120,14 +125,20 @@ fn left_out_notes(table: &Table, scores: &Scores<'_>, metric: &str) -> Vec<Strin
     let uncovered_text =
         format!("not counted for `{metric}`, which {} lacks", table.files_of(&uncovered));
     let notes = [
-        note_on_examples(table, &missing, &format!("no value for `{metric}`")),
-        note_on_examples(table, &uncovered, &uncovered_text),
+        note_on_examples(spec, table, &missing, &format!("no value for `{metric}`")),
+        note_on_examples(spec, table, &uncovered, &uncovered_text),
     ];
     notes.into_iter().flatten().collect()
 }
 
-fn note_on_examples(table: &Table, examples: &[usize], text: &str) -> Option<String> {
+fn note_on_examples(
+    spec: &GateSpec,
+    table: &Table,
+    examples: &[usize],
+    text: &str,
+) -> Option<String> {
     let ids = format_first_five_ids(examples.iter().map(|example| table.id(*example)));
+    let ids = if spec.is_holdout { String::new() } else { format!(" ({ids})") };
     (!examples.is_empty())
-        .then(|| format!("{} of {} examples: {text} ({ids})", examples.len(), table.len()))
+        .then(|| format!("{} of {} examples: {text}{ids}", examples.len(), table.len()))
 }

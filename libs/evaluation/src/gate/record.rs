@@ -35,7 +35,8 @@ pub struct DecisionRecord {
     pub spec: GateSpec,
     /// The seed from which all random streams were derived.
     pub seed: u64,
-    /// How many times the evaluation set had been used before.
+    /// How many other models had been judged on mostly these examples. Up to release 0.5.0, this counted
+    /// the gate's earlier verdicts.
     pub set_uses: u32,
     /// The candidate model.
     pub candidate: SideRecord,

@@ -33,6 +33,9 @@ pub struct GateSpec {
     /// The columns that reports may show beside the examples that got worse.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub show: Vec<String>,
+    /// Whether the record must not say on which examples a model failed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_holdout: bool,
     /// How the champion was evaluated.
     #[serde(skip_serializing_if = "BaselineEvaluation::is_shared")]
     pub champion_evaluation: BaselineEvaluation,
@@ -238,6 +241,7 @@ impl Default for GateSpec {
             anchor_margin: None,
             resamples: 9999,
             show: Vec::new(),
+            is_holdout: false,
             champion_evaluation: BaselineEvaluation::Shared,
             anchor_evaluation: BaselineEvaluation::Shared,
         }

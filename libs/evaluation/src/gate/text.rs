@@ -106,17 +106,6 @@ impl DecisionRecord {
             );
         }
 
-        if self.set_uses > 0 {
-            let times = match self.set_uses {
-                1 => "once".to_owned(),
-                uses => format!("{uses} times"),
-            };
-            let _ = writeln!(
-                out,
-                "this evaluation set has been used {times} before; reuse makes results optimistic"
-            );
-        }
-
         replace_control_chars(&out)
     }
 

@@ -437,7 +437,6 @@ fn anchor_margin_limits_cumulative_regression() {
     let record = judge(Against::Model(side("digits@0", &rows(899, |_| false))));
     assert_eq!(record.verdict, Verdict::Fail);
     assert!(reason(&record).contains("than the anchor by more than"), "{}", reason(&record));
-    assert!(record.render_text().contains("has been used 3 times before"));
 }
 
 #[test]

@@ -29,6 +29,9 @@ pub struct Gate {
     /// The only columns that the Markdown report shows beside the worst examples.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub show: Vec<String>,
+    /// Whether only runs that may release take the gate, and its reports name no example.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_holdout: bool,
 }
 
 impl Gate {

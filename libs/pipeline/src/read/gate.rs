@@ -87,6 +87,7 @@ pub(crate) fn read_gate(
     }
 
     let shown_columns = fields.get("show").map(|node| read_show(cx, node));
+    let is_holdout = fields.get("holdout").and_then(|node| cx.boolean(node, "`holdout`"));
     Some(Gate {
         results: results?,
         against,
@@ -96,6 +97,7 @@ pub(crate) fn read_gate(
         inconclusive: inconclusive.unwrap_or_default(),
         promote,
         show: shown_columns.unwrap_or_default(),
+        is_holdout: is_holdout.unwrap_or_default(),
     })
 }
 

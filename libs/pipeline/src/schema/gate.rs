@@ -122,6 +122,10 @@ schema_maps! {
         /// Up to 16 columns that the Markdown report shows beside the worst examples. The report is
         /// posted to pull requests. Default: only IDs and scores.
         show: Option<OneOrMany>,
+        /// Makes this a second test that only releases take: pull requests skip the gate and its
+        /// evaluation, and its reports show no examples or slices. The gate that promotes must name it
+        /// under `needs`. Default: `false`.
+        holdout: Option<bool>,
     }
     struct Against {
         /// The baseline model, as `NAME@ALIAS` or `NAME@VERSION`. Required unless `results` is set.

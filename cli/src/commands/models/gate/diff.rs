@@ -47,6 +47,14 @@ pub(super) struct Args {
 pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Result<ExitOutcome> {
     let gate = client.get_gate(&client.resolve_target(&args.name).await?.key()).await?;
     let record = decision_record(&gate)?;
+    if record.spec.is_holdout {
+        return Err(CliError::usage(format!(
+            "{} is a holdout, which shows no examples",
+            gate.task
+        ))
+        .help("compare the models at the gate that pull requests take"));
+    }
+
     let goal = args.goal.as_deref().map(|goal| if goal == "min" { Goal::Min } else { Goal::Max });
     let score = args.score.as_deref().map(|score| CheckSpec::for_score(score, goal));
     let checks = match &score {

@@ -68,6 +68,7 @@ fn retry_reruns_the_gate_if_the_alias_went_back_to_another_trial() {
         let promote = crate::gate_promotion(&it.env.state, it.run(), gate).expect("a model");
         assert_eq!(promote.as_ref().map(|promotion| &promotion.from), Some(&task("p-1/s[1]")));
         it.apply(Command::DecideGate(Box::new(DecideGate {
+            test_use: None,
             task: task("p-1/gate"),
             verdict: GateVerdict::Pass,
             record: Digest::of(b"record"),

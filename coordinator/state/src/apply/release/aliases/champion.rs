@@ -8,7 +8,8 @@ use runyard_types::{Digest, ModelName, ProjectName, TaskKey};
 
 use super::alias_targets::AliasKey;
 use crate::entity::{
-    AliasTarget, AutomaticAnchor, Release, ReleaseEvaluation, ReleaseOutcome, Revision, Run,
+    AliasTarget, AutomaticAnchor, Release, ReleaseEvaluation, ReleaseMetric, ReleaseOutcome,
+    Revision, Run,
 };
 use crate::error::CommandError;
 use crate::state::State;
@@ -177,9 +178,13 @@ impl State {
             release.may_replace.get_or_insert_default().extend(replaceable);
         }
 
+        let holdouts = run.pipeline.holdouts_of(gate);
         let StageKind::Gate(gate) = &gate.kind else { return None };
         let judged = outcome.evaluation.as_ref()?;
         release.metrics.clone_from(&judged.metrics);
+        release
+            .metrics
+            .extend(holdouts.filter_map(|(stage, _)| self.named_scores(run, stage)).flatten());
         release.evaluation = Some(Arc::new(ReleaseEvaluation {
             gate: task.key.clone(),
             record: outcome.record,
@@ -188,6 +193,16 @@ impl State {
             anchor: judged.anchor.clone(),
         }));
         Some(())
+    }
+
+    /// Returns the scores of a gate's verdict, with checks named as in `holdout/accuracy`.
+    fn named_scores(&self, run: &Run, gate: &Stage) -> Option<Vec<ReleaseMetric>> {
+        let judged = self.result_task(run, &gate.name)?.gate.as_ref()?.evaluation.as_ref()?;
+        let named = |metric: &ReleaseMetric| ReleaseMetric {
+            check: format!("{}/{}", gate.name, metric.check),
+            ..metric.clone()
+        };
+        Some(judged.metrics.iter().map(named).collect())
     }
 
     /// Returns whether the release's alias keeps its version and its scores if the release goes live.

@@ -38,6 +38,7 @@ impl State {
             champion_drop,
             basis,
             served,
+            test_use,
         } = command;
         self.check_undecided(&key)?;
         self.check_served_verdicts(&key, served.as_deref(), "the gate will be re-evaluated")?;
@@ -96,6 +97,7 @@ impl State {
         let promoted = None;
         self.record_judged_data(&run, &key, promoted);
         self.record_changed_test(&run, &key, changed_test);
+        self.record_test_use(&key, test_use);
 
         let event = EventKind::GateDecided {
             task: key.clone(),
