@@ -55,6 +55,8 @@ pub struct ReleaseOptions {
     pub model_paths: Vec<String>,
     /// Without it, the evaluation and the gate are comments.
     pub test_data: Option<TestData>,
+    /// The examples of a second test, which only releases take.
+    pub holdout_data: Option<TestData>,
     /// The server's shell code. Without it, the deployment is a comment.
     pub serve: Option<String>,
     pub scoring: Scoring,

@@ -17,8 +17,8 @@ use serde_json::{Map, Value, json};
 
 use self::environment::EnvironmentFile;
 use self::outputs::DeclaredOutputs;
-use self::release::{EVALUATION_STAGE, ReleaseStages, SERVE_STAGE};
-use self::test_data::TestParts;
+use self::release::{ReleaseStages, SERVE_STAGE};
+use self::test_data::TestStages;
 use super::{GeneratedPipeline, triggers, yaml};
 use crate::error::InitError;
 use crate::gap::PipelineGap;
@@ -74,9 +74,11 @@ pub(crate) fn compose(
 
     let example_data = TestData::at(EXAMPLE_TEST_DATA);
     let test_data = options.test_data.as_ref().unwrap_or(&example_data);
-    let test_parts = TestParts::new(test_data, &outputs.test_outputs);
-    text +=
-        &triggers::block(repository, &data_outside_git(run, repository, &test_parts.uploads), &[]);
+    let test = TestStages::first(test_data, &outputs);
+    let holdout = options.holdout_data.as_ref().map(|data| TestStages::holdout(data, &outputs));
+    let tests = || [&test].into_iter().chain(&holdout);
+    let uploads: Vec<_> = tests().flat_map(|test| test.parts.uploads.clone()).collect();
+    text += &triggers::block(repository, &data_outside_git(run, repository, &uploads), &[]);
     text += &defaults_block(&mut stage, python);
 
     let gaps_of = |stage, job: &Job| -> Vec<PipelineGap> {
@@ -86,7 +88,8 @@ pub(crate) fn compose(
     text += &format!("\nstages:\n  {TRAIN_STAGE}:\n");
     text.extend(gaps.iter().map(|gap| gap.todo_comment(4)));
     // The run shows that training does not need the test files that it lacked.
-    let mut other_files = test_parts.files.clone();
+    let mut other_files = test.parts.files.clone();
+    other_files.extend(holdout.iter().flat_map(|holdout| holdout.files_missing_in(&test)));
     other_files.retain(|path| !run.code_files.contains(path) && !run.code_dirs.contains(path));
     if options.test_data.is_none() || run.code_files.is_empty() {
         other_files.clear();
@@ -98,26 +101,25 @@ pub(crate) fn compose(
     if loads_model {
         text += "    code: [\"**\"]    # so what predict() imports counts as the model, and not as the test\n";
     }
-    let test_gaps: Vec<_> =
-        test_data.gaps.iter().map(|gap| PipelineGap::new(Some(EVALUATION_STAGE), gap)).collect();
     let stages = ReleaseStages {
         name,
         run,
         options,
         outputs: &outputs,
-        test_data,
-        test_parts: &test_parts,
-        test_gaps: &test_gaps,
+        test: &test,
+        holdout: holdout.as_ref(),
         server: &server,
         server_gaps: &server_gaps,
     };
     text += &stages.text();
 
-    gaps.extend(test_gaps.into_iter().chain(server_gaps));
+    gaps.extend(tests().flat_map(|test| test.gaps.clone()).chain(server_gaps));
     if options.test_data.is_some() && !run.supports_from_run {
         job.notes.push("the cluster does not know `examples:` yet: upgrade it, and run `runyard cluster finalize`".to_owned());
     }
     job.notes.extend(test_data.notes.iter().cloned());
+    let holdout_notes = options.holdout_data.iter().flat_map(|data| &data.notes);
+    job.notes.extend(holdout_notes.map(|note| format!("holdout: {note}")));
     job.notes.append(&mut server.notes);
     if options.test_data.is_some() {
         job.notes.extend(model::old_copy_note(run));

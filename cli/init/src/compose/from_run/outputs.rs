@@ -164,7 +164,8 @@ fn written_test_data<'a>(
     declared: &[(&str, &str)],
 ) -> Result<Vec<&'a str>, InitError> {
     let mut written = Vec::new();
-    for path in options.test_data.iter().flat_map(|data| &data.paths) {
+    let tests = options.test_data.iter().chain(&options.holdout_data);
+    for path in tests.flat_map(|data| &data.paths).collect::<BTreeSet<_>>() {
         let covers =
             |output: &str| OutputMatcher::new(&crate::paths::normalize(output)).covers(path);
         if let Some((name, _)) = declared.iter().find(|(_, output)| covers(output)) {

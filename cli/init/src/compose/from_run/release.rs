@@ -10,16 +10,15 @@ use super::super::stages::comment_out;
 use super::super::yaml;
 use super::outputs::DeclaredOutputs;
 use super::paths::file_name;
-use super::test_data::{TestParts, examples_block};
+use super::test_data::{TestParts, TestStages, examples_block};
 use super::{EXAMPLE_TEST_DATA, TRAIN_STAGE, flow};
 use crate::gap::PipelineGap;
 use crate::job::Job;
 use crate::observed::{ObservedPython, ObservedRun};
 use crate::release_options::{
-    EVALUATION_SCRIPT_NAME as SCRIPT, ReleaseOptions, Scoring, TestData, comparison_lines,
+    EVALUATION_SCRIPT_NAME as SCRIPT, ReleaseOptions, Scoring, comparison_lines,
 };
 
-pub(super) const EVALUATION_STAGE: &str = "eval";
 pub(super) const SERVE_STAGE: &str = "serve";
 /// A wider pattern would also match source code and data, because `*` matches `/`.
 const README_PATTERN: &str = "**/{README,readme}.{md,rst,txt}";
@@ -33,9 +32,8 @@ pub(super) struct ReleaseStages<'a> {
     pub(super) options: &'a ReleaseOptions,
     pub(super) outputs: &'a DeclaredOutputs,
     /// That of the options, or else an example.
-    pub(super) test_data: &'a TestData,
-    pub(super) test_parts: &'a TestParts,
-    pub(super) test_gaps: &'a [PipelineGap],
+    pub(super) test: &'a TestStages<'a>,
+    pub(super) holdout: Option<&'a TestStages<'a>>,
     /// The command of `--serve` and its secrets.
     pub(super) server: &'a Job,
     pub(super) server_gaps: &'a [PipelineGap],
@@ -74,7 +72,11 @@ fn literal(path: &str) -> String {
 impl ReleaseStages<'_> {
     /// Formats the stages. Those for which the options are missing are comments.
     pub(super) fn text(&self) -> String {
-        let (judged, served) = (self.evaluation() + &self.gate(), self.deployment());
+        let mut judged = self.evaluation(self.test, self.holdout);
+        if let Some(holdout) = self.holdout {
+            judged += &(self.evaluation(holdout, Some(self.test)) + &self.holdout_gate(holdout));
+        }
+        let (judged, served) = (judged + &self.gate(), self.deployment());
         let command =
             format!("runyard init --from-run {} --force", yaml::comment_text(&self.run.name));
         match (&self.options.test_data, &self.options.serve) {
@@ -92,15 +94,15 @@ impl ReleaseStages<'_> {
         }
     }
 
-    fn evaluation(&self) -> String {
+    fn evaluation(&self, test: &TestStages<'_>, other: Option<&TestStages<'_>>) -> String {
         let has_server = self.options.serve.is_some() || self.options.test_data.is_none();
-        let TestParts { files, inputs, .. } = self.test_parts;
+        let TestParts { files, inputs, .. } = &test.parts;
         let files: Vec<String> =
             std::iter::once(SCRIPT.to_owned()).chain(files.iter().map(|it| literal(it))).collect();
         let files = yaml::list(&files);
 
-        let mut text = format!("\n  {EVALUATION_STAGE}:\n");
-        text.extend(self.test_gaps.iter().map(|gap| gap.todo_comment(4)));
+        let mut text = format!("\n  {}:\n", test.evaluation);
+        text.extend(test.gaps.iter().map(|gap| gap.todo_comment(4)));
         text += &format!("    evaluates: {{ model: {} }}\n", self.model_output());
         if !inputs.is_empty() {
             text += "    inputs:\n";
@@ -122,12 +124,17 @@ impl ReleaseStages<'_> {
             text += &format!(
                 "    test: {{ {inputs}files: {files} }}    # the same for the new model and the champion\n"
             );
-            text += &format!("    code-exclude: {}\n", yaml::list(&readme_patterns(self.run)));
+            // The other test's files would count as part of the model.
+            let mut excluded = readme_patterns(self.run);
+            excluded.extend(
+                other.iter().flat_map(|it| it.files_missing_in(test)).map(|it| literal(&it)),
+            );
+            text += &format!("    code-exclude: {}\n", yaml::list(&excluded));
             if let Some(resources) = self.run.submission.stage.get("resources") {
                 text += &format!("    resources: {}\n", flow(resources));
             }
         }
-        text += &examples_block(&self.test_data.examples, self.options.scoring.metric.name());
+        text += &examples_block(&test.data.examples, self.options.scoring.metric.name());
 
         // Only a script that does no more than ask a server needs none of the project's packages.
         let only_asks = has_server && self.options.functions().count() == 1;
@@ -137,17 +144,36 @@ impl ReleaseStages<'_> {
     }
 
     fn gate(&self) -> String {
-        let Scoring { metric, bound, margin } = &self.options.scoring;
         let (alias, model) = (self.alias(), self.model_output());
+        let against = comparison_lines(&alias, &self.options.scoring.margin);
+        let needs = self.holdout.map(|it| format!("    needs: {}\n", it.gate)).unwrap_or_default();
+        format!(
+            "\n  # Promotes a model that meets the bound, and is at most the margin worse than the champion.\n  \
+             {}:\n{needs}    gate:\n      results: {}\n{against}{}      \
+             promote: {{ model: {model}, to: {alias} }}\n",
+            self.test.gate,
+            self.test.evaluation,
+            self.checks()
+        )
+    }
+
+    fn holdout_gate(&self, TestStages { evaluation, gate, .. }: &TestStages<'_>) -> String {
+        format!(
+            "\n  # Pull requests skip this test, and its reports show no examples, so its scores stay true.\n  \
+             {gate}:\n    gate:\n      results: {evaluation}\n      holdout: true\n      \
+             against: {{ model: {}, if-none: absolute }}\n      inconclusive: ask\n{}",
+            self.alias(),
+            self.checks()
+        )
+    }
+
+    fn checks(&self) -> String {
+        let Scoring { metric, bound, margin } = &self.options.scoring;
         let check = yaml::string(&yaml::identifier(metric.name(), "score"));
-        let against = comparison_lines(&alias, margin);
         let (goal, key) = if metric.lower_is_better() { ("min", "max") } else { ("max", "min") };
         let goal = if metric.needs_score() { format!("goal: {goal}, ") } else { String::new() };
         format!(
-            "\n  # Promotes a model that meets the bound, and is at most the margin worse than the champion.\n  \
-             gate:\n    gate:\n      results: {EVALUATION_STAGE}\n{against}      \
-             checks:\n        {check}: {{ metric: {}, {goal}{key}: {bound}, margin: {margin} }}\n      \
-             promote: {{ model: {model}, to: {alias} }}\n",
+            "      checks:\n        {check}: {{ metric: {}, {goal}{key}: {bound}, margin: {margin} }}\n",
             yaml::string(metric.name())
         )
     }

@@ -1,11 +1,54 @@
 //! Says how the evaluation gets its test data, and formats its `examples:`.
 
+use std::path::Path;
+
 use runyard_pipeline::{ExampleColumns, ExampleId, ExampleLayout, Examples};
 use serde_json::json;
 
 use super::super::yaml;
+use super::outputs::DeclaredOutputs;
 use super::{TRAIN_STAGE, flow};
+use crate::gap::PipelineGap;
 use crate::release_options::TestData;
+
+/// An evaluation and its gate.
+pub(super) struct TestStages<'a> {
+    pub(super) evaluation: &'static str,
+    pub(super) gate: &'static str,
+    pub(super) data: &'a TestData,
+    pub(super) parts: TestParts,
+    pub(super) gaps: Vec<PipelineGap>,
+}
+
+impl<'a> TestStages<'a> {
+    pub(super) fn first(data: &'a TestData, outputs: &DeclaredOutputs) -> Self {
+        Self::new("eval", "gate", data, outputs)
+    }
+
+    pub(super) fn holdout(data: &'a TestData, outputs: &DeclaredOutputs) -> Self {
+        Self::new("holdout-eval", "holdout", data, outputs)
+    }
+
+    fn new(
+        evaluation: &'static str,
+        gate: &'static str,
+        data: &'a TestData,
+        outputs: &DeclaredOutputs,
+    ) -> Self {
+        let parts = TestParts::new(data, &outputs.test_outputs);
+        let gaps = data.gaps.iter().map(|gap| PipelineGap::new(Some(evaluation), gap)).collect();
+        Self { evaluation, gate, data, parts, gaps }
+    }
+
+    /// Returns this test's paths in the code snapshot that `other` does not need.
+    pub(super) fn files_missing_in(&self, other: &Self) -> Vec<String> {
+        let is_needed = |path: &String| {
+            let mut needed = other.parts.files.iter().map(Path::new);
+            needed.any(|it| it.starts_with(path) || Path::new(path).starts_with(it))
+        };
+        self.parts.files.iter().filter(|path| !is_needed(path)).cloned().collect()
+    }
+}
 
 /// The parts of the test, by where the evaluation gets them.
 pub(super) struct TestParts {
@@ -19,7 +62,7 @@ pub(super) struct TestParts {
 
 impl TestParts {
     /// `outputs` has each path that the training writes, with the name of its output.
-    pub(super) fn new(data: &TestData, outputs: &[(String, String)]) -> Self {
+    fn new(data: &TestData, outputs: &[(String, String)]) -> Self {
         let mut parts = Self { files: Vec::new(), inputs: Vec::new(), uploads: Vec::new() };
         parts.inputs.extend(data.dataset.iter().map(|it| ("test".to_owned(), yaml::string(it))));
 

@@ -10,7 +10,7 @@ use runyard_init::{
     GateMetric, InitError, LabelCounts, METRIC_NAMES, ReleaseOptions, Scoring, TestData,
 };
 use runyard_output::escape_controls;
-use runyard_pipeline::{ExampleId, ExampleLayout, Goal};
+use runyard_pipeline::{ExampleColumns, ExampleId, ExampleLayout, Goal};
 
 use super::from_run::Observation;
 use super::test_data::{ColumnChoices, TableSurvey, TestSource};
@@ -31,6 +31,9 @@ pub(super) struct ReleaseArgs {
     /// Parquet or Arrow), or `dataset://NAME[/PATH]`
     #[arg(long, value_name = "PATH", requires = "from_run", group = "judged")]
     test_data: Option<String>,
+    /// Other examples in the same form, for a second test that only releases take
+    #[arg(long, value_name = "PATH", requires = "judged")]
+    holdout_data: Option<String>,
     /// The table's column with the right answer, or a second folder with a file of the same name for each
     /// example, such as its mask or transcript [default: the subfolders, or ask]
     #[arg(long, value_name = "COLUMN|FOLDER", requires = "judged")]
@@ -111,7 +114,40 @@ pub(super) async fn options(
 
     let mut dialogue = Dialogue { is_silent: !is_interactive, ..Dialogue::on_terminal() };
     let (test_data, scoring) = judge(args, &source, root, &mut dialogue)?;
+    if let Some(text) = &args.holdout_data {
+        let holdout = TestSource::open(env, root, observation, text).await?;
+        options.holdout_data = Some(holdout_data(args, (&test_data, &scoring), &holdout, root)?);
+    }
     Ok(ReleaseOptions { test_data: Some(test_data), scoring, ..options })
+}
+
+/// Reads the holdout's examples with the flags and answers that settled the `first` test.
+fn holdout_data(
+    args: &ReleaseArgs,
+    (first, Scoring { metric, bound, margin }): (&TestData, &Scoring),
+    source: &TestSource,
+    root: &Path,
+) -> Result<TestData> {
+    let (ExampleLayout::Rows(ExampleColumns { label, .. })
+    | ExampleLayout::Script { label }
+    | ExampleLayout::Files { label_folder: label }) = &first.examples.layout;
+    let args = ReleaseArgs {
+        label: args.label.clone().or_else(|| label.clone()),
+        metric: Some(metric.name().to_owned()),
+        goal: Some(if metric.lower_is_better() { "min" } else { "max" }.to_owned()),
+        bound: Some(bound.clone()),
+        margin: Some(margin.clone()),
+        ..args.clone()
+    };
+    let mut dialogue = Dialogue { is_silent: true, ..Dialogue::on_terminal() };
+    let (data, _) = judge(&args, source, root, &mut dialogue)?;
+
+    let [own, other] = [&data, first].map(|it| Path::new(&it.examples.from));
+    if data.dataset == first.dataset && (own.starts_with(other) || other.starts_with(own)) {
+        return Err(CliError::usage("--holdout-data and --test-data overlap; nothing was written")
+            .help("put the holdout's examples into a folder, table or dataset of their own"));
+    }
+    Ok(data)
 }
 
 impl ReleaseArgs {

@@ -53,6 +53,22 @@ fn server_and_test_data_give_the_whole_pipeline() {
 }
 
 #[test]
+fn holdout_data_gives_a_second_test_that_the_gate_needs() {
+    for serve in [Some(SERVER), None] {
+        let holdout_data = Some(TestData::at("holdout.csv"));
+        let options = ReleaseOptions { holdout_data, ..options(serve, "test.csv", "") };
+        let (generated, pipeline) =
+            release(&observed("test.csv holdout.csv", "m.pkl"), &options).expect("fits");
+
+        let gate = pipeline.stage("gate").expect("a gate");
+        let (_, holdout) = pipeline.holdouts_of(gate).next().expect(&generated.text);
+        let evaluation = pipeline.stage(holdout.results.as_str()).expect("an evaluation");
+        assert_eq!(evaluation.examples.as_ref().expect("has them").from, "holdout.csv");
+        assert_eq!(evaluation.code_exclude.contains(&"test.csv".to_owned()), serve.is_none());
+    }
+}
+
+#[test]
 fn without_a_server_the_evaluation_loads_the_model_and_has_a_test() {
     let mut run = observed("data/t[1].csv", "out/m.pt");
     run.submission.stage.insert("resources".into(), json!({ "gpu": 1 }));

@@ -57,6 +57,21 @@ fn wrong_answer_is_explained_and_asked_again() {
 }
 
 #[test]
+fn holdout_takes_the_answers_about_the_first_test_but_not_its_examples() {
+    let args = ReleaseArgs::default();
+    let (first, scoring) =
+        answered(&[TABLE], "test.csv", &args, "left\nf1:yes\n80%\n\n").0.expect("is complete");
+    let dir = tempfile::tempdir().expect("a directory");
+    let holdout = |name: &str| {
+        fs_err::write(dir.path().join(name), TABLE.1).expect("is written");
+        holdout_data(&args, (&first, &scoring), &TestSource::local(dir.path(), name), dir.path())
+    };
+
+    assert_eq!(columns(&holdout("other.csv").expect("is read")).label.as_deref(), Some("left"));
+    assert!(holdout("test.csv").expect_err("is the first test").message().contains("overlap"));
+}
+
+#[test]
 fn flags_are_not_asked_for_and_missing_ones_are_named() {
     let args = ReleaseArgs {
         test_data: Some("test.csv".into()),
