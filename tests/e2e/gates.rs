@@ -5,6 +5,7 @@ mod added_columns;
 mod anchor;
 mod as_released;
 mod changes;
+mod holdout;
 mod limits;
 mod matrix;
 mod metrics;

@@ -40,6 +40,7 @@ mod seeds;
 mod serving;
 mod sso;
 mod stage_approvals;
+mod test_wear;
 mod upgrades;
 mod usage;
 mod users;

@@ -8,6 +8,7 @@ mod checklists;
 mod columns;
 mod formats;
 mod gate;
+mod holdout;
 mod narrowing;
 mod own_metric;
 mod properties;

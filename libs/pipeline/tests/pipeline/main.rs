@@ -18,6 +18,7 @@ mod expressions;
 mod gate_checks;
 mod gates_and_deployments;
 mod gpu_shares;
+mod holdouts;
 mod ignored_warnings;
 mod imports;
 mod logged_models;
