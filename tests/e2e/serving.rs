@@ -20,6 +20,7 @@ mod real_servers;
 mod regions;
 mod replay;
 mod retrain_example;
+mod retraining_year;
 mod row_expiry;
 mod row_selection;
 mod staging;

@@ -6,6 +6,7 @@
 mod comparison;
 mod file_roles;
 mod inputs;
+mod outcomes;
 mod periods;
 
 use runyard_blobs::BlobStore;
@@ -39,14 +40,22 @@ pub(crate) fn warn_of_leak(
     }
 }
 
+/// What a gate says about the separation of training and test data.
+#[derive(Default)]
+pub(crate) struct LeakReport {
+    pub(crate) remarks: Vec<Remark>,
+    /// The one of the remarks that shows the candidate's scores to be too good.
+    pub(crate) of_candidate: Option<Remark>,
+}
+
 /// Returns what a gate's report says about the separation of training and test data: a leak of
 /// `evaluation`, and the results of the `overlap:` checks that came before it.
-pub(crate) fn remarks(
+pub(crate) fn report(
     store: &BlobStore,
     state: &State,
     run: &Run,
     evaluation: &Stage,
-) -> Vec<Remark> {
+) -> LeakReport {
     let run_inputs = RunInputs { store, state, run, compares_objects: false };
     // A stage with `seeds:` may make other data for each seed.
     let siblings = run.pipeline.siblings_of(&evaluation.name).map(|(_, sibling)| sibling);
@@ -54,17 +63,10 @@ pub(crate) fn remarks(
         let leaks = leaks_of(run_inputs, stage, &state.result_task(run, &stage.name)?.inputs);
         (!leaks.is_empty()).then_some(leaks)
     });
-    let mut remarks = Vec::from_iter(leaks.into_iter().flatten().map(|leak| {
-        let text = as_sentence(&leak.message);
-        match leak.kind {
-            LeakKind::Certain => Remark::warning("tested on its training data", text),
-            LeakKind::Champion => {
-                Remark::warning("the champion was trained on the test data", text)
-            }
-            LeakKind::SharedSource => Remark::warning("possibly tested on its training data", text),
-            LeakKind::SharedSplits | LeakKind::HeldOutInput => Remark::note(text),
-        }
-    }));
+    let leaks = leaks.unwrap_or_default();
+    let mut remarks: Vec<_> = leaks.iter().map(remark_on).collect();
+    let of_candidate =
+        leaks.iter().find(|leak| matches!(leak.kind, LeakKind::Certain | LeakKind::SharedOutcomes));
 
     for (stage, _) in overlap_stages(run, evaluation) {
         let task = state.result_task(run, &stage.name);
@@ -82,7 +84,18 @@ pub(crate) fn remarks(
             Remark::note(text)
         });
     }
-    remarks
+    LeakReport { remarks, of_candidate: of_candidate.map(remark_on) }
+}
+
+fn remark_on(leak: &Leak) -> Remark {
+    let text = as_sentence(&leak.message);
+    match leak.kind {
+        LeakKind::Certain => Remark::warning("tested on its training data", text),
+        LeakKind::SharedOutcomes => Remark::warning("tested on outcomes that it has learned", text),
+        LeakKind::Champion => Remark::warning("the champion was trained on the test data", text),
+        LeakKind::SharedSource => Remark::warning("possibly tested on its training data", text),
+        LeakKind::SharedSplits | LeakKind::HeldOutInput => Remark::note(text),
+    }
 }
 
 /// Returns the worst leak of the tested model, and those of the champions that it is compared with.

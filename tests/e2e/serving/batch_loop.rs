@@ -48,6 +48,50 @@ fn table(header: &str, row: impl Fn(u32) -> String) -> String {
 }
 
 #[test]
+fn retraining_is_warned_until_it_leaves_a_gap_before_its_test() {
+    let shop = Shop::on(Cluster::builder(BINARY).agents(1).start());
+    let configure = |skip_last: &str| {
+        let test = r#"    inputs: { new: { from: "dataset://scores", rows: { last: 2d }, optional: true } }"#;
+        let release =
+            (RELEASE.replace("PUBLISHED", "class").replace("on-alarm: run", "on-alarm: notify"))
+                .replace("rows: labelled", &format!("rows: {{ skip-last: {skip_last} }}"))
+                .replace("    results: rows.csv", &format!("    results: rows.csv\n{test}"))
+                .replace("drop: [email]", "labels: { within: 5d, delay: 5d, default: 0 }");
+        shop.write(&[("runyard.yaml", &release)]);
+    };
+    let now_ms = wall_ms();
+    let time_ms = |row: u32| now_ms - u64::from(10 + row % 20) * 86_400_000;
+    shop.write(&[
+        ("test.csv", &table("id,y_true,y_pred", |row| format!("{row},{0},{0}", row % 2))),
+        (
+            "nights.csv",
+            &table("customer,time,prediction", |row| format!("{},{},1", row / 20, time_ms(row))),
+        ),
+        ("left.csv", &format!("customer,label,time\n1,1,{}\n", time_ms(0))),
+    ]);
+    configure("2d");
+    shop.cli(&["run", "--wait"]).exits(0);
+    shop.cli(&["deploy", "predictions", "shop", "nights.csv"]).exits(0);
+    shop.wait_until("the rows", |it| it["capture"]["rows"] == 1000);
+    shop.cli(&["deploy", "labels", "shop", "left.csv"]).exits(0);
+
+    let remedy = "give the training `rows: { skip-last: 7d }`";
+    // The second run has only cache hits.
+    for _ in 0..2 {
+        let shown = shop.cli(&["run", "--wait", "--no-promote"]).exits(0).to_string();
+        assert!(shown.contains(remedy), "{shown}");
+        assert!(shown.contains("; but it is tested on outcomes that it has learned"), "{shown}");
+    }
+    let report = shop.cli(&["gate", "show", "release-3"]).stdout;
+    assert!(report.lines().take(2).any(|line| line.contains(remedy)), "{report}");
+
+    configure("7d");
+    let shown = shop.cli(&["run", "--wait"]).exits(0).to_string();
+    assert!(!shown.contains("outcomes"), "{shown}");
+    shop.stop();
+}
+
+#[test]
 #[ignore = "long: a release and two scoring runs"]
 fn submitter_adds_predictions_but_cannot_replace_them() {
     let shop = Shop::on(Cluster::builder(BINARY).agents(1).start());

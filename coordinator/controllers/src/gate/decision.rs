@@ -49,9 +49,14 @@ pub(super) async fn decision_command(
         format!("\n{level}: {}", escape_controls(&remark.text))
     };
     let mut summary = result.summary + &notes.remarks.iter().map(line).collect::<String>();
-    let ReviewedRecord { record: mut reviewed, changed_test } =
+    let ReviewedRecord { record: mut reviewed, changed_test, leak } =
         review(ctx, state, (run, gate), key, &result.record, notes).await?;
     reviewed.set_uses = set_uses;
+    if let Some(leak) = leak.filter(|_| !reviewed.is_rejected()) {
+        // Some views show only the first line.
+        let end = summary.find('\n').unwrap_or(summary.len());
+        summary.insert_str(end, &format!("; but it is {}{}", leak.title, line(&leak)));
+    }
     // The state knows which other releases an answer covers, so they are no part of the basis.
     let without_served = reviewed.clone();
     reviewed.questions.extend(questions);

@@ -36,6 +36,8 @@ pub(super) struct ReviewedRecord {
     pub(super) record: DecisionRecord,
     /// How a pull request changes the test, if an operator must accept that.
     pub(super) changed_test: Option<String>,
+    /// The warning that the candidate has learned from its test.
+    pub(super) leak: Option<Remark>,
 }
 
 /// Adds the differences and the remarks to the record that the child process wrote.
@@ -98,11 +100,11 @@ pub(super) async fn review(
     let results = gate.results.clone();
     let find_leaks = move |store: &BlobStore| {
         let evaluation = current.run.pipeline.stage(results.as_str())?;
-        Some(leaks::remarks(store, &current.state, &current.run, evaluation))
+        Some(leaks::report(store, &current.state, &current.run, evaluation))
     };
     // The first warning leads the comment, and a leak matters most.
-    let leak_remarks = read_store(&ctx.store, find_leaks).await?.unwrap_or_default();
-    record.remarks.splice(..0, leak_remarks);
+    let leaks = read_store(&ctx.store, find_leaks).await?.unwrap_or_default();
+    record.remarks.splice(..0, leaks.remarks);
 
     // That finding has a place of its own, and is among the remarks only so that no task repeats it.
     record.unopened_model = unopened_model::find(state, (run, gate), &record);
@@ -119,7 +121,7 @@ pub(super) async fn review(
     if champion.is_some() || test.compared_with.is_some() {
         record.differences = Some(Differences { training, test, model: notes.model_changes });
     }
-    Ok(ReviewedRecord { record, changed_test })
+    Ok(ReviewedRecord { record, changed_test, leak: leaks.of_candidate })
 }
 
 /// Returns a warning if a task behind the verdict may have read other data than was pinned. Trials

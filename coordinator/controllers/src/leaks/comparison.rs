@@ -52,7 +52,9 @@ pub(super) struct Leak {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum LeakKind {
     Certain,
-    /// The gate's champion, and not the tested model, was trained on rows from the test's time.
+    /// The rows differ, but one outcome can have labelled rows on both sides.
+    SharedOutcomes,
+    /// The gate's champion, and not the tested model, was trained on the test's rows or outcomes.
     Champion,
     /// Both stages take all of one source, which their code may split.
     SharedSource,

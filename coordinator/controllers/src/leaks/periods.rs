@@ -6,12 +6,13 @@ use std::collections::BTreeSet;
 
 use runyard_leader::resolve::model_version;
 use runyard_pipeline::{Input, Source, Stage, StageKind};
-use runyard_state::entity::{Ancestor, ModelVersion};
+use runyard_state::entity::{Ancestor, ModelVersion, Selection};
 use runyard_types::{DatasetName, StageName, TimestampMs};
 
 use super::comparison::{Leak, LeakKind};
 use super::file_roles::is_held_out;
 use super::inputs::RunInputs;
+use super::outcomes::SharedOutcomes;
 
 /// The times of the rows that were read from a captured dataset.
 #[derive(Debug, Clone)]
@@ -19,8 +20,8 @@ struct Period {
     dataset: DatasetName,
     oldest: TimestampMs,
     newest: TimestampMs,
-    /// Whether `rows:` chose them. Otherwise they are a whole version.
-    is_selection: bool,
+    /// `None` if they are a whole version.
+    selection: Option<Selection>,
     /// Whether `skip-last` ended them, possibly between the rows of one request.
     is_cut: bool,
     label: String,
@@ -31,14 +32,14 @@ impl Period {
         let precedes = |a: &Self, b: &Self| a.newest < b.oldest || a.is_cut && a.newest == b.oldest;
         // The comparison of files covers two whole versions.
         self.dataset == other.dataset
-            && (self.is_selection || other.is_selection)
+            && (self.selection.is_some() || other.selection.is_some())
             && (self.label == other.label || !precedes(self, other) && !precedes(other, self))
     }
 }
 
 impl RunInputs<'_> {
     /// Returns a leak for the model that `evaluation` tests, and one for each model that its gates
-    /// compare that one with, if their training rows overlap the test's in time.
+    /// compare that one with, if their training rows overlap the test's in time, or share its outcomes.
     pub(super) fn period_leaks(self, evaluation: &Stage) -> Vec<Leak> {
         let (models, data): (Vec<_>, Vec<_>) = (evaluation.inputs.iter())
             .partition(|(name, _)| self.is_tested_model(evaluation, name.as_str()));
@@ -72,12 +73,42 @@ impl RunInputs<'_> {
             }
         }
 
-        let mut leaks = Vec::from_iter(first_leak("the model", &tests, &candidate));
+        let own = first_leak("the model", &tests, &candidate)
+            .or_else(|| self.outcome_leak(&tests, &candidate, SharedOutcomes::describe));
+        let is_candidate_clean = own.is_none();
+
+        let mut leaks = Vec::from_iter(own);
         for (champion, training) in self.baseline_periods(evaluation) {
-            let leak = first_leak(&champion, &tests, &training);
+            let mut leak = first_leak(&champion, &tests, &training);
+            // Until the file leaves a gap, every champion shares outcomes too, and that adds nothing.
+            if leak.is_none() && is_candidate_clean {
+                leak = self.outcome_leak(&tests, &training, |it| it.describe_champion(&champion));
+            }
             leaks.extend(leak.map(|leak| Leak { kind: LeakKind::Champion, ..leak }));
         }
         leaks
+    }
+
+    fn outcome_leak<'p>(
+        self,
+        tests: &'p [(&str, Period)],
+        training: &'p [Period],
+        describe: impl Fn(&SharedOutcomes<'p>) -> String,
+    ) -> Option<Leak> {
+        let (project, file) = (&self.run.project, &self.run.pipeline);
+        tests.iter().find_map(|(input, test)| {
+            let settings = self.state.capture_settings(project, file, &test.dataset)?;
+            let shared = training.iter().filter_map(|trained| {
+                SharedOutcomes::of(trained.selection.as_ref()?, test.selection.as_ref()?, settings)
+            });
+            let closest = shared.min_by_key(|shared| shared.distance_ms)?;
+            Some(Leak {
+                test_input: (*input).to_owned(),
+                training_source: closest.training.to_string(),
+                kind: LeakKind::SharedOutcomes,
+                message: describe(&closest),
+            })
+        })
     }
 
     /// Returns the name and the training periods of each champion that the evaluation's gates have.
@@ -154,10 +185,8 @@ impl RunInputs<'_> {
     }
 
     fn period(self, data: &Ancestor) -> Option<Period> {
-        let (dataset, oldest, newest, selector) = match data {
-            Ancestor::Selection(it) => {
-                (&it.dataset, it.rows.oldest, it.rows.newest, Some(it.selector))
-            }
+        let (dataset, oldest, newest, selection) = match data {
+            Ancestor::Selection(it) => (&it.dataset, it.rows.oldest, it.rows.newest, Some(&**it)),
             Ancestor::Dataset { name, version } => {
                 let dataset = self.state.dataset(&self.run.project, name)?;
                 let rows = dataset.version(*version)?.captured?.current;
@@ -170,8 +199,8 @@ impl RunInputs<'_> {
             dataset: dataset.clone(),
             oldest,
             newest,
-            is_selection: selector.is_some(),
-            is_cut: selector.is_some_and(|selector| selector.skip_last.is_some()),
+            selection: selection.cloned(),
+            is_cut: selection.is_some_and(|it| it.selector.skip_last.is_some()),
             label: data.to_string(),
         })
     }
@@ -197,6 +226,7 @@ fn first_leak(model: &str, tests: &[(&str, Period)], training: &[Period]) -> Opt
 
 #[cfg(test)]
 mod tests {
+    use super::super::outcomes::tests::selection;
     use super::*;
 
     fn period(oldest: u64, newest: u64) -> Period {
@@ -204,7 +234,7 @@ mod tests {
             dataset: "traffic".parse().expect("a name"),
             oldest: TimestampMs(oldest),
             newest: TimestampMs(newest),
-            is_selection: true,
+            selection: Some(selection(Default::default(), oldest, newest)),
             is_cut: false,
             label: format!("{oldest}..{newest}"),
         }

@@ -6,7 +6,7 @@ use runyard_pipeline::{
     DatasetAt, Input, PinnedCapture, Pipeline, Preparation, PreparationStep, Source, Stage,
     StageKind,
 };
-use runyard_types::{CaptureSettings, Digest, LabelSettings, ProjectName};
+use runyard_types::{CaptureSettings, DatasetName, Digest, LabelSettings, ProjectName};
 
 use crate::entity::{Ancestor, PinnedVersion, Run, Selection, Task};
 use crate::error::CommandError;
@@ -51,9 +51,23 @@ impl State {
         Err(CommandError::Invalid { what })
     }
 
-    /// Gives the built-in stages of `pipeline` the capture settings that their `rows:` depend on.
-    /// Those in `whole`, the run's file, take precedence: they reach the deployment only after the
-    /// training that needs them.
+    /// Returns the settings with which `dataset` is captured. Those in `file` take precedence: they reach
+    /// the deployment only after the training that needs them.
+    pub fn capture_settings<'a>(
+        &'a self,
+        project: &ProjectName,
+        file: &'a Pipeline,
+        dataset: &DatasetName,
+    ) -> Option<&'a CaptureSettings> {
+        let in_file = file.stages.iter().find_map(|stage| {
+            let StageKind::Deploy(deploy) = &stage.kind else { return None };
+            deploy.capture.as_deref().filter(|settings| settings.to == *dataset)
+        });
+        in_file.or_else(|| self.capture(project, dataset).map(|capture| &capture.settings))
+    }
+
+    /// Gives the built-in stages of `pipeline` the capture settings that their `rows:` depend on. `whole`
+    /// is the run's file.
     ///
     /// # Errors
     /// Returns the cause and the remedy if keys are to be excluded, and the capture has none.
@@ -70,12 +84,7 @@ impl State {
             let (Some(rows), Source::Dataset(dataset)) = (rows, source) else { continue };
             let name = &dataset.name;
 
-            let in_file = whole.stages.iter().find_map(|stage| {
-                let StageKind::Deploy(deploy) = &stage.kind else { return None };
-                deploy.capture.as_deref().filter(|settings| settings.to == *name)
-            });
-            let stored = self.capture(project, name).map(|capture| &capture.settings);
-            let Some(settings) = in_file.or(stored) else { continue };
+            let Some(settings) = self.capture_settings(project, whole, name) else { continue };
 
             // `within` applies when labels are stored, so it must not make this another selection.
             let labels = settings.labels.clone().map(|it| LabelSettings { within: None, ..it });

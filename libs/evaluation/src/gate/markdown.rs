@@ -47,7 +47,7 @@ impl DecisionRecord {
         };
         let models = escaped_sentence(&self.models_headline());
         let mut out = format!("### Gate: {icon} {}{caveat}\n", self.verdict);
-        write_remarks(&mut out, &self.champion_remarks());
+        write_remarks(&mut out, &self.leading_remarks());
         let _ = writeln!(out, "\n{models}");
         self.write_differences_list(&mut out);
 
@@ -86,7 +86,7 @@ impl DecisionRecord {
         out
     }
 
-    /// Writes what differs from the champion, and the remarks on the fairness of the test.
+    /// Writes what differs from the champion, and the notes on the fairness of the test.
     fn write_differences_list(&self, out: &mut String) {
         let lines = self.difference_lines();
         if !lines.is_empty() {
@@ -97,7 +97,7 @@ impl DecisionRecord {
         };
         write_limited_lines(out, lines.iter().map(item));
 
-        write_remarks(out, &self.remarks);
+        write_remarks(out, &self.fairness_notes());
     }
 }
 

@@ -81,7 +81,7 @@ impl DecisionRecord {
 
     fn text_report(&self) -> String {
         let mut out = String::new();
-        write_remarks(&mut out, &self.champion_remarks());
+        write_remarks(&mut out, &self.leading_remarks());
         self.write_differences(&mut out);
 
         // Writing to a string cannot fail.
@@ -111,14 +111,25 @@ impl DecisionRecord {
 
     /// Returns every remark and note that [`Self::render_text`] prints, unescaped and in its order.
     pub fn report_remarks(&self) -> Vec<Remark> {
-        let mut remarks = self.champion_remarks();
-        remarks.extend(self.remarks.iter().cloned());
+        let mut remarks = self.leading_remarks();
+        remarks.extend(self.fairness_notes());
         remarks.extend(self.all_notes().into_iter().map(Remark::note));
         remarks.extend(self.statistical_remarks());
         remarks
     }
 
-    /// Writes what differs from the champion, and the remarks on the fairness of the test.
+    /// Returns the remarks with which a report starts, because they may explain its verdict.
+    pub(super) fn leading_remarks(&self) -> Vec<Remark> {
+        let mut remarks = self.champion_remarks();
+        remarks.extend(self.remarks.iter().filter(|remark| remark.is_warning()).cloned());
+        remarks
+    }
+
+    pub(super) fn fairness_notes(&self) -> Vec<Remark> {
+        self.remarks.iter().filter(|remark| !remark.is_warning()).cloned().collect()
+    }
+
+    /// Writes what differs from the champion, and the notes on the fairness of the test.
     fn write_differences(&self, out: &mut String) {
         let lines = self.difference_lines();
         if !lines.is_empty() {
@@ -128,7 +139,7 @@ impl DecisionRecord {
             let _ = writeln!(out, "  {}: {}", label.to_lowercase(), escape_controls(&text));
         }
 
-        write_remarks(out, &self.remarks);
+        write_remarks(out, &self.fairness_notes());
     }
 
     fn write_check_lines(&self, out: &mut String, check: &CheckRecord) {
