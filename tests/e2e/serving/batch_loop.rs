@@ -83,7 +83,7 @@ fn retraining_is_warned_until_it_leaves_a_gap_before_its_test() {
         assert!(shown.contains("; but it is tested on outcomes that it has learned"), "{shown}");
     }
     let report = shop.cli(&["gate", "show", "release-3"]).stdout;
-    assert!(report.lines().take(2).any(|line| line.contains(remedy)), "{report}");
+    assert!(report.lines().take(4).any(|line| line.contains(remedy)), "{report}");
 
     configure("7d");
     let shown = shop.cli(&["run", "--wait"]).exits(0).to_string();

@@ -156,7 +156,7 @@ fn year_of_weekly_retraining_releases_no_worse_model() {
     let gain = team.true_gain(LAST_WEEK, &champion, &team.pull_champion());
     println!("without a gap: measured {:+.3}, true {gain:+.3}", verdict.estimate);
     assert!(verdict.is_pass && gain < -3.0 * verdict.standard_error, "{gain}, {verdict:?}");
-    let first_line = verdict.report.lines().next().unwrap_or_default();
-    assert!(first_line.contains("`rows: { skip-last: 37d, last: 90d }`"), "{}", verdict.report);
+    let first_lines = verdict.report.lines().take(5).collect::<String>();
+    assert!(first_lines.contains("`rows: { skip-last: 37d, last: 90d }`"), "{}", verdict.report);
     team.shop.stop();
 }

@@ -55,7 +55,7 @@ pub(super) async fn decision_command(
     if let Some(leak) = leak.filter(|_| !reviewed.is_rejected()) {
         // Some views show only the first line.
         let end = summary.find('\n').unwrap_or(summary.len());
-        summary.insert_str(end, &format!("; but it is {}{}", leak.title, line(&leak)));
+        summary.insert_str(end, &format!("; but it is {}", leak.title));
     }
     // The state knows which other releases an answer covers, so they are no part of the basis.
     let without_served = reviewed.clone();
