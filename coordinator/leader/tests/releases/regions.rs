@@ -86,6 +86,22 @@ fn regions_that_agree_need_no_further_comparison() {
 }
 
 #[test]
+fn deployment_that_has_the_champions_weights_as_an_input_serves_the_champion() {
+    let mut cluster = Cluster::new();
+    cluster.train("first").add_region("serve").declare_production().edit_pipeline(
+        "deploy: { name: us, model: m@champion",
+        "inputs: { a: 'model://m@champion' }, deploy: { name: us, model: m@1",
+    );
+    cluster.push().edit("codec.py", "new").edit("serve.py", "new").push();
+    let (principal, reason) = ("ann".into(), "errors".into());
+    let (project, deployment) = (project(), name("m"));
+    cluster.apply(Command::Rollback(Rollback { project, deployment, to: None, principal, reason }));
+
+    cluster.stall("m-4/eval").train("second");
+    assert_eq!((cluster.served_roles("m-4"), cluster.difference()), (Vec::new(), None));
+}
+
+#[test]
 fn rollback_in_one_region_does_not_expose_the_other() {
     let mut cluster = Cluster::new();
     cluster.add_region("gate").train("first").train("second").roll_back_us();

@@ -131,7 +131,8 @@ impl State {
         role: ServedRole,
     ) -> Option<ServedRelease> {
         let spec = &revision.spec;
-        let (model, version, root, own) = if is_main || spec.model_ref() == *alias {
+        let is_input = !is_main && spec.model_ref() != *alias;
+        let (model, version, root, own) = if !is_input {
             (&spec.model, spec.model_version, spec.model_root, self.release_of(project, revision))
         } else {
             let (_, root) = spec.input_models().find(|(model, _)| model == alias)?;
@@ -147,8 +148,10 @@ impl State {
             release.root == root && own.is_none_or(|own| own.number < release.number)
         });
         let evaluation = confirming.or(own).and_then(|release| release.evaluation.as_deref());
+        // A deployment takes only the weights of an input, and none of the code that was judged with them.
+        let evaluation_key = if is_input { None } else { evaluation.map(|it| it.key) };
         Some(ServedRelease {
-            identity: ReleaseIdentity { root, evaluation: evaluation.map(|it| it.key) },
+            identity: ReleaseIdentity { root, evaluation: evaluation_key },
             model: ModelRef { name: model.clone(), at: ModelAt::Version(version) },
             released_by: evaluation.map(|it| (it.gate.clone(), it.record)),
             role,
