@@ -58,6 +58,7 @@ class Run:
     base: Project | None = None  # What a pull request is merged into.
     merges: str | None = None  # The run of the pull request that this push merges.
     day: str | None = None  # What `--days` has set.
+    is_by_hand: bool = False
     has_ended: bool = False
     has_bad_verdict: bool = False  # The gate has judged, and its checks did not pass.
     is_past_gate: bool = False

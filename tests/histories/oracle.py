@@ -103,9 +103,13 @@ class Oracle:
         move = now.move
         if move.decision and (question := before.run(move.decision.run).question):
             self._note_reply(_Reply(before.run(move.decision.run), question, move.decision.is_yes, before))
-        if move.retried:
-            # Condition: a retry takes back the rejection of that run.
-            self._standing_verdicts = [past for past in self._standing_verdicts if past.is_yes or past.run.name != move.retried]
+        # Condition: a person who retries a rejected run, or runs its change by hand, takes back the rejection.
+        by_hand = [run for run in now.runs if run.is_by_hand and all(run.name != earlier.name for earlier in before.runs)]
+        self._standing_verdicts = [
+            past
+            for past in self._standing_verdicts
+            if past.is_yes or past.run.name != move.retried and not any(_is_same_change(past.run, run) for run in by_hand)
+        ]
         if move.cancelled:
             self._withdraw_verdicts(before.run(move.cancelled))
             for name, canary in before.canaries.items():

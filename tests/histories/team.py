@@ -80,6 +80,7 @@ class Team:
         if not self.shell.attempt(" ".join(["runyard run", *flags.split(), "--detach"])):
             return None
         name = self._await_run(kind, project, known)
+        self.runs[name] = replace(self.runs[name], is_by_hand=True)
         if kind in ("reuse", "only"):
             weights = self.runs[flags.split()[-1]].weights if kind == "reuse" else self.seen.champion
             self.runs[name] = replace(self.runs[name], borrowed_weights=weights)
@@ -90,7 +91,7 @@ class Team:
         known = set(self.cluster.list_runs())
         self.shell.attempt(f"runyard run --days day={day} {flags}")
         name = self._await_run("full", project, known)
-        self.runs[name] = replace(self.runs[name], day=day)
+        self.runs[name] = replace(self.runs[name], day=day, is_by_hand=True)
         self.observe()
         return name
 

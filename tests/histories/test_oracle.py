@@ -248,6 +248,11 @@ class NeedlessQuestionTests(unittest.TestCase):
             history.show(history.now, Run("second", "full", WORSE, has_ended=True), move=Move(decision=Decision("second", is_yes=False)))
             self.assertEqual(history.show(history.now, asking(name, WORSE, VERDICT), move=move).broken, broken)
 
+    def test_run_by_hand_takes_back_a_rejection(self) -> None:
+        history = History().ask("second", WORSE, VERDICT)
+        history.show(history.now, Run("second", "full", WORSE, has_ended=True), move=Move(decision=Decision("second", is_yes=False)))
+        self.assertEqual(history.show(history.now, replace(asking("third", WORSE, VERDICT), is_by_hand=True)).broken, [])
+
 
 class HoldTests(unittest.TestCase):
     def rolled_back(self) -> History:
