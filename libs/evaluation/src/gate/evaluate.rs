@@ -93,6 +93,7 @@ impl ConditionSpec<'_> {
             seeds: None,
             has_uneven_seeds: false,
             correlation: None,
+            concentration: None,
             is_against_stage: self.is_against_stage,
             reason,
         }
@@ -166,7 +167,11 @@ impl ConditionSpec<'_> {
             return first;
         }
         let record = self.evaluate_with_siblings(evidence, examples, selection, &first);
-        ConditionRecord { correlation: first.correlation, ..record }
+        ConditionRecord {
+            correlation: first.correlation,
+            concentration: first.concentration,
+            ..record
+        }
     }
 
     /// Selects those of `examples` that are usable for these two models.

@@ -115,7 +115,7 @@ impl DecisionRecord {
             differences: self.differences.clone(),
             remarks: self.remarks.clone(),
             unopened_model: self.unopened_model.clone(),
-            ..decide_by(methods, &input, siblings, released)?
+            ..decide_by(methods, &input, siblings, released)?.with_concentration_as_in(self)
         })
     }
 }

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::champion_record::{ChampionCheck, ReleasedRecord};
 use super::changes::ChangeSummary;
+use super::concentration::Concentration;
 use super::correlation::Correlation;
 use super::differences::Differences;
 use super::gated_metrics::GatedMetric;
@@ -280,6 +281,9 @@ pub struct ConditionRecord {
     /// Evidence that the examples are not independent, as the interval assumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub correlation: Option<Correlation>,
+    /// The few groups or examples that decide a metric of the whole set, if there are such.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub concentration: Option<Concentration>,
     /// Whether a margin compares with another stage of the run, and not with a champion.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_against_stage: bool,

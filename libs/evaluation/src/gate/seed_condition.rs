@@ -3,6 +3,7 @@
 //! The *baseline* is the champion or the anchor. A model's *siblings* come from its further
 //! training seeds.
 
+use super::concentration::Concentration;
 use super::correlation::Correlation;
 use super::default_method::default_estimator_by;
 use super::evaluate::{ConditionSpec, Evidence, smallest_alpha};
@@ -50,7 +51,13 @@ impl ConditionSpec<'_> {
         let has_uneven_seeds = seeds.is_some_and(|seeds| seeds.has_uneven_column);
         let correlation =
             if self.has_release_2 { Correlation::find(evidence, examples, sample) } else { None };
-        Ok(ConditionRecord { has_uneven_seeds, correlation, ..record })
+        // Every class is rare in a small slice, as its interval shows.
+        let concentration = if self.has_release_2 && slice.is_none() {
+            Concentration::find(evidence, examples, sample)
+        } else {
+            None
+        };
+        Ok(ConditionRecord { has_uneven_seeds, correlation, concentration, ..record })
     }
 
     /// Evaluates the condition over all siblings. `first` is the outcome for the first seeds alone,

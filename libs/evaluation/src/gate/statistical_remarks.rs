@@ -17,12 +17,13 @@ const NAMED_CHECKS_MAX: usize = 3;
 
 impl DecisionRecord {
     /// Returns notes that interpret the figures. Their titles are `standing`, `one seed` or `seeds`,
-    /// `correlation`, `remedy` and `margin`. A warning comes first if all seeds gave the same model.
+    /// `correlation`, `few examples`, `remedy` and `margin`. A warning comes first if all seeds gave the same model.
     pub fn statistical_remarks(&self) -> Vec<Remark> {
         let sentences = [
             ("standing", self.equality_sentence().filter(|_| !self.is_champion_worse())),
             ("standing", self.within_margin_sentence()),
             ("correlation", self.correlation_sentence()),
+            ("few examples", self.concentration_sentence()),
             ("one seed", self.one_seed_sentence()),
             ("seeds", self.seeds_sentence()),
             ("seeds", self.uneven_seeds_sentence()),

@@ -357,3 +357,63 @@ fn flat_file_and_repeated_number_point_to_the_group_table() {
     let notes = |value| judge(&spec, &side("a", &numbers(50, |_| value)), &Against::Nothing).notes;
     assert!(notes(3.2)[0].contains("#your-own-metric") && notes(0.0).is_empty());
 }
+
+fn few_examples_note(record: &DecisionRecord) -> Option<&str> {
+    let note = record.findings.iter().find(|remark| remark.title == "few examples")?;
+    assert!(record.render_text().contains(&note.text));
+    Some(&note.text)
+}
+
+#[test]
+fn verdict_says_that_a_few_groups_decide() {
+    let with_rare_class = |level: f64| {
+        let mut scores = scores(400, level);
+        for (example, score) in [(0, 30.0), (1, -30.0), (2, 20.0), (3, -20.0)] {
+            scores[example] += score;
+        }
+        grouped(&scores, |i| i % 20).side()
+    };
+    for record in
+        [compare(&with_rare_class(0.6), &with_rare_class(0.5)), bound(&with_rare_class(0.9))]
+    {
+        let note = few_examples_note(&record).expect("a note");
+        assert!(note.contains("from 4 of 20") && note.contains("at least 25"), "{note}");
+    }
+    assert_eq!(few_examples_note(&compare(&files(0.6).side(), &files(0.5).side())), None);
+
+    let (candidate, none) = (with_rare_class(0.9), Against::Nothing);
+    let record = bound(&candidate);
+    let mut of_release_0_5 = record.clone();
+    of_release_0_5.checks[0].conditions[0].concentration = None;
+    of_release_0_5.findings = of_release_0_5.statistical_remarks();
+    for stored in [record, of_release_0_5] {
+        assert_eq!(stored.recompute(&candidate, &none, &none), Ok(stored));
+    }
+}
+
+#[test]
+fn verdict_says_that_a_rare_class_decides_a_macro_average() {
+    for (metric, rare, classes, total, is_noted) in [
+        ("f1_macro", 5, 4, 1_000, true),
+        ("balanced_accuracy", 12, 4, 1_000, true),
+        ("f1_macro", 25, 4, 1_000, false),
+        ("f1_micro", 5, 4, 1_000, false),
+        // All classes are small.
+        ("f1_macro", 10, 50, 500, false),
+        ("f1_macro", 10, 1, 30, false),
+    ] {
+        let row = |i: usize| {
+            let class = if i < rare { classes } else { i % classes };
+            format!("e{i},c{class},c{}\n", if i % 7 == 3 { 0 } else { class })
+        };
+        let rows = format!("id,y_true,y_pred\n{}", (0..total).map(row).collect::<String>());
+        let results = parse(&[("rows.csv", rows.as_bytes())], &ResultsOptions::default());
+        let candidate = Side { results: Ok(results.expect("rows")), ..files(0.5).side() };
+        let check = CheckSpec { metric: metric.into(), min: Some(0.3), ..check() };
+
+        let record = judge(&gate([check]), &candidate, &Against::Nothing);
+        let expected = format!("which have {rare} of {total}.");
+        let note = few_examples_note(&record).map(|note| note.contains(&expected));
+        assert_eq!(note, is_noted.then_some(true), "{metric}, {rare}");
+    }
+}

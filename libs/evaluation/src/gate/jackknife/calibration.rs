@@ -1,9 +1,10 @@
 //! Measures by simulation how often the group jackknife passes a model that is exactly at its margin or
 //! bound. Tests are drawn from a finite population, so the true values are known exactly.
 
-use runyard_testkit::case_step;
+use runyard_testkit::{case_count, case_step};
 
 use super::{jackknife_estimator, jackknife_score};
+use crate::gate::Concentration;
 use crate::results::GroupValues;
 use crate::stats::SampleDesign;
 use crate::stats::test_random::Random;
@@ -112,14 +113,35 @@ fn total(parts: &[[Counts; 2]]) -> [Counts; 2] {
     sums
 }
 
+/// What a margin or a bound did in one trial.
+#[derive(Debug, Clone, Copy)]
+struct Outcome {
+    passes: bool,
+    says_few_groups: bool,
+}
+
 /// Counts the wrong passes of a margin, and those of a bound, on tests of about this many examples.
 fn wrong_passes(metric: SimulatedMetric, grouping: Grouping, examples: usize) -> [u32; 2] {
+    count(&outcomes(metric, grouping, examples, TRIALS), |outcome| outcome.passes)
+}
+
+fn count(outcomes: &[[Outcome; 2]], counts: fn(Outcome) -> bool) -> [u32; 2] {
+    [0, 1].map(|kind| outcomes.iter().map(|trial| u32::from(counts(trial[kind]))).sum())
+}
+
+/// Returns the outcomes of a margin and of a bound in each trial.
+fn outcomes(
+    metric: SimulatedMetric,
+    grouping: Grouping,
+    examples: usize,
+    trials: u32,
+) -> Vec<[Outcome; 2]> {
     let mut random = Random::new(1);
     let population = Vec::from_iter((0..POPULATION).map(|_| metric.draw(&mut random)));
     let truth = total(&population).map(|sums| metric.value(&sums));
 
-    let mut passes = [0; 2];
-    for _ in 0..TRIALS {
+    let mut outcomes = Vec::new();
+    for _ in 0..trials {
         let (mut groups, mut clusters) = (Vec::new(), (Vec::new(), 0));
         let (mut numbers, mut sums) = ([None; 20], Vec::new());
         while groups.len() < examples {
@@ -148,10 +170,17 @@ fn wrong_passes(metric: SimulatedMetric, grouping: Grouping, examples: usize) ->
         let clusters = (grouping == Grouping::Clusters).then_some(&clusters);
         let design = SampleDesign::of(groups.len(), None, clusters).pooled(&groups, sums.len());
         let low = |baseline| jackknife_estimator(&candidate, baseline, &design).interval(ALPHA).low;
-        passes[0] += u32::from(low(Some(&champion)) > truth[0] - truth[1]);
-        passes[1] += u32::from(low(None) >= truth[0]);
+        let outcome = |baseline, passes| Outcome {
+            passes,
+            says_few_groups: Concentration::of_groups(&candidate, baseline, &groups, sums.len())
+                .is_some(),
+        };
+        outcomes.push([
+            outcome(Some(&champion), low(Some(&champion)) > truth[0] - truth[1]),
+            outcome(None, low(None) >= truth[0]),
+        ]);
     }
-    passes
+    outcomes
 }
 
 const COMMON_METRICS: [SimulatedMetric; 3] =
@@ -164,6 +193,29 @@ fn model_at_its_margin_passes_at_most_7_percent_of_the_time() {
         let [passes, _] = wrong_passes(metric, grouping, 200);
         // Without any, the interval would be far too wide.
         assert!((1..=WRONG_PASSES_MAX).contains(&passes), "{metric:?}, {grouping:?}: {passes}");
+    }
+}
+
+#[test]
+fn few_deciding_groups_are_noticed_and_even_ones_are_not() {
+    let trials = case_count(200, TRIALS);
+    let noticed = |metric, grouping, examples| {
+        let outcomes = outcomes(metric, grouping, examples, trials);
+        let notes = count(&outcomes, |outcome| outcome.says_few_groups);
+        let silent = count(&outcomes, |outcome| outcome.passes && !outcome.says_few_groups);
+        println!("{metric:?}, {grouping:?}, {examples}: {notes:?} notes, {silent:?} silent passes");
+        notes.map(|count| count * 100 / trials)
+    };
+
+    for share in [0.005, 0.012] {
+        let percents = noticed(SimulatedMetric::RareClass(share), Grouping::Hash(20), 1000);
+        assert!(percents.iter().all(|percent| *percent >= 80), "{share}: {percents:?}");
+    }
+    let cases = COMMON_METRICS.iter().flat_map(|metric| GROUPINGS.map(|it| (*metric, it)));
+    for (metric, grouping) in cases {
+        let percents = noticed(metric, grouping, 1000);
+        let is_even = grouping == Grouping::Hash(20);
+        assert!(!is_even || percents.iter().all(|it| *it <= 5), "{metric:?}: {percents:?}");
     }
 }
 
