@@ -356,6 +356,7 @@ impl Deployment {
                 fails_nearly_all: watch.fails_nearly_all,
                 watch_epoch: watch.epoch,
                 signals: watch.signals,
+                feedback: watch.feedback,
                 replicas,
                 rolled_back: latch.is_some(),
                 rollback_reason: latch.map(|latch| latch.reason.clone()).unwrap_or_default(),

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use runyard_evaluation::watch::FeedbackSums;
 use runyard_types::{
     CaptureSettings, DeploymentName, Digest, DurationMs, ProjectName, TaskKey, TrafficSettings,
     WatchSettings,
@@ -205,6 +206,8 @@ pub struct RevisionReport {
     pub watch_epoch: u32,
     /// The evidence of each watched quantity, such as latency or feedback.
     pub signals: Vec<WatchSignal>,
+    /// The scores that it and its predecessor got while they split the traffic.
+    pub feedback: Option<FeedbackSums>,
     /// One entry for each routed replica.
     pub replicas: Vec<ReplicaReport>,
 }

@@ -147,6 +147,14 @@ fn v8_stage_features(stage: &Stage) -> impl Iterator<Item = (&'static str, Upgra
         ("`from-run`", Upgrade::Coordinators, stage.from_run.is_some()),
         ("`tier`", Upgrade::Coordinators, stage.deploy().is_some_and(|it| it.tier.is_some())),
         ("a comma under `args: hydra`", Upgrade::Coordinators, stage.quotes_commas),
+        (
+            "`feedback` without a `tolerance`",
+            Upgrade::Coordinators,
+            stage
+                .deploy()
+                .and_then(|it| it.options.watch.feedback)
+                .is_some_and(|it| it.is_tolerance_assumed),
+        ),
     ];
     features.into_iter().filter_map(|(name, needs, is_used)| is_used.then_some((name, needs)))
 }

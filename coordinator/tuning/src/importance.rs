@@ -1,13 +1,13 @@
 //! Estimates how much each hyperparameter matters, from a sweep's trials.
 //!
 //! It fits the trials' ranks with a sum of one step function per hyperparameter. Ranks let crashed
-//! and stopped trials count, and keep one diverged loss from dominating. Interactions are not seen.
+//! trials count, and keep one diverged loss from dominating. Interactions are not seen.
 
 use runyard_pipeline::Tune;
 use runyard_types::Name;
 
 use crate::space::SearchSpace;
-use crate::trial::{Trial, ranked};
+use crate::trial::{Trial, TrialOutcome, ranked};
 
 /// The number of steps of an ordered hyperparameter's function.
 const BINS: usize = 4;
@@ -16,9 +16,26 @@ const TRIALS_MIN: usize = 8;
 /// Rounds of backfitting, which separates hyperparameters that a sampler has varied together.
 const ROUNDS: usize = 12;
 
+/// The reason that a sweep has no importance: some trials were stopped early.
+///
+/// Their ranks tell what makes the first steps fast, such as a small batch. Nor can they be left
+/// out: the values that matter most are the ones that the remaining trials all share.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StoppedEarly;
+
 /// Returns each hyperparameter's share of the explained variance, largest first. The shares sum to
 /// 1. The list is empty if there are too few trials, or if nothing explains more than chance.
-pub fn importance(tune: &Tune, trials: &[Trial]) -> Vec<(Name, f64)> {
+///
+/// # Errors
+/// Fails if a trial was stopped early.
+pub fn importance(tune: &Tune, trials: &[Trial]) -> Result<Vec<(Name, f64)>, StoppedEarly> {
+    if trials.iter().any(|trial| matches!(trial.outcome, TrialOutcome::Stopped { .. })) {
+        return Err(StoppedEarly);
+    }
+    Ok(variance_shares(tune, trials))
+}
+
+fn variance_shares(tune: &Tune, trials: &[Trial]) -> Vec<(Name, f64)> {
     let ranked = ranked(trials);
     if ranked.len() < TRIALS_MIN {
         return Vec::new();

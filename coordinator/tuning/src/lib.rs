@@ -17,7 +17,7 @@ mod tpe;
 mod trial;
 
 pub use early_stop::{rungs, should_stop};
-pub use importance::importance;
+pub use importance::{StoppedEarly, importance};
 pub use random::trial_seed;
 pub use sampler::Sampler;
 pub use score::{ConfirmedScore, confirmed_score};

@@ -99,6 +99,18 @@ impl Pipeline {
         self.stages.iter().flat_map(Stage::definitions)
     }
 
+    /// Makes each default tolerance of `watch.feedback` a stated one, as it was up to release 0.5.0.
+    pub fn state_feedback_tolerances(&mut self) {
+        let Ok(()) = self.change_definitions(|stage| {
+            if let StageKind::Deploy(deploy) = &mut stage.kind
+                && let Some(feedback) = &mut deploy.options.watch.feedback
+            {
+                feedback.is_tolerance_assumed = false;
+            }
+            Ok::<_, std::convert::Infallible>(())
+        });
+    }
+
     /// Applies `change` to each of the [definitions](Self::definitions).
     ///
     /// # Errors

@@ -1438,6 +1438,33 @@ pub struct RevisionReport {
     /// absent from gateways up to release 0.3.0
     #[prost(message, optional, tag = "40")]
     pub recent: ::core::option::Option<RecentAnswers>,
+    /// absent without scores from split traffic, and from gateways up to release 0.5.0
+    #[prost(message, optional, tag = "900")]
+    pub feedback: ::core::option::Option<FeedbackSums>,
+}
+/// The scores that a revision and its predecessor got while they split the traffic.
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct FeedbackSums {
+    #[prost(uint32, tag = "1")]
+    pub old_revision: u32,
+    #[prost(message, optional, tag = "2")]
+    pub own: ::core::option::Option<ScoreSums>,
+    #[prost(message, optional, tag = "3")]
+    pub old: ::core::option::Option<ScoreSums>,
+}
+/// A score's weight is the other revision's share of the traffic. The last two sums are weighted.
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct ScoreSums {
+    #[prost(uint64, tag = "1")]
+    pub count: u64,
+    #[prost(double, tag = "2")]
+    pub weights: f64,
+    #[prost(double, tag = "3")]
+    pub squared_weights: f64,
+    #[prost(double, tag = "4")]
+    pub scores: f64,
+    #[prost(double, tag = "5")]
+    pub squared_scores: f64,
 }
 /// A gateway's view of one replica in its route.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

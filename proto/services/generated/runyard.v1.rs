@@ -418,7 +418,7 @@ pub struct Sweep {
     /// each trial that was the best when it finished, oldest first
     #[prost(message, repeated, tag = "10")]
     pub history: ::prost::alloc::vec::Vec<BestSoFar>,
-    /// largest first; empty if the trials are too few to tell
+    /// largest first; empty if the trials are too few to tell, or one was stopped early
     #[prost(message, repeated, tag = "11")]
     pub importance: ::prost::alloc::vec::Vec<ParameterImportance>,
     /// GPU time used
@@ -435,6 +435,9 @@ pub struct Sweep {
     /// what makes the result less certain than it looks
     #[prost(string, repeated, tag = "16")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// why `importance` is withheld; otherwise empty
+    #[prost(string, tag = "900")]
+    pub importance_note: ::prost::alloc::string::String,
 }
 /// How far a sweep has come. The counts leave out its confirmation runs.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10188,6 +10191,34 @@ pub struct Revision {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// absent until it and its predecessor have had scores while they split the traffic
+    #[prost(message, optional, tag = "900")]
+    pub feedback: ::core::option::Option<FeedbackDifference>,
+}
+/// The mean feedback scores of a revision and its predecessor, side by side at all gateways since they started.
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct FeedbackDifference {
+    #[prost(uint32, tag = "1")]
+    pub old_revision: u32,
+    #[prost(uint64, tag = "2")]
+    pub samples: u64,
+    #[prost(uint64, tag = "3")]
+    pub old_samples: u64,
+    #[prost(double, tag = "4")]
+    pub mean: f64,
+    #[prost(double, tag = "5")]
+    pub old_mean: f64,
+    /// `mean` minus `old_mean`
+    #[prost(double, tag = "6")]
+    pub difference: f64,
+    /// absent while either has fewer than 30 scores, or the scores do not vary
+    #[prost(double, optional, tag = "7")]
+    pub low: ::core::option::Option<f64>,
+    #[prost(double, optional, tag = "8")]
+    pub high: ::core::option::Option<f64>,
+    /// the probability that the interval holds the true difference at every look
+    #[prost(double, tag = "9")]
+    pub level: f64,
 }
 /// A revision's OpenAI completions since the gateways started. The tokens are those that its server reported.
 #[derive(Clone, PartialEq, ::prost::Message)]

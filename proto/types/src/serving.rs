@@ -93,6 +93,14 @@ impl WatchSettings {
         self.feedback.is_none() && !self.is_feedback_optional
     }
 
+    /// Returns `feedback` as gateways apply it. A file that lacks the key has stated no tolerance,
+    /// whichever release has read it.
+    pub fn effective_feedback(&self) -> Option<FeedbackWatch> {
+        let feedback = self.feedback?;
+        let is_tolerance_assumed = feedback.is_tolerance_assumed || self.is_feedback_optional;
+        Some(FeedbackWatch { is_tolerance_assumed, ..feedback })
+    }
+
     pub fn drift_window(&self) -> Option<DurationMs> {
         self.drift.as_ref()?.window
     }
@@ -155,11 +163,22 @@ impl Default for LatencyWatch {
 pub struct FeedbackWatch {
     /// The accepted rise in the share of scores at or below any one value, in thousandths.
     pub tolerance_permille: u16,
+    /// The file has `feedback` without a `tolerance`, so a rare rate is also judged relative to its
+    /// size. Up to release 0.5.0, this was stored like a stated 2%.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_tolerance_assumed: bool,
+}
+
+impl FeedbackWatch {
+    /// Returns the settings for a tolerance that the user has stated.
+    pub fn with_tolerance(tolerance_permille: u16) -> Self {
+        Self { tolerance_permille, is_tolerance_assumed: false }
+    }
 }
 
 impl Default for FeedbackWatch {
     fn default() -> Self {
-        Self { tolerance_permille: 20 }
+        Self { tolerance_permille: 20, is_tolerance_assumed: true }
     }
 }
 

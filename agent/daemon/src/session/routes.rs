@@ -3,6 +3,7 @@
 //! The *watch* is the statistical comparison of a revision with its baseline, and starts again when
 //! `watch_epoch` changes. An *e-value* is a test's evidence against the revision.
 
+use runyard_evaluation::watch::ScoreSums;
 use runyard_gateway::{
     Outcomes, RateLimit, ReadinessProbe, Replica, ReplicaReport, Route, RouteKey, RouteRevision,
     TokenCounts, WatchSignal,
@@ -146,6 +147,11 @@ pub(crate) fn reports(gateway: &runyard_gateway::Gateway) -> Vec<wire::RevisionR
         fails_nearly_all: report.fails_nearly_all,
         watch_epoch: report.watch_epoch,
         signals: report.signals.into_iter().map(signal).collect(),
+        feedback: report.feedback.map(|sums| wire::FeedbackSums {
+            old_revision: sums.old_revision,
+            own: Some(score_sums(sums.new)),
+            old: Some(score_sums(sums.old)),
+        }),
         latency_ms: bucket_bounds().zip(report.latency).collect(),
         tokens: token_stats(&report.tokens),
         replicas: report.replicas.into_iter().map(replica_health).collect(),
@@ -185,6 +191,11 @@ fn replica_health(report: ReplicaReport) -> wire::ReplicaHealth {
     let ReplicaReport { task, attempt, ready, not_ready, unhealthy, busy, unreachable } = report;
     let task = task.to_string();
     wire::ReplicaHealth { task, attempt, ready, not_ready, unhealthy, busy, unreachable }
+}
+
+fn score_sums(sums: ScoreSums) -> wire::ScoreSums {
+    let ScoreSums { count, weights, squared_weights, scores, squared_scores } = sums;
+    wire::ScoreSums { count, weights, squared_weights, scores, squared_scores }
 }
 
 fn signal(signal: WatchSignal) -> v1::WatchSignal {

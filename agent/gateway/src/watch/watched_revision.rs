@@ -7,7 +7,9 @@
 
 use std::time::Duration;
 
-use runyard_evaluation::watch::{EventCount, RevisionMonitor, SampleRole, SignalKey, WatchValue};
+use runyard_evaluation::watch::{
+    EventCount, FeedbackSums, RevisionMonitor, SampleRole, SignalKey, WatchValue,
+};
 
 use super::bursts::BurstFilter;
 use super::coverage::{Coverage, TRAFFIC_MIN};
@@ -32,6 +34,7 @@ pub(crate) struct WatchReport {
     pub(crate) successes: u64,
     pub(crate) step_successes: u64,
     pub(crate) signals: Vec<WatchSignal>,
+    pub(crate) feedback: Option<FeedbackSums>,
 }
 
 #[derive(Debug)]
@@ -265,6 +268,7 @@ impl WatchedRevision {
             successes: self.coverage.proving_successes,
             step_successes: self.coverage.step_successes,
             signals: signals.into_iter().map(|it| self.complete_signal(it)).collect(),
+            feedback: self.monitor.feedback_sums(),
         }
     }
 

@@ -6,7 +6,7 @@
 use runyard_pipeline::Tune;
 use runyard_state::State;
 use runyard_state::entity::{Run, Sweep, Task, Trial};
-use runyard_tuning::{ConfirmedScore, confirmed_score, importance};
+use runyard_tuning::{ConfirmedScore, StoppedEarly, confirmed_score, importance};
 use runyard_types::states::TrialStatus;
 use runyard_types::{Name, StageName, TimestampMs};
 
@@ -138,7 +138,10 @@ impl<'a> SweepSummary<'a> {
 
     /// Returns each hyperparameter's share of the explained variance, largest first. Empty if there
     /// are too few trials to tell.
-    pub fn importance(&self) -> Vec<(Name, f64)> {
+    ///
+    /// # Errors
+    /// Fails if a trial was stopped early.
+    pub fn importance(&self) -> Result<Vec<(Name, f64)>, StoppedEarly> {
         let trials: Vec<_> = self.trials.iter().map(|trial| trial.for_sampler(self.tune)).collect();
         importance(self.tune, &trials)
     }

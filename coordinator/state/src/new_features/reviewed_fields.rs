@@ -93,7 +93,7 @@ assert_fields! { // Before you list a field, detect its use in `new_features.rs`
     types::Constraints { arch driver cuda compute_capability tolerations labels }
     types::DeviceMemory { min max }
     types::DriftWatch { tolerance_permille ignore window }
-    types::FeedbackWatch { tolerance_permille }
+    types::FeedbackWatch { tolerance_permille is_tolerance_assumed }
     types::FieldWatch { path tolerance_permille }
     types::GpuRequest { count models whole_words memory share mig }
     types::LabelSettings { delay default within }

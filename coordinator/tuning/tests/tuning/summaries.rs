@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use runyard_pipeline::{EarlyStop, EarlyStopKind, RungUnit, TuneMethod};
-use runyard_tuning::{confirmed_score, importance, rungs, should_stop, trial_seed};
+use runyard_tuning::{
+    StoppedEarly, TrialOutcome, confirmed_score, importance, rungs, should_stop, trial_seed,
+};
 
 use crate::common::{name, number, sweep, tune, uniform, values};
 
@@ -53,11 +55,22 @@ fn importance_orders_parameters_by_their_effect() {
     let trials = sweep(&tune, 120, |point| {
         3.0 * number(point, "large").abs() + number(point, "small") / 2.0
     });
-    let (names, shares): (Vec<_>, Vec<_>) = importance(&tune, &trials).into_iter().unzip();
+    let (names, shares): (Vec<_>, Vec<_>) = importance(&tune, &trials).unwrap().into_iter().unzip();
     assert_eq!(names, ["large", "small", "noise"].map(name));
     assert!(shares[0] > 0.6 && shares[2] < 0.05, "{shares:?}");
-    assert!(importance(&tune, &trials[..5]).is_empty());
-    assert!(importance(&tune, &sweep(&tune, 40, |_| 1.0)).is_empty());
+    assert_eq!(importance(&tune, &trials[..5]), Ok(Vec::new()));
+    assert_eq!(importance(&tune, &sweep(&tune, 40, |_| 1.0)), Ok(Vec::new()));
+}
+
+#[test]
+fn stopped_trials_give_no_importance() {
+    let tune = tune(TuneMethod::Random, &[("batch", uniform(0.0, 1.0)), ("lr", uniform(0.0, 1.0))]);
+    // Only `lr` decides the final loss, and only `batch` that at the first rung.
+    let mut trials = sweep(&tune, 30, |point| number(point, "lr"));
+    for trial in trials.iter_mut().filter(|trial| number(&trial.point, "batch") > 0.3) {
+        trial.outcome = TrialOutcome::Stopped { rung: 0, loss: number(&trial.point, "batch") };
+    }
+    assert_eq!(importance(&tune, &trials), Err(StoppedEarly));
 }
 
 #[test]

@@ -855,6 +855,18 @@ export interface FairShare {
   hidden: boolean;
 }
 
+export interface FeedbackDifference {
+  old_revision: number;
+  samples: number;
+  old_samples: number;
+  mean: number;
+  old_mean: number;
+  difference: number;
+  low?: number;
+  high?: number;
+  level: number;
+}
+
 export interface FileChange {
   path: string;
   change: string;
@@ -2065,6 +2077,7 @@ export interface Revision {
   outcomes: Record<string, number>;
   tokens?: TokenStats;
   input_models: Record<string, string>;
+  feedback?: FeedbackDifference;
 }
 
 export interface RevisionAlarm {
@@ -2503,6 +2516,7 @@ export interface Sweep {
   run_ms: number;
   run_ms_saved: number;
   warnings: string[];
+  importance_note: string;
 }
 
 export interface SweepProgress {

@@ -52,6 +52,7 @@ pub(super) enum Event {
         new_ms: f64,
     },
     Below(f64),
+    AtMost(f64),
     Equal(WatchValue),
     /// A label that is not `frequent` and hashes to `group`.
     RareLabel {
@@ -67,6 +68,7 @@ impl Event {
                 *ms > if is_new_revision { *new_ms } else { *old_ms }
             }
             (Self::Below(limit), WatchValue::Number(number)) => *number < *limit,
+            (Self::AtMost(limit), WatchValue::Number(number)) => *number <= *limit,
             (Self::Equal(expected), _) => expected == value,
             (Self::RareLabel { group, frequent }, WatchValue::Label(label)) => {
                 !frequent.contains(value) && group_of(label) == *group
@@ -81,6 +83,7 @@ impl fmt::Display for Event {
         match self {
             Self::Slow { new_ms, .. } => write!(f, "above {new_ms:.1} ms"),
             Self::Below(limit) => write!(f, "below {}", format_rounded(*limit)),
+            Self::AtMost(limit) => write!(f, "at most {}", format_rounded(*limit)),
             Self::Equal(value) => value.fmt(f),
             Self::RareLabel { .. } => f.write_str("a new or formerly rare label"),
         }

@@ -22,7 +22,9 @@ impl Finding<'_> {
         };
         let old_limit = match self.event {
             Event::Slow { old_ms, .. } => format!(" above {old_ms:.1} ms"),
-            Event::Below(_) | Event::Equal(_) | Event::RareLabel { .. } => String::new(),
+            Event::Below(_) | Event::AtMost(_) | Event::Equal(_) | Event::RareLabel { .. } => {
+                String::new()
+            }
         };
 
         let RevisionCounts { new, old } = self.counts;

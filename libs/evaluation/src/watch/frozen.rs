@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::bet::{BettingTest, EventCount, RevisionCounts, capped_payoff};
 use super::event::{Shift, WatchValue};
 use super::finding::Finding;
-use super::measure::{Measure, quantile_index};
+use super::measure::{Measure, ShareTolerance, quantile_index};
 
 /// What the tests need to know of a sample.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -73,7 +73,12 @@ impl FrozenTest {
             let non_events = count.total.saturating_sub(count.events);
             let agreeing =
                 if shift.rises { *count } else { EventCount { events: non_events, ..*count } };
-            (agreeing.upper_bound(risk) + measure.tolerance(), BettingTest::default())
+            let bound = agreeing.upper_bound(risk);
+            let margin = match measure.tolerance(&shift.event) {
+                ShareTolerance::Absolute(share) => share,
+                ShareTolerance::Relative(part) => part * (1.0 - bound),
+            };
+            (bound + margin, BettingTest::default())
         };
         Self { bets: sample.counts.iter().map(start_bet).collect(), sample, e_value: 1.0 }
     }

@@ -16,6 +16,18 @@ const LATENCY_SLACK_MS: f64 = 1.0;
 const FREQUENT_VALUES_MAX: usize = 12;
 /// Minimum share of a value that is tested individually.
 const FREQUENT_SHARE_MIN: f64 = 0.02;
+/// The part of its rate by which scores above the median may become rarer, unless the user has stated
+/// a tolerance. At a rate of 20%, this equals the default of two points.
+const RARE_RATE_TOLERANCE: f64 = 0.1;
+
+/// How much more often a value may agree with a shift.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum ShareTolerance {
+    /// By this share of all values.
+    Absolute(f64),
+    /// By this part of the old revision's share of values that disagree.
+    Relative(f64),
+}
 
 /// Identifies a signal other than errors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,7 +66,7 @@ impl Measure {
         let fixed = [
             settings.latency.map(Self::Latency),
             settings.first_byte.map(Self::FirstByte),
-            settings.feedback.map(Self::Feedback),
+            settings.effective_feedback().map(Self::Feedback),
         ];
         fixed.into_iter().flatten().chain(settings.fields.iter().cloned().map(Self::Field))
     }
@@ -76,12 +88,21 @@ impl Measure {
         }
     }
 
+    /// Returns whether a sample that was frozen for `other` is valid for this measure.
+    pub(super) fn accepts_samples_of(&self, other: &Self) -> bool {
+        self == other || matches!((self, other), (Self::Feedback(_), Self::Feedback(_)))
+    }
+
     /// Returns the accepted change in an event's share. A time's tolerance is part of its event.
-    pub(super) fn tolerance(&self) -> f64 {
-        match self {
-            Self::Latency(_) | Self::FirstByte(_) => 0.0,
-            Self::Feedback(feedback) => f64::from(feedback.tolerance_permille) / 1e3,
-            Self::Field(field) => f64::from(field.tolerance_permille) / 1e3,
+    pub(super) fn tolerance(&self, event: &Event) -> ShareTolerance {
+        let absolute = |permille: u16| ShareTolerance::Absolute(f64::from(permille) / 1e3);
+        match (self, event) {
+            (Self::Latency(_) | Self::FirstByte(_), _) => absolute(0),
+            (Self::Feedback(feedback), Event::AtMost(_)) if feedback.is_tolerance_assumed => {
+                ShareTolerance::Relative(RARE_RATE_TOLERANCE)
+            }
+            (Self::Feedback(feedback), _) => absolute(feedback.tolerance_permille),
+            (Self::Field(field), _) => absolute(field.tolerance_permille),
         }
     }
 
@@ -100,7 +121,12 @@ impl Measure {
                     .into_iter()
                     .collect()
             }
-            Self::Feedback(_) => below_deciles(&numbers, 0..=10).into_iter().map(rising).collect(),
+            Self::Feedback(_) => {
+                // Scores above the median are rare only if many equal it, as when few users click.
+                // This event sees them even if the sample has none.
+                let usual = quantile(&numbers, 500).map(Event::AtMost);
+                usual.into_iter().chain(below_deciles(&numbers, 0..=10)).map(rising).collect()
+            }
             Self::Field(_) => field_shifts(sample, &numbers),
         }
     }

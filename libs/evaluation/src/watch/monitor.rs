@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::bet::EventCount;
 use super::error_signal::ErrorSignal;
 use super::event::WatchValue;
+use super::feedback_difference::FeedbackSums;
 use super::measure::{Measure, SignalKey};
 use super::report::{SignalContext, WatchSignal};
 use super::sampler::SampleRole;
@@ -39,6 +40,7 @@ pub struct RevisionMonitor {
     /// Their error counts are then not comparable.
     counts_more_errors: bool,
     signals: Vec<ValueSignal>,
+    feedback: FeedbackSums,
     baseline_changed: bool,
 }
 
@@ -62,7 +64,16 @@ impl RevisionMonitor {
         }
 
         let context = context(&spec, gateways);
-        Self { spec, context, errors, counts_more_errors, signals, baseline_changed: false }
+        let feedback = FeedbackSums { old_revision: spec.old_revision, ..FeedbackSums::default() };
+        Self {
+            spec,
+            context,
+            errors,
+            counts_more_errors,
+            signals,
+            feedback,
+            baseline_changed: false,
+        }
     }
 
     pub fn spec(&self) -> &MonitorSpec {
@@ -98,6 +109,9 @@ impl RevisionMonitor {
         if value.number().is_none_or(f64::is_finite) {
             for signal in self.signals.iter_mut().filter(|signal| signal.measure.key() == key) {
                 self.baseline_changed |= signal.observe(self.context, role, value);
+                if let (SignalKey::Feedback, Some(score)) = (key, value.number()) {
+                    self.feedback.observe(role, score);
+                }
             }
         }
     }
@@ -122,7 +136,10 @@ impl RevisionMonitor {
     pub fn restart(&mut self, baseline: &WatchBaseline) {
         self.errors.restart(baseline.errors);
         for signal in &mut self.signals {
-            let stored = baseline.signals.iter().find(|stored| stored.measure == signal.measure);
+            let stored = baseline
+                .signals
+                .iter()
+                .find(|stored| signal.measure.accepts_samples_of(&stored.measure));
             signal.restart(self.context, stored.cloned().unwrap_or_else(|| signal.baseline()));
         }
     }
@@ -130,6 +147,11 @@ impl RevisionMonitor {
     /// Returns the evidence from errors as an e-value. It starts at 1.
     pub fn error_e_value(&self) -> f64 {
         self.errors.e_value()
+    }
+
+    /// Returns the scores that both revisions got side by side. A restart of the tests keeps them.
+    pub fn feedback_sums(&self) -> Option<FeedbackSums> {
+        (self.feedback.new.count > 0 || self.feedback.old.count > 0).then_some(self.feedback)
     }
 
     pub fn signals(&self) -> Vec<WatchSignal> {

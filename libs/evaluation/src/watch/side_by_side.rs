@@ -7,7 +7,7 @@
 use super::bet::BettingTest;
 use super::event::{Event, Shift, WatchValue};
 use super::finding::Finding;
-use super::measure::{LatestValues, Measure};
+use super::measure::{LatestValues, Measure, ShareTolerance};
 
 /// The old revision's sample sizes at which the events are chosen and a new test starts.
 pub(super) const SPLIT_ROUND_SIZES: [u64; 2] = [20, SAMPLE_MAX as u64];
@@ -49,13 +49,22 @@ impl SplitTest {
         is_new_revision: bool,
         weight: f64,
     ) {
-        let margin = measure.tolerance() * weight * (1.0 - weight);
         let centred_assignment = f64::from(is_new_revision) - weight;
 
         let mut sum = 0.0;
         for SplitBet { shift, old_share, bet } in &mut self.bets {
             let occurs = shift.event.occurs(value, is_new_revision);
             let (y, c) = (f64::from(occurs == shift.rises), *old_share);
+            let (margin, margin_max) = match measure.tolerance(&shift.event) {
+                ShareTolerance::Absolute(share) => {
+                    let margin = share * weight * (1.0 - weight);
+                    (margin, margin)
+                }
+                // This has the mean w(1 − w) times `part` of the old revision's unknown share.
+                ShareTolerance::Relative(part) => {
+                    (part * weight * f64::from(!is_new_revision) * (1.0 - y), part * weight)
+                }
+            };
             // The scale limits the loss. For times it also limits the gain, because a replica's slow
             // responses come in bursts.
             let scale = if matches!(shift.event, Event::Slow { .. }) {
@@ -64,7 +73,7 @@ impl SplitTest {
                 ((1.0 - weight) * c).max(weight * (1.0 - c))
             };
             bet.observe(
-                (centred_assignment * (y - c) - margin) / (scale + margin),
+                (centred_assignment * (y - c) - margin) / (scale + margin_max),
                 is_new_revision,
                 occurs,
             );

@@ -2,4 +2,5 @@
 
 mod false_alarms;
 mod power;
+mod rare_feedback;
 mod traffic;

@@ -243,7 +243,8 @@ schema_maps! {
         tolerance: Option<String>,
     }
     struct FeedbackWatch {
-        /// The accepted rise in the share of low scores, up to 90%. Default: 2%.
+        /// The accepted rise in the share of low scores, up to 90%. Default: 2%, and
+        /// a rare rate such as clicks may fall by only a tenth.
         tolerance: Option<String>,
     }
     struct FieldWatch {

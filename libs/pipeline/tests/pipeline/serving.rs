@@ -65,7 +65,7 @@ fn watch_takes_switches_and_maps() {
     let expected = WatchSettings {
         latency: Some(LatencyWatch { quantile_permille: 500, tolerance_permille: 1_500 }),
         first_byte: Some(LatencyWatch::default()),
-        feedback: Some(FeedbackWatch { tolerance_permille: 0 }),
+        feedback: Some(FeedbackWatch::with_tolerance(0)),
         fields: vec![field("label", 50), field("scores.0", 100)],
         false_alarm_permille: 1,
         on_alarm: OnAlarm::Run,
@@ -90,6 +90,24 @@ fn scores_are_never_errors_under_version_3() {
         assert!(!watch.counts_scores_as_errors());
     }
     assert!(parsed_deploy(&version_2(&deploy(""))).options.watch.counts_scores_as_errors());
+}
+
+#[test]
+fn stated_feedback_tolerance_is_told_from_the_default() {
+    // Release 0.5.0 stored all three like this.
+    let stored = r#"{"tolerance_permille":20}"#;
+    for (keys, is_assumed, is_stored_as_before) in [
+        ("", true, true),
+        ("watch: { feedback: true }", true, false),
+        ("watch: { feedback: { tolerance: 2% } }", false, true),
+    ] {
+        let watch = parsed_deploy(&deploy(keys).replace("version: 1", "version: 3")).options.watch;
+        let applied = watch.effective_feedback().expect("a signal");
+        assert_eq!((applied.tolerance_permille, applied.is_tolerance_assumed), (20, is_assumed));
+        let json = serde_json::to_string(&watch.feedback).expect("JSON");
+        assert_eq!(json == stored, is_stored_as_before, "{keys}");
+    }
+    assert_eq!(serde_json::from_str(stored).ok(), Some(FeedbackWatch::with_tolerance(20)));
 }
 
 #[test]

@@ -76,6 +76,9 @@ async fn lower_scores_roll_back_and_negative_scores_are_no_errors() {
         (report.errors, report.signals[1].detail.as_str()),
         (0, "mean -7.5 against mean -2")
     );
+    let sums = report.feedback.expect("scores from split traffic");
+    let means = [sums.new, sums.old].map(|it| (10.0 * it.scores / it.weights).round());
+    assert_eq!((sums.old_revision, means), (1, [-75.0, -20.0]));
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 //! The watch runs statistical tests on a revision's live traffic, one per signal, such as the error
 //! rate. A step's hold is the minimum time that the rollout stays at that step.
 
-use runyard_output::{Cell, Column, RenderOptions, Table, age};
+use runyard_output::{Cell, Column, RenderOptions, Table, age, number, percent};
 use runyard_proto::v1;
 use runyard_types::DurationMs;
 use runyard_types::states::RevisionState;
@@ -103,7 +103,33 @@ pub(super) fn render_signals(
             },
         ]);
     }
-    Some(format!("\nwatch of revision {}\n{}", watched.number, table.render(options)))
+    let feedback = watched.feedback.map(|it| describe_feedback(watched.number, &it));
+    let feedback = feedback.unwrap_or_default();
+    Some(format!("\nwatch of revision {}\n{}{feedback}", watched.number, table.render(options)))
+}
+
+fn describe_feedback(revision: u32, feedback: &v1::FeedbackDifference) -> String {
+    let v1::FeedbackDifference { old_revision, samples, old_samples, .. } = feedback;
+    let conclusion = match feedback.low.zip(feedback.high) {
+        None => ", without an interval: the scores are too few, or do not vary".to_owned(),
+        Some((low, high)) => {
+            let standing = match (low > 0.0, high < 0.0) {
+                (true, _) => format!("revision {revision} is better"),
+                (_, true) => format!("revision {revision} is worse"),
+                _ => "either may be better".to_owned(),
+            };
+            let (level, low, high) = (percent(feedback.level), number(low), number(high));
+            format!(" ({level} interval {low} to {high}, however often you look): {standing}")
+        }
+    };
+    format!(
+        "\nfeedback side by side\n\
+         mean {} in {samples} scores of revision {revision}, and {} in {old_samples} of revision {old_revision}\n\
+         difference {}{conclusion}\n",
+        number(feedback.mean),
+        number(feedback.old_mean),
+        number(feedback.difference),
+    )
 }
 
 fn revision(deployment: &v1::Deployment, number: u32) -> Option<&v1::Revision> {

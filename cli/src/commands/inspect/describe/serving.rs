@@ -385,6 +385,13 @@ mod tests {
             replicas_to_restart: 2,
             outcomes: [("success".into(), 3), ("client_error".into(), 1)].into(),
             signals: vec![blind],
+            feedback: Some(v1::FeedbackDifference {
+                difference: -0.016,
+                low: Some(-0.023),
+                high: Some(-0.009),
+                level: 0.95,
+                ..Default::default()
+            }),
             ..Default::default()
         };
         let retired = v1::Revision { number: 1, state: "retired".into(), ..Default::default() };
@@ -397,6 +404,7 @@ mod tests {
             "revision 2 has yet to answer enough requests well, so any alarm rolls it back",
             "75% of 4 requests to revision 2 ended well (1 client error)",
             "2 of 3 replicas still to replace",
+            "-0.016 (95% interval -0.023 to -0.009, however often you look): revision 2 is worse",
             "serving (unproven)",
             "blind: no answer has that field",
         ] {

@@ -153,6 +153,11 @@ impl SweepView {
         table
     }
 
+    fn importance_note(&self) -> Option<String> {
+        let note = &self.sweep.importance_note;
+        (!note.is_empty()).then(|| format!("\nParameter importance: {note}\n"))
+    }
+
     /// Returns the titled tables that follow the trials, unless they are empty.
     fn sections(&self, options: &RenderOptions) -> impl Iterator<Item = (&'static str, Table)> {
         // Confirmation runs repeat the best trial with fresh seeds, so they need no parameter columns.
@@ -247,6 +252,7 @@ impl Printable for SweepView {
         for (title, table) in self.sections(options) {
             text.push_str(&format!("\n{title}:\n{}", table.render(options)));
         }
+        text.extend(self.importance_note());
         Some(text)
     }
 
@@ -259,6 +265,7 @@ impl Printable for SweepView {
         for (title, table) in self.sections(options) {
             text.push_str(&format!("\n**{title}**\n\n{}", table.markdown(options)));
         }
+        text.extend(self.importance_note());
         Some(text)
     }
 }

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use runyard_consensus::RaftRole;
+use runyard_evaluation::watch::{FeedbackDifference, FeedbackSums, ScoreSums};
 use runyard_leader::deploy::health;
 use runyard_leader::deploy::starting_server::starting_server;
 use runyard_leader::routes::{deployment_urls, gateways_keeping_keys, replica_address};
 use runyard_pipeline::git_requirements::without_credentials;
-use runyard_proto::agent::RevisionReport;
+use runyard_proto::agent::{self as wire, RevisionReport};
 use runyard_proto::v1;
 use runyard_state::State;
 use runyard_state::entity::{AlarmCause, Deployment, Revision, RevisionState, Task};
@@ -185,6 +186,7 @@ fn revision(
         state: revision.state.as_str().to_owned(),
         weight_permille: deployment.weight_of(revision),
         signals: signals(live_reports),
+        feedback: feedback_difference(revision, &reports),
         concurrency: live_reports
             .iter()
             .map(|report| report.concurrency)
@@ -234,6 +236,40 @@ fn revision(
             .map(|(key, commit)| (without_credentials(key), commit.clone()))
             .collect(),
     }
+}
+
+fn feedback_difference(
+    revision: &Revision,
+    reports: &[RevisionReport],
+) -> Option<v1::FeedbackDifference> {
+    let sums = |sums: Option<wire::ScoreSums>| {
+        let wire::ScoreSums { count, weights, squared_weights, scores, squared_scores } =
+            sums.unwrap_or_default();
+        ScoreSums { count, weights, squared_weights, scores, squared_scores }
+    };
+    let gateways: Vec<FeedbackSums> = (reports.iter().filter_map(|report| report.feedback))
+        .map(|it| FeedbackSums {
+            old_revision: it.old_revision,
+            new: sums(it.own),
+            old: sums(it.old),
+        })
+        .collect();
+
+    let is_sticky = revision.spec.options.traffic.sticky_header.is_some();
+    let FeedbackDifference { old_revision, samples, old_samples, mean, old_mean, interval } =
+        FeedbackDifference::of(&gateways, is_sticky)?;
+    let (low, high) = interval.unzip();
+    Some(v1::FeedbackDifference {
+        old_revision,
+        samples,
+        old_samples,
+        mean,
+        old_mean,
+        difference: mean - old_mean,
+        low,
+        high,
+        level: FeedbackDifference::LEVEL,
+    })
 }
 
 fn token_stats(reports: &[RevisionReport]) -> Option<v1::TokenStats> {

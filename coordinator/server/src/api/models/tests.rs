@@ -204,6 +204,29 @@ async fn signal_is_blind_only_while_no_gateway_has_a_sample() {
 }
 
 #[tokio::test]
+async fn feedback_of_all_gateways_gives_one_difference() {
+    use runyard_proto::agent::{FeedbackSums, ScoreSums};
+
+    let (server, models) = start(serving_fixture()).await;
+    let sums = |clicks: f64| ScoreSums {
+        count: 6_000,
+        weights: 3_000.0,
+        squared_weights: 1_500.0,
+        scores: clicks / 2.0,
+        squared_scores: clicks / 2.0,
+    };
+    for (node, clicks) in [("a", 90.0), ("b", 102.0)] {
+        let feedback =
+            Some(FeedbackSums { old_revision: 7, own: Some(sums(clicks)), old: Some(sums(192.0)) });
+        report(&server, node, RevisionReport { feedback, ..gateway_report(1, 0) }).await;
+    }
+
+    let shown = get(&server, &models).await.revisions[0].feedback.expect("a difference");
+    assert_eq!((shown.samples, shown.mean, shown.old_mean), (12_000, 0.016, 0.032));
+    assert!(shown.low < Some(shown.difference) && shown.high.is_some_and(|high| high < 0.0));
+}
+
+#[tokio::test]
 async fn rollout_shows_its_hold_and_can_be_promoted_past_its_last_step() {
     for (step, held_reason) in [(0, "too few requests"), (1, "")] {
         let mut env = serving_fixture();

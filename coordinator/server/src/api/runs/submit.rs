@@ -337,6 +337,11 @@ pub(crate) fn validate_except_secrets(
         warnings.extend(track_on_request(&view.state, &mut pipeline));
     }
 
+    if !view.state.version_quotes_hydra_commas() {
+        // An older coordinator would drop the flag.
+        pipeline.state_feedback_tolerances();
+    }
+
     let mut full_pipeline = pipeline.clone();
     let (mut pipeline, cached_upstream) = match (shell, request.only_stages.as_slice()) {
         (Some(shell), _) => {

@@ -12,11 +12,14 @@ use runyard_pipeline::{CurveScore, Goal, TuneMethod};
 use runyard_proto::v1;
 use runyard_state::entity::TaskState;
 
+const NO_IMPORTANCE: &str = "not shown, because stopped trials tell what learns fast, not what ends \
+     well; a sweep without `early-stop` has it";
+
 /// Returns a sweep with all of its trials.
 pub(super) fn sweep(summary: &SweepSummary<'_>) -> v1::Sweep {
     let tune = summary.tune;
     let best = summary.best.as_ref().filter(|best| !best.is_refuted() || is_confirming(summary));
-    let importance = summary.importance().into_iter();
+    let importance = summary.importance();
 
     v1::Sweep {
         name: summary.task.key.to_string(),
@@ -48,7 +51,8 @@ pub(super) fn sweep(summary: &SweepSummary<'_>) -> v1::Sweep {
             .map(|run| trial_message(summary, run))
             .collect(),
         history: history(summary),
-        importance: importance
+        importance_note: if importance.is_ok() { "" } else { NO_IMPORTANCE }.to_owned(),
+        importance: (importance.into_iter().flatten())
             .map(|(name, share)| v1::ParameterImportance { name: name.to_string(), share })
             .collect(),
         gpu_ms: summary.gpu_ms,

@@ -24,7 +24,7 @@ import { chosenTab, TABS } from "./tabs";
 import { formatTokens } from "./tokens";
 import { TrafficCharts } from "./TrafficCharts";
 import { WaitingReleaseNotice } from "./WaitingRelease";
-import { WatchSignals } from "./Watch";
+import { FeedbackCard, WatchSignals } from "./Watch";
 
 export function DeploymentPage({ name }: { name: string }) {
   const query = useRpc("Models/GetDeployment", { name }, { intervalMs: 2000 });
@@ -49,7 +49,7 @@ export function DeploymentPage({ name }: { name: string }) {
             <Tabs tabs={TABS.map((it) => ({ ...it, href: links.deployment(name, { tab: it.id }) }))} current={tab} />
             {tab === "" && <Overview deployment={shown} updatedMs={query.updatedMs} />}
             {tab === "releases" && <Releases kind="deployment" name={name} />}
-            {tab === "revisions" && <><Revisions deployment={shown} /><WatchSignals deployment={shown} /><ReplayCard deployment={shown} /></>}
+            {tab === "revisions" && <><Revisions deployment={shown} /><WatchSignals deployment={shown} /><FeedbackCard deployment={shown} /><ReplayCard deployment={shown} /></>}
             {tab === "events" && <SubjectHistory subject={name} kinds={/^(release|revision|rollout|deployment)\./} />}
           </>
         )}

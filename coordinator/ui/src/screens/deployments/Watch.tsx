@@ -1,8 +1,9 @@
 // The tests that compare a revision with its predecessor.
 
 import type { Deployment, WatchSignal } from "../../api";
-import { Card, DataTable, type Column } from "../../components";
+import { Card, DataTable, Facts, type Column } from "../../components";
 import { formatCount } from "../../format";
+import { feedbackFacts } from "./feedback";
 import { revisionToUndo } from "./rollout";
 
 const COLUMNS: Column<WatchSignal>[] = [
@@ -19,6 +20,17 @@ export function WatchSignals({ deployment }: { deployment: Deployment }) {
   return (
     <Card title={`Watch of revision ${revision.number}`} actions={<span class="muted small">100% evidence raises the alarm</span>} flush>
       <DataTable label="Watch" columns={COLUMNS} rows={revision.signals} rowKey={(it) => it.name} />
+    </Card>
+  );
+}
+
+/** Compares the scores that the watched revision and its predecessor got while they split the traffic. */
+export function FeedbackCard({ deployment }: { deployment: Deployment }) {
+  const revision = revisionToUndo(deployment);
+  if (!revision?.feedback) return null;
+  return (
+    <Card title="Feedback side by side" actions={<span class="muted small">The interval holds however often you look</span>}>
+      <Facts items={feedbackFacts(revision.number, revision.feedback)} />
     </Card>
   );
 }

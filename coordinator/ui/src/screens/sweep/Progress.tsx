@@ -59,7 +59,7 @@ export function BestSoFar({ sweep }: { sweep: Sweep }) {
   );
 }
 
-export function BestParameters({ sweep: { best, importance, progress } }: { sweep: Sweep }) {
+export function BestParameters({ sweep: { best, importance, importance_note: note, progress } }: { sweep: Sweep }) {
   const absence = progress?.complete ? "No trial qualifies as the best." : "No trial is complete yet.";
   return (
     <Card title="Best parameters" actions={best && <a href={links.logs(best.task)}>{best.task.split("/").at(-1)}</a>}>
@@ -67,7 +67,7 @@ export function BestParameters({ sweep: { best, importance, progress } }: { swee
         {best ? <Facts items={Object.entries(best.params).map(([name, value]) => [name, <code key={name}>{value}</code>])} /> : <p class="muted">{absence}</p>}
         <div>
           <h3>Importance</h3>
-          {importance.length === 0 && <p class="muted">The trials are too few to tell which parameters matter.</p>}
+          {importance.length === 0 && <p class="muted">{note || "The trials are too few to tell which parameters matter."}</p>}
           <div class="bars importance">
             {importance.map(({ name, share }) => (
               <div key={name}>

@@ -46,7 +46,11 @@ pub(super) fn everything(is_tolerant: bool) -> WatchSettings {
     WatchSettings {
         latency: timing(950),
         first_byte: timing(500),
-        feedback: Some(FeedbackWatch { tolerance_permille: 20 * scale }),
+        feedback: Some(if is_tolerant {
+            FeedbackWatch::default()
+        } else {
+            FeedbackWatch::with_tolerance(0)
+        }),
         fields: vec![field("label"), field("score")],
         ..WatchSettings::default()
     }

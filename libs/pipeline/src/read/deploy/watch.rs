@@ -74,7 +74,9 @@ pub(super) fn make_feedback_optional(deploy: MapFields<'_>, watch: &mut WatchSet
     });
     if watch.feedback.is_none() {
         watch.is_feedback_optional = true;
-        watch.feedback = (!has_key).then(FeedbackWatch::default);
+        // `is_feedback_optional` says as much as this flag, which would change every stored revision.
+        let feedback = FeedbackWatch { is_tolerance_assumed: false, ..FeedbackWatch::default() };
+        watch.feedback = (!has_key).then_some(feedback);
     }
 }
 
@@ -205,11 +207,7 @@ fn read_latency(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<LatencyWatc
 fn read_feedback(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<FeedbackWatch> {
     let fields = cx.fields(node, &FEEDBACK)?;
     let tolerance = read_percentage(cx, fields, "tolerance", DISTRIBUTION_TOLERANCES);
-    Some(
-        tolerance
-            .map(|tolerance_permille| FeedbackWatch { tolerance_permille })
-            .unwrap_or_default(),
-    )
+    Some(tolerance.map(FeedbackWatch::with_tolerance).unwrap_or_default())
 }
 
 fn read_response_fields(cx: &mut ReadContext<'_>, node: &YamlNode) -> Vec<FieldWatch> {

@@ -87,6 +87,15 @@ fn sweep_shows_trials_confirmation_history_and_importance() {
 }
 
 #[test]
+fn withheld_importance_gives_its_reason() {
+    let importance_note = "not shown".to_owned();
+    let view = SweepView::new(v1::Sweep { importance: vec![], importance_note, ..sweep() }, None);
+    for text in [view.text(&LOOK), view.markdown(&LOOK)] {
+        assert!(text.expect("text").ends_with("\nParameter importance: not shown\n"));
+    }
+}
+
+#[test]
 fn limit_cuts_the_trials_and_says_so() {
     let view = SweepView::new(sweep(), Some(1));
     assert_eq!(view.names(), ["d-1/search[2]"]);
