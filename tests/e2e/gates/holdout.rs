@@ -58,16 +58,17 @@ fn cli(project: &Project, command: &str) -> CliOutput {
 fn only_releases_take_the_holdout_and_its_reports_name_no_example() {
     let project = released();
     write_files(&project.folder, &[("skill", "70 40")]);
+    assert!(cli(&project, "plan --no-promote -o json").stdout.contains("only releases take"));
     let trial = cli(&project, "run --wait --no-promote -o json").exits(PASSED).json();
     let states = ["second", "holdout", "gate"].map(|stage| &tasks(&trial, stage)[0]["state"]);
     assert_eq!(states, ["skipped", "skipped", "succeeded"]);
 
     // A run's name means the holdout only while that stops the release.
     project.run(&[], REJECTED);
-    assert_eq!(project.champion(), "1");
+    assert_eq!(project.champion(), 1);
     let report = cli(&project, "gate show churn-3 -o json").stdout;
     assert!(report.contains("churn-3/holdout") && !report.contains("secret"), "{report}");
-    let refusal = cli(&project, "gate diff churn-3").exits(2).stderr;
+    let refusal = cli(&project, "gate diff churn-3").exits(3).stderr;
     assert!(refusal.contains("is a holdout"), "{refusal}");
     cli(&project, "run --wait --only gate").exits(REJECTED);
 
@@ -81,6 +82,11 @@ fn only_releases_take_the_holdout_and_its_reports_name_no_example() {
     for scores in ["accuracy 0.6, holdout/accuracy 0.5", "accuracy 0.7, holdout/accuracy 0.55"] {
         assert!(releases.contains(scores), "{releases}");
     }
+
+    project.run(&[("skill", "80 45")], REJECTED);
+    cli(&project, "gate approve churn-6 --override-reason leak").exits(0);
+    cli(&project, "watch churn-6").exits(PASSED);
+    assert_eq!(project.champion(), 3);
 }
 
 #[test]

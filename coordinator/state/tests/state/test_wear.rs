@@ -29,7 +29,7 @@ fn judge(env: &mut TestEnv, model: u64, examples: ExampleSketch) -> String {
     let test_use = Some(TestUse { model, examples });
     let decision = DecideGate { test_use, promote: None, ..decide(env, &run, GateVerdict::Fail) };
     env.ok(Command::DecideGate(Box::new(decision)));
-    env.resolve();
+    env.cancel(&run);
     run
 }
 

@@ -165,7 +165,7 @@ fn written_test_data<'a>(
 ) -> Result<Vec<&'a str>, InitError> {
     let mut written = Vec::new();
     let tests = options.test_data.iter().chain(&options.holdout_data);
-    for path in tests.flat_map(|data| &data.paths).collect::<BTreeSet<_>>() {
+    for path in tests.flat_map(|data| &data.paths) {
         let covers =
             |output: &str| OutputMatcher::new(&crate::paths::normalize(output)).covers(path);
         if let Some((name, _)) = declared.iter().find(|(_, output)| covers(output)) {
@@ -174,7 +174,7 @@ fn written_test_data<'a>(
                 "start from a new run without --out",
             ));
         }
-        if !run.wrote_test_data(path) {
+        if !run.wrote_test_data(path) || written.contains(&path.as_str()) {
             continue;
         }
         if options.serve.is_none() {

@@ -159,7 +159,7 @@ impl ReleaseStages<'_> {
 
     fn holdout_gate(&self, TestStages { evaluation, gate, .. }: &TestStages<'_>) -> String {
         format!(
-            "\n  # Pull requests skip this test, and its reports show no examples, so its scores stay true.\n  \
+            "\n  # Pull requests skip this test, and its reports show no examples, so it wears out more slowly.\n  \
              {gate}:\n    gate:\n      results: {evaluation}\n      holdout: true\n      \
              against: {{ model: {}, if-none: absolute }}\n      inconclusive: ask\n{}",
             self.alias(),

@@ -139,7 +139,8 @@ fn holdout_data(
         margin: Some(margin.clone()),
         ..args.clone()
     };
-    let mut dialogue = Dialogue { is_silent: true, ..Dialogue::on_terminal() };
+    let mut dialogue =
+        Dialogue { keyboard: std::io::empty(), terminal: std::io::sink(), is_silent: true };
     let (data, _) = judge(&args, source, root, &mut dialogue)?;
 
     let [own, other] = [&data, first].map(|it| Path::new(&it.examples.from));

@@ -62,6 +62,8 @@ fn holdout_takes_the_answers_about_the_first_test_but_not_its_examples() {
     let (first, scoring) =
         answered(&[TABLE], "test.csv", &args, "left\nf1:yes\n80%\n\n").0.expect("is complete");
     let dir = tempfile::tempdir().expect("a directory");
+    // The first test's dialogue still has the terminal.
+    let _first = Dialogue::on_terminal();
     let holdout = |name: &str| {
         fs_err::write(dir.path().join(name), TABLE.1).expect("is written");
         holdout_data(&args, (&first, &scoring), &TestSource::local(dir.path(), name), dir.path())

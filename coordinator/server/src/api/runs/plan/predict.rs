@@ -213,6 +213,10 @@ fn stage_of(task: &TaskKey) -> Option<&StageName> {
 /// Explains why a stage's result cannot be predicted yet.
 fn describe_pending_needs(run: &Run, stage: &StageName) -> String {
     let Some(stage) = run.pipeline.stage(stage.as_str()) else { return String::new() };
+    if let Some(reason) = run.holdout_skip_reason(stage) {
+        return format!("would be skipped: {reason}");
+    }
+
     let needs: Vec<String> = stage
         .needs
         .iter()
