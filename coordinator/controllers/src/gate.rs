@@ -12,6 +12,7 @@ mod fairness;
 mod job;
 mod judge;
 pub(crate) mod live;
+mod next_anchors;
 mod prepare;
 mod released_run;
 pub(crate) mod row_count_job;
@@ -49,7 +50,8 @@ use tonic::Status;
 use self::decision::{decision_command, fail_command};
 use self::earlier_runs::LoadedRun;
 use self::judge::{Judgement, judge};
-use self::prepare::{GateStep, awaits_baselines, baselines, prepare};
+use self::next_anchors::anchor_remarks;
+use self::prepare::{BaselineRuns, GateStep, awaits_baselines, baselines, prepare};
 use self::released_run::ReleasedRun;
 use crate::RETRY_INTERVAL;
 use crate::context::ControllerContext;
@@ -131,10 +133,10 @@ async fn advance(
     let current = LoadedRun { state: Arc::clone(&view.state), run: Arc::new(run.clone()) };
     let champion =
         ReleasedRun::load(ctx, &current, gate, gate.against.as_ref().map(|it| &it.model));
-    let anchor = anchor::load_release(ctx, &current, gate);
+    let anchors = anchor::load(ctx, &current, gate);
     let served = served::load(ctx, &current, key);
-    let (releases, served) = match tokio::try_join!(champion, anchor, served) {
-        Ok((champion, anchor, served)) => ([champion, anchor], served),
+    let (releases, served) = match tokio::try_join!(champion, anchors, served) {
+        Ok((champion, anchors, served)) => (BaselineRuns { champion, anchors }, served),
         Err(status) => {
             tracing::debug!(gate = %key, %status, "gate is waiting for the archive");
             return Ok(Requeue::After(RETRY_INTERVAL));
@@ -177,7 +179,7 @@ async fn advance(
                 }
                 Ok(Judgement::NeedsReference(command)) => *command,
                 Ok(Judgement::Decided(result)) => {
-                    notes.remarks.extend(anchor::renewal_warning(gate, &result.record));
+                    notes.remarks.extend(anchor_remarks(current.in_state(), gate, &result.record));
                     decision_command(ctx, &view.state, (run, gate), key, result, *notes).await?
                 }
                 Err(reason) => fail_command(key, Cause::Error, reason),
@@ -208,9 +210,10 @@ fn baseline_releases(
     state: &State,
     run: &Run,
     gate: &Gate,
-) -> [Option<(Digest, Option<Digest>)>; 2] {
-    baselines(RunInState { state, run }, gate).map(|baseline| {
-        let (model, released_by) = baseline?;
+) -> Vec<Option<(Digest, Option<Digest>)>> {
+    let baselines = baselines(RunInState { state, run }, gate).into_iter();
+    let identities = baselines.map(|(model, released_by)| {
         Some((model_root(state, &run.project, &model).ok()?, released_by.map(|(_, record)| record)))
-    })
+    });
+    identities.collect()
 }

@@ -94,7 +94,8 @@ pub use deployment::{
 pub use diagnosis::{HangDiagnosis, HangRecord, HangStatus, RankError, StackGroup};
 pub use drift_reference::DriftReference;
 pub use evaluation::{
-    AutomaticAnchor, JudgedEvaluation, ReleaseEvaluation, ReleaseMetric, ReleasedStage,
+    AnchoredCheck, AutomaticAnchor, CheckAnchor, JudgedEvaluation, ReleaseEvaluation,
+    ReleaseMetric, ReleasedStage,
 };
 pub use experiment::{Experiment, ReleaseScope};
 pub use gate::{GateDecision, GateOutcome, GateOverride, ServedResult, ServedVerdict};

@@ -336,5 +336,5 @@ fn draw_evaluation(
         value: if turn.random.chance(200) { 0.95 } else { 0.9 },
         is_share: true,
     };
-    Some(JudgedEvaluation { key, metrics: vec![metric], anchor: None })
+    Some(JudgedEvaluation { key, metrics: vec![metric], anchor: None, check_anchors: Vec::new() })
 }

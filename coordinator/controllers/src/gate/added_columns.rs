@@ -58,12 +58,13 @@ impl NarrowerResults {
     }
 }
 
-/// Gives `job` the `narrower` results of its champion and its anchor, where `record` shows that they
+/// Gives `job` the `narrower` results of its champion and its anchors, where `record` shows that they
 /// answered no example today. Returns a note for each such model.
 pub(super) fn replace_failed_baselines(
     job: &mut GateJob,
     record: &DecisionRecord,
-    [champion, anchor]: [Option<NarrowerResults>; 2],
+    champion: Option<NarrowerResults>,
+    anchors: impl Iterator<Item = Option<NarrowerResults>>,
 ) -> Vec<Remark> {
     let has_answers =
         |side: &SideRecord| side.examples.is_some_and(|count| side.error_rows < count);
@@ -80,15 +81,17 @@ pub(super) fn replace_failed_baselines(
             released.has_same_data = true;
         }
     }
-    if let Some(anchor) = anchor
-        && !record.anchor.as_ref().is_some_and(has_answers)
-    {
-        notes.push(anchor.note());
-        job.anchor = JobBaseline::Model(anchor.results);
-        job.spec.anchor_evaluation = BaselineEvaluation::AsReleased;
+    for ((anchor, narrower), part) in job.anchors.iter_mut().zip(anchors).zip(record.by_anchor()) {
+        if let Some(narrower) = narrower
+            && !part.anchor.as_ref().is_some_and(has_answers)
+        {
+            notes.push(narrower.note());
+            anchor.model = JobBaseline::Model(narrower.results);
+            anchor.evaluation = BaselineEvaluation::AsReleased;
+        }
     }
 
-    // The anchor may be the champion.
+    // The first anchor may be the champion.
     notes.dedup();
     notes
 }

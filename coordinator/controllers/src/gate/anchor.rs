@@ -1,13 +1,11 @@
-//! Finds a gate's automatic anchor and its last results, and says what the anchor is after the release.
+//! Finds a gate's anchors and their last results.
 
 use runyard_blobs::BlobStore;
-use runyard_evaluation::gate::{
-    BaselineEvaluation, DecisionRecord, Remark, ResultsSource, SideRecord, Verdict,
-};
+use runyard_evaluation::gate::{ResultsSource, SideRecord};
 use runyard_leader::release::RunInState;
-use runyard_pipeline::Gate;
-use runyard_state::entity::AutomaticAnchor;
-use runyard_types::{Digest, TaskKey};
+use runyard_pipeline::{Check, Gate, ModelAt, ModelRef, OnFail};
+use runyard_state::entity::{AnchoredCheck, AutomaticAnchor};
+use runyard_types::{Digest, Name, TaskKey};
 use tonic::Status;
 
 use super::earlier_runs::LoadedRun;
@@ -16,59 +14,118 @@ use super::released_run::{ReleaseLookup, ReleasedRun, releasing_gate};
 use super::rows::{read_record, recorded_parts};
 use crate::context::ControllerContext;
 
-/// Returns `None` if the gate has no automatic anchor, or no champion yet.
-pub(super) fn automatic_anchor(
-    RunInState { state, run }: RunInState<'_>,
-    gate: &Gate,
-) -> Option<AutomaticAnchor> {
-    let against = gate.against.as_ref().filter(|against| against.has_automatic_anchor())?;
-    state.automatic_anchor(&run.project, &against.model)
+/// A release that is the anchor of some of a gate's checks.
+pub(super) struct GateAnchor {
+    /// The names of those checks. The gate's first anchor serves all checks that no other names.
+    pub(super) checks: Vec<String>,
+    /// The champion's alias, if that is an automatic anchor too.
+    pub(super) model: ModelRef,
+    pub(super) released_by: Option<(TaskKey, Digest)>,
+    /// `None` for a fixed anchor, and while there is no champion.
+    automatic: Option<AutomaticAnchor>,
 }
 
-/// Returns the automatic anchor, unless that is the champion.
-pub(super) fn earlier_champion(today: RunInState<'_>, gate: &Gate) -> Option<AutomaticAnchor> {
-    let (anchor, champion) = (automatic_anchor(today, gate)?, &gate.against.as_ref()?.model);
-    let released_by = releasing_gate(today, gate, Some(champion)).map(|(key, _)| key);
-    let is_champion = today.state.model_at(&today.run.project, champion)?.number == anchor.version
-        && anchor.released_by.as_ref().is_none_or(|(key, _)| Some(key) == released_by);
-    (!is_champion).then_some(anchor)
+/// An anchor, and the run that released it.
+pub(super) type AnchorLookup = (GateAnchor, ReleaseLookup);
+
+impl GateAnchor {
+    /// Returns whether this is the same release as `other`.
+    pub(super) fn is(&self, other: &AutomaticAnchor) -> bool {
+        let own = self.automatic.as_ref();
+        own.is_some_and(|it| it.version == other.version && it.released_by == other.released_by)
+    }
 }
 
-/// Loads the run that released the gate's anchor. Fails while the archive cannot be read.
-pub(super) async fn load_release(
+/// Returns the identity under which a check has an anchor of its own. One that only warns has none.
+pub(super) fn anchored_check((name, check): (&Name, &Check)) -> Option<AnchoredCheck> {
+    (check.has_absolute_margin() && check.on_fail == OnFail::Reject).then(|| AnchoredCheck {
+        name: name.to_string(),
+        measure: (check.metric.clone(), check.stat.clone(), check.by.clone()),
+    })
+}
+
+/// Returns the gate's distinct anchors. If the champion is among them, it comes first.
+pub(super) fn anchors(today: RunInState<'_>, gate: &Gate) -> Vec<GateAnchor> {
+    let Some(against) = &gate.against else { return Vec::new() };
+    let Some(declared) = &against.anchor else { return Vec::new() };
+    let (state, project, champion) = (today.state, &today.run.project, &against.model);
+    let named = || GateAnchor {
+        checks: Vec::new(),
+        model: declared.model.clone(),
+        released_by: releasing_gate(today, gate, Some(&declared.model))
+            .map(|(gate, record)| (gate.clone(), record)),
+        automatic: None,
+    };
+    let (true, Some(version)) = (against.has_automatic_anchor(), state.model_at(project, champion))
+    else {
+        return vec![named()];
+    };
+
+    let mut anchors: Vec<GateAnchor> = Vec::new();
+    for check in gate.checks.iter().filter(|(_, check)| check.has_absolute_margin()) {
+        let own = state.automatic_anchor(project, champion, anchored_check(check).as_ref());
+        let Some(own) = own else { continue };
+        if let Some(shared) = anchors.iter_mut().find(|it| it.is(&own)) {
+            shared.checks.push(check.0.to_string());
+            continue;
+        }
+
+        let mut anchor = GateAnchor { checks: vec![check.0.to_string()], ..named() };
+        let champions_gate = anchor.released_by.as_ref().map(|(key, _)| key);
+        let is_champion = version.number == own.version
+            && own.released_by.as_ref().is_none_or(|(key, _)| Some(key) == champions_gate);
+        if !is_champion {
+            anchor.model.at = ModelAt::Version(own.version);
+            anchor.released_by.clone_from(&own.released_by);
+        }
+        anchors.push(GateAnchor { automatic: Some(own), ..anchor });
+    }
+    anchors.sort_by_key(|anchor| anchor.model != *champion);
+    if anchors.is_empty() { vec![named()] } else { anchors }
+}
+
+/// Loads the runs that released the gate's anchors. Fails while the archive cannot be read.
+pub(super) async fn load(
     ctx: &ControllerContext,
     current: &LoadedRun,
     gate: &Gate,
-) -> Result<ReleaseLookup, Status> {
-    let Some(anchor) = earlier_champion(current.in_state(), gate) else {
-        let anchor = gate.against.as_ref().and_then(|against| against.anchor.as_ref());
-        return ReleasedRun::load(ctx, current, gate, anchor.map(|it| &it.model)).await;
-    };
-
-    ReleasedRun::load_judged(ctx, current, anchor.released_by.as_ref()).await
+) -> Result<Vec<AnchorLookup>, Status> {
+    let mut loaded = Vec::new();
+    for anchor in anchors(current.in_state(), gate) {
+        let is_earlier_champion =
+            anchor.automatic.is_some() && matches!(anchor.model.at, ModelAt::Version(_));
+        let release = if is_earlier_champion {
+            ReleasedRun::load_judged(ctx, current, anchor.released_by.as_ref()).await?
+        } else {
+            ReleasedRun::load(ctx, current, gate, Some(&anchor.model)).await?
+        };
+        loaded.push((anchor, release));
+    }
+    Ok(loaded)
 }
 
-/// Lists the results of the automatic anchor's last evaluation, unless they are gone. Blocks.
+/// Lists the results of an automatic anchor's last evaluation, unless they are gone. Blocks.
 pub(super) fn last_results(
     store: &BlobStore,
     today: RunInState<'_>,
-    gate: &Gate,
+    GateAnchor { model, automatic, .. }: &GateAnchor,
 ) -> Option<JobSide> {
-    let (anchor, project) = (automatic_anchor(today, gate)?, &today.run.project);
+    let (anchor, project) = (automatic.as_ref()?, &today.run.project);
     // They have a row for each example, which may be captured traffic.
     if today.state.has_captures(project) && today.run.policy.is_fork() {
         return None;
     }
 
     let (_, digest) = anchor.scored_by.as_ref().or(anchor.released_by.as_ref())?;
-    let record = read_record(store, project, *digest)?;
+    let position = anchor.scored_as.map_or(0, |index| index as usize + 1);
+    let record = read_record(store, project, *digest)?.for_anchor(position);
     let sources = record.sources?;
     let (side, parts, sibling_parts) = match anchor.scored_by {
         Some(_) => (record.anchor?, sources.anchor, sources.siblings.anchor),
         None => (record.candidate, sources.candidate, sources.siblings.candidate),
     };
 
-    let label = format!("{}@{}", gate.against.as_ref()?.model.name, anchor.version);
+    let label = format!("{}@{}", model.name, anchor.version);
     let list = |side: &SideRecord, parts: &[ResultsSource]| {
         Some(JobSide {
             label: label.clone(),
@@ -81,47 +138,4 @@ pub(super) fn last_results(
     let siblings =
         side.siblings.iter().zip(&sibling_parts).filter_map(|(side, parts)| list(side, parts));
     Some(JobSide { siblings: siblings.collect(), ..list(&side, &parts)? })
-}
-
-/// Returns the anchor once the candidate of the gate `key` is live; `None` if that is the candidate.
-pub(super) fn next_anchor(
-    today: RunInState<'_>,
-    (gate, key): (&Gate, &TaskKey),
-    (record, digest): (&DecisionRecord, Digest),
-) -> Option<Box<AutomaticAnchor>> {
-    let mut anchor = automatic_anchor(today, gate)?;
-    // After a refactoring, the new release stands for the same model, and can still be evaluated.
-    let champion = &gate.against.as_ref()?.model;
-    if record.replaces_anchor()
-        || record.equals_champion() && today.state.is_own_anchor(&key.project, champion)
-    {
-        return None;
-    }
-
-    if record.spec.anchor_evaluation != BaselineEvaluation::Earlier {
-        anchor.scored_by = Some((key.clone(), digest));
-    }
-    Some(Box::new(anchor))
-}
-
-/// Tells the person who is asked about an inconclusive verdict that an approval lowers the automatic anchor.
-pub(super) fn renewal_warning(gate: &Gate, record: &str) -> Option<Remark> {
-    gate.against.as_ref().filter(|against| against.has_automatic_anchor())?;
-    let record = DecisionRecord::from_bytes(record.as_bytes()).ok()?;
-    let label = &record.anchor.as_ref()?.label;
-    if record.verdict != Verdict::Inconclusive
-        || !record.is_stopped_by_anchor()
-        || record.champion.as_ref()?.label == *label
-    {
-        return None;
-    }
-
-    let basis = match record.spec.anchor_evaluation {
-        BaselineEvaluation::Earlier => ", whose last results cover only the unchanged examples,",
-        _ => "",
-    };
-    let text = format!(
-        "The anchor {label}{basis} stops this model. If a person passes it, it becomes the anchor."
-    );
-    Some(Remark::warning("an approval replaces the anchor", text))
 }

@@ -7,7 +7,7 @@ use runyard_evaluation::gate::{DecisionRecord, GatedMetric, Remark};
 use runyard_leader::release::{RunInState, changed_servers, gate_promotion, gate_sources};
 use runyard_pipeline::{Gate, Inconclusive};
 use runyard_requests::grpc_status::{self, store_unavailable};
-use runyard_state::entity::{AutomaticAnchor, GateVerdict, JudgedEvaluation, ReleaseMetric, Run};
+use runyard_state::entity::{GateVerdict, JudgedEvaluation, ReleaseMetric, Run};
 use runyard_state::{Command, DecideGate, FailTask, State};
 use runyard_support::truncate_with_ellipsis;
 use runyard_text::escape_controls;
@@ -16,9 +16,9 @@ use runyard_types::{Cause, Digest, TaskKey};
 use tonic::Status;
 
 use self::basis::verdict_basis;
-use super::anchor::next_anchor;
 use super::fairness::{ReviewedRecord, review};
 use super::job::GateJobResult;
+use super::next_anchors::{NextAnchors, next_anchors};
 use super::prepare::ComparisonNotes;
 use super::unused_weights::unused_weights_warning;
 use super::wear;
@@ -104,7 +104,7 @@ pub(super) async fn decision_command(
         test_use,
         evaluation: judged_evaluation(
             &reviewed,
-            next_anchor(RunInState { state, run }, (gate, key), (&reviewed, record)),
+            next_anchors(RunInState { state, run }, (gate, key), (&reviewed, record)),
         ),
         champion_evaluation: state.champion_evaluation_of(key),
         champion_drop: reviewed
@@ -125,7 +125,7 @@ pub(super) async fn decision_command(
 
 fn judged_evaluation(
     record: &DecisionRecord,
-    anchor: Option<Box<AutomaticAnchor>>,
+    (anchor, check_anchors): NextAnchors,
 ) -> Option<JudgedEvaluation> {
     let key = Digest::parse(&record.candidate.evaluation_key).ok()?;
     let convert = |GatedMetric { check, metric, value, is_share }| ReleaseMetric {
@@ -138,5 +138,6 @@ fn judged_evaluation(
         key,
         metrics: record.gated_metrics().into_iter().map(convert).collect(),
         anchor,
+        check_anchors,
     })
 }

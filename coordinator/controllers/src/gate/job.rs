@@ -8,8 +8,9 @@ use std::io::Read;
 
 use runyard_blobs::tree::ContentRef;
 use runyard_evaluation::gate::{
-    Against, GateInput, GateSpec, ReleasedResults, ResultsSource, ResultsSources, SiblingSources,
-    Siblings, Side, SinceRelease, Verdict, decide_with_release,
+    Against, AnchorSources, BaselineEvaluation, FurtherAnchor, GateInput, GateSpec,
+    ReleasedResults, ResultsSource, ResultsSources, SiblingSources, Siblings, Side, SinceRelease,
+    Verdict, decide_with_anchors,
 };
 use runyard_evaluation::results::{ResultsError, ResultsOptions, ResultsReader};
 use runyard_state::entity::{GateVerdict, TestUse};
@@ -29,7 +30,8 @@ pub(super) struct GateJob {
     pub(super) options: ResultsOptions,
     pub(super) candidate: JobSide,
     pub(super) champion: JobBaseline,
-    pub(super) anchor: JobBaseline,
+    /// The first one serves every check that no other names.
+    pub(super) anchors: Vec<JobAnchor>,
     /// The champion's released results, or why there are none.
     pub(super) released: Option<Result<JobRelease, String>>,
     pub(super) seed: u64,
@@ -42,6 +44,14 @@ pub(super) enum JobBaseline {
     /// The model could not be evaluated, for this reason.
     Broken(String),
     Model(JobSide),
+}
+
+/// The anchor of some checks.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct JobAnchor {
+    pub(super) checks: Vec<String>,
+    pub(super) model: JobBaseline,
+    pub(super) evaluation: BaselineEvaluation,
 }
 
 /// The results with which the champion was released.
@@ -121,6 +131,19 @@ impl JobBaseline {
     }
 }
 
+impl JobAnchor {
+    fn read(&self, input: &mut impl Read, job: &GateJob) -> Result<FurtherAnchor, String> {
+        let model = self.model.read(input, job)?;
+        let siblings = self.model.siblings().iter().map(|side| side.read(input, job));
+        Ok(FurtherAnchor {
+            checks: self.checks.clone(),
+            model,
+            siblings: siblings.collect::<Result<_, _>>()?,
+            evaluation: self.evaluation,
+        })
+    }
+}
+
 impl JobSide {
     /// Reads the contents of this side's files from `input`, and parses them.
     fn read(&self, input: &mut impl Read, job: &GateJob) -> Result<Side, String> {
@@ -161,7 +184,10 @@ impl JobSide {
 impl GateJob {
     /// Returns all files in the order in which their contents follow the job.
     pub(super) fn files(&self) -> impl Iterator<Item = &JobFile> {
-        let baselines = self.champion.parts().iter().chain(self.anchor.parts());
+        let anchors = self.anchors.iter().flat_map(|JobAnchor { model, .. }| {
+            model.parts().iter().chain(model.siblings().iter().flat_map(|side| &side.parts))
+        });
+        let baselines = self.champion.parts().iter().chain(anchors);
         let siblings = self.siblings().into_iter().flatten().flat_map(|side| &side.parts);
         let released = self.released.iter().flatten().map(|released| &released.side);
         let released = released.flat_map(|side| [side].into_iter().chain(&side.siblings));
@@ -194,16 +220,16 @@ impl GateJob {
         })
     }
 
-    /// Returns the siblings of the candidate, the champion and the anchor.
-    fn siblings(&self) -> [&[JobSide]; 3] {
-        [&self.candidate.siblings, self.champion.siblings(), self.anchor.siblings()]
+    /// Returns the siblings of the candidate and the champion.
+    fn siblings(&self) -> [&[JobSide]; 2] {
+        [&self.candidate.siblings, self.champion.siblings()]
     }
 
     fn read_siblings(&self, input: &mut impl Read) -> Result<Siblings, String> {
-        let [candidate, champion, anchor] = self.siblings().map(|sides| {
+        let [candidate, champion] = self.siblings().map(|sides| {
             sides.iter().map(|side| side.read(&mut *input, self)).collect::<Result<Vec<_>, _>>()
         });
-        Ok(Siblings { candidate: candidate?, champion: champion?, anchor: anchor? })
+        Ok(Siblings { candidate: candidate?, champion: champion?, anchor: Vec::new() })
     }
 
     /// Returns the part of the child's input that precedes the files' contents.
@@ -217,7 +243,12 @@ impl GateJob {
         };
         let sources_of_each =
             |sides: &[JobSide]| Vec::from_iter(sides.iter().map(|side| sources_of(&side.parts)));
-        let [candidate, champion, anchor] = self.siblings().map(sources_of_each);
+        let [candidate, champion] = self.siblings().map(sources_of_each);
+        let mut anchors = self.anchors.iter().map(|anchor| AnchorSources {
+            first: sources_of(anchor.model.parts()),
+            siblings: sources_of_each(anchor.model.siblings()),
+        });
+        let anchor = anchors.next().unwrap_or_default();
         let released = self.released.iter().flatten().next().map(|released| ResultsSources {
             options: released.options.clone(),
             candidate: sources_of(&released.side.parts),
@@ -232,8 +263,9 @@ impl GateJob {
             options: self.options.clone(),
             candidate: sources_of(&self.candidate.parts),
             champion: sources_of(self.champion.parts()),
-            anchor: sources_of(self.anchor.parts()),
-            siblings: SiblingSources { candidate, champion, anchor },
+            anchor: anchor.first,
+            further_anchors: anchors.collect(),
+            siblings: SiblingSources { candidate, champion, anchor: anchor.siblings },
             released: released.map(Box::new),
         }
     }
@@ -262,13 +294,20 @@ pub(super) fn read_job<T: DeserializeOwned>(input: &mut impl Read) -> Result<T, 
 
 /// Reads a job and its files from `input`, and decides the gate.
 pub(super) fn judge(mut input: impl Read) -> Result<GateJobResult, String> {
-    let job: GateJob = read_job(&mut input)?;
+    let mut job: GateJob = read_job(&mut input)?;
 
     let candidate = job.candidate.read(&mut input, &job)?;
     let champion = job.champion.read(&mut input, &job)?;
-    let anchor = job.anchor.read(&mut input, &job)?;
-    let siblings = job.read_siblings(&mut input)?;
+    let anchors = job.anchors.iter().map(|anchor| anchor.read(&mut input, &job));
+    let mut anchors = anchors.collect::<Result<Vec<_>, _>>()?.into_iter();
+    let mut siblings = job.read_siblings(&mut input)?;
     let released = job.read_released(&mut input)?;
+
+    let mut anchor = Against::Nothing;
+    if let Some(first) = anchors.next() {
+        (anchor, siblings.anchor) = (first.model, first.siblings);
+        job.spec.anchor_evaluation = first.evaluation;
+    }
 
     let first_seeds = GateInput {
         spec: &job.spec,
@@ -279,8 +318,9 @@ pub(super) fn judge(mut input: impl Read) -> Result<GateJobResult, String> {
         // The controller counts them, by this job's result.
         set_uses: 0,
     };
-    let mut record = decide_with_release(&first_seeds, &siblings, released.as_ref())
-        .map_err(|error| error.to_string())?;
+    let mut record =
+        decide_with_anchors(&first_seeds, &siblings, released.as_ref(), anchors.as_slice())
+            .map_err(|error| error.to_string())?;
     record.sources = Some(job.sources());
 
     Ok(GateJobResult {
@@ -345,7 +385,11 @@ mod tests {
             options: ResultsOptions::default(),
             candidate: side("new", 5, &mut contents),
             champion: JobBaseline::Model(side("champion", 5, &mut contents)),
-            anchor: JobBaseline::Model(side("anchor", anchor_nth, &mut contents)),
+            anchors: vec![JobAnchor {
+                checks: Vec::new(),
+                model: JobBaseline::Model(side("anchor", anchor_nth, &mut contents)),
+                evaluation: BaselineEvaluation::Shared,
+            }],
             released: None,
             seed: 7,
         };

@@ -51,7 +51,7 @@ async fn judge_one(
     ctx: &ControllerContext,
     (project, gate): (&ProjectName, &Gate),
     mut job: Box<GateJob>,
-    fallbacks: Fallbacks,
+    Fallbacks { mut champion, mut anchors, .. }: Fallbacks,
     remarks: &mut Vec<Remark>,
     awaits_store: &AtomicBool,
 ) -> Result<Judgement, String> {
@@ -67,16 +67,18 @@ async fn judge_one(
         return Ok(Judgement::Decided(result));
     };
 
-    for (command, side) in fallbacks.evaluations.into_iter().zip([&record.champion, &record.anchor])
-    {
-        if let (Some(command), Some(side)) = (command, side)
+    let anchor_sides = record.by_anchor().into_iter().map(|part| part.anchor);
+    let of_champion = (&mut *champion, record.champion.clone());
+    for (fallbacks, side) in [of_champion].into_iter().chain(anchors.iter_mut().zip(anchor_sides)) {
+        if let (Some(command), Some(side)) = (fallbacks.evaluation.take(), side)
             && side.set_digest.as_ref() != Some(examples)
         {
             return Ok(Judgement::NeedsReference(command));
         }
     }
 
-    let notes = replace_failed_baselines(&mut job, &record, *fallbacks.narrower_results);
+    let narrower = anchors.iter_mut().map(|it| it.narrower_results.take());
+    let notes = replace_failed_baselines(&mut job, &record, champion.narrower_results, narrower);
     if !notes.is_empty() {
         remarks.extend(notes);
         result = evaluate(&job).await?;
@@ -84,12 +86,20 @@ async fn judge_one(
     }
 
     let is_automatic = gate.against.as_ref().is_some_and(|against| against.has_automatic_anchor());
-    if !is_automatic || job.spec.anchor_margin.is_none() || !record.lacks_anchor_results() {
+    let parts = record.by_anchor();
+    if !is_automatic
+        || job.spec.anchor_margin.is_none()
+        || !parts.iter().any(DecisionRecord::lacks_anchor_results)
+    {
         return Ok(Judgement::Decided(result));
     }
-    job.spec.anchor_evaluation = BaselineEvaluation::Earlier;
-    if let Some(results) = fallbacks.last_anchor_results {
-        job.anchor = JobBaseline::Model(results);
+    for ((anchor, fallbacks), part) in job.anchors.iter_mut().zip(anchors).zip(parts) {
+        if part.lacks_anchor_results() {
+            anchor.evaluation = BaselineEvaluation::Earlier;
+            if let Some(results) = fallbacks.last_results {
+                anchor.model = JobBaseline::Model(results);
+            }
+        }
     }
     evaluate(&job).await.map(Judgement::Decided)
 }

@@ -1,20 +1,20 @@
-//! Works out a gate's next step: wait, evaluate a baseline model (the champion or the anchor), or judge.
+//! Works out a gate's next step: wait, evaluate a baseline model (the champion or an anchor), or judge.
 //!
-//! The anchor is an earlier model that limits the total loss over a chain of promotions.
+//! An anchor is an earlier model that limits the total loss over a chain of promotions.
 
 use runyard_blobs::BlobStore;
 use runyard_evaluation::gate::{BaselineEvaluation, GateSpec, Remark};
 use runyard_leader::release::RunInState;
 use runyard_leader::resolve::model_version;
-use runyard_pipeline::{Against, Gate, IfNone, ModelAt, ModelRef};
+use runyard_pipeline::{Against, Gate, IfNone, ModelRef};
 use runyard_state::entity::{Run, Task};
 use runyard_state::{Command, State};
 use runyard_types::{Digest, StageName, TaskKey};
 
 use super::added_columns::NarrowerResults;
-use super::anchor::{earlier_champion, last_results};
+use super::anchor::{AnchorLookup, anchors, last_results};
 use super::baseline::{Baseline, BaselineModel, Evaluation, reference_tasks};
-use super::job::{GateJob, JobBaseline, JobSide};
+use super::job::{GateJob, JobAnchor, JobBaseline, JobSide};
 use super::released_run::{ReleaseLookup, releasing_gate};
 use super::rows;
 use super::served::{self, ServedBaseline, ServedComparisons, ServedLookup};
@@ -27,7 +27,7 @@ use super::since_release::{champion_release, has_other_test_data};
 
 pub(super) enum GateStep {
     Wait,
-    /// The champion or the anchor must first be evaluated.
+    /// The champion or an anchor must first be evaluated.
     Reference(Box<Command>),
     Judge(Box<GateJob>, Box<ComparisonNotes>, Fallbacks),
 }
@@ -35,15 +35,32 @@ pub(super) enum GateStep {
 /// What to do if a job's record shows that a baseline's results are of no use.
 #[derive(Default)]
 pub(super) struct Fallbacks {
-    /// The commands that evaluate the champion and the anchor, should their stored results have other examples.
-    pub(super) evaluations: [Option<Box<Command>>; 2],
-    /// The released results of the champion and the anchor, if the test data has only gained columns.
-    pub(super) narrower_results: Box<[Option<NarrowerResults>; 2]>,
-    /// The last results of an automatic anchor.
-    pub(super) last_anchor_results: Option<JobSide>,
+    pub(super) champion: Box<BaselineFallbacks>,
+    /// One for each of the job's anchors.
+    pub(super) anchors: Vec<BaselineFallbacks>,
     /// The other releases in production, each of which needs a job of its own.
     pub(super) served: Vec<ServedBaseline>,
 }
+
+/// What can replace one baseline's results.
+#[derive(Default)]
+pub(super) struct BaselineFallbacks {
+    /// The command that evaluates it, should its stored results have other examples.
+    pub(super) evaluation: Option<Box<Command>>,
+    /// Its released results, if the test data has only gained columns.
+    pub(super) narrower_results: Option<NarrowerResults>,
+    /// The last results of an automatic anchor.
+    pub(super) last_results: Option<JobSide>,
+}
+
+/// The runs that released a gate's champion and its anchors.
+pub(super) struct BaselineRuns {
+    pub(super) champion: ReleaseLookup,
+    pub(super) anchors: Vec<AnchorLookup>,
+}
+
+/// How far an anchor's evaluation has got, and of what kind it is.
+type FoundAnchor<'a> = (Baseline<'a>, BaselineEvaluation);
 
 /// What the decision record must say about how the baselines were evaluated.
 #[derive(Default)]
@@ -57,28 +74,20 @@ pub(super) struct ComparisonNotes {
 /// A model that a gate compares with, and the gate that released it, with that one's decision record.
 pub(super) type BaselineRelease = (ModelRef, Option<(TaskKey, Digest)>);
 
-/// Returns the gate's champion and its anchor, if it has them.
-pub(super) fn baselines(today: RunInState<'_>, gate: &Gate) -> [Option<BaselineRelease>; 2] {
-    let Some(against) = &gate.against else { return [None, None] };
-    let named = |model: &ModelRef| {
-        let released_by = releasing_gate(today, gate, Some(model));
-        (model.clone(), released_by.map(|(gate, record)| (gate.clone(), record)))
-    };
-
-    let anchor = against.anchor.as_ref().map(|anchor| match earlier_champion(today, gate) {
-        Some(it) => {
-            (ModelRef { at: ModelAt::Version(it.version), ..against.model.clone() }, it.released_by)
-        }
-        None => named(&anchor.model),
-    });
-    [Some(named(&against.model)), anchor]
+/// Returns the gate's champion and its anchors, if it has them.
+pub(super) fn baselines(today: RunInState<'_>, gate: &Gate) -> Vec<BaselineRelease> {
+    let Some(against) = &gate.against else { return Vec::new() };
+    let released_by = releasing_gate(today, gate, Some(&against.model));
+    let champion = (against.model.clone(), released_by.map(|(gate, it)| (gate.clone(), it)));
+    let anchors = anchors(today, gate).into_iter().map(|it| (it.model, it.released_by));
+    [champion].into_iter().chain(anchors).collect()
 }
 
 /// Returns whether all evaluations of the gate's baselines have been added, and one has not ended.
 /// A waiting gate is rechecked on every state change, so this reads neither archive nor store.
 pub(super) fn awaits_baselines(state: &State, run: &Run, (gate, key): (&Gate, &TaskKey)) -> bool {
     let mut is_waiting = false;
-    let baselines = baselines(RunInState { state, run }, gate).into_iter().flatten();
+    let baselines = baselines(RunInState { state, run }, gate).into_iter();
     for (model, released_by) in baselines.chain(served::baselines(state, run, key)) {
         let Ok(version) = model_version(state, &run.project, &model) else { continue };
         for root in version.roots() {
@@ -99,12 +108,12 @@ pub(super) fn awaits_baselines(state: &State, run: &Run, (gate, key): (&Gate, &T
     is_waiting
 }
 
-/// Returns the gate's next step. `releases` are those of the champion and the anchor.
+/// Returns the gate's next step.
 pub(super) fn prepare(
     store: &BlobStore,
     RunInState { state, run }: RunInState<'_>,
     (gate, task): (&Gate, &Task),
-    releases: &[ReleaseLookup; 2],
+    releases: &BaselineRuns,
     served: Option<Vec<ServedLookup>>,
 ) -> Result<GateStep, String> {
     let evaluation_named = |name: &StageName| -> Result<_, String> {
@@ -128,11 +137,11 @@ pub(super) fn prepare(
     })?;
     let mut notes = ComparisonNotes::default();
     let mut fallbacks = Fallbacks::default();
-    let [champion, anchor] = if let Some(against) = &gate.against {
+    let (champion, anchors) = if let Some(against) = &gate.against {
         check_same_test(stage, first_candidate, &candidate_siblings)?;
         find_baselines(
             evaluation,
-            (gate, against),
+            against,
             releases,
             &mut spec,
             &mut notes.remarks,
@@ -141,19 +150,22 @@ pub(super) fn prepare(
     } else if let Some(name) = &gate.against_results {
         spec.champion_evaluation = BaselineEvaluation::Stage;
         let results = own_results(evaluation_named(name)?, name.to_string())?;
-        [Baseline::Stored(results), Baseline::Nothing]
+        (Baseline::Stored(results), Vec::new())
     } else {
-        [Baseline::Nothing, Baseline::Nothing]
+        (Baseline::Nothing, Vec::new())
     };
 
-    // Add both evaluations before waiting for either, so that they run at the same time.
-    let (champion, anchor) = match (champion, anchor) {
-        (Baseline::Add(command), _) | (_, Baseline::Add(command)) => {
-            return Ok(GateStep::Reference(command));
+    // Add all evaluations before waiting for any, so that they run at the same time.
+    let of_anchors = anchors.iter().zip(&releases.anchors).map(|((it, _), (_, run))| (it, run));
+    let found: Vec<_> = [(&champion, &releases.champion)].into_iter().chain(of_anchors).collect();
+    for (baseline, _) in &found {
+        if let Baseline::Add(command) = baseline {
+            return Ok(GateStep::Reference(command.clone()));
         }
-        (Baseline::Wait, _) | (_, Baseline::Wait) => return Ok(GateStep::Wait),
-        baselines => baselines,
-    };
+    }
+    if found.iter().any(|(baseline, _)| matches!(baseline, Baseline::Wait)) {
+        return Ok(GateStep::Wait);
+    }
 
     let candidate = own_results(evaluation, run.name.to_string())?;
     if let Some(served) = served
@@ -169,7 +181,7 @@ pub(super) fn prepare(
         return Ok(step);
     }
 
-    for (baseline, release) in [&champion, &anchor].into_iter().zip(releases) {
+    for (baseline, release) in found {
         let (label, tasks) = match (baseline, &gate.against_results, release) {
             (Baseline::Evaluated { label, tasks, .. }, ..) => (label, tasks.clone()),
             (Baseline::Stored(side), Some(name), _) => {
@@ -182,15 +194,19 @@ pub(super) fn prepare(
         };
         notes.remarks.extend(device_warning(&candidates, label, &tasks));
     }
-    // The anchor may be the champion.
+    // The first anchor may be the champion.
     notes.remarks.dedup();
 
     let released = gate.against.as_ref().and_then(|against| {
         let baseline = (&against.model, &champion, spec.champion_evaluation);
-        champion_release(evaluation, (gate, task), baseline, &releases[0])
+        champion_release(evaluation, (gate, task), baseline, &releases.champion)
     });
-    *fallbacks.narrower_results = narrower_results(evaluation, gate, releases, &candidate);
-    fallbacks.last_anchor_results = last_results(store, RunInState { state, run }, gate);
+    fallbacks.champion.narrower_results = (gate.against.as_ref())
+        .and_then(|it| narrower_results(evaluation, (&it.model, &releases.champion), &candidate));
+    for (own, (anchor, release)) in fallbacks.anchors.iter_mut().zip(&releases.anchors) {
+        own.narrower_results = narrower_results(evaluation, (&anchor.model, release), &candidate);
+        own.last_results = last_results(store, RunInState { state, run }, anchor);
+    }
     if let Baseline::Evaluated { root, tasks, .. } = &champion
         && let Some(first) = tasks.first().filter(|task| run.released_stage(task).is_some())
     {
@@ -199,11 +215,11 @@ pub(super) fn prepare(
         notes.model_changes = Some(weights.into_iter().chain(others).collect());
     }
 
-    if let Baseline::Evaluated { label, root, .. } = &anchor
+    if let [(Baseline::Evaluated { label, root, .. }, BaselineEvaluation::Shared)] = &anchors[..]
+        && let [(_, release)] = &releases.anchors[..]
         && gate.against.as_ref().is_some_and(|against| against.fixed_anchor().is_some())
-        && spec.anchor_evaluation == BaselineEvaluation::Shared
         && candidate.model == root.to_string()
-        && let Ok(released) = evaluation.released_results(&releases[1], label, *root)
+        && let Ok(released) = evaluation.released_results(release, label, *root)
         && released.evaluation_key != candidate.evaluation_key
     {
         let text = format!(
@@ -213,12 +229,16 @@ pub(super) fn prepare(
         notes.remarks.push(Remark::warning("the anchor cannot show a loss", text));
     }
 
+    let anchors = anchors.into_iter().zip(&releases.anchors).map(|((found, how), (anchor, _))| {
+        let model = job_baseline(evaluation, found)?;
+        Ok(JobAnchor { checks: anchor.checks.clone(), model, evaluation: how })
+    });
     let job = GateJob {
         spec,
         options: results_options(stage),
         candidate,
         champion: job_baseline(evaluation, champion)?,
-        anchor: job_baseline(evaluation, anchor)?,
+        anchors: anchors.collect::<Result<_, String>>()?,
         released,
         // Seed from the task key, so that the same gate of the same run draws the same resamples.
         seed: u64::from_le_bytes(digest_prefix_bytes(&Digest::of(task.key.to_string().as_bytes()))),
@@ -226,15 +246,15 @@ pub(super) fn prepare(
     Ok(GateStep::Judge(Box::new(job), Box::new(notes), fallbacks))
 }
 
-/// Looks up the champion and the anchor, and notes in `spec` and `remarks` how each is evaluated.
+/// Looks up the champion and the anchors, and notes in `spec` and `remarks` how each is evaluated.
 fn find_baselines<'a>(
     evaluation: Evaluation<'a>,
-    (gate, against): (&Gate, &Against),
-    [champion_release, anchor_release]: &[ReleaseLookup; 2],
+    against: &Against,
+    releases: &BaselineRuns,
     spec: &mut GateSpec,
     remarks: &mut Vec<Remark>,
     fallbacks: &mut Fallbacks,
-) -> Result<[Baseline<'a>; 2], String> {
+) -> Result<(Baseline<'a>, Vec<FoundAnchor<'a>>), String> {
     let Evaluation { state, run, .. } = evaluation;
     let mut find = |model: BaselineModel<'_>,
                     how: &mut BaselineEvaluation,
@@ -248,31 +268,34 @@ fn find_baselines<'a>(
         Err(_) => Baseline::Nothing,
         Ok(version) => {
             let model =
-                BaselineModel { role: "champion", reference, version, release: champion_release };
-            find(model, &mut spec.champion_evaluation, &mut fallbacks.evaluations[0])?
+                BaselineModel { role: "champion", reference, version, release: &releases.champion };
+            find(model, &mut spec.champion_evaluation, &mut fallbacks.champion.evaluation)?
         }
     };
 
-    let [_, Some((reference, _))] = &baselines(RunInState { state, run }, gate) else {
-        return Ok([champion, Baseline::Nothing]);
-    };
-    let anchor = match model_version(state, &run.project, reference) {
-        // The first model has nothing to be compared with.
-        Err(_) if matches!(champion, Baseline::Nothing) => {
-            spec.anchor_margin = None;
-            Baseline::Nothing
-        }
-        Err((_, reason)) if against.has_automatic_anchor() => Baseline::Broken(reason),
-        Err((_, reason)) => {
-            Baseline::Broken(format!("{reason}; set `anchor` to a version or alias that exists"))
-        }
-        Ok(version) => {
-            let model =
-                BaselineModel { role: "anchor", reference, version, release: anchor_release };
-            find(model, &mut spec.anchor_evaluation, &mut fallbacks.evaluations[1])?
-        }
-    };
-    Ok([champion, anchor])
+    let mut anchors = Vec::new();
+    for (anchor, release) in &releases.anchors {
+        let (reference, mut how) = (&anchor.model, BaselineEvaluation::default());
+        let mut own = BaselineFallbacks::default();
+        let found = match model_version(state, &run.project, reference) {
+            // The first model has nothing to be compared with.
+            Err(_) if matches!(champion, Baseline::Nothing) => {
+                spec.anchor_margin = None;
+                Baseline::Nothing
+            }
+            Err((_, reason)) if against.has_automatic_anchor() => Baseline::Broken(reason),
+            Err((_, reason)) => Baseline::Broken(format!(
+                "{reason}; set `anchor` to a version or alias that exists"
+            )),
+            Ok(version) => {
+                let model = BaselineModel { role: "anchor", reference, version, release };
+                find(model, &mut how, &mut own.evaluation)?
+            }
+        };
+        anchors.push((found, how));
+        fallbacks.anchors.push(own);
+    }
+    Ok((champion, anchors))
 }
 
 /// Looks up one baseline, and notes in `how` and `remarks` how it is evaluated. If stored results are
@@ -320,18 +343,13 @@ pub(super) fn find_baseline<'a>(
 
 fn narrower_results(
     evaluation @ Evaluation { store, state, run, .. }: Evaluation<'_>,
-    gate: &Gate,
-    releases: &[ReleaseLookup; 2],
+    (model, release): (&ModelRef, &ReleaseLookup),
     candidate: &JobSide,
-) -> [Option<NarrowerResults>; 2] {
-    let models = baselines(RunInState { state, run }, gate);
-    std::array::from_fn(|index| {
-        let (model, _) = models[index].as_ref()?;
-        let version = model_version(state, &run.project, model).ok()?;
-        let label = format!("{}@{}", model.name, version.number);
-        let released = evaluation.released_results(&releases[index], &label, version.root).ok()?;
-        NarrowerResults::of((store, &run.project), candidate, released)
-    })
+) -> Option<NarrowerResults> {
+    let version = model_version(state, &run.project, model).ok()?;
+    let label = format!("{}@{}", model.name, version.number);
+    let released = evaluation.released_results(release, &label, version.root).ok()?;
+    NarrowerResults::of((store, &run.project), candidate, released)
 }
 
 fn fallback_warning(model: &BaselineModel<'_>, reason: &str) -> Remark {
@@ -389,7 +407,8 @@ mod tests {
     use crate::gate::rows::RESULTS_OUTPUT;
     use crate::testing::TestPeer;
 
-    const IMPORTED: [ReleaseLookup; 2] = [Err(String::new()), Err(String::new())];
+    const IMPORTED: BaselineRuns =
+        BaselineRuns { champion: Err(String::new()), anchors: Vec::new() };
 
     const GATED: &str = "version: 1\nname: digits\nstages:\n  train: { run: x, outputs: { model: { path: out, type: model } } }\n  eval: { evaluates: { model: train.model }, run: x, results: rows.csv }\n  gate: { gate: { results: eval, against: { model: digits@1 }, checks: { accuracy: { metric: accuracy, min: 0.5 } } } }\n";
 

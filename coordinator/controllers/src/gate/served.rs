@@ -119,7 +119,7 @@ pub(super) fn prepare(
         let found = found.and_then(|version| {
             let (role, reference) = ("production", &release.model);
             let model = BaselineModel { role, reference, version, release: &released_run };
-            let outputs = (&mut how, &mut own_fallbacks.evaluations[0]);
+            let outputs = (&mut how, &mut own_fallbacks.champion.evaluation);
             find_baseline(evaluation, against, &model, outputs, &mut notes.remarks)
         });
         let found = match found.unwrap_or_else(Baseline::Broken) {
@@ -134,7 +134,7 @@ pub(super) fn prepare(
         let released = champion_release(evaluation, (gate, task), baseline, &released_run);
         let results = job_baseline(evaluation, found).unwrap_or_else(JobBaseline::Broken);
 
-        own_fallbacks.narrower_results[0] = (released.iter().flatten().next())
+        own_fallbacks.champion.narrower_results = (released.iter().flatten().next())
             .and_then(|it| NarrowerResults::of((store, &run.project), candidate, it.side.clone()));
         let baseline = ServedBaseline {
             release,
@@ -165,7 +165,7 @@ impl ServedBaseline {
             options: main.options.clone(),
             candidate: main.candidate.clone(),
             champion: self.results,
-            anchor: JobBaseline::Nothing,
+            anchors: Vec::new(),
             released: self.released,
             seed: main.seed,
         };

@@ -169,7 +169,8 @@ impl Cluster {
         };
         let files = self.repository.snapshot(run.code_root?)?;
         let key = Digest::of(&encode(&["prompt.txt", "eval.py"].map(|path| files.get(path))));
-        let evaluation = JudgedEvaluation { key, metrics: Vec::new(), anchor: None };
+        let evaluation =
+            JudgedEvaluation { key, metrics: Vec::new(), anchor: None, check_anchors: Vec::new() };
         let served = self.served_verdicts(run, stage, key);
         let is_asked = served.iter().flatten().any(|it| it.result == ServedResult::Asked);
         let question = is_asked.then(|| "production serves a better model".to_owned());

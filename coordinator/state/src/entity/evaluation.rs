@@ -17,6 +17,9 @@ pub struct JudgedEvaluation {
     /// See [`ReleaseEvaluation::anchor`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub anchor: Option<Box<AutomaticAnchor>>,
+    /// See [`ReleaseEvaluation::check_anchors`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub check_anchors: Vec<CheckAnchor>,
 }
 
 /// An earlier champion that limits the total loss of the releases after it.
@@ -27,6 +30,35 @@ pub struct AutomaticAnchor {
     pub released_by: Option<(TaskKey, Digest)>,
     /// The last gate of a release that evaluated it as the anchor, and its decision record.
     pub scored_by: Option<(TaskKey, Digest)>,
+    /// Its index among the further anchors of that record; `None` if it is the record's first anchor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scored_as: Option<u32>,
+}
+
+/// Identifies a check from one release to the next.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AnchoredCheck {
+    pub name: String,
+    /// What it measures: the metric, the statistic, and the column of its slices.
+    pub measure: (String, String, Option<String>),
+}
+
+impl AnchoredCheck {
+    /// Finds this check among an earlier release's, by what it measures or else by its name. So neither a
+    /// renamed check nor a renamed metric loses its anchor.
+    pub fn find_in<'a>(&self, earlier: &'a [CheckAnchor]) -> Option<&'a CheckAnchor> {
+        let likeness =
+            |it: &&CheckAnchor| (it.check.measure == self.measure, it.check.name == self.name);
+        earlier.iter().filter(|it| likeness(it) != (false, false)).max_by_key(likeness)
+    }
+}
+
+/// The automatic anchor of one check.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckAnchor {
+    pub check: AnchoredCheck,
+    /// `None` if that is the release itself.
+    pub anchor: Option<AutomaticAnchor>,
 }
 
 /// A model's value in one of its gate's checks.
@@ -52,10 +84,30 @@ pub struct ReleaseEvaluation {
     /// See [`JudgedEvaluation::key`].
     pub key: Digest,
     pub test: Option<TestDefinition>,
-    /// The automatic anchor while this release is the champion, so that a rollback restores it. `None`
-    /// if that is the release itself.
+    /// The automatic anchor of a check that `check_anchors` lacks: the oldest of the gate's. `None` if that is
+    /// the release itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub anchor: Option<Box<AutomaticAnchor>>,
+    /// The automatic anchors while this release is the champion, so that a rollback restores them. A check
+    /// that the gate no longer has keeps its entry, in case it returns. Empty before state version 8.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub check_anchors: Vec<CheckAnchor>,
+}
+
+impl ReleaseEvaluation {
+    /// Returns the automatic anchor of `check`, or of a new check; `None` if that is the release itself.
+    pub(crate) fn anchor_of(&self, check: Option<&AnchoredCheck>) -> Option<&AutomaticAnchor> {
+        match check.and_then(|check| check.find_in(&self.check_anchors)) {
+            Some(own) => own.anchor.as_ref(),
+            None => self.anchor.as_deref(),
+        }
+    }
+
+    /// Returns the earlier releases that are anchors, with repetitions.
+    pub(crate) fn anchors(&self) -> impl Iterator<Item = &AutomaticAnchor> {
+        let of_checks = self.check_anchors.iter().filter_map(|it| it.anchor.as_ref());
+        self.anchor.as_deref().into_iter().chain(of_checks)
+    }
 }
 
 /// A baseline's evaluation as it was released, with what `test:` names taken from today's run.

@@ -1,7 +1,9 @@
 //! Tests gate verdicts, approvals and promotions.
 
 use runyard_pipeline::Inconclusive;
-use runyard_state::entity::GateVerdict;
+use runyard_state::entity::{
+    AnchoredCheck, AutomaticAnchor, CheckAnchor, GateVerdict, JudgedEvaluation,
+};
 use runyard_state::{ApproveGate, Command, DecideGate, FailTask, Promotion};
 use runyard_types::{Cause, Digest, Outcome};
 
@@ -98,6 +100,51 @@ fn a_promotion_registers_the_version_with_its_lineage() {
     assert_eq!(version.task, Some(task("digits-1/train")));
     assert_eq!(version.gate, Some(task("digits-1/gate")));
     assert!(model.aliases["champion"].protected);
+}
+
+fn anchored_check(name: &str, metric: &str) -> AnchoredCheck {
+    AnchoredCheck { name: name.into(), measure: (metric.into(), "mean".into(), None) }
+}
+
+#[test]
+fn check_finds_its_anchor_by_its_metric_and_else_by_its_name() {
+    let earlier = [("a", "f1"), ("b", "auc"), ("c", "auc")]
+        .map(|(name, metric)| CheckAnchor { check: anchored_check(name, metric), anchor: None });
+    let found = |name, metric| {
+        anchored_check(name, metric).find_in(&earlier).map(|it| it.check.name.as_str())
+    };
+    assert_eq!(found("b", "auc"), Some("b"));
+    assert_eq!(found("b", "f1"), Some("a"));
+    assert_eq!(found("a", "f1_macro"), Some("a"));
+    assert_eq!(found("d", "recall"), None);
+}
+
+#[test]
+fn collection_keeps_the_records_of_a_checks_anchor() {
+    let mut env = TestEnv::with_nodes(1, 1);
+    env.finalize();
+    let run = before_gate(&mut env);
+    let [released, scored] = [b"released", b"rescored"].map(|it| Digest::of(it));
+    let anchor = AutomaticAnchor {
+        version: 1,
+        released_by: Some((task("digits-8/gate"), released)),
+        scored_by: Some((task("digits-9/gate"), scored)),
+        scored_as: Some(0),
+    };
+    let check = CheckAnchor { check: anchored_check("a", "f1"), anchor: Some(anchor) };
+    let evaluation = JudgedEvaluation {
+        key: Digest::of(b"evaluation"),
+        metrics: Vec::new(),
+        anchor: None,
+        check_anchors: vec![check],
+    };
+    let passed = decide(&env, &run, GateVerdict::Pass);
+    env.ok(Command::DecideGate(Box::new(DecideGate { evaluation: Some(evaluation), ..passed })));
+
+    let mut kept = Vec::new();
+    env.state.for_each_blob_ref(|blob| kept.push(blob.digest));
+    assert!(kept.contains(&released) && kept.contains(&scored));
+    env.check_replay();
 }
 
 #[test]

@@ -30,7 +30,7 @@ pub(crate) struct DiffQuery {
     /// A column to compare instead of a check, and its better direction.
     score: Option<String>,
     goal: Option<Goal>,
-    /// Whether to compare with the gate's anchor, a fixed reference version, instead of the champion.
+    /// Whether to compare with the check's anchor instead of the champion.
     anchor: bool,
     limit: Option<usize>,
 }
@@ -69,6 +69,7 @@ impl GateDiffJob {
         }
 
         let name = query.check.as_deref().filter(|name| !name.is_empty());
+        let record = if query.anchor { record.for_anchor_of(name) } else { record };
         let checks = record.checks_to_diff(name).ok_or_else(|| {
             Status::not_found(format!("{task} has no check `{}`", name.unwrap_or_default()))
         })?;

@@ -3,20 +3,30 @@
 use super::comparability::{Tolerance, comparable_tables, table_of};
 use super::conditions::evaluate_per_slice;
 use super::decide::overall_verdict;
+use super::differences::name_list;
 use super::evaluate::ConditionSpec;
 use super::input::GateInput;
 use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord};
 use super::remark::Remark;
-use super::siblings::Recipe;
+use super::siblings::{Recipe, Seeds};
 use super::spec::{BaselineEvaluation, Inconclusive, OnFail};
 use super::standing::{Standing, is_worse};
 use super::unchanged_examples::{recipe, reduce_seeds, unchanged_examples};
 use super::verdict::Verdict;
 
 impl DecisionRecord {
-    /// Returns whether the candidate becomes the automatic anchor if it goes live. It does if it is
-    /// significantly better than the anchor in one deciding check and worse in none, or if the anchor
-    /// stops it, so that only a person can release it.
+    /// Returns whether the candidate becomes the automatic anchor of the deciding check `name` if it goes
+    /// live. It does if it is significantly better than the anchor in that check, or if the anchor stops it
+    /// there, so that only a person can release it.
+    pub fn replaces_anchor_of(&self, name: &str) -> bool {
+        self.anchored_checks().filter(|check| check.name == name).any(|check| {
+            self.is_stopped_in(check)
+                || check.standing_in(ConditionKind::AnchorMargin) == Some(Standing::Better)
+        })
+    }
+
+    /// Like [`Self::replaces_anchor_of`], for one anchor that all checks share, as up to release 0.5.0. The
+    /// candidate must be better in one deciding check and worse in none, or be stopped in any.
     pub fn replaces_anchor(&self) -> bool {
         let standings =
             self.anchored_checks().filter_map(|it| it.standing_in(ConditionKind::AnchorMargin));
@@ -26,16 +36,24 @@ impl DecisionRecord {
             || standings.contains(&Standing::Better) && !standings.into_iter().any(is_worse)
     }
 
-    /// Returns whether a deciding check with an absolute margin has not passed against the anchor.
+    /// Returns whether a deciding check with an absolute margin has not passed against its anchor.
     pub fn is_stopped_by_anchor(&self) -> bool {
-        let is_stopped = |check: &CheckRecord| {
-            let verdicts = Vec::from_iter(anchor_conditions(check).map(|it| it.verdict));
-            let is_allowed = |it: &Verdict| {
-                *it == Verdict::Inconclusive && self.spec.inconclusive == Inconclusive::Allow
-            };
-            verdicts.is_empty() || verdicts.iter().any(|it| *it != Verdict::Pass && !is_allowed(it))
+        self.checks_stopped_by_anchor().is_some()
+    }
+
+    /// Names the checks behind [`Self::is_stopped_by_anchor`] for a message; `None` if there are none.
+    pub fn checks_stopped_by_anchor(&self) -> Option<String> {
+        let stopped = self.anchored_checks().filter(|check| self.is_stopped_in(check));
+        let names: Vec<String> = stopped.map(|check| check.name.clone()).collect();
+        (!names.is_empty()).then(|| name_list(&names))
+    }
+
+    fn is_stopped_in(&self, check: &CheckRecord) -> bool {
+        let verdicts = Vec::from_iter(anchor_conditions(check).map(|it| it.verdict));
+        let is_allowed = |it: &Verdict| {
+            *it == Verdict::Inconclusive && self.spec.inconclusive == Inconclusive::Allow
         };
-        self.anchored_checks().any(is_stopped)
+        verdicts.is_empty() || verdicts.iter().any(|it| *it != Verdict::Pass && !is_allowed(it))
     }
 
     /// Returns whether the candidate has the champion's score in every deciding check that has an absolute margin.
@@ -51,7 +69,8 @@ impl DecisionRecord {
             && at_release.all(|metric| metric.candidate == metric.released)
     }
 
-    /// Returns whether the anchor has no results, or none that a deciding check can use.
+    /// Returns whether the anchor has no results, or none that a deciding check can use. Ask each of
+    /// [`Self::by_anchor`].
     pub fn lacks_anchor_results(&self) -> bool {
         let is_usable = self
             .anchor
@@ -60,20 +79,19 @@ impl DecisionRecord {
         !is_usable || self.anchored_checks().flat_map(anchor_conditions).any(is_untested_anchor)
     }
 
-    /// Returns whether the anchor and the champion are one model with the same results.
-    pub(super) fn is_anchor_the_champion(&self) -> bool {
-        self.anchor.is_some() && self.anchor == self.champion
+    /// Returns whether the anchor of `check` and the champion are one model with the same results.
+    pub(super) fn is_anchor_the_champion(&self, check: &str) -> bool {
+        self.champion.is_some() && self.anchor_of(check) == self.champion.as_ref()
     }
 
-    /// Returns the record that a report shows. If the anchor is the champion, it lacks the anchor's
+    /// Returns the record that a report shows. If a check's anchor is the champion, it lacks the anchor's
     /// conditions that only repeat a comparison with a margin that is no tighter.
     pub(super) fn without_repeated_conditions(&self) -> Self {
         let mut shown = self.clone();
-        if !self.is_anchor_the_champion() {
-            return shown;
-        }
-
         for (check, original) in shown.checks.iter_mut().zip(&self.checks) {
+            if !self.is_anchor_the_champion(&check.name) {
+                continue;
+            }
             let is_repeated = |anchor: &ConditionRecord| {
                 original.conditions.iter().any(|it| {
                     it.kind == ConditionKind::Margin
@@ -133,18 +151,24 @@ pub(super) fn evaluate_on_last_results(
 /// Replaces the conditions for which not even the anchor's last results are of use by one question.
 pub(super) fn ask_about_lost_anchor(
     input: &GateInput<'_>,
+    seeds: &Seeds<'_>,
     checks: &mut [CheckRecord],
 ) -> Option<Remark> {
-    if input.spec.anchor_evaluation != BaselineEvaluation::Earlier {
-        return None;
+    let mut lost = Vec::new();
+    for check in checks.iter_mut().filter(|check| check.conditions.iter().any(is_untested_anchor)) {
+        let (.., evaluation) = seeds.anchor_of(input, &check.name);
+        if evaluation == BaselineEvaluation::Earlier {
+            check.conditions.retain(|it| it.kind != ConditionKind::AnchorMargin);
+            lost.extend((check.on_fail == OnFail::Reject).then(|| check.name.clone()));
+        }
     }
 
-    let mut is_lost = false;
-    for check in checks.iter_mut().filter(|check| check.conditions.iter().any(is_untested_anchor)) {
-        check.conditions.retain(|it| it.kind != ConditionKind::AnchorMargin);
-        is_lost |= check.on_fail == OnFail::Reject;
-    }
-    let text = "The anchor cannot be evaluated, and has no earlier results for today's examples. An approval \
-                makes this release the anchor.";
-    is_lost.then(|| Remark::warning("the anchor has no results", text))
+    // An approval moves only the anchors of these checks.
+    let is_any_kept = checks.iter().any(|check| anchor_conditions(check).next().is_some());
+    let whose = if is_any_kept { format!(" of {}", name_list(&lost)) } else { String::new() };
+    let text = format!(
+        "The anchor{whose} cannot be evaluated, and has no earlier results for today's examples. An approval \
+         makes this release the anchor{whose}."
+    );
+    (!lost.is_empty()).then(|| Remark::warning("the anchor has no results", text))
 }

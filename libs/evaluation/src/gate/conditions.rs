@@ -137,7 +137,8 @@ fn evaluate_margin(
     let spec = input.spec;
     let (role, against, recipe, evaluation) = match condition.kind {
         ConditionKind::AnchorMargin => {
-            ("anchor", input.anchor, &seeds.anchor, spec.anchor_evaluation)
+            let (against, recipe, evaluation) = seeds.anchor_of(input, &condition.check.name);
+            ("anchor", against, recipe, evaluation)
         }
         _ => (spec.champion_role(), input.champion, &seeds.champion, spec.champion_evaluation),
     };

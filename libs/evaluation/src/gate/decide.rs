@@ -12,6 +12,7 @@ use super::champion_check::check_champion;
 use super::champion_record::ReleasedRecord;
 use super::comparability::{Tolerance, comparable_tables};
 use super::conditions::{evaluate_check, require_two_classes};
+use super::further_anchors::FurtherAnchor;
 use super::gated_metrics::measure_candidate;
 use super::identical::IdentityRule;
 use super::input::{Against, GateInput, ReleasedResults, Side};
@@ -66,9 +67,22 @@ pub fn decide_with_release(
     siblings: &Siblings,
     released: Option<&ReleasedResults>,
 ) -> Result<DecisionRecord, SpecError> {
+    decide_with_anchors(input, siblings, released, &[])
+}
+
+/// Like [`decide_with_release`], if some checks have another anchor than that of `input`.
+///
+/// # Errors
+/// Fails if the gate's spec is invalid, regardless of the results.
+pub fn decide_with_anchors(
+    input: &GateInput<'_>,
+    siblings: &Siblings,
+    released: Option<&ReleasedResults>,
+    further_anchors: &[FurtherAnchor],
+) -> Result<DecisionRecord, SpecError> {
     let methods =
         Methods { splits_seed_column: true, has_champion_method: true, has_release_2: true };
-    decide_by(methods, input, siblings, released)
+    decide_by(methods, input, siblings, released, further_anchors)
 }
 
 /// The methods that an earlier release may have lacked when it made a decision.
@@ -86,9 +100,10 @@ pub(super) fn decide_by(
     input: &GateInput<'_>,
     siblings: &Siblings,
     released: Option<&ReleasedResults>,
+    further_anchors: &[FurtherAnchor],
 ) -> Result<DecisionRecord, SpecError> {
     input.spec.validate()?;
-    let seeds = Seeds::of(input, siblings, splits_seed_column, has_release_2);
+    let seeds = Seeds::of(input, siblings, further_anchors, splits_seed_column, has_release_2);
     let identity = if has_champion_method {
         IdentityRule::Model { released: released.map(|released| &released.side) }
     } else {
@@ -111,7 +126,7 @@ pub(super) fn decide_by(
         questions = test_questions(input, released);
     }
     questions.extend(load_question(input));
-    questions.extend(ask_about_lost_anchor(input, &mut checks));
+    questions.extend(ask_about_lost_anchor(input, &seeds, &mut checks));
     for family in [OnFail::Reject, OnFail::Warn] {
         correct_for_multiplicity(input, &mut checks, family);
     }
@@ -139,6 +154,7 @@ pub(super) fn decide_by(
         champion_broken,
         anchor,
         anchor_broken,
+        further_anchors: further_anchors.iter().map(FurtherAnchor::to_record).collect(),
         notes: super::notes::notes(input, &seeds),
         seed_method: seeds.are_used().then(|| SEED_METHOD.to_owned()),
         champion_method: has_champion_method
@@ -298,7 +314,10 @@ fn reasons_with_verdict(check: &CheckRecord, verdict: Verdict, prefix: &str) -> 
 }
 
 /// Returns a baseline's record, or the reason it could not be evaluated.
-fn record_or_failure(against: &Against, siblings: &[Side]) -> (Option<SideRecord>, Option<String>) {
+pub(super) fn record_or_failure(
+    against: &Against,
+    siblings: &[Side],
+) -> (Option<SideRecord>, Option<String>) {
     match against {
         Against::Nothing => (None, None),
         Against::Model(side) => (Some(side_record(side, siblings)), None),

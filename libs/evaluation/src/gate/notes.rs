@@ -32,7 +32,7 @@ pub(super) fn notes(input: &GateInput<'_>, seeds: &Seeds<'_>) -> Vec<String> {
 /// Returns the sides, without an anchor that is the champion.
 fn distinct_recipes<'a>(seeds: &'a Seeds<'_>) -> impl Iterator<Item = &'a Recipe<'a>> {
     let champion = seeds.champion.as_ref();
-    let anchor = seeds.anchor.iter().filter(move |it| champion.is_none_or(|c| c.first != it.first));
+    let anchor = seeds.anchors().filter(move |it| champion.is_none_or(|c| c.first != it.first));
     std::iter::once(&seeds.candidate).chain(champion).chain(anchor)
 }
 

@@ -1,6 +1,7 @@
 //! Recomputes a stored decision from its original results.
 
 use super::decide::{Methods, decide_by, released_record, results_of, side_record};
+use super::further_anchors::FurtherAnchor;
 use super::input::{Against, GateInput, ReleasedResults, Side};
 use super::record::{DecisionRecord, RECORD_FORMAT, SideRecord};
 use super::siblings::Siblings;
@@ -74,6 +75,21 @@ impl DecisionRecord {
         siblings: &Siblings,
         released: Option<&ReleasedResults>,
     ) -> Result<DecisionRecord, RecomputeError> {
+        self.recompute_with_anchors(candidate, champion, (anchor, &[]), siblings, released)
+    }
+
+    /// Like [`DecisionRecord::recompute`], for a decision of [`super::decide_with_anchors`].
+    ///
+    /// # Errors
+    /// Also fails if the siblings, the released results or the further anchors do not match the record.
+    pub fn recompute_with_anchors(
+        &self,
+        candidate: &Side,
+        champion: &Against,
+        (anchor, further_anchors): (&Against, &[FurtherAnchor]),
+        siblings: &Siblings,
+        released: Option<&ReleasedResults>,
+    ) -> Result<DecisionRecord, RecomputeError> {
         if self.format != RECORD_FORMAT {
             return Err(RecomputeError::Format { found: self.format });
         }
@@ -85,6 +101,10 @@ impl DecisionRecord {
             &siblings.champion,
         )?;
         ensure_same_side("anchor", self.anchor.as_ref(), results_of(anchor), &siblings.anchor)?;
+        let supplied: Vec<_> = further_anchors.iter().map(FurtherAnchor::to_record).collect();
+        if self.further_anchors != supplied {
+            return Err(RecomputeError::Other { which: "anchor", what: "a further anchor" });
+        }
         if self.released != released.map(released_record) {
             return Err(RecomputeError::Other { which: "release", what: "its evaluation" });
         }
@@ -115,7 +135,8 @@ impl DecisionRecord {
             differences: self.differences.clone(),
             remarks: self.remarks.clone(),
             unopened_model: self.unopened_model.clone(),
-            ..decide_by(methods, &input, siblings, released)?.with_concentration_as_in(self)
+            ..decide_by(methods, &input, siblings, released, further_anchors)?
+                .with_concentration_as_in(self)
         })
     }
 }

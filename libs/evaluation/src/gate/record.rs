@@ -7,6 +7,7 @@ use super::changes::ChangeSummary;
 use super::concentration::Concentration;
 use super::correlation::Correlation;
 use super::differences::Differences;
+use super::further_anchors::{AnchorSources, FurtherAnchorRecord};
 use super::gated_metrics::GatedMetric;
 use super::remark::{Remark, UnopenedModel};
 use super::spec::{GateSpec, Goal, OnFail};
@@ -45,10 +46,14 @@ pub struct DecisionRecord {
     pub champion: Option<SideRecord>,
     /// The reason the champion has no results, if it exists but could not be evaluated.
     pub champion_broken: Option<String>,
-    /// The anchor, a fixed second baseline model, if its results were available.
+    /// The anchor, a second baseline model, if its results were available. A check may have one of the
+    /// `further_anchors` instead; see [`DecisionRecord::anchor_of`].
     pub anchor: Option<SideRecord>,
     /// The reason the anchor has no results, if it exists but could not be evaluated.
     pub anchor_broken: Option<String>,
+    /// The anchors that only some checks have.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub further_anchors: Vec<FurtherAnchorRecord>,
     /// The outcome of each check, in the spec's order.
     pub checks: Vec<CheckRecord>,
     /// Rows and values that were left out or read in a way that the user may not expect.
@@ -110,6 +115,9 @@ pub struct ResultsSources {
     pub champion: Vec<ResultsSource>,
     /// The anchor's results; empty if it has none.
     pub anchor: Vec<ResultsSource>,
+    /// The results of each of [`DecisionRecord::further_anchors`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub further_anchors: Vec<AnchorSources>,
     /// The results of the second and later training seeds.
     #[serde(default, skip_serializing_if = "SiblingSources::is_empty")]
     pub siblings: SiblingSources,

@@ -5,8 +5,10 @@
 use runyard_types::Digest;
 
 use super::comparability::{Tolerance, comparable_tables};
+use super::further_anchors::FurtherAnchor;
 use super::input::{Against, GateInput, Side};
 use super::selection::Scores;
+use super::spec::BaselineEvaluation;
 use crate::results::Results;
 
 /// The models of the second and later training seeds, in order. The [`GateInput`] holds those of
@@ -27,6 +29,7 @@ pub(super) struct Seeds<'a> {
     pub(super) candidate: Recipe<'a>,
     pub(super) champion: Option<Recipe<'a>>,
     pub(super) anchor: Option<Recipe<'a>>,
+    pub(super) further_anchors: Vec<(&'a FurtherAnchor, Option<Recipe<'a>>)>,
     /// False when a decision of release 0.2.0 is recomputed, which averaged a `seed` column.
     pub(super) splits_seed_column: bool,
     /// False when a decision of release 0.4.0 or earlier is recomputed.
@@ -56,6 +59,7 @@ impl<'a> Seeds<'a> {
     pub(super) fn of(
         input: &GateInput<'a>,
         siblings: &'a Siblings,
+        further_anchors: &'a [FurtherAnchor],
         splits_seed_column: bool,
         has_release_2: bool,
     ) -> Self {
@@ -67,13 +71,32 @@ impl<'a> Seeds<'a> {
             candidate: Recipe::of("candidate", input.candidate, &siblings.candidate),
             champion: baseline(input.spec.champion_role(), input.champion, &siblings.champion),
             anchor: baseline("anchor", input.anchor, &siblings.anchor),
+            further_anchors: (further_anchors.iter())
+                .map(|it| (it, baseline("anchor", &it.model, &it.siblings)))
+                .collect(),
             splits_seed_column,
             has_release_2,
         }
     }
 
     pub(super) fn recipes(&self) -> impl Iterator<Item = &Recipe<'a>> {
-        std::iter::once(&self.candidate).chain(&self.champion).chain(&self.anchor)
+        std::iter::once(&self.candidate).chain(&self.champion).chain(self.anchors())
+    }
+
+    pub(super) fn anchors(&self) -> impl Iterator<Item = &Recipe<'a>> {
+        self.anchor.iter().chain(self.further_anchors.iter().filter_map(|(_, it)| it.as_ref()))
+    }
+
+    /// Returns the anchor of the check `name`, its models, and how they were evaluated.
+    pub(super) fn anchor_of<'b>(
+        &'b self,
+        input: &GateInput<'b>,
+        name: &String,
+    ) -> (&'b Against, &'b Option<Recipe<'a>>, BaselineEvaluation) {
+        match self.further_anchors.iter().find(|(anchor, _)| anchor.checks.contains(name)) {
+            Some((anchor, recipe)) => (&anchor.model, recipe, anchor.evaluation),
+            None => (input.anchor, &self.anchor, input.spec.anchor_evaluation),
+        }
     }
 
     /// Returns whether any side has siblings, or a `seed` column that is split.

@@ -112,7 +112,7 @@ impl DecisionRecord {
 
     fn one_seed_sentence(&self) -> Option<String> {
         let model = &self.candidate.model;
-        let mut baselines = self.champion.iter().chain(&self.anchor);
+        let mut baselines = self.champion.iter().chain(self.anchors());
         if !model.is_empty() && baselines.all(|side| side.model == *model) {
             return None;
         }
@@ -240,7 +240,9 @@ impl DecisionRecord {
             Some(_) => format!("a slice of {}", check.name),
             None => check.name.clone(),
         };
-        if condition.kind == ConditionKind::AnchorMargin && !self.is_anchor_the_champion() {
+        if condition.kind == ConditionKind::AnchorMargin
+            && !self.is_anchor_the_champion(&check.name)
+        {
             name.push_str(" against the anchor");
         }
         let lacks_spread = condition.method.as_ref().is_some_and(|it| it.ends_with("unbounded/1"));

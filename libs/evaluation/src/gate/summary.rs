@@ -60,7 +60,8 @@ impl DecisionRecord {
             .chain(unchecked)
             .chain(notes);
 
-        let lines = cause.into_iter().chain(checks.into_iter().map(check_line)).chain(notes);
+        let checks = checks.into_iter().map(|it| check_line(it, &self.anchor_suffix(&it.name)));
+        let lines = cause.into_iter().chain(checks).chain(notes);
         let mut lines = Vec::from_iter(lines.map(|line| escape_controls(&line)));
         // Some views show only the first line, and a long cause must not displace the remedy.
         if let (Some(first), Some(remedy)) = (lines.first_mut(), &self.remedy) {
@@ -90,7 +91,7 @@ pub(super) fn slack_to_bound(condition: &ConditionRecord, goal: Goal) -> f64 {
     })
 }
 
-fn check_line(check: &CheckRecord) -> String {
+fn check_line(check: &CheckRecord, anchor_suffix: &str) -> String {
     let Some(condition) = deciding_condition(check) else {
         return format!("{} is skipped: there is no champion yet", check.name);
     };
@@ -116,7 +117,7 @@ fn check_line(check: &CheckRecord) -> String {
         "{warning}{} {verb}{}: {}{}{standing}",
         check.name,
         describe_slices(check, condition),
-        format_figures(condition),
+        format_figures(condition, anchor_suffix),
         format::assumption(check, condition)
     )
 }
@@ -161,7 +162,7 @@ fn describe_slices(check: &CheckRecord, shown: &ConditionRecord) -> String {
     }
 }
 
-fn format_figures(condition: &ConditionRecord) -> String {
+fn format_figures(condition: &ConditionRecord, anchor_suffix: &str) -> String {
     if let Some(counts) = condition.checklist {
         return format::checklist(counts);
     }
@@ -173,7 +174,8 @@ fn format_figures(condition: &ConditionRecord) -> String {
 
     let interval = format::interval(condition).unwrap_or_else(|| "no interval".to_owned());
     let against = format::baseline_role(condition);
-    let against = against.map(|model| format!(" against the {model}")).unwrap_or_default();
+    let suffix = if condition.kind == ConditionKind::AnchorMargin { anchor_suffix } else { "" };
+    let against = against.map(|model| format!(" against the {model}{suffix}")).unwrap_or_default();
     let estimate = format::estimate(estimate, condition);
     let first = condition.seeds.as_ref().and_then(|seeds| seeds.first.as_ref());
     let unmet = first

@@ -159,7 +159,11 @@ impl DecisionRecord {
         for condition in &check.conditions {
             let slice =
                 condition.slice.as_ref().map(|slice| format!(" [{}]", escape_controls(slice)));
-            let anchor = if condition.kind == ConditionKind::AnchorMargin { "anchor " } else { "" };
+            let anchor = if condition.kind == ConditionKind::AnchorMargin {
+                format!("anchor{} ", self.anchor_suffix(&check.name))
+            } else {
+                String::new()
+            };
             let slice = slice.unwrap_or_default();
             let bound = format::bound(condition);
             let _ = writeln!(out, "  {anchor}{bound}{slice}: {}", condition.verdict);

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::changes::ScoreChanges;
 use super::diff::{ChangeCounts, ExampleChange};
 use super::diff_slices::SliceChange;
+use super::differences::name_list;
 use super::format;
 use super::record::{CheckRecord, ConditionKind, DecisionRecord, SideRecord};
 use super::spec::{BaselineEvaluation, Goal, OnFail};
@@ -29,7 +30,7 @@ impl DecisionRecord {
     }
 
     /// Names the candidate and the models that it was compared with: the champion, and the anchor
-    /// (a fixed older version).
+    /// of each check.
     pub(super) fn models_headline(&self) -> String {
         let name = |side: &SideRecord, evaluation| match evaluation {
             BaselineEvaluation::Shared => side.label.clone(),
@@ -43,10 +44,18 @@ impl DecisionRecord {
             (None, Some(_)) => format!(" (the {} could not be evaluated)", spec.champion_role()),
             (None, None) => " (no champion yet)".to_owned(),
         };
+        let anchor_with_checks = |part: &Self| {
+            let checks = part.spec.checks.iter().filter(|check| check.has_absolute_margin());
+            let checks: Vec<String> = checks.map(|check| check.name.clone()).collect();
+            let model = part.anchor.as_ref().map(|it| name(it, part.spec.anchor_evaluation));
+            let model = model.as_deref().unwrap_or("not evaluated");
+            format!("; anchor of {}: {model}", name_list(&checks))
+        };
         let anchor = match (&self.anchor, &self.anchor_broken) {
-            (Some(_), _) if self.is_anchor_the_champion() => {
-                ", which is also the anchor".to_owned()
+            _ if !self.further_anchors.is_empty() => {
+                self.by_anchor().iter().map(anchor_with_checks).collect()
             }
+            (Some(_), _) if self.anchor == self.champion => ", which is also the anchor".to_owned(),
             (Some(anchor), _) => format!(", anchor {}", name(anchor, spec.anchor_evaluation)),
             (None, Some(_)) => " (the anchor could not be evaluated)".to_owned(),
             (None, None) => String::new(),

@@ -32,7 +32,7 @@ pub(super) struct Args {
     /// Whether lower or higher values of that column are better [default: min for known losses, else max]
     #[arg(long, value_parser = ["min", "max"], requires = "score")]
     goal: Option<String>,
-    /// Compare with the anchor instead of the champion
+    /// Compare with the check's anchor instead of the champion
     #[arg(long)]
     anchor: bool,
     /// Show only these columns [default: all; in Markdown, those of the gate's `show`]
@@ -46,7 +46,12 @@ pub(super) struct Args {
 /// Runs `runyard gate diff`.
 pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Result<ExitOutcome> {
     let gate = client.get_gate(&client.resolve_target(&args.name).await?.key()).await?;
-    let record = decision_record(&gate)?;
+    let mut record = decision_record(&gate)?;
+    if args.anchor {
+        // An unknown name must be reported with all the gate's checks.
+        select_checks(&record, args.check.as_deref())?;
+        record = record.for_anchor_of(args.check.as_deref());
+    }
     if record.spec.is_holdout {
         return Err(CliError::usage(format!(
             "{} is a holdout, which shows no examples",

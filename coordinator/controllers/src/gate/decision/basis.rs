@@ -31,7 +31,9 @@ pub(super) fn verdict_basis(
     Some(VerdictBasis {
         candidate: digest_of(&(release, results)),
         comparison: digest_of(&(release, champion, scores_digest(record))),
-        stages_with_error_rows: stages_with_error_rows(run, record),
+        stages_with_error_rows: (record.by_anchor().iter())
+            .flat_map(|part| stages_with_error_rows(run, part))
+            .collect(),
     })
 }
 
@@ -45,7 +47,7 @@ fn scores_digest(record: &DecisionRecord) -> Digest {
     let lacks_figures = record.verdict == Verdict::CannotTest
         || conditions.iter().any(|condition| condition.candidate.is_none());
 
-    let sides = [&record.candidate].into_iter().chain(&record.champion).chain(&record.anchor);
+    let sides = [&record.candidate].into_iter().chain(&record.champion).chain(record.anchors());
     let sides = sides.flat_map(seeds).map(|side| {
         (
             &side.model,

@@ -4,6 +4,7 @@
 mod alias;
 mod alias_targets;
 mod alias_view;
+mod anchors;
 mod champion;
 mod gate;
 mod gate_override;

@@ -170,6 +170,7 @@ fn pass_prompt(env: &mut TestEnv, policy: RunPolicy, prompt: &str) {
         key: Digest::of(prompt.as_bytes()),
         metrics: Vec::new(),
         anchor: None,
+        check_anchors: Vec::new(),
     });
     decision.champion_evaluation = env.state.champion_evaluation_of(&decision.task);
     env.ok(Command::DecideGate(Box::new(decision)));

@@ -8,8 +8,7 @@ use runyard_types::{Digest, ModelName, ProjectName, TaskKey};
 
 use super::alias_targets::AliasKey;
 use crate::entity::{
-    AliasTarget, AutomaticAnchor, Release, ReleaseEvaluation, ReleaseMetric, ReleaseOutcome,
-    Revision, Run,
+    AliasTarget, Release, ReleaseEvaluation, ReleaseMetric, ReleaseOutcome, Revision, Run,
 };
 use crate::error::CommandError;
 use crate::state::State;
@@ -191,6 +190,7 @@ impl State {
             key: judged.key,
             test: run.pipeline.stage(gate.results.as_str())?.test.clone(),
             anchor: judged.anchor.clone(),
+            check_anchors: judged.check_anchors.clone(),
         }));
         Some(())
     }
@@ -293,32 +293,6 @@ impl State {
         })
     }
 
-    /// Returns the automatic anchor of the alias `champion`. A release changes it only once it is live.
-    pub fn automatic_anchor(
-        &self,
-        project: &ProjectName,
-        champion: &ModelRef,
-    ) -> Option<AutomaticAnchor> {
-        let ModelAt::Alias(alias) = &champion.at else { return None };
-        let key = (project, &champion.name, alias);
-        let targets = self.alias_targets(key);
-        let live = targets.settled.as_ref().or(targets.current())?;
-
-        let evaluation = self.holder(key, live).and_then(|release| release.evaluation.as_deref());
-        let itself = || AutomaticAnchor {
-            version: live.version,
-            released_by: evaluation.map(|it| (it.gate.clone(), it.record)),
-            scored_by: None,
-        };
-        Some(evaluation.and_then(|it| it.anchor.as_deref().cloned()).unwrap_or_else(itself))
-    }
-
-    /// Returns whether the release that holds the alias `champion` is the automatic anchor once it is live.
-    pub fn is_own_anchor(&self, project: &ProjectName, champion: &ModelRef) -> bool {
-        let ModelAt::Alias(alias) = &champion.at else { return false };
-        self.alias_evaluation((project, &champion.name, alias)).is_none_or(|it| it.anchor.is_none())
-    }
-
     /// Returns each gate whose run and record a later gate may need, after their model and version.
     pub(crate) fn kept_evaluations<'a>(
         &'a self,
@@ -334,13 +308,12 @@ impl State {
                 evaluation.record,
             );
 
-            let anchor =
-                evaluation.anchor.as_deref().filter(|it| model.version(it.version).is_some());
-            let of_anchor = anchor.into_iter().flat_map(move |anchor| {
+            let anchors = evaluation.anchors().filter(|it| model.version(it.version).is_some());
+            let of_anchors = anchors.flat_map(move |anchor| {
                 let gates = anchor.released_by.iter().chain(&anchor.scored_by);
                 gates.map(move |(gate, record)| (name, anchor.version, gate, *record))
             });
-            Some(std::iter::once(own).chain(of_anchor))
+            Some(std::iter::once(own).chain(of_anchors))
         };
         self.releases_in(project).filter_map(of_release).flatten()
     }

@@ -1,0 +1,57 @@
+//! Looks up the automatic anchors of an alias. A release changes them only once it is live.
+
+use runyard_pipeline::{ModelAt, ModelRef};
+use runyard_types::ProjectName;
+
+use crate::entity::{AnchoredCheck, AutomaticAnchor, CheckAnchor, ReleaseEvaluation};
+use crate::state::State;
+
+impl State {
+    /// Returns the automatic anchor that the alias `champion` has for `check`, or else for a new check.
+    pub fn automatic_anchor(
+        &self,
+        project: &ProjectName,
+        champion: &ModelRef,
+        check: Option<&AnchoredCheck>,
+    ) -> Option<AutomaticAnchor> {
+        let (version, evaluation) = self.live_evaluation(project, champion)?;
+        let itself = || AutomaticAnchor {
+            version,
+            released_by: evaluation.map(|it| (it.gate.clone(), it.record)),
+            scored_by: None,
+            scored_as: None,
+        };
+        Some(evaluation.and_then(|it| it.anchor_of(check).cloned()).unwrap_or_else(itself))
+    }
+
+    /// Returns the checks for which the alias `champion` has an anchor of their own.
+    pub fn check_anchors(&self, project: &ProjectName, champion: &ModelRef) -> &[CheckAnchor] {
+        let evaluation = self.live_evaluation(project, champion).and_then(|(_, it)| it);
+        evaluation.map_or(&[], |it| &it.check_anchors)
+    }
+
+    /// Returns whether the release that holds the alias `champion` is the anchor of `check` once it is live.
+    pub fn is_own_anchor(
+        &self,
+        project: &ProjectName,
+        champion: &ModelRef,
+        check: Option<&AnchoredCheck>,
+    ) -> bool {
+        let ModelAt::Alias(alias) = &champion.at else { return false };
+        let evaluation = self.alias_evaluation((project, &champion.name, alias));
+        evaluation.is_none_or(|it| it.anchor_of(check).is_none())
+    }
+
+    /// Returns the version that is live under the alias, and the evaluation of its release.
+    fn live_evaluation(
+        &self,
+        project: &ProjectName,
+        champion: &ModelRef,
+    ) -> Option<(u64, Option<&ReleaseEvaluation>)> {
+        let ModelAt::Alias(alias) = &champion.at else { return None };
+        let key = (project, &champion.name, alias);
+        let targets = self.alias_targets(key);
+        let live = targets.settled.as_ref().or(targets.current())?;
+        Some((live.version, self.holder(key, live).and_then(|it| it.evaluation.as_deref())))
+    }
+}
