@@ -77,8 +77,10 @@ impl Team {
         self.runs += 1;
         let output = self.shop.cli(&["run", "--wait"]);
         let gate = format!("churn-{}/gate", self.runs);
-        let record = self.shop.cli(&["gate", "show", &gate, "-o", "json"]).json();
-        let conditions = record["record"]["checks"][0]["conditions"].as_array();
+        let shown = self.shop.cli(&["gate", "show", &gate, "-o", "json"]).json();
+        let record: Value =
+            serde_json::from_str(shown["record_json"].as_str().expect("a record")).expect("JSON");
+        let conditions = record["checks"][0]["conditions"].as_array();
         let margin = conditions.into_iter().flatten().find(|it| it["kind"] == "margin");
         let margin: &Value = margin.unwrap_or_else(|| panic!("no comparison: {output}\n{record}"));
         let number = |name: &str| margin[name].as_f64().expect("a number");
@@ -136,7 +138,7 @@ fn year_of_weekly_retraining_releases_no_worse_model() {
         team.send_week(week);
         let recipe = ["linear", "trees", "linear", "trees", "neighbour"][week % 5];
         let verdict = team.retrain(recipe);
-        assert!(!verdict.report.contains("`labels.within`"), "{}", verdict.report);
+        assert!(!verdict.report.contains("warning:"), "{}", verdict.report);
         if verdict.is_pass {
             let old = std::mem::replace(&mut champion, team.pull_champion());
             let gain = team.true_gain(week, &old, &champion);

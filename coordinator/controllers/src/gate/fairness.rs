@@ -97,6 +97,10 @@ pub(super) async fn review(
         record.remarks.push(Remark::warning("labels have stalled", leaks::as_sentence(&warning)));
     }
 
+    let evaluation = run.pipeline.stage(gate.results.as_str());
+    record.is_test_a_period =
+        evaluation.is_some_and(|stage| stage.inputs.values().any(|input| input.rows.is_some()));
+
     let results = gate.results.clone();
     let find_leaks = move |store: &BlobStore| {
         let evaluation = current.run.pipeline.stage(results.as_str())?;

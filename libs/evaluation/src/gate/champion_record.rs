@@ -144,6 +144,10 @@ impl DecisionRecord {
 
     /// A split that favours the champion matters only if the candidate does not pass.
     fn split_remark(&self) -> Option<Remark> {
+        // The coordinator compares a period with the champion's training rows, so nothing needs to be guessed.
+        if self.is_test_a_period {
+            return None;
+        }
         let [dropped, added] = self.champion_check.as_ref()?.exchanged?;
         let text = format!(
             "The test has dropped {dropped} examples and gained {added}. If it is a random split of a growing \

@@ -171,6 +171,7 @@ pub(super) fn decide_by(
         differences: None,
         remarks: Vec::new(),
         unopened_model: None,
+        is_test_a_period: false,
         checks,
     };
     Ok(DecisionRecord { findings: record.statistical_remarks(), ..record })

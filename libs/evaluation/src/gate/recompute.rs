@@ -135,6 +135,7 @@ impl DecisionRecord {
             differences: self.differences.clone(),
             remarks: self.remarks.clone(),
             unopened_model: self.unopened_model.clone(),
+            is_test_a_period: self.is_test_a_period,
             ..decide_by(methods, &input, siblings, released, further_anchors)?
                 .with_concentration_as_in(self)
         })

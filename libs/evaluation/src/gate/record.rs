@@ -102,6 +102,10 @@ pub struct DecisionRecord {
     /// of [`super::decide`] fills this in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unopened_model: Option<UnopenedModel>,
+    /// Whether the test is a period of captured rows, which moves on between releases. The caller of
+    /// [`super::decide`] fills this in.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_test_a_period: bool,
 }
 
 /// The stored results behind a decision, and how they were read.
