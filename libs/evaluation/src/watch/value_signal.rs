@@ -25,7 +25,7 @@ const START_SAMPLE_SIZES: [usize; 3] = [100, 1_000, SAMPLE_MAX];
 /// The equal parts of a signal's false-alarm rate: one per side-by-side round, and for each frozen
 /// sample one for its sampling error and one for its test.
 const ALPHA_PARTS: f64 = (SPLIT_ROUND_SIZES.len() + 2 * (1 + START_SAMPLE_SIZES.len())) as f64;
-/// The number of latest values that a report summarizes.
+/// The number of latest values that a report summarizes, except for feedback.
 const SUMMARY_VALUES: usize = 200;
 
 /// The part of a signal that outlives its tests.
@@ -48,7 +48,7 @@ pub(super) struct ValueSignal {
     old_values: LatestValues<SAMPLE_MAX>,
     /// The values from serving alone, which the next revision inherits.
     solo_values: LatestValues<SAMPLE_MAX>,
-    summary_values: LatestValues<SUMMARY_VALUES>,
+    summary_values: LatestValues<SAMPLE_MAX>,
     samples: u64,
     split: SplitTest,
     against_old: Option<FrozenTest>,
@@ -151,12 +151,15 @@ impl ValueSignal {
             return "no samples yet".into();
         }
 
-        let current = self.measure.summary(&self.summary_values.last(SUMMARY_VALUES));
+        // A rare rate needs many scores, or chance decides which mean looks better.
+        let count =
+            if let Measure::Feedback(_) = self.measure { SAMPLE_MAX } else { SUMMARY_VALUES };
+        let current = self.measure.summary(&self.summary_values.last(count));
         match (&self.against_old, &self.against_start) {
             (Some(old), _) => format!("{current} against {}", old.sample.summary),
             (None, Some(start)) => format!("{current} against {} at first", start.sample.summary),
             (None, None) if self.solo_values.len() == 0 && self.old_values.len() > 0 => {
-                let old = self.measure.summary(&self.old_values.last(SUMMARY_VALUES));
+                let old = self.measure.summary(&self.old_values.last(count));
                 format!("{current} against {old}")
             }
             (None, None) => format!("{current}; collecting a baseline"),

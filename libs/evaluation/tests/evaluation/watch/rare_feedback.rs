@@ -96,6 +96,15 @@ fn at_most_one_percent_of_equal_click_rates_raise_an_alarm() {
 }
 
 #[test]
+fn summary_of_a_rare_rate_covers_more_than_the_latest_scores() {
+    let mut rollout = rollout(1, FeedbackWatch::default());
+    click(&mut rollout, 4_000, 0.5, [0.032; 2]);
+    click(&mut rollout, 600, 0.5, [0.0; 2]);
+    let detail = &rollout.monitor.signals()[1].detail;
+    assert_eq!(detail.matches("mean 0.0").count(), 2, "{detail}");
+}
+
+#[test]
 fn baseline_of_release_0_5_is_kept() {
     let mut before = rollout(1, FeedbackWatch::with_tolerance(20));
     click(&mut before, 2_000, 0.0, [0.5; 2]);
