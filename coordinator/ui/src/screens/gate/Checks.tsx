@@ -48,7 +48,7 @@ function BoundPlot({ record, check, group }: { record: DecisionRecord; check: Ch
   // A condition without figures does not know whether its metric is a share.
   const measured = group.find((it) => it.estimate !== null);
   const axis = measured && intervalAxis([measured, ...shown], check.goal);
-  const baseline = baselineLabel(record, group[0].kind);
+  const baseline = baselineLabel(record, group[0].kind, check.name);
   const hasOneLevel = measured?.method && group.every((it) => it.method === null || it.level === measured.level);
   const isDifference = isComparison(group[0].kind);
   return (

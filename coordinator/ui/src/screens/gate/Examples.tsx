@@ -8,7 +8,7 @@ import { setParams, useParam } from "../../router";
 import { cellsOf, exampleColumns, fileColumns, recordedDiff, type ChangedExample, type GateDiff } from "./changes";
 import { ExampleMedia } from "./ExampleMedia";
 import { formatDifference, formatScores, formatValue } from "./figures";
-import { checksByImportance, isAnchorTheChampion, type ChangeCounts, type DecisionRecord, type SliceChange } from "./record";
+import { byAnchor, checksByImportance, isAnchorTheChampion, withAnchorOf, type ChangeCounts, type DecisionRecord, type SliceChange } from "./record";
 
 /** The length of each list that is requested. The coordinator reads both models' results for each request. */
 const EXAMPLES_LOADED = 200;
@@ -26,7 +26,7 @@ export function ChangedExamples({ gate, record }: { gate: GateView; record: Deci
   const names = checksByImportance(record).map((it) => it.name);
   const recorded = isAnchor || chosenScore ? undefined : (chosenCheck ? [chosenCheck] : names).map((name) => recordedDiff(record, name)).find(Boolean);
   const diff = query.data ?? (query.error && recorded);
-  const baseline = (isAnchor ? record.anchor : record.champion)?.label ?? against;
+  const baseline = (isAnchor ? withAnchorOf(record, chosenCheck || names[0]).anchor : record.champion)?.label ?? against;
 
   // The menu keeps its columns while another choice loads or fails.
   const scores = useRef<string[]>([]);
@@ -45,7 +45,7 @@ export function ChangedExamples({ gate, record }: { gate: GateView; record: Deci
     <>
       <div class="row gate-section">
         <h2 class="grow">Examples that changed against {baseline}</h2>
-        {record.champion && record.anchor && !isAnchorTheChampion(record) && (
+        {record.champion && byAnchor(record).some((it) => it.anchor && !isAnchorTheChampion(it)) && (
           <Segmented label="Baseline" options={[["champion", "Champion"], ["anchor", "Anchor"]]} value={against} onChange={setAgainst} />
         )}
         {names.length + columns.length > 1 && (

@@ -192,6 +192,14 @@ test("an anchor that is the champion is shown only where its margin is tighter",
   assert.deepEqual([kinds(0.03, "pets@1"), kinds(0.01, "pets@1"), kinds(0.03, "pets@0")], [1, 2, 2]);
 });
 
+test("a check is explained with its own anchor", () => {
+  const stopped = check([{}, { kind: "anchor_margin", bound: 0.03, verdict: "fail", estimate: -0.06, low: -0.07, high: -0.05 }], { verdict: "fail" });
+  const further_anchors = [{ checks: [stopped.name], anchor: { label: "pets@0", set_digest: "set", examples: 300, error_rows: 0 }, anchor_broken: null }];
+  const judged = record([stopped], { verdict: "fail", further_anchors });
+  const parsed = parseRecord(JSON.stringify({ ...judged, anchor: judged.champion }));
+  assert.match(parsed ? verdictSentence(parsed) : "", /pets@0/);
+});
+
 test("an example's data that released results lack is no difference, and comes first", () => {
   const files = { "example.path": { path: "a.png", source: "file:1" } };
   const candidate = { score: 0, columns: { answer: "b", cut: "x", "example.text": "t" }, files };

@@ -1,5 +1,6 @@
 // The screen of one gate.
 
+import type { ComponentChildren } from "preact";
 import { useMemo } from "preact/hooks";
 import { useRpc, type GateView, type Run } from "../../api";
 import { Card, EmptyState, Loaded, Notice, Page, StateBadge, Stats } from "../../components";
@@ -14,7 +15,7 @@ import { ChangedExamples } from "./Examples";
 import { isTaskOver } from "./GateSummary";
 import { PlotLegend } from "./IntervalPlot";
 import { gateWarnings } from "./notes";
-import { championConcerns, checksByImportance, isAnchorTheChampion, parseRecord, type BaselineEvaluation, type DecisionRecord, type SideRecord } from "./record";
+import { byAnchor, championConcerns, checksByImportance, isAnchorTheChampion, parseRecord, type BaselineEvaluation, type DecisionRecord, type SideRecord } from "./record";
 import { gateState, VerdictBanner } from "./Verdict";
 
 export { GateSummary } from "./GateSummary";
@@ -79,11 +80,11 @@ function GateEvidence({ gate, record, run }: { gate: GateView; record: DecisionR
         items={[
           ["Candidate", <a href={links.run(runOf(gate.task))}>{candidate.label}</a>, [commit, errorRows(candidate)].filter(Boolean).join(", ")],
           [
-            isStage ? "Baseline" : isAnchorTheChampion(record) ? "Champion and anchor" : "Champion",
+            isStage ? "Baseline" : byAnchor(record).every(isAnchorTheChampion) ? "Champion and anchor" : "Champion",
             <Baseline side={champion} broken={record.champion_broken} isStage={isStage} />,
             baselineNote(champion, spec.champion_evaluation),
           ],
-          ["Anchor", !isAnchorTheChampion(record) && (anchor ?? record.anchor_broken) && <Baseline side={anchor} broken={record.anchor_broken} />, baselineNote(anchor, spec.anchor_evaluation)],
+          ...anchorStats(record),
           [
             "Examples",
             candidate.examples === null ? "no rows" : formatCount(candidate.examples),
@@ -107,6 +108,18 @@ function GateEvidence({ gate, record, run }: { gate: GateView; record: DecisionR
       {(champion ?? anchor) && candidate.examples !== null && <ChangedExamples gate={gate} record={record} />}
     </>
   );
+}
+
+/** Lists each anchor with its checks. A gate's only anchor is left out if it is the champion. */
+function anchorStats(record: DecisionRecord): [string, ComponentChildren, string][] {
+  const further = (record.further_anchors ?? []).map((it) => it.checks);
+  const others = record.checks.filter((it) => it.conditions.some((own) => own.kind === "margin" && own.relative_margin === undefined) && !further.flat().includes(it.name));
+  const names = [others.map((it) => it.name), ...further];
+  return byAnchor(record).map((it, index) => [
+    further.length > 0 ? `Anchor of ${names[index]?.join(", ")}` : "Anchor",
+    (further.length > 0 || !isAnchorTheChampion(it)) && (it.anchor ?? it.anchor_broken) && <Baseline side={it.anchor} broken={it.anchor_broken} />,
+    baselineNote(it.anchor, it.spec.anchor_evaluation),
+  ]);
 }
 
 function errorRows(side: SideRecord | null): string {

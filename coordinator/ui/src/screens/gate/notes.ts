@@ -1,14 +1,14 @@
 // What a gate's page warns of. The coordinator words the report's differences, warnings and notes.
 
 import type { GateView } from "../../api/types";
-import { championRole, type DecisionRecord } from "./record";
+import { byAnchor, championRole, type DecisionRecord } from "./record";
 
 /** Returns the report's warnings, and the verdict's reasons that no check shows. */
 export function gateWarnings(gate: GateView, record: DecisionRecord): string[] {
   return [
     ...gate.warnings,
     ...(record.champion_broken === null ? [] : [`The ${championRole(record)} could not be evaluated: ${record.champion_broken}`]),
-    ...(record.anchor_broken === null ? [] : [`The anchor could not be evaluated: ${record.anchor_broken}`]),
+    ...byAnchor(record).flatMap((it) => (it.anchor_broken === null ? [] : [`The anchor could not be evaluated: ${it.anchor_broken}`])),
     ...record.reasons.filter((reason) => reason.startsWith("compared with stored results")),
   ];
 }

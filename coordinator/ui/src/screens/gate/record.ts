@@ -116,6 +116,8 @@ export interface DecisionRecord {
   champion_broken: string | null;
   anchor: SideRecord | null;
   anchor_broken: string | null;
+  /** The anchors that only some checks have. `anchor` serves all other checks. */
+  further_anchors?: { checks: string[]; anchor: SideRecord | null; anchor_broken: string | null; evaluation?: BaselineEvaluation }[];
   checks: CheckRecord[];
   champion_check?: { metrics: ChampionMetric[]; unchecked: string | null };
   /** Present if a server opened no file of its model. */
@@ -133,17 +135,28 @@ export function parseRecord(json: string): DecisionRecord | undefined {
   }
 }
 
+/** Returns the record with the anchor of the check `name` in the place of its first anchor. */
+export function withAnchorOf(record: DecisionRecord, name: string | undefined): DecisionRecord {
+  const own = record.further_anchors?.find((it) => it.checks.some((check) => check === name));
+  return own ? { ...record, anchor: own.anchor, anchor_broken: own.anchor_broken, spec: { ...record.spec, anchor_evaluation: own.evaluation } } : record;
+}
+
+/** Returns the record once for each anchor, with that one in the first place. */
+export function byAnchor(record: DecisionRecord): DecisionRecord[] {
+  return [record, ...(record.further_anchors ?? []).map((it) => withAnchorOf(record, it.checks[0]))];
+}
+
 export function isAnchorTheChampion({ anchor, champion }: DecisionRecord): boolean {
   return Boolean(anchor && champion && anchor.label === champion.label && anchor.results_digest === champion.results_digest);
 }
 
-/** If the anchor is the champion, leaves out its conditions that only repeat a comparison with a margin that is no tighter. */
+/** If a check's anchor is the champion, leaves out its conditions that only repeat a comparison with a margin that is no tighter. */
 function withoutRepeatedConditions(record: DecisionRecord): DecisionRecord {
-  if (!isAnchorTheChampion(record)) return record;
   const repeats = (anchor: ConditionRecord, it: ConditionRecord) =>
     it.kind === "margin" && it.slice === anchor.slice && it.bound <= anchor.bound && SEVERITY.indexOf(it.verdict) <= SEVERITY.indexOf(anchor.verdict);
   const shown = (all: ConditionRecord[]) => all.filter((own) => own.kind !== "anchor_margin" || !all.some((it) => repeats(own, it)));
-  return { ...record, checks: record.checks.map((check) => ({ ...check, conditions: shown(check.conditions) })) };
+  const shownCheck = (check: CheckRecord) => (isAnchorTheChampion(withAnchorOf(record, check.name)) ? { ...check, conditions: shown(check.conditions) } : check);
+  return { ...record, checks: record.checks.map(shownCheck) };
 }
 
 export function isComparison(kind: ConditionKind): boolean {
@@ -209,8 +222,8 @@ export function measureName({ stat, metric }: CheckRecord): string {
 }
 
 /** Names the model that a comparison is against. */
-export function baselineLabel(record: DecisionRecord, kind: ConditionKind): string {
-  return kind === "anchor_margin" ? (record.anchor?.label ?? "the anchor") : (record.champion?.label ?? `the ${championRole(record)}`);
+export function baselineLabel(record: DecisionRecord, kind: ConditionKind, check?: string): string {
+  return kind === "anchor_margin" ? (withAnchorOf(record, check).anchor?.label ?? "the anchor") : (record.champion?.label ?? `the ${championRole(record)}`);
 }
 
 export function championRole({ spec }: DecisionRecord): "champion" | "baseline" {

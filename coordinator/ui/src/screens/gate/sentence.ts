@@ -61,7 +61,7 @@ function explain(record: DecisionRecord, check: CheckRecord, condition: Conditio
   // An inconclusive verdict is explained by the bad end of the interval, since the estimate may look fine.
   const shown = verdict === "inconclusive" ? (worst ?? estimate) : estimate;
   const claim = isComparison(kind)
-    ? comparison(condition, shown, baselineLabel(record, kind), isLowerBetter)
+    ? comparison(condition, shown, baselineLabel(record, kind, check.name), isLowerBetter)
     : absolute(condition, shown);
   const caveat = isComparison(kind) ? assumedGoal(check) : "";
   return `${subject} ${claim}${caveat && `, ${caveat}`}`;
