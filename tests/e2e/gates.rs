@@ -5,6 +5,7 @@ mod added_columns;
 mod anchor;
 mod as_released;
 mod changes;
+mod check_anchors;
 mod holdout;
 mod limits;
 mod matrix;
