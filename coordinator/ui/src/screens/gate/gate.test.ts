@@ -27,7 +27,7 @@ function check(conditions: Partial<ConditionRecord>[], fields: Partial<CheckReco
 function record(checks: CheckRecord[], fields: Partial<DecisionRecord> = {}): DecisionRecord {
   const side = (label: string) => ({ label, set_digest: "set", examples: 300, error_rows: 0 });
   return {
-    format: 3, verdict: checks[0]?.verdict ?? "cannot_test", reasons: [], spec: { checks: [{ name: "main", by: "clinic" }] }, set_uses: 0,
+    format: 3, verdict: checks[0]?.verdict ?? "cannot_test", reasons: [], spec: { checks: [{ name: "main", by: "clinic" }] },
     candidate: side("pets-2"), champion: side("pets@1"), champion_broken: null, anchor: null, anchor_broken: null, checks, ...fields,
   };
 }

@@ -64,7 +64,7 @@ function GateDetails({ gate, run, state }: { gate: GateView; run: Run | undefine
 }
 
 function GateEvidence({ gate, record, run }: { gate: GateView; record: DecisionRecord; run: Run | undefined }) {
-  const { candidate, champion, anchor, set_uses, spec } = record;
+  const { candidate, champion, anchor, spec } = record;
   const [methods, setMethods] = useParam("methods");
   const isStage = spec.champion_evaluation === "stage";
   const deciding = record.checks.filter((it) => it.on_fail === "reject" && it.verdict !== null);
@@ -88,7 +88,7 @@ function GateEvidence({ gate, record, run }: { gate: GateView; record: DecisionR
           [
             "Examples",
             candidate.examples === null ? "no rows" : formatCount(candidate.examples),
-            set_uses > 0 && `used ${plural(set_uses, "time")} before; reuse flatters results`,
+            spec.is_holdout && "a holdout, so none are shown",
           ],
           [
             "Examples that got worse",
@@ -105,7 +105,7 @@ function GateEvidence({ gate, record, run }: { gate: GateView; record: DecisionR
         <button type="button" onClick={() => setMethods(methods ? "" : "1")}>{methods ? "Hide methods" : "Show methods"}</button>
       </div>
       {checksByImportance(record).map((check) => <CheckCard key={check.name} record={record} check={check} />)}
-      {(champion ?? anchor) && candidate.examples !== null && <ChangedExamples gate={gate} record={record} />}
+      {(champion ?? anchor) && candidate.examples !== null && !spec.is_holdout && <ChangedExamples gate={gate} record={record} />}
     </>
   );
 }

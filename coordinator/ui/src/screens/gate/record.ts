@@ -109,8 +109,7 @@ export interface DecisionRecord {
   format: number;
   verdict: Verdict;
   reasons: string[];
-  spec: { checks: { name: string; by: string | null }[]; champion_evaluation?: BaselineEvaluation; anchor_evaluation?: BaselineEvaluation };
-  set_uses: number;
+  spec: { checks: { name: string; by: string | null }[]; is_holdout?: boolean; champion_evaluation?: BaselineEvaluation; anchor_evaluation?: BaselineEvaluation };
   candidate: SideRecord;
   champion: SideRecord | null;
   champion_broken: string | null;
