@@ -7,6 +7,7 @@ mod batch_loop;
 mod capture;
 mod chat_example;
 mod clients;
+mod corrections;
 mod failover;
 mod fixture;
 mod health;

@@ -7,7 +7,7 @@ mod segments;
 use std::sync::Arc;
 use std::time::Duration;
 
-use runyard_leader::old_agents::has_agent_before_0_5;
+use runyard_leader::old_agents::{has_agent_before_0_5, has_agent_before_0_6};
 use runyard_leader::reports::convert;
 use runyard_pipeline::Stage;
 use runyard_proto::v1::{AddPredictionsRequest, AddPredictionsResponse};
@@ -77,9 +77,9 @@ pub async fn receive(
     let (view, store) = (ctx.replicated.local_view(), Arc::clone(&ctx.store));
     let finish = move || {
         let (project, dataset) = (&builder.capture.project, &builder.capture.settings.to);
-        let capture = view.state.capture(project, dataset).unwrap_or(&builder.capture);
-        let earlier = EarlierRows::open(&store, capture, latest_root(&view.state, capture))?;
-        builder.repeats.look_up(&earlier)?;
+        let capture = view.state.capture(project, dataset).unwrap_or(&builder.capture).clone();
+        let earlier = EarlierRows::open(&store, &capture, latest_root(&view.state, &capture))?;
+        builder.compare(&store, &earlier)?;
         builder.finish().map_err(Status::invalid_argument)
     };
     let (command, response) =
@@ -122,20 +122,20 @@ fn admit(
              replace rows"
         )
     };
-    let (default_model, replaces) = match sender {
+    let (default_model, replaces, prunes) = match sender {
         PredictionSender::User(principal) => {
             require_project_role(state, principal, &project, role(request.replace))
                 .map_err(|status| Status::permission_denied(denial(status.message())))?;
             let model = request.model_version.map_or(DefaultModel::Serving, DefaultModel::Version);
-            (model, request.replace)
+            (model, request.replace, request.replace && request.prune)
         }
         PredictionSender::Node(node) => {
             let (run, stage, task) = sending_task(state, node, request)?;
-            let replaces = stage.outputs.iter().any(|(output, it)| {
-                it.replaces
-                    && output.as_str() == request.output
-                    && it.predictions.as_ref() == Some(&name)
+            let output = stage.outputs.iter().find(|(output, it)| {
+                output.as_str() == request.output && it.predictions.as_ref() == Some(&name)
             });
+            let (replaces, prunes) =
+                output.map_or((false, false), |(_, it)| (it.replaces, it.prunes));
             (state.check_running_task_has_role(run, role(replaces)))
                 .map_err(|reason| Status::failed_precondition(denial(&reason)))?;
             if replaces && let Some(cause) = state.describe_rolled_back_input(run, stage) {
@@ -144,7 +144,7 @@ fn admit(
                      with it anyway"
                 )));
             }
-            (model_of_task(state, deployment, (run, stage, task)), replaces)
+            (model_of_task(state, deployment, (run, stage, task)), replaces, prunes)
         }
     };
 
@@ -156,9 +156,17 @@ fn admit(
              `runyard nodes upgrade` and `runyard cluster finalize`",
         ));
     }
+    if prunes
+        && (!state.version_prunes_rows() || state.nodes.values().all(|it| has_agent_before_0_6(it)))
+    {
+        return Err(Status::failed_precondition(
+            "pruning rows needs a finalized cluster and an agent of release 0.6.0 or later; run \
+             `runyard nodes upgrade` and `runyard cluster finalize`",
+        ));
+    }
     capture.check_not_full().map_err(|_| backlog_status())?;
     let (deployment, capture) = (deployment.clone(), capture.clone());
-    Ok(TableTarget { deployment, capture, default_model, replaces })
+    Ok(TableTarget { deployment, capture, default_model, replaces, prunes })
 }
 
 fn required_role(state: &State, deployment: &Deployment, capture: &Capture) -> Role {

@@ -1,7 +1,7 @@
 //! Distinguishes a run that was rejected or superseded from one that crashed or was cancelled.
 
 use runyard_pipeline::StageKind;
-use runyard_state::entity::{GateDecision, Run, RunState, Task, TaskState};
+use runyard_state::entity::{Run, RunState, Task, TaskState};
 use runyard_types::StageName;
 use runyard_types::states::RunOutcome;
 
@@ -15,17 +15,6 @@ pub(crate) fn run_outcome<'a>(
     let is_superseded = run.policy.was_superseded
         && run.cancelled.as_ref().is_some_and(|reason| reason.starts_with("superseded"));
 
-    let is_rejected = |name: &StageName| {
-        let approval = run.approvals.get(name).and_then(|request| request.decision.as_ref());
-        let stage = run.pipeline.stage(name.as_str());
-        let gate = stage.filter(|stage| matches!(stage.kind, StageKind::Gate(_)));
-        let decision = gate.and_then(|_| Some(first_task(name)?.gate.as_ref()?.decision));
-        // `Rejected` is the gate's own verdict, and `Refused` an approver's.
-        approval.is_some_and(|approval| !approval.approved)
-            || matches!(decision, Some(GateDecision::Rejected | GateDecision::Refused))
-    };
-    let mut failed = failed_stages(run).peekable();
-
     let mut release_tasks = (run.pipeline.stages.iter())
         .filter(|stage| matches!(stage.kind, StageKind::Gate(_) | StageKind::Deploy(_)))
         .filter_map(|stage| first_task(&stage.name));
@@ -33,9 +22,7 @@ pub(crate) fn run_outcome<'a>(
     match run.state {
         RunState::Succeeded if release_tasks.any(is_overtaken) => RunOutcome::Superseded.as_str(),
         RunState::Cancelled if is_superseded => RunOutcome::Superseded.as_str(),
-        RunState::Failed if failed.peek().is_some() && failed.all(is_rejected) => {
-            RunOutcome::Rejected.as_str()
-        }
+        RunState::Failed if run.is_rejected(&first_task) => RunOutcome::Rejected.as_str(),
         RunState::Queued
         | RunState::Running
         | RunState::Succeeded
@@ -54,17 +41,11 @@ pub fn is_overtaken(task: &Task) -> bool {
             .is_some_and(|gate| gate.not_promoted.is_some() && !gate.stays_on_staging)
 }
 
-/// Returns the stages whose failure makes the run fail.
-pub(crate) fn failed_stages(run: &Run) -> impl Iterator<Item = &StageName> {
-    let required_stages = run.stages.iter().filter(|(_, stage)| !stage.is_added_by_gate);
-    required_stages.filter(|(_, stage)| stage.failed + stage.error > 0).map(|(name, _)| name)
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use runyard_state::entity::{GateOutcome, GateVerdict};
+    use runyard_state::entity::{GateDecision, GateOutcome, GateVerdict};
     use runyard_test_state::{StateFixture, task};
     use runyard_types::Digest;
 

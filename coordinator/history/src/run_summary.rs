@@ -12,7 +12,7 @@ use runyard_state::entity::{
 use runyard_types::{ProjectName, StageName};
 
 use crate::gate_results::gate_result;
-use crate::run_outcome::{failed_stages, run_outcome};
+use crate::run_outcome::run_outcome;
 use crate::run_trigger::{trigger_view, waiting_for};
 use crate::stage_approval::{approval_view, describe_awaited_approval};
 
@@ -249,7 +249,7 @@ pub fn stage_base(
 
 /// Describes which stages made a run fail. Empty if the run is unfinished or succeeded.
 fn describe_failure(run: &Run) -> String {
-    let names: Vec<&str> = failed_stages(run).map(StageName::as_str).collect();
+    let names: Vec<&str> = run.failed_stages().map(StageName::as_str).collect();
     if !run.state.is_final() || names.is_empty() {
         return String::new();
     }

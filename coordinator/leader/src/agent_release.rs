@@ -18,6 +18,6 @@ pub fn has_agent_before_0_5(node: &Node) -> bool {
 }
 
 /// Returns whether the node's agent is of release 0.5 or older.
-pub(crate) fn has_agent_before_0_6(node: &Node) -> bool {
+pub fn has_agent_before_0_6(node: &Node) -> bool {
     has_agent_before_0_5(node) || node.version.starts_with("0.5.")
 }

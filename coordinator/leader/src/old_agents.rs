@@ -10,7 +10,7 @@ use runyard_state::entity::{RevisionSpec, Run, Task};
 use runyard_types::{Parent, TaskKey};
 
 pub(crate) use self::datasets_cache::separate_datasets_caches;
-pub use crate::agent_release::{has_agent_before_0_3, has_agent_before_0_5};
+pub use crate::agent_release::{has_agent_before_0_3, has_agent_before_0_5, has_agent_before_0_6};
 use crate::captured_inputs::captured_roots;
 use crate::shell;
 use crate::soft_state::{AgentCapabilities, LeaderSoftState};

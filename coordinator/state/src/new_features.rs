@@ -144,6 +144,7 @@ fn v8_stage_features(stage: &Stage) -> impl Iterator<Item = (&'static str, Upgra
     let features = [
         ("`examples`", Upgrade::Agent, stage.examples.is_some()),
         ("`holdout`", Upgrade::Coordinators, stage.holdout().is_some()),
+        ("`prune`", Upgrade::Coordinators, stage.outputs.values().any(|it| it.prunes)),
         ("`from-run`", Upgrade::Coordinators, stage.from_run.is_some()),
         ("`tier`", Upgrade::Coordinators, stage.deploy().is_some_and(|it| it.tier.is_some())),
         ("a comma under `args: hydra`", Upgrade::Coordinators, stage.quotes_commas),

@@ -17,6 +17,7 @@ use runyard_types::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::apply::FailedDay;
 use crate::clock::StateClock;
 use crate::compact_serde;
 use crate::compact_types::is_default;
@@ -198,6 +199,9 @@ pub struct State {
     #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
     pub(crate) run_labels:
         RedBlackTreeMapSync<ProjectName, RedBlackTreeMapSync<RunName, RunLabels>>,
+    /// The days that have failed and not run since, by their last run, which may be archived.
+    #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
+    pub(crate) failed_days: RedBlackTreeMapSync<RunRef, FailedDay>,
     /// The highest run number assigned for each pipeline.
     #[serde(rename = "numbers")]
     pub(crate) run_numbers: RedBlackTreeMapSync<(ProjectName, PipelineName), u64>,
@@ -295,6 +299,7 @@ impl Default for State {
             archives: RedBlackTreeMapSync::new_sync(),
             test_wear: RedBlackTreeMapSync::new_sync(),
             run_labels: RedBlackTreeMapSync::new_sync(),
+            failed_days: RedBlackTreeMapSync::new_sync(),
             run_numbers: RedBlackTreeMapSync::new_sync(),
             run_numbers_floor: 0,
             revisions_floor: 0,

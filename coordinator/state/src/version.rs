@@ -223,6 +223,8 @@ pub(crate) const V7: u32 = 7;
 ///   keeps the weights can be given another target while it starts.
 /// * A gate leaves a deployment's pin to that stage's `approval:`. A stage that waits for its approval
 ///   fails when its staging revision is rolled back.
+/// * A table of predictions can prune the other rows of its time, also from an output with `prune`.
+/// * A day whose run has failed is recorded until it has run. A run with a date parameter records its file.
 pub(crate) const V8: u32 = 8;
 
 pub(crate) const NEWEST: u32 = V8;

@@ -29,6 +29,7 @@ impl Command {
             Self::SubmitRun(run) if v8_feature(&run.pipeline).is_some() => V8,
             Self::FinishAttempt(finish) if finish.result.has_unopened_model => V8,
             Self::SetHealth(set) if set.is_leaving => V8,
+            Self::AddPredictions(table) if table.segments.iter().any(|it| it.prunes) => V8,
             Self::DecideGate(gate) if gate.served.is_some() => V8,
             Self::DecideGate(gate) if gate.test_use.is_some() => V8,
             Self::SubmitRun(run) if !run.policy.staging_stages.is_empty() => V8,
@@ -38,6 +39,7 @@ impl Command {
                 V8
             }
             Self::SubmitRun(run) if run.policy.experiment.is_some() => V8,
+            Self::SubmitRun(run) if run.policy.dated_file.is_some() => V8,
             Self::RecordPoll(poll)
                 if poll.updates.iter().any(|it| matches!(it, PollUpdate::ReleaseScopes(_))) =>
             {
@@ -735,6 +737,16 @@ impl State {
     /// Returns whether a revision records that it follows an alias.
     pub(crate) fn version_records_followed_aliases(&self) -> bool {
         self.version >= V7
+    }
+
+    /// Returns whether the days whose runs have failed are recorded.
+    pub fn version_records_failed_days(&self) -> bool {
+        self.version >= V8
+    }
+
+    /// Returns whether a table that replaces rows can remove the others of its time.
+    pub fn version_prunes_rows(&self) -> bool {
+        self.version >= V8
     }
 
     /// Returns whether a table can replace rows, or bring back removed ones.

@@ -53,6 +53,10 @@ pub struct Segment {
 pub struct StoredLabels {
     pub(crate) key: Option<String>,
     chunks: Vec<Digest>,
+    /// Whether the keys or rows that it names lose their other labels. An agent of release 0.5.0 would
+    /// ignore this.
+    #[serde(default)]
+    pub replaces: bool,
 }
 
 impl StoredLabels {
@@ -61,12 +65,17 @@ impl StoredLabels {
     pub fn encode(key: Option<String>, labels: &[RowLabel]) -> (Self, Vec<Chunk>) {
         let bytes = labels.iter().flat_map(RowLabel::encode_length_delimited_to_vec);
         let chunks = split_into_chunks(bytes.collect());
-        (Self { key, chunks: chunks.iter().map(|chunk| chunk.id).collect() }, chunks)
+        (
+            Self { key, chunks: chunks.iter().map(|chunk| chunk.id).collect(), replaces: false },
+            chunks,
+        )
     }
 
     pub(crate) fn read(&self, store: &dyn ChunkStore) -> Result<Labels, Status> {
         let mut bytes = Bytes::from(store.get(&self.chunks)?.concat());
-        let mut labels = Labels::of_table(self.key.as_deref());
+        let key = self.key.as_deref();
+        let mut labels =
+            if self.replaces { Labels::of_replacing_table(key) } else { Labels::of_table(key) };
         while !bytes.is_empty() {
             let RowLabel { id, label_json, row, time_ms } =
                 RowLabel::decode_length_delimited(&mut bytes).map_err(internal)?;

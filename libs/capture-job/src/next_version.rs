@@ -102,6 +102,7 @@ fn replace_rows(
         let later = requests.split_off(count);
 
         files.remove_replaced(&mut replacement)?;
+        requests.retain(|request| !request.is_withdrawal());
         write_rows(files, job, records, &mut requests, &replacement)?;
         requests = later;
     }

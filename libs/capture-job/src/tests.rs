@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use runyard_blobs::Chunk;
 use runyard_capture::record::{Rating, Record, RequestRecord, RowFingerprint, append_record};
-use runyard_capture::{Schema, TableFile, file_span, indexed_file, read_rows};
+use runyard_capture::{
+    RemainingRows, Replacement, Schema, TableFile, file_span, indexed_file, read_rows,
+};
 use runyard_proto::v1::RowLabel;
 use runyard_tables::FileKind;
 use runyard_types::{CaptureSettings, Digest, TimestampMs};
@@ -275,4 +277,49 @@ fn row_with_a_stored_request_id_replaces_only_that_request() {
     dataset.add_prediction("b", 7, "m2", "");
     dataset.run().unwrap();
     assert_eq!(dataset.predictions(), ["a,m1,1", "b,m2,"]);
+}
+
+#[test]
+fn withdrawals_remove_the_other_table_rows_of_the_covered_times_in_a_job_of_their_own() {
+    const DAY_MS: u64 = 86_400_000;
+    let row = |id: &str, time_ms, path: &str| RequestRecord {
+        request_id: id.into(),
+        time: TimestampMs(time_ms),
+        path: path.into(),
+        status: 200,
+        request: format!(r#"[{{"customer":"{id}"}}]"#),
+        ..Default::default()
+    };
+    let table = [row("first", 4, ""), row("last", 8, ""), row("later", 2 * DAY_MS, "")];
+    let withdrawn = [row("same time", 4, ""), row("between", 6, "")];
+    let others = [row("served", 4, "/"), row("after", 9, ""), row("skipped day", DAY_MS, "")];
+
+    let mut dataset = Dataset::new(Some("customer"));
+    for record in table.iter().chain(&withdrawn).chain(&others) {
+        dataset.add_record(&Record::Request(record.clone()));
+    }
+    assert_eq!(dataset.label(None, "between"), Ok(1));
+
+    let mut replacement = Replacement::new(Some("customer"));
+    assert!(table.iter().all(|record| replacement.add(record)));
+    let names = dataset.files().entries.into_keys().filter(|name| file_span(name).is_some());
+    let files: Vec<_> = names.map(|name| dataset.files().read(&name).unwrap()).collect();
+    for file in &files {
+        replacement.match_file(TableFile::Memory(file)).unwrap();
+    }
+    let mut remaining = RemainingRows::new(&replacement);
+    files.iter().try_for_each(|file| remaining.add_file(TableFile::Memory(file))).unwrap();
+    assert_eq!(remaining.count(), 2);
+
+    (dataset.job.table, dataset.job.replaces) = (None, true);
+    for withdrawal in remaining.into_withdrawals() {
+        dataset.add_record(&Record::Request(withdrawal));
+    }
+    dataset.run().unwrap();
+    assert_eq!(dataset.job.base.map(|base| (base.rows, base.labelled)), Some((9, 0)));
+    let rows = dataset.predictions().concat();
+    assert!(
+        rows.contains("served") && !rows.contains("between") && !rows.contains("same"),
+        "{rows}"
+    );
 }

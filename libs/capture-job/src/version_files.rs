@@ -34,7 +34,7 @@ pub(crate) struct VersionFiles<'a> {
     pub(crate) new_rows: u64,
     pub(crate) new_labels: u64,
     has_expired_files: bool,
-    /// A file can change without a new label, if only the time of one does.
+    /// A file can change without a new label, if it loses rows or only the time of a label changes.
     has_rewritten_files: bool,
 }
 
@@ -119,6 +119,7 @@ impl<'a> VersionFiles<'a> {
             let (rest, removed) = replacement
                 .remove_from(TableFile::Memory(&bytes), &self.schema)
                 .map_err(capture_status)?;
+            self.has_rewritten_files |= removed.rows > 0;
             self.rows = self.rows.saturating_sub(removed.rows);
             self.labelled = self.labelled.saturating_sub(removed.labelled);
             match rest {

@@ -40,6 +40,8 @@ pub struct Join {
     label_schema: Schema,
     now_ms: u64,
     has_default: bool,
+    /// Whether the rows of the labels' keys and requests lose any other label.
+    replaces: bool,
     /// `Some` if labels by key have a `delay`, but no `within`.
     labelled_spans: Option<LabelledSpans>,
     report: JoinReport,
@@ -68,12 +70,14 @@ pub struct JoinReport {
     pub rows_labelled: u64,
     /// Rows whose label was replaced with a different one, or removed.
     pub rows_corrected: u64,
-    /// The corrected rows whose label was removed, because it no longer reaches back to them.
+    /// The corrected rows whose label was removed, because it is withdrawn or no longer reaches them.
     pub rows_cleared: u64,
     /// The other rows that matched a label, and kept the one that they had.
     pub rows_unchanged: u64,
     /// Rows that kept an earlier label, although a table has a different one with a later time.
     pub rows_kept_earlier: u64,
+    /// Rows of the labels' keys that keep a label which is not among them.
+    pub rows_kept: u64,
     /// Callers must show this.
     pub warning: Option<String>,
 }
@@ -124,6 +128,7 @@ impl Join {
             label_schema,
             now_ms,
             has_default: false,
+            replaces: labels.replaces,
             labelled_spans: None,
             report,
         };
@@ -218,8 +223,9 @@ impl Join {
         let kept_warning = (self.report.rows_kept_earlier > 0).then(|| {
             format!(
                 "rows that kept an earlier, different label: {}, because a row takes the earliest \
-                 label at or after its own time; to correct one, send its label with the row's \
-                 `label_time` as `time`, or by `request_id`",
+                 label at or after its own time; if the earlier label was moved or is wrong, send all \
+                 labels of its key with `--replace`; if each label is for one day's row, give both \
+                 that date as `time`, set `capture.labels.within: 1h`, and send all labels again",
                 self.report.rows_kept_earlier
             )
         });
@@ -311,19 +317,26 @@ impl Join {
                 let entries = self.index.match_row(group, position, rows.len() as u32);
                 candidates.extend(entries.into_iter().flatten());
             }
-            if let Some(group) = self.index.of_key(&row.key) {
-                candidates.extend(self.index.match_key(&group, row.time_ms).into_iter().flatten());
+            let key_group = self.index.of_key(&row.key);
+            if let Some(group) = &key_group {
+                candidates.extend(self.index.match_key(group, row.time_ms).into_iter().flatten());
                 is_out_of_reach = row
                     .label_time_ms
-                    .is_some_and(|at| self.index.match_out_of_reach(&group, row.time_ms, at));
+                    .is_some_and(|at| self.index.match_out_of_reach(group, row.time_ms, at));
             }
+
+            let is_named = key_group.is_some() || !candidates.is_empty();
+            let has_other_label = is_named && row.label != Value::Null;
+            candidates.retain(|&entry| self.index.entries[entry].value != Value::Null);
 
             if !candidates.is_empty() {
                 changes.extend(self.label_row(row, candidates));
-            } else if is_out_of_reach {
+            } else if is_out_of_reach || has_other_label && self.replaces {
                 self.report.rows_corrected += 1;
                 self.report.rows_cleared += 1;
                 changes.push(LabelChange { row_number: row.number, entry: None });
+            } else if has_other_label {
+                self.report.rows_kept += 1;
             }
         }
     }
@@ -338,7 +351,13 @@ impl Join {
             .map(|&entry| &entries[entry])
             .any(|entry| entry.received_ms.is_none() && entry.value != row.label);
 
+        let is_dated =
+            candidates.iter().any(|&it| matches!(entries[it].target, Target::KeyUntil(_)));
         let (mut label, mut label_time_ms, mut taken) = (&row.label, row.label_time_ms, None);
+        if self.replaces && is_dated {
+            // Otherwise the row would keep a label with an earlier time.
+            label_time_ms = None;
+        }
         for candidate in candidates {
             let entry = &entries[candidate];
             if label_time_ms.is_none_or(|time_ms| replaces(entry, label, time_ms, self.now_ms)) {
@@ -353,6 +372,7 @@ impl Join {
             spans.add_row(entry, row.time_ms);
         }
 
+        self.report.rows_kept += u64::from(is_dated && taken.is_none());
         *match &row.label {
             Value::Null => &mut self.report.rows_labelled,
             old if old != label => &mut self.report.rows_corrected,
@@ -367,7 +387,9 @@ impl Join {
     fn label_time_ms(&self, entry: &Entry) -> u64 {
         match entry.target {
             Target::KeyUntil(time_ms) => time_ms,
-            Target::Row { .. } | Target::Key => entry.received_ms.unwrap_or(self.now_ms),
+            Target::Row { .. } | Target::KeyOnly | Target::Key => {
+                entry.received_ms.unwrap_or(self.now_ms)
+            }
         }
     }
 

@@ -47,6 +47,7 @@ pub struct Labels {
     /// What became of each label so far.
     pub(crate) fates: Vec<Fate>,
     is_feedback: bool,
+    pub(crate) replaces: bool,
     /// `Some` if the labels are the scores of ratings: the comment of each.
     pub(crate) comments: Option<Vec<Value>>,
 }
@@ -64,6 +65,7 @@ pub(crate) enum Fate {
 pub(crate) struct Entry {
     pub(crate) id: Arc<str>,
     pub(crate) target: Target,
+    /// Null only in a table that replaces labels.
     pub(crate) value: Value,
     /// When feedback arrived. `None` for a table.
     pub(crate) received_ms: Option<u64>,
@@ -76,6 +78,8 @@ pub(crate) struct Entry {
 pub(crate) enum Target {
     /// One row of a request, which must have `batch_rows` rows if that is given.
     Row { row: u32, batch_rows: Option<u32> },
+    /// No row: the entry only names a key whose labels are replaced.
+    KeyOnly,
     /// All rows of a key.
     Key,
     /// The rows of a key up to this time.
@@ -92,6 +96,12 @@ impl Labels {
     /// Starts a table whose labels are joined by this field of the requests, or else by request ID.
     pub fn of_table(key: Option<&str>) -> Self {
         Self { key_column: key.map(columns::of_request_field), ..Self::default() }
+    }
+
+    /// Starts a table that has all labels of the keys or rows that it names. They lose any other, so a
+    /// null label withdraws theirs.
+    pub fn of_replacing_table(key: Option<&str>) -> Self {
+        Self { replaces: true, ..Self::of_table(key) }
     }
 
     /// Takes labels from the feedback route. No client's label can make the join fail.
@@ -139,7 +149,8 @@ impl Labels {
         Self { is_feedback: true, comments: Some(comments), ..labels }
     }
 
-    /// Adds a table's next label. Fails if it is null or not JSON, or if there are too many.
+    /// Adds a table's next label. Fails if it is not JSON, if it is null and replaces nothing, or if
+    /// there are too many.
     pub fn add(&mut self, label: Label<'_>) -> Result<()> {
         self.add_entries(label, self.key_column.is_some(), None).map_err(|problem| {
             CaptureError::InvalidLabels(format!("the label of {} {problem}", quote_cell(label.id)))
@@ -184,6 +195,10 @@ impl Labels {
             let value = Value::of_json(json).without_zero_fraction();
             if value != Value::Null && !value.as_f64().is_some_and(f64::is_nan) {
                 self.entries.push(Entry { id: id.clone(), target, value, received_ms, number });
+            } else if self.replaces {
+                let (target, value) =
+                    (if is_by_key { Target::KeyOnly } else { target }, Value::Null);
+                self.entries.push(Entry { id: id.clone(), target, value, received_ms, number });
             }
         }
         if self.entries.len() > entries_before { Ok(()) } else { Err("is empty; leave it out") }
@@ -204,12 +219,13 @@ impl Labels {
     /// Makes booleans of labels that are all `t` or `f`.
     fn read_bool_letters(&mut self) {
         let booleans = self.entries.iter().map(|entry| match &entry.value {
-            Value::Text(text) => bool_letter(text),
+            Value::Text(text) => bool_letter(text).map(Value::Bool),
+            Value::Null => Some(Value::Null),
             _ => None,
         });
-        let booleans: Option<Vec<bool>> = booleans.collect();
+        let booleans: Option<Vec<Value>> = booleans.collect();
         for (entry, value) in self.entries.iter_mut().zip(booleans.unwrap_or_default()) {
-            entry.value = Value::Bool(value);
+            entry.value = value;
         }
     }
 

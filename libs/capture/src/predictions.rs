@@ -22,6 +22,9 @@ use crate::value::ColumnType;
 
 /// How far a row's time may be ahead of the clock.
 const CLOCK_SKEW_MS: u64 = 600_000;
+/// How much earlier than in UTC a day can begin.
+const OFFSET_MAX_MS: u64 = 14 * 3_600_000;
+pub(crate) const DAY_MS: u64 = 86_400_000;
 /// Bounds the memory and the time that a table's headers take.
 const COLUMNS_MAX: usize = 100_000;
 
@@ -210,7 +213,9 @@ fn read_time(
 ) -> Result<TimestampMs, &'static str> {
     let in_order = is_day_first.and_then(|it| time_readings(text).ok()?[usize::from(it)]);
     let time_ms = in_order.map_or_else(|| parse_time_ms(text), Ok)?;
-    if time_ms > now.0 + CLOCK_SKEW_MS {
+    // A date has no time zone, and may have begun further east.
+    let offset_ms = if time_ms.is_multiple_of(DAY_MS) { OFFSET_MAX_MS } else { 0 };
+    if time_ms > now.0 + CLOCK_SKEW_MS + offset_ms {
         return Err("is in the future; a time without an offset is in UTC");
     }
     Ok(TimestampMs(time_ms))
@@ -272,6 +277,14 @@ mod tests {
     fn header_in_words_and_dates_are_read_like_those_of_labels() {
         let record = read("Request Id,Time,Y Pred", r#"[7,"02/01/1970",1]"#).expect("valid").record;
         assert_eq!((record.request_id.as_str(), record.time.0), ("7", 86_400_000));
+    }
+
+    #[test]
+    fn date_is_accepted_once_it_has_begun_anywhere() {
+        let at_hour = |hour: u64| TimestampMs(hour * 3_600_000);
+        assert_eq!(read_time("1970-01-02", None, at_hour(10)), Ok(at_hour(24)));
+        assert!(read_time("1970-01-02", None, at_hour(9)).is_err());
+        assert!(read_time("1970-01-02T02:00:00", None, at_hour(23)).is_err());
     }
 
     #[test]

@@ -21,6 +21,8 @@ pub use self::segment::{
 pub const BODY_BYTES_MAX: usize = 256 * 1024;
 /// The `method` of a record from a table. No server has received it, so it is never replayed.
 pub(crate) const TABLE_METHOD: &str = "(table)";
+/// The `method` of a record that only removes a table's row.
+pub(crate) const WITHDRAWAL_METHOD: &str = "(withdrawal)";
 
 /// One entry of a segment. Fields are stored by position, so a new one goes last, with a serde
 /// default.
@@ -142,6 +144,13 @@ impl Record {
             Self::Request(request) => request.time,
             Self::Label(label) => label.received,
         }
+    }
+}
+
+impl RequestRecord {
+    /// Returns whether the record only removes the rows with its time and request ID.
+    pub fn is_withdrawal(&self) -> bool {
+        self.method == WITHDRAWAL_METHOD
     }
 }
 

@@ -3,11 +3,14 @@
 //! A new row replaces the rows from tables that have its time and its request ID. If there is none,
 //! it replaces those that have its time and its key.
 
+mod remaining;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::{ControlFlow, Range};
 
 use runyard_tables::{Json, TableFile};
 
+pub use self::remaining::RemainingRows;
 use crate::columns::{
     self, COMMENT, LABEL, LABEL_TIME, PATH, REQUEST_ID, SCORE, SCORE_TIME, STATUS, TIME,
 };
@@ -126,13 +129,13 @@ impl Replacement {
         scan(file, schema, &names, &mut |values| {
             let (row, rest) = values.split_at(schema.width());
             let (inherited, ids) = rest.split_at(INHERITED.len());
-            match ids_of_row(ids).and_then(|ids| self.find(&ids)) {
-                Some((number, by)) if self.best_matches[number] == Some(by) => {
+            match ids_of_row(ids).and_then(|ids| self.replacing_row(&ids)) {
+                Some(number) => {
                     removed.rows += 1;
                     removed.labelled += u64::from(inherited[0] != Value::Null);
                     self.inherit(number, inherited);
                 }
-                _ => {
+                None => {
                     has_rows = true;
                     writer.push(row)?;
                 }
@@ -182,6 +185,12 @@ impl Replacement {
     fn find(&self, ids: &RowIds) -> Option<(usize, MatchedBy)> {
         let by_request = self.by_request.get(&ids.request).map(|it| (*it, MatchedBy::Request));
         by_request.or_else(|| Some((*self.by_key.get(&ids.key?)?, MatchedBy::Key)))
+    }
+
+    /// Returns the new row that replaces an earlier one, once all of those have been matched.
+    fn replacing_row(&self, ids: &RowIds) -> Option<usize> {
+        let (number, by) = self.find(ids)?;
+        (self.best_matches[number] == Some(by)).then_some(number)
     }
 
     fn note_match(&mut self, ids: &RowIds) -> bool {

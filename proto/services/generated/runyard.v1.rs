@@ -10503,6 +10503,9 @@ pub struct AddLabelsRequest {
     pub total: u64,
     #[prost(message, repeated, tag = "5")]
     pub labels: ::prost::alloc::vec::Vec<RowLabel>,
+    /// the named keys or rows lose their other labels; `label_json` may then be null
+    #[prost(bool, tag = "950")]
+    pub replace: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RowLabel {
@@ -10550,6 +10553,12 @@ pub struct AddLabelsResponse {
     /// normally empty
     #[prost(string, tag = "10")]
     pub warning: ::prost::alloc::string::String,
+    /// the corrected rows that have no label now; absent without `replace`
+    #[prost(uint64, optional, tag = "950")]
+    pub rows_withdrawn: ::core::option::Option<u64>,
+    /// rows of the named keys that keep a label which these labels lack
+    #[prost(uint64, tag = "951")]
+    pub rows_kept: u64,
 }
 /// Only `columns` and `rows` are read from the messages after the first.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -10584,6 +10593,9 @@ pub struct AddPredictionsRequest {
     /// how to read 01/02/2026, if the table's other dates show it
     #[prost(bool, optional, tag = "763")]
     pub is_day_first: ::core::option::Option<bool>,
+    /// with `replace`: remove the rows that would be `remaining`
+    #[prost(bool, tag = "950")]
+    pub prune: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddPredictionsResponse {
@@ -10616,6 +10628,12 @@ pub struct AddPredictionsResponse {
     /// what is not stored as the table has it
     #[prost(string, repeated, tag = "761")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// with `replace`: earlier tables' other rows, from the table's first to its last time of each date
+    #[prost(uint64, tag = "950")]
+    pub remaining: u64,
+    /// those rows, if `prune` has removed them; absent unless requested
+    #[prost(uint64, optional, tag = "951")]
+    pub removed: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ApiKeysRequest {
@@ -15803,7 +15821,7 @@ pub struct ListPipelinesResponse {
     pub items: ::prost::alloc::vec::Vec<PipelineSummary>,
     #[prost(message, repeated, tag = "3")]
     pub repositories: ::prost::alloc::vec::Vec<Repository>,
-    /// what is missing and why
+    /// what is missing and why, and the days that have failed and not run since
     #[prost(string, repeated, tag = "4")]
     pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }

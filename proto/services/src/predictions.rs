@@ -30,6 +30,23 @@ impl PredictionMessages {
 }
 
 impl AddPredictionsResponse {
+    /// Says how many earlier rows of the table's time a replacement has left or removed, if any.
+    /// `option` is how the sender asks for their removal.
+    pub fn describe_remaining(&self, option: &str) -> Option<String> {
+        match (self.remaining, self.removed.unwrap_or(0)) {
+            (0, 0) => None,
+            (0, removed) => Some(format!(
+                "removed the earlier rows of this time that the table lacks ({removed}), with their \
+                 labels"
+            )),
+            (remaining, _) => Some(format!(
+                "earlier rows of this time that the table lacks remain in {} ({remaining}); if they \
+                 are withdrawn, send it again with {option}",
+                self.dataset
+            )),
+        }
+    }
+
     /// Returns a warning if rows were sent before with other values.
     pub fn describe_changed(&self) -> Option<String> {
         Some(format!(

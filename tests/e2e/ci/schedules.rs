@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use runyard_harness::{COORDINATOR, skip_without, wait_for};
+use runyard_harness::{COORDINATOR, skip_without, wait_for, write_files};
 
 use super::git_repo::{GitRepo, ended, runs, task};
 use super::start_cluster;
@@ -47,4 +47,44 @@ fn schedule_fires_once_also_across_a_restart() {
     let minutes: BTreeSet<u64> =
         all.iter().map(|run| run["created_ms"].as_u64().expect("a time") / 60_000).collect();
     assert_eq!(minutes.len(), all.len(), "{all:#?}");
+}
+
+const DAILY: &str = r#"version: 3
+name: daily
+params: { day: unset }
+triggers: { schedule: { cron: "* * * * *", date: { param: day, days-before: 1 } } }
+stages:
+  score:
+    resources: { cpu: 0.1 }
+    inputs: { events: { from: "dataset://events", include: ["${{ params.day }}/"] } }
+    run: "true"
+"#;
+
+#[test]
+#[ignore = "long: waits for the next full minute"]
+fn command_for_a_failed_firing_runs_its_day_on_the_late_file_without_a_checkout() {
+    if skip_without(&["git"]) {
+        return;
+    }
+    let cluster = start_cluster();
+    let folder = cluster.folder("export");
+    let export = |day: &str| {
+        write_files(&folder, &[(&format!("events/{day}/rows"), "1")]);
+        cluster.cli(&folder, &["datasets", "add", "events", "events"]).exits(0);
+    };
+    export("2026-03-01");
+    let repo = GitRepo::new(&cluster, "daily");
+    repo.commit("first", &[("runyard.yaml", DAILY)]);
+    repo.push("main");
+    repo.add(&cluster, &[]);
+
+    let failed_days = || cluster.cli(&folder, &["pipelines"]).exits(0).stderr;
+    let command = wait_for("a failed day", Duration::from_secs(90), || {
+        let shown = failed_days();
+        shown.split('`').nth(1).map(str::to_owned).ok_or(shown)
+    });
+    let day = command.rsplit('=').next().expect("a day");
+    export(day);
+    cluster.cli(&folder, &command.split(' ').skip(1).collect::<Vec<_>>()).exits(0);
+    assert!(!failed_days().contains(day));
 }

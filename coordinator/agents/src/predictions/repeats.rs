@@ -1,7 +1,7 @@
 //! Tells a table's sender which rows the capture job will skip or replace.
 
 use runyard_capture::record::{RequestRecord, RowFingerprint};
-use runyard_capture::{Repeat, RepeatFilter, Replacement, TableFile};
+use runyard_capture::{RemainingRows, Repeat, RepeatFilter, Replacement, TableFile};
 use runyard_proto::v1::AddPredictionsResponse;
 use runyard_types::TimestampMs;
 use tonic::Status;
@@ -72,6 +72,22 @@ impl TableRepeats {
             filter.check(fingerprint);
         }
         Ok(())
+    }
+
+    /// Returns the earlier rows that a replacement leaves. Call this after [`Self::look_up`].
+    pub(super) fn find_remaining(
+        &self,
+        earlier: &EarlierRows<'_>,
+    ) -> Result<Option<RemainingRows<'_>>, Status> {
+        let Some(replacement) = &self.replacement else { return Ok(None) };
+        let mut remaining = RemainingRows::new(replacement);
+        for name in earlier.files.keys() {
+            if remaining.may_be_in(name) {
+                let _ = remaining.add_file(TableFile::Memory(&earlier.read(name)?));
+            }
+        }
+        earlier.for_each_pending(|request| remaining.add_record(request))?;
+        Ok(Some(remaining))
     }
 
     /// Returns a response that has only the counts of the repeated rows, and the earliest time of

@@ -14,6 +14,7 @@ use runyard_types::states::RevisionState;
 use runyard_types::{Digest, DurationMs, TimestampMs, encode};
 use tonic::Status;
 
+use super::earlier_rows::EarlierRows;
 use super::repeats::TableRepeats;
 
 /// The size from which a segment is full.
@@ -36,6 +37,8 @@ pub(super) struct TableTarget {
     pub(super) capture: Capture,
     pub(super) default_model: DefaultModel,
     pub(super) replaces: bool,
+    /// Whether a replacement also removes the rows that would remain.
+    pub(super) prunes: bool,
 }
 
 pub(super) struct SegmentBuilder {
@@ -43,6 +46,9 @@ pub(super) struct SegmentBuilder {
     pub(super) capture: Capture,
     default_model: DefaultModel,
     replaces: bool,
+    prunes: bool,
+    /// The earlier rows that a replacement leaves, or prunes.
+    remaining_rows: u64,
     reader: PredictionReader,
     announced_rows: u64,
     now: TimestampMs,
@@ -57,7 +63,7 @@ pub(super) struct SegmentBuilder {
     models: BTreeSet<String>,
     matched_drop: BTreeSet<String>,
     hasher: RowHasher,
-    pub(super) repeats: TableRepeats,
+    repeats: TableRepeats,
     open: OpenSegment,
     stored: Vec<PendingSegment>,
 }
@@ -69,6 +75,14 @@ struct OpenSegment {
     newest: TimestampMs,
 }
 
+impl OpenSegment {
+    fn append(&mut self, record: &Record) {
+        append_record(&mut self.frames, record);
+        self.records += 1;
+        self.newest = self.newest.max(record.time());
+    }
+}
+
 impl SegmentBuilder {
     pub(super) fn new(
         target: TableTarget,
@@ -76,7 +90,7 @@ impl SegmentBuilder {
         first: &AddPredictionsRequest,
         now: TimestampMs,
     ) -> Self {
-        let TableTarget { deployment, capture, default_model, replaces } = target;
+        let TableTarget { deployment, capture, default_model, replaces, prunes } = target;
         let code_columns = first.code_columns.iter().cloned().collect();
         let traits = TableTraits { code_columns, is_day_first: first.is_day_first };
         Self {
@@ -86,6 +100,8 @@ impl SegmentBuilder {
             capture,
             default_model,
             replaces,
+            prunes,
+            remaining_rows: 0,
             announced_rows: first.total,
             now,
             content: Digest::of(b""),
@@ -121,21 +137,49 @@ impl SegmentBuilder {
                 self.reader.read_row(line, self.now).and_then(|it| self.add_row(it, &dropped));
             added.map_err(|why| Status::invalid_argument(format!("row {}: {why}", self.rows)))?;
 
-            let is_last = self.rows == self.announced_rows && self.open.records > 0;
-            if is_last || self.open.frames.len() >= SEGMENT_BYTES {
-                let OpenSegment { frames, records, newest } = std::mem::take(&mut self.open);
-                let (bytes, received_at) = (frames.len() as u64, DurationMs(0));
-                let blob =
-                    store.put_blob(&self.capture.project, frames).map_err(shared_store_status)?;
-                self.stored.push(PendingSegment {
-                    blob,
-                    bytes,
-                    records,
-                    newest,
-                    received_at,
-                    replaces: self.replaces,
-                });
-            }
+            self.store_if_due(store, self.rows == self.announced_rows)?;
+        }
+        Ok(())
+    }
+
+    /// Compares the whole table with the earlier rows, and withdraws those that it prunes. This blocks.
+    pub(super) fn compare(
+        &mut self,
+        store: &BlobStore,
+        earlier: &EarlierRows<'_>,
+    ) -> Result<(), Status> {
+        self.repeats.look_up(earlier)?;
+        let Some(remaining) = self.repeats.find_remaining(earlier)? else { return Ok(()) };
+        self.remaining_rows = remaining.count();
+        if !self.prunes {
+            return Ok(());
+        }
+
+        // The job may get the table in parts, so only the leader can tell which rows it lacks.
+        let mut withdrawals = remaining.into_withdrawals().into_iter().peekable();
+        while let Some(withdrawal) = withdrawals.next() {
+            self.open.append(&Record::Request(withdrawal));
+            self.store_if_due(store, withdrawals.peek().is_none())?;
+        }
+        Ok(())
+    }
+
+    /// Stores the open segment if it is full, or has the last record.
+    fn store_if_due(&mut self, store: &BlobStore, is_last: bool) -> Result<(), Status> {
+        if is_last && self.open.records > 0 || self.open.frames.len() >= SEGMENT_BYTES {
+            let OpenSegment { frames, records, newest } = std::mem::take(&mut self.open);
+            let (bytes, received_at) = (frames.len() as u64, DurationMs(0));
+            let blob =
+                store.put_blob(&self.capture.project, frames).map_err(shared_store_status)?;
+            self.stored.push(PendingSegment {
+                blob,
+                bytes,
+                records,
+                newest,
+                received_at,
+                replaces: self.replaces,
+                prunes: self.prunes,
+            });
         }
         Ok(())
     }
@@ -187,10 +231,7 @@ impl SegmentBuilder {
         }
         self.repeats.add(self.rows, &record)?;
 
-        let record = Record::Request(record);
-        append_record(&mut self.open.frames, &record);
-        self.open.records += 1;
-        self.open.newest = self.open.newest.max(record.time());
+        self.open.append(&Record::Request(record));
         Ok(())
     }
 
@@ -203,7 +244,9 @@ impl SegmentBuilder {
         }
 
         // A table that was sent before may be sent again to replace rows, also as another model's.
-        let table = if self.replaces {
+        let table = if self.prunes {
+            Fingerprint::of(&(self.content, &self.models, "prune"))
+        } else if self.replaces {
             Fingerprint::of(&(self.content, &self.models))
         } else {
             Fingerprint::of(&self.content)
@@ -213,6 +256,11 @@ impl SegmentBuilder {
         let (counts, oldest_new) = self.repeats.count();
         let mut response =
             AddPredictionsResponse { dataset: dataset.to_string(), is_duplicate, ..counts };
+        if self.prunes {
+            response.removed = Some(self.remaining_rows);
+        } else {
+            response.remaining = self.remaining_rows;
+        }
         if response.is_duplicate || rows == 0 {
             response.replaced = self.replaces.then_some(0);
             return Ok((None, response));
@@ -304,7 +352,6 @@ mod tests {
     use runyard_test_state::deployments::serving_fixture;
     use runyard_types::{CaptureSettings, LabelSettings};
 
-    use super::super::earlier_rows::EarlierRows;
     use super::*;
 
     const NOW: u64 = 1_800_000_000_000;
@@ -323,7 +370,7 @@ mod tests {
         let mut settings = CaptureSettings::new("traffic".parse().expect("a name"));
         settings.key = Some("id".to_owned());
         let capture = Capture::new(deployment.project.clone(), deployment.name.clone(), settings);
-        let target = TableTarget { deployment, capture, default_model, replaces };
+        let target = TableTarget { deployment, capture, default_model, replaces, prunes: false };
         let first = AddPredictionsRequest { total, ..Default::default() };
         SegmentBuilder::new(target, Schema::default(), &first, TimestampMs(NOW))
     }
@@ -394,15 +441,28 @@ mod tests {
 
         let mut second = table(false, &[("1", 0), ("2", 1), ("1", 1), ("3", 0), ("null", 1)]);
         let earlier = EarlierRows::open(&store, &capture, None).expect("readable");
-        second.repeats.look_up(&earlier).expect("readable");
+        second.compare(&store, &earlier).expect("readable");
         let response = second.finish().expect("added").1;
         assert_eq!((response.added, response.duplicates, response.changed), (3, 1, 1));
         assert!(response.describe_changed().expect("a warning").contains("row 2"));
 
         let mut third = table(true, &[("1", 0), ("2.0", 1), ("3", 0)]);
-        third.repeats.look_up(&earlier).expect("readable");
+        third.compare(&store, &earlier).expect("readable");
         let response = third.finish().expect("added").1;
         assert_eq!((response.added, response.replaced, response.changed), (1, Some(2), 0));
+        assert_eq!((response.remaining, response.removed), (1, None));
+
+        let mut pruning = SegmentBuilder { prunes: true, ..table(true, &[("1", 1)]) };
+        pruning.compare(&store, &earlier).expect("readable");
+        let (command, response) = pruning.finish().expect("added");
+        assert_eq!((response.remaining, response.removed), (0, Some(2)));
+
+        let pending = [capture.pending.clone(), command.expect("rows").segments].concat();
+        let capture = Capture { due_segments: pending.len(), pending, ..capture.clone() };
+        let mut last = table(true, &[("1", 0)]);
+        let earlier = EarlierRows::open(&store, &capture, None).expect("readable");
+        last.compare(&store, &earlier).expect("readable");
+        assert_eq!(last.finish().expect("added").1.remaining, 0);
     }
 
     #[test]

@@ -43,6 +43,8 @@ pub struct LabelTable {
     /// The field whose values the labels name, or `None` if they name requests.
     pub key: Option<String>,
     pub labels: Vec<RowLabel>,
+    /// Whether the keys or rows that the labels name lose their other labels.
+    pub replaces: bool,
     pub principal: String,
 }
 
@@ -126,7 +128,12 @@ fn prepare_job(
     // Until a new leader has caught up, the agent would treat blobs unknown to the leader as lost.
     store.check_caught_up().map_err(store_status)?;
 
-    let (table, chunks) = table.map(|it| StoredLabels::encode(it.key.clone(), &it.labels)).unzip();
+    let encode = |table: &LabelTable| {
+        let (mut stored, chunks) = StoredLabels::encode(table.key.clone(), &table.labels);
+        stored.replaces = table.replaces;
+        (stored, chunks)
+    };
+    let (table, chunks) = table.map(encode).unzip();
     for chunks in chunks.unwrap_or_default().chunks(CHUNKS_PER_WRITE) {
         store.put_chunks(&capture.project, chunks.to_vec()).map_err(shared_store_status)?;
     }

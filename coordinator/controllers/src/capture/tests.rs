@@ -46,7 +46,12 @@ fn table(labels: &[(&str, &str)]) -> Option<Arc<LabelTable>> {
         label_json: (*json).into(),
         ..Default::default()
     });
-    Some(Arc::new(LabelTable { key: None, labels: labels.collect(), principal: "ada".into() }))
+    Some(Arc::new(LabelTable {
+        key: None,
+        labels: labels.collect(),
+        replaces: false,
+        principal: "ada".into(),
+    }))
 }
 
 /// A coordinator on which `digits` captures to `traffic`, and `n1` is a gateway.
@@ -205,6 +210,7 @@ async fn pending_segments_are_roots_and_bounded_and_lost_ones_are_counted() {
         newest: TimestampMs(0),
         received_at: DurationMs(0),
         replaces: false,
+        prunes: false,
     };
     let fixture =
         Fixture::start(|capture| capture.pending = vec![lost; Capture::PENDING_SEGMENTS_MAX]).await;
@@ -413,8 +419,12 @@ async fn key_that_no_row_has_is_named_in_the_status_and_to_a_table() {
     assert!(warnings("Customer").contains("change it to “customer”"));
     assert_eq!(warnings("customer"), "");
 
-    let table =
-        LabelTable { key: Some("Customer".into()), labels: Vec::new(), principal: "ada".into() };
+    let table = LabelTable {
+        key: Some("Customer".into()),
+        labels: Vec::new(),
+        replaces: false,
+        principal: "ada".into(),
+    };
     let refusal = fixture.commit(Some(Arc::new(table))).await.expect_err("refused");
     assert!(refusal.message().contains("no captured row has that field"), "{refusal}");
 }

@@ -10,6 +10,7 @@ mod events;
 mod exclusive;
 mod experiments;
 mod expiry;
+pub(super) mod failed_days;
 pub(super) mod hotfix;
 mod hydra_commas;
 mod kept_files;

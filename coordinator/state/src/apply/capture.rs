@@ -135,14 +135,14 @@ impl State {
                 add_skips(&mut capture.skipped, [(EXPIRED.to_owned(), records)].into());
             }
             Some(blob) => {
-                let replaces = false;
                 capture.pending.push(PendingSegment {
                     blob,
                     bytes,
                     records,
                     newest,
                     received_at,
-                    replaces,
+                    replaces: false,
+                    prunes: false,
                 });
             }
             None => {}

@@ -82,6 +82,7 @@ impl State {
         self.archives.insert_mut(project.clone(), Arc::new(archive));
 
         self.set_run_labels(&project, &name, RunLabels::default());
+        self.failed_days.remove_mut(&(project.clone(), name.clone()));
         self.remove_events_of_run(&project, &name);
         // Event numbering continues after this event, so the numbers of the removed events are not
         // reused.

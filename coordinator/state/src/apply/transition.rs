@@ -185,6 +185,7 @@ impl State {
         let is_opening = false;
         self.update_unfinished_run_count(project, is_opening);
         self.leave_concurrency_groups(project, run_name);
+        self.update_failed_days(project, run_name);
 
         let kind = EventKind::RunFinished {
             run: run_name.clone(),

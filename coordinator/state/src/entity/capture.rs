@@ -171,6 +171,9 @@ pub struct PendingSegment {
     /// Whether it is part of a table that replaces earlier rows.
     #[serde(default, skip_serializing_if = "is_default")]
     pub replaces: bool,
+    /// Whether that table also withdraws rows, with records that an agent before 0.6.0 would add.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub prunes: bool,
 }
 
 /// The newest segment that has been received from a spool.

@@ -156,7 +156,7 @@ impl Run {
         }
     }
 
-    fn date(&self) -> Option<RunDate> {
+    pub(crate) fn date(&self) -> Option<RunDate> {
         let param = self.pipeline.date_param.clone()?;
         let value = self.params.get(param.as_str())?;
         // A hotfix ships an earlier run's model, about which the default says nothing.

@@ -67,6 +67,9 @@ pub struct RunPolicy {
     /// Set for an experiment, whether or not it may release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub experiment: Option<Box<super::Experiment>>,
+    /// The submitted file, if its pipeline has a date parameter. Not recorded before state version 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dated_file: Option<String>,
 }
 
 // A pipeline's numbers are finite.

@@ -13,6 +13,7 @@ mod common;
 mod deployments;
 mod events;
 mod exclusive;
+mod failed_days;
 mod gangs;
 mod gates;
 mod gpu_shares;

@@ -104,8 +104,8 @@ impl LabelIndex {
     }
 
     /// Returns the entries of a key's group that are for a row of this time: the one without a
-    /// time, and the earliest one at or after it. Both must reach back to it.
-    pub(super) fn match_key(&mut self, group: &Range<usize>, time_ms: u64) -> [Option<usize>; 2] {
+    /// time, and the earliest one at or after it, which both must reach back to it, and a withdrawal.
+    pub(super) fn match_key(&mut self, group: &Range<usize>, time_ms: u64) -> [Option<usize>; 3] {
         let reaching_ms = time_ms..=time_ms.saturating_add(self.reach_ms);
         let reaches_row = |entry: &Entry| matches!(entry.target, Target::KeyUntil(at) if reaching_ms.contains(&at));
         // Otherwise, which later rows feedback reaches would depend on when the period ends.
@@ -116,6 +116,7 @@ impl LabelIndex {
         [
             self.match_first(group, Target::Key, is_for_row),
             self.match_first(group, Target::KeyUntil(time_ms), reaches_row),
+            self.match_first(group, Target::KeyOnly, |entry| entry.target == Target::KeyOnly),
         ]
     }
 

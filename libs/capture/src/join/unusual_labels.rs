@@ -46,7 +46,9 @@ pub(super) fn warning(entries: &[Entry], has_default: bool) -> Option<String> {
 /// Returns each distinct label of a table with its count, or `None` if there are too many.
 fn count_classes(entries: &[Entry]) -> Option<Vec<(&Value, usize)>> {
     let mut classes: Vec<(&Value, usize)> = Vec::new();
-    for entry in entries.iter().filter(|entry| entry.received_ms.is_none()) {
+    for entry in
+        entries.iter().filter(|entry| entry.received_ms.is_none() && entry.value != Value::Null)
+    {
         match classes.iter().position(|(value, _)| **value == entry.value) {
             Some(position) => classes[position].1 += 1,
             None if classes.len() == CLASSES_MAX => return None,

@@ -296,3 +296,73 @@ fn a_label_that_is_sent_again_leaves_the_rows_beyond_a_new_within() {
     assert_eq!(dataset.text("label"), ",2,1,,");
     assert_eq!(dataset.values("label_time")[0], Value::Null);
 }
+
+fn replace(dataset: &mut Dataset, key: Option<&str>, table: &[Label<'_>]) -> JoinReport {
+    let mut labels = Labels::of_replacing_table(key);
+    table.iter().try_for_each(|label| labels.add(*label)).unwrap();
+    dataset.join(labels).unwrap()
+}
+
+#[test]
+fn a_replacement_leaves_a_key_as_if_no_other_label_had_been_sent() {
+    let other_key = Label { id: "8", ..timed(45, "1") };
+    let tables = (0..16).map(|chosen: usize| {
+        let labels = [timed(12, "1"), timed(25, "0"), timed(35, "1"), timed(99, "1")];
+        let labels = labels.into_iter().enumerate().filter(|(bit, _)| chosen >> bit & 1 == 1);
+        labels.map(|(_, label)| label).collect::<Vec<_>>()
+    });
+    let tables: Vec<_> = tables.collect();
+
+    for within_ms in [None, Some(15)] {
+        let labelled = |table: &[Label<'_>]| {
+            let mut dataset = Dataset { label_settings: settings(99, within_ms), ..dataset() };
+            dataset.join_table(Some(KEY), &[table, &[other_key]].concat()).unwrap();
+            dataset
+        };
+        for (wrong, right) in tables.iter().flat_map(|a| tables.iter().map(move |b| (a, b))) {
+            let mut corrected = labelled(wrong);
+            replace(&mut corrected, Some(KEY), &[&right[..], &[label("7", "null")]].concat());
+            for column in ["label", "label_time"] {
+                let expected = labelled(right).values(column);
+                assert_eq!(corrected.values(column), expected, "{wrong:?} {right:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_moved_label_counts_the_rows_that_keep_it_until_it_replaces() {
+    let mut dataset = Dataset { label_settings: settings(15, Some(15)), ..dataset() };
+    dataset.join_table(Some(KEY), &[timed(25, "1")]).unwrap();
+    assert_eq!(dataset.join_table(Some(KEY), &[timed(25, "1")]).unwrap().rows_kept, 0);
+    assert_eq!(dataset.join_table(Some(KEY), &[timed(35, "1")]).unwrap().rows_kept, 2);
+
+    let report = replace(&mut dataset, Some(KEY), &[timed(35, "1")]);
+    assert_eq!((counts(&report), report.rows_cleared), (([1, 0], [0, 1, 2]), 1));
+    assert_eq!((report.rows_kept, report.warning), (0, None));
+    assert_eq!(dataset.text("label"), ",1,1,,");
+}
+
+#[test]
+fn a_null_in_a_replacement_withdraws_the_label_of_its_row_only() {
+    let mut dataset = dataset();
+    dataset.join_table(None, &[label("a", "1"), label("b", "1"), label("batch", "[1,1]")]).unwrap();
+
+    let table = [label("a", "null"), Label { row: Some(1), ..label("batch", "null") }];
+    let report = replace(&mut dataset, None, &table);
+    assert_eq!((counts(&report), report.rows_cleared), (([2, 0], [0, 2, 0]), 2));
+    assert_eq!(dataset.text("label"), ",1,,1,");
+}
+
+#[test]
+fn outcomes_by_key_and_day_label_only_their_own_day_with_a_short_within() {
+    let send = |within_ms| {
+        let mut dataset = Dataset { label_settings: settings(99, within_ms), ..dataset() };
+        dataset.join_table(Some(KEY), &[timed(10, "0")]).unwrap();
+        let warning = dataset.join_table(Some(KEY), &[timed(30, "1")]).unwrap().warning;
+        (dataset.text("label"), warning)
+    };
+
+    assert!(send(None).1.unwrap().contains("`capture.labels.within: 1h`"));
+    assert_eq!(send(Some(1)), ("0,,1,,".to_owned(), None));
+}

@@ -235,6 +235,9 @@ pub struct Output {
     /// Whether those rows replace earlier ones with their key and time.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replaces: bool,
+    /// Whether the other earlier rows of their time are removed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub prunes: bool,
 }
 
 impl Output {
@@ -249,6 +252,7 @@ impl Output {
             logged_model: None,
             predictions: None,
             replaces: false,
+            prunes: false,
         }
     }
 }

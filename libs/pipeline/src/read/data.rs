@@ -384,8 +384,23 @@ fn read_output(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option
         cx.error(Code::KeyOutOfPlace, &entry.key_span, "`replace` needs `predictions`");
         cx.help("name the deployment whose rows the output replaces, or remove `replace`");
     }
+    let prunes = fields.get("prune").and_then(|it| cx.boolean(it, "`prune`")) == Some(true);
+    if let Some(entry) = fields.entry("prune").filter(|_| prunes && !replaces) {
+        cx.error(Code::KeyOutOfPlace, &entry.key_span, "`prune` needs `replace: true`");
+        cx.help("add `replace: true`, or remove `prune`");
+    }
     let from = from.unwrap_or_default();
-    Some(Output { path, kind, from, exclude, register, logged_model, predictions, replaces })
+    Some(Output {
+        path,
+        kind,
+        from,
+        exclude,
+        register,
+        logged_model,
+        predictions,
+        replaces,
+        prunes,
+    })
 }
 
 /// Parses the `logged-model:` of an output with `fields`. In MLflow 2, a model's name is a path.

@@ -176,6 +176,9 @@ schema_maps! {
         /// Whether the `predictions` [replace](capture.md#tables) earlier ones with the same key and
         /// time. Default: `false`.
         replace: Option<bool>,
+        /// With `replace`: whether the other earlier predictions of the table's time are
+        /// [removed](capture.md#tables). Default: `false`.
+        prune: Option<bool>,
         /// The output's type, such as `model` or `dataset`. Default: `files`.
         r#type: Option<String>,
         /// Whether a gang's output is collected from the `first` worker or from `all` workers.

@@ -92,4 +92,9 @@ fn only_predictions_can_replace() {
     let parsed = runyard_pipeline::parse("runyard.yaml", text).expect("valid");
     assert!(parsed.pipeline.stages[0].outputs.values().all(|output| output.replaces));
     assert!(runyard_pipeline::parse("runyard.yaml", &text.replace("predictions: d,", "")).is_err());
+
+    let pruning = text.replace("true", "true, prune: true");
+    let parsed = runyard_pipeline::parse("runyard.yaml", &pruning).expect("valid");
+    assert!(parsed.pipeline.stages[0].outputs.values().all(|output| output.prunes));
+    assert!(runyard_pipeline::parse("runyard.yaml", &text.replace("replace", "prune")).is_err());
 }

@@ -68,6 +68,7 @@ pub(super) fn send_table(state: &State, random: &mut SimRng) -> Option<Command> 
         newest: state.clock.unadjusted_wall,
         received_at: DurationMs(0),
         replaces: false,
+        prunes: false,
     };
 
     Some(Command::AddPredictions(Box::new(AddPredictions {

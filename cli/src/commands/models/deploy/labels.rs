@@ -47,9 +47,10 @@ pub(super) async fn run(env: &CommandContext, client: &Client, args: Args) -> Re
             .help("set `key` to the field of the requests that the column holds"));
     }
 
+    let replace = args.columns.replace;
     let chooser = ColumnChooser { flags: args.columns, key };
     let mut table = blocking(move || table::read(&args.file, &chooser)).propagate_panic().await?;
-    for note in &table.notes {
+    for note in table.notes.iter().map(String::as_str).chain(table.midnight_note(&capture)) {
         env.printer.warn(&format!("note: {}", escape_controls(note)));
     }
 
@@ -59,8 +60,14 @@ pub(super) async fn run(env: &CommandContext, client: &Client, args: Args) -> Re
         key: if table.join == JoinKind::Request { String::new() } else { capture.key.clone() },
         total: table.labels.len() as u64,
         labels: Vec::new(),
+        replace,
     };
     let response = send(client, messages(first, std::mem::take(&mut table.labels))).await?;
+    if replace && response.rows_withdrawn.is_none() {
+        let message = "withdrew no label: the coordinator is too old for `--replace`";
+        return Err(CliError::new(CliErrorKind::Conflict, message)
+            .help("upgrade the cluster, and send the table again"));
+    }
 
     let report = LabelsReport {
         deployment: deployment.name,

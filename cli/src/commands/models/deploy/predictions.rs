@@ -22,10 +22,13 @@ pub(super) struct Args {
     /// Replace earlier tables' rows with the same key and `time`, of any model; they keep their labels
     #[arg(long)]
     replace: bool,
+    /// Also remove earlier tables' other rows, from this table's first to its last `time` of each date
+    #[arg(long, requires = "replace")]
+    prune: bool,
 }
 
 pub(super) async fn run(env: &CommandContext, client: &Client, args: Args) -> Result<()> {
-    let Args { name, file, model_version, replace } = args;
+    let Args { name, file, model_version, replace, prune } = args;
     if super::get(client, &name).await?.capture.is_none() {
         let message = format!("{name} has no dataset for predictions");
         return Err(CliError::new(CliErrorKind::Conflict, message)
@@ -48,6 +51,7 @@ pub(super) async fn run(env: &CommandContext, client: &Client, args: Args) -> Re
         deployment: name.clone(),
         model_version,
         replace,
+        prune,
         code_columns: Vec::from_iter(table.code_columns),
         is_day_first: table.date_order.is_day_first(),
         ..Default::default()
@@ -66,6 +70,15 @@ pub(super) async fn run(env: &CommandContext, client: &Client, args: Args) -> Re
         let message = "replaced no row: the coordinator is too old for `--replace`";
         return Err(CliError::new(CliErrorKind::Conflict, message)
             .help("upgrade the cluster, and send the table again"));
+    }
+    if prune && response.removed.is_none() {
+        let message = "removed no row: the coordinator is too old for `--prune`";
+        return Err(CliError::new(CliErrorKind::Conflict, message)
+            .help("upgrade the cluster, and send the table again"));
+    }
+    if let Some(text) = response.describe_remaining("`--replace --prune`") {
+        let prefix = if prune { "" } else { "warning: " };
+        env.printer.warn(&format!("{prefix}{}", escape_controls(&text)));
     }
     for warning in response.describe_changed().iter().chain(&response.warnings) {
         env.printer.warn(&format!("warning: {}", escape_controls(warning)));

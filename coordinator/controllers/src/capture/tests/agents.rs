@@ -111,6 +111,23 @@ async fn job_skips_an_agent_that_would_ignore_within() {
 }
 
 #[tokio::test]
+async fn withdrawals_wait_for_an_agent_that_would_not_store_them_as_rows() {
+    let segment = runyard_state::entity::PendingSegment {
+        blob: Digest::of(b"rows"),
+        bytes: 1,
+        records: 1,
+        newest: Default::default(),
+        received_at: DurationMs(0),
+        replaces: false,
+        prunes: true,
+    };
+    let fixture = Fixture::start(|it| it.pending = vec![segment]).await;
+
+    let _older = open_session(&fixture.0.ctx, "n2", true);
+    assert!(!candidates(&fixture.0.ctx, &key().0).contains(&name("n2")));
+}
+
+#[tokio::test]
 async fn replacement_has_a_job_of_its_own_on_a_new_agent() {
     let segment = |replaces| runyard_state::entity::PendingSegment {
         blob: Digest::of(b"rows"),
@@ -119,6 +136,7 @@ async fn replacement_has_a_job_of_its_own_on_a_new_agent() {
         newest: Default::default(),
         received_at: DurationMs(0),
         replaces,
+        prunes: false,
     };
     let fixture = Fixture::start(|it| it.pending = [true, true, false].map(segment).into()).await;
     assert_eq!(batch(&fixture.basis().await.capture).len(), 2);

@@ -265,6 +265,7 @@ fn removing_all_discards_what_was_recorded_before_the_first_version() {
             newest: day(0),
             received_at,
             replaces: false,
+            prunes: false,
         });
         assert!(is_kept(&env, blob));
 
@@ -280,8 +281,15 @@ fn pending_segment_makes_its_own_expiry_due() {
     env.state.datasets = Default::default();
     let capture = env.state.captures.get_mut(&(project(), traffic())).expect("it is captured");
     let (blob, received_at) = (Digest::of(b"segment"), DurationMs::ZERO);
-    let segment =
-        PendingSegment { blob, bytes: 1, records: 1, newest: day(0), received_at, replaces: false };
+    let segment = PendingSegment {
+        blob,
+        bytes: 1,
+        records: 1,
+        newest: day(0),
+        received_at,
+        replaces: false,
+        prunes: false,
+    };
     Arc::make_mut(capture).pending.push(segment);
 
     let due =
@@ -310,6 +318,7 @@ fn send_table(env: &mut StateFixture, number: u8, replaces: bool) -> usize {
             newest,
             received_at,
             replaces,
+            prunes: false,
         }],
         expired_rows: 0,
         matched_drop: Vec::new(),

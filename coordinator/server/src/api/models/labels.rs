@@ -36,10 +36,11 @@ pub(super) async fn add(
     let capture_key = admit(ctx, principal, &first).await?;
     let _slot = ctx.capture_writer.label_table_slot().await;
 
-    let AddLabelsRequest { key, total, labels, .. } = first;
+    let AddLabelsRequest { key, total, labels, replace, .. } = first;
     let table = LabelTable {
         key: Some(key).filter(|key| !key.is_empty()),
         labels: receive_labels(labels, messages, total).await?,
+        replaces: replace,
         principal: principal.name.clone(),
     };
 
@@ -55,6 +56,8 @@ pub(super) async fn add(
         rows_labelled: report.rows_labelled,
         rows_corrected: report.rows_corrected,
         rows_unchanged: report.rows_unchanged,
+        rows_withdrawn: replace.then_some(report.rows_cleared),
+        rows_kept: report.rows_kept,
         unfit: report.unfit,
         warning: report.warning.unwrap_or_default(),
     })

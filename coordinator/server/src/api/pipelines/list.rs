@@ -12,7 +12,7 @@ use runyard_support::wall_ms;
 use runyard_types::{PipelineName, ProjectName, RunName};
 
 use super::trigger_text::describe_triggers;
-use crate::api::runs::listed_run;
+use crate::api::runs::{failed_days, listed_run};
 use crate::api::{datasets, repositories};
 use crate::context::ServerContext;
 
@@ -53,6 +53,7 @@ pub(super) fn list(
         response.items.truncate(PIPELINES_MAX);
     }
 
+    response.notes.extend(failed_days::notes(state, project));
     response.notes.extend(add_recent_runs(ctx, state, project, &numbers, &mut response.items));
     let runs = response.items.iter_mut().flat_map(|item| &mut item.runs);
     response.notes.extend(ctx.gated_metrics.add_metrics(&ctx.store, project, runs));

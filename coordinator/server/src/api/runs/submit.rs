@@ -453,6 +453,9 @@ pub(crate) fn validate_except_secrets(
         }
         None => RunPolicy { no_promote, experiment: ruling.experiment, ..RunPolicy::default() },
     };
+    if pipeline.date_param.is_some() && view.state.version_records_failed_days() {
+        policy.dated_file = Some(file_name(request).to_owned());
+    }
     let mut ancestry = CommitAncestry::default();
     if view.state.version_has_release_policy() {
         policy.note_omitted_stages(&pipeline, &full_pipeline);

@@ -6,7 +6,7 @@ const REQUEST_ID: &str = "request_id";
 /// Columns of a captured file, whose `time` is that of the request and not of the label.
 const CAPTURED_COLUMNS: [&str; 3] = [REQUEST_ID, "label_time", "latency_ms"];
 
-/// The flags that name columns.
+/// The flags that say how a table is read.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(super) struct ColumnFlags {
     /// Column with the labels [default: label]
@@ -27,6 +27,10 @@ pub(super) struct ColumnFlags {
     /// With a key: ignore the column `time`, and give each label to all rows of its key
     #[arg(long, conflicts_with = "time_column")]
     pub(super) no_time: bool,
+    /// The table has all labels of the keys or rows that it names: withdraw their others. An empty
+    /// label only names one
+    #[arg(long)]
+    pub(super) replace: bool,
 }
 
 /// The numbers of the columns that are read.

@@ -26,10 +26,10 @@ pub(super) struct LabelsReport {
 }
 
 impl LabelsReport {
-    /// Fails if there were labels, and none found a row.
+    /// Fails if there were labels, and none found or changed a row.
     pub(super) fn check_any_matched(&self) -> Result<()> {
         let response = &self.response;
-        if response.matched > 0 || response.unmatched == 0 {
+        if response.matched > 0 || response.unmatched == 0 || response.rows_withdrawn > Some(0) {
             return Ok(());
         }
 
@@ -164,6 +164,16 @@ impl Printable for LabelsReport {
             .map(|(rows, why)| format!("{} {why}", count(rows, "row")))
             .collect();
 
+        let withdrawn = response
+            .rows_withdrawn
+            .map(|rows| format!("the labels of {}, among the corrected", count(rows, "row")));
+        let kept = (response.rows_kept > 0).then(|| {
+            format!(
+                "earlier labels of these keys, on {}; only `--replace` moves or withdraws a label",
+                count(response.rows_kept, "row")
+            )
+        });
+
         let mut fields = vec![
             ("dataset", format!("{}@{}", response.dataset, response.version)),
             ("joined by", joined_by),
@@ -175,6 +185,8 @@ impl Printable for LabelsReport {
                     response.rows_labelled, response.rows_corrected, response.rows_unchanged
                 ),
             ),
+            ("withdrawn", withdrawn.unwrap_or_default()),
+            ("kept", kept.unwrap_or_default()),
             ("not sent", left_out.join(", ")),
             ("unmatched", self.describe_unmatched()),
         ];

@@ -46,6 +46,20 @@ pub(super) struct LabelTable {
     pub(super) notes: Vec<String>,
 }
 
+impl LabelTable {
+    /// Returns a note if the labels have only dates, but the captured rows have times of day.
+    pub(super) fn midnight_note(&self, capture: &v1::CaptureStatus) -> Option<&'static str> {
+        let is_date = |time_ms: u64| time_ms.is_multiple_of(DAY_MS);
+        let mut times_ms = self.labels.iter().filter_map(|label| label.time_ms).peekable();
+        let has_dates = times_ms.peek().is_some() && times_ms.all(is_date);
+        let rows_have_dates = is_date(capture.oldest_row_ms) && is_date(capture.newest_row_ms);
+        (has_dates && !rows_have_dates).then_some(
+            "a date means its first moment in UTC, so a label is not given to the requests of its \
+             own day; write the end of the day to include them",
+        )
+    }
+}
+
 /// Reads the table or the directory of tables at `path`.
 pub(super) fn read(path: &Path, chooser: &ColumnChooser) -> Result<LabelTable> {
     let invalid = |problem: String| {
@@ -164,15 +178,6 @@ impl<'a> CollectedLabels<'a> {
         let rows_with_label = self.labels.len();
         let mut labels: Vec<_> = self.labels.into_iter().map(|read| read.label).collect();
         labels.dedup();
-        let is_midnight =
-            |label: &v1::RowLabel| label.time_ms.is_some_and(|ms| ms.is_multiple_of(DAY_MS));
-        if !labels.is_empty() && labels.iter().all(is_midnight) {
-            notes.push(
-                "a date means its first moment in UTC, so a label is not given to the requests of \
-                 its own day; write the end of the day to include them"
-                    .to_owned(),
-            );
-        }
         notes.extend(self.null_word.map(|word| {
             format!("{} is read as no label; in JSON and Parquet it is text", quote_cell(&word))
         }));
@@ -295,34 +300,39 @@ impl<'a, 'b> LabelSink<'a, 'b> {
             Some(columns) => Some(columns.label),
             None => self.chooser.find_label(&self.names)?,
         };
-        let Some(label_json) = self.parse(label_column, values::label_json)? else {
+        let label_json = self.parse(label_column, values::label_json)?;
+        if label_json.is_none() {
             let word = label_column.map_or("", |column| self.cell_in(column).text.trim());
             if self.collected.null_word.is_none() && matches!(word, "None" | "N/A" | "n/a") {
                 self.collected.null_word = Some(word.to_owned());
             }
-            self.collected.rows_without_label += 1;
-            return Ok(());
-        };
+            if !self.chooser.flags.replace {
+                self.collected.rows_without_label += 1;
+                return Ok(());
+            }
+        }
 
         let columns = self.columns.map_or_else(|| self.chooser.choose(&self.names), Ok)?;
         self.columns = Some(columns);
-        let lacks = |column: usize| {
-            format!("{} has a label, but no `{}`", self.position, self.names[column])
-        };
+        let has = if label_json.is_some() { "has a label, but no" } else { "has no" };
+        let lacks = |column: usize| format!("{} {has} `{}`", self.position, self.names[column]);
 
         let id = self.cell_in(columns.id).text.trim().to_owned();
         if id.is_empty() {
             return Err(lacks(columns.id));
         }
         let row = self.parse(columns.row, values::batch_row)?;
-        let times = self.parse(columns.time, values::times)?;
-        match (times, columns.time) {
+        // A withdrawal only names its key.
+        let time_column = columns.time.filter(|_| label_json.is_some());
+        let times = self.parse(time_column, values::times)?;
+        match (times, time_column) {
             (Some(readings), _) => self.collected.date_order.add(readings),
             (None, Some(column)) => return Err(lacks(column)),
             (None, None) => {}
         }
 
         let [time_ms, day_first_ms] = times.unwrap_or_default();
+        let label_json = label_json.unwrap_or_else(|| "null".to_owned());
         let label = v1::RowLabel { id, label_json, row, time_ms };
         let read = ReadLabel { label, day_first_ms, file: self.file, position: self.position };
         self.collected.add(JoinKind::of(columns), read)

@@ -10,7 +10,7 @@ use runyard_types::{AttemptKey, ExitReport, Parent, WorkerKey};
 
 use super::describe_wedged_worker;
 use crate::api::models::gate_override;
-use crate::api::runs::{deploy_notes, kept_files};
+use crate::api::runs::{deploy_notes, failed_days, kept_files};
 
 /// Returns the task that determined the outcome of these finished tasks: the first to fail, else
 /// the first to be cancelled, else a deploy task whose revision was rolled back, else the task that
@@ -104,6 +104,14 @@ pub(super) fn explain(state: &State, task: &Task, response: &mut WhyResponse) {
     let kept_datasets = super::retry_advice::describe_kept_datasets(state, task);
     response.sentence.extend(kept_datasets.as_deref());
 
+    let failed_day = (task.key.run().filter(|_| task.state != TaskState::Succeeded))
+        .and_then(|run| failed_days::of_run(state, &task.key.project, run));
+    if let Some((day, command)) = &failed_day {
+        response
+            .sentence
+            .push_str(&format!("\n{day} has not run; `{command}` runs it on the newest data"));
+    }
+
     let retry_command = |run: &Option<String>| match run {
         Some(run) => format!("runyard retry {run}"),
         None => format!("runyard logs {}", task.key),
@@ -111,9 +119,10 @@ pub(super) fn explain(state: &State, task: &Task, response: &mut WhyResponse) {
     // `next` is the command that is suggested to the user.
     response.next = match task.state {
         _ if task.gate.is_some() => format!("runyard gate show {}", task.key),
-        _ if kept_datasets.is_some() => {
-            run.map(|run| format!("runyard describe {run}")).unwrap_or_default()
-        }
+        _ if kept_datasets.is_some() => match failed_day {
+            Some((_, command)) => command,
+            None => run.map(|run| format!("runyard describe {run}")).unwrap_or_default(),
+        },
         TaskState::Failed | TaskState::Error if task.attempts.is_empty() => retry_command(&run),
         TaskState::Failed | TaskState::Error => format!("runyard logs {}", task.key),
         _ if task.is_stopped_early() => format!("runyard logs {}", task.key),

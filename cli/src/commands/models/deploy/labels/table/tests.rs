@@ -31,6 +31,16 @@ fn rows_without_a_label_and_repeats_are_counted() {
 }
 
 #[test]
+fn empty_label_names_its_key_only_in_a_replacement() {
+    let text = "customer_id,time,label\na,,\nb,1970-01-02,\nb,1970-01-03,1\n";
+    let read = read_with("a.csv", text, ColumnFlags { replace: true, ..Default::default() });
+
+    let [a, b] = ["a", "b"].map(|id| label(id, "null", None, None));
+    assert_eq!(read.expect("labels").labels, [a, b, label("b", "1", None, Some(2 * DAY_MS))]);
+    assert_eq!(table("a.csv", text).labels.len(), 1);
+}
+
+#[test]
 fn json_may_add_columns_in_later_rows() {
     let text = r#"{"request_id":"a"}
         {"request_id":"b","label":[1,0]}
@@ -48,7 +58,10 @@ fn json_may_add_columns_in_later_rows() {
 fn key_takes_a_time_unless_a_flag_says_otherwise() {
     let text = "customer_id,time,label\n007,1970-01-02,1\n";
     assert_eq!(table("a.csv", text).labels, [label("007", "1", None, Some(86_400_000))]);
-    assert!(table("a.csv", text).notes[0].starts_with("a date means its first moment"));
+    for (newest_row_ms, has_note) in [(DAY_MS + 1, true), (DAY_MS, false)] {
+        let capture = v1::CaptureStatus { newest_row_ms, ..Default::default() };
+        assert_eq!(table("a.csv", text).midnight_note(&capture).is_some(), has_note);
+    }
 
     let read = read_with("a.csv", text, ColumnFlags { no_time: true, ..Default::default() });
     assert_eq!(read.expect("labels").join, JoinKind::Key);
