@@ -62,7 +62,9 @@ impl Team {
     fn send_week(&mut self, week: usize) {
         let scores = self.path(&format!("scores-{week}.csv"));
         self.rows += fs_err::read_to_string(&scores).expect("scores").lines().count() - 1;
-        self.shop.cli(&["deploy", "predictions", "churn", &scores]).exits(0);
+        self.shop
+            .cli(&["deploy", "predictions", "churn", &scores, "--model-version", "1"])
+            .exits(0);
         wait_for("the week's rows", TIMEOUT, || {
             let shown = self.shop.cli(&["deploy", "get", "churn", "-o", "json"]).json();
             (shown["capture"]["rows"] == self.rows).then_some(()).ok_or(shown.to_string())
