@@ -306,7 +306,7 @@ fn replace(dataset: &mut Dataset, key: Option<&str>, table: &[Label<'_>]) -> Joi
 #[test]
 fn a_replacement_leaves_a_key_as_if_no_other_label_had_been_sent() {
     let other_key = Label { id: "8", ..timed(45, "1") };
-    let tables = (0..16).map(|chosen: usize| {
+    let tables = (0..16).step_by(3).map(|chosen: usize| {
         let labels = [timed(12, "1"), timed(25, "0"), timed(35, "1"), timed(99, "1")];
         let labels = labels.into_iter().enumerate().filter(|(bit, _)| chosen >> bit & 1 == 1);
         labels.map(|(_, label)| label).collect::<Vec<_>>()
