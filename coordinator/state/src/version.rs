@@ -218,6 +218,7 @@ pub(crate) const V7: u32 = 7;
 /// * A deploy stage has a `tier`, which otherwise follows from the whole file. A run that reaches only
 ///   staging moves no alias, and a later run of its code deploys its model.
 /// * A node records that its host shuts down, and its liveness events that it is gone.
+/// * A release's evaluation has an automatic anchor for each check.
 /// * The weights of a canary that a person cancels need an approval.
 /// * A rollback shortly after another user's, or after an automatic one, must name its target. One that
 ///   keeps the weights can be given another target while it starts.

@@ -31,6 +31,11 @@ impl Command {
             Self::SetHealth(set) if set.is_leaving => V8,
             Self::AddPredictions(table) if table.segments.iter().any(|it| it.prunes) => V8,
             Self::DecideGate(gate) if gate.served.is_some() => V8,
+            Self::DecideGate(gate)
+                if gate.evaluation.as_ref().is_some_and(|it| !it.check_anchors.is_empty()) =>
+            {
+                V8
+            }
             Self::DecideGate(gate) if gate.test_use.is_some() => V8,
             Self::SubmitRun(run) if !run.policy.staging_stages.is_empty() => V8,
             Self::ResolveTasks(resolve)
@@ -700,6 +705,11 @@ impl State {
 
     /// Returns whether the state counts the models that were judged on a test.
     pub fn version_counts_test_uses(&self) -> bool {
+        self.version >= V8
+    }
+
+    /// Returns whether each check of a gate has its own automatic anchor.
+    pub fn version_anchors_each_check(&self) -> bool {
         self.version >= V8
     }
 

@@ -41,7 +41,7 @@ pub(super) fn next_anchors(
         let is_renewed = is_refactoring && state.is_own_anchor(&run.project, champion, check);
         if is_replaced || is_renewed { None } else { kept(check) }
     };
-    if !state.version_protects_production() {
+    if !state.version_anchors_each_check() {
         return (next(None, record.replaces_anchor()).map(Box::new), Vec::new());
     }
 
