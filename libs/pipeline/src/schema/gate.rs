@@ -145,8 +145,8 @@ schema_maps! {
     }
     struct Anchor {
         /// The anchor model, as `NAME@VERSION`, or `NAME@ALIAS` with an alias that promotions do
-        /// not move. Default: today's champion, until a live release beats it significantly or a
-        /// person passes a verdict that it stopped.
+        /// not move. Default: for each check, today's champion, until a live release beats it
+        /// significantly there or a person passes a verdict that it stopped.
         model: Option<String>,
         /// How much worse than the anchor the candidate may be, such as `1pt`. Applies to every
         /// check that has a `margin`, unless that is relative.
