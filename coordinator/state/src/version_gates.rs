@@ -723,6 +723,11 @@ impl State {
         self.version >= V8
     }
 
+    /// Returns whether a watch records that its `feedback` states no tolerance.
+    pub fn version_records_assumed_tolerances(&self) -> bool {
+        self.version >= V8
+    }
+
     /// Returns whether repositories record what they release, so that experiments are recognized.
     pub fn version_marks_experiments(&self) -> bool {
         self.version >= V8

@@ -337,7 +337,7 @@ pub(crate) fn validate_except_secrets(
         warnings.extend(track_on_request(&view.state, &mut pipeline));
     }
 
-    if !view.state.version_quotes_hydra_commas() {
+    if !view.state.version_records_assumed_tolerances() {
         // An older coordinator would drop the flag.
         pipeline.state_feedback_tolerances();
     }
