@@ -74,10 +74,15 @@ impl Team {
             .exits(0);
     }
 
-    fn retrain(&mut self, recipe: &str) -> Verdict {
+    /// Returns `None` if the model fails on the trusted set, from which the customers drift away.
+    fn retrain(&mut self, recipe: &str) -> Option<Verdict> {
         self.shop.write(&[("recipe", recipe)]);
         self.runs += 1;
         let output = self.shop.cli(&["run", "--wait"]);
+        if output.to_string().contains("sanity: failed") {
+            return None;
+        }
+
         let gate = format!("churn-{}/gate", self.runs);
         let shown = self.shop.cli(&["gate", "show", &gate, "-o", "json"]).json();
         let record: Value =
@@ -88,12 +93,12 @@ impl Team {
         let number = |name: &str| margin[name].as_f64().expect("a number");
 
         assert_eq!(number("level"), 0.9);
-        Verdict {
+        Some(Verdict {
             is_pass: output.code == Some(0),
             estimate: number("estimate"),
             standard_error: (number("high") - number("low")) / (2.0 * 1.645),
             report: format!("{}\n{output}", self.shop.cli(&["gate", "show", &gate]).stdout),
-        }
+        })
     }
 
     /// Downloads the champion, and returns its file.
@@ -139,7 +144,7 @@ fn year_of_weekly_retraining_releases_no_worse_model() {
     for week in WEEKS_BEFORE..=LAST_WEEK {
         team.send_week(week);
         let recipe = ["linear", "trees", "linear", "trees", "neighbour"][week % 5];
-        let verdict = team.retrain(recipe);
+        let Some(verdict) = team.retrain(recipe) else { continue };
         assert!(!verdict.report.contains("warning:"), "{}", verdict.report);
         if verdict.is_pass {
             let old = std::mem::replace(&mut champion, team.pull_champion());
@@ -153,10 +158,11 @@ fn year_of_weekly_retraining_releases_no_worse_model() {
     assert!(releases >= 3, "only {releases} releases followed the drift");
 
     // Without the gap, the same check fails, and the run and the verdict say why.
-    let without_gap =
-        pipeline(&venv).replace("skip-last: 37d, last: 90d", "skip-last: 7d, last: 60d");
+    let without_gap = pipeline(&venv)
+        .replace("skip-last: 37d, last: 90d", "skip-last: 7d, last: 60d")
+        .replace("min: 0.7 }", "min: 0.5 }");
     team.shop.write(&[("runyard.yaml", &without_gap)]);
-    let verdict = team.retrain("trees");
+    let verdict = team.retrain("trees").expect("a verdict");
     let gain = team.true_gain(LAST_WEEK, &champion, &team.pull_champion());
     println!("without a gap: measured {:+.3}, true {gain:+.3}", verdict.estimate);
     assert!(verdict.is_pass && gain < -3.0 * verdict.standard_error, "{gain}, {verdict:?}");

@@ -6,7 +6,7 @@ import pandas
 FEATURES = [f"x{index}" for index in range(6)]
 
 
-def read_rows():
+def read_rows() -> pandas.DataFrame:
     """Returns the selected traffic, or the original data while there is none."""
     traffic = os.environ.get("RUNYARD_INPUT_TRAFFIC")
     if traffic and any(Path(traffic).iterdir()):

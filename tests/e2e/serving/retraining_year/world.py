@@ -18,18 +18,18 @@ SCORED_DAYS = 45
 NEW_CUSTOMERS_PER_DAY = 40
 
 
-def risk(features, day):
+def risk(features: numpy.ndarray, day: int) -> numpy.ndarray:
     """Returns each customer's probability of leaving on that day."""
     angle = day / (7 * WEEKS)
     cause = numpy.cos(angle) * features[:, 0] + numpy.sin(angle) * features[:, 1]
     return 1 - (1 + numpy.exp(3 * cause - 2)) ** (-1 / HORIZON_DAYS)
 
 
-def risk_within_horizon(features, day):
+def risk_within_horizon(features: numpy.ndarray, day: int) -> numpy.ndarray:
     return 1 - numpy.prod([1 - risk(features, day + ahead) for ahead in range(1, HORIZON_DAYS + 1)], axis=0)
 
 
-def write_original(random, folder):
+def write_original(random: numpy.random.Generator, folder: Path) -> None:
     folder.mkdir(parents=True)
     features = random.normal(size=(2000, len(FEATURES)))
     labels = (random.random(len(features)) < risk_within_horizon(features, 0)).astype(int)
@@ -37,7 +37,7 @@ def write_original(random, folder):
     table.to_csv(folder / "customers.csv", index=False)
 
 
-def write_year(folder):
+def write_year(folder: Path) -> None:
     random = numpy.random.default_rng(1)
     write_original(random, folder / "churn")
     write_original(random, folder / "churn-test")
@@ -52,7 +52,7 @@ def write_year(folder):
     customers = pandas.DataFrame(features, columns=FEATURES).assign(customer_id=[f"C{n}" for n in range(len(joined))])
     start = datetime.date.today() - datetime.timedelta(days=days + 2)
 
-    def night(day):
+    def night(day: int) -> pandas.DataFrame:
         scored = (joined <= day) & (day < joined + SCORED_DAYS) & (day < left)
         date = start + datetime.timedelta(days=day)
         return customers[scored].assign(time=f"{date}T02:00:00Z", prediction=0, risk=risk_within_horizon(features[scored], day))
@@ -67,11 +67,11 @@ def write_year(folder):
         customers[is_known][["customer_id"]].assign(label=1, time=times).to_csv(folder / f"left-{week}.csv", index=False)
 
 
-def true_accuracy(truth, model):
+def true_accuracy(truth: str, model: str) -> float:
     """Returns the expected accuracy on the week's customers, if their outcomes were drawn again."""
     rows = pandas.read_csv(truth)
     answers = pickle.loads(Path(model).read_bytes()).predict(rows[FEATURES])
-    return numpy.where(answers == 1, rows.risk, 1 - rows.risk).mean()
+    return float(numpy.where(answers == 1, rows.risk, 1 - rows.risk).mean())
 
 
 if len(sys.argv) == 2:
