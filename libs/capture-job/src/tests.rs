@@ -8,7 +8,7 @@ use bytes::Bytes;
 use runyard_blobs::Chunk;
 use runyard_capture::record::{Rating, Record, RequestRecord, RowFingerprint, append_record};
 use runyard_capture::{
-    RemainingRows, Replacement, Schema, TableFile, file_span, indexed_file, read_rows,
+    Coverage, RemainingRows, Replacement, Schema, TableFile, file_span, indexed_file, read_rows,
 };
 use runyard_proto::v1::RowLabel;
 use runyard_tables::FileKind;
@@ -309,10 +309,10 @@ fn withdrawals_remove_the_other_table_rows_of_the_covered_times_in_a_job_of_thei
     }
     let mut remaining = RemainingRows::new(&replacement);
     files.iter().try_for_each(|file| remaining.add_file(TableFile::Memory(file))).unwrap();
-    assert_eq!(remaining.count(), 2);
+    assert_eq!([Coverage::FirstToLast, Coverage::WholeDates].map(|it| remaining.count(it)), [2, 3]);
 
     (dataset.job.table, dataset.job.replaces) = (None, true);
-    for withdrawal in remaining.into_withdrawals() {
+    for withdrawal in remaining.into_withdrawals(Coverage::FirstToLast) {
         dataset.add_record(&Record::Request(withdrawal));
     }
     dataset.run().unwrap();

@@ -44,7 +44,7 @@ pub use predictions::{Prediction, PredictionReader, RowHasher, TableTraits};
 pub use reader::{RowCounts, count_rows, read_rows};
 pub use recent::{RECENT_REQUESTS_MAX, read_recent, update_recent};
 pub use repeats::{Repeat, RepeatFilter, fingerprint_index};
-pub use replacement::{RemainingRows, Replacement};
+pub use replacement::{Coverage, RemainingRows, Replacement};
 pub use runyard_tables::{TableBytes, TableFile};
 pub use schema::Schema;
 pub use selection::{Extent, KeyExclusion, RowRange, Selection, select_rows};

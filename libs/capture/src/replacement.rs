@@ -10,7 +10,7 @@ use std::ops::{ControlFlow, Range};
 
 use runyard_tables::{Json, TableFile};
 
-pub use self::remaining::RemainingRows;
+pub use self::remaining::{Coverage, RemainingRows};
 use crate::columns::{
     self, COMMENT, LABEL, LABEL_TIME, PATH, REQUEST_ID, SCORE, SCORE_TIME, STATUS, TIME,
 };

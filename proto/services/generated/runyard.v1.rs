@@ -10017,6 +10017,9 @@ pub struct CaptureStatus {
     /// when labels last came; 0 if that is unknown
     #[prost(uint64, tag = "760")]
     pub labels_sent_ms: u64,
+    /// `labels.within`; 0 without one
+    #[prost(uint64, tag = "950")]
+    pub label_within_ms: u64,
 }
 /// The last day's traffic, oldest first. Periods without requests are left out.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10596,6 +10599,9 @@ pub struct AddPredictionsRequest {
     /// with `replace`: remove the rows that would be `remaining`
     #[prost(bool, tag = "950")]
     pub prune: bool,
+    /// with `replace`: the `uncovered` rows count as `remaining`
+    #[prost(bool, tag = "951")]
+    pub whole_dates: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddPredictionsResponse {
@@ -10634,6 +10640,9 @@ pub struct AddPredictionsResponse {
     /// those rows, if `prune` has removed them; absent unless requested
     #[prost(uint64, optional, tag = "951")]
     pub removed: ::core::option::Option<u64>,
+    /// with `replace`: earlier tables' rows at other times of those dates, which stay
+    #[prost(uint64, tag = "952")]
+    pub uncovered: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ApiKeysRequest {

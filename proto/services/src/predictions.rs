@@ -41,10 +41,22 @@ impl AddPredictionsResponse {
             )),
             (remaining, _) => Some(format!(
                 "earlier rows of this time that the table lacks remain in {} ({remaining}); if they \
-                 are withdrawn, send it again with {option}",
+                 are withdrawn, and not from another table of the same day, send it again with {option}",
                 self.dataset
             )),
         }
+    }
+
+    /// Says how many earlier rows a replacement has left at other times of its dates, if any.
+    pub fn describe_uncovered(&self, deployment: &str) -> Option<String> {
+        (self.uncovered > 0).then(|| {
+            format!(
+                "rows of the table's dates from before its first or after its last time remain in {} \
+                 ({}); if the table has all that belongs to those dates in UTC, remove them with \
+                 `runyard deploy predictions {deployment} FILE --replace --prune --whole-dates`",
+                self.dataset, self.uncovered
+            )
+        })
     }
 
     /// Returns a warning if rows were sent before with other values.

@@ -62,7 +62,7 @@ fn corrections_remove_rows_and_labels_and_daily_outcomes_get_no_warning() {
     for (ago, outcome) in [(4, 0), (2, 1)] {
         let shown =
             label((0..5).map(|it| format!("c{it},{},{outcome}\n", day(ago))).collect(), &[]);
-        assert!(!shown.contains("warning") && !shown.contains("note"), "{shown}");
+        assert!(!["warning", "note", "--replace"].iter().any(|it| shown.contains(it)), "{shown}");
     }
     wait_for_rows(15, 10);
 
@@ -79,5 +79,19 @@ fn corrections_remove_rows_and_labels_and_daily_outcomes_get_no_warning() {
     let shown = label(format!("c0,{},1\nc1,,\n", day(3)), &["--replace"]);
     assert!(shown.contains("the labels of 4 rows"), "{shown}");
     wait_for_rows(13, 5);
+
+    let write_log = |customers: u64| {
+        let rows: String =
+            (0..customers).map(|it| format!("c{it},{},1\n", day(1) + it * 1000)).collect();
+        shop.write(&[("night.csv", &format!("customer,time,prediction\n{rows}"))]);
+    };
+    write_log(5);
+    predict(&[]);
+    write_log(3);
+    let shown = predict(&["--replace", "--prune"]);
+    assert!(shown.contains("remain in scores (2)") && shown.contains("--whole-dates"), "{shown}");
+    wait_for_rows(18, 5);
+    assert!(!predict(&["--replace", "--prune", "--whole-dates"]).contains("remain"));
+    wait_for_rows(16, 5);
     shop.stop();
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use runyard_blobs::BlobStore;
 use runyard_capture::record::{DropFields, Record, append_record};
-use runyard_capture::{Prediction, PredictionReader, RowHasher, Schema, TableTraits};
+use runyard_capture::{Coverage, Prediction, PredictionReader, RowHasher, Schema, TableTraits};
 use runyard_proto::v1::{AddPredictionsRequest, AddPredictionsResponse};
 use runyard_requests::grpc_status::shared_store_status;
 use runyard_state::AddPredictions;
@@ -47,8 +47,11 @@ pub(super) struct SegmentBuilder {
     default_model: DefaultModel,
     replaces: bool,
     prunes: bool,
-    /// The earlier rows that a replacement leaves, or prunes.
+    coverage: Coverage,
+    /// The earlier rows that a replacement leaves, or prunes, in the time that it covers.
     remaining_rows: u64,
+    /// Those that it leaves at other times of its dates.
+    uncovered_rows: u64,
     reader: PredictionReader,
     announced_rows: u64,
     now: TimestampMs,
@@ -101,7 +104,9 @@ impl SegmentBuilder {
             default_model,
             replaces,
             prunes,
+            coverage: if first.whole_dates { Coverage::WholeDates } else { Coverage::FirstToLast },
             remaining_rows: 0,
+            uncovered_rows: 0,
             announced_rows: first.total,
             now,
             content: Digest::of(b""),
@@ -150,13 +155,14 @@ impl SegmentBuilder {
     ) -> Result<(), Status> {
         self.repeats.look_up(earlier)?;
         let Some(remaining) = self.repeats.find_remaining(earlier)? else { return Ok(()) };
-        self.remaining_rows = remaining.count();
+        self.remaining_rows = remaining.count(self.coverage);
+        self.uncovered_rows = remaining.count(Coverage::WholeDates) - self.remaining_rows;
         if !self.prunes {
             return Ok(());
         }
 
         // The job may get the table in parts, so only the leader can tell which rows it lacks.
-        let mut withdrawals = remaining.into_withdrawals().into_iter().peekable();
+        let mut withdrawals = remaining.into_withdrawals(self.coverage).into_iter().peekable();
         while let Some(withdrawal) = withdrawals.next() {
             self.open.append(&Record::Request(withdrawal));
             self.store_if_due(store, withdrawals.peek().is_none())?;
@@ -245,7 +251,7 @@ impl SegmentBuilder {
 
         // A table that was sent before may be sent again to replace rows, also as another model's.
         let table = if self.prunes {
-            Fingerprint::of(&(self.content, &self.models, "prune"))
+            Fingerprint::of(&(self.content, &self.models, self.coverage == Coverage::WholeDates))
         } else if self.replaces {
             Fingerprint::of(&(self.content, &self.models))
         } else {
@@ -256,6 +262,7 @@ impl SegmentBuilder {
         let (counts, oldest_new) = self.repeats.count();
         let mut response =
             AddPredictionsResponse { dataset: dataset.to_string(), is_duplicate, ..counts };
+        response.uncovered = self.uncovered_rows;
         if self.prunes {
             response.removed = Some(self.remaining_rows);
         } else {

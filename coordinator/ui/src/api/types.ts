@@ -400,6 +400,7 @@ export interface CaptureStatus {
   problem: string;
   warnings: string[];
   labels_sent_ms: number;
+  label_within_ms: number;
 }
 
 export interface CapturedRows {

@@ -1,7 +1,4 @@
-//! Finds the earlier rows that a replacement leaves in the time that it covers.
-//!
-//! A table *covers* the time from its first to its last row of each date in UTC. So it covers neither
-//! the days that it skips, nor another hour's log.
+//! Finds the earlier rows that a replacement leaves on the dates, in UTC, of its own rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +12,14 @@ use crate::predictions::DAY_MS;
 use crate::reader::read_rows;
 use crate::record::{RequestRecord, TABLE_METHOD, WITHDRAWAL_METHOD};
 use crate::schema::Schema;
+
+/// How much of each of its dates a table stands for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Coverage {
+    /// From its first to its last row. That spares another hour's log, and the next day of a team outside UTC.
+    FirstToLast,
+    WholeDates,
+}
 
 /// The rows of earlier tables that stay. All earlier rows must have been matched before any is added.
 #[derive(Debug)]
@@ -30,10 +35,12 @@ impl<'a> RemainingRows<'a> {
         Self { replacement, rows: BTreeMap::new(), keys: BTreeSet::new() }
     }
 
-    /// Returns whether `name` is a file of rows that spans a covered time.
+    /// Returns whether `name` is a file of rows that has part of one of the table's dates.
     pub fn may_be_in(&self, name: &str) -> bool {
+        let is_on_a_date = |time_ms| self.covers(time_ms, Coverage::WholeDates);
         self.replacement.may_change(name)
-            || file_span(name).is_some_and(|span| self.covers(span.first_ms))
+            || file_span(name)
+                .is_some_and(|it| is_on_a_date(it.first_ms) || is_on_a_date(it.last_ms))
     }
 
     pub fn add_file(&mut self, file: TableFile<'_>) -> Result<()> {
@@ -51,7 +58,8 @@ impl<'a> RemainingRows<'a> {
         let row = || (record.time.0, record.request_id.clone());
         if record.is_withdrawal() {
             self.rows.remove(&row());
-        } else if record.method == TABLE_METHOD && self.covers(record.time.0) {
+        } else if record.method == TABLE_METHOD && self.covers(record.time.0, Coverage::WholeDates)
+        {
             let ids = self.replacement.ids_of_record(record);
             if self.remains(&ids) {
                 // With a known key, the record will repeat or replace a row that is counted.
@@ -61,13 +69,14 @@ impl<'a> RemainingRows<'a> {
         }
     }
 
-    pub fn count(&self) -> u64 {
-        self.rows.values().sum()
+    pub fn count(&self, coverage: Coverage) -> u64 {
+        let covered = self.rows.iter().filter(|((time_ms, _), _)| self.covers(*time_ms, coverage));
+        covered.map(|(_, rows)| rows).sum()
     }
 
     /// Returns the records that remove the rows: each replaces those with its time and request ID,
     /// and becomes no row.
-    pub fn into_withdrawals(self) -> Vec<RequestRecord> {
+    pub fn into_withdrawals(mut self, coverage: Coverage) -> Vec<RequestRecord> {
         let withdrawal = |(time_ms, request_id)| RequestRecord {
             request_id,
             time: TimestampMs(time_ms),
@@ -75,16 +84,23 @@ impl<'a> RemainingRows<'a> {
             request: "{}".to_owned(),
             ..RequestRecord::default()
         };
-        self.rows.into_keys().map(withdrawal).collect()
+        let rows = std::mem::take(&mut self.rows).into_keys();
+        rows.filter(|(time_ms, _)| self.covers(*time_ms, coverage)).map(withdrawal).collect()
     }
 
     fn remains(&self, ids: &RowIds) -> bool {
-        self.covers(ids.request.0) && self.replacement.replacing_row(ids).is_none()
+        self.covers(ids.request.0, Coverage::WholeDates)
+            && self.replacement.replacing_row(ids).is_none()
     }
 
-    fn covers(&self, time_ms: u64) -> bool {
+    fn covers(&self, time_ms: u64, coverage: Coverage) -> bool {
         let times_ms = &self.replacement.times_ms;
         let neighbours = [times_ms.range(..=time_ms).next_back(), times_ms.range(time_ms..).next()];
-        neighbours.iter().all(|it| it.is_some_and(|other_ms| other_ms / DAY_MS == time_ms / DAY_MS))
+        let [has_earlier, has_later] =
+            neighbours.map(|it| it.is_some_and(|other_ms| other_ms / DAY_MS == time_ms / DAY_MS));
+        match coverage {
+            Coverage::FirstToLast => has_earlier && has_later,
+            Coverage::WholeDates => has_earlier || has_later,
+        }
     }
 }

@@ -79,9 +79,10 @@ pub(super) async fn send(
         notes.push(format!("rows that were sent before were left out ({})", response.duplicates));
     }
     notes.extend(response.describe_changed());
-    // Stages may share a day, such as one for each region, and then leave each other's rows.
-    if response.replaced > Some(0) || response.removed.is_some() {
-        notes.extend(response.describe_remaining("`prune: true` on the output"));
+    notes.extend(response.describe_remaining("`prune: true` on the output"));
+    // The first table for a later hour corrects nothing, although it leaves the earlier hours.
+    if response.replaced > Some(0) {
+        notes.extend(response.describe_uncovered(&deployment.to_string()));
     }
     notes.extend(response.warnings);
     if response.expired > 0 {

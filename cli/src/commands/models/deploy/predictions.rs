@@ -25,10 +25,13 @@ pub(super) struct Args {
     /// Also remove earlier tables' other rows, from this table's first to its last `time` of each date
     #[arg(long, requires = "replace")]
     prune: bool,
+    /// Prune all of each date in UTC, also before the table's first and after its last `time`
+    #[arg(long, requires = "prune")]
+    whole_dates: bool,
 }
 
 pub(super) async fn run(env: &CommandContext, client: &Client, args: Args) -> Result<()> {
-    let Args { name, file, model_version, replace, prune } = args;
+    let Args { name, file, model_version, replace, prune, whole_dates } = args;
     if super::get(client, &name).await?.capture.is_none() {
         let message = format!("{name} has no dataset for predictions");
         return Err(CliError::new(CliErrorKind::Conflict, message)
@@ -52,6 +55,7 @@ pub(super) async fn run(env: &CommandContext, client: &Client, args: Args) -> Re
         model_version,
         replace,
         prune,
+        whole_dates,
         code_columns: Vec::from_iter(table.code_columns),
         is_day_first: table.date_order.is_day_first(),
         ..Default::default()
@@ -79,6 +83,9 @@ pub(super) async fn run(env: &CommandContext, client: &Client, args: Args) -> Re
     if let Some(text) = response.describe_remaining("`--replace --prune`") {
         let prefix = if prune { "" } else { "warning: " };
         env.printer.warn(&format!("{prefix}{}", escape_controls(&text)));
+    }
+    if let Some(text) = response.describe_uncovered(&name) {
+        env.printer.warn(&format!("note: {}", escape_controls(&text)));
     }
     for warning in response.describe_changed().iter().chain(&response.warnings) {
         env.printer.warn(&format!("warning: {}", escape_controls(warning)));

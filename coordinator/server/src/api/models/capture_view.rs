@@ -46,6 +46,7 @@ pub(super) fn status(
         problem: problem(ctx, capture).unwrap_or_default(),
         warnings,
         labels_sent_ms: capture.label_delivery.as_ref().map_or(0, |delivery| delivery.at.0),
+        label_within_ms: settings.labels.as_ref().and_then(|it| it.within).map_or(0, |it| it.0),
     })
 }
 

@@ -8,7 +8,7 @@ use runyard_proto::v1;
 use runyard_tables::{first_five, quote_cell};
 use serde_json::{Value, json};
 
-use super::table::{JoinKind, LabelTable};
+use super::table::{DAY_MS, JoinKind, LabelTable};
 use crate::commands::inspect::describe::{
     describe_skips, exact_duration, exact_percent, format_fields,
 };
@@ -164,12 +164,16 @@ impl Printable for LabelsReport {
             .map(|(rows, why)| format!("{} {why}", count(rows, "row")))
             .collect();
 
-        let withdrawn = response
-            .rows_withdrawn
-            .map(|rows| format!("the labels of {}, among the corrected", count(rows, "row")));
-        let kept = (response.rows_kept > 0).then(|| {
+        let withdrawn = response.rows_withdrawn.map(|rows| {
+            let undo = if rows > 0 { "; their earlier tables bring them back" } else { "" };
+            format!("the labels of {}, among the corrected{undo}", count(rows, "row"))
+        });
+        // If a label reaches back less than a day, each day's table leaves the earlier days' labels.
+        let is_daily = (1..DAY_MS).contains(&self.capture.label_within_ms);
+        let kept = (response.rows_kept > 0 && !is_daily).then(|| {
             format!(
-                "earlier labels of these keys, on {}; only `--replace` moves or withdraws a label",
+                "earlier labels of these keys, on {}; to move or withdraw one, send all labels of \
+                 its key with `--replace`",
                 count(response.rows_kept, "row")
             )
         });

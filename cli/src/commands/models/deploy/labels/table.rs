@@ -14,7 +14,7 @@ use runyard_tables::{
 use super::columns::{ColumnChooser, LabelColumns};
 use super::values;
 
-const DAY_MS: u64 = 86_400_000;
+pub(super) const DAY_MS: u64 = 86_400_000;
 
 /// How labels find their rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
