@@ -43,6 +43,20 @@ stages:
     outputs: { scores: { path: out.csv, predictions: shop } }
 "#;
 
+/// One stage reads the rows of both the training and the test.
+const SPLIT: &str = r#"version: 3
+name: split
+stages:
+  prepare:
+    inputs:
+      old: { from: "dataset://scores", rows: { skip-last: 2d } }
+      new: { from: "dataset://scores", rows: { last: 2d } }
+    run: echo a > a; echo b > b
+    outputs: { a: a, b: b }
+  train: { inputs: { rows: prepare.a }, run: echo m > m, outputs: { model: { path: m, type: model } } }
+  eval: { evaluates: { model: train.model }, inputs: { rows: prepare.b }, run: cp test.csv rows.csv, results: rows.csv }
+"#;
+
 fn table(header: &str, row: impl Fn(u32) -> String) -> String {
     format!("{header}\n{}\n", Vec::from_iter((1..=1000).map(row)).join("\n"))
 }
@@ -84,6 +98,14 @@ fn retraining_is_warned_until_it_leaves_a_gap_before_its_test() {
     }
     let report = shop.cli(&["gate", "show", "release-3"]).stdout;
     assert!(report.lines().take(4).any(|line| line.contains(remedy)), "{report}");
+
+    let reuse = ["run", "--wait", "--no-promote", "--from", "eval", "--reuse", "release-3"];
+    let shown = shop.cli(&reuse).exits(0).to_string();
+    assert!(shown.contains(remedy), "{shown}");
+
+    shop.write(&[("split.yaml", SPLIT)]);
+    let shown = shop.cli(&["run", "--wait", "-f", "split.yaml"]).exits(0).to_string();
+    assert!(shown.contains(remedy), "{shown}");
 
     configure("7d");
     let shown = shop.cli(&["run", "--wait"]).exits(0).to_string();

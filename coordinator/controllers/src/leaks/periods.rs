@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use runyard_leader::resolve::model_version;
 use runyard_pipeline::{Input, Source, Stage, StageKind};
 use runyard_state::entity::{Ancestor, ModelVersion, Selection};
-use runyard_types::{DatasetName, StageName, TimestampMs};
+use runyard_types::{DatasetName, Name, StageName, TimestampMs};
 
 use super::comparison::{Leak, LeakKind};
 use super::file_roles::is_held_out;
@@ -46,7 +46,7 @@ impl RunInputs<'_> {
         let training_stages = self.stages_behind(models.iter().map(|(_, input)| *input));
 
         let mut tests = Vec::new();
-        for (name, input) in data {
+        for &(name, input) in &data {
             let direct = self.input_period(evaluation, input);
             // A stage that serves both sides has the test's rows only under a name that says so.
             let upstream = self.periods_of(&self.stages_behind([input]), |stage, name| {
@@ -55,10 +55,13 @@ impl RunInputs<'_> {
             tests.extend(direct.into_iter().chain(upstream).map(|period| (name.as_str(), period)));
         }
         if tests.is_empty() {
-            return Vec::new();
+            let split =
+                |(name, input): &(&Name, &Input)| self.split_leak(name, input, &training_stages);
+            return Vec::from_iter(data.iter().find_map(split));
         }
 
         let mut candidate = self.periods_of(&training_stages, |_, name| !is_held_out(name));
+        let own_periods = candidate.len();
         let stages = self.run.pipeline.stages.iter();
         let trainers = stages.filter(|stage| training_stages.contains(&stage.name));
         let tested = models.iter().map(|(name, _)| (evaluation, *name));
@@ -73,8 +76,13 @@ impl RunInputs<'_> {
             }
         }
 
+        // No change of the file moves the rows on which an earlier model was trained.
+        let (selected, inherited) = candidate.split_at(own_periods);
         let own = first_leak("the model", &tests, &candidate)
-            .or_else(|| self.outcome_leak(&tests, &candidate, SharedOutcomes::describe));
+            .or_else(|| self.outcome_leak(&tests, selected, SharedOutcomes::describe))
+            .or_else(|| {
+                self.outcome_leak(&tests, inherited, |it| it.describe_champion("the model"))
+            });
         let is_candidate_clean = own.is_none();
 
         let mut leaks = Vec::from_iter(own);
@@ -82,11 +90,31 @@ impl RunInputs<'_> {
             let mut leak = first_leak(&champion, &tests, &training);
             // Until the file leaves a gap, every champion shares outcomes too, and that adds nothing.
             if leak.is_none() && is_candidate_clean {
-                leak = self.outcome_leak(&tests, &training, |it| it.describe_champion(&champion));
+                leak = self.outcome_leak(&tests, &training, |it| {
+                    format!(
+                        "{}; until then, roll it back, or override a verdict that it wins",
+                        it.describe_champion(&champion)
+                    )
+                });
             }
             leaks.extend(leak.map(|leak| Leak { kind: LeakKind::Champion, ..leak }));
         }
         leaks
+    }
+
+    /// Returns the shared outcomes of the selections that the stages behind both the model and the test's
+    /// `input` read. Their names do not say which is the test, so the newest stands for it.
+    fn split_leak(
+        self,
+        name: &Name,
+        input: &Input,
+        training_stages: &BTreeSet<StageName>,
+    ) -> Option<Leak> {
+        let shared_stages = &self.stages_behind([input]) & training_stages;
+        let mut training = self.periods_of(&shared_stages, |_, _| true);
+        let test = training.iter().max_by_key(|period| period.oldest)?.clone();
+        training.retain(|period| !period.overlaps(&test));
+        self.outcome_leak(&[(name.as_str(), test)], &training, |it| it.describe())
     }
 
     fn outcome_leak<'p>(
@@ -143,6 +171,17 @@ impl RunInputs<'_> {
         for stage in self.run.pipeline.stages.iter().filter(|stage| stages.contains(&stage.name)) {
             let inputs = stage.inputs.iter().filter(|(name, _)| counts(&stage.name, name.as_str()));
             periods.extend(inputs.filter_map(|(_, input)| self.input_period(stage, input)));
+
+            let Some(reused) = self.run.policy.reused_stage(&stage.name) else { continue };
+            let commands = reused.definitions.iter().filter(|it| it.preparation.is_none());
+            let inputs = commands
+                .flat_map(|it| &it.inputs)
+                .filter(|(name, _)| counts(&stage.name, name.as_str()));
+            let selectors = Vec::from_iter(inputs.filter_map(|(_, input)| input.rows));
+            let selections = reused.made_from.iter().filter(
+                |it| matches!(it, Ancestor::Selection(it) if selectors.contains(&it.selector)),
+            );
+            periods.extend(selections.filter_map(|it| self.period(it)));
         }
         periods
     }
