@@ -1,7 +1,7 @@
 //! The figures behind an alarm about a new revision, and their wording.
 
 use super::bet::RevisionCounts;
-use super::event::Event;
+use super::event::{Event, format_rounded};
 use super::measure::SignalKey;
 
 /// The event (such as "latency above 120 ms") with the most evidence in a test.
@@ -27,11 +27,18 @@ impl Finding<'_> {
             }
         };
 
-        let RevisionCounts { new, old } = self.counts;
+        let RevisionCounts { mut new, mut old } = self.counts;
+        let mut event = self.event.to_string();
+        // Clicks that fall from 3 % to 1.5 % would otherwise read as 97 % and 98.5 %.
+        if let Event::AtMost(limit) = self.event {
+            event = format!("above {}", format_rounded(*limit));
+            for count in [&mut new, &mut old] {
+                count.events = count.total.saturating_sub(count.events);
+            }
+        }
         format!(
-            "{subject} was {} in {} of the last {} samples of revision {revision} ({:.1} %), against \
+            "{subject} was {event} in {} of the last {} samples of revision {revision} ({:.1} %), against \
              {:.1} %{old_limit} for {reference}",
-            self.event,
             new.events,
             new.total,
             new.share() * 100.0,

@@ -57,7 +57,7 @@ fn loss_of_clicks_is_detected_although_the_first_samples_had_none() {
         assert_eq!(click(&mut rollout, 2_000, 0.5, [0.0, 0.0]), None);
         assert!(click(&mut rollout, 60_000, 0.5, [0.002, 0.0]).is_some());
         let reason = rollout.monitor.crossing().expect("an alarm");
-        assert!(reason.starts_with("the feedback score was at most 0 in"), "{reason}");
+        assert!(reason.starts_with("the feedback score was above 0 in"), "{reason}");
     }
 }
 
