@@ -3,7 +3,7 @@
 use runyard_blobs::BlobStore;
 use runyard_evaluation::gate::{ResultsSource, SideRecord};
 use runyard_leader::release::RunInState;
-use runyard_pipeline::{Check, Gate, ModelAt, ModelRef, OnFail};
+use runyard_pipeline::{Check, Gate, ModelAt, ModelRef};
 use runyard_state::entity::{AnchoredCheck, AutomaticAnchor};
 use runyard_types::{Digest, Name, TaskKey};
 use tonic::Status;
@@ -36,9 +36,9 @@ impl GateAnchor {
     }
 }
 
-/// Returns the identity under which a check has an anchor of its own. One that only warns has none.
+/// Returns the identity under which a check has an anchor of its own.
 pub(super) fn anchored_check((name, check): (&Name, &Check)) -> Option<AnchoredCheck> {
-    (check.has_absolute_margin() && check.on_fail == OnFail::Reject).then(|| AnchoredCheck {
+    check.has_absolute_margin().then(|| AnchoredCheck {
         name: name.to_string(),
         measure: (check.metric.clone(), check.stat.clone(), check.by.clone()),
     })

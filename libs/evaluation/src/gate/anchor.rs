@@ -15,12 +15,13 @@ use super::unchanged_examples::{recipe, reduce_seeds, unchanged_examples};
 use super::verdict::Verdict;
 
 impl DecisionRecord {
-    /// Returns whether the candidate becomes the automatic anchor of the deciding check `name` if it goes
-    /// live. It does if it is significantly better than the anchor in that check, or if the anchor stops it
-    /// there, so that only a person can release it.
+    /// Returns whether the candidate becomes the automatic anchor of the check `name` if it goes live. It
+    /// does if it is significantly better than the anchor in that check, if the anchor's results are lost, or
+    /// if the anchor stops it there, so that only a person can release it.
     pub fn replaces_anchor_of(&self, name: &str) -> bool {
-        self.anchored_checks().filter(|check| check.name == name).any(|check| {
-            self.is_stopped_in(check)
+        self.checks_with_anchor().filter(|check| check.name == name).any(|check| {
+            anchor_conditions(check).next().is_none()
+                || check.on_fail == OnFail::Reject && self.is_stopped_in(check)
                 || check.standing_in(ConditionKind::AnchorMargin) == Some(Standing::Better)
         })
     }
@@ -28,8 +29,9 @@ impl DecisionRecord {
     /// Like [`Self::replaces_anchor_of`], for one anchor that all checks share, as up to release 0.5.0. The
     /// candidate must be better in one deciding check and worse in none, or be stopped in any.
     pub fn replaces_anchor(&self) -> bool {
-        let standings =
-            self.anchored_checks().filter_map(|it| it.standing_in(ConditionKind::AnchorMargin));
+        let standings = self
+            .deciding_anchored_checks()
+            .filter_map(|it| it.standing_in(ConditionKind::AnchorMargin));
         let standings = Vec::from_iter(standings);
 
         self.is_stopped_by_anchor()
@@ -43,7 +45,7 @@ impl DecisionRecord {
 
     /// Names the checks behind [`Self::is_stopped_by_anchor`] for a message; `None` if there are none.
     pub fn checks_stopped_by_anchor(&self) -> Option<String> {
-        let stopped = self.anchored_checks().filter(|check| self.is_stopped_in(check));
+        let stopped = self.deciding_anchored_checks().filter(|check| self.is_stopped_in(check));
         let names: Vec<String> = stopped.map(|check| check.name.clone()).collect();
         (!names.is_empty()).then(|| name_list(&names))
     }
@@ -56,16 +58,16 @@ impl DecisionRecord {
         verdicts.is_empty() || verdicts.iter().any(|it| *it != Verdict::Pass && !is_allowed(it))
     }
 
-    /// Returns whether the candidate has the champion's score in every deciding check that has an absolute margin.
+    /// Returns whether the candidate has the champion's score in every check that has an absolute margin.
     pub fn equals_champion(&self) -> bool {
         // A change that today's evaluation applies to both models shows only against the release.
         let at_release = self.champion_check.iter().flat_map(|check| &check.metrics);
         // Several checks of one metric appear there under the name of one.
         let mut at_release = at_release.filter(|metric| {
             let mut named = self.checks.iter().filter(|check| check.name == metric.check);
-            named.any(|check| self.anchored_checks().any(|it| it.metric == check.metric))
+            named.any(|check| self.checks_with_anchor().any(|it| it.metric == check.metric))
         });
-        self.anchored_checks().all(|check| check.standing() == Some(Standing::Equal))
+        self.checks_with_anchor().all(|check| check.standing() == Some(Standing::Equal))
             && at_release.all(|metric| metric.candidate == metric.released)
     }
 
@@ -76,7 +78,8 @@ impl DecisionRecord {
             .anchor
             .as_ref()
             .is_some_and(|it| it.examples.is_some_and(|count| it.error_rows < count));
-        !is_usable || self.anchored_checks().flat_map(anchor_conditions).any(is_untested_anchor)
+        !is_usable
+            || self.deciding_anchored_checks().flat_map(anchor_conditions).any(is_untested_anchor)
     }
 
     /// Returns whether the anchor of `check` and the champion are one model with the same results.
@@ -113,11 +116,13 @@ impl DecisionRecord {
         shown
     }
 
-    fn anchored_checks(&self) -> impl Iterator<Item = &CheckRecord> {
+    fn checks_with_anchor(&self) -> impl Iterator<Item = &CheckRecord> {
         let checks = self.checks.iter().zip(&self.spec.checks);
-        checks
-            .filter(|(_, spec)| spec.has_absolute_margin() && spec.on_fail == OnFail::Reject)
-            .map(|(check, _)| check)
+        checks.filter(|(_, spec)| spec.has_absolute_margin()).map(|(check, _)| check)
+    }
+
+    fn deciding_anchored_checks(&self) -> impl Iterator<Item = &CheckRecord> {
+        self.checks_with_anchor().filter(|check| check.on_fail == OnFail::Reject)
     }
 }
 

@@ -4,7 +4,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng as _, SeedableRng as _};
 use runyard_evaluation::gate::{
     Against, BaselineEvaluation, CheckSpec, DecisionRecord, FurtherAnchor, GateInput, GateSpec,
-    Inconclusive, Siblings, Side, Verdict, decide, decide_with_anchors,
+    Inconclusive, OnFail, Siblings, Side, Verdict, decide, decide_with_anchors,
 };
 
 use crate::champion::{margin, model};
@@ -132,6 +132,17 @@ fn gain_or_stop_in_one_check_moves_only_its_own_anchor() {
     assert_eq!(moves([85, 80]), [true, false]);
     assert_eq!(moves([85, 79]), [true, false], "a loss in `b` does not hold back `a`");
     assert_eq!(moves([79, 70]), [false, true]);
+}
+
+#[test]
+fn check_that_only_warns_keeps_its_anchor_until_it_gains() {
+    let mut spec = with_checks(&["a", "b"]);
+    spec.checks[1].on_fail = OnFail::Warn;
+    let champion = Against::Model(scoring("old", [80, 80]));
+    let judged = |scores| judge_with(&spec, &scoring("new", scores), &champion, &[]);
+
+    assert_eq!([70, 79, 85].map(|b| judged([85, b]).replaces_anchor_of("b")), [false, false, true]);
+    assert!(!judged([80, 79]).equals_champion(), "that would renew the anchor of `b`");
 }
 
 #[test]
