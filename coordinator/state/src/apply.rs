@@ -81,7 +81,6 @@ mod version_tags;
 
 pub use chain::PREFETCH_CHAIN_MAX;
 pub(crate) use concurrency::check_concurrency_groups;
-pub use failed_days::FailedDay;
 pub(crate) use quota::check_task_count_invariant;
 pub use registry_use::REGISTRY_READS_MAX;
 pub use release::{ReleaseStatus, ReleaseSubject, ServedRelease, ServedRole, StageModel};

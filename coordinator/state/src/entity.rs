@@ -18,6 +18,7 @@ mod diagnosis;
 mod drift_reference;
 mod evaluation;
 mod experiment;
+mod failed_day;
 mod gate;
 mod kept_files;
 mod live;
@@ -98,6 +99,7 @@ pub use evaluation::{
     ReleaseMetric, ReleasedStage,
 };
 pub use experiment::{Experiment, ReleaseScope};
+pub use failed_day::FailedDay;
 pub use gate::{GateDecision, GateOutcome, GateOverride, ServedResult, ServedVerdict};
 pub use kept_files::{KeptFiles, KeptKind};
 pub use live::{AlarmCause, LiveBasis, LiveFinding, LiveLook, PastLiveAlarms, ReplacedFall};

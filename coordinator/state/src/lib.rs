@@ -33,8 +33,8 @@ mod wording;
 
 pub use apply::REGISTRY_READS_MAX;
 pub use apply::{
-    FailedDay, PREFETCH_CHAIN_MAX, ReleaseStatus, ReleaseSubject, SECRETS_MAX, ServedRelease,
-    ServedRole, StageModel,
+    PREFETCH_CHAIN_MAX, ReleaseStatus, ReleaseSubject, SECRETS_MAX, ServedRelease, ServedRole,
+    StageModel,
 };
 pub use blob_lifetime::{BlobLifetime, RetentionRules, RunRetention};
 pub use blob_ref::{BlobOwner, BlobPart, BlobRef, BlobShape, StorageKind};

@@ -5,6 +5,7 @@ mod ci;
 mod data_triggers;
 mod firing_conditions;
 mod registry;
+mod test_wear;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,15 +18,14 @@ use runyard_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::apply::FailedDay;
 use crate::clock::StateClock;
 use crate::compact_serde;
 use crate::compact_types::is_default;
 use crate::entity::{
     Archive, Attempt, BackupStatus, BlobMoveStatus, CaBundle, Capture, CiState, ClusterRetention,
-    ClusterSettings, DataTriggers, Dataset, Deployment, EncryptionKeyChain, Liveness, Maintenance,
-    Model, ModelRollback, Node, Peer, PreemptionReservation, Quota, ReleaseState, Run, RunLabels,
-    Secret, Sso, Task, TestWear, TestWearKey, Token, Upgrade, UsageLedger, User, Worker,
+    ClusterSettings, DataTriggers, Dataset, Deployment, EncryptionKeyChain, FailedDay, Liveness,
+    Maintenance, Model, ModelRollback, Node, Peer, PreemptionReservation, Quota, ReleaseState, Run,
+    RunLabels, Secret, Sso, Task, TestWear, TestWearKey, Token, Upgrade, UsageLedger, User, Worker,
     WorkerPhase,
 };
 use crate::error::CommandError;

@@ -3,25 +3,10 @@
 use std::collections::BTreeMap;
 
 use runyard_pipeline::StageKind;
-use runyard_types::{Name, ProjectName, RunName, StageName};
-use serde::{Deserialize, Serialize};
+use runyard_types::{ProjectName, RunName, StageName};
 
-use crate::entity::{GateDecision, Run, RunDate, RunState, Task};
+use crate::entity::{FailedDay, GateDecision, Run, RunState, Task};
 use crate::state::State;
-
-/// What it takes to run a day again. It outlasts the archiving of the run.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FailedDay {
-    pub date: RunDate,
-    /// The parameters that differ from their defaults. Only a run with the same ones makes up for it.
-    pub params: BTreeMap<String, String>,
-    /// The pipeline file, in the repository or as it was submitted.
-    pub file: Option<String>,
-    /// The repository and the full name of the ref, unless the code was submitted.
-    pub git_ref: Option<(Name, String)>,
-    /// Whether the run had `--release`.
-    pub is_release_requested: bool,
-}
 
 impl Run {
     /// Returns the stages whose failure makes the run fail.

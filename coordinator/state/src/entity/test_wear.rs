@@ -2,11 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use runyard_pipeline::{Gate, StageKind};
-use runyard_types::{ProjectName, TaskKey};
+use runyard_types::ProjectName;
 use serde::{Deserialize, Serialize};
-
-use crate::state::State;
 
 /// Number of versions of a test that are remembered; the least recently used goes first.
 const VERSIONS_MAX: usize = 200;
@@ -58,12 +55,12 @@ impl ExampleSketch {
 }
 
 impl TestWear {
-    fn models_on(&self, examples: &ExampleSketch) -> BTreeSet<u64> {
+    pub(crate) fn models_on(&self, examples: &ExampleSketch) -> BTreeSet<u64> {
         let versions = self.0.iter().filter(|(earlier, _)| examples.is_mostly_in(earlier));
         versions.flat_map(|(_, models)| models).copied().collect()
     }
 
-    fn record(&mut self, TestUse { model, examples }: TestUse) {
+    pub(crate) fn record(&mut self, TestUse { model, examples }: TestUse) {
         // One model that is judged daily on a growing test must not displace the others.
         if self.models_on(&examples).contains(&model) {
             return;
@@ -79,32 +76,5 @@ impl TestWear {
         if self.0.len() > VERSIONS_MAX {
             self.0.pop_front();
         }
-    }
-}
-
-impl State {
-    /// Returns how many other models were judged on mostly the examples on which `gate` judges this one.
-    pub fn other_models_judged(&self, gate: &TaskKey, used: &TestUse) -> usize {
-        let wear = self.test_wear_key(gate).and_then(|key| self.test_wear.get(&key));
-        let models = wear.map(|wear| wear.models_on(&used.examples)).unwrap_or_default();
-        models.into_iter().filter(|model| *model != used.model).count()
-    }
-
-    pub(crate) fn record_test_use(&mut self, gate: &TaskKey, used: Option<TestUse>) {
-        let Some((key, used)) = self.test_wear_key(gate).zip(used) else { return };
-        let mut wear = self.test_wear.get(&key).cloned().unwrap_or_default();
-        wear.record(used);
-        self.test_wear.insert_mut(key, wear);
-    }
-
-    fn test_wear_key(&self, gate: &TaskKey) -> Option<TestWearKey> {
-        let run = self.run(&gate.project, gate.run()?)?;
-        let StageKind::Gate(definition) = &run.stage_of(gate)?.kind else { return None };
-        let Gate { against, promote, is_holdout, .. } = definition;
-
-        let compared = against.as_ref().map(|it| &it.model.name);
-        let model = promote.as_ref().map(|it| &it.model).or(compared);
-        let name = model.map_or_else(|| run.name.pipeline.to_string(), ToString::to_string);
-        Some((gate.project.clone(), name, *is_holdout))
     }
 }

@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 
 use runyard_pipeline::Day;
-use runyard_state::{FailedDay, State};
+use runyard_state::entity::FailedDay;
+use runyard_state::{RetentionRules, State};
 use runyard_text::shell_quote_if_needed;
 use runyard_types::{ProjectName, RunName};
 
@@ -37,15 +38,18 @@ pub(crate) fn notes(state: &State, project: &ProjectName) -> Vec<String> {
             days.chunk_by(|(day, _), (next, _)| day.through(*next).nth(2).is_none()).rev();
         notes.extend(ranges.by_ref().take(RANGES_MAX).filter_map(|range| {
             let (&(first, run), &(last, _)) = range.first().zip(range.last())?;
+            let made = RetentionRules::new(state, project).version_made_by(run).map(str::to_owned);
+            let first_step = made.map(|it| format!(", after removing its {it}")).unwrap_or_default();
             Some(if first == last {
                 format!(
                     "{pipeline} has not run {first}, because {run} did not succeed; run the day with \
-                     `{command}{first}`, or give it up with `runyard rm {run}`"
+                     `{command}{first}`, or give it up with `runyard rm {run}`{first_step}"
                 )
             } else {
                 format!(
                     "{pipeline} has not run {first} to {last}, because {run} and others did not \
-                     succeed; run the days with `{command}{first}..{last}`"
+                     succeed; run the days with `{command}{first}..{last}`, or give one up with \
+                     `runyard rm` and its run"
                 )
             })
         }));
