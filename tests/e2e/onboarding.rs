@@ -51,7 +51,7 @@ fn write_readings(path: &Path, bytes: u64) -> std::io::Result<()> {
     file.flush()
 }
 
-fn git(folder: &Path, args: &[&str]) {
+pub(crate) fn git(folder: &Path, args: &[&str]) {
     let done = Command::new("git")
         .args(["-c", "user.name=Ada", "-c", "user.email=ada@example.org"])
         .args(args)

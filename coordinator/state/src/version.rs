@@ -207,7 +207,7 @@ pub(crate) const V7: u32 = 7;
 /// * An evaluation can have `examples`.
 /// * An evaluation's result records that its server opened no file of the model.
 /// * A verdict records its model and a sketch of its examples. A gate can have `holdout`, and a release
-///   then has that gate's scores too.
+///   then has that gate's scores too. Its promoting gate objects if the champion has changed since.
 /// * A stage can have `from-run`. A version that is made from that run's result records it.
 /// * A stage records that `args: hydra` passes `a,b` as a string.
 /// * A watch records that its `feedback` states no tolerance.

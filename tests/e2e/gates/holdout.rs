@@ -1,8 +1,11 @@
 //! Tests the note on a worn test, and the second test that only releases take.
 
-use runyard_harness::{CliOutput, write_files};
+use std::time::Duration;
+
+use runyard_harness::{CliOutput, wait_for, write_files};
 
 use super::{PASSED, Project, REJECTED, tasks};
+use crate::onboarding::git;
 
 /// A model is its accuracy on each test, in percent.
 const PIPELINE: &str = r#"version: 3
@@ -54,6 +57,14 @@ fn cli(project: &Project, command: &str) -> CliOutput {
     project.cluster.cli(&project.folder, &command.split(' ').collect::<Vec<_>>())
 }
 
+fn wait_for_reason(project: &Project, (run, stage): (&str, &str), part: &str) {
+    wait_for(part, Duration::from_secs(60), || {
+        let run = project.cluster.run(run)?;
+        let reason = tasks(&run, stage).first().and_then(|task| task["reason"].as_str());
+        reason.is_some_and(|it| it.contains(part)).then_some(()).ok_or(run.to_string())
+    });
+}
+
 #[test]
 fn only_releases_take_the_holdout_and_its_reports_name_no_example() {
     let project = released();
@@ -87,6 +98,62 @@ fn only_releases_take_the_holdout_and_its_reports_name_no_example() {
     cli(&project, "gate approve churn-6 --override-reason leak").exits(0);
     cli(&project, "watch churn-6").exits(PASSED);
     assert_eq!(project.champion(), 3);
+}
+
+#[test]
+fn gate_asks_if_the_champion_changed_after_the_holdout() {
+    let project = released();
+    let late = "  late: { run: 'true', needs: holdout, approval: operator }\n  gate:\n    needs: [holdout, late]";
+    let pipeline = PIPELINE.replace("  gate:\n    needs: holdout", late);
+    write_files(&project.folder, &[("runyard.yaml", &pipeline), ("skill", "71 50")]);
+    cli(&project, "run --detach").exits(0);
+    wait_for_reason(&project, ("churn-2", "holdout"), "accuracy passes");
+
+    write_files(&project.folder, &[("better/skill", "70 80")]);
+    cli(&project, "models add churn better").exits(0);
+    cli(&project, "models alias churn@champion 2 --override-reason better").exits(0);
+    cli(&project, "approve churn-2/late --reason go").exits(0);
+    wait_for_reason(&project, ("churn-2", "gate"), "only a new run compares the two on that test");
+    assert_eq!(project.champion(), 2);
+    cli(&project, "gate approve churn-2 --reason known").exits(0);
+    assert_eq!(project.champion(), 3);
+}
+
+#[test]
+fn revert_that_fails_the_holdout_needs_no_admin() {
+    let project = Project::new("", SCORE);
+    let commit = |skill| {
+        write_files(
+            &project.folder,
+            &[("runyard.yaml", PIPELINE), ("first", "open"), ("skill", skill)],
+        );
+        for args in [&["init"][..], &["add", "."], &["commit", "-m", skill]] {
+            git(&project.folder, args);
+        }
+    };
+    for skill in ["60 50", "60 60"] {
+        commit(skill);
+        project.run(&[], PASSED);
+    }
+
+    commit("60 50");
+    cli(&project, "run --detach").exits(0);
+    wait_for_reason(&project, ("churn-3", "holdout"), "restores churn@1");
+    cli(&project, "gate approve churn-3 --reason incident").exits(0);
+    cli(&project, "watch churn-3").exits(PASSED);
+    assert_ne!(project.champion(), 2);
+}
+
+#[test]
+fn holdout_that_is_added_later_scores_the_champion() {
+    let project = Project::new("", SCORE);
+    let (start, end) = (PIPELINE.find("  second:"), PIPELINE.find("    if: git"));
+    let without =
+        [&PIPELINE[..start.expect("a stage")], &PIPELINE[end.expect("a key")..]].join("  gate:\n");
+    project.run(&[("runyard.yaml", &without), ("first", "open"), ("skill", "60 50")], PASSED);
+    project.run(&[("runyard.yaml", PIPELINE)], PASSED);
+    let releases = cli(&project, "releases churn -o csv").exits(0).stdout;
+    assert!(releases.contains("accuracy 0.6, holdout/accuracy 0.5"), "{releases}");
 }
 
 #[test]

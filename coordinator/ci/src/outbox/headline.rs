@@ -227,8 +227,8 @@ fn success_headline(run: &RunSummary, is_final: bool) -> Headline {
         let mut others = run.gates.iter().filter(|it| it.outcome.inherited_from().is_none());
         let has_warning = others.any(|it| it.remarks.iter().any(Remark::is_warning));
         let detail = format!(
-            "The gate does not pass the model, but {base} of the base branch has the same weights, \
-             scores, checks and server. The stages after the gate did not run. {}",
+            "The gate does not pass the model, but {base} of the base branch has the same model. \
+             The stages after the gate did not run. {}",
             evidence(gate)
         );
         let advice = if has_warning { Advice::Check } else { Advice::Merge };

@@ -319,7 +319,9 @@ impl GateSummary {
             Some(ObjectionKind::Reused) => "reuses an earlier run's results",
             Some(ObjectionKind::UnjudgedFiles) => "changes files that no gate has judged",
             Some(ObjectionKind::Older(_)) => "older than the current release",
-            Some(ObjectionKind::NotCompared) => "not compared with the champion",
+            Some(ObjectionKind::NotCompared | ObjectionKind::HoldoutOutdated(_)) => {
+                "not compared with the champion"
+            }
             Some(ObjectionKind::NotPassedAgainst(_)) => "not passed against what production serves",
             Some(ObjectionKind::Restores) => "restores an earlier release",
             Some(ObjectionKind::Unapproved(_)) => "not approved for its deployment",

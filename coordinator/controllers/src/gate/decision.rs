@@ -82,7 +82,8 @@ pub(super) async fn decision_command(
         Err(reason) => return Ok(fail_command(key, Cause::Failure, reason)),
     };
 
-    let read_sources = || gate_sources(&*ctx.store, state, run, run.stage_of(key)?);
+    let read_sources =
+        || gate_sources(&*ctx.store, state, run, run.pipeline.promoting_gate(run.stage_of(key)?));
     let read_basis = || verdict_basis(&*ctx.store, (state, run), key, &without_served);
     let (sources, basis) = ctx
         .store

@@ -2,7 +2,7 @@
 
 use runyard_evaluation::gate::{DecisionRecord, Remark, Side};
 use runyard_evaluation::results::Results;
-use runyard_pipeline::Gate;
+use runyard_pipeline::{Gate, StageKind};
 use runyard_state::State;
 use runyard_state::entity::{ExampleSketch, Run, TestUse};
 use runyard_types::{Digest, TaskKey};
@@ -36,17 +36,28 @@ pub(super) fn assess(
     let remedy = match holdout {
         Some((stage, _)) => {
             format!(
-                "Go by the scores of `{}` in `runyard releases`, or use new examples",
+                "Go by the scores of `{}` in `runyard releases`, or use new examples with new IDs",
                 stage.name
             )
         }
-        None if gate.is_holdout => "Use new examples".to_owned(),
-        None => "Use new examples, or add a `holdout` gate that only releases take".to_owned(),
+        None if gate.is_holdout => "Use new examples with new IDs".to_owned(),
+        None => "Use new examples with new IDs, or add a `holdout` gate that only releases take"
+            .to_owned(),
     };
 
     let text = format!(
         "The test is wearing out: {models} other models were judged on mostly these examples, so gains \
          on them are probably overstated. {remedy}."
     );
-    (u32::try_from(models).unwrap_or(u32::MAX), (models >= MODELS_MIN).then(|| Remark::note(text)))
+    let is_worn = models >= MODELS_MIN && !is_sanity_check(run, gate, key);
+    (u32::try_from(models).unwrap_or(u32::MAX), is_worn.then(|| Remark::note(text)))
+}
+
+/// Returns whether the gate only sets a floor before another gate, so that it reports no gain.
+fn is_sanity_check(run: &Run, gate: &Gate, key: &TaskKey) -> bool {
+    let compares = gate.against.is_some() || gate.against_results.is_some();
+    let mut gates = run.pipeline.stages.iter().filter(|it| matches!(it.kind, StageKind::Gate(_)));
+    let is_needed =
+        run.stage_of(key).is_some_and(|own| gates.any(|it| it.needs.contains(&own.name)));
+    is_needed && !compares && !gate.is_holdout && gate.promote.is_none()
 }

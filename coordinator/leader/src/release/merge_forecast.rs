@@ -137,11 +137,19 @@ impl<'a> Merge<'a> {
         }
 
         let has_passed = self.are_verdicts_current && self.run.state == RunState::Succeeded;
-        let condition = match (push_condition, has_passed) {
-            (None, true) => String::new(),
-            (None, false) => ", if its run passes".to_owned(),
-            (Some(condition), true) => format!(", if {condition}"),
-            (Some(condition), false) => format!(", if {condition} and its run passes"),
+        let changing = stages.iter().filter(|stage| !self.changes_nothing(stage));
+        let holdout = changing.flat_map(|stage| self.run.pipeline.holdouts_of(stage)).next();
+        let own_condition = match holdout {
+            Some((holdout, _)) => {
+                Some(format!("its run also passes the holdout gate {}", holdout.name))
+            }
+            None => (!has_passed).then(|| "its run passes".to_owned()),
+        };
+        let conditions = Vec::from_iter(push_condition.into_iter().chain(own_condition.as_deref()));
+        let condition = if conditions.is_empty() {
+            String::new()
+        } else {
+            format!(", if {}", conditions.join(" and "))
         };
 
         let actions = Vec::from_iter(stages.iter().filter_map(|stage| self.action(stage)));

@@ -10,11 +10,12 @@
 
 use std::collections::BTreeSet;
 
+use runyard_pipeline::Stage;
 use runyard_types::{Digest, RunName, StageName, TaskKey};
 
 use crate::entity::{
-    AcceptedPull, AnswerKind, BranchVerdict, GateOutcome, Objection, Precedent, Precedents,
-    Repository, Run, VerdictAnswer, VerdictBasis,
+    AcceptedPull, AnswerKind, BranchVerdict, GateDecision, GateOutcome, Objection, Precedent,
+    Precedents, Repository, Run, VerdictAnswer, VerdictBasis,
 };
 use crate::state::State;
 
@@ -72,6 +73,20 @@ impl State {
         is_same.then_some(&last.run)
     }
 
+    /// Returns the last run of a pull request's base, if a holdout kept the same weights from the gate `key`.
+    pub(super) fn base_stopped_by_holdout(&self, run: &Run, key: &TaskKey) -> Option<&RunName> {
+        let (gate, base) = (run.stage_of(key)?, base_ref_of(run)?);
+        let weights =
+            self.gate_candidate(run, gate).filter(|it| self.champion_of(key) != Some(*it))?;
+        let judged_in = self.last_verdict(run, &base, &gate.name).map(|last| last.run.number);
+
+        let holdouts = run.pipeline.holdouts_of(gate);
+        let mut verdicts = holdouts.filter_map(|(it, _)| self.last_verdict(run, &base, &it.name));
+        let last = verdicts
+            .find(|it| it.stopped_weights == Some(weights) && Some(it.run.number) > judged_in)?;
+        Some(&last.run)
+    }
+
     /// Records a gate's new verdict for the runs that follow.
     pub(super) fn remember_verdict(
         &mut self,
@@ -79,7 +94,7 @@ impl State {
         key: &TaskKey,
         outcome: &GateOutcome,
     ) -> Option<()> {
-        let (gate, basis) = (&run.stage_of(key)?.name, outcome.basis.clone()?);
+        let stage = run.stage_of(key).filter(|_| outcome.basis.is_some())?;
         let answer = match &outcome.precedent {
             Some(Precedent::Answer(answer)) => Some(answer.clone()),
             Some(Precedent::Base(_)) | None => None,
@@ -90,10 +105,10 @@ impl State {
             return if pull.is_merge_queue { None } else { self.accept_pull(run, answer?) };
         }
         if run.policy.no_promote.is_none() {
-            self.take_merged_answers(run, gate);
+            self.take_merged_answers(run, &stage.name);
         }
         let refusal = answer.filter(|answer| answer.kind == AnswerKind::Refusal);
-        self.set_last_verdict(run, gate, basis, refusal)
+        self.set_last_verdict(run, (stage, outcome), refusal)
     }
 
     /// Records what a person has decided at the gate `key`, if that concerns its verdict.
@@ -131,7 +146,7 @@ impl State {
                 if !outcome.objections.iter().all(Objection::is_about_verdict) {
                     return None;
                 }
-                self.set_last_verdict(run, gate, basis, Some(answer))
+                self.set_last_verdict(run, (stage, &outcome), Some(answer))
             }
         }
     }
@@ -184,10 +199,10 @@ impl State {
     fn set_last_verdict(
         &mut self,
         run: &Run,
-        gate: &StageName,
-        basis: VerdictBasis,
+        (stage, outcome): (&Stage, &GateOutcome),
         refusal: Option<VerdictAnswer>,
     ) -> Option<()> {
+        let (gate, basis) = (&stage.name, outcome.basis.clone()?);
         let (branch, file) = (branch_of(run)?, run.policy.automatic_trigger()?.file.clone());
         if let Some(last) = self.last_verdict(run, branch, gate)
             && last.run.pipeline == run.name.pipeline
@@ -196,10 +211,16 @@ impl State {
             return None;
         }
 
+        let is_stopped = stage.holdout().is_some() && outcome.decision != GateDecision::Passed;
+        let weights = self.gate_candidate(run, run.pipeline.promoting_gate(stage));
+        let stopped_weights = weights.filter(|_| is_stopped);
+
         let branches = &mut self.precedents_mut(run)?.branches;
         let mut verdicts = branches.get(branch).cloned().unwrap_or_default();
-        verdicts
-            .insert((file, gate.clone()), BranchVerdict { run: run.name.clone(), basis, refusal });
+        verdicts.insert(
+            (file, gate.clone()),
+            BranchVerdict { run: run.name.clone(), basis, refusal, stopped_weights },
+        );
         branches.insert_mut(branch.to_owned(), verdicts);
         Some(())
     }

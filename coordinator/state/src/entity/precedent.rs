@@ -73,6 +73,9 @@ pub(crate) struct BranchVerdict {
     pub(crate) run: RunName,
     pub(crate) basis: VerdictBasis,
     pub(crate) refusal: Option<VerdictAnswer>,
+    /// The weights that did not pass, if the gate is a holdout.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) stopped_weights: Option<Digest>,
 }
 
 /// A pull request whose verdict a person has approved or overridden.

@@ -246,6 +246,8 @@ pub enum ObjectionKind {
     NotPassedAgainst(ReleaseIdentity),
     /// The release has weights of this canary, which a person cancelled.
     CancelledCanary(RevisionRef),
+    /// These weights became the champion after the release's holdout had its verdict.
+    HoldoutOutdated(Digest),
 }
 
 /// The stage whose `approval:` every release to a deployment needs.

@@ -27,6 +27,16 @@ impl Pipeline {
         needs.filter_map(|need| Some((need, need.holdout()?)))
     }
 
+    /// Returns the gate that promotes what the gate `stage` judges: the one that needs it if it is a
+    /// holdout, and otherwise itself.
+    pub fn promoting_gate<'a>(&'a self, stage: &'a Stage) -> &'a Stage {
+        let promotes =
+            |it: &&Stage| matches!(&it.kind, StageKind::Gate(gate) if gate.promote.is_some());
+        let needs_it =
+            |it: &&Stage| self.holdouts_of(it).any(|(holdout, _)| holdout.name == stage.name);
+        self.stages.iter().filter(promotes).find(needs_it).unwrap_or(stage)
+    }
+
     /// Returns whether `stage` is a holdout gate, or any seed's evaluation for one.
     pub fn is_part_of_holdout(&self, stage: &Stage) -> bool {
         let name = stage.sibling.as_ref().map_or(&stage.name, |sibling| &sibling.of);

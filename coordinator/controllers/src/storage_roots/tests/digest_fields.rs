@@ -59,6 +59,8 @@ const NOT_ROOTS: &[(&str, &str)] = &[
     ("ReleaseIdentity.root", "it only identifies a model"),
     ("ReleaseIdentity.evaluation", "the key of an evaluation"),
     ("ReleaseOutcome.Staged", "it only identifies a code snapshot"),
+    ("BranchVerdict.stopped_weights", "it only identifies a model"),
+    ("ObjectionKind.HoldoutOutdated", "a model version has it"),
     ("ObjectionKind.RolledBackWeights", "a model version has it"),
     ("ReleaseState.alias_rollbacks", "a model version has it"),
     ("ReleaseState.cancelled_canaries", "a model version has it"),

@@ -45,6 +45,17 @@ fn merge_releases_only_if_a_push_runs_on_a_release_branch() {
 }
 
 #[test]
+fn holdout_is_a_condition_of_the_release() {
+    let holdout = "  second: { evaluates: { model: train.model }, run: 'true', results: rows.csv }
+  final: { gate: { results: second, holdout: true, checks: { accuracy: { metric: correct, min: 0.5 } } } }
+  gate:
+    needs: final
+";
+    let text = forecast(&PIPELINE.replace("\n  gate:\n", &format!("\n{holdout}")), "main", true);
+    assert!(text.ends_with("if its run also passes the holdout gate final"), "{text}");
+}
+
+#[test]
 fn conditions_are_evaluated_for_the_base_branch_and_approvals_are_named() {
     for (key, ending) in [
         ("if: git.branch == 'main'", "to m@champion and deploy to shop, if its run passes"),

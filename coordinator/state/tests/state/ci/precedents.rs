@@ -3,11 +3,12 @@
 use runyard_state::entity::GateDecision::{self, Approved, Refused, Rejected, Waiting};
 use runyard_state::entity::GateVerdict::{self, Fail, Inconclusive, Pass};
 use runyard_state::entity::{
-    CommitAncestry, GateOutcome, PinTarget, RunPolicy, VerdictBasis, promoted_alias,
+    CommitAncestry, GateOutcome, OutputRoot, PinTarget, RunPolicy, TaskResult, VerdictBasis,
+    promoted_alias,
 };
 use runyard_state::{
     AddReferenceTask, ApproveGate, Command, DecideGate, OverrideGate, PollUpdate, RecordPoll,
-    SetPin, SubmitRun,
+    Resolution, SetPin, SubmitRun,
 };
 use runyard_types::{Digest, Outcome};
 
@@ -110,6 +111,57 @@ fn pull_request_succeeds_only_with_the_model_of_its_bases_last_verdict() {
         }
         env.check_replay();
     }
+}
+
+/// Starts a run with a holdout, whose training gives `weights`.
+fn start_with_holdout(env: &mut TestEnv, policy: RunPolicy, weights: &str) -> String {
+    let holdout = "  second: { evaluates: { model: train.model }, run: 'true', results: rows.csv }
+  final: { gate: { results: second, holdout: true, checks: { accuracy: { metric: correct, min: 0.5 } } } }
+  gate:
+    needs: final
+";
+    let (pipeline, _) = DIGITS.split_once("  serve:").expect("a deploy stage");
+    let pipeline = pipeline.replace("\n  gate:\n", &format!("\n{holdout}"));
+    let is_release = policy.no_promote.is_none();
+    let submission = SubmitRun { policy, ..env.submission(&pipeline) };
+    env.ok(Command::SubmitRun(Box::new(submission)));
+
+    let (run, root) = (format!("digits-{}", env.state.runs.size()), Digest::of(weights.as_bytes()));
+    let model = OutputRoot { root, kind: "model".into(), bytes: 1, files: 1 };
+    let result = TaskResult { outputs: [("model".into(), model)].into(), ..Default::default() };
+    let restore = Resolution::Restore {
+        content_key: root,
+        inputs: Vec::new(),
+        result,
+        reason: String::new(),
+    };
+    env.resolve_one(&task(&format!("{run}/train")), restore);
+    work(env, &format!("{run}/eval"), Outcome::Succeeded);
+    if is_release {
+        work(env, &format!("{run}/second"), Outcome::Succeeded);
+    } else {
+        let skip = Resolution::Skip { reason: "only releases take it".into() };
+        env.resolve_one(&task(&format!("{run}/second")), skip.clone());
+        env.resolve_one(&task(&format!("{run}/final")), skip);
+    }
+    env.resolve();
+    run
+}
+
+#[test]
+fn pull_request_does_not_fail_for_weights_that_the_holdout_stopped_on_its_base() {
+    let mut env = connected();
+    let base = start_with_holdout(&mut env, push("main", "c1"), "a");
+    let task = task(&format!("{base}/final"));
+    let verdict = DecideGate { task, promote: None, ..verdict_on(&env, &base, Fail, "second") };
+    env.ok(Command::DecideGate(Box::new(verdict)));
+
+    for (weights, state) in [("a", "succeeded"), ("b", "failed")] {
+        let run = start_with_holdout(&mut env, pull(weights, |_| {}), weights);
+        judge(&mut env, &run, Fail, weights);
+        assert_eq!(env.run_state(&run), state);
+    }
+    env.check_replay();
 }
 
 #[test]

@@ -259,6 +259,12 @@ impl State {
             if let Some(earlier) = self.release_mut(&confirmed).filter(|it| it.root == release.root)
             {
                 earlier.evaluation = Some(Arc::clone(evaluation));
+                // A holdout that is added later gives the champion its first score on that test.
+                for score in release.metrics.iter().filter(|it| it.check.contains('/')) {
+                    if earlier.metrics.iter().all(|it| it.check != score.check) {
+                        earlier.metrics.push(score.clone());
+                    }
+                }
             }
         }
         if is_new { Some(release.number) } else { settled.release }

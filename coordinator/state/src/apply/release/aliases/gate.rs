@@ -210,12 +210,17 @@ impl State {
             outcome.decision == GateDecision::Rejected && outcome.objections.is_empty();
         let question = (basis, &outcome.questioned_weights());
         let Some(answer) = self.earlier_answer(run, key, question, is_rejected) else {
-            let base = self.base_with_same_model(run, key, basis)?;
+            let (base, same) = match self.base_stopped_by_holdout(run, key) {
+                Some(base) => (base, "weights, which its holdout has stopped"),
+                None => (
+                    self.base_with_same_model(run, key, basis)?,
+                    "weights, scores, checks and server",
+                ),
+            };
             if outcome.objections.iter().all(Objection::is_about_verdict) {
                 outcome.turn_down(GateDecision::Rejected);
                 outcome.reason = format!(
-                    "the pull request does not fail, because {base} of its base branch has the same \
-                     weights, scores, checks and server"
+                    "the pull request does not fail, because {base} of its base branch has the same {same}"
                 );
                 outcome.precedent = Some(Precedent::Base(base.clone()));
             }
@@ -360,7 +365,7 @@ impl State {
     }
 
     /// Returns what the release policy wants a person to approve. For a model that its checks
-    /// reject, there is something only if it restores an earlier release.
+    /// reject, there is something only if it restores an earlier release. A holdout asks nothing else.
     pub(super) fn gate_objections(
         &self,
         key: &TaskKey,
@@ -368,16 +373,16 @@ impl State {
         is_rejected: bool,
         sources: Option<&ReleaseSources>,
     ) -> Vec<Objection> {
-        let (Ok(run), Some(StageKind::Gate(gate))) = (self.run_of(key), self.stage_kind_of(key))
-        else {
-            return Vec::new();
-        };
+        let Ok(run) = self.run_of(key) else { return Vec::new() };
+        let Some(own) = run.stage_of(key) else { return Vec::new() };
+        let stage = run.pipeline.promoting_gate(own);
+        let StageKind::Gate(gate) = &stage.kind else { return Vec::new() };
         let Some(promote) = &gate.promote else { return Vec::new() };
         if !self.version_has_release_policy() {
             return Vec::new();
         }
 
-        let root = run.stage_of(key).and_then(|stage| self.gate_candidate(run, stage));
+        let root = self.gate_candidate(run, stage);
         let change = AliasChange {
             project: &key.project,
             model: &promote.model,
@@ -393,6 +398,11 @@ impl State {
             }
         }
 
+        if own.holdout().is_some() {
+            return objections;
+        }
+
+        objections.extend(self.outdated_holdout_objections(run, stage));
         // An older release passes, and `add_pending_alias_move` leaves the alias with the newer one.
         if run.policy.no_promote.is_none()
             && let Ruling::Ask(alias_objections) =
@@ -401,6 +411,23 @@ impl State {
             objections.extend(alias_objections);
         }
         objections
+    }
+
+    /// Objects to each holdout of `gate` whose champion was replaced by other weights after its verdict.
+    fn outdated_holdout_objections(&self, run: &Run, gate: &Stage) -> Vec<Objection> {
+        let objection = |(holdout, _): (&Stage, _)| {
+            let task = self.result_task(run, &holdout.name)?;
+            let champion = self.champion_of(&task.key)?;
+            let known = [task.gate.as_ref()?.champion, self.gate_candidate(run, gate)];
+            let message = format!(
+                "another model became the champion after `{}` had judged this one, and only a new run \
+                 compares the two on that test",
+                holdout.name
+            );
+            let kind = ObjectionKind::HoldoutOutdated(champion);
+            (!known.contains(&Some(champion))).then_some(Objection { kind, message })
+        };
+        run.pipeline.holdouts_of(gate).filter_map(objection).collect()
     }
 
     /// Returns an objection that has arisen since the gate began to wait.

@@ -566,6 +566,7 @@ pub(in crate::apply::release) fn approver_role(objections: &[Objection]) -> Appr
         | ObjectionKind::UnjudgedFiles
         | ObjectionKind::NotPassedAgainst(_)
         | ObjectionKind::ChampionScoresWorse
+        | ObjectionKind::HoldoutOutdated(_)
         | ObjectionKind::Restores => ApproverRole::Operator,
     });
     roles.max().unwrap_or(ApproverRole::Operator)
