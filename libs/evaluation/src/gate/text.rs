@@ -122,6 +122,7 @@ impl DecisionRecord {
     pub(super) fn leading_remarks(&self) -> Vec<Remark> {
         let mut remarks = self.champion_remarks();
         remarks.extend(self.remarks.iter().filter(|remark| remark.is_warning()).cloned());
+        remarks.sort_by_key(|remark| !remark.is_warning());
         remarks
     }
 
