@@ -192,8 +192,11 @@ class Oracle:
         yeses = [yes for yes in self._yeses if yes.run.name == run.name or _carries_over(yes.run, run)]
         if run.day and not any(yes.question.says_older for yes in yeses):
             self._expect(now, 3, not self._is_earlier_day(run, old), f"{run.name} replaced a later day's model with that of {run.day} unasked")
-        if any(name in yes.question.doubts and yes.seen.serving[name].live == old for yes in yeses):
-            return
+        for yes in yeses:
+            # A gate's report names one version, but the same weights and code may serve elsewhere under another number.
+            doubted = yes.question.doubts & {name} if yes.question.deployment else yes.question.doubts
+            if yes.seen.serving[name].live == old and any(yes.seen.serving[it].live == old for it in doubted):
+                return
 
         old_tests, new_tests = ({(it.examples, it.scoring) for it in now.evaluations if it.weights == side.weights} for side in (old, new))
         shared_examples = {examples for examples, _ in old_tests} & {examples for examples, _ in new_tests}

@@ -191,6 +191,9 @@ class WorseModelTests(unittest.TestCase):
         self.assertEqual(split().ask("third", WORSE, OVERRIDE).agree("third").broken, [3])
         self.assertEqual(split().ask("third", BETTER, Question("verdict", doubts=frozenset({US}))).agree("third").broken, [])
 
+    def test_yes_at_a_gate_covers_each_region_with_the_release_that_it_was_about(self) -> None:
+        self.assertEqual(History(REGIONS).ask("second", WORSE, OVERRIDE).agree("second").broken, [])
+
     def test_canary_counts_as_live(self) -> None:
         history = History()
         canaries = {EU: history.revision("second", WORSE)}
