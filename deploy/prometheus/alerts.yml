@@ -151,7 +151,7 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "Deployment {{ $labels.deployment }} of project {{ $labels.project }} has been degraded or down for 15 minutes."
+          summary: "Deployment {{ $labels.deployment }} of project {{ $labels.project }} has not been healthy for 15 minutes."
           remedy: "Run `runyard why {{ $labels.deployment }}` to see the cause."
       # Both rules below ignore up to five failures in five minutes.
       - alert: RunyardDeploymentServerErrors

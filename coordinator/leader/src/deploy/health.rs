@@ -1,5 +1,5 @@
-//! Decides whether a deployment is healthy, degraded or down. Everything that shows or reports its
-//! health gets it from here.
+//! Decides whether a deployment is healthy, degraded, failing or down. Everything that shows or
+//! reports its health gets it from here.
 
 use runyard_proto::agent::{RecentAnswers, RevisionReport};
 use runyard_state::State;
@@ -53,6 +53,9 @@ pub(super) struct HealthObservation {
     answers: Vec<RecentAnswers>,
     /// Some of the failed requests in `answers` went to the serving revision.
     pub(super) has_serving_revision_failed: bool,
+    /// The serving revision's successes and server errors since the gateways started.
+    successes: u64,
+    server_errors: u64,
 }
 
 /// Returns the health that users see. It is `None` if the deployment has never served, or a new
@@ -85,6 +88,16 @@ pub fn current_health(
             Some(_) => "; it was down, and no request has succeeded since",
             None => "; it was down, and has yet to stay up",
         });
+    }
+    // Once its clients have given up, a broken server has no recent failures.
+    let HealthObservation { successes, server_errors, .. } = observation;
+    if verdict.health == DeploymentHealth::Healthy
+        && successes == 0
+        && server_errors >= FAILURES_MIN
+    {
+        verdict.health = DeploymentHealth::Failing;
+        verdict.reason +=
+            &format!("; no request has succeeded, and {server_errors} got a server error");
     }
     Some(verdict)
 }
@@ -195,6 +208,8 @@ pub(super) fn observe(
         }
 
         seen.ready = ready.len();
+        let total = |outcome| reports.iter().filter_map(|it| it.outcomes.get(outcome)).sum();
+        (seen.successes, seen.server_errors) = (total("success"), total("server_error"));
         let mut answers = reports.iter().filter_map(|report| report.recent);
         seen.has_serving_revision_failed =
             answers.any(|it| it.unanswered > 0 || it.server_errors > 0);

@@ -116,6 +116,8 @@ named_enum! {
         /// It answers, but lacks replicas, fails some requests or has just been down.
         Degraded = "degraded",
         Down = "down",
+        /// It is ready, but the serving revision has only ever answered with server errors.
+        Failing = "failing",
     }
 }
 

@@ -8,7 +8,9 @@ pub(crate) fn state_with_health(state: &str, health: &str) -> (Tone, String) {
     match DeploymentHealth::parse(health) {
         None if health.is_empty() => (tone(state), state.to_owned()),
         Some(DeploymentHealth::Healthy) => (tone(state), state.to_owned()),
-        Some(DeploymentHealth::Down) => (tone(health), health.to_owned()),
+        Some(DeploymentHealth::Down | DeploymentHealth::Failing) => {
+            (tone(health), health.to_owned())
+        }
         Some(DeploymentHealth::Degraded) | None => (tone(health), format!("{state}, {health}")),
     }
 }

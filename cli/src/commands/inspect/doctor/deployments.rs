@@ -44,6 +44,8 @@ fn check_deployment(deployment: &v1::Deployment) -> Option<HostCheck> {
     match DeploymentHealth::parse(health) {
         Some(DeploymentHealth::Healthy) => None,
         Some(DeploymentHealth::Down) => Some(HostCheck::fail(CHECK, finding, remedy)),
-        Some(DeploymentHealth::Degraded) | None => Some(HostCheck::warn(CHECK, finding, remedy)),
+        Some(DeploymentHealth::Degraded | DeploymentHealth::Failing) | None => {
+            Some(HostCheck::warn(CHECK, finding, remedy))
+        }
     }
 }

@@ -29,7 +29,10 @@ pub(super) fn explain(deployment: &v1::Deployment) -> TaskExplanation {
 
     let newest_other = deployment.revisions.iter().rfind(|revision| !is_serving(revision));
     lines.extend(newest_other.and_then(describe_failure));
-    if deployment.health == DeploymentHealth::Down && deployment.serving_revision > 0 {
+    let is_broken = [DeploymentHealth::Down, DeploymentHealth::Failing]
+        .iter()
+        .any(|it| deployment.health == *it);
+    if is_broken && deployment.serving_revision > 0 {
         let revision = format!("{}@{}", deployment.name, deployment.serving_revision);
         lines.push(format!(
             "`runyard logs {revision}` shows its output, and `--previous` that before a crash"

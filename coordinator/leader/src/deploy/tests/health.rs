@@ -4,7 +4,7 @@ use runyard_proto::agent::RecentAnswers;
 use runyard_state::entity::Liveness;
 use runyard_state::{Command, DeploymentAction, ReportOutage, SetLiveness};
 use runyard_types::Cause;
-use runyard_types::states::DeploymentHealth::{self, Degraded, Down, Healthy};
+use runyard_types::states::DeploymentHealth::{self, Degraded, Down, Failing, Healthy};
 
 use super::fleet::Fleet;
 use crate::deploy::health::{HealthVerdict, current_health};
@@ -100,6 +100,20 @@ fn answers_count_although_every_replica_is_ready() {
         fleet.run_for(1);
         assert_health(&fleet, health, "1/1 replicas ready");
     }
+}
+
+#[test]
+fn server_that_has_only_failed_is_failing_after_its_clients_have_left() {
+    let mut fleet = serving("replicas: 1");
+    for (successes, errors, health) in [(0, 2, Healthy), (0, 12, Failing), (1, 12, Healthy)] {
+        fleet.tamper = Box::new(move |report| {
+            report.outcomes =
+                [("success".into(), successes), ("server_error".into(), errors)].into();
+        });
+        fleet.run_for(60);
+        assert_health(&fleet, health, "1/1 replicas ready");
+    }
+    assert_eq!(reported(&fleet), [0, 0]);
 }
 
 #[test]

@@ -12,7 +12,7 @@ export function HealthNotices({ deployment }: { deployment: Deployment }) {
   const alarm = servingRevision(deployment)?.alarm;
   return (
     <>
-      {isUnhealthy(deployment) && <Notice tone={health === "down" ? "bad" : "warn"}><b>{name} is {health}:</b> <Message text={health_reason} /></Notice>}
+      {isUnhealthy(deployment) && <Notice tone={health === "degraded" ? "warn" : "bad"}><b>{name} is {health}:</b> <Message text={health_reason} /></Notice>}
       {alarm && <Notice tone="bad"><b>Revision {serving_revision} raised an alarm</b> <Age ms={alarm.at_ms} />: <Message text={`${alarm.reason}; ${alarm.action}`} /></Notice>}
     </>
   );

@@ -4,7 +4,6 @@ import type { Deployment, Revision } from "../../api/types";
 import { failedRollouts, servingRevision } from "./rollout";
 
 const FAILURES_SHOWN = 3;
-const FAILING_ERRORS_MIN = 10;
 
 export function hasGatewayTraffic({ published, protocol }: Deployment): boolean {
   return !published && protocol !== "none";
@@ -14,17 +13,11 @@ export function isUnhealthy({ health }: Deployment): boolean {
   return Boolean(health) && health !== "healthy";
 }
 
-/** The leader judges only recent requests, so it calls a broken revision healthy once clients have given up. */
-function hasOnlyFailed({ success = 0, server_error = 0 }: Record<string, number>): boolean {
-  return success === 0 && server_error >= FAILING_ERRORS_MIN;
-}
-
 /** Returns what a badge says. Only the leader's observation makes a deployment healthy, and it cannot observe a published one. */
 export function shownState(deployment: Deployment): string {
   const { health, state, published } = deployment;
   if (isUnhealthy(deployment)) return health;
   if (servingRevision(deployment)?.alarm) return "alarm";
-  if (hasOnlyFailed(servingRevision(deployment)?.outcomes ?? {})) return "failing";
   if (state !== "serving") return state;
   return published ? "published" : health || state;
 }
