@@ -764,6 +764,11 @@ impl State {
         self.version >= V8
     }
 
+    /// Returns whether a captured record may lack its request.
+    pub fn version_captures_without_request(&self) -> bool {
+        self.version >= V8
+    }
+
     /// Returns whether a table can replace rows, or bring back removed ones.
     pub fn version_replaces_rows(&self) -> bool {
         self.version >= V7

@@ -21,6 +21,9 @@ pub const SCORE_TIME: &str = "feedback.received";
 pub const PREDICTION: &str = "prediction";
 /// The JSON text of a request that has no known shape.
 pub const REQUEST: &str = "request";
+/// True if the request's body was not kept, and otherwise null. No field gets this name: `omitted` is not
+/// reserved.
+pub const REQUEST_OMITTED: &str = "request.omitted";
 /// The JSON text of an answer that has no known shape, in its request's first row.
 pub const ANSWER: &str = "answer";
 /// A JSON object with the row's values that fit no column.
@@ -42,7 +45,8 @@ pub fn of_request_field(field: &str) -> String {
 
 /// Returns the request's field that a column holds.
 pub fn request_field(column: &str) -> Option<&str> {
-    column.strip_prefix(REQUEST_PREFIX).or_else(|| (!is_reserved(column)).then_some(column))
+    let renamed = column.strip_prefix(REQUEST_PREFIX).filter(|_| column != REQUEST_OMITTED);
+    renamed.or_else(|| (!is_reserved(column)).then_some(column))
 }
 
 pub(crate) fn of_answer_field(field: &str) -> String {

@@ -105,7 +105,10 @@ fn widen_schema(schema: &mut Schema, requests: &[&RequestRecord], key: Option<&s
     let key_column = key.map(columns::of_request_field);
     let is_essential = |column: &str| {
         Some(column) == key_column.as_deref()
-            || matches!(column, columns::REQUEST | columns::ANSWER | columns::PREDICTION)
+            || matches!(
+                column,
+                columns::REQUEST | columns::REQUEST_OMITTED | columns::ANSWER | columns::PREDICTION
+            )
     };
     let mut uses = count_uses(schema, requests, key, &is_essential);
 

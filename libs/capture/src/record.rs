@@ -51,7 +51,8 @@ pub struct RequestRecord {
     pub status: u16,
     /// The time until the end of the answer.
     pub latency_ms: f64,
-    /// JSON, in which a number may also be `NaN`, `Infinity` or `-Infinity`.
+    /// JSON, in which a number may also be `NaN`, `Infinity` or `-Infinity`. Empty if the body was not
+    /// JSON, or too large.
     pub request: String,
     /// The same kind of JSON. `None` unless the request succeeded with a body of at most
     /// [`BODY_BYTES_MAX`].
@@ -135,6 +136,10 @@ pub enum SkipReason {
     AnswerOversized,
     /// The request is recorded without its answer.
     AnswerNotJson,
+    /// The answer is recorded without its request.
+    RequestOversized,
+    /// The answer is recorded without its request.
+    RequestNotJson,
 }
 
 impl Record {
@@ -148,6 +153,10 @@ impl Record {
 }
 
 impl RequestRecord {
+    pub fn has_request(&self) -> bool {
+        !self.request.is_empty()
+    }
+
     /// Returns whether the record only removes the rows with its time and request ID.
     pub fn is_withdrawal(&self) -> bool {
         self.method == WITHDRAWAL_METHOD
@@ -166,7 +175,7 @@ impl Outcome {
 }
 
 impl SkipReason {
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 15] = [
         Self::SpoolFull,
         Self::DiskError,
         Self::QueueFull,
@@ -180,6 +189,8 @@ impl SkipReason {
         Self::InvalidLabel,
         Self::AnswerOversized,
         Self::AnswerNotJson,
+        Self::RequestOversized,
+        Self::RequestNotJson,
     ];
 
     pub fn as_str(self) -> &'static str {
@@ -197,6 +208,8 @@ impl SkipReason {
             Self::InvalidLabel => "invalid_label",
             Self::AnswerOversized => "answer_oversized",
             Self::AnswerNotJson => "answer_not_json",
+            Self::RequestOversized => "request_oversized",
+            Self::RequestNotJson => "request_not_json",
         }
     }
 }

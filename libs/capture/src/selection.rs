@@ -1,4 +1,4 @@
-//! Copies the labelled rows of the successful requests in a range of time.
+//! Copies the labelled rows of the successful requests in a range of time, if those requests were kept.
 //!
 //! Requests are ordered by time. An [`Extent`] cuts that order between two requests, so `last: X`
 //! and `skip-last: X` have each labelled row exactly once.
@@ -12,7 +12,9 @@ use std::ops::{ControlFlow, Range};
 use runyard_tables::{TableFile, first_five, quote_cell};
 use runyard_types::LabelSettings;
 
-use crate::columns::{self, COMMENT, LABEL, OUTCOME, ROW, SCORE, SCORE_TIME, TIME};
+use crate::columns::{
+    self, COMMENT, LABEL, OUTCOME, REQUEST_OMITTED, ROW, SCORE, SCORE_TIME, TIME,
+};
 use crate::error::{CaptureError, Result};
 use crate::file_name::{TimeSpan, file_name, file_span};
 use crate::known_labels::KnownLabels;
@@ -108,13 +110,21 @@ pub fn select_rows(
         key_column: String::new(),
         excluded_keys: BTreeSet::new(),
     };
+    let mut has_omitted_requests = false;
     for file in 0..names.len() as u32 {
         let schema =
             add_labelled_requests(open(file)?, file, &filter, &mut requests, &mut coverage)?;
+        has_omitted_requests |= schema.find(REQUEST_OMITTED).is_some();
         label_schema.widen(LABEL, schema.column_type(LABEL));
     }
     // Only now can the default take the type of the labels.
     filter.known = known_in(&label_schema)?;
+
+    if requests.is_empty() && has_omitted_requests {
+        return Err(CaptureError::AllRowsLeftOut(
+            "no row has both a label and its request; only requests in JSON of up to 256 KiB are kept",
+        ));
+    }
 
     sort_requests(&mut requests);
     let chosen = choose(&requests, range)?;
@@ -144,7 +154,8 @@ fn copy_rows(
         for (name, column_type) in Schema::read(open(requests[0].file)?)?.columns() {
             // In a selection by label, ratings would leak the outcome, and each new one would cause
             // a cache miss.
-            if filter.min_score.is_some() || !matches!(name, SCORE | COMMENT | SCORE_TIME) {
+            let is_rating = matches!(name, SCORE | COMMENT | SCORE_TIME);
+            if name != REQUEST_OMITTED && (filter.min_score.is_some() || !is_rating) {
                 schema.widen(name, column_type);
             }
         }
@@ -227,13 +238,14 @@ fn add_labelled_requests(
     let (mut number, mut first_row) = (0, 0);
     // A label by key also reaches the requests that failed, whose fields may be invalid.
     let success = Value::Text(Outcome::Success.as_str().to_owned());
-    scan(contents, &Schema::default(), &[ROW, TIME, filter.column(), OUTCOME], &mut |values| {
+    let names = [ROW, TIME, filter.column(), OUTCOME, REQUEST_OMITTED];
+    scan(contents, &Schema::default(), &names, &mut |values| {
         if values[0] == Value::Int(0) {
             first_row = number;
         }
         number += 1;
 
-        if values[3] != success {
+        if values[3] != success || values[4] != Value::Null {
             return Ok(ControlFlow::Continue(()));
         }
 

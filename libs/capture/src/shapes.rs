@@ -45,7 +45,11 @@ pub(crate) fn rows_of(record: &RequestRecord, key: Option<&str>) -> Vec<Fields> 
         let mut row: Fields = kept
             .map(|(name, value)| (columns::of_request_field(&name), Value::of_json(value)))
             .collect();
-        row.push((columns::REQUEST.to_owned(), Value::Text(record.request.clone())));
+        row.push(if record.has_request() {
+            (columns::REQUEST.to_owned(), Value::Text(record.request.clone()))
+        } else {
+            (columns::REQUEST_OMITTED.to_owned(), Value::Bool(true))
+        });
         (vec![row], RequestShape::Unknown)
     });
 

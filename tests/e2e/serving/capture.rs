@@ -49,6 +49,23 @@ fn requests_become_rows_that_take_labels() {
 }
 
 #[test]
+fn uploads_and_large_requests_get_rows_that_take_labels() {
+    let shop = Shop::start(&["capture: { to: traffic, every: 1s, drop: email }"]);
+    shop.deploy("one");
+    shop.wait_for_mode("one");
+    let large = format!("[{}0]", "0,".repeat(200_000));
+    for (id, body) in [("photo", "--boundary\r\n\r\nJFIF\r\n--boundary--"), ("large", &large)] {
+        predict(shop.gateway(), id, body).expect("an answer");
+    }
+    shop.wait_until("the rows", |it| it["capture"]["rows"] == 2);
+
+    shop.write(&[("labels.csv", "request_id,label\nphoto,cat\nlarge,dog\n")]);
+    let added = shop.cli(&["deploy", "labels", "shop", "labels.csv", "-o", "json"]).exits(0);
+    assert_eq!(added.json()["matched"], 2);
+    shop.stop();
+}
+
+#[test]
 #[ignore = "long: starts a cluster for one step"]
 fn stopping_gateway_uploads_its_spool() {
     let mut shop = Shop::start(&["capture: { to: traffic }"]);

@@ -32,25 +32,29 @@ impl RawRequest {
         size_of::<Self>() + request_id.len() + method.len() + path.len() + bodies
     }
 
-    /// Returns the record, and why it lacks its answer. Adds the dropped names that occur to
-    /// `matched`.
+    /// Returns the record, and why it lacks its request or its answer. Adds the dropped names that
+    /// occur to `matched`.
     pub(super) fn into_record(
         self,
         drop: &DropFields,
         matched: &mut BTreeSet<String>,
-    ) -> Result<(RequestRecord, Option<SkipReason>), SkipReason> {
+    ) -> (RequestRecord, Vec<SkipReason>) {
         let Self { mut record, body, answer } = self;
-        let request = body.clean(drop, matched)?;
-        (record.request, record.has_dropped_fields) = (request.text, request.has_dropped_fields);
-
-        let mut omission = None;
+        let mut omissions = Vec::new();
+        match body.clean(drop, matched) {
+            Ok(it) => {
+                (record.request, record.has_dropped_fields) = (it.text, it.has_dropped_fields)
+            }
+            Err(SkipReason::Oversized) => omissions.push(SkipReason::RequestOversized),
+            Err(_) => omissions.push(SkipReason::RequestNotJson),
+        }
         match answer.map(|answer| answer.clean(drop, matched)) {
             Some(Ok(answer)) => record.answer = Some(answer.text),
-            Some(Err(SkipReason::Oversized)) => omission = Some(SkipReason::AnswerOversized),
-            Some(Err(_)) => omission = Some(SkipReason::AnswerNotJson),
+            Some(Err(SkipReason::Oversized)) => omissions.push(SkipReason::AnswerOversized),
+            Some(Err(_)) => omissions.push(SkipReason::AnswerNotJson),
             None => {}
         }
-        Ok((record, omission))
+        (record, omissions)
     }
 }
 

@@ -127,10 +127,11 @@ impl Drop for Recording {
         }
 
         let mut raw = std::mem::take(&mut self.raw);
-        raw.body.bytes = match self.copy_request_body() {
-            Ok(bytes) => bytes,
+        match self.copy_request_body() {
+            Ok(bytes) => raw.body.bytes = bytes,
+            Err(SkipReason::Oversized) => raw.body.is_oversized = true,
             Err(reason) => return self.target.count(reason),
-        };
+        }
         raw.record.latency_ms = self.started.elapsed().as_micros() as f64 / 1_000.0;
         raw.answer.take_if(|_| raw.record.outcome != Outcome::Success);
         if let Some((answer, stream)) = raw.answer.as_mut().zip(self.stream.take()) {

@@ -146,15 +146,9 @@ impl Spool {
             return self.count(SkipReason::SpoolFull, 1);
         }
 
-        match request.into_record(&self.drop, &mut self.state.matched) {
-            Ok((record, omission)) => {
-                if let Some(reason) = omission {
-                    self.count(reason, 1);
-                }
-                self.push(&Record::Request(record));
-            }
-            Err(reason) => self.count(reason, 1),
-        }
+        let (record, omissions) = request.into_record(&self.drop, &mut self.state.matched);
+        omissions.into_iter().for_each(|reason| self.count(reason, 1));
+        self.push(&Record::Request(record));
     }
 
     /// Adds a label or a rating. Its receipt is sent by the next flush.

@@ -160,6 +160,9 @@ async fn unreadable_bodies_and_error_answers_are_never_recorded() {
     env.get("/digits/?email=a@b.example").await;
 
     let Captured { mut requests, skipped, .. } = stop(&env).await;
+    let uploads = Vec::from_iter(requests.extract_if(.., |it| !it.has_request()));
+    assert!(uploads.len() == 3 && uploads.iter().all(|it| it.status == 200), "{uploads:?}");
+    assert!(!format!("{uploads:?}").contains("a@b.example"));
     requests.sort_by(|a, b| a.path.cmp(&b.path));
     let recorded = requests.iter().map(|it| (it.path.as_str(), it.outcome, it.answer.as_deref()));
     let expected = [
@@ -173,7 +176,8 @@ async fn unreadable_bodies_and_error_answers_are_never_recorded() {
     assert_eq!(
         json!(skipped),
         json!({
-            "answer_not_json": 1, "answer_oversized": 1, "no_body": 1, "not_json": 2, "oversized": 1
+            "answer_not_json": 1, "answer_oversized": 1, "no_body": 1, "request_not_json": 2,
+            "request_oversized": 1
         })
     );
 }

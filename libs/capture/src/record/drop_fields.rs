@@ -83,11 +83,12 @@ impl DropFields {
     pub fn apply(&self, record: Record, matched: &mut BTreeSet<String>) -> Option<Record> {
         match record {
             Record::Request(mut record) if !self.is_empty() => {
-                let request = self.clean(std::mem::take(&mut record.request), matched)?;
+                if record.has_request() {
+                    let request = self.clean(std::mem::take(&mut record.request), matched)?;
+                    record.request = request.text;
+                    record.has_dropped_fields |= request.has_dropped_fields;
+                }
                 let answer = record.answer.take().and_then(|answer| self.clean(answer, matched));
-
-                record.request = request.text;
-                record.has_dropped_fields |= request.has_dropped_fields;
                 record.answer = answer.map(|answer| answer.text);
                 Some(Record::Request(record))
             }

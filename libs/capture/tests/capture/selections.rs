@@ -55,6 +55,18 @@ fn last_and_skip_last_split_the_labelled_rows_between_requests() {
 }
 
 #[test]
+fn rows_without_their_request_are_never_selected() {
+    let requests = [request("a", 10, r#"{"n":1}"#), request("photo", 20, "")];
+    let select = |requests| {
+        let mut dataset = Dataset::of(requests);
+        dataset.join_table(None, &[label("a", "1"), label("photo", "1")]).unwrap();
+        dataset.select(RowRange { last: Some(Extent::Rows(1)), ..RowRange::default() })
+    };
+    assert_eq!(select(&requests).unwrap(), select(&requests[..1]).unwrap());
+    assert!(select(&requests[1..]).unwrap_err().to_string().contains("256 KiB"));
+}
+
+#[test]
 fn both_extents_count_back_from_the_newest_labelled_row() {
     let dataset = dataset();
     assert_eq!(selected(&dataset, Some(Extent::Millis(5)), Some(Extent::Millis(25))), "234");

@@ -111,7 +111,10 @@ fn restored_folder_keeps_the_id_of_old_segments_and_takes_a_new_one_for_new_segm
 
     let new = accept(&mut restored);
     assert_ne!(new.spool_id, sent.spool_id);
-    assert_eq!((bodies(&new), counts(&new)), (vec!["[2]".into()], vec![("not_json", 1)]));
+    assert_eq!(
+        (bodies(&new), counts(&new)),
+        (vec!["[2]".into(), String::new()], vec![("request_not_json", 1)])
+    );
 }
 
 #[test]
@@ -138,7 +141,7 @@ fn repeated_upload_has_the_same_counts_and_the_next_one_has_the_rest() {
     let repeated = next(&mut spool).expect("an upload");
     assert_eq!(
         (repeated.sequence, counts(&repeated)),
-        (unanswered.sequence, vec![("not_json", 1)])
+        (unanswered.sequence, vec![("request_not_json", 1)])
     );
     spool.finish_upload(&repeated, UploadResult::Duplicate);
     assert_eq!(counts(&accept(&mut spool)), [("not_json", 5)]);

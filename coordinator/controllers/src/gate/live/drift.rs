@@ -149,7 +149,13 @@ impl DriftJob {
         let schema = Schema::read(TableFile::Memory(&schema)).map_err(|error| error.to_string())?;
         let fields = self.task.fields.iter().map(|field| columns::of_request_field(field));
         let inputs = Vec::from_iter(fields.chain([columns::REQUEST.to_owned()]));
-        let mut names = vec![columns::TIME, columns::REVISION, columns::OUTCOME, columns::ROW];
+        let mut names = vec![
+            columns::TIME,
+            columns::REVISION,
+            columns::OUTCOME,
+            columns::REQUEST_OMITTED,
+            columns::ROW,
+        ];
         names.extend(inputs.iter().map(String::as_str));
 
         let has_window = self.span.window.is_some();
@@ -167,6 +173,7 @@ impl DriftJob {
                     Value::Time(time_ms),
                     Value::Int(revision),
                     Value::Text(outcome),
+                    Value::Null,
                     position,
                     values @ ..,
                 ] = row

@@ -233,6 +233,18 @@ fn row_with_a_default_waits_for_labels_that_follow_its_storing_and_its_delay() {
 }
 
 #[test]
+fn row_without_its_request_counts_but_gets_no_default_if_labels_come_by_key() {
+    let request = |it: u64| answered(1, String::new(), (it % 2).to_string());
+    let traffic =
+        Traffic::with_labels(1000, request, |it| (it % 4 > 0).then(|| (it % 2).to_string()));
+    for (key, examples) in [(None, 1000), (Some("customer".to_owned()), 750)] {
+        let (quality, _) =
+            traffic.look("accuracy", |job| (job.key, job.labels) = (key, Some(default_after(1))));
+        assert_eq!(quality.metrics[0].recent.map(|it| it.examples), Some(examples), "{quality:?}");
+    }
+}
+
+#[test]
 fn gap_raises_no_alarm_although_its_rows_have_a_default() {
     let (quality, _) =
         reported_until(600).look("accuracy", |job| job.labels = Some(default_after(1)));

@@ -200,15 +200,21 @@ impl<'a> CapturedRows<'a> {
         }
 
         let key = job.key.as_deref().map(columns::of_request_field).unwrap_or_default();
-        let mut names =
-            vec![columns::TIME, columns::REVISION, columns::OUTCOME, columns::LABEL, &key];
+        let mut names = vec![
+            columns::TIME,
+            columns::REVISION,
+            columns::OUTCOME,
+            columns::LABEL,
+            &key,
+            columns::REQUEST_OMITTED,
+        ];
         names.extend(job.answers.names());
 
         let mut waiting_rows = 0;
         let mut visit_values = |file: &JobFile, values: &[Value]| {
             if let [Value::Time(time_ms), Value::Int(revision), Value::Text(outcome), rest @ ..] =
                 values
-                && let [label, key, answer @ ..] = rest
+                && let [label, key, omitted, answer @ ..] = rest
                 && let Some(model) = models.get(revision).copied()
                 && outcome == "success"
                 && *time_ms >= job.since_ms
@@ -220,7 +226,10 @@ impl<'a> CapturedRows<'a> {
                 }
 
                 let has_stored_label = *label != Value::Null;
-                let label = known.label(*time_ms, label);
+                // No label by key can reach a row without its request, so the default may be wrong.
+                let is_out_of_reach =
+                    job.key.is_some() && *omitted != Value::Null && !has_stored_label;
+                let label = known.label(*time_ms, label).filter(|_| !is_out_of_reach);
                 visit(Row { time_ms: *time_ms, model, label, has_stored_label, key, answer });
             }
         };

@@ -104,21 +104,21 @@ fn drift_is_shown_but_raises_no_alarm_below_1000_rows() {
 #[test]
 fn recent_requests_without_any_field_are_drift() {
     let ages: String = (0..1000).map(|row| format!("{},1\n", row % 50)).collect();
-    let table =
-        summarize(&[("0/train.csv", format!("age,label\n{ages}").as_bytes())], &["age"]).table;
-    let training = TrainingSummary { reference: "train".into(), fields: BTreeSet::new(), table };
-    let task = DriftTask { training, fields: vec!["age".to_owned()], tolerance: 0.1 };
-    let traffic = Traffic::new(1300, 0, |number| {
-        let request = if number < 300 {
-            format!(r#"{{"age": {}}}"#, number % 50)
-        } else {
-            r#""text""#.into()
-        };
-        answered(1, request, "1".into())
-    });
-
-    let (report, raises_alarm) = look(&traffic, task, None, &mut BTreeSet::new());
-    assert!(raises_alarm, "{report:?}");
+    // An empty request is one that was not kept, so its fields are unknown.
+    for (body, is_drift) in [(r#""text""#, true), ("", false)] {
+        let table =
+            summarize(&[("0/train.csv", format!("age,label\n{ages}").as_bytes())], &["age"]).table;
+        let training =
+            TrainingSummary { reference: "train".into(), fields: BTreeSet::new(), table };
+        let task = DriftTask { training, fields: vec!["age".to_owned()], tolerance: 0.1 };
+        let traffic = Traffic::new(1300, 0, |number| {
+            let request =
+                if number < 300 { format!(r#"{{"age": {}}}"#, number % 50) } else { body.into() };
+            answered(1, request, "1".into())
+        });
+        let (report, raises_alarm) = look(&traffic, task, None, &mut BTreeSet::new());
+        assert_eq!(raises_alarm, is_drift, "{report:?}");
+    }
 }
 
 #[test]
