@@ -24,6 +24,7 @@ mod retrain_example;
 mod retraining_year;
 mod row_expiry;
 mod row_selection;
+mod shared_gpus;
 mod staging;
 mod staying_up;
 mod steps;

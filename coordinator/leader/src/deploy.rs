@@ -17,6 +17,7 @@ pub mod starting_server;
 #[cfg(test)]
 mod tests;
 pub mod warnings;
+mod yielding;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

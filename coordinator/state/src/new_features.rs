@@ -147,6 +147,11 @@ fn v8_stage_features(stage: &Stage) -> impl Iterator<Item = (&'static str, Upgra
         ("`prune`", Upgrade::Coordinators, stage.outputs.values().any(|it| it.prunes)),
         ("`from-run`", Upgrade::Coordinators, stage.from_run.is_some()),
         ("`tier`", Upgrade::Coordinators, stage.deploy().is_some_and(|it| it.tier.is_some())),
+        (
+            "a deploy stage's `priority`",
+            Upgrade::Coordinators,
+            stage.deploy().is_some_and(|it| it.priority.is_some()),
+        ),
         ("a comma under `args: hydra`", Upgrade::Coordinators, stage.quotes_commas),
         (
             "`feedback` without a `tolerance`",

@@ -210,6 +210,8 @@ pub(crate) const V7: u32 = 7;
 ///   then has that gate's scores too. Its promoting gate objects if the champion has changed since.
 /// * A stage can have `from-run`. A version that is made from that run's result records it.
 /// * A stage records that `args: hydra` passes `a,b` as a string.
+/// * A deploy stage's own `priority` is its deployment's, and applies to the replicas.
+/// * A captured record may lack its request.
 /// * A watch records that its `feedback` states no tolerance.
 /// * A deploy stage's `approval:` is waived if neither it nor a later stage changes anything.
 /// * A pipeline has `experiments`. Repositories record what they release, and runs and releases that they

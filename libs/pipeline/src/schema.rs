@@ -444,8 +444,9 @@ schema_maps! {
         /// How long the stage may make no progress before it counts as hung. Default: warn after 8m
         /// with several `nodes`, and no detection otherwise.
         hang_after: Option<HangOr>,
-        /// The priority class. A stage that does not fit preempts work of a lower class. Default:
-        /// `normal`.
+        /// The priority class. A stage that does not fit preempts work of a lower class. On a
+        /// deploy stage, it applies to the [replicas](scheduling.md#serving-and-training-on-the-same-gpus).
+        /// Default: `normal`.
         priority: Option<Priority>,
         /// The node taints that the stage tolerates, such as `dedicated=vision`, or `dedicated` for
         /// any value.

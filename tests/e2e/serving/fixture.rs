@@ -119,11 +119,20 @@ impl Shop {
 /// Sends a POST, which gateways do not repeat, to `/shop/predict`. Returns the status and the JSON
 /// body, or else its text.
 pub(super) fn predict(gateway: SocketAddr, query: &str, headers: &[&str]) -> (u16, Value) {
+    predict_at(gateway, "shop", query, headers)
+}
+
+pub(super) fn predict_at(
+    gateway: SocketAddr,
+    deployment: &str,
+    query: &str,
+    headers: &[&str],
+) -> (u16, Value) {
     let mut stream = TcpStream::connect(gateway).expect("the gateway accepts");
     stream.set_read_timeout(Some(scaled_timeout(TIMEOUT))).expect("a timeout");
     let fixed = ["host: localhost", "connection: close", "content-length: 0"];
     let headers = [&fixed, headers].concat().join("\r\n");
-    let request = format!("POST /shop/predict?{query} HTTP/1.1\r\n{headers}\r\n\r\n");
+    let request = format!("POST /{deployment}/predict?{query} HTTP/1.1\r\n{headers}\r\n\r\n");
     stream.write_all(request.as_bytes()).expect("the request is sent");
     let mut response = String::new();
     stream.read_to_string(&mut response).expect("a response");

@@ -9,9 +9,12 @@ use runyard_state::{Command, RevisionUpdate, State};
 use runyard_types::DurationMs;
 
 use super::commands::update_command;
-use super::readiness::gateway_reports;
+use super::readiness::{gateway_reports, time_since};
 use crate::routes;
 use crate::soft_state::LeaderSoftState;
+
+/// How long yielded resources are left to the task that wanted them, once they are free.
+const HANDOVER_MS: u64 = 5_000;
 
 /// Returns the command that scales a revision, if it needs another number of replicas.
 pub(super) fn scale_command(
@@ -50,6 +53,9 @@ pub(super) fn scale_command(
         .is_some_and(|rolling| unplaced_replicas(state, deployment, rolling).next().is_some());
     let replicas = if yields_to_rollout { replicas.min(current.max(1)) } else { replicas };
 
+    let replicas = replicas
+        .min(observe_turn(soft_state, state, now, (deployment, revision)).unwrap_or(u32::MAX));
+
     // A replica that was wanted again while it was stopping has ended, and must be started again.
     let must_restart =
         state.replicas(&deployment.project, &deployment.name, revision.number).any(|task| {
@@ -58,6 +64,44 @@ pub(super) fn scale_command(
         });
     (replicas != current || must_restart).then(|| {
         update_command(deployment, revision, RevisionUpdate::Scale { replicas, concurrency })
+    })
+}
+
+/// Records when the revision's newest replica became ready. While it hands replicas over, returns how many
+/// it may have.
+fn observe_turn(
+    soft_state: &LeaderSoftState,
+    state: &State,
+    now: DurationMs,
+    (deployment, revision): (&Deployment, &Revision),
+) -> Option<u32> {
+    let reports = gateway_reports(soft_state, state, deployment, revision);
+    let ready_replicas = reports.iter().map(|report| report.ready_replicas).max().unwrap_or(0);
+    let active = || {
+        let replicas = state.replicas(&deployment.project, &deployment.name, revision.number);
+        replicas.filter(|task| task.state == TaskState::Active)
+    };
+
+    let key = (deployment.project.clone(), deployment.name.clone(), revision.number);
+    soft_state.with_serving_memory(|memory| {
+        let turn = memory.turns.entry(key).or_default();
+        if std::mem::replace(&mut turn.ready_replicas, ready_replicas) < ready_replicas {
+            let started_at = active().filter_map(|task| task.attempts.last()?.started_at).max();
+            turn.since = now;
+            turn.start_ms = started_at.map_or(0, |at| time_since(now, state, at).0);
+        }
+
+        if let Some(handover) = &mut turn.handover
+            && active()
+                .any(|task| revision.position_of(task.replica_index()) >= handover.replicas_max)
+        {
+            handover.held_at = now;
+        }
+        turn.handover.take_if(|it| {
+            !state.queued_tasks.contains(&it.to)
+                || now.0.saturating_sub(it.held_at.0) >= HANDOVER_MS
+        });
+        Some(turn.handover.as_ref()?.replicas_max)
     })
 }
 

@@ -17,6 +17,7 @@ use super::fit::{
     settled_fleet,
 };
 use super::rolling::{ReplicaCapacity, RollingReplacement};
+use super::yielding::yield_command;
 use crate::old_agents::mark_old_agents;
 use crate::scheduling::demands::{demand, ready_demands};
 use crate::scheduling::placement::{cluster_snapshot, without_allocations, without_attempts};
@@ -50,6 +51,7 @@ pub(super) fn free_capacity_command(
 
     let fleet = settled_fleet(soft_state, state, now);
     evict_warm_revision(soft_state, state, now, &fleet, &queue)
+        .or_else(|| yield_command(soft_state, state, now, &fleet, &queue))
         .or_else(|| make_capacity_for_rollout(soft_state, state, now, &fleet, &queue))
 }
 

@@ -5,11 +5,11 @@
 
 use std::fmt;
 
-use runyard_pipeline::Stage;
+use runyard_pipeline::{Priority, Stage};
 use runyard_scheduler::{ClusterSnapshot, Demand};
 use runyard_state::State;
 use runyard_state::entity::{Deployment, Revision, RevisionState};
-use runyard_types::{GpuMilli, GpuShare, Parent, TaskKey};
+use runyard_types::{GpuMilli, GpuShare, Parent, Protocol, TaskKey};
 
 use super::fit::{all_fit, is_replica_of, replica_demands, replicas_that_can_stay};
 use crate::scheduling::placement::{
@@ -27,6 +27,8 @@ type LiveRevision<'a> = (&'a Deployment, &'a Revision);
 pub struct HeldGpus {
     pub cause: String,
     pub remedies: Vec<String>,
+    /// Whether it starts without anybody's help once a deployment is idle.
+    pub ends_when_idle: bool,
 }
 
 impl fmt::Display for HeldGpus {
@@ -77,13 +79,39 @@ pub fn held_gpus(state: &State, demand: &Demand, stage: Option<&Stage>) -> Optio
     holders
         .retain(|(deployment, revision)| !is_replica_of(&demand.key, deployment, revision.number));
     let search = RemedySearch { state, fleet, demand, stage };
+    let mut autoscaled = holders.iter().filter(|(_, revision)| revision.autoscale().is_some());
+    let waiting = autoscaled.find_map(|holder| search.fewer_replicas(*holder));
+    let ends_when_idle = waiting.is_some();
     let remedies = [
-        holders.iter().find_map(|holder| search.fewer_replicas(*holder)),
+        waiting.or_else(|| holders.iter().find_map(|holder| search.fewer_replicas(*holder))),
+        holders.iter().filter(|_| !ends_when_idle).find_map(|holder| search.scale_to_zero(*holder)),
         SHARES.into_iter().find_map(|share| search.share(share, &holders)),
         Some("add a GPU or a node".to_owned()),
         holders.iter().find_map(|holder| search.removal(*holder)),
     ];
-    Some(HeldGpus { cause, remedies: remedies.into_iter().flatten().collect() })
+    Some(HeldGpus { cause, remedies: remedies.into_iter().flatten().collect(), ends_when_idle })
+}
+
+/// Returns the advice for a queued replica that would start if it could preempt ordinary tasks.
+pub fn priority_remedy(state: &State, demand: &Demand) -> Option<String> {
+    let Parent::Revision { deployment, .. } = &demand.key.parent else { return None };
+    let deployment = state.deployment(&demand.key.project, deployment)?;
+    let fits_without = |is_freed: &dyn Fn(&TaskKey) -> bool| {
+        let fleet = without_attempts(state, cluster_snapshot(state), |task, attempt| {
+            attempt.stop.is_some() || is_freed(task)
+        });
+        all_fit(&fleet, std::slice::from_ref(demand))
+    };
+    let is_preemptible = |key: &TaskKey| {
+        let is_ordinary = state.tasks.get(key).is_some_and(|task| task.priority_class() <= 0);
+        is_ordinary && key.run().is_some() && state.exclusive_lease_of(key).is_none()
+    };
+
+    let stage = deploy_stage_name(deployment)?;
+    (deployment.priority != Some(Priority::High)
+        && !fits_without(&|_| false)
+        && fits_without(&is_preemptible))
+    .then(|| format!("with `priority: high` in stage {stage}, it would preempt that work"))
 }
 
 /// Returns each deployment's live revision, except one that `task` is to replace.
@@ -121,6 +149,20 @@ impl RemedySearch<'_> {
             Some(_) => format!("wait until less traffic lets {name} scale down to {count}"),
             None => format!("run fewer replicas: `runyard deploy scale {name} {count}`"),
         })
+    }
+
+    fn scale_to_zero(&self, holder @ (deployment, revision): LiveRevision<'_>) -> Option<String> {
+        let (name, stage) = (&deployment.name, deploy_stage_name(deployment)?);
+        let setting = match revision.autoscale() {
+            Some(_) => "`min: 0` under `replicas`".to_owned(),
+            None => format!(
+                "`replicas: {{ min: 0, max: {}, target-concurrency: 8 }}`",
+                revision.wanted_replicas()
+            ),
+        };
+        let has_gateway = revision.spec.protocol != Protocol::None;
+        (has_gateway && all_fit(&self.fleet_without(holder), std::slice::from_ref(self.demand)))
+            .then(|| format!("let {name} yield while it is idle: set {setting} in stage {stage}"))
     }
 
     fn share(&self, thousandths: u16, holders: &[LiveRevision<'_>]) -> Option<String> {

@@ -14,6 +14,7 @@ mod serving;
 mod starting_server;
 mod unreachable;
 mod urls;
+mod yielding;
 
 use std::collections::BTreeMap;
 
@@ -96,6 +97,7 @@ fn deployment(latch: u32, revisions: Vec<Revision>) -> Deployment {
         needs_project_in_url: false,
         live: None,
         outage: None,
+        priority: None,
     }
 }
 

@@ -97,7 +97,8 @@ pub fn place_queued_tasks(
     if !queue.demands.is_empty() {
         preemption_check = Some(PREEMPTION_INTERVAL);
         if soft_state.is_due("preemption check", PREEMPTION_INTERVAL) {
-            match preempt::preemption_commands(state, now, &fleet, &queue.demands) {
+            let awaited = soft_state.with_serving_memory(|memory| memory.awaited_replicas.clone());
+            match preempt::preemption_commands(state, now, &fleet, &queue.demands, &awaited) {
                 Some(commands) => preemptions = commands,
                 None => preemption_check = None,
             }

@@ -25,12 +25,14 @@ const WAIT_BEFORE_PREEMPTION_MS: u64 = 3_000;
 const PROTECTION_MS: u64 = 5 * 60_000;
 
 /// Returns commands that preempt attempts so that waiting tasks fit, or `None` if no preemption is
-/// possible in the current state. `fleet` is the leader's view of the nodes.
+/// possible in the current state. `fleet` is the leader's view of the nodes. The `awaited` replicas
+/// neither wait first, nor spare a protected task that saves its work.
 pub(super) fn preemption_commands(
     state: &State,
     now: DurationMs,
     fleet: &ClusterSnapshot,
     queue: &[Demand],
+    awaited: &BTreeSet<TaskKey>,
 ) -> Option<Vec<Command>> {
     if !state.version_supports_eviction() {
         return None;
@@ -71,9 +73,22 @@ pub(super) fn preemption_commands(
             let borrowed_from = lenders.get(&candidate.attempt).map(|&task| task.clone());
             PreemptibleAttempt { borrowed_from, ..candidate }
         })
-        .filter(|candidate| !candidate.was_recently_preempted || candidate.borrowed_from.is_some())
         .collect();
-    if running.is_empty() {
+    let unprotected = |attempts: Vec<PreemptibleAttempt>| {
+        Vec::from_iter(
+            attempts
+                .into_iter()
+                .filter(|it| !it.was_recently_preempted || it.borrowed_from.is_some()),
+        )
+    };
+    let for_awaited = running.iter().filter(|_| !awaited.is_empty()).map(|candidate| {
+        let saves =
+            state.tasks.get(&candidate.attempt.task).is_some_and(|task| saves_its_work(task));
+        let was_recently_preempted = candidate.was_recently_preempted && !saves;
+        PreemptibleAttempt { was_recently_preempted, ..candidate.clone() }
+    });
+    let (for_awaited, running) = (unprotected(for_awaited.collect()), unprotected(running));
+    if running.is_empty() && for_awaited.is_empty() {
         return Some(Vec::new());
     }
 
@@ -87,8 +102,17 @@ pub(super) fn preemption_commands(
     };
 
     let options = pass_options(state, now);
-    let preemptions = preempt(&fleet, queue, &running, preempting_class, &options).into_iter();
-    let commands = preemptions.map(|preemption| {
+    let awaited_class =
+        |demand: &Demand| if awaited.contains(&demand.key) { class(&demand.key) } else { i32::MIN };
+    let mut preemptions = Vec::new();
+    if !for_awaited.is_empty() {
+        preemptions = preempt(&fleet, queue, &for_awaited, awaited_class, &options);
+    }
+    if preemptions.is_empty() {
+        preemptions = preempt(&fleet, queue, &running, preempting_class, &options);
+    }
+
+    let commands = preemptions.into_iter().map(|preemption| {
         Command::Preempt(Preempt {
             task: preemption.task,
             nodes: preemption.nodes.into_iter().collect(),
@@ -155,6 +179,13 @@ fn protection_period(task: &Task) -> DurationMs {
     }
 }
 
+/// Returns whether the task's current or previous attempt has saved a checkpoint. Of two attempts in a row,
+/// one then makes progress or is protected, however often the task is preempted.
+fn saves_its_work(task: &Task) -> bool {
+    let mut progress = task.attempts.iter().rev().take(2).filter_map(|it| it.checkpoints.as_ref());
+    progress.any(|it| it.newest_complete.is_some())
+}
+
 /// Returns what preempting the worker would free, which excludes the devices that are withheld from
 /// scheduling, such as unhealthy ones.
 fn freed_placement(state: &State, worker: &Worker) -> WorkerPlacement {
@@ -192,7 +223,10 @@ pub(super) fn wall_time(state: &State, now: DurationMs) -> TimestampMs {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use runyard_state::STATE_VERSION;
+    use runyard_state::entity::{CheckpointProgress, CheckpointRef};
     use runyard_test_state::{StateFixture, task};
     use runyard_types::{Cause, Outcome};
 
@@ -218,8 +252,14 @@ mod tests {
     fn asked(env: &StateFixture, waited_ms: u64) -> Vec<Command> {
         let now = DurationMs(env.state.clock.elapsed.0 + waited_ms);
         let queue = ready_demands(&env.state, now, 100).demands;
-        preemption_commands(&env.state, now, &cluster_snapshot(&env.state), &queue)
-            .unwrap_or_default()
+        preemption_commands(
+            &env.state,
+            now,
+            &cluster_snapshot(&env.state),
+            &queue,
+            &BTreeSet::new(),
+        )
+        .unwrap_or_default()
     }
 
     #[test]
@@ -244,6 +284,34 @@ mod tests {
     }
 
     #[test]
+    fn awaited_task_overrides_the_protection_only_of_a_task_that_saves() {
+        let (mut env, first) = contended("w-1/plain");
+        let preempts = |env: &StateFixture| {
+            let (now, awaited) = (env.state.clock.elapsed, [task("w-1/urgent")].into());
+            let queue = ready_demands(&env.state, now, 100).demands;
+            preemption_commands(&env.state, now, &cluster_snapshot(&env.state), &queue, &awaited)
+                .unwrap_or_default()
+        };
+        let restart = |env: &mut StateFixture, attempt| {
+            env.ok(preempts(env).pop().expect("a preemption"));
+            let outcome = Outcome::Ended { cause: Cause::Error, reason: "left".into() };
+            env.finish(attempt, outcome, 0, Default::default());
+            env.place("w-1/plain", &["n1"])
+        };
+        let second = restart(&mut env, first);
+        assert_eq!(preempts(&env), []);
+
+        let saved =
+            CheckpointRef { attempt: 1, step: Default::default(), saved_at: TimestampMs(1) };
+        let progress = CheckpointProgress { newest_complete: Some(saved), ..Default::default() };
+        let plain = env.state.tasks.get_mut(&task("w-1/plain")).map(Arc::make_mut).expect("a task");
+        plain.attempts[0].checkpoints = Some(progress.into());
+        assert_eq!(asked(&env, WAIT_BEFORE_PREEMPTION_MS), [], "other tasks still wait");
+        restart(&mut env, second);
+        assert_eq!(preempts(&env), [], "the second attempt has saved nothing");
+    }
+
+    #[test]
     fn exclusive_stage_is_not_preempted() {
         let (env, _) = contended("w-1/alone");
         assert_eq!(asked(&env, 60_000), []);
@@ -256,7 +324,13 @@ mod tests {
         let queue = ready_demands(&env.state, env.state.clock.elapsed, 100).demands;
         let now = env.state.clock.elapsed;
         assert_eq!(
-            preemption_commands(&env.state, now, &cluster_snapshot(&env.state), &queue),
+            preemption_commands(
+                &env.state,
+                now,
+                &cluster_snapshot(&env.state),
+                &queue,
+                &BTreeSet::new()
+            ),
             None
         );
     }

@@ -60,7 +60,10 @@ impl LeaderSoftState {
     /// Drops the reports of the revisions that `keep` rejects.
     pub(crate) fn retain_revision_reports(&self, keep: impl Fn(&RevisionKey) -> bool) {
         self.with_inner(|inner| inner.revisions.retain(|(key, _), _| keep(key)));
-        self.with_serving_memory(|memory| memory.replica_needs.retain(|key, _| keep(key)));
+        self.with_serving_memory(|memory| {
+            memory.replica_needs.retain(|key, _| keep(key));
+            memory.turns.retain(|key, _| keep(key));
+        });
     }
 
     /// Runs `f` on what the leader remembers of the replicas that are needed and in use.

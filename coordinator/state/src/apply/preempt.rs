@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use runyard_pipeline::Priority;
 use runyard_types::{AttemptKey, Cause, Parent, TaskKey};
 
 use crate::command::{LendReservation, Preempt};
@@ -14,6 +15,8 @@ use crate::state::{ApplyContext, CommandReply, State};
 /// The distance between the priority classes of the pipeline file. The priority that a submission
 /// adds stays within a class.
 const PRIORITY_CLASS_WIDTH: i32 = 1_000_000;
+/// By how many classes a replica's place in the queue exceeds its priority class.
+const REPLICA_CLASSES_AHEAD: i32 = 2;
 
 /// Why a task may preempt an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,21 +29,34 @@ enum PreemptionGround {
 }
 
 impl Task {
-    /// Returns the task's rank in the queue: its priority class, or more than any for a replica.
+    /// Returns the task's rank in the queue: its priority class, or more than any for a replica that
+    /// is not of the low class.
     pub fn queue_class(&self) -> i32 {
         self.priority.saturating_add(PRIORITY_CLASS_WIDTH / 2).div_euclid(PRIORITY_CLASS_WIDTH)
     }
 
     /// Returns the task's priority class. A task never preempts one of a higher class.
     ///
-    /// Replicas come first in the queue but have the normal class, so they preempt only
+    /// Replicas have the normal class unless their stage names another, so they preempt only
     /// low-priority work: deploying a model is no reason to stop training.
     pub fn priority_class(&self) -> i32 {
         match self.key.parent {
-            Parent::Stage { .. } => self.queue_class(),
-            Parent::Revision { .. } => 0,
+            Parent::Revision { .. } if self.priority > 0 => {
+                self.queue_class() - REPLICA_CLASSES_AHEAD
+            }
+            Parent::Stage { .. } | Parent::Revision { .. } => self.queue_class(),
         }
     }
+}
+
+/// Returns [`Task::priority`] for the replicas of a deployment that has this `priority`.
+pub(super) fn replica_priority(priority: Option<Priority>) -> i32 {
+    let queue_class = match priority.unwrap_or_default() {
+        Priority::Low => -1,
+        Priority::Normal => REPLICA_CLASSES_AHEAD,
+        Priority::High => REPLICA_CLASSES_AHEAD + 1,
+    };
+    queue_class * PRIORITY_CLASS_WIDTH
 }
 
 impl State {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_pipeline::{ModelAt, ModelPlace, ModelRef, SecretName, ServingOptions};
+use runyard_pipeline::{ModelAt, ModelPlace, ModelRef, Priority, SecretName, ServingOptions};
 use runyard_types::states::RevisionState;
 use runyard_types::{
     AliasName, DeploymentName, Digest, DurationMs, ImageRef, ModelName, Name, ProjectName,
@@ -68,6 +68,9 @@ pub struct Deployment {
     /// The latest outage that was reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outage: Option<Box<super::Outage>>,
+    /// The `priority` of the stage that last deployed, if it had its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub priority: Option<Priority>,
 }
 
 impl Deployment {
@@ -90,6 +93,7 @@ impl Deployment {
             needs_project_in_url: false,
             live: None,
             outage: None,
+            priority: None,
         }
     }
 

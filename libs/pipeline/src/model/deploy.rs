@@ -4,7 +4,7 @@ pub use runyard_types::Protocol;
 use runyard_types::{CaptureSettings, DeploymentName, DurationMs, TrafficSettings, WatchSettings};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{ApproverRole, ModelRef};
+use crate::model::{ApproverRole, ModelRef, Priority};
 
 /// A deployment that serves a model.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +39,9 @@ pub struct Deploy {
     /// `None` if the file does not say; see [`Pipeline::is_staging`](crate::Pipeline::is_staging).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tier: Option<Tier>,
+    /// The stage's own `priority`, never that of `defaults:`. It is no part of a revision.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub priority: Option<Priority>,
 }
 
 /// What a deployment is for.

@@ -147,6 +147,7 @@ pub(crate) fn read_deploy(
         options: Box::new(options),
         capture: capture.map(Box::new),
         tier: read_tier(cx, fields),
+        priority: None,
     })
 }
 

@@ -227,7 +227,8 @@ pub(crate) fn read_stage(
         reject_disallowed_keys(cx, fields, "deploy", DEPLOY_KEYS);
         read_stage_secrets(cx, fields, &mut draft);
         deploy::read_deploy_inputs(cx, fields, &mut draft);
-        if let Some(deploy) = deploy::read_deploy(cx, node, &mut draft) {
+        if let Some(mut deploy) = deploy::read_deploy(cx, node, &mut draft) {
+            deploy.priority = explicit.priority;
             draft.stage.kind = StageKind::Deploy(deploy);
         }
     } else {

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use runyard_proto::agent::{ReplicaHealth, RevisionReport, RouteRevision};
+use runyard_proto::agent::{ReplicaHealth, RevisionReport};
 use runyard_scheduler::{PassOptions, schedule};
 use runyard_state::entity::{
     Deployment, Revision, RevisionState, Role, Task, TaskState, WorkerPhase,
@@ -57,9 +57,20 @@ impl Fleet {
 
     /// Starts a run that deploys `server` on one GPU per replica, with further `keys` of `deploy:`.
     pub(super) fn submit(&mut self, server: &str, keys: &str) -> TaskKey {
+        self.submit_as("digits", "", server, keys)
+    }
+
+    /// Like [`Self::submit`], for any deployment, and with a further key of the stage.
+    pub(super) fn submit_as(
+        &mut self,
+        name: &str,
+        stage_key: &str,
+        server: &str,
+        keys: &str,
+    ) -> TaskKey {
         self.env.submit(&format!(
-            "version: 2\nname: s\nstages:\n  serve:\n    resources: {{ gpu: 1 }}\n    \
-             deploy: {{ name: digits, model: digits@1, run: {server}, {keys} }}\n"
+            "version: 2\nname: s\nstages:\n  serve:\n    resources: {{ gpu: 1 }}\n    {stage_key}\n    \
+             deploy: {{ name: {name}, model: digits@1, run: {server}, {keys} }}\n"
         ));
         self.runs += 1;
 
@@ -202,9 +213,10 @@ impl Fleet {
     }
 
     fn report(&mut self) {
-        let revisions: Vec<RouteRevision> =
-            routes(&self.env.state).into_iter().flat_map(|route| route.revisions).collect();
-        for revision in &revisions {
+        let routes = routes(&self.env.state);
+        let revisions =
+            routes.iter().flat_map(|route| route.revisions.iter().map(move |it| (route, it)));
+        for (route, revision) in revisions.clone() {
             let replicas = revision.replicas.iter().map(|replica| ReplicaHealth {
                 task: replica.task.clone(),
                 attempt: replica.attempt,
@@ -212,6 +224,7 @@ impl Fleet {
                 ..Default::default()
             });
             let mut report = RevisionReport {
+                deployment: route.deployment.clone(),
                 revision: revision.number,
                 ready: !revision.replicas.is_empty(),
                 ready_replicas: revision.replicas.len() as u32,
@@ -221,7 +234,11 @@ impl Fleet {
             };
             (self.tamper)(&mut report);
 
-            let key = (ProjectName::default_project(), "digits".parse().unwrap(), revision.number);
+            let key = (
+                ProjectName::default_project(),
+                route.deployment.parse().unwrap(),
+                revision.number,
+            );
             self.soft_state.set_revision_report(&super::gateway(), key, report);
             let weight = revision.weight_permille;
             if revision.on_trial && weight > self.weights.last().map_or(0, |(last, _)| *last) {
@@ -229,8 +246,8 @@ impl Fleet {
             }
         }
 
-        let with_traffic = revisions.iter().filter(|revision| revision.weight_permille > 0);
-        let ready = with_traffic.map(|revision| revision.replicas.len()).sum();
+        let with_traffic = revisions.filter(|(_, revision)| revision.weight_permille > 0);
+        let ready = with_traffic.map(|(_, revision)| revision.replicas.len()).sum();
         self.fewest_ready = self.fewest_ready.min(ready);
     }
 

@@ -27,7 +27,9 @@ fn explain(fleet: &Fleet, gpus: u32) -> Option<HeldGpus> {
 fn only_remedies_that_would_start_the_task_are_named() {
     assert_eq!(
         explain(&serving(&[1], "replicas: 1"), 1).unwrap().to_string(),
-        "the GPUs that it needs are held by live replicas of digits. To start it, share a GPU: set \
+        "the GPUs that it needs are held by live replicas of digits. To start it, let digits yield \
+         while it is idle: set `replicas: { min: 0, max: 1, target-concurrency: 8 }` in stage serve; or \
+         share a GPU: set \
          `gpu: 0.5` in its stage and in stage serve, deploy that without your other changes \
          (`runyard run --only serve`), and run again; or add a GPU or a node; or stop serving and \
          delete the deployment: `runyard deploy rm digits`"
@@ -35,12 +37,13 @@ fn only_remedies_that_would_start_the_task_are_named() {
 
     let remedies = explain(&serving(&[3], "replicas: 3"), 2).unwrap().remedies;
     assert_eq!(
-        remedies[..2],
+        [&remedies[0], &remedies[2]],
         ["run fewer replicas: `runyard deploy scale digits 1`", "add a GPU or a node"]
     );
 
     let autoscaled = serving(&[1], "replicas: { min: 0, max: 1, target-concurrency: 1 }");
-    let remedies = explain(&autoscaled, 1).unwrap().remedies;
+    let HeldGpus { remedies, ends_when_idle, .. } = explain(&autoscaled, 1).unwrap();
+    assert!(ends_when_idle);
     assert_eq!(remedies[0], "wait until less traffic lets digits scale down to 0");
 }
 

@@ -81,8 +81,13 @@ impl SharedCluster {
         let state = &self.env.state;
         let now = DurationMs(state.clock.elapsed.0 + 60_000);
         let queue = ready_demands(state, now, usize::MAX).demands;
-        let commands =
-            preemption_commands(state, now, &connected_cluster(&self.live, state, now), &queue);
+        let commands = preemption_commands(
+            state,
+            now,
+            &connected_cluster(&self.live, state, now),
+            &queue,
+            &Default::default(),
+        );
         let mut all = Vec::new();
         for command in commands.unwrap_or_default() {
             if let Command::Preempt(Preempt { victims, .. }) = &command {

@@ -106,7 +106,7 @@ fn build_plan(
 
             if let Some(held) = held_gpus(&view.state, &demand, Some(stage)) {
                 planned.placement = "waits for GPUs that live replicas hold".to_owned();
-                if stage.sibling.is_none() {
+                if stage.sibling.is_none() && !held.ends_when_idle {
                     held_warnings.push(format!("stage {}: {held}", stage.name));
                 }
                 return planned;

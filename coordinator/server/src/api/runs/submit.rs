@@ -338,8 +338,8 @@ pub(crate) fn validate_except_secrets(
     }
 
     if !view.state.version_records_assumed_tolerances() {
-        // An older coordinator would drop the flag.
-        pipeline.state_feedback_tolerances();
+        // An older coordinator would drop the new fields.
+        pipeline.read_deploys_as_in_0_5();
     }
 
     let mut full_pipeline = pipeline.clone();

@@ -104,9 +104,8 @@ fn warn_of_held_gpus(view: &mut v1::Run, state: &State, run: &Run) {
     for (name, _) in run.stages.iter().filter(|(_, progress)| progress.queued > 0) {
         let mut tasks = state.stage_tasks(&run.project, &run.name, name);
         let Some(task) = tasks.find(|task| task.state == TaskState::Queued) else { continue };
-        let Some(held) = held_gpus(state, &demand(state, task), run.definition_of(task)) else {
-            continue;
-        };
+        let held = held_gpus(state, &demand(state, task), run.definition_of(task));
+        let Some(held) = held.filter(|it| !it.ends_when_idle) else { continue };
 
         let key = task.key.to_string();
         let mut shown = view.stages.iter_mut().flat_map(|stage| &mut stage.tasks);

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use runyard_history::run_trigger::waiting_for;
-use runyard_leader::deploy::held_gpus::held_gpus;
+use runyard_leader::deploy::held_gpus::{held_gpus, priority_remedy};
 use runyard_leader::old_agents::mark_old_agents;
 use runyard_leader::permissions::check_owner_may_submit;
 use runyard_leader::scheduling::demands::{demand, queue_including_task};
@@ -320,6 +320,8 @@ fn explain_queued(state: &State, ctx: WhyContext<'_>, task: &Task, response: &mu
         if matches!(change, Some(SuggestedChange::Wait { .. })) {
             response.cheapest_change.clear();
         }
+    } else if let Some(remedy) = priority_remedy(state, &demand(state, task)) {
+        response.sentence += &format!("\n{remedy}");
     }
 
     if let Some(reservation) = state

@@ -66,6 +66,7 @@ pub(super) fn read_published(
         options: Box::new(ServingOptions { watch, publish: Some(publish), ..Default::default() }),
         capture: capture.map(Box::new),
         tier: super::read_tier(cx, fields),
+        priority: None,
     })
 }
 

@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
+use runyard_pipeline::StageKind;
 use runyard_types::{AttemptKey, Cause, DeploymentName, DurationMs, Parent, ProjectName, TaskKey};
 
+use crate::apply::preempt::replica_priority;
 use crate::entity::{Deployment, ResolvedInput, Revision, RevisionSpec, Task, TaskState};
 use crate::state::{ApplyContext, State};
 
@@ -28,6 +30,7 @@ impl State {
         stop_reason: &str,
     ) {
         let Ok(deployment) = self.deployment_mut(project, name) else { return };
+        let priority = replica_priority(deployment.priority);
         let Some(revision) = deployment.revision_mut(number) else { return };
         let replaced = revision.progress.replacing.map(|index| revision.position_of(index));
         if replaced.is_some_and(|position| position >= revision.wanted_replicas()) {
@@ -38,16 +41,38 @@ impl State {
         for index in revision.wanted_indexes() {
             let parent = Parent::Revision { deployment: name.clone(), revision: number };
             let task = TaskKey { project: project.clone(), parent, index: Some(index) };
-            self.start_replica(ctx, &task, &revision.spec);
+            self.start_replica(ctx, &task, &revision.spec, priority);
         }
         self.stop_replicas_where(ctx, key, |task| !revision.wants_replica(task), stop_reason);
     }
 
+    /// Gives the deployment and its replicas the `priority` of the deploy stage `task`, and describes the
+    /// change, if there is one.
+    pub(super) fn set_replica_priority(&mut self, task: &TaskKey) -> Option<String> {
+        let Some(StageKind::Deploy(deploy)) = self.stage_kind_of(task) else { return None };
+        let (project, name, priority) = (&task.project, deploy.name.clone(), deploy.priority);
+        let deployment = self.deployment(project, &name).filter(|it| it.priority != priority)?;
+
+        let numbers = deployment.current_revisions().iter().map(|revision| revision.number);
+        let replicas = numbers.flat_map(|number| self.replicas(project, &name, number));
+        for key in Vec::from_iter(replicas.map(|replica| replica.key.clone())) {
+            self.task_mut(&key).ok()?.priority = replica_priority(priority);
+        }
+        self.deployment_mut(project, &name).ok()?.priority = priority;
+        Some("its replicas have the new `priority`".to_owned())
+    }
+
     /// Queues a replica that does not exist or has ended.
-    fn start_replica(&mut self, ctx: &mut ApplyContext, key: &TaskKey, spec: &RevisionSpec) {
+    fn start_replica(
+        &mut self,
+        ctx: &mut ApplyContext,
+        key: &TaskKey,
+        spec: &RevisionSpec,
+        priority: i32,
+    ) {
         match self.tasks.get(key).map(|task| task.state) {
             None => {
-                let mut task = new_replica(key.clone(), spec);
+                let mut task = new_replica(key.clone(), spec, priority);
                 task.not_before = self.earliest_publish_time(key);
                 self.tasks.insert_mut(key.clone(), Arc::new(task));
                 let (opened, finished) = (1, 0);
@@ -107,7 +132,7 @@ impl State {
     }
 }
 
-fn new_replica(key: TaskKey, spec: &RevisionSpec) -> Task {
+fn new_replica(key: TaskKey, spec: &RevisionSpec, priority: i32) -> Task {
     // The scheduler infers from the image input that the replica needs a node with Podman or Docker.
     let image = spec.image.as_ref().map(|image| ResolvedInput::image(image.clone(), image));
     Task {
@@ -119,8 +144,7 @@ fn new_replica(key: TaskKey, spec: &RevisionSpec) -> Task {
         resources: spec.resources.clone(),
         nodes: 1,
         network: None,
-        // Serving replicas are scheduled ahead of training.
-        priority: 2_000_000,
+        priority,
         attempts: Vec::new(),
         failures: 0,
         errors: 0,

@@ -105,6 +105,7 @@ impl State {
         let size = spec.size();
         let serving = deployment.and_then(|deployment| deployment.serving_revision());
         let keeps_settings = serving.is_some_and(|serving| serving.size() == size)
+            && deployment.is_some_and(|deployment| deployment.priority == deploy.priority)
             && self.keeps_capture(project, deploy);
         let identical_revision = self.identical_serving_revision(
             deployment_key,
@@ -216,13 +217,10 @@ impl State {
         } else {
             self.set_capture(ctx, task);
             let record = Some(release.revision_record(self));
-            CommandReply::Revision(self.start_revision(
-                ctx,
-                deployment_key,
-                release.spec,
-                RevisionCause::DeployStage(task.clone()),
-                record,
-            )?)
+            let cause = RevisionCause::DeployStage(task.clone());
+            let number = self.start_revision(ctx, deployment_key, release.spec, cause, record)?;
+            self.set_replica_priority(task);
+            CommandReply::Revision(number)
         };
 
         self.record_required_approval(run, stage, &deploy.name)?;

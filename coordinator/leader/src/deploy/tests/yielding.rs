@@ -1,0 +1,142 @@
+//! Tests how deployments and tasks share GPUs.
+
+use runyard_state::entity::TaskState;
+use runyard_test_state::task;
+
+use super::fleet::Fleet;
+use crate::deploy::held_gpus::priority_remedy;
+use crate::scheduling::demands::demand;
+
+const ELASTIC: &str = "replicas: { min: 0, max: 1, target-concurrency: 4, scale-down-after: 1h }";
+
+/// Deploys each model with a key of its stage. The last ones stay on the GPUs.
+fn serving(gpus: u32, models: &[(&str, &str)]) -> Fleet {
+    let mut fleet = Fleet::with_gpus(&[gpus]);
+    for (name, stage_key) in models {
+        let task = fleet.submit_as(name, stage_key, "server", ELASTIC);
+        fleet.finish(&task);
+    }
+    fleet
+}
+
+fn ask(fleet: &mut Fleet, names: &'static [&str], seconds: u32) {
+    fleet.tamper =
+        Box::new(|report| report.concurrency = names.contains(&report.deployment.as_str()).into());
+    fleet.run_for(seconds);
+}
+
+fn replica(name: &str) -> runyard_types::TaskKey {
+    task(&format!("{name}@1/replica[0]"))
+}
+
+fn running(fleet: &Fleet) -> String {
+    let runs = |name: &&str| {
+        fleet.env.state.tasks.get(&replica(name)).is_some_and(|it| it.running_attempt().is_some())
+    };
+    ["a", "b", "c"].into_iter().filter(runs).collect()
+}
+
+fn train(fleet: &mut Fleet, priority: &str) {
+    fleet.env.submit(&format!(
+        "version: 2\nname: t\nstages: {{ a: {{ run: x, priority: {priority}, resources: {{ gpu: 1 }} }} }}\n"
+    ));
+    fleet.env.queue("t-1/a", Vec::new());
+}
+
+fn trains(fleet: &Fleet) -> bool {
+    fleet.env.state.tasks[&task("t-1/a")].state == TaskState::Active
+}
+
+#[test]
+fn least_recently_used_model_yields_to_a_waiting_request() {
+    for (used, expected) in [([&["b"], &["c"]], "ac"), ([&["c"], &["b"]], "ab")] {
+        let mut fleet = serving(2, &[("a", ""), ("b", ""), ("c", "")]);
+        assert_eq!(running(&fleet), "bc");
+        used.into_iter().for_each(|name| ask(&mut fleet, name, 5));
+        ask(&mut fleet, &[], 5);
+        ask(&mut fleet, &["a"], 8);
+        assert_eq!(running(&fleet), expected);
+
+        ask(&mut fleet, &[], 120);
+        assert_eq!(running(&fleet), expected, "only a request brings a model back");
+    }
+}
+
+#[test]
+fn idle_replica_yields_to_a_task_of_its_priority_or_higher() {
+    for (own, other, yields) in [
+        ("", "normal", true),
+        ("", "low", false),
+        ("priority: high", "normal", false),
+        ("priority: low", "low", true),
+    ] {
+        let mut fleet = serving(1, &[("a", own)]);
+        train(&mut fleet, other);
+        ask(&mut fleet, &["a"], 60);
+        ask(&mut fleet, &[], 25);
+        assert!(!trains(&fleet));
+        ask(&mut fleet, &[], 10);
+        assert_eq!(trains(&fleet), yields, "{own}, {other}");
+    }
+}
+
+#[test]
+fn replicas_up_to_min_never_yield() {
+    let mut fleet = Fleet::with_gpus(&[1]);
+    fleet.deploy("server", &ELASTIC.replace("min: 0, max: 1", "min: 1, max: 2"));
+    train(&mut fleet, "high");
+    fleet.run_for(120);
+    assert!(!trains(&fleet));
+}
+
+#[test]
+fn two_busy_models_take_turns_unless_one_has_priority() {
+    let mut fleet = serving(1, &[("a", ""), ("b", "")]);
+    let mut seconds = Vec::new();
+    for _ in 0..200 {
+        ask(&mut fleet, &["a", "b"], 1);
+        seconds.push(running(&fleet));
+    }
+    let turns =
+        Vec::from_iter(seconds.chunk_by(|a, b| a == b).filter(|it| !it[0].is_empty()).skip(1));
+    assert!(turns.len() >= 8 && turns.windows(2).all(|it| it[0][0] != it[1][0]), "{seconds:?}");
+    assert!(turns.iter().rev().skip(1).all(|turn| turn.len() >= 10), "{seconds:?}");
+
+    let mut fleet = serving(1, &[("a", ""), ("b", "priority: high")]);
+    ask(&mut fleet, &["a", "b"], 60);
+    assert_eq!(
+        (running(&fleet), fleet.env.state.tasks[&replica("b")].attempts.len()),
+        ("b".to_owned(), 1)
+    );
+}
+
+#[test]
+fn only_a_stages_own_priority_lets_its_waiting_replica_preempt() {
+    let mut fleet = serving(1, &[("a", "")]);
+    train(&mut fleet, "normal");
+    fleet.run_until(trains);
+    ask(&mut fleet, &["a"], 3);
+    let seen = |fleet: &Fleet| {
+        let (state, key) = (&fleet.env.state, replica("a"));
+        let is_awaited =
+            fleet.soft_state.with_serving_memory(|it| it.awaited_replicas.contains(&key));
+        (
+            state.tasks[&key].priority_class(),
+            is_awaited,
+            priority_remedy(state, &demand(state, &state.tasks[&key])),
+        )
+    };
+    let remedy = "with `priority: high` in stage serve, it would preempt that work";
+    assert_eq!(seen(&fleet), (0, false, Some(remedy.to_owned())));
+
+    let mut fleet = serving(1, &[("a", "priority: low")]);
+    train(&mut fleet, "normal");
+    fleet.run_until(trains);
+    // A new priority needs no new revision.
+    let stage = fleet.submit_as("a", "priority: high", "server", ELASTIC);
+    fleet.finish(&stage);
+    ask(&mut fleet, &["a"], 3);
+    assert_eq!(seen(&fleet), (1, true, None));
+    ask(&mut fleet, &[], 2);
+    assert_eq!(seen(&fleet), (1, false, None));
+}
