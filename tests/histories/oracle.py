@@ -156,6 +156,9 @@ class Oracle:
                 served.append(now.serving[name])
         for run in now.runs:
             for name in run.deployed - (earlier[run.name].deployed if run.name in earlier else frozenset()):
+                # A release that answers like its predecessor is no arrival, but ends the hold too.
+                if (run.name, name) in self._may_pass_pin:
+                    self._held_by_rollback.discard(name)
                 self._days[run.project.weights] = run.day or self._days.get(before.serving[name].live.weights, "")
                 if run.kind != "only":
                     self._released_tests[name, now.serving[name].live] = run.project.test
@@ -235,6 +238,10 @@ class Oracle:
 
         # Condition: pins ask, and so do weights that were rolled back or whose canary was cancelled.
         if now.pins or run.weights in self._suspect_weights:
+            return
+        # Condition: a server that `--only` gave some regions alone was never evaluated, so replacing it asks.
+        regions = [before.serving[name] for name in self._pipeline.production]
+        if len({it.live.code for it in regions}) > 1 and any(before.run(it.run).kind == "only" for it in regions):
             return
         # Condition: an earlier day than the live one asks.
         if any(self._is_earlier_day(run, live) for live in self._production(before)):

@@ -100,6 +100,22 @@ fn worse_model_waits_once_before_it_replaces_the_release_of_one_region() {
 }
 
 #[test]
+fn gate_asks_before_it_replaces_a_hotfix_that_it_cannot_evaluate() {
+    let shop = Shop::on(Cluster::builder(BINARY).agents(1).gateway().start());
+    let pipeline = (GATED.replace("TIER", "tier: production"))
+        .replace(r#""$RUNYARD_INPUT_MODEL/weights" >rows.csv"#, "skill >rows.csv\n    server: eu")
+        .replace("run: exec python3", r#"run: cat "$RUNYARD_MODEL/weights"; exec python3"#);
+    shop.write(&[("runyard.yaml", &pipeline), ("score.py", SCORE), ("skill", "60")]);
+    shop.cli(&["run", "--wait"]).exits(0);
+    shop.cli(&["run", "--wait", "--only", "us", "-p", "mode=fixed"]).exits(0);
+
+    shop.cli(&["run", "--detach"]).exits(0);
+    let question = question_of(&shop, "shop-3");
+    assert!(question.contains("us serves the hotfix of shop-2"), "{question}");
+    shop.stop();
+}
+
+#[test]
 fn better_model_replaces_both_releases_unasked() {
     let shop = live("tier: production");
     release_only_to_eu(&shop);

@@ -89,7 +89,6 @@ pub(super) fn prepare(
         return Ok(None);
     };
     let own = ReleaseIdentity { root, evaluation: Digest::parse(&candidate.evaluation_key).ok() };
-    let verdicts = notes.served.verdicts.insert(Vec::new());
 
     if let Some(server) = stage.server.as_ref().and_then(|server| server.stage.deploy()) {
         for (deployment, hotfix) in state.unjudged_hotfixes(run, &server.name) {
@@ -98,10 +97,13 @@ pub(super) fn prepare(
                  model was not compared with it, because the evaluation starts the server of {}.",
                 server.name
             );
-            notes.remarks.push(Remark::warning("it would replace a hotfix", text));
+            let may_release = run.policy.no_promote.is_none();
+            let list = if may_release { &mut notes.served.questions } else { &mut notes.remarks };
+            list.push(Remark::warning("it would replace a hotfix", text));
         }
     }
 
+    let verdicts = notes.served.verdicts.insert(Vec::new());
     let mut next_step = None;
     for (release, released_run) in releases {
         if state.may_replace(&run.project, &against.model, own, release.identity) {
