@@ -92,7 +92,7 @@ pub fn held_gpus(state: &State, demand: &Demand, stage: Option<&Stage>) -> Optio
     Some(HeldGpus { cause, remedies: remedies.into_iter().flatten().collect(), ends_when_idle })
 }
 
-/// Returns the advice for a queued replica that would start if it could preempt ordinary tasks.
+/// Says what keeps a queued replica from preempting the ordinary tasks that are in its way.
 pub fn priority_remedy(state: &State, demand: &Demand) -> Option<String> {
     let Parent::Revision { deployment, .. } = &demand.key.parent else { return None };
     let deployment = state.deployment(&demand.key.project, deployment)?;
@@ -107,11 +107,21 @@ pub fn priority_remedy(state: &State, demand: &Demand) -> Option<String> {
         is_ordinary && key.run().is_some() && state.exclusive_lease_of(key).is_none()
     };
 
-    let stage = deploy_stage_name(deployment)?;
-    (deployment.priority != Some(Priority::High)
-        && !fits_without(&|_| false)
-        && fits_without(&is_preemptible))
-    .then(|| format!("with `priority: high` in stage {stage}, it would preempt that work"))
+    if fits_without(&|_| false) || !fits_without(&is_preemptible) {
+        return None;
+    }
+
+    Some(match deployment.priority {
+        Some(Priority::High) => {
+            "it preempts that work, except a task that has been preempted without \
+            saving a checkpoint: that is protected for a while, so that it can finish"
+                .to_owned()
+        }
+        _ => format!(
+            "with `priority: high` in stage {}, it would preempt that work",
+            deploy_stage_name(deployment)?
+        ),
+    })
 }
 
 /// Returns each deployment's live revision, except one that `task` is to replace.

@@ -23,6 +23,8 @@ const WAIT_BEFORE_PREEMPTION_MS: u64 = 3_000;
 /// How long a task's next attempt is protected after the task was preempted. The period doubles
 /// with each further preemption, so that the task eventually finishes whatever outranks it.
 const PROTECTION_MS: u64 = 5 * 60_000;
+/// The first protection from waiting requests of a task that has saved before, and so only needs time to load.
+const SAVING_PROTECTION_MS: u64 = 30_000;
 
 /// Returns commands that preempt attempts so that waiting tasks fit, or `None` if no preemption is
 /// possible in the current state. `fleet` is the leader's view of the nodes. The `awaited` replicas
@@ -82,9 +84,12 @@ pub(super) fn preemption_commands(
         )
     };
     let for_awaited = running.iter().filter(|_| !awaited.is_empty()).map(|candidate| {
-        let saves =
-            state.tasks.get(&candidate.attempt.task).is_some_and(|task| saves_its_work(task));
-        let was_recently_preempted = candidate.was_recently_preempted && !saves;
+        let task = state.tasks.get(&candidate.attempt.task);
+        let was_recently_preempted = task.is_some_and(|task| {
+            task.attempts.last().is_some_and(|it| {
+                it.allocation_time(state.clock, now) < protection_from_requests(task)
+            })
+        });
         PreemptibleAttempt { was_recently_preempted, ..candidate.clone() }
     });
     let (for_awaited, running) = (unprotected(for_awaited.collect()), unprotected(running));
@@ -171,19 +176,29 @@ fn preemptible_attempt(state: &State, now: DurationMs, task: &Task) -> Option<Pr
 
 /// Returns how long the task's current attempt is protected from preemption.
 fn protection_period(task: &Task) -> DurationMs {
-    let was_preempted =
-        |attempt: &&Attempt| attempt.stop.as_ref().is_some_and(|stop| stop.preempted);
-    match task.attempts.iter().filter(was_preempted).count() as u32 {
-        0 => DurationMs::ZERO,
-        times => DurationMs(PROTECTION_MS << (times - 1).min(10)),
+    doubling_period(&task.attempts, PROTECTION_MS)
+}
+
+/// Like [`protection_period`], against a replica for which requests wait. Only the preemptions since the task
+/// last saved count, because the others have cost it nothing.
+fn protection_from_requests(task: &Task) -> DurationMs {
+    let has_saved = |attempt: &Attempt| {
+        attempt.checkpoints.as_ref().is_some_and(|it| it.newest_complete.is_some())
+    };
+    match task.attempts.iter().rposition(has_saved) {
+        Some(last) => doubling_period(&task.attempts[last + 1..], SAVING_PROTECTION_MS),
+        None => protection_period(task),
     }
 }
 
-/// Returns whether the task's current or previous attempt has saved a checkpoint. Of two attempts in a row,
-/// one then makes progress or is protected, however often the task is preempted.
-fn saves_its_work(task: &Task) -> bool {
-    let mut progress = task.attempts.iter().rev().take(2).filter_map(|it| it.checkpoints.as_ref());
-    progress.any(|it| it.newest_complete.is_some())
+/// Returns `first_ms` if one of `attempts` was preempted, and twice as long for each further one.
+fn doubling_period(attempts: &[Attempt], first_ms: u64) -> DurationMs {
+    let was_preempted =
+        |attempt: &&Attempt| attempt.stop.as_ref().is_some_and(|stop| stop.preempted);
+    match attempts.iter().filter(was_preempted).count() as u32 {
+        0 => DurationMs::ZERO,
+        times => DurationMs(first_ms << (times - 1).min(10)),
+    }
 }
 
 /// Returns what preempting the worker would free, which excludes the devices that are withheld from
@@ -309,6 +324,8 @@ mod tests {
         assert_eq!(asked(&env, WAIT_BEFORE_PREEMPTION_MS), [], "other tasks still wait");
         restart(&mut env, second);
         assert_eq!(preempts(&env), [], "the second attempt has saved nothing");
+        env.pass(SAVING_PROTECTION_MS);
+        assert_eq!(preempts(&env).len(), 1);
     }
 
     #[test]

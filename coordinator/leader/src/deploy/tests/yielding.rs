@@ -136,7 +136,7 @@ fn only_a_stages_own_priority_lets_its_waiting_replica_preempt() {
     let stage = fleet.submit_as("a", "priority: high", "server", ELASTIC);
     fleet.finish(&stage);
     ask(&mut fleet, &["a"], 3);
-    assert_eq!(seen(&fleet), (1, true, None));
+    assert!(matches!(seen(&fleet), (1, true, Some(text)) if text.starts_with("it preempts")));
     ask(&mut fleet, &[], 2);
-    assert_eq!(seen(&fleet), (1, false, None));
+    assert!(matches!(seen(&fleet), (1, false, _)));
 }

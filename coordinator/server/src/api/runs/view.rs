@@ -97,6 +97,9 @@ pub(crate) fn run(state: &State, soft_state: &LeaderSoftState, run: &Run) -> v1:
     view
 }
 
+/// How long a task waits for an autoscaled deployment to become idle, before that is worth a warning.
+const IDLE_WAIT_MS: u64 = 5 * 60_000;
+
 /// Warns of each stage that would wait for live replicas to end. Its first queued task stands for the
 /// others, and for the stages with the same warning, such as further seeds.
 fn warn_of_held_gpus(view: &mut v1::Run, state: &State, run: &Run) {
@@ -104,8 +107,10 @@ fn warn_of_held_gpus(view: &mut v1::Run, state: &State, run: &Run) {
     for (name, _) in run.stages.iter().filter(|(_, progress)| progress.queued > 0) {
         let mut tasks = state.stage_tasks(&run.project, &run.name, name);
         let Some(task) = tasks.find(|task| task.state == TaskState::Queued) else { continue };
+        let has_waited_long =
+            task.queued_at.is_some_and(|at| state.clock.wall.since(at).0 >= IDLE_WAIT_MS);
         let held = held_gpus(state, &demand(state, task), run.definition_of(task));
-        let Some(held) = held.filter(|it| !it.ends_when_idle) else { continue };
+        let Some(held) = held.filter(|it| !it.ends_when_idle || has_waited_long) else { continue };
 
         let key = task.key.to_string();
         let mut shown = view.stages.iter_mut().flat_map(|stage| &mut stage.tasks);
