@@ -82,7 +82,7 @@ pub(super) async fn send(
     notes.extend(response.describe_remaining("`prune: true` on the output"));
     // The first table for a later hour corrects nothing, although it leaves the earlier hours.
     if response.replaced > Some(0) {
-        notes.extend(response.describe_uncovered(&deployment.to_string()));
+        notes.extend(response.describe_uncovered(deployment));
     }
     notes.extend(response.warnings);
     if response.expired > 0 {
