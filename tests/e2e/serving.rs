@@ -14,6 +14,7 @@ mod health;
 mod inputs;
 mod keys;
 mod live_quality;
+mod openai_address;
 mod operations;
 mod presets;
 mod programs;

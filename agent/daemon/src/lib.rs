@@ -60,6 +60,7 @@ mod stores;
 mod tasks;
 mod track_rpc;
 mod upgrade;
+mod usage_upload;
 mod worker;
 mod worker_blobs;
 mod worker_layout;

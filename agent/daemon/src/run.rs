@@ -40,10 +40,13 @@ use crate::state_dir::{AgentPaths, PersistedAgentState, StateDir};
 use crate::stores::LocalStores;
 use crate::tasks::TaskSpawner;
 use crate::upgrade::{self, UpgradeContext};
+use crate::usage_upload::UsageUploader;
 use crate::worker::{self, SyncBatcher, WorkerContext, WorkerRegistry};
 
 /// Time allowed for running tasks to react to the stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time allowed for the last counts of requests. In a restart, clients wait for the next gateway.
+const USAGE_UPLOAD_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time allowed for the gateway's in-flight responses to finish. No new requests are served
 /// meanwhile.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -85,7 +88,7 @@ pub async fn run(config: AgentConfig, stop: CancellationToken) -> Result<(), Age
     let target = ClusterTarget::for_agent(&addresses, &identity)?;
 
     // First, because it serves from its stored routes and needs nothing that follows.
-    let gateway = start_gateway(&config, &paths, tls.as_ref()).await?;
+    let gateway = start_gateway(&config, &paths, tls.as_ref()).await?.map(Arc::new);
     let host = blocking({
         let (config, paths) = (config.clone(), paths.clone());
         move || HostServices::open(&config, &paths)
@@ -102,6 +105,9 @@ pub async fn run(config: AgentConfig, stop: CancellationToken) -> Result<(), Age
     let core = AgentCore::new(paths.load_desired_set_version());
     let (tasks, watchdog) = TaskSpawner::start(stop.child_token())
         .map_err(AgentError::io("start the control thread for", &paths.root))?;
+    let client = Arc::new(CoordinatorClient::new(&target));
+    let usage_uploader =
+        gateway.clone().map(|gateway| Arc::new(UsageUploader::new(gateway, client.clone())));
     let agent = Components {
         registry: Arc::new(WorkerRegistry::new(
             persisted.agent.clone(),
@@ -117,13 +123,14 @@ pub async fn run(config: AgentConfig, stop: CancellationToken) -> Result<(), Age
             images: Arc::new(ImageTracker::open(paths.image_usage_file())),
         }),
         devices: host.devices,
-        gateway: gateway.map(Arc::new),
+        usage_uploader,
+        gateway,
         gateway_certificate: tls.as_ref().map(GatewayTls::report),
         mlflow: mlflow_listener.access.clone(),
         mount_scanner: Arc::new(MountScanner::new(config.mounts.clone())),
         outbox: Arc::default(),
         inbox,
-        client: Arc::new(CoordinatorClient::new(&target)),
+        client,
         tasks,
         watchdog,
         config: Arc::new(config),
@@ -206,6 +213,9 @@ fn start_services(
     if let Some(gateway) = &agent.gateway {
         let uploads = capture_upload::run(gateway.capture_spools(), agent.client.clone());
         tasks.spawn_io("capture-upload", uploads);
+    }
+    if let Some(uploader) = &agent.usage_uploader {
+        tasks.spawn_io("usage-upload", Arc::clone(uploader).run());
     }
     tasks.spawn("loopback-replicas", worker::stop_loopback_replicas(agent.worker_context()));
     tasks.spawn("input-prefetch", crate::input_prefetch::run(agent.worker_context()));
@@ -359,6 +369,9 @@ async fn shut_down(agent: &Components, is_restart: bool) {
             let _ = drain(DRAIN_TIMEOUT).await;
             capture_upload::finish(&gateway.capture_spools(), &agent.client).await;
         }
+    }
+    if let Some(uploader) = &agent.usage_uploader {
+        let _ = tokio::time::timeout(USAGE_UPLOAD_TIMEOUT, uploader.send_all()).await;
     }
 
     // Save the usage so far; the next agent process takes over reading the devices.

@@ -79,7 +79,7 @@ pub(crate) async fn admit(
 
         let mut now = Instant::now();
         let queue_ticket = None;
-        let mut slot = revision.slots().acquire(tried, queue_ticket, now);
+        let mut slot = revision.slots().acquire(selection.user(), tried, queue_ticket, now);
         if let Err(shortage @ (SlotShortage::Busy | SlotShortage::Starting)) = slot {
             slot = Box::pin(wait_for_slot(deployment, &revision, selection, tried, shortage)).await;
             now = Instant::now();
@@ -200,7 +200,7 @@ async fn wait_for_slot(
         if !is_eligible(&deployment.traffic_split(), revision.number, selection) {
             return Poll::Ready(Err(SlotShortage::Unavailable));
         }
-        match slots.acquire(tried, Some(ticket), Instant::now()) {
+        match slots.acquire(selection.user(), tried, Some(ticket), Instant::now()) {
             Err(current @ (SlotShortage::Busy | SlotShortage::Starting)) => {
                 shortage = current;
                 slots.set_waker(ticket, context.waker());

@@ -4,7 +4,7 @@
 //! `writer` thread parses the bodies, removes the dropped fields and appends to the deployment's `spool`.
 //!
 //! Invariant: no request waits for the writer or the disk, and only parsed JSON without the dropped
-//! fields is written.
+//! fields is written, besides the uploaded files that `files` asks for.
 
 mod queue;
 mod raw_request;

@@ -30,6 +30,7 @@ use crate::revision::{Revision, RevisionCounters, STALLED_DETAIL};
 use crate::route::{ReplicaReport, RevisionReport, Route};
 use crate::route_store::RouteStore;
 use crate::traffic_split::{AtomicRng, FULL_WEIGHT, TrafficSplit};
+use crate::usage::UsageMeter;
 use crate::watch::{RoutingTicket, Watch};
 
 /// Grace period before an idle revision counts as drained. By then, a request routed just before
@@ -45,6 +46,7 @@ pub(crate) struct GatewayContext {
     pub(crate) latches: LatchStore,
     pub(crate) routes: RouteStore,
     pub(crate) capture_queue: Arc<CaptureQueue>,
+    pub(crate) usage: UsageMeter,
     pub(crate) health_timing: HealthTiming,
     /// Applies to revisions that set no `timeout`.
     response_timeout: Duration,
@@ -60,6 +62,7 @@ impl GatewayContext {
             latches: LatchStore::open(&options.state_dir)?,
             routes: RouteStore::open(&options.state_dir, &options.boot_id),
             capture_queue: Arc::default(),
+            usage: UsageMeter::default(),
             health_timing: options.health_timing,
             response_timeout: options.response_timeout,
             changes: watch::Sender::new(0),
@@ -193,7 +196,6 @@ impl Deployment {
     pub(crate) fn update(&self, route: Option<&Route>) -> Vec<(Arc<Revision>, Arc<ReplicaState>)> {
         let mut state = self.lock();
         if let Some(route) = route {
-            self.keys.store(Arc::new(self.keys.load().updated(route)));
             state.fallback_by_route = route.fallback_revision;
             state.rolled_back_through = route.rolled_back_through;
             state.drain_timeout = Duration::from_millis(route.drain_timeout_ms);

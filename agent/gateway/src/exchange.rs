@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use http::{HeaderMap, HeaderValue, StatusCode};
-use runyard_capture::openai::is_completion_path;
+use runyard_capture::openai::reports_tokens;
+use runyard_types::RequestCounts;
 
 use crate::capture::Recording;
 use crate::deployment::Deployment;
@@ -15,6 +16,7 @@ use crate::outcome::RequestEnding;
 use crate::replica::ReplicaState;
 use crate::revision::Revision;
 use crate::tokens::TokenMeter;
+use crate::usage::Caller;
 use crate::watch::{BodyReader, Observation, RequestEnd};
 
 /// How often a request may be sent, to whichever replicas.
@@ -43,6 +45,9 @@ pub(crate) struct RequestAttempt {
     body_reader: Option<Box<BodyReader>>,
     /// Set if the request is captured, once it is clear that the client gets this response.
     pub(crate) recording: Option<Box<Recording>>,
+    /// Who is charged with `usage`. Set like `recording`.
+    pub(crate) caller: Option<Caller>,
+    usage: RequestCounts,
     pub(crate) started: Instant,
     /// When the response ended, if the clock has been read for that.
     ended: Option<Instant>,
@@ -72,6 +77,8 @@ impl RequestAttempt {
             is_connecting: false,
             body_reader: None,
             recording: None,
+            caller: None,
+            usage: RequestCounts { requests: 1, ..RequestCounts::default() },
             started,
             ended: None,
             ending: RequestEnding::Abandoned,
@@ -91,8 +98,8 @@ impl RequestAttempt {
             observation.record_head(status);
         }
         if status.is_success() {
-            let is_completion = self.class == RequestClass::Write && is_completion_path(path);
-            let tokens = is_completion.then(TokenMeter::default);
+            let has_tokens = self.class == RequestClass::Write && reports_tokens(path);
+            let tokens = has_tokens.then(TokenMeter::default);
             self.body_reader = BodyReader::if_needed(headers, self.observation.as_mut(), tokens);
         } else if status.is_redirection() {
             self.class = RequestClass::Trivial;
@@ -176,6 +183,7 @@ impl RequestAttempt {
         self.is_recorded = true;
         if let Some(tokens) = self.body_reader.take().and_then(|reader| reader.tokens) {
             self.revision.counters.tokens().add(&tokens, self.started);
+            self.usage = tokens.counts();
         }
 
         // Count first, because the watch may roll back and report the affected requests.
@@ -211,6 +219,10 @@ impl Drop for RequestAttempt {
         }
         if let Some(mut recording) = self.recording.take() {
             recording.record_ending(self.ending);
+        }
+
+        if let Some(caller) = self.caller.take() {
+            self.deployment.gateway_context.usage.add(caller, self.usage);
         }
 
         let is_drained = self.revision.slots().release(&self.replica, self.ending, now);

@@ -114,7 +114,7 @@ async fn record(deployment: &Deployment, feedback: &Feedback) -> Response<Respon
             Err(LabelError::Unavailable(reason)) => {
                 let refusal =
                     Refusal::unavailable("failed to store the label".into(), reason.into());
-                return refusal.into_response(/* is_grpc */ false);
+                return refusal.into_response(response::ErrorForm::Json);
             }
             Err(LabelError::Refused(reason)) => {
                 let problem = format!("the label was not stored: {reason}");

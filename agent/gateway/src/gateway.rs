@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use runyard_transport::task;
-use runyard_types::{DeploymentName, ProjectName};
+use runyard_types::{DeploymentName, ProjectName, RequestCounts};
 use socket2::SockRef;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
@@ -35,6 +35,8 @@ use crate::route::{RevisionReport, Route};
 use crate::routing::RoutingTable;
 use crate::server::GatewayServer;
 use crate::upstream::Upstream;
+use crate::usage::Caller;
+use crate::whole_body::BodyMemory;
 use crate::{handover, route_store, threads};
 
 /// Interval at which concurrency meters advance, and idle connections and drains expire.
@@ -119,6 +121,7 @@ impl Gateway {
         let connections = Arc::new(OpenConnections::default());
         let proxy = Arc::new(Proxy {
             routing_table: ArcSwap::default(),
+            body_memory: BodyMemory::default(),
             upstream: Arc::new(Upstream::new(options.response_timeout)),
             tunnel_tasks: connections.clone(),
             leaving: options.leaving.child_token(),
@@ -237,6 +240,11 @@ impl Gateway {
         deployments.values().flat_map(|deployment| deployment.reports()).collect()
     }
 
+    /// Returns the counts of up to `callers_max` callers, and starts theirs again at zero.
+    pub fn take_usage(&self, callers_max: usize) -> Vec<(Caller, RequestCounts)> {
+        self.inner.shared.usage.take(callers_max)
+    }
+
     /// Sends a captured request to two revisions, and returns their answers in the same order.
     ///
     /// # Errors
@@ -313,6 +321,11 @@ impl GatewayInner {
         let mut has_added = false;
         for (key, deployment) in deployments.iter() {
             let route = routed.get(key);
+            // The keys come first, so that a new revision is never open.
+            if let Some(route) = route {
+                let previous = self.proxy.routing_table.load();
+                deployment.keys.store(Arc::new(table.keys.add(route, &previous.keys)));
+            }
             for (revision, replica) in deployment.update(route) {
                 self.replicas_in_use.add(Arc::clone(&replica));
                 has_added = true;

@@ -54,7 +54,7 @@ impl KeyStore {
         let mut current = lock(&self.current);
 
         if route.requires_key {
-            let keys = route.keys.clone();
+            let keys = route.keys.iter().filter(|key| !key.covers_project).cloned().collect();
             current.insert(
                 name,
                 RequiredKeys { keys, generation, keys_disabled_index, is_kept: false },
@@ -65,7 +65,9 @@ impl KeyStore {
                 if !std::mem::replace(&mut last.is_kept, true) {
                     tracing::warn!(deployment = name, "keeping API keys that a restore has lost");
                 }
-                return Route { requires_key: true, keys: last.keys.clone(), ..route.clone() };
+                // An open route has only its project's keys.
+                let keys = [&last.keys[..], &route.keys[..]].concat();
+                return Route { requires_key: true, keys, ..route.clone() };
             }
             current.remove(&name);
         }

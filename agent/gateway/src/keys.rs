@@ -1,72 +1,145 @@
 //! API keys and their rate limits.
+//!
+//! The gateway's [`KeyDirectory`] recognizes the keys of all deployments, so that none reaches any
+//! replica. A deployment's [`KeyRing`] has those that may call it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use http::{HeaderMap, HeaderValue, StatusCode, header};
-use runyard_types::Digest;
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use runyard_types::{API_KEY_PREFIX, DeploymentName, Digest, ProjectName};
 
 use crate::headers;
 use crate::response::Refusal;
-use crate::route::{RateLimit, Route};
+use crate::route::{RateLimit, Route, RouteKey};
 
-/// The keys of one deployment.
+static KEY_HEADERS: [HeaderName; 2] = [header::AUTHORIZATION, headers::API_KEY];
+
+/// The keys of all routes. A client of the API can give one text to several keys.
+#[derive(Debug, Default)]
+pub(crate) struct KeyDirectory(BTreeMap<Digest, Vec<Arc<ApiKey>>>);
+
+/// The keys that may call one deployment.
 #[derive(Debug, Default)]
 pub(crate) struct KeyRing {
     is_required: bool,
-    by_digest: BTreeMap<Digest, ApiKey>,
+    by_digest: BTreeMap<Digest, Arc<ApiKey>>,
 }
 
 #[derive(Debug)]
 pub(crate) struct ApiKey {
-    name: String,
+    project: ProjectName,
+    /// `None` if the key covers the project.
+    deployment: Option<DeploymentName>,
+    pub(crate) name: Arc<str>,
     rate: Option<RateLimit>,
     bucket: Arc<Mutex<TokenBucket>>,
 }
 
-impl KeyRing {
-    /// Returns the keys of `route`. Known keys keep the state of their rate limits.
-    pub(crate) fn updated(&self, route: &Route) -> Self {
-        let keys = route.keys.iter().map(|key| {
-            let existing = self.by_digest.get(&key.digest);
-            let bucket = existing.map(|existing| Arc::clone(&existing.bucket)).unwrap_or_default();
-            (key.digest, ApiKey { name: key.name.clone(), rate: key.rate, bucket })
+/// Runyard's keys among a request's headers, whether they are valid or not.
+#[derive(Debug, Default)]
+pub(crate) struct PresentedKeys {
+    digests: Vec<Digest>,
+    /// Whether each of `KEY_HEADERS` has one.
+    is_in_header: [bool; 2],
+}
+
+impl KeyDirectory {
+    /// Adds the keys of `route`, and returns its deployment's ring. Keys that `previous` has keep the
+    /// state of their rate limits.
+    pub(crate) fn add(&mut self, route: &Route, previous: &Self) -> KeyRing {
+        let by_digest = route.keys.iter().map(|key| {
+            let added = self.find(route, key).cloned().unwrap_or_else(|| {
+                let bucket = previous.find(route, key).map(|known| Arc::clone(&known.bucket));
+                let added = Arc::new(ApiKey {
+                    project: route.project.clone(),
+                    deployment: (!key.covers_project).then(|| route.deployment.clone()),
+                    name: key.name.as_str().into(),
+                    rate: key.rate,
+                    bucket: bucket.unwrap_or_default(),
+                });
+                self.0.entry(key.digest).or_default().push(Arc::clone(&added));
+                added
+            });
+            (key.digest, added)
         });
-        Self { is_required: route.requires_key, by_digest: keys.collect() }
+        KeyRing { is_required: route.requires_key, by_digest: by_digest.collect() }
     }
 
-    /// Replaces the key in a request's headers with its name. Returns `None` if the deployment is
-    /// open. A header that holds no key of this deployment is left for the replica.
-    pub(crate) fn authenticate(&self, request: &mut HeaderMap) -> Result<Option<&ApiKey>, Refusal> {
-        if !self.is_required {
-            return Ok(None);
-        }
+    fn find(&self, route: &Route, key: &RouteKey) -> Option<&Arc<ApiKey>> {
+        let deployment = (!key.covers_project).then_some(&route.deployment);
+        let mut candidates = self.0.get(&key.digest)?.iter();
+        candidates.find(|it| it.project == route.project && it.deployment.as_ref() == deployment)
+    }
 
-        let mut matched_key = None;
-        for name in [header::AUTHORIZATION, headers::API_KEY] {
-            let values = request.get_all(&name).iter().map(HeaderValue::as_bytes);
+    /// Finds the keys in a request. A revoked key is recognized by its prefix.
+    pub(crate) fn presented_in(&self, request: &HeaderMap) -> PresentedKeys {
+        let mut presented = PresentedKeys::default();
+        for (name, value) in request {
+            let Some(position) = KEY_HEADERS.iter().position(|it| it == name) else { continue };
+            let text = match value.as_bytes() {
+                text if name == headers::API_KEY => text,
+                text => bearer_token(text).unwrap_or(text),
+            };
             // Comparing digests reveals nothing about a key, however long it takes.
-            let key = values
-                .filter_map(
-                    |text| if name == headers::API_KEY { Some(text) } else { bearer_token(text) },
-                )
-                .find_map(|text| self.by_digest.get(&Digest::of(text)));
-            if key.is_some() {
+            let digest = Digest::of(text);
+            if self.0.contains_key(&digest) || text.starts_with(API_KEY_PREFIX.as_bytes()) {
+                presented.digests.push(digest);
+                presented.is_in_header[position] = true;
+            }
+        }
+        presented
+    }
+
+    /// Returns the project of a request's key, or `None` if it has no key of Runyard's.
+    pub(crate) fn project_of(&self, keys: &PresentedKeys) -> Result<Option<&ProjectName>, Refusal> {
+        match keys.digests.iter().rev().find_map(|digest| self.0.get(digest)?.first()) {
+            Some(key) => Ok(Some(&key.project)),
+            None if keys.digests.is_empty() => Ok(None),
+            None => {
+                let error = "the API key is invalid or revoked, or none of its deployments is served; \
+                             see `runyard deploy keys ls`";
+                Err(Refusal::new(StatusCode::UNAUTHORIZED, error))
+            }
+        }
+    }
+}
+
+impl KeyRing {
+    /// Returns whether a request with these keys may call the deployment.
+    pub(crate) fn admits(&self, keys: &PresentedKeys) -> bool {
+        !self.is_required || self.find(keys).is_some()
+    }
+
+    fn find(&self, keys: &PresentedKeys) -> Option<&Arc<ApiKey>> {
+        keys.digests.iter().rev().find_map(|digest| self.by_digest.get(digest))
+    }
+
+    /// Removes the presented keys from a request's headers, and adds the name of the one that may call
+    /// the deployment. Returns `None` if an open deployment gets none. A header that holds no key of
+    /// Runyard's is left for the replica.
+    pub(crate) fn authenticate(
+        &self,
+        keys: &PresentedKeys,
+        request: &mut HeaderMap,
+    ) -> Result<Option<&Arc<ApiKey>>, Refusal> {
+        for (name, has_key) in KEY_HEADERS.iter().zip(keys.is_in_header) {
+            if has_key {
                 request.remove(name);
-                matched_key = key;
             }
         }
 
-        let key = matched_key.ok_or_else(|| {
+        if !self.admits(keys) {
             let error = "the API key is missing or invalid; send a key from `runyard deploy keys \
                          add` as `Authorization: Bearer KEY` or `x-api-key: KEY`";
-            Refusal::new(StatusCode::UNAUTHORIZED, error)
-        })?;
-        if let Ok(name) = HeaderValue::from_str(&key.name) {
+            return Err(Refusal::new(StatusCode::UNAUTHORIZED, error));
+        }
+        let key = self.find(keys);
+        if let Some(name) = key.and_then(|key| HeaderValue::from_str(&key.name).ok()) {
             request.insert(headers::KEY_NAME, name);
         }
-        Ok(Some(key))
+        Ok(key)
     }
 }
 

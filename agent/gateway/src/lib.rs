@@ -4,7 +4,8 @@
 //! A request for `/DEPLOYMENT/rest` is forwarded as `/rest` to a replica of one of the deployment's
 //! revisions. The daemon supplies the revisions and their traffic shares ([`Gateway::set_routes`]).
 //! The gateway probes which are ready, shifts traffic without failing requests, monitors responses
-//! and rolls back automatically.
+//! and rolls back automatically. A request for `/v1/…` goes to the deployment that its body names
+//! (`openai_address`).
 //!
 //! A request passes `server`, `proxy` (with `routing` and `keys`), `retry`, `admission` and
 //! `upstream`. Its response returns through `tracked_body`, which reports the outcome to `watch`.
@@ -38,6 +39,8 @@ mod latch;
 mod latency_buckets;
 mod max_forwards;
 mod mirror;
+mod model_field;
+mod openai_address;
 mod options;
 mod outcome;
 mod preflight;
@@ -65,9 +68,11 @@ mod tracked_body;
 mod traffic_split;
 mod upgrade;
 mod upstream;
+mod usage;
 mod warm_up;
 mod watch;
 mod websocket;
+mod whole_body;
 
 pub use answer_window::RecentAnswers;
 pub use capture::{CaptureSpools, SegmentUpload, SpoolName, UploadResult, remove_capture_spools};
@@ -87,3 +92,4 @@ pub use route::{
 pub use route_store::remove_stored_routes;
 pub use server_start::StartProbePacing;
 pub use tokens::TokenCounts;
+pub use usage::Caller;

@@ -27,9 +27,17 @@ pub(crate) fn is_preflight(request: &Parts) -> bool {
 
 pub(crate) async fn answer(deployment: &Deployment, request: &Parts) -> Response<ResponseBody> {
     let answer = tokio::time::timeout(TIMEOUT, ask_replica(deployment, request)).await;
+    answer.ok().flatten().map_or_else(|| allow_request(request), empty_response)
+}
+
+/// Answers a preflight that no replica can.
+pub(crate) fn allow_request(request: &Parts) -> Response<ResponseBody> {
+    empty_response((StatusCode::NO_CONTENT, allow(&request.headers)))
+}
+
+fn empty_response(head: (StatusCode, HeaderMap)) -> Response<ResponseBody> {
     let mut response = Response::new(full_body(""));
-    (*response.status_mut(), *response.headers_mut()) =
-        answer.ok().flatten().unwrap_or_else(|| (StatusCode::NO_CONTENT, allow(&request.headers)));
+    (*response.status_mut(), *response.headers_mut()) = head;
     response
 }
 
@@ -60,8 +68,8 @@ fn cors_headers(headers: &HeaderMap, others: &[HeaderName]) -> HeaderMap {
         .collect()
 }
 
-/// Returns the headers that let a browser send its request, without cookies. That request needs a
-/// key, and the page can read the response only if the server allows its origin.
+/// Returns the headers that let a browser send its request, without cookies. The page
+/// can read the response only if the server allows its origin.
 fn allow(request: &HeaderMap) -> HeaderMap {
     let pairs = [
         (header::ORIGIN, header::ACCESS_CONTROL_ALLOW_ORIGIN),

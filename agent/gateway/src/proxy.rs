@@ -1,6 +1,7 @@
 //! The path of a request: finds its deployment, checks its key, forwards it and adapts the
 //! response.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -22,11 +23,15 @@ use crate::deployment::Deployment;
 use crate::exchange::RequestAttempt;
 use crate::grpc::{self, GrpcCall};
 use crate::headers::{self, ClientOrigin};
+use crate::keys::PresentedKeys;
+use crate::openai_address::{self, OpenAiRequest};
 use crate::request_body::ReplayableBody;
-use crate::response::{self, Refusal};
+use crate::response::{self, ErrorForm, Refusal};
 use crate::routing::{self, Destination, RoutingTable};
 use crate::tracked_body::TrackedBody;
 use crate::upstream::{Upstream, UpstreamBody, UpstreamRequest};
+use crate::usage::Caller;
+use crate::whole_body::BodyMemory;
 use crate::{feedback, max_forwards, preflight, redirect, retry, upgrade};
 
 /// Where load balancers check the gateway itself, under any host name.
@@ -39,6 +44,7 @@ const FEEDBACK_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(crate) struct Proxy {
     pub(crate) routing_table: ArcSwap<RoutingTable>,
+    pub(crate) body_memory: BodyMemory,
     pub(crate) upstream: Arc<Upstream>,
     /// The tasks that relay upgraded connections, such as WebSockets.
     pub(crate) tunnel_tasks: Arc<OpenConnections>,
@@ -46,6 +52,18 @@ pub(crate) struct Proxy {
     pub(crate) leaving: CancellationToken,
     /// The cluster has said that this node is not a member, so the routes get no more updates.
     pub(crate) is_removed: AtomicBool,
+}
+
+/// Where a request goes, and how it got there.
+struct RoutedRequest {
+    deployment: Arc<Deployment>,
+    keys: PresentedKeys,
+    body: ReplayableBody,
+    error_form: ErrorForm,
+    /// The path starts with the deployment's name.
+    is_prefixed: bool,
+    grpc_target: Option<String>,
+    adapter: Option<Arc<str>>,
 }
 
 impl Proxy {
@@ -105,29 +123,26 @@ impl Proxy {
         let is_https = origin.is_https(&parts.headers);
         headers::normalize_request(&mut parts, is_upgrade);
 
-        // A prefixed request has the deployment's name as the first segment of its path.
-        let destination = self.routing_table.load().find(&parts, is_grpc);
-        let (deployment, is_prefixed, grpc_target) = match destination {
-            Ok(Destination::Unprefixed(deployment)) => (deployment, false, None),
-            Ok(Destination::Prefixed(deployment)) => (deployment, true, None),
-            Ok(Destination::UnnamedGrpc(deployment, target)) => (deployment, false, target),
-            Ok(Destination::Redirect(location)) => return response::redirect(location),
-            Err(refusal) => return refusal.into_response(is_grpc),
+        let routed = match self.route(&mut parts, body, is_grpc).await {
+            ControlFlow::Continue(routed) => routed,
+            ControlFlow::Break(response) => return response,
         };
+        let RoutedRequest { deployment, keys, body, error_form, is_prefixed, grpc_target, adapter } =
+            routed;
         let original_uri = is_prefixed.then(|| {
             let stripped = routing::strip_prefix(&parts.uri);
             std::mem::replace(&mut parts.uri, stripped)
         });
 
-        let selection = match authorize(&deployment, &mut parts, is_grpc) {
-            Ok(selection) => selection,
-            Err(refusal) if refusal.lacks_key() && is_open_preflight(&parts, body) => {
+        let (selection, key) = match authorize(&deployment, &keys, &mut parts, is_grpc) {
+            Ok(authorized) => authorized,
+            Err(refusal) if refusal.lacks_key() && is_open_preflight(&parts, &body) => {
                 return Box::pin(preflight::answer(&deployment, &parts)).await;
             }
-            Err(refusal) => return refusal.into_response(is_grpc),
+            Err(refusal) => return refusal.into_response(error_form),
         };
         if parts.uri.path() == FEEDBACK_PATH {
-            return Box::pin(handle_feedback(&deployment, &parts, body)).await;
+            return Box::pin(handle_feedback(&deployment, &parts, &body)).await;
         }
         if let Some(response) = max_forwards::count_hop(&mut parts) {
             return response;
@@ -141,7 +156,7 @@ impl Proxy {
         let grpc = is_grpc.then(|| GrpcCall {
             compares_revisions: deployment.traffic_split().compares_revisions(),
         });
-        let request = UpstreamRequest { parts, body: body.clone(), is_upgrade, grpc };
+        let request = UpstreamRequest { parts, body, is_upgrade, grpc };
 
         // A preview is a tester's request, which must not become training data.
         let is_preview = matches!(selection, RevisionSelection::Preview(_));
@@ -163,6 +178,8 @@ impl Proxy {
 
         let mut response = match result {
             Ok((response, mut attempt)) => {
+                let (project, deployment) = (deployment.project.clone(), deployment.name.clone());
+                attempt.caller = Some(Caller { project, deployment, adapter, key });
                 attempt.recording = recording;
                 self.to_client_response(response, attempt, &request)
             }
@@ -170,12 +187,59 @@ impl Proxy {
                 if let Some(mut recording) = recording {
                     recording.record_refusal(refusal.status());
                 }
-                refusal.into_response(is_grpc)
+                refusal.into_response(error_form)
             }
         };
         redirect::rewrite_location(response.headers_mut(), &request.parts, prefix, is_https);
         response.headers_mut().insert(headers::REQUEST_ID, request_id);
         response
+    }
+
+    /// Finds a request's deployment, unless the gateway itself has the response.
+    async fn route(
+        &self,
+        parts: &mut Parts,
+        body: &ReplayableBody,
+        is_grpc: bool,
+    ) -> ControlFlow<Response<ResponseBody>, RoutedRequest> {
+        let (keys, destination) = {
+            let table = self.routing_table.load();
+            let keys = table.keys.presented_in(&parts.headers);
+            let destination = table.find(parts, &keys, is_grpc);
+            (keys, destination)
+        };
+        let mut error_form = if is_grpc { ErrorForm::Grpc } else { ErrorForm::Json };
+        let (mut body, mut adapter) = (body.clone(), None);
+
+        let (deployment, is_prefixed, grpc_target) = match destination {
+            Ok(Destination::Unprefixed(deployment)) => (deployment, false, None),
+            Ok(Destination::Prefixed(deployment)) => (deployment, true, None),
+            Ok(Destination::UnnamedGrpc(deployment, target)) => (deployment, false, target),
+            Ok(Destination::OpenAiAddress) => {
+                error_form = ErrorForm::OpenAi;
+                let table = self.routing_table.load_full();
+                let routing = openai_address::route(&table, &self.body_memory, &keys, parts, &body);
+                match Box::pin(routing).await {
+                    Ok(OpenAiRequest::Forwarded { deployment, adapter: named, body: whole }) => {
+                        (body, adapter) = (whole, named);
+                        (deployment, false, None)
+                    }
+                    Ok(OpenAiRequest::Answered(response)) => return ControlFlow::Break(response),
+                    Err(refusal) => return ControlFlow::Break(refusal.into_response(error_form)),
+                }
+            }
+            Ok(Destination::Redirect(to)) => return ControlFlow::Break(response::redirect(to)),
+            Err(refusal) => return ControlFlow::Break(refusal.into_response(error_form)),
+        };
+        ControlFlow::Continue(RoutedRequest {
+            deployment,
+            keys,
+            body,
+            error_form,
+            is_prefixed,
+            grpc_target,
+            adapter,
+        })
     }
 
     fn health(&self) -> Response<ResponseBody> {
@@ -191,7 +255,7 @@ impl Proxy {
         };
         match checked {
             Ok(()) => response::ok(&json!({ "status": "ok" })),
-            Err(refusal) => refusal.into_response(/* is_grpc */ false),
+            Err(refusal) => refusal.into_response(ErrorForm::Json),
         }
     }
 
@@ -243,20 +307,23 @@ async fn handle_feedback(
     })
 }
 
-/// Checks that the deployment takes this request, and returns how to pick its revision.
+/// Checks that the deployment takes this request, and returns how to pick its revision, and
+/// the name of its key.
 fn authorize(
     deployment: &Deployment,
+    presented: &PresentedKeys,
     request: &mut Parts,
     is_grpc: bool,
-) -> Result<RevisionSelection, Refusal> {
+) -> Result<(RevisionSelection, Option<Arc<str>>), Refusal> {
     let split = deployment.traffic_split();
     let keys = deployment.keys.load();
     // The header that pins a user to a revision may be the one that holds the API key, which
     // `authenticate` removes.
     let selection = RevisionSelection::from_headers(&request.headers, &split);
-    let key = keys.authenticate(&mut request.headers)?;
+    let key = keys.authenticate(presented, &mut request.headers)?;
+    let authorized = selection.map(|selection| (selection, key.map(|key| Arc::clone(&key.name))));
     if request.uri.path() == FEEDBACK_PATH {
-        return selection;
+        return authorized;
     }
 
     if request.method == Method::CONNECT || request.uri.path().is_empty() {
@@ -271,5 +338,5 @@ fn authorize(
     if let Some(key) = key {
         key.charge_rate_limit()?;
     }
-    selection
+    authorized
 }

@@ -16,6 +16,9 @@ use crate::revision::Revision;
 use crate::server_start::StartProbePacing;
 use crate::warm_up::{self, WarmUpRequest};
 
+/// The longest pause between the probes of a starting replica while requests wait.
+const AWAITED_PAUSE_MAX: Duration = Duration::from_millis(100);
+
 #[derive(Debug)]
 pub(crate) struct ReplicaMonitor {
     pub(crate) deployment: Arc<Deployment>,
@@ -58,6 +61,8 @@ impl ReplicaMonitor {
             self.explain_unready(&problem);
             self.replica.health(Instant::now()).problem = problem;
 
+            let is_awaited = self.revision.slots().queue_len() > 0;
+            let pause = if is_awaited { pause.min(AWAITED_PAUSE_MAX) } else { pause };
             sleep(self.time_left().map_or(pause, |remaining| pause.min(remaining))).await;
         }
     }

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use http_body_util::BodyExt as _;
+use http_body_util::{BodyExt as _, Either, Full};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::sync::oneshot;
 
@@ -15,7 +15,7 @@ use crate::body::BoxError;
 use crate::headers;
 
 /// Maximum number of request body bytes buffered for a retry. A longer body is sent only once.
-const REPLAY_MAX: usize = 256 * 1024;
+pub(crate) const REPLAY_MAX: usize = 256 * 1024;
 /// Maximum number of bytes of a refused request that are read to keep its connection open.
 const DISCARD_MAX: u64 = 64 * 1024;
 /// How long a refusal waits for those bytes. Clients send them together with the headers.
@@ -28,16 +28,19 @@ const DISCARD_TIMEOUT: Duration = Duration::from_millis(20);
 #[derive(Debug, Clone)]
 pub(crate) struct ReplayableBody(Option<Arc<Mutex<ReplayState>>>);
 
+/// A client's connection, or a body that the gateway has read in order to route it.
+type BodySource = Either<Incoming, Full<Bytes>>;
+
 #[derive(Debug)]
 struct ReplayState {
-    unread: Option<Incoming>,
+    unread: Option<BodySource>,
     buffered: Vec<Bytes>,
     read_bytes: usize,
     /// Once more bytes than this have been read, `buffered` is discarded.
     buffered_bytes_max: usize,
     trailers: Option<http::HeaderMap>,
-    /// Receives the complete body.
-    copy: Option<oneshot::Sender<Vec<Bytes>>>,
+    /// Receives the complete body, if it has at most so many bytes.
+    copy: Option<(oneshot::Sender<Vec<Bytes>>, usize)>,
     /// Reading from the client failed.
     is_broken: bool,
     /// The number of the latest attempt. Only that attempt receives bytes; an earlier attempt that
@@ -59,14 +62,19 @@ pub(crate) enum AwaitedParty {
 
 impl ReplayableBody {
     pub(crate) fn new(body: Incoming) -> Self {
-        Self::from_parts(Vec::new(), (!body.is_end_stream()).then_some(body))
+        Self::from_parts(Vec::new(), (!body.is_end_stream()).then_some(Either::Left(body)))
+    }
+
+    /// Returns a body that passes through as if its client sent it now.
+    pub(crate) fn from_held(bytes: Bytes) -> Self {
+        Self::from_parts(Vec::new(), (!bytes.is_empty()).then(|| Either::Right(bytes.into())))
     }
 
     pub(crate) fn from_chunks(chunks: Vec<Bytes>) -> Self {
         Self::from_parts(chunks, /* unread */ None)
     }
 
-    fn from_parts(buffered: Vec<Bytes>, unread: Option<Incoming>) -> Self {
+    fn from_parts(buffered: Vec<Bytes>, unread: Option<BodySource>) -> Self {
         if buffered.is_empty() && unread.is_none() {
             return Self(None);
         }
@@ -89,10 +97,25 @@ impl ReplayableBody {
     pub(crate) fn copy_when_complete(&self, bytes_max: usize) -> oneshot::Receiver<Vec<Bytes>> {
         let (sender, receiver) = oneshot::channel();
         match self.lock() {
-            Some(mut state) => (state.copy, state.buffered_bytes_max) = (Some(sender), bytes_max),
+            Some(mut state) => {
+                state.copy = Some((sender, bytes_max));
+                state.buffered_bytes_max = state.buffered_bytes_max.max(bytes_max);
+            }
             None => drop(sender.send(Vec::new())),
         }
         receiver
+    }
+
+    /// Buffers up to `bytes_max`. Call it before the body is read.
+    pub(crate) fn buffer_up_to(&self, bytes_max: usize) {
+        if let Some(mut state) = self.lock() {
+            state.buffered_bytes_max = state.buffered_bytes_max.max(bytes_max);
+        }
+    }
+
+    /// Returns the length of a body that has not been read yet, if it is known.
+    pub(crate) fn unread_length(&self) -> Option<u64> {
+        self.lock().map_or(Some(0), |state| state.unread.as_ref()?.size_hint().exact())
     }
 
     /// Returns a copy of the body, if it has been read to its end and has at most `bytes_max`.
@@ -204,7 +227,9 @@ impl ReplayState {
         }
         if is_last || frame.as_ref().is_none_or(Frame::is_trailers) {
             self.unread = None;
-            if let Some(copy) = self.copy.take() {
+            if let Some((copy, bytes_max)) = self.copy.take()
+                && self.read_bytes <= bytes_max
+            {
                 let _ = copy.send(self.buffered.clone());
             }
         }

@@ -35,18 +35,28 @@ pub(crate) fn redirect(location: HeaderValue) -> Response<ResponseBody> {
     response
 }
 
-/// Why a request gets no response from a replica. It becomes JSON or a gRPC status.
+/// The form of error that a client understands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ErrorForm {
+    Json,
+    Grpc,
+    OpenAi,
+}
+
+/// Why a request gets no response from a replica.
 #[derive(Debug)]
 pub(crate) struct Refusal {
     status: StatusCode,
     error: String,
     reason: Option<String>,
     retry_after: Option<Duration>,
+    /// The `code` in OpenAI's form, if the status does not imply it.
+    code: Option<&'static str>,
 }
 
 impl Refusal {
     pub(crate) fn new(status: StatusCode, error: impl Into<String>) -> Self {
-        Self { status, error: error.into(), reason: None, retry_after: None }
+        Self { status, error: error.into(), reason: None, retry_after: None, code: None }
     }
 
     /// Returns a 503 with a `Retry-After` of one second.
@@ -67,13 +77,22 @@ impl Refusal {
         Self { retry_after: Some(wait), ..self }
     }
 
-    pub(crate) fn into_response(self, is_grpc: bool) -> Response<ResponseBody> {
-        let Self { status, error, reason, retry_after } = self;
-        let mut response = match reason {
-            Some(reason) if is_grpc => trailers_only(status, &format!("{error}: {reason}")),
-            None if is_grpc => trailers_only(status, &error),
-            Some(reason) => json_response(status, &json!({ "error": error, "reason": reason })),
-            None => json_error(status, &error),
+    pub(crate) fn with_code(self, code: &'static str) -> Self {
+        Self { code: Some(code), ..self }
+    }
+
+    pub(crate) fn into_response(self, form: ErrorForm) -> Response<ResponseBody> {
+        let Self { status, error, reason, retry_after, code } = self;
+        let message = || reason.as_ref().map_or(error.clone(), |it| format!("{error}: {it}"));
+        let mut response = match (form, &reason) {
+            (ErrorForm::Grpc, _) => trailers_only(status, &message()),
+            (ErrorForm::OpenAi, _) => {
+                json_response(status, &openai_error(status, &message(), code))
+            }
+            (ErrorForm::Json, Some(reason)) => {
+                json_response(status, &json!({ "error": error, "reason": reason }))
+            }
+            (ErrorForm::Json, None) => json_error(status, &error),
         };
 
         let headers = response.headers_mut();
@@ -85,6 +104,17 @@ impl Refusal {
         }
         response
     }
+}
+
+fn openai_error(status: StatusCode, message: &str, code: Option<&str>) -> Value {
+    let (kind, implied_code) = match status {
+        StatusCode::UNAUTHORIZED => ("invalid_request_error", Some("invalid_api_key")),
+        StatusCode::TOO_MANY_REQUESTS => ("rate_limit_error", Some("rate_limit_exceeded")),
+        _ if status.is_server_error() => ("server_error", None),
+        _ => ("invalid_request_error", None),
+    };
+    let code = code.or(implied_code);
+    json!({ "error": { "message": message, "type": kind, "param": null, "code": code } })
 }
 
 fn trailers_only(status: StatusCode, message: &str) -> Response<ResponseBody> {

@@ -49,15 +49,21 @@ pub struct Route {
     /// What to record of the deployment's traffic.
     #[serde(default)]
     pub capture: Option<CaptureSettings>,
+    /// The names that a request to `/v1` can write after the deployment's, as in `chat:acme`.
+    #[serde(default)]
+    pub adapters: Vec<String>,
 }
 
-/// An API key of a deployment.
+/// An API key that may call a deployment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteKey {
     pub name: String,
     /// The digest of the key's text.
     pub digest: Digest,
     pub rate: Option<RateLimit>,
+    /// All routes of the project have the key, and share its rate limit.
+    #[serde(default)]
+    pub covers_project: bool,
 }
 
 /// The requests that a key may make per period at each gateway.

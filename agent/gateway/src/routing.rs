@@ -1,4 +1,5 @@
 //! Finds the deployment of a request: by host name, by header, or by the start of the path.
+//! `openai_address` does so for the requests to `/v1` that none of these take.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -10,8 +11,12 @@ use runyard_types::DeploymentName;
 
 use crate::deployment::Deployment;
 use crate::headers;
+use crate::keys::{KeyDirectory, PresentedKeys};
 use crate::response::Refusal;
 use crate::route::Route;
+
+/// The first segment of OpenAI's paths.
+const OPENAI_PREFIX: &str = "v1";
 
 /// The routed deployments. A list has several if projects use the same name. The default is the
 /// table of a gateway that has yet to get routes.
@@ -21,16 +26,24 @@ pub(crate) struct RoutingTable {
     by_name: BTreeMap<DeploymentName, Vec<Arc<RoutingEntry>>>,
     by_host: BTreeMap<String, Vec<Arc<RoutingEntry>>>,
     grpc: Vec<Arc<RoutingEntry>>,
+    pub(crate) keys: KeyDirectory,
 }
 
 /// A deployment, with the fields of its [`Route`] that decide which requests it gets.
 #[derive(Debug)]
-struct RoutingEntry {
-    deployment: Arc<Deployment>,
-    needs_project: bool,
+pub(crate) struct RoutingEntry {
+    pub(crate) deployment: Arc<Deployment>,
+    pub(crate) needs_project: bool,
+    pub(crate) adapters: Vec<Arc<str>>,
     is_grpc: bool,
     is_grpc_default: bool,
     reserved_names: Vec<ReservedName>,
+}
+
+impl RoutingEntry {
+    pub(crate) fn is_in(&self, project: &str) -> bool {
+        self.deployment.project.as_str() == project
+    }
 }
 
 /// An older deployment of another project, whose clients may call the gateway as `host`.
@@ -59,6 +72,8 @@ pub(crate) enum Destination {
     /// A gRPC call that names no deployment. It has a [`grpc_target`] unless a deployment lists its
     /// host name.
     UnnamedGrpc(Arc<Deployment>, Option<String>),
+    /// The request's `model` names the deployment.
+    OpenAiAddress,
     /// The client is sent to this location.
     Redirect(HeaderValue),
 }
@@ -72,6 +87,7 @@ impl RoutingTable {
         let entry = Arc::new(RoutingEntry {
             deployment: Arc::clone(deployment),
             needs_project: route.needs_project,
+            adapters: route.adapters.iter().map(|name| name.as_str().into()).collect(),
             is_grpc: route.revisions.iter().any(|revision| revision.grpc),
             is_grpc_default: route.is_grpc_default,
             reserved_names: route
@@ -92,6 +108,15 @@ impl RoutingTable {
         }
     }
 
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &RoutingEntry> {
+        self.by_name.values().flatten().map(|entry| &**entry)
+    }
+
+    /// Returns each project's deployment of this name.
+    pub(crate) fn named(&self, name: &str) -> impl Iterator<Item = &RoutingEntry> + use<'_> {
+        self.by_name.get(name).into_iter().flatten().map(|entry| &**entry)
+    }
+
     pub(crate) fn check_has_routes(&self) -> Result<(), Refusal> {
         if self.has_routes {
             return Ok(());
@@ -102,8 +127,17 @@ impl RoutingTable {
 
     /// Finds the destination of a request. An error does not reveal the names of other
     /// deployments; `runyard deploy ls` lists those.
-    pub(crate) fn find(&self, request: &Parts, is_grpc: bool) -> Result<Destination, Refusal> {
-        self.check_has_routes()?;
+    pub(crate) fn find(
+        &self,
+        request: &Parts,
+        keys: &PresentedKeys,
+        is_grpc: bool,
+    ) -> Result<Destination, Refusal> {
+        let (name, _) = split_path(&request.uri);
+        let is_openai_path = name == OPENAI_PREFIX && !is_grpc;
+        if !is_openai_path {
+            self.check_has_routes()?;
+        }
         if !self.by_host.is_empty()
             && let Some(host) = headers::text(&request.headers, header::HOST)
             && let Some((name, owners)) = self.by_host.get_key_value(&*host_name(host))
@@ -127,7 +161,9 @@ impl RoutingTable {
             return Ok(Destination::UnnamedGrpc(deployment, target));
         }
 
-        let (name, _) = split_path(&request.uri);
+        if is_openai_path {
+            return Ok(self.find_at_openai_path(request, keys));
+        }
         let (name_without_project, _) = split_name(name);
         match self.find_by_name(name, request) {
             Err(refusal) if !self.by_name.contains_key(name_without_project) => {
@@ -135,6 +171,24 @@ impl RoutingTable {
             }
             result => result.map(Destination::Prefixed),
         }
+    }
+
+    /// A deployment named `v1` and a deployment's page keep the path. But one project must not get the
+    /// requests of another project's keys.
+    fn find_at_openai_path(&self, request: &Parts, keys: &PresentedKeys) -> Destination {
+        let deployment = match self.keys.project_of(keys) {
+            Ok(Some(project)) => {
+                let own = self.named(OPENAI_PREFIX).find(|entry| entry.is_in(project.as_str()));
+                own.map(|entry| Arc::clone(&entry.deployment))
+            }
+            Ok(None) if self.by_name.contains_key(OPENAI_PREFIX) => {
+                self.find_by_name(OPENAI_PREFIX, request).ok()
+            }
+            Ok(None) | Err(_) => None,
+        };
+        (deployment.map(Destination::Prefixed))
+            .or_else(|| self.under_referring_page(request).map(Destination::Redirect))
+            .unwrap_or(Destination::OpenAiAddress)
     }
 
     /// Returns whether a request to a host name of `owner` is meant for an older deployment.
@@ -238,11 +292,11 @@ fn has_answered(deployment: &Deployment, grpc_target: &str) -> bool {
 }
 
 /// Splits `NAME` or `NAME@PROJECT`.
-fn split_name(text: &str) -> (&str, Option<&str>) {
+pub(crate) fn split_name(text: &str) -> (&str, Option<&str>) {
     text.split_once('@').map_or((text, None), |(name, project)| (name, Some(project)))
 }
 
-fn project_header(request: &Parts) -> Option<&str> {
+pub(crate) fn project_header(request: &Parts) -> Option<&str> {
     headers::text(&request.headers, headers::PROJECT)
 }
 

@@ -15,6 +15,7 @@ use crate::hold::{ReplicaCounts, ScaleUpHold};
 use crate::outcome::{Outcomes, RequestEnding};
 use crate::replica::ReplicaState;
 use crate::route::RouteRevision;
+use crate::traffic_split::AtomicRng;
 
 const MAX_CONCURRENCY_DEFAULT: u32 = 1_024;
 const MAX_QUEUE_DEFAULT: u32 = 1_024;
@@ -113,17 +114,18 @@ impl ReplicaSlots {
     }
 
     /// Takes a slot, preferably on a replica that is not in `tried`. A request without a ticket
-    /// cannot overtake the requests in the queue.
+    /// cannot overtake the requests in the queue. `user` is the hash of the sticky header.
     pub(crate) fn acquire(
         &mut self,
+        user: Option<u64>,
         tried: &[Arc<ReplicaState>],
         ticket: Option<QueueTicket>,
         now: Instant,
     ) -> Result<Arc<ReplicaState>, SlotShortage> {
         // A retry has waited already.
         let target = self.hold.target().filter(|it| *it < self.max_concurrency && tried.is_empty());
-        let replica = match self.pick(tried, target.unwrap_or(self.max_concurrency)) {
-            Err(SlotShortage::Busy) if target.is_some() => self.pick_above_target(now),
+        let replica = match self.pick(user, tried, target.unwrap_or(self.max_concurrency)) {
+            Err(SlotShortage::Busy) if target.is_some() => self.pick_above_target(user, now),
             Err(SlotShortage::Starting) => {
                 self.hold.on_no_replica(now);
                 Err(SlotShortage::Starting)
@@ -147,7 +149,7 @@ impl ReplicaSlots {
         tried: &[Arc<ReplicaState>],
         now: Instant,
     ) -> Option<Arc<ReplicaState>> {
-        let replica = self.pick(tried, self.max_concurrency).ok()?;
+        let replica = self.pick(/* user */ None, tried, self.max_concurrency).ok()?;
         self.occupy(&replica, now);
         Some(replica)
     }
@@ -160,8 +162,12 @@ impl ReplicaSlots {
     }
 
     /// Picks a replica when all have reached the target, unless the request is held for scaling.
-    fn pick_above_target(&mut self, now: Instant) -> Result<Arc<ReplicaState>, SlotShortage> {
-        let free = self.pick(&[], self.max_concurrency);
+    fn pick_above_target(
+        &mut self,
+        user: Option<u64>,
+        now: Instant,
+    ) -> Result<Arc<ReplicaState>, SlotShortage> {
+        let free = self.pick(user, &[], self.max_concurrency);
         let started = self.replicas.iter().filter(|replica| replica.was_ever_ready()).count();
         let counts = ReplicaCounts { routed: self.replicas.len(), started };
         let queued_at = self.queue.values().next().map(|first| first.since);
@@ -171,19 +177,20 @@ impl ReplicaSlots {
             return free;
         };
 
-        self.pick(&[], limit).inspect_err(|_| self.hold.held_at = Some(now))
+        self.pick(user, &[], limit).inspect_err(|_| self.hold.held_at = Some(now))
     }
 
     /// Picks a replica with fewer than `limit` requests.
     fn pick(
         &self,
+        user: Option<u64>,
         tried: &[Arc<ReplicaState>],
         limit: u32,
     ) -> Result<Arc<ReplicaState>, SlotShortage> {
-        match self.pick_untried(tried, limit) {
+        match self.pick_untried(user, tried, limit) {
             // A retry that waits for another replica would block the queue behind it, so it may
             // take one that it has tried.
-            Err(SlotShortage::Busy) if !tried.is_empty() => self.pick_untried(&[], limit),
+            Err(SlotShortage::Busy) if !tried.is_empty() => self.pick_untried(user, &[], limit),
             picked => picked,
         }
         .cloned()
@@ -192,8 +199,13 @@ impl ReplicaSlots {
     /// Picks the less loaded of the next two replicas below `limit`. Always picking the least loaded
     /// would send nearly everything to a replica that fails quickly. Replicas that have left the
     /// rotation are a last resort.
+    ///
+    /// A `user` instead gets the replica below `limit` that ranks highest for them, which has their
+    /// prefix in its cache. The ranks are the same at each gateway, and a new replica takes only its own
+    /// share of the users (rendezvous hashing).
     fn pick_untried(
         &self,
+        user: Option<u64>,
         tried: &[Arc<ReplicaState>],
         limit: u32,
     ) -> Result<&Arc<ReplicaState>, SlotShortage> {
@@ -210,12 +222,16 @@ impl ReplicaSlots {
         }
 
         let is_any_ready = untried.clone().any(|replica| replica.is_ready());
-        untried
+        let free = untried
             .filter(|replica| replica.is_ready() || !is_any_ready)
-            .filter(|replica| replica.requests_in_flight() < limit)
-            .take(2)
-            .min_by_key(|replica| replica.requests_in_flight())
-            .ok_or(SlotShortage::Busy)
+            .filter(|replica| replica.requests_in_flight() < limit);
+        let picked = match user {
+            Some(user) => free.max_by_key(|replica| {
+                AtomicRng::new(user ^ u64::from(replica.spec.task.index.unwrap_or(0))).next()
+            }),
+            None => free.take(2).min_by_key(|replica| replica.requests_in_flight()),
+        };
+        picked.ok_or(SlotShortage::Busy)
     }
 
     /// Frees a slot. Returns whether it was the last one of a replica that has left the route.

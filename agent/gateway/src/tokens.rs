@@ -1,8 +1,9 @@
-//! Counts the tokens that OpenAI completions report, and times the first token of their streams.
+//! Counts the tokens that OpenAI completions and embeddings report, and times the first token of their streams.
 
 use std::time::Instant;
 
 use runyard_capture::openai::{self, TokenUsage};
+use runyard_types::RequestCounts;
 use serde_json::Value;
 
 use crate::latency_buckets::{LATENCY_BUCKETS_MS, latency_bucket};
@@ -45,16 +46,27 @@ impl TokenMeter {
             }
         }
     }
+
+    /// Returns the counts of this one answer.
+    pub(crate) fn counts(&self) -> RequestCounts {
+        let TokenUsage { prompt, completion } = self.usage.unwrap_or_default();
+        RequestCounts {
+            requests: 1,
+            prompt_tokens: prompt,
+            completion_tokens: completion,
+            uncounted_answers: self.usage.is_none().into(),
+        }
+    }
 }
 
 impl TokenCounts {
     /// Adds the answer to a request that was sent at `started`.
     pub(crate) fn add(&mut self, answer: &TokenMeter, started: Instant) {
-        let usage = answer.usage.unwrap_or_default();
+        let counts = answer.counts();
         self.answers += 1;
-        self.uncounted_answers += u64::from(answer.usage.is_none());
-        self.prompt_tokens = self.prompt_tokens.saturating_add(usage.prompt);
-        self.completion_tokens = self.completion_tokens.saturating_add(usage.completion);
+        self.uncounted_answers += counts.uncounted_answers;
+        self.prompt_tokens = self.prompt_tokens.saturating_add(counts.prompt_tokens);
+        self.completion_tokens = self.completion_tokens.saturating_add(counts.completion_tokens);
 
         if let Some(wait) = answer.first_token_at.map(|at| at - started) {
             self.first_token[latency_bucket(wait)] += 1;

@@ -53,7 +53,7 @@ pub async fn receive(
     let Some(capture) = view.state.capture(&project, &dataset).filter(is_wanted).cloned() else {
         return Ok(CaptureReceipt { is_duplicate: false, is_unwanted: true });
     };
-    // An older coordinator or agent would take an empty request for a row to train on.
+    // An older coordinator or agent would take an empty request for a row to train on, and lose files.
     let needs_requests = !view.state.version_captures_without_request()
         || view.state.nodes.values().any(|node| has_agent_before_0_6(node));
     drop(view);
@@ -152,7 +152,9 @@ fn permitted_records(
     for record in read_segment(&upload.segment).flatten() {
         lost_count = lost_count.saturating_sub(1);
         match permitted_record(capture, &dropped, record) {
-            Ok(Record::Request(it)) if needs_requests && !it.has_request() => {
+            Ok(Record::Request(it))
+                if needs_requests && !(it.has_request() && it.files.is_empty()) =>
+            {
                 skip(SkipReason::NotJson, 1)
             }
             Ok(record) => {

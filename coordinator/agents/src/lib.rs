@@ -23,6 +23,7 @@ pub mod predictions;
 mod push;
 mod repeated_hello;
 mod report_stream;
+mod request_usage;
 mod secrets;
 pub mod service;
 mod takeover;

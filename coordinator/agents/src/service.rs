@@ -23,9 +23,10 @@ use runyard_proto::agent::{
     CacheDone, CacheReport, CaptureReceipt, CaptureUpload, CertifyGatewayRequest,
     CertifyGatewayResponse, CheckDone, CheckReport, EnterOutput, FromAgent, HeartbeatRequest,
     HeartbeatResponse, JoinResponse, KeepFilesRequest, KeepFilesResponse, KeepPlan,
-    KeepPlanRequest, MeasureRequest, MeasureResponse, RenewRequest, SealRequest, SealResponse,
-    SecretsRequest, SecretsResponse, SurveyDone, SurveyReport, TailChunk, TailDone, ToAgent,
-    TrackRequest, Welcome, WorkerReport, from_agent, to_agent,
+    KeepPlanRequest, MeasureRequest, MeasureResponse, RenewRequest, RequestBatch,
+    RequestBatchReceipt, SealRequest, SealResponse, SecretsRequest, SecretsResponse, SurveyDone,
+    SurveyReport, TailChunk, TailDone, ToAgent, TrackRequest, Welcome, WorkerReport, from_agent,
+    to_agent,
 };
 use runyard_proto::v1::{AddPredictionsRequest, AddPredictionsResponse, WorkerInput};
 use runyard_replication::ReplicatedState;
@@ -372,6 +373,15 @@ runyard_requests::grpc_service!(
             tracking_tunnel::serve(self.mlflow_routes.clone(), node, connection, request.into_inner())
                 .await
                 .map(Response::new)
+        }
+
+        async fn record_requests(
+            &self,
+            request: Request<RequestBatch>,
+        ) -> Result<Response<RequestBatchReceipt>, Status> {
+            let node = self.authenticate_node(&request)?;
+            crate::request_usage::receive(&self.ctx.report_context(), node, request.into_inner()).await?;
+            Ok(Response::new(RequestBatchReceipt {}))
         }
 
         async fn upload_capture(

@@ -40,6 +40,7 @@ use crate::{routes, stage_spec};
 
 /// How often to try to free capacity while tasks are queued.
 const CAPACITY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const CAPACITY_CHECK: &str = "deployment capacity check";
 
 /// How soon a deploy stage is tried again if its code could not be read.
 const STORE_RETRY_MS: u64 = 1_000;
@@ -59,6 +60,7 @@ pub fn deployment_commands(
 ) -> (Vec<Command>, Option<u64>) {
     let mut commands = Vec::new();
     let mut next_check_ms = None;
+    let mut is_waking = false;
     for key in state.active_tasks.iter() {
         match unless_unavailable(|| deploy_stage_command(read_text, snapshots, state, key)) {
             Some(command) => commands.extend(command),
@@ -80,7 +82,9 @@ pub fn deployment_commands(
             commands.extend(command);
             commands
                 .extend(readiness::passed_check_commands(soft_state, state, deployment, revision));
-            commands.extend(autoscale::scale_command(soft_state, now, state, deployment, revision));
+            let scaling = autoscale::scale_command(soft_state, now, state, deployment, revision);
+            is_waking |= scaling.is_some() && revision.wanted_replicas() == 0;
+            commands.extend(scaling);
             if !revision.spec.is_published() {
                 let replicas = RunningReplicas::of(soft_state, state, now, deployment, revision);
                 commands.extend(replicas.give_up_unreachable());
@@ -99,9 +103,13 @@ pub fn deployment_commands(
 
     if !state.deployments.is_empty()
         && !state.queued_tasks.is_empty()
-        && soft_state.is_due("deployment capacity check", CAPACITY_CHECK_INTERVAL)
+        && soft_state.is_due(CAPACITY_CHECK, CAPACITY_CHECK_INTERVAL)
     {
         commands.extend(capacity::free_capacity_command(soft_state, state, now));
+    }
+    // Requests wait for the new replicas. The next pass finds those queued.
+    if is_waking {
+        soft_state.make_due(CAPACITY_CHECK);
     }
     (commands, next_check_ms)
 }

@@ -4,13 +4,13 @@ use runyard_pipeline::{ReadyCheck, RolloutStep};
 use runyard_proto::agent as wire;
 use runyard_state::State;
 use runyard_state::entity::{
-    Attempt, Deployment, FULL_WEIGHT, Liveness, Node, Revision, RevisionSpec, RevisionState,
-    TaskState,
+    ApiKey, Attempt, Deployment, FULL_WEIGHT, Liveness, Node, Revision, RevisionSpec,
+    RevisionState, TaskState,
 };
-use runyard_types::{DurationMs, Protocol};
+use runyard_types::{DurationMs, Name, Protocol};
 use serde::Serialize;
 
-use crate::agent_release::has_agent_before_0_3;
+use crate::agent_release::{has_agent_before_0_3, has_agent_before_0_6};
 use crate::soft_state::LeaderSoftState;
 
 /// The longest default for `watch.warm-up`.
@@ -37,12 +37,26 @@ pub fn deployment_urls(state: &State, deployment: &Deployment) -> Vec<String> {
 /// # Errors
 /// Names such a gateway, and says that it is too old for `feature`.
 pub fn check_gateways_support(state: &State, feature: &str) -> Result<(), String> {
-    gateways(state).find(|node| node.version.starts_with("0.1.")).map_or(Ok(()), |node| {
-        Err(format!(
-            "the gateway on {} is too old for {feature}; run `runyard nodes upgrade` first",
-            node.name
-        ))
-    })
+    gateways(state)
+        .find(|node| node.version.starts_with("0.1."))
+        .map_or(Ok(()), |node| Err(too_old(node, feature)))
+}
+
+/// Checks that no gateway is older than 0.6.0, and would pass a project's key on to open deployments.
+///
+/// # Errors
+/// Names such a gateway.
+pub fn check_gateways_support_project_keys(state: &State) -> Result<(), String> {
+    gateways(state)
+        .find(|node| has_agent_before_0_6(node))
+        .map_or(Ok(()), |node| Err(too_old(node, "a project's API keys")))
+}
+
+fn too_old(node: &Node, feature: &str) -> String {
+    format!(
+        "the gateway on {} is too old for {feature}; run `runyard nodes upgrade` first",
+        node.name
+    )
 }
 
 /// Returns a warning that names the gateways that are too old to capture, if there are any.
@@ -86,12 +100,11 @@ fn route(state: &State, deployment: &Deployment, gateway_count: u32) -> wire::Ro
         .serving
         .or(deployment.stopped_for_capacity)
         .and_then(|number| deployment.revision(number));
-    let keys = deployment.api_keys.iter().flatten().map(|(name, key)| wire::RouteKey {
-        name: name.to_string(),
-        digest: key.hash.to_string(),
-        rate_requests: key.rate.map_or(0, |rate| rate.requests),
-        rate_period_ms: key.rate.map_or(0, |rate| rate.period.0),
-    });
+    let own_keys = deployment.api_keys.iter().flatten().map(route_key);
+    let project_keys = (state.project_keys(&deployment.project))
+        .map(|key| wire::RouteKey { covers_project: true, ..route_key(key) });
+    let adapters = (serving.or_else(|| deployment.live_revisions().last()).into_iter())
+        .flat_map(|revision| state.served_inputs(&deployment.project, revision));
 
     wire::Route {
         project: deployment.project.to_string(),
@@ -106,7 +119,8 @@ fn route(state: &State, deployment: &Deployment, gateway_count: u32) -> wire::Ro
         serving: deployment.fallback().unwrap_or(0),
         drain_ms: serving.map_or(0, |revision| revision.spec.drain_timeout.0),
         requires_key: deployment.api_keys.is_some(),
-        keys: keys.collect(),
+        keys: own_keys.chain(project_keys).collect(),
+        adapters: adapters.map(|(input, _)| input).collect(),
         keys_disabled_index: deployment.keys_disabled_index,
         hosts: deployment.hosts().into_iter().cloned().collect(),
         gateways: gateway_count,
@@ -118,6 +132,16 @@ fn route(state: &State, deployment: &Deployment, gateway_count: u32) -> wire::Ro
         capture_json: json_unless_default(
             &state.recording_capture(&deployment.project, &deployment.name).map(|it| &it.settings),
         ),
+    }
+}
+
+fn route_key((name, key): (&Name, &ApiKey)) -> wire::RouteKey {
+    wire::RouteKey {
+        name: name.to_string(),
+        digest: key.hash.to_string(),
+        rate_requests: key.rate.map_or(0, |rate| rate.requests),
+        rate_period_ms: key.rate.map_or(0, |rate| rate.period.0),
+        covers_project: false,
     }
 }
 

@@ -9,7 +9,7 @@ pub mod input_space;
 mod locality;
 pub(crate) mod maintenance;
 pub mod placement;
-mod preempt;
+pub(crate) mod preempt;
 mod prefetch;
 pub mod queue_report;
 mod running_workers;

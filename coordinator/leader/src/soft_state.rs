@@ -151,6 +151,11 @@ impl LeaderSoftState {
         })
     }
 
+    /// Makes the next [`Self::is_due`] for `operation` return true.
+    pub(crate) fn make_due(&self, operation: &'static str) {
+        self.with_inner(|inner| inner.last_run_ms.remove(operation));
+    }
+
     /// Wakes the controllers.
     pub fn wake_controllers(&self) {
         self.report_counter.send_modify(|count| *count += 1);

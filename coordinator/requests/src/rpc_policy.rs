@@ -445,6 +445,9 @@ pub static RPCS: &[RpcPolicy] = &[
         .subject_field(2)
         .audited()
         .audit_fields(&[AuditField::Text(3, "name")]),
+    users("/runyard.v1.Models/RequireApiKeys", Operator, RoleScope::Project)
+        .subject_field(2)
+        .audited(),
     users("/runyard.v1.Models/DisableApiKeys", Operator, RoleScope::Project)
         .subject_field(2)
         .audited(),
@@ -728,6 +731,7 @@ pub static RPCS: &[RpcPolicy] = &[
     RpcPolicy::new("/runyard.agent.v1.Agent/PlanKeptFiles", CallerKind::Agents),
     RpcPolicy::new("/runyard.agent.v1.Agent/KeepFiles", CallerKind::Agents),
     RpcPolicy::new("/runyard.agent.v1.Agent/UploadCapture", CallerKind::Agents),
+    RpcPolicy::new("/runyard.agent.v1.Agent/RecordRequests", CallerKind::Agents),
     RpcPolicy::new("/runyard.agent.v1.Agent/AddPredictions", CallerKind::Agents)
         .long_running()
         .traffic(Bulk),

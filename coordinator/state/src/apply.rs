@@ -54,6 +54,7 @@ mod replica;
 mod replica_restart;
 mod report;
 mod repository;
+mod request_usage;
 mod resolve;
 mod retention;
 mod retry;

@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use crate::clock::EntryTimestamp;
 use crate::error::CommandError;
 use crate::state::{ApplyContext, CommandReply, State};
-use crate::version::{V1, V2, V3, V4, V5, V6};
+use crate::version::{V1, V2, V3, V4, V5, V6, V8};
 
 pub use access::*;
 pub use archive::*;
@@ -237,4 +237,7 @@ commands! {
     RollBackAlias(RollBackAlias) since V6, reserve(true) => state.roll_back_alias(ctx, &command);
     ReportOutage(Box<ReportOutage>) since V6, reserve(true) => state.report_outage(ctx, *command);
     RecordExit(RecordExit) since V6, reserve(true) => state.record_exit(&command);
+    ChangeProjectKeys(ChangeProjectKeys) since V8, reserve(matches!(command.change, ApiKeyChange::Remove { .. }))
+        => state.change_project_keys(ctx, command);
+    RecordRequests(RecordRequests) since V8, reserve(false) => state.record_requests(command);
 }

@@ -43,6 +43,7 @@ mod replay;
 mod replica_set;
 mod repository;
 mod reproduction;
+mod request_usage;
 mod reservation;
 mod resume;
 mod retention;
@@ -138,6 +139,7 @@ pub use repository::{
     Repository, RepositoryRef, RepositorySettings, TriggerDecision,
 };
 pub use reproduction::{OriginalTrial, Reproduction};
+pub use request_usage::{BatchNumber, RequestAccount, RequestLedger};
 pub use reservation::PreemptionReservation;
 pub use resume::{ResumePoint, ResumedTrial, Resumption};
 pub(crate) use retention::ExpiryClock;

@@ -145,6 +145,11 @@ fn v8_stage_features(stage: &Stage) -> impl Iterator<Item = (&'static str, Upgra
         ("`examples`", Upgrade::Agent, stage.examples.is_some()),
         ("`holdout`", Upgrade::Coordinators, stage.holdout().is_some()),
         ("`prune`", Upgrade::Coordinators, stage.outputs.values().any(|it| it.prunes)),
+        (
+            "`capture.files`",
+            Upgrade::Coordinators,
+            stage.deploy().and_then(|it| it.capture.as_ref()).is_some_and(|it| it.files.is_some()),
+        ),
         ("`from-run`", Upgrade::Coordinators, stage.from_run.is_some()),
         ("`tier`", Upgrade::Coordinators, stage.deploy().is_some_and(|it| it.tier.is_some())),
         (

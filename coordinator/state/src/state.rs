@@ -7,14 +7,14 @@ mod firing_conditions;
 mod registry;
 mod test_wear;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use runyard_pipeline::{SecretName, StageKind};
 use runyard_types::{
-    AttemptKey, DatasetName, DeploymentName, Digest, DurationMs, ModelName, NodeName, PipelineName,
-    ProjectName, RunName, StageName, TaskKey, TimestampMs, Uid, WorkerKey,
+    AttemptKey, DatasetName, DeploymentName, Digest, DurationMs, ModelName, Name, NodeName,
+    PipelineName, ProjectName, RunName, StageName, TaskKey, TimestampMs, Uid, WorkerKey,
 };
 use serde::{Deserialize, Serialize};
 
@@ -22,11 +22,11 @@ use crate::clock::StateClock;
 use crate::compact_serde;
 use crate::compact_types::is_default;
 use crate::entity::{
-    Archive, Attempt, BackupStatus, BlobMoveStatus, CaBundle, Capture, CiState, ClusterRetention,
-    ClusterSettings, DataTriggers, Dataset, Deployment, EncryptionKeyChain, FailedDay, Liveness,
-    Maintenance, Model, ModelRollback, Node, Peer, PreemptionReservation, Quota, ReleaseState, Run,
-    RunLabels, Secret, Sso, Task, TestWear, TestWearKey, Token, Upgrade, UsageLedger, User, Worker,
-    WorkerPhase,
+    ApiKey, Archive, Attempt, BackupStatus, BlobMoveStatus, CaBundle, Capture, CiState,
+    ClusterRetention, ClusterSettings, DataTriggers, Dataset, Deployment, EncryptionKeyChain,
+    FailedDay, Liveness, Maintenance, Model, ModelRollback, Node, Peer, PreemptionReservation,
+    Quota, ReleaseState, RequestLedger, Run, RunLabels, Secret, Sso, Task, TestWear, TestWearKey,
+    Token, Upgrade, UsageLedger, User, Worker, WorkerPhase,
 };
 use crate::error::CommandError;
 use crate::event::{Event, EventKind, EventNumber};
@@ -175,6 +175,11 @@ pub struct State {
     #[serde(default, skip_serializing_if = "is_default")]
     pub usage: UsageLedger,
     #[serde(default, skip_serializing_if = "is_default")]
+    pub requests: RequestLedger,
+    /// The API keys that cover all deployments of a project.
+    #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
+    pub(crate) project_keys: RedBlackTreeMapSync<ProjectName, Arc<BTreeMap<Name, ApiKey>>>,
+    #[serde(default, skip_serializing_if = "is_default")]
     pub retention: ClusterRetention,
     /// The names of the blob store's pack files that garbage collection has chosen for deletion, and
     /// that may still exist.
@@ -290,6 +295,8 @@ impl Default for State {
             ci: CiState::default(),
             releases: ReleaseState::default(),
             usage: UsageLedger::default(),
+            requests: RequestLedger::default(),
+            project_keys: RedBlackTreeMapSync::new_sync(),
             retention: ClusterRetention::default(),
             condemned_packs: RedBlackTreeMapSync::new_sync(),
             tracking_roots: RedBlackTreeMapSync::new_sync(),

@@ -211,7 +211,10 @@ pub(crate) const V7: u32 = 7;
 /// * A stage can have `from-run`. A version that is made from that run's result records it.
 /// * A stage records that `args: hydra` passes `a,b` as a string.
 /// * A deploy stage's own `priority` is its deployment's, and applies to the replicas.
-/// * A captured record may lack its request.
+/// * A captured record may lack its request, or have uploaded files.
+/// * A project has API keys, and a deployment can require a key without having one.
+/// * Requests and tokens are counted by day, key and model.
+/// * The event of a scaling names the work to which replicas yield.
 /// * A watch records that its `feedback` states no tolerance.
 /// * A deploy stage's `approval:` is waived if neither it nor a later stage changes anything.
 /// * A pipeline has `experiments`. Repositories record what they release, and runs and releases that they

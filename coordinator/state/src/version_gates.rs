@@ -117,7 +117,13 @@ impl Command {
             Self::SubmitRun(run) if run.pipeline.stages.iter().any(|stage| stage.tracks_mlflow) => {
                 V5
             }
+            Self::ChangeApiKeys(keys)
+                if matches!(keys.change, crate::ApiKeyChange::Require { .. }) =>
+            {
+                V8
+            }
             Self::UpdateRevision(command) => match command.update {
+                RevisionUpdate::Scale { yields_to: Some(_), .. } => V8,
                 RevisionUpdate::FinishStep { .. }
                 | RevisionUpdate::Scale { .. }
                 | RevisionUpdate::ReplicaReady { .. }
@@ -324,6 +330,7 @@ impl State {
             Command::SetQuota(set) if set.quota.weight.is_some() => "a project's weight",
             Command::ControlRollout(_) => "promoting or pausing a rollout",
             Command::ChangeApiKeys(_) => "an API key",
+            Command::ChangeProjectKeys(_) => "a project's API key",
             Command::ChangeRepository(it) if uses_github_app(&it.change) => "a GitHub App",
             Command::SetRetention(_) => "a retention",
             Command::SetTrackingRoot(_) => "MLflow tracking",
@@ -350,6 +357,16 @@ impl State {
     /// newest.
     pub fn version_supports_manifest_chains(&self) -> bool {
         self.version >= V3
+    }
+
+    /// Returns whether requests and tokens are counted by key and model.
+    pub fn version_records_requests(&self) -> bool {
+        self.version >= V8
+    }
+
+    /// Returns whether the event of a scaling can name the work to which replicas yield.
+    pub fn version_records_yields(&self) -> bool {
+        self.version >= V8
     }
 
     /// Returns whether a task's inputs record their patterns that match nothing.

@@ -11,8 +11,10 @@ use crate::stored_files::ChunkStore;
 use crate::version_files::{OnDamage, VersionFiles};
 
 /// The reasons for a skip that gateways never report.
-pub const SKIP_REASONS: [&str; 5] =
-    [UNMATCHED_LABEL, VALUE_IN_EXTRA, REQUEST_AS_TEXT, DUPLICATE, CHANGED_PREDICTION];
+pub const SKIP_REASONS: [&str; 6] =
+    [UNMATCHED_LABEL, VALUE_IN_EXTRA, REQUEST_AS_TEXT, DUPLICATE, CHANGED_PREDICTION, FILE_EVICTED];
+/// The reason for an uploaded file that has made space for newer ones.
+const FILE_EVICTED: &str = "file_evicted";
 /// The reason for a prediction that an earlier table has added.
 const DUPLICATE: &str = "duplicate";
 /// The reason for a prediction that an earlier table has added with other values.
@@ -38,6 +40,7 @@ pub fn next_version(store: &dyn ChunkStore, job: &CaptureJob) -> Result<JobOutco
     } else {
         add_requests(&mut files, job, &mut records)?;
     }
+    records.skip(FILE_EVICTED, files.limit_uploads());
 
     let key = job.settings.key.as_deref();
     let missing_key = key.and_then(|key| Some((key.to_owned(), files.describe_missing_key(key)?)));

@@ -323,3 +323,24 @@ fn withdrawals_remove_the_other_table_rows_of_the_covered_times_in_a_job_of_thei
         "{rows}"
     );
 }
+
+#[test]
+fn uploaded_files_expire_with_their_rows() {
+    let mut dataset = Dataset::new(None);
+    for time_ms in [4, 5] {
+        let mut request = RequestRecord { time: TimestampMs(time_ms), ..Default::default() };
+        let (body, drop) = (Bytes::from_static(b"GIF89a"), Default::default());
+        assert!(request.set_upload("", &body, &drop, &mut Default::default()));
+        dataset.add_record(&Record::Request(request));
+        dataset.run().unwrap();
+    }
+
+    for (expired_before, expected) in [(4, vec![4, 5]), (5, vec![5]), (6, vec![])] {
+        dataset.job.expired_before = TimestampMs(expired_before);
+        dataset.run().unwrap();
+        let paths = dataset.files().entries.into_keys();
+        let times: Vec<_> =
+            paths.filter_map(|path| runyard_capture::upload_time_ms(&path)).collect();
+        assert_eq!(times, expected);
+    }
+}

@@ -6,7 +6,7 @@ use runyard_capture::record::{DropFields, RequestRecord, filter_segment};
 use runyard_capture::{
     Join, JoinReport, Labels, PeriodFile, RECENT_FILE, RepeatFilter, Replacement, RowCounts,
     SCHEMA_FILE, Schema, TableFile, WantedIds, columns, count_rows, file_span, fingerprint_index,
-    index_name, indexed_file, update_recent, write_index,
+    index_name, indexed_file, update_recent, upload_time_ms, write_index,
 };
 use runyard_tables::quote_cell;
 use tonic::Status;
@@ -16,6 +16,8 @@ use crate::stored_files::{ChunkStore, StoredFiles, capture_status, is_loss, unle
 
 /// The number of indexes that are read with one request.
 const INDEXES_PER_READ: usize = 64;
+/// Maximum number of a version's uploaded files. Each job and each look at the traffic lists them.
+const UPLOADS_MAX: usize = 200_000;
 
 /// What a join does with a file of rows that is damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,6 +87,29 @@ impl<'a> VersionFiles<'a> {
         Ok(())
     }
 
+    /// Removes the uploaded files whose rows have expired, and then the oldest beyond the limits. Returns the
+    /// number of the latter.
+    pub(crate) fn limit_uploads(&mut self) -> u64 {
+        let spans: Vec<_> = self.row_files().iter().filter_map(|name| file_span(name)).collect();
+        let oldest_ms = spans.iter().map(|span| span.first_ms).min().unwrap_or(u64::MAX);
+        // Files stay until they expire if the key is removed, as fields do that are dropped later.
+        let bytes_max = self.job.settings.files.map_or(u64::MAX, |files| files.max_size.0);
+
+        let (mut bytes, mut count, mut evicted) = (0_u64, 0, 0);
+        let mut removed = Vec::new();
+        for (path, content) in self.files.entries.iter().rev() {
+            let Some(time_ms) = upload_time_ms(path) else { continue };
+            (bytes, count) = (bytes.saturating_add(content.size), count + 1);
+            if time_ms < oldest_ms || bytes > bytes_max || count > UPLOADS_MAX {
+                evicted += u64::from(time_ms >= oldest_ms);
+                removed.push(path.clone());
+            }
+        }
+        self.has_rewritten_files |= !removed.is_empty();
+        removed.iter().for_each(|path| _ = self.files.entries.remove(path));
+        evicted
+    }
+
     /// Returns a filter that knows which of `requests` the files have.
     pub(crate) fn repeat_filter(
         &mut self,
@@ -151,6 +176,11 @@ impl<'a> VersionFiles<'a> {
         }
         if let Some((path, index)) = fingerprint_index(&period.name, requests) {
             self.files.write(&path, index)?;
+        }
+        for request in requests {
+            for file in &request.files {
+                self.files.write(&file.path(request.time), file.bytes.to_vec())?;
+            }
         }
         self.labelled +=
             replacement.pass_on_labels(&mut period.bytes, &self.schema).map_err(capture_status)?;

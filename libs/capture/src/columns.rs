@@ -24,6 +24,9 @@ pub const REQUEST: &str = "request";
 /// True if the request's body was not kept, and otherwise null. No field gets this name: `omitted` is not
 /// reserved.
 pub const REQUEST_OMITTED: &str = "request.omitted";
+/// The paths of the files that are kept of an upload, with a space between them. No field gets this name
+/// either.
+pub const REQUEST_FILES: &str = "request.files";
 /// The JSON text of an answer that has no known shape, in its request's first row.
 pub const ANSWER: &str = "answer";
 /// A JSON object with the row's values that fit no column.
@@ -45,7 +48,9 @@ pub fn of_request_field(field: &str) -> String {
 
 /// Returns the request's field that a column holds.
 pub fn request_field(column: &str) -> Option<&str> {
-    let renamed = column.strip_prefix(REQUEST_PREFIX).filter(|_| column != REQUEST_OMITTED);
+    let renamed = column
+        .strip_prefix(REQUEST_PREFIX)
+        .filter(|_| !matches!(column, REQUEST_OMITTED | REQUEST_FILES));
     renamed.or_else(|| (!is_reserved(column)).then_some(column))
 }
 

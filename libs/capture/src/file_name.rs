@@ -8,6 +8,8 @@ use crate::value::{parse_time_ms, timestamp};
 pub const SCHEMA_FILE: &str = "0-schema.parquet";
 /// The last requests, as records. Loaders pass over names that start with `_`.
 pub const RECENT_FILE: &str = "_recent-requests";
+/// The folder of uploaded files, which has one for each day.
+pub const UPLOADS_FOLDER: &str = "_files";
 
 /// The times of the first and the last of some rows, in milliseconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,4 +42,17 @@ pub fn file_span(name: &str) -> Option<TimeSpan> {
     let mut parts = name.strip_suffix(".parquet")?.split('-');
     let mut next_time = || parse_time_ms(parts.next()?.strip_suffix('Z')?);
     Some(TimeSpan { first_ms: next_time()?, last_ms: next_time()? })
+}
+
+/// Names a file that was uploaded at `time_ms`. Such paths sort by time.
+pub(crate) fn upload_path(time_ms: u64, bytes: &[u8]) -> String {
+    let time = timestamp(time_ms).strftime("%Y-%m-%d/%H%M%S%.3f");
+    let extension = runyard_tables::media_extension(bytes).unwrap_or("bin");
+    format!("{UPLOADS_FOLDER}/{time}-{}.{extension}", &blake3::hash(bytes).to_hex()[..16])
+}
+
+/// Returns the time in the path of an uploaded file, and `None` for any other file.
+pub fn upload_time_ms(path: &str) -> Option<u64> {
+    let (date, name) = path.strip_prefix(UPLOADS_FOLDER)?.strip_prefix('/')?.split_once('/')?;
+    parse_time_ms(&format!("{}T{}", date.replace('-', ""), name.split_once('-')?.0))
 }

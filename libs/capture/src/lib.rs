@@ -15,6 +15,7 @@ mod join;
 mod known_labels;
 mod label_coverage;
 mod labels;
+pub mod multipart;
 mod nested;
 pub mod openai;
 mod period;
@@ -32,7 +33,9 @@ mod value;
 mod writer;
 
 pub use error::{CaptureError, Result};
-pub use file_name::{RECENT_FILE, SCHEMA_FILE, TimeSpan, file_span};
+pub use file_name::{
+    RECENT_FILE, SCHEMA_FILE, TimeSpan, UPLOADS_FOLDER, file_span, upload_time_ms,
+};
 pub use id_index::{WantedIds, index_name, indexed_file, write_index};
 pub use join::{Join, JoinReport};
 pub use known_labels::KnownLabels;

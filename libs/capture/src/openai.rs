@@ -29,6 +29,11 @@ pub fn is_completion_path(path: &str) -> bool {
     path.trim_end_matches('/').ends_with("/completions") || is_responses_path(path)
 }
 
+/// Returns whether the answer to a request for this path has token counts.
+pub fn reports_tokens(path: &str) -> bool {
+    is_completion_path(path) || path.trim_end_matches('/').ends_with("/embeddings")
+}
+
 /// Returns the token counts in an answer, or those so far in a stream's chunk.
 pub fn usage(document: &Value) -> Option<TokenUsage> {
     if let [Some(prompt), completion] =

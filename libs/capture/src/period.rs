@@ -107,7 +107,11 @@ fn widen_schema(schema: &mut Schema, requests: &[&RequestRecord], key: Option<&s
         Some(column) == key_column.as_deref()
             || matches!(
                 column,
-                columns::REQUEST | columns::REQUEST_OMITTED | columns::ANSWER | columns::PREDICTION
+                columns::REQUEST
+                    | columns::REQUEST_OMITTED
+                    | columns::REQUEST_FILES
+                    | columns::ANSWER
+                    | columns::PREDICTION
             )
     };
     let mut uses = count_uses(schema, requests, key, &is_essential);

@@ -6,6 +6,7 @@ mod drop_fields;
 mod json_tree;
 mod rating;
 mod segment;
+mod upload;
 
 use runyard_types::TimestampMs;
 use serde::{Deserialize, Serialize};
@@ -16,6 +17,7 @@ pub use self::segment::{
     SEGMENT_BYTES_MAX, SegmentError, SegmentReader, append_record, filter_segment, intact_len,
     read_segment,
 };
+pub use self::upload::{UPLOAD_BYTES_MAX, UploadedFile};
 
 /// Maximum size of a captured request body, and of a captured answer.
 pub const BODY_BYTES_MAX: usize = 256 * 1024;
@@ -62,6 +64,9 @@ pub struct RequestRecord {
     /// Only a row of a table of predictions has one, and only if it has a time or a request ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fingerprint: Option<RowFingerprint>,
+    /// The files that `request` names, if it stands for an upload. A frame has them after the record.
+    #[serde(skip)]
+    pub files: Vec<UploadedFile>,
 }
 
 /// Identifies a prediction in every table that has it.
@@ -140,6 +145,8 @@ pub enum SkipReason {
     RequestOversized,
     /// The answer is recorded without its request.
     RequestNotJson,
+    /// The upload was in the sample of `files`, but is too large, or came while there was no space.
+    FileNotKept,
 }
 
 impl Record {
@@ -175,7 +182,7 @@ impl Outcome {
 }
 
 impl SkipReason {
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::SpoolFull,
         Self::DiskError,
         Self::QueueFull,
@@ -191,6 +198,7 @@ impl SkipReason {
         Self::AnswerNotJson,
         Self::RequestOversized,
         Self::RequestNotJson,
+        Self::FileNotKept,
     ];
 
     pub fn as_str(self) -> &'static str {
@@ -210,6 +218,7 @@ impl SkipReason {
             Self::AnswerNotJson => "answer_not_json",
             Self::RequestOversized => "request_oversized",
             Self::RequestNotJson => "request_not_json",
+            Self::FileNotKept => "file_not_kept",
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Copies the labelled rows of the successful requests in a range of time, if those requests were kept.
+//! Copies the labelled rows of the successful requests in a range of time, if those requests were kept,
+//! and their uploaded files.
 //!
 //! Requests are ordered by time. An [`Extent`] cuts that order between two requests, so `last: X`
 //! and `skip-last: X` have each labelled row exactly once.
@@ -13,10 +14,10 @@ use runyard_tables::{TableFile, first_five, quote_cell};
 use runyard_types::LabelSettings;
 
 use crate::columns::{
-    self, COMMENT, LABEL, OUTCOME, REQUEST_OMITTED, ROW, SCORE, SCORE_TIME, TIME,
+    self, COMMENT, LABEL, OUTCOME, REQUEST_FILES, REQUEST_OMITTED, ROW, SCORE, SCORE_TIME, TIME,
 };
 use crate::error::{CaptureError, Result};
-use crate::file_name::{TimeSpan, file_name, file_span};
+use crate::file_name::{TimeSpan, file_name, file_span, upload_time_ms};
 use crate::known_labels::KnownLabels;
 use crate::label_coverage::LabelCoverage;
 use crate::labels::canonical_key;
@@ -69,6 +70,8 @@ pub struct Selection {
     pub span: TimeSpan,
     /// Callers must show these.
     pub warnings: Vec<String>,
+    /// The uploaded files that the rows name, which the caller must copy.
+    pub uploads: BTreeSet<String>,
 }
 
 /// A request that has labelled rows. The fields are in the order by which requests sort.
@@ -83,7 +86,7 @@ struct LabelledRequest {
 
 /// Writes a file for each of a version's files that has selected rows. All have one schema, which
 /// depends only on those files. Memory grows by 24 bytes for each labelled request, and by the
-/// excluded keys.
+/// excluded keys. `names` has the paths of the uploaded files too.
 ///
 /// # Errors
 /// Fails if no row is selected, or if `open` or `write` fails.
@@ -93,6 +96,7 @@ pub fn select_rows(
     open: &mut dyn FnMut(&str) -> io::Result<TableFile<'static>>,
     write: &mut dyn FnMut(&str, &[u8]) -> io::Result<()>,
 ) -> Result<Selection> {
+    let uploads = names.iter().filter(|name| upload_time_ms(name).is_some()).cloned().collect();
     let mut names: Vec<_> = names.iter().filter(|name| file_span(name).is_some()).collect();
     names.sort();
     let mut open = |file: u32| {
@@ -109,12 +113,14 @@ pub fn select_rows(
         min_score: range.min_score,
         key_column: String::new(),
         excluded_keys: BTreeSet::new(),
+        uploads,
     };
     let mut has_omitted_requests = false;
     for file in 0..names.len() as u32 {
         let schema =
             add_labelled_requests(open(file)?, file, &filter, &mut requests, &mut coverage)?;
-        has_omitted_requests |= schema.find(REQUEST_OMITTED).is_some();
+        has_omitted_requests |=
+            schema.find(REQUEST_OMITTED).or(schema.find(REQUEST_FILES)).is_some();
         label_schema.widen(LABEL, schema.column_type(LABEL));
     }
     // Only now can the default take the type of the labels.
@@ -122,7 +128,8 @@ pub fn select_rows(
 
     if requests.is_empty() && has_omitted_requests {
         return Err(CaptureError::AllRowsLeftOut(
-            "no row has both a label and its request; only requests in JSON of up to 256 KiB are kept",
+            "no row has both a label and its request; only requests in JSON of up to 256 KiB are kept, \
+             and uploads with `capture.files`",
         ));
     }
 
@@ -163,6 +170,7 @@ fn copy_rows(
 
     let (mut copies, mut bounds_ms) = (BTreeMap::new(), Vec::new());
     let (mut rows, mut defaults) = (0_u64, 0_u64);
+    let (mut uploads, uploads_column) = (BTreeSet::new(), schema.find(REQUEST_FILES));
     let (mut first_label, mut labels_differ) = (None::<Value>, false);
     for requests in by_file {
         let (mut writer, mut times_ms) = (RowWriter::new(&schema)?, Vec::new());
@@ -174,6 +182,9 @@ fn copy_rows(
             let first = first_label.get_or_insert_with(|| values[label].clone());
             labels_differ |= *first != values[label];
             times_ms.push(time_ms);
+            if let Some((position, _)) = uploads_column {
+                uploads.extend(upload_paths(&values[position]).map(str::to_owned));
+            }
             writer.push(values)
         })?;
         let Some(span) = TimeSpan::of(times_ms.iter().copied()) else { continue };
@@ -206,7 +217,7 @@ fn copy_rows(
              `capture.labels.default`"
         ));
     }
-    Ok(Selection { rows, span, warnings })
+    Ok(Selection { rows, span, warnings, uploads })
 }
 
 /// Warns of renamed request fields. Training code that uses the original name would silently read
@@ -238,14 +249,15 @@ fn add_labelled_requests(
     let (mut number, mut first_row) = (0, 0);
     // A label by key also reaches the requests that failed, whose fields may be invalid.
     let success = Value::Text(Outcome::Success.as_str().to_owned());
-    let names = [ROW, TIME, filter.column(), OUTCOME, REQUEST_OMITTED];
+    let names = [ROW, TIME, filter.column(), OUTCOME, REQUEST_OMITTED, REQUEST_FILES];
     scan(contents, &Schema::default(), &names, &mut |values| {
         if values[0] == Value::Int(0) {
             first_row = number;
         }
         number += 1;
 
-        if values[3] != success || values[4] != Value::Null {
+        let lacks_file = upload_paths(&values[5]).any(|path| !filter.uploads.contains(path));
+        if values[3] != success || values[4] != Value::Null || lacks_file {
             return Ok(ControlFlow::Continue(()));
         }
 
@@ -331,6 +343,8 @@ struct RowFilter {
     /// Empty if no keys are excluded. No file has such a column.
     key_column: String,
     excluded_keys: BTreeSet<String>,
+    /// The uploaded files that the version still has.
+    uploads: BTreeSet<String>,
 }
 
 impl RowFilter {
@@ -407,6 +421,12 @@ impl RowFilter {
         })?;
         Ok(())
     }
+}
+
+/// Returns the paths in a cell of [`REQUEST_FILES`].
+fn upload_paths(cell: &Value) -> impl Iterator<Item = &str> {
+    let paths = if let Value::Text(paths) = cell { paths.as_str() } else { "" };
+    paths.split_whitespace()
 }
 
 fn key_text(value: &Value) -> Option<String> {

@@ -53,6 +53,13 @@ pub(crate) fn rows_of(record: &RequestRecord, key: Option<&str>) -> Vec<Fields> 
         (vec![row], RequestShape::Unknown)
     });
 
+    if !record.files.is_empty() {
+        let paths: Vec<String> = record.files.iter().map(|file| file.path(record.time)).collect();
+        for row in &mut rows {
+            row.push((columns::REQUEST_FILES.to_owned(), Value::Text(paths.join(" "))));
+        }
+    }
+
     let Some(answer) = &record.answer else { return rows };
     if let [row] = &mut rows[..] {
         row.extend(chat::answer_fields(answer).unwrap_or_default());

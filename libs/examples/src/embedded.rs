@@ -2,29 +2,13 @@
 
 use std::path::Path;
 
+use runyard_tables::media_extension;
 use runyard_types::Digest;
 use serde_json::Value as Json;
 
 use crate::error::ExamplesError;
 use crate::example::Value;
 use crate::reader::ExampleReader;
-
-/// The bytes that each format has at an offset, and its extension.
-const SIGNATURES: [(usize, &[u8], &str); 13] = [
-    (0, b"\x89PNG", "png"),
-    (0, b"\xff\xd8\xff", "jpg"),
-    (0, b"GIF8", "gif"),
-    (8, b"WEBP", "webp"),
-    (0, b"II*\0", "tiff"),
-    (0, b"MM\0*", "tiff"),
-    (8, b"WAVE", "wav"),
-    (0, b"fLaC", "flac"),
-    (0, b"OggS", "ogg"),
-    (0, b"ID3", "mp3"),
-    (0, b"\xff\xfb", "mp3"),
-    (4, b"ftyp", "mp4"),
-    (0, b"%PDF", "pdf"),
-];
 
 /// Returns the value of a list or a struct. Each `{ bytes, path }` in it, as Hugging Face's `datasets`
 /// writes them, becomes a path.
@@ -41,7 +25,7 @@ pub(crate) fn nested(reader: &ExampleReader<'_>, text: &str) -> Result<Value, Ex
 /// Returns the value of a binary cell: a file if it has a known format, and otherwise its text.
 pub(crate) fn binary(reader: &ExampleReader<'_>, text: &str) -> Result<Value, ExamplesError> {
     let bytes = decode(text);
-    match extension_by_content(&bytes) {
+    match media_extension(&bytes) {
         Some(extension) => store(reader, &bytes, extension),
         None => Ok(Value::Text(text.to_owned())),
     }
@@ -66,7 +50,7 @@ fn media_value(reader: &ExampleReader<'_>, json: &Json) -> Result<Option<Value>,
             let named = path.as_str().and_then(|it| Path::new(it).extension()?.to_str());
             let named = named.filter(|it| it.len() < 10 && it.chars().all(char::is_alphanumeric));
             let bytes = decode(text);
-            store(reader, &bytes, extension_by_content(&bytes).or(named).unwrap_or("bin")).map(Some)
+            store(reader, &bytes, media_extension(&bytes).or(named).unwrap_or("bin")).map(Some)
         }
         (Some(Json::Null), Some(Json::String(path))) => Ok(Some(Value::Text(path.clone()))),
         _ => Ok(None),
@@ -78,12 +62,6 @@ fn decode(text: &str) -> Vec<u8> {
     let bytes = text.strip_prefix("0x").and_then(|digits| hex::decode(digits).ok());
     let bytes = bytes.filter(|bytes| std::str::from_utf8(bytes).is_err());
     bytes.unwrap_or_else(|| text.as_bytes().to_vec())
-}
-
-fn extension_by_content(bytes: &[u8]) -> Option<&'static str> {
-    let has =
-        |offset: usize, signature| bytes.get(offset..).is_some_and(|it| it.starts_with(signature));
-    SIGNATURES.iter().find(|(offset, signature, _)| has(*offset, signature)).map(|it| it.2)
 }
 
 /// Names the file after its content, so that every run's output shares one stored copy.

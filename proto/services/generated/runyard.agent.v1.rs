@@ -1043,7 +1043,23 @@ pub struct Route {
     /// `CaptureSettings`; empty: nothing is captured
     #[prost(string, tag = "200")]
     pub capture_json: ::prost::alloc::string::String,
+    /// the names of the serving revision's `model://` inputs
+    #[prost(string, repeated, tag = "910")]
+    pub adapters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RequestBatch {
+    /// a random number of the agent's process
+    #[prost(uint64, tag = "1")]
+    pub sender: u64,
+    #[prost(uint64, tag = "2")]
+    pub sequence: u64,
+    /// the requests since the previous batch
+    #[prost(message, repeated, tag = "3")]
+    pub rows: ::prost::alloc::vec::Vec<super::super::v1::RequestUsage>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RequestBatchReceipt {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RouteKey {
     #[prost(string, tag = "1")]
@@ -1056,6 +1072,9 @@ pub struct RouteKey {
     pub rate_requests: u32,
     #[prost(uint64, tag = "4")]
     pub rate_period_ms: u64,
+    /// all routes of the project have it, and share its rate limit
+    #[prost(bool, tag = "910")]
+    pub covers_project: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RouteRevision {
@@ -2824,6 +2843,31 @@ pub mod agent_client {
                 .insert(GrpcMethod::new("runyard.agent.v1.Agent", "UploadCapture"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Adds a gateway's counts to the usage record. The agent repeats a batch after any error but INVALID_ARGUMENT.
+        pub async fn record_requests(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RequestBatch>,
+        ) -> std::result::Result<
+            tonic::Response<super::RequestBatchReceipt>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SmallBuffers::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/runyard.agent.v1.Agent/RecordRequests",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("runyard.agent.v1.Agent", "RecordRequests"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
         /// Delivers an output with `predictions:`. Only the node that currently holds the attempt may call it.
         pub async fn add_predictions(
             &mut self,
@@ -2983,6 +3027,14 @@ pub mod agent_server {
             &self,
             request: tonic::Request<super::CaptureUpload>,
         ) -> std::result::Result<tonic::Response<super::CaptureReceipt>, tonic::Status>;
+        /// Adds a gateway's counts to the usage record. The agent repeats a batch after any error but INVALID_ARGUMENT.
+        async fn record_requests(
+            &self,
+            request: tonic::Request<super::RequestBatch>,
+        ) -> std::result::Result<
+            tonic::Response<super::RequestBatchReceipt>,
+            tonic::Status,
+        >;
         /// Delivers an output with `predictions:`. Only the node that currently holds the attempt may call it.
         async fn add_predictions(
             &self,
@@ -3753,6 +3805,49 @@ pub mod agent_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UploadCaptureSvc(inner);
+                        let codec = crate::codec::SmallBuffers::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/runyard.agent.v1.Agent/RecordRequests" => {
+                    #[allow(non_camel_case_types)]
+                    struct RecordRequestsSvc<T: Agent>(pub Arc<T>);
+                    impl<T: Agent> tonic::server::UnaryService<super::RequestBatch>
+                    for RecordRequestsSvc<T> {
+                        type Response = super::RequestBatchReceipt;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RequestBatch>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Agent>::record_requests(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RecordRequestsSvc(inner);
                         let codec = crate::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

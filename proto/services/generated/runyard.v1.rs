@@ -4906,6 +4906,42 @@ pub struct UsageResponse {
     /// absent before `cluster finalize`, when only running tasks count
     #[prost(uint64, optional, tag = "6")]
     pub recorded_since_ms: ::core::option::Option<u64>,
+    /// absent before state version 8
+    #[prost(message, optional, tag = "910")]
+    pub requests: ::core::option::Option<RequestUsages>,
+}
+/// The requests to the deployments of the projects that the caller may read.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RequestUsages {
+    /// by project, key and model, whatever `by` says
+    #[prost(message, repeated, tag = "1")]
+    pub items: ::prost::alloc::vec::Vec<RequestUsage>,
+    /// set if earlier days of the period are no longer on record
+    #[prost(uint64, optional, tag = "2")]
+    pub complete_since_ms: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RequestUsage {
+    #[prost(string, tag = "1")]
+    pub project: ::prost::alloc::string::String,
+    /// the API key's name; empty for requests without one
+    #[prost(string, tag = "2")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub deployment: ::prost::alloc::string::String,
+    /// empty unless the requests named one at `/v1`
+    #[prost(string, tag = "4")]
+    pub adapter: ::prost::alloc::string::String,
+    /// those that a replica answered, with any status
+    #[prost(uint64, tag = "5")]
+    pub requests: u64,
+    #[prost(uint64, tag = "6")]
+    pub prompt_tokens: u64,
+    #[prost(uint64, tag = "7")]
+    pub completion_tokens: u64,
+    /// completions and embeddings whose tokens are unknown
+    #[prost(uint64, tag = "8")]
+    pub uncounted_answers: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Usage {
@@ -9944,6 +9980,9 @@ pub struct Deployment {
     /// it has `publish`; the only replica of a revision is the task that runs that command
     #[prost(bool, tag = "490")]
     pub published: bool,
+    /// the keys that cover all of the project's deployments
+    #[prost(string, repeated, tag = "910")]
+    pub project_key_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// nodes whose gateways still ask for keys that a restore has lost
     #[prost(string, repeated, tag = "40")]
     pub gateways_keeping_keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -10020,6 +10059,12 @@ pub struct CaptureStatus {
     /// `labels.within`; 0 without one
     #[prost(uint64, tag = "950")]
     pub label_within_ms: u64,
+    /// `files.sample`, up to 1; 0 if no file is kept
+    #[prost(double, tag = "910")]
+    pub file_sample: f64,
+    /// `files.max-size`
+    #[prost(uint64, tag = "911")]
+    pub file_bytes_max: u64,
 }
 /// The last day's traffic, oldest first. Periods without requests are left out.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10644,12 +10689,22 @@ pub struct AddPredictionsResponse {
     #[prost(uint64, tag = "952")]
     pub uncovered: u64,
 }
+/// To list only the project's keys, leave `deployment` empty.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ApiKeysRequest {
     #[prost(string, tag = "1")]
     pub project: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub deployment: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RequireApiKeysRequest {
+    #[prost(string, tag = "1")]
+    pub project: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub deployment: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub before_deploy: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ApiKeys {
@@ -10663,6 +10718,12 @@ pub struct ApiKeys {
     /// as in `Deployment`
     #[prost(string, repeated, tag = "4")]
     pub gateways_keeping_keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// those that cover all of the project's deployments
+    #[prost(message, repeated, tag = "910")]
+    pub project_keys: ::prost::alloc::vec::Vec<ApiKey>,
+    /// without a `deployment`: the project's that take requests without a key
+    #[prost(string, repeated, tag = "911")]
+    pub open_deployments: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ApiKey {
@@ -10700,6 +10761,9 @@ pub struct AddApiKeyRequest {
     /// the deployment need not exist yet
     #[prost(bool, tag = "6")]
     pub before_deploy: bool,
+    /// instead of `deployment`: the key covers the project's, and closes none
+    #[prost(bool, tag = "910")]
+    pub project_wide: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveApiKeyRequest {
@@ -10709,6 +10773,8 @@ pub struct RemoveApiKeyRequest {
     pub deployment: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub name: ::prost::alloc::string::String,
+    #[prost(bool, tag = "910")]
+    pub project_wide: bool,
 }
 /// A moved alias that a deployment follows after `ControlRollout` with `promote` and no revision.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -11638,6 +11704,28 @@ pub mod models_client {
                 .insert(GrpcMethod::new("runyard.v1.Models", "RemoveApiKey"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Makes a deployment refuse requests without a key, although it may have only its project's.
+        pub async fn require_api_keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RequireApiKeysRequest>,
+        ) -> std::result::Result<tonic::Response<super::ApiKeys>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SmallBuffers::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/runyard.v1.Models/RequireApiKeys",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("runyard.v1.Models", "RequireApiKeys"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
         /// Removes all keys and opens the deployment to every client.
         pub async fn disable_api_keys(
             &mut self,
@@ -11822,6 +11910,11 @@ pub mod models_server {
         async fn remove_api_key(
             &self,
             request: tonic::Request<super::RemoveApiKeyRequest>,
+        ) -> std::result::Result<tonic::Response<super::ApiKeys>, tonic::Status>;
+        /// Makes a deployment refuse requests without a key, although it may have only its project's.
+        async fn require_api_keys(
+            &self,
+            request: tonic::Request<super::RequireApiKeysRequest>,
         ) -> std::result::Result<tonic::Response<super::ApiKeys>, tonic::Status>;
         /// Removes all keys and opens the deployment to every client.
         async fn disable_api_keys(
@@ -13086,6 +13179,51 @@ pub mod models_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RemoveApiKeySvc(inner);
+                        let codec = crate::codec::SmallBuffers::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/runyard.v1.Models/RequireApiKeys" => {
+                    #[allow(non_camel_case_types)]
+                    struct RequireApiKeysSvc<T: Models>(pub Arc<T>);
+                    impl<
+                        T: Models,
+                    > tonic::server::UnaryService<super::RequireApiKeysRequest>
+                    for RequireApiKeysSvc<T> {
+                        type Response = super::ApiKeys;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RequireApiKeysRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Models>::require_api_keys(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RequireApiKeysSvc(inner);
                         let codec = crate::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

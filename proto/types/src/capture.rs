@@ -34,6 +34,18 @@ pub struct CaptureSettings {
     /// When a row's label is known. Without this, it is known once it has arrived.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub labels: Option<LabelSettings>,
+    /// Without this, no uploaded file is kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<FileSettings>,
+}
+
+/// Which uploaded files a capture keeps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileSettings {
+    /// The share of the recorded uploads whose files are kept, in millionths.
+    pub sample_ppm: u32,
+    /// The size of a version's files, beyond which the oldest are removed.
+    pub max_size: crate::ByteSize,
 }
 
 /// How the labels of captured rows arrive.
@@ -68,6 +80,7 @@ impl CaptureSettings {
             keep_for_models: false,
             columns: BTreeMap::new(),
             labels: None,
+            files: None,
         }
     }
 

@@ -23,7 +23,7 @@ pub mod states;
 mod status;
 mod units;
 
-pub use capture::{CaptureSettings, LabelSettings};
+pub use capture::{CaptureSettings, FileSettings, LabelSettings};
 pub use codec::{DecodeError, decode, encode, encode_into};
 pub use constraint_error::ConstraintError;
 pub use constraints::{
@@ -44,8 +44,8 @@ pub use price::{PRICE_LABEL, Price};
 pub use quote::escape_invisible;
 pub use resources::{DeviceMemory, GpuRequest, Launch, Resources};
 pub use serving::{
-    DriftWatch, FeedbackWatch, FieldWatch, LatencyWatch, OnAlarm, Protocol, QualityWatch,
-    TrafficSettings, WatchSettings,
+    API_KEY_PREFIX, DriftWatch, FeedbackWatch, FieldWatch, LatencyWatch, OnAlarm, Protocol,
+    QualityWatch, RequestCounts, TrafficSettings, WatchSettings,
 };
 pub use states::Cause;
 pub use status::{ExitReport, Outcome};

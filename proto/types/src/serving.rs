@@ -208,3 +208,25 @@ pub enum OnAlarm {
     /// Start the pipeline that deployed the revision again.
     Run,
 }
+
+/// The start of each API key that the CLI generates.
+pub const API_KEY_PREFIX: &str = "ryk_";
+
+/// Counts of the requests that replicas have answered, and of the tokens that they have reported.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestCounts {
+    pub requests: u64,
+    pub prompt_tokens: u64,
+    pub completion_tokens: u64,
+    /// The successful completions and embeddings whose tokens are unknown.
+    pub uncounted_answers: u64,
+}
+
+impl std::ops::AddAssign for RequestCounts {
+    fn add_assign(&mut self, other: Self) {
+        self.requests = self.requests.saturating_add(other.requests);
+        self.prompt_tokens = self.prompt_tokens.saturating_add(other.prompt_tokens);
+        self.completion_tokens = self.completion_tokens.saturating_add(other.completion_tokens);
+        self.uncounted_answers = self.uncounted_answers.saturating_add(other.uncounted_answers);
+    }
+}

@@ -15,7 +15,7 @@ pub(crate) struct Args {
     /// The binary to measure, built with --release
     #[arg(long, value_name = "PATH", default_value = "target/release/runyard")]
     pub(crate) runyard: PathBuf,
-    /// The binary of an earlier release, for `gpu-busy`
+    /// The binary of an earlier release, for `gpu-busy`, `openai-address` and `wake`
     #[arg(long, value_name = "PATH")]
     pub(crate) earlier: Option<PathBuf>,
     /// A Python interpreter with `hyperqueue` installed
@@ -193,6 +193,10 @@ pub(crate) enum Benchmark {
     GpuBusy,
     /// Throughput and latency of the gateway, compared with nginx; wrk must be on the PATH
     Gateway,
+    /// Routing by `model`, compared with the path route, also of --earlier; needs the same tools
+    OpenaiAddress,
+    /// Time added to the first request of a model that is scaled to zero, compared with --earlier
+    Wake,
     /// Failed requests during cycles of deploy and rollback
     Rollouts,
     /// CPU time to store and watch a table of predictions, compared with converting it in pandas

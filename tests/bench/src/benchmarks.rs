@@ -33,6 +33,7 @@ mod stall;
 mod start;
 mod tasks;
 mod tracking;
+mod wake;
 mod watch;
 
 use std::process::ExitCode;
@@ -77,6 +78,8 @@ pub(crate) async fn run(args: &Args) -> ExitCode {
         Benchmark::GpuBusy,
         Benchmark::Repositories,
         Benchmark::Gateway,
+        Benchmark::OpenaiAddress,
+        Benchmark::Wake,
         Benchmark::Rollouts,
         Benchmark::Predictions,
     ];
@@ -128,6 +131,8 @@ async fn one(row: Benchmark, args: &Args) -> Result<(), BenchError> {
         Benchmark::GpuBusy => gpu_busy::measure(args).await,
         Benchmark::Repositories => repositories::measure(args).await,
         Benchmark::Gateway => gateway::measure(args).await,
+        Benchmark::OpenaiAddress => gateway::openai_address::measure(args).await,
+        Benchmark::Wake => wake::measure(args).await,
         Benchmark::Rollouts => rollouts::measure(args).await,
         Benchmark::Predictions => predictions::measure(args).await,
         // These block: they spawn processes and sleep.

@@ -70,9 +70,13 @@ impl BenchCluster {
     }
 
     /// Adds a node that runs a gateway, with room for replicas that are still draining.
-    pub(crate) async fn add_gateway(&mut self, address: SocketAddr) -> Result<(), BenchError> {
+    pub(crate) async fn add_gateway(
+        &mut self,
+        address: SocketAddr,
+        gpus: usize,
+    ) -> Result<(), BenchError> {
         let flags = ["--gateway", &address.to_string()];
-        let child = self.agent("gateway", (32, 0), None, &flags, "warn")?;
+        let child = self.agent("gateway", (32, gpus), None, &flags, "warn")?;
         self.agents.push(child);
         self.wait_for_nodes(self.agents.len()).await
     }

@@ -12,7 +12,7 @@ use crate::cluster::BenchCluster;
 pub(crate) struct ServingCluster {
     pub(crate) cluster: BenchCluster,
     pub(crate) gateway: SocketAddr,
-    client: BenchClient,
+    pub(crate) client: BenchClient,
 }
 
 /// Returns a loopback address that was free a moment ago.
@@ -22,9 +22,13 @@ pub(crate) fn free_address() -> Result<SocketAddr, BenchError> {
 
 impl ServingCluster {
     pub(crate) async fn start(args: &Args) -> Result<Self, BenchError> {
+        Self::start_with_gpus(args, 0).await
+    }
+
+    pub(crate) async fn start_with_gpus(args: &Args, gpus: usize) -> Result<Self, BenchError> {
         let mut cluster = BenchCluster::start(args, 0, 0, "warn").await?;
         let gateway = free_address()?;
-        cluster.add_gateway(gateway).await?;
+        cluster.add_gateway(gateway, gpus).await?;
         fs_err::write(cluster.marks()?.join("weights"), "0")?;
         let serving = Self { client: cluster.client().await?, cluster, gateway };
         serving.cli(&["models", "add", "bench", "weights", "--alias", "champion"])?;
@@ -35,9 +39,12 @@ impl ServingCluster {
     pub(crate) async fn deploy(&self, mut settings: Value) -> Result<(), BenchError> {
         settings["model"] = "bench@champion".into();
         let stage = json!({ "resources": { "cpu": 1 }, "deploy": settings });
-        let pipeline = format!("version: 2\nname: bench\nstages:\n  serve: {stage}\n");
-        let run = self.client.submit(pipeline).await?;
-        self.client.succeeded(&run).await.map(drop)
+        self.client.succeeded(&self.submit("serve", &stage).await?).await.map(drop)
+    }
+
+    /// Submits a pipeline with one stage, and returns the run's name.
+    pub(crate) async fn submit(&self, name: &str, stage: &Value) -> Result<String, BenchError> {
+        self.client.submit(format!("version: 2\nname: bench\nstages:\n  {name}: {stage}\n")).await
     }
 
     /// Runs a command of the CLI and returns its output.

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use runyard_harness::wait_for;
+use runyard_harness::{scaled_timeout, wait_for};
 
 use super::fixture::{Shop, TIMEOUT};
-use super::traffic::predict;
+use super::traffic::{post_body, predict};
 
 #[test]
 fn requests_become_rows_that_take_labels() {
@@ -100,5 +100,61 @@ fn drift_check_of_whole_versions_compares_only_the_requests() {
     );
     shop.write(&[("check.yaml", &pipeline)]);
     shop.cli(&["run", "-f", "check.yaml"]).exits(0);
+    shop.stop();
+}
+
+const RETRAINING: &str = r#"version: 3
+name: retrain
+stages:
+  eval:
+    inputs: { test: { from: dataset://traffic, rows: labelled } }
+    evaluates: { model: model://shop@1 }
+    examples: { from: inputs/test, id: request_id, label: label, files: { photo: inputs/test }, metric: accuracy }
+    run: python3 "$RUNYARD_EXAMPLES" predict.py
+    resources: { cpu: 0.1 }
+"#;
+
+const PREDICT: &str = r#"
+def predict(example):
+    content = open(example["photo"], "rb").read()
+    print("saw", example["shop"], content[:7].decode(), len(content), example["photo"].rsplit(".")[-1])
+    return "cat"
+"#;
+
+#[test]
+fn kept_uploads_are_test_data_as_they_are() {
+    let shop = Shop::start(&[
+        "capture: { to: traffic, every: 1s, drop: email, files: { max-size: 4MB } }",
+    ]);
+    shop.deploy("one");
+    shop.wait_for_mode("one");
+    // The first makes way for the third, and the last is too large.
+    for (number, bytes) in [(1, 2_500_000), (2, 10), (3, 2_500_000), (4, 3_500_000)] {
+        let part = |parameters: &str, content: &str| {
+            format!("--b\r\ncontent-disposition: form-data; {parameters}\r\n\r\n{content}\r\n")
+        };
+        let photo = part(
+            "name=photo; filename=a.html",
+            &format!("GIF89a{}", number.to_string().repeat(bytes)),
+        );
+        let form =
+            [photo, part("name=shop", "north"), part("name=email", "ada@example.org")].concat();
+        let headers =
+            format!("x-request-id: r{number}\r\ncontent-type: multipart/form-data; boundary=b\r\n");
+        post_body(shop.gateway(), "predict", &headers, &(form + "--b--"), scaled_timeout(TIMEOUT))
+            .expect("an answer");
+        shop.wait_until("its row", |it| it["capture"]["rows"] == number);
+    }
+    let skipped =
+        shop.wait_until("the counts", |it| it["capture"]["skipped"]["file_not_kept"] == 1);
+    assert_eq!(skipped["capture"]["skipped"]["file_evicted"], 1);
+
+    let labels = "request_id,label\nr1,cat\nr2,cat\nr3,dog\nr4,cat\n";
+    shop.write(&[("labels.csv", labels), ("retrain.yaml", RETRAINING), ("predict.py", PREDICT)]);
+    shop.cli(&["deploy", "labels", "shop", "labels.csv"]).exits(0);
+    shop.cli(&["run", "--wait", "-f", "retrain.yaml"]).exits(0);
+    let log = shop.cli(&["logs", "--no-follow", "retrain-1/eval"]).stdout;
+    let seen: Vec<_> = log.lines().filter_map(|line| Some(line.split_once("saw ")?.1)).collect();
+    assert_eq!(seen, ["north GIF89a2 16 gif", "north GIF89a3 2500006 gif"], "{log}");
     shop.stop();
 }

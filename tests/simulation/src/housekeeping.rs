@@ -4,18 +4,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_state::entity::{
-    JoinBinding, KeptFiles, KeptKind, OutputRoot, RetentionPeriod, Role, SubmittedFile, TokenKind,
-    TriggerDeclaration,
+    BatchNumber, JoinBinding, KeptFiles, KeptKind, OutputRoot, RequestAccount, RetentionPeriod,
+    Role, SubmittedFile, TokenKind, TriggerDeclaration,
 };
 use runyard_state::{
-    ApiKeyChange, BindToken, ChangeApiKeys, Command, CreateToken, DataTriggerChange, DeleteRun,
-    ExpireData, Grant, IssueToken, KeepFiles, KeepStep, LabelNode, LabelRun, ModelNotes, PackList,
-    RaiseTokenAlarm, RecordBackup, RecordBlobMove, RecordStorageUsage, RemoveDataTrigger,
-    RemoveDataset, RemoveModelVersion, RemoveUser, RevokeToken, RewriteArchive, RunLabelChange,
-    SetDatasetAlias, SetDevices, SetHealth, SetRetention, SetSettings, SetTrackingRoot,
-    SetUnreachableNodes, SetUser, State, UpdateModelVersion,
+    ApiKeyChange, BindToken, ChangeApiKeys, ChangeProjectKeys, Command, CreateToken,
+    DataTriggerChange, DeleteRun, ExpireData, Grant, IssueToken, KeepFiles, KeepStep, LabelNode,
+    LabelRun, ModelNotes, PackList, RaiseTokenAlarm, RecordBackup, RecordBlobMove, RecordRequests,
+    RecordStorageUsage, RemoveDataTrigger, RemoveDataset, RemoveModelVersion, RemoveUser,
+    RevokeToken, RewriteArchive, RunLabelChange, SetDatasetAlias, SetDevices, SetHealth,
+    SetRetention, SetSettings, SetTrackingRoot, SetUnreachableNodes, SetUser, State,
+    UpdateModelVersion,
 };
-use runyard_types::{ByteSize, Digest, DurationMs, ProjectName};
+use runyard_types::{ByteSize, Digest, DurationMs, ProjectName, RequestCounts};
 
 use crate::client::submission_of;
 use crate::logins::use_sso;
@@ -148,13 +149,29 @@ fn change_access(now: u64, random: &mut SimRng) -> Command {
             times: 1,
         }),
         _ => {
-            let change = match random.below(3) {
-                0 => ApiKeyChange::Add { name: name("web"), hash, rate: None, before_deploy: true },
-                1 => ApiKeyChange::Remove { name: name("web") },
+            let key = name(["web", "team"][random.below(2) as usize]);
+            let change = match random.below(4) {
+                0 => ApiKeyChange::Add { name: key, hash, rate: None, before_deploy: true },
+                1 => ApiKeyChange::Remove { name: key },
+                2 => ApiKeyChange::Require { before_deploy: true },
                 _ => ApiKeyChange::Disable,
             };
             let (project, deployment) = (ProjectName::default_project(), name(PRODUCTION));
-            Command::ChangeApiKeys(ChangeApiKeys { project, deployment, change, principal })
+            match random.below(4) {
+                0 => Command::ChangeProjectKeys(ChangeProjectKeys { project, change, principal }),
+                1 => {
+                    let (key, adapter) = ("web".to_owned(), String::new());
+                    let counts = RequestCounts { requests: 1, ..RequestCounts::default() };
+                    Command::RecordRequests(RecordRequests {
+                        node: name(&format!("n{}", random.between(1, 3))),
+                        batch: BatchNumber { sender: random.below(3), sequence: random.below(9) },
+                        rows: vec![(RequestAccount { project, key, deployment, adapter }, counts)],
+                    })
+                }
+                _ => {
+                    Command::ChangeApiKeys(ChangeApiKeys { project, deployment, change, principal })
+                }
+            }
         }
     }
 }

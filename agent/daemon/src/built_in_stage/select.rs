@@ -5,7 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use runyard_capture::{
-    Extent, KeyExclusion, RowRange, SCHEMA_FILE, Selection, TableFile, file_span, select_rows,
+    Extent, KeyExclusion, RowRange, SCHEMA_FILE, Selection, TableFile, UPLOADS_FOLDER, file_span,
+    select_rows,
 };
 use runyard_pipeline::{
     ExcludedKeys, Input, PinnedCapture, Preparation, RowSelector, RowSpan, SelectedRows,
@@ -30,7 +31,7 @@ pub(super) fn select(preparation: &Preparation) -> Result<String, WorkerFailure>
 
     let source = &input.source;
     match outcome {
-        Ok(Selection { rows: count, span, warnings }) => {
+        Ok(Selection { rows: count, span, warnings, .. }) => {
             warn((!warnings.is_empty()).then(|| format!("{source}: {}", warnings.join("; "))))?;
             let (oldest, newest) = (TimestampMs(span.first_ms), TimestampMs(span.last_ms));
             let rows = SelectedRows { count, oldest, newest };
@@ -58,9 +59,13 @@ pub(super) fn write_selection(
     capture: &PinnedCapture,
     output: &Path,
 ) -> Result<Result<Selection, String>, WorkerFailure> {
-    let mut names = Vec::new();
-    for entry in fs_err::read_dir(version).map_err(host_error)? {
-        names.push(entry.map_err(host_error)?.file_name().to_string_lossy().into_owned());
+    let mut names = names_in(version).map_err(host_error)?;
+    if names.iter().any(|name| name == UPLOADS_FOLDER) {
+        for day in names_in(&version.join(UPLOADS_FOLDER)).map_err(host_error)? {
+            let folder = format!("{UPLOADS_FOLDER}/{day}");
+            let files = names_in(&version.join(&folder)).map_err(host_error)?;
+            names.extend(files.iter().map(|name| format!("{folder}/{name}")));
+        }
     }
     fs_err::create_dir(output).map_err(host_error)?;
 
@@ -80,11 +85,23 @@ pub(super) fn write_selection(
     let mut write = |name: &str, bytes: &[u8]| fs_err::write(output.join(name), bytes);
 
     match select_rows(&names, range, &mut open, &mut write) {
-        Ok(selection) => Ok(Ok(selection)),
+        Ok(selection) => {
+            for path in &selection.uploads {
+                let copy = output.join(path);
+                fs_err::create_dir_all(copy.parent().unwrap_or(output)).map_err(host_error)?;
+                fs_err::copy(version.join(path), copy).map_err(host_error)?;
+            }
+            Ok(Ok(selection))
+        }
         Err(error) if error.is_empty_selection() => Ok(Err(error.to_string())),
         Err(error) if error.is_bad_input() => Err(WorkerFailure::user_failure(error.to_string())),
         Err(error) => Err(WorkerFailure::system_error(error.to_string())),
     }
+}
+
+fn names_in(folder: &Path) -> io::Result<Vec<String>> {
+    let entries = fs_err::read_dir(folder)?;
+    entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
 fn extent(span: RowSpan) -> Extent {

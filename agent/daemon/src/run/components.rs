@@ -24,6 +24,7 @@ use crate::state_dir::AgentPaths;
 use crate::stores::LocalStores;
 use crate::tasks::{LoopWatchdog, TaskSpawner};
 use crate::upgrade::{self, UpgradeContext};
+use crate::usage_upload::UsageUploader;
 use crate::worker::{
     DeviceUsageRecorder, MlflowAccess, ProcessHost, WorkerContext, WorkerRegistry,
 };
@@ -37,6 +38,8 @@ pub(super) struct Components {
     pub(super) stores: Arc<LocalStores>,
     pub(super) devices: Arc<DeviceManager>,
     pub(super) gateway: Option<Arc<Gateway>>,
+    /// Set if there is a gateway.
+    pub(super) usage_uploader: Option<Arc<UsageUploader>>,
     pub(super) gateway_certificate: Option<watch::Receiver<Option<GatewayCertificate>>>,
     pub(super) mlflow: Arc<MlflowAccess>,
     pub(super) mount_scanner: Arc<MountScanner>,

@@ -43,6 +43,7 @@ fn parse_route(route: &wire::Route, generation: u64) -> Result<Route, String> {
         keys_disabled_index: route.keys_disabled_index,
         generation,
         hosts: route.hosts.clone(),
+        adapters: route.adapters.clone(),
         gateway_count: route.gateways,
         needs_project: route.needs_project,
         is_grpc_default: route.grpc_default,
@@ -61,7 +62,12 @@ fn parse_key(key: &wire::RouteKey) -> Option<RouteKey> {
         .inspect_err(|error| tracing::warn!(key = key.name, %error, "skipping malformed API key"))
         .ok()?;
     let rate = RateLimit { requests: key.rate_requests, period: DurationMs(key.rate_period_ms) };
-    Some(RouteKey { name: key.name.clone(), digest, rate: (rate.requests > 0).then_some(rate) })
+    Some(RouteKey {
+        name: key.name.clone(),
+        digest,
+        rate: (rate.requests > 0).then_some(rate),
+        covers_project: key.covers_project,
+    })
 }
 
 fn parse_settings<T: DeserializeOwned + Default>(json: &str) -> Result<T, String> {

@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use runyard_capture::record::{LabelRecord, SkipReason};
 use runyard_types::CaptureSettings;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::raw_request::RawRequest;
 use super::spool::{LabelReceipt, SpoolName};
 use crate::route::Route;
 
 const QUEUED_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// The memory of the uploads that are to be kept. It is apart, so that files cannot crowd out rows.
+const UPLOAD_MEMORY_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Labels have their own limit, so that a flood of requests cannot keep them out.
 const QUEUED_LABELS_MAX: usize = 256;
 /// Ratings may use only part of `QUEUED_LABELS_MAX`, so that they cannot crowd out labels.
@@ -31,6 +33,16 @@ pub(crate) struct CaptureQueue {
     wake_writer: Condvar,
     /// The memory of the streamed answers that have not ended yet.
     stream_bytes: Arc<AtomicUsize>,
+    upload_memory: UploadMemory,
+}
+
+#[derive(Debug)]
+struct UploadMemory(Arc<Semaphore>);
+
+impl Default for UploadMemory {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(UPLOAD_MEMORY_BYTES_MAX)))
+    }
 }
 
 /// All that has been queued since the writer last looked.
@@ -108,6 +120,11 @@ impl CaptureTarget {
 
     pub(super) fn stream_bytes(&self) -> &Arc<AtomicUsize> {
         &self.queue.stream_bytes
+    }
+
+    /// Reserves memory for an upload until it is written, if there is enough.
+    pub(super) fn reserve_upload(&self, bytes: u32) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.queue.upload_memory.0).try_acquire_many_owned(bytes).ok()
     }
 
     /// Queues a request, or counts it if the queue is full.

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use runyard_capture::record::{BODY_BYTES_MAX, CleanJson, DropFields, RequestRecord, SkipReason};
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::decoder::Decoder;
 
@@ -13,6 +15,17 @@ pub(super) struct RawRequest {
     pub(super) body: RawBody,
     /// `None` unless the request has succeeded, because an error can quote a dropped field's value.
     pub(super) answer: Option<RawBody>,
+    /// Set if the request is in the sample of `files`, and is not declared as JSON.
+    pub(super) upload: Option<RawUpload>,
+}
+
+#[derive(Debug)]
+pub(super) struct RawUpload {
+    pub(super) content_type: String,
+    /// `None` unless the body is complete and can be kept.
+    pub(super) bytes: Option<Bytes>,
+    /// `None` if the body is too large, or there was no memory for it.
+    pub(super) memory: Option<OwnedSemaphorePermit>,
 }
 
 #[derive(Debug, Default)]
@@ -39,14 +52,25 @@ impl RawRequest {
         drop: &DropFields,
         matched: &mut BTreeSet<String>,
     ) -> (RequestRecord, Vec<SkipReason>) {
-        let Self { mut record, body, answer } = self;
+        let Self { mut record, body, answer, upload } = self;
         let mut omissions = Vec::new();
         match body.clean(drop, matched) {
             Ok(it) => {
                 (record.request, record.has_dropped_fields) = (it.text, it.has_dropped_fields)
             }
-            Err(SkipReason::Oversized) => omissions.push(SkipReason::RequestOversized),
-            Err(_) => omissions.push(SkipReason::RequestNotJson),
+            Err(reason) => {
+                let omission = if reason == SkipReason::Oversized {
+                    SkipReason::RequestOversized
+                } else {
+                    SkipReason::RequestNotJson
+                };
+                match &upload {
+                    Some(RawUpload { bytes: None, .. }) => omissions.push(SkipReason::FileNotKept),
+                    Some(RawUpload { bytes: Some(bytes), content_type, .. })
+                        if record.set_upload(content_type, bytes, drop, matched) => {}
+                    _ => omissions.push(omission),
+                }
+            }
         }
         match answer.map(|answer| answer.clean(drop, matched)) {
             Some(Ok(answer)) => record.answer = Some(answer.text),

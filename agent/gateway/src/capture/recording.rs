@@ -5,13 +5,16 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use http::{HeaderMap, HeaderValue, StatusCode, header};
-use runyard_capture::record::{BODY_BYTES_MAX, Outcome, RequestRecord, SkipReason};
+use runyard_capture::record::{
+    BODY_BYTES_MAX, Outcome, RequestRecord, SkipReason, UPLOAD_BYTES_MAX,
+};
 use runyard_support::wall_ms;
 use runyard_types::{CaptureSettings, TimestampMs};
 
 use super::queue::CaptureTarget;
-use super::raw_request::{RawBody, RawRequest};
+use super::raw_request::{RawBody, RawRequest, RawUpload};
 use super::streamed_answer::StreamedAnswer;
+use crate::headers;
 use crate::health::RequestClass;
 use crate::outcome::RequestEnding;
 use crate::request_body::ReplayableBody;
@@ -53,10 +56,11 @@ impl Recording {
             outcome: Outcome::Abandoned,
             ..RequestRecord::default()
         };
+        let upload = body.and_then(|body| sample_upload(target, rng, &request.headers, body));
         Some(Box::new(Self {
             target: Arc::clone(target),
             body: body.cloned(),
-            raw: RawRequest { record, body: empty_body(&request.headers), answer: None },
+            raw: RawRequest { record, body: empty_body(&request.headers), answer: None, upload },
             stream: None,
             started: Instant::now(),
             is_ignored: false,
@@ -115,6 +119,31 @@ impl Recording {
     }
 }
 
+/// Starts to buffer a body if it falls into the sample of `files`.
+fn sample_upload(
+    target: &CaptureTarget,
+    rng: &AtomicRng,
+    request: &HeaderMap,
+    body: &ReplayableBody,
+) -> Option<RawUpload> {
+    let settings = target.settings.files?;
+    let content_type = headers::text(request, header::CONTENT_TYPE).unwrap_or_default();
+    if content_type.starts_with("application/json")
+        || headers::contains(request, &header::CONTENT_ENCODING)
+        || rng.below(CaptureSettings::SAMPLE_ALL) >= settings.sample_ppm
+    {
+        return None;
+    }
+
+    let bytes_max = UPLOAD_BYTES_MAX as u64;
+    let length = Some(body.unread_length().unwrap_or(bytes_max)).filter(|it| *it <= bytes_max);
+    let memory = length.and_then(|length| target.reserve_upload(length as u32));
+    if memory.is_some() {
+        body.buffer_up_to(UPLOAD_BYTES_MAX);
+    }
+    Some(RawUpload { content_type: content_type.to_owned(), bytes: None, memory })
+}
+
 fn empty_body(headers: &HeaderMap) -> RawBody {
     let coding = headers.get(header::CONTENT_ENCODING).map(|coding| coding.as_bytes().to_vec());
     RawBody { coding: coding.unwrap_or_default(), ..RawBody::default() }
@@ -131,6 +160,11 @@ impl Drop for Recording {
             Ok(bytes) => raw.body.bytes = bytes,
             Err(SkipReason::Oversized) => raw.body.is_oversized = true,
             Err(reason) => return self.target.count(reason),
+        }
+        if let Some((upload, body)) = raw.upload.as_mut().zip(self.body.as_ref())
+            && upload.memory.is_some()
+        {
+            upload.bytes = body.copy_if_complete(UPLOAD_BYTES_MAX).map(Into::into);
         }
         raw.record.latency_ms = self.started.elapsed().as_micros() as f64 / 1_000.0;
         raw.answer.take_if(|_| raw.record.outcome != Outcome::Success);

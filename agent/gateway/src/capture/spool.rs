@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use fs_err as fs;
-use runyard_capture::record::{DropFields, LabelRecord, Record, SkipReason};
+use runyard_capture::record::{BODY_BYTES_MAX, DropFields, LabelRecord, Record, SkipReason};
 use runyard_types::{CaptureSettings, DatasetName, DeploymentName, ProjectName};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
@@ -141,13 +141,25 @@ impl Spool {
         }
     }
 
-    pub(super) fn add_request(&mut self, request: RawRequest) {
-        if self.used_bytes() + self.sibling_bytes >= self.bytes_max {
+    pub(super) fn add_request(&mut self, mut request: RawRequest) {
+        let used_bytes = self.used_bytes() + self.sibling_bytes;
+        if used_bytes >= self.bytes_max {
             return self.count(SkipReason::SpoolFull, 1);
+        }
+        // Files leave half of the spool to the rows.
+        if let Some(upload) = &mut request.upload
+            && used_bytes >= self.bytes_max / 2
+        {
+            upload.bytes = None;
         }
 
         let (record, omissions) = request.into_record(&self.drop, &mut self.state.matched);
         omissions.into_iter().for_each(|reason| self.count(reason, 1));
+        // Any other record is small enough for the rest of a segment.
+        if record.files.iter().map(|file| file.bytes.len()).sum::<usize>() > BODY_BYTES_MAX {
+            self.flush();
+            self.close_segment();
+        }
         self.push(&Record::Request(record));
     }
 

@@ -45,6 +45,7 @@ fn route(canary: u32) -> Route {
         needs_project: false,
         is_grpc_default: false,
         reserved_names: Vec::new(),
+        adapters: Vec::new(),
         capture: None,
     }
 }

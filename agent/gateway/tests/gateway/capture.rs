@@ -135,6 +135,7 @@ async fn record_has_both_bodies_without_dropped_fields_headers_or_query() {
         answer: Some(r#"{"y":1}"#.into()),
         has_dropped_fields: true,
         fingerprint: None,
+        files: Vec::new(),
         time: record.time,
         latency_ms: record.latency_ms,
     };
@@ -267,7 +268,12 @@ async fn restarted_gateway_captures_without_a_coordinator_and_keeps_labels_when_
 #[tokio::test]
 async fn label_needs_only_a_key_and_is_spooled_before_its_answer() {
     let (_socket, address) = dead_address();
-    let key = RouteKey { name: "web".into(), digest: Digest::of(b"secret"), rate: None };
+    let key = RouteKey {
+        name: "web".into(),
+        digest: Digest::of(b"secret"),
+        rate: None,
+        covers_project: false,
+    };
     let unready = route(1, vec![revision(1, 1_000, &[address])]);
     let env = Env::start().await;
     let capture = Some(settings());

@@ -178,6 +178,7 @@ pub(crate) fn route(serving: u32, revisions: Vec<RouteRevision>) -> Route {
         needs_project: false,
         is_grpc_default: false,
         reserved_names: Vec::new(),
+        adapters: Vec::new(),
         capture: None,
     }
 }

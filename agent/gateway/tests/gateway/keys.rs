@@ -14,6 +14,7 @@ fn protected(backend: &Backend) -> Route {
         name: name.into(),
         digest: Digest::of(format!("{name}-secret").as_bytes()),
         rate,
+        covers_project: false,
     };
     let rate = RateLimit { requests: 2, period: DurationMs(3_600_000) };
     Route {

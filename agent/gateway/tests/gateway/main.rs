@@ -8,6 +8,7 @@ mod headers;
 mod health;
 mod http1;
 mod keys;
+mod openai_address;
 mod overload;
 mod python_servers;
 mod readiness;

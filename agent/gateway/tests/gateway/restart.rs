@@ -33,7 +33,12 @@ async fn stop(env: Env) -> TempDir {
 fn guarded(backend: &Backend) -> Route {
     let mut spec = revision(1, 1_000, &[backend.address]);
     spec.readiness_probe.warm_up = br#"{"path": "/warm"}"#.to_vec();
-    let key = RouteKey { name: "web".into(), digest: Digest::of(b"web-secret"), rate: None };
+    let key = RouteKey {
+        name: "web".into(),
+        digest: Digest::of(b"web-secret"),
+        rate: None,
+        covers_project: false,
+    };
     Route { requires_key: true, keys: vec![key], ..route(1, vec![spec]) }
 }
 

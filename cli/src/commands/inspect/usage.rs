@@ -1,4 +1,6 @@
-//! `runyard usage`: reports GPU-hours and utilization by project and user.
+//! `runyard usage`: reports GPU-hours and utilization by project and user, and requests by key and model.
+
+mod requests;
 
 use runyard_client::CommandContext;
 use runyard_errors::{CliError, ExitOutcome, Result};
@@ -8,6 +10,7 @@ use runyard_output::{
 use runyard_proto::v1;
 use serde_json::Value;
 
+use self::requests::RequestsView;
 use super::queue::{OTHER_PROJECTS, format_hours};
 use crate::commands::runs::logs::parse_past_time;
 
@@ -23,7 +26,8 @@ pub(crate) struct Args {
     /// End of the period, in the format of --since; the whole of that day counts [default: now]
     #[arg(long, value_name = "WHEN")]
     until: Option<String>,
-    /// Show one row per user or per project, instead of one per user in each project
+    /// Show one row per user or per project, instead of one per user in each project. `key` shows
+    /// the deployments' requests and tokens by API key and model instead, and `model` by model alone
     #[arg(long, value_enum)]
     by: Option<UsageGrouping>,
 }
@@ -32,6 +36,8 @@ pub(crate) struct Args {
 enum UsageGrouping {
     User,
     Project,
+    Key,
+    Model,
 }
 
 /// Runs `runyard usage`.
@@ -42,6 +48,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let by = args.by.map_or("", |by| match by {
         UsageGrouping::User => "user",
         UsageGrouping::Project => "project",
+        UsageGrouping::Key | UsageGrouping::Model => "",
     });
 
     let client = env.read_only_client().await?;
@@ -58,10 +65,18 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             .help("upgrade it, or subtract the report of a later --since"));
     }
 
+    if let Some(by @ (UsageGrouping::Key | UsageGrouping::Model)) = args.by {
+        RequestsView::new(report.response, by == UsageGrouping::Key)?.show(env)?;
+        return Ok(ExitOutcome::OK);
+    }
+
     env.printer.show(&report)?;
     match report.response.recorded_since_ms {
         Some(recorded) if !env.printer.is_structured_format() => {
             env.printer.note(&describe_period(&report.response, recorded));
+            if report.response.requests.is_some_and(|requests| !requests.items.is_empty()) {
+                env.printer.note("`runyard usage --by key` shows requests and tokens.");
+            }
         }
         Some(_) => {}
         None => env.printer.warn(
@@ -105,7 +120,7 @@ impl UsageView {
     /// Returns a row's leading values: its project, its user or both, depending on `--by`.
     fn grouping_keys<T>(&self, project: T, user: T) -> Vec<T> {
         match self.by {
-            None => vec![project, user],
+            None | Some(UsageGrouping::Key | UsageGrouping::Model) => vec![project, user],
             Some(UsageGrouping::Project) => vec![project],
             Some(UsageGrouping::User) => vec![user],
         }

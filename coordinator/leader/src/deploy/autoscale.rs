@@ -63,7 +63,11 @@ pub(super) fn scale_command(
                 && matches!(task.state, TaskState::Cancelled | TaskState::Succeeded)
         });
     (replicas != current || must_restart).then(|| {
-        update_command(deployment, revision, RevisionUpdate::Scale { replicas, concurrency })
+        update_command(
+            deployment,
+            revision,
+            RevisionUpdate::Scale { replicas, concurrency, yields_to: None },
+        )
     })
 }
 

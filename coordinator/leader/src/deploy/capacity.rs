@@ -13,11 +13,11 @@ use runyard_types::DurationMs;
 use super::autoscale::{expected_concurrency, is_serving_unplaced, unplaced_replicas};
 use super::commands::{advance_command, report_command, update_command};
 use super::fit::{
-    all_fit, evictable_warm_revisions, is_replica_of, replica_demands, replicas_that_can_stay,
-    settled_fleet,
+    all_fit, evictable_warm_revisions, is_replica_of, name_for, replica_demands,
+    replicas_that_can_stay, settled_fleet,
 };
 use super::rolling::{ReplicaCapacity, RollingReplacement};
-use super::yielding::yield_command;
+use super::yielding::{is_idle_above_min, yield_command};
 use crate::old_agents::mark_old_agents;
 use crate::scheduling::demands::{demand, ready_demands};
 use crate::scheduling::placement::{cluster_snapshot, without_allocations, without_attempts};
@@ -68,23 +68,24 @@ fn evict_warm_revision(
 
     let options = PassOptions { now_ms: state.clock.wall.0, ..PassOptions::default() };
     warm.into_iter().find_map(|(deployment, revision)| {
+        // While the warm revision runs, the serving one cannot yield. On a shared GPU, both may have to go.
         let fleet_after = without_attempts(state, fleet.clone(), |task, _| {
             is_replica_of(task, deployment, revision.number)
         });
+        let fleet_after_yield = without_attempts(state, fleet_after.clone(), |task, _| {
+            is_idle_above_min(soft_state, state, deployment, task)
+        });
         let is_protected = now.0.saturating_sub(revision.state_since.0) < WARM_PROTECTION.0;
         let next_revision = deployment.rolling_revision().map(|rolling| rolling.number);
-        let task =
-            tasks_unblocked_by(fleet, &fleet_after, queue, &options).into_iter().find(|task| {
-                !is_protected
-                    || next_revision
-                        .is_some_and(|next_revision| is_replica_of(task, deployment, next_revision))
-            })?;
+        let unblocked = [fleet_after, fleet_after_yield]
+            .map(|after| tasks_unblocked_by(fleet, &after, queue, &options));
+        let task = unblocked.into_iter().flatten().find(|task| {
+            !is_protected
+                || next_revision
+                    .is_some_and(|next_revision| is_replica_of(task, deployment, next_revision))
+        })?;
 
-        let beneficiary = if task.project == deployment.project {
-            task.to_string()
-        } else {
-            "a task in another project".to_owned()
-        };
+        let beneficiary = name_for(deployment, &task);
         let reason = format!(
             "evicted to free capacity for {beneficiary}; `runyard rollback {}` can restart it",
             deployment.name
@@ -171,7 +172,11 @@ fn scale_down_serving(
 
     let concurrency = expected_concurrency(soft_state, state, deployment, serving);
     (!all_fit(fleet, waiting)).then(|| {
-        update_command(deployment, serving, RevisionUpdate::Scale { replicas, concurrency })
+        update_command(
+            deployment,
+            serving,
+            RevisionUpdate::Scale { replicas, concurrency, yields_to: None },
+        )
     })
 }
 

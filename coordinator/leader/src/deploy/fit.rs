@@ -125,3 +125,12 @@ pub(super) fn is_replica_of(task: &TaskKey, deployment: &Deployment, number: u32
         && matches!(&task.parent, Parent::Revision { deployment: name, revision }
             if *name == deployment.name && *revision == number)
 }
+
+/// Names a task for the users of `deployment`, who may not see other projects.
+pub(super) fn name_for(deployment: &Deployment, task: &TaskKey) -> String {
+    if task.project == deployment.project {
+        task.to_string()
+    } else {
+        "a task in another project".to_owned()
+    }
+}

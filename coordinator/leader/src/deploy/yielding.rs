@@ -13,12 +13,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_scheduler::{ClusterSnapshot, Demand};
 use runyard_state::entity::{Deployment, Revision, RevisionState, Task, TaskState};
 use runyard_state::{Command, RevisionUpdate, State};
-use runyard_types::{DurationMs, Parent};
+use runyard_types::{DurationMs, Parent, TaskKey};
 
 use super::autoscale::expected_concurrency;
 use super::commands::update_command;
-use super::fit::{all_fit, is_replica_of};
+use super::fit::{all_fit, is_replica_of, name_for};
 use crate::scheduling::placement::without_attempts;
+use crate::scheduling::preempt::PREEMPTION_CHECK;
 use crate::serving_memory::{Handover, RevisionKey};
 use crate::soft_state::LeaderSoftState;
 
@@ -102,8 +103,31 @@ pub(super) fn yield_command(
             None => {}
         }
     }
-    soft_state.with_serving_memory(|memory| memory.awaited_replicas = awaited);
+    let has_new_claim = soft_state.with_serving_memory(|memory| {
+        let earlier = std::mem::replace(&mut memory.awaited_replicas, awaited);
+        !memory.awaited_replicas.is_subset(&earlier)
+    });
+    if has_new_claim {
+        soft_state.make_due(PREEMPTION_CHECK);
+        soft_state.wake_controllers();
+    }
     command
+}
+
+/// Returns whether `task` is a replica of the deployment's serving revision that is above `min`, while that
+/// revision has no request.
+pub(super) fn is_idle_above_min(
+    soft_state: &LeaderSoftState,
+    state: &State,
+    deployment: &Deployment,
+    task: &TaskKey,
+) -> bool {
+    deployment.serving_revision().is_some_and(|serving| {
+        is_replica_of(task, deployment, serving.number)
+            && (serving.autoscale())
+                .is_some_and(|rule| serving.position_of(task.index.unwrap_or(0)) >= rule.min)
+            && expected_concurrency(soft_state, state, deployment, serving) == 0
+    })
 }
 
 fn revision_of<'a>(state: &'a State, task: &Task) -> Option<(&'a Deployment, &'a Revision)> {
@@ -241,5 +265,7 @@ fn hand_over(
     let first @ SpareReplica { deployment, revision, .. } = chosen.first()?;
     let replicas = *limits.get(&first.key())?;
     let concurrency = expected_concurrency(soft_state, state, deployment, revision);
-    Some(update_command(deployment, revision, RevisionUpdate::Scale { replicas, concurrency }))
+    let yields_to = state.version_records_yields().then(|| name_for(deployment, &to.key));
+    let update = RevisionUpdate::Scale { replicas, concurrency, yields_to };
+    Some(update_command(deployment, revision, update))
 }

@@ -96,7 +96,7 @@ pub fn place_queued_tasks(
     let mut preemptions = Vec::new();
     if !queue.demands.is_empty() {
         preemption_check = Some(PREEMPTION_INTERVAL);
-        if soft_state.is_due("preemption check", PREEMPTION_INTERVAL) {
+        if soft_state.is_due(preempt::PREEMPTION_CHECK, PREEMPTION_INTERVAL) {
             let awaited = soft_state.with_serving_memory(|memory| memory.awaited_replicas.clone());
             match preempt::preemption_commands(state, now, &fleet, &queue.demands, &awaited) {
                 Some(commands) => preemptions = commands,

@@ -18,6 +18,8 @@ use super::sharing::{is_stopping, lenders_by_borrower, remove_stopping};
 
 /// Interval between preemption checks.
 pub(super) const PREEMPTION_INTERVAL: Duration = Duration::from_secs(1);
+/// The name under which the soft state paces those checks.
+pub(crate) const PREEMPTION_CHECK: &str = "preemption check";
 /// A task must wait this long before it may preempt others. Most short tasks have finished by then.
 const WAIT_BEFORE_PREEMPTION_MS: u64 = 3_000;
 /// How long a task's next attempt is protected after the task was preempted. The period doubles

@@ -32,8 +32,8 @@ use runyard_proto::v1::{
     ListModelsRequest, ListModelsResponse, ListPinsRequest, ListReleasesRequest,
     ListReleasesResponse, Model, ModelVersion, OverrideGateRequest, PinRequest, Pins,
     RemoveApiKeyRequest, RemoveDeploymentRequest, RemoveDeploymentResponse, RemoveModelRequest,
-    RemoveModelResponse, RestartDeploymentRequest, RollbackModelRequest, RollbackRequest,
-    ScaleDeploymentRequest, SetAliasRequest, UnpinRequest, UpdateModelRequest,
+    RemoveModelResponse, RequireApiKeysRequest, RestartDeploymentRequest, RollbackModelRequest,
+    RollbackRequest, ScaleDeploymentRequest, SetAliasRequest, UnpinRequest, UpdateModelRequest,
 };
 use runyard_requests::auth::authentication;
 use runyard_requests::grpc_status::proposal_status;
@@ -483,7 +483,11 @@ runyard_requests::grpc_service!(
             let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
             let request = request.into_inner();
             let change = api_keys::parse_addition(&self.ctx, &request)?;
-            api_keys::change(&self.ctx, principal, &request.project, &request.deployment, change).await
+            let AddApiKeyRequest { project, deployment, project_wide, .. } = request;
+            if project_wide {
+                return api_keys::change_project_wide(&self.ctx, principal, &project, &deployment, change).await;
+            }
+            api_keys::change(&self.ctx, principal, &project, &deployment, change).await
         }
 
         async fn remove_api_key(
@@ -491,8 +495,21 @@ runyard_requests::grpc_service!(
             request: Request<RemoveApiKeyRequest>,
         ) -> Result<Response<ApiKeys>, Status> {
             let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-            let RemoveApiKeyRequest { project, deployment, name } = request.into_inner();
+            let RemoveApiKeyRequest { project, deployment, name, project_wide } = request.into_inner();
             let change = ApiKeyChange::Remove { name: api_keys::key_name(&name)? };
+            if project_wide {
+                return api_keys::change_project_wide(&self.ctx, principal, &project, &deployment, change).await;
+            }
+            api_keys::change(&self.ctx, principal, &project, &deployment, change).await
+        }
+
+        async fn require_api_keys(
+            &self,
+            request: Request<RequireApiKeysRequest>,
+        ) -> Result<Response<ApiKeys>, Status> {
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+            let RequireApiKeysRequest { project, deployment, before_deploy } = request.into_inner();
+            let change = ApiKeyChange::Require { before_deploy };
             api_keys::change(&self.ctx, principal, &project, &deployment, change).await
         }
 

@@ -1,9 +1,9 @@
-//! The `GetUsage` RPC: GPU time and utilization by project and user.
+//! The `GetUsage` RPC: GPU time and utilization by project and user, and requests by key and model.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use runyard_proto::v1::{Usage, UsageRequest, UsageResponse};
+use runyard_proto::v1::{RequestUsage, RequestUsages, Usage, UsageRequest, UsageResponse};
 use runyard_requests::grpc_status::proposal_status;
 use runyard_state::State;
 use runyard_state::entity::{Grants, USAGE_DAY, UsageTotals};
@@ -86,7 +86,32 @@ fn report(
         since_ms: since_ms.max(recorded_since.unwrap_or_default().0),
         until_ms: now.min(until).0,
         recorded_since_ms: recorded_since.map(|since| since.0),
+        requests: request_usage(state, grants, TimestampMs(since_ms), until),
     })
+}
+
+fn request_usage(
+    state: &State,
+    grants: &Grants,
+    since: TimestampMs,
+    until: TimestampMs,
+) -> Option<RequestUsages> {
+    let totals = state.requests.totals(since, until).into_iter();
+    let visible = totals.filter(|(account, _)| grants.role_in(Some(&account.project)).is_some());
+    let items = visible.map(|(account, counts)| RequestUsage {
+        project: account.project.to_string(),
+        key: account.key.clone(),
+        deployment: account.deployment.to_string(),
+        adapter: account.adapter.clone(),
+        requests: counts.requests,
+        prompt_tokens: counts.prompt_tokens,
+        completion_tokens: counts.completion_tokens,
+        uncounted_answers: counts.uncounted_answers,
+    });
+    let complete_since_ms = state.requests.complete_since.filter(|it| *it > since).map(|it| it.0);
+    state
+        .version_records_requests()
+        .then(|| RequestUsages { items: items.collect(), complete_since_ms })
 }
 
 fn usage_row(state: &State, usage: UsageTotals) -> Usage {
@@ -178,6 +203,37 @@ mod tests {
         let [item] = &report.items[..] else { panic!("{report:?}") };
         assert!(item.hidden && item.project.is_empty() && item.user.is_empty(), "{item:?}");
         assert_eq!(item.gpu_ms, 7_200_000);
+    }
+
+    #[test]
+    fn repeated_batch_of_requests_counts_once_and_only_for_its_project() {
+        use runyard_state::RecordRequests;
+        use runyard_state::entity::{BatchNumber, RequestAccount};
+
+        let mut env = cluster_with_running_task();
+        let viewer = Grants::everywhere(Role::Viewer);
+        assert_eq!(two_hours_later(&env, &viewer, "").requests, None);
+        env.ok(Command::SetVersion(SetVersion { version: STATE_VERSION, principal: "ada".into() }));
+        let node: runyard_types::NodeName = "n1".parse().expect("a name");
+        std::sync::Arc::make_mut(env.state.nodes.get_mut(&node).expect("a node")).gateway =
+            "n1:1".into();
+
+        let account = RequestAccount {
+            project: "default".parse().expect("a name"),
+            key: "web".into(),
+            deployment: "chat".parse().expect("a name"),
+            adapter: String::new(),
+        };
+        let counts = runyard_types::RequestCounts { requests: 1, ..Default::default() };
+        for (sender, sequence) in [(7, 1), (7, 1), (7, 2), (8, 1), (7, 2), (7, 1)] {
+            let (batch, rows) = (BatchNumber { sender, sequence }, vec![(account.clone(), counts)]);
+            env.ok(Command::RecordRequests(RecordRequests { node: node.clone(), batch, rows }));
+        }
+        let requests = |grants| -> Vec<u64> {
+            let usage = two_hours_later(&env, grants, "").requests.expect("it is counted");
+            usage.items.iter().map(|item| item.requests).collect()
+        };
+        assert_eq!([requests(&viewer), requests(&Grants::default())], [vec![3], vec![]]);
     }
 
     #[test]

@@ -1,10 +1,12 @@
 //! Commands for rollouts in progress, scaling, restarts, alarms and API keys.
 
-use runyard_types::{DeploymentName, Digest, Name, ProjectName};
+use runyard_types::{DeploymentName, Digest, Name, NodeName, ProjectName, RequestCounts};
 use serde::{Deserialize, Serialize};
 
 use crate::compact_types::is_default;
-use crate::entity::{LiveLook, MissingEvidence, RateLimit, Replay, Role};
+use crate::entity::{
+    BatchNumber, LiveLook, MissingEvidence, RateLimit, Replay, RequestAccount, Role,
+};
 
 /// Changes a revision's progress. Proposed by the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,7 +25,13 @@ pub enum RevisionUpdate {
     /// The step has lasted for its hold time: take the next step, or ask for approval.
     FinishStep { step: u32 },
     /// Run this many replicas, for this many concurrent requests.
-    Scale { replicas: u32, concurrency: u32 },
+    Scale {
+        replicas: u32,
+        concurrency: u32,
+        /// The work to which the other replicas yield, as the event names it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        yields_to: Option<String>,
+    },
     /// A replica has passed its agent's readiness check.
     ReplicaReady { replica: u32, attempt: u32 },
     /// A gateway's test crossed its threshold, and the gateway could not roll back.
@@ -162,4 +170,24 @@ pub enum ApiKeyChange {
     },
     /// Remove all keys and accept requests without one.
     Disable,
+    /// Refuse requests without a key.
+    Require {
+        before_deploy: bool,
+    },
+}
+
+/// Adds or removes a key that covers all of a project's deployments.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeProjectKeys {
+    pub project: ProjectName,
+    pub change: ApiKeyChange,
+    pub principal: String,
+}
+
+/// Adds a gateway's counts since its previous batch to the usage record.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordRequests {
+    pub node: NodeName,
+    pub batch: BatchNumber,
+    pub rows: Vec<(RequestAccount, RequestCounts)>,
 }

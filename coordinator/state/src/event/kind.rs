@@ -2,8 +2,8 @@
 
 use runyard_types::states::NodeUpgradeState;
 use runyard_types::{
-    ByteSize, DatasetName, DeploymentName, DurationMs, ModelName, NodeName, PipelineName, RunName,
-    StageName, TaskKey,
+    ByteSize, DatasetName, DeploymentName, DurationMs, ModelName, NodeName, PipelineName,
+    ProjectName, RunName, StageName, TaskKey,
 };
 use serde::{Deserialize, Serialize};
 
@@ -840,10 +840,13 @@ event_kinds! {
         subject: format!("{deployment} revision {revision}"),
         message: format!("{action} by {principal}{}", reason_suffix(reason)),
     }
-    RevisionScaled { deployment: DeploymentName, revision: u32, from: u32, to: u32, concurrency: u32 } => {
+    RevisionScaled { deployment: DeploymentName, revision: u32, from: u32, to: u32, concurrency: u32, #[serde(default, skip_serializing_if = "Option::is_none")] yields_to: Option<String> } => {
         name: "revision.scaled",
         subject: format!("{deployment} revision {revision}"),
-        message: format!("replicas scaled from {from} to {to} at a concurrency of {concurrency}"),
+        message: match yields_to {
+            Some(work) => format!("replicas scaled from {from} to {to} to make room for {work}"),
+            None => format!("replicas scaled from {from} to {to} at a concurrency of {concurrency}"),
+        },
     }
     RevisionAlarm { deployment: DeploymentName, revision: u32, reason: String, action: String } => {
         name: "revision.alarm",
@@ -886,6 +889,11 @@ event_kinds! {
     ApiKeysChanged { deployment: DeploymentName, change: String, principal: String } => {
         name: "deployment.keys_changed",
         subject: deployment.to_string(),
+        message: format!("{change} by {principal}"),
+    }
+    ProjectKeysChanged { project: ProjectName, change: String, principal: String } => {
+        name: "project.keys_changed",
+        subject: project.to_string(),
         message: format!("{change} by {principal}"),
     }
     /// A stage's move of an alias was not made, or is not followed.

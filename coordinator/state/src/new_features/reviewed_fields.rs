@@ -89,7 +89,7 @@ assert_fields! { // Before you list a field, detect its use in `new_features.rs`
     pipeline::TuneMetric { name goal summary runs }
     pipeline::TuneParameter { name argument distribution is_switch when }
     pipeline::ValueRange { min max }
-    types::CaptureSettings { to sample_ppm every keep key drop keep_for_models columns labels }
+    types::CaptureSettings { to sample_ppm every keep key drop keep_for_models columns labels files }
     types::Constraints { arch driver cuda compute_capability tolerations labels }
     types::DeviceMemory { min max }
     types::DriftWatch { tolerance_permille ignore window }

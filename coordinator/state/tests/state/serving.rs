@@ -122,7 +122,8 @@ fn approval_needs_its_role_and_a_reason_and_cannot_be_skipped() {
 fn scaled_down_replica_stays_stopped_until_it_is_wanted_again() {
     let rule = Autoscale { min: 0, max: 3, target_concurrency: 1, scale_down_after: DurationMs(1) };
     let mut env = two_revisions(|options| options.autoscale = Some(rule));
-    let scale = |replicas| update(1, RevisionUpdate::Scale { replicas, concurrency: 0 });
+    let scale =
+        |replicas| update(1, RevisionUpdate::Scale { replicas, concurrency: 0, yields_to: None });
     let replicas =
         |env: &TestEnv| [0, 1, 2].map(|n| env.state_of(&format!("digits@1/replica[{n}]")));
     env.refused(scale(4));

@@ -89,6 +89,7 @@ export const METHODS = {
   "Models/ListApiKeys": ["ApiKeys", true, false],
   "Models/AddApiKey": ["ApiKeys", true, false],
   "Models/RemoveApiKey": ["ApiKeys", true, false],
+  "Models/RequireApiKeys": ["ApiKeys", true, false],
   "Models/DisableApiKeys": ["ApiKeys", true, false],
   "Pipelines/List": ["ListPipelinesResponse", true, false],
   "Pipelines/GetParameters": ["GetParametersResponse", true, false],
@@ -128,7 +129,7 @@ export const METHODS = {
 export const FLOAT_FIELDS: Record<string, Record<string, string>> = {
   BestSoFar: { value: "double" },
   BestTrial: { value: "double", trial_value: "double", confirmed: "ConfirmedScore" },
-  CaptureStatus: { sample: "double" },
+  CaptureStatus: { sample: "double", file_sample: "double" },
   CompareRunsResponse: { items: "ComparedRun" },
   ComparedMetric: { original: "double", value: "double" },
   ComparedRun: { summary: "ExperimentRun", curves: "MetricCurve", gpu_curves: "MetricCurve", mlflow_runs: "ExperimentRun" },

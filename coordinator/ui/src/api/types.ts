@@ -88,6 +88,7 @@ export interface RpcMethods {
   "Models/ListApiKeys": { request: ApiKeysRequest; response: ApiKeys };
   "Models/AddApiKey": { request: AddApiKeyRequest; response: ApiKeys };
   "Models/RemoveApiKey": { request: RemoveApiKeyRequest; response: ApiKeys };
+  "Models/RequireApiKeys": { request: RequireApiKeysRequest; response: ApiKeys };
   "Models/DisableApiKeys": { request: ApiKeysRequest; response: ApiKeys };
   "Pipelines/List": { request: ListPipelinesRequest; response: ListPipelinesResponse };
   "Pipelines/GetParameters": { request: GetParametersRequest; response: GetParametersResponse };
@@ -130,6 +131,7 @@ export interface AddApiKeyRequest {
   digest: string;
   rate?: RateLimit;
   before_deploy: boolean;
+  project_wide: boolean;
 }
 
 export interface AddDatasetRequest {
@@ -209,6 +211,8 @@ export interface ApiKeys {
   items: ApiKey[];
   required: boolean;
   gateways_keeping_keys: string[];
+  project_keys: ApiKey[];
+  open_deployments: string[];
 }
 
 export interface ApiKeysRequest {
@@ -401,6 +405,8 @@ export interface CaptureStatus {
   warnings: string[];
   labels_sent_ms: number;
   label_within_ms: number;
+  file_sample: number;
+  file_bytes_max: number;
 }
 
 export interface CapturedRows {
@@ -655,6 +661,7 @@ export interface Deployment {
   health: string;
   health_reason: string;
   published: boolean;
+  project_key_names: string[];
   gateways_keeping_keys: string[];
   pins: ReleasePin[];
   still_serving: string[];
@@ -1795,6 +1802,7 @@ export interface RemoveApiKeyRequest {
   project: string;
   deployment: string;
   name: string;
+  project_wide: boolean;
 }
 
 export interface RemoveDataTriggerRequest {
@@ -1997,6 +2005,28 @@ export interface ReproductionReport {
   outputs: ComparedOutput[];
   metrics: ComparedMetric[];
   changed_inputs: string[];
+}
+
+export interface RequestUsage {
+  project: string;
+  key: string;
+  deployment: string;
+  adapter: string;
+  requests: number;
+  prompt_tokens: number;
+  completion_tokens: number;
+  uncounted_answers: number;
+}
+
+export interface RequestUsages {
+  items: RequestUsage[];
+  complete_since_ms?: number;
+}
+
+export interface RequireApiKeysRequest {
+  project: string;
+  deployment: string;
+  before_deploy: boolean;
 }
 
 export interface ResourceHolder {
@@ -2722,6 +2752,7 @@ export interface UsageResponse {
   since_ms: number;
   until_ms: number;
   recorded_since_ms?: number;
+  requests?: RequestUsages;
 }
 
 export interface User {

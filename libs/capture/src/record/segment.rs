@@ -2,6 +2,7 @@
 //!
 //! A segment is a sequence of frames without a header, so segments can be concatenated. A frame is
 //! the length and the CRC-32C of its payload, as little-endian `u32`, and a record in MessagePack.
+//! The list of an upload's files follows the record.
 
 use std::collections::BTreeSet;
 
@@ -9,8 +10,9 @@ use runyard_types::TimestampMs;
 
 use super::{DropFields, Record};
 
-/// Maximum size of an uploaded segment.
-pub const SEGMENT_BYTES_MAX: usize = 3 * 1024 * 1024;
+/// Maximum size of an uploaded segment. Only one with an upload has more than 3 MiB, which leaders up to
+/// release 0.5.0 refuse.
+pub const SEGMENT_BYTES_MAX: usize = 3_840 * 1024;
 const HEADER_BYTES: usize = 8;
 
 /// A segment has a torn or damaged record.
@@ -32,6 +34,11 @@ pub fn append_record(segment: &mut Vec<u8>, record: &Record) {
     let start = segment.len();
     segment.extend_from_slice(&[0; HEADER_BYTES]);
     rmp_serde::encode::write(segment, record).expect("a record always serializes into memory");
+    if let Record::Request(request) = record
+        && !request.files.is_empty()
+    {
+        rmp_serde::encode::write(segment, &request.files).expect("so do its files");
+    }
 
     let (header, payload) = segment[start..].split_at_mut(HEADER_BYTES);
     // A wrong length would fail the checksum.
@@ -80,6 +87,16 @@ fn split_frame(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     is_intact.then_some((payload, rest))
 }
 
+fn decode(mut payload: &[u8]) -> Option<Record> {
+    let mut record = rmp_serde::from_read(&mut payload).ok()?;
+    if let Record::Request(request) = &mut record
+        && !payload.is_empty()
+    {
+        request.files = rmp_serde::from_slice(payload).ok()?;
+    }
+    Some(record)
+}
+
 impl Iterator for SegmentReader<'_> {
     type Item = Result<Record, SegmentError>;
 
@@ -89,8 +106,8 @@ impl Iterator for SegmentReader<'_> {
             return None;
         }
 
-        let decoded = split_frame(unread)
-            .and_then(|(payload, rest)| Some((rmp_serde::from_slice(payload).ok()?, rest)));
+        let decoded =
+            split_frame(unread).and_then(|(payload, rest)| Some((decode(payload)?, rest)));
         let Some((record, rest)) = decoded else {
             return Some(Err(SegmentError { offset: self.offset }));
         };

@@ -108,6 +108,14 @@ schema_maps! {
         columns: Option<CaptureColumns>,
         /// When a row's label is known, for live quality and `rows:`. Default: once it arrives.
         labels: Option<CaptureLabels>,
+        /// Keeps uploaded files, such as images, beside their rows. Default: none are kept.
+        files: Option<CaptureFiles>,
+    }
+    struct CaptureFiles {
+        /// The size of all kept files, such as `20GB`. Beyond it, the oldest are removed.
+        max_size: Amount,
+        /// The share of the recorded uploads whose files are kept. Default: 100%.
+        sample: Option<String>,
     }
     struct CaptureLabels {
         /// The age from which a row counts, such as `30d`. Include the time between uploads of
@@ -180,7 +188,7 @@ schema_maps! {
         /// The role that must run `runyard deploy promote` before the revision gets all traffic.
         /// Default: no approval.
         approval: Option<Role>,
-        /// The request header whose value keeps a user on one revision, such as `x-user-id`.
+        /// The request header whose value keeps a user on one revision and replica, such as `x-user-id`.
         /// Default: none.
         sticky: Option<String>,
     }

@@ -23,6 +23,7 @@ fn capture_is_off_by_default_and_has_defaults() {
         key: Some("id".into()),
         drop: vec!["email".into(), "phone".into()],
         keep_for_models: true,
+        files: None,
         columns: [("y_score".into(), "p".into())].into(),
         ..defaults
     };

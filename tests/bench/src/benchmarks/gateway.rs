@@ -1,6 +1,7 @@
 //! Benchmarks the gateway against nginx as a proxy to the same replica, with wrk.
 
 mod capture;
+pub(crate) mod openai_address;
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -26,11 +27,7 @@ struct WrkResult {
 pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
     let seconds = args.load_seconds;
     heading(&format!("proxying on loopback, {CONNECTIONS} connections, {seconds} s a round"));
-    if [&args.nginx, &"wrk".into()]
-        .iter()
-        .any(|tool| Command::new(tool).arg("-v").output().is_err())
-    {
-        skipped("the gateway", "install nginx and wrk; name nginx's binary with --nginx");
+    if !has_tools(args) {
         return Ok(());
     }
     let serving = ServingCluster::start(args).await?;
@@ -75,6 +72,16 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
     let excess = over_rounds(&|round| round[1].p99_ms - round[0].p99_ms);
     goal("p99 above nginx's, in ms", excess.median(), Threshold::Below(1.0), 2);
     capture::measure(args, &serving, &run).await
+}
+
+/// Returns whether nginx and wrk are installed, and reports a skip otherwise.
+fn has_tools(args: &Args) -> bool {
+    let tools = [&args.nginx, &"wrk".into()];
+    let has_both = tools.iter().all(|tool| Command::new(tool).arg("-v").output().is_ok());
+    if !has_both {
+        skipped("the gateway", "install nginx and wrk; name nginx's binary with --nginx");
+    }
+    has_both
 }
 
 async fn wait_until_key_is_required(url: &str) -> Result<(), BenchError> {

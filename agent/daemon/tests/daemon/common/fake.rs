@@ -532,6 +532,13 @@ impl Agent for Fake {
         Err(Status::failed_precondition("this group has no secrets"))
     }
 
+    async fn record_requests(
+        &self,
+        _: Request<runyard_proto::agent::RequestBatch>,
+    ) -> Result<Response<runyard_proto::agent::RequestBatchReceipt>, Status> {
+        Ok(Response::new(Default::default()))
+    }
+
     async fn upload_capture(
         &self,
         _: Request<runyard_proto::agent::CaptureUpload>,

@@ -144,6 +144,7 @@ impl Rollout {
             needs_project: false,
             is_grpc_default: false,
             reserved_names: Vec::new(),
+            adapters: Vec::new(),
             capture: None,
         };
 

@@ -3,6 +3,7 @@
 use runyard_output::{Cell, Column, RenderOptions, Table, age, count, escape_controls, number};
 use runyard_pipeline::RowSpan;
 use runyard_proto::v1;
+use runyard_types::ByteSize;
 use runyard_types::DurationMs;
 
 /// The rows of each table of a replay, unless the output is wide.
@@ -50,6 +51,10 @@ pub(super) fn capture_fields(
     if !capture.drop.is_empty() {
         settings.push_str(&format!("; drops {}", capture.drop.join(", ")));
     }
+    if capture.file_bytes_max > 0 {
+        let (share, size) = (exact_percent(capture.file_sample), ByteSize(capture.file_bytes_max));
+        settings.push_str(&format!("; keeps {share} of the uploaded files, up to {size}"));
+    }
 
     let mut rows = match capture.version {
         0 => format!("{}: no rows yet", capture.dataset),
@@ -67,6 +72,7 @@ pub(super) fn capture_fields(
 
     let mut fields =
         vec![("capture", settings), ("captured", rows), ("skipped", describe_skips(capture))];
+    fields.push(("not kept", describe_counts(capture, SkipEffect::LosesUpload)));
     if capture.labels_sent_ms > 0 {
         let sent = age(options.now_ms, capture.labels_sent_ms);
         fields.push(("labels", format!("last sent {sent} ago")));
@@ -78,7 +84,25 @@ pub(super) fn capture_fields(
 
 /// Returns text such as `2 (oversized), 1 (spool full)`. Gateways may add reasons.
 pub(crate) fn describe_skips(capture: &v1::CaptureStatus) -> String {
-    let skips = capture.skipped.iter().filter(|(_, skipped)| **skipped > 0);
+    describe_counts(capture, SkipEffect::Other)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SkipEffect {
+    /// The row is there, as is normal for a model that takes uploads.
+    LosesUpload,
+    Other,
+}
+
+fn describe_counts(capture: &v1::CaptureStatus, wanted: SkipEffect) -> String {
+    let effect = |reason: &str| match reason {
+        "request_not_json" | "request_oversized" | "file_not_kept" | "file_evicted" => {
+            SkipEffect::LosesUpload
+        }
+        _ => SkipEffect::Other,
+    };
+    let skips =
+        capture.skipped.iter().filter(|(reason, count)| **count > 0 && effect(reason) == wanted);
     let skips = skips.map(|(reason, skipped)| format!("{skipped} ({})", reason.replace('_', " ")));
     skips.collect::<Vec<_>>().join(", ")
 }
@@ -185,7 +209,12 @@ mod tests {
             labelled_rows: 999,
             newest_row_ms: 1_000,
             labels_sent_ms: 1_000,
-            skipped: [("oversized".into(), 2), ("spool_full".into(), 1)].into(),
+            skipped: [
+                ("oversized".into(), 2),
+                ("spool_full".into(), 1),
+                ("file_evicted".into(), 3),
+            ]
+            .into(),
             ..Default::default()
         };
 
@@ -193,7 +222,8 @@ mod tests {
         assert!(fields[0].1.starts_with("7% of requests"), "{fields:?}");
         assert_eq!(fields[1].1, "traffic@4: 1000 rows, 999 (99%) with a label; newest 60s ago");
         assert_eq!(fields[2].1, "2 (oversized), 1 (spool full)");
-        assert_eq!(fields[3].1, "last sent 60s ago");
+        assert_eq!(fields[3], ("not kept", "3 (file evicted)".into()));
+        assert_eq!(fields[4].1, "last sent 60s ago");
         assert_eq!(labelled_share(1, 1_000), "<1%");
     }
 

@@ -1,11 +1,11 @@
-//! `runyard deploy keys`: creates, lists and removes a deployment's API keys.
+//! `runyard deploy keys`: creates, lists and removes the API keys of a deployment or a project.
 
 use runyard_client::{Client, CommandContext};
 use runyard_errors::Result;
 use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of};
-use runyard_proto::v1;
+use runyard_proto::v1::{self, ApiKeys};
 use runyard_transport::RequestKey;
-use runyard_types::{Digest, DurationMs};
+use runyard_types::{API_KEY_PREFIX, Digest, DurationMs};
 use serde_json::{Value, json};
 
 /// The periods of a rate limit, in milliseconds.
@@ -14,19 +14,22 @@ const PERIODS: [(&str, u64); 4] =
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum KeysCommand {
-    /// Create a key and print it; from then on, every request needs a key
+    /// Create a key and print it; from a deployment's first key on, every request needs one
     Add(NewKey),
-    /// List a deployment's keys
+    /// List the keys that may call a deployment
     Ls {
-        /// Deployment name
-        deployment: String,
+        /// Deployment name [default: only the project-wide keys]
+        deployment: Option<String>,
     },
     /// Revoke a key
-    Rm {
+    Rm(KeyName),
+    /// Refuse requests without a key, such as a project-wide one
+    Require {
         /// Deployment name
         deployment: String,
-        /// Key name
-        name: String,
+        /// Allow a deployment that does not exist yet, so that it is never open
+        #[arg(long)]
+        before_deploy: bool,
     },
     /// Remove all keys and accept requests without one
     Disable {
@@ -36,34 +39,60 @@ pub(super) enum KeysCommand {
 }
 
 #[derive(Debug, clap::Args)]
-pub(super) struct NewKey {
+#[command(allow_missing_positional = true)]
+pub(super) struct KeyName {
     /// Deployment name
-    deployment: String,
-    /// Key name, such as that of the client that will use it
+    #[arg(required_unless_present = "project_wide")]
+    deployment: Option<String>,
+    /// Key name, such as that of the client that uses it
     name: String,
+    /// The key is for all of the project's deployments, instead of one. It closes none that is open
+    #[arg(long, conflicts_with = "deployment")]
+    project_wide: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct NewKey {
+    #[command(flatten)]
+    key: KeyName,
     /// Requests that each gateway accepts, per s, m, h or d, e.g. 100/s
     #[arg(long, value_name = "N/PERIOD", value_parser = parse_rate)]
     rate: Option<v1::RateLimit>,
     /// Allow a deployment that does not exist yet, so that it is never open
-    #[arg(long)]
+    #[arg(long, conflicts_with = "project_wide")]
     before_deploy: bool,
 }
 
 pub(super) async fn run(env: &CommandContext, client: &Client, command: KeysCommand) -> Result<()> {
     let project = client.project.clone();
+    let is_project_wide = matches!(
+        command,
+        KeysCommand::Ls { deployment: None } | KeysCommand::Rm(KeyName { project_wide: true, .. })
+    );
     let keys = match command {
         KeysCommand::Add(key) => return add(env, client, key).await,
         KeysCommand::Ls { deployment } => {
+            let deployment = deployment.unwrap_or_default();
             let request = &v1::ApiKeysRequest { project, deployment };
             client
                 .read(|client| async move { client.models().list_api_keys(request.clone()).await })
                 .await?
         }
-        KeysCommand::Rm { deployment, name } => {
-            let request = &v1::RemoveApiKeyRequest { project, deployment, name };
+        KeysCommand::Rm(KeyName { deployment, name, project_wide }) => {
+            let deployment = deployment.unwrap_or_default();
+            let request = &v1::RemoveApiKeyRequest { project, deployment, name, project_wide };
             client
                 .write(
                     |client| async move { client.models().remove_api_key(request.clone()).await },
+                )
+                .await?
+        }
+        KeysCommand::Require { deployment, before_deploy } => {
+            confirm_replacing_kept_keys(env, client, &deployment).await?;
+            let request = &v1::RequireApiKeysRequest { project, deployment, before_deploy };
+            client
+                .write(
+                    |client| async move { client.models().require_api_keys(request.clone()).await },
                 )
                 .await?
         }
@@ -77,15 +106,34 @@ pub(super) async fn run(env: &CommandContext, client: &Client, command: KeysComm
                 .await?
         }
     };
-    env.printer.show(&KeyList(keys))
+    let keys = KeyList { keys, is_project_wide };
+    env.printer.show(&keys)?;
+    // Without rows, the table itself says who has access.
+    match (keys.keys.project_keys.is_empty(), is_project_wide) {
+        (false, true) => note_open_deployments(env, &keys.keys),
+        (false, false) if !keys.keys.required => env.printer.note(&keys.describe_access()),
+        _ => {}
+    }
+    Ok(())
+}
+
+fn note_open_deployments(env: &CommandContext, keys: &ApiKeys) {
+    if let Some(first) = keys.open_deployments.first() {
+        env.printer.note(&format!(
+            "a project-wide key closes no deployment, so these still answer without a key: {}; close \
+             one with `runyard deploy keys require {first}`",
+            keys.open_deployments.join(", ")
+        ));
+    }
 }
 
 async fn add(env: &CommandContext, client: &Client, new: NewKey) -> Result<()> {
-    let NewKey { deployment, name, rate, before_deploy } = new;
+    let NewKey { key: KeyName { deployment, name, project_wide }, rate, before_deploy } = new;
+    let deployment = deployment.unwrap_or_default();
     confirm_replacing_kept_keys(env, client, &deployment).await?;
 
     // A request key is used only as a source of random bytes.
-    let key = format!("ryk_{}", RequestKey::generate().digest());
+    let key = format!("{API_KEY_PREFIX}{}", RequestKey::generate().digest());
     let request = &v1::AddApiKeyRequest {
         project: client.project.clone(),
         deployment: deployment.clone(),
@@ -94,8 +142,9 @@ async fn add(env: &CommandContext, client: &Client, new: NewKey) -> Result<()> {
         digest: Digest::of(key.as_bytes()).to_string(),
         rate,
         before_deploy,
+        project_wide,
     };
-    client
+    let keys = client
         .write(|client| async move { client.models().add_api_key(request.clone()).await })
         .await?;
 
@@ -105,9 +154,17 @@ async fn add(env: &CommandContext, client: &Client, new: NewKey) -> Result<()> {
     } else {
         env.printer.write_stdout(format!("{key}\n").as_bytes())?;
     }
-    env.printer.note(&format!(
-        "the key is shown only once; requests to {deployment} now need `Authorization: Bearer KEY`"
-    ));
+    if project_wide {
+        env.printer.note(&format!(
+            "the key is shown only once; it may call every deployment of project {}, also later ones",
+            client.project
+        ));
+        note_open_deployments(env, &keys);
+    } else {
+        env.printer.note(&format!(
+            "the key is shown only once; requests to {deployment} now need `Authorization: Bearer KEY`"
+        ));
+    }
     Ok(())
 }
 
@@ -126,7 +183,7 @@ async fn confirm_replacing_kept_keys(
     // The deployment need not exist yet, and the addition reports other errors.
     if listed.is_ok_and(|keys| !keys.gateways_keeping_keys.is_empty()) {
         env.printer.warn(&format!(
-            "The new key replaces all keys of {deployment} that gateways have kept across a restore. \
+            "This replaces all keys of {deployment} that gateways have kept across a restore. \
              Their clients get 401 until they have a new key."
         ));
         env.confirm("replace the kept keys?")?;
@@ -150,41 +207,69 @@ fn describe_rate(rate: v1::RateLimit) -> String {
     }
 }
 
-struct KeyList(v1::ApiKeys);
+struct KeyList {
+    keys: ApiKeys,
+    /// The list is not about one deployment.
+    is_project_wide: bool,
+}
+
+impl KeyList {
+    /// Says who may call a deployment that has no keys of its own.
+    fn describe_access(&self) -> String {
+        if self.is_project_wide {
+            "The project has no project-wide keys; name a deployment to list its keys.".to_owned()
+        } else if !self.keys.gateways_keeping_keys.is_empty() {
+            format!(
+                "A restore has lost the keys, but the gateways on {} still ask for them. Any other gateway \
+                 is open.\nReplace them all with `runyard deploy keys add`, or open the deployment with \
+                 `runyard deploy keys disable`.",
+                self.keys.gateways_keeping_keys.join(", ")
+            )
+        } else if self.keys.required {
+            "No keys, so every request is refused; add one, or use `runyard deploy keys disable`."
+                .to_owned()
+        } else if self.keys.project_keys.is_empty() {
+            "No keys; the deployment is open to every client.".to_owned()
+        } else {
+            "The deployment is open to every client; close it with `runyard deploy keys require`."
+                .to_owned()
+        }
+    }
+}
 
 impl Printable for KeyList {
     fn json(&self) -> Result<Value> {
-        json_of("ApiKeys", &self.0)
+        json_of("ApiKeys", &self.keys)
     }
 
     fn names(&self) -> Vec<String> {
-        self.0.items.iter().map(|key| key.name.clone()).collect()
+        let keys = if self.is_project_wide { &self.keys.project_keys } else { &self.keys.items };
+        keys.iter().map(|key| key.name.clone()).collect()
     }
 
     fn table(&self, options: &RenderOptions) -> Table {
-        let kept = format!(
-            "A restore has lost the keys, but the gateways on {} still ask for them. Any other gateway \
-             is open.\nReplace them all with `runyard deploy keys add`, or open the deployment with \
-             `runyard deploy keys disable`.",
-            self.0.gateways_keeping_keys.join(", ")
-        );
-        let empty_message = if !self.0.gateways_keeping_keys.is_empty() {
-            kept.as_str()
-        } else if self.0.required {
-            "No keys, so every request is refused; add one, or use `runyard deploy keys disable`."
-        } else {
-            "No keys; the deployment is open to every client."
-        };
-
-        let mut table =
-            Table::new(["NAME", "RATE", "CREATED BY", "AGE"].map(Column::new), empty_message);
-        for key in &self.0.items {
-            table.row([
-                Cell::new(&key.name),
-                Cell::new(key.rate.map_or("unlimited".to_owned(), describe_rate)),
-                Cell::new(&key.principal),
-                Cell::age(options, key.created_ms),
-            ]);
+        let has_scopes = !self.is_project_wide && !self.keys.project_keys.is_empty();
+        let headers = ["NAME", "RATE", "CREATED BY", "AGE"].into_iter();
+        let columns =
+            headers.chain(has_scopes.then_some("SCOPE")).map(Column::new).collect::<Vec<_>>();
+        let mut table = Table::new(columns, &self.describe_access());
+        for (keys, scope) in
+            [(&self.keys.items, "deployment"), (&self.keys.project_keys, "project")]
+        {
+            for key in keys {
+                let cells = [
+                    Cell::new(&key.name),
+                    Cell::new(key.rate.map_or("unlimited".to_owned(), describe_rate)),
+                    Cell::new(&key.principal),
+                    Cell::age(options, key.created_ms),
+                ];
+                table.row(
+                    cells
+                        .into_iter()
+                        .chain(has_scopes.then(|| Cell::new(scope)))
+                        .collect::<Vec<_>>(),
+                );
+            }
         }
         table
     }

@@ -106,7 +106,7 @@ impl DriftJob {
             }
         } else {
             view.unavailable_reason = String::from(if rows.is_empty() {
-                "no request that this model answered has been captured yet"
+                "no request that this model answered has been captured yet; uploads are not compared"
             } else {
                 "the newest requests have no field that is a column of the training data; give them the \
                  same names"
@@ -154,6 +154,7 @@ impl DriftJob {
             columns::REVISION,
             columns::OUTCOME,
             columns::REQUEST_OMITTED,
+            columns::REQUEST_FILES,
             columns::ROW,
         ];
         names.extend(inputs.iter().map(String::as_str));
@@ -173,6 +174,7 @@ impl DriftJob {
                     Value::Time(time_ms),
                     Value::Int(revision),
                     Value::Text(outcome),
+                    Value::Null,
                     Value::Null,
                     position,
                     values @ ..,

@@ -32,6 +32,8 @@ pub(super) struct Fleet {
     pub(super) tamper: Tamper,
     /// The fewest ready replicas with traffic since [`Self::deploy`] last returned.
     pub(super) fewest_ready: usize,
+    /// The `gpu` of the next deploy stage.
+    pub(super) replica_gpu: &'static str,
     /// Each weight that a rolling revision has had, with its ready replicas at that time.
     pub(super) weights: Vec<(u32, usize)>,
     runs: u32,
@@ -52,7 +54,15 @@ impl Fleet {
         node.gateway = "127.0.0.1:8080".into();
 
         let (soft_state, tamper) = (super::session(), Box::new(|_: &mut RevisionReport| {}));
-        Self { env, soft_state, tamper, fewest_ready: usize::MAX, weights: Vec::new(), runs: 0 }
+        Self {
+            env,
+            soft_state,
+            tamper,
+            fewest_ready: usize::MAX,
+            replica_gpu: "1",
+            weights: Vec::new(),
+            runs: 0,
+        }
     }
 
     /// Starts a run that deploys `server` on one GPU per replica, with further `keys` of `deploy:`.
@@ -68,8 +78,9 @@ impl Fleet {
         server: &str,
         keys: &str,
     ) -> TaskKey {
+        let gpu = self.replica_gpu;
         self.env.submit(&format!(
-            "version: 2\nname: s\nstages:\n  serve:\n    resources: {{ gpu: 1 }}\n    {stage_key}\n    \
+            "version: 2\nname: s\nstages:\n  serve:\n    resources: {{ gpu: {gpu} }}\n    {stage_key}\n    \
              deploy: {{ name: {name}, model: digits@1, run: {server}, {keys} }}\n"
         ));
         self.runs += 1;

@@ -81,6 +81,20 @@ fn idle_replica_yields_to_a_task_of_its_priority_or_higher() {
 }
 
 #[test]
+fn warm_revision_on_a_shared_gpu_does_not_keep_the_idle_model_from_yielding() {
+    let mut fleet = Fleet::with_gpus(&[1]);
+    fleet.replica_gpu = "0.5";
+    for server in ["old", "new"] {
+        fleet.deploy(server, &format!("{ELASTIC}, keep-warm: 1h"));
+    }
+    train(&mut fleet, "normal");
+    ask(&mut fleet, &[], 120);
+    assert!(trains(&fleet));
+    let mut messages = fleet.env.state.events.values().map(|event| event.kind.message());
+    assert!(messages.any(|it| it.ends_with("from 1 to 0 to make room for t-1/a")));
+}
+
+#[test]
 fn replicas_up_to_min_never_yield() {
     let mut fleet = Fleet::with_gpus(&[1]);
     fleet.deploy("server", &ELASTIC.replace("min: 0, max: 1", "min: 1, max: 2"));

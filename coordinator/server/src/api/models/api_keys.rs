@@ -1,13 +1,15 @@
-//! Lists and changes the API keys of a deployment.
+//! Lists and changes the API keys of a deployment or a project.
 
-use runyard_leader::routes::{check_gateways_support, gateways_keeping_keys};
+use runyard_leader::routes::{
+    check_gateways_support, check_gateways_support_project_keys, gateways_keeping_keys,
+};
 use runyard_proto::v1;
 use runyard_requests::auth::authentication::Principal;
 use runyard_requests::grpc_status::proposal_status;
 use runyard_requests::names;
 use runyard_requests::proposals::propose_idempotent;
-use runyard_state::entity::RateLimit;
-use runyard_state::{ApiKeyChange, ChangeApiKeys, Command};
+use runyard_state::entity::{ApiKey, RateLimit};
+use runyard_state::{ApiKeyChange, ChangeApiKeys, ChangeProjectKeys, Command};
 use runyard_types::{Digest, DurationMs, Name};
 use tonic::{Response, Status};
 
@@ -15,33 +17,44 @@ use crate::context::ServerContext;
 
 const PERIOD_MS_MAX: u64 = 24 * 3_600_000;
 
+/// Lists the project's keys, and those of `deployment` unless that is empty.
 pub(super) async fn list(
     ctx: &ServerContext,
     project: &str,
     deployment: &str,
 ) -> Result<Response<v1::ApiKeys>, Status> {
     let project = names::parse_project(project)?;
-    let name = names::parse_deployment(deployment)?;
     let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+    let project_keys = view.state.project_keys(&project).map(describe).collect();
+    let keys = v1::ApiKeys { index: view.index, project_keys, ..v1::ApiKeys::default() };
+    if deployment.is_empty() {
+        let routed = view.state.routed_deployments();
+        let open = routed.filter(|it| it.project == project && it.api_keys.is_none());
+        let open_deployments = open.map(|it| it.name.to_string()).collect();
+        return Ok(Response::new(v1::ApiKeys { open_deployments, ..keys }));
+    }
+
+    let name = names::parse_deployment(deployment)?;
     let deployment = view.state.deployment(&project, &name).ok_or_else(|| {
         Status::not_found(format!("deployment `{name}` not found; see `runyard deploy ls`"))
     })?;
+    Ok(Response::new(v1::ApiKeys {
+        items: deployment.api_keys.iter().flatten().map(describe).collect(),
+        required: deployment.api_keys.is_some(),
+        gateways_keeping_keys: gateways_keeping_keys(&ctx.soft_state, &view.state, deployment),
+        ..keys
+    }))
+}
 
-    let items = deployment.api_keys.iter().flatten().map(|(name, key)| v1::ApiKey {
+fn describe((name, key): (&Name, &ApiKey)) -> v1::ApiKey {
+    v1::ApiKey {
         name: name.to_string(),
         rate: key
             .rate
             .map(|limit| v1::RateLimit { requests: limit.requests, period_ms: limit.period.0 }),
         principal: key.principal.clone(),
         created_ms: key.created_at.0,
-    });
-    let required = deployment.api_keys.is_some();
-    Ok(Response::new(v1::ApiKeys {
-        index: view.index,
-        items: items.collect(),
-        required,
-        gateways_keeping_keys: gateways_keeping_keys(&ctx.soft_state, &view.state, deployment),
-    }))
+    }
 }
 
 /// Validates a request to add a key.
@@ -49,8 +62,13 @@ pub(super) fn parse_addition(
     ctx: &ServerContext,
     request: &v1::AddApiKeyRequest,
 ) -> Result<ApiKeyChange, Status> {
-    check_gateways_support(&ctx.replicated.local_view().state, "API keys")
-        .map_err(Status::failed_precondition)?;
+    let view = ctx.replicated.local_view();
+    let support = if request.project_wide {
+        check_gateways_support_project_keys(&view.state)
+    } else {
+        check_gateways_support(&view.state, "API keys")
+    };
+    support.map_err(Status::failed_precondition)?;
 
     let hash = Digest::parse(&request.digest)
         .map_err(|_| Status::invalid_argument("`digest` must be the BLAKE3 digest of the key"))?;
@@ -94,6 +112,26 @@ pub(super) async fn change(
     // The gateways' reports are from before the change.
     keys.get_mut().gateways_keeping_keys.clear();
     Ok(keys)
+}
+
+/// Changes the keys that cover a project, and returns them.
+pub(super) async fn change_project_wide(
+    ctx: &ServerContext,
+    principal: Principal,
+    project: &str,
+    deployment: &str,
+    change: ApiKeyChange,
+) -> Result<Response<v1::ApiKeys>, Status> {
+    if !deployment.is_empty() {
+        return Err(Status::invalid_argument("a project-wide key has no `deployment`"));
+    }
+    let command = Command::ChangeProjectKeys(ChangeProjectKeys {
+        project: names::parse_project(project)?,
+        change,
+        principal: principal.name,
+    });
+    propose_idempotent(&ctx.replicated, principal.idempotency_key, command).await?;
+    list(ctx, project, deployment).await
 }
 
 /// Refuses to disable keys if the state version cannot tell the gateways that keep them.

@@ -89,6 +89,10 @@ pub(super) fn deployment(
         capture: super::capture_view::status(ctx, state, deployment),
         published: deployment.is_published(),
         requires_key: deployment.api_keys.is_some(),
+        project_key_names: state
+            .project_keys(&deployment.project)
+            .map(|(name, _)| name.to_string())
+            .collect(),
         gateways_keeping_keys: gateways_keeping_keys(&ctx.soft_state, state, deployment),
         required_approval: (deployment.approval.as_ref())
             .map_or_else(String::new, |approval| approval.role.as_str().to_owned()),

@@ -2,10 +2,10 @@
 
 import type { Deployment } from "../../api";
 import { Age, Card, CliCommand, Facts, Notice } from "../../components";
-import { formatDuration, formatPercent, plural } from "../../format";
+import { formatBytes, formatDuration, formatPercent, plural } from "../../format";
 import { links } from "../../router";
 import { Message } from "../run/Explanation";
-import { describeRows, describeSkips } from "./capture";
+import { describeRows, describeSkips, describeUnkeptUploads } from "./capture";
 
 export function CaptureCard({ deployment: { name, capture } }: { deployment: Deployment }) {
   if (!capture) return null;
@@ -21,12 +21,14 @@ export function CaptureCard({ deployment: { name, capture } }: { deployment: Dep
           items={[
             ["Dataset", version > 0 ? <a href={links.dataset(dataset)}>{dataset}@{version}</a> : dataset],
             ["Records", `${formatPercent(capture.sample, 4)} of requests, every ${formatDuration(capture.every_ms)}, kept for ${formatDuration(capture.keep_ms)}`],
+            ["Files", capture.file_bytes_max > 0 && `${formatPercent(capture.file_sample, 4)} of uploads, up to ${formatBytes(capture.file_bytes_max)}`],
             ["Key", capture.key],
             ["Dropped fields", capture.drop.join(", ")],
             ["Rows", describeRows(capture.rows, capture.labelled_rows)],
             ["Newest row", capture.newest_row_ms > 0 && <Age ms={capture.newest_row_ms} />],
             ["Pending", capture.pending_records > 0 && plural(capture.pending_records, "record")],
             ["Skipped", skips && <span class="warn">{skips}</span>],
+            ["Not kept", describeUnkeptUploads(capture)],
           ]}
         />
       </div>

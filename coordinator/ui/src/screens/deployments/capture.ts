@@ -13,9 +13,20 @@ export function describeRows(rows: number, labelled: number): string {
   return `${plural(rows, "row")}, ${formatCount(labelled)} (${percent === 0 && labelled > 0 ? "<1" : percent}%) with a label`;
 }
 
+/** With these reasons the row is there, as is normal for a model that takes uploads. */
+const UPLOAD_REASONS = ["request_not_json", "request_oversized", "file_not_kept", "file_evicted"];
+
+function describeCounts(counts: [string, number][]): string {
+  return counts.filter(([, count]) => count > 0).map(([reason, count]) => `${formatCount(count)} (${reason.replaceAll("_", " ")})`).join(", ");
+}
+
 /** Returns text such as `2 (oversized), 1 (spool full)`. Gateways may add reasons. */
 export function describeSkips({ skipped }: Pick<CaptureStatus, "skipped">): string {
-  return Object.entries(skipped).filter(([, count]) => count > 0).map(([reason, count]) => `${formatCount(count)} (${reason.replaceAll("_", " ")})`).join(", ");
+  return describeCounts(Object.entries(skipped).filter(([reason]) => !UPLOAD_REASONS.includes(reason)));
+}
+
+export function describeUnkeptUploads({ skipped }: Pick<CaptureStatus, "skipped">): string {
+  return describeCounts(Object.entries(skipped).filter(([reason]) => UPLOAD_REASONS.includes(reason)));
 }
 
 export function describeInterval({ low, high }: LiveEstimate, isShare: boolean): string {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_types::{CaptureSettings, DatasetName, LabelSettings, Protocol};
+use runyard_types::{CaptureSettings, DatasetName, FileSettings, LabelSettings, Protocol};
 
 use super::{read_duration, reject_keys};
 use crate::codes::Code;
@@ -17,6 +17,7 @@ const FIELD_BYTES_MAX: usize = 256;
 
 const CAPTURE: MapShape = MapShape::new("`capture`", schema::deploy::Capture::KEYS);
 const COLUMNS: MapShape = MapShape::new("`columns`", schema::deploy::CaptureColumns::KEYS);
+const FILES: MapShape = MapShape::new("`files`", schema::deploy::CaptureFiles::KEYS);
 const LABELS: MapShape = MapShape::new("`labels`", schema::deploy::CaptureLabels::KEYS);
 
 /// Parses the `capture:` among the keys of `deploy:`, if there is one.
@@ -60,6 +61,7 @@ pub(super) fn read_capture(
         keep_for_models: keep_for_models.unwrap_or(false),
         columns: columns.unwrap_or_default(),
         labels,
+        files: fields.get("files").and_then(|node| read_files(cx, node)),
     };
     check_periods(cx, fields, &settings);
     check_label_reach(cx, fields, &settings);
@@ -128,6 +130,14 @@ fn read_columns(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<BTreeMap<St
         Some(((*column).to_owned(), field))
     });
     Some(columns.collect())
+}
+
+fn read_files(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<FileSettings> {
+    let fields = cx.fields(node, &FILES)?;
+    let sample_ppm = fields.get("sample").and_then(|node| read_sample(cx, node));
+    let max_size = fields.require(cx, "max-size").and_then(|it| cx.nonzero_size(it, "`max-size`"));
+    let sample_ppm = sample_ppm.unwrap_or(CaptureSettings::SAMPLE_ALL);
+    Some(FileSettings { sample_ppm, max_size: max_size? })
 }
 
 fn read_labels(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<LabelSettings> {

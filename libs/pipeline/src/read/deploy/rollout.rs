@@ -87,9 +87,6 @@ pub(super) fn read_rollout(
         cx.help("the step would end before it received a request; set a `hold` such as `10m`");
     }
 
-    if steps.iter().all(|step| step.weight_permille == 0) {
-        reject_keys(cx, fields, &["sticky"], "without a step that splits the traffic");
-    }
     let sticky_header = fields.get("sticky").and_then(|node| read_header_name(cx, node));
 
     if !steps.iter().any(RolloutStep::has_traffic) && fields.get("min-requests").is_some() {

@@ -24,7 +24,7 @@ const KINDS: &[ChangeKind] = &[
     ChangeKind {
         effect: "revoked API keys are valid again, and new ones are unknown",
         remedy: "runyard deploy keys ls NAME; add lost keys before a gateway joins, or it is open",
-        calls: &["/AddApiKey", "/RemoveApiKey", "/DisableApiKeys"],
+        calls: &["/AddApiKey", "/RemoveApiKey", "/RequireApiKeys", "/DisableApiKeys"],
     },
     ChangeKind {
         effect: "revoked tokens are valid again",

@@ -29,8 +29,8 @@ impl State {
             RevisionUpdate::FinishStep { step } => {
                 self.finish_step(ctx, deployment, revision, step)?
             }
-            RevisionUpdate::Scale { replicas, concurrency } => {
-                self.scale(ctx, deployment, revision, replicas, concurrency)?;
+            RevisionUpdate::Scale { replicas, concurrency, yields_to } => {
+                self.scale(ctx, deployment, revision, replicas, concurrency, yields_to)?;
             }
             RevisionUpdate::ReplicaReady { replica, attempt } => {
                 self.revision_progress_mut(deployment, revision)?

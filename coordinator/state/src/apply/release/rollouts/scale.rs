@@ -14,8 +14,8 @@ use crate::state::{ApplyContext, CommandReply, State};
 const SCALED_DOWN: &str = "scaled down";
 
 impl State {
-    /// Applies the autoscaler's choice. `concurrency`, the number of requests in flight, is only
-    /// reported in the event.
+    /// Applies the autoscaler's choice. `concurrency`, the number of requests in flight, and
+    /// `yields_to` are only reported in the event.
     pub(super) fn scale(
         &mut self,
         ctx: &mut ApplyContext,
@@ -23,6 +23,7 @@ impl State {
         revision: &Revision,
         replicas: u32,
         concurrency: u32,
+        yields_to: Option<String>,
     ) -> Result<(), CommandError> {
         if !revision.autoscale().is_some_and(|rule| (rule.min..=rule.max).contains(&replicas)) {
             return Err(CommandError::precondition(format!("cannot scale to {replicas} replicas")));
@@ -36,6 +37,7 @@ impl State {
                 from: revision.wanted_replicas(),
                 to: replicas,
                 concurrency,
+                yields_to,
             };
             self.emit(ctx, Some(&deployment.project), kind);
         }

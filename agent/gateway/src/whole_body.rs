@@ -1,0 +1,116 @@
+//! Reads a request's body to its end before it is routed, within a limit for the whole gateway.
+//!
+//! OpenAI's clients write `model` after the messages or before the file, so no shorter prefix would do.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::StatusCode;
+use http_body_util::BodyExt as _;
+use hyper::body::Body as _;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
+
+use crate::request_body::{REPLAY_MAX, ReplayableBody};
+use crate::response::Refusal;
+
+const BODY_BYTES_MAX: usize = 32 << 20;
+/// The memory for all bodies above [`REPLAY_MAX`]. Any route buffers that much of a request, so large
+/// bodies cannot keep ordinary ones waiting.
+const TOTAL_BYTES_MAX: usize = 256 << 20;
+/// How long a body may wait for its memory, and how long its client may send nothing.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub(crate) struct BodyMemory(Arc<Semaphore>);
+
+/// A body, which frees its part of the [`BodyMemory`] once it has been sent on.
+#[derive(Debug)]
+pub(crate) struct WholeBody {
+    pub(crate) bytes: Vec<u8>,
+    memory: Option<OwnedSemaphorePermit>,
+}
+
+impl Default for BodyMemory {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(TOTAL_BYTES_MAX)))
+    }
+}
+
+impl BodyMemory {
+    pub(crate) async fn read(&self, body: &ReplayableBody) -> Result<WholeBody, Refusal> {
+        let mut source = body.begin_attempt();
+        let length = source.size_hint().exact().map(|it| usize::try_from(it).unwrap_or(usize::MAX));
+        let mut whole = WholeBody { bytes: Vec::new(), memory: None };
+        self.reserve(&mut whole, length.unwrap_or(0), length).await?;
+
+        while !source.is_end_stream() {
+            let frame = match timeout(TIMEOUT, source.frame()).await {
+                Ok(Some(Ok(frame))) => frame,
+                Ok(None) => break,
+                Ok(Some(Err(error))) => {
+                    let error = format!("failed to read the request body: {error}");
+                    return Err(Refusal::new(StatusCode::BAD_REQUEST, error));
+                }
+                Err(_) => {
+                    let error = "timed out waiting for the request body";
+                    return Err(Refusal::new(StatusCode::REQUEST_TIMEOUT, error));
+                }
+            };
+            if let Some(data) = frame.data_ref() {
+                let needed = whole.bytes.len() + data.len();
+                self.reserve(&mut whole, needed, length).await?;
+                whole.bytes.extend_from_slice(data);
+            }
+        }
+
+        if length.is_none() {
+            whole.bytes.shrink_to_fit();
+            whole.memory = whole.memory.take().and_then(|mut it| it.split(whole.bytes.len()));
+        }
+        Ok(whole)
+    }
+
+    /// Makes space for `needed` bytes. A large body takes all that it may need at once, because bodies
+    /// that each hold a part could block each other.
+    async fn reserve(
+        &self,
+        body: &mut WholeBody,
+        needed: usize,
+        length: Option<usize>,
+    ) -> Result<(), Refusal> {
+        if needed > BODY_BYTES_MAX {
+            let error = format!(
+                "the request body exceeds {} MiB; send it to /DEPLOYMENT/v1/..., which has no limit",
+                BODY_BYTES_MAX >> 20
+            );
+            return Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, error));
+        }
+
+        if needed > REPLAY_MAX && body.memory.is_none() {
+            let bytes = length.unwrap_or(BODY_BYTES_MAX);
+            let acquired = timeout(TIMEOUT, Arc::clone(&self.0).acquire_many_owned(bytes as u32));
+            let Ok(Ok(memory)) = Box::pin(acquired).await else {
+                let error = "the gateway holds too many large requests".to_owned();
+                let remedy = "try again later, or send it to /DEPLOYMENT/v1/...".to_owned();
+                return Err(Refusal::unavailable(error, remedy));
+            };
+            body.memory = Some(memory);
+            body.bytes.reserve_exact(bytes.saturating_sub(body.bytes.len()));
+        }
+        Ok(())
+    }
+}
+
+impl AsRef<[u8]> for WholeBody {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl From<WholeBody> for ReplayableBody {
+    fn from(body: WholeBody) -> Self {
+        Self::from_held(Bytes::from_owner(body))
+    }
+}

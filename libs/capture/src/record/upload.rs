@@ -1,0 +1,167 @@
+//! Turns an upload into a request in JSON that names its files, and those files.
+//!
+//! A file's name comes from its time and content, never from the client. No name therefore leaves the
+//! dataset's folder, or has an extension that a browser would run.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use runyard_types::TimestampMs;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use super::{BODY_BYTES_MAX, DropFields, RequestRecord};
+use crate::file_name::upload_path;
+use crate::multipart::{self, FormPart};
+
+/// Maximum size of an upload whose files are kept. Its record must fit into one message.
+pub const UPLOAD_BYTES_MAX: usize = 3 << 20;
+/// The field of a body that is one file.
+const BODY_FIELD: &str = "file";
+
+/// A file that a request names.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UploadedFile {
+    /// The request's field, by which `drop` removes it.
+    pub field: String,
+    pub bytes: Bytes,
+}
+
+impl UploadedFile {
+    /// Returns the path in the dataset, for a request that arrived at `time`.
+    pub fn path(&self, time: TimestampMs) -> String {
+        upload_path(time.0, &self.bytes)
+    }
+}
+
+impl RequestRecord {
+    /// Makes a multipart form or a binary body the record's request. Returns `false` for any other body,
+    /// because `drop` could not clean it. Adds the dropped names that occur to `matched`.
+    pub fn set_upload(
+        &mut self,
+        content_type: &str,
+        body: &Bytes,
+        drop: &DropFields,
+        matched: &mut BTreeSet<String>,
+    ) -> bool {
+        let parts = match multipart::boundary(content_type) {
+            Some(boundary) => multipart::parts(body, boundary),
+            None if is_binary(body) => {
+                Some(vec![FormPart { name: BODY_FIELD, has_file_name: true, content: body }])
+            }
+            None => None,
+        };
+        let Some(parts) = parts else { return false };
+
+        let (mut fields, mut files) = (Map::new(), Vec::new());
+        // A browser sends an empty part for a file that was not chosen.
+        for part in parts.iter().filter(|part| !(part.has_file_name && part.content.is_empty())) {
+            let value = match std::str::from_utf8(part.content) {
+                Ok(text) if !part.has_file_name => text.to_owned(),
+                _ => {
+                    let bytes = body.slice_ref(part.content);
+                    let file = UploadedFile { field: part.name.to_owned(), bytes };
+                    let path = file.path(self.time);
+                    files.push(file);
+                    path
+                }
+            };
+            match fields.get_mut(part.name) {
+                Some(Value::Array(values)) => values.push(value.into()),
+                Some(first) => *first = Value::from(vec![first.take(), value.into()]),
+                None => _ = fields.insert(part.name.to_owned(), value.into()),
+            }
+        }
+
+        files.retain(|file| !drop.matches(&file.field));
+        match drop.clean(Value::from(fields).to_string(), matched) {
+            Some(json) if !files.is_empty() && json.text.len() <= BODY_BYTES_MAX => {
+                (self.request, self.has_dropped_fields) = (json.text, json.has_dropped_fields);
+                self.files = files;
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Removes an upload's files, and the request that names them.
+    pub fn omit_upload(&mut self) {
+        if !self.files.is_empty() {
+            (self.files, self.request) = (Vec::new(), String::new());
+        }
+    }
+}
+
+/// Text in another encoding than UTF-8 has no such control characters, apart from UTF-16's zeros.
+fn is_binary(body: &[u8]) -> bool {
+    runyard_tables::media_extension(body).is_some()
+        || std::str::from_utf8(body).is_err() && body.iter().any(|byte| (1..8).contains(byte))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Record, append_record, read_segment};
+    use super::*;
+
+    const PNG: &[u8] = b"\x89PNG\r\n\x1a\n";
+
+    fn form(parts: &[(&str, &[u8])], drop: &[&str]) -> Option<RequestRecord> {
+        let mut body = Vec::new();
+        for (parameters, content) in parts {
+            body.extend(
+                format!("--b\r\nContent-Disposition: form-data; {parameters}\r\n\r\n").bytes(),
+            );
+            body.extend([content, &b"\r\n"[..]].concat());
+        }
+        body.extend(b"--b--");
+        upload("multipart/form-data; boundary=b", &body, drop)
+    }
+
+    fn upload(content_type: &str, body: &[u8], drop: &[&str]) -> Option<RequestRecord> {
+        let mut record = RequestRecord::default();
+        let (body, drop) = (Bytes::copy_from_slice(body), DropFields::new(drop));
+        record.set_upload(content_type, &body, &drop, &mut BTreeSet::new()).then_some(record)
+    }
+
+    #[test]
+    fn form_names_its_files_by_content_and_loses_its_dropped_fields() {
+        let parts: [(_, &[u8]); 5] = [
+            ("name=photo; filename=\"../x.html\"", PNG),
+            ("name=page; filename=x.svg", b"<script>"),
+            ("name=passport; filename=x.png", PNG),
+            ("name=email", b"a@b.example"),
+            ("name=shop", b"7"),
+        ];
+        let record = form(&parts, &["email", "Passport"]).expect("it has files");
+        let [photo, page] = [0, 1].map(|it| record.files[it].path(record.time));
+        assert!(photo.starts_with("_files/1970-01-01/") && photo.ends_with(".png"), "{photo}");
+        assert!(page.ends_with(".bin") && record.files.len() == 2, "{record:?}");
+        let request: Value = record.request.parse().expect("JSON");
+        assert_eq!(request, serde_json::json!({ "photo": photo, "page": page, "shop": "7" }));
+
+        let mut segment = Vec::new();
+        append_record(&mut segment, &Record::Request(record.clone()));
+        assert_eq!(read_segment(&segment).next(), Some(Ok(Record::Request(record.clone()))));
+
+        let drop_later = |names: &[&str]| {
+            let stored = Record::Request(record.clone());
+            match DropFields::new(names).apply(stored, &mut BTreeSet::new()) {
+                Some(Record::Request(it)) => (it.files.len(), it.has_request()),
+                other => panic!("{other:?}"),
+            }
+        };
+        assert_eq!(
+            [drop_later(&["page"]), drop_later(&["page", "photo"])],
+            [(1, true), (0, false)]
+        );
+    }
+
+    #[test]
+    fn only_a_binary_body_is_a_file() {
+        assert_eq!(upload("", PNG, &[]).expect("a file").files[0].bytes, PNG);
+        for text in [&br#"{"email": "a@b.example"}"#[..], b"email=caf\xe9", b"\xff\xfea\0"] {
+            assert_eq!(upload("application/octet-stream", text, &["email"]), None);
+        }
+        assert_eq!(form(&[("name=shop", b"7")], &[]), None);
+    }
+}
