@@ -53,6 +53,11 @@ pub(crate) async fn route(
     if request.method != Method::POST {
         return scope.describe(request).map(|it| OpenAiRequest::Answered(response::ok(&it)));
     }
+    // No server has seen the preflight, so any site could call an open deployment through its visitors.
+    if key_project.is_none() && request.headers.contains_key(header::ORIGIN) {
+        let error = "a web page needs an API key at /v1; without one, call /DEPLOYMENT/v1/...";
+        return Err(Refusal::new(StatusCode::FORBIDDEN, error));
+    }
     if headers::text(&request.headers, header::CONTENT_ENCODING).is_some_and(|it| it != "identity")
     {
         let error =

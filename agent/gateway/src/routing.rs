@@ -181,7 +181,7 @@ impl RoutingTable {
                 let own = self.named(OPENAI_PREFIX).find(|entry| entry.is_in(project.as_str()));
                 own.map(|entry| Arc::clone(&entry.deployment))
             }
-            Ok(None) if self.by_name.contains_key(OPENAI_PREFIX) => {
+            Ok(None) | Err(_) if self.by_name.contains_key(OPENAI_PREFIX) => {
                 self.find_by_name(OPENAI_PREFIX, request).ok()
             }
             Ok(None) | Err(_) => None,

@@ -17,6 +17,9 @@ use crate::replica::ReplicaState;
 use crate::route::RouteRevision;
 use crate::traffic_split::AtomicRng;
 
+/// How many requests a user's replica may have beyond twice those of the least loaded one.
+const STICKY_SURPLUS: u32 = 4;
+
 const MAX_CONCURRENCY_DEFAULT: u32 = 1_024;
 const MAX_QUEUE_DEFAULT: u32 = 1_024;
 
@@ -202,7 +205,8 @@ impl ReplicaSlots {
     ///
     /// A `user` instead gets the replica below `limit` that ranks highest for them, which has their
     /// prefix in its cache. The ranks are the same at each gateway, and a new replica takes only its own
-    /// share of the users (rendezvous hashing).
+    /// share of the users (rendezvous hashing). `limit` may be far above what a server can do, so a replica
+    /// with much more load than another has no room either.
     fn pick_untried(
         &self,
         user: Option<u64>,
@@ -226,9 +230,13 @@ impl ReplicaSlots {
             .filter(|replica| replica.is_ready() || !is_any_ready)
             .filter(|replica| replica.requests_in_flight() < limit);
         let picked = match user {
-            Some(user) => free.max_by_key(|replica| {
-                AtomicRng::new(user ^ u64::from(replica.spec.task.index.unwrap_or(0))).next()
-            }),
+            Some(user) => {
+                let least = free.clone().map(|it| it.requests_in_flight()).min().unwrap_or(0);
+                let most = least.saturating_mul(2).saturating_add(STICKY_SURPLUS);
+                free.filter(|it| it.requests_in_flight() < most).max_by_key(|replica| {
+                    AtomicRng::new(user ^ u64::from(replica.spec.task.index.unwrap_or(0))).next()
+                })
+            }
             None => free.take(2).min_by_key(|replica| replica.requests_in_flight()),
         };
         picked.ok_or(SlotShortage::Busy)

@@ -10,7 +10,7 @@ use http::StatusCode;
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::request_body::{REPLAY_MAX, ReplayableBody};
 use crate::response::Refusal;
@@ -19,8 +19,9 @@ const BODY_BYTES_MAX: usize = 32 << 20;
 /// The memory for all bodies above [`REPLAY_MAX`]. Any route buffers that much of a request, so large
 /// bodies cannot keep ordinary ones waiting.
 const TOTAL_BYTES_MAX: usize = 256 << 20;
-/// How long a body may wait for its memory, and how long its client may send nothing.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time for a whole body, because a slow one holds its memory.
+const READ_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug)]
 pub(crate) struct BodyMemory(Arc<Semaphore>);
@@ -45,8 +46,9 @@ impl BodyMemory {
         let mut whole = WholeBody { bytes: Vec::new(), memory: None };
         self.reserve(&mut whole, length.unwrap_or(0), length).await?;
 
+        let deadline = Instant::now() + READ_TIMEOUT;
         while !source.is_end_stream() {
-            let frame = match timeout(TIMEOUT, source.frame()).await {
+            let frame = match timeout_at(deadline, source.frame()).await {
                 Ok(Some(Ok(frame))) => frame,
                 Ok(None) => break,
                 Ok(Some(Err(error))) => {
@@ -54,7 +56,8 @@ impl BodyMemory {
                     return Err(Refusal::new(StatusCode::BAD_REQUEST, error));
                 }
                 Err(_) => {
-                    let error = "timed out waiting for the request body";
+                    let error =
+                        "the request body took over two minutes; send it to /DEPLOYMENT/v1/...";
                     return Err(Refusal::new(StatusCode::REQUEST_TIMEOUT, error));
                 }
             };
@@ -90,7 +93,8 @@ impl BodyMemory {
 
         if needed > REPLAY_MAX && body.memory.is_none() {
             let bytes = length.unwrap_or(BODY_BYTES_MAX);
-            let acquired = timeout(TIMEOUT, Arc::clone(&self.0).acquire_many_owned(bytes as u32));
+            let acquired =
+                timeout(MEMORY_TIMEOUT, Arc::clone(&self.0).acquire_many_owned(bytes as u32));
             let Ok(Ok(memory)) = Box::pin(acquired).await else {
                 let error = "the gateway holds too many large requests".to_owned();
                 let remedy = "try again later, or send it to /DEPLOYMENT/v1/...".to_owned();

@@ -152,9 +152,7 @@ fn permitted_records(
     for record in read_segment(&upload.segment).flatten() {
         lost_count = lost_count.saturating_sub(1);
         match permitted_record(capture, &dropped, record) {
-            Ok(Record::Request(it))
-                if needs_requests && !(it.has_request() && it.files.is_empty()) =>
-            {
+            Ok(Record::Request(it)) if needs_requests && !it.has_original_request() => {
                 skip(SkipReason::NotJson, 1)
             }
             Ok(record) => {
@@ -175,8 +173,11 @@ fn permitted_records(
 fn permitted_record(
     capture: &Capture,
     dropped: &DropFields,
-    record: Record,
+    mut record: Record,
 ) -> Result<Record, SkipReason> {
+    if let (Record::Request(request), None) = (&mut record, &capture.settings.files) {
+        request.omit_upload();
+    }
     let is_late = capture.ended_at.is_some_and(|end| record.time().since(end).0 > LATE_REQUESTS_MS);
     match record {
         _ if record.time() < capture.requests_gone_before() => Err(SkipReason::Expired),

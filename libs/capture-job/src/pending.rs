@@ -85,7 +85,12 @@ impl PendingRecords {
         }
 
         match dropped.apply(record, &mut BTreeSet::new()) {
-            Some(Record::Request(request)) => self.requests.push(request),
+            Some(Record::Request(mut request)) => {
+                if job.settings.files.is_none() {
+                    request.omit_upload();
+                }
+                self.requests.push(request);
+            }
             Some(Record::Label(record)) => {
                 self.labels.push(PendingLabel { record, until, has_matched: false });
             }

@@ -12,7 +12,7 @@ use runyard_capture::{
 };
 use runyard_proto::v1::RowLabel;
 use runyard_tables::FileKind;
-use runyard_types::{CaptureSettings, Digest, TimestampMs};
+use runyard_types::{ByteSize, CaptureSettings, Digest, FileSettings, TimestampMs};
 use tonic::{Code, Status};
 
 use crate::stored_files::StoredFiles;
@@ -324,16 +324,22 @@ fn withdrawals_remove_the_other_table_rows_of_the_covered_times_in_a_job_of_thei
     );
 }
 
+fn add_upload(dataset: &mut Dataset, time_ms: u64) {
+    let mut request = RequestRecord { time: TimestampMs(time_ms), ..Default::default() };
+    let (body, drop) = (Bytes::from_static(b"GIF89a"), Default::default());
+    assert!(request.set_upload("", &body, &drop, &mut Default::default()));
+    dataset.add_record(&Record::Request(request));
+    dataset.run().unwrap();
+}
+
 #[test]
-fn uploaded_files_expire_with_their_rows() {
+fn uploaded_files_are_kept_only_on_request_and_expire_with_their_rows() {
     let mut dataset = Dataset::new(None);
-    for time_ms in [4, 5] {
-        let mut request = RequestRecord { time: TimestampMs(time_ms), ..Default::default() };
-        let (body, drop) = (Bytes::from_static(b"GIF89a"), Default::default());
-        assert!(request.set_upload("", &body, &drop, &mut Default::default()));
-        dataset.add_record(&Record::Request(request));
-        dataset.run().unwrap();
-    }
+    add_upload(&mut dataset, 6);
+    dataset.job.settings.files =
+        Some(FileSettings { sample_ppm: 1_000_000, max_size: ByteSize(1_000) });
+    add_upload(&mut dataset, 4);
+    add_upload(&mut dataset, 5);
 
     for (expired_before, expected) in [(4, vec![4, 5]), (5, vec![5]), (6, vec![])] {
         dataset.job.expired_before = TimestampMs(expired_before);

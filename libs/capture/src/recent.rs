@@ -16,9 +16,7 @@ pub fn update_recent(
     let previous = read_recent(previous, RECENT_REQUESTS_MAX)?;
     let mut kept: Vec<_> = previous.iter().chain(requests).collect();
     kept.retain(|request| request.outcome == Outcome::Success && request.method != TABLE_METHOD);
-    // An upload's JSON is not what its client sent.
-    kept.retain(|request| request.files.is_empty());
-    kept.retain(|request| request.has_request() && request.time.0 >= expired_before_ms);
+    kept.retain(|request| request.has_original_request() && request.time.0 >= expired_before_ms);
     kept.sort_by_key(|request| request.time);
 
     let mut total_bytes = 0;

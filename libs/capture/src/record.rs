@@ -164,6 +164,11 @@ impl RequestRecord {
         !self.request.is_empty()
     }
 
+    /// Returns whether `request` is what the client sent. An upload's is not.
+    pub fn has_original_request(&self) -> bool {
+        self.has_request() && self.files.is_empty()
+    }
+
     /// Returns whether the record only removes the rows with its time and request ID.
     pub fn is_withdrawal(&self) -> bool {
         self.method == WITHDRAWAL_METHOD

@@ -37,7 +37,8 @@ enum RequestShape {
 /// JSON text.
 pub(crate) fn rows_of(record: &RequestRecord, key: Option<&str>) -> Vec<Fields> {
     let request = parse(&record.request);
-    let (mut rows, shape) = request.and_then(request::rows).unwrap_or_else(|| {
+    let read = if record.files.is_empty() { request::rows } else { request::row_of_upload };
+    let (mut rows, shape) = request.and_then(read).unwrap_or_else(|| {
         let entries = request.into_iter().flat_map(Json::entries);
         let kept = entries.filter(|(name, value)| {
             Some(&**name) == key && is_scalar(*value) || chat::is_messages(name, *value)

@@ -161,6 +161,8 @@ impl Drop for Recording {
             Err(SkipReason::Oversized) => raw.body.is_oversized = true,
             Err(reason) => return self.target.count(reason),
         }
+        // Files that the server has refused would displace useful ones.
+        raw.upload.take_if(|_| raw.record.outcome != Outcome::Success);
         if let Some((upload, body)) = raw.upload.as_mut().zip(self.body.as_ref())
             && upload.memory.is_some()
         {

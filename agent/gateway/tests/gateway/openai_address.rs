@@ -124,6 +124,8 @@ async fn errors_have_the_form_of_openai() {
         let error = &answer.body.parse::<Value>().expect("JSON")["error"];
         assert!(answer.status == 400 && error["message"].is_string(), "{body}: {error}");
     }
+    let from_page = [("origin", "https://other.example")];
+    assert_eq!(post(&env, CHAT, &from_page, r#"{"model":"chat"}"#).await.status, 403);
     assert_eq!((env.get("/v1/files").await.status, backend.count()), (404, 0));
 }
 
@@ -179,6 +181,7 @@ async fn existing_routes_win_but_not_over_the_key_of_another_project() {
 
     let (_, answer) = ask(&env, "none", "chat@lab").await;
     assert_eq!([&answer["server"], &answer["path"]], ["v1", "/chat/completions"]);
+    assert_eq!(ask(&env, "ryk_revoked", "chat").await.1["server"], "v1");
     assert_eq!(ask(&env, "ryk_team", "chat").await.1["server"], "ours");
     for header in [("host", "models.example"), ("x-runyard-deployment", "hosted")] {
         assert!(post(&env, CHAT, &[header], "{}").await.body.contains("\"hosted\""));
@@ -256,6 +259,11 @@ async fn shadow_revision_gets_a_copy() {
 
 #[tokio::test]
 async fn sticky_user_stays_on_one_replica_while_that_has_room() {
+    check_sticky_replica(Some(1), 1).await;
+    check_sticky_replica(None, 4).await;
+}
+
+async fn check_sticky_replica(limit: Option<u32>, room: u64) {
     let replica = |name: &'static str| {
         Backend::start(move |_, request| async move {
             if request.uri().path() == "/hold" {
@@ -266,12 +274,12 @@ async fn sticky_user_stays_on_one_replica_while_that_has_room() {
     };
     let replicas = [replica("a").await, replica("b").await, replica("c").await];
     let mut spec = revision(1, 1_000, &replicas.each_ref().map(|it| it.address));
-    (spec.traffic.sticky_header, spec.traffic.max_concurrency) = (Some("x-user".into()), Some(1));
+    (spec.traffic.sticky_header, spec.traffic.max_concurrency) = (Some("x-user".into()), limit);
     let env = Env::serving_one(spec).await;
     let replica_of = async |user: &str| {
         env.until(1, "idle", |it| {
             it.outcomes.success + it.in_flight == it.requests
-                && it.in_flight <= u64::from(user == "0")
+                && it.in_flight <= u64::from(user == "0") * room
         })
         .await;
         env.get_with("/digits/", &[("x-user", user)]).await.body
@@ -288,10 +296,13 @@ async fn sticky_user_stays_on_one_replica_while_that_has_room() {
     env.until(1, "idle", |it| it.in_flight == 0).await;
     let usual = replica_of("0").await;
     env.until(1, "idle", |it| it.in_flight == 0).await;
-    let mut held = TcpStream::connect(env.gateway.address()).await.expect("a connection");
-    held.write_all(b"GET /digits/hold HTTP/1.1\r\nhost: a\r\nx-user: 0\r\n\r\n")
-        .await
-        .expect("sent");
-    env.until(1, "in flight", |it| it.in_flight == 1).await;
+    let mut held = Vec::new();
+    for _ in 0..room {
+        let mut stream = TcpStream::connect(env.gateway.address()).await.expect("a connection");
+        let request = b"GET /digits/hold HTTP/1.1\r\nhost: a\r\nx-user: 0\r\n\r\n";
+        stream.write_all(request).await.expect("sent");
+        held.push(stream);
+    }
+    env.until(1, "in flight", |it| it.in_flight == room).await;
     assert_ne!(replica_of("0").await, usual);
 }

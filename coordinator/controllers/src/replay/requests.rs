@@ -44,7 +44,7 @@ impl CapturedRequests {
         let cutoff = state.requests_gone_before(&capture.project, &dataset);
         let mut requests: Vec<RequestRecord> = (records.into_iter().rev())
             .filter(|request| request.outcome == Outcome::Success && request.time >= cutoff)
-            .filter(RequestRecord::has_request)
+            .filter(RequestRecord::has_original_request)
             .filter_map(|request| without_fields(&drop, RequestRecord { answer: None, ..request }))
             .take(count)
             .collect();

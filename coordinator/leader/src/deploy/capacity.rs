@@ -17,7 +17,7 @@ use super::fit::{
     replicas_that_can_stay, settled_fleet,
 };
 use super::rolling::{ReplicaCapacity, RollingReplacement};
-use super::yielding::{is_idle_above_min, yield_command};
+use super::yielding::{warm_revision_that_blocks_a_yield, yield_command};
 use crate::old_agents::mark_old_agents;
 use crate::scheduling::demands::{demand, ready_demands};
 use crate::scheduling::placement::{cluster_snapshot, without_allocations, without_attempts};
@@ -67,31 +67,32 @@ fn evict_warm_revision(
     warm.sort_by_key(|(_, revision)| revision.state_since);
 
     let options = PassOptions { now_ms: state.clock.wall.0, ..PassOptions::default() };
-    warm.into_iter().find_map(|(deployment, revision)| {
-        // While the warm revision runs, the serving one cannot yield. On a shared GPU, both may have to go.
+    let is_protected =
+        |revision: &Revision| now.0.saturating_sub(revision.state_since.0) < WARM_PROTECTION.0;
+    let suffices_alone = warm.iter().find_map(|&(deployment, revision)| {
         let fleet_after = without_attempts(state, fleet.clone(), |task, _| {
             is_replica_of(task, deployment, revision.number)
         });
-        let fleet_after_yield = without_attempts(state, fleet_after.clone(), |task, _| {
-            is_idle_above_min(soft_state, state, deployment, task)
-        });
-        let is_protected = now.0.saturating_sub(revision.state_since.0) < WARM_PROTECTION.0;
         let next_revision = deployment.rolling_revision().map(|rolling| rolling.number);
-        let unblocked = [fleet_after, fleet_after_yield]
-            .map(|after| tasks_unblocked_by(fleet, &after, queue, &options));
-        let task = unblocked.into_iter().flatten().find(|task| {
-            !is_protected
-                || next_revision
-                    .is_some_and(|next_revision| is_replica_of(task, deployment, next_revision))
-        })?;
+        let task =
+            tasks_unblocked_by(fleet, &fleet_after, queue, &options).into_iter().find(|task| {
+                !is_protected(revision)
+                    || next_revision
+                        .is_some_and(|next_revision| is_replica_of(task, deployment, next_revision))
+            })?;
+        Some(((deployment, revision), task))
+    });
+    warm.retain(|(_, revision)| !is_protected(revision));
+    let ((deployment, revision), task) = suffices_alone.or_else(|| {
+        warm_revision_that_blocks_a_yield(soft_state, state, now, fleet, queue, &warm)
+    })?;
 
-        let beneficiary = name_for(deployment, &task);
-        let reason = format!(
-            "evicted to free capacity for {beneficiary}; `runyard rollback {}` can restart it",
-            deployment.name
-        );
-        Some(advance_command(deployment, revision.number, RevisionStep::Retire, reason))
-    })
+    let beneficiary = name_for(deployment, &task);
+    let reason = format!(
+        "evicted to free capacity for {beneficiary}; `runyard rollback {}` can restart it",
+        deployment.name
+    );
+    Some(advance_command(deployment, revision.number, RevisionStep::Retire, reason))
 }
 
 /// Stops the serving revision for a new one that is waiting for capacity, if both would not fit

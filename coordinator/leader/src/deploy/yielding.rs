@@ -82,7 +82,9 @@ pub(super) fn yield_command(
     fleet: &ClusterSnapshot,
     queue: &[Demand],
 ) -> Option<Command> {
-    let spare = spare_replicas(soft_state, state, now);
+    let mut spare = spare_replicas(soft_state, state, now);
+    // A warm revision goes first.
+    spare.retain(|it| it.deployment.live_revisions().count() == 1);
     let (mut awaited, mut command) = (BTreeSet::new(), None);
     for demand in queue.iter().take(CLAIMS_MAX) {
         let Some(task) = state.tasks.get(&demand.key) else { continue };
@@ -90,7 +92,10 @@ pub(super) fn yield_command(
         let urgency = revision.map_or(Urgency::Queued, |it| urgency(soft_state, state, it));
         let willing = Vec::from_iter(spare.iter().filter(|it| it.yields_to(task, urgency)));
 
-        match fewest_that_suffice(state, fleet, demand, &willing) {
+        let chosen = fewest_that_suffice(&willing, |replicas| {
+            fits_without(state, fleet, demand, |key| replicas.iter().any(|it| it.task.key == *key))
+        });
+        match chosen {
             Some(chosen) if command.is_none() => {
                 command = hand_over(soft_state, state, now, task, &chosen)
             }
@@ -114,19 +119,36 @@ pub(super) fn yield_command(
     command
 }
 
-/// Returns whether `task` is a replica of the deployment's serving revision that is above `min`, while that
-/// revision has no request.
-pub(super) fn is_idle_above_min(
+/// Returns one of the `warm` revisions that must go, and the task that can start once they have gone and
+/// idle replicas have yielded. This happens on a shared GPU.
+pub(super) fn warm_revision_that_blocks_a_yield<'a>(
     soft_state: &LeaderSoftState,
     state: &State,
-    deployment: &Deployment,
-    task: &TaskKey,
-) -> bool {
-    deployment.serving_revision().is_some_and(|serving| {
-        is_replica_of(task, deployment, serving.number)
-            && (serving.autoscale())
-                .is_some_and(|rule| serving.position_of(task.index.unwrap_or(0)) >= rule.min)
-            && expected_concurrency(soft_state, state, deployment, serving) == 0
+    now: DurationMs,
+    fleet: &ClusterSnapshot,
+    queue: &[Demand],
+    warm: &[(&'a Deployment, &'a Revision)],
+) -> Option<((&'a Deployment, &'a Revision), TaskKey)> {
+    warm.first()?;
+    let spare = spare_replicas(soft_state, state, now);
+    queue.iter().take(CLAIMS_MAX).find_map(|demand| {
+        let task = state.tasks.get(&demand.key)?;
+        let urgency =
+            revision_of(state, task).map_or(Urgency::Queued, |it| urgency(soft_state, state, it));
+        let willing = Vec::from_iter(spare.iter().filter(|it| it.yields_to(task, urgency)));
+        willing.first()?;
+
+        let evicted = fewest_that_suffice(warm, |evicted| {
+            let is_alone = |replica: &SpareReplica<'_>| {
+                let own = evicted.iter().filter(|it| std::ptr::eq(it.0, replica.deployment));
+                replica.deployment.live_revisions().count() == own.count() + 1
+            };
+            fits_without(state, fleet, demand, |key| {
+                evicted.iter().any(|(deployment, it)| is_replica_of(key, deployment, it.number))
+                    || willing.iter().any(|it| it.task.key == *key && is_alone(it))
+            })
+        })?;
+        Some((*evicted.first()?, task.key.clone()))
     })
 }
 
@@ -175,7 +197,7 @@ fn spare_replicas<'a>(
     now: DurationMs,
 ) -> Vec<SpareReplica<'a>> {
     let mut spare = Vec::new();
-    for deployment in state.deployments.values().filter(|it| it.live_revisions().count() == 1) {
+    for deployment in state.deployments.values().filter(|it| it.rolling_revision().is_none()) {
         let Some(revision) = deployment.serving_revision() else { continue };
         let Some(rule) = revision.autoscale() else { continue };
         let key = (deployment.project.clone(), deployment.name.clone(), revision.number);
@@ -207,28 +229,32 @@ fn spare_replicas<'a>(
     spare
 }
 
-/// Returns those of the `willing` replicas that `demand` needs, or `None` if it needs none, or more than all.
-fn fewest_that_suffice<'a, 'b>(
+fn fits_without(
     state: &State,
     fleet: &ClusterSnapshot,
     demand: &Demand,
-    willing: &[&'a SpareReplica<'b>],
-) -> Option<Vec<&'a SpareReplica<'b>>> {
-    let fits_without = |replicas: &[&SpareReplica<'_>]| {
-        let fleet = without_attempts(state, fleet.clone(), |key, attempt| {
-            attempt.stop.is_none() && replicas.iter().any(|it| it.task.key == *key)
-        });
-        all_fit(&fleet, std::slice::from_ref(demand))
-    };
-    if willing.is_empty() || !fits_without(willing) || fits_without(&[]) {
+    is_gone: impl Fn(&TaskKey) -> bool,
+) -> bool {
+    let fleet = without_attempts(state, fleet.clone(), |key, attempt| {
+        attempt.stop.is_none() && is_gone(key)
+    });
+    all_fit(&fleet, std::slice::from_ref(demand))
+}
+
+/// Returns those of the `candidates` that are needed, sparing the last ones first. Returns `None` if none is
+/// needed, or more than all.
+fn fewest_that_suffice<T: Copy>(
+    candidates: &[T],
+    suffice: impl Fn(&[T]) -> bool,
+) -> Option<Vec<T>> {
+    if candidates.is_empty() || !suffice(candidates) || suffice(&[]) {
         return None;
     }
 
-    // Spare the most recently used first.
-    let mut chosen = willing.to_vec();
+    let mut chosen = candidates.to_vec();
     for index in (0..chosen.len()).rev() {
         let spared = chosen.remove(index);
-        if !fits_without(&chosen) {
+        if !suffice(&chosen) {
             chosen.insert(index, spared);
         }
     }

@@ -83,10 +83,10 @@ impl DropFields {
     pub fn apply(&self, record: Record, matched: &mut BTreeSet<String>) -> Option<Record> {
         match record {
             Record::Request(mut record) if !self.is_empty() => {
-                if record.files.iter().all(|file| self.matches(&file.field)) {
+                if record.files.iter().all(|file| file.is_dropped_by(self)) {
                     record.omit_upload();
                 }
-                record.files.retain(|file| !self.matches(&file.field));
+                record.files.retain(|file| !file.is_dropped_by(self));
                 if record.has_request() {
                     let request = self.clean(std::mem::take(&mut record.request), matched)?;
                     record.request = request.text;

@@ -10,6 +10,7 @@ use runyard_types::TimestampMs;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use super::json_tree::is_json;
 use super::{BODY_BYTES_MAX, DropFields, RequestRecord};
 use crate::file_name::upload_path;
 use crate::multipart::{self, FormPart};
@@ -18,6 +19,7 @@ use crate::multipart::{self, FormPart};
 pub const UPLOAD_BYTES_MAX: usize = 3 << 20;
 /// The field of a body that is one file.
 const BODY_FIELD: &str = "file";
+const NAME_LEVELS_MAX: usize = 8;
 
 /// A file that a request names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +33,10 @@ impl UploadedFile {
     /// Returns the path in the dataset, for a request that arrived at `time`.
     pub fn path(&self, time: TimestampMs) -> String {
         upload_path(time.0, &self.bytes)
+    }
+
+    pub(super) fn is_dropped_by(&self, drop: &DropFields) -> bool {
+        name_levels(&self.field).any(|level| drop.matches(level))
     }
 }
 
@@ -57,7 +63,8 @@ impl RequestRecord {
         // A browser sends an empty part for a file that was not chosen.
         for part in parts.iter().filter(|part| !(part.has_file_name && part.content.is_empty())) {
             let value = match std::str::from_utf8(part.content) {
-                Ok(text) if !part.has_file_name => text.to_owned(),
+                // Clients send a form's metadata as a file of JSON, which `drop` must reach.
+                Ok(text) if !part.has_file_name || is_json(text) => text.to_owned(),
                 _ => {
                     let bytes = body.slice_ref(part.content);
                     let file = UploadedFile { field: part.name.to_owned(), bytes };
@@ -66,14 +73,12 @@ impl RequestRecord {
                     path
                 }
             };
-            match fields.get_mut(part.name) {
-                Some(Value::Array(values)) => values.push(value.into()),
-                Some(first) => *first = Value::from(vec![first.take(), value.into()]),
-                None => _ = fields.insert(part.name.to_owned(), value.into()),
+            if insert_field(&mut fields, part.name, value).is_none() {
+                return false;
             }
         }
 
-        files.retain(|file| !drop.matches(&file.field));
+        files.retain(|file| !file.is_dropped_by(drop));
         match drop.clean(Value::from(fields).to_string(), matched) {
             Some(json) if !files.is_empty() && json.text.len() <= BODY_BYTES_MAX => {
                 (self.request, self.has_dropped_fields) = (json.text, json.has_dropped_fields);
@@ -90,6 +95,27 @@ impl RequestRecord {
             (self.files, self.request) = (Vec::new(), String::new());
         }
     }
+}
+
+/// Splits a name such as `user[email]` or `user.email`.
+fn name_levels(name: &str) -> impl Iterator<Item = &str> {
+    name.split(['[', ']', '.']).filter(|level| !level.is_empty())
+}
+
+/// Adds a form's field, nested as its name says, so that `drop` finds it. A repeated name gives a list.
+/// Returns `None` if the name is empty or too deep, or conflicts with another.
+fn insert_field(mut fields: &mut Map<String, Value>, name: &str, value: String) -> Option<()> {
+    let levels = Vec::from_iter(name_levels(name));
+    let (last, parents) = levels.split_last().filter(|_| levels.len() <= NAME_LEVELS_MAX)?;
+    for parent in parents {
+        fields = fields.entry(*parent).or_insert_with(|| Map::new().into()).as_object_mut()?;
+    }
+    match fields.get_mut(*last) {
+        Some(Value::Array(values)) => values.push(value.into()),
+        Some(first) => *first = Value::from(vec![first.take(), value.into()]),
+        None => _ = fields.insert((*last).to_owned(), value.into()),
+    }
+    Some(())
 }
 
 /// Text in another encoding than UTF-8 has no such control characters, apart from UTF-16's zeros.
@@ -154,6 +180,28 @@ mod tests {
             [drop_later(&["page"]), drop_later(&["page", "photo"])],
             [(1, true), (0, false)]
         );
+    }
+
+    #[test]
+    fn drop_reaches_nested_names_and_files_of_json() {
+        let parts: [(_, &[u8]); 5] = [
+            ("name=\"photos[]\"; filename=a", PNG),
+            ("name=\"user[passport]\"; filename=b", PNG),
+            ("name=\"user[email]\"", b"a@b.example"),
+            ("name=owner.email", b"a@b.example"),
+            ("name=meta; filename=blob", br#"{"email":"a@b.example","shop":7}"#),
+        ];
+        let record = form(&parts, &["email", "passport"]).expect("it has a file");
+        let photo = record.files[0].path(record.time);
+        let expected = serde_json::json!({ "photos": photo, "user": {}, "owner": {}, "meta": r#"{"shop":7}"# });
+        assert_eq!((record.request.parse().ok(), record.files.len()), (Some(expected), 1));
+    }
+
+    #[test]
+    fn field_with_several_files_gets_a_column() {
+        let record = form(&[("name=inputs; filename=a", PNG); 2], &[]).expect("it has files");
+        let rows = crate::shapes::rows_of(&record, None);
+        assert!(rows.len() == 1 && rows[0][0].0 == "inputs", "{rows:?}");
     }
 
     #[test]

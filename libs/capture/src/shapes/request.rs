@@ -27,6 +27,11 @@ pub(super) fn rows(request: Json<'_>) -> Option<(Vec<Fields>, RequestShape)> {
     (!rows.is_empty()).then_some((rows, RequestShape::Batch))
 }
 
+/// An upload is one row, whatever its fields are named.
+pub(super) fn row_of_upload(form: Json<'_>) -> Option<(Vec<Fields>, RequestShape)> {
+    Some((vec![object_fields(form)?], RequestShape::Single))
+}
+
 /// Reads an object that has a batch in one field. Its other fields are repeated in each row.
 fn wrapped_batch(request: Json<'_>) -> Option<Vec<Fields>> {
     let (batches, others): (Vec<_>, Vec<_>) =

@@ -171,7 +171,7 @@ schema_maps! {
         /// then follows `steps`, if any. Default: `canary`.
         strategy: Option<Strategy>,
         /// Up to 100 increasing traffic shares, such as `[5%, 25%, 100%]`. Required for `canary`,
-        /// unless there is only a `replay`.
+        /// unless there is only a `replay` or `sticky`.
         steps: Option<Steps>,
         /// The share of requests that `shadow` copies. Default: 100%.
         mirror: Option<String>,

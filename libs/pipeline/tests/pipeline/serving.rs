@@ -292,7 +292,7 @@ fn setting_that_would_be_ignored_or_misread_is_refused() {
         ("rollout: { steps: 5%, hold: 0s }", "greater than zero"),
         ("rollout: { steps: 5%, mirror: 5% }", "`strategy: shadow`"),
         ("rollout: { steps: 5%, sticky: true }", "header name"),
-        ("rollout: { strategy: shadow, sticky: id }", "splits the traffic"),
+        ("rollout: { sticky: id, hold: 1m }", "without `steps`"),
         ("rollout: { strategy: blue-green, steps: 5% }", "at once"),
         ("rollout: { steps: 5%, min-requests: 0 }", "between 1"),
         ("rollout: { steps: 100%, min-requests: 9 }", "a step that has traffic"),

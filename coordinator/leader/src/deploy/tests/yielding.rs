@@ -81,17 +81,21 @@ fn idle_replica_yields_to_a_task_of_its_priority_or_higher() {
 }
 
 #[test]
-fn warm_revision_on_a_shared_gpu_does_not_keep_the_idle_model_from_yielding() {
-    let mut fleet = Fleet::with_gpus(&[1]);
-    fleet.replica_gpu = "0.5";
-    for server in ["old", "new"] {
-        fleet.deploy(server, &format!("{ELASTIC}, keep-warm: 1h"));
+fn warm_revision_on_a_shared_gpu_goes_only_if_the_idle_models_then_yield() {
+    for (priority, yields) in [("normal", true), ("low", false)] {
+        let mut fleet = Fleet::with_gpus(&[1]);
+        fleet.replica_gpu = "0.3";
+        for server in ["old", "new"] {
+            fleet.deploy(server, &format!("{ELASTIC}, keep-warm: 1h"));
+        }
+        let other = fleet.submit_as("other", "", "server", ELASTIC);
+        fleet.finish(&other);
+        train(&mut fleet, priority);
+        ask(&mut fleet, &[], 120);
+        assert_eq!((trains(&fleet), fleet.running(1).is_empty()), (yields, yields));
+        let mut messages = fleet.env.state.events.values().map(|event| event.kind.message());
+        assert_eq!(messages.any(|it| it.ends_with("from 1 to 0 to make room for t-1/a")), yields);
     }
-    train(&mut fleet, "normal");
-    ask(&mut fleet, &[], 120);
-    assert!(trains(&fleet));
-    let mut messages = fleet.env.state.events.values().map(|event| event.kind.message());
-    assert!(messages.any(|it| it.ends_with("from 1 to 0 to make room for t-1/a")));
 }
 
 #[test]

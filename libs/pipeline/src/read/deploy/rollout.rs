@@ -143,9 +143,9 @@ fn read_strategy_steps(
     };
 
     let has = |key| fields.get(key).is_some();
-    let wants_replay = has("replay") || has("max-changed");
+    let needs_no_steps = has("replay") || has("max-changed") || has("sticky");
     match strategy {
-        RolloutStrategy::Canary if wants_replay && !has("steps") && !has("strategy") => {
+        RolloutStrategy::Canary if needs_no_steps && !has("steps") && !has("strategy") => {
             reject_keys(cx, fields, &["hold"], "without `steps`");
             Some(Vec::new())
         }
