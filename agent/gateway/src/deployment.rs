@@ -27,9 +27,10 @@ use crate::options::GatewayOptions;
 use crate::recent_responses::{RecentResponses, ServedResponse};
 use crate::replica::{HealthLimits, ReplicaState};
 use crate::revision::{Revision, RevisionCounters, STALLED_DETAIL};
+use crate::rng::AtomicRng;
 use crate::route::{ReplicaReport, RevisionReport, Route};
 use crate::route_store::RouteStore;
-use crate::traffic_split::{AtomicRng, FULL_WEIGHT, TrafficSplit};
+use crate::traffic_split::{FULL_WEIGHT, TrafficSplit};
 use crate::usage::UsageMeter;
 use crate::watch::{RoutingTicket, Watch};
 

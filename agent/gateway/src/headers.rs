@@ -8,7 +8,7 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
 
 use crate::decoder;
-use crate::traffic_split::AtomicRng;
+use crate::rng::AtomicRng;
 
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 pub(crate) const REVISION: HeaderName = HeaderName::from_static("x-runyard-revision");

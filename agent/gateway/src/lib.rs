@@ -55,6 +55,7 @@ mod request_body;
 mod response;
 mod retry;
 mod revision;
+mod rng;
 mod rollback;
 mod route;
 mod route_store;

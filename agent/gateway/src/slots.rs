@@ -14,8 +14,8 @@ use crate::concurrency::ConcurrencyMeter;
 use crate::hold::{ReplicaCounts, ScaleUpHold};
 use crate::outcome::{Outcomes, RequestEnding};
 use crate::replica::ReplicaState;
+use crate::rng::AtomicRng;
 use crate::route::RouteRevision;
-use crate::traffic_split::AtomicRng;
 
 /// How many requests a user's replica may have beyond twice those of the least loaded one.
 const STICKY_SURPLUS: u32 = 4;

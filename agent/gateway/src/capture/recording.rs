@@ -18,8 +18,8 @@ use crate::headers;
 use crate::health::RequestClass;
 use crate::outcome::RequestEnding;
 use crate::request_body::ReplayableBody;
+use crate::rng::AtomicRng;
 use crate::route::RouteRevision;
-use crate::traffic_split::AtomicRng;
 
 /// A request that is being captured. Dropping it queues the record, as abandoned unless it has got
 /// another ending.

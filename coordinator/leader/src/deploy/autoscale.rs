@@ -35,7 +35,9 @@ pub(super) fn scale_command(
 
     // A rollout compares two revisions, and a rollback needs the old one running.
     let replicas_min = u32::from(deployment.live_revisions().count() > 1);
-    let mut needed = replicas_for(rule, concurrency).max(replicas_min);
+    // Beside a warm revision, a replica without requests still counts as idle.
+    let is_rolling = deployment.rolling_revision().is_some();
+    let mut needed = replicas_for(rule, concurrency).max(replicas_min.min(is_rolling.into()));
     // A gateway that is silent may have any load.
     let all_gateways_reported = gateway_reports(soft_state, state, deployment, revision).len()
         == routes::gateways(state).count();
@@ -45,7 +47,9 @@ pub(super) fn scale_command(
 
     let key = (deployment.project.clone(), deployment.name.clone(), revision.number);
     let replicas = soft_state.with_serving_memory(|memory| {
-        memory.record_need_and_get_peak(key, current, needed, now, rule.scale_down_after)
+        memory
+            .record_need_and_get_peak(key, current, needed, now, rule.scale_down_after)
+            .max(replicas_min)
     });
     // Leave free capacity to a rollout that has yet to get its first replicas.
     let yields_to_rollout = deployment

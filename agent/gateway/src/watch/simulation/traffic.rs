@@ -11,8 +11,9 @@ use runyard_types::{
 
 use crate::outcome::RequestEnding::{self, *};
 use crate::revision::Revision;
+use crate::rng::AtomicRng;
 use crate::route::{Replica, Route, RouteRevision};
-use crate::traffic_split::{AtomicRng, TrafficSplit};
+use crate::traffic_split::TrafficSplit;
 use crate::watch::request_profile::RequestKind;
 use crate::watch::{
     BaselineStore, BodyReader, Observation, RequestEnd, RequestProfile, RoutingTicket, Watch,
