@@ -66,6 +66,7 @@ mod reuse;
 mod rollouts;
 mod secrets;
 mod serving;
+mod shards;
 mod shared_inputs;
 mod smoke;
 mod sso;

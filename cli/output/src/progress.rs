@@ -352,10 +352,14 @@ impl StageProgressBars {
         for stage in &run.stages {
             // Omit the elapsed time, so that only real changes print a line.
             let summary = summarize_stage(stage, 0);
-            let change_key = stage
-                .sweep
-                .as_ref()
-                .map_or_else(|| summary.clone(), |sweep| milestone_key(stage, sweep));
+            let change_key = match &stage.sweep {
+                Some(sweep) => milestone_key(stage, sweep),
+                None if stage.has_shards => {
+                    let ended = stage.tasks.iter().filter(|task| task.ended_ms > 0).count();
+                    format!("{} {}", stage.state, ended * 10 / stage.tasks.len().max(1))
+                }
+                None => summary.clone(),
+            };
             if self.last_summaries.get(&stage.name) == Some(&change_key) {
                 continue;
             }

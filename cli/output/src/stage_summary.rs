@@ -39,6 +39,10 @@ pub(super) fn summarize_stage(stage: &v1::Stage, now_ms: u64) -> String {
         return summary;
     }
 
+    if stage.has_shards && cached_count > 0 {
+        summary.push_str(&format!(" ({cached_count} from the cache)"));
+    }
+
     let attempt =
         tasks.iter().filter(|task| task.ended_ms == 0).find_map(|task| task.attempts.last());
     if let Some(attempt) = attempt {

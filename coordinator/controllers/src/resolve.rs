@@ -2,12 +2,14 @@
 //! conditions, resolves inputs and looks up the stage cache.
 
 mod built_in;
+mod built_trees;
 mod from_run;
 mod git;
 mod images;
 mod mounts;
 mod previous_inputs;
 mod selected_files;
+mod shards;
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -35,6 +37,7 @@ use runyard_types::{Cause, TaskKey, encode};
 use tonic::Status;
 
 use self::built_in::BuiltInResolver;
+use self::built_trees::BuiltTrees;
 use self::git::GitResolver;
 use self::images::ChosenImages;
 use self::mounts::{FingerprintStatus, MountPolicy};
@@ -120,6 +123,7 @@ pub fn dry_run(
     let mut images = ChosenImages::default();
     let mut built_in = BuiltInResolver::default();
     let mut selected = SelectedFiles::default();
+    let mut trees = BuiltTrees::default();
 
     for (project, name, stage_name) in stages {
         let Some(stage) = run.pipeline.stage(stage_name.as_str()) else { continue };
@@ -138,6 +142,7 @@ pub fn dry_run(
                 git: &mut git,
                 built_in: &mut built_in,
                 selected: &mut selected,
+                trees: &mut trees,
                 images: &mut images,
                 mounts: MountPolicy::AssumeUnchanged,
                 planned_files: Some(files),
@@ -180,6 +185,7 @@ fn resolutions(
     let mut images = ChosenImages::default();
     let mut built_in = BuiltInResolver::default();
     let mut selected = SelectedFiles::default();
+    let mut trees = BuiltTrees::default();
 
     for (project, name, stage_name) in state.resolvable_stages.iter() {
         let Some(run) = state.run(project, name) else { continue };
@@ -205,6 +211,7 @@ fn resolutions(
                 git: &mut git,
                 built_in: &mut built_in,
                 selected: &mut selected,
+                trees: &mut trees,
                 images: &mut images,
                 mounts: MountPolicy::AskAgent,
                 planned_files: None,
@@ -282,6 +289,7 @@ struct ResolveContext<'a, 'f> {
     built_in: &'a mut BuiltInResolver,
     /// The digests of the files that inputs' patterns select.
     selected: &'a mut SelectedFiles,
+    trees: &'a mut BuiltTrees,
     images: &'a mut ChosenImages,
     mounts: MountPolicy,
     /// The files of a plan's code snapshot.
@@ -330,8 +338,9 @@ fn decide_from(
     let mounts = resolvers.mounts;
     let registry_mention = resolvers.registry_mention;
     let datasets_mention = resolvers.datasets_mention;
-    let ResolveContext { code, history, git, built_in, selected, images, planned_files, .. } =
-        resolvers;
+    let ResolveContext {
+        code, history, git, built_in, selected, trees, images, planned_files, ..
+    } = resolvers;
     if let Some(preparation) = &stage.preparation {
         let resolution =
             built_in.resolve(ctx, history, mounts, (state, run, stage, task), preparation)?;
@@ -341,6 +350,11 @@ fn decide_from(
         TaskReadiness::Resolved(resolution) => return Ok(ResolveDecision::Resolved(resolution)),
         TaskReadiness::Runs(inputs) => inputs,
     };
+    trees.complete(&ctx.store, run, stage, &mut inputs)?;
+    if let Some(name) = stage.sharded_input().filter(|_| task.shard.is_none()) {
+        let expansion = shards::expand(&ctx.store, run, stage, name, inputs)?;
+        return Ok(ResolveDecision::Resolved(expansion));
+    }
 
     // Fingerprint mounts even if this run bypasses the cache, because later runs may reuse its
     // result.
@@ -518,9 +532,19 @@ fn miss_reason(
         return reason.clone();
     }
 
-    match history.get(ctx, &task.key) {
-        None => "it has not run before".to_owned(),
-        Some(previous) => describe_changes(&current.describe_changes_since(&previous)),
+    let previous = history.get(ctx, &task.key);
+    let Some(input) = stage.sharded_input() else {
+        return match previous {
+            None => "it has not run before".to_owned(),
+            Some(previous) => describe_changes(&current.describe_changes_since(&previous)),
+        };
+    };
+
+    // The task with this index may have had another shard.
+    let shared = current.clone().without_shard(input);
+    match previous.map(|it| shared.describe_changes_since(&it.without_shard(input))) {
+        Some(changed) if !changed.is_empty() => describe_changes(&changed),
+        _ => format!("no result is cached for the files of `{}`", task.label),
     }
 }
 

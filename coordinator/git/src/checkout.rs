@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 use crate::disk::{children, remove};
+use crate::error::{GitError, GitErrorKind};
 
 /// The files of one commit. Dropping it deletes them, which blocks the thread.
 #[derive(Debug)]
@@ -29,6 +30,27 @@ impl Checkout {
     /// They have no `filter=lfs` attribute, or `.lfsconfig` excludes them from fetching.
     pub fn skipped_lfs_pointers(&self) -> &[PathBuf] {
         &self.skipped_lfs_pointers
+    }
+
+    /// Returns a file's content, or `None` if there is no such path. It follows no symlink, because one
+    /// may lead to the coordinator's own files.
+    pub(crate) fn read_file(
+        &self,
+        path: &Path,
+        bytes_max: u64,
+    ) -> Result<Option<Vec<u8>>, GitError> {
+        let full_path = self.path.join(path);
+        let Ok(metadata) = full_path.symlink_metadata() else { return Ok(None) };
+        let is_direct = full_path.canonicalize().is_ok_and(|it| it == full_path);
+        if !is_direct || !metadata.is_file() || metadata.len() > bytes_max {
+            let cause = format!("it is a symlink, a directory, or has over {bytes_max} bytes");
+            return Err(GitError::new(
+                GitErrorKind::Refused,
+                format!("read {}", path.display()),
+                cause,
+            ));
+        }
+        fs_err::read(full_path).map(Some).map_err(GitError::disk)
     }
 
     /// Creates an empty checkout in `parent`, and removes abandoned ones.

@@ -204,6 +204,24 @@ impl Mirror {
         self.read(&[commit], self.repository.read_file(commit, path, bytes_max)).await
     }
 
+    /// Like [`Self::read_file`], for a file in a submodule, which is fetched as for [`Self::checkout`].
+    pub async fn read_submodule_file(
+        &self,
+        commit: &str,
+        trusted_commit: Option<&str>,
+        path: &str,
+        bytes_max: u64,
+    ) -> Result<Option<Vec<u8>>, GitError> {
+        if self.read_file(commit, ".gitmodules", bytes_max).await?.is_none() {
+            return Ok(None);
+        }
+        let path = PathBuf::from(path);
+        let checkout =
+            self.checkout_paths(commit, trusted_commit, std::slice::from_ref(&path)).await?;
+        let read = disk_io(move || Ok(checkout.read_file(&path, bytes_max)));
+        read.await?
+    }
+
     /// Writes the files that `git clone --recurse-submodules` with LFS would give for `commit`.
     ///
     /// For a fork's commit, `trusted_commit` is a fetched commit of the repository itself. Submodule URLs

@@ -244,6 +244,7 @@ pub fn stage_base(
         cost_micros: BTreeMap::new(),
         sweep: None,
         approval: approval_view(run, name),
+        has_shards: false,
     })
 }
 

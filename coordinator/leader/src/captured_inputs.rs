@@ -91,7 +91,12 @@ pub(crate) fn captured_roots(state: &State, task: &Task) -> Vec<String> {
     };
 
     match &task.key.parent {
-        Parent::Stage { .. } => task.inputs.iter().filter_map(captured_root).collect(),
+        Parent::Stage { .. } => {
+            let mut roots = Vec::from_iter(task.inputs.iter().filter_map(captured_root));
+            let shard = task.shard.as_ref().filter(|_| !roots.is_empty());
+            roots.extend(shard.map(ToString::to_string));
+            roots
+        }
         Parent::Revision { deployment, revision } => {
             let revision =
                 state.deployment(project, deployment).and_then(|it| it.revision(*revision));

@@ -86,6 +86,13 @@ impl CacheKeyInputs {
         Self(components)
     }
 
+    /// Returns the components that the shards of `input` have in common.
+    pub fn without_shard(mut self, input: &str) -> Self {
+        self.0.remove(&format!("input {input}"));
+        self.0.remove(&format!("matrix axis {}", runyard_pipeline::Matrix::SHARD_AXIS));
+        self
+    }
+
     /// Describes each component that differs from `before`.
     pub fn describe_changes_since(&self, before: &Self) -> Vec<String> {
         let is_aggregated = before.0.keys().any(|name| name.starts_with(DIRECTORY_PREFIX));
@@ -404,7 +411,10 @@ pub fn components(
                 components.insert(qualified(&git_component(requirement)), commit.clone());
                 continue;
             }
-            ResolvedSource::Tree(root) => format!("{root} at {:?}", input.workspace_path),
+            ResolvedSource::Tree(root) => {
+                let root = stage_spec::shard_of(stage, task, &input.name).unwrap_or(*root);
+                format!("{root} at {:?}", input.workspace_path)
+            }
             ResolvedSource::Mount { path, digest: by_content, fingerprint } => {
                 let fingerprint = fingerprint
                     .map_or_else(|| UNKNOWN_FINGERPRINT.to_owned(), |digest| digest.to_string());
@@ -421,7 +431,7 @@ pub fn components(
     }
 
     for (name, input) in &stage.inputs {
-        if !input.include.is_empty() {
+        if !input.include.is_empty() && stage.sharded_input() != Some(name.as_str()) {
             components.insert(format!("`include` of input {name}"), format!("{:?}", input.include));
         }
         // The stage can load these files by the repository's name and the revision.

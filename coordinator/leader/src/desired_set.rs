@@ -266,7 +266,7 @@ fn stage_spec(
     }
     spec.image = task.image().map(ToString::to_string).unwrap_or_default();
     let inputs = task.inputs.iter().filter(|input| input.name != ResumePoint::INPUT_NAME);
-    let inputs = inputs.map(|input| stage_spec::describe_input(stage, &task.env, input));
+    let inputs = inputs.map(|input| stage_spec::describe_task_input(stage, task, input));
     spec.inputs = inputs.filter_map(wire_input).collect();
     for input in &mut spec.inputs {
         let declared = stage.inputs.get(input.name.as_str());

@@ -21,7 +21,7 @@ impl TaskEnv<'_> {
     /// Returns the stage's environment variables with their `${{ }}` expressions evaluated.
     pub fn variables(&self) -> Result<BTreeMap<String, String>, String> {
         if let Some(released) = self.run.released_stage(self.task) {
-            return Ok(released.env.get(&self.task.label).cloned().unwrap_or_default());
+            return Ok(released.env.get(self.task.matrix_label()).cloned().unwrap_or_default());
         }
 
         let render = |(name, text): (&String, &String)| {

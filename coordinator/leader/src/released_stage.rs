@@ -76,7 +76,10 @@ fn with_current_test(
     let run = &with_test_params(run, today.run, test);
     let mut env = BTreeMap::new();
     for task in &tasks {
-        env.insert(task.label.clone(), TaskEnv { state, run, stage, task }.variables()?);
+        env.insert(
+            task.matrix_label().to_owned(),
+            TaskEnv { state, run, stage, task }.variables()?,
+        );
     }
     let mut definition =
         Stage { name: evaluation.name.clone(), needs: evaluation.needs.clone(), ..stage.clone() };

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use runyard_pipeline::expr::Expr;
-use runyard_pipeline::{ModelAt, ModelRef, Source, Stage, StageKind};
+use runyard_pipeline::{Input, ModelAt, ModelRef, Source, Stage, StageKind};
 use runyard_state::entity::{
-    ModelVersion, RecordedTask, ResolvedInput, ResolvedSource, Run, StageProgress, Task,
+    ModelVersion, RecordedTask, ResolvedInput, ResolvedSource, Run, StageProgress, Task, TaskState,
 };
 use runyard_state::{Resolution, StageModel, State};
 use runyard_types::{Cause, Digest, ProjectName, TaskKey};
@@ -75,16 +75,23 @@ pub fn task_readiness(
     }
 
     let inputs = resolve_inputs(state, run, stage, task)?;
-    // The state cannot resolve an image's tag or a git branch, or fingerprint a sweep's mounts.
+    // The state cannot resolve an image's tag or a git branch, fingerprint a sweep's mounts, or build a tree.
     let is_mount = |input: &ResolvedInput| matches!(input.source, ResolvedSource::Mount { .. });
     let is_sweep = task.sweep().is_some();
     let needs_lookup = stage.image.is_some()
         || git_requirements::needs_pinning(run, stage)
-        || is_sweep && inputs.iter().any(is_mount);
+        || is_sweep && inputs.iter().any(is_mount)
+        || stage.inputs.values().any(|it| it.is_optional_model() || has_shard_outputs(run, it));
     if (is_sweep || stage_spec::runs_on_coordinator(stage)) && !needs_lookup {
         return Ok(TaskReadiness::Resolved(Resolution::Begin { inputs }));
     }
     Ok(TaskReadiness::Runs(inputs))
+}
+
+/// Returns whether `input` is the output of a stage with `for-each`.
+pub fn has_shard_outputs(run: &Run, input: &Input) -> bool {
+    let producer = input.source.stage().and_then(|name| run.pipeline.stage(name.as_str()));
+    producer.and_then(Stage::sharded_input).is_some()
 }
 
 /// Evaluates the environment variables of a task that will run.
@@ -159,6 +166,18 @@ fn resolve_inputs(
     let mut resolved = released_inputs.to_vec();
     for (name, input) in &stage.inputs {
         if released_inputs.iter().any(|released| released.name == name.as_str()) {
+            continue;
+        }
+
+        if task.shard.is_some() && stage.sharded_input() == Some(name.as_str()) {
+            let split = task.inputs.iter().find(|it| it.name == name.as_str()).ok_or_else(|| {
+                let reason = format!(
+                    "input `{name}` was made again, and may have other shards; start a new run, which \
+                     takes the unchanged ones from the cache"
+                );
+                (Cause::Failure, reason)
+            })?;
+            resolved.push(ResolvedInput { warning: None, ..split.clone() });
             continue;
         }
 
@@ -239,7 +258,11 @@ fn resolve_inputs(
                         ResolvedSource::Tree(match state.stage_model(run, stage, model) {
                             // Another run's gate may have moved the alias since.
                             Ok(StageModel { version, gate: Some(_) }) => version.root,
-                            _ => model_root_for(state, run, model)?,
+                            _ => match model_root_for(state, run, model) {
+                                // The controller stores an empty tree for it.
+                                Err(_) if input.is_optional_model() => continue,
+                                root => root?,
+                            },
                         })
                     }
                 }
@@ -301,7 +324,11 @@ fn resolve_stage_output(
     output: &runyard_types::Name,
 ) -> Result<Vec<ResolvedInput>, ResolveFailure> {
     let mut resolved = Vec::new();
+    let is_sharded = run.pipeline.stage(producer.as_str()).and_then(Stage::sharded_input).is_some();
     for task in state.stage_tasks(&run.project, &run.name, producer) {
+        if is_sharded && task.shard.is_none() && task.state == TaskState::Succeeded {
+            continue;
+        }
         let produced = task.result.outputs.get(output.as_str()).ok_or_else(|| {
             (Cause::Failure, format!("{} did not produce output `{output}`", task.key))
         })?;

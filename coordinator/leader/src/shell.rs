@@ -77,6 +77,13 @@ fn keep_only(pipeline: &mut Pipeline, stages: &BTreeSet<StageName>) {
 }
 
 fn keep_first_matrix_point(stage: &mut Stage) -> Option<String> {
+    if let Some(input) = stage.sharded_input().map(str::to_owned) {
+        stage.matrix = None;
+        return Some(format!(
+            "stage {} has `for-each`, and the shell gets all of `{input}`; for one shard, name a task of a run",
+            stage.name
+        ));
+    }
     let first = expand_matrix(stage).ok()?.into_iter().next()?;
     let matrix = stage.matrix.as_mut()?;
     matrix.axes = first.values.into_iter().map(|(axis, value)| (axis, vec![value])).collect();
@@ -259,7 +266,8 @@ fn recorded_task(
     env.entry(COMMAND_VARIABLE.to_owned()).or_insert_with(|| stage_spec::command(run, stage, task));
 
     let inputs = task.inputs.iter().filter(|input| input.name != ResumePoint::INPUT_NAME);
-    Ok(RecordedTask { inputs: inputs.cloned().collect(), env })
+    let inputs = inputs.map(|input| stage_spec::describe_task_input(stage, task, input).resolved);
+    Ok(RecordedTask { inputs: inputs.collect(), env })
 }
 
 /// Returns what an attempt's workers kept of one kind, with that of the first worker last.

@@ -7,9 +7,11 @@ use runyard_pipeline::{
     param_variable,
 };
 use runyard_proto::agent::{RungRule, WorkerSpec};
-use runyard_state::entity::{Attempt, PythonEnvironment, ResolvedInput, Run, Task, WorkerInput};
+use runyard_state::entity::{
+    Attempt, PythonEnvironment, ResolvedInput, ResolvedSource, Run, Task, WorkerInput,
+};
 use runyard_state::{State, stage_uses_v4_features};
-use runyard_types::{Name, StageName};
+use runyard_types::{Digest, Name, StageName};
 
 use crate::preparation::{credential_names, hub_snapshot};
 
@@ -25,7 +27,7 @@ pub(crate) fn visible_params(run: &Run, stage: &Stage) -> BTreeMap<Name, String>
         .iter()
         .filter_map(|(name, value)| Some((Name::new(name).ok()?, value.clone())))
         .filter(|(name, _)| {
-            mentions_param(stage, name)
+            gets_param(stage, name)
                 || is_test_param(stage, name)
                 || run.param_readers.get(name).is_some_and(|readers| readers.contains(&stage.name))
                 || run.policy.reproduces.is_none()
@@ -124,7 +126,18 @@ pub(crate) fn set_metric_sources(state: &State, stage: &Stage, spec: &mut Worker
 
 /// Returns whether the stage's definition in the pipeline file references the parameter.
 pub fn mentions_param(stage: &Stage, name: &Name) -> bool {
-    if stage.args.is_some() || stage.chosen_by.contains(name) {
+    stage.chosen_by.contains(name) || reads_param(stage, name)
+}
+
+/// Returns whether the stage's definition gives its tasks the parameter. One that only chooses the inputs
+/// of a stage with `for-each` must not be in the cache key of each shard.
+pub fn gets_param(stage: &Stage, name: &Name) -> bool {
+    reads_param(stage, name) || stage.chosen_by.contains(name) && stage.sharded_input().is_none()
+}
+
+/// Returns whether the stage's command, condition or variables get the parameter.
+fn reads_param(stage: &Stage, name: &Name) -> bool {
+    if stage.args.is_some() {
         return true;
     }
 
@@ -238,6 +251,26 @@ pub(crate) fn describe_input(
         chosen_patterns: chosen.map(|it| it.chosen_patterns.clone()).unwrap_or_default(),
         may_be_empty: chosen.is_some_and(|it| it.optional),
     }
+}
+
+/// Returns the root of the task's shard, if `input` is the one that `for-each` splits. A shard has only
+/// the files that `include` selects.
+pub(crate) fn shard_of(stage: &Stage, task: &Task, input: &str) -> Option<Digest> {
+    task.shard.as_deref().copied().filter(|_| stage.sharded_input() == Some(input))
+}
+
+/// Like [`describe_input`], for an input of `task`, which may get only a shard of it.
+pub(crate) fn describe_task_input(
+    stage: &Stage,
+    task: &Task,
+    input: &ResolvedInput,
+) -> WorkerInput {
+    let mut described = describe_input(stage, &task.env, input);
+    if let Some(root) = shard_of(stage, task, &input.name) {
+        described.resolved.source = ResolvedSource::Tree(root);
+        (described.include, described.chosen_patterns) = Default::default();
+    }
+    described
 }
 
 /// Returns the definition of an input if parameters choose the files of its tree or mount.

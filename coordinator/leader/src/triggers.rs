@@ -69,12 +69,17 @@ pub struct Change<'a> {
 impl Change<'_> {
     fn matches(&self, patterns: &[String]) -> bool {
         self.paths.is_none_or(|paths| {
-            paths
-                .iter()
-                .any(|path| path == self.pipeline_file || self.imported_files.contains(path))
-                || any_path_matches(patterns, paths)
+            paths.iter().any(|path| {
+                path == self.pipeline_file
+                    || self.imported_files.iter().any(|it| is_changed_by(it, path))
+            }) || any_path_matches(patterns, paths)
         })
     }
+}
+
+/// Returns whether the `changed` path is `file`, or a submodule that has it.
+pub fn is_changed_by(file: &str, changed: &str) -> bool {
+    file == changed || changed.ends_with('/') && file.starts_with(changed)
 }
 
 /// Why no run starts.

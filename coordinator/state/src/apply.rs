@@ -63,6 +63,7 @@ mod run_labels;
 mod secret;
 mod selection;
 mod settings;
+mod shards;
 mod sso;
 mod stage_approval;
 mod submit;

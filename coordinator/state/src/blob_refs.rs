@@ -354,6 +354,9 @@ fn visit_task(retention: &RunRetention<'_>, task: &Task, visit: &mut dyn FnMut(B
         |kind, digest| BlobRef::new(&task.key.project, BlobOwner::Task(&task.key), kind, digest);
 
     let is_pinned = |root: &Digest| retention.run.pinned.values().any(|pin| pin.root == *root);
+    let sharded = retention.run.definition_of(task).and_then(|stage| stage.sharded_input());
+    let shard = task.inputs.iter().find(|it| Some(it.name.as_str()) == sharded);
+    let shard = shard.map(|input| &input.name).zip(task.shard.as_deref().copied());
     let trees = task.inputs.iter().filter_map(|input| match &input.source {
         ResolvedSource::Tree(root) => Some((&input.name, *root)),
         ResolvedSource::Mount { .. } | ResolvedSource::Image(_) | ResolvedSource::Git { .. } => {
@@ -373,7 +376,9 @@ fn visit_task(retention: &RunRetention<'_>, task: &Task, visit: &mut dyn FnMut(B
     });
     // A gate's evaluation of a baseline has that model in place of one input.
     let substituted_model = task.variant.as_deref().map(|(name, root)| (name, *root));
-    for (name, root) in trees.chain(substituted_model).filter(|(_, root)| !is_pinned(root)) {
+    for (name, root) in
+        trees.chain(substituted_model).chain(shard).filter(|(_, root)| !is_pinned(root))
+    {
         let blob =
             task_blob(StorageKind::Outputs, root).with_lifetime(retention.input_lifetime(task));
         visit(BlobRef { part: BlobPart::Input(name), ..blob });

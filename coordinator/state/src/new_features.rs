@@ -150,6 +150,12 @@ fn v8_stage_features(stage: &Stage) -> impl Iterator<Item = (&'static str, Upgra
             Upgrade::Coordinators,
             stage.deploy().and_then(|it| it.capture.as_ref()).is_some_and(|it| it.files.is_some()),
         ),
+        ("`for-each`", Upgrade::Coordinators, stage.sharded_input().is_some()),
+        (
+            "an optional model",
+            Upgrade::Coordinators,
+            stage.inputs.values().any(Input::is_optional_model),
+        ),
         ("`from-run`", Upgrade::Coordinators, stage.from_run.is_some()),
         ("`tier`", Upgrade::Coordinators, stage.deploy().is_some_and(|it| it.tier.is_some())),
         (

@@ -39,7 +39,12 @@ impl Command {
             Self::DecideGate(gate) if gate.test_use.is_some() => V8,
             Self::SubmitRun(run) if !run.policy.staging_stages.is_empty() => V8,
             Self::ResolveTasks(resolve)
-                if resolve.items.iter().any(|(_, it)| *it == crate::Resolution::WaiveApproval) =>
+                if resolve.items.iter().any(|(_, it)| {
+                    matches!(
+                        it,
+                        crate::Resolution::WaiveApproval | crate::Resolution::Expand { .. }
+                    )
+                }) =>
             {
                 V8
             }

@@ -15,6 +15,7 @@ mod name;
 mod node;
 mod read;
 mod retain;
+mod shards;
 mod size;
 mod walk;
 
@@ -30,6 +31,7 @@ pub use name::{NameError, RelPath, check_name};
 pub use node::{DirEntry, DirEntryKind, decode_dir, encode_dir};
 pub(crate) use node::{TreeNode, decode_large_dir, decode_node};
 pub use read::{read_file, read_listing, read_tree};
+pub use shards::{nest, split};
 pub use size::TreeSize;
 pub(crate) use walk::DIR_BYTES_MAX;
 pub use walk::{FileEntry, Tree, TreeFile, TreeLimits, TreeListing, TreeWalk};
@@ -63,6 +65,9 @@ pub enum TreeError {
     /// A link's target is not a file or directory of the same tree.
     #[error("a link points to `{0}`, which is not a file or directory of the same tree")]
     DanglingLink(String),
+    /// A tree cannot be split at its top level, because of this link.
+    #[error("`{0}` is a link to a directory outside its shard; replace it with a copy")]
+    LinkLeavesShard(String),
     /// Two trees being merged conflict at `path`. `first` and `second` are their positions in the
     /// input.
     #[error("trees {first} and {second} both contain `{path}`")]

@@ -96,7 +96,7 @@ impl Pipeline {
         let evaluations = [self, base].map(|pipeline| pipeline.stage(name.as_str()));
         let [Some(new_evaluation), Some(old_evaluation)] = evaluations else { return false };
         let [new_matrix, old_matrix] = [new_evaluation, old_evaluation]
-            .map(|stage| stage.matrix.as_ref().map(|matrix| (&matrix.axes, &matrix.exclude)));
+            .map(|stage| stage.matrix.as_ref().map(|it| (&it.axes, &it.exclude, &it.for_each)));
         let [new_server, old_server] = [new_evaluation, old_evaluation]
             .map(|stage| stage.server.as_ref().map(|server| &server.stage.name));
 

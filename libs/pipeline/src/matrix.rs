@@ -46,7 +46,8 @@ pub(crate) fn points_before_exclude(matrix: &Matrix) -> Option<u64> {
 }
 
 /// Returns a stage's tasks: one for each matrix point that is not excluded, or a single task if
-/// there is no matrix. The last axis by name varies fastest, and values keep their file order.
+/// there is no matrix. The last axis by name varies fastest, and values keep their file order. A stage
+/// with `for-each` has one task without values, until a run knows its shards.
 ///
 /// # Errors
 /// Returns a [`MatrixError`] if the matrix is too large or empty. This never happens for a stage of

@@ -13,6 +13,7 @@ mod context;
 mod data;
 mod data_checks;
 mod dataset_triggers;
+mod day_window;
 mod deploy;
 mod draft;
 mod examples;

@@ -239,8 +239,7 @@ schema_maps! {
         stages: Option<BTreeMap<String, Stage>>,
         /// Files of the same repository whose stages are added, relative to this file. Requires
         /// version 2. See [Imports](stages.md#imports).
-        /// Imports can nest 4 deep. Symlinks, patterns and URLs are refused, and so are submodules
-        /// in a triggered run.
+        /// Imports can nest 4 deep. Symlinks, patterns and URLs are refused.
         import: Option<OneOrMany>,
     }
     struct Concurrency {
@@ -374,6 +373,9 @@ schema_maps! {
         network: Option<String>,
         /// Runs one task for each combination of the axis values.
         matrix: Option<Matrix>,
+        /// Runs one task for each top-level folder or file of this input. See
+        /// [A task for each shard](stages.md#a-task-for-each-shard).
+        for_each: Option<String>,
         /// Makes the stage a hyperparameter sweep. Cannot be combined with `matrix`, `exclusive`,
         /// `evaluates` or `results`.
         tune: Option<Tune>,
@@ -494,8 +496,8 @@ schema_maps! {
     }
     struct Matrix {
         /// The values of each axis, such as `{ seed: [0, 1, 2] }`. A task reads its values from
-        /// `$RUNYARD_MATRIX_NAME`.
-        axes: BTreeMap<String, Vec<Scalar>>,
+        /// `$RUNYARD_MATRIX_NAME`. Required, unless the stage has `for-each`.
+        axes: Option<BTreeMap<String, Vec<Scalar>>>,
         /// Skips every task that matches all values of an entry, such as
         /// `{ seed: 0, size: large }`.
         exclude: Option<ExcludeOr>,

@@ -1502,6 +1502,9 @@ pub struct Stage {
     /// only for a stage with `approval:`
     #[prost(message, optional, tag = "9")]
     pub approval: ::core::option::Option<StageApproval>,
+    /// its tasks are the shards of `for-each`; false in lists
+    #[prost(bool, tag = "10")]
+    pub has_shards: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StageApproval {

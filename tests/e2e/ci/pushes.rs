@@ -110,6 +110,31 @@ fn clean_clone_has_the_same_code_digest_and_shares_the_cache() {
 }
 
 #[test]
+fn stages_come_from_a_submodule_and_its_move_passes_the_path_filter() {
+    if skip_without(&["git"]) {
+        return;
+    }
+    let cluster = shared_cluster();
+    let (steps, repo) = (GitRepo::new(&cluster, "steps"), GitRepo::new(&cluster, "app"));
+    let publish_step = |name: &str| {
+        steps.commit(name, &[("steps.yaml", &format!("stages:\n  {name}:\n{TRIVIAL}"))]);
+        steps.push("main");
+    };
+    publish_step("old");
+    repo.git(&["submodule", "add", "../steps.git", "shared"]);
+    let file = pipeline("{ paths: [src] }", TRIVIAL).replace("version: 1", "version: 2");
+    repo.commit("first", &[(FILE, &format!("{file}import: shared/steps.yaml\n"))]);
+    repo.push("main");
+    let first = ended(&cluster, &repo.add(&cluster, &[]).run(), "succeeded");
+    assert_eq!(task(&first, "old")["state"], "succeeded");
+
+    publish_step("new");
+    repo.git(&["-C", "shared", "pull", "origin", "main"]);
+    let second = ended(&cluster, &repo.publish(&cluster, "main", &[]).run(), "succeeded");
+    assert_eq!(task(&second, "new")["state"], "succeeded");
+}
+
+#[test]
 fn releases_queue_in_order_and_survive_rewritten_history() {
     if skip_without(&["git"]) {
         return;

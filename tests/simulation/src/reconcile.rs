@@ -197,6 +197,13 @@ fn resolution(
         TaskReadiness::Resolved(resolution) => return Ok(resolution),
         TaskReadiness::Runs(inputs) => inputs,
     };
+    if let Some(input) =
+        inputs.first().filter(|_| stage.sharded_input().is_some() && task.shard.is_none())
+    {
+        let names = (0..run.name.number % 5).map(|number| number.to_string());
+        let shards = names.map(|name| (name.clone(), Digest::of(name.as_bytes()))).collect();
+        return Ok(Resolution::Expand { input: Box::new(input.clone()), shards });
+    }
     if let Some((content_key, result)) = cached_result(repository, run, stage) {
         return Ok(Resolution::Restore { content_key, inputs, result, reason: String::new() });
     }

@@ -56,10 +56,20 @@ stages:
   urgent: { run: 'true', priority: high, resources: { gpu: 0.3, cpu: 0.25 }, needs: large }
 ";
 
+/// An earlier stage decides the shards.
+const SHARDED: &str = r"
+version: 2
+name: sharded
+stages:
+  split: { run: 'true', outputs: { parts: out } }
+  embed: { run: work, inputs: { parts: split.parts }, for-each: parts, resources: { gpu: 1 }, outputs: { vectors: out } }
+  index: { run: 'true', inputs: { vectors: embed.vectors } }
+";
+
 /// Picks a pipeline. A sweep may start with the trials of the sweep `earlier`.
 pub(crate) fn pick(earlier: Option<&TaskKey>, random: &mut SimRng) -> String {
     if random.chance(250) {
-        return SHARED.to_owned();
+        return if random.chance(600) { SHARED } else { SHARDED }.to_owned();
     }
     let start_with = earlier.map(|sweep| format!("start-with: {sweep}")).unwrap_or_default();
     let choices: [(&str, &[&str]); 9] = [

@@ -9,6 +9,7 @@ mod outcomes;
 mod rollout;
 mod run_view;
 mod serving;
+mod shards;
 mod sweep;
 mod tokens;
 mod trigger;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use runyard_git::GitError;
 use runyard_pipeline::{
     Diagnostic, Parsed, Pipeline, PipelineText, Severity, parse, parse_with_params,
     resolve_import_path,
@@ -87,6 +88,18 @@ impl PipelineFile {
     }
 }
 
+fn text_of(
+    path: &str,
+    read: Result<Option<Vec<u8>>, GitError>,
+) -> Result<Option<Result<String, String>>, Problem> {
+    let not_text = |_| format!("{path} is not UTF-8 text; save it as UTF-8");
+    match read {
+        Ok(bytes) => Ok(bytes.map(|bytes| String::from_utf8(bytes).map_err(not_text))),
+        Err(error) if error.is_permanent() => Ok(Some(Err(format!("{error}; {}", error.remedy())))),
+        Err(error) => Err(error.into()),
+    }
+}
+
 fn render_errors(diagnostics: &[Diagnostic], text: &str) -> String {
     let errors = diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error);
     let errors: Vec<String> = errors.take(10).map(|diagnostic| diagnostic.render(text)).collect();
@@ -165,15 +178,33 @@ impl Poll<'_> {
             return Ok(Arc::clone(files));
         }
 
+        self.untrusted_files_at(commit, None).await
+    }
+
+    /// Like [`Self::files_at`]. A fork's commit may use only the submodules of `trusted_commit`.
+    pub(super) async fn untrusted_files_at(
+        &self,
+        commit: &str,
+        trusted_commit: Option<&str>,
+    ) -> Result<Arc<PipelineFiles>, Problem> {
         let mut files = PipelineFiles::new();
-        for path in paths {
-            files.insert(path.clone(), self.file_at(commit, path).await?);
+        for path in &self.repository.settings.files {
+            files.insert(path.clone(), self.read_with_imports(commit, trusted_commit, path).await?);
         }
         Ok(Arc::new(files))
     }
 
     /// Reads one pipeline file of a commit that is in the mirror, and the files that it imports.
     pub(super) async fn file_at(&self, commit: &str, path: &str) -> Result<PipelineFile, Problem> {
+        self.read_with_imports(commit, None, path).await
+    }
+
+    async fn read_with_imports(
+        &self,
+        commit: &str,
+        trusted_commit: Option<&str>,
+        path: &str,
+    ) -> Result<PipelineFile, Problem> {
         let mut text = match self.text_at(commit, path).await? {
             None => return Ok(PipelineFile::Missing),
             Some(Err(reason)) => return Ok(PipelineFile::Invalid(reason)),
@@ -192,10 +223,18 @@ impl Poll<'_> {
                 let import_path = resolve_import_path(path, &import);
                 let imported = if import_path.split('/').next() == Some("..") {
                     Some(Err("it is outside the repository".to_owned()))
+                } else if let Some(text) = self.text_at(commit, &import_path).await? {
+                    Some(text)
                 } else {
-                    self.text_at(commit, &import_path).await?
+                    let read = self.mirror.read_submodule_file(
+                        commit,
+                        trusted_commit,
+                        &import_path,
+                        FILE_BYTES_MAX,
+                    );
+                    text_of(&import_path, read.await)?
                 };
-                let absent = || Err("it is not in this commit, or only in a submodule".to_owned());
+                let absent = || Err("it is not in this commit or its submodules".to_owned());
                 text.add(&import, imported.unwrap_or_else(absent));
             }
         }
@@ -211,14 +250,7 @@ impl Poll<'_> {
         commit: &str,
         path: &str,
     ) -> Result<Option<Result<String, String>>, Problem> {
-        let not_text = |_| format!("{path} is not UTF-8 text; save it as UTF-8");
-        match self.mirror.read_file(commit, path, FILE_BYTES_MAX).await {
-            Ok(bytes) => Ok(bytes.map(|bytes| String::from_utf8(bytes).map_err(not_text))),
-            Err(error) if error.is_permanent() => {
-                Ok(Some(Err(format!("{error}; {}", error.remedy()))))
-            }
-            Err(error) => Err(error.into()),
-        }
+        text_of(path, self.mirror.read_file(commit, path, FILE_BYTES_MAX).await)
     }
 
     /// Returns the pipeline files at the recorded head of the default branch, or none if there is

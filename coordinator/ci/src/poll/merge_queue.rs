@@ -124,7 +124,12 @@ impl Poll<'_> {
 
         let file = versions.judged.valid(path).map_err(Failure::invalid)?;
         let changed_gates = versions.gate_changes(&file.parsed.pipeline).own;
-        let unapproved = self.unapproved_gates(&file.parsed.pipeline, changed_gates, path, base);
+        let unapproved = self.unapproved_gates(
+            &file.parsed.pipeline,
+            changed_gates,
+            path,
+            (base, &entry.base_commit),
+        );
         if let Some(gate) = unapproved.await?.first() {
             return Err(Failure::invalid(format!(
                 "{gate} differs from {base} and from every approved pull request; update the branch \
@@ -147,7 +152,7 @@ impl Poll<'_> {
         queued: &Pipeline,
         mut gates: Vec<StageName>,
         path: &str,
-        base: &str,
+        (base, base_commit): (&str, &str),
     ) -> Result<Vec<StageName>, Problem> {
         for (number, pull) in &self.repository.pull_requests {
             let check = pull.checks.get(path).filter(|check| check.commit == pull.seen.head);
@@ -164,8 +169,11 @@ impl Poll<'_> {
                 _ => format!("refs/pull/{number}/head"),
             };
             if self.fetch_commit(&head_ref, &pull.seen.head).await?.is_some()
-                && let Some(approved) =
-                    file_in(&*self.files_at(&pull.seen.head).await?, path).pipeline()
+                && let Some(approved) = file_in(
+                    &*self.untrusted_files_at(&pull.seen.head, Some(base_commit)).await?,
+                    path,
+                )
+                .pipeline()
             {
                 let different = queued.changed_gates(approved);
                 gates.retain(|gate| different.contains(gate));

@@ -113,7 +113,9 @@ impl Poll<'_> {
             pull,
             base_commit,
             commits_behind,
-            head_files: self.files_at(&head.id).await?,
+            head_files: self
+                .untrusted_files_at(&head.id, pull.fork_owner.as_ref().map(|_| base_commit))
+                .await?,
             base_files: self.files_at(base_commit).await?,
             head,
             merge_base_files,
@@ -301,7 +303,8 @@ impl Poll<'_> {
         let _permit = self.transfer_permits.acquire().await;
         let problem = match self.mirror.merge(fetched.base_commit, &fetched.head.id).await? {
             MergeOutcome::Merged(commit) => {
-                let files = self.files_at(&commit).await?;
+                let trusted_commit = fetched.pull.fork_owner.as_ref().map(|_| fetched.base_commit);
+                let files = self.untrusted_files_at(&commit, trusted_commit).await?;
                 return Ok(fetched.merged.insert((commit, files)).clone());
             }
             MergeOutcome::Conflict(paths) => describe_conflict(base, &paths),

@@ -86,7 +86,8 @@ fn training_changes(
     let files: Vec<CodeFile> = files.collect();
 
     let mut changed_pipeline_files = pipeline.imported_paths(path);
-    changed_pipeline_files.retain(|file| changed.contains(file));
+    changed_pipeline_files
+        .retain(|file| changed.iter().any(|it| runyard_leader::triggers::is_changed_by(file, it)));
     if changed_pipeline_files.is_empty() || changed.iter().any(|file| file == path) {
         changed_pipeline_files.push(path.to_owned());
     }

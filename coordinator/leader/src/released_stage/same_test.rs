@@ -26,9 +26,10 @@ pub(super) fn shared_test<'a>(
     }
     // A matrix may divide the test or vary the model, and `test:` does not say which.
     let stages = [stage, evaluation];
-    let [before, now] = stages.map(|it| it.matrix.as_ref().map(|it| (&it.axes, &it.exclude)));
+    let [before, now] =
+        stages.map(|it| it.matrix.as_ref().map(|it| (&it.axes, &it.exclude, &it.for_each)));
     if before != now {
-        return Err(format!("{run} had another `matrix`"));
+        return Err(format!("{run} had another `matrix` or `for-each`"));
     }
 
     // The released code would use the old paths, and today's test files the new ones.

@@ -43,7 +43,7 @@ pub(super) fn with_released_server(
     for task in state.stage_tasks(&run.project, &run.name, &evaluation.name) {
         let mut joint = TaskEnv { state, run, stage: evaluation, task }.variables()?;
         joint.extend(variables.clone());
-        env.insert(task.label.clone(), joint);
+        env.insert(task.matrix_label().to_owned(), joint);
     }
     Ok(ReleasedStage {
         gate: gate.clone(),

@@ -80,6 +80,8 @@ impl EarlierRun<'_> {
             if stage.kind != StageKind::Task {
                 // Its results could mix those of two models, and a gate would trust them.
                 Some("an evaluation is never resumed")
+            } else if stage.sharded_input().is_some() {
+                Some("shards resume only with `runyard retry`")
             } else if stage.checkpoint.is_none() {
                 Some("the stage has no `checkpoint:` now")
             } else {

@@ -14,7 +14,7 @@ use super::demands::stage_of;
 use crate::input_overlays::allows_overlay;
 use crate::input_sizes::input_id;
 use crate::soft_state::LeaderSoftState;
-use crate::stage_spec::include_patterns;
+use crate::stage_spec::{include_patterns, shard_of};
 
 /// Adds the large inputs to `demands`, and the space for them to `nodes`. Returns the tasks that should
 /// not be placed yet, because an input of theirs is still being measured.
@@ -190,7 +190,9 @@ pub(super) fn trees<'s>(state: &'s State, key: &TaskKey) -> Vec<(Digest, &'s [St
         !matches!(&key.parent, Parent::Stage { stage, .. } if Preparation::is_previous_fetch(stage, &input.name))
     });
     let with_include = |input: &ResolvedInput| {
-        Some((root(input)?, include_patterns(stage_of(state, key)?, &input.name)))
+        let stage = stage_of(state, key)?;
+        let shard = shard_of(stage, state.tasks.get(key)?, &input.name).map(|it| (it, &[][..]));
+        shard.or_else(|| Some((root(input)?, include_patterns(stage, &input.name))))
     };
     inputs.filter_map(with_include).collect()
 }

@@ -119,7 +119,12 @@ impl State {
 
         let view = self.alias_view_at_submission(pipeline);
         for (stage, source, model) in pinned_models(pipeline) {
-            if !pins.contains_key(&source.to_string()) && !follows_promotion(pipeline, stage, model)
+            let mut inputs =
+                pipeline.stage(stage.as_str()).into_iter().flat_map(|it| it.inputs.values());
+            let is_required = inputs.any(|it| it.source == *source && !it.is_optional_model());
+            if is_required
+                && !pins.contains_key(&source.to_string())
+                && !follows_promotion(pipeline, stage, model)
             {
                 self.model_in_view(project, &view, model)
                     .map_err(|error| unusable_input_error(source, &error))?;

@@ -67,6 +67,7 @@ impl State {
         let fits_executor = match resolution {
             Resolution::Queue { .. } | Resolution::Restore { .. } => !runs_on_leader,
             Resolution::Begin { .. } => runs_on_leader,
+            Resolution::Expand { .. } => return self.check_awaits_shards(task),
             Resolution::Skip { .. }
             | Resolution::Fail { .. }
             | Resolution::RequestApproval
@@ -139,6 +140,7 @@ impl State {
                 self.emit(ctx, Some(&key.project), EventKind::TaskStarted { task: key.clone() });
                 self.transition_task(ctx, key, TaskState::Active, no_reason);
             }
+            Resolution::Expand { input, shards } => self.expand_shards(ctx, key, &input, shards)?,
             Resolution::Skip { reason } => {
                 self.transition_task(ctx, key, TaskState::Skipped, &reason)
             }

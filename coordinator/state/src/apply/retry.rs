@@ -190,6 +190,7 @@ impl State {
         for key in keys {
             self.reset_task(ctx, key)?;
         }
+        self.forget_outdated_shards(run, keys)?;
 
         let reopened =
             self.run(project, name).ok_or_else(|| CommandError::not_found("run", name))?.clone();

@@ -93,7 +93,8 @@ impl State {
             Resolution::Skip { .. }
             | Resolution::Fail { .. }
             | Resolution::RequestApproval
-            | Resolution::WaiveApproval => false,
+            | Resolution::WaiveApproval
+            | Resolution::Expand { .. } => false,
         };
         if may_change { run.owed_approval(stage) } else { None }
     }

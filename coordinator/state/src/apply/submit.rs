@@ -408,6 +408,7 @@ pub(super) fn new_tasks<'a>(
         gate: None,
         revision: None,
         archived_attempts: None,
+        shard: None,
         sweep_role: (stage.tune.as_deref())
             .map(|tune| Box::new(SweepRole::Sweep(Box::new(Sweep::new(tune))))),
     })

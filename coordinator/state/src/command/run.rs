@@ -142,6 +142,14 @@ pub enum Resolution {
     /// to change anything. The task keeps waiting, and is resolved again. The first of these stages
     /// that would change something after all asks for the approval.
     WaiveApproval,
+    /// Replace the only task of a stage with `for-each` by a waiting task for each shard. Without a
+    /// shard, the stage succeeds.
+    Expand {
+        /// The input that was split.
+        input: Box<ResolvedInput>,
+        /// The name and the root of each shard.
+        shards: Vec<(String, Digest)>,
+    },
 }
 
 /// Adds a task that runs a run's evaluation stage on another model, for comparison in its gate. A

@@ -91,6 +91,9 @@ pub struct Task {
     /// Set for the tasks of a stage with `tune:`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sweep_role: Option<Box<SweepRole>>,
+    /// The part of the `for-each` input that the task gets. `inputs` has the whole of it, for lineage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shard: Option<Box<Digest>>,
 }
 
 /// Locates a task's oldest attempts in its project's archive.
@@ -105,6 +108,11 @@ pub struct ArchivedAttempts {
 }
 
 impl Task {
+    /// Returns the label of the values that the task's variables depend on. All shards have the same.
+    pub fn matrix_label(&self) -> &str {
+        if self.shard.is_some() { "" } else { &self.label }
+    }
+
     /// Returns the number of the newest attempt, or 0 if there has been none.
     pub fn newest_attempt_number(&self) -> u32 {
         let last_archived =

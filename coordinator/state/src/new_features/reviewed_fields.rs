@@ -44,7 +44,7 @@ assert_fields! { // Before you list a field, detect its use in `new_features.rs`
     pipeline::Hang { after then }
     pipeline::Idle { after below_permille then }
     pipeline::Input { source at include checks connection rows optional streamed chosen_patterns }
-    pipeline::Matrix { axes exclude fail_fast max_parallel }
+    pipeline::Matrix { axes exclude fail_fast max_parallel for_each }
     pipeline::ModelPlace { input path is_declared }
     pipeline::ModelRef { name at }
     pipeline::Notify { url format on }

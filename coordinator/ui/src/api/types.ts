@@ -2408,6 +2408,7 @@ export interface Stage {
   cost_micros: Record<string, number>;
   sweep?: SweepProgress;
   approval?: StageApproval;
+  has_shards: boolean;
 }
 
 export interface StageApproval {

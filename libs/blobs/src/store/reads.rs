@@ -238,8 +238,15 @@ impl BlobStore {
         project: &ProjectName,
         trees: &[TreeListing],
     ) -> Result<Digest, Arc<StoreError>> {
-        let BuiltTree { root, chunks, .. } = merge(trees).map_err(StoreError::from)?;
+        self.put_built_tree(project, merge(trees).map_err(StoreError::from)?)
+    }
 
+    /// Stores the nodes of a tree whose files are stored, and returns its root.
+    pub fn put_built_tree(
+        &self,
+        project: &ProjectName,
+        BuiltTree { root, chunks }: BuiltTree,
+    ) -> Result<Digest, Arc<StoreError>> {
         let written = match self.non_waiting_handle() {
             None => run_blocking(|| self.put_chunks(project, chunks)),
             Some(store) => {

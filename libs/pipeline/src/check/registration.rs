@@ -15,7 +15,8 @@ pub(super) fn check(cx: &mut ReadContext<'_>, pipeline: &PipelineDraft) {
             let span = draft.spans.get(&StagePart::Output(name.clone())).unwrap_or(&draft.span);
 
             if draft.stage.matrix.is_some() || draft.is_sweep() {
-                let message = "`register` is not allowed in a stage with `matrix` or `tune`";
+                let message =
+                    "`register` is not allowed in a stage with `for-each`, `matrix` or `tune`";
                 cx.error(Code::KeyOutOfPlace, span, message);
                 cx.help(
                     "register the output of a later stage that selects or combines the results",

@@ -151,6 +151,13 @@ pub struct Input {
 }
 
 impl Input {
+    /// Returns whether the input is an empty folder while its model's alias does not exist.
+    pub fn is_optional_model(&self) -> bool {
+        self.optional
+            && self.chosen_patterns.is_empty()
+            && matches!(&self.source, Source::Model(model) if matches!(model.at, ModelAt::Alias(_)))
+    }
+
     /// The words in a task's warning about a streamed input. Before state version 7, they are a
     /// result's only record of the change.
     pub const CHANGE_WARNING: &str = "was modified after it was pinned";

@@ -225,6 +225,14 @@ pub struct Matrix {
     /// Maximum number of the stage's tasks that run concurrently.
     #[serde(default)]
     pub max_parallel: Option<u32>,
+    /// The input whose top-level folders and files each get a task. There are no axes then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub for_each: Option<Name>,
+}
+
+impl Matrix {
+    /// The axis that holds the name of a task's shard.
+    pub const SHARD_AXIS: &str = "shard";
 }
 
 /// A kind of unsuccessful outcome that is retried.
@@ -377,6 +385,11 @@ pub enum Priority {
 }
 
 impl Stage {
+    /// Returns the name of the input that `for-each` splits into shards.
+    pub fn sharded_input(&self) -> Option<&str> {
+        self.matrix.as_ref()?.for_each.as_ref().map(Name::as_str)
+    }
+
     /// Returns whether the stage has the form in which the CLI submits an ad hoc command.
     pub fn is_adhoc(&self) -> bool {
         self.name.as_str() == "main" && !self.cache && self.matrix.is_none() && self.tune.is_none()

@@ -33,6 +33,11 @@ const UNSUPPORTED_SCHEMES: &[&str] = &["gs://", "az://"];
 /// Parses `inputs:` and `evaluates:`. The latter lists inputs for which another model may be
 /// substituted.
 pub(crate) fn read_inputs(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDraft) {
+    let sharded = fields.get("for-each").and_then(|node| match &node.value {
+        YamlValue::Text(name) => Some(name.as_str()),
+        _ => None,
+    });
+    let is_server = fields.get("deploy").is_some();
     for (key, subject) in [("inputs", "`inputs`"), ("evaluates", "`evaluates`")] {
         let Some(node) = fields.get(key) else { continue };
         for (name, entry) in cx.named_entries(node, subject, Name::new) {
@@ -44,7 +49,11 @@ pub(crate) fn read_inputs(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft
             }
 
             draft.spans.insert(StagePart::Input(name.clone()), entry.key_span.clone());
-            if let Some(mut input) = read_input(cx, &entry.node, &mut draft.links) {
+            let role = InputRole {
+                is_sharded: sharded == Some(name.as_str()),
+                needs_model: is_server || key == "evaluates",
+            };
+            if let Some(mut input) = read_input(cx, &entry.node, role, &mut draft.links) {
                 if input.chosen_patterns.is_empty() && !cx.choices.file_params.is_empty() {
                     input.chosen_patterns.push("*".to_owned());
                 }
@@ -65,9 +74,18 @@ pub(crate) fn read_inputs(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft
     }
 }
 
+/// What a stage does with an input, as far as `optional` depends on it.
+#[derive(Clone, Copy)]
+struct InputRole {
+    is_sharded: bool,
+    /// Whether the stage evaluates or serves it.
+    needs_model: bool,
+}
+
 fn read_input(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
+    role: InputRole,
     links: &mut Vec<StageLink>,
 ) -> Option<Input> {
     if !matches!(node.value, YamlValue::Map(_)) {
@@ -110,7 +128,7 @@ fn read_input(
 
     Some(Input {
         rows: read_rows(cx, fields, &source),
-        optional: read_optional(cx, fields, &source),
+        optional: read_optional(cx, fields, &source, role),
         streamed: read_streamed(cx, fields, &source),
         connection: read_connection(cx, fields, &source),
         source,
@@ -122,10 +140,21 @@ fn read_input(
 }
 
 /// Parses `optional:`. The input's source and `include` must already be read.
-fn read_optional(cx: &mut ReadContext<'_>, fields: MapFields<'_>, source: &Source) -> bool {
+fn read_optional(
+    cx: &mut ReadContext<'_>,
+    fields: MapFields<'_>,
+    source: &Source,
+    role: InputRole,
+) -> bool {
     let Some(entry) = fields.entry("optional") else { return false };
-    if fields.entry("rows").is_none() && cx.choices.file_params.is_empty() {
-        let message = "`optional` requires `rows`, or a parameter in the path or in `include`";
+    let is_alias = matches!(source, Source::Model(model) if matches!(model.at, ModelAt::Alias(_)));
+    let can_be_empty = fields.entry("rows").is_some()
+        || !cx.choices.file_params.is_empty()
+        || role.is_sharded
+        || is_alias && !role.needs_model;
+    if !can_be_empty {
+        let message = "`optional` requires `rows`, `for-each`, a parameter in the path or in `include`, \
+                       or the alias of a model that the stage neither evaluates nor serves";
         cx.error(Code::KeyOutOfPlace, &entry.key_span, message);
         cx.help("remove `optional`");
         return false;

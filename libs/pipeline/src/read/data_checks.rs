@@ -10,6 +10,7 @@ use crate::diagnostic::excerpt;
 use crate::include::IncludeFilter;
 use crate::model::{CheckLimit, ColumnType, DataCheck, ValueRange};
 use crate::read::context::{MapShape, ReadContext};
+use crate::read::day_window::expand_day_window;
 use crate::read::param_choices::choose_pattern;
 use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
@@ -48,6 +49,8 @@ pub(super) fn read_include(
     let (mut patterns, mut chosen) = (Vec::new(), Vec::new());
     for item in cx.one_or_many(node, "`include`", PATTERNS_MAX) {
         let Some(text) = cx.non_blank(item, "a pattern in `include`") else { continue };
+        let Some((earlier_days, text)) = expand_day_window(cx, &item.span, text) else { continue };
+        let text = text.as_str();
         let is_chosen = text.contains("${{");
         let pattern =
             if is_chosen { choose_pattern(cx, &item.span, text) } else { Some(text.to_owned()) };
@@ -58,6 +61,7 @@ pub(super) fn read_include(
             if is_chosen && !pattern.starts_with('!') {
                 chosen.push(pattern.clone());
             }
+            patterns.extend(earlier_days);
             patterns.push(pattern);
         }
     }

@@ -1,4 +1,4 @@
-//! Parses a stage's `matrix:` block: its axes, exclusions and options.
+//! Parses a stage's `matrix:` block, and `for-each:`, which takes the place of its axes.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -7,8 +7,8 @@ use runyard_types::Name;
 
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
-use crate::model::Matrix;
-use crate::read::context::{MapShape, ReadContext};
+use crate::model::{Matrix, Source, Stage};
+use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::draft::StagePart;
 use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
@@ -56,13 +56,56 @@ pub(crate) fn read_matrix(
         }
     }
 
+    read_options(cx, fields, &mut matrix);
+    Some(matrix)
+}
+
+/// Parses `for-each:`, and the `matrix:` beside it. The stage's inputs must already be read.
+pub(crate) fn read_for_each(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    options: Option<&YamlNode>,
+    stage: &Stage,
+) -> Option<Matrix> {
+    let name = cx.name(node, "`for-each`", Name::new)?;
+    let problem = match stage.inputs.get(&name) {
+        None => Some(("is not an input of this stage", "name an entry of `inputs`")),
+        Some(_) if stage.evaluates.contains(&name) => {
+            Some(("is the evaluated model", "name the input that has the examples"))
+        }
+        Some(input) if input.streamed || matches!(input.source, Source::Mount { .. }) => Some((
+            "has no stored files to split",
+            "use a dataset, a fetched source, a `file:` folder or a stage's output",
+        )),
+        Some(input) if matches!(input.source, Source::TopTrials { .. }) => {
+            Some(("has several trials", "copy them to one output in an earlier stage"))
+        }
+        Some(_) => None,
+    };
+    if let Some((problem, help)) = problem {
+        cx.error(Code::KeyOutOfPlace, &node.span, format!("`for-each`: `{name}` {problem}"));
+        cx.help(help);
+    }
+
+    let mut matrix = Matrix { for_each: Some(name), ..Matrix::default() };
+    if let Some(fields) = options.and_then(|node| cx.fields(node, &MATRIX)) {
+        for entry in ["axes", "exclude"].into_iter().filter_map(|key| fields.entry(key)) {
+            let message = format!("`{}` is not allowed with `for-each`", entry.key);
+            cx.error(Code::KeyOutOfPlace, &entry.key_span, message);
+            cx.help("choose the shards with `include`, or let an earlier stage write them");
+        }
+        read_options(cx, fields, &mut matrix);
+    }
+    Some(matrix)
+}
+
+fn read_options(cx: &mut ReadContext<'_>, fields: MapFields<'_>, matrix: &mut Matrix) {
     if let Some(node) = fields.get("fail-fast") {
         matrix.fail_fast = cx.boolean(node, "`fail-fast`").unwrap_or(false);
     }
     if let Some(node) = fields.get("max-parallel") {
         matrix.max_parallel = cx.integer_between(node, "`max-parallel`", 1, 10_000);
     }
-    Some(matrix)
 }
 
 fn read_values(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<Vec<String>> {

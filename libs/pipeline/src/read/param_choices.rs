@@ -60,6 +60,11 @@ impl ParamChoices {
         }
     }
 
+    pub(super) fn is_default(&self, name: &Name, value: &str) -> bool {
+        let default = self.declared.get(name).and_then(|it| it.as_ref()?.default.as_ref());
+        default.is_some_and(|it| it.to_string() == value)
+    }
+
     /// Returns whether a parameter at `span` has the version of `source` as its default.
     fn has_default_version_of(&self, span: &Range<usize>, source: &str) -> bool {
         let version = source.rsplit('@').next();
@@ -268,7 +273,7 @@ fn substitute(
 }
 
 /// Returns the name in `params.NAME` or `params["NAME"]`.
-fn param_name(expression: &str) -> Option<Name> {
+pub(super) fn param_name(expression: &str) -> Option<Name> {
     let selector = expression.trim().strip_prefix("params")?;
     let name = [(".", ""), ("[\"", "\"]"), ("['", "']")]
         .into_iter()
@@ -277,7 +282,11 @@ fn param_name(expression: &str) -> Option<Name> {
 }
 
 /// Returns the override or the default of the parameter that is named at `span`.
-fn value_of(cx: &mut ReadContext<'_>, span: &Range<usize>, name: &Name) -> Option<String> {
+pub(super) fn value_of(
+    cx: &mut ReadContext<'_>,
+    span: &Range<usize>,
+    name: &Name,
+) -> Option<String> {
     cx.choices.referenced.insert(name.clone());
     let Some(declared) = cx.choices.declared.get(name) else {
         let names = Vec::from_iter(cx.choices.declared.keys().cloned());

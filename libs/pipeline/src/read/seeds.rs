@@ -24,6 +24,7 @@ pub(super) fn read_seeds(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft:
              sweep's `confirm`",
         ),
         ("matrix", true, "put `seeds` on a stage that trains one model, or add an axis of seeds"),
+        ("for-each", true, "put `seeds` on a stage that trains one model"),
         ("exclusive", is_exclusive, "do the external writes in a later stage"),
         ("evaluates", true, EVALUATION_HELP),
         ("results", true, EVALUATION_HELP),

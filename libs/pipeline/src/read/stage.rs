@@ -425,7 +425,10 @@ fn read_task_settings(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &m
     if let Some(node) = fields.get("network") {
         stage.network = cx.name(node, "`network`", Name::new).map(|name| name.as_str().to_owned());
     }
-    if let Some(node) = fields.get("matrix") {
+    if let Some(node) = fields.get("for-each") {
+        draft.spans.insert(StagePart::Matrix, node.span.clone());
+        stage.matrix = matrix::read_for_each(cx, node, fields.get("matrix"), stage);
+    } else if let Some(node) = fields.get("matrix") {
         draft.spans.insert(StagePart::Matrix, node.span.clone());
         stage.matrix = matrix::read_matrix(cx, node, &mut draft.spans);
     }

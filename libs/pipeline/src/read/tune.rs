@@ -48,6 +48,7 @@ pub(super) fn read_sweep(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft:
     let is_exclusive = draft.stage.lease.is_some();
     for (key, is_conflict, help) in [
         ("matrix", true, "list the axes under `parameters`, and set `method: grid`"),
+        ("for-each", true, "tune in one stage, and run the shards in a later one"),
         ("exclusive", is_exclusive, "do the external writes in a later stage"),
         ("evaluates", true, EVALUATE_HELP),
         ("results", true, EVALUATE_HELP),

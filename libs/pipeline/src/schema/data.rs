@@ -49,7 +49,8 @@ schema_maps! {
         digest: Option<bool>,
         /// Up to 100 patterns for the files to take from a dataset, a model, a bucket or a hub
         /// repository. A pattern without `/` matches a name at any depth, a directory selects its
-        /// contents, and `!` excludes. May contain `${{ params.NAME }}`. Default: all files.
+        /// contents, and `!` excludes. May contain `${{ params.NAME }}`, or
+        /// `${{ days(params.NAME, 7) }}` for a window of days. Default: all files.
         include: Option<OneOrMany>,
         /// Conditions that the tables of a dataset or remote input must meet before the stage
         /// starts.
@@ -68,7 +69,8 @@ schema_maps! {
         /// Default: the dataset's files as they are.
         rows: Option<RowsOr>,
         /// Whether the input is an empty folder while `rows` finds nothing or its dataset has no
-        /// version, or if a parameter chooses no files. Default: false.
+        /// version, if a parameter chooses no files, or while a model's alias does not exist. With
+        /// `for-each`, whether it may have no shard. Default: false.
         optional: Option<bool>,
     }
     /// `skip-last` and `last` are a duration such as `7d`, a share such as `20%`, or a number of rows.

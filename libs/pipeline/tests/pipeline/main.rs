@@ -36,6 +36,7 @@ mod schedules;
 mod search_spaces;
 mod seeds;
 mod serving;
+mod shards;
 mod snapshot_warnings;
 mod sweep_references;
 mod sweeps;

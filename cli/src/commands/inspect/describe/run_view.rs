@@ -91,7 +91,7 @@ impl RunView {
 
     fn rows(&self) -> impl Iterator<Item = (&v1::Stage, Cow<'_, v1::Task>)> {
         self.run.stages.iter().flat_map(|stage| {
-            let tasks = if self.is_whole_sweep(stage) {
+            let tasks = if self.is_whole_sweep(stage) || stage.has_shards && self.part.is_empty() {
                 task_rows(&self.run, stage)
             } else {
                 stage.tasks.iter().map(Cow::Borrowed).collect()
@@ -173,7 +173,9 @@ impl RunView {
                 TaskStatus::parse(&task.state).is_some_and(TaskStatus::is_failure)
                     || !task.warning.is_empty()
             };
-            let detailed: Vec<&v1::Task> = if stage.tasks.len() > DETAILED_TASKS_MAX {
+            let detailed: Vec<&v1::Task> = if stage.tasks.len() > DETAILED_TASKS_MAX
+                || stage.has_shards && self.part.is_empty()
+            {
                 stage.tasks.iter().filter(needs_attention).take(DETAILED_TASKS_MAX).collect()
             } else {
                 stage.tasks.iter().collect()

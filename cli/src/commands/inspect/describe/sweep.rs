@@ -12,6 +12,9 @@ use super::format_fields;
 /// Returns the tasks to show as a stage's table rows. A sweep gets one synthetic task, with the
 /// stage's state and progress and the best trial's metrics and outputs.
 pub(crate) fn task_rows<'a>(run: &v1::Run, stage: &'a v1::Stage) -> Vec<Cow<'a, v1::Task>> {
+    if stage.has_shards {
+        return super::shards::shard_rows(run, stage);
+    }
     let Some(sweep) = &stage.sweep else { return stage.tasks.iter().map(Cow::Borrowed).collect() };
     let best = stage.tasks.iter().find(|task| task.key == sweep.best_task);
     let (started_ms, ended_ms) = stage_start_and_end_ms(stage);

@@ -37,6 +37,7 @@ const ROOTS: &[&str] = &[
     "ShellOverlay.root",
     "SiblingModel.root",
     "State.tracking_roots",
+    "Task.shard",
     "Task.variant",
     "WaitingLabels.blob",
 ];

@@ -38,7 +38,9 @@ pub(super) fn late_failure_warnings(
             StageKind::Deploy(_) | StageKind::Task | StageKind::Evaluation => {}
         }
         // From version 2, a submission with a missing model input is refused.
-        for input in stage.inputs.values().filter(|_| pipeline.version == 1) {
+        for input in
+            stage.inputs.values().filter(|it| pipeline.version == 1 && !it.is_optional_model())
+        {
             if let Source::Model(model) = &input.source {
                 problems.extend(submission.missing_model(stage, model));
             }

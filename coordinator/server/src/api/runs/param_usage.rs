@@ -31,9 +31,10 @@ pub(crate) fn param_usage(
 ) -> ParamUsage {
     let mut params_to_scan = Vec::new();
     for name in pipeline.params.keys() {
-        let (referencing_stages, other_stages): (Vec<_>, Vec<_>) =
-            pipeline.stages.iter().partition(|stage| stage_spec::mentions_param(stage, name));
-        if !referencing_stages.is_empty() && !other_stages.is_empty() {
+        let is_referenced = pipeline.stages.iter().any(|it| stage_spec::mentions_param(it, name));
+        let other_stages =
+            Vec::from_iter(pipeline.stages.iter().filter(|it| !stage_spec::gets_param(it, name)));
+        if is_referenced && !other_stages.is_empty() {
             params_to_scan.push((name, param_variable(name), other_stages));
         }
     }

@@ -62,8 +62,9 @@ fn build_plan(
             let tasks = match &stage.tune {
                 // `confirm` counts the reruns of the best trial.
                 Some(tune) => tune.trials + tune.confirm,
-                None => runyard_pipeline::expand_matrix(stage)
-                    .map_or(0, |combinations| combinations.len() as u32),
+                None => prediction.shards.get(&stage.name).copied().unwrap_or_else(|| {
+                    runyard_pipeline::expand_matrix(stage).map_or(0, |points| points.len() as u32)
+                }),
             };
             let mut planned = PlannedStage {
                 stage: stage.name.to_string(),

@@ -70,6 +70,8 @@ pub(crate) fn run(state: &State, soft_state: &LeaderSoftState, run: &Run) -> v1:
             .stage_tasks(&run.project, &run.name, &name)
             .map(|stage_task| task(state, soft_state, stage_task))
             .collect();
+        let first = state.stage_tasks(&run.project, &run.name, &name).next();
+        stage.has_shards = first.is_some_and(|task| task.shard.is_some());
         if let [only_task] = stage.tasks.as_slice() {
             stage.reason.clone_from(&only_task.reason);
             if stage.state == TaskStatus::Running {

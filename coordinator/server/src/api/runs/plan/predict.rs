@@ -30,6 +30,8 @@ pub(crate) struct CachePrediction {
     pub(crate) warnings: Vec<String>,
     /// The version that each `dataset://` and `model://` input would have.
     pub(crate) pinned: BTreeMap<String, u64>,
+    /// The number of shards of each stage with `for-each` whose input is known.
+    pub(crate) shards: BTreeMap<StageName, u32>,
 }
 
 /// The predicted cache result of a stage.
@@ -101,6 +103,7 @@ pub(crate) fn predict(
     };
 
     let mut counts_by_stage: BTreeMap<StageName, StageOutcomeCounts> = BTreeMap::new();
+    let mut shards = BTreeMap::new();
     let sweep_store =
         ProjectSweepStore::for_plan(&ctx.store, &submission.project, &submission.code_files);
     // Each round resolves at least one task or advances a sweep, or is the last.
@@ -115,6 +118,11 @@ pub(crate) fn predict(
         }
 
         for (task, resolution) in &items {
+            if let (Resolution::Expand { shards: all, .. }, Some(stage)) =
+                (resolution, stage_of(task))
+            {
+                shards.insert(stage.clone(), all.len() as u32);
+            }
             // Do not count the task that begins a sweep: its trials decide whether it is cached.
             let is_sweep = state.tasks.get(task).is_some_and(|task| task.sweep().is_some());
             let is_counted = !(is_sweep && matches!(resolution, Resolution::Begin { .. }));
@@ -164,7 +172,7 @@ pub(crate) fn predict(
 
     let pins = state.run(&submission.project, &name).into_iter().flat_map(|run| &run.pinned);
     let pinned = pins.map(|(source, pin)| (source.clone(), pin.number)).collect();
-    Ok(CachePrediction { stages, warnings: Vec::new(), pinned })
+    Ok(CachePrediction { stages, warnings: Vec::new(), pinned, shards })
 }
 
 /// Returns the next step of one of the run's sweeps whose trials so far are all cached.
@@ -276,7 +284,9 @@ impl StageOutcomeCounts {
             Resolution::Queue { reason, .. } => (&mut self.queued, reason),
             Resolution::Skip { reason } => (&mut self.skipped, reason),
             Resolution::Fail { reason, .. } => (&mut self.failed, reason),
-            Resolution::RequestApproval | Resolution::WaiveApproval => return,
+            Resolution::RequestApproval | Resolution::WaiveApproval | Resolution::Expand { .. } => {
+                return;
+            }
             Resolution::Begin { .. } => {
                 self.on_coordinator += 1;
                 return;

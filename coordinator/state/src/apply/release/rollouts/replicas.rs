@@ -162,6 +162,7 @@ fn new_replica(key: TaskKey, spec: &RevisionSpec, priority: i32) -> Task {
         gate: None,
         revision: None,
         archived_attempts: None,
+        shard: None,
         sweep_role: None,
     }
 }

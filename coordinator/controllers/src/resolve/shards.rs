@@ -1,0 +1,65 @@
+//! Splits the input of a stage with `for-each` into one stored tree for each shard.
+
+use runyard_blobs::BlobStore;
+use runyard_blobs::tree::{self, BuiltTree};
+use runyard_leader::resolve::ResolveFailure;
+use runyard_leader::stage_spec::include_patterns;
+use runyard_pipeline::{IncludeFilter, RUN_TASKS_MAX, STAGE_TASKS_MAX, Stage};
+use runyard_state::Resolution;
+use runyard_state::entity::{ResolvedInput, ResolvedSource, Run};
+use runyard_types::Cause;
+
+use super::built_trees::store_failure;
+
+const FEWER_SHARDS: &str = "select fewer with `include`, or group them into folders";
+
+/// Returns the resolution that gives each shard of the input `name` a task.
+pub(super) fn expand(
+    store: &BlobStore,
+    run: &Run,
+    stage: &Stage,
+    name: &str,
+    inputs: Vec<ResolvedInput>,
+) -> Result<Resolution, ResolveFailure> {
+    let failure = |reason: &str| (Cause::Failure, format!("`for-each: {name}`: {reason}"));
+    let input = inputs.into_iter().find(|it| it.name == name);
+    let Some(input @ ResolvedInput { source: ResolvedSource::Tree(root), .. }) = input else {
+        return Err(failure(
+            "its version is in place on a share; add `include: \"*\"` to get a copy",
+        ));
+    };
+
+    let mut listing = store.listing(&run.project, root).map_err(|it| store_failure(name, &it))?;
+    let include = include_patterns(stage, name);
+    let filter = IncludeFilter::new(include).map_err(|reason| failure(&reason))?;
+    listing.retain_files(|path| include.is_empty() || filter.matches(path));
+    let trees = tree::split(&listing).map_err(|error| failure(&error.to_string()))?;
+
+    let count = trees.len() as u64;
+    let others =
+        run.stages.iter().filter(|(it, progress)| **it != stage.name && !progress.is_added_by_gate);
+    let run_count = count + others.map(|(_, progress)| u64::from(progress.total())).sum::<u64>();
+    if count == 0 && !stage.inputs.get(name).is_some_and(|it| it.optional) {
+        return Err(failure(
+            "the input has no shard; if that can happen, give it `optional: true`",
+        ));
+    } else if count > STAGE_TASKS_MAX {
+        return Err(failure(&format!(
+            "the input has {count} shards, and a stage may have {STAGE_TASKS_MAX} tasks; {FEWER_SHARDS}"
+        )));
+    } else if run_count > RUN_TASKS_MAX {
+        return Err(failure(&format!(
+            "with its {count} shards, the run would have {run_count} tasks, and the limit is \
+             {RUN_TASKS_MAX}; {FEWER_SHARDS}"
+        )));
+    }
+
+    let shards = Vec::from_iter(trees.iter().map(|(name, tree)| (name.clone(), tree.root)));
+    // One write stores the nodes of all shards.
+    let chunks = Vec::from_iter(trees.into_values().flat_map(|tree| tree.chunks));
+    if !chunks.is_empty() {
+        let stored = store.put_built_tree(&run.project, BuiltTree { root, chunks });
+        stored.map_err(|error| store_failure(name, &error))?;
+    }
+    Ok(Resolution::Expand { input: Box::new(input), shards })
+}

@@ -1,0 +1,189 @@
+//! Stages with `for-each`, and the inputs of data that grows.
+
+use std::path::Path;
+
+use runyard_harness::{Cluster, write_files};
+use serde_json::Value;
+
+const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
+const HEAD: &str = "version: 3\nname: p\ndefaults: { resources: { cpu: 0.1 }, retry: 0 }\n";
+
+/// Returns the labels of a stage's tasks that did not come from the cache.
+fn uncached(cluster: &Cluster, folder: &Path, run: &str, stage: &str) -> Vec<String> {
+    let run = cluster.cli(folder, &["describe", run, "-o", "json"]).exits(0).json();
+    let mut stages = run["stages"].as_array().expect("stages").iter();
+    let tasks = stages.find(|it| it["name"] == stage).expect("the stage")["tasks"].as_array();
+    let ran = tasks.expect("tasks").iter().filter(|task| task["cached"] != true);
+    ran.map(|task| task["label"].as_str().unwrap_or_default().to_owned()).collect()
+}
+
+#[test]
+fn only_a_new_or_changed_shard_runs_and_a_later_stage_gets_all_outputs() {
+    let cluster = Cluster::shared(BINARY);
+    let folder = cluster.folder("shards");
+    let stages = r#"stages:
+  embed:
+    inputs: { images: { from: "dataset://photos", include: ["*.jpg"] } }
+    for-each: images
+    run: |
+      test "$(ls "$RUNYARD_INPUT_IMAGES")" = "$RUNYARD_MATRIX_SHARD"
+      mkdir out; find "$RUNYARD_INPUT_IMAGES" -type f -exec cat {} + > out/v
+    outputs: { vectors: out }
+  double:
+    inputs: { vectors: embed.vectors }
+    for-each: vectors
+    run: mkdir out; cat inputs/vectors/*/v inputs/vectors/*/v > out/v
+    outputs: { vectors: out }
+  index:
+    inputs: { vectors: double.vectors }
+    run: cd inputs/vectors; echo "all:" $(grep -r . * | LC_ALL=C sort)
+"#;
+    let odd = "c $(x) é";
+    write_files(
+        &folder,
+        &[
+            ("runyard.yaml", &format!("{HEAD}{stages}")),
+            (".runyardignore", "photos/\n"),
+            ("photos/b/1.jpg", "b"),
+            ("photos/b/notes.txt", "left out"),
+            (&format!("photos/{odd}/1.jpg"), "c"),
+            ("photos/d.jpg", "d"),
+            ("photos/e/1.jpg", "e"),
+            ("photos/README", "no shard"),
+        ],
+    );
+    let add = || cluster.cli(&folder, &["datasets", "add", "photos", "photos"]).exits(0);
+    add();
+    let shown = cluster.cli(&folder, &["run"]).exits(0).to_string();
+    assert!(shown.contains(&format!("all: b/v:bb {odd}/v:cc d.jpg/v:dd e/v:ee")), "{shown}");
+    assert!(!shown.contains("will not be set"), "{shown}");
+
+    write_files(&folder, &[("photos/a/1.jpg", "a"), ("photos/d.jpg", "D")]);
+    fs_err::remove_dir_all(folder.join("photos/b")).expect("it is removed");
+    add();
+    let plan = cluster.cli(&folder, &["plan"]).exits(0).stdout;
+    assert!(plan.contains("2 of 4 from the cache"), "{plan}");
+    let shown = cluster.cli(&folder, &["run"]).exits(0).to_string();
+    assert!(shown.contains(&format!("all: a/v:aa {odd}/v:cc d.jpg/v:DD e/v:ee")), "{shown}");
+    for stage in ["embed", "double"] {
+        assert_eq!(uncached(&cluster, &folder, "p-2", stage), ["a", "d.jpg"]);
+    }
+    let shown = cluster.cli(&folder, &["describe", "p-2"]).exits(0).stdout;
+    assert!(
+        shown.contains("4 shards, 2 ran, 2 from the cache") && !shown.contains("[3]"),
+        "{shown}"
+    );
+}
+
+#[test]
+fn retry_repeats_only_the_failed_shard() {
+    let cluster = Cluster::shared(BINARY);
+    let folder = cluster.folder("retried-shards");
+    let stages = r#"stages:
+  split: { run: "mkdir out; touch out/a out/b out/c", outputs: { parts: out } }
+  work:
+    inputs: { parts: split.parts }
+    for-each: parts
+    run: test "$RUNYARD_MATRIX_SHARD ${RUNYARD_ATTEMPT##*.}" != "b 1"
+"#;
+    write_files(&folder, &[("runyard.yaml", &format!("{HEAD}{stages}"))]);
+    cluster.cli(&folder, &["run"]).exits(1);
+    cluster.cli(&folder, &["retry", "p-1"]).exits(0);
+    cluster.cli(&folder, &["watch", "p-1"]).exits(0);
+
+    let run = cluster.cli(&folder, &["describe", "p-1", "-o", "json"]).json();
+    let tasks = run["stages"][1]["tasks"].as_array().expect("tasks").iter();
+    let attempts = tasks.map(|task| task["attempts"].as_array().map_or(0, Vec::<Value>::len));
+    assert_eq!(Vec::from_iter(attempts), [1, 2, 1]);
+}
+
+#[test]
+fn no_shard_needs_optional_and_too_many_start_no_task() {
+    let cluster = Cluster::shared(BINARY);
+    let folder = cluster.folder("shard-counts");
+    let run = |count: u32, is_optional: bool| {
+        let stages = format!(
+            r#"stages:
+  split: {{ run: "mkdir out; cd out; seq {count} | xargs -r touch", outputs: {{ parts: out }} }}
+  work:
+    inputs: {{ parts: {{ from: split.parts, optional: {is_optional} }} }}
+    for-each: parts
+    run: exit 3
+    outputs: {{ done: out }}
+  join: {{ inputs: {{ all: work.done }}, run: 'test -z "$(ls inputs/all || echo missing)"' }}
+"#
+        );
+        write_files(&folder, &[("runyard.yaml", &format!("{HEAD}{stages}"))]);
+        cluster.cli(&folder, &["run"])
+    };
+    assert!(run(0, false).exits(1).to_string().contains("`optional: true`"));
+    run(0, true).exits(0);
+    assert!(run(4_097, false).exits(1).to_string().contains("group them into folders"));
+}
+
+#[test]
+fn window_of_days_runs_only_the_new_day() {
+    let cluster = Cluster::shared(BINARY);
+    let folder = cluster.folder("day-shards");
+    let stages = r#"params: { day: unset }
+stages:
+  count:
+    inputs: { events: { from: "dataset://events", include: "${{ days(params.day, 2) }}/" } }
+    for-each: events
+    run: "true"
+    cache: true
+"#;
+    write_files(&folder, &[("runyard.yaml", &format!("{HEAD}{stages}"))]);
+    for day in ["02-27", "02-28", "03-01"] {
+        write_files(&folder, &[(&format!("events/2026-{day}/rows"), day)]);
+    }
+    cluster.cli(&folder, &["datasets", "add", "events", "events"]).exits(0);
+    for day in ["day=2026-02-28", "day=2026-03-01"] {
+        cluster.cli(&folder, &["run", "-p", day]).exits(0);
+    }
+    assert_eq!(uncached(&cluster, &folder, "p-1", "count"), ["2026-02-27", "2026-02-28"]);
+    assert_eq!(uncached(&cluster, &folder, "p-2", "count"), ["2026-03-01"]);
+}
+
+#[test]
+fn gate_sees_one_test_in_the_shards_and_the_first_training_starts_cold() {
+    let cluster = Cluster::shared(BINARY);
+    let folder = cluster.folder("judged-shards");
+    let stages = r#"params: { skill: 10 }
+stages:
+  train:
+    inputs: { warm: { from: "model://m@champion", optional: true } }
+    run: mkdir out; echo "starts from [$(ls inputs/warm)]"; echo $RUNYARD_PARAM_SKILL > out/skill
+    outputs: { model: { path: out, type: model } }
+  eval:
+    evaluates: { model: train.model }
+    inputs: { test: "file:test" }
+    for-each: test
+    test: { inputs: [test] }
+    run: |
+      echo id,correct > rows.csv
+      for n in $(seq $(cat inputs/test/*)); do
+        echo "$RUNYARD_MATRIX_SHARD-$n,$((n <= $(cat inputs/model/skill)))" >> rows.csv
+      done
+    results: rows.csv
+  gate:
+    gate:
+      results: eval
+      against: { model: m@champion, if-none: absolute }
+      checks: { accuracy: { metric: correct, goal: max, margin: 0.01, min: 0.1 } }
+      promote: { model: train.model, to: m@champion }
+"#;
+    let file = format!("{HEAD}{stages}");
+    write_files(&folder, &[("runyard.yaml", &file), ("test/a", "40"), ("test/b", "40")]);
+    let first = cluster.cli(&folder, &["run"]).exits(0).to_string();
+    assert!(first.contains("starts from []") && first.contains("does not exist, so"), "{first}");
+
+    write_files(&folder, &[("test/c", "40")]);
+    let second = cluster.cli(&folder, &["run", "-p", "skill=30"]).exits(0).to_string();
+    assert!(second.contains("starts from [skill]"), "{second}");
+    assert!(
+        second.contains("eval.champion: succeeded 3/3") && second.contains("+50.00 pt"),
+        "{second}"
+    );
+    assert_ne!(cluster.cli(&folder, &["run", "-p", "skill=15"]).code, Some(0));
+}
