@@ -50,25 +50,12 @@ impl UsageUploader {
     /// # Cancel safety
     /// The next call repeats an unconfirmed batch.
     pub(crate) async fn send_all(&self) -> Result<(), Status> {
-        let mut batch = self.batch.lock().await;
-        loop {
-            if batch.rows.is_empty() {
-                (batch.sequence, batch.rows) = (batch.sequence + 1, self.take_rows());
-            }
-            if batch.rows.is_empty() {
-                return Ok(());
-            }
-
-            let request = retry::request_with_timeout(batch.clone(), RPC_TIMEOUT);
-            match AgentClient::new(self.client.channels.bulk()).record_requests(request).await {
-                Ok(_) => {}
-                Err(status) if status.code() == Code::InvalidArgument => {
-                    tracing::warn!(%status, "the leader refused request counts; discarding them");
-                }
-                Err(status) => return Err(status),
-            }
-            batch.rows.clear();
-        }
+        let send = |batch| {
+            let mut client = AgentClient::new(self.client.channels.bulk());
+            let request = retry::request_with_timeout(batch, RPC_TIMEOUT);
+            async move { client.record_requests(request).await.map(drop) }
+        };
+        send_batches(&mut *self.batch.lock().await, || self.take_rows(), send).await
     }
 
     fn take_rows(&self) -> Vec<RequestUsage> {
@@ -84,5 +71,53 @@ impl UsageUploader {
             uncounted_answers: counts.uncounted_answers,
         });
         rows.collect()
+    }
+}
+
+/// Sends an unconfirmed `batch`, and then new ones until one is not full. Under steady traffic there is
+/// always more to take, and that must wait for the next call.
+async fn send_batches<F: Future<Output = Result<(), Status>>>(
+    batch: &mut RequestBatch,
+    take_rows: impl Fn() -> Vec<RequestUsage>,
+    send: impl Fn(RequestBatch) -> F,
+) -> Result<(), Status> {
+    let mut has_more = true;
+    while has_more {
+        if batch.rows.is_empty() {
+            (batch.sequence, batch.rows) = (batch.sequence + 1, take_rows());
+            has_more = batch.rows.len() == CALLERS_MAX;
+        }
+        if batch.rows.is_empty() {
+            break;
+        }
+
+        match send(batch.clone()).await {
+            Err(status) if status.code() == Code::InvalidArgument => {
+                tracing::warn!(%status, "the leader refused request counts; discarding them");
+            }
+            sent => sent?,
+        }
+        batch.rows.clear();
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn steady_traffic_gives_one_new_batch_after_the_unconfirmed_one() {
+        let rows = || vec![RequestUsage::default()];
+        let mut batch = RequestBatch { sender: 1, sequence: 7, rows: rows() };
+        let sent = RefCell::new(Vec::new());
+        let send = |batch: RequestBatch| {
+            sent.borrow_mut().push(batch.sequence);
+            std::future::ready(if batch.sequence < 20 { Ok(()) } else { Err(Status::aborted("")) })
+        };
+        assert!(send_batches(&mut batch, rows, send).await.is_ok());
+        assert_eq!(sent.into_inner(), [7, 8]);
     }
 }

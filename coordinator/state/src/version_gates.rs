@@ -374,6 +374,11 @@ impl State {
         self.version >= V8
     }
 
+    /// Returns whether a revision whose replica waits for a GPU can be left unchanged.
+    pub(crate) fn version_keeps_waiting_revisions(&self) -> bool {
+        self.version >= V8
+    }
+
     /// Returns whether a task's inputs record their patterns that match nothing.
     pub fn version_records_input_warnings(&self) -> bool {
         self.version >= V5

@@ -15,13 +15,15 @@ pub(super) struct RawRequest {
     pub(super) body: RawBody,
     /// `None` unless the request has succeeded, because an error can quote a dropped field's value.
     pub(super) answer: Option<RawBody>,
-    /// Set if the request is in the sample of `files`, and is not declared as JSON.
+    /// Set if the capture has `files`, and the request is not declared as JSON.
     pub(super) upload: Option<RawUpload>,
 }
 
 #[derive(Debug)]
 pub(super) struct RawUpload {
     pub(super) content_type: String,
+    /// Whether it is in the sample, and has succeeded.
+    pub(super) is_wanted: bool,
     /// `None` unless the body is complete and can be kept.
     pub(super) bytes: Option<Bytes>,
     /// `None` if the body is too large, or there was no memory for it.
@@ -65,6 +67,7 @@ impl RawRequest {
                     SkipReason::RequestNotJson
                 };
                 match &upload {
+                    Some(RawUpload { is_wanted: false, .. }) => {}
                     Some(RawUpload { bytes: None, .. }) => omissions.push(SkipReason::FileNotKept),
                     Some(RawUpload { bytes: Some(bytes), content_type, .. })
                         if record.set_upload(content_type, bytes, drop, matched) => {}

@@ -130,18 +130,19 @@ fn sample_upload(
     let content_type = headers::text(request, header::CONTENT_TYPE).unwrap_or_default();
     if content_type.starts_with("application/json")
         || headers::contains(request, &header::CONTENT_ENCODING)
-        || rng.below(CaptureSettings::SAMPLE_ALL) >= settings.sample_ppm
     {
         return None;
     }
 
     let bytes_max = UPLOAD_BYTES_MAX as u64;
     let length = Some(body.unread_length().unwrap_or(bytes_max)).filter(|it| *it <= bytes_max);
-    let memory = length.and_then(|length| target.reserve_upload(length as u32));
+    let is_wanted = rng.below(CaptureSettings::SAMPLE_ALL) < settings.sample_ppm;
+    let memory =
+        length.filter(|_| is_wanted).and_then(|length| target.reserve_upload(length as u32));
     if memory.is_some() {
         body.buffer_up_to(UPLOAD_BYTES_MAX);
     }
-    Some(RawUpload { content_type: content_type.to_owned(), bytes: None, memory })
+    Some(RawUpload { content_type: content_type.to_owned(), is_wanted, bytes: None, memory })
 }
 
 fn empty_body(headers: &HeaderMap) -> RawBody {
@@ -161,12 +162,12 @@ impl Drop for Recording {
             Err(SkipReason::Oversized) => raw.body.is_oversized = true,
             Err(reason) => return self.target.count(reason),
         }
-        // Files that the server has refused would displace useful ones.
-        raw.upload.take_if(|_| raw.record.outcome != Outcome::Success);
-        if let Some((upload, body)) = raw.upload.as_mut().zip(self.body.as_ref())
-            && upload.memory.is_some()
-        {
-            upload.bytes = body.copy_if_complete(UPLOAD_BYTES_MAX).map(Into::into);
+        if let Some((upload, body)) = raw.upload.as_mut().zip(self.body.as_ref()) {
+            // Files that the server has refused would displace useful ones.
+            upload.is_wanted &= raw.record.outcome == Outcome::Success;
+            if upload.is_wanted && upload.memory.is_some() {
+                upload.bytes = body.copy_if_complete(UPLOAD_BYTES_MAX).map(Into::into);
+            }
         }
         raw.record.latency_ms = self.started.elapsed().as_micros() as f64 / 1_000.0;
         raw.answer.take_if(|_| raw.record.outcome != Outcome::Success);

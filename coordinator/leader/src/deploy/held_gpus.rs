@@ -8,10 +8,11 @@ use std::fmt;
 use runyard_pipeline::{Priority, Stage};
 use runyard_scheduler::{ClusterSnapshot, Demand};
 use runyard_state::State;
-use runyard_state::entity::{Deployment, Revision, RevisionState};
-use runyard_types::{GpuMilli, GpuShare, Parent, Protocol, TaskKey};
+use runyard_state::entity::{Deployment, Revision, RevisionState, TaskState};
+use runyard_types::{DurationMs, GpuMilli, GpuShare, Parent, Protocol, TaskKey};
 
 use super::fit::{all_fit, is_replica_of, replica_demands, replicas_that_can_stay};
+use super::yielding::IDLE_MS_MAX;
 use crate::scheduling::placement::{
     cluster_snapshot, feasible_nodes, without_allocations, without_attempts,
 };
@@ -64,6 +65,7 @@ pub fn held_gpus(state: &State, demand: &Demand, stage: Option<&Stage>) -> Optio
     let nodes = feasible_nodes(state, demand);
     let is_in_the_way = |(deployment, revision): &LiveRevision<'_>| {
         let replicas = state.replicas(&deployment.project, &deployment.name, revision.number);
+        let replicas = replicas.filter(|task| task.state == TaskState::Active);
         let mut workers = replicas.filter_map(|task| task.attempts.last()?.workers.first());
         workers.any(|worker| !worker.devices.is_empty() && nodes.contains(&worker.node))
     };
@@ -87,7 +89,7 @@ pub fn held_gpus(state: &State, demand: &Demand, stage: Option<&Stage>) -> Optio
         holders.iter().filter(|_| !ends_when_idle).find_map(|holder| search.scale_to_zero(*holder)),
         SHARES.into_iter().find_map(|share| search.share(share, &holders)),
         Some("add a GPU or a node".to_owned()),
-        holders.iter().find_map(|holder| search.removal(*holder)),
+        holders.iter().filter(|_| !ends_when_idle).find_map(|holder| search.removal(*holder)),
     ];
     Some(HeldGpus { cause, remedies: remedies.into_iter().flatten().collect(), ends_when_idle })
 }
@@ -156,7 +158,22 @@ impl RemedySearch<'_> {
         let demands = std::slice::from_ref(self.demand);
         let count = replicas_that_can_stay(self.state, &self.fleet, holder, least, demands)?;
         Some(match autoscale {
-            Some(_) => format!("wait until less traffic lets {name} scale down to {count}"),
+            Some(rule) => {
+                let class =
+                    self.state.tasks.get(&self.demand.key).map_or(0, |it| it.priority_class());
+                let mut replicas = self.state.replicas(&deployment.project, name, revision.number);
+                let delay = if replicas.any(|it| it.priority_class() > class) {
+                    format!(
+                        "its `scale-down-after` of {}, as its `priority` is higher",
+                        rule.scale_down_after
+                    )
+                } else {
+                    DurationMs(IDLE_MS_MAX).min(rule.scale_down_after).to_string()
+                };
+                format!(
+                    "wait until less traffic lets {name} scale down to {count}, which takes {delay}"
+                )
+            }
             None => format!("run fewer replicas: `runyard deploy scale {name} {count}`"),
         })
     }

@@ -211,6 +211,10 @@ pub(super) fn rollout_capacity_warning(
         None => ", or during a rollback, which is a cold start".to_owned(),
     };
     let has_steps = deploy.canary.is_some() || !deploy.options.steps.is_empty();
+    // Its clients already wait for a start whenever it has been idle.
+    if !has_steps && deploy.options.autoscale.is_some_and(|rule| rule.min == 0) {
+        return None;
+    }
     let steps_note = if has_steps { " The rollout's steps are skipped." } else { "" };
     let rollback_note = if state.version_requires_evidence() {
         "Until the new revision is proven, an alarm restarts the old one".to_owned()

@@ -25,7 +25,7 @@ use crate::soft_state::LeaderSoftState;
 
 /// Gateways report their load every second, so a shorter pause cannot be seen.
 const IDLE_MS_MIN: u64 = 2_000;
-const IDLE_MS_MAX: u64 = 30_000;
+pub(super) const IDLE_MS_MAX: u64 = 30_000;
 /// A busy replica's turn lasts twice as long as its start, and at least this long.
 const TURN_MS_MIN: u64 = 10_000;
 /// The number of queued tasks that are considered. Replicas come first in the queue.

@@ -103,7 +103,10 @@ fn describe_counts(capture: &v1::CaptureStatus, wanted: SkipEffect) -> String {
     };
     let skips =
         capture.skipped.iter().filter(|(reason, count)| **count > 0 && effect(reason) == wanted);
-    let skips = skips.map(|(reason, skipped)| format!("{skipped} ({})", reason.replace('_', " ")));
+    let skips = skips.map(|(reason, skipped)| match reason.as_str() {
+        "file_not_kept" => format!("{skipped} (upload over 3 MiB, or no space)"),
+        _ => format!("{skipped} ({})", reason.replace('_', " ")),
+    });
     skips.collect::<Vec<_>>().join(", ")
 }
 

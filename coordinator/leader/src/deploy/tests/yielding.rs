@@ -150,7 +150,8 @@ fn only_a_stages_own_priority_lets_its_waiting_replica_preempt() {
     let mut fleet = serving(1, &[("a", "priority: low")]);
     train(&mut fleet, "normal");
     fleet.run_until(trains);
-    // A new priority needs no new revision.
+    // A new priority needs no new revision, even while requests wait for the GPU.
+    ask(&mut fleet, &["a"], 3);
     let stage = fleet.submit_as("a", "priority: high", "server", ELASTIC);
     fleet.finish(&stage);
     ask(&mut fleet, &["a"], 3);

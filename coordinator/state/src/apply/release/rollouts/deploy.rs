@@ -282,7 +282,7 @@ impl State {
     /// so on) equals `spec`. With the same server `code`, the rest of the snapshot may differ. So may
     /// the size, from state version 5 on.
     ///
-    /// The revision must have a running replica or be scaled to zero, because a recreated revision
+    /// The revision must have a running replica, be scaled to zero or be waking, because a recreated revision
     /// is marked as serving before anything runs. It must also not be being rolled back, because it
     /// would not serve for long.
     pub(super) fn identical_serving_revision(
@@ -320,7 +320,12 @@ impl State {
         let is_up = if serving.spec.is_published() {
             self.has_published(deployment, serving)
         } else {
-            serving.wanted_replicas() == 0 || replicas.any(|task| is_running(task))
+            let may_wait = self.version_keeps_waiting_revisions()
+                && serving.autoscale().is_some()
+                && !deployment.is_restart(serving);
+            let is_waking = |task: &Task| task.state == TaskState::Queued && task.failures == 0;
+            serving.wanted_replicas() == 0
+                || replicas.any(|task| is_running(task) || may_wait && is_waking(task))
         };
         (is_unchanged && is_up).then_some(serving.number)
     }
