@@ -143,6 +143,9 @@ stages:
     }
     assert_eq!(uncached(&cluster, &folder, "p-1", "count"), ["2026-02-27", "2026-02-28"]);
     assert_eq!(uncached(&cluster, &folder, "p-2", "count"), ["2026-03-01"]);
+
+    let late = cluster.cli(&folder, &["run", "-p", "day=2026-03-02"]).exits(1).to_string();
+    assert!(late.contains("has no data in"), "{late}");
 }
 
 #[test]
@@ -152,7 +155,7 @@ fn gate_sees_one_test_in_the_shards_and_the_first_training_starts_cold() {
     let stages = r#"params: { skill: 10 }
 stages:
   train:
-    inputs: { warm: { from: "model://m@champion", optional: true } }
+    inputs: { warm: { from: "model://m@champion", optional: true, include: skill } }
     run: mkdir out; echo "starts from [$(ls inputs/warm)]"; echo $RUNYARD_PARAM_SKILL > out/skill
     outputs: { model: { path: out, type: model } }
   eval:
@@ -175,6 +178,7 @@ stages:
 "#;
     let file = format!("{HEAD}{stages}");
     write_files(&folder, &[("runyard.yaml", &file), ("test/a", "40"), ("test/b", "40")]);
+    assert!(!cluster.cli(&folder, &["plan"]).exits(0).stdout.contains("would fail"));
     let first = cluster.cli(&folder, &["run"]).exits(0).to_string();
     assert!(first.contains("starts from []") && first.contains("does not exist, so"), "{first}");
 
@@ -186,4 +190,7 @@ stages:
         "{second}"
     );
     assert_ne!(cluster.cli(&folder, &["run", "-p", "skill=15"]).code, Some(0));
+
+    let again = cluster.cli(&folder, &["reproduce", "m@1"]).exits(0).to_string();
+    assert!(again.contains("starts from []"), "{again}");
 }

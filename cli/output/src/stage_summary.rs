@@ -132,7 +132,10 @@ pub fn stage_start_and_end_ms(stage: &v1::Stage) -> (u64, u64) {
 }
 
 fn reason(stage: &v1::Stage) -> &str {
-    match stage.tasks.first() {
+    // A shard that failed stands for a failed stage, but a cached one explains nothing.
+    let mut tasks = stage.tasks.iter();
+    let task = tasks.find(|it| !stage.has_shards || it.state == stage.state && !it.cached);
+    match task {
         Some(task) if stage.reason.is_empty() => &task.reason,
         _ => &stage.reason,
     }

@@ -26,7 +26,7 @@ use runyard_leader::release::{mentions_datasets_library, mentions_registry};
 use runyard_leader::requeue::Requeue;
 use runyard_leader::resolve::{ResolveFailure, TaskReadiness, task_readiness, task_variables};
 use runyard_leader::stage_spec;
-use runyard_pipeline::Stage;
+use runyard_pipeline::{Source, Stage};
 use runyard_proto::v1::CodeFile;
 use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_stage_cache::{RegistryCheck, RegistryVerdict};
@@ -352,8 +352,14 @@ fn decide_from(
     };
     trees.complete(&ctx.store, run, stage, &mut inputs)?;
     if let Some(name) = stage.sharded_input().filter(|_| task.shard.is_none()) {
-        let expansion = shards::expand(&ctx.store, run, stage, name, inputs)?;
-        return Ok(ResolveDecision::Resolved(expansion));
+        let is_file = stage.inputs.get(name).is_some_and(|it| matches!(it.source, Source::File(_)));
+        return match shards::expand(&ctx.store, run, stage, name, inputs) {
+            // A plan uploads no files.
+            Err((Cause::Error, _)) if is_file && planned_files.is_some() => {
+                Ok(ResolveDecision::Later)
+            }
+            expansion => expansion.map(ResolveDecision::Resolved),
+        };
     }
 
     // Fingerprint mounts even if this run bypasses the cache, because later runs may reuse its

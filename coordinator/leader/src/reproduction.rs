@@ -211,6 +211,7 @@ fn pin_model_versions(
 ) -> Result<(), String> {
     for (name, input) in &mut stage.inputs {
         let pinned = run.pin_for(&stage.name, &input.source).map(|pin| pin.number);
+        let no_version = input.is_optional_model().then_some(0);
         let Source::Model(reference) = &mut input.source else { continue };
         let by_content = || {
             let resolved_input = task.inputs.iter().find(|input| input.name == name.as_str())?;
@@ -222,7 +223,7 @@ fn pin_model_versions(
             )
         };
 
-        let number = pinned.or_else(by_content).ok_or_else(|| {
+        let number = pinned.or_else(by_content).or(no_version).ok_or_else(|| {
             format!("{} does not record which version of {reference} it read", task.key)
         })?;
         reference.at = ModelAt::Version(number);

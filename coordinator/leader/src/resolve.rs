@@ -260,7 +260,12 @@ fn resolve_inputs(
                             Ok(StageModel { version, gate: Some(_) }) => version.root,
                             _ => match model_root_for(state, run, model) {
                                 // The controller stores an empty tree for it.
-                                Err(_) if input.is_optional_model() => continue,
+                                Err(_)
+                                    if input.is_optional_model()
+                                        && model_version(state, &run.project, model).is_err() =>
+                                {
+                                    continue;
+                                }
                                 root => root?,
                             },
                         })

@@ -195,6 +195,11 @@ pub fn run_for_task(
     keep_only(&mut pipeline, &BTreeSet::from([stage.name.clone()]));
     for stage in &mut pipeline.stages {
         make_host(stage, host, script);
+        // The recorded input is the task's shard, whose files have been chosen.
+        let sharded = stage.matrix.as_ref().and_then(|matrix| matrix.for_each.as_ref());
+        if let Some(input) = sharded.and_then(|name| stage.inputs.get_mut(name)) {
+            (input.include, input.chosen_patterns) = Default::default();
+        }
         (stage.matrix, stage.tune, stage.condition) = (None, None, None);
         stage.secrets.retain(|_| !is_fork);
     }

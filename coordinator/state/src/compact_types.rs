@@ -26,6 +26,12 @@ impl DefaultRef for String {
     }
 }
 
+impl DefaultRef for Option<String> {
+    fn default_ref() -> &'static Self {
+        &None
+    }
+}
+
 impl DefaultRef for BTreeMap<String, String> {
     fn default_ref() -> &'static Self {
         static EMPTY: BTreeMap<String, String> = BTreeMap::new();

@@ -29,6 +29,22 @@ pub(super) enum PipelineFile {
     Valid(Arc<ValidFile>),
 }
 
+/// Which submodules a commit's imports may come from.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Submodules<'a> {
+    All,
+    /// For a fork's commit: those that this commit of the repository has too.
+    TrustedBy(&'a str),
+    /// For an old commit, whose submodule may be gone for good. Its file then counts as invalid.
+    Reachable,
+}
+
+impl<'a> Submodules<'a> {
+    pub(super) fn of_pull_request(is_fork: bool, base_commit: &'a str) -> Self {
+        if is_fork { Self::TrustedBy(base_commit) } else { Self::All }
+    }
+}
+
 /// A pipeline file that parses.
 #[derive(Debug)]
 pub(super) struct ValidFile {
@@ -178,31 +194,31 @@ impl Poll<'_> {
             return Ok(Arc::clone(files));
         }
 
-        self.untrusted_files_at(commit, None).await
+        self.files_with(commit, Submodules::All).await
     }
 
-    /// Like [`Self::files_at`]. A fork's commit may use only the submodules of `trusted_commit`.
-    pub(super) async fn untrusted_files_at(
+    /// Like [`Self::files_at`], for a commit that may not use every submodule.
+    pub(super) async fn files_with(
         &self,
         commit: &str,
-        trusted_commit: Option<&str>,
+        submodules: Submodules<'_>,
     ) -> Result<Arc<PipelineFiles>, Problem> {
         let mut files = PipelineFiles::new();
         for path in &self.repository.settings.files {
-            files.insert(path.clone(), self.read_with_imports(commit, trusted_commit, path).await?);
+            files.insert(path.clone(), self.read_with_imports(commit, submodules, path).await?);
         }
         Ok(Arc::new(files))
     }
 
     /// Reads one pipeline file of a commit that is in the mirror, and the files that it imports.
     pub(super) async fn file_at(&self, commit: &str, path: &str) -> Result<PipelineFile, Problem> {
-        self.read_with_imports(commit, None, path).await
+        self.read_with_imports(commit, Submodules::All, path).await
     }
 
     async fn read_with_imports(
         &self,
         commit: &str,
-        trusted_commit: Option<&str>,
+        submodules: Submodules<'_>,
         path: &str,
     ) -> Result<PipelineFile, Problem> {
         let mut text = match self.text_at(commit, path).await? {
@@ -226,13 +242,7 @@ impl Poll<'_> {
                 } else if let Some(text) = self.text_at(commit, &import_path).await? {
                     Some(text)
                 } else {
-                    let read = self.mirror.read_submodule_file(
-                        commit,
-                        trusted_commit,
-                        &import_path,
-                        FILE_BYTES_MAX,
-                    );
-                    text_of(&import_path, read.await)?
+                    self.submodule_text_at(commit, submodules, &import_path).await?
                 };
                 let absent = || Err("it is not in this commit or its submodules".to_owned());
                 text.add(&import, imported.unwrap_or_else(absent));
@@ -251,6 +261,24 @@ impl Poll<'_> {
         path: &str,
     ) -> Result<Option<Result<String, String>>, Problem> {
         text_of(path, self.mirror.read_file(commit, path, FILE_BYTES_MAX).await)
+    }
+
+    /// Like [`Self::text_at`], for a file in a submodule.
+    async fn submodule_text_at(
+        &self,
+        commit: &str,
+        submodules: Submodules<'_>,
+        path: &str,
+    ) -> Result<Option<Result<String, String>>, Problem> {
+        let trusted =
+            if let Submodules::TrustedBy(commit) = submodules { Some(commit) } else { None };
+        match (
+            self.mirror.read_submodule_file(commit, trusted, path, FILE_BYTES_MAX).await,
+            submodules,
+        ) {
+            (Err(error), Submodules::Reachable) => Ok(Some(Err(error.to_string()))),
+            (read, _) => text_of(path, read),
+        }
     }
 
     /// Returns the pipeline files at the recorded head of the default branch, or none if there is

@@ -11,7 +11,7 @@ use runyard_state::PollUpdate;
 use runyard_state::entity::{CheckOutcome, CommitCheck, ForgeKind, PullRequestOrigin};
 use runyard_types::StageName;
 
-use super::files::{PipelineFiles, commit_status_names, imported_paths};
+use super::files::{PipelineFiles, Submodules, commit_status_names, imported_paths};
 use super::pass::{ALL_FILES, Failure, Poll, reason_of, short_id};
 use super::pull_base::FileVersions;
 use super::pull_start::{base_trigger, file_in, status_suffix};
@@ -124,12 +124,8 @@ impl Poll<'_> {
 
         let file = versions.judged.valid(path).map_err(Failure::invalid)?;
         let changed_gates = versions.gate_changes(&file.parsed.pipeline).own;
-        let unapproved = self.unapproved_gates(
-            &file.parsed.pipeline,
-            changed_gates,
-            path,
-            (base, &entry.base_commit),
-        );
+        let unapproved =
+            self.unapproved_gates(&file.parsed.pipeline, changed_gates, path, (base, &commit.id));
         if let Some(gate) = unapproved.await?.first() {
             return Err(Failure::invalid(format!(
                 "{gate} differs from {base} and from every approved pull request; update the branch \
@@ -152,7 +148,7 @@ impl Poll<'_> {
         queued: &Pipeline,
         mut gates: Vec<StageName>,
         path: &str,
-        (base, base_commit): (&str, &str),
+        (base, queued_commit): (&str, &str),
     ) -> Result<Vec<StageName>, Problem> {
         for (number, pull) in &self.repository.pull_requests {
             let check = pull.checks.get(path).filter(|check| check.commit == pull.seen.head);
@@ -170,7 +166,9 @@ impl Poll<'_> {
             };
             if self.fetch_commit(&head_ref, &pull.seen.head).await?.is_some()
                 && let Some(approved) = file_in(
-                    &*self.untrusted_files_at(&pull.seen.head, Some(base_commit)).await?,
+                    &*self
+                        .files_with(&pull.seen.head, Submodules::TrustedBy(queued_commit))
+                        .await?,
                     path,
                 )
                 .pipeline()

@@ -15,7 +15,7 @@ use runyard_state::entity::{
 use runyard_support::truncate_with_ellipsis;
 use runyard_types::StageName;
 
-use super::files::{PipelineFile, PipelineFiles, imported_paths};
+use super::files::{PipelineFile, PipelineFiles, Submodules, imported_paths};
 use super::pass::{Failure, Poll, TEXT_BYTES_MAX, short_id};
 use super::pull_base::FileVersions;
 use super::submit::RunRequest;
@@ -106,7 +106,7 @@ impl Poll<'_> {
         if commits_behind > 0
             && let Some(merge_base) = self.mirror.merge_base(base_commit, &head.id).await?
         {
-            merge_base_files = Some(self.files_at(&merge_base).await?);
+            merge_base_files = Some(self.files_with(&merge_base, Submodules::Reachable).await?);
         }
 
         Ok(FetchedPull {
@@ -114,7 +114,10 @@ impl Poll<'_> {
             base_commit,
             commits_behind,
             head_files: self
-                .untrusted_files_at(&head.id, pull.fork_owner.as_ref().map(|_| base_commit))
+                .files_with(
+                    &head.id,
+                    Submodules::of_pull_request(pull.fork_owner.is_some(), base_commit),
+                )
                 .await?,
             base_files: self.files_at(base_commit).await?,
             head,
@@ -138,7 +141,7 @@ impl Poll<'_> {
         }
 
         for commit in self.mirror.ancestry(fetched.base_commit, VALID_FILES_COMMITS_MAX).await? {
-            let files = self.files_at(&commit.id).await?;
+            let files = self.files_with(&commit.id, Submodules::Reachable).await?;
             if invalid.iter().all(|path| file_in(&files, path).pipeline().is_some()) {
                 return Ok(files);
             }
@@ -303,8 +306,10 @@ impl Poll<'_> {
         let _permit = self.transfer_permits.acquire().await;
         let problem = match self.mirror.merge(fetched.base_commit, &fetched.head.id).await? {
             MergeOutcome::Merged(commit) => {
-                let trusted_commit = fetched.pull.fork_owner.as_ref().map(|_| fetched.base_commit);
-                let files = self.untrusted_files_at(&commit, trusted_commit).await?;
+                let is_fork = fetched.pull.fork_owner.is_some();
+                let files = self
+                    .files_with(&commit, Submodules::of_pull_request(is_fork, fetched.base_commit))
+                    .await?;
                 return Ok(fetched.merged.insert((commit, files)).clone());
             }
             MergeOutcome::Conflict(paths) => describe_conflict(base, &paths),

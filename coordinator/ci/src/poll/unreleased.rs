@@ -35,7 +35,7 @@ impl Poll<'_> {
             };
 
             let changed = self.mirror.changed_paths(&commit, base_commit).await?;
-            let old_files = self.files_at(&commit).await?;
+            let old_files = self.files_with(&commit, super::files::Submodules::Reachable).await?;
             let old = file_in(&old_files, path).pipeline();
             let paths = training_changes(base, old, gate, path, &changed);
             if !paths.is_empty() {

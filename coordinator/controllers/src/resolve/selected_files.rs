@@ -7,7 +7,7 @@ use std::collections::btree_map::Entry;
 
 use runyard_blobs::{BlobStore, StoreError};
 use runyard_leader::resolve::ResolveFailure;
-use runyard_leader::stage_spec::{chosen_input, include_patterns};
+use runyard_leader::stage_spec::{chosen_input, include_patterns, is_optional_model};
 use runyard_pipeline::{IncludeFilter, Input, PreparationStep, Stage};
 use runyard_state::entity::{ResolvedInput, ResolvedSource, Run};
 use runyard_types::{Cause, Digest, ProjectName};
@@ -59,6 +59,7 @@ impl SelectedFiles {
                         format!("{subject} has no data in `{patterns}`; {}", Input::NO_DATA_REMEDY);
                     return Err(input_failure(input, &reason));
                 }
+                (None, None) if is_optional_model(stage, &input.name) => Digest::of(b"no files"),
                 (None, None) => {
                     let reason = "`include` selects none of its files; check the patterns";
                     return Err(input_failure(input, reason));

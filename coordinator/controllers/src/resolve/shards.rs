@@ -3,8 +3,8 @@
 use runyard_blobs::BlobStore;
 use runyard_blobs::tree::{self, BuiltTree};
 use runyard_leader::resolve::ResolveFailure;
-use runyard_leader::stage_spec::include_patterns;
-use runyard_pipeline::{IncludeFilter, RUN_TASKS_MAX, STAGE_TASKS_MAX, Stage};
+use runyard_leader::stage_spec::{chosen_input, include_patterns};
+use runyard_pipeline::{IncludeFilter, Input, RUN_TASKS_MAX, STAGE_TASKS_MAX, Source, Stage};
 use runyard_state::Resolution;
 use runyard_state::entity::{ResolvedInput, ResolvedSource, Run};
 use runyard_types::Cause;
@@ -33,6 +33,19 @@ pub(super) fn expand(
     let include = include_patterns(stage, name);
     let filter = IncludeFilter::new(include).map_err(|reason| failure(&reason))?;
     listing.retain_files(|path| include.is_empty() || filter.matches(path));
+    // A shard's worker cannot check this, because it sees only its own day. A fetch has checked it.
+    let chosen = chosen_input(stage, name)
+        .filter(|it| !it.optional && !matches!(it.source, Source::Remote(_)));
+    if let Some(Input { chosen_patterns, .. }) = chosen {
+        let filter = IncludeFilter::new(chosen_patterns).map_err(|reason| failure(&reason))?;
+        if !listing.files.iter().any(|file| file.size > 0 && filter.matches(file.path.as_str())) {
+            let patterns = chosen_patterns.join("`, `");
+            return Err(failure(&format!(
+                "it has no data in `{patterns}`; {}",
+                Input::NO_DATA_REMEDY
+            )));
+        }
+    }
     let trees = tree::split(&listing).map_err(|error| failure(&error.to_string()))?;
 
     let count = trees.len() as u64;

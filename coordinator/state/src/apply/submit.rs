@@ -389,7 +389,7 @@ pub(super) fn new_tasks<'a>(
         state: TaskState::Waiting,
         resources: stage.resources.clone(),
         nodes: stage.nodes.max(1),
-        network: stage.network.as_deref().map(Box::from),
+        network: stage.network.clone().into(),
         priority: priority.saturating_add(stage_priority(stage)),
         attempts: Vec::new(),
         failures: 0,

@@ -38,7 +38,7 @@ pub struct Task {
     pub nodes: u32,
     /// The network that the nodes must be on. If `None`, a gang may use any single network.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub network: Option<Box<str>>,
+    pub network: BoxedDefault<Option<String>>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub priority: i32,
     #[serde(default, skip_serializing_if = "is_default")]

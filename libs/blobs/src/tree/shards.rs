@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{BuiltTree, RelPath, TreeBuilder, TreeError, TreeListing};
 
 /// Returns a tree for each top-level entry that has a file, by the entry's name. Each keeps its paths, and
-/// depends on no other entry. Links to files must have been replaced, as [`TreeListing::retain_files`] does.
+/// depends on no other entry. Links to files must have been replaced, as `retain_files` does.
 pub fn split(tree: &TreeListing) -> Result<BTreeMap<String, BuiltTree>, TreeError> {
     let mut builders: BTreeMap<&str, TreeBuilder> = BTreeMap::new();
     for file in &tree.files {

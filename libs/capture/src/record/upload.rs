@@ -36,7 +36,7 @@ impl UploadedFile {
     }
 
     pub(super) fn is_dropped_by(&self, drop: &DropFields) -> bool {
-        name_levels(&self.field).any(|level| drop.matches(level))
+        drop.matches(&self.field) || name_levels(&self.field).any(|level| drop.matches(level))
     }
 }
 
@@ -73,7 +73,10 @@ impl RequestRecord {
                     path
                 }
             };
-            if insert_field(&mut fields, part.name, value).is_none() {
+            if drop.matches(part.name) {
+                // It is removed below, under its whole name.
+                fields.insert(part.name.to_owned(), value.into());
+            } else if insert_field(&mut fields, part.name, value).is_none() {
                 return false;
             }
         }
@@ -195,6 +198,11 @@ mod tests {
         let photo = record.files[0].path(record.time);
         let expected = serde_json::json!({ "photos": photo, "user": {}, "owner": {}, "meta": r#"{"shop":7}"# });
         assert_eq!((record.request.parse().ok(), record.files.len()), (Some(expected), 1));
+
+        let record =
+            form(&parts[..4], &["user[passport]", "user[email]", "owner.email"]).expect("a file");
+        assert_eq!(record.request, format!(r#"{{"photos":"{photo}"}}"#));
+        assert_eq!(record.files.len(), 1);
     }
 
     #[test]

@@ -151,11 +151,12 @@ pub struct Input {
 }
 
 impl Input {
-    /// Returns whether the input is an empty folder while its model's alias does not exist.
+    /// Returns whether the input is an empty folder while its model's alias does not exist. A
+    /// reproduction names version 0, which never does.
     pub fn is_optional_model(&self) -> bool {
         self.optional
             && self.chosen_patterns.is_empty()
-            && matches!(&self.source, Source::Model(model) if matches!(model.at, ModelAt::Alias(_)))
+            && matches!(&self.source, Source::Model(model) if matches!(model.at, ModelAt::Alias(_) | ModelAt::Version(0)))
     }
 
     /// The words in a task's warning about a streamed input. Before state version 7, they are a

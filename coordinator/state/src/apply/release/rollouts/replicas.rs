@@ -143,7 +143,7 @@ fn new_replica(key: TaskKey, spec: &RevisionSpec, priority: i32) -> Task {
         state: TaskState::Waiting,
         resources: spec.resources.clone(),
         nodes: 1,
-        network: None,
+        network: Default::default(),
         priority,
         attempts: Vec::new(),
         failures: 0,
