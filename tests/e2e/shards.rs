@@ -192,5 +192,5 @@ stages:
     assert_ne!(cluster.cli(&folder, &["run", "-p", "skill=15"]).code, Some(0));
 
     let again = cluster.cli(&folder, &["reproduce", "m@1"]).exits(0).to_string();
-    assert!(again.contains("starts from []"), "{again}");
+    assert!(again.contains("`warm` is empty"), "{again}");
 }
