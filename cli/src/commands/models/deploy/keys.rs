@@ -252,7 +252,7 @@ impl Printable for KeyList {
         let headers = ["NAME", "RATE", "CREATED BY", "AGE"].into_iter();
         let columns =
             headers.chain(has_scopes.then_some("SCOPE")).map(Column::new).collect::<Vec<_>>();
-        let mut table = Table::new(columns, &self.describe_access());
+        let mut table = Table::new(columns, self.describe_access());
         for (keys, scope) in
             [(&self.keys.items, "deployment"), (&self.keys.project_keys, "project")]
         {
