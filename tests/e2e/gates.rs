@@ -7,6 +7,7 @@ mod as_released;
 mod changes;
 mod check_anchors;
 mod holdout;
+mod inline_servers;
 mod limits;
 mod matrix;
 mod metrics;

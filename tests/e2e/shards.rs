@@ -194,3 +194,64 @@ stages:
     let again = cluster.cli(&folder, &["reproduce", "m@1"]).exits(0).to_string();
     assert!(again.contains("`warm` is empty"), "{again}");
 }
+
+#[test]
+fn optional_model_that_appears_later_stays_absent_in_a_retry() {
+    let cluster = Cluster::shared(BINARY);
+    let folder = cluster.folder("retried-cold-start");
+    let stages = r#"stages:
+  train:
+    inputs: { warm: { from: "model://m@champion", optional: true } }
+    run: echo "starts from [$(ls inputs/warm)]"; test "${RUNYARD_ATTEMPT##*.}" != 1
+"#;
+    write_files(&folder, &[("runyard.yaml", &format!("{HEAD}{stages}")), ("model/weights", "1")]);
+    let cli = |args: &[&str]| cluster.cli(&folder, args);
+    cli(&["run"]).exits(1);
+    cli(&["models", "add", "m", "model"]).exits(0);
+    cli(&["models", "alias", "m@champion", "1"]).exits(0);
+
+    cli(&["retry", "p-1"]).exits(0);
+    cli(&["watch", "p-1"]).exits(0);
+    let log = cli(&["logs", "p-1/train", "--no-follow"]).exits(0).stdout;
+    assert!(log.contains("starts from []") && !log.contains("weights"), "{log}");
+    assert!(cli(&["run"]).exits(1).to_string().contains("starts from [weights]"));
+}
+
+#[test]
+fn in_place_version_survives_added_files_and_its_stages_see_only_the_listed_ones() {
+    let share = tempfile::tempdir().expect("a folder");
+    let cluster = Cluster::builder(BINARY).agents(1).mount(share.path()).start();
+    let folder = cluster.folder("growing-share");
+    let stages = r#"params: { n: 1 }
+stages:
+  train:
+    inputs:
+      rows: { from: "dataset://rows@1", at: data, checks: { columns: [n] } }
+      plain: dataset://rows@1
+      part: { from: "dataset://rows@1", include: ["*.csv"] }
+    run: |
+      echo "$RUNYARD_PARAM_N sees" $(find -L data inputs/part -type f | sort) $(cat "$RUNYARD_INPUT_PLAIN"/*/*)
+      mkdir out
+    outputs: { model: out }
+"#;
+    write_files(&folder, &[("runyard.yaml", &format!("{HEAD}{stages}"))]);
+    write_files(share.path(), &[("old/a.csv", "n\n1\n")]);
+    let location = format!("mount:{}", share.path().display());
+    cluster.cli(&folder, &["datasets", "add", "rows", &location, "--in-place"]).exits(0);
+    let first = cluster.cli(&folder, &["run"]).exits(0).to_string();
+    assert!(!first.contains("symlinks"), "{first}");
+
+    write_files(share.path(), &[("old/b.csv", "other\n2\n"), ("new/c.csv", "other\n3\n")]);
+    cluster.cli(&folder, &["run"]).exits(0);
+    assert!(uncached(&cluster, &folder, "p-2", "train").is_empty());
+    let shown = cluster.cli(&folder, &["run", "-p", "n=2", "--no-cache"]).exits(0).to_string();
+    assert!(shown.contains("2 sees data/old/a.csv inputs/part/old/a.csv n 1\n"), "{shown}");
+    assert!(
+        shown.contains("has symlinks to the listed ones") && !shown.contains("not cached"),
+        "{shown}"
+    );
+
+    fs_err::remove_file(share.path().join("old/a.csv")).expect("it is removed");
+    let shown = cluster.cli(&folder, &["run"]).exits(1).to_string();
+    assert!(shown.contains("old/a.csv has changed since it was pinned: it is missing"), "{shown}");
+}

@@ -20,7 +20,10 @@ use runyard_blobs::tree::{TreeLimits, TreeSize};
 use runyard_pipeline::{
     IncludeFilter, Input, Preparation, PreparationStep, Source, variable_suffix,
 };
-use runyard_remote::{LocalCopies, RemoteClient, RemoteError, RemoteErrorKind, RemoteManifest};
+use runyard_remote::{
+    LocalCopies, RemoteClient, RemoteError, RemoteErrorKind, RemoteManifest, selected_files,
+    verify_directory,
+};
 use runyard_text::{escape_controls, shorten};
 use runyard_types::{ByteSize, Cause};
 
@@ -105,7 +108,13 @@ fn run(definition: &Path) -> Result<(), WorkerFailure> {
         }
         PreparationStep::Verify => {
             let mut manifest = read_manifest()?;
-            match runtime.block_on(client.verify(&manifest, include)) {
+            // The agent provides a mount as it does for any stage, so without added files if it can.
+            let verified = match input_path(Preparation::FILES) {
+                Some(mount) => selected_files(&manifest, include)
+                    .and_then(|_| verify_directory(&manifest, &mount)),
+                None => runtime.block_on(client.verify(&manifest, include)),
+            };
+            match verified {
                 Err(error) if is_allowed(&error) => {}
                 verified => verified.map_err(remote_error)?,
             }

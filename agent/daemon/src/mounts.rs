@@ -4,6 +4,7 @@
 
 mod allowlist;
 mod entries;
+mod listing;
 mod network_fs;
 mod single_flight;
 #[cfg(test)]
@@ -16,18 +17,20 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use runyard_proto::agent::agent_client::AgentClient;
-use runyard_proto::agent::{Input, SurveyReport, SurveyRequest};
+use runyard_proto::agent::{SurveyReport, SurveyRequest};
+use runyard_remote::ListedFiles;
 use runyard_runtime::Account;
 use runyard_support::error_chain;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 pub(crate) use allowlist::canonical_allowed_path;
+pub(crate) use listing::fetch_listing;
 use single_flight::{ScanQueues, ScanResultSender, ScanTicket};
 pub(crate) use single_flight::{ScanResult, ScanTarget};
 use walk::WalkProgress;
 
 use crate::client::AgentChannels;
+use crate::fault::WorkerFailure;
 use crate::stage_users::StageUsers;
 
 /// Timeout for a scan that only lists files. A scan that reads contents may run as long as it makes
@@ -103,8 +106,14 @@ impl MountScanner {
             let is_awaited = || current.receiver_count() > 0;
             if is_awaited() {
                 let result = canonical_allowed_path(&mount.path, &self.allowed).and_then(|root| {
-                    walk::fingerprint(&root, mount.hashes_content, progress, &is_awaited)
-                        .map_err(|error| error_chain(&error))
+                    walk::fingerprint(
+                        &root,
+                        mount.hashes_content,
+                        mount.listed.as_deref(),
+                        progress,
+                        &is_awaited,
+                    )
+                    .map_err(|error| error_chain(&error))
                 });
                 current.send_replace(Some(result));
             }
@@ -157,17 +166,31 @@ impl PendingScan {
     }
 }
 
-/// Scans a mount for the coordinator, sending progress reports and then the result.
+/// Scans a mount for the coordinator, sending progress reports and then the result. `listing`
+/// fetches the files that count.
 pub(crate) async fn handle_scan_request(
     scanner: &Arc<MountScanner>,
     users: &StageUsers,
     channels: &AgentChannels,
     request: SurveyRequest,
+    listing: impl Future<Output = Result<Option<Arc<ListedFiles>>, WorkerFailure>>,
 ) {
     let user = users.for_project(&request.project).cloned();
-    let mount = ScanTarget { path: request.path.into(), hashes_content: request.content, user };
     let mut client = AgentClient::new(channels.unary());
-    let mut pending = scanner.request_scan(&mount);
+    let mut listing = std::pin::pin!(listing);
+    let listed = loop {
+        if let Ok(listed) = tokio::time::timeout(PROGRESS_INTERVAL, &mut listing).await {
+            break listed.map_err(|failure| failure.reason);
+        }
+        let progress = SurveyReport { ticket: request.ticket.clone(), ..SurveyReport::default() };
+        if !client.surveyed(progress).await.is_ok_and(|response| !response.get_ref().unwanted) {
+            return;
+        }
+    };
+    let (path, hashes_content) = (request.path.into(), request.content);
+    let mut pending = listed.and_then(|listed| {
+        scanner.request_scan(&ScanTarget { path, hashes_content, user, listed })
+    });
 
     loop {
         let (result, files, bytes) = match &mut pending {
@@ -207,85 +230,7 @@ pub(crate) async fn handle_scan_request(
     }
 }
 
-/// The result of rescanning a stage's mounts after the stage has ended.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct MountVerification {
-    /// Whether every mount still has the fingerprint that was used for the cache lookup.
-    pub(crate) all_unchanged: bool,
-    /// Inputs for which it is unknown what the stage read: the mount changed, or was not rescanned.
-    pub(crate) unverified_inputs: Vec<String>,
-    /// A message for the user on why the result is not cached. Mounts without an earlier
-    /// fingerprint do not set it.
-    pub(crate) reason: String,
-}
-
-/// Rescans the mounts of a finished stage, as the stage's user. Gives up when `skip_optional` is
-/// cancelled, which means that other work is waiting for the worker's resources.
-pub(crate) async fn verify_unchanged(
-    scanner: &Arc<MountScanner>,
-    user: Option<&Account>,
-    inputs: &[Input],
-    skip_optional: &CancellationToken,
-) -> MountVerification {
-    let mut verification =
-        MountVerification { all_unchanged: true, ..MountVerification::default() };
-    for input in inputs.iter().filter(|input| !input.mount.is_empty()) {
-        // The mount had no fingerprint when the stage was placed.
-        if input.mount_digest.is_empty() {
-            verification.all_unchanged = false;
-            continue;
-        }
-
-        // One mismatch is enough; scanning the rest would only hold the resources longer.
-        if verification.reason.is_empty() {
-            let mount = ScanTarget {
-                path: input.mount.clone().into(),
-                hashes_content: input.mount_content,
-                user: user.cloned(),
-            };
-            let scanned = tokio::select! {
-                // Cancel-safe: a token, and a scan that is abandoned when it has no waiters.
-                () = skip_optional.cancelled() => Err("the scan was cancelled by a stop request".to_owned()),
-                scanned = scan(scanner, &mount) => scanned,
-            };
-
-            let subject = format!("input `{}` (`mount:{}`)", input.name, input.mount);
-            verification.reason = match scanned {
-                Ok(fingerprint) if fingerprint.digest.to_string() == input.mount_digest => continue,
-                Ok(_) => format!(
-                    "{subject} differs from its contents at the cache lookup: it has changed since, or is a \
-                     different directory on this node. The result is not cached for later runs"
-                ),
-                Err(reason) => format!(
-                    "failed to verify that {subject} is unchanged ({reason}). The result is not cached for later runs"
-                ),
-            };
-        }
-
-        verification.all_unchanged = false;
-        verification.unverified_inputs.push(input.name.clone());
-    }
-    verification
-}
-
-/// Returns whether a mount is known to differ from the fingerprint in its spec.
-pub(crate) async fn has_changed(
-    scanner: &Arc<MountScanner>,
-    user: Option<&Account>,
-    input: &Input,
-) -> bool {
-    let mount = ScanTarget {
-        path: input.mount.clone().into(),
-        hashes_content: input.mount_content,
-        user: user.cloned(),
-    };
-    !input.mount_digest.is_empty()
-        && scan(scanner, &mount)
-            .await
-            .is_ok_and(|current| current.digest.to_string() != input.mount_digest)
-}
-
-async fn scan(scanner: &Arc<MountScanner>, mount: &ScanTarget) -> ScanResult {
+pub(crate) async fn scan(scanner: &Arc<MountScanner>, mount: &ScanTarget) -> ScanResult {
     let mut pending = scanner.request_scan(mount)?;
     loop {
         if let Some(result) = pending.next().await {

@@ -1,4 +1,4 @@
-//! Watches an evaluation's server: lets the command start once the server is ready, relays the
+//! Watches a stage's server: lets the command start once the server is ready, relays the
 //! server's output, and stops the command if the server fails.
 
 mod log_relay;
@@ -18,7 +18,7 @@ use self::log_relay::LogRelay;
 use crate::exec::ExecContext;
 use crate::fault::WorkerFailure;
 use crate::readiness;
-use crate::worker::evaluation_server::{self, ServerFiles};
+use crate::worker::private_server::{self, ServerFiles};
 use crate::worker::{self, WorkerContext, WorkerHandle, format_duration};
 
 /// The interval for polling the server's output and exit status.
@@ -30,19 +30,19 @@ const STOP_DELAY_MS: u64 = 3_000;
 /// Size limit for the warm-up file. It exceeds the limit that a deployment enforces.
 const WARM_UP_BYTES_MAX: u64 = 16 << 20;
 
-/// Watches the evaluation's server until the server and the command have ended.
+/// Watches the stage's server until the server and the command have ended.
 pub(crate) async fn watch(
     ctx: Arc<WorkerContext>,
     exec: Arc<ExecContext>,
-    evaluation: Arc<WorkerHandle>,
+    client: Arc<WorkerHandle>,
 ) {
-    let Some(server) = evaluation.server.clone() else { return };
-    let files = ServerFiles::of(&ctx.paths, &evaluation);
-    let monitor = ServerMonitor { ctx, exec, evaluation, server, files };
+    let Some(server) = client.server.clone() else { return };
+    let files = ServerFiles::of(&ctx.paths, &client);
+    let monitor = ServerMonitor { ctx, exec, client, server, files };
     // Cancel-safe: a running check is stopped, and nothing reads the files afterwards.
     tokio::select! {
         biased;
-        () = monitor.evaluation.wait_until_finished() => {}
+        () = monitor.client.wait_until_finished() => {}
         () = Box::pin(monitor.run()) => {}
     }
 }
@@ -50,7 +50,7 @@ pub(crate) async fn watch(
 struct ServerMonitor {
     ctx: Arc<WorkerContext>,
     exec: Arc<ExecContext>,
-    evaluation: Arc<WorkerHandle>,
+    client: Arc<WorkerHandle>,
     server: Arc<WorkerHandle>,
     files: ServerFiles,
 }
@@ -62,7 +62,7 @@ impl ServerMonitor {
         let _ = blocking(move || files.record_end(failure)).await;
 
         sleep(Duration::from_millis(STOP_DELAY_MS)).await;
-        worker::stop(&self.ctx, &self.evaluation, STOP_DELAY_MS).await;
+        worker::stop(&self.ctx, &self.client, STOP_DELAY_MS).await;
     }
 
     /// Returns `None` when the server has ended, or else why it will never be ready.
@@ -70,7 +70,7 @@ impl ServerMonitor {
         let mut start_failure = Box::pin(async {
             match self.release_command_when_ready().await {
                 Ok(()) => std::future::pending().await,
-                Err(fault) => evaluation_server::not_started(&self.server, fault),
+                Err(fault) => private_server::not_started(&self.server, fault),
             }
         });
         let spool = self.server.shim_path(&self.ctx.paths).join("spool");
@@ -96,7 +96,7 @@ impl ServerMonitor {
             return Ok(());
         }
 
-        let address = evaluation_server::address(&self.ctx.paths, &self.evaluation)
+        let address = private_server::address(&self.ctx.paths, &self.client)
             .ok_or_else(|| WorkerFailure::system_error("the agent failed to read its address"))?;
         let probe = self.probe_settings().await?;
         let limit_ms = probe.readiness_probe.timeout_ms;
@@ -130,12 +130,12 @@ impl ServerMonitor {
     }
 
     fn report_not_ready(&self, problem: &str) {
-        let key = &self.evaluation.key;
+        let key = &self.client.key;
         self.ctx.outbox.update_later(key, |report| problem.clone_into(&mut report.not_ready));
     }
 
     async fn probe_settings(&self) -> Result<RouteRevision, WorkerFailure> {
-        let message = self.evaluation.spec().server.clone();
+        let message = self.client.spec().server.clone();
         let path = message.map(|it| it.warm_up_file).unwrap_or_default();
         let work_dir = self.server.workspace(&self.ctx.paths).work_dir();
         let warm_up = blocking(move || {
@@ -143,7 +143,7 @@ impl ServerMonitor {
                 WorkerFailure::user_failure(format!("warm-up: failed to read {path}: {error}"))
             })
         });
-        Ok(evaluation_server::probe(&self.evaluation, warm_up.await??))
+        Ok(private_server::probe(&self.client, warm_up.await??))
     }
 }
 

@@ -50,6 +50,8 @@ pub enum FingerprintSubject {
         project: ProjectName,
         path: String,
         content: bool,
+        /// The tree with the manifest of the only files that count.
+        listing: Option<Digest>,
     },
     /// A container image referenced by tag.
     Image(ImageRef),

@@ -19,9 +19,9 @@ use runyard_blobs::store::unless_unavailable;
 use runyard_leader::approval_waiver::request_or_waive;
 use runyard_leader::cache_trust::{CacheAccess, cache_access};
 use runyard_leader::content_key::{self, CacheKeyInputs};
-use runyard_leader::evaluation_server::server_input;
 use runyard_leader::from_run::WantedWork;
 use runyard_leader::model_places::CommittedModels;
+use runyard_leader::private_server::server_input;
 use runyard_leader::release::{mentions_datasets_library, mentions_registry};
 use runyard_leader::requeue::Requeue;
 use runyard_leader::resolve::{ResolveFailure, TaskReadiness, task_readiness, task_variables};
@@ -376,7 +376,7 @@ fn decide_from(
     // A released evaluation already has its images and its commits among its inputs.
     for definition in stage.definitions().filter(|_| run.released_stage(task).is_none()) {
         let waiting = (state, run, definition, task);
-        let is_server = definition.name != stage.name;
+        let is_server = !std::ptr::eq(definition, stage);
         let named = |input: ResolvedInput| if is_server { server_input(input) } else { input };
         if let Some(image) = &definition.image {
             let (input, image_status) =

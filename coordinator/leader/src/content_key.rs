@@ -225,7 +225,7 @@ fn code_files_by_content(
     };
 
     // Otherwise a gate could compare cached scores with those of a scorer that has changed since.
-    if stage.test.is_some() || stage.server.is_some() {
+    if stage.test.is_some() || stage.deployed_server().is_some() {
         let read = RefCell::new(read);
         let scripts = test_scripts(stage, &paths, &|path| read.borrow_mut()(path));
         digests.extend(select_files(files, stage, |path| scripts.contains(path)));
@@ -276,7 +276,9 @@ fn select_files(
     let globs = PathPatterns::lenient(PatternDialect::Code, patterns);
     let excluded = PathPatterns::lenient(PatternDialect::Code, &stage.code_exclude);
     let test_files = stage.test.as_ref().map(test_file_patterns);
-    let warm_up = stage.deploy().and_then(|deploy| deploy.ready.warm_up.as_deref());
+    let inline = stage.server.as_ref().and_then(|server| server.inline.as_ref());
+    let ready = stage.deploy().map(|it| &it.ready).or(inline.map(|it| &it.listener.ready));
+    let warm_up = ready.and_then(|ready| ready.warm_up.as_deref());
 
     files
         .iter()
@@ -415,7 +417,7 @@ pub fn components(
                 let root = stage_spec::shard_of(stage, task, &input.name).unwrap_or(*root);
                 format!("{root} at {:?}", input.workspace_path)
             }
-            ResolvedSource::Mount { path, digest: by_content, fingerprint } => {
+            ResolvedSource::Mount { path, digest: by_content, fingerprint, .. } => {
                 let fingerprint = fingerprint
                     .map_or_else(|| UNKNOWN_FINGERPRINT.to_owned(), |digest| digest.to_string());
                 mount_value_prefix(path, *by_content, &input.workspace_path) + &fingerprint
@@ -561,7 +563,12 @@ stages:
     fn cache_key_depends_on_mount_fingerprint() {
         let mount = |digest, found: Option<&str>| {
             let found = found.map(|text| Digest::of(text.as_bytes()));
-            with(vec![ResolvedSource::Mount { path: "/data".into(), digest, fingerprint: found }])
+            with(vec![ResolvedSource::Mount {
+                path: "/data".into(),
+                digest,
+                fingerprint: found,
+                listing: None,
+            }])
         };
         let before = mount(false, Some("x"));
         assert_eq!(before.key(), mount(false, Some("x")).key());
@@ -574,7 +581,12 @@ stages:
         let input = |digest| ResolvedInput {
             name: "data".into(),
             declared_source: "mount:/data".into(),
-            source: ResolvedSource::Mount { path: "/data".into(), digest, fingerprint: None },
+            source: ResolvedSource::Mount {
+                path: "/data".into(),
+                digest,
+                fingerprint: None,
+                listing: None,
+            },
             workspace_path: Some("data/n=0".into()),
             matrix_dir: None,
             warning: None,

@@ -15,7 +15,7 @@ use runyard_state::entity::{
 use runyard_support::truncate_with_ellipsis;
 use runyard_types::{Cause, DurationMs, NodeName, Parent, STAGE_GRACE, WorkerKey};
 
-use crate::evaluation_server::client_task;
+use crate::private_server::client_task;
 use crate::reports::convert;
 use crate::{forks, launcher, model_places, old_agents, routes, shell, stage_spec};
 
@@ -156,11 +156,11 @@ fn desired_worker(
             let run = state.run(&key.attempt.task.project, run)?;
             let stage = run.definition_of(task)?;
             let mut spec = stage_spec(run, &client_task(stage, task), attempt, key)?;
-            spec.server = server_spec::server_spec(run, stage, task).map(Box::new);
             stage_spec::set_metric_sources(state, stage, &mut spec);
             spec.keeps_undeclared_files = stage_spec::keeps_undeclared_files(state, stage);
             spec.objective_rule = crate::metric_summary::objective_rule(state, task, attempt);
             spec.env.extend(crate::deployment_variables::address_variables(state, run, task));
+            spec.server = server_spec::server_spec(run, stage, task, &spec).map(Box::new);
             spec
         }
         Parent::Revision { deployment, revision } => {
@@ -435,7 +435,8 @@ fn wire_input(input: WorkerInput) -> Option<wire::Input> {
 
     match resolved.source {
         ResolvedSource::Tree(root) => message.root = root.to_string(),
-        ResolvedSource::Mount { path, digest: by_content, fingerprint } => {
+        ResolvedSource::Mount { path, digest: by_content, fingerprint, listing } => {
+            message.listing = listing.map(|root| root.to_string()).unwrap_or_default();
             message.mount = path;
             message.mount_content = by_content;
             message.mount_digest = fingerprint.map(|digest| digest.to_string()).unwrap_or_default();

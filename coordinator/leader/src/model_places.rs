@@ -19,7 +19,7 @@ use runyard_types::{Digest, ProjectName};
 
 pub use self::committed::CommittedModels;
 pub(crate) use self::committed::without_idle_places;
-use crate::evaluation_server::server_inputs;
+use crate::private_server::server_inputs;
 use crate::release::CodeSnapshots;
 use crate::stage_spec::python_environment;
 
@@ -111,7 +111,7 @@ pub fn committed_copy(
     // A file that the training copies into the model, such as its configuration, is not out of date.
     let contents = BTreeSet::from_iter(model.iter().map(|file| &file.chunks));
     code.retain(|file| !contents.contains(&file.chunks));
-    let places = &evaluation.definitions().last()?.model_places;
+    let places = &evaluation.deployed_server().map_or(evaluation, |it| &it.stage).model_places;
     let copy = model_places::committed_copy(
         places,
         &BTreeSet::from_iter(paths_of(&code)),
@@ -133,11 +133,12 @@ fn recorded_path(state: &State, project: &ProjectName, model: &ModelRef) -> Opti
     state.output_path_of(version.task.as_ref()?, version.root).map(str::to_owned)
 }
 
-/// Returns the stage whose code loads the model: the server, if there is one.
+/// Returns the stage whose code loads the model: the deploy stage under `server:`, if there is one.
 fn code_owner(stage: &mut Stage) -> &mut Stage {
-    match stage {
-        Stage { server: Some(server), .. } => &mut server.stage,
-        stage => stage,
+    let has_deployed_server = stage.deployed_server().is_some();
+    match (has_deployed_server, stage) {
+        (true, Stage { server: Some(server), .. }) => &mut server.stage,
+        (_, stage) => stage,
     }
 }
 
@@ -154,7 +155,7 @@ pub(crate) fn of_evaluation(stage: &Stage, inputs: &[ResolvedInput]) -> Vec<wire
 
 pub(crate) fn of_server(evaluation: &Stage, inputs: &[ResolvedInput]) -> Vec<wire::ModelPlace> {
     let Some((server, (model, inputs))) =
-        evaluation.server.as_ref().zip(server_inputs(evaluation, inputs))
+        evaluation.deployed_server().zip(server_inputs(evaluation, inputs))
     else {
         return Vec::new();
     };

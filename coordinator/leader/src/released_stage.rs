@@ -14,6 +14,7 @@ use runyard_types::{TaskKey, encode};
 use crate::captured_inputs::check_fork_inputs;
 use crate::expressions::TaskEnv;
 use crate::preparation::{commit_variables, has_same_credentials};
+use crate::private_server::own_variables;
 use crate::release::RunInState;
 use crate::run_policy::{check_secret_not_reserved, may_get_secret};
 use crate::stage_spec;
@@ -29,7 +30,7 @@ pub fn judged_stage<'a>(run: &'a Run, gate: &TaskKey) -> Option<&'a Stage> {
 
 /// Returns the evaluation that `gate` judged in the `released` run, with the inputs and parameters
 /// that the `test:` of today's `evaluation` names. The caller replaces the test's files in its code.
-/// If `evaluation` has `server:`, returns it with the server of `released` instead, which may be
+/// If `evaluation` has a deploy stage's server, returns it with the server of `released` instead, which may be
 /// another run than that of `gate`.
 ///
 /// # Errors
@@ -40,7 +41,7 @@ pub fn released_stage(
 ) -> Result<ReleasedStage, String> {
     let judged =
         judged_stage(released.run, gate).filter(|_| gate.run() == Some(&released.run.name));
-    let combined = if evaluation.server.is_some() {
+    let combined = if evaluation.deployed_server().is_some() {
         server::with_released_server((today, evaluation), (released, judged), gate)?
     } else {
         let stage = judged.ok_or_else(|| format!("{gate} has no evaluation"))?;
@@ -78,7 +79,7 @@ fn with_current_test(
     for task in &tasks {
         env.insert(
             task.matrix_label().to_owned(),
-            TaskEnv { state, run, stage, task }.variables()?,
+            own_variables(&TaskEnv { state, run, stage, task })?,
         );
     }
     let mut definition =
@@ -188,7 +189,9 @@ fn check_may_read(
     }
     let is_stored =
         |name: &&_| state.secrets.contains_key(&(run.project.clone(), Clone::clone(*name)));
-    if let Some(name) = own.secrets.iter().find(|name| !is_stored(name)) {
+    if let Some(name) =
+        own.own_definitions().flat_map(|it| &it.secrets).find(|name| !is_stored(name))
+    {
         return Err(format!("its secret {name} no longer exists"));
     }
 

@@ -12,8 +12,8 @@ use runyard_state::entity::{
 };
 use runyard_types::{Name, StageName};
 
-use crate::evaluation_server::{client_task, server_task};
 use crate::preparation::{remove_drift_checks, restore_recorded_results};
+use crate::private_server::{client_task, server_task};
 use crate::stage_spec::visible_params;
 use crate::sweep::summarize_sweep;
 

@@ -10,8 +10,8 @@ use runyard_state::entity::{
 use runyard_state::{Resolution, StageModel, State};
 use runyard_types::{Cause, Digest, ProjectName, TaskKey};
 
-use crate::evaluation_server::joint_variables;
 use crate::expressions::TaskEnv;
+use crate::private_server::joint_variables;
 use crate::sweep::outputs as sweep_outputs;
 use crate::{git_requirements, preparation, stage_spec};
 
@@ -246,8 +246,17 @@ fn resolve_inputs(
                 );
                 return Err((Cause::Failure, reason));
             }
-            Source::Mount { path, digest: by_content } => {
-                ResolvedSource::Mount { path: path.clone(), digest: *by_content, fingerprint: None }
+            Source::Mount { path, digest: by_content } => ResolvedSource::Mount {
+                path: path.clone(),
+                digest: *by_content,
+                fingerprint: None,
+                listing: None,
+            },
+            // The controller stores an empty tree for it.
+            Source::Model(_)
+                if input.is_optional_model() && run.lacks_model(&stage.name, &input.source) =>
+            {
+                continue;
             }
             Source::Model(model) => {
                 let pinned = run.pin_for(&stage.name, &input.source);
@@ -259,7 +268,7 @@ fn resolve_inputs(
                             // Another run's gate may have moved the alias since.
                             Ok(StageModel { version, gate: Some(_) }) => version.root,
                             _ => match model_root_for(state, run, model) {
-                                // The controller stores an empty tree for it.
+                                // The gate that would have created it has not passed.
                                 Err(_)
                                     if input.is_optional_model()
                                         && model_version(state, &run.project, model).is_err() =>

@@ -135,7 +135,7 @@ pub fn gets_param(stage: &Stage, name: &Name) -> bool {
     reads_param(stage, name) || stage.chosen_by.contains(name) && stage.sharded_input().is_none()
 }
 
-/// Returns whether the stage's command, condition or variables get the parameter.
+/// Returns whether the stage's command, condition, variables or inline server get the parameter.
 fn reads_param(stage: &Stage, name: &Name) -> bool {
     if stage.args.is_some() {
         return true;
@@ -143,11 +143,10 @@ fn reads_param(stage: &Stage, name: &Name) -> bool {
 
     let variable = param_variable(name);
     let field = format!("params.{name}");
-    let texts = [stage.command(), stage.condition.as_deref()];
-    texts
-        .into_iter()
-        .flatten()
-        .chain(stage.env.values().map(String::as_str))
+    stage
+        .own_definitions()
+        .flat_map(|it| it.command().into_iter().chain(it.env.values().map(String::as_str)))
+        .chain(stage.condition.as_deref())
         .any(|text| contains_word(text, &variable) || text.contains(&field))
 }
 

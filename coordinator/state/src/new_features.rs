@@ -143,6 +143,7 @@ pub fn stage_needs_agent_0_6(stage: &Stage) -> bool {
 fn v8_stage_features(stage: &Stage) -> impl Iterator<Item = (&'static str, Upgrade)> {
     let features = [
         ("`examples`", Upgrade::Agent, stage.examples.is_some()),
+        ("a map under `server`", Upgrade::Agent, stage.inline_server().is_some()),
         ("`holdout`", Upgrade::Coordinators, stage.holdout().is_some()),
         ("`prune`", Upgrade::Coordinators, stage.outputs.values().any(|it| it.prunes)),
         (

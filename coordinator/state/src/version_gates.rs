@@ -796,6 +796,11 @@ impl State {
         self.version >= V8
     }
 
+    /// Returns whether the mount of an in-place version records its listing.
+    pub fn version_lists_mounts(&self) -> bool {
+        self.version >= V8
+    }
+
     /// Returns whether a table can replace rows, or bring back removed ones.
     pub fn version_replaces_rows(&self) -> bool {
         self.version >= V7

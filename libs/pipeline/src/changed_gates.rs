@@ -82,7 +82,7 @@ impl Pipeline {
             let [new, old] = [self, base].map(|pipeline| {
                 pipeline
                     .stage(name.as_str())
-                    .map(|stage| (&stage.run, stage.client().inputs.clone()))
+                    .map(|stage| (&stage.run, stage.inline_server(), stage.client().inputs.clone()))
             });
             new == old
         });
@@ -98,7 +98,7 @@ impl Pipeline {
         let [new_matrix, old_matrix] = [new_evaluation, old_evaluation]
             .map(|stage| stage.matrix.as_ref().map(|it| (&it.axes, &it.exclude, &it.for_each)));
         let [new_server, old_server] = [new_evaluation, old_evaluation]
-            .map(|stage| stage.server.as_ref().map(|server| &server.stage.name));
+            .map(|stage| stage.deployed_server().map(|server| &server.stage.name));
 
         new_matrix == old_matrix
             && new_server == old_server

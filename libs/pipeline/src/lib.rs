@@ -16,7 +16,6 @@ mod codes;
 mod day;
 mod diagnostic;
 mod env;
-mod evaluation_server;
 pub mod expr;
 pub mod git_requirements;
 mod hydra;
@@ -34,6 +33,7 @@ mod parse;
 mod path_warnings;
 mod patterns;
 mod preparation;
+mod private_server;
 mod read;
 mod release_params;
 mod schedule;
@@ -84,8 +84,8 @@ pub use model::{
     RemoteSource, RemoteSourceError, ValueRange, VersionRefError,
 };
 pub use model::{
-    ChoosingParams, CommitImage, EvaluationServer, ModelPlace, ScheduleDate, Sibling,
-    TestDefinition,
+    ChoosingParams, CommitImage, EvaluationServer, InlineServer, Listener, ModelPlace,
+    ScheduleDate, Sibling, TestDefinition,
 };
 pub use model::{DriftBaseline, DriftCheck, ReferenceSlot};
 pub use model::{ExampleColumns, ExampleId, ExampleLayout, Examples};

@@ -63,8 +63,8 @@ pub use search_space::{Distribution, SearchPoint, TuneParameter};
 pub use secret::{SecretName, SecretNameError};
 pub use seeds::Sibling;
 pub use stage::{
-    Args, ErrorRows, EvaluationServer, Matrix, Missing, Priority, Python, PythonSource, Results,
-    Retry, RetryOn, ShellHost, Stage, StageKind,
+    Args, ErrorRows, EvaluationServer, InlineServer, Listener, Matrix, Missing, Priority, Python,
+    PythonSource, Results, Retry, RetryOn, ShellHost, Stage, StageKind,
 };
 pub use test_definition::TestDefinition;
 pub use triggers::{

@@ -208,8 +208,10 @@ impl Pipeline {
         recorded: RecordedPath<'_>,
     ) -> BTreeSet<String> {
         let mut contested = BTreeSet::new();
-        // With a server, the whole evaluation is the test, and both sides must get the same files.
-        if stage.server.is_some() || matches!(stage.kind, StageKind::Task | StageKind::Gate(_)) {
+        // With a deploy stage's server, the whole evaluation is the test, and both sides must get the same files.
+        if stage.deployed_server().is_some()
+            || matches!(stage.kind, StageKind::Task | StageKind::Gate(_))
+        {
             return contested;
         }
 

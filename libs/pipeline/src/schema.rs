@@ -164,6 +164,8 @@ schema_alternatives! {
     enum PythonOr { File(String), Python(Python), }
     /// A style, or a map.
     enum ArgsOr { Style(Args), Settings(ArgsSettings), }
+    /// The name of a deploy stage, or a map.
+    enum ServerOr { Stage(String), Server(Box<Server>), }
     /// The name of a run, or a map.
     enum FromRunOr { Run(String), FromRun(FromRun), }
     /// A duration, or a map.
@@ -344,9 +346,10 @@ schema_maps! {
         /// The parts of the evaluation that are the test; everything else counts as the model.
         /// Requires `evaluates`. Default: a baseline model runs with this run's code and inputs.
         test: Option<gate::Test>,
-        /// A deploy stage whose server is started privately with the model under `evaluates`. The
-        /// command gets its address in `$RUNYARD_SERVER_URL`. Replaces `test`.
-        server: Option<String>,
+        /// A private server that runs beside the command, which gets its address in
+        /// `$RUNYARD_SERVER_URL`. A name stands for that deploy stage's server with the model under
+        /// `evaluates`, and replaces `test`.
+        server: Option<ServerOr>,
         /// The test data, which Runyard reads into `$RUNYARD_EXAMPLES`. The command
         /// `python3 "$RUNYARD_EXAMPLES" SCRIPT` calls that script's `predict` for each example, and writes
         /// the results. Requires `evaluates`.
@@ -505,6 +508,37 @@ schema_maps! {
         fail_fast: Option<bool>,
         /// The maximum number of tasks that run at once, from 1 to 10000. Default: no limit.
         max_parallel: Option<u32>,
+    }
+    struct Server {
+        /// The command, which must listen on `$HOST:$PORT` and stay in the foreground. Default with
+        /// `image`: the image's command.
+        run: Option<String>,
+        /// The readiness probe that the server must pass before the stage's command starts. Default:
+        /// `/` must return a 2xx status within 5m.
+        ready: Option<deploy::ReadyOr>,
+        /// What the server needs in addition to the stage, on the same node. Default: no GPU.
+        resources: Option<Resources>,
+        /// The names of the stage's inputs that the server gets too. Default: all.
+        inputs: Option<OneOrMany>,
+        /// The server's Python environment. Default: the stage's `python`, `conda` or `image`.
+        python: Option<PythonOr>,
+        /// The server's conda environment file.
+        conda: Option<String>,
+        /// The server's container image.
+        image: Option<String>,
+        /// Whether to run the command through the image's `ENTRYPOINT`. Default: as for the stage.
+        entrypoint: Option<bool>,
+        /// Environment variables, in addition to the stage's. Values may contain `${{ expressions }}`.
+        env: Option<BTreeMap<String, Scalar>>,
+        /// Secrets to pass as environment variables. Default: the stage's.
+        secrets: Option<OneOrMany>,
+        /// The interpreter of the command. Default: the stage's.
+        shell: Option<String>,
+        /// A fixed port on which the server listens inside its container. Requires `image`. Default: a
+        /// free port, passed in `$PORT`.
+        port: Option<u32>,
+        /// The protocol of the readiness probe. Default: `http`.
+        protocol: Option<deploy::ServerProtocol>,
     }
     struct FromRun {
         /// The ad hoc run, such as `churn-1`.

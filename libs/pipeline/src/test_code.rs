@@ -24,7 +24,7 @@ pub fn test_scripts(
     read: &dyn Fn(&str) -> Option<String>,
 ) -> BTreeSet<String> {
     let (command, paths) = (command_text(evaluation), BTreeSet::from_iter(paths.iter().copied()));
-    let roots = if evaluation.server.is_some() {
+    let roots = if evaluation.deployed_server().is_some() {
         Vec::from_iter(find(&command, &[], &paths, &|_| None).files)
     } else {
         let listed = code_patterns(evaluation.test.iter().flat_map(|test| &test.files));

@@ -10,7 +10,7 @@ use runyard_transport::task::blocking;
 use tokio::sync::Semaphore;
 
 use crate::bucket::{BucketSource, CurrentObjects};
-use crate::directory::{MOUNT_SCHEME, copy_pinned, path_of, verify_directory};
+use crate::directory::{MOUNT_SCHEME, copy_pinned, path_of};
 use crate::download::{CONCURRENT_REQUESTS_MAX, FetchContext};
 use crate::error::{RemoteError, RemoteErrorKind};
 use crate::https::{TOKEN_VARIABLE_PREFIX, UrlSource, token_variable};
@@ -257,8 +257,8 @@ impl RemoteClient {
         indexes.try_for_each_concurrent(CONCURRENT_REQUESTS_MAX, save).await
     }
 
-    /// Checks that a dataset version whose data was not copied to the blob store is unchanged: in a
-    /// bucket without downloading it, and on a mount as [`verify_directory`] does.
+    /// Checks that a dataset version whose data was not copied to the blob store is unchanged in its
+    /// bucket, without downloading it. For a mount, see [`verify_directory`](crate::verify_directory).
     pub async fn verify(
         &self,
         manifest: &RemoteManifest,
@@ -303,12 +303,6 @@ impl RemoteClient {
     ) -> Result<CurrentObjects, RemoteError> {
         let verifying: BoxFuture<'_, Result<CurrentObjects, RemoteError>> = Box::pin(async move {
             let files = selected_files(manifest, include)?;
-            if manifest.source.starts_with(MOUNT_SCHEME) {
-                let manifest = manifest.clone();
-                blocking(move || verify_directory(&manifest)).propagate_panic().await?;
-                return Ok(CurrentObjects::new());
-            }
-
             let SourceClient::Bucket(source) = self.open(manifest).await? else {
                 let cause = format!("{} cannot be verified in place", manifest.display_source());
                 return Err(RemoteError::new(RemoteErrorKind::Invalid, cause, "fetch it instead"));
@@ -396,7 +390,11 @@ impl RemoteClient {
 
 /// Checks the manifest's paths, and returns the files that `include` selects. Only an empty
 /// manifest may give none.
-fn selected_files<'a>(
+/// Returns the files that `include` selects.
+///
+/// # Errors
+/// Fails if a pattern is invalid, or if they select nothing.
+pub fn selected_files<'a>(
     manifest: &'a RemoteManifest,
     include: &[String],
 ) -> Result<Vec<&'a RemoteFile>, RemoteError> {

@@ -11,6 +11,7 @@ use std::sync::{Mutex, PoisonError};
 use ring::digest::{Context, SHA256};
 
 use crate::error::{RemoteError, RemoteErrorKind};
+use crate::listed_files::ListedFiles;
 use crate::manifest::{RemoteFile, RemoteManifest};
 use crate::partial_file::PartialFile;
 
@@ -40,31 +41,21 @@ pub fn pin_directory(path: &Path) -> Result<RemoteManifest, RemoteError> {
     Ok(manifest)
 }
 
-/// Checks that the data at the manifest's `mount:` path is what was pinned. It reads every byte,
-/// because sizes and times do not prove that. An added file is a change too.
-pub fn verify_directory(manifest: &RemoteManifest) -> Result<(), RemoteError> {
-    let path = manifest.source.strip_prefix(MOUNT_SCHEME).ok_or_else(|| {
-        let cause = format!("{} is not a mount: path", manifest.display_source());
-        RemoteError::new(RemoteErrorKind::Invalid, cause, "fetch it instead")
-    })?;
-    verify_directory_at(manifest, Path::new(path))
-}
-
-/// Does what [`verify_directory`] does, for data that is mounted at another path.
-pub fn verify_directory_at(manifest: &RemoteManifest, path: &Path) -> Result<(), RemoteError> {
+/// Checks that the data at `path` is what was pinned. It reads every byte, because sizes and times do not
+/// prove that. An added file is a change too.
+pub fn verify_directory(manifest: &RemoteManifest, path: &Path) -> Result<(), RemoteError> {
     manifest.check_paths()?;
-    let (is_file, current_files) = list(path)?;
+    let is_file =
+        fs::metadata(path).map_err(|error| RemoteError::disk("read", path, &error))?.is_file();
     if is_file != manifest.is_file {
         let change = if is_file { "it is now a file" } else { "it is now a directory" };
         return Err(RemoteError::changed(&manifest.source, change));
     }
-
-    let mut pinned: Vec<&str> = manifest.files.iter().map(|file| file.path.as_str()).collect();
-    pinned.sort_unstable();
-    let is_added =
-        |file: &RemoteFile| !is_file && pinned.binary_search(&file.path.as_str()).is_err();
-    if let Some(added) = current_files.into_iter().find(is_added) {
-        return Err(RemoteError::changed(&manifest.source, &format!("`{}` was added", added.path)));
+    if let Some(added) = ListedFiles::of(manifest)?.first_addition(path) {
+        return Err(RemoteError::changed(
+            &manifest.source,
+            &format!("`{}` was added", added.display()),
+        ));
     }
 
     in_parallel(manifest.files.iter(), |file| {
@@ -239,8 +230,11 @@ mod tests {
         fs::write(&file, "one").unwrap();
         let (folder, single) = (pin_directory(root.path()).unwrap(), pin_directory(&file).unwrap());
         assert_eq!((&*folder.files[0].path, &*single.files[0].path), ("d/a.csv", "a.csv"));
-        assert_eq!((verify_directory(&folder), verify_directory(&single)), (Ok(()), Ok(())));
-        let fault = || verify_directory(&folder).unwrap_err().to_string();
+        assert_eq!(
+            (verify_directory(&folder, root.path()), verify_directory(&single, &file)),
+            (Ok(()), Ok(()))
+        );
+        let fault = || verify_directory(&folder, root.path()).unwrap_err().to_string();
         fs::write(&file, "two").unwrap();
         assert!(fault().contains("d/a.csv has changed since it was pinned: its content differs"));
         fs::remove_file(&file).unwrap();
@@ -248,7 +242,8 @@ mod tests {
         fs::write(root.path().join("new"), "").unwrap();
         assert!(fault().contains("`new` was added"));
         std::os::unix::fs::symlink(root.path(), root.path().join("d/up")).unwrap();
-        assert!(fault().contains("d/up is a link to a directory above it"));
+        let refusal = pin_directory(root.path()).unwrap_err().to_string();
+        assert!(refusal.contains("d/up is a link to a directory above it"));
     }
 
     #[test]

@@ -11,6 +11,7 @@ mod download;
 mod error;
 mod https;
 mod hub;
+mod listed_files;
 mod local_copies;
 mod manifest;
 mod notices;
@@ -21,9 +22,10 @@ mod saved_logins;
 mod tests;
 mod web;
 
-pub use client::{ObjectChange, RemoteClient, is_source_variable, variables_for};
-pub use directory::{pin_directory, verify_directory, verify_directory_at};
+pub use client::{ObjectChange, RemoteClient, is_source_variable, selected_files, variables_for};
+pub use directory::{pin_directory, verify_directory};
 pub use error::{RemoteError, RemoteErrorKind};
+pub use listed_files::ListedFiles;
 pub use local_copies::LocalCopies;
 pub use manifest::{RemoteFile, RemoteManifest};
 

@@ -741,6 +741,9 @@ pub struct EvaluationServer {
     /// the model under test, for `WorkerReport.has_unopened_model`
     #[prost(string, tag = "4")]
     pub evaluated_root: ::prost::alloc::string::String,
+    /// the server gets only `spec.devices`, and the command the worker's others
+    #[prost(bool, tag = "5")]
+    pub has_own_devices: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShellHost {
@@ -957,6 +960,9 @@ pub struct Input {
     /// without such files, or without the mount, the worker starts anyway
     #[prost(bool, tag = "761")]
     pub may_be_empty: bool,
+    /// the tree with the manifest of `version`; other files of the mount are hidden, and not in `mount_digest`
+    #[prost(string, tag = "920")]
+    pub listing: ::prost::alloc::string::String,
 }
 /// A commit of a Hugging Face repository.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1862,6 +1868,8 @@ pub struct SurveyRequest {
     pub project: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "6")]
     pub git: ::core::option::Option<GitLookup>,
+    #[prost(string, tag = "7")]
+    pub listing: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GitLookup {

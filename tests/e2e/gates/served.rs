@@ -222,8 +222,8 @@ fn server_and_command_end_together() {
         (&limited, SERVER, "sleep 600", "timed out after 2s"),
         (&by_path, failing.as_str(), breaking, "no longer ready when the command ended (GET"),
         (&by_log, SERVER, "exit 4", "exit status 4"),
-        (&by_log, crashing, tolerant, "ended during the evaluation: exit status 3"),
-        (&by_log, crashing, stuck.as_str(), "ended during the evaluation: exit status 3"),
+        (&by_log, crashing, tolerant, "ended while the command ran: exit status 3"),
+        (&by_log, crashing, stuck.as_str(), "ended while the command ran: exit status 3"),
     ] {
         let files =
             [("runyard.yaml", pipeline.as_str()), ("serve.sh", server), ("eval.sh", client)];

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use runyard_remote::ListedFiles;
 use runyard_runtime::Account;
 use tokio::sync::watch;
 
@@ -28,6 +29,8 @@ pub(crate) struct ScanTarget {
     /// The user to read as, if not the agent's own. A file server may deny root, or everyone but
     /// the owner.
     pub(crate) user: Option<Account>,
+    /// The only files that count, if the mount holds a dataset version.
+    pub(crate) listed: Option<Arc<ListedFiles>>,
 }
 
 /// The scans in progress, with one queue per mount.
@@ -131,7 +134,7 @@ mod tests {
     use super::*;
 
     fn mount(path: &str) -> ScanTarget {
-        ScanTarget { path: path.into(), hashes_content: false, user: None }
+        ScanTarget { path: path.into(), hashes_content: false, user: None, listed: None }
     }
 
     #[test]

@@ -73,8 +73,9 @@ fn mount_scan_bypasses_kernel_attribute_cache() {
             runyard_testkit::skip(format!("no file system can be mounted here: {error}"));
             return;
         }
-        let looked =
-            || fingerprint(&root, false, &WalkProgress::default(), &|| true).expect("it is read");
+        let looked = || {
+            fingerprint(&root, false, None, &WalkProgress::default(), &|| true).expect("it is read")
+        };
         let before = looked();
         assert_eq!(lstat(&root).expect("it is there").st_size, 1);
         size.store(2, Ordering::SeqCst);

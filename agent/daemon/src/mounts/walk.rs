@@ -17,6 +17,7 @@ use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat, readlinkat};
 use nix::libc::{S_IFDIR, S_IFLNK, S_IFREG};
 use nix::sys::stat::Mode;
+use runyard_remote::ListedFiles;
 use runyard_types::Digest;
 use rustix::fs::CWD;
 
@@ -89,10 +90,12 @@ pub(super) enum WalkError {
 ///
 /// The digest covers each entry's relative path and type. For a file it covers the size and
 /// modification time, or with `hashes_content` the bytes. For a symlink it covers the target text.
+/// With `listed`, other entries are left out.
 /// `is_awaited` is polled frequently, and the walk aborts when it returns `false`.
 pub(super) fn fingerprint(
     root: &Path,
     hashes_content: bool,
+    listed: Option<&ListedFiles>,
     progress: &WalkProgress,
     is_awaited: &dyn Fn() -> bool,
 ) -> Result<MountFingerprint, WalkError> {
@@ -103,6 +106,7 @@ pub(super) fn fingerprint(
     let mut walk = MountWalker {
         root,
         hashes_content,
+        listed,
         progress,
         is_awaited,
         hash,
@@ -135,6 +139,7 @@ pub(super) fn fingerprint(
 struct MountWalker<'a> {
     root: &'a Path,
     hashes_content: bool,
+    listed: Option<&'a ListedFiles>,
     progress: &'a WalkProgress,
     is_awaited: &'a dyn Fn() -> bool,
     hash: blake3::Hasher,
@@ -209,6 +214,9 @@ impl MountWalker<'_> {
             }
         }
 
+        if let Some(listed) = self.listed {
+            names.retain(|name| listed.contains(&path.join(OsStr::from_bytes(name.to_bytes()))));
+        }
         names.sort_unstable();
         self.names += names.len();
         Ok(WalkFrame {
@@ -360,7 +368,8 @@ mod tests {
 
     fn looked(root: &Path, content: bool) -> Result<Digest, WalkError> {
         let root = root.canonicalize().expect("it is there");
-        fingerprint(&root, content, &WalkProgress::default(), &|| true).map(|found| found.digest)
+        fingerprint(&root, content, None, &WalkProgress::default(), &|| true)
+            .map(|found| found.digest)
     }
 
     /// Returns the listing digest and the content digest.
@@ -477,7 +486,7 @@ mod tests {
         mode(&dir.path().join("deep"), 0o755);
         let message = refused.to_string();
         assert!(message.starts_with("failed to read `") && message.contains("deep`"), "{message}");
-        let unwanted = fingerprint(dir.path(), false, &WalkProgress::default(), &|| false);
+        let unwanted = fingerprint(dir.path(), false, None, &WalkProgress::default(), &|| false);
         assert!(matches!(unwanted, Err(WalkError::Cancelled)), "{unwanted:?}");
     }
 

@@ -16,7 +16,7 @@ pub(crate) fn cuda_mismatch(
     spec: &WorkerSpec,
     environment: &Path,
 ) -> Result<Option<String>, WorkerFailure> {
-    if spec.devices.is_empty() || has_forward_compatibility(spec) {
+    if crate::worker_spec::command_devices(spec).is_empty() || has_forward_compatibility(spec) {
         return Ok(None);
     }
     let Some(required) = required_cuda(environment) else { return Ok(None) };

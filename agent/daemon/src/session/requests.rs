@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use runyard_blobs::Downloader;
 use runyard_gateway::Gateway;
 use runyard_proto::agent::{
     CacheRequest, CaptureJobRequest, CheckRequest, EnterRequest, ReplayRequest, StacksRequest,
@@ -85,8 +86,24 @@ impl RequestHandlers {
             });
         } else if request.image.is_empty() {
             let (scanner, users) = (self.mount_scanner.clone(), self.stage_users.clone());
+            let (files, scratch) = (self.cache.stores.files.clone(), self.paths.cache());
             self.tasks.spawn("survey", async move {
-                mounts::handle_scan_request(&scanner, &users, &client.channels, request).await;
+                let (project, root) = (request.project.clone(), request.listing.clone());
+                let listing = async {
+                    // An older leader names neither.
+                    let Ok(project) = project.parse() else { return Ok(None) };
+                    let downloader =
+                        Downloader::new(client.remote_store(&project)).with_cache(files);
+                    mounts::fetch_listing(downloader, &root, scratch).await
+                };
+                mounts::handle_scan_request(
+                    &scanner,
+                    &users,
+                    &client.channels,
+                    request,
+                    Box::pin(listing),
+                )
+                .await;
             });
         } else {
             let ctx = self.cache.clone();

@@ -133,7 +133,7 @@ pub(super) fn shim_spec(
         overlay: prepared.overlay.as_ref(),
         tmp: &workspace.tmp(),
         network,
-        gpus: spec.devices.iter().filter(is_real).cloned().collect(),
+        gpus: crate::worker_spec::command_devices(&spec).iter().filter(is_real).cloned().collect(),
         user: user.map(|account| &account.user),
         memory_bytes: Some(memory_bytes).filter(|bytes| *bytes > 0),
         cpu_milli: cpu_share_milli(&spec),

@@ -56,7 +56,7 @@ impl WorkerContext {
 
     /// Returns the address at which the worker's clients reach this node.
     pub(super) fn address_for(&self, job: &WorkerHandle) -> String {
-        if job.is_evaluation_server() {
+        if job.is_private_server() {
             "127.0.0.1".into()
         } else {
             self.client.node_address.borrow().clone()

@@ -85,7 +85,8 @@ pub(super) fn variables(
         host_env.extend(private_cache_variables(&workspace.home()));
     }
 
-    let devices = node.numbered_devices.unwrap_or(&spec.devices);
+    let assigned = crate::worker_spec::command_devices(spec);
+    let devices = node.numbered_devices.unwrap_or(&assigned);
     let sources = StageEnv {
         run: &spec.run,
         stage: &spec.stage,
@@ -272,12 +273,16 @@ fn replica_variables(
         None => (server_bind_address(node.address), port),
     };
 
-    let mut variables: Vec<(&'static str, OsString)> = vec![
-        ("RUNYARD_REPLICA", serve.replica.to_string().into()),
-        ("RUNYARD_MODEL_NAME", serve.model.clone().into()),
-        ("RUNYARD_MODEL_VERSION", serve.model_version.to_string().into()),
-        ("RUNYARD_MODEL_DIGEST", serve.model_root.clone().into()),
-    ];
+    let mut variables: Vec<(&'static str, OsString)> = Vec::new();
+    // An inline server has no deployed model.
+    if !serve.model.is_empty() {
+        variables.extend([
+            ("RUNYARD_REPLICA", serve.replica.to_string().into()),
+            ("RUNYARD_MODEL_NAME", serve.model.clone().into()),
+            ("RUNYARD_MODEL_VERSION", serve.model_version.to_string().into()),
+            ("RUNYARD_MODEL_DIGEST", serve.model_root.clone().into()),
+        ]);
+    }
     // A `publish` command may have its own `HOST` and `PORT`, for the system that it talks to.
     if !serve.publishes {
         variables.push(("HOST", host.to_string().into()));

@@ -32,14 +32,15 @@ pub(super) fn gpu_numbers(
     mut all_files: Vec<PathBuf>,
     has_device_limits: bool,
 ) -> Option<GpuNumbers> {
-    if spec.pipeline_version < 2 || spec.devices.is_empty() {
+    let devices = crate::worker_spec::command_devices(spec);
+    if spec.pipeline_version < 2 || devices.is_empty() {
         return None;
     }
 
     let whole_gpu = |uuid: &String| {
         inventory.iter().find(|gpu| gpu.uuid == *uuid && !gpu.simulated && gpu.mig_parent.is_none())
     };
-    let assigned = in_bus_order(spec.devices.iter().map(whole_gpu).collect::<Option<_>>()?);
+    let assigned = in_bus_order(devices.iter().map(whole_gpu).collect::<Option<_>>()?);
     let is_set = |name: &str| {
         spec.env.contains_key(name) || spec.secrets.iter().any(|secret| secret == name)
     };

@@ -198,7 +198,7 @@ impl WorkerHandle {
         std::iter::once(self).chain(self.server.as_deref())
     }
 
-    pub(super) fn is_evaluation_server(&self) -> bool {
+    pub(super) fn is_private_server(&self) -> bool {
         self.unique_name.ends_with(crate::worker_layout::SERVER_SUFFIX)
     }
 

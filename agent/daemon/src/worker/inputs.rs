@@ -17,10 +17,11 @@ use runyard_types::{Digest, ProjectName};
 
 use super::input_plan::{PlannedInput, destination_of};
 use super::large_inputs::TreePlacer;
+use super::mount_checks::WorkerMount;
 use super::{WorkerContext, WorkerHandle, hub_cache};
 use crate::chosen_files::{MountContent, mount_content, no_data, require_data};
 use crate::fault::WorkerFailure;
-use crate::mounts::{canonical_allowed_path, has_changed};
+use crate::mounts::canonical_allowed_path;
 use crate::stage_files::reject_symlink_in_path;
 use crate::worker_blobs::{fetch_failure, parse_root_digest};
 use crate::worker_layout;
@@ -32,6 +33,8 @@ pub(super) struct PlacedInputs {
     pub(super) inputs: Vec<(String, PathBuf)>,
     /// Read-only host mounts, as (host path, path that the stage sees).
     pub(super) mounts: Vec<(PathBuf, PathBuf)>,
+    /// Lines for the start of the log.
+    pub(super) notices: Vec<String>,
 }
 
 /// Fetches the listings of a worker's inputs, in the order of `spec.inputs`.
@@ -159,12 +162,7 @@ pub(super) async fn place(
             (Some(tree), Some(destination)) => {
                 fetch(placer, &plan, tree, destination, &workspace.work_dir()).await?
             }
-            _ => {
-                let (host, path) = mount(ctx, job, input, workspace).await?;
-                check_version_unchanged(ctx, job, input).await?;
-                placed.mounts.push((host, path.clone()));
-                path
-            }
+            _ => Box::pin(mount(ctx, job, input, workspace, &mut placed)).await?,
         };
 
         if let Some(hub) = input.hub.clone() {
@@ -199,25 +197,6 @@ async fn is_missing_reference(spec: &WorkerSpec, input: &Input) -> bool {
     matches!(blocking(move || path.try_exists()).await, Ok(Ok(false)))
 }
 
-/// Fails if a mount holds an in-place dataset version, and has changed while the task was queued.
-async fn check_version_unchanged(
-    ctx: &WorkerContext,
-    job: &WorkerHandle,
-    input: &Input,
-) -> Result<(), WorkerFailure> {
-    let _scan_has_own_timeout = job.stall_timer.pause();
-    if input.version.is_empty()
-        || !has_changed(&ctx.mount_scanner, ctx.stage_user(job), input).await
-    {
-        return Ok(());
-    }
-    Err(WorkerFailure::user_failure(format!(
-        "the data of {} in mount:{} has changed since this run verified it, or is a different \
-         directory on this node; start a new run, which names any changed file",
-        input.version, input.mount
-    )))
-}
-
 /// Downloads an input's tree and returns its absolute path.
 async fn fetch(
     placer: &mut TreePlacer<'_>,
@@ -237,15 +216,16 @@ async fn fetch(
     placer.place(&label, tree, &folder).await.map(|()| path)
 }
 
-/// Provides a host directory or file from under an allowed directory, without copying it. Returns
-/// its canonical path and the path that the stage sees. The latter is a symlink, which the shim
-/// replaces with a read-only mount where it can.
+/// Provides a host directory or file from under an allowed directory, without copying it, and adds it to
+/// `placed`. Returns the path that the stage sees: a symlink, which the shim replaces with a read-only
+/// mount where it can.
 async fn mount(
     ctx: &WorkerContext,
     job: &WorkerHandle,
     input: &Input,
     workspace: &Workspace,
-) -> Result<(PathBuf, PathBuf), WorkerFailure> {
+    placed: &mut PlacedInputs,
+) -> Result<PathBuf, WorkerFailure> {
     let name = input.name.clone();
     let host_path = PathBuf::from(&input.mount);
     let allowed = ctx.config.mounts.clone();
@@ -269,10 +249,10 @@ async fn mount(
         );
     }
 
-    blocking(move || {
+    let check_access = move || {
         let check = || check_mount(&name, &host_path, &allowed);
         // A file server may deny root but allow the stage user.
-        let canonical = match &user {
+        match &user {
             Some(user) => user
                 .with_fs_identity(|| {
                     let canonical = check()?;
@@ -286,20 +266,37 @@ async fn mount(
                     }
                     Ok(canonical)
                 })
-                .map_err(|error| WorkerFailure::system_error(error.to_string()))??,
-            None => check()?,
-        };
-        let Some(link) = link else { return Ok((canonical.clone(), canonical)) };
+                .map_err(|error| WorkerFailure::system_error(error.to_string()))?,
+            None => check(),
+        }
+    };
+    let mut source = blocking(check_access).await??;
 
-        let link_error =
-            |error: std::io::Error| WorkerFailure::system_error(format!("input `{name}`: {error}"));
+    let checked = WorkerMount::open(ctx, job, input).await?;
+    let _scan_has_own_timeout = job.stall_timer.pause();
+    checked.check_version_unchanged().await?;
+    if let Some(view) = checked.hide_added_files(&source).await? {
+        placed.notices.push(format!(
+            "mount:{} has files that {} lacks, so input `{}` has symlinks to the listed ones",
+            input.mount, input.version, input.name
+        ));
+        // The symlinks lead to the host path.
+        placed.mounts.push((source.clone(), source));
+        source = view;
+    }
+
+    if let Some(link) = &link {
+        let link_error = |error: std::io::Error| {
+            WorkerFailure::system_error(format!("input `{}`: {error}", input.name))
+        };
         if let Some(parent) = link.parent() {
             fs_err::create_dir_all(parent).map_err(link_error)?;
         }
-        fs_err::os::unix::fs::symlink(&canonical, &link).map_err(link_error)?;
-        Ok((canonical, link))
-    })
-    .await?
+        fs_err::os::unix::fs::symlink(&source, link).map_err(link_error)?;
+    }
+    let path = link.unwrap_or_else(|| source.clone());
+    placed.mounts.push((source, path.clone()));
+    Ok(path)
 }
 
 /// Rejects an output path inside a mount: the stage cannot write there, and the host's files there

@@ -47,7 +47,7 @@ impl<'a> TreePlacer<'a> {
         tree: &TreeListing,
         dest: &Path,
     ) -> Result<(), WorkerFailure> {
-        if self.job.is_evaluation_server() {
+        if self.job.is_private_server() {
             self.placed_files.push(model_opens::placed_files(tree, dest));
         }
         if self.job.spec().uncached_roots.contains(&tree.root.to_string()) {

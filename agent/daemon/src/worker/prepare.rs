@@ -14,9 +14,8 @@ use super::large_inputs::TreePlacer;
 use super::model_places::{self, PlannedModels};
 use super::prepared::PreparedWorker;
 use super::{
-    WorkerContext, WorkerHandle, container, directory, download_progress, entrypoint,
-    evaluation_server, examples, inputs, kept_files, model_opens, node_faults, overlays,
-    python_env, snapshot,
+    WorkerContext, WorkerHandle, container, directory, download_progress, entrypoint, examples,
+    inputs, kept_files, model_opens, node_faults, overlays, private_server, python_env, snapshot,
 };
 use crate::checkpoints;
 use crate::containers::PullRequester;
@@ -76,7 +75,7 @@ async fn prepare_with_server(
     if let Some(server) = &job.server {
         let result = Box::pin(prepare_until_cancelled(ctx, server)).await;
         let mut prepared_server =
-            result.map_err(|fault| evaluation_server::not_started(server, fault))?;
+            result.map_err(|fault| private_server::not_started(server, fault))?;
         model_opens::watch(ctx, job, server, &mut prepared_server).await;
         prepared.server_port = Some(prepared_server.port);
         server.set_prepared(prepared_server);
@@ -265,6 +264,7 @@ async fn fetch_all(
     let placed = inputs::place(ctx, job, &spec, planned, workspace, &mut placer).await?;
     prepared.inputs = placed.inputs;
     prepared.mounts = placed.mounts;
+    prepared.snapshot_changes.notices.extend(placed.notices);
 
     if let Some(serve) = spec.serve.as_ref().filter(|serve| !serve.model_root.is_empty()) {
         let model = job.folder(&ctx.paths).join(worker_layout::MODEL_DIR);

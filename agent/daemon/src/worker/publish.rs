@@ -19,13 +19,12 @@ use self::report_files::{add_merged_metrics, read_stage_files, stage_file_sizes}
 use self::warnings::add_warning;
 use super::kept_files::{self, WorkerEnd};
 use super::{
-    WorkerContext, WorkerHandle, container, device_usage, directory, entrypoint, evaluation_server,
-    gpu_share, hub_cache, logged_error, metric_merge, mlflow_commit, model_opens, node_faults,
-    outcome, outside_reads, streamed_inputs,
+    WorkerContext, WorkerHandle, container, device_usage, directory, entrypoint, gpu_share,
+    hub_cache, logged_error, metric_merge, mlflow_commit, model_opens, mount_checks, node_faults,
+    outcome, outside_reads, private_server, streamed_inputs,
 };
 use crate::checkpoints;
 use crate::fault::WorkerFailure;
-use crate::mounts;
 use crate::state_dir::AgentPaths;
 use crate::worker_layout;
 
@@ -224,14 +223,7 @@ async fn collect_result(
         return Ok(());
     }
 
-    let user = ctx.stage_user(worker);
-    let verification = mounts::verify_unchanged(
-        &ctx.mount_scanner,
-        user,
-        &evaluation_server::inputs_with_servers(worker),
-        &worker.skip_optional_steps,
-    )
-    .await;
+    let verification = mount_checks::verify_unchanged(ctx, worker).await;
     report.mounts_held = verification.all_unchanged;
     report.mounts_unsure = verification.unverified_inputs;
     if !verification.reason.is_empty() {
@@ -290,7 +282,7 @@ fn determine_outcome(
     report.started_ms = status.started_ms;
 
     let device_error = devices.fault;
-    let mut outcome = evaluation_server::failure(ctx, worker, status.ended_ms)
+    let mut outcome = private_server::failure(ctx, worker, status.ended_ms)
         .filter(|_| status.reason != ExitReason::HostShutdown)
         .unwrap_or_else(|| outcome::outcome(&status, spec, was_stop_requested));
     outcome = entrypoint::adjust_outcome(outcome, spec, &worker.workspace(&ctx.paths));

@@ -51,7 +51,7 @@ exit "$status"
 
 /// Returns the number of processes for the worker's command: one per device, and at least one.
 pub(super) fn process_count(spec: &WorkerSpec) -> u32 {
-    u32::try_from(spec.devices.len()).unwrap_or(u32::MAX).max(1)
+    u32::try_from(crate::worker_spec::command_devices(spec).len()).unwrap_or(u32::MAX).max(1)
 }
 
 /// Returns whether `spec.argv` is the coordinator's wrapper, `sh -c SCRIPT torchrun …`, which runs

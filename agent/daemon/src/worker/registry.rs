@@ -78,7 +78,7 @@ impl WorkerRegistry {
             let events = self.watcher.subscribe(&name);
             WorkerHandle::new(key.clone(), name, desired, events, cancel_prepare.clone())
         };
-        let server = worker_spec::evaluation_server(&desired)
+        let server = worker_spec::private_server(&desired)
             .map(|server| new_handle(format!("{unique_name}{SERVER_SUFFIX}"), Arc::new(server)));
         let mut worker = new_handle(unique_name, desired);
         worker.server = server.map(Arc::new);

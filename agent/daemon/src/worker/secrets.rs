@@ -79,7 +79,7 @@ pub(super) async fn fetch_for_input(
         project: job.key.attempt.task.project.to_string(),
         worker: job.key.to_string(),
         input: input.to_owned(),
-        for_server: job.is_evaluation_server(),
+        for_server: job.is_private_server(),
     };
     let response = retry::retry(RETRY_BACKOFF, || {
         let (mut client, request) = (AgentClient::new(channels.unary()), request.clone());

@@ -30,7 +30,7 @@ use super::private_caches::{WorkerPaths, make_private};
 use super::secrets::{self, WorkerSecrets};
 use super::{
     FrameworkCaches, WorkerContext, WorkerHandle, cache_scope, container, container_cas,
-    entrypoint, evaluation_server, gateway_ca, hub_cache, launcher, own_user, ranks, ready_files,
+    entrypoint, gateway_ca, hub_cache, launcher, own_user, private_server, ranks, ready_files,
     streamed_inputs, tmp_link,
 };
 use crate::built_in_stage::BUILT_IN_STAGE_VERB;
@@ -38,6 +38,7 @@ use crate::fault::WorkerFailure;
 use crate::host::DiskUsage;
 use crate::state_dir::AgentPaths;
 use crate::worker_layout;
+use crate::worker_spec::command_devices;
 
 /// A GPU driver that has not responded for this long is considered hung.
 const DRIVER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -73,7 +74,7 @@ async fn fetch_secrets_and_launch(
     let secrets = secrets::fetch(&ctx.client.channels, worker).await?;
     let server_secrets = match &worker.server {
         Some(server) => (secrets::fetch(&ctx.client.channels, server).await)
-            .map_err(|fault| evaluation_server::not_started(server, fault))?,
+            .map_err(|fault| private_server::not_started(server, fault))?,
         None => WorkerSecrets::default(),
     };
 
@@ -84,7 +85,7 @@ async fn fetch_secrets_and_launch(
         if let Some(server) = &worker.server
             && let Err(fault) = launch(&ctx, server, &server_secrets)
         {
-            evaluation_server::abandon(&ctx.paths, &worker, server, fault);
+            private_server::abandon(&ctx.paths, &worker, server, fault);
         }
         Ok(())
     })
@@ -217,7 +218,7 @@ fn shim_spec(
         &worker.folder(&ctx.paths).join(worker_layout::WORKSPACE_DIR),
         &spec.inputs,
     );
-    let argv = evaluation_server::wrap_command(&ctx.paths, worker, user, argv)
+    let argv = private_server::wrap_command(&ctx.paths, worker, user, argv)
         .map_err(|error| WorkerFailure::system_error_from(&error))?;
     // A built-in stage disables core dumps itself.
     let is_built_in_stage = !spec.preparation.is_empty();
@@ -412,7 +413,7 @@ fn host_process_spec(
             home.into_iter().chain(caches),
         ),
         read_only_mounts: read_only,
-        closed_devices: ctx.devices.files_of_other_devices(&worker.spec().devices),
+        closed_devices: ctx.devices.files_of_other_devices(&command_devices(&worker.spec())),
         cgroups: ctx.host.isolation.cgroups.plan(
             &worker.unique_name,
             &enforced_by_cgroup,

@@ -12,7 +12,7 @@ use runyard_support::error_chain;
 use runyard_transport::task::{BlockingTask, blocking};
 
 use super::stop::stop;
-use super::{WorkerContext, WorkerHandle, container, device_handover, evaluation_server};
+use super::{WorkerContext, WorkerHandle, container, device_handover, private_server};
 use crate::fault::WorkerFailure;
 
 /// Interval between polls without a notification. Notifications are only hints, and the kernel may
@@ -40,7 +40,7 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
     device_handover::report_exit(ctx, job).await;
 }
 
-/// Waits for an evaluation's command and its server, which is stopped however the command ends.
+/// Waits for a stage's command and its server, which is stopped however the command ends.
 async fn wait_with_server(
     ctx: &Arc<WorkerContext>,
     job: &Arc<WorkerHandle>,
@@ -48,7 +48,7 @@ async fn wait_with_server(
 ) {
     let command_exit = async {
         wait_for_exit(ctx, job).await;
-        evaluation_server::check_still_ready(&ctx.paths, job, server).await;
+        private_server::check_still_ready(&ctx.paths, job, server).await;
         stop(ctx, server, server.spec().grace_ms).await;
     };
     tokio::join!(command_exit, wait_for_exit(ctx, server));
@@ -95,7 +95,7 @@ async fn wait_for_exit(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
                 }
             }
             // The worker's state was unreadable at adoption, and it turns out never to have
-            // started. Or it is an evaluation server whose launch failed.
+            // started. Or it is a private server whose launch failed.
             Ok(Some((WorkerDirState::Prepared, shim_dir)))
                 if job.is_adopted() || job.is_finished() =>
             {

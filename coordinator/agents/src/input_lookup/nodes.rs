@@ -240,7 +240,12 @@ async fn look_up_on_node(
     // The agent protocol calls a lookup a survey.
     let mut lookup_request = SurveyRequest::default();
     match subject {
-        FingerprintSubject::Mount { project, path, content } => {
+        FingerprintSubject::Mount { project, path, content, listing } => {
+            if let Some(listing) = listing {
+                // The node could run the stage, and must read the manifest before it has any work.
+                ctx.soft_state.grant_project(node, project);
+                lookup_request.listing = listing.to_string();
+            }
             lookup_request.project = project.to_string();
             lookup_request.path = path.clone();
             lookup_request.content = *content;

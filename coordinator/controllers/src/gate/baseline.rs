@@ -5,9 +5,9 @@
 
 use runyard_blobs::BlobStore;
 use runyard_leader::content_key::{self, CacheKeyInputs};
-use runyard_leader::evaluation_server::joint_variables;
 use runyard_leader::expressions::TaskEnv;
 use runyard_leader::model_places::CommittedModels;
+use runyard_leader::private_server::joint_variables;
 use runyard_leader::release::RunInState;
 use runyard_pipeline::{ModelRef, Stage};
 use runyard_state::entity::{ModelVersion, ReleasedStage, ResolvedSource, Run, Task, TaskState};

@@ -94,7 +94,7 @@ pub(super) fn awaits_baselines(state: &State, run: &Run, (gate, key): (&Gate, &T
             // Only the archive can tell whether a deploy task has replaced the gate's server, or which
             // gate of the release's run was its holdout.
             let running_servers = run.released_stages.iter().filter(|(name, released)| {
-                (released.definition.server.is_some() || gate.is_holdout)
+                (released.definition.deployed_server().is_some() || gate.is_holdout)
                     && run.stages.get(*name).is_some_and(|progress| !progress.is_final())
             });
             let mut found = running_servers
@@ -307,7 +307,7 @@ pub(super) fn find_baseline<'a>(
     (how, fallback): (&mut BaselineEvaluation, &mut Option<Box<Command>>),
     remarks: &mut Vec<Remark>,
 ) -> Result<Baseline<'a>, String> {
-    let separates_test = stage.test.is_some() || stage.server.is_some();
+    let separates_test = stage.test.is_some() || stage.deployed_server().is_some();
     let released = separates_test.then(|| evaluation.released_stage(model)).transpose();
     let mut baseline = evaluation.baseline(model, released.as_ref().ok().and_then(Option::as_ref));
 

@@ -55,7 +55,7 @@ fn redeploying_run<'a>(
     model: Option<&ModelRef>,
     judged: RunInState<'_>,
 ) -> Option<&'a RunName> {
-    let server = run.pipeline.stage(gate.results.as_str())?.server.as_ref()?;
+    let server = run.pipeline.stage(gate.results.as_str())?.deployed_server()?;
     let champion = model.filter(|model| server.aliases.contains(*model))?;
     let root = model_root(state, &run.project, champion).ok()?;
     let deployment = &server.stage.deploy()?.name;
@@ -166,7 +166,7 @@ impl ReleasedRun {
     /// replaced its server, or else its gate.
     pub(super) fn released_by(&self, evaluation: &Stage) -> &TaskKey {
         if let Some(Ok(loaded)) = &self.redeployed
-            && let Some(server) = evaluation.server.as_ref().and_then(|it| it.stage.deploy())
+            && let Some(server) = evaluation.deployed_server().and_then(|it| it.stage.deploy())
             && let Some((stage, _)) =
                 loaded.run.deploy_stages().find(|(_, it)| it.name == server.name)
             && let Some(task) = loaded.in_state().state.result_task(&loaded.run, &stage.name)

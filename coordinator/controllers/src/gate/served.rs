@@ -90,7 +90,7 @@ pub(super) fn prepare(
     };
     let own = ReleaseIdentity { root, evaluation: Digest::parse(&candidate.evaluation_key).ok() };
 
-    if let Some(server) = stage.server.as_ref().and_then(|server| server.stage.deploy()) {
+    if let Some(server) = stage.deployed_server().and_then(|server| server.stage.deploy()) {
         for (deployment, hotfix) in state.unjudged_hotfixes(run, &server.name) {
             let text = format!(
                 "{deployment} serves the hotfix of {hotfix}, which this commit does not contain. This \

@@ -80,7 +80,7 @@ pub(super) fn has_other_test_data(
 ) -> bool {
     let is_test = |name: &Name| match &stage.test {
         Some(test) => test.inputs.contains(name),
-        None => stage.server.is_some() && !stage.evaluates.contains(name),
+        None => stage.deployed_server().is_some() && !stage.evaluates.contains(name),
     };
     let contents = |task: Option<&Task>, name: &Name| -> Option<Digest> {
         let input = task?.inputs.iter().find(|input| input.name == name.as_str())?;

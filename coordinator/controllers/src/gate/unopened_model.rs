@@ -1,7 +1,7 @@
 //! Reports that the server of the candidate or the champion opened no file of its model.
 
 use runyard_evaluation::gate::{DecisionRecord, Remark, ResultsSource, UnopenedModel};
-use runyard_leader::evaluation_server::UNOPENED_MODEL_WARNING;
+use runyard_leader::private_server::UNOPENED_MODEL_WARNING;
 use runyard_pipeline::Gate;
 use runyard_state::State;
 use runyard_state::entity::Run;

@@ -178,7 +178,7 @@ impl<'a> RunInputs<'a> {
                 self.list_tree(*root, include, self.is_dataset(&declared.source))?
             }
             // The leader cannot list a mount, so it counts as one file without a name.
-            ResolvedSource::Mount { path, digest: hashes_contents, fingerprint } => {
+            ResolvedSource::Mount { path, digest: hashes_contents, fingerprint, .. } => {
                 let content = fingerprint.filter(|_| *hashes_contents);
                 let content = content.unwrap_or_else(|| Digest::of(path.as_bytes()));
                 vec![DataFile { path: String::new(), content }]

@@ -68,7 +68,9 @@ impl MountPolicy {
         for input in inputs {
             // `digest` here and `content` below are the same flag: whether the fingerprint covers
             // file contents rather than only a directory listing.
-            let ResolvedSource::Mount { path, digest: hashes_contents, .. } = &input.source else {
+            let ResolvedSource::Mount { path, digest: hashes_contents, listing, .. } =
+                &input.source
+            else {
                 continue;
             };
             let project = task.key.project.clone();
@@ -76,6 +78,7 @@ impl MountPolicy {
                 project,
                 path: path.clone(),
                 content: *hashes_contents,
+                listing: *listing,
             };
             let lookup = match self {
                 Self::AskAgent => current_fingerprint(ctx, state, task, &mount, &paths),

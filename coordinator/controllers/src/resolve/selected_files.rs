@@ -40,7 +40,7 @@ impl SelectedFiles {
         let mut key_inputs = Cow::Borrowed(inputs);
         for (position, input) in inputs.iter().enumerate() {
             // A server gets the whole model, whatever its client selects.
-            if stage.server.is_some() && stage.evaluates.contains(input.name.as_str()) {
+            if stage.deployed_server().is_some() && stage.evaluates.contains(input.name.as_str()) {
                 continue;
             }
             let Some(selection) = self.selection(store, &run.project, stage, input)? else {

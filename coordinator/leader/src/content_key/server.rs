@@ -1,11 +1,11 @@
-//! The parts of an evaluation's cache key that come from its `server:`.
+//! The parts of a stage's cache key that come from its `server:`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_blobs::BlobStore;
 use runyard_blobs::tree::ChunkSource as _;
 use runyard_pipeline::named_files::{SOURCE_BYTES_MAX, find};
-use runyard_pipeline::{EvaluationServer, Stage};
+use runyard_pipeline::{EvaluationServer, Listener, Stage};
 use runyard_proto::v1::CodeFile;
 use runyard_state::entity::{ReleasedStage, Run};
 use runyard_types::Digest;
@@ -33,6 +33,9 @@ pub(super) fn named_files(
         let prefix = format!("{}RUNYARD_PARAM_", EvaluationServer::PREFIX);
         let params = released.env.values().flatten().filter(|(name, _)| name.starts_with(&prefix));
         texts.extend(params.map(|(_, value)| value.clone()));
+        if released.definition.inline_server().is_some() {
+            texts.extend(released.params.values().cloned());
+        }
     } else {
         texts.extend(visible_params(run, stage).into_values());
     }
@@ -60,40 +63,51 @@ pub(super) fn add_files(digests: &mut BTreeMap<String, String>, server: BTreeMap
     }
 }
 
-/// Returns the components for how one replica runs. Their number, the rollout and the gateway do not
+/// Returns the components for how the server runs. A deployment's replicas, rollout and gateway do not
 /// affect an evaluation.
-pub(super) fn settings(evaluation: &Stage) -> Vec<(String, String)> {
-    let Some(server) = &evaluation.server else { return Vec::new() };
-    let stage = &server.stage;
-    let Some(deploy) = stage.deploy() else { return Vec::new() };
+pub(super) fn settings(client: &Stage) -> Vec<(String, String)> {
+    let Some(server) = &client.server else { return Vec::new() };
+    let Some(Listener { port, protocol, ready, ready_check, health_service }) = server.listener()
+    else {
+        return Vec::new();
+    };
+    // No `..`: a new key must be listed here, or be ignored for one of these reasons.
+    #[rustfmt::skip]
+    let Stage {
+        shell, python, secrets, resources, inputs, uses_entrypoint,
+        // These reach the key through `command()`, `model_dir()`, the task's variables and inputs, or the files.
+        kind: _, run: _, model_places: _, env: _, image: _, commit_image: _, chosen_by: _, code: _,
+        code_exclude: _, imported_files: _,
+        // These do not change what a server answers.
+        name: _, needs: _, condition: _, approval: _, priority: _,
+        // A server cannot have these.
+        evaluates: _, test: _, server: _, examples: _, overlap: _, outputs: _, nodes: _, launch: _,
+        network: _, matrix: _, tune: _, seed: _, sibling: _, retry: _, timeout: _, cache: _,
+        reruns_if_empty: _, from_run: _, args: _, if_false: _, results: _, lost_after: _, lease: _,
+        checkpoint: _, idle: _, hang: _, preparation: _, shell_host: _, tracks_mlflow: _, quotes_commas: _,
+    } = &server.stage;
 
-    let options = &deploy.options;
-    let replaced =
-        Vec::from_iter(stage.inputs.iter().filter(|(_, it)| server.replaces(&it.source)));
-    let settings = [
-        ("the command", json!([deploy.run, stage.shell])),
-        ("the Python environment", json!(stage.python)),
-        ("the secrets", json!(stage.secrets)),
-        ("the resources", json!(stage.resources)),
-        ("the name", json!([deploy.name, deploy.model.name])),
-        ("`port` or `protocol`", json!([deploy.port, deploy.protocol])),
-        (
-            "`ready`",
-            json!([
-                deploy.ready.path,
-                deploy.ready.warm_up,
-                options.ready_check,
-                options.health_service
-            ]),
-        ),
-        ("the model inputs", json!(replaced)),
+    let mut settings = vec![
+        ("the command", json!([server.stage.command(), shell])),
+        ("the Python environment", json!(python)),
+        ("the secrets", json!(secrets)),
+        ("`port` or `protocol`", json!([port, protocol])),
+        ("`ready`", json!([ready.path, ready.warm_up, ready_check, health_service])),
     ];
-    let model_dir = stage.model_dir().map(|dir| ("`model-dir`", json!(dir)));
-    let entrypoint = stage.uses_entrypoint.then_some(("`entrypoint`", json!(true)));
-    settings
-        .into_iter()
-        .chain(model_dir)
-        .chain(entrypoint)
-        .map(|(name, value)| (component(name), value.to_string()))
-        .collect()
+    if let Some(deploy) = server.stage.deploy() {
+        let replaced: Vec<_> =
+            inputs.iter().filter(|(_, it)| server.replaces(&it.source)).collect();
+        settings.extend([
+            ("the resources", json!(resources)),
+            ("the name", json!([deploy.name, deploy.model.name])),
+            ("the model inputs", json!(replaced)),
+        ]);
+    }
+    if let Some(inline) = &server.inline {
+        settings.push(("the number of devices", json!(resources.gpu.count)));
+        settings.push(("the inputs", json!(inline.inputs)));
+    }
+    settings.extend(server.stage.model_dir().map(|dir| ("`model-dir`", json!(dir))));
+    settings.extend(uses_entrypoint.then_some(("`entrypoint`", json!(true))));
+    settings.into_iter().map(|(name, value)| (component(name), value.to_string())).collect()
 }

@@ -196,7 +196,7 @@ impl RemedySearch<'_> {
         let own = with_share(self.demand.clone(), thousandths)?;
         let setting = format!("`gpu: {}`", GpuMilli(thousandths.into()));
         // An evaluation has the GPUs of its server.
-        let server = self.stage.and_then(|stage| Some(&stage.server.as_ref()?.stage));
+        let server = self.stage.and_then(|stage| Some(&stage.deployed_server()?.stage));
         let own_stage = server.map_or("its stage".to_owned(), |it| format!("stage {}", it.name));
         if all_fit(&self.fleet, std::slice::from_ref(&own)) {
             return Some(format!("share a GPU: set {setting} in {own_stage}, and run again"));

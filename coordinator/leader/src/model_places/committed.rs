@@ -33,7 +33,7 @@ impl CommittedModels {
         inputs: &[ResolvedInput],
         planned: Option<&[CodeFile]>,
     ) -> Result<Self, String> {
-        let (places, root) = match &stage.server {
+        let (places, root) = match stage.deployed_server() {
             Some(_) => (of_server(stage, inputs), run.server_code_root_of(task)),
             None => (of_evaluation(stage, inputs), run.code_root_of(task)),
         };

@@ -210,7 +210,12 @@ fn resolved_inputs(slot: ReferenceSlot, reference: &ReadableReference<'_>) -> Ve
 
     let mut inputs = vec![input(slot.manifest_input(), tree)];
     if let Some(path) = location.strip_prefix("mount:") {
-        let mount = ResolvedSource::Mount { path: path.into(), digest: false, fingerprint: None };
+        let mount = ResolvedSource::Mount {
+            path: path.into(),
+            digest: false,
+            fingerprint: None,
+            listing: None,
+        };
         inputs.push(input(slot.files_input(), mount));
     }
     inputs

@@ -205,6 +205,7 @@ fn resolve_inputs(
                 path: path.into(),
                 digest: false,
                 fingerprint: None,
+                listing: if state.version_lists_mounts() { pinned.map(|it| it.root) } else { None },
             };
             (manifest, mount.map(mount_source))
         }

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use runyard_pipeline::expr::{Reference, Template};
 use runyard_pipeline::{
     Deploy, EvaluationServer, ModelRef, Pipeline, Source, Stage, StageKind, named_files,
     param_variable,
@@ -298,6 +299,18 @@ impl SourceReader<'_> {
             }
         }
 
+        // Another winner of a sweep gives the same file another server.
+        let templates = stage.env.values().filter_map(|text| Template::parse(text).ok());
+        for template in templates {
+            for (reference, _) in template.references() {
+                if let Reference::BestParam { stage, name } = reference
+                    && let Some(value) = best_param(state, run, stage, name)
+                {
+                    sources.add(Resolved, format!("the best {name} of {stage}"), &value);
+                }
+            }
+        }
+
         let options = &deploy.options;
         let limits = TrafficSettings { hosts: Vec::new(), sticky_header: None, ..options.traffic };
         sources.add(Declared, "`gateway`", &limits);
@@ -351,10 +364,25 @@ impl SourceReader<'_> {
             sources.add(Declared, format!("variable {name}"), template);
         }
 
+        if let Some(server) = stage.inline_server() {
+            let image = server.image.as_ref().filter(|_| server.commit_image.is_none());
+            let environment = (&server.python, image, &server.commit_image, server.uses_entrypoint);
+            sources.add(
+                Declared,
+                "`server`",
+                &(&server.run, &server.shell, &server.env, environment),
+            );
+        }
+
         if let Some(task) = self.state.result_task(self.run, &stage.name) {
             add_inputs(sources, (self.state, self.run), stage, task);
         }
     }
+}
+
+/// Returns the value that the best trial of `sweep` has for a hyperparameter.
+fn best_param<'a>(state: &'a State, run: &Run, sweep: &str, name: &str) -> Option<&'a str> {
+    state.result_task(run, &StageName::new(sweep).ok()?)?.param_values.get(name)
 }
 
 pub(super) fn file_source(path: &str) -> String {
@@ -452,9 +480,8 @@ impl StageFiles {
         let Some(root) = root else { return Some(Self::default()) };
         let listing = snapshots.listing(&run.project, root)?;
 
-        let mut known_paths = Vec::from_iter(
-            stage_spec::python_environment(stage).map(|python| python.requirements_path),
-        );
+        let environments = stage.own_definitions().filter_map(stage_spec::python_environment);
+        let mut known_paths: Vec<_> = environments.map(|python| python.requirements_path).collect();
         if let StageKind::Deploy(deploy) = &stage.kind {
             known_paths.extend(deploy.ready.warm_up.clone());
         }
@@ -462,8 +489,9 @@ impl StageFiles {
         // A variable or a parameter may name a file too, such as a configuration.
         let mut params = stage_spec::visible_params(run, stage);
         params.retain(|name, _| stage.run.is_some() || stage_spec::mentions_param(stage, name));
-        let values = stage.env.values().chain(params.values()).map(String::as_str);
-        let texts = stage.command().into_iter().chain(values);
+        let values = stage.own_definitions().flat_map(|it| it.env.values()).chain(params.values());
+        let texts =
+            stage.own_definitions().filter_map(Stage::command).chain(values.map(String::as_str));
         let paths = listing.iter().map(|file| file.path.as_str()).collect();
         let command = Vec::from_iter(texts).join("\n");
         let references = named_files::find(

@@ -7,8 +7,8 @@ use runyard_state::entity::{Ancestor, ReleasedStage, ResolvedInput, ResolvedSour
 use runyard_types::TaskKey;
 
 use super::{check_may_read, first_result, own_inputs, remaining_versions};
-use crate::evaluation_server::{client_task, server_input, server_variables};
 use crate::expressions::TaskEnv;
+use crate::private_server::{client_task, server_input, server_variables};
 use crate::release::RunInState;
 use crate::stage_spec;
 
@@ -27,7 +27,7 @@ pub(super) fn with_released_server(
     (released, judged): (RunInState<'_>, Option<&Stage>),
     gate: &TaskKey,
 ) -> Result<ReleasedStage, String> {
-    let tested = judged.and_then(|stage| Some((stage, stage.server.as_deref()?)));
+    let tested = judged.and_then(|stage| Some((stage, stage.deployed_server()?)));
     let ReleasedServer { definition, variables, mut inputs, versions } = match tested {
         Some((judged, server)) => tested_server((today, evaluation), (released, judged), server)?,
         None => deployed_server((today, evaluation), released)?,
@@ -86,7 +86,7 @@ fn deployed_server(
     (today, evaluation): (RunInState<'_>, &Stage),
     released @ RunInState { state, run }: RunInState<'_>,
 ) -> Result<ReleasedServer, String> {
-    let found = evaluation.server.as_ref().and_then(|server| {
+    let found = evaluation.deployed_server().and_then(|server| {
         let name = &server.stage.deploy()?.name;
         Some((server, run.deploy_stages().find(|(_, deploy)| deploy.name == *name)?))
     });

@@ -15,8 +15,8 @@ use super::first_failure::{FailureKind, first_failure, rank_error};
 use super::outputs::{CollectOutputsError, WorkerOutputs, collect_outputs};
 use super::{checkpoints, convert, devices, node_faults, size_limits};
 use crate::context::LeaderContext;
-use crate::evaluation_server::UNOPENED_MODEL_WARNING;
 use crate::metric_summary::complete_result;
+use crate::private_server::UNOPENED_MODEL_WARNING;
 
 /// The action to take when a worker ends.
 pub(super) enum FinishAction {

@@ -47,7 +47,7 @@ pub(crate) fn check_origin(
         trigger.withheld_secrets.contains(*secret)
             || !may_get_secret(state, &new.project, policy, secret)
     };
-    if let Some(secret) = stage.secrets.iter().find(is_withheld) {
+    if let Some(secret) = stage.own_definitions().flat_map(|it| &it.secrets).find(is_withheld) {
         return Err(format!(
             "{origin} without secret {secret}, which its {files} could read in stage {}; remove \
              the secret from that stage",

@@ -45,8 +45,12 @@ fn task_with_mount_input_is_placed_only_on_nodes_offering_the_mount() {
     env.submit(
         "version: 1\nname: read\nstages:\n  a: { run: 'true', inputs: { rows: 'mount:/data/rows' } }\n  b: { run: 'true' }\n",
     );
-    let source =
-        ResolvedSource::Mount { path: "/data/rows".into(), digest: false, fingerprint: None };
+    let source = ResolvedSource::Mount {
+        listing: None,
+        path: "/data/rows".into(),
+        digest: false,
+        fingerprint: None,
+    };
     let input = ResolvedInput {
         name: "rows".into(),
         declared_source: "mount:/data/rows".into(),

@@ -37,6 +37,12 @@ fn pinned_models(pipeline: &Pipeline) -> impl Iterator<Item = (&StageName, &Sour
     })
 }
 
+/// Returns whether `stage` can run without the model `source`.
+fn is_optional(pipeline: &Pipeline, stage: &StageName, source: &Source) -> bool {
+    let mut inputs = pipeline.stage(stage.as_str()).into_iter().flat_map(|it| it.inputs.values());
+    inputs.all(|it| it.source != *source || it.is_optional_model())
+}
+
 /// Returns whether `stage` runs after a gate that moves the alias `model`.
 fn follows_promotion(pipeline: &Pipeline, stage: &StageName, model: &ModelRef) -> bool {
     let ModelAt::Alias(alias) = &model.at else { return false };
@@ -54,9 +60,17 @@ impl Run {
     /// the task starts: one that is not pinned, or whose alias an earlier gate of this run moves.
     pub fn pin_for(&self, stage: &StageName, source: &Source) -> Option<&PinnedVersion> {
         let pin = self.pinned.get(&source.to_string())?;
-        let is_alias_moved = self.policy.no_promote.is_none()
-            && matches!(source, Source::Model(model) if follows_promotion(&self.pipeline, stage, model));
-        (!is_alias_moved).then_some(pin)
+        (!self.moves_alias_before(stage, source)).then_some(pin)
+    }
+
+    /// Returns whether `stage` runs without an optional model, even if that exists by now.
+    pub fn lacks_model(&self, stage: &StageName, source: &Source) -> bool {
+        self.absent_models.contains(&source.to_string()) && !self.moves_alias_before(stage, source)
+    }
+
+    fn moves_alias_before(&self, stage: &StageName, source: &Source) -> bool {
+        self.policy.no_promote.is_none()
+            && matches!(source, Source::Model(model) if follows_promotion(&self.pipeline, stage, model))
     }
 
     /// Returns the dataset versions that the run reads, and those that it has registered, which its
@@ -119,10 +133,7 @@ impl State {
 
         let view = self.alias_view_at_submission(pipeline);
         for (stage, source, model) in pinned_models(pipeline) {
-            let mut inputs =
-                pipeline.stage(stage.as_str()).into_iter().flat_map(|it| it.inputs.values());
-            let is_required = inputs.any(|it| it.source == *source && !it.is_optional_model());
-            if is_required
+            if !is_optional(pipeline, stage, source)
                 && !pins.contains_key(&source.to_string())
                 && !follows_promotion(pipeline, stage, model)
             {
@@ -174,22 +185,34 @@ impl State {
 
         let Some(run) = self.run(project, name) else { return };
         let view = self.alias_view(run);
-        let unpinned = pinned_models(&run.pipeline)
-            .filter(|(_, source, _)| !run.pinned.contains_key(&source.to_string()));
-        let pins: Pins = unpinned
-            .filter(|(stage, _, model)| {
-                run.policy.no_promote.is_some() || !follows_promotion(&run.pipeline, stage, model)
-            })
-            .filter_map(|(_, source, model)| {
-                Some((source.to_string(), self.model_in_view(project, &view, model).ok()?.into()))
-            })
-            .collect();
+        let (mut pins, mut absent) = (Pins::new(), Vec::new());
+        for (stage, source, model) in pinned_models(&run.pipeline) {
+            let name = source.to_string();
+            if run.moves_alias_before(stage, source)
+                || run.pinned.contains_key(&name)
+                || run.absent_models.contains(&name)
+            {
+                continue;
+            }
+            match self.model_in_view(project, &view, model) {
+                Ok(version) => drop(pins.insert(name, version.into())),
+                Err(_)
+                    if is_optional(&run.pipeline, stage, source)
+                        && self.model_at(project, model).is_none() =>
+                {
+                    absent.push(name)
+                }
+                // The task that needs it fails with the reason.
+                Err(_) => {}
+            }
+        }
 
-        if !pins.is_empty()
+        if (!pins.is_empty() || !absent.is_empty())
             && self.start_hold(run).is_none()
             && let Ok(run) = self.run_mut(project, name)
         {
             run.pinned.extend(pins);
+            run.absent_models.extend(absent);
         }
     }
 

@@ -189,6 +189,7 @@ mod tests {
             name: "data".into(),
             declared_source: format!("mount:{path}"),
             source: ResolvedSource::Mount {
+                listing: None,
                 path: path.into(),
                 digest: false,
                 fingerprint: found.map(|text| Digest::of(text.as_bytes())),

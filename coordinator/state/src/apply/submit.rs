@@ -92,6 +92,7 @@ impl State {
             code_root: command.code_root,
             files: command.files,
             param_readers: command.param_readers,
+            absent_models: Default::default(),
             pipeline,
             no_cache: command.no_cache,
             priority: command.priority,

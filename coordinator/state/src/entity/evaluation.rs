@@ -171,7 +171,12 @@ impl Run {
 
     /// Returns the code snapshot in which the server of `task` runs.
     pub fn server_code_root_of(&self, task: &Task) -> Option<Digest> {
-        self.released_stage(task).map_or(self.code_root, |released| released.server_code_root)
+        match self.released_stage(task) {
+            Some(released) if released.definition.deployed_server().is_some() => {
+                released.server_code_root
+            }
+            _ => self.code_root_of(task),
+        }
     }
 
     /// Returns the versions that the run's baselines read as they were released.

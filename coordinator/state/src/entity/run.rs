@@ -54,6 +54,10 @@ pub struct Run {
     /// For each parameter that other stages reference, the stages whose own code reads it.
     #[serde(rename = "readers", default)]
     pub param_readers: BTreeMap<Name, BTreeSet<StageName>>,
+    /// The optional `model://` sources that did not exist when the run pinned its models. They stay absent,
+    /// so that all tasks and retries of the run agree.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub absent_models: BTreeSet<String>,
     /// The pipeline definition. It never changes, so all copies of the run share it.
     pub pipeline: Arc<Pipeline>,
     pub no_cache: bool,

@@ -72,6 +72,10 @@ pub enum ResolvedSource {
         /// needed.
         #[serde(rename = "found", default)]
         fingerprint: Option<Digest>,
+        /// The tree with the manifest of the dataset version that the mount holds. Other files are then
+        /// hidden from the task, and are not in the fingerprint.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        listing: Option<Digest>,
     },
     /// The stage's container image, pinned to the digest that its tag had when the run resolved it.
     Image(ImageRef),
@@ -98,6 +102,9 @@ mod tests {
         let before = encode(&LegacySource::Mount { path: "/data".into(), digest: false });
         let now: ResolvedSource = decode("a source", &before).expect("it is read");
         let path = "/data".to_owned();
-        assert_eq!(now, ResolvedSource::Mount { path, digest: false, fingerprint: None });
+        assert_eq!(
+            now,
+            ResolvedSource::Mount { path, digest: false, fingerprint: None, listing: None }
+        );
     }
 }

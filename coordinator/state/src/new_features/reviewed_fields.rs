@@ -36,13 +36,15 @@ assert_fields! { // Before you list a field, detect its use in `new_features.rs`
         capture tier priority }
     pipeline::DriftCheck { against tolerance columns ignore row_ratio on_fail rejects_rare_classes }
     pipeline::EarlyStop { kind min_step max_step eta by }
-    pipeline::EvaluationServer { stage aliases client_resources }
+    pipeline::EvaluationServer { stage aliases client_resources inline }
     pipeline::ExampleColumns { id label cluster files filter }
     pipeline::Examples { from layout metric in_flight }
     pipeline::FromRun { run packages }
     pipeline::Gate { results against against_results checks correct inconclusive promote show is_holdout }
     pipeline::Hang { after then }
     pipeline::Idle { after below_permille then }
+    pipeline::InlineServer { inputs listener }
+    pipeline::Listener { port protocol ready ready_check health_service }
     pipeline::Input { source at include checks connection rows optional streamed chosen_patterns }
     pipeline::Matrix { axes exclude fail_fast max_parallel for_each }
     pipeline::ModelPlace { input path is_declared }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::variables::{mentioned_variables, warn_unset};
+use super::variables::{CommandOfStage, mentioned_variables};
 use crate::codes::Code;
 use crate::env::deployment_variable;
 use crate::model::{Deploy, Protocol, StageKind};
@@ -111,7 +111,7 @@ fn warn_unset_variables(
     }
 
     for variable in unset_variables.into_iter().take(WARNINGS_MAX) {
-        warn_unset(cx, stage, command, variable);
+        CommandOfStage::own(stage, command).warn_unset(cx, variable);
         cx.help(
             match (
                 served.iter().find(|deployment| deployment.variable == variable),

@@ -45,6 +45,14 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &mut PipelineDraft) {
             let span = stage.span_of(&StagePart::Env(key));
             check_env_value(cx, &scope, stage, &text, &span);
         }
+        for (key, text) in stage.stage.inline_server().map(|it| it.env.clone()).unwrap_or_default()
+        {
+            // The server's other variables are those of its stage.
+            let part = StagePart::OfServer(Box::new(StagePart::Env(key)));
+            if let Some(span) = stage.spans.get(&part).cloned() {
+                check_env_value(cx, &scope, stage, &text, &span);
+            }
+        }
     }
 }
 

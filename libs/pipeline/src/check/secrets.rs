@@ -15,7 +15,8 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     let mut used_secrets: BTreeSet<&SecretName> = draft.notify_secrets.keys().collect();
 
     for stage in &draft.stages {
-        for name in &stage.stage.secrets {
+        let names = stage.stage.own_definitions().flat_map(|it| &it.secrets);
+        for name in names.collect::<BTreeSet<_>>() {
             used_secrets.insert(name);
             let span = stage.span_of(&StagePart::Secret(name.clone()));
             if let Some(notify_span) = draft.notify_secrets.get(name) {

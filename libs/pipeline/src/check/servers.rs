@@ -1,16 +1,16 @@
-//! Joins each evaluation that has `server:` with that deploy stage, and checks its `model-dir:`.
+//! Joins each evaluation with the deploy stage under its `server:`, and checks its `model-dir:`.
 
 use std::collections::BTreeSet;
 
 use runyard_types::StageName;
 
-use super::variables::{mentioned_variables, warn_unset};
+use super::variables::{CommandOfStage, mentioned_variables};
 use crate::codes::Code;
 use crate::model::{ModelAt, ModelRef, Source, Stage, StageKind};
 use crate::read::{LinkKind, PipelineDraft, ReadContext, StageDraft, StageLink, StagePart};
 use crate::select::data_dependencies;
 
-/// Maximum number of stages with `server:`, each of which copies a deploy stage.
+/// Maximum number of stages that copy a deploy stage under `server:`.
 const SERVERS_MAX: usize = 32;
 const URL_VARIABLE: &str = "RUNYARD_SERVER_URL";
 
@@ -62,7 +62,8 @@ fn join(
             "`server` needs exactly one stored model under `evaluates`",
         );
         cx.help(
-            "name an output of a stage without `matrix`, as in `evaluates: { model: train.model }`",
+            "name an output of a stage without `matrix`, as in `evaluates: { model: train.model }`; \
+             for any other server, write `server: { run: COMMAND }`",
         );
         return None;
     }
@@ -144,11 +145,12 @@ fn promoted_aliases(draft: &PipelineDraft, evaluation: &StageName) -> BTreeSet<M
 fn warn_of_unset_url(cx: &mut ReadContext<'_>, stage: &StageDraft) {
     let only_expansions = true;
     // A new warning would fail `--strict` for a file of an earlier version.
-    if let Some(command) = stage.stage.run.as_ref().filter(|_| cx.file_version >= 3)
-        && stage.server.is_none()
+    if cx.file_version >= 3
+        && !stage.spans.contains_key(&StagePart::Server)
+        && let Some(command) = &stage.stage.run
         && mentioned_variables(command, only_expansions).any(|word| word == URL_VARIABLE)
     {
-        warn_unset(cx, stage, command, URL_VARIABLE);
-        cx.help("name a deploy stage under `server`");
+        CommandOfStage::own(stage, command).warn_unset(cx, URL_VARIABLE);
+        cx.help("define a server under `server`, or name a deploy stage there");
     }
 }

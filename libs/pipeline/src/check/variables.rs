@@ -8,7 +8,7 @@ use runyard_types::{Name, StageName};
 use crate::codes::Code;
 use crate::env::{input_variable, matrix_variable, param_variable};
 use crate::expr::{Expr, Reference, Template};
-use crate::model::Stage;
+use crate::model::{InlineServer, Stage};
 use crate::read::{PipelineDraft, ReadContext, StageDraft, StagePart};
 
 pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
@@ -22,7 +22,9 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     }
 
     for stage in &draft.stages {
-        warn_unknown_variables(cx, stage, &param_variables, &hyperparameters);
+        for command in CommandOfStage::all(stage) {
+            warn_unknown_variables(cx, &command, &param_variables, &hyperparameters);
+        }
     }
     warn_unused_parameters(cx, draft);
 }
@@ -96,8 +98,11 @@ struct ParameterUsage<'s> {
 
 impl<'s> ParameterUsage<'s> {
     fn from_stage(stage: &'s Stage) -> Self {
-        let mut in_expressions: BTreeSet<_> =
-            stage.env.values().flat_map(|text| template_params(text)).collect();
+        let mut in_expressions: BTreeSet<_> = stage
+            .own_definitions()
+            .flat_map(|it| it.env.values())
+            .flat_map(|text| template_params(text))
+            .collect();
         if let Some(expr) = stage.condition.as_deref().and_then(|text| Expr::parse(text).ok()) {
             in_expressions
                 .extend(expr.references().filter_map(|(reference, _)| param_name(reference)));
@@ -105,8 +110,8 @@ impl<'s> ParameterUsage<'s> {
 
         // Also count mentions without `$`, such as `os.environ["RUNYARD_PARAM_LR"]`.
         let only_expansions = false;
-        let command = stage.command().unwrap_or_default();
-        let variables = mentioned_variables(command, only_expansions).collect();
+        let commands = stage.own_definitions().filter_map(Stage::command);
+        let variables = commands.flat_map(|it| mentioned_variables(it, only_expansions)).collect();
         let in_test = stage.test_params().collect();
         Self { appends_all_params: stage.args.is_some(), in_expressions, in_test, variables }
     }
@@ -150,16 +155,60 @@ pub(super) fn mentioned_variables(
     })
 }
 
+/// The command of a stage, or of its inline server.
+pub(super) struct CommandOfStage<'d> {
+    stage: &'d StageDraft,
+    text: &'d str,
+    /// Set for the server's command.
+    server: Option<&'d InlineServer>,
+}
+
+impl<'d> CommandOfStage<'d> {
+    pub(super) fn own(stage: &'d StageDraft, text: &'d str) -> Self {
+        Self { stage, text, server: None }
+    }
+
+    fn all(stage: &'d StageDraft) -> impl Iterator<Item = Self> {
+        let own = stage.stage.command().map(|text| Self::own(stage, text));
+        let of_server = stage.stage.server.as_deref().and_then(|server| {
+            Some(Self {
+                stage,
+                text: server.stage.command()?,
+                server: Some(server.inline.as_ref()?),
+            })
+        });
+        own.into_iter().chain(of_server)
+    }
+
+    /// Warns that the variable `word`, which the command reads, will not be set.
+    pub(super) fn warn_unset(&self, cx: &mut ReadContext<'_>, word: &str) {
+        let name = &self.stage.stage.name;
+        let (place, part) = match self.server {
+            Some(_) => {
+                (format!("the server of `{name}`"), StagePart::OfServer(Box::new(StagePart::Run)))
+            }
+            None => (format!("`{name}`"), StagePart::Run),
+        };
+        let offset = self.text.find(word).unwrap_or(0);
+        let span = cx.substring_span(
+            &self.stage.span_of(&part),
+            self.text,
+            &(offset..offset + word.len()),
+        );
+        cx.warn(Code::UnknownVariable, &span, format!("`${word}` will not be set in {place}"));
+    }
+}
+
 fn warn_unknown_variables(
     cx: &mut ReadContext<'_>,
-    stage: &StageDraft,
+    command: &CommandOfStage<'_>,
     param_variables: &[String],
     hyperparameters: &BTreeMap<String, (&StageName, &Name)>,
 ) {
-    let Some(command) = stage.stage.command() else { return };
-
+    let stage = command.stage;
+    let gets_input = |name| command.server.is_none_or(|server| server.inputs.contains(name));
     let stage_variables = stage.spans.keys().filter_map(|part| match part {
-        StagePart::Input(name) => Some(input_variable(name)),
+        StagePart::Input(name) if gets_input(name) => Some(input_variable(name)),
         StagePart::Axis(name) => Some(matrix_variable(name)),
         StagePart::Matrix if stage.stage.sharded_input().is_some() => {
             Name::new(crate::Matrix::SHARD_AXIS).ok().as_ref().map(matrix_variable)
@@ -172,7 +221,11 @@ fn warn_unknown_variables(
 
     let mut already_warned = BTreeSet::new();
     let only_expansions = true;
-    for word in mentioned_variables(command, only_expansions) {
+    for word in mentioned_variables(command.text, only_expansions) {
+        if command.server.is_some() && word == "RUNYARD_MODEL" {
+            command.warn_unset(cx, word);
+            cx.help("declare the model under the stage's `inputs`, and use `$RUNYARD_INPUT_NAME`");
+        }
         let needs_declaration = ["RUNYARD_INPUT_", "RUNYARD_PARAM_", "RUNYARD_MATRIX_"]
             .iter()
             .any(|prefix| word.starts_with(prefix));
@@ -180,7 +233,7 @@ fn warn_unknown_variables(
             continue;
         }
 
-        warn_unset(cx, stage, command, word);
+        command.warn_unset(cx, word);
         if let Some((sweep, name)) = hyperparameters.get(word) {
             cx.help(format!(
                 "only the trials of `{sweep}` have it; set a variable to `${{{{ {sweep}.best.params.{name} }}}}` \
@@ -198,13 +251,4 @@ fn warn_unknown_variables(
             None => cx.help("declare the corresponding input, parameter or matrix axis"),
         }
     }
-}
-
-/// Warns that the variable `word`, which the stage's `command` reads, will not be set.
-pub(super) fn warn_unset(cx: &mut ReadContext<'_>, stage: &StageDraft, command: &str, word: &str) {
-    let message = format!("`${word}` will not be set in `{}`", stage.stage.name);
-    let offset = command.find(word).unwrap_or(0);
-    let span =
-        cx.substring_span(&stage.span_of(&StagePart::Run), command, &(offset..offset + word.len()));
-    cx.warn(Code::UnknownVariable, &span, message);
 }

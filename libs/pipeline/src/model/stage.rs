@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{
     ApproverRole, Checkpoint, ChoosingParams, CommitImage, Deploy, Examples, Gate, Hang, Idle,
-    Input, ModelPlace, ModelRef, Output, OverlapCheck, Preparation, SecretName, Sibling,
-    TestDefinition, Tune,
+    Input, ModelPlace, ModelRef, Output, OverlapCheck, Preparation, Protocol, Ready, ReadyCheck,
+    SecretName, Sibling, TestDefinition, Tune,
 };
 
 /// The kind of a stage, inferred from the keys that it has.
@@ -66,7 +66,7 @@ pub struct Stage {
     /// The parts of the evaluation that are the test. Only on a stage with `evaluates`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub test: Option<TestDefinition>,
-    /// The server through which the model is evaluated. `inputs` and `resources` include its own.
+    /// The private server that runs beside the command. `inputs` and `resources` include its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server: Option<Box<EvaluationServer>>,
     /// The test data that Runyard reads for the evaluation's command.
@@ -193,15 +193,37 @@ pub struct Stage {
     pub imported_files: BTreeSet<String>,
 }
 
-/// The private server that runs beside an evaluation's command, which is its *client*.
+/// The private server that runs beside a stage's command, which is its *client*. It is the server of a
+/// deploy stage, through which a model is evaluated, or one that the stage defines *inline*.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct EvaluationServer {
-    /// A copy of the deploy stage. Its `needs`, condition and approval do not apply.
+    /// A copy of the deploy stage, whose `needs`, condition and approval do not apply. For an inline
+    /// server, a stage with the client's name and no inputs.
     pub stage: Stage,
-    /// The aliases in that stage that the evaluated model replaces.
+    /// The aliases in the deploy stage that the evaluated model replaces.
     pub aliases: BTreeSet<ModelRef>,
-    /// What the evaluation requests for itself.
+    /// What the client requests for itself.
     pub client_resources: Resources,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inline: Option<InlineServer>,
+}
+
+/// What an inline server has besides the settings of a stage.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct InlineServer {
+    /// The client's inputs that the server gets too.
+    pub inputs: BTreeSet<Name>,
+    pub listener: Listener,
+}
+
+/// How a server is reached, and when it is ready. The fields are those of [`Deploy`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Listener {
+    pub port: Option<u16>,
+    pub protocol: Protocol,
+    pub ready: Ready,
+    pub ready_check: Option<ReadyCheck>,
+    pub health_service: String,
 }
 
 /// The settings of a stage that hosts a shell.
@@ -420,11 +442,11 @@ impl Stage {
         self.test.iter().flat_map(|test| &test.params)
     }
 
-    /// Returns whether `gate` puts another model into this evaluation, which has no `test:` or `server:`.
+    /// Returns whether `gate` puts another model into this evaluation, which has neither `test:` nor a deploy stage's server.
     pub(crate) fn lacks_test_for(&self, gate: &Gate) -> bool {
         gate.against.is_some()
             && self.evaluates.len() == 1
             && self.test.is_none()
-            && self.server.is_none()
+            && self.deployed_server().is_none()
     }
 }

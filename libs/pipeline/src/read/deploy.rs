@@ -16,7 +16,7 @@ use runyard_types::{DeploymentName, DurationMs, TrafficSettings};
 use self::extra_args::{ExtraArgs, read_extra_args};
 use self::preset::PresetSettings;
 use crate::codes::Code;
-use crate::model::{Deploy, Protocol, ServingOptions, Source, Tier};
+use crate::model::{Deploy, Listener, Protocol, ServingOptions, Source, Tier};
 use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::data::{read_inputs, read_model_ref};
 use crate::read::draft::{StageDraft, StagePart};
@@ -148,6 +148,28 @@ pub(crate) fn read_deploy(
         capture: capture.map(Box::new),
         tier: read_tier(cx, fields),
         priority: None,
+    })
+}
+
+/// Parses the `port`, `protocol` and `ready` of an inline server.
+pub(super) fn read_listener(
+    cx: &mut ReadContext<'_>,
+    fields: MapFields<'_>,
+    server: &StageDraft,
+) -> Option<Listener> {
+    const PROTOCOLS: &[(&str, Protocol)] = &[("http", Protocol::Http), ("grpc", Protocol::Grpc)];
+
+    let protocol = match fields.get("protocol") {
+        Some(node) => cx.choice(node, "`protocol`", PROTOCOLS)?,
+        None => Protocol::Http,
+    };
+    let readiness = ready::read_ready(cx, fields.get("ready"), protocol, None);
+    Some(Listener {
+        port: fields.get("port").and_then(|node| read_port(cx, node, server)),
+        protocol,
+        ready: readiness.probe,
+        ready_check: readiness.check,
+        health_service: readiness.health_service,
     })
 }
 

@@ -39,11 +39,31 @@ pub(crate) struct StageDraft {
     pub(crate) overlap: Vec<OverlapDraft>,
     /// The value of `seeds:`.
     pub(crate) seeds: Option<u32>,
-    /// The value of `server:`.
+    /// The deploy stage under `server:`.
     pub(crate) server: Option<StageName>,
     /// The inputs whose versions or files are chosen, each with a parameter that chooses it.
     pub(crate) chosen_inputs: Vec<(Name, Name)>,
     pub(crate) spans: BTreeMap<StagePart, Range<usize>>,
+}
+
+impl StageDraft {
+    /// Returns a stage that has no settings yet.
+    pub(super) fn new(
+        name: StageName,
+        span: Range<usize>,
+        spans: BTreeMap<StagePart, Range<usize>>,
+    ) -> Self {
+        Self {
+            stage: super::stage::empty_stage(name),
+            span,
+            links: Vec::new(),
+            overlap: Vec::new(),
+            seeds: None,
+            server: None,
+            chosen_inputs: Vec::new(),
+            spans,
+        }
+    }
 }
 
 /// An `overlap:` whose inputs have not been looked up yet.
@@ -78,6 +98,8 @@ pub(crate) enum StagePart {
     Tune,
     Seeds,
     Server,
+    /// A part of the inline server.
+    OfServer(Box<StagePart>),
     ModelDir,
     Hyperparameter(Name),
     /// An item of `test.inputs`.

@@ -88,6 +88,9 @@ pub(crate) fn read_root(cx: &mut ReadContext<'_>, trees: &FileTrees) -> Pipeline
     for (name, entry) in stage_entries(cx, &stage_maps) {
         let mut stage = stage::read_stage(cx, name, entry, &defaults);
         stage.stage.imported_files = trees.imported.iter().map(|(path, _)| path.clone()).collect();
+        if let Some(server) = &mut stage.stage.server {
+            server.stage.imported_files.clone_from(&stage.stage.imported_files);
+        }
         draft.stages.push(stage);
     }
 

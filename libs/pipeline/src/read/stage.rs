@@ -69,7 +69,7 @@ pub(crate) struct StageDefaults {
 }
 
 #[derive(Debug, Default)]
-struct CommonSettings {
+pub(super) struct CommonSettings {
     resources: Option<DeclaredResources>,
     retry: Option<Retry>,
     timeout: Option<DurationMs>,
@@ -80,12 +80,33 @@ struct CommonSettings {
     image: Option<image::DeclaredImage>,
     entrypoint: Option<bool>,
     env: BTreeMap<String, String>,
-    shell: Option<String>,
+    pub(super) shell: Option<String>,
     args: Option<DeclaredArgs>,
     lost_after: Option<DurationMs>,
     idle: Option<Idle>,
     priority: Option<Priority>,
     tolerations: Option<BTreeSet<Taint>>,
+}
+
+impl StageDefaults {
+    /// Returns what an inline server takes from its stage.
+    pub(super) fn for_server_of(client: &Stage) -> Self {
+        let image = client.image.clone().map(|reference| image::DeclaredImage {
+            reference,
+            by_commit: client.commit_image.clone(),
+            params: client.chosen_by.image.clone(),
+        });
+        let common = CommonSettings {
+            code: Some(client.code.clone()),
+            code_exclude: Some(client.code_exclude.clone()),
+            python: client.python.clone(),
+            image,
+            entrypoint: Some(client.uses_entrypoint),
+            env: client.env.clone(),
+            ..CommonSettings::default()
+        };
+        Self { common, spans: BTreeMap::new() }
+    }
 }
 
 /// Parses `defaults:`.
@@ -155,58 +176,10 @@ pub(crate) fn read_stage(
     entry: &MapEntry,
     defaults: &StageDefaults,
 ) -> StageDraft {
-    let mut draft = StageDraft {
-        stage: empty_stage(name),
-        span: entry.key_span.clone(),
-        links: Vec::new(),
-        overlap: Vec::new(),
-        seeds: None,
-        server: None,
-        chosen_inputs: Vec::new(),
-        spans: defaults.spans.clone(),
-    };
-
+    let mut draft = StageDraft::new(name, entry.key_span.clone(), defaults.spans.clone());
     let Some(fields) = cx.fields(&entry.node, &STAGE) else { return draft };
-    let explicit = read_common_settings(cx, fields, &mut draft.spans);
+    let explicit = read_settings(cx, fields, defaults, &mut draft);
     let inherited = &defaults.common;
-
-    let stage = &mut draft.stage;
-    let declared_resources =
-        explicit.resources.or_else(|| inherited.resources.clone()).unwrap_or_default();
-    stage.chosen_by.resources.clone_from(&declared_resources.params);
-    stage.resources = match fields.get("deploy") {
-        Some(_) => declared_resources.replica_resources(),
-        None => declared_resources.task_resources(),
-    };
-    let tolerations =
-        explicit.tolerations.or_else(|| inherited.tolerations.clone()).unwrap_or_default();
-    stage.resources.constrain(|constraints| constraints.tolerations = tolerations);
-    // A default exclusion must not take a file that the stage lists out of its cache key.
-    let inherited_exclusions =
-        if explicit.code.is_some() { None } else { inherited.code_exclude.clone() };
-    stage.code = explicit.code.or_else(|| inherited.code.clone()).unwrap_or_default();
-    stage.code_exclude = explicit.code_exclude.or(inherited_exclusions).unwrap_or_default();
-
-    // A stage's own `python`, `conda` or `image` replaces the default environment, whichever kind that is.
-    let has_explicit_environment = explicit.python.is_some() || explicit.image.is_some();
-    let (python, image) = if has_explicit_environment {
-        (explicit.python, explicit.image)
-    } else {
-        (inherited.python.clone(), inherited.image.clone())
-    };
-    stage.python = python;
-    if let Some(image) = image.filter(|_| fields.get("gate").is_none()) {
-        stage.image = Some(image.reference);
-        stage.commit_image = image.by_commit;
-        stage.chosen_by.image = image.params;
-        stage.uses_entrypoint = explicit.entrypoint.or(inherited.entrypoint).unwrap_or(false);
-    } else if explicit.entrypoint == Some(true) {
-        image::reject_entrypoint(cx, fields);
-    }
-
-    stage.priority = explicit.priority.or(inherited.priority).unwrap_or_default();
-    stage.env = inherited.env.clone();
-    stage.env.extend(explicit.env);
 
     read_needs(cx, fields, &mut draft);
     if let Some(node) = fields.get("if") {
@@ -249,6 +222,8 @@ pub(crate) fn read_stage(
 
         python::reject_model_file(cx, fields, &draft);
         read_task_settings(cx, fields, &mut draft);
+        let default_shell = explicit.shell.as_ref().or(inherited.shell.as_ref());
+        server::read_server(cx, fields, &mut draft, default_shell);
         exclusive::read_exclusive(cx, fields, &mut draft.stage);
         tune::read_sweep(cx, fields, &mut draft);
         seeds::read_seeds(cx, fields, &mut draft);
@@ -263,7 +238,58 @@ pub(crate) fn read_stage(
     draft
 }
 
-fn empty_stage(name: StageName) -> Stage {
+/// Parses the settings that `defaults` can supply, and applies those that every kind of stage has. Returns
+/// the others as `fields` states them.
+pub(super) fn read_settings(
+    cx: &mut ReadContext<'_>,
+    fields: MapFields<'_>,
+    defaults: &StageDefaults,
+    draft: &mut StageDraft,
+) -> CommonSettings {
+    let mut explicit = read_common_settings(cx, fields, &mut draft.spans);
+    let inherited = &defaults.common;
+
+    let stage = &mut draft.stage;
+    let declared_resources =
+        explicit.resources.take().or_else(|| inherited.resources.clone()).unwrap_or_default();
+    stage.chosen_by.resources.clone_from(&declared_resources.params);
+    stage.resources = match fields.get("deploy") {
+        Some(_) => declared_resources.replica_resources(),
+        None => declared_resources.task_resources(),
+    };
+    let tolerations =
+        explicit.tolerations.take().or_else(|| inherited.tolerations.clone()).unwrap_or_default();
+    stage.resources.constrain(|constraints| constraints.tolerations = tolerations);
+    // A default exclusion must not take a file that the stage lists out of its cache key.
+    let inherited_exclusions =
+        if explicit.code.is_some() { None } else { inherited.code_exclude.clone() };
+    stage.code = explicit.code.take().or_else(|| inherited.code.clone()).unwrap_or_default();
+    stage.code_exclude = explicit.code_exclude.take().or(inherited_exclusions).unwrap_or_default();
+
+    // A stage's own `python`, `conda` or `image` replaces the default environment, whichever kind that is.
+    let has_explicit_environment = explicit.python.is_some() || explicit.image.is_some();
+    let (python, image) = if has_explicit_environment {
+        (explicit.python.take(), explicit.image.take())
+    } else {
+        (inherited.python.clone(), inherited.image.clone())
+    };
+    stage.python = python;
+    if let Some(image) = image.filter(|_| fields.get("gate").is_none()) {
+        stage.image = Some(image.reference);
+        stage.commit_image = image.by_commit;
+        stage.chosen_by.image = image.params;
+        stage.uses_entrypoint = explicit.entrypoint.or(inherited.entrypoint).unwrap_or(false);
+    } else if explicit.entrypoint == Some(true) {
+        image::reject_entrypoint(cx, fields);
+    }
+
+    stage.priority = explicit.priority.or(inherited.priority).unwrap_or_default();
+    stage.env = inherited.env.clone();
+    stage.env.append(&mut explicit.env);
+    explicit
+}
+
+pub(super) fn empty_stage(name: StageName) -> Stage {
     Stage {
         preparation: None,
         shell_host: None,
@@ -370,7 +396,11 @@ fn reject_disallowed_keys(
     }
 }
 
-fn read_stage_secrets(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDraft) {
+pub(super) fn read_stage_secrets(
+    cx: &mut ReadContext<'_>,
+    fields: MapFields<'_>,
+    draft: &mut StageDraft,
+) {
     let Some(node) = fields.get("secrets") else { return };
     for (name, span) in secrets::read_secrets(cx, node) {
         draft.spans.insert(StagePart::Secret(name.clone()), span);
@@ -400,7 +430,6 @@ fn read_task_settings(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &m
     read_stage_secrets(cx, fields, draft);
     data::read_inputs(cx, fields, draft);
     draft.stage.test = test_definition::read_test(cx, fields, draft);
-    server::read_server(cx, fields, draft);
     if let Some(node) = fields.get("overlap") {
         draft.overlap = overlap::read_overlap(cx, node);
     }

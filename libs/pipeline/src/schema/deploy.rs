@@ -24,6 +24,7 @@ schema_keywords! {
     enum Preset { Vllm, Mlflow, Triton, }
     enum Tier { Staging, Production, }
     enum Protocol { Http, Grpc, None, }
+    enum ServerProtocol { Http, Grpc, }
     enum Strategy { Canary, BlueGreen, Shadow, }
     enum ReadyStatus { Any, }
     enum OnAlarm { Notify, Rollback, Run, }

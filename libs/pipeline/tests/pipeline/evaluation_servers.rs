@@ -1,4 +1,4 @@
-//! An evaluation's `server:`.
+//! A stage's `server:`.
 
 use runyard_types::{ByteSize, CpuMilli};
 
@@ -77,4 +77,60 @@ fn dropping_the_server_changes_the_gate_but_editing_it_does_not() {
         accepted(&file.replace(old, new)).pipeline.changed_gates(&clean(&file)).len()
     };
     assert_eq!([changed("server: production", ""), changed("base@1", "base@2")], [1, 0]);
+}
+
+const INLINE: &str = "version: 3
+name: t
+params: { size: 1 }
+stages:
+  make: { run: x, outputs: { files: out } }
+  work:
+    run: x $RUNYARD_SERVER_URL
+    inputs: { model: 'model://m@1', data: 'dataset://d' }
+    image: trainer:1
+    env: { A: a }
+    resources: { gpu: 'H100:2', memory: 1GiB }
+    server:
+      run: serve $RUNYARD_INPUT_MODEL $RUNYARD_PARAM_SIZE
+      env: { B: '${{ make.values.b }}' }
+      resources: { gpu: 1, memory: 2GiB }
+";
+
+#[test]
+fn inline_server_adds_its_resources_and_inherits_the_rest() {
+    let pipeline = clean(INLINE);
+    let stage = pipeline.stage("work").expect("a stage");
+    let (joint, server) = (&stage.resources, stage.inline_server().expect("a server"));
+    assert_eq!((joint.gpu.count, joint.gpu.models.len(), joint.memory), (3, 1, ByteSize(3 << 30)));
+    assert_eq!((&server.image, server.env.len()), (&stage.image, 2));
+    assert_eq!(stage.needs.iter().map(|it| it.as_str()).collect::<Vec<_>>(), ["make"]);
+    assert!(stage.deployed_server().is_none());
+}
+
+#[test]
+fn mistakes_in_an_inline_server_are_named() {
+    for (old, new, message) in [
+        ("gpu: 1,", "gpu: 0.5,", "must each have whole ones"),
+        ("gpu: 1,", "gpu: 'A10:1',", "ask for different GPU models"),
+        ("    server:", "    nodes: 2\n    server:", "both `server` and `nodes`"),
+        ("      run: serve", "      inputs: [model, dat]\n      run: serve", "no input `dat`"),
+        ("      run: serve", "      secrets: [KEY]\n      run: serve", "`KEY` is not declared"),
+        ("make.values", "mak.values", "unknown stage `mak`"),
+        ("data: 'dataset", "server: 'dataset", "is reserved for the server"),
+    ] {
+        let diagnostic = only(&INLINE.replace(old, new));
+        assert!(diagnostic.contains(message), "{diagnostic}");
+    }
+}
+
+#[test]
+fn variable_that_an_inline_server_lacks_is_a_warning() {
+    for (old, new, variable) in [
+        ("      run: serve", "      inputs: [data]\n      run: serve", "RUNYARD_INPUT_MODEL"),
+        ("$RUNYARD_INPUT_MODEL", "$RUNYARD_MODEL", "RUNYARD_MODEL"),
+    ] {
+        let warnings = accepted(&INLINE.replace(old, new)).warnings;
+        let messages: Vec<_> = warnings.into_iter().map(|warning| warning.message).collect();
+        assert_eq!(messages, [format!("`${variable}` will not be set in the server of `work`")]);
+    }
 }

@@ -67,7 +67,10 @@ const NOT_ROOTS: &[(&str, &str)] = &[
     ("ReleaseState.cancelled_canaries", "a model version has it"),
     ("Repository.started", "the keys of trigger events"),
     ("Repository.started_order", "the keys of trigger events"),
-    ("ResolvedSource.Mount", "the fingerprint of a host directory"),
+    (
+        "ResolvedSource.Mount",
+        "the fingerprint of a host directory, and the manifest that its dataset version keeps",
+    ),
     ("RollbackHold.restored_root", "a model version has it"),
     ("RollbackHold.root", "a model version has it"),
     ("Selection.root", "it is an output of the run that made the version, until its rows expire"),

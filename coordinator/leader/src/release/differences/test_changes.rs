@@ -90,7 +90,7 @@ impl TestParts {
         (RunInState { state, run }, evaluation): EvaluationInRun<'_>,
         test: Option<&TestDefinition>,
     ) -> Option<Self> {
-        let mut client = evaluation.client().into_owned();
+        let mut client = evaluation.without_deployed_server().into_owned();
         client.inputs.retain(|name, _| {
             !evaluation.evaluates.contains(name)
                 && test.is_none_or(|test| test.inputs.contains(name))

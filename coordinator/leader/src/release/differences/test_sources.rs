@@ -32,7 +32,8 @@ pub(super) fn test_sources(
     declared: Option<&TestDefinition>,
 ) -> Option<TestSources> {
     let trainer = model_stage(run, gate);
-    let mut evaluation = run.pipeline.stage(gate.results.as_str())?.client().into_owned();
+    let mut evaluation =
+        run.pipeline.stage(gate.results.as_str())?.without_deployed_server().into_owned();
     let models = std::mem::take(&mut evaluation.evaluates);
     // Without `evaluates:`, the model under test is the output that the gate promotes.
     evaluation.inputs.retain(|name, input| {
@@ -50,7 +51,7 @@ pub(super) fn test_sources(
     let mut sources = TestSources::default();
     let date = run.pipeline.date_param.as_ref().and_then(|name| run.params.get(name.as_str()));
     let baseline = gate.against_results.as_ref().and_then(|it| run.pipeline.stage(it.as_str()));
-    let baseline = baseline.map(Stage::client);
+    let baseline = baseline.map(Stage::without_deployed_server);
     for stage in test_stages.iter().copied().chain(baseline.as_deref()).chain([&evaluation]) {
         if let Some(test) = declared.filter(|_| stage.name == evaluation.name) {
             add_declared(&mut sources.own, reader, stage, test)?;

@@ -77,7 +77,7 @@ impl Merge<'_> {
     pub(super) fn evaluated_servers(&self) -> impl Iterator<Item = &Stage> {
         let Self { state, run, .. } = self;
         run.pipeline.stages.iter().filter_map(|evaluation| {
-            let server = evaluation.server.as_ref()?;
+            let server = evaluation.deployed_server()?;
             let mut tasks = state.stage_tasks(&run.project, &run.name, &evaluation.name);
             let starts_server = !run.stages.get(&evaluation.name)?.is_final()
                 || tasks

@@ -8,7 +8,7 @@ use runyard_types::{Digest, Outcome, ProjectName};
 
 use crate::content_key::{CacheKeyInputs, components};
 use crate::desired_set::desired_set;
-use crate::evaluation_server::check_tested_base;
+use crate::private_server::check_tested_base;
 use crate::release::RunInState;
 use crate::released_stage::released_stage;
 use crate::resolve::{TaskReadiness, task_readiness, task_variables};

@@ -266,6 +266,7 @@ mod tests {
             name: name.into(),
             declared_source: format!("mount:/data/{name}"),
             source: ResolvedSource::Mount {
+                listing: None,
                 path: format!("/data/{name}"),
                 digest: false,
                 fingerprint: Some(Digest::of(name.as_bytes())),

@@ -181,7 +181,7 @@ fn gates_before<'a>(pipeline: &'a Pipeline, stage: &'a Stage) -> impl Iterator<I
 fn is_server_judged(pipeline: &Pipeline, stage: &Stage) -> bool {
     let mut evaluations =
         gates_before(pipeline, stage).filter_map(|gate| pipeline.stage(gate.results.as_str()));
-    evaluations.any(|it| it.server.as_ref().is_some_and(|server| server.stage.name == stage.name))
+    evaluations.any(|it| it.deployed_server().is_some_and(|server| server.stage.name == stage.name))
 }
 
 fn describe_live_commit(state: &State, run: &Run, live: &Revision) -> Option<String> {

@@ -134,7 +134,8 @@ fn version_records_a_mount_with_its_fingerprint_if_that_is_certain() {
         let mut resolution = restored(&[("data", "")], "w");
         if let Resolution::Restore { inputs, result, .. } = &mut resolution {
             let (path, found) = ("/data".to_owned(), Some(fingerprint));
-            inputs[0].source = ResolvedSource::Mount { path, digest: false, fingerprint: found };
+            inputs[0].source =
+                ResolvedSource::Mount { path, digest: false, fingerprint: found, listing: None };
             result.unverified_mounts.extend(is_unsure.then(|| "data".to_owned()));
         }
         env.resolve_one(&task("p-1/train"), resolution);

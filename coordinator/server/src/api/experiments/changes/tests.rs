@@ -53,7 +53,12 @@ async fn runs_are_compared_with_the_first_also_if_it_is_archived_or_their_code_i
     submit(&mut env, new, "2");
     submit(&mut env, old, "1");
     submit(&mut env, Digest::of(b"collected"), "1");
-    let source = ResolvedSource::Mount { path: "/nas".into(), digest: false, fingerprint: None };
+    let source = ResolvedSource::Mount {
+        listing: None,
+        path: "/nas".into(),
+        digest: false,
+        fingerprint: None,
+    };
     let unverified_mount = ResolvedInput {
         name: "nas".into(),
         declared_source: "mount:/nas".into(),

@@ -1,4 +1,4 @@
-//! Ties an evaluation's command to its server: the wrapper that waits for the server and prints its
+//! Ties a stage's command to its server: the wrapper that waits for the server and prints its
 //! log, the files through which the agent informs that wrapper, and the server's part in the outcome.
 
 use std::ffi::OsString;
@@ -46,13 +46,13 @@ print_log
 exit "$status"
 "#;
 
-/// The files that the agent writes for the wrapper of an evaluation's command.
+/// The files that the agent writes for the wrapper of a stage's command.
 #[derive(Debug, Clone)]
 pub(crate) struct ServerFiles(PathBuf);
 
 impl ServerFiles {
-    pub(crate) fn of(paths: &AgentPaths, evaluation: &WorkerHandle) -> Self {
-        Self(container::exec_env_dir(paths, evaluation))
+    pub(crate) fn of(paths: &AgentPaths, client: &WorkerHandle) -> Self {
+        Self(container::exec_env_dir(paths, client))
     }
 
     pub(crate) fn log(&self) -> PathBuf {
@@ -77,7 +77,7 @@ impl ServerFiles {
         if !self.ended().exists()
             && let Err(error) = replace_file(&self.ended(), &result.unwrap_or_default())
         {
-            tracing::warn!(%error, "failed to record the end of an evaluation server");
+            tracing::warn!(%error, "failed to record the end of a private server");
         }
     }
 
@@ -112,18 +112,17 @@ pub(super) fn wrap_command(
     Ok(shell_script(&[BYPASS_PROXY, WRAPPER].concat(), arguments))
 }
 
-/// Returns the `HOST:PORT` that a started evaluation was given for its server. Blocks.
-pub(crate) fn address(paths: &AgentPaths, evaluation: &WorkerHandle) -> Option<String> {
-    let spec = evaluation.open_shim_dir(paths).ok()??.spec().ok()?;
+/// Returns the `HOST:PORT` that a started stage was given for its server. Blocks.
+pub(crate) fn address(paths: &AgentPaths, client: &WorkerHandle) -> Option<String> {
+    let spec = client.open_shim_dir(paths).ok()??.spec().ok()?;
     let (_, url) =
         spec.env.iter().chain(&spec.container_env).find(|(name, _)| name == SERVER_URL)?;
     url.to_str()?.strip_prefix("http://").map(str::to_owned)
 }
 
-/// Returns the settings with which a gateway would probe the evaluation's server.
-pub(crate) fn probe(evaluation: &WorkerHandle, warm_up: Vec<u8>) -> RouteRevision {
-    let probe =
-        evaluation.spec().server.as_ref().and_then(|it| it.probe.clone()).unwrap_or_default();
+/// Returns the settings with which a gateway would probe the stage's server.
+pub(crate) fn probe(client: &WorkerHandle, warm_up: Vec<u8>) -> RouteRevision {
+    let probe = client.spec().server.as_ref().and_then(|it| it.probe.clone()).unwrap_or_default();
     let readiness_probe = ReadinessProbe {
         warm_up,
         path: probe.ready_path,
@@ -138,19 +137,19 @@ pub(crate) fn probe(evaluation: &WorkerHandle, warm_up: Vec<u8>) -> RouteRevisio
 /// engine has crashed may answer with errors for a while before it exits.
 pub(super) async fn check_still_ready(
     paths: &AgentPaths,
-    evaluation: &WorkerHandle,
+    client: &WorkerHandle,
     server: &WorkerHandle,
 ) {
     const PROBES: u32 = 3;
 
-    let files = ServerFiles::of(paths, evaluation);
+    let files = ServerFiles::of(paths, client);
     // An earlier agent process may have checked the server and begun to stop it.
     let checked = files.0.join("server-checked");
     let exit = |worker: &WorkerHandle| worker.read_exit_status(paths).ok().flatten();
-    let is_due = exit(evaluation).is_some_and(|it| it.code == Some(0)) && !checked.exists();
-    let Some(address) = address(paths, evaluation).filter(|_| is_due) else { return };
+    let is_due = exit(client).is_some_and(|it| it.code == Some(0)) && !checked.exists();
+    let Some(address) = address(paths, client).filter(|_| is_due) else { return };
 
-    let (probe, mut problem) = (probe(evaluation, Vec::new()), String::new());
+    let (probe, mut problem) = (probe(client, Vec::new()), String::new());
     for _ in 0..PROBES {
         let Err(failure) = probe_server(&probe, &address).await else {
             let _ = std::fs::write(&checked, "");
@@ -168,39 +167,32 @@ pub(super) async fn check_still_ready(
     ))));
 }
 
-/// Returns the inputs of the worker and of its server, whose names get the prefix `server.`.
-pub(super) fn inputs_with_servers(worker: &WorkerHandle) -> Vec<wire::Input> {
-    let of_server = worker.server.iter().flat_map(|server| server.spec().inputs.clone());
-    let renamed = of_server.map(|it| wire::Input { name: format!("server.{}", it.name), ..it });
-    worker.spec().inputs.iter().cloned().chain(renamed).collect()
-}
-
 /// Attributes a failure before the command's start to the server.
 pub(crate) fn not_started(server: &WorkerHandle, fault: WorkerFailure) -> WorkerFailure {
     let reason = format!("the server of `{}` did not start: {}", server.spec().stage, fault.reason);
     WorkerFailure { reason, ..fault }
 }
 
-/// Fails a started evaluation whose server could not be launched. Blocks.
+/// Fails a started stage whose server could not be launched. Blocks.
 pub(super) fn abandon(
     paths: &AgentPaths,
-    evaluation: &WorkerHandle,
+    client: &WorkerHandle,
     server: &WorkerHandle,
     fault: WorkerFailure,
 ) {
-    ServerFiles::of(paths, evaluation).record_end(Some(not_started(server, fault)));
+    ServerFiles::of(paths, client).record_end(Some(not_started(server, fault)));
     // The supervising task removes any shim directory that the failed launch has left.
     server.set_finished();
 }
 
-/// Returns the outcome of an evaluation whose server did not last until its command ended.
+/// Returns the outcome of a stage whose server did not last until its command ended.
 pub(super) fn failure(
     ctx: &WorkerContext,
-    evaluation: &WorkerHandle,
+    client: &WorkerHandle,
     command_ended_ms: u64,
 ) -> Option<Outcome> {
-    let server = evaluation.server.as_deref()?;
-    let files = ServerFiles::of(&ctx.paths, evaluation);
+    let server = client.server.as_deref()?;
+    let files = ServerFiles::of(&ctx.paths, client);
     if let Some(recorded) = files.recorded_failure() {
         return Some(recorded);
     }
@@ -222,6 +214,6 @@ pub(super) fn failure(
     }
 
     let (spec, reason) = (server.spec(), &fault.reason);
-    fault.reason = format!("the server of `{}` ended during the evaluation: {reason}", spec.stage);
+    fault.reason = format!("the server of `{}` ended while the command ran: {reason}", spec.stage);
     Some(fault.outcome())
 }

@@ -1,4 +1,4 @@
-//! The task of an evaluation with `server:` has the inputs and variables of both its client and its
+//! The task of a stage with `server:` has the inputs and variables of both its client and its
 //! server. This module adds those of the server, and separates the two sets again.
 
 use std::borrow::Cow;
@@ -33,11 +33,12 @@ pub(crate) fn replica_variables(env: &TaskEnv<'_>) -> Result<BTreeMap<String, St
 /// # Errors
 /// Fails if a variable cannot be evaluated.
 pub fn joint_variables(env: &TaskEnv<'_>) -> Result<BTreeMap<String, String>, String> {
-    let mut variables = env.variables()?;
     // A released evaluation's variables already include its server's.
-    if let Some(server) = &env.stage.server
-        && env.run.released_stage(env.task).is_none()
-    {
+    if env.run.released_stage(env.task).is_some() {
+        return env.variables();
+    }
+    let mut variables = own_variables(env)?;
+    if let Some(server) = env.stage.deployed_server() {
         // The evaluation's built-in stages have pinned the server's inputs.
         let stage = &Stage { needs: env.stage.needs.clone(), ..server.stage.clone() };
         variables.extend(server_variables(&TaskEnv { stage, ..*env })?);
@@ -45,10 +46,24 @@ pub fn joint_variables(env: &TaskEnv<'_>) -> Result<BTreeMap<String, String>, St
     Ok(variables)
 }
 
+/// Returns a task's declared variables, with those of its inline server.
+pub(crate) fn own_variables(env: &TaskEnv<'_>) -> Result<BTreeMap<String, String>, String> {
+    let mut variables = env.variables()?;
+    if let Some(server) = env.stage.inline_server() {
+        // The server's expressions have the scope of its client, such as a trial's values.
+        let stage = &Stage { env: server.env.clone(), ..env.stage.clone() };
+        variables.extend(with_prefix(TaskEnv { stage, ..*env }.variables()?));
+    }
+    Ok(variables)
+}
+
+fn with_prefix(variables: BTreeMap<String, String>) -> BTreeMap<String, String> {
+    variables.into_iter().map(|(name, value)| (format!("{PREFIX}{name}"), value)).collect()
+}
+
 /// Returns the variables of a deploy stage under the names that they have in an evaluation's task.
 pub(crate) fn server_variables(env: &TaskEnv<'_>) -> Result<BTreeMap<String, String>, String> {
-    let variables = replica_variables(env)?.into_iter();
-    Ok(variables.map(|(name, value)| (format!("{PREFIX}{name}"), value)).collect())
+    replica_variables(env).map(with_prefix)
 }
 
 /// Gives an input of a deploy stage the name that it has in an evaluation's task.
@@ -65,7 +80,7 @@ pub(crate) fn check_tested_base(
     root: Digest,
 ) -> Result<(), String> {
     for evaluation in run.upstream(stage) {
-        if evaluation.server.as_ref().is_some_and(|server| server.stage.name == stage.name)
+        if evaluation.deployed_server().is_some_and(|server| server.stage.name == stage.name)
             && let Some(task) = state.stage_tasks(&run.project, &run.name, &evaluation.name).next()
             && let Some(base) =
                 task.inputs.iter().find(|it| it.name == EvaluationServer::MODEL_INPUT)
@@ -98,7 +113,7 @@ pub(crate) fn server_inputs(
     evaluation: &Stage,
     inputs: &[ResolvedInput],
 ) -> Option<(Digest, Vec<ResolvedInput>)> {
-    let server = evaluation.server.as_ref()?;
+    let server = evaluation.deployed_server()?;
     let input = |name: &str| inputs.iter().find(|input| input.name == name);
     let evaluated = input(evaluation.evaluates.first()?.as_str())?;
     let model = input(EvaluationServer::MODEL_INPUT).unwrap_or(evaluated);
@@ -123,8 +138,8 @@ fn own_inputs(inputs: &[ResolvedInput]) -> Vec<ResolvedInput> {
     inputs.iter().filter_map(renamed).collect()
 }
 
-/// Returns `task` with only its server's variables and inputs, as the deploy stage names them. The
-/// evaluated model is not among them.
+/// Returns `task` with only its server's variables and inputs, as its definition names them. The
+/// evaluated model is not among them, nor is an input that an inline server shares with its client.
 pub(crate) fn server_task(task: &Task) -> Task {
     let env = task.env.iter().filter_map(|(name, value)| Some((own_name(name)?, value.clone())));
     Task { env: BTreeMap::from_iter(env).into(), inputs: own_inputs(&task.inputs), ..task.clone() }
