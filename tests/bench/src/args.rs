@@ -49,6 +49,12 @@ pub(crate) struct Args {
     /// Number of files, for `cached-start`
     #[arg(long, value_name = "N", default_value_t = 200_000)]
     pub(crate) input_files: u64,
+    /// Number of shards in the comparison with DVC, for `shards`
+    #[arg(long, value_name = "N", default_value = "1000")]
+    pub(crate) shards: NonZeroU32,
+    /// Number of shards from which to grow tenfold, for `shards`
+    #[arg(long, value_name = "N", default_value = "400")]
+    pub(crate) growth_from: NonZeroU32,
     /// Stored terabytes, for `large-store`; may be a fraction, and may be repeated
     #[arg(long, value_name = "TB", default_values_t = [1.0, 10.0])]
     pub(crate) terabytes: Vec<f64>,
@@ -61,7 +67,7 @@ pub(crate) struct Args {
     /// Number of pipeline runs, for `search`
     #[arg(long, value_name = "N", default_value_t = 10_000)]
     pub(crate) searched_runs: usize,
-    /// The DVC program, for `datasets`: a name on the PATH, or an absolute path
+    /// The DVC program, for `datasets` and `shards`: a name on the PATH, or an absolute path
     #[arg(long, value_name = "PATH", default_value = "dvc")]
     pub(crate) dvc: PathBuf,
     /// A Python interpreter with `mlflow` installed, for `tracking` and `compare`
@@ -147,6 +153,8 @@ pub(crate) enum Benchmark {
     Datasets,
     /// Memory of `runyard datasets` with a million files
     ManyFiles,
+    /// `for-each` with one changed shard, compared with DVC, and its growth with the number of shards
+    Shards,
     /// Memory and restart time of a coordinator with terabytes in its store
     LargeStore,
     /// An agent's CPU time to start a task on many cached files

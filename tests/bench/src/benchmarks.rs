@@ -29,6 +29,7 @@ mod repositories;
 mod restart;
 mod rollouts;
 mod search;
+mod shards;
 mod stall;
 mod start;
 mod tasks;
@@ -54,6 +55,7 @@ pub(crate) async fn run(args: &Args) -> ExitCode {
         Benchmark::S3,
         Benchmark::Datasets,
         Benchmark::ManyFiles,
+        Benchmark::Shards,
         Benchmark::LargeStore,
         Benchmark::CachedStart,
         Benchmark::Lineage,
@@ -112,6 +114,7 @@ async fn one(row: Benchmark, args: &Args) -> Result<(), BenchError> {
         Benchmark::S3 => object_store::measure(args).await,
         Benchmark::Datasets => datasets::measure_speed(args).await,
         Benchmark::ManyFiles => datasets::measure_memory(args).await,
+        Benchmark::Shards => shards::measure(args).await,
         Benchmark::CachedStart => cached_start::measure(args).await,
         Benchmark::LargeStore => large_store::measure(args).await,
         Benchmark::Tracking => tracking::measure(args).await,

@@ -89,7 +89,6 @@ fn with_runyard(
     Ok(())
 }
 
-/// Runs DVC with its default settings and a remote on the same disk, as the coordinator's store is.
 fn with_dvc(
     args: &Args,
     source: &Path,
@@ -99,17 +98,10 @@ fn with_dvc(
     let dir = folder(args)?;
     let (writer, reader) = (dir.path().join("writer"), dir.path().join("reader"));
     let dvc = |repository: &Path, words: &str| {
-        let mut command = Command::new(&args.dvc);
-        // `CI` switches the check for updates off.
-        command.current_dir(repository).envs([("DVC_NO_ANALYTICS", "1"), ("CI", "1")]);
-        command.env("DVC_SITE_CACHE_DIR", dir.path().join("site"));
-        run(command, words).map(|(seconds, _)| seconds)
+        run(dvc_command(args, repository), words).map(|(seconds, _)| seconds)
     };
-    for repository in [&writer, &reader] {
-        std::fs::create_dir(repository)?;
-        dvc(repository, "init --no-scm")?;
-        dvc(repository, "remote add --default store ../store")?;
-    }
+    init_dvc(args, &writer)?;
+    init_dvc(args, &reader)?;
     // DVC may replace the files that it adds, so it gets a copy.
     let data = source.join("data");
     shell(&format!("cp -r '{}' '{}'", data.display(), writer.display()))?;
@@ -121,6 +113,22 @@ fn with_dvc(
     times.pull.push(dvc(&reader, "pull")?);
     shell(&format!("diff -r '{}' '{}/data'", data.display(), reader.display()))?;
     Ok(())
+}
+
+/// Creates a repository with DVC's default settings and a remote on the same disk, as the
+/// coordinator's store is. The remote and DVC's site cache are beside `repository`.
+pub(super) fn init_dvc(args: &Args, repository: &Path) -> Result<(), BenchError> {
+    std::fs::create_dir(repository)?;
+    run(dvc_command(args, repository), "init --no-scm")?;
+    run(dvc_command(args, repository), "remote add --default store ../store").map(drop)
+}
+
+pub(super) fn dvc_command(args: &Args, repository: &Path) -> Command {
+    let mut command = Command::new(&args.dvc);
+    // `CI` switches the check for updates off.
+    command.current_dir(repository).envs([("DVC_NO_ANALYTICS", "1"), ("CI", "1")]);
+    command.env("DVC_SITE_CACHE_DIR", repository.with_file_name("site"));
+    command
 }
 
 /// Writes `files` files of random bytes.
