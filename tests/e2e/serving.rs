@@ -6,6 +6,7 @@ mod autoscaling;
 mod batch_loop;
 mod capture;
 mod chat_example;
+mod cheapest_server_example;
 mod clients;
 mod corrections;
 mod failover;

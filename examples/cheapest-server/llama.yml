@@ -1,0 +1,3 @@
+channels: [conda-forge]
+dependencies:
+  - llama.cpp=9222=cpu*
