@@ -51,6 +51,7 @@ pub(super) static PAGES: &[Page] = pages![
     "guide/language-models",
     "guide/retrain",
     "guide/batch",
+    "guide/recipes",
     "guide/web-ui",
     "guide/python",
     "guide/coding-agents",
