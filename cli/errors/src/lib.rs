@@ -84,9 +84,28 @@ impl CliErrorKind {
 #[derive(Debug)]
 pub struct CliError {
     pub kind: CliErrorKind,
+    /// Set if a command may handle this error otherwise than by printing it.
+    pub cause: Option<ErrorCause>,
     message: String,
     help: Option<String>,
     source: Option<Box<dyn StdError + Send + Sync>>,
+}
+
+/// The causes of errors that commands tell apart.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ErrorCause {
+    /// The store lacks a part of a tree that was just uploaded.
+    IncompleteUpload,
+    /// Only a gate or an override can move the alias.
+    ProtectedAlias,
+    /// The caller is logged in, but as no admin, or in a way that cannot create tokens.
+    NoAdminToken,
+    /// The coordinator maps only groups of single sign-on.
+    GroupRequired,
+    /// The coordinator does not know the request.
+    Unsupported,
+    /// A file that the pipeline names does not exist.
+    MissingFile,
 }
 
 /// The result type of every command.
@@ -110,7 +129,11 @@ impl ExitOutcome {
 impl CliError {
     /// Creates an error. `message` should be one sentence that names the object concerned.
     pub fn new(kind: CliErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), help: None, source: None }
+        Self { kind, cause: None, message: message.into(), help: None, source: None }
+    }
+
+    pub fn with_cause(self, cause: ErrorCause) -> Self {
+        Self { cause: Some(cause), ..self }
     }
 
     /// Creates a `Usage` error.

@@ -3,6 +3,8 @@
 use std::error::Error as StdError;
 
 use super::{CliError, CliErrorKind};
+use crate::ErrorCause;
+use runyard_types::FrozenText;
 
 impl From<tonic::Status> for CliError {
     fn from(status: tonic::Status) -> Self {
@@ -57,11 +59,28 @@ impl From<tonic::Status> for CliError {
             }
         };
 
+        let error = Self { cause: cause_of(&status), ..error };
         match StdError::source(&status) {
             Some(_) => error.because(status),
             None => error,
         }
     }
+}
+
+/// Recognizes the refusals of coordinators of any release.
+fn cause_of(status: &tonic::Status) -> Option<ErrorCause> {
+    const REFUSALS: [(FrozenText, ErrorCause); 5] = [
+        (FrozenText::IncompleteUpload, ErrorCause::IncompleteUpload),
+        (FrozenText::ProtectedAlias, ErrorCause::ProtectedAlias),
+        (FrozenText::NeedsAdmin, ErrorCause::NoAdminToken),
+        (FrozenText::LoginCannotCreateTokens, ErrorCause::NoAdminToken),
+        (FrozenText::GroupRequired, ErrorCause::GroupRequired),
+    ];
+
+    if status.code() == tonic::Code::Unimplemented {
+        return Some(ErrorCause::Unsupported);
+    }
+    REFUSALS.into_iter().find(|(text, _)| text.is_in(status.message())).map(|(_, cause)| cause)
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 mod state_tones;
 
 use runyard_proto::v1;
-use runyard_types::states::RunOutcome;
 
 pub use self::state_tones::tone;
 
@@ -71,36 +70,8 @@ pub fn run_state_label(run: &v1::Run) -> &str {
     if run.outcome.is_empty() { &run.state } else { &run.outcome }
 }
 
-/// Returns why a run ended, as people read it. The stored reason of a rejected run reads like a crash.
+/// Returns why a run ended, as people read it.
 pub fn run_reason_label(run: &v1::Run) -> String {
-    let names =
-        run.reason.strip_suffix(" did not succeed").filter(|_| run.outcome == RunOutcome::Rejected);
-    let Some(names) = names else { return run.reason.clone() };
-
-    let describe = |name: &str| match run.stages.iter().find(|stage| stage.name == name) {
-        Some(stage) if stage.kind != "gate" => format!("{name} was not approved"),
-        _ => format!("{name} did not accept the model"),
-    };
-    Vec::from_iter(names.split(", ").map(describe)).join("; ")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rejection_does_not_read_like_a_crash() {
-        let stage =
-            |name: &str| v1::Stage { name: name.into(), kind: name.into(), ..Default::default() };
-        let label = |outcome: &str| {
-            run_reason_label(&v1::Run {
-                outcome: outcome.into(),
-                reason: "deploy, gate did not succeed".into(),
-                stages: vec![stage("deploy"), stage("gate")],
-                ..Default::default()
-            })
-        };
-        assert_eq!(label("rejected"), "deploy was not approved; gate did not accept the model");
-        assert_eq!(label(""), "deploy, gate did not succeed");
-    }
+    // A coordinator before release 0.6.0 sends no label.
+    if run.reason_label.is_empty() { run.reason.clone() } else { run.reason_label.clone() }
 }

@@ -123,7 +123,7 @@ fn docs(home: &Home, arguments: &[&str]) -> String {
     out(&output)
 }
 
-fn root() -> &'static Path {
+pub(crate) fn root() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
 }
 
@@ -131,7 +131,7 @@ fn read(path: &str) -> String {
     fs_err::read_to_string(root().join(path)).expect("the page is readable")
 }
 
-fn source_files(folder: &Path) -> Vec<PathBuf> {
+pub(crate) fn source_files(folder: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for entry in fs_err::read_dir(folder).expect("a folder").flatten() {
         let path = entry.path();

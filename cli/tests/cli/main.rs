@@ -3,6 +3,7 @@
 mod cloned_agent;
 mod docs_paths;
 mod json;
+mod message_text;
 mod offline;
 mod operator;
 mod permissions;

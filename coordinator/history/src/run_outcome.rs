@@ -2,6 +2,7 @@
 
 use runyard_pipeline::StageKind;
 use runyard_state::entity::{Run, RunState, Task, TaskState};
+use runyard_types::FrozenText;
 use runyard_types::StageName;
 use runyard_types::states::RunOutcome;
 
@@ -13,7 +14,7 @@ pub(crate) fn run_outcome<'a>(
 ) -> &'static str {
     // `was_superseded` outlasts a retry, after which a user may cancel the run.
     let is_superseded = run.policy.was_superseded
-        && run.cancelled.as_ref().is_some_and(|reason| reason.starts_with("superseded"));
+        && run.cancelled.as_ref().is_some_and(|reason| FrozenText::RunSuperseded.is_in(reason));
 
     let mut release_tasks = (run.pipeline.stages.iter())
         .filter(|stage| matches!(stage.kind, StageKind::Gate(_) | StageKind::Deploy(_)))
@@ -34,7 +35,7 @@ pub(crate) fn run_outcome<'a>(
 
 /// Returns whether a newer release made this deploy task skip, or kept this gate from promoting.
 pub fn is_overtaken(task: &Task) -> bool {
-    task.state == TaskState::Skipped && task.reason.starts_with("superseded: ")
+    task.state == TaskState::Skipped && FrozenText::DeploySuperseded.is_in(&task.reason)
         || task
             .gate
             .as_ref()

@@ -9,6 +9,8 @@ use runyard_state::State;
 use runyard_state::entity::{
     Attempt, GateDecision, GateVerdict, ResourceUsage, Run, RunState, Task, TaskState, TriggerEvent,
 };
+use runyard_types::FrozenText;
+use runyard_types::states::{ReasonKind, RunOutcome};
 use runyard_types::{ProjectName, StageName};
 
 use crate::gate_results::gate_result;
@@ -33,11 +35,18 @@ pub fn run_summary(state: &State, run: &Run) -> v1::Run {
     for stage in &run.pipeline.stages {
         let stage_view = stage_base(run, &stage.name, stage.kind.noun(), &stage.needs);
         let queued = run.stages.get(&stage.name).map_or(0, |progress| progress.queued);
+        let waiting_gate = describe_waiting_gate(state, run, stage);
+        let reason_kind =
+            if waiting_gate.is_some() { ReasonKind::AwaitsApprover.into() } else { String::new() };
         let reason = describe_awaited_approval(run, &stage.name)
-            .or_else(|| describe_waiting_gate(state, run, stage))
+            .or(waiting_gate)
             .or_else(|| describe_held_rollout(state, run, stage))
             .unwrap_or_else(|| describe_queued_tasks(queued));
-        view.stages.extend(stage_view.map(|stage_view| v1::Stage { reason, ..stage_view }));
+        view.stages.extend(stage_view.map(|stage_view| v1::Stage {
+            reason,
+            reason_kind,
+            ..stage_view
+        }));
     }
 
     if view.reason.is_empty() {
@@ -52,7 +61,27 @@ pub fn run_summary(state: &State, run: &Run) -> v1::Run {
     }
 
     add_usage_and_cost(&mut view, state, run);
-    view
+    with_reason_label(view)
+}
+
+/// Words the reason of a rejected run, whose stored one reads like a crash. `view` must have its stages.
+pub fn with_reason_label(view: v1::Run) -> v1::Run {
+    let names = match FrozenText::StagesFailed.split(&view.reason) {
+        Some((names, _)) if view.outcome == RunOutcome::Rejected => names,
+        _ => return view,
+    };
+    let describe = |name: &str| match view.stages.iter().find(|stage| stage.name == name) {
+        Some(stage) if stage.kind != "gate" => format!("{name} was not approved"),
+        _ => format!("{name} did not accept the model"),
+    };
+    let reason_label = names.split(", ").map(describe).collect::<Vec<_>>().join("; ");
+    v1::Run { reason_label, ..view }
+}
+
+/// Returns whether `task` is a gate that waits for a person.
+pub fn awaits_approver(task: &Task) -> bool {
+    task.state == TaskState::Active
+        && task.gate.as_ref().is_some_and(|gate| gate.decision == GateDecision::Waiting)
 }
 
 fn is_scheduled(run: &Run) -> bool {
@@ -87,23 +116,20 @@ pub(crate) fn archived_run_summary(run: &Run, tasks: &[Arc<Task>]) -> v1::Run {
     v1::Run { outcome: run_outcome(run, first_task).to_owned(), gate, ..summary }
 }
 
-/// Adds the current title and tags to the stored summary of an archived run.
+/// Adds the current title, the tags and the label of the reason to the stored summary of an archived run.
 pub fn with_labels(state: &State, summary: v1::Run) -> v1::Run {
     let key = ProjectName::new(&summary.project).ok().zip(summary.name.parse().ok());
     let labels = key.and_then(|(project, name)| state.labels_of(&project, &name));
     let labels = labels.cloned().unwrap_or_default();
-    v1::Run { title: labels.title, tags: labels.tags, ..summary }
+    with_reason_label(v1::Run { title: labels.title, tags: labels.tags, ..summary })
 }
 
 /// Describes the wait if `stage` is a gate that is waiting for manual approval.
 fn describe_waiting_gate(state: &State, run: &Run, stage: &Stage) -> Option<String> {
-    let awaits_approval = |task: &&Arc<Task>| {
-        let gate = task.gate.as_ref();
-        task.state == TaskState::Active
-            && gate.is_some_and(|gate| gate.decision == GateDecision::Waiting)
-    };
     let StageKind::Gate(_) = stage.kind else { return None };
-    let task = state.stage_tasks(&run.project, &run.name, &stage.name).find(awaits_approval)?;
+    let task = state
+        .stage_tasks(&run.project, &run.name, &stage.name)
+        .find(|task| awaits_approver(task))?;
     let gate = task.gate.as_ref()?;
 
     Some(match gate.verdict {
@@ -165,6 +191,7 @@ pub fn run_base(state: &State, run: &Run) -> v1::Run {
             .filter_map(|alias_move| alias_move.warning.clone())
             .collect(),
         outcome: run_outcome(run, first_task).to_owned(),
+        reason_label: String::new(),
         git: Some(v1::Git {
             commit: git.commit.clone(),
             branch: git.branch.clone(),
@@ -245,6 +272,7 @@ pub fn stage_base(
         sweep: None,
         approval: approval_view(run, name),
         has_shards: false,
+        reason_kind: String::new(),
     })
 }
 
@@ -254,7 +282,7 @@ fn describe_failure(run: &Run) -> String {
     if !run.state.is_final() || names.is_empty() {
         return String::new();
     }
-    format!("{} did not succeed", names.join(", "))
+    format!("{}{}", names.join(", "), FrozenText::StagesFailed)
 }
 
 /// Adds the run's resource usage, its total cost and the cost of each stage to `view`.
@@ -440,5 +468,19 @@ mod tests {
         env.state.tasks.insert_mut(key, Arc::new(gate));
         let run = env.state.runs.values().next().expect("a run");
         assert_eq!(run_summary(&env.state, run).reason, "g: waiting for approval");
+    }
+
+    #[test]
+    fn rejection_does_not_read_like_a_crash() {
+        let stage =
+            |name: &str| v1::Stage { name: name.into(), kind: name.into(), ..Default::default() };
+        let label = |outcome: &str| {
+            let (outcome, reason) = (outcome.into(), "deploy, gate did not succeed".into());
+            let stages = vec![stage("deploy"), stage("gate")];
+            with_reason_label(v1::Run { outcome, reason, stages, ..Default::default() })
+                .reason_label
+        };
+        assert_eq!(label("rejected"), "deploy was not approved; gate did not accept the model");
+        assert_eq!(label(""), "");
     }
 }

@@ -261,6 +261,23 @@ fn revision_spec(
     deploy: &runyard_pipeline::Deploy,
     task: &Task,
 ) -> Result<RevisionSpec, String> {
+    // No `..`: a new key must reach the revision, or be ignored for one of these reasons.
+    #[rustfmt::skip]
+    let runyard_pipeline::Stage {
+        uses_entrypoint, shell, secrets, resources, model_places,
+        // These arrive through `deploy`, the task's variables and inputs, or the functions below.
+        kind: _, inputs: _, python: _, image: _, commit_image: _, env: _,
+        // These do not change how a replica runs.
+        name: _, needs: _, condition: _, approval: _, priority: _, chosen_by: _, code: _,
+        code_exclude: _, imported_files: _,
+        // A deploy stage cannot have these.
+        run: _, evaluates: _, test: _, server: _, examples: _, overlap: _, outputs: _, nodes: _,
+        launch: _, network: _, matrix: _, tune: _, seed: _, sibling: _, retry: _, timeout: _,
+        cache: _, reruns_if_empty: _, from_run: _, args: _, if_false: _, results: _, lost_after: _,
+        lease: _, checkpoint: _, idle: _, hang: _, preparation: _, shell_host: _, tracks_mlflow: _,
+        quotes_commas: _,
+    } = stage;
+
     let model = state.stage_model(run, stage, &deploy.model)?;
     let version = model.version;
     if model.gate.is_none() {
@@ -293,14 +310,14 @@ fn revision_spec(
         code_root: run.code_root,
         python: stage_spec::pinned_python_environment(stage, task),
         image: task.image().cloned(),
-        uses_entrypoint: stage.uses_entrypoint,
+        uses_entrypoint: *uses_entrypoint,
         port: deploy.port,
         command: deploy.run.clone(),
         pipeline_version: stage_spec::pipeline_version(run, stage),
-        shell: stage.shell.clone().unwrap_or_default(),
+        shell: shell.clone().unwrap_or_default(),
         env: variables,
-        secrets: current_secret_revisions(state, &run.project, stage.secrets.iter())?,
-        resources: stage.resources.clone(),
+        secrets: current_secret_revisions(state, &run.project, secrets.iter())?,
+        resources: resources.clone(),
         replicas: deploy.replicas,
         ready_path: deploy.ready.path.clone(),
         ready_within: deploy.ready.within,
@@ -312,6 +329,6 @@ fn revision_spec(
         protocol: deploy.protocol,
         options: deploy.options.clone(),
         inputs,
-        model_places: stage.model_places.clone(),
+        model_places: model_places.clone(),
     })
 }

@@ -8,11 +8,8 @@ use std::collections::BTreeSet;
 use runyard_pipeline::expr::{Expr, Reference};
 use runyard_pipeline::{Pipeline, Stage, StageKind};
 use runyard_state::entity::{RunPolicy, TriggerEvent};
+use runyard_types::FrozenText;
 use runyard_types::StageName;
-
-/// The start of the warning that names the removed stages.
-pub(crate) const LEFT_OUT_WARNING: &str =
-    "this run may not release, so it leaves out the stages that seem to publish";
 
 /// Removes the final stages that look as if they only publish. Returns a warning for those, and one for
 /// the stages that may publish but stay. Code from outside the release refs is left as it is.
@@ -47,7 +44,7 @@ pub fn leave_out_publishing_stages(pipeline: &mut Pipeline, policy: &RunPolicy) 
         (!names.is_empty()).then(|| format!("{text}: {names}"))
     };
     let warnings = [
-        warning(&left_out, LEFT_OUT_WARNING),
+        warning(&left_out, FrozenText::PublishingLeftOut.as_str()),
         warning(&doubtful, "cancel this run if one of these stages publishes with its own command"),
     ];
     warnings.into_iter().flatten().collect()

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use runyard_pipeline::{ModelAt, Pipeline, Source};
 use runyard_state::entity::{Approval, ManualStart, Run, RunPolicy, TriggerEvent};
+use runyard_types::FrozenText;
 use runyard_types::Name;
 
-use crate::publishing_stages::LEFT_OUT_WARNING;
 use crate::reuse::changed_params_warning;
 
 /// Returns `run` as its repeat starts: with `changed_params`, and without the right to promote. Its
@@ -34,7 +34,10 @@ pub fn repeating_run(run: &Run, changed_params: &BTreeMap<String, String>) -> Re
     let mut manual = ManualStart {
         repeats: Some(run.name.clone()),
         has_release_code: run.policy.has_release_code(),
-        warnings: earlier_warnings.filter(|it| it.starts_with(LEFT_OUT_WARNING)).cloned().collect(),
+        warnings: earlier_warnings
+            .filter(|it| FrozenText::PublishingLeftOut.is_in(it))
+            .cloned()
+            .collect(),
     };
     for (stage, reused) in run.policy.reuses.iter().flat_map(|reuse| &reuse.stages) {
         manual.warnings.extend(changed_params_warning(stage, reused, &params));

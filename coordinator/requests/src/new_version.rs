@@ -8,6 +8,7 @@ use runyard_replication::ReplicatedState;
 use runyard_state::{Command, CommandReply, VersionContent};
 use runyard_transport::RequestKey;
 use runyard_transport::task::blocking;
+use runyard_types::FrozenText;
 use runyard_types::{Digest, ProjectName};
 use tonic::Status;
 
@@ -84,8 +85,9 @@ fn measure(
 ) -> Result<VersionContent, Status> {
     if !store.has_tree(project, root).map_err(tree_read_error)? {
         return Err(Status::failed_precondition(format!(
-            "the tree {} is incomplete in the store; upload it again",
-            root.short()
+            "the tree {} {}; upload it again",
+            root.short(),
+            FrozenText::IncompleteUpload
         )));
     }
 

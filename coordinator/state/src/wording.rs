@@ -3,6 +3,7 @@
 //! Most of them are stored in entities or events, and all peers must store the same bytes. The
 //! `legacy` texts belong to versions 1 to 4, so they never change.
 
+use runyard_types::FrozenText::DeployUnchanged;
 use std::fmt::Display;
 
 /// Selects the texts of a state version. `State::wording` returns the one to use in `apply`.
@@ -27,10 +28,10 @@ macro_rules! messages {
 }
 
 messages! {
-    // Deployments. The server recognizes an unchanged deployment by the prefix `no change: `.
+    // Deployments.
     deploy_unchanged(deployment, revision) {
         legacy: "{deployment} revision {revision} serves just this already",
-        current: "no change: {deployment} revision {revision} has the same model, server code and settings",
+        current: "{DeployUnchanged}{deployment} revision {revision} has the same model, server code and settings",
     }
     deploy_succeeded(deployment, revision) {
         legacy: "{deployment} revision {revision} serves",

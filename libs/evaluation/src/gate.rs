@@ -51,6 +51,7 @@ mod seed_estimator;
 mod seed_remedy;
 mod seed_sample;
 mod selection;
+mod sentence;
 mod siblings;
 mod spec;
 mod standing;

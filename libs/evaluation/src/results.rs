@@ -52,6 +52,7 @@ mod win_rate;
 
 pub(crate) use categories::Categories;
 pub(crate) use cell::parse_non_finite;
+pub(crate) use derive::differing_column_warning;
 pub(crate) use description::{ASSUMED_DISCORDANCE, POWER, SIGNIFICANCE_LEVEL};
 pub use description::{ColumnDescription, Description, PairDescription, SetMetricDescription};
 pub use error::ResultsError;
@@ -62,9 +63,7 @@ pub(crate) use error::{
 pub(crate) use files::MetricData;
 pub use files::{Results, ResultsPart, ResultsReader, parse, parse_parts};
 pub use flat::FlatMetrics;
-pub(crate) use grouped_metric::{
-    GROUP_COLUMN, GROUP_TABLE_DOCS, GroupValues, GroupedMetric, changed_examples_reason,
-};
+pub(crate) use grouped_metric::{GROUP_COLUMN, GROUP_TABLE_DOCS, GroupValues, GroupedMetric};
 pub(crate) use grouping::apparent_group_count;
 pub(crate) use json::parse_lenient_json;
 pub(crate) use labels::class_index;

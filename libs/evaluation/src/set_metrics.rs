@@ -14,7 +14,7 @@ mod sums;
 #[cfg(test)]
 mod tests;
 
-use runyard_types::{Average, SetMetric};
+use runyard_types::{Average, MetricInput, SetMetric};
 
 use self::ranking::Curve;
 use self::ratios::Ratio;
@@ -67,8 +67,9 @@ pub(crate) fn has_all_inputs(
         Some(column) => !column[row].is_nan(),
         None => scores.iter().all(|(_, column)| !column[row].is_nan()),
     };
+    let input = metric.traits().input;
     let is_row_complete = |row: usize| match metric {
-        SetMetric::Rmse | SetMetric::R2 => numbers.as_ref().is_none_or(|(truth, predicted)| {
+        _ if input == MetricInput::Numbers => numbers.as_ref().is_none_or(|(truth, predicted)| {
             !truth[row].is_nan() && (is_error_row[row] || !predicted[row].is_nan())
         }),
         _ if !has_truth(row) => false,
@@ -77,9 +78,7 @@ pub(crate) fn has_all_inputs(
         | SetMetric::AveragePrecision(Average::Class(name)) => {
             is_scored(row, classes::scores_of(predictions, name))
         }
-        SetMetric::RocAuc(_) | SetMetric::AveragePrecision(_) | SetMetric::Ece => {
-            is_scored(row, None)
-        }
+        _ if input == MetricInput::Scores => is_scored(row, None),
         _ => predicted.as_ref().is_none_or(|labels| labels.get(row).is_some()),
     };
 
@@ -121,6 +120,7 @@ pub(crate) fn score(
         SetMetric::Ece => calibration::ece(&rows),
         SetMetric::Rmse => regression::rmse(&rows),
         SetMetric::R2 => regression::r2(&rows),
+        // The enum is public and may grow, so a test checks that each metric with a name has an arm.
         _ => Err(unsuitable_error("this metric cannot be computed; write it as a results column")),
     }?;
     require_finite(score)

@@ -3,6 +3,8 @@
 mod layouts;
 mod rows;
 
+use std::cell::Cell;
+
 use rows::{RowWriter, not_an_object};
 
 use crate::error::TableError;
@@ -32,12 +34,13 @@ pub(crate) fn read(
     name: JsonName,
     output: &mut Output<'_>,
 ) -> Result<Option<LeftOutReason>, TableError> {
-    match read_text(input, name, output) {
+    let ends_inside_value = Cell::new(false);
+    match read_text(input, name, output, &ends_inside_value) {
         // Settings may have comments, and must not fail the check of the tables beside them.
-        Err(TableError::Malformed { line: Some(_), problem })
+        Err(TableError::Malformed { line: Some(_), .. })
             if may_be_other_json(name, input.purpose(), output)
                 && output.width() == 0
-                && !problem.contains(scan::TRUNCATED) =>
+                && !ends_inside_value.get() =>
         {
             Ok(Some(LeftOutReason::InvalidJson))
         }
@@ -55,6 +58,7 @@ fn read_text(
     input: &Input<'_>,
     name: JsonName,
     output: &mut Output<'_>,
+    ends_inside_value: &Cell<bool>,
 ) -> Result<Option<LeftOutReason>, TableError> {
     let allows_windows_1252 = false;
     let mut reader = Reader {
@@ -63,6 +67,7 @@ fn read_text(
         name,
         entries: Vec::new(),
         rows: RowWriter::default(),
+        ends_inside_value,
     };
 
     let reason = reader.read_values(output)?;
@@ -77,6 +82,8 @@ struct Reader<'a> {
     /// The entries of the value that was scanned last, if it is an object.
     entries: Vec<EntrySpan>,
     rows: RowWriter,
+    /// Set with a syntax error, if the text is valid as far as it goes.
+    ends_inside_value: &'a Cell<bool>,
 }
 
 impl Reader<'_> {
@@ -238,6 +245,7 @@ impl Reader<'_> {
     }
 
     fn syntax_error(&self, invalid: SyntaxError) -> TableError {
+        self.ends_inside_value.set(invalid.is_truncated);
         let problem = format!("invalid JSON: {}; write it with a JSON library", invalid.problem);
         self.text.error_at(invalid.offset, problem)
     }

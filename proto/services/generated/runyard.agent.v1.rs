@@ -963,6 +963,9 @@ pub struct Input {
     /// the tree with the manifest of `version`; other files of the mount are hidden, and not in `mount_digest`
     #[prost(string, tag = "920")]
     pub listing: ::prost::alloc::string::String,
+    /// give symlinks to the files of `listing`, instead of the mount or a copy
+    #[prost(bool, tag = "921")]
+    pub uses_symlinks: bool,
 }
 /// A commit of a Hugging Face repository.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

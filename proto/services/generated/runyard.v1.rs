@@ -1378,6 +1378,9 @@ pub struct Run {
     /// shortened for display; only if the one stage is `main`, as in an ad hoc run
     #[prost(string, tag = "630")]
     pub command: ::prost::alloc::string::String,
+    /// replaces `reason` for people, if a rejection would read like a crash
+    #[prost(string, tag = "930")]
+    pub reason_label: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GateResult {
@@ -1505,6 +1508,9 @@ pub struct Stage {
     /// its tasks are the shards of `for-each`; false in lists
     #[prost(bool, tag = "10")]
     pub has_shards: bool,
+    /// as in `Task`
+    #[prost(string, tag = "930")]
+    pub reason_kind: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StageApproval {
@@ -1596,6 +1602,12 @@ pub struct Task {
     /// of a successful deploy task whose deployment takes requests now; absent in lists
     #[prost(message, optional, tag = "721")]
     pub endpoint: ::core::option::Option<DeploymentEndpoint>,
+    /// awaits_approver, exit_status, or empty for any other `reason`
+    #[prost(string, tag = "930")]
+    pub reason_kind: ::prost::alloc::string::String,
+    /// the attempt that made a cached result, if known
+    #[prost(string, tag = "931")]
+    pub cached_from: ::prost::alloc::string::String,
 }
 /// Where clients reach a deployment.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1823,6 +1835,9 @@ pub struct WhyResponse {
     /// only for a deployment, as in `Deployment`
     #[prost(string, tag = "40")]
     pub health: ::prost::alloc::string::String,
+    /// the start of `sentence` that only repeats a failure and its exit code
+    #[prost(string, tag = "930")]
+    pub opening: ::prost::alloc::string::String,
 }
 /// The diagnosis of an attempt that made no progress.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1957,6 +1972,9 @@ pub struct LineageResponse {
     /// as in `Deployment`, for the releases of this model
     #[prost(string, repeated, tag = "890")]
     pub still_serving: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// as `sentence` in `GateView`
+    #[prost(string, tag = "930")]
+    pub gate_sentence: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DataInput {
@@ -9878,6 +9896,18 @@ pub struct GateView {
     /// the other remarks of `text`
     #[prost(string, repeated, tag = "632")]
     pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// the verdict, with the condition that decided it
+    #[prost(string, tag = "930")]
+    pub sentence: ::prost::alloc::string::String,
+    /// inconclusive, or empty for any other `reason`
+    #[prost(string, tag = "931")]
+    pub reason_kind: ::prost::alloc::string::String,
+    /// by the `reason` of a condition in `record_json`: what its figures alone would hide
+    #[prost(btree_map = "string, string", tag = "932")]
+    pub condition_remarks: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 /// The wording is for display, and may change.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9887,6 +9917,8 @@ pub struct GateDifference {
     pub label: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub text: ::prost::alloc::string::String,
+    #[prost(bool, tag = "930")]
+    pub is_unchanged: bool,
 }
 /// An admin's decision to release a candidate that its gate rejected.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -10116,6 +10148,9 @@ pub struct Rollout {
     /// the evidence that the step lacks after its hold; normally empty
     #[prost(string, tag = "8")]
     pub held_reason: ::prost::alloc::string::String,
+    /// the command with which `status` ends, if it asks for an approval
+    #[prost(string, tag = "930")]
+    pub command: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RolloutStep {
@@ -10790,6 +10825,9 @@ pub struct WaitingRelease {
     /// a sentence, with the command that approves it
     #[prost(string, tag = "3")]
     pub status: ::prost::alloc::string::String,
+    /// the command with which `status` ends
+    #[prost(string, tag = "930")]
+    pub command: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListReleasesRequest {

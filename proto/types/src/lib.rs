@@ -7,6 +7,7 @@ mod codec;
 mod constraint_error;
 mod constraints;
 mod digest;
+mod frozen_text;
 mod gpu_model;
 mod gpu_share;
 mod ids;
@@ -30,6 +31,7 @@ pub use constraints::{
     Arch, Constraints, DeviceVersions, Label, Taint, Unmet, VersionNumber, VersionRange,
 };
 pub use digest::{Digest, DigestError};
+pub use frozen_text::FrozenText;
 pub use gpu_share::{GpuShare, WHOLE_GPU, mig_profile};
 pub use ids::{
     AliasName, DatasetName, DeploymentName, IdError, ModelName, Name, NodeName, PipelineName,
@@ -38,7 +40,7 @@ pub use ids::{
 pub use image::{ImageError, ImageRef};
 pub use keys::{AttemptKey, KeyError, Parent, RunName, TaskKey, WorkerKey};
 pub use lease::{CHECKPOINT_GRACE, LEASE_DEFAULT, LEASE_MIN, STAGE_GRACE, lease_holds};
-pub use metric::{Average, KnownMetric, SetMetric};
+pub use metric::{Average, KnownMetric, MetricInput, MetricTraits, SetMetric};
 pub use node_fault::NodeFault;
 pub use price::{PRICE_LABEL, Price};
 pub use quote::escape_invisible;

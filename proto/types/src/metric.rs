@@ -64,21 +64,29 @@ impl SetMetric {
             (split, None) => split,
         };
 
-        let or_binary = || average.clone().unwrap_or(Average::Binary);
-        Some(match (base, &average) {
-            ("f1" | "f1_score", _) => Self::F1(or_binary()),
-            ("precision", _) => Self::Precision(or_binary()),
-            ("recall", _) => Self::Recall(or_binary()),
-            ("roc_auc_ovr", None) => Self::RocAuc(Average::Macro),
-            ("roc_auc" | "roc_auc_ovr" | "auc" | "auroc", _) => Self::RocAuc(or_binary()),
-            ("average_precision", _) => Self::AveragePrecision(or_binary()),
-            ("balanced_accuracy", None) => Self::BalancedAccuracy,
-            ("mcc" | "matthews_corrcoef", None) => Self::Mcc,
-            ("ece", None) => Self::Ece,
-            ("rmse", None) => Self::Rmse,
-            ("r2", None) => Self::R2,
-            _ => return None,
-        })
+        let is_named = |metric: &Self| metric.traits().names.contains(&base);
+        let default = if base == "roc_auc_ovr" { Average::Macro } else { Average::Binary };
+        match average {
+            Some(average) => Self::per_class(&average).find(is_named),
+            None => Self::with_names(&default).find(is_named),
+        }
+    }
+
+    /// Returns every metric that has a name of its own, each that needs one with `average`.
+    pub fn with_names(average: &Average) -> impl Iterator<Item = Self> {
+        Self::per_class(average).chain([
+            Self::BalancedAccuracy,
+            Self::Mcc,
+            Self::Ece,
+            Self::Rmse,
+            Self::R2,
+        ])
+    }
+
+    fn per_class(average: &Average) -> impl Iterator<Item = Self> {
+        let metrics =
+            [Self::F1, Self::Precision, Self::Recall, Self::RocAuc, Self::AveragePrecision];
+        metrics.into_iter().map(|metric| metric(average.clone()))
     }
 
     /// Returns the two columns of a name such as `sum(errors) / sum(words)`.
@@ -89,15 +97,88 @@ impl SetMetric {
         Some([numerator.trim(), denominator.trim()])
     }
 
+    /// Returns the metric's row in the table of all metrics.
+    pub fn traits(&self) -> MetricTraits {
+        use MetricInput::{Classes, Columns, Numbers, Scores};
+        const SHARE: [f64; 2] = [0.0, 1.0];
+        const INFINITY: f64 = f64::INFINITY;
+        const HIGHER: Option<bool> = Some(false);
+        const LOWER: Option<bool> = Some(true);
+
+        #[rustfmt::skip]
+        let (names, input, range, lower_is_better): (&[&str], _, _, _) = match self {
+            Self::F1(_) =>               (&["f1", "f1_score"],                        Classes, SHARE,                 HIGHER),
+            Self::Precision(_) =>        (&["precision"],                             Classes, SHARE,                 HIGHER),
+            Self::Recall(_) =>           (&["recall"],                                Classes, SHARE,                 HIGHER),
+            Self::BalancedAccuracy =>    (&["balanced_accuracy"],                     Classes, SHARE,                 HIGHER),
+            Self::Mcc =>                 (&["mcc", "matthews_corrcoef"],              Classes, [-1.0, 1.0],           HIGHER),
+            Self::RocAuc(_) =>           (&["roc_auc", "roc_auc_ovr", "auc", "auroc"], Scores, SHARE,                 HIGHER),
+            Self::AveragePrecision(_) => (&["average_precision"],                     Scores,  SHARE,                 HIGHER),
+            Self::Ece =>                 (&["ece"],                                   Scores,  SHARE,                 LOWER),
+            Self::Rmse =>                (&["rmse"],                                  Numbers, [0.0, INFINITY],       LOWER),
+            Self::R2 =>                  (&["r2"],                                    Numbers, [-INFINITY, 1.0],      HIGHER),
+            Self::RatioOfSums =>         (&[],                                        Columns, [-INFINITY, INFINITY], None),
+            Self::Reported =>            (&[],                                        Columns, [-INFINITY, INFINITY], None),
+        };
+        MetricTraits { names, input, range, lower_is_better }
+    }
+
+    /// Returns how the metric is combined over classes, if it is computed for each.
+    pub fn average(&self) -> Option<&Average> {
+        match self {
+            Self::F1(it)
+            | Self::Precision(it)
+            | Self::Recall(it)
+            | Self::RocAuc(it)
+            | Self::AveragePrecision(it) => Some(it),
+            Self::BalancedAccuracy
+            | Self::Mcc
+            | Self::Ece
+            | Self::Rmse
+            | Self::R2
+            | Self::RatioOfSums
+            | Self::Reported => None,
+        }
+    }
+
     /// Returns whether the metric judges predicted classes, as opposed to quantities.
     pub fn judges_classes(&self) -> bool {
-        !matches!(self, Self::Rmse | Self::R2 | Self::RatioOfSums | Self::Reported)
+        match self.traits().input {
+            MetricInput::Classes | MetricInput::Scores => true,
+            MetricInput::Numbers | MetricInput::Columns => false,
+        }
     }
 
     /// Returns whether the metric lies between 0 and 1.
     pub fn is_share(&self) -> bool {
-        self.judges_classes() && *self != Self::Mcc
+        self.traits().range == [0.0, 1.0]
     }
+}
+
+/// What is known of a [`SetMetric`] without computing it.
+#[derive(Debug, Clone, Copy, PartialEq)]
+#[non_exhaustive]
+pub struct MetricTraits {
+    /// Its names without an average, the usual one first. Empty if the user names it.
+    pub names: &'static [&'static str],
+    pub input: MetricInput,
+    /// Its least and its greatest value.
+    pub range: [f64; 2],
+    /// `None` if that depends on what the user measures.
+    pub lower_is_better: Option<bool>,
+}
+
+/// What a [`SetMetric`] is computed from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MetricInput {
+    /// True and predicted classes.
+    Classes,
+    /// True classes, and a score for each class.
+    Scores,
+    /// True and predicted numbers.
+    Numbers,
+    /// Columns or values that the evaluation has computed.
+    Columns,
 }
 
 /// What a metric's name says about its values.
@@ -164,7 +245,7 @@ impl KnownMetric {
     pub fn in_release_0_4(name: &str) -> Option<Self> {
         let numerator = SetMetric::ratio_columns(name).map(|[numerator, _]| numerator);
         if let Some(metric) = SetMetric::parse(name).filter(|_| numerator.is_none()) {
-            let lower_is_better = matches!(metric, SetMetric::Ece | SetMetric::Rmse);
+            let lower_is_better = metric.traits().lower_is_better?;
             return Some(Self { lower_is_better, is_share: metric.is_share() });
         }
 

@@ -22,5 +22,6 @@ pub use releases::{
     ReplayOutcome, ReproductionVerdict, RevisionState, VersionStatus,
 };
 pub use runs::{
-    ApprovalState, FiringState, QueueStatus, RunOutcome, RunState, TaskStatus, TrialStatus,
+    ApprovalState, FiringState, QueueStatus, ReasonKind, RunOutcome, RunState, TaskStatus,
+    TrialStatus,
 };

@@ -95,7 +95,7 @@ pub(super) fn check_verdicts_and_decisions(cluster: &Cluster, ui: &mut WebUi) {
     ui.log_in(&user_token(cluster, "vera", "viewer", "default"));
 
     ui.go("/gates/pets-1/gate");
-    ui.wait_for_text("pets-1 passes: its accuracy is 98.00%, which meets the minimum of 50%.");
+    ui.wait_for_text("pets-1 passes: its accuracy is 98.00 %, which meets the minimum of 50.00 %.");
     ui.wait_for_text("Skipped, because there is no champion");
 
     ui.go("/gates/pets-2");

@@ -3,6 +3,7 @@
 use runyard_devices::health::WorkloadImpact;
 use runyard_proto::agent::{Exit, WorkerReport, WorkerSpec};
 use runyard_runtime::{ExitReason, ExitStatus};
+use runyard_types::FrozenText;
 use runyard_types::{Cause, Outcome};
 
 use crate::built_in_stage::{ERROR_VALUE, TRANSIENT_EXIT};
@@ -54,6 +55,8 @@ pub(super) fn writable_mounts_warning(status: &ExitStatus, spec: &WorkerSpec) ->
         mounts.join(", ")
     )
 }
+
+const EXIT_STATUS: FrozenText = FrozenText::ExitStatus;
 
 /// The token in the shim's isolation report that means that mounts were read-only.
 const READ_ONLY: &str = "read-only-mounts";
@@ -208,11 +211,11 @@ fn not_started(status: &ExitStatus, spec: &WorkerSpec) -> WorkerFailure {
 
 fn describe_exit_code(code: i32) -> String {
     match code {
-        126 => "exit status 126 (the command is not executable)".into(),
-        127 => "exit status 127 (command not found)".into(),
+        126 => format!("{EXIT_STATUS} 126 (the command is not executable)"),
+        127 => format!("{EXIT_STATUS} 127 (command not found)"),
         // Shells report a child's fatal signal as 128 + N.
-        129..=159 => format!("exit status {code} ({} in a child)", signal_name(code - 128)),
-        _ => format!("exit status {code}"),
+        129..=159 => format!("{EXIT_STATUS} {code} ({} in a child)", signal_name(code - 128)),
+        _ => format!("{EXIT_STATUS} {code}"),
     }
 }
 

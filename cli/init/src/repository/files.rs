@@ -22,7 +22,7 @@ impl RepositoryFiles {
     /// Lists the files under `root`. The result is empty if the directory cannot be read.
     pub(crate) fn read(root: &Path) -> Self {
         let Ok(listing) = scan_code(root, ScanLimits::default()) else { return Self::default() };
-        let skipped = listing.skipped.iter().filter(|skipped| skipped.reason.contains("link"));
+        let skipped = listing.skipped.iter().filter(|skipped| skipped.is_symlink);
         Self {
             skipped_links: skipped.map(|skipped| skipped.path.clone()).collect(),
             symlink_copies: listing

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use runyard_client::{Client, CommandContext};
+use runyard_errors::ErrorCause;
 use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{
     Cell, Column, Printable, RenderOptions, Table, count, escape_controls, json_of, time,
@@ -274,8 +275,7 @@ async fn create(
 
 /// Returns whether the caller is logged in, but is not allowed to create user tokens.
 fn is_not_allowed(error: &CliError) -> bool {
-    let text = error.render();
-    text.contains("requires the admin role") || text.contains("cannot create user tokens")
+    error.cause == Some(ErrorCause::NoAdminToken)
 }
 
 fn print_created(env: &CommandContext, created: &v1::CreateTokenResponse) -> Result<()> {

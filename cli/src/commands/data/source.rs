@@ -12,6 +12,7 @@ use runyard_blobs::files::{
 use runyard_blobs::tree::{TreeLimits, TreeSize};
 use runyard_blobs::{FileEntry, PublishedTree, RelPath};
 use runyard_client::{Client, CommandContext, data_transfer_error};
+use runyard_errors::ErrorCause;
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
 use runyard_output::{Progress, bytes, count, escape_controls};
 use runyard_pipeline::{IncludeFilter, RemoteSource};
@@ -24,8 +25,6 @@ use super::remote::{fetch_remote_files, remote_client, remote_error, temporary_d
 
 /// The state of other tools, which is not data and may hold credentials.
 const DEFAULT_EXCLUDES: [&str; 4] = [".git", ".dvc/", ".runyard/", "/.cache/huggingface/"];
-/// How the coordinator says that a chunk was collected between the upload and the request.
-const INCOMPLETE_UPLOAD_ERROR: &str = "is incomplete in the store";
 const UPLOADS_MAX: u32 = 3;
 
 /// The flags that select the files of a new version.
@@ -330,7 +329,7 @@ impl PreparedData {
             match register(tree.root.to_string()).await {
                 Err(error)
                     if uploads < UPLOADS_MAX
-                        && error.message().contains(INCOMPLETE_UPLOAD_ERROR) => {}
+                        && error.cause == Some(ErrorCause::IncompleteUpload) => {}
                 Err(error) if error.kind == CliErrorKind::Unreachable => {
                     return Err(error.help(
                         "the version may have been added; repeating the command adds no second one",

@@ -27,6 +27,7 @@ pub(crate) use sweep::task_rows;
 pub(crate) use trigger::{short_ref, trigger_facts};
 
 use runyard_client::{Client, CommandContext};
+use runyard_errors::ErrorCause;
 use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
 use runyard_output::Printable;
 use runyard_proto::v1;
@@ -118,7 +119,7 @@ async fn find_non_run_objects(
     match none_if_missing(datasets::get(client, name).await) {
         Ok(Some(dataset)) => views.push(("dataset", Box::new(dataset))),
         // A coordinator of release 0.1.0 has no datasets.
-        Err(error) if !error.message().contains("does not support") => return Err(error),
+        Err(error) if error.cause != Some(ErrorCause::Unsupported) => return Err(error),
         Ok(None) | Err(_) => {}
     }
 

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use runyard_client::{CommandContext, files};
+use runyard_errors::ErrorCause;
 use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_pipeline::{Diagnostic, Label, Parsed, Pipeline, Severity};
 
@@ -138,7 +139,8 @@ impl PipelineFile {
                 self.name(),
                 runyard_output::count(missing as u64, "file"),
                 if missing == 1 { "is" } else { "are" }
-            ))),
+            ))
+            .with_cause(ErrorCause::MissingFile)),
         }
     }
 }

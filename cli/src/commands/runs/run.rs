@@ -26,6 +26,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use runyard_client::{Client, CommandContext, RunTarget, is_finished};
+use runyard_errors::ErrorCause;
 use runyard_errors::{CliErrorKind, ExitOutcome, Result};
 use runyard_output::{Progress, escape_controls, final_stage_summary, json_of};
 use runyard_proto::v1;
@@ -50,8 +51,6 @@ use crate::commands::inspect::open::run_link;
 use crate::commands::pipelines::pipeline_file::PipelineFile;
 use crate::commands::value_parsers::parse_duration;
 
-/// How the coordinator says that a submission's blobs are not all in the store.
-const INCOMPLETE_UPLOAD_ERROR: &str = "is incomplete in the store";
 /// Maximum number of times that one submission is uploaded.
 const UPLOADS_MAX: u32 = 5;
 
@@ -211,7 +210,7 @@ async fn submit(
         match (request.idempotency_key.clone(), client.submit(request).await) {
             // A chunk that the store had during the upload has been collected since.
             (_, Err(error))
-                if uploads < UPLOADS_MAX && error.message().contains(INCOMPLETE_UPLOAD_ERROR) => {}
+                if uploads < UPLOADS_MAX && error.cause == Some(ErrorCause::IncompleteUpload) => {}
             (key, Err(error)) => break (key, Err(Box::pin(explain_refusal(client, error)).await)),
             outcome => break outcome,
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use runyard_leader::resume::missing_files_warning;
 use runyard_state::{Command, FinishAttempt};
 use runyard_transport::task::blocking;
+use runyard_types::FrozenText::ResumedWithoutFiles;
 use runyard_types::Outcome;
 
 use crate::context::ReportContext;
@@ -31,7 +32,7 @@ async fn find_warning(ctx: &ReportContext, finish: &FinishAttempt) -> Option<Str
     let (_, attempt) = state.attempt(&finish.attempt)?;
     let has_resumed = attempt.checkpoints.as_ref().is_some_and(|it| it.resumed_from.is_some());
     // An agent gives the same warning about the files that the checkpoint names.
-    let has_warning = finish.result.warning.contains("written before it resumed");
+    let has_warning = ResumedWithoutFiles.is_in(&finish.result.warning);
     if !has_resumed || has_warning || finish.result.outputs.is_empty() {
         return None;
     }
@@ -47,6 +48,6 @@ async fn find_warning(ctx: &ReportContext, finish: &FinishAttempt) -> Option<Str
     });
     match tokio::time::timeout(READ_TIMEOUT, comparison).await {
         Ok(Ok(warning)) => warning,
-        _ => Some("its outputs may lack files that were written before it resumed".to_owned()),
+        _ => Some(format!("its outputs may lack files that were {ResumedWithoutFiles}")),
     }
 }

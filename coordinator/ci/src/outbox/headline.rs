@@ -6,6 +6,7 @@ use runyard_evaluation::gate::{Remark, Standing};
 use runyard_forge::StatusState;
 use runyard_pipeline::OverlapCheck;
 use runyard_state::entity::{CheckOutcome, GateDecision, GateVerdict, RunState};
+use runyard_types::FrozenText;
 
 use super::markup::{escape, message, name_list, sentence};
 use super::pull_remarks::NEW_CHAMPION;
@@ -114,7 +115,7 @@ fn headline(report: &CheckReport) -> Headline {
     let run = match (&report.check.outcome, &report.run) {
         (CheckOutcome::Skipped(_), _) => return described(Advice::Merge, "nothing to run"),
         (CheckOutcome::Waiting(_), _) => return described(Advice::Wait, "no run has started"),
-        (CheckOutcome::Failed(reason), _) if reason.starts_with("merge conflict") => {
+        (CheckOutcome::Failed(reason), _) if FrozenText::MergeConflict.is_in(reason) => {
             return described(Advice::Stop, "merge conflict");
         }
         (CheckOutcome::Failed(_), _) => return described(Advice::Stop, "cannot run"),

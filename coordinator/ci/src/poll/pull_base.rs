@@ -6,6 +6,7 @@ use std::sync::Arc;
 use runyard_leader::triggers::NoRun;
 use runyard_pipeline::{Pipeline, PullRequestTrigger, StageKind};
 use runyard_state::entity::CheckOutcome;
+use runyard_types::FrozenText::InvalidOnBase;
 use runyard_types::StageName;
 
 use super::files::{PipelineFile, ValidFile};
@@ -47,7 +48,7 @@ impl<'a> FileVersions<'a> {
         let judged: &'a PipelineFile = self.judged;
         judged.valid(path).map_err(|errors| match self.base {
             PipelineFile::Invalid(on_base) if *on_base == errors => Failure::invalid(format!(
-                "{path} is invalid on {base} itself, and must be repaired there first\n{errors}"
+                "{path}{InvalidOnBase}{base} itself, and must be repaired there first\n{errors}"
             )),
             _ => Failure::invalid(errors),
         })

@@ -9,13 +9,14 @@ use runyard_state::State;
 use runyard_state::entity::{
     self, CheckOutcome, PullRequestOrigin, Rerun, RerunCause, Run, TriggerEvent,
 };
+use runyard_types::FrozenText;
 use runyard_types::RunName;
 
 use super::pass::Poll;
 use super::pull_start::depends_on_base;
 
 /// The reason with which the runs of a closed pull request are cancelled.
-pub(super) const CLOSED_REASON: &str = "its pull request was closed";
+pub(super) const CLOSED_REASON: &str = FrozenText::PullRequestClosed.as_str();
 /// Maximum number of a repository's renewals that are at work at a time, or that one poll starts.
 const RENEWALS_MAX: usize = 4;
 
@@ -136,7 +137,9 @@ impl Poll<'_> {
         let project = &self.repository.project;
         let live_run = state.run(project, run);
         let cancel_reason = live_run.and_then(|run| run.cancelled.as_ref());
-        let cause = if cancel_reason.is_some_and(|reason| reason.ends_with(CLOSED_REASON)) {
+        let cause = if cancel_reason
+            .is_some_and(|reason| FrozenText::PullRequestClosed.is_in(reason))
+        {
             RerunCause::NoVerdict
         } else if pull.fork_owner.is_some() || live_run.is_some_and(|run| !run.state.is_final()) {
             return None;

@@ -13,6 +13,7 @@ use runyard_state::entity::{
     Approval, BasePosition, PullRequestOrigin, Repository, Rerun, RunTrigger, TriggerEvent,
 };
 use runyard_support::truncate_with_ellipsis;
+use runyard_types::FrozenText::{InvalidOnBase, MergeConflict};
 use runyard_types::StageName;
 
 use super::files::{PipelineFile, PipelineFiles, Submodules, imported_paths};
@@ -21,8 +22,6 @@ use super::pull_base::FileVersions;
 use super::submit::RunRequest;
 use crate::repositories::problem::Problem;
 
-/// The start of the reason of a check that fails until its pull request can be merged.
-const CONFLICT_PREFIX: &str = "merge conflict: ";
 /// Maximum number of conflicting paths that are named.
 const CONFLICTS_SHOWN_MAX: usize = 3;
 /// Number of a base branch's commits that are searched for a valid version of its pipeline files.
@@ -56,7 +55,7 @@ pub(super) fn status_suffix(repository: &Repository, base: &str) -> String {
 /// that is invalid on the base.
 pub(super) fn depends_on_base(reason: &str) -> bool {
     let first_line = reason.lines().next().unwrap_or_default();
-    first_line.starts_with(CONFLICT_PREFIX) || first_line.contains(" is invalid on ")
+    MergeConflict.is_in(first_line) || InvalidOnBase.is_in(first_line)
 }
 
 pub(super) fn file_in<'a>(files: &'a PipelineFiles, path: &str) -> &'a PipelineFile {
@@ -72,7 +71,7 @@ pub(super) fn base_trigger(
     let trigger = match base {
         PipelineFile::Invalid(_) if is_fork => {
             return Err(Failure::invalid(format!(
-                "pull requests from forks do not run while {path} is invalid on the base branch; a \
+                "pull requests from forks do not run while {path}{InvalidOnBase}the base branch; a \
                  maintainer must repair it first"
             )));
         }
@@ -315,7 +314,7 @@ impl Poll<'_> {
             MergeOutcome::Conflict(paths) => describe_conflict(base, &paths),
             MergeOutcome::Unrelated => format!("the branch has no commit in common with {base}"),
         };
-        Err(Failure::invalid(format!("{CONFLICT_PREFIX}{problem}; merge or rebase, and push")))
+        Err(Failure::invalid(format!("{MergeConflict}{problem}; merge or rebase, and push")))
     }
 }
 

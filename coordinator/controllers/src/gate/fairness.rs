@@ -16,9 +16,10 @@ use runyard_leader::release::{
 };
 use runyard_leader::resolve::model_version;
 use runyard_leader::{stalled_labels, untrusted_labels};
-use runyard_pipeline::{Gate, Input};
+use runyard_pipeline::Gate;
 use runyard_state::State;
 use runyard_state::entity::Run;
+use runyard_types::FrozenText;
 use runyard_types::TaskKey;
 use tonic::Status;
 
@@ -139,7 +140,7 @@ fn misread_input_warning(state: &State, run: &Run, gate: &Gate) -> Option<Remark
     let task = state.tasks_of(run).find(|task| {
         // A result from before state version 7 has only the warning.
         let is_misread =
-            task.result.has_misread_inputs || task.result.warning.contains(Input::CHANGE_WARNING);
+            task.result.has_misread_inputs || FrozenText::InputModified.is_in(&task.result.warning);
         is_misread && task.stage.as_ref().is_some_and(|stage| stages.contains(stage))
     })?;
     let text = format!(

@@ -8,6 +8,7 @@ use std::path::{Component, Path, PathBuf};
 use runyard_pipeline::{Stage, output_path};
 use runyard_state::State;
 use runyard_state::entity::{Attempt, KeptKind, Resumption, Run, Task, TaskResult};
+use runyard_types::FrozenText::ResumedWithoutFiles;
 use runyard_types::{AttemptKey, Digest, escape_invisible};
 
 /// The total size of the names that a run's inherited checkpoints record.
@@ -68,7 +69,7 @@ pub fn missing_files_warning(
     let named = missing.iter().take(NAMED_MAX);
     let named = named.map(|(output, path)| format!("{output}/{}", escape_invisible(path, 100)));
     Some(format!(
-        "its outputs lack files that were written before it resumed: {}{}; only the checkpoint \
+        "its outputs lack files that were {ResumedWithoutFiles}: {}{}; only the checkpoint \
          directory is restored, so write such files inside `{}`",
         Vec::from_iter(named).join(", "),
         if missing.len() > NAMED_MAX { " and more" } else { "" },

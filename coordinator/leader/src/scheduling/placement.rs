@@ -13,6 +13,7 @@ use runyard_scheduler::{
 };
 use runyard_state::entity::{self, Attempt, Eligibility, Liveness};
 use runyard_state::{Command, LendReservation, Placement, State, WorkerPlacement};
+use runyard_types::FrozenText;
 use runyard_types::{Arch, DurationMs, NodeFault, NodeName, ProjectName, TaskKey, WorkerKey};
 
 use super::demands::{DemandQueue, demands_including};
@@ -227,7 +228,7 @@ pub(super) fn connected_cluster(
 
 /// Returns the fault for which a node's agent has withdrawn its container engine.
 pub fn engine_fault(node: &entity::Node) -> Option<&str> {
-    let (_, reason) = node.isolation.split_once("; containers: none: ")?;
+    let (_, reason) = FrozenText::NoContainers.split(&node.isolation)?;
     NodeFault::from_reason(reason).map(|_| reason)
 }
 

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use runyard_types::FrozenText::LoginCannotCreateTokens;
 use runyard_types::{Name, TimestampMs};
 
 use crate::command::{ChangeSso, Grant, RecordSsoLogin, SsoChange};
@@ -246,10 +247,10 @@ impl State {
         owner: &str,
     ) -> Result<(), CommandError> {
         if self.is_sso_user(requester) {
-            return Err(CommandError::precondition(
-                "a login by single sign-on cannot create user tokens, which could outlast it; use the token of an \
-                 admin who was created by hand",
-            ));
+            return Err(CommandError::precondition(format!(
+                "a login by single sign-on {LoginCannotCreateTokens}, which could outlast it; use the token of an \
+                 admin who was created by hand"
+            )));
         }
         if self.is_sso_user(owner) {
             return Err(CommandError::precondition(format!(

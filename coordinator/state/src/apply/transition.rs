@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use runyard_types::FrozenText::StagesFailed;
 use runyard_types::{Parent, ProjectName, RunName, StageName, TaskKey};
 
 use crate::entity::{RunState, StageProgress, TaskState};
@@ -176,7 +177,7 @@ impl State {
             .collect();
         let reason = match (&run.cancelled, failed_stages.is_empty()) {
             (Some(reason), _) => reason.clone(),
-            (None, false) => format!("{} did not succeed", failed_stages.join(", ")),
+            (None, false) => format!("{}{StagesFailed}", failed_stages.join(", ")),
             (None, true) => String::new(),
         };
 

@@ -222,16 +222,28 @@ impl Deployment {
         )
     }
 
-    /// Says who must approve the revision's current step, and how. The command names the step, so
-    /// that a second approver does not pass the next one.
+    /// Says who must approve the revision's current step, and how.
     pub(crate) fn approval_request(&self, revision: &Revision) -> Option<String> {
+        let role = revision.step()?.approval?.as_str();
         Some(format!(
-            "waiting for approval by the {} role: `runyard deploy promote {} --revision {} --step {} --reason TEXT`",
-            revision.step()?.approval?.as_str(),
-            self.name,
-            revision.number,
-            revision.progress.step + 1
+            "waiting for approval by the {role} role: `{}`",
+            self.step_approval_command(revision)
         ))
+    }
+
+    /// Returns the command that approves the revision's current step. It names the step, so that a second
+    /// approver does not pass the next one.
+    pub fn step_approval_command(&self, revision: &Revision) -> String {
+        let step = revision.progress.step + 1;
+        format!(
+            "runyard deploy promote {} --revision {} --step {step} --reason TEXT",
+            self.name, revision.number
+        )
+    }
+
+    /// Returns the command that lets the deployment follow its alias to `version`.
+    pub fn release_approval_command(&self, version: u64) -> String {
+        format!("runyard deploy promote {} --model-version {version} --reason TEXT", self.name)
     }
 
     /// Returns whether the revision is an earlier one that was started again.

@@ -906,6 +906,7 @@ export interface FirstFailure {
 export interface GateDifference {
   label: string;
   text: string;
+  is_unchanged: boolean;
 }
 
 export interface GateOverride {
@@ -940,6 +941,9 @@ export interface GateView {
   differences: GateDifference[];
   warnings: string[];
   notes: string[];
+  sentence: string;
+  reason_kind: string;
+  condition_remarks: Record<string, string>;
 }
 
 export interface GatedMetric {
@@ -1142,6 +1146,7 @@ export interface LineageResponse {
   status: string;
   params: Record<string, string>;
   still_serving: string[];
+  gate_sentence: string;
 }
 
 export interface ListBackupsRequest {
@@ -2150,6 +2155,7 @@ export interface Rollout {
   awaits_approval: boolean;
   status: string;
   held_reason: string;
+  command: string;
 }
 
 export interface RolloutStep {
@@ -2227,6 +2233,7 @@ export interface Run {
   title: string;
   tags: Record<string, string>;
   command: string;
+  reason_label: string;
 }
 
 export interface RunChanges {
@@ -2409,6 +2416,7 @@ export interface Stage {
   sweep?: SweepProgress;
   approval?: StageApproval;
   has_shards: boolean;
+  reason_kind: string;
 }
 
 export interface StageApproval {
@@ -2605,6 +2613,8 @@ export interface Task {
   drift_json: string;
   starting_server?: StartingServer;
   endpoint?: DeploymentEndpoint;
+  reason_kind: string;
+  cached_from: string;
 }
 
 export interface TokenInfo {
@@ -2769,6 +2779,7 @@ export interface WaitingRelease {
   model_version: number;
   role: string;
   status: string;
+  command: string;
 }
 
 export interface WatchSignal {
@@ -2806,6 +2817,7 @@ export interface WhyResponse {
   hang?: Hang;
   first_failure?: FirstFailure;
   health: string;
+  opening: string;
 }
 
 export interface Worker {

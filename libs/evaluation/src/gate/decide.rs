@@ -5,6 +5,8 @@
 //! from all of them and has no value per example.
 
 use runyard_types::Digest;
+use runyard_types::FrozenText::ComparedWithStored;
+use runyard_types::FrozenText::FailureNotSignificant;
 
 use super::anchor::ask_about_lost_anchor;
 use super::baseline_remedy::baseline_remedy;
@@ -236,7 +238,7 @@ fn correct_for_multiplicity(input: &GateInput<'_>, checks: &mut [CheckRecord], f
         if count > 1 && condition.verdict == Verdict::Fail && p > *alpha {
             condition.verdict = Verdict::Inconclusive;
             condition.reason.push_str(&format!(
-                "; not a significant failure among {count} conditions (p {p:.4} after {name} correction)"
+                "; {FailureNotSignificant} among {count} conditions (p {p:.4} after {name} correction)"
             ));
         }
     }
@@ -298,7 +300,7 @@ fn different_evaluation_note(input: &GateInput<'_>) -> Option<String> {
         return None;
     };
     Some(format!(
-        "compared with stored results from an earlier evaluation of {}: {difference}",
+        "{ComparedWithStored} from an earlier evaluation of {}: {difference}",
         champion.label
     ))
 }

@@ -197,12 +197,13 @@ fn set_metric_estimator(
 ) -> Estimator {
     let is_auc = matches!(metric, SetMetric::RocAuc(_));
     let is_ranking = is_auc || matches!(metric, SetMetric::AveragePrecision(_));
-    let is_error_metric = *metric == SetMetric::Ece || !metric.judges_classes();
+    let traits = metric.traits();
+    let is_error_metric = traits.lower_is_better == Some(true) || !metric.judges_classes();
     let mut name = if is_auc { "delong/1" } else { "delta-method/1" };
-    let range_min = if *metric == SetMetric::Mcc { -1.0 } else { 0.0 };
+    let [range_min, range_max] = traits.range;
 
     if baseline.is_none() && !is_error_metric {
-        let width = 1.0 - range_min;
+        let width = range_max - range_min;
         let influence: Vec<f64> = candidate.influence.iter().map(|value| value / width).collect();
         let share = (candidate.value - range_min) / width;
         let spread = design.spread(&influence);
@@ -241,12 +242,14 @@ fn set_metric_estimator(
         score = score.allow_step(clustered_step(step, &influence, &reference.influence, &design));
     }
 
-    score = match (baseline, metric) {
-        (Some(baseline), _) if baseline == candidate => score,
-        (Some(baseline), _) => score.allow_bias(candidate.bias, baseline.bias),
-        (None, SetMetric::R2) => score.clamped_to(f64::NEG_INFINITY, 1.0),
-        (None, SetMetric::RatioOfSums) => score,
-        (None, _) => score.allow_bias(candidate.bias, 0.0).clamped_to(0.0, f64::INFINITY),
+    score = match baseline {
+        Some(baseline) if baseline == candidate => score,
+        Some(baseline) => score.allow_bias(candidate.bias, baseline.bias),
+        None if range_min.is_finite() => {
+            score.allow_bias(candidate.bias, 0.0).clamped_to(range_min, f64::INFINITY)
+        }
+        None if range_max.is_finite() => score.clamped_to(range_min, range_max),
+        None => score,
     };
     score_estimator(score, name, design.effective_examples >= CONTINUOUS_VALUES_MIN as f64)
 }

@@ -1,5 +1,6 @@
 //! Lists the examples that got worse and better than with a baseline model.
 
+use runyard_types::MetricInput;
 use runyard_types::{KnownMetric, SetMetric};
 use serde::{Deserialize, Serialize};
 
@@ -245,11 +246,11 @@ impl<'a> Diff<'a> {
 
 /// Returns the per-example scores that can stand in for a set metric, best first.
 pub(super) fn stand_ins(metric: &SetMetric) -> &'static [(&'static str, Goal)] {
-    match metric {
-        SetMetric::RocAuc(_) | SetMetric::AveragePrecision(_) | SetMetric::Ece => {
+    match metric.traits().input {
+        MetricInput::Scores => {
             &[("log_loss", Goal::Min), ("brier", Goal::Min), ("correct", Goal::Max)]
         }
-        SetMetric::Rmse | SetMetric::R2 => &[("squared_error", Goal::Min)],
-        _ => &[("correct", Goal::Max)],
+        MetricInput::Numbers => &[("squared_error", Goal::Min)],
+        MetricInput::Classes | MetricInput::Columns => &[("correct", Goal::Max)],
     }
 }

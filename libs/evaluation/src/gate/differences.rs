@@ -90,6 +90,9 @@ impl TestDifferences {
 }
 
 impl DecisionRecord {
+    /// The text of a line of [`Self::difference_lines`] in which nothing differs.
+    pub const NO_CHANGE: &str = "no change";
+
     /// Returns the title of the report's first list.
     pub(super) fn differences_title(&self) -> &'static str {
         match self.differences.as_ref().and_then(|differences| differences.training.as_ref()) {
@@ -136,7 +139,8 @@ impl TrainingDifferences {
 }
 
 fn change_line((label, names): (&str, &Vec<String>)) -> (String, String) {
-    let text = if names.is_empty() { "no change".to_owned() } else { name_list(names) };
+    let text =
+        if names.is_empty() { DecisionRecord::NO_CHANGE.to_owned() } else { name_list(names) };
     (label.to_owned(), text)
 }
 

@@ -16,6 +16,8 @@ use super::verdict::Verdict;
 use super::{figures, format};
 use crate::results::FlatMetrics;
 use crate::stats::{Interval, Resamples};
+use runyard_types::FrozenText::PassesByNamedMethod;
+use runyard_types::FrozenText::TooFewClusters;
 
 /// The most examples × resamples for which a condition resamples. With more, the closed-form
 /// interval is as good and takes a fraction of the time.
@@ -339,7 +341,7 @@ impl ConditionSpec<'_> {
         let clusters = record.clusters?;
         (is_capped && record.verdict == Verdict::Inconclusive).then(|| {
             let best_bound = format::value(best_bound, record.is_share);
-            format!("; {clusters} clusters cannot show more than {best_bound}, so add clusters")
+            format!("; {clusters}{TooFewClusters} more than {best_bound}, so add clusters")
         })
     }
 
@@ -350,8 +352,9 @@ impl ConditionSpec<'_> {
         default_verdict: Verdict,
     ) -> Option<String> {
         let method = self.check.method?;
-        (verdict == Verdict::Pass && default_verdict != Verdict::Pass)
-            .then(|| format!(" by `method: {method}`; the default method would not pass it"))
+        (verdict == Verdict::Pass && default_verdict != Verdict::Pass).then(|| {
+            format!(" {PassesByNamedMethod}: {method}`; the default method would not pass it")
+        })
     }
 
     pub(super) fn verdict(&self, interval: Interval) -> Verdict {

@@ -48,19 +48,21 @@ pub(crate) fn over_seeds(condition: &ConditionRecord) -> String {
 
 /// Formats a condition's bound with its key in the pipeline file, such as `min 80.00 %`.
 pub(crate) fn bound(condition: &ConditionRecord) -> String {
-    if let Some(share) = condition.relative_margin {
-        return format!("margin {}", relative(share));
-    }
-
-    let (key, format_share): (_, fn(f64, bool) -> String) = match condition.kind {
-        ConditionKind::Min => ("min", value),
-        ConditionKind::Max => ("max", value),
-        ConditionKind::Margin | ConditionKind::AnchorMargin => ("margin", magnitude),
+    let key = match condition.kind {
+        ConditionKind::Min => "min",
+        ConditionKind::Max => "max",
+        ConditionKind::Margin | ConditionKind::AnchorMargin => "margin",
     };
-    if condition.is_share {
-        format!("{key} {}", format_share(condition.bound, true))
-    } else {
-        format!("{key} {}", trim_zeros(four_digits(condition.bound)))
+    format!("{key} {}", bound_value(condition))
+}
+
+/// Formats a condition's bound without its key.
+pub(crate) fn bound_value(condition: &ConditionRecord) -> String {
+    match (condition.relative_margin, condition.is_share, baseline_role(condition)) {
+        (Some(share), ..) => relative(share),
+        (None, true, None) => value(condition.bound, true),
+        (None, true, Some(_)) => magnitude(condition.bound, true),
+        (None, false, _) => trim_zeros(four_digits(condition.bound)),
     }
 }
 

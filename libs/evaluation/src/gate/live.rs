@@ -194,10 +194,7 @@ impl Measurement {
         examples: &[usize],
         weight_of: impl Fn(usize) -> f64,
     ) -> Result<Self, SampleError> {
-        let without_role =
-            |reason: String| reason.trim_start_matches("in the model's results: ").to_owned();
-        let scores = Scores::of(table, metric, "model")
-            .map_err(|reason| SampleError::Unsuitable(without_role(reason)))?;
+        let scores = Scores::of_one_model(table, metric).map_err(SampleError::Unsuitable)?;
         let (baseline, has_negative_bound) = (None, false);
         let selection =
             select_examples(&scores, baseline, examples, goal == Goal::Min, has_negative_bound)

@@ -98,6 +98,11 @@ impl<'a> Scores<'a> {
         Ok(Self { table, source, role, name })
     }
 
+    /// Like [`Self::of`], where there is no other model from which an error must tell this one.
+    pub(crate) fn of_one_model(table: &'a Table, name: &'a str) -> Result<Self, String> {
+        Ok(Self { table, source: Source::of(table, name)?, role: "model", name })
+    }
+
     /// Returns whether the example's file has the metric.
     #[inline]
     pub(crate) fn has_metric_for(&self, example: usize) -> bool {

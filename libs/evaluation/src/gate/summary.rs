@@ -6,16 +6,17 @@
 use std::collections::BTreeSet;
 
 use runyard_text::{escape_controls, shorten};
+use runyard_types::FrozenText;
 
 use super::format;
 use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord};
 use super::spec::{Goal, OnFail};
 use super::standing::Standing;
 use super::verdict::Verdict;
-use crate::results::{changed_examples_reason, without_cell_values};
+use crate::results::without_cell_values;
 
 /// Maximum length of the cause of a "cannot test", which often ends with the remedy.
-const CAUSE_CHARS_MAX: usize = 240;
+pub(super) const CAUSE_CHARS_MAX: usize = 240;
 /// Maximum length of the first note.
 const NOTE_CHARS_MAX: usize = 90;
 /// Maximum length of a slice's value.
@@ -45,7 +46,7 @@ impl DecisionRecord {
         let unchecked = unchecked
             .filter(|_| matches!(self.verdict, Verdict::Pass | Verdict::Inconclusive))
             .map(|reason| {
-                if reason.contains(&changed_examples_reason()) {
+                if FrozenText::GroupExamplesChanged.is_in(reason) {
                     return "note: skipped the champion's check against its release: the examples changed".to_owned();
                 }
                 format!(
@@ -124,7 +125,7 @@ fn check_line(check: &CheckRecord, anchor_suffix: &str) -> String {
 
 /// Returns the condition that best explains a check's verdict: a comparison before an absolute
 /// bound, and the worst slice.
-fn deciding_condition(check: &CheckRecord) -> Option<&ConditionRecord> {
+pub(super) fn deciding_condition(check: &CheckRecord) -> Option<&ConditionRecord> {
     let order = |condition: &ConditionRecord| {
         let kind = match condition.kind {
             ConditionKind::Margin => 0,
@@ -191,7 +192,7 @@ fn format_figures(condition: &ConditionRecord, anchor_suffix: &str) -> String {
     )
 }
 
-fn first_line(text: &str, chars_max: usize) -> String {
+pub(super) fn first_line(text: &str, chars_max: usize) -> String {
     // A summary is also posted to the forge as a commit status, so it must not quote the data.
     let text = without_cell_values(text);
     match text.trim().split_once('\n') {

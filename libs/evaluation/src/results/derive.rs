@@ -114,10 +114,7 @@ pub(super) fn derive(
             continue;
         };
         if mismatch.is_none() && column_metric.differs_from(&derived) {
-            warnings.push(format!(
-                "the column `{name}` is used, and differs from the `{name}` that the predictions \
-                 give; rename the column to use that one"
-            ));
+            warnings.push(differing_column_warning(name));
         }
     }
 
@@ -360,4 +357,12 @@ fn per_example(
 pub(super) fn mean(values: impl Iterator<Item = f64>) -> f64 {
     let (sum, count) = values.fold((0.0, 0.0), |(sum, count), value| (sum + value, count + 1.0));
     sum / count
+}
+
+/// Returns the warning about a column that replaces a derived metric, and has other values.
+pub(crate) fn differing_column_warning(name: &str) -> String {
+    format!(
+        "the column `{name}` is used, and differs from the `{name}` that the predictions give; rename the \
+         column to use that one"
+    )
 }

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use runyard_tables::{FileKind, without_compression_suffix};
+use runyard_types::FrozenText::UnreadableRows;
 
 use super::aggregate::aggregate;
 use super::error::ResultsError;
-use super::flat::{self, FlatMetrics, UNREADABLE_ROWS};
+use super::flat::{self, FlatMetrics};
 use super::formats::{self, LimitUsage, ParsedFile, Source};
 use super::group_table::GroupTables;
 use super::id_rules::IdRules;
@@ -236,7 +237,7 @@ fn with_report_rows(
     match added.and_then(|()| reader.finish()) {
         Ok(Results::Rows(table)) => return Results::Rows(Table { totals: Some(totals), ..table }),
         Ok(Results::Flat(_)) => {}
-        Err(error) => totals.warnings.insert(0, format!("{UNREADABLE_ROWS}: {error}")),
+        Err(error) => totals.warnings.insert(0, format!("{UnreadableRows}: {error}")),
     }
     Results::Flat(totals)
 }

@@ -3,13 +3,11 @@
 use std::collections::BTreeMap;
 
 use runyard_types::Digest;
+use runyard_types::FrozenText;
 use serde::{Deserialize, Serialize};
 
 use super::error::{ResultsError, format_first_five_ids, shorten};
 use super::grouped_metric::GROUP_TABLE_DOCS;
-
-/// The start of the warning that a report's rows could not be read.
-pub(super) const UNREADABLE_ROWS: &str = "cannot read promptfoo's rows";
 
 /// Precomputed aggregate metrics. They support only absolute checks and have no confidence
 /// intervals. Non-finite metrics are listed separately by name.
@@ -45,7 +43,7 @@ impl FlatMetrics {
 
     /// Returns why the rows beside these totals could not be read, if there were any.
     pub(crate) fn rows_error(&self) -> Option<String> {
-        self.warnings.first().filter(|warning| warning.starts_with(UNREADABLE_ROWS)).cloned()
+        self.warnings.first().filter(|warning| FrozenText::UnreadableRows.is_in(warning)).cloned()
     }
 
     pub(super) fn numbers(&self) -> impl Iterator<Item = (&str, f64)> {

@@ -69,8 +69,7 @@ impl GroupedMetric {
 }
 
 pub(crate) fn changed_examples_reason() -> String {
-    "the examples or their labels have changed, and a group table has no value for a part of them"
-        .to_owned()
+    runyard_types::FrozenText::GroupExamplesChanged.to_string()
 }
 
 impl Table {

@@ -50,12 +50,5 @@ impl Table {
 }
 
 fn reads_only_labels(metric: &SetMetric) -> bool {
-    matches!(
-        metric,
-        SetMetric::F1(_)
-            | SetMetric::Precision(_)
-            | SetMetric::Recall(_)
-            | SetMetric::BalancedAccuracy
-            | SetMetric::Mcc
-    )
+    metric.traits().input == runyard_types::MetricInput::Classes
 }

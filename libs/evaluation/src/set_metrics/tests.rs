@@ -106,3 +106,40 @@ fn assert_close(got: f64, expected: f64, tolerance: f64, what: &str) {
     let error = (got - expected).abs();
     assert!(error <= tolerance * expected.abs().max(1.0), "{what}: {got}, not {expected}");
 }
+
+#[test]
+fn every_named_metric_is_computed_within_its_range_and_in_its_direction() {
+    use runyard_types::{Average, MetricInput};
+
+    for metric in SetMetric::with_names(&Average::Binary) {
+        let traits = metric.traits();
+        assert!(
+            traits
+                .names
+                .iter()
+                .all(|name| SetMetric::parse(name).is_some_and(|it| it.traits() == traits))
+        );
+        let cases = match traits.input {
+            MetricInput::Classes => ["0011", "1100"].map(|it| Case::of("0011", it)),
+            MetricInput::Scores => {
+                [[0.0, 0.0, 1.0, 1.0], [1.0, 1.0, 0.0, 0.0]].map(|it| Case::scored("0011", &it))
+            }
+            MetricInput::Numbers | MetricInput::Columns => {
+                [[0.0, 1.0, 2.0, 3.0], [3.0, 2.0, 1.0, 0.0]]
+                    .map(|it| Case::numeric(&[0.0, 1.0, 2.0, 3.0], &it))
+            }
+        };
+        let [perfect, reversed] = cases.map(|case| {
+            let scored = score(&metric, &case.predictions(), &[0, 1, 2, 3], None);
+            scored.unwrap_or_else(|error| panic!("{metric:?}: {error:?}")).value
+        });
+
+        let [least, greatest] = traits.range;
+        let best = if traits.lower_is_better == Some(true) { least } else { greatest };
+        assert!((perfect - best).abs() < 1e-9, "{metric:?}: {perfect}");
+        assert!(
+            reversed != perfect && (least..=greatest).contains(&reversed),
+            "{metric:?}: {reversed}"
+        );
+    }
+}

@@ -6,14 +6,14 @@ use std::ops::Range;
 
 /// Maximum nesting of lists and objects.
 const DEPTH_MAX: usize = 128;
-/// The problem of a text that is valid as far as it goes.
-pub(crate) const TRUNCATED: &str = "the file ends inside a value";
 
 /// The place where a text stops being JSON.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SyntaxError {
     pub(crate) offset: usize,
     pub(crate) problem: &'static str,
+    /// Whether the text is valid as far as it goes.
+    pub(crate) is_truncated: bool,
 }
 
 /// The positions of an object's key, with its quotes, and of its value.
@@ -24,8 +24,9 @@ pub(crate) fn invalid<T>(
     offset: usize,
     problem: &'static str,
 ) -> Result<T, SyntaxError> {
-    let problem = if offset < bytes.len() { problem } else { TRUNCATED };
-    Err(SyntaxError { offset, problem })
+    let is_truncated = offset >= bytes.len();
+    let problem = if is_truncated { "the file ends inside a value" } else { problem };
+    Err(SyntaxError { offset, problem, is_truncated })
 }
 
 pub(crate) fn skip_space(bytes: &[u8], mut position: usize) -> usize {

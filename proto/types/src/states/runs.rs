@@ -37,6 +37,18 @@ named_enum! {
 }
 
 named_enum! {
+    /// What the reason of a task, a stage or a gate is about, where a client may act on that.
+    pub enum ReasonKind {
+        /// A gate waits for a person.
+        AwaitsApprover = "awaits_approver",
+        /// Of a gate's own view: it waits only because its verdict is inconclusive.
+        Inconclusive = "inconclusive",
+        /// A process has ended with an error, which its log may explain.
+        ExitStatus = "exit_status",
+    }
+}
+
+named_enum! {
     /// The state of a task, a stage or a replica, refined by that of its attempt.
     pub enum TaskStatus {
         /// Its dependencies have not finished, or its inputs are not resolved yet.

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use runyard_blobs::RelPath;
 use runyard_blobs::files::RootDir;
+use runyard_types::FrozenText::ResumedWithoutFiles;
 use runyard_types::escape_invisible;
 
 use super::RestoredSnapshot;
@@ -56,7 +57,7 @@ pub(in crate::checkpoints) fn record_lost_outputs(
 /// Returns a warning if the stage has not written all lost files again.
 pub(crate) fn lost_outputs_warning(ctx: &CheckpointContext) -> Option<String> {
     let files = describe(ctx, &missing(ctx, &recorded(ctx)))?;
-    Some(format!("its outputs lack files that were written before it resumed: {files}"))
+    Some(format!("its outputs lack files that were {ResumedWithoutFiles}: {files}"))
 }
 
 fn recorded(ctx: &CheckpointContext) -> BTreeSet<String> {

@@ -1,6 +1,7 @@
 //! `runyard why DEPLOYMENT`: says what serves, what became of newer revisions, and which replicas wait.
 
 use runyard_proto::v1;
+use runyard_types::FrozenText;
 use runyard_types::states::{DeploymentHealth, TaskStatus};
 
 use super::{TaskExplanation, WhyQuery};
@@ -71,8 +72,8 @@ pub(super) fn waiting_replicas(deployment: &v1::Deployment) -> Vec<WhyQuery> {
 fn describe_failure(revision: &v1::Revision) -> Option<String> {
     let outcome = failure_verb(revision)?;
 
-    let cause = match revision.reason.strip_prefix("rolled back") {
-        Some(cause) => cause.to_owned(),
+    let cause = match FrozenText::RolledBack.split(&revision.reason) {
+        Some((_, cause)) => cause.to_owned(),
         None if revision.reason.is_empty() => String::new(),
         None => format!(": {}", revision.reason),
     };

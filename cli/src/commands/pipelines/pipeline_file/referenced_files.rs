@@ -4,7 +4,7 @@ use std::path::Path;
 
 use runyard_blobs::RelPath;
 use runyard_blobs::files::{ScanLimits, scan_code};
-use runyard_pipeline::{Code, Diagnostic, Python, Severity, Source, Stage, StageKind};
+use runyard_pipeline::{Code, Diagnostic, Python, Severity, Source, Stage};
 
 use super::PipelineFile;
 
@@ -78,13 +78,13 @@ fn referenced_files(stage: &Stage, input_severity: Severity) -> Vec<(&str, Strin
         }
     }
 
-    if let Some(path) = stage.python.as_ref().and_then(Python::snapshot_file) {
+    let environments =
+        stage.own_definitions().filter_map(|it| it.python.as_ref().and_then(Python::snapshot_file));
+    for path in environments.collect::<std::collections::BTreeSet<_>>() {
         references.push((path, "for its Python environment".into(), Severity::Error));
     }
 
-    if let StageKind::Deploy(deploy) = &stage.kind
-        && let Some(path) = &deploy.ready.warm_up
-    {
+    if let Some(path) = stage.warm_up_file() {
         references.push((path, "for its warm-up requests".into(), Severity::Error));
     }
     references

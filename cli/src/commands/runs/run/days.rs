@@ -9,6 +9,7 @@ use std::sync::OnceLock;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use runyard_client::{Client, CommandContext, RunUpdate, is_finished};
+use runyard_errors::ErrorCause;
 use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
 use runyard_output::{Progress, escape_controls};
 use runyard_pipeline::{Code, Day};
@@ -200,9 +201,9 @@ impl RangeRunner<'_> {
 
 /// Returns whether a file that the pipeline names is missing, here or at the ref. Another day may have it.
 fn is_missing_input(error: &CliError) -> bool {
-    let message = error.message();
-    message.contains(Code::MissingFile.to_string().as_str())
-        || error.kind == CliErrorKind::NotFound && message.ends_with(" missing")
+    // A coordinator reports it as a diagnostic, whose code is stable.
+    error.cause == Some(ErrorCause::MissingFile)
+        || error.message().contains(Code::MissingFile.as_str())
 }
 
 #[cfg(test)]

@@ -84,6 +84,7 @@ pub(super) fn deployment(
                 model_version: request.version,
                 role: request.role.as_str().to_owned(),
                 status: state.describe_next_release(deployment).unwrap_or_default(),
+                command: deployment.release_approval_command(request.version),
             }
         }),
         capture: super::capture_view::status(ctx, state, deployment),
@@ -129,6 +130,11 @@ fn rollout(deployment: &Deployment, revision: &Revision, now: DurationMs) -> v1:
         paused_by: revision.progress.paused_by.clone().unwrap_or_default(),
         awaits_approval: revision.progress.awaits_approval,
         status: deployment.describe_rollout().unwrap_or_default(),
+        command: if revision.progress.awaits_approval {
+            deployment.step_approval_command(revision)
+        } else {
+            String::new()
+        },
         held_reason: missing_evidence.map(|missing| missing.reason.clone()).unwrap_or_default(),
     }
 }

@@ -76,6 +76,7 @@ pub(crate) fn lineage(
     {
         response.gate_json = String::from_utf8_lossy(&bytes).into_owned();
         if let Ok(record) = DecisionRecord::from_bytes(&bytes) {
+            response.gate_sentence = record.sentence();
             response.evaluation_rows = record.candidate.examples.unwrap_or(0);
             response.evaluation_root.clone_from(&record.candidate.results_digest);
         }

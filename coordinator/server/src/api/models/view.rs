@@ -8,6 +8,7 @@ use runyard_state::entity::{
     GateDecision, Model, ModelVersion, Run, Task, TaskState, promoted_alias,
 };
 use runyard_state::{ReleaseStatus, State};
+use runyard_types::FrozenText;
 use runyard_types::ProjectName;
 use runyard_types::states::{GateStatus, ReleaseState};
 
@@ -155,6 +156,10 @@ pub(crate) fn gate(ctx: &ServerContext, state: &State, task: &Task) -> v1::GateV
     if !gate.reason.is_empty() {
         view.reason.clone_from(&gate.reason);
     }
+    // Before state version 5, only the reason tells this from a wait because of a rollback.
+    if FrozenText::GateWaitsAsInconclusive.is_in(&view.reason) {
+        view.reason_kind = runyard_types::states::ReasonKind::Inconclusive.into();
+    }
 
     if let Ok(bytes) = ctx.store.get_blob(&task.key.project, &gate.record) {
         view.record_json = String::from_utf8_lossy(&bytes).into_owned();
@@ -175,11 +180,24 @@ fn add_report(view: &mut v1::GateView, record: &DecisionRecord) {
     view.markdown = record.render_markdown();
 
     let lines = record.difference_lines().into_iter();
-    view.differences = lines.map(|(label, text)| v1::GateDifference { label, text }).collect();
+    view.differences = lines
+        .map(|(label, text)| v1::GateDifference {
+            is_unchanged: text == DecisionRecord::NO_CHANGE,
+            label,
+            text,
+        })
+        .collect();
+    view.sentence = record.sentence();
+    let conditions = record.checks.iter().flat_map(|check| &check.conditions);
+    view.condition_remarks =
+        conditions.filter_map(|it| Some((it.reason.clone(), it.remark()?))).collect();
     for remark in record.report_remarks() {
         let list = if remark.is_warning() { &mut view.warnings } else { &mut view.notes };
         list.push(remark.text);
     }
+    view.warnings.extend(
+        record.reasons.iter().filter(|it| FrozenText::ComparedWithStored.is_in(it)).cloned(),
+    );
 }
 
 /// Returns whether the gate has no `promote:`. Returns `false` for a file that release 0.3.0

@@ -6,6 +6,7 @@ use runyard_leader::soft_state::LeaderSoftState;
 use runyard_proto::v1;
 use runyard_state::entity::{Revision, RevisionState, Run, Task, TaskState};
 use runyard_state::{EventKind, ReleaseSubject, State};
+use runyard_types::FrozenText;
 use runyard_types::{AttemptKey, DeploymentName, Protocol, WorkerKey};
 
 /// The number of warnings shown. `runyard events` has all of them.
@@ -79,8 +80,8 @@ pub(super) fn rollback_note(state: &State, task: &Task) -> Option<String> {
     }
 
     // After a rollback that restarted an earlier revision, the reason starts with these words.
-    let cause = match revision.reason.strip_prefix("rolled back") {
-        Some(cause) => cause.to_owned(),
+    let cause = match FrozenText::RolledBack.split(&revision.reason) {
+        Some((_, cause)) => cause.to_owned(),
         None if revision.reason.is_empty() => String::new(),
         None => format!(": {}", revision.reason),
     };

@@ -48,7 +48,18 @@ pub(crate) fn param_usage(
         .stages
         .iter()
         .map(|stage| {
-            (&stage.name, content_key::code_files_in_listing(files, stage, pipeline.version))
+            let code = content_key::code_files_in_listing(files, stage, pipeline.version);
+            let mut paths: std::collections::BTreeSet<String> = code.into_keys().collect();
+            if stage.inline_server().is_some() {
+                paths.extend(content_key::files_named_by_server(
+                    store,
+                    project,
+                    files,
+                    stage,
+                    Vec::new(),
+                ));
+            }
+            (&stage.name, paths)
         })
         .collect();
 
@@ -62,7 +73,7 @@ pub(crate) fn param_usage(
             {
                 let readers = other_stages
                     .iter()
-                    .filter(|stage| files_by_stage[&stage.name].contains_key(&file.path));
+                    .filter(|stage| files_by_stage[&stage.name].contains(&file.path));
                 usage
                     .entry((*name).clone())
                     .or_default()

@@ -30,6 +30,7 @@ use runyard_scheduler::{ClusterSnapshot, check_ever_schedulable};
 use runyard_state::entity::{CommitAncestry, GitInfo, PinnedVersion, Run, RunPolicy, ShellSetup};
 use runyard_state::{Command, CommandReply, DataTriggerChange, IdempotencyKey, State, SubmitRun};
 use runyard_transport::task::blocking;
+use runyard_types::FrozenText;
 use runyard_types::{Digest, ProjectName, StageName, Uid, encode};
 use tonic::Status;
 
@@ -658,8 +659,9 @@ fn check_tree(
     match ctx.store.has_tree(project, root) {
         Ok(true) => Ok(root),
         Ok(false) => Err(Status::failed_precondition(format!(
-            "{description} ({}) is incomplete in the store; upload it again",
-            root.short()
+            "{description} ({}) {}; upload it again",
+            root.short(),
+            FrozenText::IncompleteUpload
         ))),
         Err(error) if error.is_transient() => {
             tracing::error!(

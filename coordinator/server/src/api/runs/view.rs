@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use runyard_history::run_summary::{
     add_usage_and_cost, describe_idle_devices, run_base, stage_base,
 };
+use runyard_history::run_summary::{awaits_approver, with_reason_label};
 use runyard_history::run_trigger::waiting_for;
 use runyard_history::stage_approval::describe_awaited_approval;
 use runyard_leader::deploy::held_gpus::held_gpus;
@@ -25,6 +26,8 @@ use runyard_state::entity::{
     Attempt, CheckpointRef, Liveness, Run, RunState, Task, TaskState, Worker, WorkerPhase,
 };
 use runyard_support::wall_ms;
+use runyard_types::FrozenText;
+use runyard_types::states::ReasonKind;
 use runyard_types::states::{AttemptState, LogState, TaskStatus, WorkerStatus};
 use runyard_types::{AttemptKey, Cause, Outcome, TimestampMs, WorkerKey};
 
@@ -74,6 +77,7 @@ pub(crate) fn run(state: &State, soft_state: &LeaderSoftState, run: &Run) -> v1:
         stage.has_shards = first.is_some_and(|task| task.shard.is_some());
         if let [only_task] = stage.tasks.as_slice() {
             stage.reason.clone_from(&only_task.reason);
+            stage.reason_kind.clone_from(&only_task.reason_kind);
             if stage.state == TaskStatus::Running {
                 stage.state.clone_from(&only_task.state);
             }
@@ -96,7 +100,7 @@ pub(crate) fn run(state: &State, soft_state: &LeaderSoftState, run: &Run) -> v1:
         view.still_serving = deploy_notes::still_serving(state, run);
     }
     expiry::mark_expired_outputs(&mut view, state, run);
-    view
+    with_reason_label(view)
 }
 
 /// How long a task waits for an autoscaled deployment to become idle, before that is worth a warning.
@@ -229,7 +233,26 @@ fn task(state: &State, soft_state: &LeaderSoftState, task: &Task) -> v1::Task {
         is_uploading_kept: super::kept_files::is_uploading(state, task),
         starting_server: starting_server(soft_state, state, TimestampMs(wall_ms()), task),
         endpoint: deploy_notes::endpoint(state, task),
+        reason_kind: reason_kind(task).map(String::from).unwrap_or_default(),
+        cached_from: cached_from(task).map(|attempt| attempt.to_string()).unwrap_or_default(),
     }
+}
+
+fn reason_kind(task: &Task) -> Option<ReasonKind> {
+    if awaits_approver(task) {
+        Some(ReasonKind::AwaitsApprover)
+    } else {
+        FrozenText::ExitStatus.is_in(&task.reason).then_some(ReasonKind::ExitStatus)
+    }
+}
+
+/// Returns the attempt that made the task's cached result. The state has it only in the cache's reason.
+fn cached_from(task: &Task) -> Option<runyard_types::AttemptKey> {
+    if !task.cached {
+        return None;
+    }
+    let (_, attempt) = FrozenText::UnchangedSince.split(&task.cache_reason)?;
+    runyard_types::AttemptKey::parse(&task.key.project, attempt).ok()
 }
 
 /// Joins the warnings about a task's inputs and its result.

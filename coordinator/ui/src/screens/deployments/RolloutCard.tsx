@@ -7,7 +7,7 @@ import { formatDuration } from "../../format";
 import { Message } from "../run/Explanation";
 import { TrafficSplit } from "./parts";
 import { describeStep, promoterRole } from "./rolloutSteps";
-import { hasGatewayTraffic, withoutCommand } from "./status";
+import { hasGatewayTraffic, rolloutStatus } from "./status";
 
 export function RolloutCard({ deployment }: { deployment: Deployment }) {
   const { rollout, name } = deployment;
@@ -19,7 +19,7 @@ export function RolloutCard({ deployment }: { deployment: Deployment }) {
       <div class="stack">
         <div class="row">
           {wait && <StateBadge state={wait} tone="warn" />}
-          <span><Message text={withoutCommand(rollout.status)} />{hold_left_ms > 0 && `; ${formatDuration(hold_left_ms)} of its hold left`}</span>
+          <span><Message text={rolloutStatus(rollout)} />{hold_left_ms > 0 && `; ${formatDuration(hold_left_ms)} of its hold left`}</span>
         </div>
         <div class="row">
           {steps.map((it, at) => <span key={at}><Chip tone={at + 1 < step ? "good" : at + 1 === step ? "busy" : "idle"}>{describeStep(it)}</Chip> →</span>)}

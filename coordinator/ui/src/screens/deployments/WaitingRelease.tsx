@@ -14,7 +14,7 @@ export function WaitingReleaseNotice({ deployment }: { deployment: Deployment })
   return (
     <Notice>
       <div class="row">
-        <p class="grow"><Message text={withoutCommand(release.status)} /></p>
+        <p class="grow"><Message text={withoutCommand(release)} /></p>
         <ApproveReleaseButton deployment={deployment} release={release} />
       </div>
     </Notice>

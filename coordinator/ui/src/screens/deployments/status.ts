@@ -1,6 +1,6 @@
 // A deployment's condition in words.
 
-import type { Deployment, Revision } from "../../api/types";
+import type { Deployment, Revision, Rollout } from "../../api/types";
 import { failedRollouts, servingRevision } from "./rollout";
 
 const FAILURES_SHOWN = 3;
@@ -45,6 +45,12 @@ export function mainConcern(deployment: Deployment): string {
 }
 
 /** Removes the command that ends a status, for places where a button does the same. */
-export function withoutCommand(status: string): string {
-  return status.replace(/: `runyard [^`]*`$/, "").replace(/^revision /, "Revision ");
+export function withoutCommand({ status, command }: { status: string; command: string }): string {
+  const ending = `: \`${command}\``;
+  return status.endsWith(ending) ? status.slice(0, -ending.length) : status;
+}
+
+export function rolloutStatus(rollout: Rollout): string {
+  const text = withoutCommand(rollout);
+  return text.charAt(0).toUpperCase() + text.slice(1);
 }

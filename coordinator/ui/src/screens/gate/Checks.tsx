@@ -1,15 +1,20 @@
 // A gate's checks: one plot for each bound, with a row for each slice.
 
+import { createContext } from "preact";
+import { useContext } from "preact/hooks";
 import { Card, Chip, StateBadge, toneOf } from "../../components";
 import { plural } from "../../format";
 import { hrefWith, useParam } from "../../router";
 import { intervalAxis, type IntervalAxis } from "./axis";
-import { assumedGoal, evidence, formatEstimate, formatExact, formatInterval, formatValue, methods, remark, seedFigures } from "./figures";
+import { assumedGoal, evidence, formatEstimate, formatExact, formatInterval, formatValue, methods, seedFigures } from "./figures";
 import { boundName, IntervalPlot, PlotHeading, PlotTicks } from "./IntervalPlot";
 import {
   baselineLabel, baselineRole, conditionGroups, isComparison, lowerWins, measureName, sliceColumn,
   type CheckRecord, type ConditionGroup, type ConditionRecord, type DecisionRecord,
 } from "./record";
+
+/** The gate's `condition_remarks`. */
+export const ConditionRemarks = createContext<Record<string, string>>({});
 
 /** How many slices of a bound are shown at first. The worst come first. */
 const SLICES_SHOWN = 8;
@@ -87,7 +92,7 @@ function Evidence({ condition, shownCount }: { condition: ConditionRecord; shown
 }
 
 function Remark({ condition }: { condition: ConditionRecord }) {
-  const text = remark(condition);
+  const text = useContext(ConditionRemarks)[condition.reason];
   return text ? <p class="condition-detail warn">Note: {text}</p> : null;
 }
 

@@ -10,7 +10,7 @@ export function Differences({ gate: { differences, notes } }: { gate: GateView }
     <div class="gate-context">
       {differences.length > 0 && (
         <Card title="What differs" class="gate-differences">
-          <Facts items={differences.map(({ label, text }) => [label, <span class={text === "no change" ? "muted" : undefined}>{text}</span>])} />
+          <Facts items={differences.map(({ label, text, is_unchanged }) => [label, <span class={is_unchanged ? "muted" : undefined}>{text}</span>])} />
         </Card>
       )}
       {notes.length > 0 && <Card title="Notes" class="gate-notes">{notes.map((note) => <p key={note}><Message text={note} /></p>)}</Card>}

@@ -6,7 +6,6 @@ import { ActionButton, Icon, toneOf, type Tone } from "../../components";
 import { Message } from "../run/Explanation";
 import { describeOutcome } from "./outcome";
 import type { DecisionRecord } from "./record";
-import { verdictSentence } from "./sentence";
 
 /** Returns the gate's state for a `StateBadge`. `isOver` says that its task has ended, as when its run is cancelled. */
 export function gateState({ decision, overridden }: GateView, isOver: boolean): string {
@@ -29,7 +28,7 @@ export function VerdictBanner({ gate, record, isOver, children }: VerdictProps) 
     <div class={`verdict tone-${tone}`}>
       <span class="verdict-icon"><Icon name={tone === "good" ? "check" : tone === "bad" ? "cross" : "alert"} size={18} /></span>
       <div class="verdict-text">
-        <p class="verdict-sentence">{record ? verdictSentence(record) : `The verdict is: ${gate.verdict.replace("_", " ")}.`}</p>
+        <p class="verdict-sentence">{gate.sentence || `The verdict is: ${gate.verdict.replace("_", " ")}.`}</p>
         <p class="muted verdict-outcome">{describeOutcome(gate, isOver)}</p>
         {gate.experiment && <p class="warn small">Experiment: {gate.experiment}</p>}
         <Objections gate={gate} />

@@ -75,11 +75,6 @@ export function formatScores(baseline: number | null, candidate: number | null):
   return rounded[0] === rounded[1] ? both((score) => score) : rounded;
 }
 
-/** Returns the end of a condition's reason if the plot alone would mislead: after a correction, a lenient method, or too few clusters. */
-export function remark({ reason }: ConditionRecord): string {
-  return /(?:not a significant failure|by `method|\d+ clusters cannot show).*/.exec(reason)?.[0].replace(/^by/, "passes by") ?? "";
-}
-
 /** Lists the evidence behind a condition's verdict, without the number of examples if that is `shownCount`. */
 export function evidence(condition: ConditionRecord, shownCount?: number | null): string[] {
   const { n, clusters, left_out, discordant } = condition;

@@ -5,11 +5,10 @@ import { aliasMoves, gateScores } from "../models/scores";
 import type { Event, GateView } from "../../api/types";
 import { intervalAxis } from "./axis";
 import { exampleColumns, fileColumns, recordedDiff } from "./changes";
-import { evidence, formatInterval, formatScores, methods, remark, seedFigures } from "./figures";
+import { evidence, formatInterval, formatScores, methods, seedFigures } from "./figures";
 import { gateWarnings } from "./notes";
 import { describeOutcome } from "./outcome";
-import { conditionGroups, parseRecord, type CheckRecord, type ConditionRecord, type DecisionRecord } from "./record";
-import { verdictSentence } from "./sentence";
+import { baselineLabel, conditionGroups, parseRecord, type CheckRecord, type ConditionRecord, type DecisionRecord } from "./record";
 
 function condition(fields: Partial<ConditionRecord>): ConditionRecord {
   return {
@@ -33,34 +32,6 @@ function record(checks: CheckRecord[], fields: Partial<DecisionRecord> = {}): De
 }
 
 const LATENCY = { metric: "latency_ms", stat: "p95", goal: "min" } as const;
-
-test("the sentence gives the direction and the bound of every kind of condition", () => {
-  const cases: [Partial<ConditionRecord>, Partial<CheckRecord>, string][] = [
-    [{ estimate: 0.031 }, {}, "passes: its accuracy is 3.10 pt higher than that of pets@1."],
-    [{ estimate: 0.031 }, { is_goal_assumed: true }, "passes: its accuracy is 3.10 pt higher than that of pets@1, assuming that higher is better."],
-    [{ estimate: -0.01, relative_margin: 0.05 }, {}, "passes: its accuracy is 1.00 pt lower than that of pets@1, within the margin of 5% relative."],
-    [{ kind: "min", verdict: "fail", checklist: [19, 20] }, {}, "fails: 19 of 20 examples pass main, and all must."],
-    [{ estimate: 0.031 }, { metric: "correct" }, "passes: its accuracy is 3.10 pt higher than that of pets@1."],
-    [{ estimate: -0.004 }, {}, "passes: its accuracy is 0.40 pt lower than that of pets@1, within the margin of 2 pt."],
-    [{ verdict: "fail", estimate: -0.5, slice: "south" }, {}, "fails: its accuracy for clinic = south is 50.00 pt lower than that of pets@1, and the margin allows only 2 pt."],
-    [{ verdict: "inconclusive", estimate: 0.01, low: -0.03 }, {}, "is inconclusive: its accuracy may be 3.00 pt lower than that of pets@1, and the margin allows only 2 pt."],
-    [{ verdict: "inconclusive", bound: 0, estimate: 0.01, low: -0.01 }, {}, "is inconclusive: its accuracy may be 1.00 pt lower than that of pets@1, and the gate requires an improvement."],
-    [{ is_share: false, bound: 5, estimate: -12 }, LATENCY, "passes: its p95 latency_ms is 12.00 lower than that of pets@1."],
-    [{ is_share: false, bound: 5, verdict: "inconclusive", low: -9, high: 8 }, LATENCY, "is inconclusive: its p95 latency_ms may be 8.000 higher than that of pets@1, and the margin allows only 5."],
-    [{ is_share: false, kind: "max", verdict: "inconclusive", high: null }, LATENCY, "is inconclusive: there are too few examples to bound its p95 latency_ms."],
-    [{ kind: "min", bound: 0.8, estimate: 0.9 }, {}, "passes: its accuracy is 90.00%, which meets the minimum of 80%."],
-    [{ kind: "max", bound: 0.07, verdict: "fail", estimate: 0.2 }, { metric: "toxic" }, "fails: its toxic is 20.00%, above the maximum of 7%."],
-    [{ kind: "min", bound: 0.8, verdict: "inconclusive", estimate: 0.82, low: 0.78 }, {}, "is inconclusive: its accuracy may be as low as 78.00%, below the minimum of 80%."],
-    [{ verdict: "cannot_test", estimate: null, reason: "unknown metric\nmore" }, {}, "could not be tested: unknown metric …"],
-  ];
-  for (const [fields, of, sentence] of cases) assert.equal(verdictSentence(record([check([fields], of)])), `pets-2 ${sentence}`);
-});
-
-test("a warn-only failure and a skipped check never explain the verdict", () => {
-  const checks = [check([{ verdict: "fail", estimate: -0.5 }], { on_fail: "warn" }), check([]), check([{ kind: "min", bound: 0.5, estimate: 0.9 }])];
-  assert.match(verdictSentence(record(checks, { verdict: "pass", champion: null })), /^pets-2 passes: .* minimum of 50%/);
-  assert.equal(verdictSentence(record([check([])], { reasons: ["there is no champion"] })), "pets-2 could not be tested: there is no champion.");
-});
 
 test("the failing side follows the bound, and for a margin the goal", () => {
   const cases = [["margin", "max", -0.02, 0], ["margin", "min", 0.02, 1], ["anchor_margin", "min", 0.02, 1], ["min", "min", 0.02, 0], ["max", "max", 0.02, 1]] as const;
@@ -94,12 +65,6 @@ test("intervals say which end is missing", () => {
     ["−1.00 pt to +1.00 pt", "−1.00 pt or more", "+1.00 pt or less", "unbounded", "no interval"],
   );
   assert.deepEqual([formatScores(1, null), formatScores(0.25, 0.2500001)], [["1", "no answer"], ["0.25", "0.2500001"]]);
-});
-
-test("a corrected failure keeps its explanation", () => {
-  const correction = "not a significant failure among 9 conditions (p 0.1010 after Holm's correction)";
-  assert.equal(remark(condition({ reason: `the difference is -1.87 pt: lower than the champion; ${correction}` })), correction);
-  assert.equal(remark(condition({ reason: "the value is 90.00 %: at least 80.00 %" })), "");
 });
 
 test("slices are grouped by bound, the worst first", () => {
@@ -141,12 +106,6 @@ test("a gate that leaves its alias in place does not read as promoted", () => {
   }
 });
 
-test("a gain over a champion that has fallen is not the verdict's sentence", () => {
-  const metric = { check: "main", is_share: true, examples: 300, unanswered: 0, released: 0.92, today: 0.51, candidate: 0.79, is_worse: true, candidate_passes: false };
-  const fallen = record([check([{ estimate: 0.28 }])], { champion_check: { metrics: [metric], unchecked: null } });
-  assert.match(verdictSentence(fallen), /^pets-2 passes only against today's results of pets@1/);
-});
-
 test("the page names a stage as the baseline, and an override", () => {
   assert.match(evidence(condition({ is_against_stage: true, discordant: [1, 2] })).join(), /only the baseline on 2/);
 
@@ -179,11 +138,6 @@ test("a file column is shared only if both models have the same content", () => 
   ]);
 });
 
-test("a server that ignored its model comes before the verdict", () => {
-  const unopened_model = { warning: { title: "the server did not open its model" } };
-  assert.match(verdictSentence(record([check([{}])], { unopened_model })), /^The server did not open its model\. pets-2 passes/);
-});
-
 test("an anchor that is the champion is shown only where its margin is tighter", () => {
   const kinds = (bound: number, label: string) => {
     const judged = record([check([{}, { kind: "anchor_margin", bound }])], { anchor: { label, set_digest: "set", examples: 300, error_rows: 0 } });
@@ -197,7 +151,7 @@ test("a check is explained with its own anchor", () => {
   const further_anchors = [{ checks: [stopped.name], anchor: { label: "pets@0", set_digest: "set", examples: 300, error_rows: 0 }, anchor_broken: null }];
   const judged = record([stopped], { verdict: "fail", further_anchors });
   const parsed = parseRecord(JSON.stringify({ ...judged, anchor: judged.champion }));
-  assert.match(parsed ? verdictSentence(parsed) : "", /pets@0/);
+  assert.equal(parsed && baselineLabel(parsed, "anchor_margin", stopped.name), "pets@0");
 });
 
 test("an example's data that released results lack is no difference, and comes first", () => {

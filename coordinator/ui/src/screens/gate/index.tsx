@@ -9,7 +9,7 @@ import { links, runOf, useParam } from "../../router";
 import { Message } from "../run/Explanation";
 import { ChampionScores } from "./Champion";
 import { recordedDiff } from "./changes";
-import { CheckCard } from "./Checks";
+import { CheckCard, ConditionRemarks } from "./Checks";
 import { Differences } from "./Differences";
 import { ChangedExamples } from "./Examples";
 import { isTaskOver } from "./GateSummary";
@@ -104,7 +104,9 @@ function GateEvidence({ gate, record, run }: { gate: GateView; record: DecisionR
         <PlotLegend />
         <button type="button" onClick={() => setMethods(methods ? "" : "1")}>{methods ? "Hide methods" : "Show methods"}</button>
       </div>
-      {checksByImportance(record).map((check) => <CheckCard key={check.name} record={record} check={check} />)}
+      <ConditionRemarks.Provider value={gate.condition_remarks}>
+        {checksByImportance(record).map((check) => <CheckCard key={check.name} record={record} check={check} />)}
+      </ConditionRemarks.Provider>
       {(champion ?? anchor) && candidate.examples !== null && !spec.is_holdout && <ChangedExamples gate={gate} record={record} />}
     </>
   );

@@ -9,6 +9,5 @@ export function gateWarnings(gate: GateView, record: DecisionRecord): string[] {
     ...gate.warnings,
     ...(record.champion_broken === null ? [] : [`The ${championRole(record)} could not be evaluated: ${record.champion_broken}`]),
     ...byAnchor(record).flatMap((it) => (it.anchor_broken === null ? [] : [`The anchor could not be evaluated: ${it.anchor_broken}`])),
-    ...record.reasons.filter((reason) => reason.startsWith("compared with stored results")),
   ];
 }

@@ -10,8 +10,7 @@ export function describeOutcome(gate: GateView, isOver: boolean): string {
 function describeDecision(gate: GateView, isOver: boolean): string {
   const whyNotPromoted = gate.no_promote || gate.not_promoted;
   const skipped = whyNotPromoted && ` It is not promoted: ${whyNotPromoted}.`;
-  // Before state version 5, only the reason says that a rollback holds the model.
-  const isWaitExplained = gate.objections.length > 0 || gate.reason.startsWith("inconclusive, waits");
+  const isWaitExplained = gate.objections.length > 0 || gate.reason_kind === "inconclusive";
 
   switch (gate.decision) {
     case "promoted":

@@ -119,8 +119,6 @@ export interface DecisionRecord {
   further_anchors?: { checks: string[]; anchor: SideRecord | null; anchor_broken: string | null; evaluation?: BaselineEvaluation }[];
   checks: CheckRecord[];
   champion_check?: { metrics: ChampionMetric[]; unchecked: string | null };
-  /** Present if a server opened no file of its model. */
-  unopened_model?: { warning: { title: string } };
   changes?: { scores: ScoreChanges[]; columns: string[] };
 }
 

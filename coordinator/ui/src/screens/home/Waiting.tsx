@@ -9,10 +9,9 @@ import { links } from "../../router";
 import { roleIncludes, useRole, type Role } from "../../session";
 import { ModelLink, Percentile, SuccessRate } from "../deployments/parts";
 import { RolloutActions } from "../deployments/RolloutCard";
-import { hasGatewayTraffic, withoutCommand } from "../deployments/status";
+import { hasGatewayTraffic, rolloutStatus, withoutCommand } from "../deployments/status";
 import { ApproveReleaseButton } from "../deployments/WaitingRelease";
 import { parseRecord } from "../gate/record";
-import { verdictSentence } from "../gate/sentence";
 import { DecisionButtons } from "../gate/Verdict";
 import { ApproveRunButton, describeApprovalRequest } from "../run/Actions";
 import { Message } from "../run/Explanation";
@@ -60,7 +59,7 @@ function DecisionItem({ decision }: { decision: Decision }) {
       const { deployment, release } = decision;
       return (
         <Item title={`Release to ${deployment.name}`} href={links.deployment(deployment.name)} role={role} buttons={<ApproveReleaseButton deployment={deployment} release={release} />}>
-          <p><Message text={withoutCommand(release.status)} /></p>
+          <p><Message text={withoutCommand(release)} /></p>
         </Item>
       );
     }
@@ -70,7 +69,7 @@ function DecisionItem({ decision }: { decision: Decision }) {
       const revision = revisions.find((it) => it.number === rollout.revision);
       return (
         <Item title={`Rollout of ${name}`} href={links.deployment(name, { tab: "revisions" })} role={role} buttons={<RolloutActions name={name} rollout={rollout} />}>
-          <p><Message text={withoutCommand(rollout.status)} /></p>
+          <p><Message text={rolloutStatus(rollout)} /></p>
           {revision && hasGatewayTraffic(deployment) && (
             <p class="muted">
               <ModelLink revision={revision} /> has had {plural(revision.requests, "request")}
@@ -90,8 +89,8 @@ function useGate(task: string) {
 }
 
 function GateEvidence({ run, stage }: { run: string; stage: string }) {
-  const { record } = useGate(`${run}/${stage}`);
-  return <p>{record && verdictSentence(record)} <a href={links.gate(`${run}/${stage}`)}>See {stage}</a></p>;
+  const { query } = useGate(`${run}/${stage}`);
+  return <p>{query.data?.sentence} <a href={links.gate(`${run}/${stage}`)}>See {stage}</a></p>;
 }
 
 function GateItem({ run, stage, role }: { run: Run; stage: string; role: Role }) {
@@ -102,7 +101,7 @@ function GateItem({ run, stage, role }: { run: Run; stage: string; role: Role })
   const buttons = gate?.decision === "waiting" && <DecisionButtons key={[gate.record, ...gate.objections].join()} gate={gate} candidate={record?.candidate.label ?? task} />;
   return (
     <Item title={task} href={links.gate(task)} run={run} role={role} buttons={buttons}>
-      <Loaded query={query}>{({ reason, objections }) => <><p>{record ? verdictSentence(record) : reason}</p><Objections messages={objections} /></>}</Loaded>
+      <Loaded query={query}>{({ sentence, reason, objections }) => <><p>{sentence || reason}</p><Objections messages={objections} /></>}</Loaded>
     </Item>
   );
 }

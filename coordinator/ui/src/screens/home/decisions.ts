@@ -14,9 +14,8 @@ export type Decision = { key: string; role: Role } & (
   | { kind: "rollout"; deployment: Deployment; rollout: Rollout }
 );
 
-/** A summary has the result of only one gate, so the stage's reason is what marks each that waits. */
-function isWaitingGate({ kind, reason }: Stage): boolean {
-  return kind === "gate" && reason.startsWith("waiting for approval");
+function isWaitingGate({ reason_kind }: Stage): boolean {
+  return reason_kind === "awaits_approver";
 }
 
 function pullRequestDecisions(run: Run): Decision[] {

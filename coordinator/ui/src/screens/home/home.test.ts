@@ -7,7 +7,7 @@ import { byUrgency, countStates, describeProblems, isWithdrawn, undeployedChampi
 
 const run = (name: string, fields: object) => ({ name, stages: [], ...fields }) as unknown as Run;
 const deployment = (name: string, fields: object = {}) => ({ name, state: "serving", health: "healthy", revisions: [], ...fields }) as unknown as Deployment;
-const gate = { name: "gate", kind: "gate", state: "running", reason: "waiting for approval: pinned" };
+const gate = { name: "gate", kind: "gate", state: "running", reason_kind: "awaits_approver" };
 
 test("each kind of decision is found once, with its role", () => {
   const waiting_release = { role: "admin" };

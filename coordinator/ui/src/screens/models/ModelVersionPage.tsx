@@ -7,7 +7,6 @@ import { formatBytes, plural } from "../../format";
 import { links } from "../../router";
 import { CheckSummaries } from "../gate/GateSummary";
 import { parseRecord } from "../gate/record";
-import { verdictSentence } from "../gate/sentence";
 import { LineageCard } from "./Lineage";
 import { VersionAliases, VersionStatus } from "./ModelOverview";
 import { HistoryCard, pairChips, RunLink, ShortHash, SLOW_POLL } from "./shared";
@@ -53,7 +52,7 @@ function VersionDetails({ name, version }: { name: string; version: ModelVersion
         </Card>
         {record && origin.data && (
           <Card title="Gate" actions={<a href={links.gate(origin.data.gate_task)}>{origin.data.gate_task}</a>} flush>
-            <p class="version-verdict">{verdictSentence(record)}{origin.data.approver && ` Approved by ${origin.data.approver}.`}</p>
+            <p class="version-verdict">{origin.data.gate_sentence}{origin.data.approver && ` Approved by ${origin.data.approver}.`}</p>
             <CheckSummaries record={record} />
           </Card>
         )}

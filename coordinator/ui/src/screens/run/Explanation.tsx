@@ -35,7 +35,7 @@ export function Explanation({ run, finding: { target, stage, task, alike } }: { 
   const worker = hasFailed(subject) ? why?.log : (task?.starting_server?.worker ?? (state === "running" ? defaultWorker(attempt)?.key : undefined));
   const earlier = !isFinal(subject) && task?.attempts.findLast(({ outcome }) => outcome && outcome !== "succeeded");
   // The heading has the outcome, and the line about the attempt has the exit code.
-  const sentence = why?.sentence.replace(/^it (failed|ended in an infrastructure error): (exit status (\d+)\n(?=.*exit code \3\b))?/, "") ?? subject.reason;
+  const sentence = why ? why.sentence.slice(why.sentence.startsWith(why.opening) ? why.opening.length : 0) : subject.reason;
   return (
     <section class={`card run-finding tone-${state === "queued" ? "warn" : toneOf(state)}`}>
       <div class="row">

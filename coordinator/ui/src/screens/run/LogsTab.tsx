@@ -7,7 +7,7 @@ import { LogViewer } from "../../logs/LogViewer";
 import { hrefWith, links, navigate, useParam } from "../../router";
 import { Message } from "./Explanation";
 import { SideList, type SideListItem } from "./SideList";
-import { allTasks, attemptNumber, attemptState, cachedAttempt, defaultLogTask, defaultWorker, findByKey, isFinal, shortKey, taskName, taskState, type TaskSelection } from "./tasks";
+import { allTasks, attemptNumber, attemptState, defaultLogTask, defaultWorker, findByKey, isFinal, shortKey, taskName, taskState, type TaskSelection } from "./tasks";
 
 function hrefOf(key: string): string {
   return hrefWith({ task: key, line: undefined });
@@ -78,7 +78,7 @@ function TaskLog({ selection }: { selection: TaskSelection }) {
 function NoLog({ selection: { stage, task } }: { selection: TaskSelection }) {
   const name = taskName(task);
   if (task.cached) {
-    const origin = cachedAttempt(task);
+    const origin = task.cached_from;
     return (
       <EmptyState title={`${name} was restored from the cache`}>
         {origin ? <>Its result comes from {origin}. <a href={links.logs(origin)}>Open that log</a></> : <Message text={task.cache_reason} />}

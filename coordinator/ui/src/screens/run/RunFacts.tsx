@@ -8,7 +8,6 @@ import { links } from "../../router";
 import { CODE_SOURCE } from "./ArtifactsTab";
 import { Message } from "./Explanation";
 import { describeTrigger } from "./origin";
-import { runReason } from "./reason";
 import { decisionFacts } from "./StageApproval";
 import { sortedEntries } from "./tasks";
 import { formatEnergy, formatMoney } from "./usage";
@@ -42,7 +41,7 @@ export function RunFacts({ run }: { run: Run }) {
       <Card title="Details">
         <Facts
           items={[
-            ["Reason", runReason(run)],
+            ["Reason", run.reason_label || run.reason],
             ["Submitted", formatTime(run.created_ms)],
             ["Ended", run.ended_ms > 0 && formatTime(run.ended_ms)],
             ["Trigger", trigger ? describeTrigger(trigger) : "manual"],

@@ -8,7 +8,7 @@ import { hrefWith, links, setParams, useParam } from "../../router";
 import { Message } from "./Explanation";
 import { usePagedRows } from "./Pager";
 import { describeSweep } from "./PipelineGraph";
-import { cachedAttempt, countStates, hasFailed, matchingTasks, nodesOf, shortKey, sortedEntries, stageState, stageTimes, taskName, taskState } from "./tasks";
+import { countStates, hasFailed, matchingTasks, nodesOf, shortKey, sortedEntries, stageState, stageTimes, taskName, taskState } from "./tasks";
 
 /** A larger stage is one row, followed by its notable tasks. */
 const STAGE_TASKS_MAX = 8;
@@ -112,7 +112,7 @@ const LINK_COLUMN: Column<TaskRow> = {
   render: ({ stage, task }) => {
     if (!task) return null;
     if (stage.kind === "gate") return <a href={links.gate(task.key)}>Gate</a>;
-    const log = task.cached ? cachedAttempt(task) : task.attempts.length > 0 && task.key;
+    const log = task.cached ? task.cached_from : task.attempts.length > 0 && task.key;
     return log && <a href={links.logs(log)} aria-label={`Log of ${taskName(task)}`}>Log</a>;
   },
 };

@@ -5,8 +5,7 @@ import type { Attempt, Git, KeptFiles, Run, Stage, Task, Worker } from "../../ap
 import { findActivity, findFailures } from "./findings";
 import { describeKeptSize, downloadArguments, keptEntries } from "./keptFiles";
 import { forgeLinks } from "./origin";
-import { runReason } from "./reason";
-import { cachedAttempt, defaultLogTask, directParents, findByKey, isSettled, taskState } from "./tasks";
+import { defaultLogTask, directParents, findByKey, isSettled, taskState } from "./tasks";
 import { axisTicks, buildTimeline } from "./timeline";
 
 function attempt(key: string, [placed_ms, started_ms, ended_ms]: number[], outcome = ""): Attempt {
@@ -45,7 +44,7 @@ test("failures that are alike are explained once, the earliest first, and trials
 });
 
 test("activity leaves out tasks that only wait for their needs or an approver", () => {
-  const gate = task("gate", "running", { reason: "inconclusive, waits for `runyard gate approve r-1/gate`: x" });
+  const gate = task("gate", "running", { reason_kind: "awaits_approver" });
   const shown = run("running", [
     stage("a", "running", [task("a[0]", "running"), task("a[1]", "queued"), task("a[2]", "queued")]),
     stage("b", "waiting", [task("b", "waiting")], { needs: ["a"] }),
@@ -62,12 +61,6 @@ test("the graph puts an added evaluation before its gate, and omits implied edge
   const shown = run("running", [stage("eval", "succeeded", [], evaluation), gate, stage("eval.champion", "running", [], evaluation)]);
   const edges = [...directParents(shown)].flatMap(([child, parents]) => parents.map((parent) => `${parent.name} > ${child.name}`));
   assert.deepEqual(edges, ["eval.champion > gate", "eval > eval.champion"]);
-});
-
-test("a cached task leads to the attempt that ran", () => {
-  const cache_reason = "no dependency has changed since r-0/eval.champion[2].11";
-  assert.equal(cachedAttempt(task("a", "succeeded", { cached: true, cache_reason })), "r-0/eval.champion[2].11");
-  assert.equal(cachedAttempt(task("a", "succeeded", { cached: false, cache_reason })), undefined);
 });
 
 test("the timeline shows each attempt's wait from when its task was ready", () => {
@@ -145,8 +138,3 @@ test("an ended run is not settled while its kept files are uploading", () => {
   assert.deepEqual([isSettled(ended(true)), isSettled(ended(false))], [false, true]);
 });
 
-test("a rejection does not read like a crash", () => {
-  const run = { reason: "ship, gate did not succeed", stages: [{ name: "ship", kind: "deploy" }, { name: "gate", kind: "gate" }] } as Run;
-  assert.equal(runReason({ ...run, outcome: "rejected" }), "ship was not approved; gate did not accept the model");
-  assert.equal(runReason({ ...run, outcome: "" }), run.reason);
-});

@@ -37,9 +37,7 @@ export function taskName(task: Task): string {
 
 /** Returns the state to show: a trial's status, or `waiting_approval` for a gate that needs an approver. */
 export function taskState(task: Task): string {
-  // The task of a gate has no attempts, and only its reason says that it waits for an approver.
-  const needsApprover = !isFinal(task) && task.attempts.length === 0 && task.reason.includes("`runyard gate approve ");
-  return needsApprover ? "waiting_approval" : task.trial || task.state;
+  return task.reason_kind === "awaits_approver" ? "waiting_approval" : task.trial || task.state;
 }
 
 export function stageState(stage: Stage): string {
@@ -89,11 +87,6 @@ export function directParents(run: Run): Map<Stage, Stage[]> {
     for (const ancestor of indirect) parents.get(ancestor)?.forEach((next) => indirect.add(next));
     return [stage, own.filter((parent) => !indirect.has(parent))];
   }));
-}
-
-/** Returns the attempt that produced a cached result, which only the cache reason names. */
-export function cachedAttempt(task: Task): string | undefined {
-  return task.cached ? / since ([\w.-]+\/[\w.[\]-]+\.\d+)(?![\w.[\]-])/.exec(task.cache_reason)?.[1] : undefined;
 }
 
 export interface TaskSelection {

@@ -14,9 +14,9 @@ async function loadCause(name: string, signal: AbortSignal) {
   const [failure] = findFailures(await rpc("Runs/Get", { run: name }, signal));
   if (!failure) return { text: "" };
   const { stage, task, target } = failure;
-  const { reason } = task ?? stage;
+  const { reason, reason_kind } = task ?? stage;
   // A timeout or a lack of memory explains more than the exception that it provoked.
-  if (!reason.includes("exit status")) return { stage: stage.name, text: reason };
+  if (reason_kind !== "exit_status") return { stage: stage.name, text: reason };
   const { log, first_failure } = await rpc("Runs/Why", { target }, signal);
   const readTail = async () => (await readLogLines(log, -EXCEPTION_LINES, EXCEPTION_LINES, signal)).lines.map(({ text }) => text);
   // The log may have expired.

@@ -4,7 +4,6 @@ import type { Run, Stage } from "../../api";
 import { toneOf } from "../../components";
 import { formatNumber } from "../../format";
 import { links } from "../../router";
-import { runReason } from "../run/reason";
 import { RunTags } from "../run/RunTags";
 import { FailureCause } from "./FailureCause";
 import { GateLine } from "./GateCell";
@@ -19,7 +18,7 @@ function sweepProgress({ sweep }: Stage): string {
 function activity(run: Run): string {
   const running = run.stages.filter(({ state }) => state === "running").map((stage) => [stage.name, sweepProgress(stage) || stage.reason].filter(Boolean).join(": "));
   const explained = run.state === "succeeded" ? undefined : run.stages.find(({ state, reason }) => reason && !["succeeded", "skipped", "cancelled"].includes(state));
-  return (run.waiting_for && `waiting for ${run.waiting_for}`) || running.join(", ") || (explained ? `${explained.name}: ${explained.reason}` : runReason(run));
+  return (run.waiting_for && `waiting for ${run.waiting_for}`) || running.join(", ") || (explained ? `${explained.name}: ${explained.reason}` : run.reason_label || run.reason);
 }
 
 function StageMarks({ run }: { run: Run }) {

@@ -219,10 +219,9 @@ fn unavailable_reason(table: &Table, name: &str, measured: &Measurement) -> Opti
     let derived = DERIVED_METRICS.iter().find(|(alias, _)| alias.eq_ignore_ascii_case(name));
     // A column that only repeats what the predictions give is as good as they are.
     let repeats_predictions = derived.is_some_and(|(_, derived)| {
-        let differs = format!("the column `{derived}` is used, and differs");
         table.predictions().is_ok()
             && table.metric(derived).is_some_and(|metric| metric.values == column.values)
-            && !table.notes.warnings.iter().any(|warning| warning.starts_with(&differs))
+            && !table.notes.warnings.contains(&crate::results::differing_column_warning(derived))
     });
     let remedy = if derived.is_some() || SetMetric::parse(name).is_some() {
         format!("{ROWS_REMEDY}, and no such column")

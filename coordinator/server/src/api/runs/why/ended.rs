@@ -6,6 +6,7 @@ use runyard_history::run_outcome::is_overtaken;
 use runyard_proto::v1::WhyResponse;
 use runyard_state::State;
 use runyard_state::entity::{Attempt, GateDecision, RunState, Task, TaskState};
+use runyard_types::FrozenText;
 use runyard_types::{AttemptKey, ExitReport, Parent, WorkerKey};
 
 use super::describe_wedged_worker;
@@ -47,7 +48,9 @@ pub(super) fn decisive_task<'a, 'b>(state: &State, tasks: &'b [&'a Task]) -> Opt
         .or_else(|| {
             // Only a deploy task has a `revision`.
             let last = non_trials().rfind(|task| task.revision.is_some() || task.gate.is_some());
-            last.filter(|task| task.gate.is_some() || task.reason.starts_with("no change: "))
+            last.filter(|task| {
+                task.gate.is_some() || FrozenText::DeployUnchanged.is_in(&task.reason)
+            })
         })
         .or_else(|| non_trials().next_back())
         .or_else(|| tasks.last())
@@ -138,6 +141,8 @@ pub(super) fn explain(state: &State, task: &Task, response: &mut WhyResponse) {
         return;
     }
 
+    response.opening = failure_opening(task);
+
     // A deploy stage has no log of its own. Its replicas' logs show why they did not start.
     let replicas = state.replicas_of(task);
     let logging_task = match decisive_task(state, &replicas) {
@@ -180,16 +185,28 @@ fn decisive_worker(task: &Task, attempt: &Attempt) -> WorkerKey {
     }
 }
 
-fn describe_outcome(state: &State, task: &Task) -> String {
-    let outcome = match task.state {
+/// Returns the start of a failed task's sentence: its outcome, and a reason that is only the exit code, which
+/// the next line has too.
+fn failure_opening(task: &Task) -> String {
+    let code = task.attempts.last().and_then(|attempt| attempt.exit.as_ref()?.code);
+    let is_only_code =
+        code.is_some_and(|code| task.reason == format!("{} {code}", FrozenText::ExitStatus));
+    let reason = if is_only_code { format!("{}\n", task.reason) } else { String::new() };
+    format!("{}: {reason}", outcome_words(task))
+}
+
+fn outcome_words(task: &Task) -> &'static str {
+    match task.state {
         TaskState::Cancelled => "it was cancelled",
         TaskState::Skipped => "it was skipped",
         TaskState::Failed => "it failed",
         TaskState::Error => "it ended in an infrastructure error",
         _ if task.cached => "it was restored from the cache",
         _ => "it succeeded",
-    };
+    }
+}
 
+fn describe_outcome(state: &State, task: &Task) -> String {
     if let Some(gate) = &task.gate {
         let decision = match gate.decision {
             GateDecision::Passed => "passed the candidate",
@@ -213,7 +230,7 @@ fn describe_outcome(state: &State, task: &Task) -> String {
         };
     }
 
-    let mut sentence = outcome.to_owned();
+    let mut sentence = outcome_words(task).to_owned();
     let reason = match task.state {
         TaskState::Succeeded if task.cached => &*task.cache_reason,
         // A task that was cancelled with its run has the run's reason.

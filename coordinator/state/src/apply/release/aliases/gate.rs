@@ -5,6 +5,7 @@
 //! release policy asks for an approval. A verdict's `record` is the digest of its stored evidence.
 
 use runyard_pipeline::{Inconclusive, Stage, StageKind};
+use runyard_types::FrozenText::GateWaitsAsInconclusive;
 use runyard_types::{Outcome, TaskKey};
 
 use crate::apply::release::policy::{AliasCause, AliasChange, Ruling};
@@ -155,7 +156,7 @@ impl State {
                 "{blocker}; {wait}; if the server was at fault, change it and start a new run instead"
             ),
             (None, false) => {
-                format!("inconclusive, waits for `runyard gate approve {key}`: {checks}")
+                format!("{GateWaitsAsInconclusive} for `runyard gate approve {key}`: {checks}")
             }
         }
     }

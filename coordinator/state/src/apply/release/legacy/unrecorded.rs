@@ -1,6 +1,7 @@
 //! Reconstructs what earlier state versions did not record.
 
 use runyard_pipeline::{ModelAt, ModelRef};
+use runyard_types::FrozenText;
 use runyard_types::{ProjectName, RunName, TimestampMs};
 
 use crate::apply::release::rollbacks::last_served_before;
@@ -21,7 +22,7 @@ impl State {
                 let was_rolled_back = is_rolling_back
                     || revision.state == RevisionState::RolledBack
                     || revision.state == RevisionState::Failed
-                        && revision.reason.starts_with("rolled back by ");
+                        && FrozenText::RolledBackByUser.is_in(&revision.reason);
                 let is_new_model = || {
                     last_served_before(deployment, revision)
                         .is_none_or(|previous| previous.spec.model_root != root)
@@ -38,7 +39,11 @@ impl State {
                     let age = self.clock.elapsed.0.saturating_sub(revision.state_since.0);
                     let at = TimestampMs(self.clock.wall.0.saturating_sub(age));
                     let cause = match revision.reason.as_str() {
-                        "" | "rolled back" => "(see `runyard events`)".to_owned(),
+                        reason
+                            if reason.is_empty() || reason == FrozenText::RolledBack.as_str() =>
+                        {
+                            "(see `runyard events`)".to_owned()
+                        }
                         reason => format!("({reason})"),
                     };
                     self.add_rollback(deployment_key, root, number, at, &cause);

@@ -7,6 +7,7 @@
 //! must approve a change first.
 
 use runyard_pipeline::{ApproverRole, Deploy, Gate, ModelAt, ModelRef, OnFail, Stage};
+use runyard_types::FrozenText::ProtectedAlias;
 use runyard_types::{AliasName, DeploymentName, Digest, ModelName, ProjectName, RunName, TaskKey};
 
 use super::age::describe_later_date;
@@ -123,7 +124,7 @@ impl State {
                      `--override-reason TEXT`"
                 )),
                 None if is_protected => Ruling::Refuse(format!(
-                    "{name} is protected: only its gate or a rollback can move it; an admin can \
+                    "{name} {ProtectedAlias}: only its gate or a rollback can move it; an admin can \
                      override this by giving a reason"
                 )),
                 None => {

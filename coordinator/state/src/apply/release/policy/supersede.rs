@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use runyard_pipeline::{ModelAt, ModelRef, Stage, StageKind};
 use runyard_planted::{Bug, planted};
+use runyard_types::FrozenText::RunSuperseded;
 use runyard_types::{DeploymentName, TaskKey};
 
 use super::age::describe_later_date;
@@ -227,7 +228,7 @@ impl State {
 
     fn supersede_run(&mut self, ctx: &mut ApplyContext, run: &Run, newer: &str) {
         let project = &run.project;
-        let reason = format!("superseded by {newer}");
+        let reason = format!("{RunSuperseded} by {newer}");
         if let Ok(run) = self.run_mut(project, &run.name) {
             run.cancelled = Some(reason.clone());
             run.policy.was_superseded = true;
@@ -302,7 +303,7 @@ impl State {
             );
         }
 
-        let reason = format!("superseded by {newer}");
+        let reason = format!("{RunSuperseded} by {newer}");
         self.set_revision_state(ctx, project, name, number, RevisionState::Failed, &reason);
         self.stop_replicas(ctx, project, name, number, &reason);
         self.restore_serving_replicas(ctx, (project, name), number);

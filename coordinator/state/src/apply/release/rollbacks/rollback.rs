@@ -5,6 +5,7 @@
 //! keeps out releases with the sources of a rolled-back revision.
 
 use runyard_types::DeploymentName;
+use runyard_types::FrozenText::RolledBackByUser;
 
 use super::rollback_target::is_recreated_by_rollback;
 use crate::apply::release::DeploymentKey;
@@ -180,7 +181,7 @@ impl State {
                 );
             }
 
-            let failure = format!("rolled back by {principal}: {reason}");
+            let failure = format!("{RolledBackByUser}{principal}: {reason}");
             self.fail_starting_revision(ctx, (project, name), from, "rollback", &failure)?;
             return Ok(CommandReply::Revision(from));
         }

@@ -69,11 +69,10 @@ impl State {
         deployment.describe_rollout().or_else(|| {
             let FollowRequest { version, role, .. } = self.awaited_follow_request(deployment)?;
             Some(format!(
-                "{}@{version} is waiting for approval by the {} role: `runyard deploy promote {} \
-                 --model-version {version} --reason TEXT`",
+                "{}@{version} is waiting for approval by the {} role: `{}`",
                 deployment.serving_or_stopped_for_capacity()?.spec.model,
                 role.as_str(),
-                deployment.name
+                deployment.release_approval_command(*version)
             ))
         })
     }

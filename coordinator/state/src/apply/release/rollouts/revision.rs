@@ -5,6 +5,7 @@
 //! `task` is the deploy task that created it. `wording()` has the messages of this state version.
 
 use runyard_pipeline::StageKind;
+use runyard_types::FrozenText::RolledBack;
 use runyard_types::{DeploymentName, ProjectName, TaskKey};
 
 use super::RevisionCause;
@@ -181,9 +182,9 @@ impl State {
     fn rolled_back_reason(&self, (project, name): DeploymentKey<'_>, number: u32) -> String {
         match self.releases.rollback_holds.get(&(project.clone(), (name.clone(), number))) {
             Some(hold) if self.version_requires_evidence() => {
-                format!("rolled back {}", hold.rollback.cause)
+                format!("{RolledBack} {}", hold.rollback.cause)
             }
-            _ => "rolled back".to_owned(),
+            _ => RolledBack.to_string(),
         }
     }
 
@@ -417,7 +418,7 @@ impl State {
 
         let message = match (state, deployment.serving) {
             (RevisionState::RolledBack, Some(serving)) => {
-                format!("rolled back to revision {serving}")
+                format!("{RolledBack} to revision {serving}")
             }
             // Do not name a revision that is itself being rolled back, because it may be replaced
             // at once.

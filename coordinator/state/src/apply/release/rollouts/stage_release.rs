@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use runyard_pipeline::{Deploy, Stage, StageKind};
+use runyard_types::FrozenText::DeploySuperseded;
 use runyard_types::TaskKey;
 
 use super::RevisionCause;
@@ -165,7 +166,7 @@ impl State {
                 self.finish_unchanged_deploy(ctx, task, name, number)
             }
             (Ruling::Skip(reason), _) => {
-                let message = format!("superseded: {reason}");
+                let message = format!("{DeploySuperseded}{reason}");
                 self.transition_task(ctx, task, TaskState::Skipped, &message);
                 self.end_release(ctx, &release.key, ReleaseOutcome::Superseded(reason));
                 Ok(CommandReply::Done)
