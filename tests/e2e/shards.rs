@@ -84,10 +84,14 @@ fn retry_repeats_only_the_failed_shard() {
   work:
     inputs: { parts: split.parts }
     for-each: parts
-    run: test "$RUNYARD_MATRIX_SHARD ${RUNYARD_ATTEMPT##*.}" != "b 1"
+    env: { PART: "${{ matrix.shard }}" }
+    run: test "$PART ${RUNYARD_ATTEMPT##*.}" != "b 1"
 "#;
     write_files(&folder, &[("runyard.yaml", &format!("{HEAD}{stages}"))]);
-    cluster.cli(&folder, &["run"]).exits(1);
+    let shown = cluster.cli(&folder, &["run"]).exits(1).to_string();
+    assert!(shown.contains("failed in 1 of 3 shards (`b`)"), "{shown}");
+    let shard = cluster.cli(&folder, &["why", "p-1/work[shard=b]"]).to_string();
+    assert!(shard.contains("work[1]"), "{shard}");
     cluster.cli(&folder, &["retry", "p-1"]).exits(0);
     cluster.cli(&folder, &["watch", "p-1"]).exits(0);
 
@@ -227,11 +231,11 @@ stages:
   train:
     inputs:
       rows: { from: "dataset://rows@1", at: data, checks: { columns: [n] } }
-      plain: dataset://rows@1
+      plain: { from: "dataset://rows@1", symlinks: true }
       part: { from: "dataset://rows@1", include: ["*.csv"] }
     run: |
-      echo "$RUNYARD_PARAM_N sees" $(find -L data inputs/part -type f | sort) $(cat "$RUNYARD_INPUT_PLAIN"/*/*)
-      mkdir out
+      echo "$RUNYARD_PARAM_N sees" $(find data/ inputs/part -type f | sort) $(cat "$RUNYARD_INPUT_PLAIN"/*/*)
+      test -L "$RUNYARD_INPUT_PLAIN/old/a.csv"; mkdir out
     outputs: { model: out }
 "#;
     write_files(&folder, &[("runyard.yaml", &format!("{HEAD}{stages}"))]);
@@ -239,7 +243,7 @@ stages:
     let location = format!("mount:{}", share.path().display());
     cluster.cli(&folder, &["datasets", "add", "rows", &location, "--in-place"]).exits(0);
     let first = cluster.cli(&folder, &["run"]).exits(0).to_string();
-    assert!(!first.contains("symlinks"), "{first}");
+    assert!(!first.contains("has gained files"), "{first}");
 
     write_files(share.path(), &[("old/b.csv", "other\n2\n"), ("new/c.csv", "other\n3\n")]);
     cluster.cli(&folder, &["run"]).exits(0);
@@ -247,7 +251,7 @@ stages:
     let shown = cluster.cli(&folder, &["run", "-p", "n=2", "--no-cache"]).exits(0).to_string();
     assert!(shown.contains("2 sees data/old/a.csv inputs/part/old/a.csv n 1\n"), "{shown}");
     assert!(
-        shown.contains("has symlinks to the listed ones") && !shown.contains("not cached"),
+        shown.contains("so input `rows` is a copy of the listed") && !shown.contains("not cached"),
         "{shown}"
     );
 

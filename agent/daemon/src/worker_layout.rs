@@ -37,7 +37,7 @@ pub(crate) const OOM_MARKER: &str = "oom";
 pub(crate) const DAEMON_DOWN_MARKER: &str = "daemon-down";
 /// The model that a replica serves, inside [`WORKSPACE_DIR`].
 pub(crate) const MODEL_DIR: &str = "space/model";
-/// A directory for each in-place input that has gained files, with symlinks to the listed ones.
+/// A directory for each in-place input whose mount is hidden, with copies of the listed files or symlinks.
 pub(crate) const LISTED_FILES_DIR: &str = "space/listed";
 /// The worker's usage and faults of its devices. It exists once the worker has left them.
 pub(crate) const DEVICE_RECORD_FILE: &str = "device-record";

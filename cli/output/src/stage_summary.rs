@@ -22,7 +22,18 @@ pub(super) fn summarize_stage(stage: &v1::Stage, now_ms: u64) -> String {
 
     let tasks = &stage.tasks;
     let mut summary = escape_controls(&stage.state);
-    if tasks.len() > 1 {
+    let has_failed =
+        |task: &&v1::Task| task.state == TaskStatus::Failed || task.state == TaskStatus::Error;
+    let failed_count = tasks.iter().filter(has_failed).count();
+    if let Some(first) = tasks.iter().find(has_failed)
+        && stage.has_shards
+        && TaskStatus::parse(&stage.state).is_some_and(TaskStatus::is_final)
+    {
+        let (first, more) =
+            (escape_controls(&first.label), if failed_count > 1 { ", …" } else { "" });
+        summary
+            .push_str(&format!(" in {failed_count} of {} shards (`{first}`{more})", tasks.len()));
+    } else if tasks.len() > 1 {
         let finished_count = tasks.iter().filter(|task| task.ended_ms > 0).count();
         summary.push_str(&format!(" {finished_count}/{}", tasks.len()));
     }

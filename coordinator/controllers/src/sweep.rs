@@ -186,7 +186,6 @@ impl SweepStore for ProjectSweepStore {
     }
 
     fn code_files(&self, run: &Run, stage: &Stage) -> Option<BTreeMap<String, String>> {
-        let version = run.pipeline.version;
         match (&self.listing, run.code_root) {
             (Some(files), _) => {
                 let no_previous_key = Default::default();
@@ -198,9 +197,7 @@ impl SweepStore for ProjectSweepStore {
                     &no_previous_key,
                 ))
             }
-            (None, Some(root)) => {
-                content_key::code_files(&self.store, &self.project, root, stage, version).ok()
-            }
+            (None, Some(_)) => content_key::stage_code_files(&self.store, run, stage, None).ok(),
             (None, None) => Some(BTreeMap::new()),
         }
     }

@@ -16,6 +16,7 @@ use runyard_state::entity::{ResolvedInput, ResolvedSource, Run, Task};
 use runyard_types::{Digest, ImageRef, ProjectName};
 use serde::{Deserialize, Serialize};
 
+pub use self::server::files_named_by_server;
 use crate::git_requirements::with_texts;
 use crate::requirement_files::{included, may_be_included};
 use crate::stage_spec;
@@ -162,18 +163,36 @@ pub fn task_code_files(
     stage: &Stage,
     task: &Task,
 ) -> Result<BTreeMap<String, String>, String> {
+    stage_code_files(store, run, stage, Some(task))
+}
+
+/// Like [`task_code_files`]. Without a `task`, the stage has the run's own code.
+pub fn stage_code_files(
+    store: &BlobStore,
+    run: &Run,
+    stage: &Stage,
+    task: Option<&Task>,
+) -> Result<BTreeMap<String, String>, String> {
+    let (root, server_root) = task.map_or((run.code_root, run.code_root), |task| {
+        (run.code_root_of(task), run.server_code_root_of(task))
+    });
     let read = |root: Option<Digest>, stage: &Stage| match root {
         Some(root) => code_files(store, &run.project, root, stage, run.pipeline.version)
             .map_err(|error| format!("failed to read the code snapshot: {error}")),
         None => Ok(BTreeMap::new()),
     };
-    let mut digests = read(run.code_root_of(task), stage)?;
-    if let Some((server, root)) = stage.server.as_ref().zip(run.server_code_root_of(task)) {
+    let mut digests = read(root, stage)?;
+    if let Some((server, root)) = stage.server.as_ref().zip(server_root) {
         let mut own = read(Some(root), &server.stage)?;
         let files = list_snapshot_files(store, &run.project, root)
             .map_err(|error| format!("failed to read the code snapshot: {error}"))?;
-        let named =
-            server::named_files(store, run, run.released_stage(task), &files, &server.stage);
+        let named = server::named_files(
+            store,
+            run,
+            task.and_then(|it| run.released_stage(it)),
+            &files,
+            stage,
+        );
         own.extend(select_files(&files, &server.stage, |path| named.contains(path)));
         server::add_files(&mut digests, own);
     }
@@ -198,7 +217,7 @@ pub fn planned_code_files(
     }
     if let Some(server) = &stage.server {
         let mut own = planned_code_files(store, run, files, &server.stage, previous);
-        let named = server::named_files(store, run, None, files, &server.stage);
+        let named = server::named_files(store, run, None, files, stage);
         own.extend(select_files(files, &server.stage, |path| named.contains(path)));
         server::add_files(&mut digests, own);
     }
@@ -276,9 +295,7 @@ fn select_files(
     let globs = PathPatterns::lenient(PatternDialect::Code, patterns);
     let excluded = PathPatterns::lenient(PatternDialect::Code, &stage.code_exclude);
     let test_files = stage.test.as_ref().map(test_file_patterns);
-    let inline = stage.server.as_ref().and_then(|server| server.inline.as_ref());
-    let ready = stage.deploy().map(|it| &it.ready).or(inline.map(|it| &it.listener.ready));
-    let warm_up = ready.and_then(|ready| ready.warm_up.as_deref());
+    let warm_up = stage.warm_up_file();
 
     files
         .iter()
@@ -349,6 +366,21 @@ pub fn components(
     env: &BTreeMap<String, String>,
     code: &BTreeMap<String, String>,
 ) -> CacheKeyInputs {
+    // No `..`: a new key must become a component, or be ignored for one of these reasons.
+    #[rustfmt::skip]
+    let Stage {
+        uses_entrypoint, examples, shell, tune, secrets, outputs, results, checkpoint, nodes,
+        launch, resources,
+        // These count through the arguments, or through the functions below that get the whole stage.
+        run: _, inputs: _, server: _, matrix: _, seed: _, code: _, code_exclude: _, model_places: _,
+        python: _, image: _, commit_image: _, env: _, args: _, if_false: _, quotes_commas: _,
+        chosen_by: _, imported_files: _, test: _,
+        // These decide whether, when and where a task runs, or how it is judged, but not what it makes.
+        name: _, kind: _, needs: _, condition: _, evaluates: _, overlap: _, network: _, sibling: _,
+        retry: _, timeout: _, cache: _, reruns_if_empty: _, from_run: _, lost_after: _, lease: _,
+        idle: _, hang: _, approval: _, priority: _, preparation: _, shell_host: _, tracks_mlflow: _,
+    } = stage;
+
     let mut components = BTreeMap::new();
     components.insert("the command".to_owned(), stage_spec::command(run, stage, task));
     // Features newer than release 0.1.0 add a component only where used, so old keys stay valid.
@@ -358,15 +390,15 @@ pub fn components(
             run.pipeline.execution_version().to_string(),
         );
     }
-    if stage.uses_entrypoint {
+    if *uses_entrypoint {
         components.insert("`entrypoint`".to_owned(), true.to_string());
     }
-    if let Some(examples) = &stage.examples {
+    if let Some(examples) = examples {
         components.insert("`examples`".to_owned(), serde_json::json!(examples).to_string());
         let runner = runyard_examples::runner_digest().to_string();
         components.insert("Runyard's runner of `examples`".to_owned(), runner);
     }
-    if let Some(shell) = &stage.shell {
+    if let Some(shell) = shell {
         components.insert("the shell".to_owned(), shell.clone());
     }
 
@@ -377,7 +409,7 @@ pub fn components(
         components.insert(format!("variable {name}"), value);
     }
     // The result of any other trial may lack this metric's summary, or have rungs in another unit.
-    if let Some(tune) = stage.tune.as_ref().filter(|tune| tune.needs_whole_curve()) {
+    if let Some(tune) = tune.as_ref().filter(|tune| tune.needs_whole_curve()) {
         let unit = if tune.counts_reports() { " by reports" } else { "" };
         components.insert("the sweep's metric".to_owned(), format!("{:?}{unit}", tune.metric.name));
     }
@@ -389,7 +421,7 @@ pub fn components(
     }
     // Only the secret's name counts. A new value is equivalent to the old one, or the stage would
     // have failed.
-    for name in &stage.secrets {
+    for name in secrets {
         components.insert(format!("secret {name}"), "given".to_owned());
     }
 
@@ -436,6 +468,9 @@ pub fn components(
         if !input.include.is_empty() && stage.sharded_input() != Some(name.as_str()) {
             components.insert(format!("`include` of input {name}"), format!("{:?}", input.include));
         }
+        if input.uses_symlinks {
+            components.insert(format!("`symlinks` of input {name}"), true.to_string());
+        }
         // The stage can load these files by the repository's name and the revision.
         if matches!(input.source, Source::Remote(RemoteSource::HuggingFace { .. })) {
             components.insert(format!("the repository of input {name}"), input.source.to_string());
@@ -457,7 +492,7 @@ pub fn components(
         }
     }
 
-    for (name, output) in &stage.outputs {
+    for (name, output) in outputs {
         components.insert(
             format!("output {name}"),
             format!("{} {} {:?}", output.path, output.kind, output.from),
@@ -467,19 +502,19 @@ pub fn components(
                 .insert(format!("`exclude` of output {name}"), format!("{:?}", output.exclude));
         }
     }
-    if let Some(results) = &stage.results {
+    if let Some(results) = results {
         components.insert("the results' files".to_owned(), format!("{:?}", results.files));
     }
     // In version 2 the stage starts without the snapshot's files at this path.
     if run.pipeline.version > 1
-        && let Some(checkpoint) = &stage.checkpoint
+        && let Some(checkpoint) = checkpoint
     {
         components.insert("the checkpoint path".to_owned(), checkpoint.path.clone());
     }
 
-    components.insert(NODES_COMPONENT.to_owned(), format!("{} {:?}", stage.nodes, stage.launch));
+    components.insert(NODES_COMPONENT.to_owned(), format!("{nodes} {launch:?}"));
     // Only the count matters: results are assumed to be the same on any kind of device.
-    let devices = stage.resources.gpu.count;
+    let devices = resources.gpu.count;
     components.insert("the number of devices".to_owned(), devices.to_string());
     CacheKeyInputs(components)
 }

@@ -271,6 +271,9 @@ fn stage_spec(
     for input in &mut spec.inputs {
         let declared = stage.inputs.get(input.name.as_str());
         input.lists_bucket_objects = declared.is_some_and(|it| it.is_streamed_from_bucket());
+        // A built-in stage follows symlinks.
+        input.uses_symlinks =
+            stage.preparation.is_some() || declared.is_some_and(|it| it.uses_symlinks);
     }
     spec.model_places = model_places::of_evaluation(stage, &task.inputs);
 

@@ -144,7 +144,7 @@ fn param_receivers(run: &Run, reduced: &Pipeline) -> BTreeMap<Name, BTreeSet<Sta
 /// Returns the sweeps whose `best.value` a variable of the pipeline reads.
 fn sweeps_with_used_score(pipeline: &Pipeline) -> BTreeSet<String> {
     let mut sweeps = BTreeSet::new();
-    let texts = pipeline.stages.iter().flat_map(|stage| stage.env.values());
+    let texts = pipeline.definitions().flat_map(|stage| stage.env.values());
     for template in texts.filter_map(|text| Template::parse(text).ok()) {
         for (reference, _) in template.references() {
             if let Reference::BestValue { stage } = reference {

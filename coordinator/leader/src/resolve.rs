@@ -78,8 +78,9 @@ pub fn task_readiness(
     // The state cannot resolve an image's tag or a git branch, fingerprint a sweep's mounts, or build a tree.
     let is_mount = |input: &ResolvedInput| matches!(input.source, ResolvedSource::Mount { .. });
     let is_sweep = task.sweep().is_some();
-    let needs_lookup = stage.image.is_some()
-        || git_requirements::needs_pinning(run, stage)
+    let needs_lookup = stage
+        .own_definitions()
+        .any(|it| it.image.is_some() || git_requirements::needs_pinning(run, it))
         || is_sweep && inputs.iter().any(is_mount)
         || stage.inputs.values().any(|it| it.is_optional_model() || has_shard_outputs(run, it));
     if (is_sweep || stage_spec::runs_on_coordinator(stage)) && !needs_lookup {

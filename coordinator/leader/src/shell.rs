@@ -63,6 +63,7 @@ pub fn host_in_stage(
     for stage in pipeline.stages.iter_mut().filter(|stage| stage.name.as_str() == name) {
         warnings.extend(keep_first_matrix_point(stage));
         warnings.extend(drop_hyperparameters(stage));
+        warnings.extend(missing_server_warning(stage));
         make_host(stage, host, script);
     }
     Ok(warnings)
@@ -89,6 +90,15 @@ fn keep_first_matrix_point(stage: &mut Stage) -> Option<String> {
     matrix.axes = first.values.into_iter().map(|(axis, value)| (axis, vec![value])).collect();
     matrix.exclude.clear();
     Some(format!("stage {} has a matrix; the shell gets the values {}", stage.name, first.label))
+}
+
+fn missing_server_warning(stage: &Stage) -> Option<String> {
+    stage.server.as_ref()?;
+    Some(format!(
+        "the shell has no server, so `$RUNYARD_SERVER_URL` is not set; to use that of stage {}, enter its \
+         task while it runs",
+        stage.name
+    ))
 }
 
 fn drop_hyperparameters(stage: &mut Stage) -> Option<String> {
@@ -151,7 +161,7 @@ pub fn run_for_task(
     let mut recorded = recorded_task(state, run, stage, task)?;
     recorded.inputs.retain(|input| !stage.is_server_input(&input.name));
     recorded.env.retain(|name, _| !name.starts_with(runyard_pipeline::EvaluationServer::PREFIX));
-    let mut warnings = Vec::new();
+    let mut warnings: Vec<String> = missing_server_warning(stage).into_iter().collect();
 
     let mut source = EarlierRun { state, run, has_tree, warnings: Vec::new() };
     let point = match source.points_of(task, &mut None) {

@@ -144,6 +144,7 @@ fn v8_stage_features(stage: &Stage) -> impl Iterator<Item = (&'static str, Upgra
     let features = [
         ("`examples`", Upgrade::Agent, stage.examples.is_some()),
         ("a map under `server`", Upgrade::Agent, stage.inline_server().is_some()),
+        ("`symlinks`", Upgrade::Agent, stage.inputs.values().any(|it| it.uses_symlinks)),
         ("`holdout`", Upgrade::Coordinators, stage.holdout().is_some()),
         ("`prune`", Upgrade::Coordinators, stage.outputs.values().any(|it| it.prunes)),
         (

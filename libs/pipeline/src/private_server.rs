@@ -56,6 +56,13 @@ impl Stage {
         self.server.as_deref().filter(|server| server.inline.is_some()).map(|server| &server.stage)
     }
 
+    /// Returns the file of warm-up requests of a deploy stage, or of the stage's inline server.
+    pub fn warm_up_file(&self) -> Option<&str> {
+        let inline = self.server.as_ref().and_then(|server| server.inline.as_ref());
+        let ready = self.deploy().map(|it| &it.ready).or(inline.map(|it| &it.listener.ready));
+        ready?.warm_up.as_deref()
+    }
+
     /// Returns this stage, and then its inline server: all that the file says under the stage's name.
     pub fn own_definitions(&self) -> impl Iterator<Item = &Self> + Clone {
         std::iter::once(self).chain(self.inline_server())
@@ -133,6 +140,9 @@ impl Stage {
         stage: Self,
         inline: InlineServer,
     ) -> Result<(), String> {
+        // Whatever asks which parameters choose a task's image or resources asks the client.
+        self.chosen_by.image.extend(stage.chosen_by.image.iter().cloned());
+        self.chosen_by.resources.extend(stage.chosen_by.resources.iter().cloned());
         let joint = joint_inline_resources(&self.resources, &stage.resources);
         let client_resources = self.resources.clone();
         let (aliases, inline) = (BTreeSet::new(), Some(inline));

@@ -33,7 +33,9 @@ pub(crate) fn triggered_value(
 /// Returns whether the stage's definition passes the parameter to its command.
 pub(crate) fn names_param(stage: &Stage, name: &Name) -> bool {
     let spellings = [param_variable(name), format!("params.{name}")];
-    let mut texts = stage.command().into_iter().chain(stage.env.values().map(String::as_str));
+    let mut texts = stage
+        .own_definitions()
+        .flat_map(|it| it.command().into_iter().chain(it.env.values().map(String::as_str)));
     stage.args.is_some()
         || stage.chosen_by.contains(name)
         || texts.any(|text| spellings.iter().any(|it| text.contains(it)))

@@ -36,7 +36,7 @@ pub fn all_snapshot_warnings(
     for stage in pipeline.stages.iter().filter(|stage| stage.sibling.is_none()) {
         let problems = [
             (Code::UnmatchedCodePattern, unmatched_patterns(stage, paths)),
-            (Code::FileNotInSnapshot, Vec::from_iter(unusable_script(pipeline, stage, paths))),
+            (Code::FileNotInSnapshot, unusable_scripts(pipeline, stage, paths)),
             (Code::FileNotInSnapshot, Vec::from_iter(missing_file(stage, paths))),
             (Code::OldOutputFiles, Vec::from_iter(uncleared_match(stage, paths))),
             (Code::CachedWithoutOutputs, Vec::from_iter(skipped_after_rollback(pipeline, stage))),
@@ -100,6 +100,16 @@ fn skipped_after_rollback(pipeline: &Pipeline, stage: &Stage) -> Option<String> 
     })
 }
 
+fn unusable_scripts(pipeline: &Pipeline, stage: &Stage, paths: &[&str]) -> Vec<String> {
+    // An inline server may run a script from an input of its stage.
+    let server =
+        stage.inline_server().map(|it| Stage { inputs: stage.inputs.clone(), ..it.clone() });
+    std::iter::once(stage)
+        .chain(&server)
+        .filter_map(|it| unusable_script(pipeline, it, paths))
+        .collect()
+}
+
 /// Describes the first script that the stage runs but starts without.
 fn unusable_script(pipeline: &Pipeline, stage: &Stage, paths: &[&str]) -> Option<String> {
     let files = invoked_files(stage);
@@ -128,14 +138,10 @@ fn unusable_script(pipeline: &Pipeline, stage: &Stage, paths: &[&str]) -> Option
 
 /// Describes a file that the stage's settings name, but that the snapshot lacks.
 fn missing_file(stage: &Stage, paths: &[&str]) -> Option<String> {
-    let requirements = stage.python.as_ref().and_then(Python::snapshot_file);
-    let warm_up = match &stage.kind {
-        StageKind::Deploy(deploy) => deploy.ready.warm_up.as_deref(),
-        StageKind::Task | StageKind::Evaluation | StageKind::Gate(_) => None,
-    };
-
-    let files = [(requirements, "Python environment"), (warm_up, "warm-up requests")];
-    files.into_iter().find_map(|(path, purpose)| {
+    let requirements =
+        stage.own_definitions().map(|it| it.python.as_ref().and_then(Python::snapshot_file));
+    let requirements = requirements.map(|path| (path, "Python environment"));
+    requirements.chain([(stage.warm_up_file(), "warm-up requests")]).find_map(|(path, purpose)| {
         let path = path.filter(|path| *path != "." && !contains(paths, path))?;
         Some(format!(
             "it needs `{}` for its {purpose}, which is not in the code snapshot; correct the path \

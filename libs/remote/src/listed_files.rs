@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::error::RemoteError;
@@ -15,6 +16,7 @@ pub struct ListedFiles {
     files: BTreeSet<PathBuf>,
     /// The directories that have those files, without the top one.
     dirs: BTreeSet<PathBuf>,
+    bytes: u64,
 }
 
 impl ListedFiles {
@@ -31,7 +33,12 @@ impl ListedFiles {
             .filter(|dir| !dir.as_os_str().is_empty())
             .map(Path::to_owned)
             .collect();
-        Ok(Self { files, dirs })
+        Ok(Self { files, dirs, bytes: manifest.total_bytes() })
+    }
+
+    /// Returns the size of all listed files.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     /// Returns whether `path` is a listed file, or a directory that has one.
@@ -66,12 +73,41 @@ impl ListedFiles {
     /// # Errors
     /// Fails if `view` cannot be written.
     pub fn link_into(&self, root: &Path, view: &Path) -> io::Result<()> {
-        fs::create_dir_all(view)?;
-        // A directory sorts before those inside it.
-        self.dirs.iter().try_for_each(|dir| fs::create_dir(view.join(dir)))?;
+        self.create_dirs(view)?;
         self.files
             .iter()
             .try_for_each(|file| std::os::unix::fs::symlink(root.join(file), view.join(file)))
+    }
+
+    /// Creates the directory `view` with a copy of each listed file, which `open` gets by its relative path.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be read, or `view` cannot be written.
+    pub fn copy_into(
+        &self,
+        open: impl Fn(&Path) -> io::Result<fs::File>,
+        view: &Path,
+    ) -> io::Result<()> {
+        self.create_dirs(view)?;
+        self.files.iter().try_for_each(|file| {
+            let (mut original, mut copy) = (open(file)?, fs::File::create_new(view.join(file))?);
+            io::copy(&mut original, &mut copy)?;
+            let metadata = original.metadata()?;
+            copy.set_modified(metadata.modified()?)?;
+            // The copy has another owner, so the original's mode may not let the stage read it.
+            let is_executable = metadata.permissions().mode() & 0o111 != 0;
+            copy.set_permissions(fs::Permissions::from_mode(if is_executable {
+                0o555
+            } else {
+                0o444
+            }))
+        })
+    }
+
+    fn create_dirs(&self, view: &Path) -> io::Result<()> {
+        fs::create_dir_all(view)?;
+        // A directory sorts before those inside it.
+        self.dirs.iter().try_for_each(|dir| fs::create_dir(view.join(dir)))
     }
 }
 

@@ -77,7 +77,7 @@ fn server_has_its_own_gpus_and_shares_the_task_and_its_cache_entry() {
     let too_many = format!("{HEAD}{}", ROLLOUTS.replace("{ gpu: 1 }", "{ gpu: 2 }"));
     write_files(&project.folder, &[("runyard.yaml", &too_many)]);
     let plan = project.cluster.cli(&project.folder, &["plan"]).to_string();
-    assert!(plan.contains("4 GPUs") || plan.contains("4 devices"), "{plan}");
+    assert!(plan.contains("at most 3 GPUs, 4 wanted"), "{plan}");
 }
 
 #[test]
@@ -165,8 +165,9 @@ fn trials_values_reach_their_servers_and_the_winners_reach_the_evaluation_and_th
     assert_estimate(condition(&project.record(&run("40, 50", REJECTED)), "margin"), -0.1);
     assert_estimate(condition(&project.record(&run("40, 80", PASSED)), "margin"), 0.2);
 
-    // A rollback holds back its winner, but not another one with the same weights and files.
+    // After a rollback, the champion has the earlier values, and another winner is another release.
     cli(&["rollback", "churn"]).exits(0);
+    cli(&["unpin", "churn"]).exits(0);
     assert_estimate(condition(&project.record(&run("40, 70", PASSED)), "margin"), 0.1);
     let served = cli(&["deploy", "get", "churn", "-o", "json"]).exits(0).json();
     assert_eq!(served["revisions"].as_array().map(Vec::len), Some(4), "{served}");
@@ -226,4 +227,55 @@ fn judge_of_an_evaluation_gets_each_sides_model_and_todays_test_also_in_a_pull_r
     write_files(&project.folder, &own);
     let released = project.run(&changes, PASSED);
     assert_estimate(condition(&project.record(&released), "margin"), 0.1);
+}
+
+#[test]
+fn what_only_the_servers_script_reads_reaches_it_and_its_cache_key() {
+    let stages = r#"params: { tone: mild }
+stages:
+  other: { run: echo "$RUNYARD_PARAM_TONE" }
+  work:
+    code: [ask.sh]
+    cache: true
+    matrix: { axes: { conf: [a.conf] } }
+    run: echo "answer=$(sh ask.sh)" >>"$RUNYARD_OUTPUT"
+    server: { run: sh start.sh }
+"#;
+    let project = project_on(Cluster::shared(BINARY), stages);
+    let answer = |files: &[(&str, &str)]| {
+        tasks(&project.run(files, PASSED), "work")[0]["values"]["answer"].clone()
+    };
+    let start = r#"sh serve.sh "$RUNYARD_PARAM_TONE" $(cat "$RUNYARD_MATRIX_CONF")"#;
+    assert_eq!(answer(&[("start.sh", start), ("a.conf", "one")]), "mild one");
+    assert_eq!(answer(&[("a.conf", "two")]), "mild two");
+}
+
+#[test]
+fn sweep_replays_no_early_stop_after_its_server_has_changed() {
+    let stages = r#"stages:
+  search:
+    code: [ask.sh]
+    run: |
+      score=$(sh ask.sh)
+      for step in 1 2 3 4; do
+        echo "{\"step\":$step,\"score\":$score}" >>"$RUNYARD_METRICS"
+        if [ $score -lt 0 ]; then sleep 20; fi
+      done
+    tune:
+      method: grid
+      parallel: 1
+      metric: { name: score, goal: max }
+      parameters: { flag: { values: [1, 2] } }
+      early-stop: { type: asha, min-step: 1, max-step: 4, eta: 2 }
+    server: { env: { SECOND: "-1" }, run: 'sh serve.sh $((RUNYARD_PARAM_FLAG == 1 ? 4 : SECOND))' }
+  best:
+    env: { FLAG: "${{ search.best.params.flag }}" }
+    run: echo "flag=$FLAG" >>"$RUNYARD_OUTPUT"
+"#;
+    let project = project_on(Cluster::shared(BINARY), stages);
+    assert_eq!(tasks(&project.run(&[], PASSED), "search")[1]["trial"], "stopped");
+
+    let changed =
+        project.run(&[("runyard.yaml", &format!("{HEAD}{}", stages.replace("-1", "9")))], PASSED);
+    assert_eq!(tasks(&changed, "best")[0]["values"]["flag"], "2");
 }

@@ -30,6 +30,8 @@ def save(step: int) -> None:
     torch.save({"model": model.state_dict(), "optimizer": optimizer.state_dict(), "step": step}, CHECKPOINT)
 
 
+# Unbuffered, `print` writes a line in parts, and a line of the server could come between them.
+sys.stdout = open(sys.stdout.fileno(), "w", buffering=1, closefd=False)  # noqa: SIM115
 stop = threading.Event()
 signal.signal(signal.SIGUSR1, lambda *_: stop.set())
 print("devices", os.environ["RUNYARD_DEVICES"])

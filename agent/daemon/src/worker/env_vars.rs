@@ -149,7 +149,9 @@ pub(super) fn variables(
     {
         env.push((name.into(), value.into()));
     }
-    if let Some(share) = &spec.gpu_share {
+    if let Some(share) = &spec.gpu_share
+        && (spec.server.is_none() || !assigned.is_empty())
+    {
         let limits = super::gpu_share::variables(share, |name| is_set(&env, name));
         env.extend(limits.into_iter().map(|(name, value)| (name.into(), value.into())));
     }

@@ -162,7 +162,7 @@ pub(super) async fn place(
             (Some(tree), Some(destination)) => {
                 fetch(placer, &plan, tree, destination, &workspace.work_dir()).await?
             }
-            _ => Box::pin(mount(ctx, job, input, workspace, &mut placed)).await?,
+            _ => Box::pin(mount(ctx, job, input, workspace, placer, &mut placed)).await?,
         };
 
         if let Some(hub) = input.hub.clone() {
@@ -224,6 +224,7 @@ async fn mount(
     job: &WorkerHandle,
     input: &Input,
     workspace: &Workspace,
+    placer: &TreePlacer<'_>,
     placed: &mut PlacedInputs,
 ) -> Result<PathBuf, WorkerFailure> {
     let name = input.name.clone();
@@ -275,13 +276,10 @@ async fn mount(
     let checked = WorkerMount::open(ctx, job, input).await?;
     let _scan_has_own_timeout = job.stall_timer.pause();
     checked.check_version_unchanged().await?;
-    if let Some(view) = checked.hide_added_files(&source).await? {
-        placed.notices.push(format!(
-            "mount:{} has files that {} lacks, so input `{}` has symlinks to the listed ones",
-            input.mount, input.version, input.name
-        ));
-        // The symlinks lead to the host path.
-        placed.mounts.push((source.clone(), source));
+    if let Some(view) = checked.listed_view(&source, placer, &mut placed.notices).await? {
+        if input.uses_symlinks {
+            placed.mounts.push((source.clone(), source));
+        }
         source = view;
     }
 

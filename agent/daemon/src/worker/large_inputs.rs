@@ -159,7 +159,7 @@ impl<'a> TreePlacer<'a> {
 
     /// Evicts unused files until `bytes` fit on the disk, because the scheduler has counted them as
     /// free. Returns the free bytes.
-    async fn evict_for(&self, bytes: u64) -> Result<u64, WorkerFailure> {
+    pub(super) async fn evict_for(&self, bytes: u64) -> Result<u64, WorkerFailure> {
         let (cache, root) = (self.ctx.stores.files.clone(), self.ctx.paths.root.clone());
         let evict = move || {
             let measure = || DiskUsage::measure(&root).map_or(u64::MAX, |disk| disk.spare_bytes());

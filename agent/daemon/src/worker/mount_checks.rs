@@ -7,11 +7,19 @@ use std::sync::Arc;
 use runyard_proto::agent::Input;
 use runyard_remote::ListedFiles;
 use runyard_transport::task::blocking;
+use runyard_types::ByteSize;
 
+use super::large_inputs::TreePlacer;
 use super::{WorkerContext, WorkerHandle};
 use crate::fault::WorkerFailure;
 use crate::mounts::{ScanTarget, fetch_listing, scan};
 use crate::worker_layout;
+
+enum MountChange {
+    Content,
+    /// Only files that the version does not list.
+    Additions,
+}
 
 /// One `mount` input of a worker.
 pub(super) struct WorkerMount<'a> {
@@ -48,36 +56,63 @@ impl<'a> WorkerMount<'a> {
         )))
     }
 
-    /// If files were added to the version at `host_path`, returns a directory of symlinks to the listed
-    /// ones. Unlike a mount that hides them, it needs no privilege and also hides later additions.
-    pub(super) async fn hide_added_files(
+    /// Returns a directory with only the listed files of the version at `host_path`, unless the worker gets
+    /// the mount itself. Unlike a mount that hides the others, it needs no privilege and also lacks later ones.
+    ///
+    /// It has copies unless the stage has asked for symlinks, which `find -type f` and `tar` would silently skip.
+    pub(super) async fn listed_view(
         &self,
         host_path: &Path,
+        placer: &TreePlacer<'_>,
+        notices: &mut Vec<String>,
     ) -> Result<Option<PathBuf>, WorkerFailure> {
+        let Input { name, version, mount, uses_symlinks, .. } = self.input;
         let Some(listed) = self.listed.clone() else { return Ok(None) };
-        if !self.has_added_files().await? {
-            return Ok(None);
-        }
-
         let (root, view) = (host_path.to_owned(), self.view_dir());
-        let linked = blocking(move || listed.link_into(&root, &view)).await?;
-        linked.map_err(|error| {
-            let Input { name, version, .. } = self.input;
+
+        let made = if *uses_symlinks {
+            // A version of one file has nothing to hide.
+            blocking(move || if root.is_file() { Ok(()) } else { listed.link_into(&root, &view) })
+                .await?
+        } else if self.has_added_files().await? {
+            let (cause, size) = (
+                format!("mount:{mount} has gained files since {version}"),
+                ByteSize(listed.bytes()),
+            );
+            if placer.evict_for(size.0).await? < size.0 {
+                return Err(WorkerFailure::user_failure(format!(
+                    "input `{name}`: {cause}, and this node has no space for a copy of the listed {size}; give \
+                     the input `symlinks: true`, or use a new version"
+                )));
+            }
+            notices.push(format!("{cause}, so input `{name}` is a copy of the listed {size}; `symlinks: true` avoids that"));
+
+            let user = self.ctx.stage_user(self.worker).cloned();
+            let open = move |file: &Path| {
+                let open = || fs_err::File::open(root.join(file)).map(|file| file.into_parts().0);
+                user.as_ref().map_or_else(open, |user| user.with_fs_identity(open)?)
+            };
+            blocking(move || listed.copy_into(open, &view)).await?
+        } else {
+            Ok(())
+        };
+        made.map_err(|error| {
             WorkerFailure::system_error(format!(
-                "input `{name}`: failed to link the files of {version}: {error}"
+                "input `{name}`: failed to provide the files of {version}: {error}"
             ))
         })?;
-        Ok(Some(self.view_dir()))
+        Ok(Some(self.view_dir()).filter(|view| view.exists()))
     }
 
-    /// Returns whether the command can have read only what the cache key describes.
-    async fn is_unchanged(&self) -> Result<bool, String> {
+    /// Returns what the command may have read that the cache key does not describe.
+    async fn find_change(&self) -> Result<Option<MountChange>, String> {
         if !self.has_fingerprint().await? {
-            return Ok(false);
+            return Ok(Some(MountChange::Content));
         }
         // A command that got the mount itself has seen what was added while it ran.
-        Ok(self.view_dir().exists()
-            || !self.has_added_files().await.map_err(|failure| failure.reason)?)
+        let has_additions = !self.view_dir().exists()
+            && self.has_added_files().await.map_err(|failure| failure.reason)?;
+        Ok(has_additions.then_some(MountChange::Additions))
     }
 
     async fn has_fingerprint(&self) -> Result<bool, String> {
@@ -148,19 +183,24 @@ pub(super) async fn verify_unchanged(
                     WorkerMount::open(ctx, part, input)
                         .await
                         .map_err(|it| it.reason)?
-                        .is_unchanged()
+                        .find_change()
                         .await
                 };
-                let is_unchanged = tokio::select! {
+                let change = tokio::select! {
                     // Cancel-safe: a token, and a scan that is abandoned when it has no waiters.
                     () = worker.skip_optional_steps.cancelled() => Err("the scan was cancelled by a stop request".to_owned()),
-                    is_unchanged = Box::pin(rescan) => is_unchanged,
+                    change = Box::pin(rescan) => change,
                 };
 
                 let subject = format!("input `{name}` (`mount:{}`)", input.mount);
-                verification.reason = match is_unchanged {
-                    Ok(true) => continue,
-                    Ok(false) => format!(
+                verification.reason = match change {
+                    Ok(None) => continue,
+                    Ok(Some(MountChange::Additions)) => format!(
+                        "{subject} gained files while the stage ran, so it may have read more than {} lists. The \
+                         result is not cached for later runs; `symlinks: true` on the input hides such files",
+                        input.version
+                    ),
+                    Ok(Some(MountChange::Content)) => format!(
                         "{subject} differs from its contents at the cache lookup: it has changed since, or is a \
                          different directory on this node. The result is not cached for later runs"
                     ),

@@ -144,7 +144,11 @@ fn task_index(run: &v1::Run, stage_name: &str, label: &str) -> Result<u32> {
     };
 
     let sorted_label = sort_axes(label);
-    let task = stage.tasks.iter().find(|task| sort_axes(&task.label) == sorted_label);
+    // A shard's label is its name, which alone may look like an index.
+    let task = match label.strip_prefix("shard=") {
+        Some(shard) if stage.has_shards => stage.tasks.iter().find(|task| task.label == shard),
+        _ => stage.tasks.iter().find(|task| sort_axes(&task.label) == sorted_label),
+    };
     let index = task.and_then(|task| task.key.rsplit_once('[')?.1.strip_suffix(']')?.parse().ok());
     index.ok_or_else(|| {
         let labels: Vec<&str> =

@@ -25,6 +25,9 @@ use crate::context::ControllerContext;
 /// Maximum number of git requirements per stage, which are all looked up at once.
 const REQUIREMENTS_MAX: usize = 64;
 
+/// The name of a stage or of its server, and the file of that one's Python environment.
+type Definition = (StageName, Option<String>);
+
 /// A task's git requirements as inputs, and how certain their commits are.
 type GitInputs = (Vec<ResolvedInput>, FingerprintStatus);
 
@@ -34,7 +37,7 @@ pub(super) struct GitResolver<'f> {
     /// The code snapshot of `runyard plan`, which asks no agent and assumes that no branch moved.
     plan_files: Option<&'f [CodeFile]>,
     /// By the waiting stage, and the name of its own definition or of its server's.
-    stages: BTreeMap<(StageRef, StageName), Result<GitInputs, ResolveFailure>>,
+    stages: BTreeMap<(StageRef, Definition), Result<GitInputs, ResolveFailure>>,
     /// The commits chosen in this pass, which are not in the state yet. The lookups of two stages
     /// may have different results.
     commits: BTreeMap<(RunRef, String), String>,
@@ -61,7 +64,12 @@ impl<'f> GitResolver<'f> {
             return Ok((Vec::new(), FingerprintStatus::Known));
         };
 
-        let key = ((run.project.clone(), run.name.clone(), name.clone()), stage.name.clone());
+        // An inline server has the name of its client.
+        let definition = (
+            stage.name.clone(),
+            stage.python.as_ref().and_then(|it| it.snapshot_file()).map(str::to_owned),
+        );
+        let key = ((run.project.clone(), run.name.clone(), name.clone()), definition);
         if let Some(cached) = self.stages.get(&key) {
             return cached.clone();
         }

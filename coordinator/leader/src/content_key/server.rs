@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_blobs::BlobStore;
 use runyard_blobs::tree::ChunkSource as _;
 use runyard_pipeline::named_files::{SOURCE_BYTES_MAX, find};
-use runyard_pipeline::{EvaluationServer, Listener, Stage};
+use runyard_pipeline::{Distribution, EvaluationServer, Listener, Stage};
 use runyard_proto::v1::CodeFile;
 use runyard_state::entity::{ReleasedStage, Run};
-use runyard_types::Digest;
+use runyard_types::{Digest, ProjectName};
 use serde_json::json;
 
 use crate::stage_spec::visible_params;
@@ -25,22 +25,43 @@ pub(super) fn named_files(
     run: &Run,
     released: Option<&ReleasedStage>,
     files: &[CodeFile],
-    stage: &Stage,
+    client: &Stage,
 ) -> BTreeSet<String> {
-    let mut texts = BTreeSet::from_iter(stage.env.values().cloned());
-    texts.extend(stage.command().map(str::to_owned));
-    if let Some(released) = released {
-        let prefix = format!("{}RUNYARD_PARAM_", EvaluationServer::PREFIX);
-        let params = released.env.values().flatten().filter(|(name, _)| name.starts_with(&prefix));
-        texts.extend(params.map(|(_, value)| value.clone()));
-        if released.definition.inline_server().is_some() {
-            texts.extend(released.params.values().cloned());
+    let params: Vec<String> = match (released, client.deployed_server()) {
+        (Some(released), Some(_)) => {
+            let prefix = format!("{}RUNYARD_PARAM_", EvaluationServer::PREFIX);
+            let params =
+                released.env.values().flatten().filter(|(name, _)| name.starts_with(&prefix));
+            params.map(|(_, value)| value.clone()).collect()
         }
-    } else {
-        texts.extend(visible_params(run, stage).into_values());
+        (Some(released), None) => released.params.values().cloned().collect(),
+        (None, Some(server)) => visible_params(run, &server.stage).into_values().collect(),
+        (None, None) => visible_params(run, client).into_values().collect(),
+    };
+    files_named_by_server(store, &run.project, files, client, params)
+}
+
+/// Like [`named_files`], where the server's parameters have the values `params`.
+pub fn files_named_by_server(
+    store: &BlobStore,
+    project: &ProjectName,
+    files: &[CodeFile],
+    client: &Stage,
+    params: Vec<String>,
+) -> BTreeSet<String> {
+    let Some(server) = &client.server else { return BTreeSet::new() };
+    let mut texts: BTreeSet<String> = server.stage.env.values().cloned().chain(params).collect();
+    texts.extend(server.stage.command().map(str::to_owned));
+    if server.inline.is_some() {
+        texts.extend(client.matrix.iter().flat_map(|it| it.axes.values().flatten()).cloned());
+        for parameter in client.tune.iter().flat_map(|tune| &tune.parameters) {
+            if let Distribution::Values { values, .. } = &parameter.distribution {
+                texts.extend(values.iter().cloned());
+            }
+        }
     }
 
-    let source = store.chunk_source(&run.project);
+    let source = store.chunk_source(project);
     let read = |path: &str| -> Option<String> {
         let mut bytes: Vec<u8> = Vec::new();
         for id in &files.iter().find(|file| file.path == path)?.chunks {

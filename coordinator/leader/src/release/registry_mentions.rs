@@ -29,8 +29,9 @@ pub(super) fn any_stage_text(
 ) -> bool {
     let params = visible_params(run, stage);
     let axes = stage.matrix.iter().flat_map(|matrix| matrix.axes.values().flatten());
-    let values = stage.env.values().chain(params.values()).chain(axes).map(String::as_str);
-    if stage.command().into_iter().chain(values).any(is_mention) {
+    let variables = stage.own_definitions().flat_map(|it| it.env.values());
+    let values = variables.chain(params.values()).chain(axes).map(String::as_str);
+    if stage.own_definitions().filter_map(Stage::command).chain(values).any(is_mention) {
         return true;
     }
 

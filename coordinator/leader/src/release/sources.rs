@@ -482,9 +482,7 @@ impl StageFiles {
 
         let environments = stage.own_definitions().filter_map(stage_spec::python_environment);
         let mut known_paths: Vec<_> = environments.map(|python| python.requirements_path).collect();
-        if let StageKind::Deploy(deploy) = &stage.kind {
-            known_paths.extend(deploy.ready.warm_up.clone());
-        }
+        known_paths.extend(stage.warm_up_file().map(str::to_owned));
 
         // A variable or a parameter may name a file too, such as a configuration.
         let mut params = stage_spec::visible_params(run, stage);

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::store::SweepStore;
 use crate::content_key;
 use crate::expressions::TaskEnv;
+use crate::private_server::own_variables;
 
 /// A trial of a finished sweep.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -43,12 +44,16 @@ pub(super) fn cache_key(
 
     let code = store.code_files(run, stage)?;
     // The sweep task has no hyperparameter values, so the templates and `args:` count too.
-    let env = TaskEnv { state, run, stage, task }.variables().ok()?;
+    let env = own_variables(&TaskEnv { state, run, stage, task }).ok()?;
     let stage_key = content_key::components(run, stage, task, &task.inputs, &env, &code).key();
-    // Added only where it is used, so that the keys of other sweeps stay valid.
+    // These are added only where they are used, so that the keys of other sweeps stay valid.
     let stage_key = match stage.if_false.len() {
         0 => stage_key,
         _ => Digest::of(&encode(&(stage_key, &stage.if_false))),
+    };
+    let stage_key = match stage.inline_server() {
+        None => stage_key,
+        Some(server) => Digest::of(&encode(&(stage_key, &server.env))),
     };
     let search = (tune.method, &tune.parameters, tune.seed, &tune.metric, tune.early_stop);
     Some(Digest::of(&encode(&("sweep", stage_key, &stage.env, stage.args, search, origin))))

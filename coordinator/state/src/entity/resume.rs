@@ -68,7 +68,7 @@ impl ResumePoint {
 
     /// Returns the size of a stage's gang, by the names in `settings`.
     pub fn gang_settings(stage: &Stage) -> [(&'static str, u32); 2] {
-        [("nodes", stage.nodes), ("GPUs per node", stage.resources.gpu.count)]
+        [("nodes", stage.nodes), ("GPUs per node", stage.client().resources.gpu.count)]
     }
 
     /// Returns whether `stage` has another number of nodes or GPUs than the task that saved this point.

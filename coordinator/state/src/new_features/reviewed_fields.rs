@@ -45,7 +45,7 @@ assert_fields! { // Before you list a field, detect its use in `new_features.rs`
     pipeline::Idle { after below_permille then }
     pipeline::InlineServer { inputs listener }
     pipeline::Listener { port protocol ready ready_check health_service }
-    pipeline::Input { source at include checks connection rows optional streamed chosen_patterns }
+    pipeline::Input { source at include checks connection rows optional streamed uses_symlinks chosen_patterns }
     pipeline::Matrix { axes exclude fail_fast max_parallel for_each }
     pipeline::ModelPlace { input path is_declared }
     pipeline::ModelRef { name at }

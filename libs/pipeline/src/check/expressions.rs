@@ -282,7 +282,9 @@ fn check_reference(
         }
         Reference::Matrix(axis) => {
             let axes = stage.stage.matrix.as_ref().map(|matrix| &matrix.axes);
-            let names = || axes.into_iter().flat_map(|axes| axes.keys().map(Name::as_str));
+            let shard = stage.stage.sharded_input().map(|_| crate::Matrix::SHARD_AXIS);
+            let names =
+                || axes.into_iter().flat_map(|axes| axes.keys().map(Name::as_str)).chain(shard);
             if !names().any(|name| name == axis) {
                 let message = format!("the stage has no matrix axis `{}`", excerpt(axis));
                 cx.error(Code::UnknownName, &reference_span, message);

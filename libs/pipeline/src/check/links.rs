@@ -25,6 +25,13 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
                 continue;
             };
 
+            if link.kind == LinkKind::Expression && target.stage.sharded_input().is_some() {
+                let message = format!("each shard of `{}` has its own metrics and values", link.to);
+                cx.error(Code::UnknownName, &link.span, message);
+                cx.help("write them to an output, and combine those in a later stage");
+                continue;
+            }
+
             let should_check_output = super::sweeps::check_link(cx, link, target);
             if should_check_output && let Some(output) = &link.output {
                 check_output_declared(cx, target, output, &link.span);

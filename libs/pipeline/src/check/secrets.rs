@@ -36,7 +36,9 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
                 );
             }
 
-            if stage.stage.env.contains_key(name.as_str()) {
+            let collides =
+                |it: &crate::Stage| it.secrets.contains(name) && it.env.contains_key(name.as_str());
+            if stage.stage.own_definitions().any(collides) {
                 let message = format!("`{name}` is both a secret and a variable under `env:`");
                 cx.error(Code::NamesCollide, &span, message);
                 cx.related(

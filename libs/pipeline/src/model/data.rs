@@ -144,6 +144,9 @@ pub struct Input {
     /// them itself.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub streamed: bool,
+    /// Whether a version that is in place on a mount is given as symlinks to its files, and never copied.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub uses_symlinks: bool,
     /// Patterns for the files that parameters choose: those of `include` that have a parameter, or else
     /// `*`. Empty if no parameter chooses files. Unless the input is optional, one such file must have data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -161,7 +164,7 @@ impl Input {
 
     /// The words in a task's warning about a streamed input. Before state version 7, they are a
     /// result's only record of the change.
-    pub const CHANGE_WARNING: &str = "was modified after it was pinned";
+    pub const CHANGE_WARNING: &str = runyard_types::FrozenText::InputModified.as_str();
 
     /// What to do if the files that parameters choose have no data.
     pub const NO_DATA_REMEDY: &str = "check the run's parameters, start a new run when the data has \
@@ -183,6 +186,7 @@ impl Input {
             rows: None,
             optional: false,
             streamed: false,
+            uses_symlinks: false,
             chosen_patterns: Vec::new(),
         }
     }

@@ -47,7 +47,7 @@ impl OverlapCheck {
 
     /// Returns whether `reason`, with which the built-in stage has failed, is a count above `max`.
     pub fn is_limit_exceeded(reason: &str) -> bool {
-        reason.contains(" in the training data, but `max` is ")
+        runyard_types::FrozenText::OverlapAboveLimit.is_in(reason)
     }
 
     /// Returns both sides, each with the name of its input in the built-in stage.

@@ -130,6 +130,7 @@ fn read_input(
         rows: read_rows(cx, fields, &source),
         optional: read_optional(cx, fields, &source, role),
         streamed: read_streamed(cx, fields, &source),
+        uses_symlinks: read_symlinks(cx, fields, &source),
         connection: read_connection(cx, fields, &source),
         source,
         at: workspace_path,
@@ -166,6 +167,19 @@ fn read_optional(
         cx.help("remove `optional`");
     }
     is_optional
+}
+
+fn read_symlinks(cx: &mut ReadContext<'_>, fields: MapFields<'_>, source: &Source) -> bool {
+    let Some(entry) = fields.entry("symlinks") else { return false };
+    if !matches!(source, Source::Dataset(_))
+        || ["include", "rows"].iter().any(|key| fields.get(key).is_some())
+    {
+        let message =
+            "`symlinks` is only allowed with `dataset://`, and without `include` or `rows`";
+        cx.error(Code::KeyOutOfPlace, &entry.key_span, message);
+        cx.help("remove it; it applies to a whole version that is in place on a share");
+    }
+    cx.boolean(&entry.node, "`symlinks`") == Some(true)
 }
 
 /// Parses `fetch:`, and returns whether it is false.

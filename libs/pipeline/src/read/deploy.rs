@@ -187,6 +187,11 @@ pub(crate) fn read_deploy_inputs(
     read_inputs(cx, fields, draft);
 
     for (name, input) in &draft.stage.inputs {
+        if input.uses_symlinks {
+            let message = format!("the input `{name}` of a deploy stage cannot have `symlinks`");
+            cx.error(Code::KeyOutOfPlace, &draft.span_of(&StagePart::Input(name.clone())), message);
+            cx.help("remove it; a replica gets a copy if the share has gained files");
+        }
         if matches!(input.source, Source::Mount { .. }) {
             let message = format!(
                 "a deploy stage cannot pin the `mount:` input `{name}`, so a restart or rollback \

@@ -48,6 +48,9 @@ pub(super) fn read_server(
     }
 
     draft.server = cx.name(node, "`server`", StageName::new);
+    if draft.server.is_none() {
+        cx.help("name a deploy stage, or define a server here: `server: { run: COMMAND }`");
+    }
     reject_keys(cx, fields, EXCLUDED_KEYS);
     if let Some(resources) = fields.get("resources").filter(|_| draft.stage.resources.gpu.count > 0)
     {

@@ -65,6 +65,9 @@ schema_maps! {
         /// pinned but not copied, and the stage gets a list of its objects. See
         /// [Remote inputs](remote-inputs.md#inputs-that-are-not-fetched). Default: true.
         fetch: Option<bool>,
+        /// With `true`, a dataset that is [in place on a share](../guide/data.md#a-share-that-gains-files) is
+        /// given as a folder of symlinks to its files. Default: the share itself, or a copy once it has gained files.
+        symlinks: Option<bool>,
         /// The labelled rows to take from a captured dataset. See [Row selection](capture.md#selecting-rows).
         /// Default: the dataset's files as they are.
         rows: Option<RowsOr>,

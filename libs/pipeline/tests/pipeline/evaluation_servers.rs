@@ -115,6 +115,11 @@ fn mistakes_in_an_inline_server_are_named() {
         ("    server:", "    nodes: 2\n    server:", "both `server` and `nodes`"),
         ("      run: serve", "      inputs: [model, dat]\n      run: serve", "no input `dat`"),
         ("      run: serve", "      secrets: [KEY]\n      run: serve", "`KEY` is not declared"),
+        (
+            "gpu: 1, memory: 2GiB }",
+            "gpu: '${{ params.size }}' }\n    matrix: { axes: { size: [1, 2] } }",
+            "cannot vary between tasks",
+        ),
         ("make.values", "mak.values", "unknown stage `mak`"),
         ("data: 'dataset", "server: 'dataset", "is reserved for the server"),
     ] {

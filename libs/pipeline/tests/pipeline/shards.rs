@@ -51,3 +51,10 @@ fn window_of_days_ends_at_the_parameter_and_requires_only_that_day() {
         assert_eq!(read(window, "2028-03-01"), None, "{window}");
     }
 }
+
+#[test]
+fn metric_of_a_stage_with_shards_is_refused() {
+    let file = "version: 3\nname: t\nstages:\n  check: { run: x, inputs: { d: 'dataset://d' }, for-each: d }\n  \
+                next: { run: x, if: check.metrics.bad == 0 }\n";
+    assert!(crate::common::only(file).contains("each shard of `check` has its own metrics"));
+}
