@@ -119,6 +119,8 @@ pub enum CoreEffect {
     ExpeditePublish(WorkerKey),
     /// Report to the cluster that the worker's log is complete; this node has none of it.
     CloseLog(WorkerKey),
+    /// Send the cluster whatever it lacks of a log that it has already acknowledged, until `LogSealed`.
+    ResendLog(WorkerKey),
     /// Remove the worker's remaining files.
     Remove(WorkerKey),
     /// Report the worker's status to the cluster.

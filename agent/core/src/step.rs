@@ -27,7 +27,10 @@ impl AgentCore {
             CoreInput::Recovered(recovered) => {
                 recovered.into_iter().for_each(|worker| self.on_recovered(worker, &mut effects))
             }
-            CoreInput::Connected => self.on_connected(),
+            CoreInput::Connected => {
+                self.on_connected();
+                self.resend_logs(&mut effects);
+            }
             CoreInput::HeartbeatAcked { sent_ms } => self.on_heartbeat_acked(sent_ms, &mut effects),
             CoreInput::Desired(set) => self.on_desired_set(set, &mut effects),
             CoreInput::Prepared { key, port } => self.on_prepared(&key, port, &mut effects),
@@ -328,6 +331,16 @@ impl AgentCore {
         let Some(worker) = self.workers.get_mut(key) else { return };
         worker.is_log_sealed = true;
         self.remove_if_done(key, effects);
+    }
+
+    /// Has each sealed log confirmed in the new session. A cluster that was restored from a backup may lack
+    /// its end, and would wait for that for as long as the session lasts, because the hello lists the worker.
+    fn resend_logs(&mut self, effects: &mut Vec<CoreEffect>) {
+        for (key, worker) in &mut self.workers {
+            if std::mem::take(&mut worker.is_log_sealed) {
+                effects.push(CoreEffect::ResendLog(key.clone()));
+            }
+        }
     }
 
     /// Releases a worker that never ran and therefore has no log.

@@ -83,6 +83,7 @@ impl CoreFixture {
             CoreEffect::Publish { stopped, .. } => format!("publish stopped={stopped}"),
             CoreEffect::ExpeditePublish(_) => "hurry".into(),
             CoreEffect::CloseLog(_) => "close".into(),
+            CoreEffect::ResendLog(_) => "resend".into(),
             CoreEffect::Remove(_) => "remove".into(),
             CoreEffect::Report { status, .. } => format!("report {:?}", status.phase),
             CoreEffect::Orphans(keys) => format!("orphans {}", keys.len()),
@@ -112,6 +113,20 @@ fn worker_lifecycle_runs_from_desired_to_removed() {
     env.desired(set(6, &[]));
     assert_eq!(env.take(), ["persist 1/6"], "its log is not sealed yet");
     env.tell(CoreInput::LogSealed { key: only });
+    assert_eq!(env.take(), ["remove"]);
+}
+
+#[test]
+fn log_that_was_sealed_in_an_earlier_session_is_confirmed_before_its_worker_is_removed() {
+    let mut env = CoreFixture::running(1, 5);
+    env.tell(CoreInput::Ended { key: key(1) });
+    env.tell(CoreInput::Published { key: key(1), outcome: Outcome::Succeeded });
+    env.tell(CoreInput::LogSealed { key: key(1) });
+    env.take();
+    env.tell(CoreInput::Connected);
+    env.desired(set(6, &[]));
+    assert_eq!(env.take(), ["resend", "persist 1/6"]);
+    env.tell(CoreInput::LogSealed { key: key(1) });
     assert_eq!(env.take(), ["remove"]);
 }
 
@@ -426,7 +441,9 @@ fn answer(effect: &CoreEffect, fails: bool) -> Option<CoreInput> {
         CoreEffect::Publish { key, .. } => {
             Some(CoreInput::Published { key, outcome: Outcome::Succeeded })
         }
-        CoreEffect::CloseLog(key) => Some(CoreInput::LogSealed { key }),
+        CoreEffect::CloseLog(key) | CoreEffect::ResendLog(key) => {
+            Some(CoreInput::LogSealed { key })
+        }
         _ => None,
     }
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use runyard_devices::DeviceManager;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use follow::{close, follow};
+pub(crate) use follow::{close, follow, resend};
 pub(crate) use metric_series::follow as follow_metrics;
 pub(crate) use seal_schedule::EarlySealLimit;
 pub(crate) use tail::{TailContext, tail};

@@ -141,6 +141,15 @@ fn execute(reconciler: &Reconciler, effect: CoreEffect) -> Option<CoreInput> {
             });
             None
         }
+        CoreEffect::ResendLog(key) => {
+            let (log_ctx, inbox, handle) =
+                (reconciler.logs.clone(), ctx.inbox.clone(), ctx.registry.get(&key));
+            ctx.tasks.spawn("resend-log", async move {
+                logs::resend(&log_ctx, &key, handle).await;
+                inbox.send_input(CoreInput::LogSealed { key }).await;
+            });
+            None
+        }
         CoreEffect::Remove(key) => {
             if let Some(handle) = ctx.registry.get(&key) {
                 ctx.registry.remove(&key);

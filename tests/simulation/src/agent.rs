@@ -479,7 +479,9 @@ impl SimAgent {
                 let upload_ms_max = if has_gpus && ended_at % 10 < 2 { 15_000 } else { 500 };
                 soon(5, upload_ms_max, CoreInput::Published { key, outcome });
             }
-            CoreEffect::CloseLog(key) => drop(memory.closing.insert(key)),
+            CoreEffect::CloseLog(key) | CoreEffect::ResendLog(key) => {
+                memory.closing.insert(key);
+            }
             CoreEffect::Remove(key) => {
                 self.disk.folders.remove(&key);
                 memory.sealed.remove(&key);

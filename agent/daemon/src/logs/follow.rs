@@ -33,6 +33,20 @@ const FALLBACK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Ships a worker's log until all of it is in the store. Returns `false` if it was never
 /// acknowledged as complete because the cluster no longer knows the worker.
 pub(crate) async fn follow(ctx: &Arc<LogContext>, job: &Arc<WorkerHandle>) -> bool {
+    // Part of an adopted worker's log may already be sealed.
+    ship(ctx, job, /* may_be_sealed */ job.is_adopted()).await
+}
+
+/// Ships what the cluster lacks of a log that it has acknowledged before. That is nothing, unless it was restored.
+pub(crate) async fn resend(ctx: &Arc<LogContext>, key: &WorkerKey, job: Option<Arc<WorkerHandle>>) {
+    match job {
+        Some(job) if job.is_finished() => drop(ship(ctx, &job, /* may_be_sealed */ true).await),
+        // The worker never ran on this node, or its directory is gone.
+        _ => close(ctx, key).await,
+    }
+}
+
+async fn ship(ctx: &Arc<LogContext>, job: &Arc<WorkerHandle>, may_be_sealed: bool) -> bool {
     let mut log = LogShipper {
         ctx: ctx.clone(),
         job: job.clone(),
@@ -43,8 +57,7 @@ pub(crate) async fn follow(ctx: &Arc<LogContext>, job: &Arc<WorkerHandle>) -> bo
         head_bytes: job.spec().log_quota_bytes / 2,
     };
 
-    // Part of an adopted worker's log may already be sealed; resume from there.
-    if job.is_adopted() {
+    if may_be_sealed {
         match upload::fetch_sealed_offset(ctx, &job.key, Channel::Log).await {
             Ok(offset) => log.move_to(offset),
             Err(SegmentSealError::UnknownWorker) => return false,

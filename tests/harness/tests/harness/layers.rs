@@ -7,7 +7,7 @@ use std::process::Command;
 /// The workspace crates that each crate may depend on, without their prefix `runyard-`.
 const ALLOWED: &[(&str, &str)] = &[
     ("runyard-types", ""),
-    ("runyard-proto", ""),
+    ("runyard-proto", "types"),
     ("runyard-pipeline", "text types"),
     ("runyard-evaluation", "tables text types"),
     ("runyard-blobs", "proto s3 support transport types"),
@@ -106,7 +106,7 @@ const ALLOWED: &[(&str, &str)] = &[
         "blobs capture checks client daemon devcluster errors evaluation examples init output \
          pipeline proto remote server support tables text transport types",
     ),
-    ("runyard-errors", "proto transport"),
+    ("runyard-errors", "proto transport types"),
     ("runyard-output", "errors proto support text types"),
     ("runyard-client", "blobs devcluster errors output proto support transport types"),
     ("runyard-init", "blobs examples output pipeline text types"),
