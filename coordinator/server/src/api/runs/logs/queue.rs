@@ -14,6 +14,8 @@ use super::{check_retained, selected_workers};
 
 /// Minimum interval between scans, for each task of the target.
 const SCAN_INTERVAL_PER_TASK: Duration = Duration::from_micros(25);
+/// Added for each unfinished task. Such a pause is short beside the rest of the run, and ends with it.
+const SCAN_INTERVAL_PER_UNFINISHED_TASK: Duration = Duration::from_micros(250);
 /// Added for each prefetched worker, up to `PREFETCH_DELAY_MAX`. A scan opens a live tail for each
 /// running worker, which is wasted on one that ends within milliseconds.
 const PREFETCH_DELAY_PER_WORKER: Duration = Duration::from_millis(4);
@@ -37,6 +39,7 @@ pub(super) struct LogQueue {
     serial: VecDeque<WorkerKey>,
     concurrent: VecDeque<WorkerKey>,
     task_count: usize,
+    unfinished_count: usize,
     is_run_target: bool,
     expects_more: bool,
     skips_expired: bool,
@@ -53,7 +56,8 @@ impl LogQueue {
         let tasks = target.tasks(state);
         self.task_count = tasks.len();
         self.is_run_target = tasks.iter().any(|task| task.key.run().is_some());
-        self.expects_more = request.follow && tasks.iter().any(|task| !task.state.is_final());
+        self.unfinished_count = tasks.iter().filter(|task| !task.state.is_final()).count();
+        self.expects_more = request.follow && self.unfinished_count > 0;
 
         let mut selected = selected_workers(state, target, request);
         // After a retry, expired logs must not hide those that are kept.
@@ -107,10 +111,13 @@ impl LogQueue {
 
     /// Returns the interval at which scans take only a small share of a core.
     pub(super) fn scan_interval(&self) -> Duration {
-        let [tasks, prefetched] = [self.task_count, self.prefetched.len()]
-            .map(|count| u32::try_from(count).unwrap_or(u32::MAX));
+        let [tasks, unfinished, prefetched] =
+            [self.task_count, self.unfinished_count, self.prefetched.len()]
+                .map(|count| u32::try_from(count).unwrap_or(u32::MAX));
         let prefetch_delay = (PREFETCH_DELAY_PER_WORKER * prefetched).min(PREFETCH_DELAY_MAX);
-        SCAN_INTERVAL_PER_TASK * tasks + prefetch_delay
+        SCAN_INTERVAL_PER_TASK * tasks
+            + SCAN_INTERVAL_PER_UNFINISHED_TASK * unfinished
+            + prefetch_delay
     }
 
     fn is_skipped(&self, state: &State, worker: &WorkerKey) -> bool {
