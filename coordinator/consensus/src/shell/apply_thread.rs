@@ -61,6 +61,14 @@ pub(super) struct ApplyThread<S: StateMachine> {
 
 type ApplyQueue<R> = VecDeque<(ApplyItem, Option<PendingProposal<R>>)>;
 
+impl<S: StateMachine> Drop for ApplyThread<S> {
+    /// Fails the requests that are still queued. After an error, nothing else would take them.
+    fn drop(&mut self) {
+        self.inbox.close();
+        drop(self.inbox.wait_and_take_all(None));
+    }
+}
+
 impl<S: StateMachine> ApplyThread<S> {
     /// Runs until the inbox is closed and drained.
     pub(super) fn run(mut self) -> Result<(), FatalError> {

@@ -128,7 +128,14 @@ impl StateMachine for Unwritable {
 fn a_panic_while_a_snapshot_is_saved_stops_the_peer() {
     let disk = SimDisk::new();
     found(&disk).expect("founded");
-    let (config, heard) = heard(config(&dir(), PEER));
+    let (mut config, heard) = heard(config(&dir(), PEER));
+    // The hook waits, so that a proposal arrives after the failure and before the peer stops.
+    let (release, released) = mpsc::channel::<()>();
+    let (report, released) = (config.on_fatal, Mutex::new(released));
+    config.on_fatal = Arc::new(move |fatal| {
+        report(fatal);
+        let _ = released.lock().expect("no panic").recv_timeout(scaled_timeout(PATIENCE));
+    });
     let handle = start(config, Arc::new(disk), Unwritable).expect("started");
     for number in 0..20 {
         // The peer may stop before the last proposals complete.
@@ -136,6 +143,8 @@ fn a_panic_while_a_snapshot_is_saved_stops_the_peer() {
     }
     let why = heard.recv_timeout(scaled_timeout(PATIENCE)).expect("the hook is called");
     assert!(why.contains("thread snapshot panicked"), "{why}");
+    assert_eq!(propose(&handle, entry(20)).err(), Some(ProposeError::Stopped));
+    drop(release);
     handle.shutdown();
 }
 
