@@ -159,8 +159,10 @@ fn stage_runs_under_docker_and_reports_out_of_memory() {
     let node = cluster.cli(cluster.root(), &["nodes", "ls", "-o", "json"]).exits(0).stdout;
     assert!(node.contains("docker ") && !node.contains("podman "), "{node}");
 
+    // containerd can lose an OOM event that comes right after a container's start, or right before
+    // its exit (containerd/containerd#8180 and #12714), and Docker then knows nothing of it.
     let stages = "  works: { run: 'mkdir out; cat /which > out/which; echo up', image: IMAGE, outputs: { out: out } }
-  eats: { run: 'echo eats; tail /dev/zero; exit 3', image: IMAGE, resources: { memory: 64MB } }
+  eats: { run: 'sleep 2; tail /dev/zero; sleep 2; exit 3', image: IMAGE, resources: { memory: 64MB } }
 ";
     let name = submit(&cluster, "docked", &stages.replace("IMAGE", &format!("\"{image}\"")));
     let run = cluster.wait_over(&name, OVER);
