@@ -41,7 +41,7 @@ pub(super) fn named_files(
     files_named_by_server(store, &run.project, files, client, params)
 }
 
-/// Like [`named_files`], where the server's parameters have the values `params`.
+/// Like `named_files`, where the server's parameters have the values `params`.
 pub fn files_named_by_server(
     store: &BlobStore,
     project: &ProjectName,
