@@ -22,6 +22,14 @@ struct Selection {
     digest: Option<Digest>,
     /// The patterns, after they have seen every file of the tree.
     filter: IncludeFilter,
+    is_tree_empty: bool,
+}
+
+impl Selection {
+    /// Returns whether the tree is the empty folder of an optional model that does not exist.
+    fn is_of_absent_model(&self, stage: &Stage, input: &ResolvedInput) -> bool {
+        self.is_tree_empty && is_optional_model(stage, &input.name)
+    }
 }
 
 impl SelectedFiles {
@@ -59,7 +67,9 @@ impl SelectedFiles {
                         format!("{subject} has no data in `{patterns}`; {}", Input::NO_DATA_REMEDY);
                     return Err(input_failure(input, &reason));
                 }
-                (None, None) if is_optional_model(stage, &input.name) => Digest::of(b"no files"),
+                (None, None) if selection.is_of_absent_model(stage, input) => {
+                    Digest::of(b"no files")
+                }
                 (None, None) => {
                     let reason = "`include` selects none of its files; check the patterns";
                     return Err(input_failure(input, reason));
@@ -87,7 +97,9 @@ impl SelectedFiles {
                 continue;
             }
 
-            if let Some(selection) = self.selection(store, &run.project, stage, input)? {
+            if let Some(selection) = self.selection(store, &run.project, stage, input)?
+                && !selection.is_of_absent_model(stage, input)
+            {
                 let candidate = format!("file of input `{}`", input.name);
                 let unmatched = selection.filter.unmatched_warning("`include`", &candidate);
                 let warnings = input.warning.take().into_iter().chain(unmatched);
@@ -120,14 +132,51 @@ impl SelectedFiles {
         };
         let mut tree = store.listing(project, *root).map_err(read_failure)?;
         let filter = IncludeFilter::new(include).map_err(|reason| input_failure(input, &reason))?;
+        let is_tree_empty = tree.files.is_empty();
         tree.retain_files(|path| filter.matches(path));
 
         let digest = (!tree.files.is_empty()).then(|| store.selection_digest(project, tree));
         let digest = digest.transpose().map_err(read_failure)?;
-        Ok(Some(slot.insert(Selection { digest, filter })))
+        Ok(Some(slot.insert(Selection { digest, filter, is_tree_empty })))
     }
 }
 
 fn input_failure(input: &ResolvedInput, reason: &str) -> ResolveFailure {
     (Cause::Failure, format!("input `{}` ({}): {reason}", input.name, input.declared_source))
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_test_state::StateFixture;
+
+    use super::*;
+    use crate::testing::put_files;
+
+    #[test]
+    fn include_of_an_optional_model_may_select_nothing_only_while_it_is_absent() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let store = BlobStore::open(dir.path()).expect("a store");
+        let mut env = StateFixture::finalized();
+        env.submit(
+            "version: 3\nname: p\nstages:\n  a: { run: x, inputs: { warm: { from: 'model://m@best', \
+             optional: true, include: '*.pt' } } }\n",
+        );
+        let run = env.state.runs.values().next().expect("a run");
+        let stage = run.pipeline.stage("a").expect("a stage");
+        let model_with = |files: &[(&str, &str)]| {
+            let source = ResolvedSource::Tree(put_files(&store, files));
+            let any_input = ResolvedInput::git(String::new(), String::new());
+            [ResolvedInput { name: "warm".into(), source, ..any_input }]
+        };
+        let mut selected = SelectedFiles::default();
+
+        let mut absent = model_with(&[]);
+        selected.warn_of_unmatched_patterns(&store, (run, stage), &mut absent).expect("listed");
+        assert_eq!(absent[0].warning, None);
+        assert!(selected.cache_key_inputs(&store, run, stage, &absent).is_ok());
+
+        let present = model_with(&[("weights.bin", "1")]);
+        let refusal = selected.cache_key_inputs(&store, run, stage, &present);
+        assert!(refusal.is_err_and(|(_, reason)| reason.contains("selects none of its files")));
+    }
 }
