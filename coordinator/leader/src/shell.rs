@@ -80,6 +80,7 @@ fn keep_only(pipeline: &mut Pipeline, stages: &BTreeSet<StageName>) {
 fn keep_first_matrix_point(stage: &mut Stage) -> Option<String> {
     if let Some(input) = stage.sharded_input().map(str::to_owned) {
         stage.matrix = None;
+        drop_variables(stage, |reference| matches!(reference, Reference::Matrix(_)));
         return Some(format!(
             "stage {} has `for-each`, and the shell gets all of `{input}`; for one shard, name a task of a run",
             stage.name
@@ -104,16 +105,21 @@ fn missing_server_warning(stage: &Stage) -> Option<String> {
 fn drop_hyperparameters(stage: &mut Stage) -> Option<String> {
     let tune = stage.tune.take()?;
     let is_tuned = |reference: &Reference| matches!(reference, Reference::Param(name) if tune.parameter(name).is_some());
-    stage.env.retain(|_, text| {
-        let template = Template::parse(text);
-        !template.is_ok_and(|it| it.references().any(|(reference, _)| is_tuned(reference)))
-    });
+    drop_variables(stage, is_tuned);
 
     Some(format!(
         "stage {0} is a sweep, and the shell gets no sampled values; for those of a trial, use \
          `runyard shell RUN/{0}[N]`",
         stage.name
     ))
+}
+
+/// Removes the variables with a reference that `lacks_value` in a shell.
+fn drop_variables(stage: &mut Stage, lacks_value: impl Fn(&Reference) -> bool) {
+    stage.env.retain(|_, text| {
+        let template = Template::parse(text);
+        !template.is_ok_and(|it| it.references().any(|(reference, _)| lacks_value(reference)))
+    });
 }
 
 /// Makes `stage` run once, as one plain worker without a server.

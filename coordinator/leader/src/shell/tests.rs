@@ -143,6 +143,36 @@ fn shell_for_a_task_of_a_fork_has_its_inputs_files_and_limits() {
     assert!(run.policy.is_fork() && needs_agent_0_3(&env.state, &task("t-2/train")));
 }
 
+#[test]
+fn shell_warns_that_it_lacks_the_server() {
+    let file = "version: 3\nname: t\nstages: { train: { run: x, server: { run: serve } } }\n";
+    let mut pipeline = runyard_pipeline::parse("runyard.yaml", file).expect("valid").pipeline;
+    let of_stage = host_in_stage(&mut pipeline, "train", HOST, "wait").expect("it runs a command");
+    assert!(pipeline.stages[0].server.is_none());
+
+    let mut env = StateFixture::finalized();
+    env.node("n1", &[]);
+    env.submit(file);
+    env.work("t-1/train", "n1", "none");
+    let run = env.state.runs.values().next().expect("a run");
+    let ended = &env.state.tasks[&task("t-1/train")];
+    let shell = run_for_task(&env.state, run, ended, (HOST, "wait"), &|_| Ok(true));
+    let (_, of_task) = shell.expect("it has ended");
+
+    for warnings in [of_stage, of_task] {
+        assert!(warnings.concat().contains("`$RUNYARD_SERVER_URL` is not set"), "{warnings:?}");
+    }
+}
+
+#[test]
+fn shell_for_all_shards_lacks_the_variables_that_name_one() {
+    let file = "version: 3\nname: t\nstages:\n  train: { run: x, inputs: { d: 'file:d' }, for-each: d, \
+                env: { PART: '${{ matrix.shard }}', MODE: fast } }\n";
+    let mut pipeline = runyard_pipeline::parse("runyard.yaml", file).expect("valid").pipeline;
+    host_in_stage(&mut pipeline, "train", HOST, "wait").expect("it runs a command");
+    assert_eq!(Vec::from_iter(pipeline.stages[0].env.keys()), ["MODE"]);
+}
+
 /// Returns the pipeline of a shell for its only stage, which has an `idle` rule.
 fn idle_stage_as_host() -> Pipeline {
     let file = "version: 2\nname: t\nstages:\n  train: { run: x, resources: { gpu: 1 }, \
