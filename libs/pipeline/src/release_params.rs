@@ -40,3 +40,17 @@ pub(crate) fn names_param(stage: &Stage, name: &Name) -> bool {
         || stage.chosen_by.contains(name)
         || texts.any(|text| spellings.iter().any(|it| text.contains(it)))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn inline_server_names_parameters_for_its_stage() {
+        let text = "version: 3\nname: p\nparams: { a: 1, b: 1, c: 1 }\nstages:\n  work: { run: x, \
+                    server: { run: serve $RUNYARD_PARAM_A, env: { B: '${{ params.b }}' } } }\n";
+        let pipeline = crate::parse("runyard.yaml", text).expect("parses").pipeline;
+        let named = pipeline.params.keys().map(|name| names_param(&pipeline.stages[0], name));
+        assert_eq!(Vec::from_iter(named), [true, true, false]);
+    }
+}

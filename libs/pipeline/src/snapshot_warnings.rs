@@ -104,10 +104,12 @@ fn unusable_scripts(pipeline: &Pipeline, stage: &Stage, paths: &[&str]) -> Vec<S
     // An inline server may run a script from an input of its stage.
     let server =
         stage.inline_server().map(|it| Stage { inputs: stage.inputs.clone(), ..it.clone() });
-    std::iter::once(stage)
-        .chain(&server)
-        .filter_map(|it| unusable_script(pipeline, it, paths))
-        .collect()
+    let definitions = std::iter::once(stage).chain(&server);
+    let mut messages =
+        Vec::from_iter(definitions.filter_map(|it| unusable_script(pipeline, it, paths)));
+    // Both may run the same script.
+    messages.dedup();
+    messages
 }
 
 /// Describes the first script that the stage runs but starts without.
@@ -210,6 +212,25 @@ mod tests {
     fn warnings_of(text: &str) -> String {
         let pipeline = crate::parse("runyard.yaml", text).expect("parses").pipeline;
         snapshot_warnings(&pipeline, &[], &["a.md"], "upgrade").concat()
+    }
+
+    #[test]
+    fn missing_files_of_an_inline_server_are_named_once() {
+        let warnings = |client: &str, server: &str| {
+            let stages = format!("stages: {{ a: {{ {client}, server: {{ {server} }} }} }}");
+            warnings_of(&format!("version: 3\nname: p\n{stages}"))
+        };
+        for (client, server, file) in [
+            ("run: x", "run: python s.py", "`s.py`"),
+            ("run: python s.py ask", "run: python s.py serve", "`s.py`"),
+            ("run: x", "run: x, python: r.txt", "`r.txt`"),
+            ("run: x", "run: x, ready: { warm-up: w.jsonl }", "`w.jsonl`"),
+        ] {
+            let found = warnings(client, server);
+            assert_eq!(found.matches(file).count(), 1, "{server}: {found}");
+        }
+        let with_input = "run: x, inputs: { m: 'model://m@1' }";
+        assert_eq!(warnings(with_input, "run: python inputs/m/s.py"), "");
     }
 
     #[test]

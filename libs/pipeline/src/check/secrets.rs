@@ -41,10 +41,11 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
             if stage.stage.own_definitions().any(collides) {
                 let message = format!("`{name}` is both a secret and a variable under `env:`");
                 cx.error(Code::NamesCollide, &span, message);
-                cx.related(
-                    &stage.span_of(&StagePart::Env(name.to_string())),
-                    "variable defined here",
-                );
+                let mut variable = StagePart::Env(name.to_string());
+                if !stage.stage.env.contains_key(name.as_str()) {
+                    variable = StagePart::OfServer(Box::new(variable));
+                }
+                cx.related(&stage.span_of(&variable), "variable defined here");
                 cx.help("rename one of them");
             }
         }

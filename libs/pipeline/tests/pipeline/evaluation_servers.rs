@@ -2,7 +2,7 @@
 
 use runyard_types::{ByteSize, CpuMilli};
 
-use crate::common::{accepted, clean, only};
+use crate::common::{accepted, clean, only, refused, rendered};
 
 const FILE: &str = "version: 3
 name: t
@@ -138,4 +138,19 @@ fn variable_that_an_inline_server_lacks_is_a_warning() {
         let messages: Vec<_> = warnings.into_iter().map(|warning| warning.message).collect();
         assert_eq!(messages, [format!("`${variable}` will not be set in the server of `work`")]);
     }
+}
+
+#[test]
+fn secret_and_variable_of_an_inline_server_cannot_share_a_name() {
+    let file = INLINE.replace("      run: serve", "      secrets: [B]\n      run: serve")
+        + "secrets: [B]\n";
+    assert!(only(&file).contains("`B` is both a secret and a variable"));
+    let variable = refused(&file)[0].labels[1].span.clone();
+    assert!(file[variable].contains("make.values.b"));
+}
+
+#[test]
+fn server_that_is_neither_name_nor_map_gets_both_remedies() {
+    let file = FILE.replace("server: production", "server: python serve.py");
+    assert!(rendered(&file, &refused(&file)).contains("`server: { run: COMMAND }`"));
 }

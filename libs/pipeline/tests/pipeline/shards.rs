@@ -25,6 +25,11 @@ fn misplaced_keys_are_refused() {
         ("inputs: { i: 'file:d' }\nfor-each: i\nseeds: 2", "`for-each`"),
         ("inputs: { i: { from: 'model://m@1', optional: true } }", "`optional` requires"),
         ("evaluates: { i: { from: 'model://m@best', optional: true } }", "`optional` requires"),
+        ("inputs: { i: { from: 'model://m@1', symlinks: true } }", "`symlinks` is only"),
+        (
+            "inputs: { i: { from: 'dataset://d', include: a, symlinks: true } }",
+            "`symlinks` is only",
+        ),
     ] {
         let errors = parse("runyard.yaml", &version_2(&with_task(lines))).expect_err(lines);
         assert!(errors.iter().any(|it| it.message.contains(expected)), "{lines}: {errors:?}");
@@ -57,4 +62,11 @@ fn metric_of_a_stage_with_shards_is_refused() {
     let file = "version: 3\nname: t\nstages:\n  check: { run: x, inputs: { d: 'dataset://d' }, for-each: d }\n  \
                 next: { run: x, if: check.metrics.bad == 0 }\n";
     assert!(crate::common::only(file).contains("each shard of `check` has its own metrics"));
+}
+
+#[test]
+fn deploy_stage_cannot_have_symlinks() {
+    let file = "version: 3\nname: t\nstages:\n  s:\n    inputs: { d: { from: 'dataset://d', symlinks: true } }\n    \
+                deploy: { name: d, model: m@1, run: serve }\n";
+    assert!(crate::common::only(file).contains("cannot have `symlinks`"));
 }
