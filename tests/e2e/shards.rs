@@ -259,3 +259,31 @@ stages:
     let shown = cluster.cli(&folder, &["run"]).exits(1).to_string();
     assert!(shown.contains("old/a.csv has changed since it was pinned: it is missing"), "{shown}");
 }
+
+#[test]
+fn file_that_arrives_while_a_stage_has_the_share_keeps_its_result_from_the_cache() {
+    let share = tempfile::tempdir().expect("a folder");
+    let cluster = Cluster::builder(BINARY).agents(1).mount(share.path()).start();
+    let folder = cluster.folder("share-during-a-stage");
+    let stages = r#"stages:
+  train:
+    inputs: { rows: { from: "dataset://rows@1", at: data } }
+    run: echo "has the share"; while [ ! -e data/b.csv ]; do sleep 0.1; done
+    cache: true
+"#;
+    write_files(&folder, &[("runyard.yaml", &format!("{HEAD}{stages}"))]);
+    write_files(share.path(), &[("a.csv", "n\n1\n")]);
+    let cli = |args: &[&str]| cluster.cli(&folder, args);
+    let location = format!("mount:{}", share.path().display());
+    cli(&["datasets", "add", "rows", &location, "--in-place"]).exits(0);
+
+    cli(&["run", "-d"]).exits(0);
+    runyard_harness::wait_for("the stage to start", std::time::Duration::from_secs(60), || {
+        let log = cli(&["logs", "p-1/train", "--no-follow"]).to_string();
+        if log.contains("has the share") { Ok(()) } else { Err(log) }
+    });
+    write_files(share.path(), &[("b.csv", "n\n2\n")]);
+    cli(&["watch", "p-1"]).exits(0);
+    let shown = cli(&["describe", "p-1/train", "-o", "json"]).exits(0).stdout;
+    assert!(shown.contains("gained files while the stage ran"), "{shown}");
+}

@@ -326,4 +326,18 @@ stages:
         });
         assert_eq!(received, ["seed", "fast seed"]);
     }
+
+    #[test]
+    fn score_that_only_a_server_reads_is_used() {
+        let file = "version: 3
+name: p
+stages:
+  search:
+    run: x $RUNYARD_PARAM_N
+    tune: { method: grid, metric: { name: s, goal: max }, parameters: { n: { values: [1, 2] } } }
+  work: { run: x, server: { run: serve, env: { BAR: '${{ search.best.value }}' } } }
+";
+        let pipeline = runyard_pipeline::parse("runyard.yaml", file).expect("valid").pipeline;
+        assert_eq!(Vec::from_iter(sweeps_with_used_score(&pipeline)), ["search"]);
+    }
 }

@@ -6,17 +6,17 @@ use std::sync::Arc;
 use runyard_proto::agent as wire;
 use runyard_proto::v1::CodeFile;
 use runyard_scheduler::{PassOptions, schedule};
-use runyard_state::entity::ResolvedInput;
-use runyard_state::{Command, STATE_VERSION};
+use runyard_state::entity::{ResolvedInput, ResumePoint, Run};
+use runyard_state::{Command, STATE_VERSION, stage_needs_agent_0_6};
 use runyard_test_state::{StateFixture, submission, task};
-use runyard_types::{Digest, NodeName, Uid, encode};
+use runyard_types::{Digest, NodeName, ProjectName, Uid, encode};
 use tokio::sync::mpsc;
 
 use crate::content_key::{CacheKeyInputs, code_files_in_listing, components};
 use crate::deploy::deployment_commands;
 use crate::desired_set::desired_set;
 use crate::old_agents::{PIPELINE_REFUSAL, mark_old_agents, refuse_unstarted_workers};
-use crate::release::NoSnapshots;
+use crate::release::{CodeSnapshots, NoSnapshots, SnapshotReader, mentions_registry};
 use crate::scheduling::demands::ready_demands;
 use crate::scheduling::placement::cluster_snapshot;
 use crate::{AgentCapabilities, LeaderSoftState};
@@ -89,6 +89,59 @@ fn version_shell_excludes_build_options_and_commits_change_the_cache_key() {
     }
     let at = |commit| key_inputs(&file(2, "python: r.txt"), &[git_input(commit)]);
     assert_eq!(at("b").describe_changes_since(&at("a")), ["the commit of https://h/x@main"]);
+}
+
+#[test]
+fn symlinks_change_the_cache_key_and_need_a_new_agent() {
+    let [plain, linked] = [false, true].map(|uses_symlinks| {
+        file(3, &format!("inputs: {{ d: {{ from: 'dataset://d', symlinks: {uses_symlinks} }} }}"))
+    });
+    let stages = [plain, linked].map(|text| {
+        runyard_pipeline::parse("runyard.yaml", &text).expect("valid").pipeline.stages.remove(0)
+    });
+    assert_eq!(stages.each_ref().map(stage_needs_agent_0_6), [false, true]);
+
+    let env = submitted(&file(3, ""));
+    let run = env.state.runs.values().next().expect("a run");
+    let (task, none) = (&env.state.tasks[&task("p-1/a")], BTreeMap::new());
+    let [before, now] = stages.map(|stage| components(run, &stage, task, &[], &none, &none));
+    assert_eq!(now.describe_changes_since(&before), ["`symlinks` of input d (new)"]);
+}
+
+#[test]
+fn gpus_of_a_server_are_no_part_of_the_gang_that_saves_a_checkpoint() {
+    let text = file(3, "resources: { gpu: 2 }, server: { run: serve, resources: { gpu: 1 } }");
+    let pipeline = runyard_pipeline::parse("runyard.yaml", &text).expect("valid").pipeline;
+    let settings = ResumePoint::gang_settings(&pipeline.stages[0]);
+    assert_eq!(settings, [("nodes", 1), ("GPUs per node", 2)]);
+}
+
+#[test]
+fn command_variables_and_warm_up_file_of_a_server_can_mention_the_registry() {
+    struct WarmUpFile;
+
+    impl CodeSnapshots for WarmUpFile {
+        fn listing(&self, _: &ProjectName, _: Digest) -> Option<Vec<CodeFile>> {
+            Some(vec![CodeFile { path: "w.jsonl".into(), ..CodeFile::default() }])
+        }
+
+        fn reader<'a>(&'a self, _: &'a ProjectName, _: Digest) -> SnapshotReader<'a> {
+            Box::new(|_| Some(r#"{"model": "models:/m@live"}"#.to_owned()))
+        }
+    }
+
+    for (keys, expected) in [
+        ("run: serve", false),
+        ("run: 'serve models:/m@live'", true),
+        ("run: serve, env: { MODEL: 'models:/m@live' }", true),
+        ("run: serve, ready: { warm-up: w.jsonl }", true),
+    ] {
+        let env = submitted(&file(3, &format!("server: {{ {keys} }}")));
+        let mut run = Run::clone(env.state.runs.values().next().expect("a run"));
+        run.code_root = Some(Digest::of(b"code"));
+        let is_mentioned = mentions_registry(&WarmUpFile, &run, &run.pipeline.stages[0]);
+        assert_eq!(is_mentioned, expected, "{keys}");
+    }
 }
 
 #[test]

@@ -432,6 +432,30 @@ mod tests {
     }
 
     #[test]
+    fn command_is_not_told_the_gpu_share_of_its_server() {
+        use runyard_proto::agent::{EvaluationServer, GpuShare};
+
+        let share_beside = |server_devices: Vec<String>| {
+            let server = EvaluationServer {
+                spec: Some(Box::new(WorkerSpec { devices: server_devices, ..Default::default() })),
+                has_own_devices: true,
+                ..Default::default()
+            };
+            let worker = WorkerSpec {
+                devices: vec!["GPU-a".into()],
+                gpu_share: Some(GpuShare { thousandths: 500, memory_bytes: 0 }),
+                server: Some(Box::new(server)),
+                ..spec()
+            };
+            let (space, node) = (Workspace::open(Path::new("/s")), NodeEnvContext::default());
+            let env = variables(&worker, &space, &PreparedWorker::default(), &node).expect("fine");
+            text(&env, "RUNYARD_GPU_SHARE")
+        };
+        assert_eq!(share_beside(Vec::new()).as_deref(), Some("0.5"));
+        assert_eq!(share_beside(vec!["GPU-a".into()]), None);
+    }
+
+    #[test]
     fn activation_replaces_only_the_variables_of_the_host() {
         let names = ["HOST", "PORT", "CUDA_VISIBLE_DEVICES", "MASTER_ADDR", "RUNYARD_RUN", "MODE"];
         let served = WorkerSpec { serve: Some(Serve::default()), ..spec() };

@@ -211,3 +211,52 @@ fn previous_commits(
     }
     (inputs, status)
 }
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::Resolution;
+    use runyard_test_state::{StateFixture, task};
+
+    use super::*;
+    use crate::resolve::resolve_all;
+    use crate::testing::{TestPeer, put_files};
+
+    const FILE: &str = "version: 3
+name: p
+stages:
+  first: { run: x, python: server.txt }
+  work: { run: x, python: client.txt, server: { run: serve, python: server.txt } }
+  search:
+    run: x $RUNYARD_PARAM_N
+    tune: { method: grid, metric: { name: s, goal: max }, parameters: { n: { values: [1, 2] } } }
+    server: { run: serve, python: server.txt }
+";
+
+    #[tokio::test]
+    async fn commit_of_an_inline_servers_requirement_is_an_input_and_in_the_cache_key() {
+        let peer = TestPeer::new().await;
+        let files = [("client.txt", "numpy\n"), ("server.txt", "git+https://h/engine@main\n")];
+        let code_root = put_files(&peer.ctx.store, &files);
+
+        let keys = ["old", "new"].map(|commit| {
+            let mut env = StateFixture::finalized();
+            env.submit_with(FILE, |run| run.code_root = Some(code_root));
+            // The run has resolved the branch for this stage, so no agent is asked.
+            let pinned = ResolvedInput::git("https://h/engine@main".into(), commit.into());
+            env.queue("p-1/first", vec![pinned.clone()]);
+
+            let resolved = BTreeMap::from_iter(resolve_all(&peer.ctx, &env.state).0);
+            let (
+                Resolution::Queue { content_key, inputs, .. },
+                Resolution::Begin { inputs: sweep_inputs },
+            ) = (&resolved[&task("p-1/work")], &resolved[&task("p-1/search")])
+            else {
+                panic!("{resolved:?}")
+            };
+            let expected = vec![runyard_leader::private_server::server_input(pinned)];
+            assert_eq!([inputs, sweep_inputs], [&expected; 2]);
+            *content_key
+        });
+        assert_ne!(keys[0], keys[1]);
+    }
+}
