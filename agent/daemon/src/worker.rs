@@ -51,6 +51,7 @@ mod output_values;
 mod outside_reads;
 mod overlays;
 mod own_user;
+mod ports;
 mod prepare;
 mod prepared;
 mod private_caches;

@@ -13,6 +13,7 @@ use runyard_support::error_chain;
 use runyard_types::{ProjectName, WorkerKey};
 
 use super::handle::{AdoptedWorker, open_shim_dir, unique_worker_name};
+use super::ports::PortClaim;
 use super::{
     WorkerContext, WorkerHandle, device_handover, directory, publish, ready_files, tmp_link,
 };
@@ -211,7 +212,7 @@ fn adopt(
     })
 }
 
-/// Watches an adopted shim, and protects its files from eviction. Returns its spec.
+/// Watches an adopted shim, and protects its files and its port. Returns its spec.
 fn watch_and_pin(
     ctx: &WorkerContext,
     handle: &WorkerHandle,
@@ -232,6 +233,10 @@ fn watch_and_pin(
         &handle.folder(&ctx.paths).join(SHARED_FILES_LIST),
     );
     handle.set_shared_files(Arc::new(shared_files));
+    let port = spec.as_ref().and_then(port_of).and_then(|port| u16::try_from(port).ok());
+    if let Some(Ok(claim)) = port.map(PortClaim::new) {
+        handle.keep_port_claim(claim);
+    }
     spec
 }
 

@@ -20,6 +20,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::gpu_attribution::ShareState;
+use super::ports::PortClaim;
 use super::prepared::PreparedWorker;
 use super::stall_timer::PreparationTimer;
 use super::unsaved_outputs;
@@ -84,6 +85,7 @@ pub(crate) struct WorkerHandle {
 struct WorkerHandleState {
     desired: Arc<wire::DesiredWorker>,
     prepared: Option<PreparedWorker>,
+    port_claims: Vec<PortClaim>,
     /// The reason, if the shim died without writing a status.
     lost: Option<String>,
     /// The exit status, cached after the first read.
@@ -179,6 +181,7 @@ impl WorkerHandle {
             state: Mutex::new(WorkerHandleState {
                 desired,
                 prepared: None,
+                port_claims: Vec::new(),
                 lost: None,
                 status: None,
                 durability: OutputDurability::Safe,
@@ -256,6 +259,10 @@ impl WorkerHandle {
 
     pub(crate) fn take_prepared(&self) -> Option<PreparedWorker> {
         self.with_state(|state| state.prepared.take())
+    }
+
+    pub(super) fn keep_port_claim(&self, claim: PortClaim) {
+        self.with_state(|state| state.port_claims.push(claim));
     }
 
     pub(crate) fn set_environment_pin(&self, environment: Option<(String, EnvironmentPin)>) {

@@ -1,6 +1,5 @@
 //! Prepares a worker: builds a workspace from its spec, ready for the start.
 
-use std::net::TcpListener;
 use std::sync::Arc;
 
 use runyard_agent_core::CoreInput;
@@ -12,6 +11,7 @@ use runyard_types::Outcome;
 
 use super::large_inputs::TreePlacer;
 use super::model_places::{self, PlannedModels};
+use super::ports::reserve_port;
 use super::prepared::PreparedWorker;
 use super::{
     WorkerContext, WorkerHandle, container, directory, download_progress, entrypoint, examples,
@@ -35,7 +35,7 @@ pub(crate) fn try_prepare_inline(ctx: &WorkerContext, job: &WorkerHandle) -> Opt
     let Ok(None) = job.open_shim_dir(&ctx.paths) else { return None };
 
     let mut prepared = PreparedWorker::default();
-    reserve_ports(&mut prepared, &spec, job.desired().master_port).ok()?;
+    reserve_ports(&mut prepared, job).ok()?;
     let folder = job.folder(&ctx.paths);
     let (_, fingerprint) =
         directory::take_pooled_directory(&ctx.host.workspace_pool, &folder, &job.desired())?;
@@ -218,7 +218,7 @@ async fn materialise_workspace(
         }
     }
 
-    reserve_ports(&mut prepared, &spec, job.desired().master_port)?;
+    reserve_ports(&mut prepared, job)?;
     Ok(prepared)
 }
 
@@ -306,29 +306,25 @@ async fn fetch_all(
 
 /// Picks the worker's ports. A gang's first worker that was prepared before keeps the port that the
 /// cluster already knows, and its other workers need none.
-fn reserve_ports(
-    prepared: &mut PreparedWorker,
-    spec: &wire::WorkerSpec,
-    assigned_port: u32,
-) -> Result<(), WorkerFailure> {
+fn reserve_ports(prepared: &mut PreparedWorker, job: &WorkerHandle) -> Result<(), WorkerFailure> {
+    let spec = job.spec();
     if spec.serve.is_none() && spec.rank != 0 {
         return Ok(());
     }
     if spec.nnodes > 1
-        && let Ok(port @ 1..) = u16::try_from(assigned_port)
+        && let Ok(port @ 1..) = u16::try_from(job.desired().master_port)
     {
         prepared.port = port;
         return Ok(());
     }
 
     let mut reserve = || {
-        let reserved = TcpListener::bind(("0.0.0.0", 0))
-            .and_then(|listener| Ok((listener.local_addr()?.port(), listener)));
-        let (port, listener) = reserved.map_err(|error| {
+        let reserved = reserve_port().map_err(|error| {
             WorkerFailure::system_error(format!("cannot find a free port: {error}"))
         })?;
-        prepared.port_reservations.push(listener);
-        Ok::<_, WorkerFailure>(port)
+        job.keep_port_claim(reserved.claim);
+        prepared.port_reservations.push(reserved.listener);
+        Ok::<_, WorkerFailure>(reserved.port)
     };
     prepared.port = reserve()?;
     // A server may start a process group before it listens.
