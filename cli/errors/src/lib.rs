@@ -9,6 +9,8 @@ mod transport;
 use std::error::Error as StdError;
 use std::fmt;
 
+pub use runyard_transport::refusal::RefusalKind;
+
 /// The category of an error. Each has its own exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CliErrorKind {
@@ -94,18 +96,21 @@ pub struct CliError {
 /// The causes of errors that commands tell apart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ErrorCause {
-    /// The store lacks a part of a tree that was just uploaded.
-    IncompleteUpload,
-    /// Only a gate or an override can move the alias.
-    ProtectedAlias,
-    /// The caller is logged in, but as no admin, or in a way that cannot create tokens.
-    NoAdminToken,
-    /// The coordinator maps only groups of single sign-on.
-    GroupRequired,
+    Refused(RefusalKind),
     /// The coordinator does not know the request.
     Unsupported,
     /// A file that the pipeline names does not exist.
     MissingFile,
+}
+
+impl ErrorCause {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Refused(kind) => kind.as_str(),
+            Self::Unsupported => "unsupported",
+            Self::MissingFile => "missing_file",
+        }
+    }
 }
 
 /// The result type of every command.
@@ -130,6 +135,10 @@ impl CliError {
     /// Creates an error. `message` should be one sentence that names the object concerned.
     pub fn new(kind: CliErrorKind, message: impl Into<String>) -> Self {
         Self { kind, cause: None, message: message.into(), help: None, source: None }
+    }
+
+    pub fn is_refusal(&self, kind: RefusalKind) -> bool {
+        self.cause == Some(ErrorCause::Refused(kind))
     }
 
     pub fn with_cause(self, cause: ErrorCause) -> Self {
@@ -197,10 +206,11 @@ impl CliError {
         messages.collect::<Vec<_>>().join(": ")
     }
 
-    /// Returns the machine-readable form: `{"error": {kind, code, message, causes, help}}`.
+    /// Returns the machine-readable form: `{"error": {kind, reason_kind, code, message, causes, help}}`.
     pub fn to_json(&self) -> serde_json::Value {
         serde_json::json!({ "error": {
             "kind": self.kind.name(),
+            "reason_kind": self.cause.map_or("", ErrorCause::name),
             "code": self.kind.code(),
             "message": self.message,
             "causes": self.causes(),

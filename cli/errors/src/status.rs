@@ -3,8 +3,7 @@
 use std::error::Error as StdError;
 
 use super::{CliError, CliErrorKind};
-use crate::ErrorCause;
-use runyard_types::FrozenText;
+use crate::{ErrorCause, RefusalKind};
 
 impl From<tonic::Status> for CliError {
     fn from(status: tonic::Status) -> Self {
@@ -67,20 +66,11 @@ impl From<tonic::Status> for CliError {
     }
 }
 
-/// Recognizes the refusals of coordinators of any release.
 fn cause_of(status: &tonic::Status) -> Option<ErrorCause> {
-    const REFUSALS: [(FrozenText, ErrorCause); 5] = [
-        (FrozenText::IncompleteUpload, ErrorCause::IncompleteUpload),
-        (FrozenText::ProtectedAlias, ErrorCause::ProtectedAlias),
-        (FrozenText::NeedsAdmin, ErrorCause::NoAdminToken),
-        (FrozenText::LoginCannotCreateTokens, ErrorCause::NoAdminToken),
-        (FrozenText::GroupRequired, ErrorCause::GroupRequired),
-    ];
-
-    if status.code() == tonic::Code::Unimplemented {
-        return Some(ErrorCause::Unsupported);
+    match status.code() {
+        tonic::Code::Unimplemented => Some(ErrorCause::Unsupported),
+        _ => RefusalKind::of(status).map(ErrorCause::Refused),
     }
-    REFUSALS.into_iter().find(|(text, _)| text.is_in(status.message())).map(|(_, cause)| cause)
 }
 
 #[cfg(test)]

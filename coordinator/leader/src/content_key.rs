@@ -13,6 +13,7 @@ use runyard_pipeline::{PathPatterns, PatternDialect, TestDefinition};
 use runyard_pipeline::{RemoteSource, Source, Stage, test_scripts};
 use runyard_proto::v1::CodeFile;
 use runyard_state::entity::{ResolvedInput, ResolvedSource, Run, Task};
+use runyard_types::FrozenText::{FileSource, InputSource, ParameterSource};
 use runyard_types::{Digest, ImageRef, ProjectName};
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +26,7 @@ use crate::stage_spec;
 const KEY_VERSION: u32 = 1;
 
 /// Name prefixes of the components for a code file and for all files in a directory.
-const FILE_PREFIX: &str = "file ";
+const FILE_PREFIX: &str = FileSource.as_str();
 const DIRECTORY_PREFIX: &str = "files in ";
 /// Maximum number of files listed individually to explain a cache miss. Even compressed, this many
 /// take up most of the size limit of a cache entry in the blob store.
@@ -47,7 +48,7 @@ impl CacheKeyInputs {
         let ResolvedSource::Mount { path, digest: by_content, .. } = &input.source else {
             return None;
         };
-        let component = self.0.get(&format!("input {}", input.name))?;
+        let component = self.0.get(&format!("{InputSource}{}", input.name))?;
         let fingerprint = component.strip_prefix(&mount_value_prefix(
             path,
             *by_content,
@@ -89,7 +90,7 @@ impl CacheKeyInputs {
 
     /// Returns the components that the shards of `input` have in common.
     pub fn without_shard(mut self, input: &str) -> Self {
-        self.0.remove(&format!("input {input}"));
+        self.0.remove(&format!("{InputSource}{input}"));
         self.0.remove(&format!("matrix axis {}", runyard_pipeline::Matrix::SHARD_AXIS));
         self
     }
@@ -110,7 +111,7 @@ impl CacheKeyInputs {
             .filter(|name| current.0.get(*name) != before.0.get(*name))
             .map(|name| match (before.0.get(name), current.0.get(name)) {
                 (Some(old), Some(new))
-                    if name.starts_with("parameter ")
+                    if ParameterSource.is_in(name)
                         || name.starts_with("variable server.RUNYARD_PARAM_") =>
                 {
                     format!("{name} ({old} → {new})")
@@ -403,7 +404,7 @@ pub fn components(
     }
 
     for (name, value) in stage_spec::task_params(run, stage, task) {
-        components.insert(format!("parameter {name}"), value);
+        components.insert(format!("{ParameterSource}{name}"), value);
     }
     for (name, value) in stage_spec::seed_variables(run, stage, task) {
         components.insert(format!("variable {name}"), value);
@@ -457,7 +458,7 @@ pub fn components(
         };
 
         // The outputs of a matrix form a single input, with one part per task.
-        let parts = components.entry(format!("input {}", input.name)).or_default();
+        let parts = components.entry(format!("{InputSource}{}", input.name)).or_default();
         if !parts.is_empty() {
             parts.push('\n');
         }

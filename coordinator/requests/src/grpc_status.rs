@@ -7,8 +7,10 @@ use runyard_replication::ProposalError;
 use runyard_state::{CommandError, CommandReply};
 use runyard_support::error_chain;
 use runyard_tracking::TrackingError;
+use runyard_transport::refusal::RefusalKind;
 use runyard_transport::retry::busy_status;
 use runyard_transport::task::BlockingError;
+use runyard_types::FrozenText;
 use tonic::Status;
 
 const BUSY: &str = "the coordinator's Raft log is overloaded; try again in a moment";
@@ -59,7 +61,8 @@ pub fn unexpected_reply(operation: &str, reply: &CommandReply) -> Status {
 /// Maps a command that the state machine rejected to a status.
 pub fn refusal_status(refusal: &CommandError) -> Status {
     let text = refusal.to_string();
-    match refusal {
+    let kind = RefusalKind::of_frozen_message(&text);
+    let status = match refusal {
         CommandError::NotFound { .. } => Status::not_found(text),
         CommandError::Conflict { .. } => Status::already_exists(text),
         CommandError::Precondition { .. } | CommandError::Stale { .. } => {
@@ -68,7 +71,17 @@ pub fn refusal_status(refusal: &CommandError) -> Status {
         CommandError::Exhausted { .. } => Status::resource_exhausted(text),
         CommandError::Invalid { .. } => Status::invalid_argument(text),
         CommandError::Denied { .. } => Status::permission_denied(text),
+    };
+    match kind {
+        Some(kind) => kind.mark(status),
+        None => status,
     }
+}
+
+/// Asks the client to upload `tree` again.
+pub fn incomplete_upload(tree: &str) -> Status {
+    let text = format!("{tree} {}; upload it again", FrozenText::IncompleteUpload);
+    RefusalKind::IncompleteUpload.mark(Status::failed_precondition(text))
 }
 
 /// Maps a blob store error to a status.

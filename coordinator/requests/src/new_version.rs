@@ -8,7 +8,6 @@ use runyard_replication::ReplicatedState;
 use runyard_state::{Command, CommandReply, VersionContent};
 use runyard_transport::RequestKey;
 use runyard_transport::task::blocking;
-use runyard_types::FrozenText;
 use runyard_types::{Digest, ProjectName};
 use tonic::Status;
 
@@ -84,11 +83,7 @@ fn measure(
     in_place: Option<&str>,
 ) -> Result<VersionContent, Status> {
     if !store.has_tree(project, root).map_err(tree_read_error)? {
-        return Err(Status::failed_precondition(format!(
-            "the tree {} {}; upload it again",
-            root.short(),
-            FrozenText::IncompleteUpload
-        )));
+        return Err(grpc_status::incomplete_upload(&format!("the tree {}", root.short())));
     }
 
     let tree = store.listing(project, root).map_err(tree_read_error)?;

@@ -14,6 +14,7 @@ pub mod flow_control;
 pub mod identity;
 pub mod limits;
 pub mod membership;
+pub mod refusal;
 pub mod retry;
 pub mod server_tls;
 pub mod task;

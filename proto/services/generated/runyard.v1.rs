@@ -10012,6 +10012,12 @@ pub struct Deployment {
     pub health: ::prost::alloc::string::String,
     #[prost(string, tag = "62")]
     pub health_reason: ::prost::alloc::string::String,
+    /// one word for a list: `health` unless it is healthy, else alarm, `state` unless it is serving, else published, healthy or serving
+    #[prost(string, tag = "930")]
+    pub status: ::prost::alloc::string::String,
+    /// a few words each on what `status` does not say, such as "pinned"
+    #[prost(string, repeated, tag = "931")]
+    pub status_notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// it has `publish`; the only replica of a revision is the task that runs that command
     #[prost(bool, tag = "490")]
     pub published: bool,
@@ -10277,6 +10283,9 @@ pub struct Revision {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// "failed" or "was rolled back", to follow its name; otherwise empty
+    #[prost(string, tag = "930")]
+    pub failure: ::prost::alloc::string::String,
     /// absent until it and its predecessor have had scores while they split the traffic
     #[prost(message, optional, tag = "900")]
     pub feedback: ::core::option::Option<FeedbackDifference>,

@@ -6,6 +6,7 @@
 
 mod checks;
 mod codec;
+mod deployment_status;
 mod descriptors;
 mod hidden;
 mod json;

@@ -74,6 +74,17 @@ frozen_texts! {
     /// The reason why a node has no container engine follows it.
     NoContainers = Anywhere "; containers: none: ",
 
+    // Stored names of a release's sources, and of the components of a cache key.
+    FileSource = Start "file ",
+    ParameterSource = Start "parameter ",
+    InputSource = Start "input ",
+    DatasetSource = Start "dataset ",
+    ModelSource = Start "model ",
+    VersionSource = Start "the version of ",
+    ContentSource = Start "the content of ",
+    OutputSource = Start "the output of ",
+    SeedCountSource = Start "the number of seeds",
+
     // Texts in decision records and stored results.
     ComparedWithStored = Start "compared with stored results",
     GroupExamplesChanged = Anywhere "the examples or their labels have changed, and a group table has no value for a part of them",
@@ -87,6 +98,11 @@ impl FrozenText {
     /// Returns whether `message` is of this kind.
     pub fn is_in(self, message: &str) -> bool {
         self.split(message).is_some()
+    }
+
+    /// Returns what follows this part, if `message` is of this kind.
+    pub fn rest_of(self, message: &str) -> Option<&str> {
+        self.split(message).map(|(_, after)| after)
     }
 
     /// Returns what comes before and after this part, if `message` is of this kind.
@@ -149,6 +165,15 @@ mod tests {
         (FilesKeptAsPartial, "new files are kept only as a partial output: a."),
         (ScratchAdvice, "a. List scratch files in `.runyardscratch`"),
         (NoContainers, "processes; one user; containers: none: no engine"),
+        (FileSource, "file train.py"),
+        (ParameterSource, "parameter lr"),
+        (InputSource, "input file:data.csv"),
+        (DatasetSource, "dataset photos"),
+        (ModelSource, "model clip"),
+        (VersionSource, "the version of python:3.12"),
+        (ContentSource, "the content of input mount://data"),
+        (OutputSource, "the output of a stage with `cache: false`"),
+        (SeedCountSource, "the number of seeds"),
         (ComparedWithStored, "compared with stored results from an earlier evaluation of m@1"),
         (
             GroupExamplesChanged,

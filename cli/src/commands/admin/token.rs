@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use runyard_client::{Client, CommandContext};
-use runyard_errors::ErrorCause;
+use runyard_errors::RefusalKind;
 use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{
     Cell, Column, Printable, RenderOptions, Table, count, escape_controls, json_of, time,
@@ -275,7 +275,7 @@ async fn create(
 
 /// Returns whether the caller is logged in, but is not allowed to create user tokens.
 fn is_not_allowed(error: &CliError) -> bool {
-    error.cause == Some(ErrorCause::NoAdminToken)
+    error.is_refusal(RefusalKind::NoAdminToken)
 }
 
 fn print_created(env: &CommandContext, created: &v1::CreateTokenResponse) -> Result<()> {

@@ -12,7 +12,7 @@ use runyard_blobs::files::{
 use runyard_blobs::tree::{TreeLimits, TreeSize};
 use runyard_blobs::{FileEntry, PublishedTree, RelPath};
 use runyard_client::{Client, CommandContext, data_transfer_error};
-use runyard_errors::ErrorCause;
+use runyard_errors::RefusalKind;
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
 use runyard_output::{Progress, bytes, count, escape_controls};
 use runyard_pipeline::{IncludeFilter, RemoteSource};
@@ -328,8 +328,8 @@ impl PreparedData {
             }
             match register(tree.root.to_string()).await {
                 Err(error)
-                    if uploads < UPLOADS_MAX
-                        && error.cause == Some(ErrorCause::IncompleteUpload) => {}
+                    if uploads < UPLOADS_MAX && error.is_refusal(RefusalKind::IncompleteUpload) => {
+                }
                 Err(error) if error.kind == CliErrorKind::Unreachable => {
                     return Err(error.help(
                         "the version may have been added; repeating the command adds no second one",

@@ -257,7 +257,7 @@ impl ListItem for v1::Deployment {
                 state_cell(
                     &deployment.state,
                     &deployment.health,
-                    &state_details(deployment, serving),
+                    &deployment.describe_status_notes().join(", "),
                 ),
                 Cell::new(match deployment.serving_revision {
                     // No revision is serving.
@@ -274,43 +274,5 @@ impl ListItem for v1::Deployment {
             ]);
         }
         table
-    }
-}
-
-/// Returns what qualifies a deployment's state in a list.
-fn state_details(deployment: &v1::Deployment, serving: Option<&v1::Revision>) -> String {
-    let rollout = deployment.rollout.as_ref();
-    let is_short = |serving: &v1::Revision| {
-        let ready = serving.replicas.iter().filter(|replica| replica.ready);
-        ready.count() < serving.wanted_replicas as usize
-    };
-    let details = [
-        (!deployment.pins.is_empty(), "pinned"),
-        (serving.is_some_and(is_short), "lacks replicas"),
-        (deployment.waiting_release.is_some(), "a release waits"),
-        (rollout.is_some_and(|rollout| !rollout.held_reason.is_empty()), "waits for evidence"),
-        (rollout.is_none() && serving.is_some_and(|serving| serving.unproven), "unproven"),
-        (serving.is_some_and(|serving| serving.replicas_to_restart > 0), "restarting"),
-    ];
-
-    let details = details.into_iter().filter_map(|(applies, text)| applies.then_some(text));
-    details.collect::<Vec<_>>().join(", ")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn list_marks_unproven_and_held_deployments() {
-        let serving = v1::Revision { unproven: true, replicas_to_restart: 1, ..Default::default() };
-        let mut deployment = v1::Deployment::default();
-        assert_eq!(state_details(&deployment, None), "");
-        assert_eq!(state_details(&deployment, Some(&serving)), "unproven, restarting");
-        let short = v1::Revision { wanted_replicas: 2, ..Default::default() };
-        assert_eq!(state_details(&deployment, Some(&short)), "lacks replicas");
-
-        deployment.rollout = Some(v1::Rollout { held_reason: "few".into(), ..Default::default() });
-        assert_eq!(state_details(&deployment, None), "waits for evidence");
     }
 }

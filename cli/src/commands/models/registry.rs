@@ -4,7 +4,7 @@ mod remove;
 mod versions;
 
 use runyard_client::{Client, CommandContext};
-use runyard_errors::ErrorCause;
+use runyard_errors::RefusalKind;
 use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{Cell, Column, Printable, RenderOptions, Table};
 use runyard_pipeline::{ModelAt, ModelRef};
@@ -143,7 +143,7 @@ async fn set_alias(client: &Client, request: v1::SetAliasRequest) -> Result<v1::
         let (mut models, request) = (client.models(), request.clone());
         async move { models.set_alias(request).await }
     });
-    let is_protected_alias = |error: &CliError| error.cause == Some(ErrorCause::ProtectedAlias);
+    let is_protected_alias = |error: &CliError| error.is_refusal(RefusalKind::ProtectedAlias);
     moved.await.map_err(|error| {
         if is_protected_alias(&error) && request.override_reason.is_empty() {
             error.help("use --override-reason TEXT to bypass the gate; the reason is recorded")

@@ -26,7 +26,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use runyard_client::{Client, CommandContext, RunTarget, is_finished};
-use runyard_errors::ErrorCause;
+use runyard_errors::RefusalKind;
 use runyard_errors::{CliErrorKind, ExitOutcome, Result};
 use runyard_output::{Progress, escape_controls, final_stage_summary, json_of};
 use runyard_proto::v1;
@@ -210,7 +210,7 @@ async fn submit(
         match (request.idempotency_key.clone(), client.submit(request).await) {
             // A chunk that the store had during the upload has been collected since.
             (_, Err(error))
-                if uploads < UPLOADS_MAX && error.cause == Some(ErrorCause::IncompleteUpload) => {}
+                if uploads < UPLOADS_MAX && error.is_refusal(RefusalKind::IncompleteUpload) => {}
             (key, Err(error)) => break (key, Err(Box::pin(explain_refusal(client, error)).await)),
             outcome => break outcome,
         }

@@ -82,7 +82,7 @@ pub(super) async fn review(
         training = Some(compare_training(ctx, &current, gate, (source, earlier), &test).await?);
     }
     if let Some((training, changes)) = training.as_mut().zip(notes.model_changes.as_ref()) {
-        let files = changes.iter().filter_map(|change| change.strip_prefix("file "));
+        let files = changes.iter().filter_map(|change| FrozenText::FileSource.rest_of(change));
         let listed = BTreeSet::from_iter(files);
         training.other_files.retain(|path| !listed.contains(path.as_str()));
     }

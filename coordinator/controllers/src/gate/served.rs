@@ -187,7 +187,8 @@ impl ServedComparisons {
             Verdict::Fail => Some("is worse"),
             Verdict::CannotTest => Some("could not be compared with it"),
         };
-        let detail = (doubt.map(|it| it.replace("the champion", &release.model.to_string())))
+        let detail = doubt
+            .map(|doubt| format!("with {} as the champion, {doubt}", release.model))
             .or_else(|| record.champion_broken.clone())
             .or_else(|| record.deciding_scores())
             .or_else(|| record.reasons.first().cloned())

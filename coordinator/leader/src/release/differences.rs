@@ -9,6 +9,10 @@ use runyard_pipeline::{Gate, Source, Stage};
 use runyard_state::State;
 use runyard_state::entity::{ReleaseSource, ResolvedSource, Run, SourceKind, SourceSet};
 use runyard_support::truncate_with_ellipsis;
+use runyard_types::FrozenText::{
+    ContentSource, DatasetSource, FileSource, InputSource, ModelSource, OutputSource,
+    ParameterSource, SeedCountSource, VersionSource,
+};
 use runyard_types::StageName;
 
 use self::test_sources::test_sources;
@@ -79,7 +83,7 @@ pub fn changed_model_sources(
     let [before, now] = sides.map(|(RunInState { state, run }, producer)| {
         let mut sources = SourceReader { snapshots, state, run }.model(producer)?;
         let siblings = run.pipeline.siblings_of(producer).count();
-        sources.add(SourceKind::Declared, "the number of seeds", &siblings);
+        sources.add(SourceKind::Declared, SeedCountSource.as_str(), &siblings);
 
         // Only an earlier stage's output is data. The producer's own is the model.
         let lenders = run.pipeline.lenders(&BTreeSet::from([producer.clone()]));
@@ -218,7 +222,7 @@ fn changed_sources(
 
     let changes = origins.into_iter().map(|(name, origin)| {
         let (part, mut description) = describe(name, runs);
-        if name.starts_with("input ") {
+        if InputSource.is_in(name) {
             match [before, now].map(|set| has_name(set, name)) {
                 [false, _] => description.push_str(" (added)"),
                 [_, false] => description.push_str(" (removed)"),
@@ -231,7 +235,7 @@ fn changed_sources(
 }
 
 fn origin_of(source: &ReleaseSource, runs: [&Run; 2]) -> SourceOrigin {
-    if let Some(name) = source.name.strip_prefix("parameter ") {
+    if let Some(name) = ParameterSource.rest_of(&source.name) {
         // A pull request gets its trigger from the base branch, so it can change only the default.
         let [before, now] = runs.map(|run| run.pipeline.params.get(name).map(|it| &it.default));
         return if before == now { SourceOrigin::Input } else { SourceOrigin::Commit };
@@ -239,7 +243,7 @@ fn origin_of(source: &ReleaseSource, runs: [&Run; 2]) -> SourceOrigin {
 
     match source.kind {
         SourceKind::Declared | SourceKind::Unlisted => SourceOrigin::Commit,
-        SourceKind::Resolved if source.name.starts_with("the version") => SourceOrigin::Lookup,
+        SourceKind::Resolved if VersionSource.is_in(&source.name) => SourceOrigin::Lookup,
         SourceKind::Resolved | SourceKind::Data | SourceKind::Uncached | SourceKind::Traffic => {
             SourceOrigin::Input
         }
@@ -255,31 +259,25 @@ fn describe(name: &str, runs: [&Run; 2]) -> (SourcePart, String) {
         }
     };
 
-    match name.split_once(' ').unwrap_or((name, "")) {
-        ("parameter", param) => {
-            let values = runs.map(|run| run.params.get(param).map(|value| shortened(value)));
-            (SourcePart::Parameter, with_values(param, values))
-        }
-        ("file", path) if DATA_ENDINGS.iter().any(|ending| path.ends_with(ending)) => {
-            (SourcePart::Data, path.to_owned())
-        }
-        ("file", path) => (SourcePart::Code, path.to_owned()),
-        ("dataset", dataset) => {
-            (SourcePart::Data, with_values(name, runs.map(|run| dataset_version(run, dataset))))
-        }
-        ("input", source) => (SourcePart::Data, source.trim_start_matches("file:").to_owned()),
-        ("model", _) => (SourcePart::Data, name.to_owned()),
-        ("the", "number of seeds") => {
-            let counts = runs.map(|run| {
-                let siblings = run.pipeline.stages.iter().filter_map(|it| it.sibling.as_ref());
-                Some(siblings.map(|sibling| sibling.seed).max().unwrap_or(1).to_string())
-            });
-            (SourcePart::Code, with_values(name, counts))
-        }
-        ("the", rest) if rest.starts_with("content") || rest.starts_with("output") => {
-            (SourcePart::Data, name.replace('`', ""))
-        }
-        _ => (SourcePart::Code, name.replace('`', "")),
+    if let Some(param) = ParameterSource.rest_of(name) {
+        let values = runs.map(|run| run.params.get(param).map(|value| shortened(value)));
+        (SourcePart::Parameter, with_values(param, values))
+    } else if let Some(path) = FileSource.rest_of(name) {
+        let is_data = DATA_ENDINGS.iter().any(|ending| path.ends_with(ending));
+        (if is_data { SourcePart::Data } else { SourcePart::Code }, path.to_owned())
+    } else if let Some(dataset) = DatasetSource.rest_of(name) {
+        (SourcePart::Data, with_values(name, runs.map(|run| dataset_version(run, dataset))))
+    } else if let Some(source) = InputSource.rest_of(name) {
+        (SourcePart::Data, source.trim_start_matches("file:").to_owned())
+    } else if SeedCountSource.is_in(name) {
+        let counts = runs.map(|run| {
+            let siblings = run.pipeline.stages.iter().filter_map(|it| it.sibling.as_ref());
+            Some(siblings.map(|sibling| sibling.seed).max().unwrap_or(1).to_string())
+        });
+        (SourcePart::Code, with_values(name, counts))
+    } else {
+        let is_data = [ModelSource, ContentSource, OutputSource].iter().any(|it| it.is_in(name));
+        (if is_data { SourcePart::Data } else { SourcePart::Code }, name.replace('`', ""))
     }
 }
 

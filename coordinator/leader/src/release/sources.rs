@@ -17,6 +17,10 @@ use runyard_state::entity::{
     ServerSources, SourceSet, Task, promoted_alias,
 };
 use runyard_state::{StageModel, State};
+use runyard_types::FrozenText::{
+    ContentSource, DatasetSource, FileSource, InputSource, ModelSource, OutputSource,
+    ParameterSource, VersionSource,
+};
 use runyard_types::{Digest, Name, StageName, TrafficSettings};
 
 use super::server_changes::server_changes;
@@ -251,7 +255,8 @@ impl SourceReader<'_> {
             if !stage.cache {
                 let tasks = state.stage_tasks(&run.project, &run.name, &stage.name);
                 let outputs = Vec::from_iter(tasks.map(|task| &task.result.outputs));
-                sources.add(Uncached, "the output of a stage with `cache: false`", &outputs);
+                let name = format!("{OutputSource}a stage with `cache: false`");
+                sources.add(Uncached, name, &outputs);
             }
         }
         Some(sources)
@@ -276,7 +281,7 @@ impl SourceReader<'_> {
             }
             if let Some(read) = state.model(&run.project, &name).and_then(|it| it.version(version))
             {
-                sources.add(Data, format!("model {name}"), &read.root);
+                sources.add(Data, format!("{ModelSource}{name}"), &read.root);
             }
         }
     }
@@ -294,7 +299,7 @@ impl SourceReader<'_> {
         // stay separate, or a change to any of them would lift a rollback that suspects another.
         for input in stage.inputs.values() {
             if let Some(producer) = input.source.stage() {
-                sources.add(Declared, format!("input {}", input.source), &());
+                sources.add(Declared, format!("{InputSource}{}", input.source), &());
                 sources.add_through_inputs(&self.model(producer)?);
             }
         }
@@ -386,21 +391,21 @@ fn best_param<'a>(state: &'a State, run: &Run, sweep: &str, name: &str) -> Optio
 }
 
 pub(super) fn file_source(path: &str) -> String {
-    format!("file {path}")
+    format!("{FileSource}{path}")
 }
 
 pub(super) fn parameter_source(name: &Name) -> String {
-    format!("parameter {name}")
+    format!("{ParameterSource}{name}")
 }
 
 /// Returns the name of an input as a source. The result of another stage is none.
 pub(super) fn input_source(source: &Source) -> Option<String> {
     match source {
         Source::Output { .. } | Source::BestTrial { .. } | Source::TopTrials { .. } => None,
-        Source::Dataset(dataset) => Some(format!("dataset {}", dataset.name)),
-        Source::Model(model) => Some(format!("model {}", model.name)),
+        Source::Dataset(dataset) => Some(format!("{DatasetSource}{}", dataset.name)),
+        Source::Model(model) => Some(format!("{ModelSource}{}", model.name)),
         Source::File(_) | Source::Remote(_) | Source::Mount { .. } => {
-            Some(format!("input {source}"))
+            Some(format!("{InputSource}{source}"))
         }
     }
 }
@@ -426,7 +431,7 @@ pub(super) fn add_inputs(
         let content = match pinned.as_ref().or(resolved) {
             Some(ResolvedSource::Tree(root)) => Some(root),
             Some(ResolvedSource::Mount { fingerprint: Some(fingerprint), .. }) => {
-                sources.add(Resolved, format!("the content of {label}"), fingerprint);
+                sources.add(Resolved, format!("{ContentSource}{label}"), fingerprint);
                 None
             }
             _ => None,
@@ -452,7 +457,7 @@ pub(super) fn add_inputs(
             (ResolvedSource::Image(_) | ResolvedSource::Git { .. }, _) => &input.declared_source,
             (ResolvedSource::Tree(_) | ResolvedSource::Mount { .. }, _) => continue,
         };
-        sources.add(Resolved, format!("the version of {name}"), &input.source);
+        sources.add(Resolved, format!("{VersionSource}{name}"), &input.source);
     }
 }
 

@@ -4,6 +4,7 @@ use runyard_pipeline::{Pipeline, RegisterAs, StageKind};
 use runyard_state::entity::{Grants, Role, Token, User};
 use runyard_state::{Event, EventKind, State};
 use runyard_support::wall_ms;
+use runyard_transport::refusal::RefusalKind;
 use runyard_types::{DatasetName, ProjectName};
 use tonic::Status;
 
@@ -116,9 +117,13 @@ impl AuthzContext {
         let name = &token.name;
         let scope = &self.scope;
         let role_name = role.as_str();
+        let denied = |text: String| match role {
+            Role::Admin => RefusalKind::NoAdminToken.mark(Status::permission_denied(text)),
+            _ => Status::permission_denied(text),
+        };
         let user_role = state.users.get(name).and_then(|user| scope.role(&user.grants));
         if user_role >= Some(role) {
-            return Status::permission_denied(format!(
+            return denied(format!(
                 "this requires the {role_name} role {scope}; {name} has it, but this token has a narrower \
                  scope: use a different token"
             ));
@@ -151,7 +156,7 @@ impl AuthzContext {
             format!("user set {name}")
         };
 
-        Status::permission_denied(format!(
+        denied(format!(
             "this requires the {role_name} role {scope}, and {name} has {token_role} there{other_projects_hint}; {} can \
              grant it: `runyard {command} --role {role_name} {flag}`",
             admins.join(" or ")

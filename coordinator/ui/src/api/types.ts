@@ -660,6 +660,8 @@ export interface Deployment {
   rolling_back_from: number;
   health: string;
   health_reason: string;
+  status: string;
+  status_notes: string[];
   published: boolean;
   project_key_names: string[];
   gateways_keeping_keys: string[];
@@ -2113,6 +2115,7 @@ export interface Revision {
   outcomes: Record<string, number>;
   tokens?: TokenStats;
   input_models: Record<string, string>;
+  failure: string;
   feedback?: FeedbackDifference;
 }
 

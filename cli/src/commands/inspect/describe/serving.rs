@@ -152,20 +152,7 @@ pub(crate) fn describe_failed_rollout(deployment: &v1::Deployment) -> Option<Str
 
     let mut newest_first = deployment.revisions.iter().rev();
     let newest = newest_first.find(|revision| has_failed(revision) || !is_restart(revision))?;
-    Some(format!("revision {} {}", newest.number, failure_verb(newest)?))
-}
-
-/// Says how a revision ended, if it failed or was rolled back.
-pub(crate) fn failure_verb(revision: &v1::Revision) -> Option<&'static str> {
-    match RevisionState::parse(&revision.state)? {
-        RevisionState::RolledBack => Some("was rolled back"),
-        RevisionState::Failed => Some("failed"),
-        RevisionState::Starting
-        | RevisionState::Canary
-        | RevisionState::Serving
-        | RevisionState::Warm
-        | RevisionState::Retired => None,
-    }
+    Some(format!("revision {} {}", newest.number, newest.describe_failure()?))
 }
 
 /// Printable details of a deployment and its revisions.

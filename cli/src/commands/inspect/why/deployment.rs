@@ -5,7 +5,6 @@ use runyard_types::FrozenText;
 use runyard_types::states::{DeploymentHealth, TaskStatus};
 
 use super::{TaskExplanation, WhyQuery};
-use crate::commands::inspect::describe::failure_verb;
 
 /// Describes what is unhealthy, the serving revision, the newest other revision if that failed or
 /// was rolled back, and the rollout in progress.
@@ -70,7 +69,7 @@ pub(super) fn waiting_replicas(deployment: &v1::Deployment) -> Vec<WhyQuery> {
 }
 
 fn describe_failure(revision: &v1::Revision) -> Option<String> {
-    let outcome = failure_verb(revision)?;
+    let outcome = revision.describe_failure()?;
 
     let cause = match FrozenText::RolledBack.split(&revision.reason) {
         Some((_, cause)) => cause.to_owned(),

@@ -9,6 +9,7 @@ use runyard_pipeline::{
 };
 use runyard_proto::v1::CodeFile;
 use runyard_state::entity::{Run, SourceKind, SourceSet, Task};
+use runyard_types::FrozenText::{FileSource, InputSource, OutputSource, ParameterSource};
 
 use super::{RunInState, model_stage, with_lenders};
 use crate::content_key::test_file_patterns;
@@ -69,7 +70,7 @@ pub(super) fn test_sources(
                 _ => text.to_owned(),
             };
             let include = Vec::from_iter(input.include.iter().map(|it| without_date(it)));
-            let name = format!("input {}", without_date(&input.source.to_string()));
+            let name = format!("{InputSource}{}", without_date(&input.source.to_string()));
             sources.own.add(SourceKind::Declared, name, &include);
         }
         for (name, input) in stage.inputs.iter().filter(|(_, input)| input.rows.is_some()) {
@@ -83,7 +84,7 @@ pub(super) fn test_sources(
             let outputs = Vec::from_iter(tasks.map(|task| &task.result.outputs));
             sources.own.add(
                 SourceKind::Uncached,
-                format!("the output of {}", stage.name),
+                format!("{OutputSource}{}", stage.name),
                 &outputs,
             );
         }
@@ -129,7 +130,7 @@ pub(super) fn add_declared(
     for name in &test.params {
         sources.add(
             SourceKind::Declared,
-            format!("parameter {name}"),
+            format!("{ParameterSource}{name}"),
             &run.params.get(name.as_str()),
         );
     }
@@ -158,7 +159,7 @@ fn add_examples<'a>(
             }
         }
         if !data.is_empty() {
-            sources.add(SourceKind::Declared, format!("input {pattern}"), &data);
+            sources.add(SourceKind::Declared, format!("{InputSource}{pattern}"), &data);
         }
     }
 }
@@ -178,14 +179,14 @@ pub(super) fn add_named(
 ) -> Option<()> {
     let files = StageFiles::read(snapshots, run, run.code_root, stage)?;
     for (path, digest) in &files.named {
-        sources.add(SourceKind::Declared, format!("file {path}"), digest);
+        sources.add(SourceKind::Declared, format!("{FileSource}{path}"), digest);
     }
     if let Some(examples) = &stage.examples {
         add_examples(sources, examples, &stage.code, &listing(snapshots, run)?);
     }
     for (name, value) in visible_params(run, stage) {
         if mentions_param(stage, &name) || files.variables.contains(&param_variable(&name)) {
-            sources.add(SourceKind::Declared, format!("parameter {name}"), &value);
+            sources.add(SourceKind::Declared, format!("{ParameterSource}{name}"), &value);
         }
     }
     Some(())

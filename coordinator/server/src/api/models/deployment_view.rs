@@ -47,7 +47,7 @@ pub(super) fn deployment(
         health::recorded_health(deployment)
     };
 
-    v1::Deployment {
+    let mut view = v1::Deployment {
         project: deployment.project.to_string(),
         name: deployment.name.to_string(),
         model: shown_revision.map(|revision| revision.spec.model.to_string()).unwrap_or_default(),
@@ -99,7 +99,15 @@ pub(super) fn deployment(
             .map_or_else(String::new, |approval| approval.role.as_str().to_owned()),
         live: None,
         warnings: Vec::new(),
+        status: String::new(),
+        status_notes: Vec::new(),
+    };
+    view.status = view.describe_status().to_owned();
+    view.status_notes = view.describe_status_notes();
+    for revision in &mut view.revisions {
+        revision.failure = revision.describe_failure().unwrap_or_default().to_owned();
     }
+    view
 }
 
 fn rollout(deployment: &Deployment, revision: &Revision, now: DurationMs) -> v1::Rollout {
@@ -173,6 +181,7 @@ fn revision(
 
     v1::Revision {
         number: revision.number,
+        failure: String::new(),
         model: revision.spec.model.to_string(),
         latency_ms: sum_by_key(reports.iter().flat_map(|report| &report.latency_ms)),
         outcomes: sum_by_key(reports.iter().flat_map(|report| &report.outcomes)),

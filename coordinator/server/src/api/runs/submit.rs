@@ -24,13 +24,13 @@ use runyard_proto::v1::{CodeFile, SubmitRequest, SubmitResponse};
 use runyard_requests::admission::storage_quota;
 use runyard_requests::auth::authentication::Principal;
 use runyard_requests::auth::authorization;
+use runyard_requests::grpc_status::incomplete_upload;
 use runyard_requests::grpc_status::{self, proposal_status, refusal_status};
 use runyard_requests::names;
 use runyard_scheduler::{ClusterSnapshot, check_ever_schedulable};
 use runyard_state::entity::{CommitAncestry, GitInfo, PinnedVersion, Run, RunPolicy, ShellSetup};
 use runyard_state::{Command, CommandReply, DataTriggerChange, IdempotencyKey, State, SubmitRun};
 use runyard_transport::task::blocking;
-use runyard_types::FrozenText;
 use runyard_types::{Digest, ProjectName, StageName, Uid, encode};
 use tonic::Status;
 
@@ -658,11 +658,7 @@ fn check_tree(
 
     match ctx.store.has_tree(project, root) {
         Ok(true) => Ok(root),
-        Ok(false) => Err(Status::failed_precondition(format!(
-            "{description} ({}) {}; upload it again",
-            root.short(),
-            FrozenText::IncompleteUpload
-        ))),
+        Ok(false) => Err(incomplete_upload(&format!("{description} ({})", root.short()))),
         Err(error) if error.is_transient() => {
             tracing::error!(
                 what = description,

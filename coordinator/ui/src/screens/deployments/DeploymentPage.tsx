@@ -19,7 +19,7 @@ import { RollbackButton } from "./Rollback";
 import { canRollBack, servingRevision } from "./rollout";
 import { RolloutCard } from "./RolloutCard";
 import { StartingReplica } from "./StartingReplica";
-import { hasGatewayTraffic, shownState } from "./status";
+import { hasGatewayTraffic } from "./status";
 import { chosenTab, TABS } from "./tabs";
 import { formatTokens } from "./tokens";
 import { TrafficCharts } from "./TrafficCharts";
@@ -34,7 +34,7 @@ export function DeploymentPage({ name }: { name: string }) {
     <Page
       title={name}
       crumbs={[{ label: "Deployments", href: links.deployment() }]}
-      badge={deployment && <StateBadge state={shownState(deployment)} />}
+      badge={deployment && <StateBadge state={deployment.status} />}
       subtitle={deployment && <Subtitle deployment={deployment} />}
       cli={["deploy", "get", name]}
       actions={deployment && <><PinButton name={deployment.name} pins={deployment.pins} />{canRollBack(deployment) && <RollbackButton deployment={deployment} />}</>}

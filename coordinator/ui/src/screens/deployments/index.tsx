@@ -7,7 +7,7 @@ import { links } from "../../router";
 import { DeploymentPage } from "./DeploymentPage";
 import { ModelLink, Percentile, readyReplicas, RequestCount, SuccessRate, TrafficSplit } from "./parts";
 import { servingRevision } from "./rollout";
-import { hasGatewayTraffic, mainConcern, shownState } from "./status";
+import { hasGatewayTraffic, mainConcern } from "./status";
 import "./deployments.css";
 
 export function DeploymentsScreen({ name }: { name: string }) {
@@ -23,7 +23,7 @@ function ofServing(render: (revision: Revision, deployment: Deployment) => Compo
 
 const COLUMNS: Column<Deployment>[] = [
   { key: "name", title: "Deployment", render: (it) => <a href={links.deployment(it.name)}><b>{it.name}</b></a> },
-  { key: "state", title: "State", render: (it) => <StateBadge state={shownState(it)} /> },
+  { key: "state", title: "State", render: (it) => <StateBadge state={it.status} /> },
   { key: "model", title: "Serving", render: ofServing((it) => <ModelLink revision={it} />) },
   { key: "traffic", title: "Traffic", wide: true, render: (it) => hasGatewayTraffic(it) && <TrafficSplit deployment={it} /> },
   { key: "replicas", title: "Ready", numeric: true, render: ofServing((it, { published }) => !published && readyReplicas(it)) },

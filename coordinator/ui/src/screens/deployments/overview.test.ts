@@ -4,7 +4,7 @@ import { test } from "node:test";
 import type { Deployment, Release, TokenStats } from "../../api/types";
 import { lastDayTotals } from "./lastDay";
 import { describeFailures } from "./outcomes";
-import { describeFailedRollouts, shownState } from "./status";
+import { describeFailedRollouts } from "./status";
 import { chosenTab } from "./tabs";
 import { formatTokens } from "./tokens";
 import { liveValue, newestPoints, releaseTrends } from "./trend";
@@ -25,14 +25,8 @@ test("a live release without a gate has no value", () => {
   assert.deepEqual(releaseTrends([{ ...release("live", 0), metrics: [] }, release("replaced", 1)]).map(liveValue), [undefined]);
 });
 
-test("a deployment is called healthy only if that was observed", () => {
-  const cases = [{}, { health: "healthy" }, { health: "healthy", published: true }, { health: "down", state: "canary" }];
-  assert.deepEqual(cases.map((it) => shownState(deployment(it))), ["serving", "healthy", "published", "down"]);
-  assert.equal(shownState(deployment({ health: "failing" })), "failing");
-});
-
 test("each rollback's reason is given, unless a pin gives it", () => {
-  const revisions = [{ number: 2, run: "x-2", state: "rolled_back", reason: "errors" }, { number: 3, run: "x-3", state: "rolled_back", reason: "slow" }];
+  const revisions = [{ number: 2, run: "x-2", failure: "was rolled back", reason: "errors" }, { number: 3, run: "x-3", failure: "was rolled back", reason: "slow" }];
   assert.deepEqual(describeFailedRollouts(deployment({ revisions })), ["Revision 3 was rolled back: slow", "Revision 2 was rolled back: errors"]);
   assert.deepEqual(describeFailedRollouts(deployment({ revisions, pins: [{ from_rollback: true, message: "rolled back by olga: slow" }] })), ["Revision 2 was rolled back: errors"]);
 });

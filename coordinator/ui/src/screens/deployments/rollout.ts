@@ -32,7 +32,7 @@ export function defaultTarget(deployment: Deployment): Revision | undefined {
 /** Returns the revisions that runs created after their last good one, newest first. Each failed or was rolled back. */
 export function failedRollouts({ revisions }: Deployment): Revision[] {
   const ofRuns = revisions.filter((it) => it.run !== "");
-  return ofRuns.slice(ofRuns.findLastIndex((it) => !["failed", "rolled_back"].includes(it.state)) + 1).reverse();
+  return ofRuns.slice(ofRuns.findLastIndex((it) => !it.failure) + 1).reverse();
 }
 
 export function canRollBack(deployment: Deployment, from = revisionToUndo(deployment)): boolean {

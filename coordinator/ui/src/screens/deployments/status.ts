@@ -1,7 +1,7 @@
-// A deployment's condition in words.
+// Chooses among the coordinator's words for a deployment's condition.
 
 import type { Deployment, Revision, Rollout } from "../../api/types";
-import { failedRollouts, servingRevision } from "./rollout";
+import { failedRollouts } from "./rollout";
 
 const FAILURES_SHOWN = 3;
 
@@ -13,17 +13,8 @@ export function isUnhealthy({ health }: Deployment): boolean {
   return Boolean(health) && health !== "healthy";
 }
 
-/** Returns what a badge says. Only the leader's observation makes a deployment healthy, and it cannot observe a published one. */
-export function shownState(deployment: Deployment): string {
-  const { health, state, published } = deployment;
-  if (isUnhealthy(deployment)) return health;
-  if (servingRevision(deployment)?.alarm) return "alarm";
-  if (state !== "serving") return state;
-  return published ? "published" : health || state;
-}
-
-function rolloutProblem({ number, state }: Revision): string {
-  return `Revision ${number} ${state === "failed" ? "failed" : "was rolled back"}`;
+function rolloutProblem({ number, failure }: Revision): string {
+  return `Revision ${number} ${failure}`;
 }
 
 /** Says why the newest rollouts are not live. It leaves out a reason that a pin or a newer revision gives. */
@@ -37,11 +28,7 @@ export function describeFailedRollouts(deployment: Deployment): string[] {
 
 /** Returns a few words on what the badge does not say. */
 export function mainConcern(deployment: Deployment): string {
-  const { pins, rollout, waiting_release } = deployment;
-  if (pins.length > 0) return "Pinned";
-  if (rollout?.awaits_approval || waiting_release) return "Waiting for approval";
-  if (rollout?.held_reason) return "Waiting for evidence";
-  return failedRollouts(deployment).map(rolloutProblem)[0] ?? (servingRevision(deployment)?.unproven ? "Unproven" : "");
+  return [...deployment.status_notes.map(capitalized), ...failedRollouts(deployment).slice(0, 1).map(rolloutProblem)].join(". ");
 }
 
 /** Removes the command that ends a status, for places where a button does the same. */
@@ -51,6 +38,9 @@ export function withoutCommand({ status, command }: { status: string; command: s
 }
 
 export function rolloutStatus(rollout: Rollout): string {
-  const text = withoutCommand(rollout);
+  return capitalized(withoutCommand(rollout));
+}
+
+function capitalized(text: string): string {
   return text.charAt(0).toUpperCase() + text.slice(1);
 }

@@ -13,7 +13,7 @@ import { PinButton, Pins } from "../deployments/Pins";
 import { formatLiveValue, RELEASES_LOADED, TrendPlot } from "../deployments/ReleaseTrend";
 import { RollbackButton } from "../deployments/Rollback";
 import { canRollBack, servingRevision } from "../deployments/rollout";
-import { hasGatewayTraffic, shownState } from "../deployments/status";
+import { hasGatewayTraffic } from "../deployments/status";
 import { releaseTrends } from "../deployments/trend";
 import { Message } from "../run/Explanation";
 import { isHeld } from "./decisions";
@@ -44,7 +44,7 @@ function DeploymentItem({ deployment }: { deployment: Deployment }) {
   return (
     <li>
       <div class="live-head">
-        <h3><a href={links.deployment(name)}>{name}</a><StateBadge state={shownState(deployment)} /></h3>
+        <h3><a href={links.deployment(name)}>{name}</a><StateBadge state={deployment.status} /></h3>
         <p class="muted live-model">
           {serving ? <><ServedModels revision={serving} /> · created <Age ms={serving.created_ms} />{!published && ` · ${readyReplicas(serving)} replicas ready`}</> : "No revision is live"}
         </p>

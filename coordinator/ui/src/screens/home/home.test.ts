@@ -36,7 +36,7 @@ test("only a pull request's newest run can need approval of its gates", () => {
 });
 
 test("the worst deployment comes first and is named", () => {
-  const all = [deployment("a"), deployment("b", { serving_revision: 1, revisions: [{ number: 1, alarm: {} }] }), deployment("c", { health: "down" })];
+  const all = [deployment("a"), deployment("b", { status: "alarm" }), deployment("c", { status: "down" })];
   assert.deepEqual(byUrgency(all).map((it) => it.name), ["c", "b", "a"]);
   assert.deepEqual([1, 2, 3].map((count) => describeProblems(all.slice(0, count))), ["", "b raised an alarm", "c is down, and 1 other has a problem"]);
 });

@@ -5,7 +5,6 @@ import { Age, Card, Elapsed, EmptyState, ErrorBox, Loaded, Notice, Page, StateIc
 import { plural } from "../../format";
 import { links } from "../../router";
 import { roleIncludes, useRole } from "../../session";
-import { shownState } from "../deployments/status";
 import { SLOW_POLL } from "../models/shared";
 import { RunCell } from "../runs/RunCell";
 import { findDecisions, onlyWaits } from "./decisions";
@@ -41,7 +40,7 @@ function Sections({ overview: { deployments, models, active }, finished, gateCha
   const mine = decisions.filter((it) => roleIncludes(role, it.role));
   const running = active.filter((run) => !onlyWaits(run)).sort((a, b) => Number(a.state === "queued") - Number(b.state === "queued"));
   const problems = describeProblems(deployments);
-  const states = deployments.map((it) => (it.rollout ? "rolling out" : shownState(it))).sort();
+  const states = deployments.map((it) => (it.rollout ? "rolling out" : it.status)).sort();
   const failedSearch = [gateChanges, finished].find((it) => it.error && !it.data);
   const runItems = (runs: Run[]) => runs.map((run) => <RunItem key={run.name} run={run} />);
   return (

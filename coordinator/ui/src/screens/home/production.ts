@@ -3,13 +3,12 @@
 import type { Alias, Deployment, Model, Release } from "../../api/types";
 import { plural } from "../../format";
 import { revisionToUndo, servingRevision } from "../deployments/rollout";
-import { shownState } from "../deployments/status";
 
 /** Worst first. */
 const PROBLEMS = [["down", "is down"], ["failing", "has answered no request successfully"], ["alarm", "raised an alarm"], ["degraded", "is degraded"], ["failed", "failed to start"]];
 
 function urgency(deployment: Deployment): number {
-  const at = PROBLEMS.findIndex(([state]) => state === shownState(deployment));
+  const at = PROBLEMS.findIndex(([state]) => state === deployment.status);
   return at < 0 ? PROBLEMS.length : at;
 }
 

@@ -1,0 +1,98 @@
+//! Words a deployment's status, for the web UI through the coordinator, and for the CLI. The CLI
+//! calls these itself, because an older coordinator does not fill in the fields.
+
+use runyard_types::states::{DeploymentHealth, RevisionState};
+
+use crate::v1;
+
+impl v1::Deployment {
+    /// Returns the value of `status`. Only the leader's observation makes a deployment healthy, and
+    /// it cannot observe a published one.
+    pub fn describe_status(&self) -> &str {
+        let is_observed = !self.health.is_empty();
+        if is_observed && self.health != DeploymentHealth::Healthy {
+            &self.health
+        } else if self.serving().is_some_and(|serving| serving.alarm.is_some()) {
+            "alarm"
+        } else if self.state != RevisionState::Serving {
+            &self.state
+        } else if self.published {
+            "published"
+        } else if is_observed {
+            &self.health
+        } else {
+            &self.state
+        }
+    }
+
+    /// Returns the value of `status_notes`.
+    pub fn describe_status_notes(&self) -> Vec<String> {
+        let (rollout, serving) = (self.rollout.as_ref(), self.serving());
+        let is_short = |serving: &v1::Revision| {
+            let ready = serving.replicas.iter().filter(|replica| replica.ready);
+            ready.count() < serving.wanted_replicas as usize
+        };
+        let notes = [
+            (!self.pins.is_empty(), "pinned"),
+            (serving.is_some_and(is_short), "lacks replicas"),
+            (self.waiting_release.is_some(), "a release waits"),
+            (rollout.is_some_and(|rollout| rollout.awaits_approval), "waits for approval"),
+            (rollout.is_some_and(|rollout| !rollout.held_reason.is_empty()), "waits for evidence"),
+            (rollout.is_none() && serving.is_some_and(|serving| serving.unproven), "unproven"),
+            (serving.is_some_and(|serving| serving.replicas_to_restart > 0), "restarting"),
+        ];
+        notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()).collect()
+    }
+
+    fn serving(&self) -> Option<&v1::Revision> {
+        self.revisions.iter().find(|revision| revision.number == self.serving_revision)
+    }
+}
+
+impl v1::Revision {
+    /// Says how the revision ended, if it failed or was rolled back. It is the value of `failure`.
+    pub fn describe_failure(&self) -> Option<&'static str> {
+        match RevisionState::parse(&self.state)? {
+            RevisionState::RolledBack => Some("was rolled back"),
+            RevisionState::Failed => Some("failed"),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn serving(revision: v1::Revision) -> v1::Deployment {
+        v1::Deployment { state: "serving".into(), revisions: vec![revision], ..Default::default() }
+    }
+
+    #[test]
+    fn deployment_is_called_healthy_only_if_that_was_observed() {
+        let mut deployment = serving(v1::Revision::default());
+        assert_eq!(deployment.describe_status(), "serving");
+        deployment.health = "healthy".into();
+        assert_eq!(deployment.describe_status(), "healthy");
+        deployment.published = true;
+        assert_eq!(deployment.describe_status(), "published");
+        deployment.state = "canary".into();
+        assert_eq!(deployment.describe_status(), "canary");
+        deployment.revisions[0].alarm = Some(Default::default());
+        assert_eq!(deployment.describe_status(), "alarm");
+        deployment.health = "failing".into();
+        assert_eq!(deployment.describe_status(), "failing");
+    }
+
+    #[test]
+    fn notes_mark_unproven_short_and_held_deployments() {
+        let short = v1::Revision { wanted_replicas: 2, ..Default::default() };
+        assert_eq!(serving(short).describe_status_notes(), ["lacks replicas"]);
+
+        let mut deployment =
+            serving(v1::Revision { unproven: true, replicas_to_restart: 1, ..Default::default() });
+        assert_eq!(deployment.describe_status_notes(), ["unproven", "restarting"]);
+        deployment.rollout = Some(v1::Rollout { held_reason: "few".into(), ..Default::default() });
+        assert_eq!(deployment.describe_status_notes(), ["waits for evidence", "restarting"]);
+    }
+}
