@@ -95,5 +95,8 @@ fn only_an_admin_releases_a_rejected_run_and_the_history_shows_it() {
         if is_complete { Ok(()) } else { Err(audit.to_string()) }
     });
 
+    let refused = cli("models alias churn@champion 1 --json");
+    assert!(refused.stderr.contains(r#""protected_alias""#), "{refused}");
+
     run(70).exits(7);
 }

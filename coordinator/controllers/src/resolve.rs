@@ -12,12 +12,12 @@ mod selected_files;
 mod shards;
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use runyard_blobs::store::unless_unavailable;
 use runyard_leader::approval_waiver::request_or_waive;
 use runyard_leader::cache_trust::{CacheAccess, cache_access};
+use runyard_leader::content_key::StageCode;
 use runyard_leader::content_key::{self, CacheKeyInputs};
 use runyard_leader::from_run::WantedWork;
 use runyard_leader::model_places::CommittedModels;
@@ -128,10 +128,7 @@ pub fn dry_run(
 
     for (project, name, stage_name) in stages {
         let Some(stage) = run.pipeline.stage(stage_name.as_str()) else { continue };
-        let first_task = state.stage_tasks(project, name, stage_name).next();
-        let previous = first_task.and_then(|task| history.get(ctx, &task.key)).unwrap_or_default();
-        let mut code =
-            Some(content_key::planned_code_files(&ctx.store, run, files, stage, &previous));
+        let mut code = StageCode::default();
         let (registry_mention, datasets_mention) = (OnceCell::new(), OnceCell::new());
         let waiting = state.stage_tasks(project, name, stage_name);
         for task in waiting.filter(|task| task.state == TaskState::Waiting) {
@@ -194,7 +191,7 @@ fn resolutions(
             continue;
         }
 
-        let mut code = None;
+        let mut code = StageCode::default();
         let (registry_mention, datasets_mention) = (OnceCell::new(), OnceCell::new());
         for task in state
             .stage_tasks(project, name, stage_name)
@@ -273,14 +270,12 @@ fn resolve_approval(ctx: &ControllerContext, state: &State, key: &TaskKey) -> Re
     request_or_waive(state, key, &resolve, &read_file, &*ctx.store)
 }
 
-/// The digests of a stage's code files, once its first task has read them.
-type CodeDigests = Option<BTreeMap<String, String>>;
 /// A task to resolve, with the state, run and stage that it belongs to.
 type WaitingTask<'a> = (&'a State, &'a Run, &'a Stage, &'a Task);
 
 /// The inputs to a resolution that are not in the replicated state.
 struct ResolveContext<'a, 'f> {
-    code: &'a mut CodeDigests,
+    code: &'a mut StageCode,
     /// Whether the stage's text mentions the model registry, once a task has searched it.
     registry_mention: &'a OnceCell<bool>,
     /// Whether it mentions Hugging Face's `datasets` library.
@@ -412,13 +407,15 @@ fn decide_from(
     inputs.extend(point.into_iter().flat_map(ResumePoint::inputs));
     let mut variables = task_variables(state, run, stage, task)?;
     variables.extend(runyard_leader::deployment_variables::revision_variables(state, run, stage));
-    let files = match &mut **code {
-        Some(files) => files,
-        None => code.insert(
-            content_key::task_code_files(&ctx.store, run, stage, task)
-                .map_err(|reason| (Cause::Error, reason))?,
-        ),
-    };
+    let files = code.get_or_read(stage, &variables, |values| {
+        let Some(files) = *planned_files else {
+            return content_key::stage_code_files(&ctx.store, run, stage, Some(task), values)
+                .map_err(|reason| (Cause::Error, reason));
+        };
+        let first_task = state.stage_tasks(&run.project, &run.name, &stage.name).next();
+        let previous = first_task.and_then(|task| history.get(ctx, &task.key)).unwrap_or_default();
+        Ok(content_key::planned_code_files(&ctx.store, run, files, stage, &previous, values))
+    })?;
     let key_inputs = selected.cache_key_inputs(&ctx.store, run, stage, &inputs)?;
     let mut components = content_key::components(run, stage, task, &key_inputs, &variables, files);
     let committed =
@@ -568,6 +565,8 @@ fn describe_changes(changed: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use runyard_test_state::task;
 
     use super::*;

@@ -185,7 +185,12 @@ impl SweepStore for ProjectSweepStore {
         })
     }
 
-    fn code_files(&self, run: &Run, stage: &Stage) -> Option<BTreeMap<String, String>> {
+    fn code_files(
+        &self,
+        run: &Run,
+        stage: &Stage,
+        server_values: &[String],
+    ) -> Option<BTreeMap<String, String>> {
         match (&self.listing, run.code_root) {
             (Some(files), _) => {
                 let no_previous_key = Default::default();
@@ -195,9 +200,12 @@ impl SweepStore for ProjectSweepStore {
                     files,
                     stage,
                     &no_previous_key,
+                    server_values,
                 ))
             }
-            (None, Some(_)) => content_key::stage_code_files(&self.store, run, stage, None).ok(),
+            (None, Some(_)) => {
+                content_key::stage_code_files(&self.store, run, stage, None, server_values).ok()
+            }
             (None, None) => Some(BTreeMap::new()),
         }
     }

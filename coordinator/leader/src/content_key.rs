@@ -17,7 +17,7 @@ use runyard_types::FrozenText::{FileSource, InputSource, ParameterSource};
 use runyard_types::{Digest, ImageRef, ProjectName};
 use serde::{Deserialize, Serialize};
 
-pub use self::server::files_named_by_server;
+pub use self::server::{files_named_by_server, server_values};
 use crate::git_requirements::with_texts;
 use crate::requirement_files::{included, may_be_included};
 use crate::stage_spec;
@@ -157,22 +157,39 @@ pub fn code_files(
     error.map_or(Ok(digests), Err)
 }
 
-/// Returns the [`code_files`] of a task, combined with those of its server.
-pub fn task_code_files(
-    store: &BlobStore,
-    run: &Run,
-    stage: &Stage,
-    task: &Task,
-) -> Result<BTreeMap<String, String>, String> {
-    stage_code_files(store, run, stage, Some(task))
+/// Keeps the digests of a stage's code files for its next task.
+#[derive(Debug, Default)]
+pub struct StageCode {
+    /// The [`server_values`] for which `digests` were read.
+    read_for: Option<Vec<String>>,
+    digests: BTreeMap<String, String>,
 }
 
-/// Like [`task_code_files`]. Without a `task`, the stage has the run's own code.
+impl StageCode {
+    /// Returns the digests for a task with `variables`. `read` gets its [`server_values`].
+    pub fn get_or_read<E>(
+        &mut self,
+        stage: &Stage,
+        variables: &BTreeMap<String, String>,
+        read: impl FnOnce(&[String]) -> Result<BTreeMap<String, String>, E>,
+    ) -> Result<&BTreeMap<String, String>, E> {
+        let values = server_values(stage, variables);
+        if self.read_for.as_ref() != Some(&values) {
+            self.digests = read(&values)?;
+            self.read_for = Some(values);
+        }
+        Ok(&self.digests)
+    }
+}
+
+/// Returns the [`code_files`] of a task, combined with those of its server, whose variables have
+/// [`server_values`]. Without a `task`, the stage has the run's own code.
 pub fn stage_code_files(
     store: &BlobStore,
     run: &Run,
     stage: &Stage,
     task: Option<&Task>,
+    server_values: &[String],
 ) -> Result<BTreeMap<String, String>, String> {
     let (root, server_root) = task.map_or((run.code_root, run.code_root), |task| {
         (run.code_root_of(task), run.server_code_root_of(task))
@@ -193,6 +210,7 @@ pub fn stage_code_files(
             task.and_then(|it| run.released_stage(it)),
             &files,
             stage,
+            server_values,
         );
         own.extend(select_files(&files, &server.stage, |path| named.contains(path)));
         server::add_files(&mut digests, own);
@@ -200,7 +218,7 @@ pub fn stage_code_files(
     Ok(digests)
 }
 
-/// Like [`task_code_files`], for a plan, whose snapshot is not uploaded. Requirements that the store
+/// Like [`stage_code_files`], for a plan, whose snapshot is not uploaded. Requirements that the store
 /// lacks are assumed to include the same files as in the `previous` key.
 pub fn planned_code_files(
     store: &BlobStore,
@@ -208,6 +226,7 @@ pub fn planned_code_files(
     files: &[CodeFile],
     stage: &Stage,
     previous: &CacheKeyInputs,
+    server_values: &[String],
 ) -> BTreeMap<String, String> {
     let (mut digests, error) = with_texts(store, &run.project, files, |read| {
         code_files_by_content(files, stage, run.pipeline.version, read)
@@ -217,8 +236,8 @@ pub fn planned_code_files(
         digests.extend(select_files(files, stage, was_in_key));
     }
     if let Some(server) = &stage.server {
-        let mut own = planned_code_files(store, run, files, &server.stage, previous);
-        let named = server::named_files(store, run, None, files, stage);
+        let mut own = planned_code_files(store, run, files, &server.stage, previous, &[]);
+        let named = server::named_files(store, run, None, files, stage, server_values);
         own.extend(select_files(files, &server.stage, |path| named.contains(path)));
         server::add_files(&mut digests, own);
     }

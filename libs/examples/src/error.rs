@@ -6,11 +6,17 @@
 pub struct ExamplesError {
     pub problem: String,
     pub remedy: String,
+    /// The subfolders do not make two classes, which is also so in a shard of them.
+    pub lacks_classes: bool,
 }
 
 impl ExamplesError {
     pub(crate) fn new(problem: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { problem: problem.into(), remedy: remedy.into() }
+        Self { problem: problem.into(), remedy: remedy.into(), lacks_classes: false }
+    }
+
+    pub(crate) fn without_classes(problem: String, remedy: &str) -> Self {
+        Self { lacks_classes: true, ..Self::new(problem, remedy) }
     }
 }
 

@@ -123,7 +123,7 @@ fn classes(reader: &ExampleReader<'_>, names: &[String]) -> Result<Vec<Value>, E
     if let (Some(Some(class)), 1, Some(_)) =
         (classes.first(), classes.len(), reader.metric_with_labels())
     {
-        return Err(ExamplesError::new(
+        return Err(ExamplesError::without_classes(
             format!(
                 "`{from}` has only the class `{class}`, so a constant answer would always be right"
             ),
@@ -136,7 +136,7 @@ fn classes(reader: &ExampleReader<'_>, names: &[String]) -> Result<Vec<Value>, E
             format!("`{from}/{name}` is in none of the subfolders that are the classes"),
             "move it into its class's folder, or remove it",
         )),
-        (None, Some(metric)) => Err(ExamplesError::new(
+        (None, Some(metric)) => Err(ExamplesError::without_classes(
             format!("`{metric}` needs labels, but `{from}` has no subfolders that are the classes"),
             "name a second folder that has the labels, or a table that lists each file with its label",
         )),

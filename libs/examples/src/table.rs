@@ -69,7 +69,7 @@ pub(crate) fn read(
             }
             let prefix = if files.len() > 1 { format!("{}, ", file.name) } else { String::new() };
             let example = table.example(format!("{prefix}{position}"), cells);
-            visit(example.map_err(|ExamplesError { problem, remedy }| {
+            visit(example.map_err(|ExamplesError { problem, remedy, .. }| {
                 ExamplesError::new(format!("`{shown}`, {position}: {problem}"), remedy)
             })?)
         })?;

@@ -121,6 +121,25 @@ fn each_shard_has_a_server_that_sees_only_that_shard() {
     assert_eq!(tasks(&run, "work").len(), 2);
 }
 
+#[test]
+fn file_that_a_servers_variable_names_through_a_template_is_in_the_key_of_its_task() {
+    let stages = r#"stages:
+  work:
+    matrix: { axes: { tone: [mild, sharp] } }
+    code: [ask.sh]
+    cache: true
+    run: sh ask.sh
+    server:
+      env: { PROMPT: "prompt-${{ matrix.tone }}.txt" }
+      run: sh serve.sh $(cat "$PROMPT")
+"#;
+    let project = project_on(Cluster::shared(BINARY), stages);
+    project.run(&[("prompt-mild.txt", "a"), ("prompt-sharp.txt", "b")], PASSED);
+    let run = project.run(&[("prompt-sharp.txt", "c")], PASSED);
+    let cached: Vec<_> = tasks(&run, "work").iter().map(|task| task["cached"] == true).collect();
+    assert_eq!(cached, [true, false]);
+}
+
 const SWEEP: &str = r#"stages:
   search:
     code: [ask.sh]

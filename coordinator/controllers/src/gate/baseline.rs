@@ -4,6 +4,7 @@
 //! evaluation, with `server:` the run's client with the model's own server, and otherwise the run's.
 
 use runyard_blobs::BlobStore;
+use runyard_leader::content_key::StageCode;
 use runyard_leader::content_key::{self, CacheKeyInputs};
 use runyard_leader::expressions::TaskEnv;
 use runyard_leader::model_places::CommittedModels;
@@ -250,7 +251,7 @@ impl<'a> Evaluation<'a> {
         let Self { store, state, run, .. } = *self;
         let Some(first) = tasks.first() else { return Ok(Vec::new()) };
         let stage = run.definition_of(first).unwrap_or(self.stage);
-        let code = content_key::task_code_files(store, run, stage, first)?;
+        let mut code = StageCode::default();
 
         let mut mapped = Vec::new();
         for task in tasks {
@@ -266,7 +267,10 @@ impl<'a> Evaluation<'a> {
                     *fingerprint = None;
                 }
             }
-            let mut key = content_key::components(run, stage, task, &inputs, &env, &code);
+            let code = code.get_or_read(stage, &env, |server_values| {
+                content_key::stage_code_files(store, run, stage, Some(first), server_values)
+            })?;
+            let mut key = content_key::components(run, stage, task, &inputs, &env, code);
             // Whether a file is replaced depends on the weights, which this key must not.
             if stage.definitions().flat_map(|it| &it.model_places).any(|it| !it.is_declared) {
                 CommittedModels::mark_replaced(&mut key);

@@ -18,6 +18,14 @@ pub(super) fn component(name: &str) -> String {
     format!("{name} of the server")
 }
 
+/// Returns the values of the server's `env` among a task's `variables`. A template in one can name
+/// another file for each task.
+pub fn server_values(client: &Stage, variables: &BTreeMap<String, String>) -> Vec<String> {
+    let names = client.server.iter().flat_map(|server| server.stage.env.keys());
+    let value = |name| variables.get(&format!("{}{name}", EvaluationServer::PREFIX)).cloned();
+    names.filter_map(value).collect()
+}
+
 /// Returns the files that the server's command, variables and parameters name or import. A change to
 /// one makes a new revision even outside `code:`, so it must be evaluated.
 pub(super) fn named_files(
@@ -26,8 +34,9 @@ pub(super) fn named_files(
     released: Option<&ReleasedStage>,
     files: &[CodeFile],
     client: &Stage,
+    server_values: &[String],
 ) -> BTreeSet<String> {
-    let params: Vec<String> = match (released, client.deployed_server()) {
+    let mut params: Vec<String> = match (released, client.deployed_server()) {
         (Some(released), Some(_)) => {
             let prefix = format!("{}RUNYARD_PARAM_", EvaluationServer::PREFIX);
             let params =
@@ -38,6 +47,7 @@ pub(super) fn named_files(
         (None, Some(server)) => visible_params(run, &server.stage).into_values().collect(),
         (None, None) => visible_params(run, client).into_values().collect(),
     };
+    params.extend_from_slice(server_values);
     files_named_by_server(store, &run.project, files, client, params)
 }
 

@@ -372,11 +372,9 @@ impl SourceReader<'_> {
         if let Some(server) = stage.inline_server() {
             let image = server.image.as_ref().filter(|_| server.commit_image.is_none());
             let environment = (&server.python, image, &server.commit_image, server.uses_entrypoint);
-            sources.add(
-                Declared,
-                "`server`",
-                &(&server.run, &server.shell, &server.env, environment),
-            );
+            let command = (&server.run, &server.shell, &server.env, &server.secrets);
+            let inline = stage.server.as_ref().map(|server| &server.inline);
+            sources.add(Declared, "`server`", &(command, environment, inline));
         }
 
         if let Some(task) = self.state.result_task(self.run, &stage.name) {

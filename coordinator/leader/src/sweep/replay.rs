@@ -42,9 +42,9 @@ pub(super) fn cache_key(
         return None;
     }
 
-    let code = store.code_files(run, stage)?;
     // The sweep task has no hyperparameter values, so the templates and `args:` count too.
     let env = own_variables(&TaskEnv { state, run, stage, task }).ok()?;
+    let code = store.code_files(run, stage, &content_key::server_values(stage, &env))?;
     let stage_key = content_key::components(run, stage, task, &task.inputs, &env, &code).key();
     // These are added only where they are used, so that the keys of other sweeps stay valid.
     let stage_key = match stage.if_false.len() {

@@ -16,7 +16,12 @@ pub trait SweepStore {
     fn archived(&self, run: &RunName) -> Option<Result<&State, String>>;
 
     /// Returns the digests of the code files that count in the stage's cache key, if known.
-    fn code_files(&self, run: &Run, stage: &Stage) -> Option<BTreeMap<String, String>>;
+    fn code_files(
+        &self,
+        run: &Run,
+        stage: &Stage,
+        server_values: &[String],
+    ) -> Option<BTreeMap<String, String>>;
 
     /// Returns the trials of the sweep with this cache key, by number. Empty if none has run.
     fn remembered(&self, key: &Digest) -> Vec<RememberedTrial>;
@@ -30,7 +35,7 @@ impl SweepStore for EmptyStore {
         Some(Err("the archive is not available".to_owned()))
     }
 
-    fn code_files(&self, _: &Run, _: &Stage) -> Option<BTreeMap<String, String>> {
+    fn code_files(&self, _: &Run, _: &Stage, _: &[String]) -> Option<BTreeMap<String, String>> {
         None
     }
 

@@ -43,7 +43,7 @@ impl SweepStore for TestStore {
         None
     }
 
-    fn code_files(&self, _: &Run, _: &Stage) -> Option<BTreeMap<String, String>> {
+    fn code_files(&self, _: &Run, _: &Stage, _: &[String]) -> Option<BTreeMap<String, String>> {
         Some(BTreeMap::new())
     }
 

@@ -54,7 +54,7 @@ fn is_split_column(name: &str) -> bool {
         .any(|it| name.eq_ignore_ascii_case(it))
 }
 
-fn usage_error(ExamplesError { problem, remedy }: ExamplesError) -> CliError {
+fn usage_error(ExamplesError { problem, remedy, .. }: ExamplesError) -> CliError {
     CliError::usage(escape_controls(&problem)).help(escape_controls(&remedy))
 }
 

@@ -28,6 +28,7 @@ pub(crate) fn param_usage(
     project: &ProjectName,
     files: &[CodeFile],
     pipeline: &Pipeline,
+    params: &BTreeMap<String, String>,
 ) -> ParamUsage {
     let mut params_to_scan = Vec::new();
     for name in pipeline.params.keys() {
@@ -56,7 +57,7 @@ pub(crate) fn param_usage(
                     project,
                     files,
                     stage,
-                    Vec::new(),
+                    params.values().cloned().collect(),
                 ));
             }
             (&stage.name, paths)
@@ -129,7 +130,7 @@ mod tests {
             file("d.py", "print('RUNYARD_PARAM_LR_MAX')"),
             CodeFile { path: "e.py".into(), chunks: vec!["00".into()], ..CodeFile::default() },
         ];
-        let found = param_usage(&store, &project, &files, &pipeline);
+        let found = param_usage(&store, &project, &files, &pipeline, &BTreeMap::new());
         let of = |name: &str| {
             let stages = found.get(&Name::new(name).expect("a name")).into_iter().flatten();
             stages.map(|stage| stage.as_str()).collect::<Vec<_>>()
@@ -140,7 +141,7 @@ mod tests {
             "version: 1\nname: t\nparams: { lr: 0.1 }\nstages: { b: { run: python b.py } }\n",
         );
         assert_eq!(
-            param_usage(&store, &project, &files, &nobody),
+            param_usage(&store, &project, &files, &nobody, &BTreeMap::new()),
             ParamUsage::new(),
             "all get it anyway"
         );

@@ -445,7 +445,7 @@ pub(crate) fn validate_except_secrets(
         let snapshot = (&*ctx.store, &project);
         notes.extend(hydra_commas::mark_stages(snapshot, &code_files, &params, &mut pipeline));
     }
-    let param_usage = param_usage(&ctx.store, &project, &code_files, &full_pipeline);
+    let param_usage = param_usage(&ctx.store, &project, &code_files, &full_pipeline, &params);
     stage_spec::retain_params_of(&pipeline, &full_pipeline, &param_usage, &mut params);
 
     let mut policy = match shell {
