@@ -24,6 +24,9 @@ const MOUNT_FEATURES: [(&str, &str, &str); 2] = [
     ("device-limits", "device limits", "a stage could use GPUs allocated to others"),
 ];
 
+/// Starts the name of a missing cgroup controller.
+const CGROUP_PREFIX: &str = "cgroup ";
+
 /// The isolation that stages get on this host, as shown by `nodes get` and `doctor`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Isolation {
@@ -159,7 +162,7 @@ impl Isolation {
         for (controller, reason) in
             cgroups.unusable.iter().filter(|(name, _)| *name != "pids" || !has("pids"))
         {
-            missing.push(format!("cgroup {controller}: {reason}"));
+            missing.push(format!("{CGROUP_PREFIX}{controller}: {reason}"));
         }
         let is_enforced_by_namespace = |controller| controller == "pids" && has("pids");
         for controller in ["memory", "pids", "cpu"] {
@@ -167,7 +170,7 @@ impl Isolation {
                 continue;
             }
             if !cgroups.can_limit(controller) && !cgroups.unusable.contains_key(controller) {
-                missing.push(format!("cgroup {controller}: controller not available"));
+                missing.push(format!("{CGROUP_PREFIX}{controller}: controller not available"));
             }
         }
 
@@ -182,6 +185,10 @@ impl Isolation {
             cgroups,
             missing_features: missing,
         }
+    }
+
+    pub fn lacks_cgroup_controller(&self) -> bool {
+        self.missing_features.iter().any(|feature| feature.starts_with(CGROUP_PREFIX))
     }
 
     /// Returns a sentence that describes how reliably a stage's processes are killed when it ends.

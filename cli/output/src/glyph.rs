@@ -72,6 +72,8 @@ pub fn run_state_label(run: &v1::Run) -> &str {
 
 /// Returns why a run ended, as people read it.
 pub fn run_reason_label(run: &v1::Run) -> String {
-    // A coordinator before release 0.6.0 sends no label.
-    if run.reason_label.is_empty() { run.reason.clone() } else { run.reason_label.clone() }
+    if !run.reason_label.is_empty() {
+        return run.reason_label.clone();
+    }
+    run.describe_rejection().unwrap_or_else(|| run.reason.clone())
 }

@@ -31,7 +31,7 @@ const MESSAGES: &[&str] = &[
 #[rustfmt::skip]
 const SEARCHES: &[&str] = &[
     "contains", "starts_with", "ends_with", "strip_prefix", "strip_suffix", "split_once", "rsplit_once", "find",
-    "includes", "startsWith", "endsWith", "indexOf", "match", "replace",
+    "includes", "startsWith", "endsWith", "indexOf", "match", "replace", "startswith", "endswith", "removeprefix", "removesuffix",
 ];
 
 /// Returns whether a line is worth the pattern, which is slow without optimization.
@@ -41,7 +41,7 @@ fn may_search(line: &str) -> bool {
         || called.any(|name| SEARCHES.contains(&name) || ["exec", "test"].contains(&name))
 }
 
-/// Matches a search for words in a value that is named like a message, in Rust or TypeScript.
+/// Matches a search for words in a value that is named like a message, in Rust, TypeScript or Python.
 fn search_pattern() -> Regex {
     let message =
         format!(r"({})s?(\(\))?", MESSAGES.join("|").replace('(', r"\(").replace(')', r"\)"));
@@ -56,7 +56,7 @@ fn search_pattern() -> Regex {
 fn is_product_code(path: &str) -> bool {
     let is_test =
         path.split(['/', '.', '_']).any(|part| matches!(part, "test" | "tests" | "testing"));
-    let is_code = [".rs", ".ts", ".tsx"].iter().any(|extension| path.ends_with(extension));
+    let is_code = [".rs", ".ts", ".tsx", ".py"].iter().any(|extension| path.ends_with(extension));
     is_code && !is_test && !path.contains("node_modules") && !EXEMPT_FILES.contains(&path)
 }
 
@@ -64,7 +64,7 @@ fn is_product_code(path: &str) -> bool {
 fn no_code_decides_by_the_text_of_a_message() {
     let (root, pattern) = (root(), search_pattern());
     let mut found = Vec::new();
-    for path in ["agent", "cli", "coordinator", "libs", "proto"]
+    for path in ["agent", "cli", "coordinator", "deploy", "libs", "proto"]
         .iter()
         .flat_map(|it| source_files(&root.join(it)))
     {
@@ -96,6 +96,7 @@ fn the_usual_ways_of_deciding_by_text_are_found() {
         r#"gate.reason.startsWith("inconclusive, waits")"#,
         "/^(.*) did not succeed$/.exec(reason)",
         r#"task.reason === "no change""#,
+        r#"reason.endswith(" did not succeed")"#,
     ] {
         assert!(may_search(code) && pattern.is_match(code), "{code}");
     }

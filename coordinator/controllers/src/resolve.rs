@@ -33,7 +33,6 @@ use runyard_stage_cache::{RegistryCheck, RegistryVerdict};
 use runyard_state::entity::{ResolvedInput, ResolvedSource, ResumePoint, Run, Task, TaskState};
 use runyard_state::{Command, Resolution, ResolveTasks, State};
 use runyard_transport::task::blocking;
-use runyard_types::FrozenText::UnchangedSince;
 use runyard_types::{Cause, TaskKey, encode};
 use tonic::Status;
 
@@ -495,10 +494,7 @@ fn decide_from(
                 content_key: key,
                 inputs,
                 result: cached.result,
-                reason: format!(
-                    "{origin}no dependency has changed{UnchangedSince}{}",
-                    cached.attempt
-                ),
+                reason: format!("{origin}no dependency has changed since {}", cached.attempt),
             }));
         }
         (None, _) => registry_miss.or(adhoc_miss).unwrap_or_else(|| {

@@ -10,7 +10,7 @@ use runyard_state::entity::{
     Attempt, GateDecision, GateVerdict, ResourceUsage, Run, RunState, Task, TaskState, TriggerEvent,
 };
 use runyard_types::FrozenText;
-use runyard_types::states::{ReasonKind, RunOutcome};
+use runyard_types::states::ReasonKind;
 use runyard_types::{ProjectName, StageName};
 
 use crate::gate_results::gate_result;
@@ -64,18 +64,9 @@ pub fn run_summary(state: &State, run: &Run) -> v1::Run {
     with_reason_label(view)
 }
 
-/// Words the reason of a rejected run, whose stored one reads like a crash. `view` must have its stages.
+/// `view` must have its stages.
 pub fn with_reason_label(view: v1::Run) -> v1::Run {
-    let names = match FrozenText::StagesFailed.split(&view.reason) {
-        Some((names, _)) if view.outcome == RunOutcome::Rejected => names,
-        _ => return view,
-    };
-    let describe = |name: &str| match view.stages.iter().find(|stage| stage.name == name) {
-        Some(stage) if stage.kind != "gate" => format!("{name} was not approved"),
-        _ => format!("{name} did not accept the model"),
-    };
-    let reason_label = names.split(", ").map(describe).collect::<Vec<_>>().join("; ");
-    v1::Run { reason_label, ..view }
+    v1::Run { reason_label: view.describe_rejection().unwrap_or_default(), ..view }
 }
 
 /// Returns whether `task` is a gate that waits for a person.

@@ -32,8 +32,6 @@ const QUEUE_CAPACITY: usize = 4_096;
 /// Records that arrive within this time are written as one batch. They may be lost if the
 /// coordinator is killed.
 const BATCH_INTERVAL: Duration = Duration::from_millis(10);
-/// The message of the record that counts the dropped ones.
-const DROPPED_MESSAGE: &str = "records were dropped: the disk could not keep up";
 
 /// One line of the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -197,7 +195,7 @@ fn run_writer(
             records.push(AuditRecord {
                 at_ms: wall_ms(),
                 result: AuditResult::Failed.into(),
-                message: DROPPED_MESSAGE.to_owned(),
+                message: runyard_types::FrozenText::AuditRecordsDropped.to_string(),
                 times: dropped,
                 ..AuditRecord::default()
             });

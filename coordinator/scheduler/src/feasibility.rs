@@ -230,8 +230,7 @@ fn exclusion_reason(
             });
             let unmet = unmet.find(|unmet| !unmet.is_empty()).unwrap_or_default();
 
-            let remedy = if unmet.iter().any(|requirement| requirement.what == "compute capability")
-            {
+            let remedy = if unmet.iter().any(|requirement| requirement.needs_other_device()) {
                 "different GPUs are required: relax the requirement, or add a node that has them"
             } else {
                 "update the node's GPU driver, or build for the CUDA version that it supports"

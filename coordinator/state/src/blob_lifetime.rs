@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use runyard_types::FrozenText::{DatasetSource, ModelSource};
 use runyard_types::{Parent, ProjectName, RunName, StageName, TaskKey, TimestampMs};
 
 use crate::entity::{Attempt, ClusterRetention, RetainedData, Run, Task};
@@ -55,16 +56,16 @@ impl RetentionRules {
             for version in &model.versions {
                 // The gate may be in a later run, which produced the same content again.
                 for task in [&version.task, &version.gate] {
-                    add(format!("model {}@{}", model.name, version.number), task);
+                    add(format!("{ModelSource}{}@{}", model.name, version.number), task);
                 }
             }
         }
         for (model, version, gate, _) in state.kept_evaluations(project) {
-            add(format!("model {model}@{version}"), &Some(gate.clone()));
+            add(format!("{ModelSource}{model}@{version}"), &Some(gate.clone()));
         }
         for dataset in state.datasets.values().filter(|dataset| dataset.project == *project) {
             for version in dataset.live_versions() {
-                add(format!("dataset {}@{}", dataset.name, version.number), &version.task);
+                add(format!("{DatasetSource}{}@{}", dataset.name, version.number), &version.task);
             }
         }
 

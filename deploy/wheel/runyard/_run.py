@@ -202,11 +202,8 @@ class Run:
         return self.name if stage is None else f"{self.name}/{stage}"
 
     def _ending(self) -> str:
-        """Says how the run has ended. The state and the reason of a rejected run would read like a crash."""
-        outcome, reason = self.data["outcome"], str(self.data["reason"])
-        if outcome == "rejected" and reason.endswith(" did not succeed"):
-            return f"{self.name} was rejected by {reason.removesuffix(' did not succeed')}"
-
+        """Says how the run has ended. The state and the stored reason of a rejected run would read like a crash."""
+        outcome, reason = self.data["outcome"], self.data.get("reason_label") or self.data["reason"]
         ending = f"was {outcome}" if outcome else f"ended in state {self.state}"
         return f"{self.name} {ending}" + (f": {reason}" if reason else "")
 

@@ -6,12 +6,12 @@
 
 mod checks;
 mod codec;
-mod deployment_status;
 mod descriptors;
 mod hidden;
 mod json;
 mod labels;
 mod predictions;
+mod status_words;
 mod unary;
 pub mod unkept_notice;
 

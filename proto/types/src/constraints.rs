@@ -299,6 +299,15 @@ pub struct Unmet<'a> {
     pub has: Option<&'a VersionNumber>,
 }
 
+const COMPUTE_CAPABILITY: &str = "compute capability";
+
+impl Unmet<'_> {
+    /// Returns whether no other driver would help.
+    pub fn needs_other_device(&self) -> bool {
+        self.what == COMPUTE_CAPABILITY
+    }
+}
+
 impl fmt::Display for Unmet<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.has {
@@ -342,7 +351,7 @@ impl Constraints {
         let requirements = [
             ("driver", &self.driver, &device.driver),
             ("CUDA", &self.cuda, &device.cuda),
-            ("compute capability", &self.compute_capability, &device.compute_capability),
+            (COMPUTE_CAPABILITY, &self.compute_capability, &device.compute_capability),
         ];
 
         requirements

@@ -1,7 +1,7 @@
 //! The parts of Runyard's messages that must never be reworded, because a released program or a stored
 //! record has nothing else to tell one case from another.
 //!
-//! Whoever writes such a message takes its part from here, and only this module searches a message for one.
+//! Whoever writes such a message takes its part from here or has a test for it, and only this module searches a message for one.
 //! Do not add to the table: give a new reason, note or error a kind, and decide by that.
 
 use std::fmt;
@@ -56,8 +56,10 @@ frozen_texts! {
     RolledBack = Start "rolled back",
     RolledBackByUser = Start "rolled back by ",
     ExitStatus = Anywhere "exit status",
-    /// The attempt that made a cached result follows it.
-    UnchangedSince = Anywhere " since ",
+    NoGateway = Start "no gateway is in contact with the coordinators",
+    NodeDiskFull = Start "the node's disk was full: ",
+    NodeEngineBroken = Start "the node's container engine is broken: ",
+    AuditRecordsDropped = Start "records were dropped: the disk could not keep up",
     OverlapAboveLimit = Anywhere " in the training data, but `max` is ",
     PullRequestClosed = End "its pull request was closed",
     MergeConflict = Start "merge conflict: ",
@@ -73,6 +75,9 @@ frozen_texts! {
     ScratchAdvice = Anywhere "List scratch files in `.runyardscratch`",
     /// The reason why a node has no container engine follows it.
     NoContainers = Anywhere "; containers: none: ",
+    /// An older agent has a private `/tmp` if its description has this, and not the next.
+    HasPidNamespace = Anywhere "(PID namespace)",
+    LacksPrivateMounts = Anywhere "private ",
 
     // Stored names of a release's sources, and of the components of a cache key.
     FileSource = Start "file ",
@@ -98,6 +103,11 @@ impl FrozenText {
     /// Returns whether `message` is of this kind.
     pub fn is_in(self, message: &str) -> bool {
         self.split(message).is_some()
+    }
+
+    /// Returns the attempt that made a cached result: the last word of the task's `cache_reason`.
+    pub fn cached_attempt(cache_reason: &str) -> Option<&str> {
+        cache_reason.rsplit_once(' ').map(|(_, attempt)| attempt)
     }
 
     /// Returns what follows this part, if `message` is of this kind.
@@ -150,7 +160,10 @@ mod tests {
         (RolledBack, "rolled back to revision 1"),
         (RolledBackByUser, "rolled back by ada: too slow"),
         (ExitStatus, "exit status 127 (command not found)"),
-        (UnchangedSince, "no dependency has changed since m-1/train.1"),
+        (NoGateway, "no gateway is in contact with the coordinators"),
+        (NodeDiskFull, "the node's disk was full: exit status 1"),
+        (NodeEngineBroken, "the node's container engine is broken: no runtime"),
+        (AuditRecordsDropped, "records were dropped: the disk could not keep up"),
         (OverlapAboveLimit, "3 test rows are in the training data, but `max` is 0"),
         (PullRequestClosed, "cancelled: its pull request was closed"),
         (MergeConflict, "merge conflict: a.py; merge or rebase, and push"),
@@ -165,6 +178,8 @@ mod tests {
         (FilesKeptAsPartial, "new files are kept only as a partial output: a."),
         (ScratchAdvice, "a. List scratch files in `.runyardscratch`"),
         (NoContainers, "processes; one user; containers: none: no engine"),
+        (HasPidNamespace, "the kernel kills a stage's leftover processes (PID namespace)"),
+        (LacksPrivateMounts, "(missing: private /tmp: EPERM)"),
         (FileSource, "file train.py"),
         (ParameterSource, "parameter lr"),
         (InputSource, "input file:data.csv"),
@@ -192,6 +207,8 @@ mod tests {
         for (kind, message) in RELEASED {
             assert!(kind.is_in(message), "{kind:?}");
         }
+        let cache_reason = "no dependency has changed since m-1/train.1";
+        assert_eq!(FrozenText::cached_attempt(cache_reason), Some("m-1/train.1"));
         assert!(!RunSuperseded.is_in("cancelled by ada: superseded"));
     }
 }

@@ -1,7 +1,9 @@
 //! The faults of a node that an agent looks for after a worker has failed.
 
+use crate::FrozenText;
+
 /// A fault that an agent has observed on its node. It travels as the start of an outcome's reason, so
-/// coordinators of every release store and show it. Those words must not change.
+/// coordinators of every release store and show it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NodeFault {
@@ -12,10 +14,10 @@ pub enum NodeFault {
 }
 
 impl NodeFault {
-    fn prefix(self) -> &'static str {
+    fn prefix(self) -> FrozenText {
         match self {
-            Self::DiskFull => "the node's disk was full: ",
-            Self::ContainerEngine => "the node's container engine is broken: ",
+            Self::DiskFull => FrozenText::NodeDiskFull,
+            Self::ContainerEngine => FrozenText::NodeEngineBroken,
         }
     }
 
@@ -27,6 +29,6 @@ impl NodeFault {
     /// Returns the fault that a [reason](Self::reason) names.
     pub fn from_reason(reason: &str) -> Option<Self> {
         let faults = [Self::DiskFull, Self::ContainerEngine];
-        faults.into_iter().find(|fault| reason.starts_with(fault.prefix()))
+        faults.into_iter().find(|fault| fault.prefix().is_in(reason))
     }
 }

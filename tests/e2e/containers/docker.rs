@@ -92,6 +92,17 @@ impl Docker {
         });
     }
 
+    /// Waits until the daemon hears from a restarted containerd. It never notices an exit before then.
+    fn wait_for_exit_events(&self) {
+        let probe = "timeout 5 docker exec $(docker ps --quiet --last 1) /bin/sh -c :";
+        wait_for("the end of a process in a container", OVER, || {
+            let mut command = Command::new("/bin/sh");
+            command.args(["-c", probe]).env("PATH", &self.path).env("DOCKER_HOST", self.host());
+            let output = command.output().expect("it runs");
+            if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+        });
+    }
+
     pub(crate) fn host(&self) -> String {
         format!("unix://{}", self.dir.join("sock").display())
     }
@@ -262,6 +273,7 @@ fn gang_runs_again_only_if_docker_or_containerd_has_interrupted_it() {
         wait_both(docker, 3);
         stop(&mut docker.containerd);
         docker.start_containerd();
+        docker.wait_for_exit_events();
         cluster.hold().release();
 
         let run = cluster.wait_over(&name, OVER);

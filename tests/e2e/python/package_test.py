@@ -83,7 +83,7 @@ class Package(unittest.TestCase):
 
         rejected = runyard.get_run("churn-2")
         self.assertRaises(runyard.GateRejected, rejected.gate)
-        self.assertRaisesRegex(runyard.GateRejected, "^churn-2 was rejected by gate\n", rejected.wait)
+        self.assertRaisesRegex(runyard.GateRejected, "^churn-2 was rejected: gate did not accept the model\n", rejected.wait)
         self.assertEqual(rejected.logs(tail=0), "")
         self.assertFalse(rejected.gate(check=False))
         self.assertEqual(rejected.gate(check=False).record["verdict"], "fail")

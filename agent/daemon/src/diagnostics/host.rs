@@ -85,9 +85,7 @@ pub(super) fn isolation_advice(
     isolation: &Isolation,
     read_sysctl: impl Fn(&str) -> Option<String>,
 ) -> String {
-    if isolation.pid_namespace
-        && isolation.missing_features.iter().any(|feature| feature.starts_with("cgroup "))
-    {
+    if isolation.pid_namespace && isolation.lacks_cgroup_controller() {
         let cgroup_advice =
             "delegate a cgroup to the agent, as the units from `install.sh agent` do";
         return if isolation.agent_is_root {

@@ -13,7 +13,6 @@ use runyard_support::error_chain;
 use runyard_types::{ProjectName, WorkerKey};
 
 use super::handle::{AdoptedWorker, open_shim_dir, unique_worker_name};
-use super::ports::PortClaim;
 use super::{
     WorkerContext, WorkerHandle, device_handover, directory, publish, ready_files, tmp_link,
 };
@@ -233,9 +232,8 @@ fn watch_and_pin(
         &handle.folder(&ctx.paths).join(SHARED_FILES_LIST),
     );
     handle.set_shared_files(Arc::new(shared_files));
-    let port = spec.as_ref().and_then(port_of).and_then(|port| u16::try_from(port).ok());
-    if let Some(Ok(claim)) = port.map(PortClaim::new) {
-        handle.keep_port_claim(claim);
+    if let Some(Ok(port)) = spec.as_ref().and_then(port_of).map(u16::try_from) {
+        handle.claim_port(port);
     }
     spec
 }

@@ -265,6 +265,11 @@ impl WorkerHandle {
         self.with_state(|state| state.port_claims.push(claim));
     }
 
+    /// Claims a port that an earlier agent process chose, unless another worker has it by now.
+    pub(super) fn claim_port(&self, port: u16) {
+        self.with_state(|state| state.port_claims.extend(PortClaim::new(port).ok()));
+    }
+
     pub(crate) fn set_environment_pin(&self, environment: Option<(String, EnvironmentPin)>) {
         self.with_state(|state| state.environment = environment);
     }

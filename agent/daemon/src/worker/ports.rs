@@ -19,6 +19,14 @@ static EPHEMERAL_PORTS: LazyLock<Option<(u16, u16)>> = LazyLock::new(|| {
     Some((ends.next()?.ok()?, ends.next()?.ok()?))
 });
 
+/// Returns whether `port` is in a list such as `8080,9000-9010`.
+fn is_listed(list: &str, port: u16) -> bool {
+    list.trim().split(',').any(|range| {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        matches!((first.parse(), last.parse()), (Ok(first), Ok(last)) if (first..=last).contains(&port))
+    })
+}
+
 /// Keeps every agent on this host from choosing a port, without keeping the worker from binding it.
 #[derive(Debug)]
 pub(super) struct PortClaim {
@@ -44,7 +52,10 @@ pub(super) struct ReservedPort {
 
 pub(super) fn reserve_port() -> io::Result<ReservedPort> {
     let quiet_ports = std::iter::from_fn(|| quiet_port((*EPHEMERAL_PORTS)?, rand::random()));
-    for port in quiet_ports.take(TRIES) {
+    // An operator keeps these for services, which may be down now.
+    let kept =
+        std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_reserved_ports").unwrap_or_default();
+    for port in quiet_ports.take(TRIES).filter(|port| !is_listed(&kept, *port)) {
         if let Ok(reserved) = reserve_exactly(port) {
             return Ok(reserved);
         }
@@ -91,6 +102,13 @@ mod tests {
 
         let ports: BTreeSet<u16> = claims.iter().map(|(port, _)| *port).collect();
         assert_eq!(ports.len(), COUNT);
+    }
+
+    #[test]
+    fn reserved_ports_are_read_from_the_kernels_list() {
+        let listed: Vec<u16> = (1..20).filter(|port| is_listed("3,7-9\n", *port)).collect();
+        assert_eq!(listed, [3, 7, 8, 9]);
+        assert!(!is_listed("\n", 3));
     }
 
     #[test]

@@ -315,6 +315,7 @@ fn reserve_ports(prepared: &mut PreparedWorker, job: &WorkerHandle) -> Result<()
         && let Ok(port @ 1..) = u16::try_from(job.desired().master_port)
     {
         prepared.port = port;
+        job.claim_port(port);
         return Ok(());
     }
 

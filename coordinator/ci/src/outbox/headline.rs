@@ -284,8 +284,8 @@ fn evidence(gate: &GateSummary) -> String {
     let without_remedy = gate.remarks.iter().find_map(|remark| figures.strip_suffix(&remark.text));
     let figures = without_remedy.unwrap_or(figures);
     let limits = gate.remarks.iter().filter(|remark| match remark.title.as_str() {
-        "one seed" => claims_difference,
-        title => matches!(title, "correlation" | "remedy"),
+        Remark::ONE_SEED => claims_difference,
+        title => matches!(title, Remark::CORRELATION | Remark::REMEDY),
     });
 
     let limits = limits.map(|remark| message(&remark.text));

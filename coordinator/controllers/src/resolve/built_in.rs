@@ -19,7 +19,6 @@ use runyard_leader::scheduling::input_space::largest_disk;
 use runyard_pipeline::{IncludeFilter, Input, Preparation, PreparationStep};
 use runyard_state::Resolution;
 use runyard_state::entity::{TaskResult, TaskState};
-use runyard_types::FrozenText::UnchangedSince;
 use runyard_types::{ByteSize, Cause, Digest, ProjectName, RunName};
 
 use self::previous_fetch::FetchSeries;
@@ -99,10 +98,7 @@ impl BuiltInResolver {
                 } else {
                     ""
                 };
-                (
-                    cached.result,
-                    format!("the data is {assumed}unchanged{UnchangedSince}{}", cached.attempt),
-                )
+                (cached.result, format!("the data is {assumed}unchanged since {}", cached.attempt))
             });
         }
 

@@ -6,7 +6,7 @@ use runyard_state::State;
 use runyard_state::entity::{Deployment, Liveness, Node, Revision, Task};
 use runyard_support::truncate_with_ellipsis;
 use runyard_types::states::DeploymentHealth;
-use runyard_types::{Cause, DurationMs, Outcome, Protocol};
+use runyard_types::{Cause, DurationMs, FrozenText, Outcome, Protocol};
 
 use super::publish;
 use super::readiness::{replica_health, time_since};
@@ -20,7 +20,6 @@ const PLACEMENT_TIME: DurationMs = DurationMs(30_000);
 const FAILURES_MIN: u64 = 3;
 /// The share of failed requests from which a deployment is degraded.
 const FAILED_PERCENT_MIN: u64 = 5;
-pub(super) const NO_GATEWAY: &str = "no gateway is in contact with the coordinators";
 const PUBLISHED: &str = "published; Runyard does not probe the system that serves it";
 const NAMED_REPLICAS_MAX: usize = 3;
 const DETAIL_BYTES_MAX: usize = 200;
@@ -141,7 +140,7 @@ impl HealthObservation {
         };
 
         let mut parts = vec![match (is_cold, wanted) {
-            _ if self.lacks_gateway => NO_GATEWAY.to_owned(),
+            _ if self.lacks_gateway => FrozenText::NoGateway.to_string(),
             (true, 0) => "scaled to zero".to_owned(),
             (true, _) => "starting from zero".to_owned(),
             (false, 0) => "no revision is serving".to_owned(),

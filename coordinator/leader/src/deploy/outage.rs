@@ -5,7 +5,7 @@ use runyard_state::{Command, ReportOutage, State};
 use runyard_types::DurationMs;
 use runyard_types::states::DeploymentHealth;
 
-use super::health::{HealthObservation, HealthVerdict, NO_GATEWAY, observe};
+use super::health::{HealthObservation, HealthVerdict, observe};
 use crate::serving_memory::DowntimeMeter;
 use crate::soft_state::LeaderSoftState;
 
@@ -75,7 +75,8 @@ pub(super) fn report_command(
         None => is_down && meter.down_ms >= DOWN_MS,
         // A broken deployment that scales to zero has not recovered.
         Some(outage) => {
-            (meter.has_been_usable || outage.reason == NO_GATEWAY)
+            (meter.has_been_usable
+                || outage.reason == runyard_types::FrozenText::NoGateway.as_str())
                 && meter.failing_revision.is_none()
                 && meter.up_ms >= required_uptime_ms(outage)
         }

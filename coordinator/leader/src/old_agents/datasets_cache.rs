@@ -6,6 +6,7 @@
 use runyard_proto::agent as wire;
 use runyard_state::entity::Node;
 use runyard_types::Digest;
+use runyard_types::FrozenText::{HasPidNamespace, LacksPrivateMounts};
 
 const CACHE_VARIABLE: &str = "HF_DATASETS_CACHE";
 
@@ -14,7 +15,7 @@ pub(crate) fn separate_datasets_caches(node: &Node, set: &mut wire::DesiredSet) 
     let generation = set.generation;
     // Such an agent reports this only in its description.
     let has_private_tmp =
-        node.isolation.contains("(PID namespace)") && !node.isolation.contains("private ");
+        HasPidNamespace.is_in(&node.isolation) && !LacksPrivateMounts.is_in(&node.isolation);
 
     for worker in &mut set.workers {
         let Some(spec) = worker.spec.as_mut().filter(|spec| shares_cache(spec)) else { continue };

@@ -74,7 +74,7 @@ impl SurvivingAudit {
     fn add_log(&mut self, location: &AuditLocation, query: &AuditQuery) {
         let mut dropped = 0_u64;
         let result = location.read(query, |record| {
-            if record.message == super::DROPPED_MESSAGE {
+            if runyard_types::FrozenText::AuditRecordsDropped.is_in(&record.message) {
                 dropped += u64::from(record.times);
             } else if is_change(&record) {
                 self.changes.push(record);
@@ -131,7 +131,7 @@ mod tests {
             record(7, "Fleet/Backup", "ok"),
             record(9, "Models/Rollback", "ok"),
         ];
-        let message = crate::audit::DROPPED_MESSAGE.to_owned();
+        let message = runyard_types::FrozenText::AuditRecordsDropped.to_string();
         let dropped = AuditRecord { message, times: 3, ..record(9, "", "failed") };
         write("own", &first);
         write("audit/000000000000000a", &first);

@@ -5,6 +5,7 @@ use runyard_state::entity::{Grants, Role, Token, User};
 use runyard_state::{Event, EventKind, State};
 use runyard_support::wall_ms;
 use runyard_transport::refusal::RefusalKind;
+use runyard_types::FrozenText::NeedsAdmin;
 use runyard_types::{DatasetName, ProjectName};
 use tonic::Status;
 
@@ -117,14 +118,15 @@ impl AuthzContext {
         let name = &token.name;
         let scope = &self.scope;
         let role_name = role.as_str();
-        let denied = |text: String| match role {
-            Role::Admin => RefusalKind::NoAdminToken.mark(Status::permission_denied(text)),
-            _ => Status::permission_denied(text),
+        let denied = |details: String| match role {
+            Role::Admin => RefusalKind::NoAdminToken
+                .mark(Status::permission_denied(format!("this {NeedsAdmin} {details}"))),
+            _ => Status::permission_denied(format!("this requires the {role_name} role {details}")),
         };
         let user_role = state.users.get(name).and_then(|user| scope.role(&user.grants));
         if user_role >= Some(role) {
             return denied(format!(
-                "this requires the {role_name} role {scope}; {name} has it, but this token has a narrower \
+                "{scope}; {name} has it, but this token has a narrower \
                  scope: use a different token"
             ));
         }
@@ -157,7 +159,7 @@ impl AuthzContext {
         };
 
         denied(format!(
-            "this requires the {role_name} role {scope}, and {name} has {token_role} there{other_projects_hint}; {} can \
+            "{scope}, and {name} has {token_role} there{other_projects_hint}; {} can \
              grant it: `runyard {command} --role {role_name} {flag}`",
             admins.join(" or ")
         ))

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use runyard_types::FrozenText::{DatasetSource, ModelSource};
 use runyard_types::{ProjectName, RunName};
 
 use crate::blob_lifetime::RetentionRules;
@@ -43,12 +44,12 @@ impl State {
         if self.supports_retention()
             && let Some(version) = RetentionRules::new(self, &project).version_made_by(&name)
         {
-            let remedy = match version.strip_prefix("dataset ") {
+            let remedy = match DatasetSource.rest_of(version) {
                 Some(version) => format!("remove the version first with `runyard datasets rm {version}`"),
                 None if self.version_removes_used_versions() => format!(
                     "remove the version first with `runyard models rm {}`, or let the run's logs, \
                      checkpoints and other outputs expire under `runyard storage retention`",
-                    version.trim_start_matches("model ")
+                    ModelSource.rest_of(version).unwrap_or(version)
                 ),
                 None => "its logs, checkpoints and other outputs expire under `runyard storage retention`"
                     .to_owned(),

@@ -127,7 +127,10 @@ impl Task {
 
     /// Returns the attempt that produced a cached task's result: the last word of its `cache_reason`.
     pub fn producing_attempt(&self) -> Option<runyard_types::AttemptKey> {
-        let (_, attempt) = self.cache_reason.rsplit_once(' ').filter(|_| self.cached)?;
+        if !self.cached {
+            return None;
+        }
+        let attempt = runyard_types::FrozenText::cached_attempt(&self.cache_reason)?;
         runyard_types::AttemptKey::parse(&self.key.project, attempt).ok()
     }
 

@@ -34,6 +34,11 @@ pub enum RemarkLevel {
 }
 
 impl Remark {
+    /// The titles by which a pull request's headline chooses notes.
+    pub const ONE_SEED: &str = "one seed";
+    pub const CORRELATION: &str = "correlation";
+    pub const REMEDY: &str = "remedy";
+
     /// Returns a note without a title.
     pub fn note(text: impl Into<String>) -> Self {
         Self { level: RemarkLevel::Note, title: String::new(), text: text.into() }

@@ -25,7 +25,8 @@ impl DecisionRecord {
 
     fn verdict_sentence(&self) -> String {
         let candidate = &self.candidate.label;
-        let champion = self.champion.as_ref().map_or("the champion", |it| &it.label);
+        let role = format!("the {}", self.spec.champion_role());
+        let champion = self.champion.as_ref().map_or(role.as_str(), |it| &it.label);
         let mut metrics = self.champion_check.iter().flat_map(|it| &it.metrics);
         let misses_release =
             metrics.any(|it| it.candidate_passes.map_or(it.is_worse, |passes| !passes));

@@ -22,12 +22,12 @@ impl DecisionRecord {
         let sentences = [
             ("standing", self.equality_sentence().filter(|_| !self.is_champion_worse())),
             ("standing", self.within_margin_sentence()),
-            ("correlation", self.correlation_sentence()),
+            (Remark::CORRELATION, self.correlation_sentence()),
             ("few examples", self.concentration_sentence()),
-            ("one seed", self.one_seed_sentence()),
+            (Remark::ONE_SEED, self.one_seed_sentence()),
             ("seeds", self.seeds_sentence()),
             ("seeds", self.uneven_seeds_sentence()),
-            ("remedy", self.remedy.clone().or_else(|| self.remedy_sentence())),
+            (Remark::REMEDY, self.remedy.clone().or_else(|| self.remedy_sentence())),
             ("margin", self.margin_advice()),
         ];
         let remark = |(title, text): (&str, Option<String>)| {

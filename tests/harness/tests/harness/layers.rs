@@ -106,7 +106,7 @@ const ALLOWED: &[(&str, &str)] = &[
         "blobs capture checks client daemon devcluster errors evaluation examples init output \
          pipeline proto remote server support tables text transport types",
     ),
-    ("runyard-errors", "proto transport types"),
+    ("runyard-errors", "proto transport"),
     ("runyard-output", "errors proto support text types"),
     ("runyard-client", "blobs devcluster errors output proto support transport types"),
     ("runyard-init", "blobs examples output pipeline text types"),

@@ -3,7 +3,7 @@
 use runyard_output::{Cell, Tone, tone};
 use runyard_types::states::DeploymentHealth;
 
-/// Returns the tone and the words for a state. An unhealthy deployment gets no tick.
+/// Returns the tone and the words for a state. A deployment that is unhealthy or has an alarm gets no tick.
 pub(crate) fn state_with_health(state: &str, health: &str) -> (Tone, String) {
     match DeploymentHealth::parse(health) {
         None if health.is_empty() => (tone(state), state.to_owned()),
@@ -11,7 +11,7 @@ pub(crate) fn state_with_health(state: &str, health: &str) -> (Tone, String) {
         Some(DeploymentHealth::Down | DeploymentHealth::Failing) => {
             (tone(health), health.to_owned())
         }
-        Some(DeploymentHealth::Degraded) | None => (tone(health), format!("{state}, {health}")),
+        Some(DeploymentHealth::Degraded) | None => (Tone::Warning, format!("{state}, {health}")),
     }
 }
 

@@ -245,7 +245,10 @@ impl Printable for DeploymentView {
             format!("{}@{}", deployment.model, deployment.alias)
         };
         let waiting = deployment.waiting_release.as_ref().map(|release| release.status.clone());
-        let (state_tone, state) = health::state_with_health(&deployment.state, &deployment.health);
+        let (state_tone, state) = health::state_with_health(
+            &deployment.state,
+            deployment.describe_problem().unwrap_or_default(),
+        );
 
         let mut fields = vec![
             ("deployment", deployment.name.clone()),

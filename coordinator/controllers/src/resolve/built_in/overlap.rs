@@ -7,7 +7,6 @@ use runyard_leader::resolve::{ResolveFailure, TaskReadiness, task_readiness};
 use runyard_pipeline::OverlapCheck;
 use runyard_state::Resolution;
 use runyard_state::entity::ResolvedInput;
-use runyard_types::FrozenText::UnchangedSince;
 use runyard_types::{Digest, encode};
 
 use crate::context::ControllerContext;
@@ -43,7 +42,7 @@ pub(super) fn resolve(
         FingerprintStatus::Known | FingerprintStatus::Assumed(_) => {
             let key = cache_key(check, &inputs);
             if let Some(cached) = runyard_stage_cache::find(&ctx.store, &run.project, &key) {
-                let reason = format!("the data is unchanged{UnchangedSince}{}", cached.attempt);
+                let reason = format!("the data is unchanged since {}", cached.attempt);
                 let result = cached.result;
                 return Ok(Some(Resolution::Restore { content_key: key, inputs, result, reason }));
             }

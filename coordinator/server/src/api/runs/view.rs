@@ -234,7 +234,10 @@ fn task(state: &State, soft_state: &LeaderSoftState, task: &Task) -> v1::Task {
         starting_server: starting_server(soft_state, state, TimestampMs(wall_ms()), task),
         endpoint: deploy_notes::endpoint(state, task),
         reason_kind: reason_kind(task).map(String::from).unwrap_or_default(),
-        cached_from: cached_from(task).map(|attempt| attempt.to_string()).unwrap_or_default(),
+        cached_from: task
+            .producing_attempt()
+            .map(|attempt| attempt.to_string())
+            .unwrap_or_default(),
     }
 }
 
@@ -244,15 +247,6 @@ fn reason_kind(task: &Task) -> Option<ReasonKind> {
     } else {
         FrozenText::ExitStatus.is_in(&task.reason).then_some(ReasonKind::ExitStatus)
     }
-}
-
-/// Returns the attempt that made the task's cached result. The state has it only in the cache's reason.
-fn cached_from(task: &Task) -> Option<runyard_types::AttemptKey> {
-    if !task.cached {
-        return None;
-    }
-    let (_, attempt) = FrozenText::UnchangedSince.split(&task.cache_reason)?;
-    runyard_types::AttemptKey::parse(&task.key.project, attempt).ok()
 }
 
 /// Joins the warnings about a task's inputs and its result.

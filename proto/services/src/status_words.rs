@@ -1,24 +1,45 @@
-//! Words a deployment's status, for the web UI through the coordinator, and for the CLI. The CLI
-//! calls these itself, because an older coordinator does not fill in the fields.
+//! Words the status of runs and deployments. The coordinator fills in fields with these functions. The
+//! CLI calls them itself, because an older coordinator leaves those fields empty.
 
-use runyard_types::states::{DeploymentHealth, RevisionState};
+use runyard_types::FrozenText;
+use runyard_types::states::{DeploymentHealth, RevisionState, RunOutcome};
 
 use crate::v1;
 
+impl v1::Run {
+    /// Returns the value of `reason_label`. The stored reason of a rejected run reads like a crash.
+    pub fn describe_rejection(&self) -> Option<String> {
+        if self.outcome != RunOutcome::Rejected {
+            return None;
+        }
+        let (names, _) = FrozenText::StagesFailed.split(&self.reason)?;
+        let describe = |name: &str| match self.stages.iter().find(|stage| stage.name == name) {
+            Some(stage) if stage.kind != "gate" => format!("{name} was not approved"),
+            _ => format!("{name} did not accept the model"),
+        };
+        Some(names.split(", ").map(describe).collect::<Vec<_>>().join("; "))
+    }
+}
+
 impl v1::Deployment {
+    /// Returns the health if that is bad, or else `alarm` if the serving revision has raised one.
+    pub fn describe_problem(&self) -> Option<&str> {
+        if !self.health.is_empty() && self.health != DeploymentHealth::Healthy {
+            return Some(&self.health);
+        }
+        self.serving()?.alarm.as_ref().map(|_| "alarm")
+    }
+
     /// Returns the value of `status`. Only the leader's observation makes a deployment healthy, and
     /// it cannot observe a published one.
     pub fn describe_status(&self) -> &str {
-        let is_observed = !self.health.is_empty();
-        if is_observed && self.health != DeploymentHealth::Healthy {
-            &self.health
-        } else if self.serving().is_some_and(|serving| serving.alarm.is_some()) {
-            "alarm"
+        if let Some(problem) = self.describe_problem() {
+            problem
         } else if self.state != RevisionState::Serving {
             &self.state
         } else if self.published {
             "published"
-        } else if is_observed {
+        } else if !self.health.is_empty() {
             &self.health
         } else {
             &self.state
