@@ -517,7 +517,7 @@ pub static RPCS: &[RpcPolicy] = &[
     users("/runyard.v1.Storage/CollectStorage", Admin, RoleScope::ProjectOrAll(1))
         .traffic(Stream)
         .audited()
-        .audit_fields(&[AuditField::Flag(2, "dry_run"), AuditField::Number(3, "grace_ms")]),
+        .audit_fields(&[AuditField::Number(3, "grace_ms"), AuditField::Flag(2, "dry_run")]),
     users("/runyard.v1.Storage/CheckStorage", Operator, RoleScope::ProjectOrAll(1))
         .traffic(Stream)
         .audited(),

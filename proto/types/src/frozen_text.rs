@@ -60,6 +60,9 @@ frozen_texts! {
     NodeDiskFull = Start "the node's disk was full: ",
     NodeEngineBroken = Start "the node's container engine is broken: ",
     AuditRecordsDropped = Start "records were dropped: the disk could not keep up",
+    /// This and the next end the audit record of a call that was asked to change nothing.
+    AuditedCheck = End "check_only yes",
+    AuditedDryRun = End "dry_run yes",
     OverlapAboveLimit = Anywhere " in the training data, but `max` is ",
     PullRequestClosed = End "its pull request was closed",
     MergeConflict = Start "merge conflict: ",
@@ -164,6 +167,8 @@ mod tests {
         (NodeDiskFull, "the node's disk was full: exit status 1"),
         (NodeEngineBroken, "the node's container engine is broken: no runtime"),
         (AuditRecordsDropped, "records were dropped: the disk could not keep up"),
+        (AuditedCheck, "title first, check_only yes"),
+        (AuditedDryRun, "reason slow, dry_run yes"),
         (OverlapAboveLimit, "3 test rows are in the training data, but `max` is 0"),
         (PullRequestClosed, "cancelled: its pull request was closed"),
         (MergeConflict, "merge conflict: a.py; merge or rebase, and push"),

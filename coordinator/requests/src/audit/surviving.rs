@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use runyard_blobs::store::StoreFiles;
 use runyard_datadir::blob_dir::parse_location;
 use runyard_support::error_chain;
+use runyard_types::FrozenText;
 use runyard_types::states::AuditResult;
 use serde::Serialize;
 
@@ -74,7 +75,7 @@ impl SurvivingAudit {
     fn add_log(&mut self, location: &AuditLocation, query: &AuditQuery) {
         let mut dropped = 0_u64;
         let result = location.read(query, |record| {
-            if runyard_types::FrozenText::AuditRecordsDropped.is_in(&record.message) {
+            if FrozenText::AuditRecordsDropped.is_in(&record.message) {
                 dropped += u64::from(record.times);
             } else if is_change(&record) {
                 self.changes.push(record);
@@ -102,8 +103,8 @@ fn copies_in(store: &str) -> Result<Vec<AuditLocation>, Box<dyn Error>> {
 }
 
 fn is_change(record: &AuditRecord) -> bool {
-    let is_check =
-        ["check_only yes", "dry_run yes"].iter().any(|flag| record.message.ends_with(flag));
+    let is_check = FrozenText::AuditedCheck.is_in(&record.message)
+        || FrozenText::AuditedDryRun.is_in(&record.message);
     (record.result == AuditResult::Ok || record.result == AuditResult::Left)
         && !is_check
         && !NOT_CHANGES.iter().any(|prefix| record.call.starts_with(prefix))
@@ -112,6 +113,24 @@ fn is_change(record: &AuditRecord) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rpc_policy::{AuditField, RPCS};
+
+    #[test]
+    fn flag_that_makes_a_call_change_nothing_ends_its_record() {
+        for policy in RPCS {
+            let is_misplaced = policy
+                .audit_fields
+                .iter()
+                .rev()
+                .skip(1)
+                .any(|field| matches!(field, AuditField::Flag(_, "check_only" | "dry_run")));
+            assert!(
+                !is_misplaced,
+                "a restore would list a dry run of {} as a change",
+                policy.name()
+            );
+        }
+    }
 
     #[test]
     fn later_changes_of_all_logs_are_merged_once_and_gaps_are_named() {
@@ -131,7 +150,7 @@ mod tests {
             record(7, "Fleet/Backup", "ok"),
             record(9, "Models/Rollback", "ok"),
         ];
-        let message = runyard_types::FrozenText::AuditRecordsDropped.to_string();
+        let message = FrozenText::AuditRecordsDropped.to_string();
         let dropped = AuditRecord { message, times: 3, ..record(9, "", "failed") };
         write("own", &first);
         write("audit/000000000000000a", &first);
