@@ -55,10 +55,9 @@ pub(crate) use cell::parse_non_finite;
 pub(crate) use derive::differing_column_warning;
 pub(crate) use description::{ASSUMED_DISCORDANCE, POWER, SIGNIFICANCE_LEVEL};
 pub use description::{ColumnDescription, Description, PairDescription, SetMetricDescription};
-pub use error::ResultsError;
+pub use error::{ResultsError, without_cell_values};
 pub(crate) use error::{
     format_first_five_ids, format_first_ids, quote_cell, quote_cells, replace_control_chars,
-    without_cell_values,
 };
 pub(crate) use files::MetricData;
 pub use files::{Results, ResultsPart, ResultsReader, parse, parse_parts};

@@ -116,6 +116,28 @@ fn gate_asks_before_it_replaces_a_hotfix_that_it_cannot_evaluate() {
 }
 
 #[test]
+fn report_on_the_release_of_one_region_quotes_no_cell() {
+    let shop = Shop::on(Cluster::builder(BINARY).agents(1).gateway().start());
+    let pipeline = GATED.replace("TIER", "tier: production").replace("correct,", "accuracy,");
+    let score = "import sys
+skill = int(open(sys.argv[1]).read())
+print('id,target,prediction')
+for i in range(1000):
+    answer = i % 2 if i % 100 < skill else 1 - i % 2
+    print(i, i % 2, f'confidential{answer}' if skill == 90 else answer, sep=',')
+";
+    shop.write(&[("runyard.yaml", &pipeline), ("score.py", score)]);
+    shop.cli(&["run", "--wait"]).exits(0);
+    release_only_to_eu(&shop);
+    shop.cli(&["run", "--wait", "-p", "skill=90"]).exits(7);
+
+    let report = shop.cli(&["gate", "show", "shop-3", "-o", "markdown"]).stdout;
+    assert!(report.contains("could not be compared with it"), "{report}");
+    assert!(!report.contains("confidential"), "{report}");
+    shop.stop();
+}
+
+#[test]
 fn better_model_replaces_both_releases_unasked() {
     let shop = live("tier: production");
     release_only_to_eu(&shop);

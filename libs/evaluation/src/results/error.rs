@@ -272,7 +272,7 @@ pub(crate) fn quote_cells<S: AsRef<str>>(values: impl IntoIterator<Item = S>) ->
 }
 
 /// Hides the values of cells in a message that may be posted to a forge.
-pub(crate) fn without_cell_values(message: &str) -> String {
+pub fn without_cell_values(message: &str) -> String {
     const VALUE: &str = "“…”";
     const LIST: &str = "(see `runyard gate show`)";
 
