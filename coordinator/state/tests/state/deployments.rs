@@ -351,17 +351,17 @@ fn manual_rollback_restores_warm_revision() {
     serve(&mut env);
     serve(&mut env);
     assert_eq!(states(&env), ["warm", "warm", "serving"]);
-    for (to, cause) in [
-        (3, "never served, or was rolled back; available target: revision 2"),
-        (4, "no such revision"),
-        (0, "no such revision"),
-    ] {
+    for (to, cause) in
+        [(3, "it is already serving"), (4, "no such revision"), (0, "no such revision")]
+    {
         let refused = env.refused(back(Some(to)));
         assert!(refused.contains(cause), "{refused}");
     }
     env.ok(back(Some(1)));
     assert_eq!(states(&env), ["serving", "warm", "rolled_back"]);
     assert_eq!((env.deployment().serving, env.champion()), (Some(1), Some(1)));
+    let refused = env.refused(back(Some(3)));
+    assert!(refused.contains("never served, or was rolled back"), "{refused}");
 }
 
 #[test]

@@ -228,7 +228,7 @@ impl State {
         Ok(CommandReply::Revision(from))
     }
 
-    /// Refuses a skipped revision that is newer than `from`, with the way to release it.
+    /// Refuses the serving revision, and a skipped one that is newer than `from`.
     fn check_target_is_earlier(
         &self,
         deployment: &Deployment,
@@ -236,6 +236,12 @@ impl State {
         to: Option<u32>,
     ) -> Result<(), CommandError> {
         match to.and_then(|to| deployment.revision(to)) {
+            Some(target) if target.number == from && deployment.serving == Some(from) => {
+                Err(CommandError::precondition(format!(
+                    "cannot roll back to revision {from} of {}: it is already serving",
+                    deployment.name
+                )))
+            }
             Some(target)
                 if target.number > from && self.is_skipped_revision(deployment, target) =>
             {
