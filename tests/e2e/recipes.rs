@@ -116,6 +116,7 @@ fn existing_script_gates_a_model_and_the_export_holds_every_file() {
     reader.follow(EVALUATION);
     // This run has no outputs, and the dataset gets a second version.
     reader.run("runyard run -- false").exits(1);
+    reader.run("runyard run -- sh -c 'mkdir models && echo 9 > models/weights.pt'").exits(0);
     reader.run("echo new > test-data/new && runyard datasets add churn-test test-data").exits(0);
     reader.follow("Export everything");
     reader.run("sh export.sh").exits(0);
@@ -131,6 +132,11 @@ fn existing_script_gates_a_model_and_the_export_holds_every_file() {
     assert_eq!(exported("runs/churn-2/outputs/train/model/threshold"), "15");
     assert!(exported("runs/churn-2/log.txt").contains("trained"));
     assert!(exported("runs/repository-1/run.json").contains("failed"));
+    assert_eq!(
+        exported("runs/repository-2/outputs/main/_undeclared.partial/models/weights.pt"),
+        "9\n"
+    );
+    assert!(exported("releases/churn.json").contains("churn-1"));
 }
 
 #[test]
