@@ -71,7 +71,14 @@ pub(crate) async fn admit(
     // their revision by chance.
     let mut is_random = preferred.is_none();
     for _ in 0..PICKS_MAX {
-        let split = deployment.traffic_split();
+        let mut split = deployment.traffic_split();
+        if let (Some(ready), RevisionSelection::Weighted { .. }) =
+            (split.revision_awaiting_weight(), selection)
+        {
+            Box::pin(wait_for_weight(deployment, wait_limit(ready, SlotShortage::Busy))).await;
+            split = deployment.traffic_split();
+        }
+
         let revision = match preferred.take() {
             Some(revision) => revision,
             None => pick(deployment, &split, selection)?,
@@ -163,6 +170,21 @@ fn refusal(deployment: &Deployment, shortage: SlotShortage) -> Refusal {
             format!("no revision of `{name}` is ready"),
             deployment.unavailable_reason(),
         ),
+    }
+}
+
+/// Waits until a ready revision gets its weight. The leader ends the deploy stage and sends that
+/// route at the same time, so the first client can be faster than the route.
+async fn wait_for_weight(deployment: &Deployment, limit: Duration) {
+    let deadline = tokio::time::Instant::now() + limit;
+    loop {
+        // Subscribe first, so that a split that is published after the check is not missed.
+        let published = deployment.split_published.notified();
+        if deployment.traffic_split().revision_awaiting_weight().is_none()
+            || tokio::time::timeout_at(deadline, published).await.is_err()
+        {
+            return;
+        }
     }
 }
 

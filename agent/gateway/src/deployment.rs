@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use arc_swap::{ArcSwap, ArcSwapOption, Guard};
 use http::HeaderValue;
 use runyard_types::{DeploymentName, ProjectName};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::capture::{CaptureQueue, CaptureTarget};
 use crate::health::HealthTiming;
@@ -91,6 +91,7 @@ pub(crate) struct Deployment {
     pub(crate) preflight_permits: Semaphore,
     /// The current traffic split. Read by every request, and written only while `state` is locked.
     split: ArcSwap<TrafficSplit>,
+    pub(crate) split_published: Notify,
     state: Mutex<DeploymentState>,
 }
 
@@ -164,6 +165,7 @@ impl Deployment {
             has_logged_lost_label: AtomicBool::new(false),
             preflight_permits: Semaphore::new(PREFLIGHTS_MAX),
             split,
+            split_published: Notify::new(),
             state,
         }
     }
@@ -281,6 +283,7 @@ impl Deployment {
 
         let split = Arc::new(state.compute_split());
         self.split.store(Arc::clone(&split));
+        self.split_published.notify_waiters();
         for (number, entry) in &state.revisions {
             entry.revision.slots().wake_all();
             let mut status = entry.revision.readiness();

@@ -105,6 +105,11 @@ impl TrafficSplit {
         self.parts.iter().find(|(end, _)| position < *end).map(|(_, revision)| revision)
     }
 
+    /// Returns a revision that is ready and has no weight yet, if no other can take a request.
+    pub(crate) fn revision_awaiting_weight(&self) -> Option<&Arc<Revision>> {
+        self.rolling_out.first().filter(|_| self.parts.is_empty())
+    }
+
     /// Decides whether to mirror a request, and returns the revision that gets the copy.
     pub(crate) fn draw_shadow(&self, rng: &AtomicRng) -> Option<&Arc<Revision>> {
         self.shadow.as_ref().filter(|shadow| rng.below(FULL_WEIGHT) < shadow.spec().mirror_permille)

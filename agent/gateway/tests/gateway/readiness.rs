@@ -76,6 +76,23 @@ async fn old_revision_keeps_serving_until_new_one_is_ready() {
 }
 
 #[tokio::test]
+async fn request_that_is_faster_than_the_first_weight_waits_for_it() {
+    let first = Backend::saying("first").await;
+    let env = Env::start().await;
+    let mut starting = revision(1, 0, &[first.address]);
+    starting.is_rolling_out = true;
+    starting.traffic.queue_timeout = Some(runyard_types::DurationMs(600_000));
+    env.gateway.set_routes(vec![route(0, vec![starting])]);
+    env.until_ready(1).await;
+
+    let mut request = env.begin();
+    let early = tokio::time::timeout(Duration::from_millis(200), &mut request).await;
+    assert!(early.is_err() && first.count() == 0, "it was answered before the route");
+    env.gateway.set_routes(vec![route(1, vec![revision(1, 1_000, &[first.address])])]);
+    assert_eq!(request.await.expect("an answer").body, "first");
+}
+
+#[tokio::test]
 async fn starting_replica_is_reported_with_its_last_probe_and_the_remedy() {
     let no_root = Backend::start(|_, _| async { with_status(404, "") }).await;
     let ready = Backend::saying("ready").await;
