@@ -73,7 +73,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             response.sentence.push_str(&format!("\nits log has `{line}`\n{GIT_ADVICE}"));
         }
         let last_lines = lines.split_off(lines.len().saturating_sub(SHOWN_LINES));
-        explanations.push(TaskExplanation { response, last_lines, similar_tasks });
+        explanations.push(TaskExplanation {
+            response,
+            last_lines,
+            similar_tasks,
+            ..Default::default()
+        });
     }
 
     let next_command = explanations
@@ -244,13 +249,15 @@ async fn fetch_lineage(
 #[derive(Debug)]
 struct ExplanationList(Vec<TaskExplanation>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct TaskExplanation {
     response: v1::WhyResponse,
     /// The last log lines of the worker that determined the outcome.
     last_lines: Vec<String>,
     /// Number of other tasks in the stage to which this explanation applies.
     similar_tasks: usize,
+    /// What is wrong with a deployment: its health, or an alarm.
+    problem: String,
 }
 
 impl Printable for ExplanationList {
@@ -316,7 +323,7 @@ impl TaskExplanation {
             similar_tasks => format!(" and {similar_tasks} more"),
         };
         let task = escape_controls(&response.task);
-        let (tone, state) = super::describe::state_with_health(&response.state, &response.health);
+        let (tone, state) = super::describe::state_with_health(&response.state, &self.problem);
         let mut out =
             format!("{} {task}{similar_suffix}: {}\n", tone.glyph(), escape_controls(&state));
         let text_width = options.width.map_or(usize::MAX, |width| usize::from(width).max(40) - 2);

@@ -3,7 +3,7 @@
 //! The watch runs statistical tests on a revision's live traffic, one per signal, such as the error
 //! rate. A step's hold is the minimum time that the rollout stays at that step.
 
-use runyard_output::{Cell, Column, RenderOptions, Table, age, number, percent};
+use runyard_output::{Cell, Column, RenderOptions, Table, number, percent};
 use runyard_proto::v1;
 use runyard_types::DurationMs;
 use runyard_types::states::RevisionState;
@@ -38,20 +38,13 @@ pub(super) fn describe_steps(rollout: &v1::Rollout) -> String {
     if parts.is_empty() { String::new() } else { format!("{} → 100%", parts.join(" → ")) }
 }
 
-pub(super) fn describe_alarm(
-    deployment: &v1::Deployment,
-    options: &RenderOptions,
-) -> Option<String> {
+/// Returns what the serving revision's alarm found and did, and when it was raised.
+pub(crate) fn describe_alarm(deployment: &v1::Deployment) -> Option<(String, u64)> {
     let alarm = revision(deployment, deployment.serving_revision)?.alarm.as_ref()?;
     let is_over =
         deployment.live.as_ref().is_some_and(|it| super::live::no_longer_finds(it, alarm));
     let status = if is_over { "the latest look no longer finds this: " } else { "" };
-    Some(format!(
-        "{status}{}; {} ({})",
-        alarm.reason,
-        alarm.action,
-        age(options.now_ms, alarm.at_ms)
-    ))
+    Some((format!("{status}{}; {}", alarm.reason, alarm.action), alarm.at_ms))
 }
 
 pub(super) fn describe_autoscaling(deployment: &v1::Deployment) -> Option<String> {

@@ -245,6 +245,8 @@ impl Printable for DeploymentView {
             format!("{}@{}", deployment.model, deployment.alias)
         };
         let waiting = deployment.waiting_release.as_ref().map(|release| release.status.clone());
+        let alarm = rollout::describe_alarm(deployment)
+            .map(|(alarm, at_ms)| format!("{alarm} ({})", age(options.now_ms, at_ms)));
         let (state_tone, state) = health::state_with_health(
             &deployment.state,
             deployment.describe_problem().unwrap_or_default(),
@@ -276,7 +278,7 @@ impl Printable for DeploymentView {
                 deployment.rollout.as_ref().map(rollout::describe_status).unwrap_or_default(),
             ),
             ("steps", deployment.rollout.as_ref().map(rollout::describe_steps).unwrap_or_default()),
-            ("alarm", rollout::describe_alarm(deployment, options).unwrap_or_default()),
+            ("alarm", alarm.unwrap_or_default()),
             ("autoscaling", rollout::describe_autoscaling(deployment).unwrap_or_default()),
             ("addresses", deployment.addresses.join(", ")),
             ("hosts", deployment.hosts.join(", ")),

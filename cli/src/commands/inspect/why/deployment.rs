@@ -5,9 +5,10 @@ use runyard_types::FrozenText;
 use runyard_types::states::{DeploymentHealth, TaskStatus};
 
 use super::{TaskExplanation, WhyQuery};
+use crate::commands::inspect::describe::describe_alarm;
 
-/// Describes what is unhealthy, the serving revision, the newest other revision if that failed or
-/// was rolled back, and the rollout in progress.
+/// Describes what is unhealthy, the serving revision and its alarm, the newest other revision if that
+/// failed or was rolled back, and the rollout in progress.
 pub(super) fn explain(deployment: &v1::Deployment) -> TaskExplanation {
     let is_serving = |revision: &&v1::Revision| revision.number == deployment.serving_revision;
     let mut lines = vec![match deployment.revisions.iter().find(is_serving) {
@@ -26,6 +27,7 @@ pub(super) fn explain(deployment: &v1::Deployment) -> TaskExplanation {
         lines.insert(0, deployment.health_reason.clone());
         lines.dedup();
     }
+    lines.extend(describe_alarm(deployment).map(|(alarm, _)| format!("alarm: {alarm}")));
 
     let newest_other = deployment.revisions.iter().rfind(|revision| !is_serving(revision));
     lines.extend(newest_other.and_then(describe_failure));
@@ -52,7 +54,8 @@ pub(super) fn explain(deployment: &v1::Deployment) -> TaskExplanation {
         next: format!("runyard deploy get {}", deployment.name),
         ..Default::default()
     };
-    TaskExplanation { response, last_lines: Vec::new(), similar_tasks: 0 }
+    let problem = deployment.describe_problem().unwrap_or_default().to_owned();
+    TaskExplanation { response, problem, ..Default::default() }
 }
 
 /// Returns one query for the starting replicas of each revision, and one for its queued replicas.
@@ -88,7 +91,32 @@ fn label(revision: &v1::Revision) -> String {
 
 #[cfg(test)]
 mod tests {
+    use runyard_output::RenderOptions;
+
     use super::*;
+
+    #[test]
+    fn healthy_deployment_with_an_alarm_gets_no_tick() {
+        let alarm = v1::RevisionAlarm {
+            reason: "accuracy fell".into(),
+            action: "nothing was rolled back".into(),
+            ..Default::default()
+        };
+        let explanation = explain(&v1::Deployment {
+            name: "shop".into(),
+            state: "serving".into(),
+            health: "healthy".into(),
+            serving_revision: 1,
+            revisions: vec![v1::Revision { number: 1, alarm: Some(alarm), ..Default::default() }],
+            ..Default::default()
+        });
+
+        let options = RenderOptions { now_ms: 0, wide: false, width: None, color: false };
+        let text = explanation.text(&options);
+        assert!(text.contains("shop: serving, alarm\n") && !text.contains('✓'), "{text}");
+        assert!(text.contains("alarm: accuracy fell; nothing was rolled back"), "{text}");
+        assert_eq!(explanation.response.health, "healthy");
+    }
 
     #[test]
     fn deployment_is_explained_by_its_revisions_and_queued_replicas() {

@@ -29,8 +29,8 @@ fn why_shows_node_count_per_reason() {
     };
     let why = ExplanationList(vec![TaskExplanation {
         response,
-        last_lines: Vec::new(),
         similar_tasks: 57,
+        ..Default::default()
     }]);
     insta::assert_snapshot!(why.text(&look()).expect("text"));
 }
@@ -83,7 +83,8 @@ fn a_failure_shows_its_exit_and_its_last_lines() {
         ..Default::default()
     };
     let last_lines = vec!["Traceback".into(), "ValueError: \u{1b}[31mbad".into()];
-    let whys = ExplanationList(vec![TaskExplanation { response, last_lines, similar_tasks: 0 }]);
+    let whys =
+        ExplanationList(vec![TaskExplanation { response, last_lines, ..Default::default() }]);
     insta::assert_snapshot!(whys.text(&look()).expect("text"));
     let json = whys.json().expect("json");
     assert_eq!(json["items"][0]["last_lines"][0], "Traceback");
