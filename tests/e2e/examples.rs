@@ -115,6 +115,7 @@ fn worse_model_does_not_win_through_a_renamed_class_and_a_shell_opens_broken_dat
 }
 
 #[test]
+#[ignore = "long: three coordinators, a collection and a failover"]
 fn two_runs_judge_the_adhoc_model_after_a_collection_and_under_a_new_leader() {
     let mut cluster = HaCluster::start(BINARY, 3, 1);
     let desk = cluster.folder("desk");

@@ -35,6 +35,7 @@ const EVAL: &str = r#"n=$(cat "$RUNYARD_INPUT_MODEL"/sk*)
 const SERVE: &str = r#"exec python3 -S -m http.server "$PORT" --bind "$HOST""#;
 
 #[test]
+#[ignore = "long: the unit tests of the forecast and of the comment cover it"]
 fn comment_says_what_merging_will_promote_deploy_or_wait_for() {
     if skip_without(&["git", "python3"]) {
         return;

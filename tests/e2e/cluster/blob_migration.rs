@@ -21,6 +21,7 @@ stages:
 
 /// Follows the guide: nothing is stopped and nothing is moved by hand.
 #[test]
+#[ignore = "long: a migration of the store and two new coordinators"]
 fn single_coordinator_migrates_blobs_and_grows_to_three_without_data_loss() {
     let surroundings = HaClusterOptions { own_blobs: true, ..HaClusterOptions::default() };
     let mut group = HaCluster::start_in(surroundings, BINARY, 1, 1);

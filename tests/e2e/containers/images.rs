@@ -226,6 +226,7 @@ fn entrypoint_runs_only_on_request_and_a_failure_names_it() {
 }
 
 #[test]
+#[ignore = "long: `advised_login_outlasts_a_reboot_*` covers the advice"]
 fn login_that_a_denied_pull_advises_reaches_the_agent() {
     /// The user `ann` with the password `secret`.
     const USERS: &str = "ann:$2b$04$aaaaaaaaaaaaaaaaaaaaa.fCUukM8wxlkijLL0zqLJ7P25p5pLFj6";

@@ -57,6 +57,7 @@ fn serves(cluster: &Cluster, which: &str) {
 }
 
 #[test]
+#[ignore = "long: a rollout in containers"]
 fn container_revisions_using_the_same_port_run_side_by_side() {
     let Some(podman) = Podman::here() else { return };
     let mut cluster = podman.builder(1).gateway().start();

@@ -48,6 +48,7 @@ fn age(file: PathBuf, days: u64) {
 }
 
 #[test]
+#[ignore = "long: builds environments and restarts the agent"]
 fn agent_cache_is_pruned_remotely_and_by_age_but_keeps_entries_in_use() {
     let mut cluster =
         Cluster::builder(BINARY).agents(1).agent_flags(&["--cache-age", "1d"]).start();

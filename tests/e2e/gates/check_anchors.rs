@@ -56,6 +56,7 @@ fn after_three_weeks() -> Project {
 }
 
 #[test]
+#[ignore = "long: `each_check_is_compared_with_its_own_anchor_*` covers the rule"]
 fn gains_in_one_check_do_not_carry_another_from_80_to_74_percent() {
     let project = after_three_weeks();
     let stopped = run(&project, [4, 4], INCONCLUSIVE);
@@ -90,7 +91,7 @@ fn gains_in_one_check_do_not_carry_another_from_80_to_74_percent() {
 }
 
 #[test]
-#[ignore = "long: the test above covers the rule"]
+#[ignore = "long: `gain_or_stop_in_one_check_moves_only_its_own_anchor` covers the rule"]
 fn anchors_outlive_a_removed_check_and_each_falls_back_alone() {
     let project = after_three_weeks();
     // A new check starts with the oldest anchor, so renaming a check with its metric erases no loss.

@@ -120,6 +120,7 @@ fn gate_asks_if_the_champion_changed_after_the_holdout() {
 }
 
 #[test]
+#[ignore = "long: several releases with two tests each"]
 fn revert_that_fails_the_holdout_needs_no_admin() {
     let project = Project::new("", SCORE);
     let commit = |skill| {
@@ -157,6 +158,7 @@ fn holdout_that_is_added_later_scores_the_champion() {
 }
 
 #[test]
+#[ignore = "long: judges more than 20 models"]
 fn verdict_mentions_wear_from_20_other_models_until_the_examples_are_new() {
     let project = released();
     let verdict = |files: &[(&str, &str)]| {

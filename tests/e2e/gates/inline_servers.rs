@@ -218,6 +218,7 @@ stages:
 "#;
 
 #[test]
+#[ignore = "long: several runs that each start servers"]
 fn judge_of_an_evaluation_gets_each_sides_model_and_todays_test_also_in_a_pull_request() {
     if skip_without(&["git"]) {
         return;

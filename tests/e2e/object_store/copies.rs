@@ -17,6 +17,7 @@ fn rclone_copy(s3: &S3Server, from: &str, to: &str) {
 }
 
 #[test]
+#[ignore = "long: `bucket_copied_to_a_folder_is_read_and_taken_over` covers the copy"]
 fn cluster_is_restored_from_copies_between_a_disk_and_a_bucket() {
     if skip_without(&["rclone"]) {
         return;

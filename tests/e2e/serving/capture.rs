@@ -122,6 +122,7 @@ def predict(example):
 "#;
 
 #[test]
+#[ignore = "long: `uploaded_files_are_kept_only_on_request_*` covers the capture"]
 fn kept_uploads_are_test_data_as_they_are() {
     let shop = Shop::start(&[
         "capture: { to: traffic, every: 1s, drop: email, files: { max-size: 4MB } }",

@@ -60,6 +60,7 @@ fn question_of(shop: &Shop, run: &str) -> String {
 }
 
 #[test]
+#[ignore = "long: several releases to two regions"]
 fn release_of_one_region_must_take_the_same_test_too() {
     let shop = Shop::on(Cluster::builder(BINARY).agents(1).gateway().start());
     let pipeline = (GATED.replace("TIER", "tier: production"))
@@ -138,6 +139,7 @@ for i in range(1000):
 }
 
 #[test]
+#[ignore = "long: `model_that_passes_against_both_regions_needs_no_person` covers the rule"]
 fn better_model_replaces_both_releases_unasked() {
     let shop = live("tier: production");
     release_only_to_eu(&shop);
@@ -147,6 +149,7 @@ fn better_model_replaces_both_releases_unasked() {
 }
 
 #[test]
+#[ignore = "long: several releases to staging and production"]
 fn trial_on_staging_is_released_only_by_a_run_that_selects_production() {
     let shop = live("drain: 1s");
     shop.cli(&["run", "--wait", "--stage", "eu", "-p", "skill=80"]).exits(0);

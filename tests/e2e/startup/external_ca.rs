@@ -73,6 +73,7 @@ fn text(path: &Path) -> String {
 }
 
 #[test]
+#[ignore = "long: the unit tests of the CA cover the certificates"]
 fn cluster_works_with_an_external_intermediate_ca() {
     if skip_without(&["openssl", "curl"]) {
         return;
