@@ -66,7 +66,14 @@ fn exec_runs_in_the_stage_environment() {
     let said = said.exits(7);
     let lines: Vec<&str> = said.stdout.lines().collect();
     assert_eq!(lines[..2], ["here", "teal wait mine"], "{said}");
-    assert!(lines[2].parse::<u32>().is_ok_and(|count| count < 12), "it sees the host's: {said}");
+    let nodes = cluster.cli(cluster.root(), &["nodes", "ls", "-o", "json"]).exits(0).json();
+    let isolation = nodes["items"][0]["isolation"].as_str().expect("the node's isolation");
+    if isolation.contains("(PID namespace)") {
+        let processes: u32 = lines[2].parse().expect("a count");
+        assert!(processes < 12, "it sees the host's: {said}");
+    } else {
+        runyard_harness::skip(format!("hidden processes: {isolation}"));
+    }
     assert_eq!(said.stderr, "no\n", "{said}");
 
     // Commands run directly, without a shell. An unknown command is reported.

@@ -57,6 +57,13 @@ async fn all_gone(group: &Group) {
 async fn reused_worker_directory_leaks_nothing_to_next_worker() {
     let group = Group::start().await;
     let _agent = group.agent("a");
+    run(&group, "first", "echo ready").await;
+    // Without namespaces, stages share the host's `/tmp` and see its processes.
+    let isolation = group.heard.hellos().remove(0).inventory.expect("an inventory").isolation;
+    if !isolation.contains("(PID namespace)") {
+        return runyard_testkit::skip(isolation);
+    }
+
     let (mut inodes, mut views) = (Vec::new(), Vec::new());
     for (round, leave) in LEAVE.iter().cycle().take(10).enumerate() {
         run(&group, &format!("leave[{round}]"), &format!("{leave}; echo left")).await;

@@ -189,7 +189,9 @@ fn stage_runs_with_no_new_privs() {
     let mut client = yard.script("grep NoNewPrivs /proc/self/status");
     (client.isolation, client.container_env) =
         (IsolationMode::None, vec![("A".into(), "1".into())]);
-    assert_eq!(text(&yard.run(&client).0), "NoNewPrivs:\t0\n");
+    // A restricted container sets the flag for the test itself.
+    let inherited = u8::from(nix::sys::prctl::get_no_new_privs().expect("the flag"));
+    assert_eq!(text(&yard.run(&client).0), format!("NoNewPrivs:\t{inherited}\n"));
 }
 
 #[test]

@@ -22,8 +22,11 @@ fn generate_key(dir: &TestDir, name: &str) -> String {
 /// Serves SSH with the host key `host` to the holder of the key `client`, and returns a URL prefix.
 async fn start_sshd(dir: &TestDir) -> String {
     let (config, host, client) = (dir.path("sshd"), dir.path("host"), dir.path("client.pub"));
+    // Root needs PAM if its password is locked. For others, PAM needs a setgid helper, which a
+    // restricted container denies.
+    let pam = if nix::unistd::geteuid().is_root() { "yes" } else { "no" };
     let text =
-        format!("HostKey {host:?}\nAuthorizedKeysFile {client:?}\nStrictModes no\nUsePAM yes\n");
+        format!("HostKey {host:?}\nAuthorizedKeysFile {client:?}\nStrictModes no\nUsePAM {pam}\n");
     fs_err::write(&config, text).expect("writes");
     // As root, sshd needs this directory.
     let _ = fs_err::create_dir_all("/run/sshd");
