@@ -27,6 +27,8 @@ const QUEUE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 const CANARY_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The longest wait for a replica to start, if the revision has no readiness timeout.
 const START_WAIT_DEFAULT: Duration = Duration::from_secs(600);
+/// The longest wait for the route that gives a ready revision its first weight.
+const WEIGHT_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How often a request may pick a revision, if routes keep changing under it.
 const PICKS_MAX: usize = 8;
 
@@ -72,10 +74,8 @@ pub(crate) async fn admit(
     let mut is_random = preferred.is_none();
     for _ in 0..PICKS_MAX {
         let mut split = deployment.traffic_split();
-        if let (Some(ready), RevisionSelection::Weighted { .. }) =
-            (split.revision_awaiting_weight(), selection)
-        {
-            Box::pin(wait_for_weight(deployment, wait_limit(ready, SlotShortage::Busy))).await;
+        if split.awaits_weight && matches!(selection, RevisionSelection::Weighted { .. }) {
+            Box::pin(wait_for_weight(deployment)).await;
             split = deployment.traffic_split();
         }
 
@@ -175,12 +175,12 @@ fn refusal(deployment: &Deployment, shortage: SlotShortage) -> Refusal {
 
 /// Waits until a ready revision gets its weight. The leader ends the deploy stage and sends that
 /// route at the same time, so the first client can be faster than the route.
-async fn wait_for_weight(deployment: &Deployment, limit: Duration) {
-    let deadline = tokio::time::Instant::now() + limit;
+async fn wait_for_weight(deployment: &Deployment) {
+    let deadline = tokio::time::Instant::now() + WEIGHT_WAIT_MAX;
     loop {
         // Subscribe first, so that a split that is published after the check is not missed.
         let published = deployment.split_published.notified();
-        if deployment.traffic_split().revision_awaiting_weight().is_none()
+        if !deployment.traffic_split().awaits_weight
             || tokio::time::timeout_at(deadline, published).await.is_err()
         {
             return;

@@ -35,6 +35,8 @@ pub(crate) struct TrafficSplit {
     pub(crate) shares: Arc<TrafficShares>,
     /// The ready revisions whose rollout has not finished.
     pub(crate) rolling_out: Vec<Arc<Revision>>,
+    /// The route has no serving revision, and one is ready but has no weight yet.
+    pub(crate) awaits_weight: bool,
     /// The revision that gets copies of requests.
     pub(crate) shadow: Option<Arc<Revision>>,
     pub(crate) sticky: Option<StickyHeader>,
@@ -103,11 +105,6 @@ impl TrafficSplit {
             (_, None) => rng.below(self.total),
         };
         self.parts.iter().find(|(end, _)| position < *end).map(|(_, revision)| revision)
-    }
-
-    /// Returns a revision that is ready and has no weight yet, if no other can take a request.
-    pub(crate) fn revision_awaiting_weight(&self) -> Option<&Arc<Revision>> {
-        self.rolling_out.first().filter(|_| self.parts.is_empty())
     }
 
     /// Decides whether to mirror a request, and returns the revision that gets the copy.

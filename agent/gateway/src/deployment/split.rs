@@ -45,6 +45,9 @@ impl DeploymentState {
         let mut healthy = healthy.map(|entry| &entry.revision);
         split.rolling_out =
             healthy.clone().filter(|revision| revision.spec().is_rolling_out).cloned().collect();
+        split.awaits_weight = fallback_number == 0
+            && !split.rolling_out.is_empty()
+            && routed.clone().all(|entry| entry.weight == 0);
         split.shadow = healthy.rfind(|revision| revision.spec().mirror_permille > 0).cloned();
         if let Some(newest) = routed.clone().next_back() {
             split.sticky = StickyHeader::for_revision(&newest.revision.spec());

@@ -81,7 +81,6 @@ async fn request_that_is_faster_than_the_first_weight_waits_for_it() {
     let env = Env::start().await;
     let mut starting = revision(1, 0, &[first.address]);
     starting.is_rolling_out = true;
-    starting.traffic.queue_timeout = Some(runyard_types::DurationMs(600_000));
     env.gateway.set_routes(vec![route(0, vec![starting])]);
     env.until_ready(1).await;
 
@@ -90,6 +89,20 @@ async fn request_that_is_faster_than_the_first_weight_waits_for_it() {
     assert!(early.is_err() && first.count() == 0, "it was answered before the route");
     env.gateway.set_routes(vec![route(1, vec![revision(1, 1_000, &[first.address])])]);
     assert_eq!(request.await.expect("an answer").body, "first");
+}
+
+#[tokio::test]
+async fn request_during_an_outage_does_not_wait_for_a_revision_without_weight() {
+    let new = Backend::saying("new").await;
+    let env = Env::start().await;
+    let mut starting = revision(2, 0, &[new.address]);
+    starting.is_rolling_out = true;
+    starting.traffic.queue_timeout = Some(runyard_types::DurationMs(600_000));
+    env.gateway.set_routes(vec![route(1, vec![revision(1, 1_000, &[]), starting])]);
+    env.until_ready(2).await;
+
+    let answer = tokio::time::timeout(scaled_timeout(SOON), env.get("/digits/")).await;
+    assert_eq!(answer.expect("an answer").status, 503);
 }
 
 #[tokio::test]

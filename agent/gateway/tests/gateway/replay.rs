@@ -42,8 +42,7 @@ async fn replayed_request_is_marked_and_not_counted() {
 async fn nothing_reaches_the_new_revision_while_the_old_one_has_no_replica() {
     let (old, new) = (Backend::saying("old").await, Backend::saying("new").await);
     let env = before_rollout(&old, &new).await;
-    let mut starting = RouteRevision { is_rolling_out: true, ..revision(2, 0, &[new.address]) };
-    starting.traffic.queue_timeout = Some(runyard_types::DurationMs(50));
+    let starting = RouteRevision { is_rolling_out: true, ..revision(2, 0, &[new.address]) };
     env.gateway.set_routes(vec![route(1, vec![revision(1, 1_000, &[]), starting])]);
 
     let error = env.gateway.replay(&request()).await.expect_err("the old revision is down");
