@@ -30,7 +30,7 @@ spec:
       terminationGracePeriodSeconds: 330
       containers:
         - name: agent
-          image: runyard:0.6.0
+          image: runyard:0.7.0
           # PID 1 is a supervisor: if the agent exits, it is restarted while its workers keep running.
           command:
             - sh

@@ -2,7 +2,7 @@
 #
 #   kubectl apply -k deploy/k8s/single
 #
-# Build and push the image yourself. Then set it with `kustomize edit set image runyard=REGISTRY/runyard:0.6.0`, or with
+# Build and push the image yourself. Then set it with `kustomize edit set image runyard=REGISTRY/runyard:0.7.0`, or with
 # `images:` in your own kustomization that lists this directory under `resources:`.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization

@@ -56,7 +56,7 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
       initContainers:
         - name: group
-          image: runyard:0.6.0
+          image: runyard:0.7.0
           command: [sh, -c, 'test -e "$RUNYARD_SERVER_DIR/group.json" || runyard server init']
           securityContext: &least
             allowPrivilegeEscalation: false
@@ -64,7 +64,7 @@ spec:
           volumeMounts: [{ name: data, mountPath: /var/lib/runyard }]
       containers:
         - name: server
-          image: runyard:0.6.0
+          image: runyard:0.7.0
           args: [server, --host, runyard.runyard.svc]
           ports: [{ name: users, containerPort: 7443 }]
           readinessProbe:

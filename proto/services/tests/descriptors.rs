@@ -76,8 +76,9 @@ fn v1_proto_schema_has_no_breaking_changes() {
 
     let entries = std::fs::read_dir(released_dir()).expect("the folder of releases");
     let paths: Vec<_> = entries.map(|entry| entry.expect("an entry").path()).collect();
-    for name in ["0.1.0.binpb", "0.2.0.binpb", "0.3.0.binpb", "0.4.0.binpb", "0.5.0.binpb"] {
-        assert!(paths.iter().any(|path| path.ends_with(name)), "{name} is missing");
+    for version in ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"] {
+        let name = format!("{version}.binpb");
+        assert!(paths.iter().any(|path| path.ends_with(&name)), "{name} is missing");
     }
 
     for path in paths {
