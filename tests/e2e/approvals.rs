@@ -11,7 +11,7 @@ use crate::web_ui::user_token;
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-const REVIEWED: &str = "version: 2
+const REVIEWED: &str = "version: 3
 name: p
 stages:
   build: { run: echo built }
@@ -20,7 +20,7 @@ stages:
   never: { if: 'false', approval: admin, run: echo never }
 ";
 
-const SWEEP_AND_GATE: &str = r#"version: 2
+const SWEEP_AND_GATE: &str = r#"version: 3
 name: p
 stages:
   search:

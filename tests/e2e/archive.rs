@@ -8,7 +8,7 @@ use runyard_harness::{HaCluster, exclusive_host, wait_for, write_files};
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(180);
 
-const STORY: &str = r#"version: 1
+const STORY: &str = r#"version: 3
 name: story
 stages:
   work:
@@ -34,7 +34,7 @@ fn filler() -> String {
             numbers.join(", ")
         )
     };
-    format!("version: 1\nname: filler\nstages:\n{}{}", stage("a"), stage("b"))
+    format!("version: 3\nname: filler\nstages:\n{}{}", stage("a"), stage("b"))
 }
 
 fn submit(group: &HaCluster, folder: &Path, state: &str) -> String {

@@ -14,7 +14,7 @@ const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
 
 /// A pipeline that runs until the test releases it, then writes an output.
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: long
 defaults: { resources: { cpu: 0.5 } }
 stages:

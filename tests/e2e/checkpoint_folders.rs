@@ -145,7 +145,7 @@ fn stages_resume_from_checkpoints_written_in_place() {
     // Version 1 saves none of this, and says so while the stage runs.
     wait_for("a warning", OVER, || {
         let said = cluster.cli(cluster.root(), &["watch", &old_run, "--timeout", "1s"]).stderr;
-        let is_warned = said.contains("not being saved") && said.contains("`version: 2`");
+        let is_warned = said.contains("not being saved") && said.contains("`version: 3`");
         is_warned.then_some(()).ok_or(said)
     });
 
@@ -183,7 +183,7 @@ fn drain_lets_a_stage_without_a_handler_complete_its_save() {
                   { echo first; echo begun >&2; sleep 4; echo second; } > out/last.pt\n\
                   sleep 600\n";
     let pipeline =
-        "version: 2\nname: slow\nstages:\n  train: { run: sh train.sh, checkpoint: out }\n";
+        "version: 3\nname: slow\nstages:\n  train: { run: sh train.sh, checkpoint: out }\n";
     write_files(&folder, &[("runyard.yaml", pipeline), ("train.sh", script)]);
     let run = cluster.cli(&folder, &["run", "-d"]).exits(0).stdout.trim().to_owned();
     let log = || cluster.cli(cluster.root(), &["logs", &run, "--no-follow"]).stdout;
@@ -214,7 +214,7 @@ fn nodes_restore_only_their_own_shards_until_the_gang_is_resized() {
     let folder = cluster.folder("sharded");
     let submit = |nodes: u32, flags: &[&str]| {
         let pipeline = format!(
-            "version: 2\nname: sharded\nstages:\n  train:\n    run: sh train.sh\n    \
+            "version: 3\nname: sharded\nstages:\n  train:\n    run: sh train.sh\n    \
              nodes: {nodes}\n    checkpoint: {{ own-shards: 'shard-*' }}\n"
         );
         write_files(&folder, &[("runyard.yaml", &pipeline), ("train.sh", SHARDED)]);

@@ -43,7 +43,7 @@ mkdir out
 echo "$step" > out/step
 "#;
 
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: count
 stages:
   train:
@@ -148,7 +148,7 @@ fn preempted_training_resumes_from_its_checkpoint() {
     let (run, _hold) = submit(&cluster, "    retry: 0\n    resources: { gpu: 2, cpu: 0.5 }\n");
     wait_saved(&cluster, &run, 1, "step-5");
     let folder = cluster.folder("urgent");
-    let text = "version: 1\nname: urgent\nstages:\n  now: { run: 'true', priority: high, resources: { gpu: 1, cpu: 0.5 } }\n";
+    let text = "version: 3\nname: urgent\nstages:\n  now: { run: 'true', priority: high, resources: { gpu: 1, cpu: 0.5 } }\n";
     write_files(&folder, &[("runyard.yaml", text)]);
     let urgent = begin(&cluster, &folder);
     assert_eq!(
@@ -167,7 +167,7 @@ fn preempted_training_resumes_from_its_checkpoint() {
     assert!(events.contains(&format!("preempted by {urgent}/now")), "{events}");
 }
 
-const WRITES_OUTSIDE_CHECKPOINT: &str = r#"version: 2
+const WRITES_OUTSIDE_CHECKPOINT: &str = r#"version: 3
 name: fit
 stages:
   train:
@@ -191,7 +191,7 @@ fn preempted_stage_is_told_which_output_files_it_has_lost() {
     let run = begin(&cluster, &folder);
     wait_saved(&cluster, &run, 1, "step-1");
 
-    let text = "version: 1\nname: urgent\nstages:\n  now: { run: 'true', priority: high, resources: { gpu: 1, cpu: 0.5 } }\n";
+    let text = "version: 3\nname: urgent\nstages:\n  now: { run: 'true', priority: high, resources: { gpu: 1, cpu: 0.5 } }\n";
     write_files(&urgent, &[("runyard.yaml", text)]);
     begin(&cluster, &urgent);
     let over = cluster.wait_over(&run, OVER);

@@ -8,9 +8,9 @@ use runyard_harness::{ProcessSweeper, UserHome, write_files};
 use runyard_testkit::skip;
 
 const FULL_BINARY: &str = env!("CARGO_BIN_EXE_runyard");
-const PIPELINE: &str = "version: 1\nname: short\nstages:\n  say: { run: echo hello }\n";
+const PIPELINE: &str = "version: 3\nname: short\nstages:\n  say: { run: echo hello }\n";
 /// Has an output with names that differ only in case, and tasks with such labels.
-const TWINS_PIPELINE: &str = "version: 2
+const TWINS_PIPELINE: &str = "version: 3
 name: twins
 stages:
   write:

@@ -25,7 +25,7 @@ const OVER: Duration = Duration::from_secs(120);
 /// has changed.
 const LINES: usize = 240;
 
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: long
 stages:
   count:
@@ -42,7 +42,7 @@ stages:
 
 /// A pipeline that outputs a file from its own code snapshot, so every uploaded byte must come
 /// back.
-const COPY: &str = r#"version: 1
+const COPY: &str = r#"version: 3
 name: copy
 stages:
   copy:
@@ -54,7 +54,7 @@ stages:
     outputs: { made: out }
 "#;
 
-const SHORT: &str = "version: 1\nname: short\nstages:\n  say: { run: echo hello }\n";
+const SHORT: &str = "version: 3\nname: short\nstages:\n  say: { run: echo hello }\n";
 
 #[test]
 fn f12_f17_run_log_and_submissions_survive_leader_death() {

@@ -16,7 +16,7 @@ const STEPS: [&str; 6] = ["begun", "marked", "copied", "evicted", "condemned", "
 /// The size of a run's input. It compresses to no less than half.
 const DATA_BYTES: usize = 2 << 20;
 
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: copy
 stages:
   work:

@@ -8,7 +8,7 @@ const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(60);
 const NOTICE: &str = "new files are not kept: ";
 
-const UNKEPT: &str = r#"version: 2
+const UNKEPT: &str = r#"version: 3
 name: t
 defaults: { resources: { cpu: 0.1 } }
 stages:
@@ -58,7 +58,7 @@ fn repos_get_and_triggers_ls_name_the_next_scheduled_run() {
     }
     let cluster = Cluster::shared(BINARY);
     let folder = cluster.folder("ml");
-    let file = "version: 2\nname: leap\ntriggers: { schedule: [{ cron: '0 3 29 2 *' }] }\n\
+    let file = "version: 3\nname: leap\ntriggers: { schedule: [{ cron: '0 3 29 2 *' }] }\n\
                 stages: { a: { run: 'true' } }\n";
     write_files(&folder, &[("runyard.yaml", file)]);
     for arguments in ["init -q", "add .", "-c user.name=a -c user.email=a@b commit -qm first"] {

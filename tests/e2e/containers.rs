@@ -27,7 +27,7 @@ const OVER: Duration = Duration::from_secs(120);
 #[track_caller]
 fn submit(cluster: &Cluster, name: &str, stages: &str) -> String {
     let folder = cluster.folder(&format!("repository-{name}"));
-    let text = format!("version: 1\nname: {name}\nstages:\n{stages}").replace("IMAGE", IMAGE);
+    let text = format!("version: 3\nname: {name}\nstages:\n{stages}").replace("IMAGE", IMAGE);
     let files = [("runyard.yaml", &*cluster.hold().named_in(&text)), ("data.txt", "some data\n")];
     write_files(&folder, &files);
     cluster.cli(&folder, &["run", "-d"]).exits(0).stdout.trim().to_owned()

@@ -29,7 +29,7 @@ fn stage_too_large_for_any_node_warns_and_is_rejected_with_strict() {
     let folder = repository(
         &cluster,
         "large",
-        "version: 1\nname: large\nsecrets: IDLE\nstages:\n  a: { run: \"true\", resources: { gpu: 3 } }\n",
+        "version: 3\nname: large\nsecrets: IDLE\nstages:\n  a: { run: \"true\", resources: { gpu: 3 } }\n",
     );
     let refused = cluster.cli(&folder, &["run", "-d", "--strict"]).exits(6);
     for part in ["stage a", "no node has 3", "the largest has 2", "node-"] {
@@ -52,7 +52,7 @@ fn stage_too_large_for_any_node_warns_and_is_rejected_with_strict() {
 #[test]
 fn escaping_or_duplicate_outputs_are_rejected_at_submit() {
     let cluster = Cluster::shared(BINARY);
-    let head = "version: 1\nname: bad\nstages:\n  a:\n    run: \"true\"\n    outputs:\n";
+    let head = "version: 3\nname: bad\nstages:\n  a:\n    run: \"true\"\n    outputs:\n";
     for (name, outputs, line, part) in [
         ("twice", "      x: one\n      x: two\n", "7", "redefined here"),
         ("climbs", "      x: ../../etc\n", "7", "../../etc"),
@@ -73,7 +73,7 @@ fn missing_symlink_or_pipe_output_fails_stage_and_is_named() {
     let cluster = Cluster::shared(BINARY);
     let one = |run: &str| {
         format!(
-            "version: 1\nname: out\nstages:\n  a: {{ run: '{run}', outputs: {{ result: out }}, retry: 0 }}\n"
+            "version: 3\nname: out\nstages:\n  a: {{ run: '{run}', outputs: {{ result: out }}, retry: 0 }}\n"
         )
     };
     for (name, run, parts) in [
@@ -107,7 +107,7 @@ fn stage_reading_a_mount_is_cached_until_the_mount_changes() {
     let pipeline = |name: &str, digest: bool| {
         let from = format!("mount:{}", share.display());
         format!(
-            "version: 1\nname: {name}\nstages:\n  count:\n    run: wc -l < share/rows.csv > lines\n    inputs: {{ share: {{ from: '{from}', at: share, digest: {digest} }} }}\n    outputs: {{ lines: lines }}\n"
+            "version: 3\nname: {name}\nstages:\n  count:\n    run: wc -l < share/rows.csv > lines\n    inputs: {{ share: {{ from: '{from}', at: share, digest: {digest} }} }}\n    outputs: {{ lines: lines }}\n"
         )
     };
     let run = |folder: &Path| {
@@ -136,7 +136,7 @@ fn stage_reading_a_mount_is_cached_until_the_mount_changes() {
     }
 }
 
-const JUDGED: &str = r#"version: 1
+const JUDGED: &str = r#"version: 3
 name: judged
 params:
   rows: { type: string, default: good }

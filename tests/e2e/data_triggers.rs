@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-const CLEAN: &str = r#"version: 2
+const CLEAN: &str = r#"version: 3
 name: clean
 params: { suffix: plain }
 triggers: { dataset: [raw, tidy] }
@@ -123,7 +123,7 @@ fn adhoc_command_of_the_same_name_leaves_the_trigger_and_the_last_result() {
 fn version_starts_a_run_only_with_enough_new_rows_in_its_tables() {
     let mut cluster = Cluster::builder(env!("CARGO_BIN_EXE_runyard")).agents(1).start();
     let code = cluster.folder("code");
-    let file = "version: 2\nname: count\ntriggers: { dataset: [{ name: raw, min-new-rows: 3 }] }\n\
+    let file = "version: 3\nname: count\ntriggers: { dataset: [{ name: raw, min-new-rows: 3 }] }\n\
                 stages: { a: { run: 'true', resources: { cpu: 0.1 } } }\n";
     write_files(&code, &[("runyard.yaml", file)]);
     add_rows(&cluster, "n\n1\n2\n3\n");

@@ -302,7 +302,7 @@ fn appends_keep_each_others_files_and_dropped_files_are_counted() {
     user.says("lineage pets", 0, &["dataset://pets@11"]);
 }
 
-const MISSPELT_PATTERNS: &str = r#"version: 2
+const MISSPELT_PATTERNS: &str = r#"version: 3
 name: fit
 stages:
   train:
@@ -362,7 +362,7 @@ fn real_libraries_read_the_pinned_version_of_an_input() {
     let user = DataUser { cluster: &cluster, variables: Vec::new() };
     let (rows, repository) = (cluster.folder("rows"), cluster.folder("repository"));
     let pipeline = format!(
-        "version: 2\nname: fit\nstages:\n  train:\n    run: {python} train.py\n    \
+        "version: 3\nname: fit\nstages:\n  train:\n    run: {python} train.py\n    \
          env: {{ HF_HUB_OFFLINE: '1', HF_HUB_DISABLE_TELEMETRY: '1' }}\n    \
          inputs: {{ data: 'dataset://reviews' }}\n"
     );

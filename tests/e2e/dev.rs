@@ -86,7 +86,7 @@ fn dev_adopts_and_restarts_processes_and_cleans_up_on_exit() {
     let _sweep = ProcessSweeper::of(&folder);
     write_files(
         &folder,
-        &[("runyard.yaml", "version: 1\nname: long\nstages:\n  a: { run: \"sleep 1000\" }\n")],
+        &[("runyard.yaml", "version: 3\nname: long\nstages:\n  a: { run: \"sleep 1000\" }\n")],
     );
     let mut first = dev(&folder);
     let before: Vec<i32> =
@@ -153,7 +153,7 @@ fn dev_moves_an_existing_cluster_to_the_requested_port() {
     let project = folder.join("project");
     write_files(
         &project,
-        &[("runyard.yaml", "version: 1\nname: short\nstages:\n  a: { run: echo hello }\n")],
+        &[("runyard.yaml", "version: 3\nname: short\nstages:\n  a: { run: echo hello }\n")],
     );
 
     // Its processes keep running on the old port.

@@ -7,7 +7,7 @@ use runyard_harness::{Cluster, S3Server, skip_without, write_files};
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const FILE_BYTES: u64 = 3_000_000;
 
-const PIPELINE: &str = r#"version: 2
+const PIPELINE: &str = r#"version: 3
 name: direct
 defaults: { resources: { cpu: 0.5 } }
 stages:

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 
-const PIPELINE: &str = r#"version: 2
+const PIPELINE: &str = r#"version: 3
 name: shop
 defaults: { resources: { cpu: 0.1 } }
 stages:
@@ -113,7 +113,7 @@ fn champions_data_that_cannot_be_compared_does_not_block_retraining() {
     let disk = tempfile::tempdir().expect("a directory");
     let cluster = Cluster::builder(BINARY).agents(1).mount(disk.path()).start();
     let code = cluster.folder("code");
-    let pipeline = "version: 2\nname: shop\nstages:\n  train:
+    let pipeline = "version: 3\nname: shop\nstages:\n  train:
     inputs: { data: { from: 'dataset://clicks', checks: { files: TABLE, drift: true } } }
     run: echo weights > model
     outputs: { model: { path: model, register: shop } }\n";

@@ -34,7 +34,7 @@ torch = [{ index = "pytorch", marker = "sys_platform == 'linux'" }]
 inhouse = { index = "corp" }
 "#;
 
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: indexes
 secrets: [UV_INDEX_CORP_PASSWORD]
 stages:

@@ -17,7 +17,7 @@ const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
 
 /// A stage that runs until the test releases it.
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: long
 defaults: { resources: { cpu: 0.5 }, cache: false, retry: 0 }
 stages:

@@ -8,7 +8,7 @@ use serde_json::Value;
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
 
-const BACKLOG: &str = r#"version: 1
+const BACKLOG: &str = r#"version: 3
 name: backlog
 stages:
   work:
@@ -20,7 +20,7 @@ stages:
     cache: false
 "#;
 
-const SWEEP: &str = r#"version: 1
+const SWEEP: &str = r#"version: 3
 name: search
 stages:
   train:
@@ -37,7 +37,7 @@ stages:
 /// Runs until it is asked for a checkpoint.
 const TRAIN: &str = "trap 'exit 9' USR1\nwhile true; do sleep 0.1; done\n";
 
-const QUICK: &str = "version: 1\nname: quick\nstages:\n  now: { run: 'true', cache: false, resources: { gpu: 1, cpu: 0.5 } }\n";
+const QUICK: &str = "version: 3\nname: quick\nstages:\n  now: { run: 'true', cache: false, resources: { gpu: 1, cpu: 0.5 } }\n";
 
 /// Submits a pipeline as the user of `token`, or else as the admin.
 fn submit(cluster: &Cluster, name: &str, pipeline: &str, token: Option<&str>) -> String {

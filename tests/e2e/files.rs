@@ -6,7 +6,7 @@ use runyard_harness::{Cluster, write_files};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 
-const PIPELINE: &str = r#"version: 2
+const PIPELINE: &str = r#"version: 3
 name: files
 stages:
   fetch:

@@ -139,7 +139,7 @@ fn trainer_resumes_to_the_same_weights_and_is_gated_and_served() {
 #[ignore = "long: runs the Hugging Face Trainer three times"]
 fn fixed_trainer_resumes_from_the_crashed_run_to_the_same_weights() {
     const SCRIPT: &str = include_str!("frameworks/tiny_trainer.py");
-    const PIPELINE: &str = r#"version: 2
+    const PIPELINE: &str = r#"version: 3
 name: t
 stages:
   train:

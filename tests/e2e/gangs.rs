@@ -21,7 +21,7 @@ fn log(cluster: &Cluster, run: &Value) -> String {
     cluster.cli(cluster.root(), &["logs", name, "--no-follow"]).exits(0).stdout
 }
 
-const PARTS: &str = r#"version: 1
+const PARTS: &str = r#"version: 3
 name: parts
 stages:
   train:
@@ -87,7 +87,7 @@ while [ "$local" -lt "$processes" ]; do
 done
 "#;
 
-const LAUNCHED: &str = r#"version: 1
+const LAUNCHED: &str = r#"version: 3
 name: launched
 stages:
   train:
@@ -117,7 +117,7 @@ fn torchrun_gets_gang_settings_and_each_process_its_network_interface() {
 }
 
 /// One worker fails and the other ignores SIGTERM. Both print the time in milliseconds.
-const DEAF: &str = r#"version: 1
+const DEAF: &str = r#"version: 3
 name: deaf
 stages:
   train:

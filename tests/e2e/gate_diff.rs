@@ -6,7 +6,7 @@ use serde_json::json;
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 
 /// The model is its own predictions, in two shards.
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: pets
 defaults: { resources: { cpu: 0.1 } }
 stages:

@@ -8,7 +8,7 @@ use serde_json::json;
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-const PIPELINE: &str = r#"version: 2
+const PIPELINE: &str = r#"version: 3
 name: churn
 defaults: { resources: { cpu: 0.1 } }
 stages:

@@ -29,7 +29,7 @@ const FAILED: i32 = 1;
 const REJECTED: i32 = 7;
 
 /// The start of every pipeline. The model is the directory `model` of the repository.
-const TRAIN: &str = "version: 1
+const TRAIN: &str = "version: 3
 name: churn
 defaults: { resources: { cpu: 0.1 } }
 stages:

@@ -11,7 +11,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The branch moves while `first` waits. `second` has other requirements, and so builds its own
 /// environment afterwards.
-const PIPELINE: &str = r#"version: 2
+const PIPELINE: &str = r#"version: 3
 name: pinned
 secrets: [LIBRARY]
 defaults: { resources: { cpu: 0.1 } }

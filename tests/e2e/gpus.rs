@@ -134,7 +134,7 @@ fn submit_with(cluster: &Cluster, name: &str, script: &str, line: &str) -> Strin
     let folder = cluster.folder(&format!("repository-{name}"));
     let script = script.replace('\n', "\n      ");
     let pipeline = format!(
-        "version: 1\nname: {name}\nstages:\n  train:\n    run: |\n      {script}\n    cache: false\n    \
+        "version: 3\nname: {name}\nstages:\n  train:\n    run: |\n      {script}\n    cache: false\n    \
          resources: {{ gpu: 1, cpu: 0.1 }}\n    inputs: {{ hold: {{ from: \"mount:HOLD\", at: hold }} }}\n    {line}\n"
     );
     write_files(&folder, &[("runyard.yaml", &cluster.hold().named_in(&pipeline))]);

@@ -16,7 +16,7 @@ const OVER: Duration = Duration::from_secs(180);
 fn repository(cluster: &HaCluster, name: &str, stage: &str) -> PathBuf {
     let hold = cluster.hold().named_in("inputs: { hold: { from: 'mount:HOLD', at: hold } }");
     let pipeline = format!(
-        "version: 2\nname: {name}\nstages:\n  train: {{ cache: false, {hold}, {stage} }}\n"
+        "version: 3\nname: {name}\nstages:\n  train: {{ cache: false, {hold}, {stage} }}\n"
     );
     let folder = cluster.folder(name);
     let files = [

@@ -13,7 +13,7 @@ const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Writes LINES lines and a progress bar, then one more line once it is released, and keeps running.
-const TALKS: &str = r#"version: 1
+const TALKS: &str = r#"version: 3
 name: talks
 stages:
   a:

@@ -12,7 +12,7 @@ fn read(folder: &Path, path: &str) -> String {
     fs_err::read_to_string(folder.join("artifacts").join(path)).expect("it was downloaded")
 }
 
-const CRASH: &str = r#"version: 1
+const CRASH: &str = r#"version: 3
 name: crash
 stages:
   train:
@@ -71,7 +71,7 @@ fn failed_stage_leaves_marked_files_that_nothing_takes_for_outputs() {
     });
 }
 
-const MISPLACED: &str = r#"version: 2
+const MISPLACED: &str = r#"version: 3
 name: t
 defaults: { resources: { cpu: 0.1 } }
 stages:
@@ -105,7 +105,7 @@ fn stage_that_lacks_an_output_keeps_what_it_wrote_and_why_explains_it() {
     }
 }
 
-const LONG: &str = r#"version: 1
+const LONG: &str = r#"version: 3
 name: long
 stages:
   train:
@@ -141,7 +141,7 @@ fn cancelled_stage_keeps_its_files_and_last_checkpoint_after_its_agent_restarted
     assert_eq!(read(&folder, "long-1/train/step-9.checkpoint/step-9"), "saved\n");
 }
 
-const LARGE: &str = r#"version: 2
+const LARGE: &str = r#"version: 3
 name: large
 stages:
   train:

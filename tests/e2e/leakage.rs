@@ -5,7 +5,7 @@ use runyard_harness::{Cluster, write_files};
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const LEAK: &str = "tested on its training data";
 
-const PIPELINE: &str = r#"version: 2
+const PIPELINE: &str = r#"version: 3
 name: fit
 defaults: { resources: { cpu: 0.1 }, code: [none] }
 stages:

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Cleans a dataset, fine-tunes a base model on it in a sweep, and deploys the result.
-const TUNE: &str = r#"version: 2
+const TUNE: &str = r#"version: 3
 name: tune
 params: { greeting: hello }
 stages:
@@ -49,7 +49,7 @@ echo "$RUNYARD_PARAM_X $RUNYARD_TRIAL $RUNYARD_TRIAL_SEED" >> out/weights
 echo "{\"loss\": $RUNYARD_PARAM_X.$RUNYARD_TRIAL_SEED}" >> "$RUNYARD_METRICS"
 "#;
 
-const NOISY: &str = r#"version: 2
+const NOISY: &str = r#"version: 3
 name: noisy
 stages:
   train:

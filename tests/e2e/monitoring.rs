@@ -14,7 +14,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy");
 
 /// One stage runs, one fails twice, and one waits for a GPU.
-const PIPELINE: &str = "version: 1
+const PIPELINE: &str = "version: 3
 name: work
 stages:
   one:

@@ -18,10 +18,10 @@ use serde_json::Value;
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
 
-const SHORT: &str = "version: 1\nname: short\nstages:\n  say: { run: echo hello }\n";
+const SHORT: &str = "version: 3\nname: short\nstages:\n  say: { run: echo hello }\n";
 
 /// A pipeline that holds a node's GPU until the test releases it.
-const LONG: &str = r#"version: 1
+const LONG: &str = r#"version: 3
 name: long
 stages:
   count:

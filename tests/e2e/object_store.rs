@@ -17,7 +17,7 @@ const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
 
 /// A pipeline whose second stage prints what the first made from the submitted code.
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: passes
 defaults: { resources: { cpu: 0.5 } }
 stages:

@@ -35,7 +35,7 @@ const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
 /// A node is declared unreachable after ten seconds without a heartbeat.
 const LONGER_THAN_SILENCE: Duration = Duration::from_secs(13);
-const HELD: &str = "version: 1\nname: held\nstages:\n  a:\n    run: while [ ! -e hold/go ]; do sleep 0.1; done\n    inputs: { hold: { from: \"mount:HOLD\", at: hold } }\n";
+const HELD: &str = "version: 3\nname: held\nstages:\n  a:\n    run: while [ ! -e hold/go ]; do sleep 0.1; done\n    inputs: { hold: { from: \"mount:HOLD\", at: hold } }\n";
 
 /// A wrapper binary that applies descriptor and memory limits to coordinators.
 struct Poor {

@@ -15,7 +15,7 @@ const OVER: Duration = Duration::from_secs(120);
 fn pipeline(cluster: &Cluster, name: &str, more: &str) -> PathBuf {
     let folder = cluster.folder(name);
     let text = format!(
-        "version: 1\nname: {name}\nstages:\n  a:\n    run: 'true'\n    cache: false\n    resources: {{ cpu: 2 }}\n{more}"
+        "version: 3\nname: {name}\nstages:\n  a:\n    run: 'true'\n    cache: false\n    resources: {{ cpu: 2 }}\n{more}"
     );
     write_files(&folder, &[("runyard.yaml", &text)]);
     folder
@@ -44,7 +44,7 @@ fn node_prefetches_the_input_of_a_waiting_task_of_another_project() {
     let folder = cluster.folder("prefetch");
     let write = |keys: &str| {
         let stage = format!("{{ resources: {{ gpu: 1 }}, {keys} }}");
-        let text = format!("version: 2\nname: p\nstages:\n  a: {stage}\n");
+        let text = format!("version: 3\nname: p\nstages:\n  a: {stage}\n");
         write_files(&folder, &[("runyard.yaml", &text)]);
     };
     write("run: sleep 600");
@@ -95,7 +95,7 @@ fn stage_is_placed_by_node_labels_from_agent_flags_or_cli() {
         Cluster::builder(BINARY).agents(2).agent_flags(&["--label", "disk=hdd"]).start();
     let label = |text: &str| cluster.cli(cluster.root(), &["nodes", "label", "node-2", text]);
     let folder = cluster.folder("fast");
-    let text = "version: 1\nname: fast\nstages:\n  a: { run: 'true', cache: false, resources: { labels: { disk: [nvme, ssd] } } }\n";
+    let text = "version: 3\nname: fast\nstages:\n  a: { run: 'true', cache: false, resources: { labels: { disk: [nvme, ssd] } } }\n";
     write_files(&folder, &[("runyard.yaml", text)]);
     let refused = cluster.cli(&folder, &["run", "-d", "--strict"]);
     let told = refused.stderr.contains("has no label disk=nvme or ssd");

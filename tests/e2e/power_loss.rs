@@ -14,7 +14,7 @@ const MIB: u64 = 1_024;
 /// The number of concurrent submissions.
 const CALLS: usize = 4;
 
-const PIPELINE: &str = "version: 1\nname: short\nstages:\n  say: { run: echo hello }\n";
+const PIPELINE: &str = "version: 3\nname: short\nstages:\n  say: { run: echo hello }\n";
 
 /// Waits for a submission and returns the run's name, or the error output.
 fn ended(call: BackgroundCommand) -> Result<String, String> {

@@ -3,7 +3,7 @@
 use runyard_harness::{CliOutput, Cluster, write_files};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
-const PIPELINE: &str = "version: 2\nname: job\nstages:\n  a: { run: 'true' }\n";
+const PIPELINE: &str = "version: 3\nname: job\nstages:\n  a: { run: 'true' }\n";
 
 #[test]
 fn login_remembers_its_project_and_lists_span_only_readable_projects() {

@@ -39,7 +39,7 @@ impl<'a> TeamMember<'a> {
     /// Submits a pipeline whose only stage waits for the barrier.
     fn submit(&self, name: &str, stage: &str, flags: &[&str]) {
         let pipeline = format!(
-            "version: 1\nname: {name}\nstages:\n  a: {{ {stage}, cache: false, \
+            "version: 3\nname: {name}\nstages:\n  a: {{ {stage}, cache: false, \
              run: 'while [ ! -e hold/go ]; do sleep 0.1; done', \
              inputs: {{ hold: {{ from: 'mount:HOLD', at: hold }} }} }}\n"
         );

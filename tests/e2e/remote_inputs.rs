@@ -36,7 +36,7 @@ fn pipeline(cluster: &Cluster, name: &str, stages: &str) -> PathBuf {
     let folder = cluster.folder(name);
     write_files(
         &folder,
-        &[("runyard.yaml", &format!("version: 2\nname: {name}\nstages:{stages}"))],
+        &[("runyard.yaml", &format!("version: 3\nname: {name}\nstages:{stages}"))],
     );
     folder
 }

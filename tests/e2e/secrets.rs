@@ -28,7 +28,7 @@ fn pem() -> String {
 }
 
 /// The stage outputs digests of the secrets, so that no value appears in the file.
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: told
 secrets: [HF_TOKEN, PEM]
 defaults: { resources: { cpu: 0.5 }, cache: false, retry: 0 }
@@ -246,7 +246,7 @@ fn a26_a27_secret_reaches_only_the_stage_that_requests_it() {
 }
 
 /// The second stage must not start while the user who submitted the run is disabled.
-const OUTLIVES: &str = r#"version: 1
+const OUTLIVES: &str = r#"version: 3
 name: outlives
 secrets: KEY
 defaults: { cache: false }
@@ -299,7 +299,7 @@ fn files_below(folder: &Path) -> Vec<std::path::PathBuf> {
 fn changed_secret_value_keeps_cache_and_deleted_secret_is_reported() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let folder = cluster.folder("kept");
-    let pipeline = "version: 1\nname: kept\nsecrets: KEY\nstages:\n  a: { run: 'echo x > out', outputs: { out: out }, GIVEN }\n";
+    let pipeline = "version: 3\nname: kept\nsecrets: KEY\nstages:\n  a: { run: 'echo x > out', outputs: { out: out }, GIVEN }\n";
     let write =
         |given: &str| write_files(&folder, &[("runyard.yaml", &pipeline.replace("GIVEN", given))]);
     let cached = || {
@@ -332,7 +332,7 @@ fn changed_secret_value_keeps_cache_and_deleted_secret_is_reported() {
 fn a39_project_over_quota_is_rejected_and_told_whom_to_ask() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let folder = cluster.folder("many");
-    let pipeline = "version: 1\nname: many\nstages:\n  a: { run: sleep 600, cache: false }\n";
+    let pipeline = "version: 3\nname: many\nstages:\n  a: { run: sleep 600, cache: false }\n";
     write_files(&folder, &[("runyard.yaml", pipeline)]);
     let cli = |args: &[&str]| cluster.cli(&folder, args);
     let set = cli(&["quota", "set", "default", "--runs", "1", "-o", "json"]).exits(0).json();
@@ -359,7 +359,7 @@ fn a39_project_over_quota_is_rejected_and_told_whom_to_ask() {
 fn a39_work_over_gpu_quota_is_queued_instead_of_rejected() {
     let cluster = Cluster::builder(BINARY).agents(1).gpus(2).start();
     let folder = cluster.folder("wants");
-    let pipeline = "version: 1\nname: wants\nstages:\n  a: { run: sleep 600, cache: false, resources: { gpu: 1, cpu: 0.1 } }\n";
+    let pipeline = "version: 3\nname: wants\nstages:\n  a: { run: sleep 600, cache: false, resources: { gpu: 1, cpu: 0.1 } }\n";
     write_files(&folder, &[("runyard.yaml", pipeline)]);
     let cli = |args: &[&str]| cluster.cli(&folder, args).exits(0);
     cli(&["quota", "set", "default", "--gpus", "1"]);
@@ -382,7 +382,7 @@ fn a39_a_submission_beyond_the_quota_is_refused_before_anything_is_sent() {
     let _host = exclusive_host();
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let folder = cluster.folder("large");
-    let pipeline = "version: 1\nname: large\nstages:\n  a:\n    run: wc -c data\n    inputs: { data: { from: \"file:data\", at: data } }\n";
+    let pipeline = "version: 3\nname: large\nstages:\n  a:\n    run: wc -c data\n    inputs: { data: { from: \"file:data\", at: data } }\n";
     write_files(&folder, &[("runyard.yaml", pipeline), (".runyardignore", "data\n")]);
     let cli = |args: &[&str]| cluster.cli(&folder, args);
     let stored = || {
@@ -420,7 +420,7 @@ fn a39_a_submission_beyond_the_quota_is_refused_before_anything_is_sent() {
 
 #[test]
 fn node_certificate_is_renewed_on_demand_without_interrupting_work() {
-    const HELD: &str = "version: 1\nname: held\nstages:\n  a:\n    run: while [ ! -e hold/go ]; do sleep 0.1; done\n    inputs: { hold: { from: \"mount:HOLD\", at: hold } }\n";
+    const HELD: &str = "version: 3\nname: held\nstages:\n  a:\n    run: while [ ! -e hold/go ]; do sleep 0.1; done\n    inputs: { hold: { from: \"mount:HOLD\", at: hold } }\n";
     let cluster = Cluster::builder(BINARY).agents(2).start();
     let folder = cluster.folder("held");
     write_files(&folder, &[("runyard.yaml", &cluster.hold().named_in(HELD))]);
@@ -449,7 +449,7 @@ fn node_certificate_is_renewed_on_demand_without_interrupting_work() {
     assert_eq!(attempts, Some(1), "nothing was started again: {run}");
 }
 
-const SERVE: &str = r#"version: 1
+const SERVE: &str = r#"version: 3
 name: serve
 secrets: KEY
 stages:

@@ -20,7 +20,7 @@ const DATASET_BYTES: usize = FILES.len() * FILE_BYTES;
 
 /// Each trial reads the dataset, waits, and then does to it what stages do.
 const TRIALS: &str = r#"
-version: 2
+version: 3
 name: fit
 stages:
   train:
@@ -177,7 +177,7 @@ fn read_from_outside_the_stage_is_reported_and_its_result_is_not_cached() {
         return;
     }
 
-    let pipeline = r#"version: 2
+    let pipeline = r#"version: 3
 name: fit
 stages:
   train:
@@ -279,7 +279,7 @@ fn task_waits_until_its_input_fits_on_the_node() {
         let stages = r#"
   all: { run: "true", inputs: { data: "dataset://rows@1" } }
   some: { run: echo loaded, inputs: { data: { from: "dataset://rows@1", include: [linked] } } }"#;
-        let run = submit(&cluster, &format!("version: 2\nname: fit\nstages:{stages}\n"));
+        let run = submit(&cluster, &format!("version: 3\nname: fit\nstages:{stages}\n"));
         wait_loaded(&cluster, &run, 1);
         wait_for("the reason", OVER, || {
             let why = cluster.cli(cluster.root(), &["why", &format!("{run}/all")]);

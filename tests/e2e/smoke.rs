@@ -13,7 +13,7 @@ const OVER: Duration = Duration::from_secs(120);
 /// The number of lines that the slow stage writes, one every 40 ms.
 const LINES: usize = 75;
 
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: thin
 stages:
   make:
@@ -180,7 +180,7 @@ fn logs_without_follow_stop_at_the_current_end() {
     let cluster = Cluster::shared(BINARY);
     let folder = cluster.folder("busy");
     // The stage never pauses for as long as a reader's poll interval.
-    let busy = "version: 1\nname: busy\nstages:\n  a: { run: \"while true; do date; sleep 0.02; done\" }\n";
+    let busy = "version: 3\nname: busy\nstages:\n  a: { run: \"while true; do date; sleep 0.02; done\" }\n";
     write_files(&folder, &[("runyard.yaml", busy)]);
     let run = submit(&cluster, &folder);
     wait_running(&cluster, &run);

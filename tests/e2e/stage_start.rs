@@ -26,7 +26,7 @@ fn assert_logged(log: &str, lines: &[&str]) {
     }
 }
 
-const PROCESSES: &str = r#"version: 2
+const PROCESSES: &str = r#"version: 3
 name: start
 stages:
   fresh:
@@ -73,7 +73,7 @@ fn version_2_stage_starts_fresh_keeps_its_caches_and_fails_early() {
     assert!(items.iter().any(is_ours), "{cache}");
 }
 
-const CONTAINERS: &str = r#"version: 2
+const CONTAINERS: &str = r#"version: 3
 name: start
 stages:
   fill:

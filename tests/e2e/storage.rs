@@ -9,7 +9,7 @@ use serde_json::Value;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 
-const PIPELINE: &str = r#"version: 2
+const PIPELINE: &str = r#"version: 3
 name: keep
 defaults: { resources: { cpu: 0.5 } }
 stages:
@@ -25,7 +25,7 @@ stages:
     run: head -c 3000000 /dev/urandom > big
     outputs: { big: big }
 "#;
-const FAILS: &str = "version: 2\nname: fails\nstages:\n  fail: { run: exit 3, retry: 0 }\n";
+const FAILS: &str = "version: 3\nname: fails\nstages:\n  fail: { run: exit 3, retry: 0 }\n";
 
 fn bytes_of(usage: &Value, kind: &str) -> u64 {
     let items = usage["items"].as_array().expect("items").iter();
@@ -113,7 +113,7 @@ fn retention_frees_outputs_but_keeps_versions_and_check_names_damage() {
     refuses("datasets pull rows@1 --into pulled", 5, "`runyard storage check`");
 }
 
-const FIT: &str = r#"version: 2
+const FIT: &str = r#"version: 3
 name: fit
 defaults: { resources: { cpu: 0.1 } }
 stages:

@@ -42,7 +42,7 @@ fn assert_has(text: &str, parts: &[&str]) {
 }
 
 /// The loss is `x`, plus less than 0.1 that depends on the seed. `x` 5 crashes, and 6 gives NaN.
-const TUNE: &str = r#"version: 2
+const TUNE: &str = r#"version: 3
 name: tune
 defaults: { resources: { cpu: 0.1 } }
 stages:

@@ -12,7 +12,7 @@ use runyard_harness::{HaCluster, skip, wait_for, write_files};
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
 
-const LONG: &str = r#"version: 1
+const LONG: &str = r#"version: 3
 name: long
 stages:
   work:
@@ -20,7 +20,7 @@ stages:
     inputs: { hold: { from: "mount:HOLD", at: hold } }
 "#;
 const SHORT: &str =
-    "version: 1\nname: short\nstages:\n  say: { run: echo hello, resources: { cpu: 0.5 } }\n";
+    "version: 3\nname: short\nstages:\n  say: { run: echo hello, resources: { cpu: 0.5 } }\n";
 
 /// Returns the build of this binary that claims to be the next version, or reports a skip. To build
 /// it, run `cargo build -p runyard --bin runyard-next --features next-version`.

@@ -160,7 +160,7 @@ impl BenchClient {
 /// Returns a single-stage pipeline with `tasks` tasks of one CPU each.
 pub(crate) fn pipeline(command: &str, tasks: usize) -> String {
     let mut text = format!(
-        "version: 1\nname: bench\nstages:\n  t:\n    run: {}\n    resources: {{ cpu: 1 }}\n",
+        "version: 3\nname: bench\nstages:\n  t:\n    run: {}\n    resources: {{ cpu: 1 }}\n",
         serde_json::Value::from(command)
     );
     if tasks > 1 {

@@ -44,7 +44,7 @@ impl ServingCluster {
 
     /// Submits a pipeline with one stage, and returns the run's name.
     pub(crate) async fn submit(&self, name: &str, stage: &Value) -> Result<String, BenchError> {
-        self.client.submit(format!("version: 2\nname: bench\nstages:\n  {name}: {stage}\n")).await
+        self.client.submit(format!("version: 3\nname: bench\nstages:\n  {name}: {stage}\n")).await
     }
 
     /// Runs a command of the CLI and returns its output.

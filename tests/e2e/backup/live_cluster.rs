@@ -113,7 +113,7 @@ fn rehearsal_reads_the_store_but_changes_nothing_and_accepts_no_agent() {
 }
 
 const QUICK_PIPELINE: &str =
-    "version: 1\nname: quick\nstages:\n  work: { run: echo done, resources: { cpu: 0.5 } }\n";
+    "version: 3\nname: quick\nstages:\n  work: { run: echo done, resources: { cpu: 0.5 } }\n";
 
 #[test]
 fn copy_takes_a_live_store_only_when_told_to_and_the_cluster_can_reclaim_it() {

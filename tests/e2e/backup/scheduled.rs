@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::*;
 
-const SHORT: &str = "version: 1\nname: short\nstages:\n  say: { run: echo hello }\n";
+const SHORT: &str = "version: 3\nname: short\nstages:\n  say: { run: echo hello }\n";
 
 /// Waits until the newest backup contains `runs` runs, and returns it.
 fn newest(group: &HaCluster, runs: u64, verb: &[&str]) -> Value {

@@ -16,7 +16,7 @@ done
 mkdir out; echo "$step" > out/weights
 "#;
 
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: count
 params: { lr: 0.1 }
 stages:

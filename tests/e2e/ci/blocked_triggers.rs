@@ -6,7 +6,7 @@ use runyard_test_forge::{MockKind, WebhookReceiver};
 use super::mock_forge::{FILE, MAIN, Repository, TIMEOUT, TOKEN, assert_contains};
 use super::start_cluster;
 
-const PIPELINE: &str = r#"version: 2
+const PIPELINE: &str = r#"version: 3
 name: tune
 triggers: { push: { branches: [main] }, model: [base@stable] }
 notify: { url: CHAT, events: [run-failed] }

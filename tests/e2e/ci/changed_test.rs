@@ -6,7 +6,7 @@ use runyard_test_forge::{MockKind, MockPullRequest};
 use super::mock_forge::{FILE, MAIN, Repository, assert_contains};
 use super::shared_cluster;
 
-const PIPELINE: &str = "version: 2
+const PIPELINE: &str = "version: 3
 name: fair
 triggers: { push: { branches: [main] }, pull_request: {} }
 defaults: { resources: { cpu: 0.1 } }

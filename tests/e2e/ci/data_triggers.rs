@@ -7,7 +7,7 @@ use runyard_harness::{Cluster, skip_without, wait_for, write_files};
 use super::git_repo::{GitRepo, ended, runs, task};
 use super::shared_cluster;
 
-const PIPELINE: &str = r#"version: 2
+const PIPELINE: &str = r#"version: 3
 name: tune
 triggers: { model: [base@stable] }
 stages:

@@ -15,7 +15,7 @@ use super::gitea_server::{Gitea, output_of};
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: sizes
 triggers:
   push: { branches: [main] }

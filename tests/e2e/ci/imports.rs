@@ -9,7 +9,7 @@ use serde_json::json;
 use super::mock_forge::{FILE, Repository, assert_contains};
 use super::shared_cluster;
 
-const MAIN_FILE: &str = r#"version: 2
+const MAIN_FILE: &str = r#"version: 3
 name: shared
 import: ci/stages.yaml
 defaults: { resources: { cpu: 0.1 } }

@@ -13,7 +13,7 @@ use super::{shared_cluster, start_cluster};
 use crate::web_ui::user_token;
 
 /// It has no push trigger, so only users start it.
-const GATED: &str = r#"version: 1
+const GATED: &str = r#"version: 3
 name: app
 params: { wrong: 0 }
 secrets: [KEY]
@@ -123,7 +123,7 @@ fn old_tag_stays_behind_after_a_later_run_of_the_default_branch() {
     }
     let cluster = shared_cluster();
     let repo = GitRepo::new(&cluster, "app");
-    let file = "version: 1\nname: app\ntriggers: { schedule: [{ cron: '0 3 29 2 *' }] }\n\
+    let file = "version: 3\nname: app\ntriggers: { schedule: [{ cron: '0 3 29 2 *' }] }\n\
                 stages: { a: { run: 'true', resources: { cpu: 0.1 } } }\n";
     repo.commit("first", &[(FILE, file)]);
     repo.push("main");

@@ -16,7 +16,7 @@ pub(super) const MAIN: &str = "refs/heads/main";
 /// Returns the pipeline `name`, with `on_pull` as its pull request trigger.
 pub(crate) fn pipeline(name: &str, on_pull: &str, stages: &str) -> String {
     format!(
-        "version: 1\nname: {name}\ntriggers: {{ pull_request: {{ {on_pull} }} }}\n\
+        "version: 3\nname: {name}\ntriggers: {{ pull_request: {{ {on_pull} }} }}\n\
          defaults: {{ resources: {{ cpu: 0.1 }} }}\nstages:\n{stages}"
     )
 }

@@ -24,7 +24,7 @@ const TRIVIAL: &str = "    run: echo done\n";
 /// Returns a pipeline with this `triggers.push` and one stage, `work`.
 fn pipeline(push: &str, stage: &str) -> String {
     format!(
-        "version: 1\nname: app\nparams: {{ size: small }}\ntriggers:\n  push: {push}\n\
+        "version: 3\nname: app\nparams: {{ size: small }}\ntriggers:\n  push: {push}\n\
          defaults: {{ resources: {{ cpu: 0.1 }}, retry: 0 }}\nstages:\n  work:\n{stage}"
     )
 }

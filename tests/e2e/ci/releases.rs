@@ -6,7 +6,7 @@ use runyard_harness::{COORDINATOR, Cluster, skip_without, wait_for};
 
 use super::git_repo::{GitRepo, ended};
 
-const PIPELINE: &str = r#"version: 2
+const PIPELINE: &str = r#"version: 3
 name: app
 triggers: { push: {} }
 defaults: { resources: { cpu: 0.1 }, retry: 0 }

@@ -8,7 +8,7 @@ use runyard_harness::{COORDINATOR, skip_without, wait_for, write_files};
 use super::git_repo::{GitRepo, ended, runs, task};
 use super::start_cluster;
 
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: nightly
 params: { size: small }
 triggers:

@@ -6,7 +6,7 @@ use runyard_harness::{HaCluster, HaClusterOptions, wait_for, write_files};
 use super::{BINARY, OVER, find};
 
 /// A pipeline that finishes when the test releases it, leaving an output and a log.
-const MAKES: &str = r#"version: 1
+const MAKES: &str = r#"version: 3
 name: makes
 stages:
   make:

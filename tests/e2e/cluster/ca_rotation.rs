@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::{BINARY, OVER};
 
-const HELD: &str = "version: 1\nname: held\nstages:\n  a:\n    run: while [ ! -e hold/go ]; do sleep 0.1; done\n    inputs: { hold: { from: \"mount:HOLD\", at: hold } }\n";
+const HELD: &str = "version: 3\nname: held\nstages:\n  a:\n    run: while [ ! -e hold/go ]; do sleep 0.1; done\n    inputs: { hold: { from: \"mount:HOLD\", at: hold } }\n";
 const FINISH: [&str; 4] = ["cert", "rotate", "--authority", "--finish"];
 
 /// Loads the CA from a coordinator's directory, as someone who stole that directory could.

@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::*;
 
 /// A gang whose worker fails if it starts while the other worker is still held.
-const GANG: &str = r#"version: 1
+const GANG: &str = r#"version: 3
 name: gang
 stages:
   train:

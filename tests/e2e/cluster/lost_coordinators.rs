@@ -8,7 +8,7 @@ use runyard_harness::{HaCluster, wait_for, write_files};
 
 use super::{BINARY, OVER, SHORT, find};
 
-const TALKS: &str = r#"version: 1
+const TALKS: &str = r#"version: 3
 name: talks
 stages:
   talk:
@@ -20,7 +20,7 @@ stages:
 "#;
 
 /// A pipeline that outputs a file.
-const MAKES: &str = r#"version: 1
+const MAKES: &str = r#"version: 3
 name: makes
 stages:
   say:

@@ -14,7 +14,7 @@ use super::{BINARY, OVER, SHORT};
 
 /// A pipeline that requests more than any node has, so its runs stay pending.
 const WAITS: &str =
-    "version: 1\nname: waits\nstages:\n  never: { run: \"true\", resources: { gpu: 64 } }\n";
+    "version: 3\nname: waits\nstages:\n  never: { run: \"true\", resources: { gpu: 64 } }\n";
 const PAUSE: Duration = Duration::from_millis(200);
 /// The maximum duration of a call: enough for a few elections.
 const PAUSE_MAX: Duration = Duration::from_secs(10);

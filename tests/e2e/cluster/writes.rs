@@ -21,7 +21,7 @@ const SERVED: &str = r#"  serve:
 "#;
 
 /// A pipeline whose model passes half of its examples, so the gate needs manual approval.
-const ASKS: &str = r#"version: 1
+const ASKS: &str = r#"version: 3
 name: asks
 defaults: { resources: { cpu: 0.1 } }
 stages:
@@ -41,9 +41,9 @@ stages:
       inconclusive: ask
 "#;
 
-const FAILS: &str = "version: 1\nname: fails\nstages:\n  fail: { run: exit 3 }\n";
+const FAILS: &str = "version: 3\nname: fails\nstages:\n  fail: { run: exit 3 }\n";
 const WAITS: &str =
-    "version: 1\nname: waits\nstages:\n  never: { run: \"true\", resources: { gpu: 64 } }\n";
+    "version: 3\nname: waits\nstages:\n  never: { run: \"true\", resources: { gpu: 64 } }\n";
 
 /// Returns an ELF header for another architecture, so that no agent upgrades to it.
 fn program() -> Vec<u8> {

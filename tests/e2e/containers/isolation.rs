@@ -62,7 +62,7 @@ fn a14_malicious_image_names_are_rejected_at_submit() {
     let cluster = Cluster::builder(BINARY).agents(0).start();
     let folder = cluster.folder("hostile");
     for name in ["--privileged", "-v/:/host", "dir:/etc", "docker-archive:/etc/x", "a b", "../x"] {
-        let text = format!("version: 1\nname: h\nstages:\n  a: {{ run: x, image: '{name}' }}\n");
+        let text = format!("version: 3\nname: h\nstages:\n  a: {{ run: x, image: '{name}' }}\n");
         write_files(&folder, &[("runyard.yaml", &text)]);
         let refused = cluster.cli(&folder, &["run", "-d"]).exits(3);
         assert!(refused.stderr.contains("RY0117"), "{refused}");
@@ -200,7 +200,7 @@ fn a27_secret_reaches_container_without_being_written_to_disk() {
     let folder = cluster.folder("repository-told");
     let script = "echo \\\"${#KEY} $KEY\\\"; while [ ! -e hold/go ]; do sleep 0.1; done";
     let text = format!(
-        "version: 1\nname: told\nsecrets: KEY\nstages:\n  one: {{ run: \"{script}\", image: \"{IMAGE}\", secrets: KEY, \
+        "version: 3\nname: told\nsecrets: KEY\nstages:\n  one: {{ run: \"{script}\", image: \"{IMAGE}\", secrets: KEY, \
          inputs: {{ hold: {{ from: \"mount:HOLD\", at: hold }} }} }}\n"
     );
     write_files(&folder, &[("runyard.yaml", &cluster.hold().named_in(&text))]);

@@ -9,7 +9,7 @@ use runyard_harness::{scaled_timeout, scored_model_pipeline, scored_model_rows};
 use super::*;
 
 /// Both revisions listen on port 80. The first sets its own command; the second uses its image's.
-const SERVE: &str = r#"version: 1
+const SERVE: &str = r#"version: 3
 name: serve
 secrets: KEY
 stages:

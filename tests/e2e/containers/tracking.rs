@@ -25,7 +25,7 @@ fn container_logs_to_tensorboard_and_mlflow_unless_its_image_names_a_server() {
     let cluster = podman.cluster(1);
     let folder = cluster.folder("code");
     let pipeline = format!(
-        "version: 2\nname: t\nstages:\n  train: {{ image: {IMAGE}, run: sh train.sh }}\n  \
+        "version: 3\nname: t\nstages:\n  train: {{ image: {IMAGE}, run: sh train.sh }}\n  \
          own: {{ image: {OWN}, run: 'echo \"at $MLFLOW_TRACKING_URI\"' }}\n"
     );
     write_files(&folder, &[("runyard.yaml", &pipeline), ("train.sh", TRAIN)]);

@@ -7,7 +7,7 @@ use runyard_harness::{BackgroundCommand, exclusive_host};
 
 use super::*;
 
-const ECHO: &str = r#"version: 1
+const ECHO: &str = r#"version: 3
 name: echo
 defaults: { resources: { cpu: 0.5 }, cache: false, retry: 0 }
 stages:

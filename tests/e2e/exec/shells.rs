@@ -36,7 +36,7 @@ fn shell_has_its_set_up_and_its_changed_files_are_kept_and_resumed() {
     assert!(second.stderr.contains("kept 1 changed file"), "the edit is not lost now: {second}");
 }
 
-const CRASHES: &str = r#"version: 2
+const CRASHES: &str = r#"version: 3
 name: crash
 params: { lr: { type: float, default: 0.1 } }
 defaults: { resources: { cpu: 0.5 }, retry: 0 }

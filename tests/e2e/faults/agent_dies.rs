@@ -20,7 +20,7 @@ const KILLS: usize = 8;
 /// busy machine may exceed it occasionally.
 const ADOPTED: Duration = Duration::from_secs(2);
 
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: many
 stages:
   work:

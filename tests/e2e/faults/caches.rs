@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{BINARY, OVER, repository, submit, wait_running};
 
 /// The first of two pipelines with separate environments. This one runs until the test releases it.
-const HOLDS: &str = r#"version: 1
+const HOLDS: &str = r#"version: 3
 name: holds
 stages:
   work:
@@ -19,7 +19,7 @@ stages:
 "#;
 /// The index URL makes this a different environment. It is never contacted, because there are no
 /// requirements.
-const ENDS: &str = r#"version: 1
+const ENDS: &str = r#"version: 3
 name: ends
 stages:
   work:

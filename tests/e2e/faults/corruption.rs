@@ -8,7 +8,7 @@ use runyard_harness::{COORDINATOR, Cluster, skip, write_script};
 
 use super::{BINARY, OVER, log, repository, submit, tasks};
 
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: read
 stages:
   read:

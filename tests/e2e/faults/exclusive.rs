@@ -15,7 +15,7 @@ use super::{BINARY, OVER, submit, tasks, wait_running};
 const LOST_AFTER: &str = "30s";
 
 /// Uses the shortest lease that a pipeline file may request.
-const PIPELINE: &str = "version: 1
+const PIPELINE: &str = "version: 3
 name: release
 stages:
   publish:

@@ -12,12 +12,12 @@ use super::{BINARY, OVER, log, repository, submit, tasks, wait_running};
 
 const MIB: u64 = 64;
 
-const LONG: &str = r#"version: 1
+const LONG: &str = r#"version: 3
 name: long
 stages:
   count: { run: "i=0; while true; do i=$((i+1)); echo line $i; sleep 0.1; done" }
 "#;
-const SHORT: &str = r#"version: 1
+const SHORT: &str = r#"version: 3
 name: short
 stages:
   make: { run: "echo hello; mkdir out; head -c 300000 /dev/urandom > out/x", outputs: { o: out } }
@@ -118,7 +118,7 @@ fn f8_leader_with_full_log_disk_transfers_leadership() {
             number += 1;
             let stage = |name: &str| format!("  {name}: {{ run: 'true # {number}{script}' }}\n");
             let stages: String = ["a", "b", "c"].into_iter().map(stage).collect();
-            let large = format!("version: 1\nname: large\nstages:\n{stages}");
+            let large = format!("version: 3\nname: large\nstages:\n{stages}");
             write_files(&folder, &[("runyard.yaml", &large)]);
             let said = group.cli(&folder, &["run", "-d"]);
             let is_told = fs_err::read_to_string(&log)
@@ -141,7 +141,7 @@ fn write_numbers(folder: &Path) {
     fs_err::write(folder.join("numbers.bin"), numbers).expect("written");
 }
 
-const LOUD: &str = r#"version: 1
+const LOUD: &str = r#"version: 3
 name: loud
 stages:
   shout:
@@ -219,7 +219,7 @@ fn f34_an_agents_full_disk_stops_no_stage_and_heals() {
     });
 }
 
-const WRITER: &str = r#"version: 2
+const WRITER: &str = r#"version: 3
 name: writer
 stages:
   write: { run: "until [ -f go ] || [[ $PWD = */node-2/* ]]; do sleep 0.1; done; head -c 70000000 /dev/zero >big" }

@@ -23,7 +23,7 @@ const BLOCKS_MAX: usize = 1_000;
 /// after a second, and each thread that has compressed data keeps 1 MiB.
 const GROWTH_KIB: u64 = 40 << 10;
 
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: large
 stages:
   work:

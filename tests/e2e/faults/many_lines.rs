@@ -13,7 +13,7 @@ const LINES: usize = 100_000;
 /// The length of the padding after each line's number.
 const REST_BYTES: usize = 90;
 
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: many
 stages:
   work:

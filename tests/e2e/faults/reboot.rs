@@ -6,7 +6,7 @@ use runyard_harness::{Cluster, skip, wait_for, write_script};
 
 use super::{BINARY, OVER, log, repository, submit, tasks, wait_running};
 
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: long
 stages:
   work:

@@ -22,7 +22,7 @@ fn a9_stage_env_affects_only_the_stage_and_oversized_variable_is_reported() {
     for name in HELPERS {
         runyard_testkit::write_script(&folder.join(name), &hold.named_in(HELPER));
     }
-    let pipeline = "version: 1
+    let pipeline = "version: 3
 name: grabs
 stages:
   a:
@@ -52,7 +52,7 @@ stages:
     // This variable is too large for a process. The kernel would return `E2BIG` without naming it.
     let big = "x".repeat(200 << 10);
     let pipeline =
-        format!("version: 1\nname: big\nstages:\n  a: {{ run: 'true', env: {{ BIG: {big} }} }}\n");
+        format!("version: 3\nname: big\nstages:\n  a: {{ run: 'true', env: {{ BIG: {big} }} }}\n");
     let run = submit(&cluster, &super::repository(&cluster, "big", &pipeline));
     let over = cluster.wait_over(&run, OVER);
     let reason = tasks(&over, "a")[0]["reason"].as_str().expect("a reason").to_owned();
@@ -75,7 +75,7 @@ fn a28_stage_is_isolated_from_its_agent_other_stages_and_other_users() {
     let hold = cluster.hold();
     let one = |name: &str, run: &str| {
         let pipeline = format!(
-            "version: 1\nname: {name}\nstages:\n  a:\n    run: |\n      {}\n    cache: false\n    \
+            "version: 3\nname: {name}\nstages:\n  a:\n    run: |\n      {}\n    cache: false\n    \
              resources: {{ cpu: 0.1 }}\n    inputs: {{ hold: {{ from: 'mount:HOLD', at: hold }} }}\n",
             run.replace('\n', "\n      ")
         );
@@ -139,7 +139,7 @@ fn a28_stage_user_cannot_open_files_in_a_visible_agent_directory() {
     let own = cluster.agent_dir("node-1").display().to_string();
     let looks = LOOKS.replace("AGENT", &own).replace('\n', "\n      ");
     let pipeline = format!(
-        "version: 1\nname: spy\nstages:\n  a:\n    run: |\n      {looks}\n    cache: false\n"
+        "version: 3\nname: spy\nstages:\n  a:\n    run: |\n      {looks}\n    cache: false\n"
     );
     let run = submit(&cluster, &repository(&cluster, "spy", &pipeline));
     assert_eq!(cluster.wait_over(&run, OVER)["state"], "succeeded");

@@ -17,7 +17,7 @@ const OTHER: &str = "daemon";
 
 /// A pipeline that writes wherever a stage may, consumes another stage's output, and uses a Python
 /// environment.
-const WRITES: &str = r#"version: 1
+const WRITES: &str = r#"version: 3
 name: writes
 stages:
   make:
@@ -35,7 +35,7 @@ stages:
 "#;
 
 /// A pipeline that reads a file accessible only to its user.
-const READS: &str = r#"version: 1
+const READS: &str = r#"version: 3
 name: reads
 stages:
   read: { run: cat data/numbers, inputs: { data: { from: "mount:NAS/numbers", at: data } } }
@@ -43,7 +43,7 @@ stages:
 
 /// A pipeline that holds a marker in its directories and environment, and prints the directories'
 /// paths.
-const KEEPS: &str = r#"version: 1
+const KEEPS: &str = r#"version: 3
 name: keeps
 stages:
   a:
@@ -58,7 +58,7 @@ stages:
 const KEPT: &str = "kept-by-vision";
 
 /// A pipeline that searches for the marker held by `KEEPS`.
-const LOOKS: &str = "version: 1\nname: looks\nstages: { a: { run: sh look.sh, cache: false } }\n";
+const LOOKS: &str = "version: 3\nname: looks\nstages: { a: { run: sh look.sh, cache: false } }\n";
 const LOOK: &str = "cat WORK/diary HOME/diary 2>&1
 ls WORK HOME 2>&1
 cat /proc/[0-9]*/environ 2>/dev/null

@@ -8,7 +8,7 @@ use super::freezer::Freezer;
 use super::{BINARY, OVER, log, repository, submit, wait_running};
 
 /// A pipeline whose second process moves into a cgroup that the test can freeze.
-const STUCK: &str = r#"version: 1
+const STUCK: &str = r#"version: 3
 name: stuck
 stages:
   train:
@@ -17,12 +17,12 @@ stages:
       exec sleep 100000
     resources: { gpu: 1 }
 "#;
-const NEXT: &str = r#"version: 1
+const NEXT: &str = r#"version: 3
 name: next
 stages:
   train: { run: "true", resources: { gpu: 1 }, cache: false }
 "#;
-const OTHER: &str = "version: 1\nname: other\nstages: { work: { run: \"true\", cache: false } }\n";
+const OTHER: &str = "version: 3\nname: other\nstages: { work: { run: \"true\", cache: false } }\n";
 
 #[test]
 #[ignore = "long: waits a minute for a process that cannot be killed"]

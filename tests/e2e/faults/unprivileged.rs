@@ -13,7 +13,7 @@ use super::{BINARY, OVER};
 
 const NOBODY: u32 = 65_534;
 
-const PIPELINE: &str = "version: 1
+const PIPELINE: &str = "version: 3
 name: plain
 stages:
   one: { run: 'ulimit -c; echo done', cache: false }

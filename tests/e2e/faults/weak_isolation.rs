@@ -11,7 +11,7 @@ use super::{BINARY, OVER, repository, submit};
 const WEAK: &str = "echo 0 >/proc/sys/user/max_pid_namespaces && \
     mount -t tmpfs none /sys/fs/cgroup && exec \"$@\"";
 
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: leaves
 stages:
   work:

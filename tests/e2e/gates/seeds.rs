@@ -6,7 +6,7 @@ use super::*;
 const INCONCLUSIVE: i32 = 9;
 
 /// The model is a seed's predictions, which are in `models/SEED.csv`.
-const PIPELINE: &str = r#"version: 2
+const PIPELINE: &str = r#"version: 3
 name: churn
 defaults: { resources: { cpu: 0.1 } }
 stages:

@@ -5,7 +5,7 @@ use super::*;
 fn write(cluster: &Cluster, name: &str, gpu: &str) -> PathBuf {
     let folder = cluster.folder(name);
     let pipeline = format!(
-        "version: 1\nname: {name}\nstages:\n  train: {{ run: 'true', resources: {{ gpu: {gpu}, cpu: 0.1 }} }}\n"
+        "version: 3\nname: {name}\nstages:\n  train: {{ run: 'true', resources: {{ gpu: {gpu}, cpu: 0.1 }} }}\n"
     );
     write_files(&folder, &[("runyard.yaml", &pipeline)]);
     folder

@@ -10,7 +10,7 @@ use super::*;
 fn submit_part(cluster: &Cluster, name: &str, gpu: &str, script: &str) -> String {
     let folder = cluster.folder(&format!("repository-{name}"));
     let pipeline = format!(
-        r#"version: 1
+        r#"version: 3
 name: {name}
 stages:
   train:

@@ -81,7 +81,7 @@ as_stage() { setpriv --reuid runyard-stage --regid runyard-stage --init-groups "
 # It writes a line ten times a second until it is let go.
 a_stage_runs_apart_from_the_agent() {
   mkdir -p /hold work && cat >work/runyard.yaml <<'YAML'
-version: 1
+version: 3
 name: long
 stages:
   count:

@@ -20,7 +20,7 @@ const MAIN_CONFIG: &str = "daemon off; master_process off; pid nginx.pid; events
         fastcgi_temp_path temp; uwsgi_temp_path temp; scgi_temp_path temp;
         include runyard.conf;
     }";
-const PIPELINE: &str = "version: 1\nname: talks\nstages:\n  a: { run: echo hello; sleep 3600 }\n";
+const PIPELINE: &str = "version: 3\nname: talks\nstages:\n  a: { run: echo hello; sleep 3600 }\n";
 
 /// nginx with its own certificate. It stops on drop.
 struct Nginx {

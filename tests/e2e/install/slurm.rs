@@ -21,7 +21,7 @@ const MIB: u64 = 1 << 20;
 
 /// One stage has a timeout and so is certain to end in time; the other has none. Like Lightning, both
 /// exit with status 0 on SIGTERM.
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: works
 defaults: { resources: { cpu: 0.1 }, cache: false, retry: 0 }
 stages:

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::BINARY;
 
 const OVER: Duration = Duration::from_secs(120);
-const LONG: &str = r#"version: 1
+const LONG: &str = r#"version: 3
 name: long
 stages:
   work:

@@ -46,7 +46,7 @@ const PAGE: u32 = 50;
 
 /// A pipeline that requests more than any node has, so its runs stay pending.
 const WAITS: &str =
-    "version: 1\nname: waits\nstages:\n  never: { run: \"true\", resources: { gpu: 64 } }\n";
+    "version: 3\nname: waits\nstages:\n  never: { run: \"true\", resources: { gpu: 64 } }\n";
 
 /// The outcome of a call, as seen by the client.
 enum Told {

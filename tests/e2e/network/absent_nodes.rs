@@ -16,7 +16,7 @@ const LOST_MARGIN: Duration = Duration::from_secs(10);
 const ADOPTED: Duration = Duration::from_secs(10);
 
 /// The first attempt of each task waits for its own signal file; later attempts do not.
-const AWAY: &str = r#"version: 1
+const AWAY: &str = r#"version: 3
 name: away
 stages:
   work:

@@ -34,7 +34,7 @@ fn submit_large(group: &HaCluster, dice: &mut SeededRng) {
     }
     let folder = group.folder("large");
     let text = format!(
-        "version: 1\nname: large\nstages:\n  never: {{ run: \"true {noise}\", resources: {{ gpu: 64 }} }}\n"
+        "version: 3\nname: large\nstages:\n  never: {{ run: \"true {noise}\", resources: {{ gpu: 64 }} }}\n"
     );
     write_files(&folder, &[("runyard.yaml", &text)]);
     group.submit(&folder);

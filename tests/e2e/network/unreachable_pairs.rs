@@ -5,7 +5,7 @@ use runyard_harness::{HaCluster, HaClusterOptions, wait_for, with_network};
 
 use super::{BINARY, OVER, repository};
 
-const PAIR: &str = "version: 1\nname: pair\nstages:\n  train: { run: 'true', nodes: 2 }\n";
+const PAIR: &str = "version: 3\nname: pair\nstages:\n  train: { run: 'true', nodes: 2 }\n";
 
 #[test]
 #[ignore = "long: waits for several rounds of connectivity probes"]

@@ -6,7 +6,7 @@ use super::*;
 
 /// A pipeline that produces hundreds of megabytes each of logs, metrics and artifacts until it is
 /// cancelled.
-const LOUD: &str = r#"version: 1
+const LOUD: &str = r#"version: 3
 name: loud
 defaults: { resources: { cpu: 0.5 } }
 stages:
@@ -21,7 +21,7 @@ stages:
     matrix: { axes: { n: [1, 2] } }
 "#;
 /// A pipeline that prints ten lines a second until it is released.
-const CALM: &str = r#"version: 1
+const CALM: &str = r#"version: 3
 name: calm
 defaults: { resources: { cpu: 0.5 } }
 stages:
@@ -31,7 +31,7 @@ stages:
       while [ ! -e hold/go ]; do i=$((i+1)); echo "line $i"; sleep 0.1; done
     inputs: { hold: { from: "mount:HOLD", at: hold } }
 "#;
-const SHORT: &str = "version: 1\nname: short\nstages:\n  say: { run: echo hello, cache: false }\n";
+const SHORT: &str = "version: 3\nname: short\nstages:\n  say: { run: echo hello, cache: false }\n";
 /// Far longer than a call takes without a flood, but shorter than a user would wait.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(30);
 

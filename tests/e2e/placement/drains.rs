@@ -7,7 +7,7 @@ use nix::unistd::Pid;
 
 use super::*;
 
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: long
 stages:
   a:

@@ -24,7 +24,7 @@ import runyard
 GUIDE = Path(__file__).parents[3] / "docs/guide/python.md"
 
 CHURN = """
-version: 2
+version: 3
 name: churn
 params: { lr: 0.1, amp: false }
 defaults: { resources: { cpu: 0.1 } }
@@ -52,7 +52,7 @@ def pipeline(name, stage, params="{}"):
     """Writes a pipeline with the one stage `only` into a directory of its own."""
     file = Path(name, "runyard.yaml")
     file.parent.mkdir()
-    file.write_text(f"version: 2\nname: {name}\nparams: {params}\nstages:\n  only:\n    resources: {{ cpu: 0.1 }}\n    {stage}\n")
+    file.write_text(f"version: 3\nname: {name}\nparams: {params}\nstages:\n  only:\n    resources: {{ cpu: 0.1 }}\n    {stage}\n")
     return file
 
 

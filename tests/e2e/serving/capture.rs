@@ -96,7 +96,7 @@ fn drift_check_of_whole_versions_compares_only_the_requests() {
     shop.write(&[("rows/rows.csv", "age,label\n31,\n")]);
     shop.cli(&["datasets", "add", "own", "rows"]).exits(0);
     let pipeline = format!(
-        "version: 2\nname: p\nstages:\n  a: {{ run: 'true', inputs: {{ rows: {input} }} }}\n"
+        "version: 3\nname: p\nstages:\n  a: {{ run: 'true', inputs: {{ rows: {input} }} }}\n"
     );
     shop.write(&[("check.yaml", &pipeline)]);
     shop.cli(&["run", "-f", "check.yaml"]).exits(0);

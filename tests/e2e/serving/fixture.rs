@@ -11,7 +11,7 @@ use serde_json::Value;
 pub(super) const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 /// The start of a pipeline file, up to its first stage.
-pub(super) const HEADER: &str = "version: 2\nname: shop\nparams: { mode: one }\nstages:\n";
+pub(super) const HEADER: &str = "version: 3\nname: shop\nparams: { mode: one }\nstages:\n";
 
 pub(super) struct Shop {
     pub(super) cluster: Cluster,

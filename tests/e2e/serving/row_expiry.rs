@@ -5,7 +5,7 @@ use runyard_harness::wait_for;
 use super::fixture::{Shop, TIMEOUT};
 use super::traffic::predict;
 
-const TRAIN: &str = r#"version: 2
+const TRAIN: &str = r#"version: 3
 name: retrain
 stages:
   train:

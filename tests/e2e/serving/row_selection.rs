@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::fixture::{Shop, TIMEOUT};
 
 const FILE: &str = "retrain.runyard.yaml";
-const RETRAIN: &str = r#"version: 2
+const RETRAIN: &str = r#"version: 3
 name: retrain
 triggers: { dataset: [{ name: traffic, min-new-labels: 12 }] }
 stages:

@@ -10,7 +10,7 @@ const OPENSSL: &str = "[req]\ndistinguished_name = name\n[name]\n\
     [root]\nbasicConstraints = critical, CA:TRUE\nkeyUsage = critical, keyCertSign, cRLSign\nsubjectKeyIdentifier = hash\n\
     [below]\nbasicConstraints = critical, CA:TRUE, pathlen:0\nkeyUsage = critical, keyCertSign\n\
     subjectKeyIdentifier = hash\nauthorityKeyIdentifier = keyid\n";
-const SHORT: &str = "version: 1\nname: short\nstages:\n  say: { run: echo hello }\n";
+const SHORT: &str = "version: 3\nname: short\nstages:\n  say: { run: echo hello }\n";
 
 /// A directory that holds the operator's CAs.
 struct Office(tempfile::TempDir);

@@ -13,7 +13,7 @@ const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const PATIENCE: Duration = Duration::from_secs(55);
 
 /// Its first stage holds a GPU until the barrier opens. Resolving the second reads the code.
-const HOLDER: &str = r#"version: 1
+const HOLDER: &str = r#"version: 3
 name: holder
 stages:
   first:
@@ -31,7 +31,7 @@ fn submit(cluster: &HaCluster, name: &str, pipeline: &str) -> String {
 
 fn one_stage(name: &str) -> String {
     let stage = "{ resources: { cpu: 0.1, gpu: 1 }, run: 'true' }";
-    format!("version: 1\nname: {name}\nstages:\n  work: {stage}\n")
+    format!("version: 3\nname: {name}\nstages:\n  work: {stage}\n")
 }
 
 /// Waits until the first task of `stage` satisfies `holds`.

@@ -7,7 +7,7 @@ use super::{BINARY, OVER, assert_has, run, show, statuses, trials};
 
 /// The first trial is good and finishes. The second is bad at step 1, and then waits for a file
 /// that never appears.
-const ASHA: &str = r#"version: 2
+const ASHA: &str = r#"version: 3
 name: asha
 stages:
   search:
@@ -27,7 +27,7 @@ stages:
 "#;
 
 /// The first trial finishes at once, and the others wait for the barrier.
-const HELD: &str = r#"version: 2
+const HELD: &str = r#"version: 3
 name: held
 stages:
   search:

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{BINARY, OVER, assert_has, run, show, trials};
 
 /// Trials from number 8 on wait for the barrier.
-const FAILOVER: &str = r#"version: 2
+const FAILOVER: &str = r#"version: 3
 name: failover
 stages:
   search:
@@ -75,7 +75,7 @@ fn leader_death_loses_and_doubles_no_trial() {
     assert_eq!((lines.len(), lines.iter().collect::<BTreeSet<_>>().len()), (40, 40), "{log}");
 }
 
-const LARGEST: &str = r#"version: 2
+const LARGEST: &str = r#"version: 3
 name: largest
 stages:
   search:

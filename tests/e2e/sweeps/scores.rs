@@ -5,7 +5,7 @@ use runyard_harness::Cluster;
 use super::{BINARY, assert_has, run, show, statuses};
 
 /// `x` 1 has the best value, and reports nothing after its resume. `plain` does the same.
-const RESUMED: &str = r#"version: 2
+const RESUMED: &str = r#"version: 3
 name: resumed
 defaults: { resources: { cpu: 0.1 } }
 stages:
@@ -36,7 +36,7 @@ stages:
     run: echo "the score is $SCORE"
 "#;
 
-const BROKEN: &str = r#"version: 2
+const BROKEN: &str = r#"version: 3
 name: broken
 defaults: { resources: { cpu: 0.1 } }
 stages:

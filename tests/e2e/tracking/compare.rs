@@ -22,7 +22,7 @@ while [ ! -e hold/go ]; do sleep 0.1; done
 exit 1
 "#;
 
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: t
 params: { lr: 0.5, crash: "no" }
 stages:
@@ -89,7 +89,7 @@ fn resumed_and_cached_runs_are_searched_and_compared_with_whole_curves() {
     assert!(typo.stderr.contains("did you mean `metrics.loss`?"), "{typo}");
 }
 
-const FLAG_PIPELINE: &str = r#"version: 2
+const FLAG_PIPELINE: &str = r#"version: 3
 name: t
 params: { anneal: true }
 stages:

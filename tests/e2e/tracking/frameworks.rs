@@ -17,7 +17,7 @@ const SCRIPTS: [(&str, &str); 4] = [
     ("writers.py", include_str!("frameworks/writers.py")),
     ("offline.py", include_str!("frameworks/offline.py")),
 ];
-const HEADER: &str = r#"version: 2
+const HEADER: &str = r#"version: 3
 name: t
 defaults:
   env: { MLFLOW_DISABLE_TELEMETRY: "true", HF_HUB_OFFLINE: "1", OMP_NUM_THREADS: "1" }

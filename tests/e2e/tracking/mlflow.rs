@@ -58,7 +58,7 @@ impl LaptopLogin {
 
 fn pipeline(command: &str) -> String {
     format!(
-        "version: 2\nname: tracked\nstages:\n  train:\n    run: {command}\n    \
+        "version: 3\nname: tracked\nstages:\n  train:\n    run: {command}\n    \
          env: {{ MLFLOW_DISABLE_TELEMETRY: \"true\", MLFLOW_MODEL_CATALOG_URI: \"\" }}\n"
     )
 }

@@ -32,7 +32,7 @@ fn is_restored(cluster: &Cluster, folder: &Path, flags: &[&str], stage: &str) ->
 fn stage_runs_again_after_the_alias_that_it_read_has_moved() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let (folder, model) = (cluster.folder("code"), cluster.folder("model"));
-    let pipeline = "version: 2\nname: batch\nconcurrency: { group: one }\nstages:\n  \
+    let pipeline = "version: 3\nname: batch\nconcurrency: { group: one }\nstages:\n  \
                     score: { run: python3 -S stage.py score }\n";
     write_files(&folder, &[("runyard.yaml", pipeline), ("stage.py", PLAIN_STAGE)]);
     let add_live_version = |weights| {
@@ -55,7 +55,7 @@ fn acknowledged_point_of_a_stage_survives_a_crash_of_the_leader() {
     let mut cluster = HaCluster::start(BINARY, 1, 1);
     let folder = cluster.folder("code");
     let pipeline = cluster.hold().named_in(
-        "version: 2\nname: points\nstages:\n  train:\n    run: python3 -S stage.py outlive_leader\n    \
+        "version: 3\nname: points\nstages:\n  train:\n    run: python3 -S stage.py outlive_leader\n    \
          cache: false\n    inputs: { hold: { from: 'mount:HOLD', at: hold } }\n",
     );
     write_files(&folder, &[("runyard.yaml", &pipeline), ("stage.py", PLAIN_STAGE)]);
@@ -77,7 +77,7 @@ fn release_a_logged_model(major: u32) {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let folder = cluster.folder("code");
     let pipeline = format!(
-        "version: 2
+        "version: 3
 name: release
 params: {{ accuracy: 0.5 }}
 stages:
@@ -139,7 +139,7 @@ fn mlflow_run_of_a_script_that_crashed_has_failed() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let folder = cluster.folder("code");
     let pipeline = format!(
-        "version: 2\nname: bug\nstages:\n  train:\n    run: {python} release.py crash\n    \
+        "version: 3\nname: bug\nstages:\n  train:\n    run: {python} release.py crash\n    \
          env: {{ MLFLOW_DISABLE_TELEMETRY: 'true' }}\n"
     );
     write_files(&folder, &[("runyard.yaml", &pipeline), ("release.py", RELEASE)]);
@@ -157,7 +157,7 @@ fn parallel_lightning_trials_create_the_same_experiment() {
     let cluster = Cluster::builder(BINARY).agents(2).start();
     let folder = cluster.folder("code");
     let pipeline = format!(
-        "version: 2\nname: race\nstages:\n  search:\n    run: {python} trial.py\n    \
+        "version: 3\nname: race\nstages:\n  search:\n    run: {python} trial.py\n    \
          env: {{ MLFLOW_DISABLE_TELEMETRY: 'true' }}\n    \
          tune: {{ method: grid, parallel: 2, metric: {{ name: loss, goal: min }}, \
          parameters: {{ x: {{ values: [1, 2] }} }} }}\n"

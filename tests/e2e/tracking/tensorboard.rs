@@ -12,7 +12,7 @@ const OVER: Duration = Duration::from_secs(120);
 const SCRIPT: &str = include_str!("tensorboard/plain_logging.py");
 
 /// The proxy's address is the cluster's own, which does not speak plain HTTP.
-const PIPELINE: &str = r#"version: 2
+const PIPELINE: &str = r#"version: 3
 name: t
 defaults: { resources: { cpu: 0.1 } }
 stages:
@@ -109,7 +109,7 @@ fn three_sources_form_one_series_across_an_agent_restart() {
 
 #[test]
 fn tensorboard_directories_are_labelled_curves_that_a_sweep_averages() {
-    const FOLDS: &str = "version: 2
+    const FOLDS: &str = "version: 3
 name: t
 stages:
   train:
@@ -146,7 +146,7 @@ stages:
 #[test]
 #[ignore = "long: waits for a GPU sample and an election"]
 fn mlflow_requests_wait_through_a_failover_and_gpus_are_sampled() {
-    const STEADY: &str = r#"version: 2
+    const STEADY: &str = r#"version: 3
 name: t
 stages:
   train:

@@ -16,7 +16,7 @@ use super::{BINARY, OVER, next_version};
 const NODES: [&str; 3] = ["gpu-1", "gpu-2", "gpu-3"];
 
 /// Each task has its own node and counts until it is released.
-const COUNT: &str = r#"version: 1
+const COUNT: &str = r#"version: 3
 name: count
 stages:
   work:

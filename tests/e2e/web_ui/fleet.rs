@@ -6,7 +6,7 @@ use super::{BINARY, EVIL, WebUi, user_token};
 use crate::gpus::Host;
 
 /// Five tasks that each hold a GPU until the barrier is released.
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: grid
 stages:
   train:

@@ -7,7 +7,7 @@ use super::audited::assert_audited;
 use super::{EVIL, RUN_TIMEOUT, WebUi, hostile_repository, user_token};
 
 /// The model is its own results.
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: pets
 params:
   rows: { type: string, default: first }

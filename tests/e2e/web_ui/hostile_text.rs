@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::{BINARY, EVIL, RUN_TIMEOUT, WebUi, admin_token, hostile_repository};
 
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: hostile
 params:
   word: { type: string, default: none }

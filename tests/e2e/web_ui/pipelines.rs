@@ -5,7 +5,7 @@ use runyard_harness::{Cluster, skip_without};
 use super::audited::assert_audited;
 use super::{BINARY, EVIL, RUN_TIMEOUT, WebUi, hostile_repository, user_token};
 
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: app
 params:
   wrong: { type: int, default: 0, min: 0, help: HELP }

@@ -4,7 +4,7 @@ use runyard_harness::{Cluster, write_files};
 
 use super::{BINARY, EVIL, RUN_TIMEOUT, WebUi, hostile_repository};
 
-const PIPELINE: &str = r#"version: 2
+const PIPELINE: &str = r#"version: 3
 name: pets
 triggers: { dataset: [photos] }
 params: { word: none }
@@ -113,7 +113,7 @@ fn drift_check_draws_both_distributions() {
     }
     let input = "{ from: 'dataset://clicks', checks: { drift: 'dataset://clicks@1' } }";
     let pipeline = format!(
-        "version: 2\nname: shop\nstages:\n  a: {{ run: 'true', inputs: {{ data: {input} }} }}\n"
+        "version: 3\nname: shop\nstages:\n  a: {{ run: 'true', inputs: {{ data: {input} }} }}\n"
     );
     write_files(&code, &[("runyard.yaml", &pipeline)]);
     cluster.cli(&code, &["run", "--detach"]).exits(0);

@@ -11,7 +11,7 @@ use runyard_harness::{Cluster, write_files};
 
 use super::{BINARY, EVIL, RUN_TIMEOUT, WebUi, hostile_repository};
 
-const PIPELINE: &str = r#"version: 2
+const PIPELINE: &str = r#"version: 3
 name: report
 params:
   word: { type: string, default: none }
@@ -132,7 +132,7 @@ fn stage_of_thousands_of_tasks_is_summarized_paged_and_filtered() {
     let folder = cluster.folder("wide");
     let (rows, columns): (Vec<u32>, Vec<u32>) = ((0..40).collect(), (0..50).collect());
     let pipeline = format!(
-        "version: 2\nname: wide\nstages:\n  \
+        "version: 3\nname: wide\nstages:\n  \
          cell: {{ run: 'true', matrix: {{ axes: {{ row: {rows:?}, column: {columns:?} }} }} }}\n"
     );
     write_files(&folder, &[("runyard.yaml", &pipeline)]);

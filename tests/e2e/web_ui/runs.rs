@@ -5,7 +5,7 @@ use runyard_harness::{Cluster, write_files};
 use super::{BINARY, EVIL, RUN_TIMEOUT, WebUi, admin_token, compare, gate, user_token};
 
 /// A run's loss starts at ten times `lr`, falls to `lr`, and ends at twice `lr`.
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: fit
 params:
   lr: { type: int, default: 1 }
@@ -16,7 +16,7 @@ stages:
     resources: { cpu: 0.1 }
 "#;
 
-const SWEEP: &str = r#"version: 1
+const SWEEP: &str = r#"version: 3
 name: tune
 stages:
   search:

@@ -302,7 +302,7 @@ impl FakeAgentContext {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             protocol: SESSION_PROTOCOL,
             chains: true,
-            pipeline_version: 2,
+            pipeline_version: 3,
             ..Hello::default()
         }
     }

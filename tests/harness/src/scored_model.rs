@@ -1,6 +1,6 @@
 //! A trivial model pipeline whose versions are compared with each other, without any real training.
 
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: NAMED
 params:
   kind: { type: string, default: good }

@@ -70,7 +70,7 @@ impl SoakWorkload {
     /// Panics if the submission is rejected.
     pub(crate) fn submit(self, site: &SoakCluster, dice: &mut SeededRng) -> String {
         let folder = site.group.folder("repository");
-        let text = format!("version: 1\nname: {}\nstages:\n{}", site.word, self.stages(site, dice));
+        let text = format!("version: 3\nname: {}\nstages:\n{}", site.word, self.stages(site, dice));
         write_files(&folder, &[("runyard.yaml", &site.group.hold().named_in(&text))]);
         let key = ulid::Ulid::generate().to_string();
         let said = wait_for("a run to be taken", SUBMIT_TIMEOUT, || {

@@ -11,7 +11,7 @@ use crate::cluster::{BenchCluster, folder};
 use crate::processes::own_cpu_seconds;
 use crate::stats::{Threshold, goal, heading, line};
 
-const PIPELINE: &str = r#"version: 2
+const PIPELINE: &str = r#"version: 3
 name: start
 params: { round: 0 }
 stages:

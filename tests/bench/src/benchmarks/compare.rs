@@ -121,7 +121,7 @@ fn measure_runyard(args: &Args) -> Result<(), BenchError> {
 /// Runs the pipeline `runs` times, and returns the runs' names.
 fn train(cluster: &Cluster, runs: usize, points: usize) -> Vec<String> {
     let pipeline = format!(
-        "version: 2\nname: curve\nparams: {{ seed: 0 }}\nstages:\n  train:\n    \
+        "version: 3\nname: curve\nparams: {{ seed: 0 }}\nstages:\n  train:\n    \
          resources: {{ cpu: 0.1 }}\n    run: sh train.sh $RUNYARD_PARAM_SEED {points} {SPIKE}\n"
     );
     let dir = cluster.folder("code");

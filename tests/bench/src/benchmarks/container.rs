@@ -23,7 +23,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
     let cluster = BenchCluster::start(args, 1, 2, "error").await?;
     let client = cluster.client().await?;
     let text = format!(
-        "version: 1\nname: container\nstages:\n  one: {{ run: 'true', image: '{image}', cache: false }}\n"
+        "version: 3\nname: container\nstages:\n  one: {{ run: 'true', image: '{image}', cache: false }}\n"
     );
     let (mut ours, mut theirs) = (Samples::default(), Samples::default());
     // Discard the first run, which checks whether the image is present.

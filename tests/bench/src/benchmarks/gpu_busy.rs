@@ -84,7 +84,7 @@ async fn queue_seconds(args: &Args) -> Result<f64, BenchError> {
 
 fn pipeline() -> String {
     format!(
-        "version: 2
+        "version: 3
 name: busy
 stages:
   train:

@@ -48,7 +48,7 @@ pub(crate) fn measure(args: &Args) -> Result<(), BenchError> {
 
 fn pipeline(run: usize) -> Result<String, BenchError> {
     let mut text = format!(
-        "version: 2\nname: tune\nstages:\n  train:\n    resources: {{ cpu: 0.1 }}\n    \
+        "version: 3\nname: tune\nstages:\n  train:\n    resources: {{ cpu: 0.1 }}\n    \
          inputs: {{ rows: 'dataset://raw@1', base: 'model://m0@{run}' }}\n    \
          run: for at in $(seq 0 {MODELS}); do echo {run} > o$at; done\n    outputs:\n"
     );

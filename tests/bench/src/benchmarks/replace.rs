@@ -51,7 +51,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
 
 /// Submits a unique run, which stays pending because there are no nodes.
 async fn submit(client: &BenchClient, number: usize) -> Result<(), BenchError> {
-    let mut pipeline = "version: 1\nname: large\nstages:\n".to_owned();
+    let mut pipeline = "version: 3\nname: large\nstages:\n".to_owned();
     for (stage, bytes) in COMMANDS.into_iter().enumerate() {
         let text = format!("{number} {stage} ").repeat(bytes / 4);
         pipeline.push_str(&format!("  s{stage}: {{ run: 'true # {}' }}\n", &text[..bytes]));

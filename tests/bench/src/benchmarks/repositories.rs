@@ -17,7 +17,7 @@ use crate::stats::{Samples, Threshold, goal, heading, line};
 
 /// The forge's token, which also signs the webhooks.
 const TOKEN: &str = "benchmark-token";
-const PIPELINE: &str = "version: 1\nname: bench\ntriggers: { push: { branches: [main] } }\n\
+const PIPELINE: &str = "version: 3\nname: bench\ntriggers: { push: { branches: [main] } }\n\
                         stages: { t: { run: 'true' } }\n";
 const PUSHES: usize = 20;
 const REPOSITORIES: usize = 100;

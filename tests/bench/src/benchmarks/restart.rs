@@ -91,7 +91,7 @@ async fn until(mut done: impl AsyncFnMut() -> Result<(), BenchError>) -> Result<
 /// Submits runs that no node can execute until `tasks` tasks are queued.
 async fn fill(client: &BenchClient, tasks: usize) -> Result<(), BenchError> {
     let numbers: Vec<String> = (0..STAGE).map(|n| n.to_string()).collect();
-    let mut pipeline = "version: 1\nname: bench\nstages:\n".to_owned();
+    let mut pipeline = "version: 3\nname: bench\nstages:\n".to_owned();
     for stage in ["a", "b", "c"] {
         pipeline.push_str(&format!(
             "  {stage}:\n    run: \"true\"\n    matrix: {{ axes: {{ n: [{}] }} }}\n",

@@ -17,7 +17,7 @@ const BATCH: usize = 50;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Reports twenty metrics. Every run but the first restores them from the cache.
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: search
 params: { lr: 0.01, batch: 32, layers: 4, optimizer: adam, dropout: 0.1 }
 stages:

@@ -49,7 +49,7 @@ fn settings_that_would_lose_runs_get_warnings_that_change_no_exit_code() {
     if skip_without(&["git"]) {
         return;
     }
-    const PIPELINE: &str = r#"version: 2
+    const PIPELINE: &str = r#"version: 3
 name: NAME
 triggers: { push: { tags: ["v*"], paths: ["src/**"] }, model: [base@stable] }
 concurrency: { group: "train-${{ git.branch }}", if-running: replace }

@@ -10,7 +10,7 @@ use crate::web_ui::{EVIL, RUN_TIMEOUT, WebUi, admin_token, user_token};
 
 /// A stage that no node can run, so that it waits until it is cancelled.
 const TOO_LARGE: &str =
-    "version: 2\nname: large\nstages:\n  train: { run: 'true', resources: { gpu: 8 } }\n";
+    "version: 3\nname: large\nstages:\n  train: { run: 'true', resources: { gpu: 8 } }\n";
 
 const GATED: &str = r#"  train:
     run: mkdir out && echo weights > out/model
@@ -104,7 +104,7 @@ fn retrying_a_stage_leaves_other_failed_stages_alone() {
     let cluster = start_cluster();
     let folder = cluster.folder("two");
     let stages = "  first: { run: 'exit 1' }\n  second: { run: 'exit 2' }\n";
-    write_files(&folder, &[("runyard.yaml", &format!("version: 2\nname: two\nstages:\n{stages}"))]);
+    write_files(&folder, &[("runyard.yaml", &format!("version: 3\nname: two\nstages:\n{stages}"))]);
     let run = submit(&cluster, &folder, &[]);
     let Some(mut ui) = WebUi::as_admin(&cluster) else { return };
     cluster.wait_over(&run, RUN_TIMEOUT);

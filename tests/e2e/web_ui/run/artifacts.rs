@@ -100,7 +100,7 @@ fn artifacts_tab_shows_the_files_that_a_stage_logged_through_mlflow() {
     }
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let folder = cluster.folder("tracked");
-    let pipeline = "version: 2\nname: tracked\nstages:\n  fit: { run: python3 fit.py }\n";
+    let pipeline = "version: 3\nname: tracked\nstages:\n  fit: { run: python3 fit.py }\n";
     write_files(&folder, &[("runyard.yaml", pipeline), ("fit.py", LOG_ARTIFACT)]);
     let run = submit(&cluster, &folder, &[]);
     let Some(mut ui) = WebUi::as_admin(&cluster) else { return };

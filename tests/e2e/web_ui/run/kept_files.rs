@@ -9,7 +9,7 @@ use super::artifacts::{check_markdown, hostile_markdown, open_file};
 use super::submit;
 use crate::web_ui::{EVIL, RUN_TIMEOUT, WebUi};
 
-const PIPELINE: &str = r#"version: 2
+const PIPELINE: &str = r#"version: 3
 name: study
 stages:
   fit:

@@ -7,7 +7,7 @@ use super::submit;
 use crate::web_ui::{BINARY, EVIL, RUN_TIMEOUT, WebUi};
 
 /// Prints a million lines and an unfinished progress bar, which it completes after the barrier.
-const FLOOD: &str = r#"version: 2
+const FLOOD: &str = r#"version: 3
 name: flood
 stages:
   print:
@@ -140,7 +140,7 @@ fn each_worker_of_a_gang_has_its_own_log() {
     let cluster = Cluster::builder(BINARY).agents(2).start();
     let folder = cluster.folder("gang");
     let stage = "  train: { nodes: 2, run: 'echo \"I am $NODE_RANK\"' }\n";
-    write_files(&folder, &[("runyard.yaml", &format!("version: 2\nname: gang\nstages:\n{stage}"))]);
+    write_files(&folder, &[("runyard.yaml", &format!("version: 3\nname: gang\nstages:\n{stage}"))]);
     let run = submit(&cluster, &folder, &[]);
     let Some(mut ui) = WebUi::as_admin(&cluster) else { return };
     cluster.wait_over(&run, RUN_TIMEOUT);
