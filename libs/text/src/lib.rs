@@ -1,8 +1,9 @@
-//! Makes untrusted text safe in a terminal, a shell command, a pull request comment or a chat message.
+//! Decodes text, and makes untrusted text safe in a terminal, a shell command, a pull request comment or a chat message.
 //!
-//! Invariant: this crate does no I/O and depends on no other.
+//! Invariant: this crate does no I/O and depends on no other crate of Runyard.
 
 mod checkpoint_names;
+mod decode;
 mod globs;
 mod markdown;
 mod redraws;
@@ -10,6 +11,7 @@ mod sanitise;
 mod shell;
 
 pub use checkpoint_names::numbered_checkpoint;
+pub use decode::{InvalidText, decode_text};
 pub use globs::numbered_name_globs;
 pub use markdown::{
     break_links, code_block, disarm_commands, escape_markdown, escape_markdown_keeping_code,
