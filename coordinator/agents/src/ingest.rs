@@ -296,7 +296,7 @@ mod tests {
         }));
     }
 
-    const ALONE: &str = "version: 1\nname: g\nstages: { a: { run: x, checkpoint: c } }\n";
+    const ALONE: &str = "version: 3\nname: g\nstages: { a: { run: x, checkpoint: c } }\n";
 
     /// Places a single-worker stage on node `n1` and returns its worker.
     fn alone(env: &mut StateFixture) -> WorkerKey {
@@ -422,7 +422,7 @@ mod tests {
     async fn unreadable_tracking_data_delays_only_the_attempt_that_needs_it() {
         let mut env = StateFixture::finalized();
         env.node("n1", &[]);
-        env.submit("version: 2\nname: g\nstages: { a: { run: x }, b: { run: x } }\n");
+        env.submit("version: 3\nname: g\nstages: { a: { run: x }, b: { run: x } }\n");
         let [succeeded, failed] = ["g-1/a", "g-1/b"].map(|key| {
             env.queue(key, Vec::new());
             WorkerKey { attempt: env.place(key, &["n1"]), rank: 0 }

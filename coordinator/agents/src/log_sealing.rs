@@ -134,7 +134,7 @@ mod tests {
         let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
-        env.submit("version: 1\nname: long\nstages: { a: { run: x } }\n");
+        env.submit("version: 3\nname: long\nstages: { a: { run: x } }\n");
         env.queue("long-1/a", Vec::new());
         let worker = WorkerKey { attempt: env.place("long-1/a", &["n1"]), rank: 0 };
         let dir = tempfile::tempdir().expect("a folder");

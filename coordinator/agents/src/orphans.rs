@@ -32,7 +32,7 @@ mod tests {
     use crate::ingest::ingest_workers;
     use crate::testing::TestPeer;
 
-    const PIPELINE: &str = "version: 1\nname: one\nstages:\n  a: { run: 'true' }\n";
+    const PIPELINE: &str = "version: 3\nname: one\nstages:\n  a: { run: 'true' }\n";
 
     #[tokio::test]
     async fn a44_worker_placed_elsewhere_after_restore_is_orphan_on_original_node() {

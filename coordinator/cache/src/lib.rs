@@ -327,7 +327,7 @@ mod tests {
         let mut env = StateFixture::new();
         env.node("n1", &[]);
         for (run, is_fork) in [("p-1", false), ("p-2", true)] {
-            env.submit("version: 1\nname: p\nstages:\n  a: { run: x, outputs: { out: out } }\n");
+            env.submit("version: 3\nname: p\nstages:\n  a: { run: x, outputs: { out: out } }\n");
             if is_fork {
                 env.mark_as_fork(run);
             }

@@ -45,7 +45,7 @@ mod tests {
 
     use super::*;
 
-    const PIPELINE: &str = "version: 2
+    const PIPELINE: &str = "version: 3
 name: p
 stages:
   make: { run: x, outputs: { rows: out } }

@@ -92,7 +92,7 @@ mod tests {
     use crate::testing::TestPeer;
 
     /// A pipeline with a thousand tasks, once `A` and `B` are filled in.
-    const GRID: &str = "version: 1\nname: grid\nstages:\n  sweep: { run: 'true', matrix: { axes: { a: [A], b: [B] } } }\n";
+    const GRID: &str = "version: 3\nname: grid\nstages:\n  sweep: { run: 'true', matrix: { axes: { a: [A], b: [B] } } }\n";
 
     #[test]
     fn old_attempts_of_repeatedly_restarted_replica_are_archived() {

@@ -57,7 +57,7 @@ mod tests {
     fn failed_run(failed: &[&str], decision: Option<GateDecision>) -> (Run, Arc<Task>) {
         let mut env = StateFixture::new();
         env.submit(
-            "version: 1\nname: t\nstages:\n  e: { run: 'true', results: r.csv }\n  \
+            "version: 3\nname: t\nstages:\n  e: { run: 'true', results: r.csv }\n  \
              g: { gate: { results: e, checks: { a: { metric: correct, min: 0.5 } } } }\n",
         );
 

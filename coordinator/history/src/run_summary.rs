@@ -369,7 +369,7 @@ mod tests {
         let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.submit(
-            "version: 1\nname: t\nstages: { a: { run: 'true', matrix: { axes: { seed: [1, 2, 3] } } }, b: { run: 'true' } }\n",
+            "version: 3\nname: t\nstages: { a: { run: 'true', matrix: { axes: { seed: [1, 2, 3] } } }, b: { run: 'true' } }\n",
         );
         (0..3).for_each(|index| env.queue(&format!("t-1/a[{index}]"), Vec::new()));
         env.place("t-1/a[0]", &["n1"]);
@@ -384,7 +384,7 @@ mod tests {
     fn only_an_adhoc_run_shows_its_command() {
         let command = |stages: &str| {
             let mut env = StateFixture::new();
-            env.submit(&format!("version: 1\nname: t\nstages: {{ {stages} }}\n"));
+            env.submit(&format!("version: 3\nname: t\nstages: {{ {stages} }}\n"));
             run_summary(&env.state, env.state.runs.values().next().expect("a run")).command
         };
         assert_eq!(command("main: { run: python a.py, cache: false }"), "python a.py");
@@ -403,7 +403,7 @@ mod tests {
     #[test]
     fn run_cost_is_sum_of_stage_costs() {
         let mut env = StateFixture::new();
-        env.submit("version: 1\nname: t\nstages: { a: { run: 'true' }, b: { run: 'true' } }\n");
+        env.submit("version: 3\nname: t\nstages: { a: { run: 'true' }, b: { run: 'true' } }\n");
         let mut run = Run::clone(env.state.runs.values().next().expect("a run"));
         for (stage, micros) in run.stages.values_mut().zip([2_000_000, 500_000]) {
             stage.spent.cost = [("EUR".to_owned(), micros)].into();
@@ -418,7 +418,7 @@ mod tests {
     fn run_is_wholly_cached_only_without_an_attempt() {
         let mut env = StateFixture::new();
         env.node("n1", &[]);
-        env.submit("version: 1\nname: t\nstages: { a: { run: x, outputs: { rows: out } } }\n");
+        env.submit("version: 3\nname: t\nstages: { a: { run: x, outputs: { rows: out } } }\n");
         env.work("t-1/a", "n1", "rows");
         let mut run = Run::clone(env.state.runs.values().next().expect("a run"));
         assert!(!is_wholly_cached(&run));
@@ -432,7 +432,7 @@ mod tests {
     fn run_summary_reports_gate_awaiting_approval() {
         let mut env = StateFixture::new();
         env.submit(
-            "version: 1\nname: t\nstages:\n  e: { run: 'true', results: r.csv }\n  \
+            "version: 3\nname: t\nstages:\n  e: { run: 'true', results: r.csv }\n  \
              g: { gate: { results: e, checks: { a: { metric: correct, min: 0.5 } } } }\n",
         );
         let key = runyard_test_state::task("t-1/g");

@@ -158,7 +158,7 @@ mod tests {
     use super::CacheAccess::{Adopted, Allowed, Refused};
     use super::*;
 
-    const FILE: &str = "version: 1
+    const FILE: &str = "version: 3
 name: p
 stages:
   clean: { run: a, code: [a.py], outputs: { out: out } }

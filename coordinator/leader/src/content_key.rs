@@ -584,7 +584,7 @@ stages:
     /// Returns the components of a task with these inputs, all named `data`.
     fn with(sources: Vec<ResolvedSource>) -> CacheKeyInputs {
         let mut env = StateFixture::new();
-        env.submit("version: 1\nname: read\nstages: { a: { run: 'true' } }\n");
+        env.submit("version: 3\nname: read\nstages: { a: { run: 'true' } }\n");
         let task = &env.state.tasks[&task("read-1/a")];
         let run = env.state.run(&task.key.project, task.key.run().expect("a run's"));
         let run = run.expect("it is there");

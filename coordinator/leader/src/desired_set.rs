@@ -475,7 +475,7 @@ mod tests {
 
     use super::*;
 
-    const GANG: &str = "version: 1\nname: g\nstages:\n  a:\n    run: x\n    nodes: 2\n    network: ib0\n    outputs: { model: out, shards: { path: shards, from: all } }\n";
+    const GANG: &str = "version: 3\nname: g\nstages:\n  a:\n    run: x\n    nodes: 2\n    network: ib0\n    outputs: { model: out, shards: { path: shards, from: all } }\n";
 
     #[test]
     fn gang_workers_receive_outputs_to_publish_and_addresses_in_gang_network() {

@@ -218,7 +218,7 @@ mod tests {
 
     use super::*;
 
-    const WORK: &str = "version: 1\nname: w\nstages:\n  saves: { run: x, checkpoint: c }\n  plain: { run: x }\n  late: { run: x }\n";
+    const WORK: &str = "version: 3\nname: w\nstages:\n  saves: { run: x, checkpoint: c }\n  plain: { run: x }\n  late: { run: x }\n";
 
     fn n1() -> NodeName {
         "n1".parse().expect("a name")

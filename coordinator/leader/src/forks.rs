@@ -39,7 +39,7 @@ mod tests {
     use crate::{AgentCapabilities, LeaderSoftState};
 
     const FILE: &str =
-        "version: 1\nname: p\nstages:\n  a: { run: train, python: requirements.txt }\n";
+        "version: 3\nname: p\nstages:\n  a: { run: train, python: requirements.txt }\n";
 
     /// Returns a cluster with node `n1` and the queued tasks `p-1/a` and `p-2/a` of forks.
     fn forks() -> (StateFixture, NodeName) {

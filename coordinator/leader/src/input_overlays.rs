@@ -41,7 +41,7 @@ mod tests {
     #[test]
     fn overlay_needs_a_finalized_cluster_and_a_stage_that_names_no_daemon() {
         let allows = |mut env: StateFixture, command: &str, variable: &str| {
-            env.submit(&format!("version: 1\nname: p\nstages: {{ a: {{ run: '{command}' }} }}\n"));
+            env.submit(&format!("version: 3\nname: p\nstages: {{ a: {{ run: '{command}' }} }}\n"));
             let mut task = Task::clone(env.state.tasks.get(&task("p-1/a")).expect("a task"));
             task.env = BTreeMap::from([(variable.to_owned(), "x".to_owned())]).into();
             allows_overlay(&env.state, &task)

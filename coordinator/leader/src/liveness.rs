@@ -294,7 +294,7 @@ mod tests {
         let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
-        env.submit(&format!("version: 1\nname: t\nstages: {{ a: {stage} }}\n"));
+        env.submit(&format!("version: 3\nname: t\nstages: {{ a: {stage} }}\n"));
         env.queue("t-1/a", Vec::new());
         env.place("t-1/a", &["n1"]);
         env
@@ -365,7 +365,7 @@ mod tests {
         env.ok(Command::SetVersion(raise));
         env.node("n1", &[]);
         env.submit(
-            "version: 1\nname: db\nstages:\n  a: { run: 'true', exclusive: true, lease: 5m }\n",
+            "version: 3\nname: db\nstages:\n  a: { run: 'true', exclusive: true, lease: 5m }\n",
         );
         env.queue("db-1/a", Vec::new());
         let attempt = env.place("db-1/a", &["n1"]);
@@ -403,7 +403,7 @@ mod tests {
             let mut env = StateFixture::new();
             env.state.version = STATE_VERSION;
             env.node("n1", &[]);
-            env.submit("version: 1\nname: t\nstages: { a: { run: 'true' } }\n");
+            env.submit("version: 3\nname: t\nstages: { a: { run: 'true' } }\n");
             env.queue("t-1/a", Vec::new());
             let attempt = env.place("t-1/a", &["n1"]);
             env.pass(old_ms);

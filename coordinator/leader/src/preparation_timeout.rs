@@ -86,7 +86,7 @@ mod tests {
         env.node("n1", &[]);
         env.node("n2", &[]);
         env.submit(
-            "version: 1\nname: gang\nstages:\n  a: { run: 'true', nodes: 2 }\n  b: { run: 'true' }\n",
+            "version: 3\nname: gang\nstages:\n  a: { run: 'true', nodes: 2 }\n  b: { run: 'true' }\n",
         );
         env.queue("gang-1/a", Vec::new());
         env.queue("gang-1/b", Vec::new());

@@ -93,7 +93,7 @@ mod tests {
 
     use super::*;
 
-    const FILE: &str = "version: 2
+    const FILE: &str = "version: 3
 name: p
 stages:
   lint: { run: x }

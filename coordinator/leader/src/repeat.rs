@@ -127,7 +127,7 @@ mod tests {
     use crate::run_policy::may_get_secret;
 
     const FILE: &str =
-        "version: 1\nname: p\nparams: { rate: 0.1, depth: 2 }\nstages: { a: { run: train } }\n";
+        "version: 3\nname: p\nparams: { rate: 0.1, depth: 2 }\nstages: { a: { run: train } }\n";
 
     fn submitted(env: &StateFixture) -> Run {
         let mut run = Run::clone(env.state.runs.values().next().expect("a run"));
@@ -155,7 +155,7 @@ mod tests {
     fn repeat_refuses_to_be_asked_for_the_latest_version() {
         let mut env = StateFixture::finalized();
         env.submit(FILE);
-        let file = "version: 2\nname: p\nparams: { data: latest }\n\
+        let file = "version: 3\nname: p\nparams: { data: latest }\n\
                     stages: { a: { run: x, inputs: { rows: 'dataset://d@${{ params.data }}' } } }\n";
         let pipeline = runyard_pipeline::parse("runyard.yaml", file).expect("valid").pipeline;
         let params = BTreeMap::from([("data".to_owned(), "latest".to_owned())]);
@@ -169,7 +169,7 @@ mod tests {
     fn alias_that_the_earlier_gate_moved_gets_a_warning() {
         let mut env = StateFixture::finalized();
         env.submit(
-            "version: 2
+            "version: 3
 name: p
 stages:
   train: { run: x, outputs: { model: { path: out, type: model } } }

@@ -239,7 +239,7 @@ mod tests {
 
     use super::*;
 
-    const PIPELINE: &str = "version: 1
+    const PIPELINE: &str = "version: 3
 name: digits
 params: { rate: 0.1, suite: all }
 stages:
@@ -304,7 +304,7 @@ stages:
         let mut env = StateFixture::finalized();
         env.node("n1", &[]);
         env.submit(
-            "version: 1
+            "version: 3
 name: digits
 params: { fast: true, seed: 1 }
 stages:

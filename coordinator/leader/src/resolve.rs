@@ -425,7 +425,7 @@ mod tests {
         let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.submit(
-            "version: 1\nname: grid\nstages:\n  many: { run: 'true', matrix: { axes: { seed: [0, 1] } }, outputs: { rows: out } }\n  one: { run: 'true', outputs: { rows: out } }\n  pick: { run: 'true', inputs: { rows: many.rows } }\n",
+            "version: 3\nname: grid\nstages:\n  many: { run: 'true', matrix: { axes: { seed: [0, 1] } }, outputs: { rows: out } }\n  one: { run: 'true', outputs: { rows: out } }\n  pick: { run: 'true', inputs: { rows: many.rows } }\n",
         );
         for key in ["grid-1/many[0]", "grid-1/many[1]", "grid-1/one"] {
             env.work(key, "n1", "rows");

@@ -96,9 +96,7 @@ fn symlinks_change_the_cache_key_and_need_a_new_agent() {
     let [plain, linked] = [false, true].map(|uses_symlinks| {
         file(3, &format!("inputs: {{ d: {{ from: 'dataset://d', symlinks: {uses_symlinks} }} }}"))
     });
-    let stages = [plain, linked].map(|text| {
-        runyard_pipeline::parse("runyard.yaml", &text).expect("valid").pipeline.stages.remove(0)
-    });
+    let stages = [plain, linked].map(|text| runyard_test_state::pipeline(&text).stages.remove(0));
     assert_eq!(stages.each_ref().map(stage_needs_agent_0_6), [false, true]);
 
     let env = submitted(&file(3, ""));
@@ -111,7 +109,7 @@ fn symlinks_change_the_cache_key_and_need_a_new_agent() {
 #[test]
 fn gpus_of_a_server_are_no_part_of_the_gang_that_saves_a_checkpoint() {
     let text = file(3, "resources: { gpu: 2 }, server: { run: serve, resources: { gpu: 1 } }");
-    let pipeline = runyard_pipeline::parse("runyard.yaml", &text).expect("valid").pipeline;
+    let pipeline = runyard_test_state::pipeline(&text);
     let settings = ResumePoint::gang_settings(&pipeline.stages[0]);
     assert_eq!(settings, [("nodes", 1), ("GPUs per node", 2)]);
 }
@@ -150,7 +148,7 @@ fn conda_and_poetry_files_count_as_code_despite_code_patterns() {
     let listing = paths.map(|path| CodeFile { path: path.into(), ..CodeFile::default() });
     for (keys, path) in NEW_KEYS.iter().zip(&paths[..2]) {
         let text = file(2, &format!("code: [train.py], {keys}"));
-        let pipeline = runyard_pipeline::parse("runyard.yaml", &text).expect("valid").pipeline;
+        let pipeline = runyard_test_state::pipeline(&text);
         let files = code_files_in_listing(&listing, &pipeline.stages[0], pipeline.version);
         assert_eq!(files.keys().collect::<Vec<_>>(), [*path, "pyproject.toml"]);
     }
@@ -161,7 +159,7 @@ fn excluded_files_do_not_count_as_code_but_requirements_do() {
     let paths = ["README.md", "docs/README.md", "requirements.txt", "train.py"];
     let listing = paths.map(|path| CodeFile { path: path.into(), ..CodeFile::default() });
     let text = file(3, "python: requirements.txt, code-exclude: ['*.md', '*.txt']");
-    let pipeline = runyard_pipeline::parse("runyard.yaml", &text).expect("valid").pipeline;
+    let pipeline = runyard_test_state::pipeline(&text);
     let files = code_files_in_listing(&listing, &pipeline.stages[0], pipeline.version);
     assert_eq!(files.keys().collect::<Vec<_>>(), ["requirements.txt", "train.py"]);
 }
@@ -297,7 +295,7 @@ fn uv_settings_count_as_code_from_version_2() {
     let listing = [CodeFile { path: "uv.toml".into(), ..CodeFile::default() }];
     for (version, count) in [(1, 0), (2, 1)] {
         let text = file(version, "code: [train.py], python: pyproject.toml");
-        let pipeline = runyard_pipeline::parse("runyard.yaml", &text).expect("valid").pipeline;
+        let pipeline = runyard_test_state::pipeline(&text);
         let files = code_files_in_listing(&listing, &pipeline.stages[0], pipeline.version);
         assert_eq!(files.len(), count);
     }

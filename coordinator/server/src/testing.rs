@@ -32,7 +32,7 @@ use crate::context::ServerContext;
 use crate::web;
 
 pub(crate) const PIPELINE: &str =
-    "version: 1\nname: digits\nstages:\n  train:\n    run: echo train\n";
+    "version: 3\nname: digits\nstages:\n  train:\n    run: echo train\n";
 
 #[derive(Debug)]
 pub(crate) struct TestServer {

@@ -13,7 +13,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         return Err("usage: overlap_bench TRAIN TEST COLUMN[,COLUMN…]".into());
     };
     let file = format!(
-        "version: 2\nname: bench\nstages:\n  s:\n    run: x\n    \
+        "version: 3\nname: bench\nstages:\n  s:\n    run: x\n    \
          inputs: {{ a: 'dataset://a', b: 'dataset://b' }}\n    \
          overlap: {{ train: a, test: b, on: [{columns}], max: 100% }}\n"
     );

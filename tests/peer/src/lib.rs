@@ -33,17 +33,15 @@ pub struct TestPeer<C> {
 pub type BarePeer = TestPeer<PeerHandles>;
 
 impl<C: From<PeerHandles>> TestPeer<C> {
+    /// Starts from an empty state of the newest version.
     pub async fn new() -> Self {
-        Self::start(None, tempfile::tempdir().expect("a folder")).await
+        let state = runyard_test_state::StateFixture::new().state;
+        Self::start_with_state(state, tempfile::tempdir().expect("a folder")).await
     }
 
     /// Starts from `state`. The blobs that it references must be in `blobs` under `dir`.
     pub async fn start_with_state(state: State, dir: TempDir) -> Self {
-        Self::start(Some(state), dir).await
-    }
-
-    async fn start(state: Option<State>, dir: TempDir) -> Self {
-        let handles = handles::start(dir.path(), vec![PeerId(1)], state).await;
+        let handles = handles::start(dir.path(), vec![PeerId(1)], Some(state)).await;
         wait_for_async("the peer to lead", TIMEOUT, async || {
             handles.replicated.linearizable_view().await.map_err(|error| error.to_string())
         })
@@ -92,7 +90,7 @@ impl<C: From<PeerHandles>> TestPeer<C> {
     /// Changes the state, and waits until the previous version has been dropped.
     pub async fn wait_for_old_state_dropped(&self) {
         let before = Arc::downgrade(&self.handles.replicated.local_view().state);
-        let pipeline = "version: 1\nname: digits\nstages: { train: { run: x } }\n";
+        let pipeline = "version: 3\nname: digits\nstages: { train: { run: x } }\n";
         self.propose(submission(pipeline, Uid(ulid::Ulid::generate()))).await;
         wait_for_async("the old state to be dropped", TIMEOUT, async || {
             match before.strong_count() {

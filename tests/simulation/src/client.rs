@@ -169,7 +169,6 @@ fn submission(now: u64, random: &mut SimRng) -> SubmitRun {
 
 /// Builds a submission of the pipeline `text`. `keys` is the random part of its idempotency key.
 pub(crate) fn submission_of(text: &str, principal: &str, now: u64, keys: u64) -> SubmitRun {
-    let parsed = runyard_pipeline::parse("runyard.yaml", text).expect("our own pipelines parse");
     SubmitRun {
         project: ProjectName::default_project(),
         idempotency: IdempotencyKey {
@@ -177,7 +176,7 @@ pub(crate) fn submission_of(text: &str, principal: &str, now: u64, keys: u64) ->
             key: Uid(ulid::Ulid::from_parts(START_MS + now, u128::from(keys))),
             request: Digest::of(text.as_bytes()),
         },
-        pipeline: parsed.pipeline,
+        pipeline: runyard_test_state::pipeline(text),
         params: BTreeMap::new(),
         code_root: None,
         files: BTreeMap::new(),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use runyard_proto::agent::RevisionReport;
 use runyard_state::entity::Deployment;
-use runyard_state::{Command, ReportWorkers, RevisionStep, STATE_VERSION, WorkerStep};
+use runyard_state::{Command, ReportWorkers, RevisionStep, WorkerStep};
 use runyard_types::WorkerKey;
 
 use crate::StateFixture;
@@ -24,7 +24,6 @@ pub fn serving_fixture() -> StateFixture {
     }
 
     env.advance(1, RevisionStep::Serving);
-    env.state.version = STATE_VERSION;
     env
 }
 

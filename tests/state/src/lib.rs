@@ -1,6 +1,7 @@
 //! A replicated state for the unit tests of the coordinator's crates, built with the same commands that the product uses.
 
 pub mod deployments;
+mod pipelines;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,10 +20,12 @@ use runyard_types::{
     TaskKey, TimestampMs, Uid, WorkerKey,
 };
 
+pub use self::pipelines::pipeline;
+
 /// 2026-01-01.
 const START_MS: u64 = 1_767_225_600_000;
 
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct StateFixture {
     pub state: State,
     /// How far each command advances the wall clock, which stands still by default.
@@ -32,16 +35,28 @@ pub struct StateFixture {
     index: u64,
 }
 
+impl Default for StateFixture {
+    fn default() -> Self {
+        Self::at_version(runyard_state::STATE_VERSION)
+    }
+}
+
 impl StateFixture {
+    /// Returns a fixture whose state has the newest version, as that of a leader which serves.
     pub fn new() -> Self {
         Self::default()
     }
 
     /// Returns a fixture whose state has the newest version.
     pub fn finalized() -> Self {
-        let mut fixture = Self::new();
-        fixture.state.version = runyard_state::STATE_VERSION;
-        fixture
+        Self::default()
+    }
+
+    /// Returns a fixture that applies commands under the rules of state version `version`.
+    pub fn at_version(version: u32) -> Self {
+        let mut state = State::default();
+        state.version = version;
+        Self { state, wall_step_ms: 0, wall_offset_ms: 0, index: 0 }
     }
 
     pub fn ok(&mut self, command: Command) -> CommandReply {
@@ -160,7 +175,7 @@ impl StateFixture {
             )
         };
         let (many, few) = (stage(64, 64), stage(10, 1));
-        self.submit(&format!("version: 1\nname: crowd\nstages:\n  a: {many}\n  b: {few}\n"));
+        self.submit(&format!("version: 3\nname: crowd\nstages:\n  a: {many}\n  b: {few}\n"));
         for (stage, count) in [("a", 4_096), ("b", 10)] {
             let resolution = Resolution::Queue {
                 content_key: None,
@@ -305,8 +320,6 @@ fn hello(name: NodeName, mounts: &[&str], devices: u32) -> Command {
 
 /// Returns a command that submits the pipeline `text` with idempotency key `key`.
 pub fn submission(text: &str, key: Uid) -> Command {
-    let parsed = runyard_pipeline::parse("runyard.yaml", text);
-    let pipeline = parsed.unwrap_or_else(|errors| panic!("{errors:#?}")).pipeline;
     Command::SubmitRun(Box::new(SubmitRun {
         project: ProjectName::default_project(),
         idempotency: IdempotencyKey {
@@ -314,7 +327,7 @@ pub fn submission(text: &str, key: Uid) -> Command {
             key,
             request: Digest::of(b"request"),
         },
-        pipeline,
+        pipeline: pipeline(text),
         params: BTreeMap::new(),
         code_root: None,
         files: BTreeMap::new(),

@@ -320,7 +320,7 @@ mod tests {
 
     use super::*;
 
-    const PIPELINE: &str = "version: 1\nname: t\nstages:\n  alone: { run: 'true' }\n  gang: { run: 'true', nodes: 2 }\n";
+    const PIPELINE: &str = "version: 3\nname: t\nstages:\n  alone: { run: 'true' }\n  gang: { run: 'true', nodes: 2 }\n";
 
     fn three() -> StateFixture {
         let mut env = StateFixture::new();

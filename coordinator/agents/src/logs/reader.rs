@@ -282,7 +282,7 @@ mod tests {
         let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
-        env.submit("version: 1\nname: one\nstages: { a: { run: x } }\n");
+        env.submit("version: 3\nname: one\nstages: { a: { run: x } }\n");
         env.queue("one-1/a", Vec::new());
         let attempt = env.place("one-1/a", &["n1"]);
         env.ok(Command::FinishAttempt(Box::new(FinishAttempt {

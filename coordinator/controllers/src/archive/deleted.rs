@@ -88,7 +88,7 @@ mod tests {
     use super::*;
     use crate::testing::TestPeer;
 
-    const TEXT: &str = "version: 1\nname: old\nstages:\n  train: { run: 'true' }\n";
+    const TEXT: &str = "version: 3\nname: old\nstages:\n  train: { run: 'true' }\n";
 
     #[tokio::test]
     async fn deleting_run_removes_only_that_run_from_archive() {

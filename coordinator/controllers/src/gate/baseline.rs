@@ -327,7 +327,7 @@ mod tests {
     fn champion_reference_task_is_matched_by_model_digest() {
         let mut env = StateFixture::new();
         env.submit(
-            "version: 1\nname: digits\nstages:\n  train: { run: 'true', outputs: { model: { path: out, type: model } } }\n  eval: { evaluates: { model: train.model }, run: 'true', results: rows.csv }\n",
+            "version: 3\nname: digits\nstages:\n  train: { run: 'true', outputs: { model: { path: out, type: model } } }\n  eval: { evaluates: { model: train.model }, run: 'true', results: rows.csv }\n",
         );
         let roots = [b"first", b"other"].map(|bytes| Digest::of(bytes));
         let reference = |name: &str, root| {

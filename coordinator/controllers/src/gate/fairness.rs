@@ -262,7 +262,7 @@ mod tests {
 
     use super::*;
 
-    const FILE: &str = "version: 2\nname: t\nstages:\n  \
+    const FILE: &str = "version: 3\nname: t\nstages:\n  \
         eval: { run: x, results: rows.csv }\n  other: { run: x, results: rows.csv }\n  \
         gate: { gate: { results: eval, checks: { a: { metric: correct, min: 0.5 } } } }\n";
 

@@ -410,7 +410,7 @@ mod tests {
     const IMPORTED: BaselineRuns =
         BaselineRuns { champion: Err(String::new()), anchors: Vec::new() };
 
-    const GATED: &str = "version: 1\nname: digits\nstages:\n  train: { run: x, outputs: { model: { path: out, type: model } } }\n  eval: { evaluates: { model: train.model }, run: x, results: rows.csv }\n  gate: { gate: { results: eval, against: { model: digits@1 }, checks: { accuracy: { metric: accuracy, min: 0.5 } } } }\n";
+    const GATED: &str = "version: 3\nname: digits\nstages:\n  train: { run: x, outputs: { model: { path: out, type: model } } }\n  eval: { evaluates: { model: train.model }, run: x, results: rows.csv }\n  gate: { gate: { results: eval, against: { model: digits@1 }, checks: { accuracy: { metric: accuracy, min: 0.5 } } } }\n";
 
     #[tokio::test]
     async fn gate_reads_no_results_while_waiting_for_champion_evaluation() {

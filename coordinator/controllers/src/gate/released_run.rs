@@ -311,7 +311,7 @@ mod tests {
     use super::*;
     use crate::testing::TestPeer;
 
-    const GATED: &str = "version: 1\nname: digits\nstages:\n  train: { run: 'true', outputs: { model: { path: out, type: model } } }\n  eval: { evaluates: { model: train.model }, run: 'true', results: rows.csv }\n  gate: { gate: { results: eval, against: { model: digits@1 }, checks: { accuracy: { metric: accuracy, min: 0.5 } } } }\n";
+    const GATED: &str = "version: 3\nname: digits\nstages:\n  train: { run: 'true', outputs: { model: { path: out, type: model } } }\n  eval: { evaluates: { model: train.model }, run: 'true', results: rows.csv }\n  gate: { gate: { results: eval, against: { model: digits@1 }, checks: { accuracy: { metric: accuracy, min: 0.5 } } } }\n";
 
     /// Adds a model whose version was evaluated by `gate`.
     fn add_model_evaluated_by(gate: &str, state: &mut State) {

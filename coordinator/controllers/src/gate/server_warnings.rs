@@ -39,7 +39,7 @@ mod tests {
     #[test]
     fn only_known_and_different_devices_warn() {
         let mut env = StateFixture::new();
-        env.submit("version: 1\nname: t\nstages: { a: { run: x } }\n");
+        env.submit("version: 3\nname: t\nstages: { a: { run: x } }\n");
         let unknown = Task::clone(&env.state.tasks[&task("t-1/a")]);
         let [fast, slow] = ["H100", "T4"].map(|kind| {
             let result =

@@ -25,7 +25,7 @@ fn archived(store: &BlobStore) -> State {
     env.ok(Command::SetVersion(SetVersion { version: STATE_VERSION, principal: "ada".into() }));
     let periods = BTreeMap::from([(RetainedData::Outputs, "1d".parse().ok())]);
     env.ok(Command::SetRetention(SetRetention { project: None, periods, principal: "ada".into() }));
-    env.submit("version: 1\nname: p\nstages:\n  a: { run: x, outputs: { out: out } }\n");
+    env.submit("version: 3\nname: p\nstages:\n  a: { run: x, outputs: { out: out } }\n");
     env.work("p-1/a", "n1", "out");
     let mut state = env.state;
     let run = Run {

@@ -13,7 +13,7 @@ use super::read::{for_each_record_in_span, run_at};
 use super::rewrite::rewrite;
 use super::write::append;
 
-const PIPELINE: &str = "version: 1\nname: grid\nstages:\n  sweep: { run: 'true', matrix: { axes: { seed: [0, 1] } } }\n";
+const PIPELINE: &str = "version: 3\nname: grid\nstages:\n  sweep: { run: 'true', matrix: { axes: { seed: [0, 1] } } }\n";
 
 /// Creates `runs` finished runs with their tasks.
 fn past(runs: u64) -> Vec<(Arc<Run>, Vec<Arc<Task>>)> {

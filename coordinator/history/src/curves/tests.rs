@@ -28,7 +28,7 @@ impl CurveFixture {
     fn new() -> Self {
         let mut env = StateFixture::new();
         env.node("n1", &[]);
-        env.submit("version: 1\nname: t\nstages: { a: { run: 'true' } }\n");
+        env.submit("version: 3\nname: t\nstages: { a: { run: 'true' } }\n");
         env.queue("t-1/a", Vec::new());
         env.place("t-1/a", &["n1"]);
         let mut task = Task::clone(&env.state.tasks[&task("t-1/a")]);

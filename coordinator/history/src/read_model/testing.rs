@@ -17,7 +17,7 @@ use super::error::ReadModelError;
 use super::store::ReadModel;
 use crate::archive::write::append;
 
-const PIPELINE: &str = "version: 1\nname: NAME\nstages:\n  train:\n    run: echo train\n";
+const PIPELINE: &str = "version: 3\nname: NAME\nstages:\n  train:\n    run: echo train\n";
 
 pub(super) struct ReadModelFixture {
     pub(crate) state: State,
@@ -34,7 +34,7 @@ impl ReadModelFixture {
         Self {
             store: BlobStore::open(folder.path()).expect("a store"),
             _folder: folder,
-            state: State::default(),
+            state: runyard_test_state::StateFixture::new().state,
             index: 0,
             source: ("group".to_owned(), 1),
             project: ProjectName::default_project(),

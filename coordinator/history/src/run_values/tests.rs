@@ -8,7 +8,7 @@ use super::*;
 /// Returns a submitted run, and its tasks.
 fn submitted(stages: &str) -> (Run, Vec<Task>) {
     let mut env = StateFixture::finalized();
-    env.submit(&format!("version: 2\nname: t\nparams: {{ lr: 0.5 }}\nstages:\n{stages}"));
+    env.submit(&format!("version: 3\nname: t\nparams: {{ lr: 0.5 }}\nstages:\n{stages}"));
     let run = env.state.runs.values().next().expect("a run");
     let tasks = env.state.tasks_of(run).map(|task| Task::clone(task)).collect();
     (Run { params: [("lr".into(), "0.5".into())].into(), ..Run::clone(run) }, tasks)

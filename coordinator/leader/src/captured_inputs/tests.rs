@@ -108,7 +108,7 @@ fn next_commit(
 /// Submits the pipeline `t`, whose stage `train` has this input and `output`. `report` follows it.
 fn submit(env: &mut StateFixture, input: &str, output: &str) {
     let text = format!(
-        "version: 2\nname: t\nstages:\n  train: {{ run: x, inputs: {{ data: {input} }}, outputs: {{ out: \
+        "version: 3\nname: t\nstages:\n  train: {{ run: x, inputs: {{ data: {input} }}, outputs: {{ out: \
          {{ path: out, {output} }} }} }}\n  report: {{ run: x, needs: train }}\n"
     );
     env.submit_with(&text, |run| run.pipeline.add_preparation_stages(|_| None));
@@ -236,7 +236,7 @@ fn verdict_warns_of_captured_labels_only_if_the_model_has_learned_some_and_may_b
     for (input, has_rows) in [(WHOLE, true), (OPTIONAL, true), (OPTIONAL, false)] {
         let mut env = cluster(false);
         let text = format!(
-            "version: 2\nname: t\nstages:\n  \
+            "version: 3\nname: t\nstages:\n  \
              train: {{ run: x, inputs: {{ data: {input} }}, outputs: {{ out: out }} }}\n  \
              eval: {{ run: x, evaluates: {{ model: train.out }}, inputs: {{ data: {input} }} }}\n  \
              report: {{ gate: {{ results: eval, checks: {{ acc: {{ metric: correct, min: 0.5 }} }}, \
@@ -261,7 +261,7 @@ fn selection_pins_the_label_settings_of_its_file_and_is_cached_by_them() {
     let mut keys = BTreeSet::new();
     for (name, labels) in [("t-1", ""), ("t-2", ", labels: { delay: 30d }")] {
         let text = format!(
-            "version: 2\nname: t\nstages:\n  train: {{ run: x, inputs: {{ data: {SELECTED} }} }}\n"
+            "version: 3\nname: t\nstages:\n  train: {{ run: x, inputs: {{ data: {SELECTED} }} }}\n"
         );
         let whole = format!(
             "{text}  serve: {{ deploy: {{ name: churn, model: m@1, run: x, capture: {{ to: \
@@ -297,7 +297,7 @@ fn selection_pins_the_label_settings_of_its_file_and_is_cached_by_them() {
 #[test]
 fn selection_by_score_avoids_agents_that_would_select_by_label() {
     let mut env = cluster(false);
-    let text = "version: 2\nname: t\nstages:\n  train: { run: x, inputs: { data: { from: \
+    let text = "version: 3\nname: t\nstages:\n  train: { run: x, inputs: { data: { from: \
                 'dataset://traffic', rows: { min-score: 1 } } } }\n";
     env.submit_with(text, |run| {
         run.pipeline.add_preparation_stages(|_| None);

@@ -244,7 +244,7 @@ mod tests {
 
     fn train(env: &mut StateFixture, gpu: u32) {
         env.submit(&format!(
-            "version: 1\nname: t\nstages: {{ a: {{ run: 'true', resources: {{ gpu: {gpu} }} }} }}\n"
+            "version: 3\nname: t\nstages: {{ a: {{ run: 'true', resources: {{ gpu: {gpu} }} }} }}\n"
         ));
         env.queue("t-1/a", Vec::new());
     }
@@ -275,7 +275,7 @@ mod tests {
         let other: ProjectName = "vision".parse().expect("a name");
         env.submit_to(
             &other,
-            "version: 1\nname: t\nstages: { a: { run: x, resources: { gpu: 1 } } }\n",
+            "version: 3\nname: t\nstages: { a: { run: x, resources: { gpu: 1 } } }\n",
         );
         env.queue_task(TaskKey::parse(&other, "t-1/a").expect("a task"), Vec::new());
         env.pass(WARM_PROTECTION.0);
@@ -387,7 +387,7 @@ mod tests {
 
     #[test]
     fn submission_warns_if_old_and_new_revision_do_not_both_fit() {
-        let text = "version: 1\nname: s\nstages: { serve: { deploy: { name: digits, model: digits@1, run: x }, resources: { gpu: 1 } } }\n";
+        let text = "version: 3\nname: s\nstages: { serve: { deploy: { name: digits, model: digits@1, run: x }, resources: { gpu: 1 } } }\n";
         let pipeline = runyard_pipeline::parse("runyard.yaml", text).expect("it is right").pipeline;
         let stage = &pipeline.stages[0];
         let runyard_pipeline::StageKind::Deploy(deploy) = &stage.kind else { panic!("{stage:?}") };

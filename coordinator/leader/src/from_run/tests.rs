@@ -9,7 +9,7 @@ use runyard_types::ProjectName;
 
 use super::*;
 
-const ADHOC: &str = "version: 1
+const ADHOC: &str = "version: 3
 name: t
 stages:
   main: { run: python train.py, cache: false, python: { venv: /env }, env: { A: '1', CUDA_HOME: /env/cuda } }

@@ -40,7 +40,7 @@ fn found(source: &str) -> Vec<String> {
         ("ws/libs/a/pyproject.toml", MEMBER),
         ("ws/libs/alone/pyproject.toml", MEMBER),
     ];
-    let text = format!("version: 2\nname: p\nstages:\n  a: {{ run: x, python: {source} }}\n");
+    let text = format!("version: 3\nname: p\nstages:\n  a: {{ run: x, python: {source} }}\n");
     let pipeline = runyard_pipeline::parse("runyard.yaml", &text).expect("valid").pipeline;
     let mut read = |path: &str| Some(files.iter().find(|(own, _)| *own == path)?.1.to_owned());
     let keys = unpinned_in_stage(&pipeline.stages[0], &files.map(|(path, _)| path), &mut read);

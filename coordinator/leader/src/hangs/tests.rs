@@ -83,7 +83,7 @@ fn running(then: &str) -> (StateFixture, AttemptKey) {
     let mut env = StateFixture::finalized();
     (0..4).for_each(|number| env.node(node(number).as_str(), &[]));
     env.submit(&format!(
-        "version: 1\nname: t\nstages:\n  a: {{ run: x, nodes: 3, hang-after: {{ after: 5s, then: {then} }} }}\n"
+        "version: 3\nname: t\nstages:\n  a: {{ run: x, nodes: 3, hang-after: {{ after: 5s, then: {then} }} }}\n"
     ));
     env.queue("t-1/a", Vec::new());
     let attempt = env.place("t-1/a", &["n0", "n1", "n2"]);

@@ -21,7 +21,7 @@ fn cluster() -> StateFixture {
 }
 
 fn submit(env: &mut StateFixture, name: &str, stages: &str) {
-    let text = format!("version: 2\nname: {name}\nstages:\n{}", stages.replace("SOURCE", SOURCE));
+    let text = format!("version: 3\nname: {name}\nstages:\n{}", stages.replace("SOURCE", SOURCE));
     let key = (u128::from(env.state.clock.wall.0) << 80) + env.state.runs.size() as u128;
     let mut command = submission(&text, Uid(key.into()));
     if let Command::SubmitRun(run) = &mut command {

@@ -78,7 +78,7 @@ mod tests {
     fn imported_file_or_variable_mentions_the_registry_but_logging_does_not() {
         let mut env = StateFixture::finalized();
         env.submit(
-            "version: 2
+            "version: 3
 name: p
 stages:
   train: { run: python train.py }

@@ -561,7 +561,7 @@ mod tests {
     fn commit_in_an_image_name_changes_no_source() {
         let sources = |commit: &str, content: &[u8]| {
             let mut env = StateFixture::finalized();
-            let file = "version: 2\nname: t\nstages:\n  \
+            let file = "version: 3\nname: t\nstages:\n  \
                         train: { run: x, image: 'r.example/a:${{ git.commit }}' }\n";
             env.submit_with(file, |run| run.git.commit = commit.into());
             let run = env.state.runs.values().next().expect("a run").clone();
@@ -582,7 +582,7 @@ mod tests {
         let mut env = StateFixture::finalized();
         env.node("n1", &[]);
         env.model();
-        let file = "version: 2\nname: t\nparams: { base: \"1\", rate: 0.1 }\nstages:\n  \
+        let file = "version: 3\nname: t\nparams: { base: \"1\", rate: 0.1 }\nstages:\n  \
                     train: { run: x, inputs: { base: \"model://digits@${{ params.base }}\" } }\n";
         env.submit_with(file, |run| {
             run.params = [("base".into(), "1".into()), ("rate".into(), "0.1".into())].into();
@@ -600,7 +600,7 @@ mod tests {
         let mut env = StateFixture::finalized();
         env.node("n1", &[]);
         env.model();
-        env.submit("version: 2\nname: t\nstages:\n  train: { run: x }\n");
+        env.submit("version: 3\nname: t\nstages:\n  train: { run: x }\n");
         env.queue("t-1/train", Vec::new());
         let attempt = env.place("t-1/train", &["n1"]);
         env.read_version(&attempt, "digits", 1);

@@ -326,7 +326,7 @@ mod tests {
     use super::*;
 
     const GANG: &str =
-        "version: 1\nname: g\nstages: { a: { run: x, nodes: 2, checkpoint: { keep: 1 } } }\n";
+        "version: 3\nname: g\nstages: { a: { run: x, nodes: 2, checkpoint: { keep: 1 } } }\n";
 
     fn saved(rank: u32, step: &str, saved_ms: u64) -> SavedCheckpoint {
         let root = Digest::of(format!("{rank} {step}").as_bytes()).to_string();

@@ -78,7 +78,7 @@ mod tests {
             }
             let job = "run: x, resources: { gpu: 1, cpu: 8 }";
             env.submit(&format!(
-                "version: 1\nname: t\nstages:\n  a: {{ {job} }}\n  b: {{ {job} }}\n  gang: {{ {job}, nodes: 2 }}\n"
+                "version: 3\nname: t\nstages:\n  a: {{ {job} }}\n  b: {{ {job} }}\n  gang: {{ {job}, nodes: 2 }}\n"
             ));
             for task in ["t-1/a", "t-1/b", "t-1/gang"] {
                 env.queue(task, Vec::new());

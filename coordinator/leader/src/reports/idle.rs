@@ -63,7 +63,7 @@ mod tests {
         env.node("n1", &[]);
         env.devices("n1", 1);
         env.submit(&format!(
-            "version: 1\nname: t\nstages: {{ a: {{ run: x, resources: {{ gpu: 1 }}, idle: {idle} }} }}\n"
+            "version: 3\nname: t\nstages: {{ a: {{ run: x, resources: {{ gpu: 1 }}, idle: {idle} }} }}\n"
         ));
         env.queue("t-1/a", Vec::new());
         let attempt = env.place_on("t-1/a", "n1:0");

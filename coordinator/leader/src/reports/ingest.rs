@@ -404,7 +404,7 @@ mod tests {
         env.node("n1", &[]);
         env.node("n2", &[]);
         env.submit(
-            "version: 1\nname: g\nstages: { a: { run: x, nodes: 2, outputs: { model: out, rows: { path: rows, from: all } } } }\n",
+            "version: 3\nname: g\nstages: { a: { run: x, nodes: 2, outputs: { model: out, rows: { path: rows, from: all } } } }\n",
         );
         env.queue("g-1/a", Vec::new());
         let attempt = env.place("g-1/a", &["n1", "n2"]);
@@ -493,7 +493,7 @@ mod tests {
     fn uploaded_outputs_are_kept_as_partial_if_the_leader_fails_the_attempt() {
         let mut env = StateFixture::finalized();
         env.node("n1", &[]);
-        env.submit("version: 1\nname: p\nstages: { a: { run: x, outputs: { weights: out } } }\n");
+        env.submit("version: 3\nname: p\nstages: { a: { run: x, outputs: { weights: out } } }\n");
         env.queue("p-1/a", Vec::new());
         let worker = WorkerKey { attempt: env.place("p-1/a", &["n1"]), rank: 0 };
 

@@ -200,7 +200,7 @@ mod tests {
     fn announced() -> (StateFixture, WorkerKey) {
         let mut env = StateFixture::finalized();
         env.node("n1", &[]);
-        env.submit("version: 1\nname: p\nstages: { a: { run: x, outputs: { model: out } } }\n");
+        env.submit("version: 3\nname: p\nstages: { a: { run: x, outputs: { model: out } } }\n");
         env.queue("p-1/a", Vec::new());
         let worker = WorkerKey { attempt: env.place("p-1/a", &["n1"]), rank: 0 };
         let step = KeepStep::Announced;
@@ -248,7 +248,7 @@ mod tests {
     fn workers_that_may_end_together_share_the_remaining_quota() {
         let mut env = StateFixture::finalized();
         env.node("n1", &[]);
-        env.submit("version: 1\nname: p\nstages: { a: { run: x }, b: { run: x } }\n");
+        env.submit("version: 3\nname: p\nstages: { a: { run: x }, b: { run: x } }\n");
         let quota =
             runyard_state::entity::Quota { stored: Some(ByteSize(1_000)), ..Default::default() };
         let project = ProjectName::default_project();

@@ -55,7 +55,7 @@ mod tests {
     fn node_fault_moves_a_task_if_another_node_fits_and_a_full_disk_only_once() {
         let mut env = StateFixture::new();
         env.node("n1", &[]);
-        env.submit("version: 1\nname: t\nstages: { a: { run: x, retry: 9 } }\n");
+        env.submit("version: 3\nname: t\nstages: { a: { run: x, retry: 9 } }\n");
         env.queue("t-1/a", Vec::new());
         let [disk, engine] =
             [NodeFault::DiskFull, NodeFault::ContainerEngine].map(|fault| fault.reason("details"));

@@ -76,7 +76,7 @@ mod tests {
     fn last_checkpoint_is_awaited_while_it_is_read_but_not_during_an_outage() {
         let mut env = StateFixture::finalized();
         env.node("n1", &[]);
-        env.submit("version: 1\nname: c\nstages: { a: { run: x, checkpoint: saved } }\n");
+        env.submit("version: 3\nname: c\nstages: { a: { run: x, checkpoint: saved } }\n");
         env.queue("c-1/a", Vec::new());
         let attempt = env.place("c-1/a", &["n1"]);
         let root = Digest::of(b"checkpoint").to_string();

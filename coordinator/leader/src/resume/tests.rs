@@ -11,7 +11,7 @@ use super::*;
 use crate::desired_set::desired_set;
 use crate::reproduction::reproducing_run;
 
-const FILE: &str = "version: 2
+const FILE: &str = "version: 3
 name: t
 params: { lr: 0.1 }
 stages:
@@ -66,7 +66,7 @@ fn plan(
     lost: &[&str],
 ) -> Result<ResumePlan, String> {
     let earlier = run(env, earlier);
-    let pipeline = runyard_pipeline::parse("runyard.yaml", file).expect("a pipeline").pipeline;
+    let pipeline = runyard_test_state::pipeline(file);
     let params = pipeline.resolve_params([]).expect("defaults").into_iter();
     let params = params.map(|(name, value)| (name.to_string(), value.to_string())).collect();
     let new = Run { pipeline: Arc::new(pipeline), params, ..earlier.clone() };
@@ -146,7 +146,7 @@ fn resume_is_refused_with_the_reason() {
         (FILE.to_owned(), &["a", "b"][..], "have been lost"),
         (FILE.replace("checkpoint: ckpt, ", ""), &[], "has no `checkpoint:` now"),
         (FILE.replace("train:", "fit:"), &[], "has no such task"),
-        (FILE.replace("version: 2", "version: 1"), &[], "keep `version: 2`"),
+        (FILE.replace("version: 3", "version: 1"), &[], "keep `version: 3`"),
     ] {
         let error = plan(&env, "t-1", &file, lost).expect_err(reason);
         assert!(error.contains(reason), "{error}");

@@ -9,7 +9,7 @@ use super::*;
 use crate::release::NoSnapshots;
 use crate::{TaskReadiness, task_readiness, task_variables};
 
-const FILE: &str = "version: 2
+const FILE: &str = "version: 3
 name: t
 stages:
   prep: { run: x, outputs: { rows: out } }
@@ -92,7 +92,7 @@ fn results_that_do_not_fit_are_refused() {
     env.submit(FILE);
     env.submit(FILE);
     env.mark_as_fork("t-3");
-    let small = "version: 2\nname: collected\nstages:\n  train: { run: x, outputs: { model: out } }\n  \
+    let small = "version: 3\nname: collected\nstages:\n  train: { run: x, outputs: { model: out } }\n  \
                  eval: { run: x, inputs: { model: train.model } }\n";
     env.submit(small);
     env.work("collected-1/train", "n1", "model");

@@ -381,11 +381,11 @@ mod tests {
     fn limit_on_the_queue_hides_neither_a_newcomer_nor_a_reserved_task() {
         let mut env = StateFixture::new();
         let stages: String = (10..40).map(|n| format!("  s{n}: {{ run: x }}\n")).collect();
-        env.submit(&format!("version: 1\nname: many\nstages:\n{stages}"));
+        env.submit(&format!("version: 3\nname: many\nstages:\n{stages}"));
         (10..40).for_each(|number| env.queue(&format!("many-1/s{number}"), Vec::new()));
         env.crowd();
         let project = "other".parse().expect("a name");
-        env.submit_to(&project, "version: 1\nname: late\nstages: { a: { run: x } }\n");
+        env.submit_to(&project, "version: 3\nname: late\nstages: { a: { run: x } }\n");
         let late = TaskKey::parse(&project, "late-1/a").expect("a key");
         env.queue_task(late.clone(), Vec::new());
         let reserved = runyard_test_state::task("crowd-1/a[4000]");
@@ -401,7 +401,7 @@ mod tests {
         const MOST: usize = 8;
         let mut env = StateFixture::new();
         let stages: String = (10..30).map(|n| format!("  s{n}: {{ run: x }}\n")).collect();
-        env.submit(&format!("version: 1\nname: many\nstages:\n{stages}"));
+        env.submit(&format!("version: 3\nname: many\nstages:\n{stages}"));
         for number in 10..30 {
             env.queue(&format!("many-1/s{number}"), Vec::new());
         }

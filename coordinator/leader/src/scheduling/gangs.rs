@@ -84,7 +84,7 @@ mod tests {
 
     use super::*;
 
-    const GANG: &str = "version: 1\nname: gang\nstages:\n  a: { run: 'true', nodes: 2, resources: { cpu: 8 } }\n  b: { run: 'true', resources: { cpu: 8 } }\n";
+    const GANG: &str = "version: 3\nname: gang\nstages:\n  a: { run: 'true', nodes: 2, resources: { cpu: 8 } }\n  b: { run: 'true', resources: { cpu: 8 } }\n";
 
     fn lost(pipeline: &str) -> (StateFixture, AttemptKey) {
         let mut env = StateFixture::new();
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn survivors_are_not_stopped_for_a_node_whose_agent_is_too_old() {
-        let (mut env, other) = lost(&GANG.replace("version: 1", "version: 2"));
+        let (mut env, other) = lost(GANG);
         env.finish(other, Outcome::Succeeded, 0, Default::default());
         for new_pipelines in [false, true] {
             let soft_state = LeaderSoftState::new();

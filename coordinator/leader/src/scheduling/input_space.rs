@@ -296,7 +296,7 @@ mod tests {
         soft_state.open_session(&node, mpsc::channel(1).0, AgentCapabilities::default());
         let stage = "{ run: x, resources: { cpu: 0.1 } }";
         env.submit(&format!(
-            "version: 1\nname: p\nstages: {{ a: {stage}, b: {stage}, c: {stage} }}\n"
+            "version: 3\nname: p\nstages: {{ a: {stage}, b: {stage}, c: {stage} }}\n"
         ));
         for (task, content) in [("p-1/a", "rows"), ("p-1/b", "images"), ("p-1/c", "rows")] {
             env.queue(task, input(content));

@@ -251,7 +251,7 @@ mod tests {
     use crate::scheduling::demands::ready_demands;
     use crate::scheduling::placement::cluster_snapshot;
 
-    const WORK: &str = "version: 1\nname: w\nstages:\n  plain: { run: x, resources: { cpu: 8 } }\n  alone: { run: x, exclusive: true, resources: { cpu: 8 } }\n  urgent: { run: x, priority: high, resources: { cpu: 4 } }\n";
+    const WORK: &str = "version: 3\nname: w\nstages:\n  plain: { run: x, resources: { cpu: 8 } }\n  alone: { run: x, exclusive: true, resources: { cpu: 8 } }\n  urgent: { run: x, priority: high, resources: { cpu: 4 } }\n";
 
     /// Creates a state in which task `runs` occupies the only node and the urgent task is queued.
     fn contended(runs: &str) -> (StateFixture, AttemptKey) {

@@ -42,7 +42,7 @@ mod tests {
         env.devices("n1", 2);
         let stage = "{ run: x, resources: { gpu: 1 } }";
         env.submit(&format!(
-            "version: 1\nname: t\nstages: {{ a: {stage}, b: {stage}, c: {stage} }}\n"
+            "version: 3\nname: t\nstages: {{ a: {stage}, b: {stage}, c: {stage} }}\n"
         ));
         for task in ["t-1/a", "t-1/b", "t-1/c"] {
             env.queue(task, Vec::new());

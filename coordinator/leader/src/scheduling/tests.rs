@@ -43,7 +43,7 @@ fn task_with_mount_input_is_placed_only_on_nodes_offering_the_mount() {
     env.node("n1", &["/database", "/other"]);
     env.node("n2", &[]);
     env.submit(
-        "version: 1\nname: read\nstages:\n  a: { run: 'true', inputs: { rows: 'mount:/data/rows' } }\n  b: { run: 'true' }\n",
+        "version: 3\nname: read\nstages:\n  a: { run: 'true', inputs: { rows: 'mount:/data/rows' } }\n  b: { run: 'true' }\n",
     );
     let source = ResolvedSource::Mount {
         listing: None,
@@ -75,7 +75,7 @@ fn a39_unschedulable_backlog_does_not_block_other_tasks() {
     let mut env = StateFixture::new();
     env.node("n1", &[]);
     env.crowd();
-    env.submit("version: 1\nname: late\nstages: { a: { run: x } }\n");
+    env.submit("version: 3\nname: late\nstages: { a: { run: x } }\n");
     env.queue("late-1/a", Vec::new());
     assert_eq!(places(&env), BTreeMap::from([("late-1/a".to_owned(), "n1".to_owned())]));
 }
@@ -85,7 +85,7 @@ fn a24_run_is_not_scheduled_while_its_user_lacks_submit_permission() {
     let mut env = StateFixture::new();
     env.state.version = STATE_VERSION;
     env.node("n1", &[]);
-    env.submit("version: 1\nname: t\nstages: { a: { run: x } }\n");
+    env.submit("version: 3\nname: t\nstages: { a: { run: x } }\n");
     env.queue("t-1/a", Vec::new());
     let is_placed = |env: &StateFixture| !places(env).is_empty();
     assert!(is_placed(&env), "there were no users when this state began");
@@ -122,7 +122,7 @@ fn a39_gpus_count_against_project_quota_until_released_or_lost() {
     let (project, principal) = (ProjectName::default_project(), "ada".into());
     env.ok(Command::SetQuota(SetQuota { project, quota, principal }));
     env.submit(
-        "version: 1\nname: t\nstages:\n  gang: { run: x, nodes: 2, resources: { gpu: 1 } }\n  next: { run: x, resources: { gpu: 1 } }\n",
+        "version: 3\nname: t\nstages:\n  gang: { run: x, nodes: 2, resources: { gpu: 1 } }\n  next: { run: x, resources: { gpu: 1 } }\n",
     );
     env.queue("t-1/gang", Vec::new());
     let gang = env.place_on("t-1/gang", "n1:0 n2:0");
@@ -153,7 +153,7 @@ fn a39_replica_gpus_are_counted_separately_in_project_quota_usage() {
     env.ok(Command::SetQuota(SetQuota { project: project.clone(), quota, principal }));
     let number = env.deploy(1, None);
     env.place_on(&format!("digits@{number}/replica[0]"), "n1:0");
-    env.submit("version: 1\nname: t\nstages: { a: { run: x, resources: { gpu: 1 } } }\n");
+    env.submit("version: 3\nname: t\nstages: { a: { run: x, resources: { gpu: 1 } } }\n");
     env.queue("t-1/a", Vec::new());
     env.place_on("t-1/a", "n1:1");
     let known = cluster_snapshot(&env.state).gpu_quotas[&project];
@@ -163,7 +163,7 @@ fn a39_replica_gpus_are_counted_separately_in_project_quota_usage() {
 #[test]
 fn node_accepts_only_tasks_likely_to_finish_before_maintenance() {
     const HOUR_MS: u64 = 3_600_000;
-    let text = "version: 1\nname: m\nstages:\n  timed: { run: x, timeout: 3h }\n  new: { run: x }\n  saves: { run: x, timeout: 3h, checkpoint: c }\n";
+    let text = "version: 3\nname: m\nstages:\n  timed: { run: x, timeout: 3h }\n  new: { run: x }\n  saves: { run: x, timeout: 3h, checkpoint: c }\n";
     let mut env = StateFixture::new();
     env.state.version = STATE_VERSION;
     env.node("n1", &[]);
@@ -198,7 +198,7 @@ fn retry_after_infrastructure_error_avoids_faulty_device_or_node() {
     env.node("n1", &[]);
     env.devices("n1", 3);
     env.submit(
-        "version: 1\nname: one\nstages:\n  a: { run: 'true', resources: { gpu: 1 }, retry: { max: 9, on: [error, failure], backoff: 1s } }\n",
+        "version: 3\nname: one\nstages:\n  a: { run: 'true', resources: { gpu: 1 }, retry: { max: 9, on: [error, failure], backoff: 1s } }\n",
     );
     env.queue("one-1/a", Vec::new());
     let fail = |env: &mut StateFixture, cause| {
@@ -233,7 +233,7 @@ fn gang_retry_avoids_only_failed_workers_placement() {
         env.devices(name, 1);
     }
     env.submit(
-        "version: 1\nname: gang\nstages:\n  a: { run: 'true', nodes: 2, resources: { gpu: 1 } }\n",
+        "version: 3\nname: gang\nstages:\n  a: { run: 'true', nodes: 2, resources: { gpu: 1 } }\n",
     );
     env.queue("gang-1/a", Vec::new());
     let placed = &plan(&env).placements[0];
@@ -254,7 +254,7 @@ fn f27_replacement_for_attempt_on_lost_node_is_not_prefetched() {
     env.node("n1", &[]);
     env.node("n2", &[]);
     env.submit(
-        "version: 1\nname: many\nstages:\n  a: { run: 'true', resources: { cpu: 8 }, matrix: { axes: { n: [0, 1, 2, 3] } } }\n",
+        "version: 3\nname: many\nstages:\n  a: { run: 'true', resources: { cpu: 8 }, matrix: { axes: { n: [0, 1, 2, 3] } } }\n",
     );
     env.work("many-1/a[0]", "n1", "made");
     for key in ["many-1/a[1]", "many-1/a[2]", "many-1/a[3]"] {

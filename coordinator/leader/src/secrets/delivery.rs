@@ -225,21 +225,18 @@ fn decrypt_secrets(
 #[cfg(test)]
 mod tests {
     use runyard_state::entity::Role;
-    use runyard_state::{
-        Command, ReportWorkers, STATE_VERSION, SetVersion, StopAttempt, WorkerStep,
-    };
+    use runyard_state::{Command, ReportWorkers, STATE_VERSION, StopAttempt, WorkerStep};
     use runyard_test_state::{StateFixture, node, task};
     use runyard_types::{AttemptKey, Cause};
     use tonic::Code;
 
     use super::*;
 
-    const TWO: &str = "version: 1\nname: two\nsecrets: [A, B]\nstages:\n  a: { run: x, secrets: A }\n  b: { run: x }\n";
+    const TWO: &str = "version: 3\nname: two\nsecrets: [A, B]\nstages:\n  a: { run: x, secrets: A }\n  b: { run: x }\n";
 
     #[test]
     fn a15_a16_secrets_are_granted_only_to_node_starting_a_stage_that_declares_them() {
         let mut env = StateFixture::new();
-        env.ok(Command::SetVersion(SetVersion { version: 2, principal: "ada".into() }));
         for name in ["n1", "n2"] {
             node(name, &[]).into_iter().for_each(|command| drop(env.ok(command)));
         }

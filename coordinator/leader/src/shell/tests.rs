@@ -11,7 +11,7 @@ use crate::old_agents::needs_agent_0_3;
 use crate::resolve::{TaskReadiness, task_readiness};
 
 const HOST: ShellHost = ShellHost { changes_bytes_max: 7 };
-const FILE: &str = "version: 2
+const FILE: &str = "version: 3
 name: t
 params: { lr: 0.1 }
 concurrency: { group: one }
@@ -175,7 +175,7 @@ fn shell_for_all_shards_lacks_the_variables_that_name_one() {
 
 /// Returns the pipeline of a shell for its only stage, which has an `idle` rule.
 fn idle_stage_as_host() -> Pipeline {
-    let file = "version: 2\nname: t\nstages:\n  train: { run: x, resources: { gpu: 1 }, \
+    let file = "version: 3\nname: t\nstages:\n  train: { run: x, resources: { gpu: 1 }, \
                 idle: { then: stop } }\n";
     let mut pipeline = runyard_pipeline::parse("runyard.yaml", file).expect("valid").pipeline;
     host_in_stage(&mut pipeline, "train", HOST, "wait").expect("it runs a command");

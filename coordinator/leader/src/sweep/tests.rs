@@ -29,7 +29,7 @@ const RANDOM: &str = "method: random, parameters: { x: { min: 0.0, max: 1.0 } }"
 /// Returns the pipeline `p` with the sweep `s`, followed by the stages in `rest`.
 fn file(tune: &str, rest: &str) -> String {
     format!(
-        "version: 1\nname: p\nstages:\n  s:\n    run: train\n    args: flags\n    outputs: {{ model: {{ path: out, type: model }} }}\n    tune: {{ metric: {{ name: loss, goal: min }}, {tune} }}\n{rest}"
+        "version: 3\nname: p\nstages:\n  s:\n    run: train\n    args: flags\n    outputs: {{ model: {{ path: out, type: model }} }}\n    tune: {{ metric: {{ name: loss, goal: min }}, {tune} }}\n{rest}"
     )
 }
 

@@ -94,7 +94,7 @@ fn removal_of_the_deployment_ends_the_recording() {
 fn submission_is_refused_with_a_remedy() {
     let cluster = capturing();
     let refusal = |stages: &str| {
-        let text = format!("version: 2\nname: p\nstages:\n{stages}");
+        let text = format!("version: 3\nname: p\nstages:\n{stages}");
         let pipeline = runyard_pipeline::parse("runyard.yaml", &text).expect("valid").pipeline;
         cluster.env.state.check_captures(&project(), &pipeline, &pipeline).expect_err("refused")
     };
@@ -113,7 +113,7 @@ fn submission_is_refused_with_a_remedy() {
 
 #[test]
 fn first_run_with_an_optional_input_is_accepted_and_warns_of_open_labels() {
-    let text = "version: 2
+    let text = "version: 3
 name: p
 triggers: { dataset: fresh }
 stages:

@@ -265,7 +265,7 @@ mod tests {
         let (counters, mut env) = (EventCounters::default(), StateFixture::new());
         env.ok(Command::SetVersion(SetVersion { version: STATE_VERSION, principal: "ada".into() }));
         env.node("n1", &[]);
-        env.submit("version: 1\nname: w\nstages:\n  a: { run: x }\n  b: { run: x }\n");
+        env.submit("version: 3\nname: w\nstages:\n  a: { run: x }\n  b: { run: x }\n");
         for task in ["w-1/a", "w-1/b"] {
             env.queue(task, Vec::new());
             let attempt = env.place(task, &["n1"]);

@@ -176,7 +176,7 @@ mod tests {
             let mut env = StateFixture::new();
             env.state.version = runyard_state::STATE_VERSION;
             let stages = stages.replace("SWEEP", SWEEP);
-            env.submit(&format!("version: 1\nname: t\nstages: {{ {stages} }}\n"));
+            env.submit(&format!("version: 3\nname: t\nstages: {{ {stages} }}\n"));
             let run = env.state.runs.values().next().expect("a run");
             let found = find(&env.state, run, stage).map(|summary| view::sweep(&summary).name);
             found.map_err(|error| (error.code(), error.message().to_owned()))

@@ -143,7 +143,7 @@ mod tests {
         let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.devices("n1", 1);
-        env.submit("version: 1\nname: t\nstages: { a: { run: x, resources: { gpu: 1 } } }\n");
+        env.submit("version: 3\nname: t\nstages: { a: { run: x, resources: { gpu: 1 } } }\n");
         env.queue("t-1/a", Vec::new());
         let worker = WorkerKey { attempt: env.place_on("t-1/a", "n1:0"), rank: 0 };
         let items = vec![(worker, WorkerStep::Running { port: 0 })];

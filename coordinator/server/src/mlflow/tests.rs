@@ -29,7 +29,7 @@ use crate::startup::routes;
 use crate::testing::{HOST, TestResponse, TestServer};
 
 const PIPELINE: &str =
-    "version: 2\nname: digits\nstages:\n  train: { run: x }\n  eval: { run: y }\n";
+    "version: 3\nname: digits\nstages:\n  train: { run: x }\n  eval: { run: y }\n";
 /// Live workers on node `n1`. `digits-2` is a fork's run.
 pub(super) const TRAIN: &str = "digits-1/train.1:0";
 pub(super) const EVAL: &str = "digits-1/eval.1:0";

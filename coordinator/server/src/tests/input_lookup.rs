@@ -27,11 +27,11 @@ use crate::testing::TestServer;
 const LONG: Duration = Duration::from_secs(60);
 
 const READS: &str =
-    "version: 1\nname: read\nstages:\n  a: { run: 'true', inputs: { data: 'mount:/data/rows' } }\n";
-const READS_BYTES: &str = "version: 1\nname: read\nstages:\n  a: { run: 'true', inputs: { data: { from: 'mount:/data/rows', digest: true } } }\n";
+    "version: 3\nname: read\nstages:\n  a: { run: 'true', inputs: { data: 'mount:/data/rows' } }\n";
+const READS_BYTES: &str = "version: 3\nname: read\nstages:\n  a: { run: 'true', inputs: { data: { from: 'mount:/data/rows', digest: true } } }\n";
 
 const IN_IMAGE: &str =
-    "version: 1\nname: read\nstages:\n  a: { run: 'true', image: 'python:3.12' }\n";
+    "version: 3\nname: read\nstages:\n  a: { run: 'true', image: 'python:3.12' }\n";
 
 /// A coordinator that is the leader.
 struct LookupFixture {
@@ -322,7 +322,7 @@ async fn stages_arriving_during_mount_lookup_share_the_next_lookup() {
         others.push(scene.submit(READS).await);
     }
     // The pass that resolves a later run has seen all of these.
-    let later = scene.submit("version: 1\nname: read\nstages:\n  a: { run: 'true' }\n").await;
+    let later = scene.submit("version: 3\nname: read\nstages:\n  a: { run: 'true' }\n").await;
     scene.resolved(&later).await;
     scene.answer(request, "rows").await;
     scene.resolved(&first).await;

@@ -15,7 +15,7 @@ async fn f29_a_cloned_agent_is_named_and_cordoned_and_nothing_is_stopped() {
         Session::open(group.agent(&identity), hello("node-1", 0xa, 1)).await.expect("open");
     let submission = SubmitRequest {
         idempotency_key: ulid::Ulid::generate().to_string(),
-        pipeline: "version: 1\nname: one\nstages:\n  a:\n    run: sleep 60\n    cache: false\n"
+        pipeline: "version: 3\nname: one\nstages:\n  a:\n    run: sleep 60\n    cache: false\n"
             .into(),
         ..SubmitRequest::default()
     };
@@ -89,7 +89,7 @@ async fn f29_cloned_agents_worker_reports_are_ignored_while_original_is_alive() 
         Session::open(group.agent(&identity), hello("node-1", 1, 1)).await.expect("open");
     let submission = SubmitRequest {
         idempotency_key: ulid::Ulid::generate().to_string(),
-        pipeline: "version: 1\nname: one\nstages:\n  a:\n    run: sleep 60\n    cache: false\n"
+        pipeline: "version: 3\nname: one\nstages:\n  a:\n    run: sleep 60\n    cache: false\n"
             .into(),
         ..SubmitRequest::default()
     };

@@ -239,7 +239,7 @@ async fn wait_state(runs: &mut RunsClient<Authed>, run: &str, state: &str) {
 }
 
 /// A pipeline of ten short tasks, of which two fit on a test node at once.
-const MANY: &str = "version: 1\nname: many\nstages:\n  short:\n    run: 'true'\n    cache: false\n    resources: { cpu: 2 }\n    matrix: { axes: { n: [0, 1, 2, 3, 4, 5, 6, 7, 8, 9] } }\n";
+const MANY: &str = "version: 3\nname: many\nstages:\n  short:\n    run: 'true'\n    cache: false\n    resources: { cpu: 2 }\n    matrix: { axes: { n: [0, 1, 2, 3, 4, 5, 6, 7, 8, 9] } }\n";
 
 /// Completes each desired worker as soon as it may run, until `tasks` are done. Returns the highest
 /// number of prefetched workers seen waiting at once.
@@ -349,7 +349,7 @@ async fn older_agent_gets_no_prefetched_tasks() {
     coordinator.stop().await;
 }
 
-const TWO: &str = "version: 1\nname: two\nstages:\n  a:\n    run: echo a\n    cache: false\n  b:\n    needs: a\n    run: echo b\n    cache: false\n";
+const TWO: &str = "version: 3\nname: two\nstages:\n  a:\n    run: echo a\n    cache: false\n  b:\n    needs: a\n    run: echo b\n    cache: false\n";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_stages_run_one_after_the_other_and_survive_a_restart() {

@@ -39,7 +39,7 @@ async fn gang_outcome_comes_from_failed_worker_not_stopped_worker() {
     }
     submit(
         &group,
-        "version: 1\nname: gang\nstages:\n  a: { run: 'true', nodes: 2, cache: false }\n",
+        "version: 3\nname: gang\nstages:\n  a: { run: 'true', nodes: 2, cache: false }\n",
     )
     .await;
     let mut keys = Vec::new();
@@ -101,7 +101,7 @@ async fn node_behind_nat_joins_gang_only_on_shared_named_network() {
     }
     submit(
         &group,
-        "version: 1\nname: gang\nstages:\n  a: { run: 'true', nodes: 2, cache: false }\n",
+        "version: 3\nname: gang\nstages:\n  a: { run: 'true', nodes: 2, cache: false }\n",
     )
     .await;
     wait_for_async("the reason in words", DEADLINE, async || {
@@ -128,7 +128,7 @@ async fn invalid_worker_report_does_not_drop_other_reports() {
     let identity = group.join("node-1").await;
     let mut session =
         Session::open(group.agent(&identity), hello("node-1", 1, 1)).await.expect("open");
-    submit(&group, "version: 1\nname: one\nstages:\n  a: { run: 'true', cache: false }\n").await;
+    submit(&group, "version: 3\nname: one\nstages:\n  a: { run: 'true', cache: false }\n").await;
     let key = "one-1/a.1:0";
     session.desired(|set| set.workers.iter().any(|worker| worker.key == key)).await;
     let strange = [

@@ -24,7 +24,7 @@ async fn begin(group: &Group, session: &mut Session, project: &str) {
     let submission = SubmitRequest {
         project: project.into(),
         idempotency_key: ulid::Ulid::generate().to_string(),
-        pipeline: "version: 1\nname: one\nstages:\n  a: { run: sleep 60, cache: false }\n".into(),
+        pipeline: "version: 3\nname: one\nstages:\n  a: { run: sleep 60, cache: false }\n".into(),
         ..SubmitRequest::default()
     };
     group.runs(&group.admin).submit(submission).await.expect("submitted");

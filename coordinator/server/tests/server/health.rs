@@ -18,7 +18,7 @@ fn health(trouble: &str) -> NodeHealth {
 async fn submit(group: &Group) {
     let submission = SubmitRequest {
         idempotency_key: ulid::Ulid::generate().to_string(),
-        pipeline: "version: 1\nname: one\nstages:\n  a: { run: 'true', cache: false }\n".into(),
+        pipeline: "version: 3\nname: one\nstages:\n  a: { run: 'true', cache: false }\n".into(),
         ..SubmitRequest::default()
     };
     group.runs(&group.admin).submit(submission).await.expect("submitted");

@@ -25,7 +25,7 @@ async fn ended(group: &Group, identity: &AgentIdentity, exit: Option<Exit>) {
         Session::open(group.agent(identity), hello("node-1", 1, 1)).await.expect("open");
     let submission = SubmitRequest {
         idempotency_key: ulid::Ulid::generate().to_string(),
-        pipeline: "version: 1\nname: one\nstages:\n  a:\n    run: echo a\n    cache: false\n"
+        pipeline: "version: 3\nname: one\nstages:\n  a:\n    run: echo a\n    cache: false\n"
             .into(),
         ..SubmitRequest::default()
     };

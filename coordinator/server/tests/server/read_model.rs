@@ -15,7 +15,7 @@ async fn f10_coordinator_with_corrupt_read_model_still_accepts_and_lists_runs() 
     .await;
     let submission = SubmitRequest {
         idempotency_key: ulid::Ulid::generate().to_string(),
-        pipeline: "version: 1\nname: one\nstages:\n  a: { run: 'true' }\n".into(),
+        pipeline: "version: 3\nname: one\nstages:\n  a: { run: 'true' }\n".into(),
         ..SubmitRequest::default()
     };
     group.runs(&group.admin).submit(submission).await.expect("submitted");

@@ -35,7 +35,7 @@ async fn open(
     events.next().await.expect("an event, or why there is none")?;
     let submission = SubmitRequest {
         idempotency_key: ulid::Ulid::generate().to_string(),
-        pipeline: "version: 1\nname: one\nstages:\n  a:\n    run: echo a\n".into(),
+        pipeline: "version: 3\nname: one\nstages:\n  a:\n    run: echo a\n".into(),
         ..SubmitRequest::default()
     };
     let run = group.runs(token).submit(submission).await?.into_inner().run;

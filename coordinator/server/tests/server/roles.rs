@@ -15,8 +15,8 @@ use tonic::{Code, Status};
 
 use crate::common::{DEADLINE, Group, Session, hello, report};
 
-const PLAIN: &str = "version: 1\nname: one\nstages:\n  a: { run: 'true', cache: false }\n";
-const DEPLOYS: &str = "version: 1\nname: two\nstages:\n  a: { run: 'true' }\n  serve:\n    deploy: { name: digits, model: digits@1, run: x }\n    needs: a\n";
+const PLAIN: &str = "version: 3\nname: one\nstages:\n  a: { run: 'true', cache: false }\n";
+const DEPLOYS: &str = "version: 3\nname: two\nstages:\n  a: { run: 'true' }\n  serve:\n    deploy: { name: digits, model: digits@1, run: x }\n    needs: a\n";
 
 /// Creates a user token, as an admin.
 pub(crate) async fn token(group: &Group, name: &str, role: &str, project: &str) -> UserToken {

@@ -51,7 +51,7 @@ async fn oversized_result_fails_attempt_with_explanation() {
     let identity = group.join("node-1").await;
     let mut session =
         Session::open(group.agent(&identity), hello("node-1", 1, 1)).await.expect("open");
-    let one = "version: 1\nname: one\nstages:\n  a: { run: 'true', cache: false }\n";
+    let one = "version: 3\nname: one\nstages:\n  a: { run: 'true', cache: false }\n";
     let name = submit(&group, submission(one)).await.expect("submitted");
     let key = "one-1/a.1:0";
     session.desired(|set| set.workers.iter().any(|worker| worker.key == key)).await;
@@ -75,7 +75,7 @@ async fn results_of_many_workers_are_split_across_log_entries() {
     let identity = group.join("node-1").await;
     let mut session =
         Session::open(group.agent(&identity), hello("node-1", 1, 1)).await.expect("open");
-    let many = "version: 1\nname: many\nstages:\n  a:\n    run: 'true'\n    cache: false\n    resources: { cpu: 0.5 }\n    matrix: { axes: { n: [0, 1, 2, 3, 4, 5, 6, 7] } }\n";
+    let many = "version: 3\nname: many\nstages:\n  a:\n    run: 'true'\n    cache: false\n    resources: { cpu: 0.5 }\n    matrix: { axes: { n: [0, 1, 2, 3, 4, 5, 6, 7] } }\n";
     let name = submit(&group, submission(many)).await.expect("submitted");
     let set = session.desired(|set| set.workers.len() == 8).await;
     // Each report is within its limit, but together they exceed one log entry.
@@ -92,7 +92,7 @@ async fn a12_oversized_stage_is_rejected_at_submit_with_its_location() {
     let long = "x".repeat(300 << 10);
     let stage = |name: &str, what: &str| {
         format!(
-            "version: 1\nname: big\nstages:\n  small: {{ run: 'true' }}\n  {name}: {{ {what} }}\n"
+            "version: 3\nname: big\nstages:\n  small: {{ run: 'true' }}\n  {name}: {{ {what} }}\n"
         )
     };
     for (what, word) in [

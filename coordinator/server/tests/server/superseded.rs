@@ -9,7 +9,7 @@ use runyard_types::ProjectName;
 
 use crate::common::{Group, Session, hello, report};
 
-const PIPELINE: &str = "version: 1\nname: one\nstages:\n  a: { run: sleep 60, cache: false }\n";
+const PIPELINE: &str = "version: 3\nname: one\nstages:\n  a: { run: sleep 60, cache: false }\n";
 
 /// Seals one line of a worker's metrics at offset `from`, and returns the next offset.
 async fn measure(

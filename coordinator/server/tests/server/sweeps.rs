@@ -8,7 +8,7 @@ use tonic::{Code, Request};
 use crate::common::Group;
 use crate::roles::{submit, token};
 
-const DEPLOYS: &str = "version: 1
+const DEPLOYS: &str = "version: 3
 name: t
 stages:
   search:

@@ -18,7 +18,7 @@ const KEY: &str = "one-1/a.1:0";
 fn submission(code_root: &str) -> SubmitRequest {
     SubmitRequest {
         idempotency_key: ulid::Ulid::generate().to_string(),
-        pipeline: "version: 1\nname: one\nstages:\n  a:\n    run: echo a\n    cache: false\n    outputs:\n      out: out\n"
+        pipeline: "version: 3\nname: one\nstages:\n  a:\n    run: echo a\n    cache: false\n    outputs:\n      out: out\n"
             .into(),
         code_root: code_root.into(),
         ..SubmitRequest::default()

@@ -226,7 +226,7 @@ mod tests {
 
     #[test]
     fn renewal_runs_only_evaluations_and_light_stages() {
-        let text = "version: 2
+        let text = "version: 3
 name: p
 stages:
   clean: { run: a, outputs: { rows: out } }

@@ -272,13 +272,12 @@ mod tests {
 
         /// Submits a run with four tasks.
         fn submit(&mut self, place: &str) -> Result<String, String> {
-            let parsed = runyard_pipeline::parse("runyard.yaml", GRID).expect("a pipeline");
             let key = Uid(ulid::Ulid::from_parts(WALL_MS, self.index.into()));
             let request = Digest::of(b"request");
             let answer = self.apply(Command::SubmitRun(Box::new(SubmitRun {
                 project: project(place),
                 idempotency: IdempotencyKey { principal: "ann".into(), key, request },
-                pipeline: parsed.pipeline,
+                pipeline: runyard_test_state::pipeline(GRID),
                 params: BTreeMap::new(),
                 code_root: None,
                 files: BTreeMap::new(),

@@ -194,12 +194,10 @@ impl TestEnv {
     }
 
     pub(crate) fn submission(&mut self, text: &str) -> SubmitRun {
-        let parsed = runyard_pipeline::parse("runyard.yaml", text);
-        let parsed = parsed.unwrap_or_else(|errors| panic!("{errors:#?}"));
         SubmitRun {
             project: project(),
             idempotency: self.key(),
-            pipeline: parsed.pipeline,
+            pipeline: runyard_test_state::pipeline(text),
             params: BTreeMap::new(),
             code_root: None,
             files: BTreeMap::new(),

@@ -166,7 +166,7 @@ mod tests {
     fn too_many_test_rows_are_refused() {
         let dir = tempfile::tempdir().expect("a directory");
         std::fs::write(dir.path().join("a.csv"), "id\n1\n2\n3\n").expect("a file");
-        let file = "version: 2\nname: t\nstages:\n  a:\n    run: x\n    \
+        let file = "version: 3\nname: t\nstages:\n  a:\n    run: x\n    \
                     inputs: { a: 'dataset://a', b: 'dataset://b' }\n    \
                     overlap: { train: a, test: b, on: id, max: 100% }\n";
         let parsed = runyard_pipeline::parse("runyard.yaml", file).expect("it is valid");

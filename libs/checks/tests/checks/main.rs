@@ -23,7 +23,7 @@ fn fixture(name: &str) -> PathBuf {
 
 fn parse_checks(checks: &str) -> Vec<DataCheck> {
     let file = format!(
-        "version: 2\nname: t\nstages:\n  a:\n    run: x\n    \
+        "version: 3\nname: t\nstages:\n  a:\n    run: x\n    \
          outputs: {{ model: {{ path: m, register: m }} }}\n    inputs:\n      \
          d: {{ from: 'dataset://d', checks: [{checks}] }}\n"
     );

@@ -9,7 +9,7 @@ use crate::write_files;
 /// `settings` are the keys of an `overlap:` whose inputs are `a` and `b`.
 fn compare_paths(train: &Path, test: &Path, settings: &str) -> OverlapReport {
     let file = format!(
-        "version: 2\nname: t\nstages:\n  s:\n    run: x\n    \
+        "version: 3\nname: t\nstages:\n  s:\n    run: x\n    \
          inputs: {{ a: 'dataset://a', b: 'dataset://b' }}\n    overlap: {{ {settings} }}\n"
     );
     let parsed = runyard_pipeline::parse("runyard.yaml", &file).expect("the settings are valid");

@@ -102,7 +102,7 @@ mod tests {
     fn added(ignored: &str, stored: &[(&str, Code)], tasks: &[(&str, &str)]) -> Vec<String> {
         let mut env = StateFixture::finalized();
         let text = format!(
-            "version: 2\nname: t\nignore-warnings: [{ignored}]\nstages:\n  \
+            "version: 3\nname: t\nignore-warnings: [{ignored}]\nstages:\n  \
              eval: {{ run: x, results: rows.csv }}\n  other: {{ run: x, results: rows.csv }}\n  \
              gate: {{ gate: {{ results: eval, checks: {{ a: {{ metric: correct, min: 0.5 }} }} }} }}\n"
         );

@@ -223,7 +223,7 @@ fn superseded_versions_are_dropped_unless_something_refers_to_them() {
 
 #[test]
 fn pending_firing_moves_from_an_expired_version_to_the_latest() {
-    let text = "version: 2\nname: w\ntriggers: { dataset: [traffic] }\nstages: { a: { run: x } }\n";
+    let text = "version: 3\nname: w\ntriggers: { dataset: [traffic] }\nstages: { a: { run: x } }\n";
     let mut env = cluster(false);
     env.submit_with(text, |run| {
         let declaration = TriggerDeclaration::from_pipeline(&run.pipeline).expect("a trigger");

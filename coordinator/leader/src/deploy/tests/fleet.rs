@@ -80,7 +80,7 @@ impl Fleet {
     ) -> TaskKey {
         let gpu = self.replica_gpu;
         self.env.submit(&format!(
-            "version: 2\nname: s\nstages:\n  serve:\n    resources: {{ gpu: {gpu} }}\n    {stage_key}\n    \
+            "version: 3\nname: s\nstages:\n  serve:\n    resources: {{ gpu: {gpu} }}\n    {stage_key}\n    \
              deploy: {{ name: {name}, model: digits@1, run: {server}, {keys} }}\n"
         ));
         self.runs += 1;

@@ -38,7 +38,7 @@ fn running(fleet: &Fleet) -> String {
 
 fn train(fleet: &mut Fleet, priority: &str) {
     fleet.env.submit(&format!(
-        "version: 2\nname: t\nstages: {{ a: {{ run: x, priority: {priority}, resources: {{ gpu: 1 }} }} }}\n"
+        "version: 3\nname: t\nstages: {{ a: {{ run: x, priority: {priority}, resources: {{ gpu: 1 }} }} }}\n"
     ));
     fleet.env.queue("t-1/a", Vec::new());
 }

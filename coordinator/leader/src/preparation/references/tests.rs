@@ -59,7 +59,7 @@ fn promote(env: &mut StateFixture, made_from: &[Ancestor]) {
 
 fn pipeline(against: &str) -> String {
     format!(
-        "version: 2\nname: t\nstages:\n  a: {{ run: x, inputs: {{ i: {{ from: 'dataset://d', include: \
+        "version: 3\nname: t\nstages:\n  a: {{ run: x, inputs: {{ i: {{ from: 'dataset://d', include: \
          '*.csv', checks: {{ drift: '{against}' }} }} }} }}\n"
     )
 }

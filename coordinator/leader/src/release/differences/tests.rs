@@ -9,7 +9,7 @@ use runyard_types::{Digest, ProjectName};
 use super::super::snapshots::{NoSnapshots, SnapshotReader};
 use super::*;
 
-const FILE: &str = "version: 2
+const FILE: &str = "version: 3
 name: t
 params: { epochs: { type: int, default: 20 }, unnamed: { type: int, default: 1 } }
 stages:

@@ -7,7 +7,7 @@ use runyard_types::ProjectName;
 use super::Merge;
 use crate::release::NoSnapshots;
 
-const PIPELINE: &str = "version: 2
+const PIPELINE: &str = "version: 3
 name: p
 triggers: { push: { branches: [main] }, pull_request: {} }
 stages:
@@ -70,9 +70,7 @@ fn conditions_are_evaluated_for_the_base_branch_and_approvals_are_named() {
 
 #[test]
 fn server_counts_as_evaluated_unless_its_evaluation_has_ended_without_starting() {
-    let served = PIPELINE
-        .replace("version: 2", "version: 3")
-        .replace("results: rows.csv", "results: rows.csv, server: serve");
+    let served = PIPELINE.replace("results: rows.csv", "results: rows.csv, server: serve");
     let pipeline = format!(
         "{served}  other: {{ needs: gate, deploy: {{ name: other, model: m@champion, run: x }} }}\n"
     );

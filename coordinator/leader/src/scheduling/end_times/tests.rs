@@ -16,7 +16,7 @@ const TRAIN: &str = "p-1/train";
 fn cluster(keys: &str) -> StateFixture {
     let mut env = StateFixture::finalized();
     env.node("n1", &[]);
-    env.submit(&format!("version: 1\nname: p\nstages:\n  train: {{ run: x, retry: 0, {keys} }}\n"));
+    env.submit(&format!("version: 3\nname: p\nstages:\n  train: {{ run: x, retry: 0, {keys} }}\n"));
     env.queue(TRAIN, Vec::new());
     env
 }

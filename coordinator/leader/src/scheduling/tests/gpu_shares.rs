@@ -14,7 +14,7 @@ fn shared() -> (StateFixture, AttemptKey) {
     env.node("n1", &[]);
     env.devices("n1", 1);
     env.submit(
-        "version: 1\nname: s\nstages:\n  a: { run: x, resources: { gpu: 0.5 } }\n  \
+        "version: 3\nname: s\nstages:\n  a: { run: x, resources: { gpu: 0.5 } }\n  \
          b: { run: x, resources: { gpu: { share: 20GiB } } }\n",
     );
     let [first, _] = ["s-1/a", "s-1/b"].map(|key| {

@@ -11,7 +11,7 @@ use crate::scheduling::placement::place_queued_tasks;
 use crate::{AgentCapabilities, LeaderSoftState};
 
 const GIB: u64 = 1 << 30;
-const FILE: &str = "version: 2
+const FILE: &str = "version: 3
 name: p
 stages:
   a: { run: x, resources: { gpu: 1 } }

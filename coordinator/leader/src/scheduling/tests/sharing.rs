@@ -41,7 +41,7 @@ impl SharedCluster {
     /// Submits the run `NAME-1` of `user`, whose only stage `s` has the keys in `stage`.
     fn submit(&mut self, user: &str, name: &str, stage: &str) {
         self.env
-            .submit(&format!("version: 1\nname: {name}\nstages:\n  s: {{ run: x, {stage} }}\n"));
+            .submit(&format!("version: 3\nname: {name}\nstages:\n  s: {{ run: x, {stage} }}\n"));
         let key = (ProjectName::default_project(), format!("{name}-1").parse().expect("a name"));
         let run = Run { principal: user.into(), ..Run::clone(&self.env.state.runs[&key]) };
         self.env.state.runs.insert_mut(key, Arc::new(run));

@@ -8,7 +8,7 @@ use runyard_test_state::deployments::{change_deployment, serving_fixture};
 
 use super::*;
 
-const PIPELINE: &str = "version: 2
+const PIPELINE: &str = "version: 3
 name: nightly
 secrets: [KEY]
 triggers: { dataset: [clicks] }
@@ -26,7 +26,7 @@ fn with_trigger() -> StateFixture {
     let declaration = TriggerDeclaration::from_pipeline(&pipeline).expect("a trigger");
     let file =
         SubmittedFile { name: "runyard.yaml".into(), text: PIPELINE.into(), params: [].into() };
-    env.submit_with("version: 2\nname: first\nstages:\n  a: { run: 'true' }\n", |run| {
+    env.submit_with("version: 3\nname: first\nstages:\n  a: { run: 'true' }\n", |run| {
         run.data_trigger = Some(DataTriggerChange::Declare(declaration, file));
     });
     env

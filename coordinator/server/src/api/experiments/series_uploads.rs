@@ -87,7 +87,7 @@ mod tests {
     fn ended_task_lacks_points_until_its_last_upload() {
         let mut env = StateFixture::finalized();
         env.node("n1", &[]);
-        env.submit("version: 1\nname: t\nstages: { a: { run: x } }\n");
+        env.submit("version: 3\nname: t\nstages: { a: { run: x } }\n");
         env.queue("t-1/a", Vec::new());
         let attempt = env.place("t-1/a", &["n1"]);
         let missing = |env: &StateFixture, later_ms: u64| {

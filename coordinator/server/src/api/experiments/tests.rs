@@ -20,7 +20,7 @@ use super::*;
 use crate::api::runs::RunsService;
 use crate::testing::TestServer;
 
-const PIPELINE: &str = "version: 1\nname: t\nstages: { train: { run: x } }\n";
+const PIPELINE: &str = "version: 3\nname: t\nstages: { train: { run: x } }\n";
 const POINTS: i64 = 10_000;
 
 fn result(loss: f64) -> TaskResult {

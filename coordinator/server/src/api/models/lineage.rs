@@ -261,7 +261,7 @@ mod tests {
         let mut env = StateFixture::new();
         env.node("n1", &["/data"]);
         env.submit(
-            "version: 1\nname: digits\nstages:\n  train: { run: 'true', inputs: { rows: 'mount:/data/rows', words: 'mount:/data/words' } }\n",
+            "version: 3\nname: digits\nstages:\n  train: { run: 'true', inputs: { rows: 'mount:/data/rows', words: 'mount:/data/words' } }\n",
         );
         let mount = |name: &str| ResolvedInput {
             name: name.into(),

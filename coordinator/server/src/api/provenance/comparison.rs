@@ -238,7 +238,7 @@ mod tests {
         let mut env = runyard_test_state::StateFixture::finalized();
         env.node("n1", &[]);
         let [original, again] = [1, 2].map(|number| {
-            env.submit("version: 2\nname: t\nstages:\n  train: { run: x }\n");
+            env.submit("version: 3\nname: t\nstages:\n  train: { run: x }\n");
             let name = format!("t-{number}/train");
             env.queue(&name, Vec::new());
             let attempt = env.place(&name, &["n1"]);

@@ -17,7 +17,7 @@ fn two_backlogs() -> (StateFixture, QueueReport) {
         let stage = "{ run: x, resources: { gpu: 1 }, \
                      matrix: { axes: { n: [0, 1, 2, 3, 4, 5] }, max-parallel: 5 } }";
         let name: ProjectName = project.parse().expect("a name");
-        env.submit_to(&name, &format!("version: 1\nname: {project}\nstages: {{ a: {stage} }}\n"));
+        env.submit_to(&name, &format!("version: 3\nname: {project}\nstages: {{ a: {stage} }}\n"));
         for index in 0..6 {
             let key = TaskKey::parse(&name, &format!("{project}-1/a[{index}]")).expect("a task");
             env.queue_task(key, Vec::new());

@@ -89,7 +89,7 @@ mod tests {
     fn expired_logged_model_is_said_to_remain_in_mlflow() {
         let mut env = StateFixture::finalized();
         env.node("n1", &[]);
-        env.submit("version: 2\nname: t\nstages: { a: { run: x, outputs: { rows: out } } }\n");
+        env.submit("version: 3\nname: t\nstages: { a: { run: x, outputs: { rows: out } } }\n");
         env.work("t-1/a", "n1", "rows");
         let periods = [(RetainedData::Outputs, "1s".parse().ok())].into();
         let retention = SetRetention { project: None, periods, principal: "ada".into() };

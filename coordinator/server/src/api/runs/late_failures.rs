@@ -180,7 +180,7 @@ mod tests {
     /// stages.
     fn warnings(env: &StateFixture, gate_keys: &str, stages: &str, may_promote: bool) -> String {
         let text = format!(
-            "version: 2\nname: t\nstages:\n  train: {{ run: x, outputs: {{ model: out }} }}\n  \
+            "version: 3\nname: t\nstages:\n  train: {{ run: x, outputs: {{ model: out }} }}\n  \
              eval: {{ run: x, evaluates: {{ model: train.model }} }}\n  \
              gate: {{ gate: {{ results: eval, {gate_keys} }} }}\n{stages}"
         );

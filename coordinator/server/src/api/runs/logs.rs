@@ -344,7 +344,7 @@ mod tests {
         env.model();
         env.node("n1", &[]);
         env.submit(
-            "version: 1\nname: dl\nstages: { s: { deploy: { name: digits, model: digits@1, run: x } } }\n",
+            "version: 3\nname: dl\nstages: { s: { deploy: { name: digits, model: digits@1, run: x } } }\n",
         );
         let items = vec![(task("dl-1/s"), Resolution::Begin { inputs: Vec::new() })];
         env.ok(Command::ResolveTasks(ResolveTasks { items }));

@@ -270,7 +270,7 @@ mod tests {
         let (ctx, _dir) = coordinator(vec![PeerId(1), PeerId(2)]).await;
         let request = MetricsRequest { target: "digits-1".into(), ..Default::default() };
         let metrics = metrics(&ctx, request);
-        let pipeline = "version: 1\nname: one\nstages:\n  a: { run: 'true' }\n".to_owned();
+        let pipeline = "version: 3\nname: one\nstages:\n  a: { run: 'true' }\n".to_owned();
         let request = SubmitRequest { pipeline, ..Default::default() };
         let (metrics, plan) = tokio::join!(metrics, plan(&ctx, request));
         for refused in [

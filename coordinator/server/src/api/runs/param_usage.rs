@@ -122,7 +122,7 @@ mod tests {
             runyard_pipeline::parse("runyard.yaml", pipeline).expect("it is right").pipeline
         };
         let pipeline = parse(
-            "version: 1\nname: t\nparams: { lr: 0.1, seed: 1 }\nstages:\n  a: { run: 'python a.py $RUNYARD_PARAM_LR $RUNYARD_PARAM_SEED' }\n  b: { run: python b.py, code: [b.py] }\n  c: { run: python c.py, code: [c.py] }\n  d: { run: python d.py, code: [d.py] }\n",
+            "version: 3\nname: t\nparams: { lr: 0.1, seed: 1 }\nstages:\n  a: { run: 'python a.py $RUNYARD_PARAM_LR $RUNYARD_PARAM_SEED' }\n  b: { run: python b.py, code: [b.py] }\n  c: { run: python c.py, code: [c.py] }\n  d: { run: python d.py, code: [d.py] }\n",
         );
         let files = [
             file("b.py", "os.environ['RUNYARD_PARAM_LR']"),
@@ -138,7 +138,7 @@ mod tests {
         assert_eq!((of("lr"), of("seed")), (vec!["b", "c"], vec!["c"]));
 
         let nobody = parse(
-            "version: 1\nname: t\nparams: { lr: 0.1 }\nstages: { b: { run: python b.py } }\n",
+            "version: 3\nname: t\nparams: { lr: 0.1 }\nstages: { b: { run: python b.py } }\n",
         );
         assert_eq!(
             param_usage(&store, &project, &files, &nobody, &BTreeMap::new()),

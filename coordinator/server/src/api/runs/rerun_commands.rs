@@ -163,7 +163,7 @@ mod tests {
         let mut env = StateFixture::finalized();
         env.node("n1", &[]);
         env.submit(
-            "version: 2
+            "version: 3
 name: t
 stages:
   train: { run: x, outputs: { model: { path: out, type: model } } }
@@ -209,7 +209,7 @@ stages:
     #[test]
     fn resume_command_repeats_the_parameters_and_limits_of_the_run() {
         let mut env = StateFixture::finalized();
-        let file = "version: 2\nname: t\nparams: { lr: 0.1, note: x }\nstages: { a: { run: x } }\n";
+        let file = "version: 3\nname: t\nparams: { lr: 0.1, note: x }\nstages: { a: { run: x } }\n";
         env.submit_with(file, |run| {
             run.params = [("lr", "0.1"), ("note", "a b")].map(|(a, b)| (a.into(), b.into())).into();
             run.policy.no_promote = Some("asked for".into());

@@ -467,7 +467,7 @@ mod tests {
     fn short_attempt_duration_matches_process_runtime() {
         let mut env = StateFixture::new();
         env.node("n1", &[]);
-        env.submit("version: 1\nname: t\nstages: { a: { run: 'true' } }\n");
+        env.submit("version: 3\nname: t\nstages: { a: { run: 'true' } }\n");
         env.queue("t-1/a", Vec::new());
         let key = env.place("t-1/a", &["n1"]);
         let mut attempt = env.state.attempt(&key).expect("it was placed").1.clone();
@@ -489,7 +489,7 @@ mod tests {
         let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.node("n2", &[]);
-        env.submit("version: 1\nname: t\nstages: { a: { run: 'true' } }\n");
+        env.submit("version: 3\nname: t\nstages: { a: { run: 'true' } }\n");
         env.queue("t-1/a", Vec::new());
         let reason = |env: &StateFixture, key: &AttemptKey| {
             let (task, own) = env.state.attempt(key).expect("it was placed");

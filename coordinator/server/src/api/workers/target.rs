@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     const TWO: &str =
-        "version: 1\nname: two\nstages:\n  a: { run: x, nodes: 2 }\n  b: { run: x }\n";
+        "version: 3\nname: two\nstages:\n  a: { run: x, nodes: 2 }\n  b: { run: x }\n";
 
     #[test]
     fn exec_target_resolves_to_at_most_one_running_worker() {

@@ -126,7 +126,7 @@ async fn hanging_webhook_does_not_delay_one_whose_secret_is_set_late() {
     env.state.version = STATE_VERSION;
     env.model();
     env.submit(
-        "version: 1\nname: dl\nnotify: [{ url: HANGS }, { url: WORKS }]\n\
+        "version: 3\nname: dl\nnotify: [{ url: HANGS }, { url: WORKS }]\n\
          stages: { s: { deploy: { name: digits, model: digits@1, run: x } } }\n",
     );
     let items = vec![(task("dl-1/s"), Resolution::Begin { inputs: Vec::new() })];

@@ -199,7 +199,7 @@ fn drafts_of_all_tasks_of_a_run_share_a_limit() {
     let mut env = StateFixture::finalized();
     env.node("n1", &[]);
     let stage = format!("{{ run: x, matrix: {{ axes: {{ n: {:?} }} }} }}", Vec::from_iter(0..11));
-    env.submit(&format!("version: 2\nname: p\nstages:\n  a: {stage}\n"));
+    env.submit(&format!("version: 3\nname: p\nstages:\n  a: {stage}\n"));
     env.mark_as_fork("p-1");
 
     for index in 0..11 {
@@ -222,7 +222,7 @@ fn drafts_of_a_sibling_are_seen_only_by_its_own_seed() {
     for may_promote in [true, false] {
         let mut env = StateFixture::finalized();
         env.node("n1", &[]);
-        env.submit("version: 2\nname: p\nstages:\n  a: { run: x, seeds: 3 }\n");
+        env.submit("version: 3\nname: p\nstages:\n  a: { run: x, seeds: 3 }\n");
         if !may_promote {
             env.mark_as_fork("p-1");
         }

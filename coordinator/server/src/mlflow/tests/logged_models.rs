@@ -15,7 +15,7 @@ const WORKER: &str = "kept-1/train.1:0";
 async fn fixture() -> MlflowFixture {
     MlflowFixture::with(|env| {
         env.submit(
-            "version: 2\nname: kept\nstages:\n  train:\n    run: x\n    \
+            "version: 3\nname: kept\nstages:\n  train:\n    run: x\n    \
              outputs: { model: { logged-model: net, register: churn } }\n",
         );
         env.queue("kept-1/train", Vec::new());

@@ -26,7 +26,7 @@ async fn server_with(files: &[(String, Vec<u8>)]) -> TestServer {
     chunks.extend(tree.chunks);
     let mut env = StateFixture::finalized();
     env.node("n1", &[]);
-    env.submit("version: 1\nname: one\nstages: { a: { run: x }, b: { run: x } }\n");
+    env.submit("version: 3\nname: one\nstages: { a: { run: x }, b: { run: x } }\n");
     env.queue("one-1/a", Vec::new());
     let attempt = env.place("one-1/a", &["n1"]);
     let output = OutputRoot { root: tree.root, kind: String::new(), bytes: 1, files: 1 };
@@ -127,7 +127,7 @@ async fn tree_is_served_by_its_digest_only_in_its_own_project() {
 async fn downloaded_log_says_that_its_node_is_not_connected() {
     let mut env = StateFixture::finalized();
     env.node("n1", &[]);
-    env.submit("version: 1\nname: one\nstages: { a: { run: x } }\n");
+    env.submit("version: 3\nname: one\nstages: { a: { run: x } }\n");
     env.queue("one-1/a", Vec::new());
     let _ = env.place("one-1/a", &["n1"]);
     let server =

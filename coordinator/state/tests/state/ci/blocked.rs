@@ -39,8 +39,8 @@ fn blocked(source: TriggerSource, kind: BlockKind, reason: &str) -> PollUpdate {
 
 /// Returns a repository with two files that notify the same webhook.
 fn with_webhooks() -> TestEnv {
-    let parsed = runyard_pipeline::parse(FILE, &format!("{ONE}notify: {{ url: HOOK }}\n"));
-    let webhooks: Vec<Notify> = parsed.expect("parses").pipeline.notify;
+    let text = format!("{ONE}notify: {{ url: HOOK }}\n");
+    let webhooks: Vec<Notify> = runyard_test_state::pipeline(&text).notify;
     let files = [FILE, "b.runyard.yaml"].map(|file| (file.to_owned(), webhooks.clone()));
 
     let mut env = connected();

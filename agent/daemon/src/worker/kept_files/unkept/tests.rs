@@ -41,7 +41,7 @@ impl StartedWorker {
 
     /// Validates a stage with `lines`, and returns the notice of this worker with its outputs.
     fn notice_after_pasting(&mut self, lines: &str) -> String {
-        let text = format!("version: 2\nname: t\nstages:\n  a:\n    run: 'true'\n    {lines}\n");
+        let text = format!("version: 3\nname: t\nstages:\n  a:\n    run: 'true'\n    {lines}\n");
         let parsed = runyard_pipeline::parse("runyard.yaml", &text);
         let parsed = parsed.unwrap_or_else(|errors| panic!("{text}{errors:?}"));
         assert!(parsed.warnings.is_empty(), "{text}{:?}", parsed.warnings);

@@ -16,7 +16,7 @@ use super::*;
 use crate::api::experiments::compare::compare;
 use crate::testing::TestServer;
 
-const PIPELINE: &str = "version: 1\nname: t\nstages:\n  train:\n    run: x\n    \
+const PIPELINE: &str = "version: 3\nname: t\nstages:\n  train:\n    run: x\n    \
                         inputs: { rows: 'file:rows.csv', nas: 'mount:/nas' }\n";
 
 fn store_code(store: &BlobStore, files: &[(&str, &str)]) -> Digest {

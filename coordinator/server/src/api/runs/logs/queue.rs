@@ -140,7 +140,7 @@ mod tests {
         let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.submit(
-            "version: 1\nname: p\nstages: { a: { run: x }, b: { run: x }, c: { run: x } }\n",
+            "version: 3\nname: p\nstages: { a: { run: x }, b: { run: x }, c: { run: x } }\n",
         );
         let [a, b, c] = ["p-1/a", "p-1/b", "p-1/c"].map(|task| {
             env.queue(task, Vec::new());

@@ -307,7 +307,7 @@ mod tests {
     fn why_gives_the_reason_for_a_retry() {
         let mut env = StateFixture::new();
         env.node("n1", &[]);
-        env.submit("version: 1\nname: t\nstages: { a: { run: x } }\n");
+        env.submit("version: 3\nname: t\nstages: { a: { run: x } }\n");
         env.queue("t-1/a", Vec::new());
         let first = env.place("t-1/a", &["n1"]);
         let outcome = Outcome::Ended { cause: Cause::Error, reason: "the host went down".into() };
@@ -324,7 +324,7 @@ mod tests {
         let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         ["n1", "n2"].into_iter().for_each(|name| env.node(name, &[]));
-        env.submit("version: 1\nname: t\nstages: { a: { run: x, nodes: 2 } }\n");
+        env.submit("version: 3\nname: t\nstages: { a: { run: x, nodes: 2 } }\n");
         env.queue("t-1/a", Vec::new());
         env.place("t-1/a", &["n1", "n2"]);
         let apart = [(String::new(), "n1 can't reach it".to_owned())].into();

@@ -26,7 +26,7 @@ fn deploying_run_fixture(devices: u32) -> StateFixture {
     env.node("n1", &[]);
     env.devices("n1", 1);
     env.submit(
-        "version: 1\nname: big\nstages: { serve: { deploy: { name: digits, model: digits@1, run: x } } }\n",
+        "version: 3\nname: big\nstages: { serve: { deploy: { name: digits, model: digits@1, run: x } } }\n",
     );
     let items = vec![(task("big-1/serve"), Resolution::Begin { inputs: Vec::new() })];
     env.ok(Command::ResolveTasks(ResolveTasks { items }));
@@ -88,7 +88,7 @@ fn deploy_task_shows_its_deployments_warning_and_that_its_revision_is_unproven()
     env.deploy(0, None);
     env.advance(1, RevisionStep::Serving);
     env.submit(
-        "version: 1\nname: big\nstages: { serve: { deploy: { name: digits, model: digits@1, run: x } } }\n",
+        "version: 3\nname: big\nstages: { serve: { deploy: { name: digits, model: digits@1, run: x } } }\n",
     );
     let items = vec![(task("big-1/serve"), Resolution::Begin { inputs: Vec::new() })];
     env.ok(Command::ResolveTasks(ResolveTasks { items }));
@@ -133,7 +133,7 @@ fn task_is_not_told_to_wait_for_a_live_replica() {
     env.place_on("digits@1/replica[0]", "n1:0");
     env.advance(1, RevisionStep::Serving);
     let stage = "{ run: x, resources: { gpu: 1 } }";
-    env.submit(&format!("version: 1\nname: t\nstages: {{ a: {stage}, b: {stage} }}\n"));
+    env.submit(&format!("version: 3\nname: t\nstages: {{ a: {stage}, b: {stage} }}\n"));
     env.queue("t-1/a", Vec::new());
 
     let answer = ask(&env, "t-1/a");
@@ -203,7 +203,7 @@ fn a22_why_names_device_holders_only_to_authorized_users() {
     let mut env = StateFixture::new();
     env.node("n1", &[]);
     env.devices("n1", 1);
-    env.submit("version: 1\nname: t\nstages: { a: { run: x, resources: { gpu: 1, cpu: 1 } } }\n");
+    env.submit("version: 3\nname: t\nstages: { a: { run: x, resources: { gpu: 1, cpu: 1 } } }\n");
     env.queue("t-1/a", Vec::new());
     env.place_on("t-1/a", "n1:0");
     let grants = Grants::everywhere(Role::Viewer);
@@ -222,7 +222,7 @@ fn f33_why_reports_unkillable_worker_to_its_run_and_to_waiting_tasks() {
     env.node("n1", &[]);
     env.devices("n1", 1);
     env.submit(
-        "version: 1\nname: t\nstages: { a: { run: x, resources: { gpu: 1 } }, b: { run: x, resources: { gpu: 1 } } }\n",
+        "version: 3\nname: t\nstages: { a: { run: x, resources: { gpu: 1 } }, b: { run: x, resources: { gpu: 1 } } }\n",
     );
     env.queue("t-1/a", Vec::new());
     let attempt = env.place_on("t-1/a", "n1:0");
@@ -259,7 +259,7 @@ fn why_explains_preemption_to_preemptor_and_victim() {
     env.state.version = STATE_VERSION;
     env.node("n1", &[]);
     env.submit(
-        "version: 1\nname: t\nstages: { a: { run: x, resources: { cpu: 8 } }, b: { run: x, priority: high } }\n",
+        "version: 3\nname: t\nstages: { a: { run: x, resources: { cpu: 8 } }, b: { run: x, priority: high } }\n",
     );
     env.queue("t-1/a", Vec::new());
     let victim = env.place("t-1/a", &["n1"]);
@@ -294,7 +294,7 @@ fn why_reports_exhausted_gpu_quota_with_remedy() {
     env.node("n1", &[]);
     env.devices("n1", 4);
     env.submit(
-        "version: 1\nname: t\nstages: { a: { run: x, resources: { gpu: 1 } }, b: { run: x, resources: { gpu: 1 } } }\n",
+        "version: 3\nname: t\nstages: { a: { run: x, resources: { gpu: 1 } }, b: { run: x, resources: { gpu: 1 } } }\n",
     );
     env.queue("t-1/a", Vec::new());
     env.place_on("t-1/a", "n1:0");
@@ -315,7 +315,7 @@ fn a24_why_names_user_who_lost_submit_permission_with_remedy() {
     let mut env = StateFixture::new();
     env.state.version = STATE_VERSION;
     env.node("n1", &[]);
-    env.submit("version: 1\nname: t\nstages: { a: { run: x } }\n");
+    env.submit("version: 3\nname: t\nstages: { a: { run: x } }\n");
     env.queue("t-1/a", Vec::new());
     for (role, disabled, parts) in [
         (Role::Submitter, true, ["run owner ann is disabled", "ann --enable"]),
@@ -333,7 +333,7 @@ fn why_names_workers_holding_the_cpus() {
     let mut env = StateFixture::new();
     env.node("n1", &[]);
     env.submit(
-        "version: 1\nname: t\nstages: { a: { run: 'true', resources: { cpu: 8 } }, b: { run: 'true' } }\n",
+        "version: 3\nname: t\nstages: { a: { run: 'true', resources: { cpu: 8 } }, b: { run: 'true' } }\n",
     );
     env.queue("t-1/a", Vec::new());
     env.place("t-1/a", &["n1"]);
@@ -366,7 +366,7 @@ fn broken_engine_is_named_for_a_task_with_an_image_and_in_the_nodes_health() {
         }
         env.ok(command);
     }
-    env.submit("version: 2\nname: t\nstages: { a: { run: x, image: debian }, b: { run: x } }\n");
+    env.submit("version: 3\nname: t\nstages: { a: { run: x, image: debian }, b: { run: x } }\n");
 
     assert!(ask(&env, "t-1/a").sentence.ends_with(&format!("\nn1: {fault}")));
     assert!(!ask(&env, "t-1/b").sentence.contains(&fault));

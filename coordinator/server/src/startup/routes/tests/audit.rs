@@ -138,7 +138,7 @@ async fn submission_is_audited_with_run_name_as_subject() {
     let world = AccessFixture::new().await;
     let request = runyard_proto::v1::SubmitRequest {
         idempotency_key: ulid::Ulid::generate().to_string(),
-        pipeline: "version: 1\nname: churn\nstages: { a: { run: 'true' } }\n".into(),
+        pipeline: "version: 3\nname: churn\nstages: { a: { run: 'true' } }\n".into(),
         ..Default::default()
     };
     let admin = world.stage.token.clone();

@@ -18,7 +18,7 @@ fn busy_cluster(gpus: u32, old_stage: &str) -> StateFixture {
 }
 
 fn submit(env: &mut StateFixture, name: &str, stage: &str) {
-    env.submit(&format!("version: 2\nname: {name}\nstages: {{ a: {{ run: x, {stage} }} }}\n"));
+    env.submit(&format!("version: 3\nname: {name}\nstages: {{ a: {{ run: x, {stage} }} }}\n"));
     env.queue_task(task(&format!("{name}-1/a")), Vec::new());
 }
 

@@ -1,0 +1,46 @@
+//! Parses the pipelines of tests, including those that stand for stored runs of file versions 1 and 2.
+
+use std::convert::Infallible;
+
+use runyard_pipeline::{Pipeline, Stage, StageKind};
+
+/// Parses `text`. If it has `version: 1` or `version: 2`, which the parser refuses, returns the pipeline
+/// that release 0.6.0 stored for it. The exception is the command of `preset: vllm` with `--config`.
+pub fn pipeline(text: &str) -> Pipeline {
+    let stored_version = [1, 2]
+        .into_iter()
+        .find(|version| text.lines().any(|line| line.trim_end() == format!("version: {version}")));
+    let Some(version) = stored_version else { return parse(text) };
+
+    let mut pipeline = parse(&text.replacen(&format!("version: {version}"), "version: 3", 1));
+    pipeline.version = version;
+    let Ok(()) = pipeline.change_definitions(|stage| {
+        restore_stored_fields(stage, version);
+        Ok::<_, Infallible>(())
+    });
+    pipeline
+}
+
+fn parse(text: &str) -> Pipeline {
+    let parsed = runyard_pipeline::parse("runyard.yaml", text);
+    parsed.unwrap_or_else(|errors| panic!("{errors:#?}")).pipeline
+}
+
+fn restore_stored_fields(stage: &mut Stage, version: u32) {
+    stage.reruns_if_empty = false;
+    if version == 1 {
+        stage.resources.gpu.whole_words = false;
+    }
+
+    let checks = stage.inputs.values_mut().flat_map(|input| &mut input.checks);
+    for drift in checks.filter_map(|check| check.drift.as_mut()) {
+        drift.rejects_rare_classes = false;
+    }
+
+    if let StageKind::Deploy(deploy) = &mut stage.kind
+        && deploy.options.watch.is_feedback_optional
+    {
+        deploy.options.watch.is_feedback_optional = false;
+        deploy.options.watch.feedback = None;
+    }
+}
