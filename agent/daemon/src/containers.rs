@@ -13,7 +13,6 @@ use runyard_devices::{DeviceManager, HealthStatus};
 use runyard_proto::v1::HostCheck;
 use runyard_runtime::container::{
     ContainerEngine, ContainerStartCheck, EngineUnavailable, ImagePullError, LocalImageCache,
-    VulnerableRuntime,
 };
 use runyard_support::error_chain;
 use runyard_transport::task::blocking;
@@ -173,19 +172,10 @@ impl ContainerManager {
     }
 
     /// Runs the `containers` check of `runyard doctor`, for a host with `devices` if they are
-    /// known. Picks up upgrades made since the last probe. Blocks.
+    /// known. Blocks.
     pub(crate) fn check(&self, devices: Option<&DeviceManager>) -> HostCheck {
         let current = self.engine.borrow().clone();
-        let refreshed = current.map(ContainerEngine::refresh_vulnerabilities);
-        self.engine.send_if_modified(|current| {
-            let has_changed = refreshed.is_ok() && *current != refreshed;
-            if has_changed {
-                current.clone_from(&refreshed);
-            }
-            has_changed
-        });
-
-        match refreshed {
+        match current {
             Ok(engine) => {
                 let inventory = devices.into_iter().flat_map(DeviceManager::inventory);
                 let usable = inventory.filter(|device| {
@@ -217,8 +207,7 @@ impl ContainerManager {
 /// GPUs.
 fn summarize_check(engine: &ContainerEngine, start: ContainerStartCheck, gpus: usize) -> HostCheck {
     let mut summary = engine.describe();
-    let mut remedies: Vec<String> =
-        engine.vulnerable_runtimes().iter().map(VulnerableRuntime::remedy).collect();
+    let mut remedies = Vec::new();
 
     match (start.started, gpus) {
         (true, 0) => summary.push_str("; a test container started"),

@@ -15,7 +15,6 @@ mod image_config;
 mod local_images;
 mod rdma;
 mod start_check;
-mod vulnerabilities;
 
 pub use command::{
     BindMount, ContainerError, ContainerSpec, ENGINE_STOP_SIGNAL, NetworkMode, PublishedPort,
@@ -28,4 +27,3 @@ pub use image::ImagePullError;
 pub use image_config::ImageConfig;
 pub use local_images::LocalImageCache;
 pub use start_check::ContainerStartCheck;
-pub use vulnerabilities::VulnerableRuntime;

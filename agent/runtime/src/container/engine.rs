@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 
 use super::cdi;
 use super::host_devices::HostDevices;
-use super::vulnerabilities::{self, VulnerableRuntime};
 use crate::step::{self, StepError, StepOutcome};
 
 /// Timeout for engine commands that only query something or remove a container.
@@ -63,9 +62,6 @@ pub struct ContainerEngine {
     store: Option<PathBuf>,
     /// The file that podman rewrites whenever a local image is created, tagged or removed.
     pub(super) image_index: Option<PathBuf>,
-    /// The OCI runtime that starts the engine's containers.
-    runtime: Option<PathBuf>,
-    vulnerable_runtimes: Vec<VulnerableRuntime>,
 }
 
 /// Why no container engine is available.
@@ -131,8 +127,7 @@ impl ContainerEngine {
             match candidate {
                 Ok(engine) => {
                     let next_engine = || candidates.next().and_then(|(_, queried)| queried.ok());
-                    let engine = engine.or_gpu_engine(next_engine, HostDevices::inspect);
-                    return Ok(engine.refresh_vulnerabilities());
+                    return Ok(engine.or_gpu_engine(next_engine, HostDevices::inspect));
                 }
                 // Keep podman's error: if both are installed, podman is the intended engine.
                 Err(reason) if unavailable == EngineUnavailable::Absent => {
@@ -148,20 +143,6 @@ impl ContainerEngine {
             unavailable = EngineUnavailable::Broken { program: format!("`{pinned}`"), reason };
         }
         Err(unavailable)
-    }
-
-    /// Refreshes the list of vulnerable runtimes by querying their current versions.
-    #[must_use]
-    pub fn refresh_vulnerabilities(self) -> Self {
-        Self {
-            vulnerable_runtimes: vulnerabilities::vulnerable_runtimes(self.runtime.as_deref()),
-            ..self
-        }
-    }
-
-    /// Returns the installed runtimes with known container escape vulnerabilities.
-    pub fn vulnerable_runtimes(&self) -> &[VulnerableRuntime] {
-        &self.vulnerable_runtimes
     }
 
     /// Returns the engine that a command built by [`Self::command`] invokes. Only that engine knows
@@ -198,8 +179,6 @@ impl ContainerEngine {
             init: None,
             store: None,
             image_index: None,
-            runtime: None,
-            vulnerable_runtimes: Vec::new(),
         }
     }
 
@@ -208,8 +187,7 @@ impl ContainerEngine {
         let template = match kind {
             EngineKind::Podman => {
                 "{{.Version.Version}} {{.Host.CgroupManager}} {{.Host.CgroupsVersion}} {{.Store.GraphRoot}} {{.Host.Security.Rootless}}\
-                 {{println}}images:{{.Store.GraphRoot}}/{{.Store.GraphDriverName}}-images/images.json\
-                 {{println}}runtime:{{.Host.OCIRuntime.Path}}"
+                 {{println}}images:{{.Store.GraphRoot}}/{{.Store.GraphDriverName}}-images/images.json"
             }
             EngineKind::Docker => {
                 "{{.ServerVersion}} {{.CgroupDriver}} v{{.CgroupVersion}} {{.DockerRootDir}} {{.SecurityOptions}}"
@@ -245,12 +223,10 @@ impl ContainerEngine {
             let init_on_path =
                 || ["catatonit", "tini", "dumb-init"].into_iter().find_map(find_on_path);
             engine.init = standard_init.or_else(init_on_path);
-            let value_after = |prefix| lines.iter().find_map(|line| line.strip_prefix(prefix));
-            engine.image_index = value_after("images:").map(PathBuf::from);
-            engine.runtime = value_after("runtime:").map(PathBuf::from);
+            engine.image_index =
+                lines.iter().find_map(|line| line.strip_prefix("images:")).map(PathBuf::from);
             engine.cdi_folders = cdi::FOLDERS.map(PathBuf::from).into();
         } else {
-            engine.runtime = find_on_path("runc");
             engine.cdi_folders = engine.docker_cdi_folders();
         }
         Ok(engine)
@@ -304,8 +280,8 @@ impl ContainerEngine {
         }
     }
 
-    /// Returns a human-readable description: version, rootless or not, cgroup manager, missing
-    /// features and known vulnerabilities.
+    /// Returns a human-readable description: version, rootless or not, cgroup manager and missing
+    /// features.
     pub fn describe(&self) -> String {
         let root = if self.rootless { "rootless" } else { "as root" };
         let mut text =
@@ -313,9 +289,6 @@ impl ContainerEngine {
         for feature in self.missing_features() {
             text.push_str("; without ");
             text.push_str(feature);
-        }
-        for runtime in &self.vulnerable_runtimes {
-            text.push_str(&format!("; {runtime}"));
         }
         if let Some(rdma) = self.rdma_problem(&HostDevices::inspect(self)) {
             text.push_str(&format!("; {}", rdma.problem));
@@ -474,8 +447,6 @@ impl ContainerEngine {
             init: None,
             store: None,
             image_index: None,
-            runtime: None,
-            vulnerable_runtimes: Vec::new(),
         }
     }
 }
