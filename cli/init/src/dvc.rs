@@ -142,13 +142,5 @@ pub(crate) fn resolve_path(folder: &str, path: &str) -> Option<String> {
         return None;
     }
 
-    let mut parts = Vec::new();
-    for part in folder.split('/').chain(path.split('/')) {
-        match part {
-            "" | "." => {}
-            ".." => _ = parts.pop()?,
-            part => parts.push(part),
-        }
-    }
-    Some(parts.join("/"))
+    runyard_text::resolve_path(folder, path).inside_root()
 }

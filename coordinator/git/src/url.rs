@@ -89,18 +89,12 @@ impl GitUrl {
             return Self::parse_remote(url);
         }
 
-        let mut parts: Vec<&str> = self.path.split('/').filter(|part| !part.is_empty()).collect();
-        for part in url.split('/') {
-            match part {
-                "" | "." => {}
-                ".." => drop(parts.pop().ok_or("it leads above the server's root")?),
-                name => parts.push(name),
-            }
-        }
+        let path = runyard_text::resolve_path(&self.path, url).inside_root();
+        let path = path.ok_or("it leads above the server's root")?;
 
         let is_scp_relative = self.server_prefix.ends_with(':') && !self.path.starts_with('/');
         let root = if is_scp_relative { "" } else { "/" };
-        Self::parse(&format!("{}{root}{}", self.server_prefix, parts.join("/")))
+        Self::parse(&format!("{}{root}{path}", self.server_prefix))
     }
 
     /// Parses a URL from a commit, which must not name the coordinator's disk. Drops the user name

@@ -34,16 +34,8 @@ impl ExampleReader<'_> {
         if name.starts_with('/') {
             return None;
         }
-        let mut parts = Vec::new();
         // A table from Windows has backslashes.
-        for part in folder.split('/').chain(name.split(['/', '\\'])) {
-            match part {
-                "" | "." => {}
-                ".." => drop(parts.pop()?),
-                part => parts.push(part),
-            }
-        }
-        Some(parts.join("/"))
+        runyard_text::resolve_path(folder, &name.replace('\\', "/")).inside_root()
     }
 
     pub(crate) fn require(&self, path: &str) -> Result<PathBuf, ExamplesError> {

@@ -61,15 +61,10 @@ pub(crate) fn append(bundle: &mut String, path: &str, text: Result<String, Strin
 /// starts with `..` if it is outside the directory to which `file` is relative.
 pub fn resolve_import_path(file: &str, relative: &str) -> String {
     let directory = file.rsplit_once('/').map_or("", |(directory, _)| directory);
-    let mut parts = Vec::new();
-    for part in directory.split('/').chain(relative.split('/')) {
-        match part {
-            "" | "." => {}
-            ".." if parts.last().is_some_and(|last| *last != "..") => {
-                parts.truncate(parts.len() - 1)
-            }
-            _ => parts.push(part),
-        }
+    let resolved = runyard_text::resolve_path(directory, relative);
+    let mut parts = vec![".."; resolved.levels_above];
+    if !resolved.path.is_empty() {
+        parts.push(&resolved.path);
     }
 
     let root = if file.starts_with('/') { "/" } else { "" };

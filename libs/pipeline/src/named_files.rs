@@ -238,17 +238,10 @@ fn module_files(base: &str, module: &str) -> Vec<String> {
     files
 }
 
-/// Resolves `path` against the snapshot's directory `folder`.
+/// Resolves `path` against the snapshot's directory `folder`. The working directory of the program that
+/// names it may be deeper than `folder`, so a `..` above the root is dropped: that can only add a file.
 pub fn resolve_path(folder: &str, path: &str) -> String {
-    let mut parts = Vec::new();
-    for part in folder.split('/').chain(path.split('/')) {
-        match part {
-            "" | "." => {}
-            ".." => drop(parts.pop()),
-            part => parts.push(part),
-        }
-    }
-    parts.join("/")
+    runyard_text::resolve_path(folder, path).path
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {

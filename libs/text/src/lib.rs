@@ -6,6 +6,7 @@ mod checkpoint_names;
 mod decode;
 mod globs;
 mod markdown;
+mod paths;
 mod redraws;
 mod sanitise;
 mod shell;
@@ -17,6 +18,7 @@ pub use markdown::{
     break_links, code_block, disarm_commands, escape_markdown, escape_markdown_keeping_code,
     markdown_facts, markdown_table,
 };
+pub use paths::{ResolvedPath, resolve_path};
 pub use redraws::{ScreenLine, TailScreen};
 pub use sanitise::{Sanitiser, escape_controls, join_lines, shorten};
 pub use shell::{shell_quote, shell_quote_if_needed};

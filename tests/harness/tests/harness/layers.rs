@@ -19,7 +19,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("runyard-remote", "pipeline s3 transport"),
     ("runyard-tables", "text"),
     ("runyard-checks", "evaluation pipeline tables text"),
-    ("runyard-examples", "checks pipeline tables types"),
+    ("runyard-examples", "checks pipeline tables text types"),
     ("runyard-capture", "tables text types"),
     ("runyard-capture-job", "blobs capture proto tables types"),
     ("runyard-support", "types"),
