@@ -4,7 +4,7 @@
 //! names a local folder's entry after the folder, not after its content.
 
 use runyard_leader::old_agents::has_agent_before_0_3;
-use runyard_pipeline::Stage;
+use runyard_pipeline_model::Stage;
 use runyard_state::entity::Attempt;
 use runyard_state::{EventKind, State};
 

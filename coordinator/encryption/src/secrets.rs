@@ -4,7 +4,7 @@
 use chacha20poly1305::aead::{Aead as _, KeyInit as _, Payload};
 use chacha20poly1305::{XChaCha20Poly1305, XNonce};
 use ring::rand::{SecureRandom as _, SystemRandom};
-use runyard_pipeline::SecretName;
+use runyard_pipeline_model::SecretName;
 use runyard_state::entity::Ciphertext;
 use runyard_types::ProjectName;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use runyard_blobs::BlobStore;
 use runyard_evaluation::gate::{CheckRecord, ConditionKind, DecisionRecord, OnFail, Verdict};
-use runyard_pipeline::StageKind;
+use runyard_pipeline_model::StageKind;
 use runyard_proto::v1;
 use runyard_state::entity::{GateVerdict, Run, Task};
 use runyard_types::{Digest, ProjectName, StageName};

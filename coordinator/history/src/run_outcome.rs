@@ -1,6 +1,6 @@
 //! Distinguishes a run that was rejected or superseded from one that crashed or was cancelled.
 
-use runyard_pipeline::StageKind;
+use runyard_pipeline_model::StageKind;
 use runyard_state::entity::{Run, RunState, Task, TaskState};
 use runyard_types::FrozenText;
 use runyard_types::StageName;

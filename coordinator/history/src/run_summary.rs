@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use runyard_pipeline::{Stage, StageKind};
+use runyard_pipeline_model::{Stage, StageKind};
 use runyard_proto::v1;
 use runyard_state::State;
 use runyard_state::entity::{

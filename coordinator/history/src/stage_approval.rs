@@ -1,6 +1,6 @@
 //! Describes the approval of a stage for clients.
 
-use runyard_pipeline::StageKind;
+use runyard_pipeline_model::StageKind;
 use runyard_proto::v1;
 use runyard_state::State;
 use runyard_state::entity::{Objection, Run};

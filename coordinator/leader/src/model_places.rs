@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use runyard_pipeline::{
-    Code, ModelPlace, ModelRef, Pipeline, Stage, StageWarning, fresh_paths, model_places,
+    Code, ModelPlace, ModelRef, Pipeline, Stage, StageWarning, add_model_places, fresh_paths,
+    model_places,
 };
 use runyard_proto::agent as wire;
 use runyard_proto::v1::CodeFile;
@@ -47,7 +48,7 @@ pub fn add_to_pipeline(
             StageWarning::new(&name, Code::OldModelFiles, message(path, remedy))
         };
         let stage = code_owner(stage);
-        let contested = full.add_model_places(stage, &paths, &recorded);
+        let contested = add_model_places(full, stage, &paths, &recorded);
         warnings.extend(contested.iter().map(|path| warning(path, "")));
         if !state.version_places_models() {
             let remedy = ", or finish the upgrade with `runyard cluster finalize`";
@@ -69,7 +70,8 @@ pub fn add_to_copy(snapshots: &dyn CodeSnapshots, state: &State, run: &mut Run) 
 /// Like [`add_to_pipeline`], for the evaluation of a baseline, whose run `released` may predate places.
 pub fn add_to_released(snapshots: &dyn CodeSnapshots, released: &Run, stage: &mut ReleasedStage) {
     if let Some(files) = code_of(snapshots, released) {
-        released.pipeline.add_model_places(
+        add_model_places(
+            &released.pipeline,
             code_owner(&mut stage.definition),
             &paths_of(&files),
             &|_| None,
@@ -96,7 +98,7 @@ pub(crate) fn for_followed_alias(
     let run = state.run(&task.project, task.run()?)?;
     let mut stage = run.stage_of(task)?.clone();
     let recorded = |model: &ModelRef| recorded_path(state, &run.project, model);
-    run.pipeline.add_model_places(&mut stage, &paths_of(&code_of(snapshots, run)?), &recorded);
+    add_model_places(&run.pipeline, &mut stage, &paths_of(&code_of(snapshots, run)?), &recorded);
     Some(stage.model_places)
 }
 

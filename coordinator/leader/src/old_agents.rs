@@ -214,7 +214,9 @@ mod tests {
         let mut env = StateFixture::finalized();
         let file = "version: 2\nname: t\nstages:\n  a:\n    run: x\n    \
                     inputs: { a: 'mount:/a', b: 'mount:/b' }\n    overlap: { train: a, test: b, on: id }\n";
-        env.submit_with(file, |run| run.pipeline.add_preparation_stages(|_| None));
+        env.submit_with(file, |run| {
+            runyard_pipeline::add_preparation_stages(&mut run.pipeline, |_| None)
+        });
         assert!(needs_agent_0_3(&env.state, &task("t-1/a.overlap")));
         assert!(!needs_agent_0_3(&env.state, &task("t-1/a")));
     }
@@ -224,7 +226,9 @@ mod tests {
         let mut env = StateFixture::finalized();
         let file = "version: 2\nname: t\nstages:\n  a:\n    run: x\n    \
                     inputs: { i: { from: 'dataset://d', rows: labelled, optional: true } }\n";
-        env.submit_with(file, |run| run.pipeline.add_preparation_stages(|_| None));
+        env.submit_with(file, |run| {
+            runyard_pipeline::add_preparation_stages(&mut run.pipeline, |_| None)
+        });
         assert!(needs_agent_0_3(&env.state, &task("t-1/i.select")));
     }
 

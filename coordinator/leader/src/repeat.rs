@@ -91,8 +91,7 @@ fn resolve_params(
     let mut texts = run.params.clone();
     texts.extend(changed_params.clone());
     let overrides = texts.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-    let values = pipeline
-        .resolve_params(overrides)
+    let values = runyard_pipeline::resolve_params(pipeline, overrides)
         .map_err(|errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))?;
     let params: BTreeMap<String, String> =
         values.into_iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use runyard_pipeline::expr::{Reference, Template};
-use runyard_pipeline::{ModelAt, Pipeline, Source, Stage, StartWith, TuneMethod};
+use runyard_pipeline::{
+    ModelAt, Pipeline, Source, Stage, StartWith, TuneMethod, remove_overlap_checks, retain_stages,
+};
 use runyard_state::State;
 use runyard_state::entity::{
     Ancestor, OriginalTrial, Reproduction, ResolvedSource, Resumption, Run, RunPolicy, Task,
@@ -103,14 +105,14 @@ fn needed_stages(run: &Run, producer: &StageName) -> Pipeline {
         Pipeline { concurrency: None, notify: Vec::new(), ..(*run.pipeline).clone() };
     pipeline.stages.iter_mut().for_each(|stage| stage.condition = None);
     // The test data is no part of the version, and may be gone.
-    pipeline.remove_overlap_checks();
+    remove_overlap_checks(&mut pipeline);
 
     let mut needed = BTreeSet::from([producer.clone()]);
     let succeeded =
         |name: &StageName| run.stages.get(name).is_some_and(|progress| progress.is_success());
     needed.extend(pipeline.lenders(&needed).into_iter().filter(succeeded));
     needed.extend(pipeline.preparations_of(&needed));
-    pipeline.retain_stages(&needed);
+    retain_stages(&mut pipeline, &needed);
     pipeline
 }
 

@@ -9,7 +9,7 @@ pub(crate) mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use runyard_pipeline::{ApproverRole, Pipeline, Source, StageKind};
+use runyard_pipeline::{ApproverRole, Pipeline, Source, StageKind, retain_stages};
 use runyard_state::State;
 use runyard_state::entity::{RetainedData, Reuse, ReusedStage, Run};
 use runyard_types::StageName;
@@ -34,7 +34,7 @@ pub fn select_for_reuse(
     let warnings = Vec::from_iter(checked.map(|stage| {
         format!("the `overlap:` of stage {} does not check the data of reused stages", stage.name)
     }));
-    pipeline.retain_stages(&(selected | &reused));
+    retain_stages(pipeline, &(selected | &reused));
 
     // A reused stage never starts, so the stages after it wait for its approval and its needs.
     let mut passed_on: BTreeMap<StageName, (Option<ApproverRole>, Vec<StageName>)> =

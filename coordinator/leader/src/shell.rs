@@ -7,7 +7,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use runyard_pipeline::expr::{Reference, Template};
-use runyard_pipeline::{Pipeline, ShellHost, Stage, StageKind, expand_matrix, variable_suffix};
+use runyard_pipeline::{
+    Pipeline, ShellHost, Stage, StageKind, expand_matrix, remove_overlap_checks, retain_stages,
+    variable_suffix,
+};
 use runyard_proto::agent as wire;
 use runyard_state::State;
 use runyard_state::entity::{
@@ -71,8 +74,8 @@ pub fn host_in_stage(
 
 /// A shell must neither replace nor hold up the runs of its pipeline, nor announce its end.
 fn keep_only(pipeline: &mut Pipeline, stages: &BTreeSet<StageName>) {
-    pipeline.remove_overlap_checks();
-    pipeline.retain_stages(stages);
+    remove_overlap_checks(pipeline);
+    retain_stages(pipeline, stages);
     pipeline.concurrency = None;
     pipeline.notify.clear();
 }

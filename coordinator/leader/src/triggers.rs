@@ -2,7 +2,8 @@
 
 use runyard_pipeline::{
     Forks, Missed, PullRequestTrigger, PushTrigger, Schedule, Start, any_path_matches,
-    check_pattern, matches_patterns, skips_ci,
+    check_pattern, day_of_firing, last_firing_in, matches_base, matches_patterns, matches_ref,
+    next_firing_after, skips_ci,
 };
 use runyard_state::entity::{Approval, CheckOutcome};
 use runyard_types::{Digest, encode};
@@ -109,7 +110,7 @@ pub fn decide_push(
     push: PushFacts<'_>,
     change: Change<'_>,
 ) -> Result<(), NoRun> {
-    if !trigger.matches_ref(push.git_ref) {
+    if !matches_ref(trigger, push.git_ref) {
         return Err(NoRun::Ignored("the ref does not match `triggers.push`".to_owned()));
     }
 
@@ -145,7 +146,7 @@ pub fn decide_pull_request(
     change: Change<'_>,
 ) -> Result<Approval, NoRun> {
     let wait = |reason: &str| Err(NoRun::Reported(CheckOutcome::Waiting(reason.to_owned())));
-    if !trigger.matches_base(pull.base) {
+    if !matches_base(trigger, pull.base) {
         let reason = "the base branch does not match `triggers.pull_request.branches`";
         return Err(NoRun::Ignored(reason.to_owned()));
     }
@@ -217,10 +218,11 @@ pub fn missed_days_warning(
     due_ms: u64,
 ) -> Option<String> {
     let param = &schedule.date.as_ref()?.param;
-    let first = schedule.day_of(schedule.next_after(handled_ms)?)?;
-    let last = schedule.day_of(schedule.last_in(handled_ms, due_ms.checked_sub(1)?)?)?;
+    let first = day_of_firing(schedule, next_firing_after(schedule, handled_ms)?)?;
+    let last =
+        day_of_firing(schedule, last_firing_in(schedule, handled_ms, due_ms.checked_sub(1)?)?)?;
     let remark = if schedule.params.is_empty() { "" } else { " and the schedule's `params`" };
-    (first < schedule.day_of(due_ms)?).then(|| {
+    (first < day_of_firing(schedule, due_ms)?).then(|| {
         format!(
             "the schedule missed earlier days; run them with `runyard run -f {file} --days \
              {param}={first}..{last}`{remark}"
@@ -239,7 +241,7 @@ pub enum Firing {
 
 /// Returns the newest firing after `handled_ms`, if one has come. Earlier ones never run.
 pub fn latest_firing(schedule: &Schedule, handled_ms: u64, now_ms: u64) -> Option<Firing> {
-    let due_ms = schedule.last_in(handled_ms, now_ms)?;
+    let due_ms = last_firing_in(schedule, handled_ms, now_ms)?;
     let is_missed =
         now_ms.saturating_sub(due_ms) > MISSED_AFTER_MS && schedule.missed == Missed::Skip;
     Some(if is_missed { Firing::Missed(due_ms) } else { Firing::Due(due_ms) })

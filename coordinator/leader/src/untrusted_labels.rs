@@ -1,6 +1,8 @@
 //! Adds what the cluster knows about datasets to the warning that only captured labels test a model.
 
-use runyard_pipeline::{Input, Pipeline, Source, Stage};
+use runyard_pipeline::{
+    Input, Pipeline, Source, Stage, untrusted_label_warning, untrusted_label_warnings,
+};
 use runyard_state::State;
 use runyard_state::entity::Run;
 use runyard_types::ProjectName;
@@ -13,7 +15,7 @@ pub fn submission_warnings(
     project: &ProjectName,
     pipeline: &Pipeline,
 ) -> Vec<String> {
-    pipeline.untrusted_label_warnings(&datasets_with_traffic(state, project))
+    untrusted_label_warnings(pipeline, &datasets_with_traffic(state, project))
 }
 
 /// Returns the warning for the verdict of `gate`. By then it is known which selections are empty.
@@ -23,9 +25,11 @@ pub fn verdict_warning(state: &State, run: &Run, gate: &Stage) -> Option<String>
     }
 
     let captured = datasets_with_traffic(state, &run.project);
-    run.pipeline.untrusted_label_warning(gate, |stage: &Stage, input: &Input| match &input.source {
-        _ if input.rows.is_some() => state.selection(run, stage, input).is_some(),
-        Source::Dataset(dataset) => captured.contains(&dataset.name),
-        _ => false,
+    untrusted_label_warning(&run.pipeline, gate, |stage: &Stage, input: &Input| {
+        match &input.source {
+            _ if input.rows.is_some() => state.selection(run, stage, input).is_some(),
+            Source::Dataset(dataset) => captured.contains(&dataset.name),
+            _ => false,
+        }
     })
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_pipeline::ModelRef;
+use runyard_pipeline_model::ModelRef;
 use runyard_state::State;
 use runyard_state::entity::{Model, ModelVersion, Run, Task};
 use runyard_types::{

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::Preparation;
+use runyard_pipeline_model::Preparation;
 use runyard_types::{Digest, ProjectName};
 
 use crate::blob_lifetime::{BlobLifetime, RetentionRules, RunRetention};

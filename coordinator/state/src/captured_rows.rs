@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use runyard_pipeline::{
+use runyard_pipeline_model::{
     DatasetAt, DatasetRef, Pipeline, PreparationStep, SelectedRows, Source, Stage,
 };
 use runyard_types::{DatasetName, Digest, ProjectName, TimestampMs};

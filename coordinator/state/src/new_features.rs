@@ -4,7 +4,7 @@
 
 mod reviewed_fields;
 
-use runyard_pipeline::{
+use runyard_pipeline_model::{
     DataCheck, Deploy, Experiments, Input, Pipeline, PythonSource, Source, Stage, StageKind,
 };
 use runyard_types::{Launch, Parent, Protocol};

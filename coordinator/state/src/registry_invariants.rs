@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::Source;
+use runyard_pipeline_model::Source;
 use runyard_types::ProjectName;
 
 use crate::entity::{Ancestor, Model, TriggerOwner};

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_pipeline::{PreparationStep, Source};
+use runyard_pipeline_model::{PreparationStep, Source};
 use runyard_types::{DatasetName, Digest, ProjectName, TimestampMs};
 
 use crate::captured_rows::{RowExpiry, dataset_named_by};

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
-use runyard_pipeline::{SecretName, StageKind};
+use runyard_pipeline_model::{SecretName, StageKind};
 use runyard_types::{
     AttemptKey, DatasetName, DeploymentName, Digest, DurationMs, ModelName, Name, NodeName,
     PipelineName, ProjectName, RunName, StageName, TaskKey, TimestampMs, Uid, WorkerKey,

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use runyard_pipeline::{CurveScore, RunsScore, SearchPoint, Tune, TuneMetric};
+use runyard_pipeline_model::{CurveScore, RunsScore, SearchPoint, Tune, TuneMetric};
 use runyard_types::{Cause, Name, ProjectName, StageName, TaskKey};
 
 use crate::entity::{

@@ -1,6 +1,6 @@
 //! The commands and behaviours that each [state version](crate::version) enables.
 
-use runyard_pipeline::{Pipeline, StageKind};
+use runyard_pipeline_model::{Pipeline, StageKind};
 use runyard_types::{DurationMs, Launch};
 
 use crate::command::{

@@ -4,7 +4,9 @@
 use std::error::Error;
 use std::time::Instant;
 
-use runyard_pipeline::{EarlyStop, Goal, SearchPoint, Tune, TuneMethod, TuneMetric, TuneParameter};
+use runyard_pipeline_model::{
+    EarlyStop, Goal, SearchPoint, Tune, TuneMethod, TuneMetric, TuneParameter,
+};
 use runyard_tuning::{Sampler, Trial, TrialOutcome, should_stop};
 use serde::Deserialize;
 use serde_json::json;

@@ -3,7 +3,7 @@
 
 use std::f64::consts::SQRT_2;
 
-use runyard_pipeline::Distribution;
+use runyard_pipeline_model::Distribution;
 use statrs::function::beta::checked_beta_reg;
 use statrs::function::erf::{erfc, erfc_inv};
 

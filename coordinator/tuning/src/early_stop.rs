@@ -1,7 +1,7 @@
 //! Decides whether a trial continues when it reaches a *rung*: a training step at which trials are
 //! compared. Each rung is `eta` times the one before, and ASHA lets the best `1/eta` continue.
 
-use runyard_pipeline::{EarlyStop, EarlyStopKind};
+use runyard_pipeline_model::{EarlyStop, EarlyStopKind};
 
 /// The maximum number of rungs, which bounds what the replicated state holds for a trial.
 const RUNGS_MAX: usize = 24;

@@ -3,7 +3,7 @@
 //! It fits the trials' ranks with a sum of one step function per hyperparameter. Ranks let crashed
 //! trials count, and keep one diverged loss from dominating. Interactions are not seen.
 
-use runyard_pipeline::Tune;
+use runyard_pipeline_model::Tune;
 use runyard_types::Name;
 
 use crate::space::SearchSpace;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::{SearchPoint, Tune, TuneMethod};
+use runyard_pipeline_model::{SearchPoint, Tune, TuneMethod};
 
 use crate::random::TrialRng;
 use crate::space::SearchSpace;

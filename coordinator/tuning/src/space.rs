@@ -1,6 +1,6 @@
 //! Converts between the points of a search space and their positions on its axes.
 
-use runyard_pipeline::{SearchPoint, TuneParameter};
+use runyard_pipeline_model::{SearchPoint, TuneParameter};
 
 use crate::axis::Axis;
 

@@ -5,7 +5,7 @@
 //! which keeps parallel trials apart. The constants were chosen with `tuning_bench.py`, on other
 //! seeds than it reports.
 
-use runyard_pipeline::SearchPoint;
+use runyard_pipeline_model::SearchPoint;
 
 use crate::parzen::{Bandwidth, ParzenEstimator};
 use crate::random::TrialRng;

@@ -1,6 +1,6 @@
 //! What a sampler knows about a trial.
 
-use runyard_pipeline::SearchPoint;
+use runyard_pipeline_model::SearchPoint;
 
 /// A trial's point and how it went.
 #[derive(Debug, Clone, PartialEq)]

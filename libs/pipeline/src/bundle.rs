@@ -3,7 +3,10 @@
 //! A bundle is submitted and stored like the text of a single file, which is a bundle too. So
 //! nothing needs the repository in order to parse a pipeline again.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
+
+use crate::model::Pipeline;
 
 /// Starts an imported file. Its path follows, and then a tab and the reason if it was unreadable. No
 /// valid file contains this, and releases without imports reject it.
@@ -69,4 +72,11 @@ pub fn resolve_import_path(file: &str, relative: &str) -> String {
 
     let root = if file.starts_with('/') { "/" } else { "" };
     format!("{root}{}", parts.join("/"))
+}
+
+/// Returns the paths of the imported files, given the path of the main file.
+pub fn imported_paths(pipeline: &Pipeline, main_path: &str) -> Vec<String> {
+    let files: BTreeSet<_> =
+        pipeline.stages.iter().flat_map(|stage| &stage.imported_files).collect();
+    files.into_iter().map(|file| resolve_import_path(main_path, file)).collect()
 }

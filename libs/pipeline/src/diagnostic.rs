@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::bundle::{BundledFile, bundled_files, main_file_text, resolve_import_path};
 use crate::codes::Code;
+use crate::model::IgnoredWarnings;
+pub(crate) use crate::model::{closest_match, excerpt};
 
 /// The severity of a diagnostic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -68,6 +70,12 @@ const LINE_CHARS_MAX: usize = 100;
 const CONTEXT_CHARS: usize = 20;
 
 impl Diagnostic {
+    /// Returns whether `ignored` silences this. It never silences an error, which may share its code with
+    /// a warning.
+    pub fn is_silenced_by(&self, ignored: &IgnoredWarnings) -> bool {
+        self.severity == Severity::Warning && ignored.contains(self.code.as_str())
+    }
+
     /// Returns the key that sorts diagnostics by file, and by location within a file.
     pub fn position(&self) -> Option<usize> {
         self.labels.first().map(|label| label.file_offset + label.span.start)
@@ -218,42 +226,6 @@ fn to_u32(value: usize) -> u32 {
     u32::try_from(value).unwrap_or(u32::MAX)
 }
 
-/// Truncates user-supplied text for use in a message, and escapes its invisible characters.
-pub(crate) fn excerpt(text: &str) -> String {
-    const CHARS_MAX: usize = 80;
-    let mut out = runyard_types::escape_invisible(text, CHARS_MAX);
-    if text.chars().nth(CHARS_MAX).is_some() {
-        out.push('…');
-    }
-    out
-}
-
-/// Returns the candidate most similar to `word`, if it is close enough for a "did you mean"
-/// suggestion.
-pub(crate) fn closest_match<'c>(
-    word: &str,
-    candidates: impl IntoIterator<Item = &'c str>,
-) -> Option<&'c str> {
-    if word.len() > 128 {
-        return None;
-    }
-
-    let lowercase = word.to_lowercase();
-    let (similarity, best) = candidates
-        .into_iter()
-        .map(|candidate| {
-            // Accept a one-letter typo even in words too short to score well on Jaro-Winkler
-            // similarity.
-            let is_typo = lowercase.len() > 1 && strsim::osa_distance(&lowercase, candidate) <= 1;
-            let min_similarity = if is_typo { 0.85 } else { 0.0 };
-            (strsim::jaro_winkler(&lowercase, candidate).max(min_similarity), candidate)
-        })
-        .fold((0.0, None), |(best_score, best), (score, candidate)| {
-            if score > best_score { (score, Some(candidate)) } else { (best_score, best) }
-        });
-    if similarity >= 0.8 { best } else { None }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -306,13 +278,5 @@ mod tests {
             line.find(what).map(|at| line[..at].chars().count()).expect("is there")
         };
         assert_eq!(column(shown, "HERE"), column(marks, "^^^^"), "{out}");
-    }
-
-    #[test]
-    fn only_similar_names_are_suggested() {
-        assert_eq!(closest_match("gpus", ["cpu", "gpu", "memory"]), Some("gpu"));
-        assert_eq!(closest_match("Timeout", ["timeout"]), Some("timeout"));
-        assert_eq!(closest_match("tga", ["branch", "tag"]), Some("tag"));
-        assert_eq!(closest_match("zebra", ["cpu", "gpu", "memory"]), None);
     }
 }

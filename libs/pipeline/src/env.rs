@@ -7,7 +7,7 @@ use runyard_types::{DeploymentName, Name};
 
 use crate::hydra::{self, Commas};
 use crate::model::{Args, ParamValue, Pipeline, Stage, TuneParameter};
-use crate::switches::hyperparameter;
+use crate::switches::{hyperparameter, is_switch};
 
 /// Converts a name to upper case and replaces non-alphanumeric characters with `_`: `val-set`
 /// becomes `VAL_SET`.
@@ -37,13 +37,6 @@ pub fn deployment_variable(name: &DeploymentName) -> String {
     format!("RUNYARD_DEPLOYMENT_{}", variable_suffix(name.as_str()))
 }
 
-impl Stage {
-    /// Returns the name of each input's `RUNYARD_INPUT_X` variable.
-    pub fn input_variables(&self) -> BTreeMap<&Name, String> {
-        self.inputs.keys().map(|name| (name, input_variable(name))).collect()
-    }
-}
-
 /// Returns the environment variables for all parameters.
 pub fn params_env(values: &BTreeMap<Name, ParamValue>) -> BTreeMap<String, String> {
     values.iter().map(|(name, value)| (param_variable(name), value.to_string())).collect()
@@ -60,7 +53,7 @@ pub fn command_line(pipeline: &Pipeline, stage: &Stage, params: &BTreeMap<Name, 
     for (name, value) in params {
         let written_name =
             hyperparameter(stage, name).map_or(name.as_str(), TuneParameter::written_name);
-        match (pipeline.is_switch(stage, name), value.as_str()) {
+        match (is_switch(pipeline, stage, name), value.as_str()) {
             (true, "true") => command += &format!(" --{written_name}"),
             (true, "false") => {
                 let text = stage.if_false.get(name).map_or("", String::as_str);

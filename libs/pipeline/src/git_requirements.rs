@@ -9,6 +9,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+pub use crate::model::without_credentials;
+
 /// The ref of a requirement that names none.
 const DEFAULT_REF: &str = "HEAD";
 
@@ -42,14 +44,6 @@ pub fn split_key(key: &str) -> (&str, &str) {
         Some(index) => (&key[..index], &key[index + 1..]),
         None => (key, DEFAULT_REF),
     }
-}
-
-/// Returns a key without the URL's user and password, for display.
-pub fn without_credentials(key: &str) -> String {
-    let Some((scheme, rest)) = key.split_once("://") else { return key.to_owned() };
-    let authority = rest.split('/').next().unwrap_or_default();
-    let host_start = authority.rfind('@').map_or(0, |index| index + 1);
-    format!("{scheme}://{}", &rest[host_start..])
 }
 
 /// Returns the names that `text` references as `${NAME}`.

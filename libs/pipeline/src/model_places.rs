@@ -186,119 +186,114 @@ pub fn committed_copy<'a>(
     })
 }
 
-impl Stage {
-    /// Returns the directory under `model-dir`, which is empty for the root.
-    pub fn model_dir(&self) -> Option<&str> {
-        self.model_places.iter().find(|place| place.is_declared).map(|place| place.path.as_str())
-    }
-}
-
 /// Returns the path at which a registered model's training wrote it, if that is known.
 pub type RecordedPath<'a> = &'a dyn Fn(&ModelRef) -> Option<String>;
 
-impl Pipeline {
-    /// Gives `stage` a place for each of its models that was written where the code snapshot, whose files
-    /// are `paths`, has some. Its server is left as it is.
-    ///
-    /// Returns such paths that get no place, because several models were written there.
-    pub fn add_model_places(
-        &self,
-        stage: &mut Stage,
-        paths: &[&str],
-        recorded: RecordedPath<'_>,
-    ) -> BTreeSet<String> {
-        let mut contested = BTreeSet::new();
-        // With a deploy stage's server, the whole evaluation is the test, and both sides must get the same files.
-        if stage.deployed_server().is_some()
-            || matches!(stage.kind, StageKind::Task | StageKind::Gate(_))
+/// Gives `stage` a place for each of its models that was written where the code snapshot, whose files
+/// are `paths`, has some. Its server is left as it is.
+///
+/// Returns such paths that get no place, because several models were written there.
+pub fn add_model_places(
+    pipeline: &Pipeline,
+    stage: &mut Stage,
+    paths: &[&str],
+    recorded: RecordedPath<'_>,
+) -> BTreeSet<String> {
+    let mut contested = BTreeSet::new();
+    // With a deploy stage's server, the whole evaluation is the test, and both sides must get the same files.
+    if stage.deployed_server().is_some()
+        || matches!(stage.kind, StageKind::Task | StageKind::Gate(_))
+    {
+        return contested;
+    }
+
+    let (mut own, mut others) = (Vec::new(), Vec::new());
+    let place = |input, path| ModelPlace { input, path, is_declared: false };
+    if let Some(deploy) = stage.deploy() {
+        own.extend(
+            paths_of_model(pipeline, &deploy.model, recorded)
+                .into_iter()
+                .map(|path| place(None, path)),
+        );
+    }
+    for (name, input) in &stage.inputs {
+        let is_evaluated = stage.evaluates.contains(name);
+        let written = paths_of_input(pipeline, &input.source, is_evaluated, recorded).into_iter();
+        let places = written.map(|path| place(Some(name.clone()), path));
+        if is_evaluated { own.extend(places) } else { others.extend(places) }
+    }
+
+    // The stage's own model comes before its other inputs. Of two equals, neither can be chosen.
+    others.retain(|other| own.iter().all(|it| it.path != other.path));
+    own.append(&mut others);
+    own.retain(|place| committed_files(&place.path, paths.iter().copied()).next().is_some());
+    for place in &own {
+        let input = place.input.as_ref().and_then(|name| stage.inputs.get(name));
+        let producer = input.and_then(|input| pipeline.stage(input.source.stage()?.as_str()));
+        if producer.is_some_and(|it| it.matrix.is_some())
+            || own.iter().any(|it| it.path == place.path && it.input != place.input)
         {
-            return contested;
-        }
-
-        let (mut own, mut others) = (Vec::new(), Vec::new());
-        let place = |input, path| ModelPlace { input, path, is_declared: false };
-        if let Some(deploy) = stage.deploy() {
-            own.extend(
-                self.paths_of_model(&deploy.model, recorded)
-                    .into_iter()
-                    .map(|path| place(None, path)),
-            );
-        }
-        for (name, input) in &stage.inputs {
-            let is_evaluated = stage.evaluates.contains(name);
-            let written = self.paths_of_input(&input.source, is_evaluated, recorded).into_iter();
-            let places = written.map(|path| place(Some(name.clone()), path));
-            if is_evaluated { own.extend(places) } else { others.extend(places) }
-        }
-
-        // The stage's own model comes before its other inputs. Of two equals, neither can be chosen.
-        others.retain(|other| own.iter().all(|it| it.path != other.path));
-        own.append(&mut others);
-        own.retain(|place| committed_files(&place.path, paths.iter().copied()).next().is_some());
-        for place in &own {
-            let input = place.input.as_ref().and_then(|name| stage.inputs.get(name));
-            let producer = input.and_then(|input| self.stage(input.source.stage()?.as_str()));
-            if producer.is_some_and(|it| it.matrix.is_some())
-                || own.iter().any(|it| it.path == place.path && it.input != place.input)
-            {
-                contested.insert(place.path.clone());
-            } else if !stage.model_places.contains(place) {
-                stage.model_places.push(place.clone());
-            }
-        }
-
-        // An input at that path hides the committed files.
-        contested.retain(|path| {
-            let mut destinations = stage.inputs.values().filter_map(|input| input.at.as_ref());
-            !destinations.any(|at| Path::new(path).starts_with(at))
-        });
-        contested
-    }
-
-    /// Returns the paths at which `source` was written, if it is a model.
-    fn paths_of_input(
-        &self,
-        source: &Source,
-        is_evaluated: bool,
-        recorded: RecordedPath<'_>,
-    ) -> Vec<String> {
-        match source {
-            Source::Model(model) => self.paths_of_model(model, recorded),
-            Source::Output { stage, output } | Source::BestTrial { stage, output } => {
-                let found = self.stage(stage.as_str()).and_then(|it| it.outputs.get(output));
-                let is_released =
-                    |found| self.released_outputs().any(|(_, it)| std::ptr::eq(it, found));
-                let model = found.filter(|found| is_evaluated || is_released(*found));
-                Vec::from_iter(model.map(|output| output.path.clone()))
-            }
-            Source::File(_)
-            | Source::Mount { .. }
-            | Source::TopTrials { .. }
-            | Source::Dataset(_)
-            | Source::Remote(_) => Vec::new(),
+            contested.insert(place.path.clone());
+        } else if !stage.model_places.contains(place) {
+            stage.model_places.push(place.clone());
         }
     }
 
-    fn paths_of_model(&self, model: &ModelRef, recorded: RecordedPath<'_>) -> Vec<String> {
-        let outputs = self.released_outputs().filter(|(name, _)| **name == model.name);
-        let paths = Vec::from_iter(outputs.map(|(_, output)| output.path.clone()));
-        if paths.is_empty() { Vec::from_iter(recorded(model)) } else { paths }
-    }
+    // An input at that path hides the committed files.
+    contested.retain(|path| {
+        let mut destinations = stage.inputs.values().filter_map(|input| input.at.as_ref());
+        !destinations.any(|at| Path::new(path).starts_with(at))
+    });
+    contested
+}
 
-    /// Returns the outputs that a gate promotes or that are registered as a model, with that model.
-    fn released_outputs(&self) -> impl Iterator<Item = (&ModelName, &Output)> {
-        let promoted = self.stages.iter().filter_map(|stage| {
-            let StageKind::Gate(gate) = &stage.kind else { return None };
-            let promote = gate.promote.as_ref()?;
-            Some((
-                &promote.model,
-                self.stage(promote.stage.as_str())?.outputs.get(&promote.output)?,
-            ))
-        });
-        let outputs = self.stages.iter().flat_map(|stage| stage.outputs.values());
-        promoted.chain(outputs.filter_map(|output| match output.register.as_ref()? {
-            RegisterAs::Model(name) => Some((name, output)),
-            RegisterAs::Dataset(_) => None,
-        }))
+/// Returns the paths at which `source` was written, if it is a model.
+fn paths_of_input(
+    pipeline: &Pipeline,
+    source: &Source,
+    is_evaluated: bool,
+    recorded: RecordedPath<'_>,
+) -> Vec<String> {
+    match source {
+        Source::Model(model) => paths_of_model(pipeline, model, recorded),
+        Source::Output { stage, output } | Source::BestTrial { stage, output } => {
+            let found = pipeline.stage(stage.as_str()).and_then(|it| it.outputs.get(output));
+            let is_released =
+                |found| released_outputs(pipeline).any(|(_, it)| std::ptr::eq(it, found));
+            let model = found.filter(|found| is_evaluated || is_released(*found));
+            Vec::from_iter(model.map(|output| output.path.clone()))
+        }
+        Source::File(_)
+        | Source::Mount { .. }
+        | Source::TopTrials { .. }
+        | Source::Dataset(_)
+        | Source::Remote(_) => Vec::new(),
     }
+}
+
+fn paths_of_model(
+    pipeline: &Pipeline,
+    model: &ModelRef,
+    recorded: RecordedPath<'_>,
+) -> Vec<String> {
+    let outputs = released_outputs(pipeline).filter(|(name, _)| **name == model.name);
+    let paths = Vec::from_iter(outputs.map(|(_, output)| output.path.clone()));
+    if paths.is_empty() { Vec::from_iter(recorded(model)) } else { paths }
+}
+
+/// Returns the outputs that a gate promotes or that are registered as a model, with that model.
+fn released_outputs(pipeline: &Pipeline) -> impl Iterator<Item = (&ModelName, &Output)> {
+    let promoted = pipeline.stages.iter().filter_map(|stage| {
+        let StageKind::Gate(gate) = &stage.kind else { return None };
+        let promote = gate.promote.as_ref()?;
+        Some((
+            &promote.model,
+            pipeline.stage(promote.stage.as_str())?.outputs.get(&promote.output)?,
+        ))
+    });
+    let outputs = pipeline.stages.iter().flat_map(|stage| stage.outputs.values());
+    promoted.chain(outputs.filter_map(|output| match output.register.as_ref()? {
+        RegisterAs::Model(name) => Some((name, output)),
+        RegisterAs::Dataset(_) => None,
+    }))
 }

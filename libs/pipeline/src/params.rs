@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use runyard_types::Name;
 
 use crate::diagnostic::{closest_match, excerpt};
-use crate::model::{Param, ParamType, ParamValue, Pipeline};
+use crate::model::{Day, Param, ParamType, ParamValue, Pipeline};
 use crate::number::{compare_int_to_float, parse_float};
 
 /// The reason a parameter's value was rejected. Every message names the parameter.
@@ -102,47 +102,78 @@ pub(crate) fn check_value(
     Ok(())
 }
 
-impl Pipeline {
-    /// Returns the value of every parameter, taken from `overrides` or else from its default.
-    ///
-    /// # Errors
-    /// Returns all problems found: unknown or repeated names, values of the wrong type or outside
-    /// their limits, and missing required parameters.
-    pub fn resolve_params<'t>(
-        &self,
-        overrides: impl IntoIterator<Item = (&'t str, &'t str)>,
-    ) -> Result<BTreeMap<Name, ParamValue>, Vec<ParamError>> {
-        let mut errors = Vec::new();
-        let mut override_texts = BTreeMap::new();
-        for (name, text) in overrides {
-            if !self.params.contains_key(name) {
-                let suggestion = closest_match(name, self.params.keys().map(Name::as_str));
-                errors.push(ParamError::Unknown {
-                    name: excerpt(name),
-                    suggestion: suggestion.map(str::to_owned),
-                });
-            } else if override_texts.insert(name, text).is_some() {
-                errors.push(ParamError::Twice { name: name.to_owned() });
-            }
+/// Returns the value of every parameter, taken from `overrides` or else from its default.
+///
+/// # Errors
+/// Returns all problems found: unknown or repeated names, values of the wrong type or outside
+/// their limits, and missing required parameters.
+pub fn resolve_params<'t>(
+    pipeline: &Pipeline,
+    overrides: impl IntoIterator<Item = (&'t str, &'t str)>,
+) -> Result<BTreeMap<Name, ParamValue>, Vec<ParamError>> {
+    let mut errors = Vec::new();
+    let mut override_texts = BTreeMap::new();
+    for (name, text) in overrides {
+        if !pipeline.params.contains_key(name) {
+            let suggestion = closest_match(name, pipeline.params.keys().map(Name::as_str));
+            errors.push(ParamError::Unknown {
+                name: excerpt(name),
+                suggestion: suggestion.map(str::to_owned),
+            });
+        } else if override_texts.insert(name, text).is_some() {
+            errors.push(ParamError::Twice { name: name.to_owned() });
         }
+    }
 
-        let mut values = BTreeMap::new();
-        for (name, param) in &self.params {
-            let value = match override_texts.get(name.as_str()) {
-                Some(text) => parse_value(name, param.kind, text)
-                    .and_then(|value| check_value(name, param, &value).map(|()| value)),
-                None => {
-                    param.default.clone().ok_or_else(|| ParamError::Missing { name: name.clone() })
-                }
-            };
-            match value {
-                Ok(value) => {
-                    values.insert(name.clone(), value);
-                }
-                Err(error) => errors.push(error),
+    let mut values = BTreeMap::new();
+    for (name, param) in &pipeline.params {
+        let value = match override_texts.get(name.as_str()) {
+            Some(text) => parse_value(name, param.kind, text)
+                .and_then(|value| check_value(name, param, &value).map(|()| value)),
+            None => param.default.clone().ok_or_else(|| ParamError::Missing { name: name.clone() }),
+        };
+        match value {
+            Ok(value) => {
+                values.insert(name.clone(), value);
             }
+            Err(error) => errors.push(error),
         }
+    }
 
-        if errors.is_empty() { Ok(values) } else { Err(errors) }
+    if errors.is_empty() { Ok(values) } else { Err(errors) }
+}
+
+/// Makes `requested` the date parameter unless it is empty, and checks the date among a run's
+/// `params`. The default need not be a date; a run with such a default has none.
+///
+/// # Errors
+/// Fails if a schedule sets another parameter, or if the value is no date.
+pub fn resolve_date_param(
+    pipeline: &mut Pipeline,
+    requested: &str,
+    params: &BTreeMap<String, String>,
+) -> Result<(), String> {
+    if !requested.is_empty() {
+        let Some((name, _)) = pipeline.params.get_key_value(requested) else {
+            return Err(format!("the pipeline has no parameter `{}`", excerpt(requested)));
+        };
+        if let Some(known) = &pipeline.date_param
+            && known != name
+        {
+            return Err(format!(
+                "the pipeline's date parameter is `{known}`, not `{name}`; write `--days \
+                 {known}=FIRST..LAST`"
+            ));
+        }
+        pipeline.date_param = Some(name.clone());
+    }
+
+    let Some(name) = &pipeline.date_param else { return Ok(()) };
+    match params.get(name.as_str()) {
+        Some(value) if !pipeline.is_default_value(name.as_str(), value) => value
+            .parse::<Day>()
+            .map(drop)
+            .map_err(|reason| format!("parameter `{name}` is the run's date, but {reason}")),
+        _ => Ok(()),
     }
 }

@@ -56,7 +56,7 @@ pub fn parse(file_name: &str, source: &str) -> Result<Parsed, Vec<Diagnostic>> {
 }
 
 /// Like [`parse`], with `params` instead of the defaults where they choose versions or resources.
-/// [`Pipeline::resolve_params`] checks the others.
+/// [`resolve_params`](crate::resolve_params) checks the others.
 ///
 /// # Errors
 /// Fails like [`parse`]. An error that a value causes names the parameter and the value.
@@ -94,7 +94,7 @@ fn parse_verbatim(
     let diagnostics = cx.finish();
     let verdict_warnings = warnings_within(&spans, &diagnostics);
     let (silenced_warnings, diagnostics) =
-        diagnostics.into_iter().partition(|it| ignored.silences(it));
+        diagnostics.into_iter().partition(|it| it.is_silenced_by(&ignored));
     match pipeline {
         Some(pipeline) if !has_errors => Ok(Parsed {
             pipeline,

@@ -10,103 +10,70 @@ use crate::model::{
     Input, Output, Pipeline, Preparation, PreparationStep, Retry, Source, Stage, StageKind,
 };
 
+pub use overlap::remove_overlap_checks;
+pub(crate) use overlap::weakened_overlap_checks;
+
 /// Maximum length of the part of a built-in stage's name that comes from its input's name.
 const STEM_BYTES_MAX: usize = 40;
 /// The delay before the first retry after a transient error of a server.
 const RETRY_BACKOFF: DurationMs = DurationMs(2_000);
 
-impl Pipeline {
-    /// Adds the built-in stages, each before the first stage that needs it. Inputs with the same
-    /// source, `include`, `connection` and `rows` share them.
-    /// `in_place_location` returns where the data of a dataset
-    /// input lies, if its version was registered in place, without a copy in the blob store.
-    ///
-    /// A pipeline that already has built-in stages is left as it is.
-    pub fn add_preparation_stages<'a>(
-        &mut self,
-        in_place_location: impl Fn(&Source) -> Option<&'a str>,
-    ) {
-        if self.stages.iter().any(|stage| stage.preparation.is_some()) {
-            return;
+/// Adds the built-in stages, each before the first stage that needs it. Inputs with the same
+/// source, `include`, `connection` and `rows` share them.
+/// `in_place_location` returns where the data of a dataset
+/// input lies, if its version was registered in place, without a copy in the blob store.
+///
+/// A pipeline that already has built-in stages is left as it is.
+pub fn add_preparation_stages<'a>(
+    pipeline: &mut Pipeline,
+    in_place_location: impl Fn(&Source) -> Option<&'a str>,
+) {
+    if pipeline.stages.iter().any(|stage| stage.preparation.is_some()) {
+        return;
+    }
+
+    let deploy_stages =
+        pipeline.stages.iter().filter(|stage| matches!(stage.kind, StageKind::Deploy(_)));
+    let deploy_stages = Vec::from_iter(deploy_stages.cloned());
+
+    let mut expansion = StageExpansion::default();
+    for mut stage in std::mem::take(&mut pipeline.stages) {
+        let mut needs: BTreeSet<_> = stage.needs.iter().cloned().collect();
+        for (name, input) in &stage.inputs {
+            let mut preparations = Vec::new();
+            for step in required_steps(input, in_place_location(&input.source)) {
+                let preparation = expansion.get_or_add(&stage, name, input, step, &preparations);
+                preparations.push(preparation);
+            }
+            needs.extend(preparations);
         }
-
-        let deploy_stages =
-            self.stages.iter().filter(|stage| matches!(stage.kind, StageKind::Deploy(_)));
-        let deploy_stages = Vec::from_iter(deploy_stages.cloned());
-
-        let mut expansion = StageExpansion::default();
-        for mut stage in std::mem::take(&mut self.stages) {
-            let mut needs: BTreeSet<_> = stage.needs.iter().cloned().collect();
-            for (name, input) in &stage.inputs {
-                let mut preparations = Vec::new();
-                for step in required_steps(input, in_place_location(&input.source)) {
-                    let preparation =
-                        expansion.get_or_add(&stage, name, input, step, &preparations);
-                    preparations.push(preparation);
-                }
-                needs.extend(preparations);
-            }
-            for check in &stage.overlap {
-                needs.extend(expansion.add_overlap(&stage, check, &in_place_location));
-            }
-            // A gate records the sources of its release, among them the rows that the servers get.
-            for deploy in deploy_stages.iter().filter(|deploy| promotes_model_of(&stage, deploy)) {
-                for (name, input) in deploy.inputs.iter().filter(|(_, it)| it.rows.is_some()) {
-                    let step = PreparationStep::Select;
-                    needs.insert(expansion.get_or_add(deploy, name, input, step, &[]));
-                }
-            }
-            stage.needs = needs.into_iter().collect();
-            expansion.stages.push(stage);
+        for check in &stage.overlap {
+            needs.extend(expansion.add_overlap(&stage, check, &in_place_location));
         }
-
-        self.stages = expansion.stages;
-    }
-
-    /// Returns the built-in stage that does `step` for an input of `stage`, if there is one.
-    pub fn preparing_stage(
-        &self,
-        stage: &StageName,
-        input: &Name,
-        step: PreparationStep,
-    ) -> Option<&Stage> {
-        let stage = self.stage(stage.as_str())?;
-        self.preparing_need(stage, stage.inputs.get(input)?, step)
-    }
-
-    /// Returns the built-in stage in `stage.needs` that does `step` for `input`, if there is one.
-    pub fn preparing_need(
-        &self,
-        stage: &Stage,
-        input: &Input,
-        step: PreparationStep,
-    ) -> Option<&Stage> {
-        let built_in = stage.needs.iter().filter(|need| Preparation::is_stage_name(need));
-        built_in.filter_map(|need| self.stage(need.as_str())).find(|need| {
-            need.preparation
-                .as_ref()
-                .is_some_and(|preparation| preparation.step == step && preparation.serves(input))
-        })
-    }
-
-    /// Returns the built-in stages that `stages` need.
-    pub fn preparations_of(&self, stages: &BTreeSet<StageName>) -> BTreeSet<StageName> {
-        let consumers = self.stages.iter().filter(|stage| stages.contains(&stage.name));
-        let needs = consumers.flat_map(|stage| &stage.needs);
-        needs.filter(|need| Preparation::is_stage_name(need)).cloned().collect()
-    }
-
-    /// Lets the built-in stages that only the `deselected` stages need reuse their last results.
-    pub fn reuse_preparations_of(&mut self, deselected: &BTreeSet<StageName>) {
-        let user_stages = self.stages.iter().filter(|stage| stage.preparation.is_none());
-        let selected =
-            user_stages.map(|stage| stage.name.clone()).filter(|name| !deselected.contains(name));
-        let needed_by_selected = self.preparations_of(&selected.collect());
-
-        for stage in &mut self.stages {
-            if let Some(preparation) = &mut stage.preparation {
-                preparation.reuses_result = !needed_by_selected.contains(&stage.name);
+        // A gate records the sources of its release, among them the rows that the servers get.
+        for deploy in deploy_stages.iter().filter(|deploy| promotes_model_of(&stage, deploy)) {
+            for (name, input) in deploy.inputs.iter().filter(|(_, it)| it.rows.is_some()) {
+                let step = PreparationStep::Select;
+                needs.insert(expansion.get_or_add(deploy, name, input, step, &[]));
             }
+        }
+        stage.needs = needs.into_iter().collect();
+        expansion.stages.push(stage);
+    }
+
+    pipeline.stages = expansion.stages;
+}
+
+/// Lets the built-in stages that only the `deselected` stages need reuse their last results.
+pub fn reuse_preparations_of(pipeline: &mut Pipeline, deselected: &BTreeSet<StageName>) {
+    let user_stages = pipeline.stages.iter().filter(|stage| stage.preparation.is_none());
+    let selected =
+        user_stages.map(|stage| stage.name.clone()).filter(|name| !deselected.contains(name));
+    let needed_by_selected = pipeline.preparations_of(&selected.collect());
+
+    for stage in &mut pipeline.stages {
+        if let Some(preparation) = &mut stage.preparation {
+            preparation.reuses_result = !needed_by_selected.contains(&stage.name);
         }
     }
 }
@@ -324,7 +291,7 @@ mod tests {
         let parsed =
             crate::parse("runyard.yaml", &format!("version: 2\nname: p\nstages:\n{stages}"));
         let mut pipeline = parsed.unwrap_or_else(|errors| panic!("{errors:#?}")).pipeline;
-        pipeline.add_preparation_stages(|source| {
+        add_preparation_stages(&mut pipeline, |source| {
             (source.to_string() == "dataset://outside@1").then_some("s3://bucket/outside")
         });
         pipeline
@@ -357,7 +324,7 @@ mod tests {
             "c(data-2.fetch data.verify)",
         ];
         assert_eq!(graph(&pipeline), expected);
-        pipeline.add_preparation_stages(|_| None);
+        add_preparation_stages(&mut pipeline, |_| None);
         assert_eq!(graph(&pipeline), expected, "a resubmitted run keeps its stages");
 
         let (stage, input) = ("b".parse().expect("a name"), "rows".parse().expect("a name"));
@@ -389,7 +356,7 @@ mod tests {
                     labels.map(|(key, value)| (key.into(), [value.into()].into())).into();
             });
         }
-        pipeline.add_preparation_stages(|_| None);
+        add_preparation_stages(&mut pipeline, |_| None);
         let resources = &pipeline.stages[1].resources;
         let constraints = resources.constraints.as_ref().expect("it has some");
         assert_eq!((resources.gpu.count, constraints.tolerations.len()), (0, 2));

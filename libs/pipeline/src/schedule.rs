@@ -12,8 +12,7 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 
-use crate::day::Day;
-use crate::model::Schedule;
+use crate::model::{Day, Schedule};
 
 /// Maximum length of a cron expression, in bytes.
 const CRON_BYTES_MAX: usize = 256;
@@ -22,41 +21,38 @@ const CRON_BYTES_MAX: usize = 256;
 const NICKNAMES: &[&str] =
     &["@hourly", "@daily", "@midnight", "@weekly", "@monthly", "@yearly", "@annually"];
 
-impl Schedule {
-    /// Returns the value of the date parameter for the firing at `firing_ms`, if the schedule sets one.
-    pub fn day_of(&self, firing_ms: u64) -> Option<Day> {
-        let days_before = jiff::Span::new().try_days(self.date.as_ref()?.days_before).ok()?;
-        let firing = Timestamp::from_millisecond(i64::try_from(firing_ms).ok()?).ok()?;
-        time_zone(&self.tz)?.to_datetime(firing).date().checked_sub(days_before).ok().map(Day)
-    }
+/// Returns the value of the date parameter for the firing at `firing_ms`, if the schedule sets one.
+pub fn day_of_firing(schedule: &Schedule, firing_ms: u64) -> Option<Day> {
+    let days_before = jiff::Span::new().try_days(schedule.date.as_ref()?.days_before).ok()?;
+    let firing = Timestamp::from_millisecond(i64::try_from(firing_ms).ok()?).ok()?;
+    time_zone(&schedule.tz)?.to_datetime(firing).date().checked_sub(days_before).ok().map(Day)
+}
 
-    /// Returns the first firing after `time_ms`, or `None` if there is none or the schedule is
-    /// invalid.
-    pub fn next_after(&self, time_ms: u64) -> Option<u64> {
-        CompiledSchedule::from_schedule(self)?.next_after(time_ms)
-    }
+/// Returns the first firing after `time_ms`, or `None` if there is none or the schedule is
+/// invalid.
+pub fn next_firing_after(schedule: &Schedule, time_ms: u64) -> Option<u64> {
+    CompiledSchedule::from_schedule(schedule)?.next_after(time_ms)
+}
 
-    /// Returns the newest firing in `(after_ms, until_ms]`. The cost grows with the logarithm of
-    /// the interval's length.
-    pub fn last_in(&self, after_ms: u64, until_ms: u64) -> Option<u64> {
-        let schedule = CompiledSchedule::from_schedule(self)?;
-        let next_firing =
-            |time_ms| schedule.next_after(time_ms).filter(|firing| *firing <= until_ms);
+/// Returns the newest firing in `(after_ms, until_ms]`. The cost grows with the logarithm of
+/// the interval's length.
+pub fn last_firing_in(schedule: &Schedule, after_ms: u64, until_ms: u64) -> Option<u64> {
+    let schedule = CompiledSchedule::from_schedule(schedule)?;
+    let next_firing = |time_ms| schedule.next_after(time_ms).filter(|firing| *firing <= until_ms);
 
-        // Bisecting with the forward search finds the same firings as `next_after` around a
-        // daylight-saving change. `last_firing` is a firing, and there is none in
-        // `(end, until_ms]`.
-        let mut last_firing = next_firing(after_ms)?;
-        let mut end = until_ms;
-        while last_firing < end {
-            let middle = last_firing + (end - last_firing) / 2;
-            match next_firing(middle) {
-                Some(firing) => last_firing = firing,
-                None => end = middle,
-            }
+    // Bisecting with the forward search finds the same firings as `next_after` around a
+    // daylight-saving change. `last_firing` is a firing, and there is none in
+    // `(end, until_ms]`.
+    let mut last_firing = next_firing(after_ms)?;
+    let mut end = until_ms;
+    while last_firing < end {
+        let middle = last_firing + (end - last_firing) / 2;
+        match next_firing(middle) {
+            Some(firing) => last_firing = firing,
+            None => end = middle,
         }
-        Some(last_firing)
     }
+    Some(last_firing)
 }
 
 /// A parsed schedule.

@@ -3,8 +3,7 @@
 
 use runyard_types::OnAlarm;
 
-use crate::day::Day;
-use crate::model::{DatasetAt, ModelAt, Pipeline, Source, Stage, StageKind};
+use crate::model::{DatasetAt, Day, ModelAt, Pipeline, Source, Stage, StageKind};
 use crate::release_params::names_param;
 
 /// Returns a warning if `stage` comes first in a scheduled pipeline, and nothing makes it run again.

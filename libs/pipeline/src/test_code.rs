@@ -2,7 +2,6 @@
 //! pipeline assigns neither to the test nor to the model.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use runyard_types::StageName;
 
@@ -95,7 +94,7 @@ pub fn test_helper_warnings(
 
 /// Returns the stages that make or serve the model under `evaluates:`.
 fn model_stages<'a>(pipeline: &'a Pipeline, evaluation: &Stage) -> Vec<&'a Stage> {
-    let training = pipeline.training_of(evaluation);
+    let training = training_of(pipeline, evaluation);
     let mut models = BTreeSet::new();
     for gate in gates(pipeline).filter(|gate| gate.results == evaluation.name) {
         models.extend(gate.against.iter().map(|against| &against.model.name));
@@ -117,20 +116,11 @@ fn model_stages<'a>(pipeline: &'a Pipeline, evaluation: &Stage) -> Vec<&'a Stage
     trainers.chain(servers.into_iter().map(|(stage, _)| stage)).collect()
 }
 
-impl Pipeline {
-    /// Returns the stages that make the models of `evaluation`, with their [lenders](Self::lenders).
-    pub fn training_of(&self, evaluation: &Stage) -> BTreeSet<StageName> {
-        let models = evaluation.evaluates.iter().filter_map(|name| evaluation.inputs.get(name));
-        let producers = models.filter_map(|input| input.source.stage()).cloned().collect();
-        &self.lenders(&producers) | &producers
-    }
-}
-
-impl Source {
-    /// Returns whether this is a `file:` input at or above the repository's `path`.
-    pub fn holds_file(&self, path: &str) -> bool {
-        matches!(self, Self::File(input) if Path::new(path).starts_with(input))
-    }
+/// Returns the stages that make the models of `evaluation`, with their [lenders](Pipeline::lenders).
+pub fn training_of(pipeline: &Pipeline, evaluation: &Stage) -> BTreeSet<StageName> {
+    let models = evaluation.evaluates.iter().filter_map(|name| evaluation.inputs.get(name));
+    let producers = models.filter_map(|input| input.source.stage()).cloned().collect();
+    &pipeline.lenders(&producers) | &producers
 }
 
 fn gates(pipeline: &Pipeline) -> impl Iterator<Item = &Gate> {

@@ -4,22 +4,18 @@ use crate::model::{PullRequestTrigger, PushTrigger};
 use crate::patterns::{PathPatterns, PatternDialect, PatternError};
 use crate::trigger_paths::selects_any;
 
-impl PushTrigger {
-    /// Returns whether a push to `full_ref` (`refs/heads/…` or `refs/tags/…`) starts a run.
-    pub fn matches_ref(&self, full_ref: &str) -> bool {
-        if let Some(branch) = full_ref.strip_prefix("refs/heads/") {
-            let is_unfiltered = self.branches.is_empty() && self.tags.is_empty();
-            return is_unfiltered || matches_patterns(&self.branches, branch);
-        }
-        full_ref.strip_prefix("refs/tags/").is_some_and(|tag| matches_patterns(&self.tags, tag))
+/// Returns whether a push to `full_ref` (`refs/heads/…` or `refs/tags/…`) starts a run.
+pub fn matches_ref(trigger: &PushTrigger, full_ref: &str) -> bool {
+    if let Some(branch) = full_ref.strip_prefix("refs/heads/") {
+        let is_unfiltered = trigger.branches.is_empty() && trigger.tags.is_empty();
+        return is_unfiltered || matches_patterns(&trigger.branches, branch);
     }
+    full_ref.strip_prefix("refs/tags/").is_some_and(|tag| matches_patterns(&trigger.tags, tag))
 }
 
-impl PullRequestTrigger {
-    /// Returns whether a pull request into `branch` starts a run.
-    pub fn matches_base(&self, branch: &str) -> bool {
-        self.branches.is_empty() || matches_patterns(&self.branches, branch)
-    }
+/// Returns whether a pull request into `branch` starts a run.
+pub fn matches_base(trigger: &PullRequestTrigger, branch: &str) -> bool {
+    trigger.branches.is_empty() || matches_patterns(&trigger.branches, branch)
 }
 
 /// Returns whether `patterns` select `name`. An empty list selects nothing.

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use runyard_pipeline::Triggers;
+use runyard_pipeline::{Triggers, matches_ref};
 
 const TRAIN: &str = "import pandas\npandas.read_csv('data/wine.csv')\n";
 
@@ -53,8 +53,8 @@ fn tracked_data_gets_triggers_for_the_default_branch_and_pull_requests() {
         let dir = tracked_project(TRAIN, branch);
         let triggers = triggers(&crate::generate(dir.path(), "wine").text);
         let push = triggers.push.expect("a push trigger");
-        assert!(push.matches_ref(&format!("refs/heads/{branch}")), "{push:?}");
-        assert!(!push.matches_ref("refs/heads/other"));
+        assert!(matches_ref(&push, &format!("refs/heads/{branch}")), "{push:?}");
+        assert!(!matches_ref(&push, "refs/heads/other"));
         let checkout = triggers.pull_request.map(|trigger| trigger.checkout);
         assert_eq!(checkout, Some(runyard_pipeline::Checkout::Merge));
     }

@@ -110,7 +110,7 @@ impl PipelineFile {
     pub(crate) fn findings(&self, only: &[String], input_severity: Severity) -> Vec<Diagnostic> {
         let mut findings = self.warnings.clone();
         findings.extend(referenced_files::missing(self, only, input_severity));
-        findings.retain(|finding| !self.pipeline.ignored_warnings.silences(finding));
+        findings.retain(|finding| !finding.is_silenced_by(&self.pipeline.ignored_warnings));
         findings.sort_by_key(Diagnostic::position);
         findings
     }

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use runyard_client::CommandContext;
 use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{OutputFormat, count, escape_controls};
-use runyard_pipeline::{Diagnostic, Pipeline, Severity};
+use runyard_pipeline::{Diagnostic, Pipeline, Severity, untrusted_label_warnings};
 
 use super::pipeline_file::{self, DiagnosticFormat, PipelineFile};
 use super::ungated_deploys::ungated_deploy_warnings;
@@ -88,7 +88,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let mut advisories =
         snapshot_warnings(&file, no_stage_filter, &file.command_line("validate --upgrade"));
     advisories.extend(ungated_deploy_warnings(&file.pipeline, no_stage_filter));
-    advisories.extend(file.pipeline.untrusted_label_warnings(&BTreeSet::new()));
+    advisories.extend(untrusted_label_warnings(&file.pipeline, &BTreeSet::new()));
     advisories.extend(advisory_findings.iter().map(|Diagnostic { message, code, .. }| {
         format!("{message}; see `runyard explain {code}`")
     }));

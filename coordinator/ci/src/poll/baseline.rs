@@ -4,7 +4,7 @@
 
 use runyard_git::{Commit, GitError};
 use runyard_leader::triggers::{Change, PushFacts, decide_push};
-use runyard_pipeline::{PushTrigger, skips_ci};
+use runyard_pipeline::{PushTrigger, matches_ref, skips_ci};
 use runyard_state::entity::{RunState, RunTrigger};
 use runyard_types::RunName;
 
@@ -43,7 +43,7 @@ impl Poll<'_> {
 
         let is_marked = skips_ci(&head.message);
         let needs_history = git_ref.starts_with("refs/heads/")
-            && on_push.matches_ref(git_ref)
+            && matches_ref(on_push, git_ref)
             && (is_marked || !on_push.paths.is_empty());
         if !needs_history {
             return Ok(decide(head, None)?);

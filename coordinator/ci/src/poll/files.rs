@@ -125,7 +125,7 @@ fn render_errors(diagnostics: &[Diagnostic], text: &str) -> String {
 /// Returns the files that the pipeline file `path` imports at either of two commits.
 pub(super) fn imported_paths(commits: [&PipelineFiles; 2], path: &str) -> Vec<String> {
     let pipelines = commits.into_iter().filter_map(|files| files.get(path)?.pipeline());
-    pipelines.flat_map(|pipeline| pipeline.imported_paths(path)).collect()
+    pipelines.flat_map(|pipeline| runyard_pipeline::imported_paths(pipeline, path)).collect()
 }
 
 /// Returns the name of each file's commit status: `runyard/NAME` and `suffix`. The name is that of

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use runyard_git::Commit;
 use runyard_leader::publishing_stages::leave_out_publishing_stages;
 use runyard_leader::run_policy::concurrency_groups;
-use runyard_pipeline::Pipeline;
+use runyard_pipeline::{Pipeline, resolve_date_param};
 use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::{ManualStart, RepositoryRef, RunTrigger, TriggerEvent};
 use runyard_state::{Command, CommandReply, IdempotencyKey, SubmitRun};
@@ -91,7 +91,7 @@ pub async fn start_at_ref(
         ..prepared.map_err(|failure| poll.failure_status(failure))?
     });
     let SubmitRun { pipeline, params, .. } = &mut *submission;
-    pipeline.resolve_date_param(&options.date_param, params).map_err(Status::invalid_argument)?;
+    resolve_date_param(pipeline, &options.date_param, params).map_err(Status::invalid_argument)?;
     submission.policy.groups = concurrency_groups(&submission).map_err(Status::invalid_argument)?;
     ctx.host.check_earlier_sweeps(&submission).await?;
 

@@ -173,7 +173,7 @@ impl Poll<'_> {
                 )
                 .pipeline()
             {
-                let different = queued.changed_gates(approved);
+                let different = runyard_pipeline::changed_gates(queued, approved);
                 gates.retain(|gate| different.contains(gate));
             }
         }

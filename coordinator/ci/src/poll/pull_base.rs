@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use runyard_leader::triggers::NoRun;
-use runyard_pipeline::{Pipeline, PullRequestTrigger, StageKind};
+use runyard_pipeline::{Pipeline, PullRequestTrigger, StageKind, changed_gates, resolve_params};
 use runyard_state::entity::CheckOutcome;
 use runyard_types::FrozenText::InvalidOnBase;
 use runyard_types::StageName;
@@ -85,9 +85,9 @@ impl<'a> FileVersions<'a> {
         };
 
         let merge_base = self.merge_base.and_then(PipelineFile::pipeline).unwrap_or(base);
-        let edited = judged.changed_gates(merge_base);
+        let edited = changed_gates(judged, merge_base);
         let (own, inherited): (Vec<_>, Vec<_>) =
-            judged.changed_gates(base).into_iter().partition(|gate| edited.contains(gate));
+            changed_gates(judged, base).into_iter().partition(|gate| edited.contains(gate));
         GateChanges { own, has_newer_on_base: !inherited.is_empty() }
     }
 
@@ -100,7 +100,7 @@ impl<'a> FileVersions<'a> {
     ) -> BTreeMap<String, String> {
         let rejects = |pipeline: &Pipeline| {
             let values = trigger.params.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-            pipeline.resolve_params(values).is_err()
+            resolve_params(pipeline, values).is_err()
         };
 
         match self.merge_base.and_then(PipelineFile::pipeline) {

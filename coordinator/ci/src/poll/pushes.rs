@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use runyard_git::{Commit, RemoteRefs};
 use runyard_leader::merge_queue::is_merge_queue_ref;
 use runyard_leader::triggers::NoRun;
+use runyard_pipeline::{imported_paths, matches_ref};
 use runyard_state::PollUpdate;
 use runyard_state::entity::{CheckOutcome, RunTrigger, TriggerEvent, TriggerSource};
 
@@ -169,7 +170,7 @@ impl Poll<'_> {
     fn expects_run(&self, git_ref: &str, default_file: Option<&PipelineFile>) -> bool {
         let on_push = default_file.and_then(|file| file.pipeline()?.triggers.push.as_ref());
         self.affects_releases(git_ref)
-            || on_push.is_some_and(|on_push| on_push.matches_ref(git_ref))
+            || on_push.is_some_and(|on_push| matches_ref(on_push, git_ref))
     }
 
     /// Handles every pipeline file for a new head, then records the head.
@@ -280,7 +281,7 @@ impl Poll<'_> {
         })?;
         let on_push = file.parsed.pipeline.triggers.push.as_ref();
         let on_push = on_push.ok_or_else(|| Failure::ignored("the file has no `triggers.push`"))?;
-        let imported_files = file.parsed.pipeline.imported_paths(&trigger.file);
+        let imported_files = imported_paths(&file.parsed.pipeline, &trigger.file);
         self.check_push(on_push, &git_ref, commit, &trigger.file, &imported_files).await?;
 
         let branch = git_ref.strip_prefix("refs/heads/").unwrap_or_default().to_owned();

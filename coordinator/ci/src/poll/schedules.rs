@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use runyard_leader::triggers::{Firing, latest_firing, missed_days_warning, schedule_name};
-use runyard_pipeline::Schedule;
+use runyard_pipeline::{Schedule, day_of_firing, next_firing_after};
 use runyard_state::PollUpdate;
 use runyard_state::entity::{TriggerEvent, TriggerSource};
 use runyard_support::{format_utc_minute, wall_ms};
@@ -52,7 +52,7 @@ impl Poll<'_> {
                     }
                 }
                 handled.insert(key, handled_until);
-                if let Some(next_ms) = schedule.next_after(now_ms) {
+                if let Some(next_ms) = next_firing_after(schedule, now_ms) {
                     self.poll_by(next_ms);
                 }
             }
@@ -102,7 +102,7 @@ impl Poll<'_> {
         }
 
         let mut params = schedule.params.clone();
-        let date = schedule.date.as_ref().zip(schedule.day_of(at_ms));
+        let date = schedule.date.as_ref().zip(day_of_firing(schedule, at_ms));
         params.extend(date.map(|(date, day)| (date.param.to_string(), day.to_string())));
         let request = FiringRequest {
             source: TriggerSource::Schedule { file: path.to_owned() },

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use runyard_leader::content_key::code_files_in_listing;
-use runyard_pipeline::{Gate, ModelAt, Pipeline, Source, Stage, StageKind, any_path_matches};
+use runyard_pipeline::{
+    Gate, ModelAt, Pipeline, Source, Stage, StageKind, any_path_matches, imported_paths,
+};
 use runyard_proto::v1::CodeFile;
 use runyard_state::entity::UnreleasedChanges;
 use runyard_support::truncate_with_ellipsis;
@@ -85,7 +87,7 @@ fn training_changes(
         .map(|file| CodeFile { path: file.to_owned(), ..Default::default() });
     let files: Vec<CodeFile> = files.collect();
 
-    let mut changed_pipeline_files = pipeline.imported_paths(path);
+    let mut changed_pipeline_files = imported_paths(pipeline, path);
     changed_pipeline_files
         .retain(|file| changed.iter().any(|it| runyard_leader::triggers::is_changed_by(file, it)));
     if changed_pipeline_files.is_empty() || changed.iter().any(|file| file == path) {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use runyard_pipeline::{
-    Pipeline, PushGroup, StageKind, is_pipeline_file_name, unmatched_trigger_paths,
+    Pipeline, PushGroup, StageKind, is_pipeline_file_name, matches_ref, unmatched_trigger_paths,
 };
 use runyard_transport::task::blocking;
 
@@ -111,7 +111,7 @@ impl Poll<'_> {
         pipeline: &Pipeline,
     ) -> Option<Problem> {
         let on_push = pipeline.triggers.push.as_ref().filter(|on_push| on_push.tags.is_empty())?;
-        if !releases(pipeline) || !self.is_release_ref(git_ref) || on_push.matches_ref(git_ref) {
+        if !releases(pipeline) || !self.is_release_ref(git_ref) || matches_ref(on_push, git_ref) {
             return None;
         }
 

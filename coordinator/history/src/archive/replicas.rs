@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use runyard_blobs::BlobStore;
 use runyard_blobs::segment::Segment;
-use runyard_pipeline::{Stage, StageKind};
+use runyard_pipeline_model::{Stage, StageKind};
 use runyard_replication::ArchiveRecord;
 use runyard_state::State;
 use runyard_state::entity::{Archive, Run, Task};

@@ -3,7 +3,7 @@ mod stalled_labels;
 
 use std::sync::Arc;
 
-use runyard_pipeline::{Preparation, PreparationStep};
+use runyard_pipeline::{Preparation, PreparationStep, add_preparation_stages};
 use runyard_state::entity::{
     Capture, CapturedRows, Dataset, LabelDelivery, OutputRoot, TaskResult,
 };
@@ -111,7 +111,7 @@ fn submit(env: &mut StateFixture, input: &str, output: &str) {
         "version: 3\nname: t\nstages:\n  train: {{ run: x, inputs: {{ data: {input} }}, outputs: {{ out: \
          {{ path: out, {output} }} }} }}\n  report: {{ run: x, needs: train }}\n"
     );
-    env.submit_with(&text, |run| run.pipeline.add_preparation_stages(|_| None));
+    env.submit_with(&text, |run| add_preparation_stages(&mut run.pipeline, |_| None));
 }
 
 fn run<'a>(env: &'a StateFixture, name: &str) -> &'a Run {
@@ -242,7 +242,7 @@ fn verdict_warns_of_captured_labels_only_if_the_model_has_learned_some_and_may_b
              report: {{ gate: {{ results: eval, checks: {{ acc: {{ metric: correct, min: 0.5 }} }}, \
              promote: {{ model: train.out, to: m@live }} }} }}\n"
         );
-        env.submit_with(&text, |run| run.pipeline.add_preparation_stages(|_| None));
+        env.submit_with(&text, |run| add_preparation_stages(&mut run.pipeline, |_| None));
         train_on_selections(&mut env, "t-1", has_rows);
 
         let mut run = run(&env, "t-1").clone();
@@ -272,7 +272,7 @@ fn selection_pins_the_label_settings_of_its_file_and_is_cached_by_them() {
         env.submit_with(&text, |run| {
             let pins = state.resolve_pins(&project(), &run.pipeline, &Default::default());
             let pins = pins.expect("it has a version");
-            run.pipeline.add_preparation_stages(|_| None);
+            add_preparation_stages(&mut run.pipeline, |_| None);
             state.pin_captures(&project(), &mut run.pipeline, &whole, &pins).expect("pinned");
         });
 
@@ -300,7 +300,7 @@ fn selection_by_score_avoids_agents_that_would_select_by_label() {
     let text = "version: 3\nname: t\nstages:\n  train: { run: x, inputs: { data: { from: \
                 'dataset://traffic', rows: { min-score: 1 } } } }\n";
     env.submit_with(text, |run| {
-        run.pipeline.add_preparation_stages(|_| None);
+        add_preparation_stages(&mut run.pipeline, |_| None);
     });
 
     assert!(needs_agent_0_4(&env.state, &task("t-1/data.select")));

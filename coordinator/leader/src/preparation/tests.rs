@@ -1,4 +1,4 @@
-use runyard_pipeline::{Preparation, SecretName};
+use runyard_pipeline::{Preparation, SecretName, add_preparation_stages};
 use runyard_state::entity::{
     Ciphertext, OutputRoot, PullRequestOrigin, ResolvedInput, ResolvedSource, Run, TaskResult,
     TaskState, TriggerEvent,
@@ -25,7 +25,7 @@ fn submit(env: &mut StateFixture, name: &str, stages: &str) {
     let key = (u128::from(env.state.clock.wall.0) << 80) + env.state.runs.size() as u128;
     let mut command = submission(&text, Uid(key.into()));
     if let Command::SubmitRun(run) = &mut command {
-        run.pipeline.add_preparation_stages(|_| None);
+        add_preparation_stages(&mut run.pipeline, |_| None);
     }
     env.ok(command);
 }

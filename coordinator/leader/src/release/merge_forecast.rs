@@ -8,7 +8,9 @@ mod tests;
 mod waits;
 
 use runyard_pipeline::expr::{Env as _, Expr, Reference};
-use runyard_pipeline::{Deploy, PipelineText, Stage, StageKind, Triggers, parse};
+use runyard_pipeline::{
+    Deploy, PipelineText, Stage, StageKind, Triggers, matches_ref, parse, resolve_params,
+};
 use runyard_state::State;
 use runyard_state::entity::{
     GateDecision, GateOutcome, Run, RunEnv, RunState, TaskState, TriggerEvent, promoted_alias,
@@ -92,7 +94,7 @@ impl<'a> Merge<'a> {
 
         if let Some(push) = triggers.as_ref().and_then(|triggers| triggers.push.as_ref()) {
             let given = push.params.iter().map(|(name, text)| (name.as_str(), text.as_str()));
-            let values = pull.pipeline.resolve_params(given).into_iter().flatten();
+            let values = resolve_params(&pull.pipeline, given).into_iter().flatten();
             run.params.extend(values.map(|(name, value)| (name.to_string(), value.to_string())));
         }
 
@@ -164,7 +166,7 @@ impl<'a> Merge<'a> {
     fn push_condition(&self) -> Result<Option<&'static str>, String> {
         let Some(triggers) = &self.triggers else { return Ok(Some("it matches `triggers.push`")) };
         let base = &self.run.git.branch;
-        let push = (triggers.push.as_ref().filter(|push| push.matches_ref(&branch_ref(base))))
+        let push = (triggers.push.as_ref().filter(|push| matches_ref(push, &branch_ref(base))))
             .ok_or_else(|| format!("a push to {base} starts no run"))?;
 
         let has_other_paths = !push.paths.is_empty()

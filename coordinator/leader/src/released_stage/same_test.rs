@@ -1,6 +1,6 @@
 //! Decides whether a released evaluation can take today's test.
 
-use runyard_pipeline::{Stage, TestDefinition};
+use runyard_pipeline::{Stage, TestDefinition, training_of};
 use runyard_state::entity::Run;
 use runyard_types::Name;
 
@@ -77,7 +77,7 @@ fn part_made_with(
     let mut own = stage.clone();
     own.inputs.retain(|name, _| !test.inputs.contains(name));
     // The training's other outputs, such as a tokenizer, belong to the model.
-    let training = run.pipeline.training_of(stage);
+    let training = training_of(&run.pipeline, stage);
     let readers = run.param_readers.get(param);
     let mut producers = input_stages(run, &own).filter(|it| !training.contains(&it.name));
     let producer = producers.find(|it| {

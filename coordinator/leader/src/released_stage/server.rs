@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_pipeline::{EvaluationServer, Source, Stage};
+use runyard_pipeline::{EvaluationServer, Source, Stage, with_server};
 use runyard_state::entity::{Ancestor, ReleasedStage, ResolvedInput, ResolvedSource};
 use runyard_types::TaskKey;
 
@@ -74,7 +74,7 @@ fn tested_server(
     let mut inputs = own_inputs(&own, task);
     inputs.retain(|input| judged.is_server_input(&input.name));
     Ok(ReleasedServer {
-        definition: evaluation.with_server(stage, &server.aliases)?,
+        definition: with_server(evaluation, stage, &server.aliases)?,
         variables: server_variables(&TaskEnv { state, run, stage, task })?,
         versions: remaining_versions(released, &own, &inputs)?,
         inputs,
@@ -118,7 +118,7 @@ fn deployed_server(
         });
     }
     Ok(ReleasedServer {
-        definition: evaluation.with_server(stage, &server.aliases)?,
+        definition: with_server(evaluation, stage, &server.aliases)?,
         variables: server_variables(&TaskEnv { state, run, stage, task })?,
         inputs,
         versions,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use runyard_pipeline::resolve_params;
 use runyard_state::entity::{Ancestor, KeptFiles, KeptKind, OutputRoot, ResumePoint, TaskResult};
 use runyard_state::{Command, LoseCheckpoint, SaveCheckpoint};
 use runyard_test_state::{StateFixture, task};
@@ -67,7 +68,7 @@ fn plan(
 ) -> Result<ResumePlan, String> {
     let earlier = run(env, earlier);
     let pipeline = runyard_test_state::pipeline(file);
-    let params = pipeline.resolve_params([]).expect("defaults").into_iter();
+    let params = resolve_params(&pipeline, []).expect("defaults").into_iter();
     let params = params.map(|(name, value)| (name.to_string(), value.to_string())).collect();
     let new = Run { pipeline: Arc::new(pipeline), params, ..earlier.clone() };
 

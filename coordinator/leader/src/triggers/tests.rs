@@ -1,3 +1,5 @@
+use runyard_pipeline::day_of_firing;
+
 use super::*;
 
 const HEAD: &str = "0123456789abcdef0123456789abcdef01234567";
@@ -145,7 +147,7 @@ fn late_firing_keeps_its_date_and_names_the_missed_days() {
     let due_ms = 71 * HOUR_MS;
 
     assert_eq!(latest_firing(&schedule, 0, 80 * HOUR_MS), Some(Firing::Due(due_ms)));
-    assert_eq!(schedule.day_of(due_ms), "1970-01-03".parse().ok());
+    assert_eq!(day_of_firing(&schedule, due_ms), "1970-01-03".parse().ok());
     let warning = missed_days_warning("f", &schedule, 0, due_ms).expect("two days were missed");
     assert!(warning.contains("--days day=1970-01-01..1970-01-02"), "{warning}");
     assert_eq!(missed_days_warning("f", &schedule, 48 * HOUR_MS, due_ms), None);

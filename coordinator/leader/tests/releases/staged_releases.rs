@@ -1,5 +1,6 @@
 //! A run that reaches only staging leaves the champion alone, and a later run of its code continues it.
 
+use runyard_pipeline::retain_stages;
 use runyard_state::entity::PinTarget;
 use runyard_state::{Command, SetPin};
 
@@ -13,7 +14,7 @@ impl Cluster {
     fn select(&mut self, stages: &[&str]) -> &mut Self {
         self.run_commit(self.repository.commits.len() - 1, |run| {
             let full = run.pipeline.clone();
-            run.pipeline.retain_stages(&stages.iter().map(|stage| name(stage)).collect());
+            retain_stages(&mut run.pipeline, &stages.iter().map(|stage| name(stage)).collect());
             run.policy.note_omitted_stages(&run.pipeline, &full);
             run.policy.note_staging_stages(&run.pipeline, &full);
         })

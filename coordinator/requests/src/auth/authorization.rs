@@ -1,6 +1,6 @@
 //! Authorizes users' requests by role, both when a request starts and for as long as it stays open.
 
-use runyard_pipeline::{Pipeline, RegisterAs, StageKind};
+use runyard_pipeline_model::{Pipeline, RegisterAs, StageKind};
 use runyard_state::entity::{Grants, Role, Token, User};
 use runyard_state::{Event, EventKind, State};
 use runyard_support::wall_ms;

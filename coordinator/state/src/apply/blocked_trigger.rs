@@ -1,6 +1,6 @@
 //! Records the triggers that cannot start their runs, and notifies once for each cause.
 
-use runyard_pipeline::{Notify, NotifyOn};
+use runyard_pipeline_model::{Notify, NotifyOn};
 use runyard_types::ProjectName;
 
 use crate::entity::{

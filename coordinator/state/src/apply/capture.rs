@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use runyard_pipeline::{Deploy, StageKind};
+use runyard_pipeline_model::{Deploy, StageKind};
 use runyard_types::{DatasetName, DeploymentName, ProjectName, TaskKey, TimestampMs};
 
 use crate::command::{AddCaptureSegment, AddPredictions, CommitCapture, NewCapturedVersion};

@@ -4,7 +4,7 @@
 //! add one. Late reports and reports from a superseded worker are therefore rejected.
 //! A checkpoint's `step` is its name within the stage's checkpoint directory.
 
-use runyard_pipeline::{self as pipeline, Collect};
+use runyard_pipeline_model::{self as pipeline, Collect};
 use runyard_types::{AttemptKey, Cause, DurationMs, Outcome, TaskKey};
 
 use crate::command::{LoseCheckpoint, SaveCheckpoint};

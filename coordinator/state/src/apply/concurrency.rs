@@ -1,7 +1,7 @@
 //! Concurrency groups: a new run queues behind the unfinished runs of its groups, replaces them, or
 //! is skipped.
 
-use runyard_pipeline::IfRunning;
+use runyard_pipeline_model::IfRunning;
 use runyard_types::{ProjectName, RunName};
 
 use crate::command::CancelRun;

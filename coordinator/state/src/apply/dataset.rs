@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use runyard_pipeline::{DatasetAt, DatasetRef};
+use runyard_pipeline_model::{DatasetAt, DatasetRef};
 use runyard_types::{DatasetName, PipelineName, ProjectName, RunName};
 
 use crate::command::{AddDatasetVersion, RemoveDataset, SetDatasetAlias};

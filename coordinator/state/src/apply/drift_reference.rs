@@ -5,7 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_pipeline::{DriftBaseline, Input, ModelAt, ModelRef, Pipeline, RemoteSource, Source};
+use runyard_pipeline_model::{
+    DriftBaseline, Input, ModelAt, ModelRef, Pipeline, RemoteSource, Source,
+};
 use runyard_types::{ProjectName, RunName};
 
 use crate::entity::{Ancestor, DriftReference, ModelVersion, Run};

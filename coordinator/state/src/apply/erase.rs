@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use runyard_pipeline::{ModelAt, ModelRef, Source, StageKind};
+use runyard_pipeline_model::{ModelAt, ModelRef, Source, StageKind};
 use runyard_types::{Digest, ModelName};
 
 use super::dataset::describe_use_by_run;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_pipeline::StageKind;
+use runyard_pipeline_model::StageKind;
 use runyard_types::{ProjectName, RunName, StageName};
 
 use crate::entity::{FailedDay, GateDecision, Run, RunState, Task};

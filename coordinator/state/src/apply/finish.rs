@@ -5,7 +5,7 @@
 
 use std::cmp::Ordering;
 
-use runyard_pipeline::RetryOn;
+use runyard_pipeline_model::RetryOn;
 use runyard_planted::{Bug, planted};
 use runyard_types::{AttemptKey, Cause, DurationMs, ExitReport, Outcome, Parent, WorkerKey};
 

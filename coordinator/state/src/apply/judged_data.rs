@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use runyard_pipeline::{Source, StageKind, TestDefinition};
+use runyard_pipeline_model::{Source, StageKind, TestDefinition};
 use runyard_types::TaskKey;
 
 use super::selection::add_selected_versions;

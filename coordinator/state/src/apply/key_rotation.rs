@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use runyard_pipeline::SecretName;
+use runyard_pipeline_model::SecretName;
 use runyard_types::ProjectName;
 
 use crate::command::{ReencryptSecret, SetEncryptionKey};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use runyard_pipeline::RegisterAs;
+use runyard_pipeline_model::RegisterAs;
 use runyard_types::{ModelName, ProjectName};
 
 use super::dataset::{LOCATION_BYTES_MAX, VERSIONS_MAX, check_length};

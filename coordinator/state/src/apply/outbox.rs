@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use runyard_pipeline::{Notify, NotifyOn};
+use runyard_pipeline_model::{Notify, NotifyOn};
 use runyard_types::{DeploymentName, ProjectName, TaskKey};
 
 use crate::command::ClearOutbox;

@@ -9,7 +9,9 @@
 
 use std::collections::BTreeMap;
 
-use runyard_pipeline::{DatasetAt, DatasetRef, ModelAt, ModelRef, Pipeline, Source, StageKind};
+use runyard_pipeline_model::{
+    DatasetAt, DatasetRef, ModelAt, ModelRef, Pipeline, Source, StageKind,
+};
 use runyard_types::{ProjectName, RunName, StageName};
 
 use super::retry::depends_on;

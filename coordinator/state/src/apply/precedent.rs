@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::Stage;
+use runyard_pipeline_model::Stage;
 use runyard_types::{Digest, RunName, StageName, TaskKey};
 
 use crate::entity::{

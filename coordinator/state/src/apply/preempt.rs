@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::Priority;
+use runyard_pipeline_model::Priority;
 use runyard_types::{AttemptKey, Cause, Parent, TaskKey};
 
 use crate::command::{LendReservation, Preempt};

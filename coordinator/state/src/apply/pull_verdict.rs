@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::{ModelAt, ModelRef, Pipeline, Stage, StageKind};
+use runyard_pipeline_model::{ModelAt, ModelRef, Pipeline, Stage, StageKind};
 use runyard_types::{Digest, ModelName, ProjectName, RunName, StageName, TaskKey};
 
 use crate::command::CancelRun;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use runyard_pipeline::{Point, expand_matrix};
+use runyard_pipeline_model::{Point, expand_matrix};
 use runyard_types::{Parent, TaskKey};
 
 use super::submit::new_tasks;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::{Preparation, PreparationStep, RegisterAs, Source, Stage};
+use runyard_pipeline_model::{Preparation, PreparationStep, RegisterAs, Source, Stage};
 use runyard_types::{Digest, Name, Parent, PipelineName, TaskKey};
 
 use super::selection::add_selected_versions;

@@ -3,7 +3,7 @@
 //!
 //! A task's *content key* is the key of its result in the stage cache.
 
-use runyard_pipeline::StageKind;
+use runyard_pipeline_model::StageKind;
 use runyard_types::{Cause, TaskKey};
 
 use super::checkpoint::discard_checkpoints;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::{Source, Stage, StageKind};
+use runyard_pipeline_model::{Source, Stage, StageKind};
 use runyard_types::{DurationMs, Parent, StageName, TaskKey};
 
 use super::checkpoint::discard_checkpoints;
@@ -293,7 +293,7 @@ impl State {
 
 /// Returns whether `stage` depends on `dependency`, directly or transitively.
 pub(super) fn depends_on(
-    pipeline: &runyard_pipeline::Pipeline,
+    pipeline: &runyard_pipeline_model::Pipeline,
     stage: &runyard_types::StageName,
     dependency: &runyard_types::StageName,
 ) -> bool {

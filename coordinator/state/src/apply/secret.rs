@@ -68,7 +68,7 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use runyard_pipeline::SecretName;
+    use runyard_pipeline_model::SecretName;
     use runyard_types::{ProjectName, TimestampMs, decode, encode};
 
     use super::*;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_pipeline::{
+use runyard_pipeline_model::{
     DatasetAt, Input, PinnedCapture, Pipeline, Preparation, PreparationStep, Source, Stage,
     StageKind,
 };

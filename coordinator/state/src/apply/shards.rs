@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use runyard_pipeline::Matrix;
+use runyard_pipeline_model::Matrix;
 use runyard_types::{Digest, TaskKey};
 
 use crate::entity::{ResolvedInput, Run, Task, TaskState};

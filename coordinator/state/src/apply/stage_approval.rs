@@ -1,6 +1,6 @@
 //! Asks for the approval of a stage or waives it, and applies `DecideStage`.
 
-use runyard_pipeline::{ApproverRole, StageKind};
+use runyard_pipeline_model::{ApproverRole, StageKind};
 use runyard_types::{Parent, StageName, TaskKey};
 
 use crate::command::{DecideStage, Resolution};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use runyard_pipeline::{Pipeline, Point, Stage, expand_matrix};
+use runyard_pipeline_model::{Pipeline, Point, Stage, expand_matrix};
 use runyard_planted::{Bug, planted};
 use runyard_types::{
     DurationMs, Parent, ProjectName, RunName, StageName, TaskKey, TimestampMs, Uid,
@@ -419,8 +419,8 @@ pub(super) fn new_tasks<'a>(
 /// submission.
 fn stage_priority(stage: &Stage) -> i32 {
     match stage.priority {
-        runyard_pipeline::Priority::Low => -1_000_000,
-        runyard_pipeline::Priority::Normal => 0,
-        runyard_pipeline::Priority::High => 1_000_000,
+        runyard_pipeline_model::Priority::Low => -1_000_000,
+        runyard_pipeline_model::Priority::Normal => 0,
+        runyard_pipeline_model::Priority::High => 1_000_000,
     }
 }

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use runyard_pipeline::Point;
+use runyard_pipeline_model::Point;
 use runyard_types::{AttemptKey, Cause, Outcome, Parent, TaskKey};
 
 use super::submit::new_tasks;

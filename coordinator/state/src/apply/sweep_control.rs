@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::{Tune, TuneMethod};
+use runyard_pipeline_model::{Tune, TuneMethod};
 use runyard_types::{DurationMs, Parent, TaskKey};
 
 use super::retry::depends_on;

@@ -1,6 +1,6 @@
 //! Commands for users, tokens, secrets and quotas.
 
-use runyard_pipeline::SecretName;
+use runyard_pipeline_model::SecretName;
 use runyard_types::{ByteSize, Digest, DurationMs, NodeName, ProjectName};
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! Commands for gates, model aliases and deployments.
 
-use runyard_pipeline::Inconclusive;
+use runyard_pipeline_model::Inconclusive;
 use runyard_types::{AliasName, DeploymentName, Digest, ModelName, ProjectName, TaskKey};
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_pipeline::Notify;
+use runyard_pipeline_model::Notify;
 use runyard_types::{
     AliasName, DatasetName, Digest, ModelName, PipelineName, ProjectName, TaskKey,
 };

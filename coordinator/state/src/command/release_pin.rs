@@ -1,6 +1,6 @@
 //! The commands that pin and unpin releases, and roll an alias back.
 
-use runyard_pipeline::ModelRef;
+use runyard_pipeline_model::ModelRef;
 use runyard_types::ProjectName;
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_pipeline::{Notify, SecretName};
+use runyard_pipeline_model::{Notify, SecretName};
 use runyard_types::{ProjectName, RunName, TimestampMs};
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_pipeline::Pipeline;
+use runyard_pipeline_model::Pipeline;
 use runyard_types::{Cause, Digest, Name, ProjectName, RunName, StageName, TaskKey, Uid};
 use serde::{Deserialize, Serialize};
 

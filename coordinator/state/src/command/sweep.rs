@@ -1,6 +1,6 @@
 //! Commands that advance, extend and stop sweeps. Each names its sweep task, `RUN/STAGE`.
 
-use runyard_pipeline::SearchPoint;
+use runyard_pipeline_model::SearchPoint;
 use runyard_types::{Cause, DurationMs, TaskKey};
 use serde::{Deserialize, Serialize};
 

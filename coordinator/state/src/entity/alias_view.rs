@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::{ModelAt, ModelRef};
+use runyard_pipeline_model::{ModelAt, ModelRef};
 use runyard_types::AliasName;
 
 use super::Model;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync, VectorSync};
-use runyard_pipeline::{Notify, SecretName};
+use runyard_pipeline_model::{Notify, SecretName};
 use runyard_types::{DeploymentName, ModelName, Name, ProjectName, RunName};
 use serde::{Deserialize, Serialize};
 

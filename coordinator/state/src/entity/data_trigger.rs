@@ -10,7 +10,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use rpds::RedBlackTreeMapSync;
-use runyard_pipeline::{
+use runyard_pipeline_model::{
     DatasetAt, DatasetRef, ModelAt, ModelRef, Pipeline, Source, StageKind, TriggerConditions,
 };
 use runyard_types::{

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_pipeline::{ModelAt, ModelPlace, ModelRef, Priority, SecretName, ServingOptions};
+use runyard_pipeline_model::{ModelAt, ModelPlace, ModelRef, Priority, SecretName, ServingOptions};
 use runyard_types::states::RevisionState;
 use runyard_types::{
     AliasName, DeploymentName, Digest, DurationMs, ImageRef, ModelName, Name, ProjectName,

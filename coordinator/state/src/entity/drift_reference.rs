@@ -1,6 +1,6 @@
 //! The earlier data with which the `drift` checks of a run compare its inputs.
 
-use runyard_pipeline::{DriftBaseline, Input};
+use runyard_pipeline_model::{DriftBaseline, Input};
 use serde::{Deserialize, Serialize};
 
 use super::{Ancestor, Run};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_pipeline::{Stage, TestDefinition};
+use runyard_pipeline_model::{Stage, TestDefinition};
 use runyard_types::{Digest, Name, Parent, TaskKey};
 use serde::{Deserialize, Serialize};
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::{Experiments, ModelRef, Pipeline};
+use runyard_pipeline_model::{Experiments, ModelRef, Pipeline};
 use runyard_types::DeploymentName;
 use serde::{Deserialize, Serialize};
 

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use runyard_pipeline::Goal;
+use runyard_pipeline_model::Goal;
 use runyard_types::encode;
 use serde::{Deserialize, Serialize};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use rpds::{RedBlackTreeMapSync, VectorSync};
-use runyard_pipeline::ModelAt;
+use runyard_pipeline_model::ModelAt;
 use runyard_types::states::VersionStatus;
 use runyard_types::{
     AliasName, Digest, ModelName, PipelineName, ProjectName, RunName, TaskKey, TimestampMs,

@@ -4,7 +4,7 @@
 //! An item names a run instead of holding its text. The leader renders it when it delivers it, so
 //! the forge always gets the newest value.
 
-use runyard_pipeline::{Notify, NotifyOn};
+use runyard_pipeline_model::{Notify, NotifyOn};
 use runyard_types::{ProjectName, RunName, TimestampMs};
 use serde::{Deserialize, Serialize};
 

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use runyard_pipeline::RegisterAs;
+use runyard_pipeline_model::RegisterAs;
 use runyard_types::{AttemptKey, DatasetName, Digest, ModelName, RunName, StageName};
 use serde::{Deserialize, Serialize};
 

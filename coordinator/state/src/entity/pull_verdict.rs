@@ -1,6 +1,6 @@
 //! What the verdict on a pull request is about: which base, which champion, and why a head ran again.
 
-use runyard_pipeline::ModelRef;
+use runyard_pipeline_model::ModelRef;
 use runyard_types::{Digest, RunName, StageName};
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
-use runyard_pipeline::{ApproverRole, ModelRef, RegisterAs};
+use runyard_pipeline_model::{ApproverRole, ModelRef, RegisterAs};
 use runyard_types::{
     DeploymentName, Digest, ModelName, PipelineName, ProjectName, RunName, StageName, TimestampMs,
 };

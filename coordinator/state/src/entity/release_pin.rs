@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use runyard_pipeline::ModelRef;
+use runyard_pipeline_model::ModelRef;
 use runyard_types::{DeploymentName, ProjectName, TimestampMs};
 use serde::{Deserialize, Serialize};
 

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_pipeline::expr::{Env as _, Expr};
-use runyard_pipeline::{
+use runyard_pipeline_model::expr::{Env as _, Expr};
+use runyard_pipeline_model::{
     DatasetAt, Day, Deploy, ModelAt, ModelRef, Preparation, Source, Stage, StageKind,
 };
 use runyard_types::StageName;

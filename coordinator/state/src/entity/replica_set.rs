@@ -4,7 +4,7 @@
 //! more while a replica is being replaced. A replacement then swaps places with the replica that it
 //! replaces, so indexes are reused and never exceed the number of replicas.
 
-use runyard_pipeline::Autoscale;
+use runyard_pipeline_model::Autoscale;
 use serde::{Deserialize, Serialize};
 
 use super::{Attempt, Revision, RevisionSpec, Task, WorkerPhase};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use rpds::{QueueSync, RedBlackTreeMapSync};
-use runyard_pipeline::{Notify, SecretName};
+use runyard_pipeline_model::{Notify, SecretName};
 use runyard_types::{Digest, DurationMs, Name, ProjectName, RunName, TimestampMs};
 use serde::{Deserialize, Serialize};
 

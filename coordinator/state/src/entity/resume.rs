@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_pipeline::Stage;
+use runyard_pipeline_model::Stage;
 use runyard_types::{AttemptKey, RunName, StageName};
 use serde::{Deserialize, Serialize};
 

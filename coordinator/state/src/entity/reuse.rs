@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_pipeline::Stage;
+use runyard_pipeline_model::Stage;
 use runyard_types::{Digest, RunName, StageName, TaskKey};
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_pipeline::{ApproverRole, RolloutStep};
+use runyard_pipeline_model::{ApproverRole, RolloutStep};
 use runyard_types::{Digest, DurationMs, TimestampMs};
 use serde::{Deserialize, Serialize};
 

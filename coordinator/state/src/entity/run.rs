@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use runyard_pipeline::{Pipeline, Stage};
+use runyard_pipeline_model::{Pipeline, Stage};
 use runyard_types::states::RunState;
 use runyard_types::{
     Digest, Name, Parent, ProjectName, RunName, StageName, TaskKey, TimestampMs, Uid,

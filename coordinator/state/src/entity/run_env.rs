@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use runyard_pipeline::expr::{Env, Reference, Status, Value};
-use runyard_pipeline::{ParamType, Pipeline};
+use runyard_pipeline_model::expr::{Env, Reference, Status, Value};
+use runyard_pipeline_model::{ParamType, Pipeline};
 use runyard_types::Name;
 
 use super::TriggerKind;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use runyard_pipeline::{RowSelector, SelectedRows};
+use runyard_pipeline_model::{RowSelector, SelectedRows};
 use runyard_types::{DatasetName, Digest};
 use serde::{Deserialize, Serialize};
 

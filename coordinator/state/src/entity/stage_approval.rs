@@ -1,6 +1,6 @@
 //! The approval that a stage with `approval:` asked for, and the answer.
 
-use runyard_pipeline::{ApproverRole, Stage};
+use runyard_pipeline_model::{ApproverRole, Stage};
 use runyard_types::{StageName, TimestampMs};
 use serde::{Deserialize, Serialize};
 

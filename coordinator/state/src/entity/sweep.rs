@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use runyard_pipeline::{SearchPoint, Tune};
+use runyard_pipeline_model::{SearchPoint, Tune};
 use runyard_types::{Digest, DurationMs};
 use serde::{Deserialize, Serialize};
 

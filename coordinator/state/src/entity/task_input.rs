@@ -1,6 +1,6 @@
 //! The inputs of a task, resolved to their sources.
 
-use runyard_pipeline::git_requirements::without_credentials;
+use runyard_pipeline_model::without_credentials;
 use runyard_types::{Arch, Digest, ImageRef};
 use serde::{Deserialize, Serialize};
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use runyard_pipeline::{IfRunning, ModelRef, Pipeline, SecretName};
+use runyard_pipeline_model::{IfRunning, ModelRef, Pipeline, SecretName};
 use runyard_types::{Digest, Name, StageName, TimestampMs, encode};
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,7 @@
 //! Fails to compile when the pipeline's model gets a field, because older coordinators and agents
 //! would ignore that field without an error.
 
-use runyard_pipeline as pipeline;
+use runyard_pipeline_model as pipeline;
 use runyard_types as types;
 
 /// Compiles only if each struct has exactly the listed fields.

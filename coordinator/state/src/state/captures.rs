@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_pipeline::{Deploy, Pipeline, RegisterAs, Source, StageKind};
+use runyard_pipeline_model::{Deploy, Pipeline, RegisterAs, Source, StageKind};
 use runyard_types::{
     CaptureSettings, DatasetName, DeploymentName, OnAlarm, ProjectName, TimestampMs,
 };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use runyard_pipeline::SecretName;
+use runyard_pipeline_model::SecretName;
 use runyard_types::{Name, ProjectName};
 
 use super::State;

@@ -1,6 +1,6 @@
 //! Looks up the versions and aliases of datasets and models.
 
-use runyard_pipeline::{DatasetAt, DatasetRef, ModelAt, ModelRef};
+use runyard_pipeline_model::{DatasetAt, DatasetRef, ModelAt, ModelRef};
 use runyard_types::{AliasName, DatasetName, Digest, ModelName, ProjectName};
 
 use super::State;

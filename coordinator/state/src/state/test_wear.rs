@@ -1,6 +1,6 @@
 //! Counts the models that were judged on a gate's test.
 
-use runyard_pipeline::{Gate, StageKind};
+use runyard_pipeline_model::{Gate, StageKind};
 use runyard_types::TaskKey;
 
 use super::State;

@@ -10,7 +10,7 @@ mod precedents;
 mod pull_verdicts;
 mod triggers;
 
-use runyard_pipeline::SecretName;
+use runyard_pipeline_model::SecretName;
 use runyard_state::entity::{
     Approval, ForgeKind, PullRequestOrigin, RepositoryRef, RepositorySettings, RunPolicy,
     RunTrigger, TriggerEvent,

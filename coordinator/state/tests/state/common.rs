@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_pipeline::Source;
+use runyard_pipeline_model::Source;
 use runyard_state::entity::{
     Deployment, JoinBinding, Liveness, NodeDevice, OutputRoot, ResolvedInput, ResolvedSource, Run,
     Task, TaskResult, TaskState, TokenKind, WorkerPhase,
@@ -286,7 +286,7 @@ impl TestEnv {
     }
 
     fn is_leaders(&self, key: &TaskKey) -> bool {
-        use runyard_pipeline::StageKind;
+        use runyard_pipeline_model::StageKind;
         matches!(self.state.stage_kind_of(key), Some(StageKind::Gate(_) | StageKind::Deploy(_)))
     }
 

@@ -1,6 +1,6 @@
 //! Tests gate verdicts, approvals and promotions.
 
-use runyard_pipeline::Inconclusive;
+use runyard_pipeline_model::Inconclusive;
 use runyard_state::entity::{
     AnchoredCheck, AutomaticAnchor, CheckAnchor, GateVerdict, JudgedEvaluation,
 };

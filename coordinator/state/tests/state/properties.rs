@@ -2,7 +2,7 @@
 //! are plausible, and some are forged.
 
 use proptest::prelude::*;
-use runyard_pipeline::{Inconclusive, StageKind};
+use runyard_pipeline_model::{Inconclusive, StageKind};
 use runyard_state::entity::{
     Eligibility, GateVerdict, Liveness, NodeSelector, TaskState, VersionStatus,
 };

@@ -1,6 +1,6 @@
 //! Tests the reference tasks of matrix evaluations, and the state version that gates need.
 
-use runyard_pipeline::{
+use runyard_pipeline_model::{
     Against, Anchor, Gate, IfNone, ModelAt, ModelRef, Pipeline, Results, StageKind,
 };
 use runyard_state::{AddReferenceTask, Command, CommandReply};

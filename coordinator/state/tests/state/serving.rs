@@ -2,7 +2,7 @@
 
 mod live;
 
-use runyard_pipeline::{ApproverRole, Autoscale, RolloutStep, ServingOptions};
+use runyard_pipeline_model::{ApproverRole, Autoscale, RolloutStep, ServingOptions};
 use runyard_state::entity::Role;
 use runyard_state::{
     ApiKeyChange, ChangeApiKeys, Command, ControlRollout, RevisionStep, RevisionUpdate,

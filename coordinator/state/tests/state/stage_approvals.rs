@@ -1,6 +1,6 @@
 //! Tests stages that wait for an approval.
 
-use runyard_pipeline::NotifyOn;
+use runyard_pipeline_model::NotifyOn;
 use runyard_state::entity::OutboxMessage;
 use runyard_state::{Command, DecideStage, Resolution};
 use runyard_types::{Digest, Outcome};

@@ -1,6 +1,6 @@
 //! Builders for search spaces, and a sweep that runs one trial at a time.
 
-use runyard_pipeline::{
+use runyard_pipeline_model::{
     Distribution, Goal, SearchPoint, Tune, TuneMethod, TuneMetric, TuneParameter,
 };
 use runyard_tuning::{Sampler, Trial, TrialOutcome};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use runyard_pipeline::{Distribution, SearchPoint, TuneMethod};
+use runyard_pipeline_model::{Distribution, SearchPoint, TuneMethod};
 use runyard_tuning::Sampler;
 
 use crate::common::{name, number, tune, uniform, values};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::{Distribution, SearchPoint, Tune, TuneMethod};
+use runyard_pipeline_model::{Distribution, SearchPoint, Tune, TuneMethod};
 use runyard_tuning::{Sampler, Trial, TrialOutcome};
 
 use crate::common::{name, number, sweep, tune, uniform, values};

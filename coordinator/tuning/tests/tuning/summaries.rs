@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::{EarlyStop, EarlyStopKind, RungUnit, TuneMethod};
+use runyard_pipeline_model::{EarlyStop, EarlyStopKind, RungUnit, TuneMethod};
 use runyard_tuning::{
     StoppedEarly, TrialOutcome, confirmed_score, importance, rungs, should_stop, trial_seed,
 };

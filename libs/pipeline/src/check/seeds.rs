@@ -8,11 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_types::StageName;
 
 use crate::codes::Code;
-use crate::matrix::{RUN_TASKS_MAX, points_before_exclude};
-use crate::model::StageKind;
+use crate::model::{RUN_TASKS_MAX, StageKind, data_dependencies, points_before_exclude};
 use crate::read::{PipelineDraft, ReadContext, StageDraft, StagePart};
 use crate::seeds::{SeedCounts, sibling_name};
-use crate::select::data_dependencies;
 
 /// Returns the stages that run for several seeds. `order` is the stages' dependency order. The
 /// result is empty if the file has errors, so that nothing is expanded beyond the limits.

@@ -6,9 +6,9 @@ use runyard_types::StageName;
 
 use super::variables::{CommandOfStage, mentioned_variables};
 use crate::codes::Code;
-use crate::model::{ModelAt, ModelRef, Source, Stage, StageKind};
+use crate::model::{ModelAt, ModelRef, Source, Stage, StageKind, data_dependencies};
+use crate::private_server::with_server;
 use crate::read::{LinkKind, PipelineDraft, ReadContext, StageDraft, StageLink, StagePart};
-use crate::select::data_dependencies;
 
 /// Maximum number of stages that copy a deploy stage under `server:`.
 const SERVERS_MAX: usize = 32;
@@ -68,7 +68,7 @@ fn join(
         return None;
     }
 
-    match client.stage.with_server(&server.stage, &promoted_aliases(draft, &client.stage.name)) {
+    match with_server(&client.stage, &server.stage, &promoted_aliases(draft, &client.stage.name)) {
         Ok(joined) => {
             let read = data_dependencies(&joined);
             let links = server.links.iter();

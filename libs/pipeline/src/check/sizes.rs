@@ -1,7 +1,9 @@
 //! Enforces the task limits per stage and per run before any matrix is expanded.
 
 use crate::codes::Code;
-use crate::matrix::{MatrixError, RUN_TASKS_MAX, STAGE_TASKS_MAX, expand, points_before_exclude};
+use crate::model::{
+    MatrixError, RUN_TASKS_MAX, STAGE_TASKS_MAX, expand_matrix, points_before_exclude,
+};
 use crate::read::{PipelineDraft, ReadContext, StagePart};
 
 pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
@@ -21,7 +23,7 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
             Some(tasks) => {
                 // Cannot overflow: there are at most 20,000 stages of 4,096 tasks.
                 total_tasks += tasks;
-                if let Some(Err(MatrixError::Empty)) = stage.stage.matrix.as_ref().map(expand) {
+                if let Err(MatrixError::Empty) = expand_matrix(&stage.stage) {
                     let message = format!("`exclude` removes every task of `{}`", stage.stage.name);
                     cx.error(Code::OutOfRange, &stage.span_of(&StagePart::Matrix), message);
                 }

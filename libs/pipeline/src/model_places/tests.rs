@@ -79,8 +79,8 @@ fn places(name: &str, paths: &[&str]) -> Vec<(String, String)> {
     let pipeline = crate::parse("runyard.yaml", PIPELINE).expect("parses").pipeline;
     let mut stage = pipeline.stage(name).expect("a stage").clone();
     // The second call must add nothing.
-    pipeline.add_model_places(&mut stage, paths, &|_| None);
-    pipeline.add_model_places(&mut stage, paths, &|_| None);
+    add_model_places(&pipeline, &mut stage, paths, &|_| None);
+    add_model_places(&pipeline, &mut stage, paths, &|_| None);
 
     let places = stage.model_places.into_iter();
     places.map(|it| (it.input.map(|it| it.to_string()).unwrap_or_default(), it.path)).collect()
@@ -104,7 +104,7 @@ fn path_of_two_evaluated_models_is_reported() {
     let pipeline = crate::parse("runyard.yaml", PIPELINE).expect("parses").pipeline;
     let contested = |name| {
         let mut stage = pipeline.stage(name).expect("a stage").clone();
-        Vec::from_iter(pipeline.add_model_places(&mut stage, &["models/a"], &|_| None))
+        Vec::from_iter(add_model_places(&pipeline, &mut stage, &["models/a"], &|_| None))
     };
     assert_eq!(contested("both"), ["models"]);
     assert_eq!(contested("eval"), [""; 0]);
@@ -116,7 +116,7 @@ fn model_of_another_pipeline_goes_where_its_training_wrote_it() {
         "version: 3\nname: p\nstages: { serve: { deploy: { name: p, model: p@live, run: x } } }";
     let pipeline = crate::parse("runyard.yaml", text).expect("parses").pipeline;
     let mut stage = pipeline.stages[0].clone();
-    pipeline.add_model_places(&mut stage, &["models/a"], &|_| Some("models".into()));
+    add_model_places(&pipeline, &mut stage, &["models/a"], &|_| Some("models".into()));
     assert_eq!(
         stage.model_places,
         [ModelPlace { input: None, path: "models".into(), is_declared: false }]

@@ -7,46 +7,32 @@ use runyard_types::{Name, StageName};
 use super::{StageExpansion, required_steps};
 use crate::model::{Input, OverlapCheck, Pipeline, Preparation, PreparationStep, Source, Stage};
 
-impl Stage {
-    /// Returns the inputs that the stage's `overlap:` compares. They may belong to other stages.
-    pub fn compared_inputs(&self) -> impl Iterator<Item = &Input> {
-        self.overlap.iter().flat_map(OverlapCheck::sides).map(|(_, side)| &side.input)
-    }
+/// Returns a name such as `train.overlap` for each stage of `base` whose `overlap:` is gone or weaker.
+pub(crate) fn weakened_overlap_checks(pipeline: &Pipeline, base: &Pipeline) -> BTreeSet<StageName> {
+    let is_weakened = |old: &&Stage| {
+        let checks = pipeline.stage(old.name.as_str()).map_or(&[][..], |new| &new.overlap);
+        old.overlap.iter().any(|old| !checks.iter().any(|new| new.is_as_strict_as(old)))
+    };
+    let weakened = base.stages.iter().filter(|old| old.sibling.is_none()).filter(is_weakened);
 
-    /// Returns the inputs that a run of the stage needs: its own, and those of its `overlap:`.
-    pub fn required_inputs(&self) -> impl Iterator<Item = &Input> {
-        self.inputs.values().chain(self.compared_inputs())
-    }
+    let mut names = StageExpansion::default();
+    weakened.map(|old| names.unused_name(old.name.as_str(), PreparationStep::Overlap)).collect()
 }
 
-impl Pipeline {
-    /// Returns a name such as `train.overlap` for each stage of `base` whose `overlap:` is gone or weaker.
-    pub(crate) fn weakened_overlap_checks(&self, base: &Pipeline) -> BTreeSet<StageName> {
-        let is_weakened = |old: &&Stage| {
-            let checks = self.stage(old.name.as_str()).map_or(&[][..], |new| &new.overlap);
-            old.overlap.iter().any(|old| !checks.iter().any(|new| new.is_as_strict_as(old)))
-        };
-        let weakened = base.stages.iter().filter(|old| old.sibling.is_none()).filter(is_weakened);
+/// Removes each `overlap:`, for a run that only repeats or inspects a stage. Built-in stages that no
+/// stage needs any longer remain, so call this before selecting stages.
+pub fn remove_overlap_checks(pipeline: &mut Pipeline) {
+    let built_in: BTreeMap<StageName, Preparation> = (pipeline.stages.iter())
+        .filter_map(|stage| Some((stage.name.clone(), *stage.preparation.clone()?)))
+        .collect();
 
-        let mut names = StageExpansion::default();
-        weakened.map(|old| names.unused_name(old.name.as_str(), PreparationStep::Overlap)).collect()
-    }
-
-    /// Removes each `overlap:`, for a run that only repeats or inspects a stage. Built-in stages that no
-    /// stage needs any longer remain, so call this before selecting stages.
-    pub fn remove_overlap_checks(&mut self) {
-        let built_in: BTreeMap<StageName, Preparation> = (self.stages.iter())
-            .filter_map(|stage| Some((stage.name.clone(), *stage.preparation.clone()?)))
-            .collect();
-
-        for stage in self.stages.iter_mut().filter(|stage| !stage.overlap.is_empty()) {
-            stage.overlap.clear();
-            stage.needs.retain(|need| {
-                built_in.get(need).is_none_or(|preparation| {
-                    stage.inputs.values().any(|input| preparation.serves(input))
-                })
-            });
-        }
+    for stage in pipeline.stages.iter_mut().filter(|stage| !stage.overlap.is_empty()) {
+        stage.overlap.clear();
+        stage.needs.retain(|need| {
+            built_in.get(need).is_none_or(|preparation| {
+                stage.inputs.values().any(|input| preparation.serves(input))
+            })
+        });
     }
 }
 

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use crate::codes::Code;
-use crate::day::Day;
+use crate::model::Day;
 use crate::read::context::ReadContext;
 use crate::read::param_choices::{choose_pattern, param_name, value_of};
 

@@ -7,6 +7,7 @@ use runyard_types::{Name, StageName};
 
 use crate::codes::Code;
 use crate::model::{InlineServer, Stage};
+use crate::private_server::add_inline_server;
 use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::draft::{StageDraft, StagePart};
 use crate::read::stage::{StageDefaults, read_command_text, read_settings, read_stage_secrets};
@@ -106,7 +107,7 @@ fn read_inline_server(
     };
     let Some(listener) = deploy::read_listener(cx, fields, &server) else { return };
     if let Err(message) =
-        client.stage.add_inline_server(server.stage, InlineServer { inputs, listener })
+        add_inline_server(&mut client.stage, server.stage, InlineServer { inputs, listener })
     {
         cx.error(Code::BadServer, &node.span, message);
     }

@@ -48,7 +48,7 @@ pub fn version_1_warnings(
     }
 
     let mut warnings = cx.finish();
-    warnings.retain(|warning| !first_pass.ignored_warnings.silences(warning));
+    warnings.retain(|warning| !warning.is_silenced_by(&first_pass.ignored_warnings));
     warnings
 }
 

@@ -1,6 +1,6 @@
 //! Tests of gates that compare two evaluations of one run.
 
-use runyard_pipeline::StageKind;
+use runyard_pipeline::{StageKind, changed_gates};
 use runyard_types::StageName;
 
 use crate::common::{accepted, clean, only, refused};
@@ -79,7 +79,7 @@ fn edits_to_the_baseline_stage_change_the_gate() {
         ("trivial", "other"),
     ] {
         let head = clean(&SOURCE.replace(old, new));
-        assert_eq!(names(&head.changed_gates(&clean(SOURCE))), "check", "{new}");
+        assert_eq!(names(&changed_gates(&head, &clean(SOURCE))), "check", "{new}");
     }
 }
 

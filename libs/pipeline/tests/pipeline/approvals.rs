@@ -1,6 +1,6 @@
 //! Tests that neither a selection of stages nor an edit drops an approval unnoticed.
 
-use runyard_pipeline::{ApproverRole, Selection};
+use runyard_pipeline::{ApproverRole, Selection, changed_gates, retain_stages};
 
 use crate::common::{clean, codes, with_task};
 
@@ -32,7 +32,8 @@ fn selected_stages_take_over_the_approvals_that_they_no_longer_wait_for() {
         let mut pipeline = clean(FILE);
         let selection =
             Selection { only: only.split(' ').map(Into::into).collect(), ..Selection::default() };
-        pipeline.retain_stages(&pipeline.select(&selection).expect("known stages"));
+        let selected = pipeline.select(&selection).expect("known stages");
+        retain_stages(&mut pipeline, &selected);
         let roles: Vec<_> = pipeline
             .stages
             .iter()
@@ -45,8 +46,8 @@ fn selected_stages_take_over_the_approvals_that_they_no_longer_wait_for() {
 #[test]
 fn removed_rollout_approval_counts_as_a_changed_gate() {
     let strict = clean(&FILE.replace("m@1,", "m@1, rollout: { steps: 5%, approval: admin },"));
-    assert_eq!(clean(FILE).changed_gates(&strict).len(), 1);
-    assert!(strict.changed_gates(&clean(FILE)).is_empty());
+    assert_eq!(changed_gates(&clean(FILE), &strict).len(), 1);
+    assert!(changed_gates(&strict, &clean(FILE)).is_empty());
 }
 
 #[test]
@@ -60,7 +61,7 @@ fn weakened_approval_counts_as_a_changed_gate() {
         ("operator", "admin", ""),
         ("run: x", "run: y", ""),
     ] {
-        let changed = clean(&FILE.replace(old, new)).changed_gates(&clean(FILE));
+        let changed = changed_gates(&clean(&FILE.replace(old, new)), &clean(FILE));
         assert_eq!(changed.iter().map(|it| it.as_str()).collect::<String>(), expected, "{new}");
     }
 }

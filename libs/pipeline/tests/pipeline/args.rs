@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::process::Command;
 
-use runyard_pipeline::{Pipeline, argument_variables, command_line, param_variable};
+use runyard_pipeline::{
+    Pipeline, argument_variables, command_line, omitted_switches, param_variable,
+};
 
 use crate::common::{accepted, codes, name, only, version_2, with_script, with_stages};
 
@@ -144,7 +146,7 @@ fn if_false_passes_its_words_for_parameters_and_hyperparameters() {
             |value| received(&pipeline, &["amp", "anneal", "use_ema"].map(|key| (key, value)));
         assert_eq!(all("false"), "[--no-anneal][--ema][False]");
         assert_eq!(all("true"), "[--amp][--anneal][--Use_EMA]");
-        assert_eq!(pipeline.omitted_switches(&pipeline.stages[0]), []);
+        assert_eq!(omitted_switches(&pipeline, &pipeline.stages[0]), []);
     }
 }
 
@@ -152,7 +154,7 @@ fn if_false_passes_its_words_for_parameters_and_hyperparameters() {
 fn switches_that_can_be_false_without_an_argument_are_listed() {
     let omitted = |source: &str| {
         let pipeline = accepted(source).pipeline;
-        let switches = pipeline.omitted_switches(&pipeline.stages[0]).into_iter();
+        let switches = omitted_switches(&pipeline, &pipeline.stages[0]).into_iter();
         switches.map(|it| format!("{}={}", it.name, it.defaults_to_true)).collect::<Vec<_>>()
     };
     let source = with_booleans(&format!("{SWEEP}, args: flags"));

@@ -1,5 +1,7 @@
 //! Tests of which edits to a pipeline count as a change to a gate.
 
+use runyard_pipeline::changed_gates;
+
 use crate::common::accepted;
 
 const BASE: &str = "version: 1
@@ -16,8 +18,8 @@ stages:
 fn changed(old: &str, new: &str) -> String {
     assert!(BASE.contains(old), "{old}");
     let (base, head) = (accepted(BASE).pipeline, accepted(&BASE.replace(old, new)).pipeline);
-    let gates = head.changed_gates(&base);
-    assert_eq!(gates, base.changed_gates(&head));
+    let gates = changed_gates(&head, &base);
+    assert_eq!(gates, changed_gates(&base, &head));
     gates.iter().map(|gate| gate.as_str()).collect::<Vec<_>>().join(" ")
 }
 
@@ -63,6 +65,6 @@ fn edits_to_an_anchor_a_drop_limit_or_the_evaluated_suites_change_the_gate() {
         );
     for (old, new) in [("m@1", "m@2"), ("2pt", "9pt"), ("1%", "50%"), (", hard", "")] {
         let head = accepted(&base.replace(old, new)).pipeline;
-        assert_eq!(head.changed_gates(&accepted(&base).pipeline).len(), 1, "{old}");
+        assert_eq!(changed_gates(&head, &accepted(&base).pipeline).len(), 1, "{old}");
     }
 }

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use runyard_pipeline::{
-    Code, Day, Diagnostic, Input, include_matches, parse_with_params, snapshot_warnings,
+    Code, Day, Diagnostic, Input, day_of_firing, include_matches, parse_with_params,
+    resolve_date_param, snapshot_warnings,
 };
 
 use crate::common::{accepted, name, refused, rendered};
@@ -87,7 +88,10 @@ fn schedule_counts_calendar_days_in_its_time_zone() {
     let schedule = accepted(SCHEDULED).pipeline.triggers.schedule.remove(0);
     // 00:30 on 30 March in Berlin, after a day of 23 hours.
     let firing: jiff::Timestamp = "2026-03-29T22:30:00Z".parse().expect("a time");
-    assert_eq!(schedule.day_of(firing.as_millisecond().unsigned_abs()), "2026-03-29".parse().ok());
+    assert_eq!(
+        day_of_firing(&schedule, firing.as_millisecond().unsigned_abs()),
+        "2026-03-29".parse().ok()
+    );
 }
 
 #[test]
@@ -109,12 +113,12 @@ fn date_needs_one_string_parameter() {
 fn date_parameter_takes_a_date_or_its_default() {
     let mut pipeline = accepted(SCHEDULED).pipeline;
     for value in ["2024-02-29", "latest"] {
-        assert_eq!(pipeline.resolve_date_param("", &day(value)), Ok(()));
+        assert_eq!(resolve_date_param(&mut pipeline, "", &day(value)), Ok(()));
     }
     for value in ["2026-02-29", "2026-3-1", "20260301", "2026-03-01T00:00", ""] {
-        assert!(pipeline.resolve_date_param("", &day(value)).is_err(), "{value}");
+        assert!(resolve_date_param(&mut pipeline, "", &day(value)).is_err(), "{value}");
     }
-    assert!(pipeline.resolve_date_param("other", &day("2026-03-01")).is_err());
+    assert!(resolve_date_param(&mut pipeline, "other", &day("2026-03-01")).is_err());
 
     let [first, last] = ["2024-02-28", "2024-03-01"].map(|it| it.parse::<Day>().expect("a date"));
     assert_eq!((first.through(last).count(), last.through(first).count()), (3, 0));

@@ -1,5 +1,6 @@
 //! A stage's `server:`.
 
+use runyard_pipeline::changed_gates;
 use runyard_types::{ByteSize, CpuMilli};
 
 use crate::common::{accepted, clean, only, refused, rendered};
@@ -74,7 +75,7 @@ fn unusable_server_is_refused() {
 fn dropping_the_server_changes_the_gate_but_editing_it_does_not() {
     let file = FILE.replace(", index: index.files", "");
     let changed = |old: &str, new: &str| {
-        accepted(&file.replace(old, new)).pipeline.changed_gates(&clean(&file)).len()
+        changed_gates(&accepted(&file.replace(old, new)).pipeline, &clean(&file)).len()
     };
     assert_eq!([changed("server: production", ""), changed("base@1", "base@2")], [1, 0]);
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::common::{accepted, clean};
 use runyard_pipeline::{
-    Canary, IfNone, ModelAt, Pipeline, PythonSource, Selection, Source, StageKind,
+    Canary, IfNone, ModelAt, Pipeline, PythonSource, Selection, Source, StageKind, resolve_params,
 };
 use runyard_types::{ByteSize, DurationMs, Name};
 
@@ -50,7 +50,7 @@ fn the_digits_example_parses_whole() {
     assert_eq!(eval.kind, StageKind::Evaluation);
     assert_eq!(eval.evaluates.len(), 1);
     assert_eq!(
-        eval.input_variables().values().next().map(String::as_str),
+        eval.inputs.keys().next().map(runyard_pipeline::input_variable).as_deref(),
         Some("RUNYARD_INPUT_MODEL")
     );
 
@@ -88,7 +88,7 @@ fn pipeline_json_round_trips_and_is_canonical() {
 #[test]
 fn parameters_are_typed_checked_and_named_in_errors() {
     let pipeline = clean(DIGITS);
-    let values = pipeline.resolve_params([("fraction", "1e-1")]).expect("a float");
+    let values = resolve_params(&pipeline, [("fraction", "1e-1")]).expect("a float");
     let env = runyard_pipeline::params_env(&values);
     let expected = [("RUNYARD_PARAM_FRACTION", "0.1"), ("RUNYARD_PARAM_MODEL", "logistic")];
     assert_eq!(
@@ -96,7 +96,7 @@ fn parameters_are_typed_checked_and_named_in_errors() {
         BTreeMap::from(expected.map(|(name, value)| (name.to_owned(), value.to_owned())))
     );
     let errors = |given: &[(&str, &str)]| {
-        let found = pipeline.resolve_params(given.iter().copied()).expect_err("an error");
+        let found = resolve_params(&pipeline, given.iter().copied()).expect_err("an error");
         found.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
     };
     insta::assert_snapshot!(errors(&[("modle", "x"), ("fraction", "much"), ("model", "tree")]), @r#"

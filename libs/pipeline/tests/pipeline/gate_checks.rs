@@ -1,6 +1,6 @@
 //! Tests of what validation infers about a gate's checks before any results exist.
 
-use runyard_pipeline::{Gate, Goal, StageKind, parse};
+use runyard_pipeline::{Gate, Goal, StageKind, changed_gates, parse};
 
 use crate::common::{accepted, clean, name, rendered, with_stages};
 
@@ -89,7 +89,7 @@ fn relative_margin_is_a_percentage_to_which_no_anchor_applies() {
     assert_eq!((check.margin, check.is_relative), (Some(0.05), true));
 
     let absolute = accepted(&source.replace("5% relative", "0.05")).pipeline;
-    assert_eq!(clean(&source).changed_gates(&absolute).len(), 1);
+    assert_eq!(changed_gates(&clean(&source), &absolute).len(), 1);
     for (old, new, part) in [
         ("5% relative", "5%", "`5% relative`"),
         ("5%", "5", "a percentage above 0"),
@@ -113,7 +113,7 @@ fn assumed_goal_is_listed_and_writing_it_out_changes_no_gate() {
     let listed = assumed.assumed_goals.iter().map(|(gate, check)| format!("{gate}.{check}"));
     assert_eq!(Vec::from_iter(listed), ["gate.c0"]);
     assert!(stated.assumed_goals.is_empty());
-    assert!(stated.pipeline.changed_gates(&assumed.pipeline).is_empty());
+    assert!(changed_gates(&stated.pipeline, &assumed.pipeline).is_empty());
 }
 
 #[test]

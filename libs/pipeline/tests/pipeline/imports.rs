@@ -1,6 +1,9 @@
 //! Tests of `import:`.
 
-use runyard_pipeline::{Code, PipelineText, SecretName, main_file_text, missing_secrets, upgrade};
+use runyard_pipeline::{
+    Code, PipelineText, SecretName, changed_gates, imported_paths, main_file_text, missing_secrets,
+    upgrade,
+};
 
 use crate::common::{accepted, clean, only, refused, rendered};
 
@@ -47,7 +50,7 @@ fn imported_stages_join_the_graph_under_the_main_files_defaults() {
     let names = Vec::from_iter(pipeline.stages.iter().map(|stage| stage.name.as_str()));
     assert_eq!(names, ["eval", "gate", "report"]);
     assert!(pipeline.stages[2].timeout.is_some());
-    let paths = pipeline.imported_paths("model/runyard.yaml");
+    let paths = imported_paths(&pipeline, "model/runyard.yaml");
     assert_eq!(paths, ["shared.yaml", "model/ci/gate.yaml", "model/ci/more.yaml"]);
     assert_eq!(main_file_text(&source), MAIN);
 }
@@ -55,10 +58,10 @@ fn imported_stages_join_the_graph_under_the_main_files_defaults() {
 #[test]
 fn change_to_an_imported_gate_is_noticed_but_moving_it_is_no_change() {
     let base = clean(&with_gate(GATE));
-    assert_eq!(clean(&with_gate(&GATE.replace("0.5", "0.1"))).changed_gates(&base).len(), 1);
+    assert_eq!(changed_gates(&clean(&with_gate(&GATE.replace("0.5", "0.1"))), &base).len(), 1);
 
     let one_file = MAIN.replace("import: ci/gate.yaml\n", "") + &GATE.replace("stages:\n", "");
-    assert!(base.changed_gates(&clean(&one_file)).is_empty());
+    assert!(changed_gates(&base, &clean(&one_file)).is_empty());
 }
 
 #[test]

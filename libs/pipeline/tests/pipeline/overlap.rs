@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::{CheckLimit, OverlapMatch, Pipeline};
+use runyard_pipeline::{
+    CheckLimit, OverlapMatch, Pipeline, add_preparation_stages, changed_gates,
+    remove_overlap_checks,
+};
 use runyard_types::StageName;
 
 use crate::common::{accepted, only, with_stages};
@@ -26,7 +29,7 @@ fn file(overlap: &str, test_data: &str) -> String {
 
 fn expanded(test_data: &str) -> Pipeline {
     let mut pipeline = accepted(&file(CHECK, test_data)).pipeline;
-    pipeline.add_preparation_stages(|_| None);
+    add_preparation_stages(&mut pipeline, |_| None);
     pipeline
 }
 
@@ -54,7 +57,7 @@ fn built_in_stage_shares_the_fetch_and_is_removed_with_it() {
     assert_eq!(needs(&pipeline, "train"), "data.check test.fetch test.pin train.overlap");
     assert_eq!(needs(&pipeline, "eval"), "test.fetch test.pin train");
 
-    pipeline.remove_overlap_checks();
+    remove_overlap_checks(&mut pipeline);
     assert_eq!(needs(&pipeline, "train"), "data.check");
 }
 
@@ -78,7 +81,7 @@ fn seeds_share_a_comparison_unless_each_has_its_own_split() {
 "
         ));
         let mut pipeline = accepted(&text).pipeline;
-        pipeline.add_preparation_stages(|_| None);
+        add_preparation_stages(&mut pipeline, |_| None);
 
         let stages = pipeline.stages.iter().filter(|it| it.name.as_str().ends_with(".overlap"));
         assert_eq!(stages.count(), expected, "{text}");
@@ -89,7 +92,7 @@ fn seeds_share_a_comparison_unless_each_has_its_own_split() {
 fn weaker_overlap_counts_as_a_changed_gate_but_new_data_does_not() {
     let base = accepted(&file(CHECK, "dataset://holdout@1")).pipeline;
     let is_changed = |overlap: &str, test_data: &str| {
-        let changed = accepted(&file(overlap, test_data)).pipeline.changed_gates(&base);
+        let changed = changed_gates(&accepted(&file(overlap, test_data)).pipeline, &base);
         assert!(changed.iter().all(|name| name.as_str() == "train.overlap"), "{changed:?}");
         !changed.is_empty()
     };

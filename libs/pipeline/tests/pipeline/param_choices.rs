@@ -121,7 +121,7 @@ stages:
     ] {
         let [base, changed] =
             [GATED, GATED.replace(old, new).as_str()].map(|source| accepted(source).pipeline);
-        assert_eq!(changed.changed_gates(&base).len(), changed_gates, "{new}");
+        assert_eq!(runyard_pipeline::changed_gates(&changed, &base).len(), changed_gates, "{new}");
     }
 }
 

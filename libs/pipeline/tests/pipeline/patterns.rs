@@ -3,7 +3,7 @@
 use runyard_pipeline::PatternDialect::{Code, Include, Plain, Trigger};
 use runyard_pipeline::{
     PathPatterns, PatternDialect, PatternError, PullRequestTrigger, PushTrigger, any_path_matches,
-    check_pattern, matches_patterns, skips_ci,
+    check_pattern, matches_base, matches_patterns, matches_ref, skips_ci,
 };
 
 const DIALECTS: [PatternDialect; 4] = [Code, Plain, Include, Trigger];
@@ -90,7 +90,7 @@ fn push_matches_every_branch_unless_it_lists_branches_or_tags() {
     let matched = |branches, tags| {
         let push = PushTrigger { branches: list(branches), tags: list(tags), ..Default::default() };
         ["refs/heads/main", "refs/heads/v1", "refs/tags/v1", "refs/pull/1/head"]
-            .map(|name| push.matches_ref(name))
+            .map(|name| matches_ref(&push, name))
     };
     assert_eq!(matched("", ""), [true, true, false, false]);
     assert_eq!(matched("main", ""), [true, false, false, false]);
@@ -100,9 +100,9 @@ fn push_matches_every_branch_unless_it_lists_branches_or_tags() {
 
 #[test]
 fn empty_base_and_path_filters_accept_anything() {
-    assert!(PullRequestTrigger::default().matches_base("any"));
+    assert!(matches_base(&PullRequestTrigger::default(), "any"));
     let pull = PullRequestTrigger { branches: list("main"), ..Default::default() };
-    assert!(pull.matches_base("main") && !pull.matches_base("dev"));
+    assert!(matches_base(&pull, "main") && !matches_base(&pull, "dev"));
     assert!(any_path_matches(&[], &[]));
     assert!(any_path_matches(&list("** !*.md"), &list("a.md a.py")));
     assert!(!any_path_matches(&list("** !*.md"), &list("a.md")));

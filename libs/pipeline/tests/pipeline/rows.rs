@@ -1,6 +1,6 @@
 //! Tests an input's `rows:`, and the conditions of dataset triggers.
 
-use runyard_pipeline::{Pipeline, SelectedRows, TriggerConditions};
+use runyard_pipeline::{Pipeline, SelectedRows, TriggerConditions, add_preparation_stages};
 use runyard_types::{DurationMs, TimestampMs};
 
 use crate::common::{accepted, clean, name, only, task, version_2, with_stages, with_task};
@@ -80,7 +80,7 @@ fn checks_overlap_and_the_gate_of_a_deployment_wait_for_selections() {
 ",
     )))
     .pipeline;
-    pipeline.add_preparation_stages(|_| None);
+    add_preparation_stages(&mut pipeline, |_| None);
 
     assert_eq!(needs(&pipeline, "old.check"), "old.select");
     assert_eq!(needs(&pipeline, "train.overlap"), "old.select test.select");

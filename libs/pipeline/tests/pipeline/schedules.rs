@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use runyard_pipeline::{Missed, Schedule};
+use runyard_pipeline::{Missed, Schedule, last_firing_in, next_firing_after};
 
 const MINUTE: u64 = 60_000;
 const DAY: u64 = 24 * 60 * MINUTE;
@@ -38,9 +38,11 @@ fn at(time: &str) -> u64 {
 }
 
 fn firings(schedule: &Schedule, after: u64, until: u64) -> Vec<u64> {
-    std::iter::successors(schedule.next_after(after), |last| schedule.next_after(*last))
-        .take_while(|time| *time <= until)
-        .collect()
+    std::iter::successors(next_firing_after(schedule, after), |last| {
+        next_firing_after(schedule, *last)
+    })
+    .take_while(|time| *time <= until)
+    .collect()
 }
 
 #[test]
@@ -62,7 +64,7 @@ fn repeated_fixed_time_fires_only_the_first_time() {
             let found = firings(&schedule, change - DAY / 8, change + DAY / 8);
             assert_eq!(found, [change - 15 * MINUTE], "{cron} in {tz}");
             // A search that starts during the repetition does not find the time again.
-            assert_eq!(schedule.last_in(change, change + DAY / 8), None, "{cron} in {tz}");
+            assert_eq!(last_firing_in(&schedule, change, change + DAY / 8), None, "{cron} in {tz}");
         }
     }
 }
@@ -83,11 +85,11 @@ fn interval_keeps_its_rhythm_across_every_change() {
 #[test]
 fn interval_excludes_its_start_and_includes_its_end() {
     let (daily, midnight) = (schedule("@daily", "UTC"), at("06-01T00:00"));
-    assert_eq!(daily.next_after(midnight - 1), Some(midnight));
-    assert_eq!(daily.next_after(midnight), Some(midnight + DAY));
-    assert_eq!(daily.last_in(midnight - 1, midnight), Some(midnight));
-    assert_eq!(daily.last_in(midnight, midnight + DAY - 1), None);
-    assert_eq!(daily.last_in(midnight + DAY, midnight), None);
+    assert_eq!(next_firing_after(&daily, midnight - 1), Some(midnight));
+    assert_eq!(next_firing_after(&daily, midnight), Some(midnight + DAY));
+    assert_eq!(last_firing_in(&daily, midnight - 1, midnight), Some(midnight));
+    assert_eq!(last_firing_in(&daily, midnight, midnight + DAY - 1), None);
+    assert_eq!(last_firing_in(&daily, midnight + DAY, midnight), None);
 }
 
 #[test]
@@ -95,15 +97,15 @@ fn last_firing_is_found_without_visiting_the_missed_ones() {
     // Visiting each of a century's 52 million firings would take minutes.
     let (minutely, start) = (schedule("* * * * *", BERLIN), at("01-01T00:00"));
     for end in [start + 365 * DAY, start + 36_500 * DAY] {
-        assert_eq!(minutely.last_in(start, end + 59_999), Some(end));
+        assert_eq!(last_firing_in(&minutely, start, end + 59_999), Some(end));
     }
 }
 
 #[test]
 fn invalid_schedules_and_extreme_times_never_fire() {
-    assert_eq!(schedule("nonsense", "UTC").next_after(0), None);
-    assert_eq!(schedule("@daily", "Mars/Olympus").last_in(0, DAY), None);
-    assert_eq!(schedule("@daily", "UTC").next_after(u64::MAX), None);
+    assert_eq!(next_firing_after(&schedule("nonsense", "UTC"), 0), None);
+    assert_eq!(last_firing_in(&schedule("@daily", "Mars/Olympus"), 0, DAY), None);
+    assert_eq!(next_firing_after(&schedule("@daily", "UTC"), u64::MAX), None);
 }
 
 proptest! {
@@ -125,7 +127,7 @@ proptest! {
         let schedule = schedule(&format!("{minute} {hour} * * {weekday}"), tz);
         let after = at(change) - DAY / 8 + offset;
         let expected = firings(&schedule, after, after + length);
-        prop_assert_eq!(schedule.last_in(after, after + length), expected.last().copied());
+        prop_assert_eq!(last_firing_in(&schedule, after, after + length), expected.last().copied());
         // Where the search starts does not affect which times fire.
         let mut from_earlier = firings(&schedule, after - DAY / 4, after + length);
         from_earlier.retain(|time| *time > after);

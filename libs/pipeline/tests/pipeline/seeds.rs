@@ -1,6 +1,6 @@
 //! Tests the expansion of `seeds:`, and what cannot be combined with it.
 
-use runyard_pipeline::{Pipeline, Selection, Stage};
+use runyard_pipeline::{Pipeline, Selection, Stage, changed_gates};
 use runyard_types::StageName;
 
 use crate::common::{accepted, clean, codes, name, only, with_stages, with_task};
@@ -61,7 +61,7 @@ fn a_seed_is_the_same_stage_whatever_the_number_of_seeds() {
     assert_eq!((one.stages.len(), ten.stages.len()), (6, 33));
     assert_eq!(stage(&one, "train"), stage(&ten, "train"));
     assert_eq!(stage(&two, "eval-seed2"), stage(&ten, "eval-seed2"));
-    assert_eq!(joined(&one.changed_gates(&two)), "gate");
+    assert_eq!(joined(&changed_gates(&one, &two)), "gate");
 
     let json = clean(&with_task("")).to_canonical_json();
     assert!(!json.contains("seed") && !json.contains("sibling"), "{json}");

@@ -1,7 +1,7 @@
 //! Tests rollouts, watches, autoscaling, gateway settings, readiness checks and inputs.
 
 use runyard_pipeline::ApproverRole::{Admin, Operator};
-use runyard_pipeline::{Autoscale, ReadyCheck, ServingOptions};
+use runyard_pipeline::{Autoscale, ReadyCheck, ServingOptions, add_preparation_stages};
 use runyard_types::{
     DurationMs, FeedbackWatch, FieldWatch, LatencyWatch, OnAlarm, TrafficSettings, WatchSettings,
 };
@@ -251,7 +251,7 @@ fn deploy_stage_takes_every_input_that_can_be_pinned() {
     deploy: { name: d, model: m@1, run: serve $RUNYARD_INPUT_ADAPTER }",
     );
     let mut pipeline = clean(&version_2(&file));
-    pipeline.add_preparation_stages(|_| None);
+    add_preparation_stages(&mut pipeline, |_| None);
     let serve = pipeline.stage("serve").expect("the stage");
     let needs: Vec<_> = serve.needs.iter().map(|need| need.as_str()).collect();
     assert_eq!((serve.inputs.len(), needs), (4, vec!["base.fetch", "base.pin", "train"]));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::{Source, StageKind};
+use runyard_pipeline::{Source, StageKind, changed_gates};
 
 use crate::common::{clean, name, refused, with_stages};
 
@@ -118,7 +118,7 @@ fn gate_promotes_only_the_best_trial_that_was_evaluated() {
 fn gate_changes_with_the_metric_that_its_condition_reads() {
     let base = file(&(gated("sweep.best.model", "") + "\n    if: sweep.best.value < 1"));
     let changed =
-        |from: &str, to: &str| clean(&base.replace(from, to)).changed_gates(&clean(&base)).len();
+        |from: &str, to: &str| changed_gates(&clean(&base.replace(from, to)), &clean(&base)).len();
     assert_eq!(changed("trials: 5", "trials: 50"), 0);
     assert_eq!(changed("name: loss", "name: other"), 1);
 }

@@ -1,6 +1,8 @@
 //! Tests of an evaluation's `test:`.
 
-use runyard_pipeline::{Code, Pipeline, PipelineText, TestDefinition, missing_test_files};
+use runyard_pipeline::{
+    Code, Pipeline, PipelineText, TestDefinition, changed_gates, missing_test_files,
+};
 
 use crate::common::{accepted, clean, codes, name, only};
 
@@ -106,7 +108,7 @@ fn edits_to_the_test_change_the_gate() {
         ("version: 3", "version: 2", 0),
     ] {
         let head = accepted(&source.replace(old, new)).pipeline;
-        assert_eq!(head.changed_gates(&clean(&source)).len(), changed_count, "{old}");
+        assert_eq!(changed_gates(&head, &clean(&source)).len(), changed_count, "{old}");
     }
 }
 

@@ -8,7 +8,8 @@ use std::process::Command;
 const ALLOWED: &[(&str, &str)] = &[
     ("runyard-types", ""),
     ("runyard-proto", "types"),
-    ("runyard-pipeline", "text types"),
+    ("runyard-pipeline-model", "types"),
+    ("runyard-pipeline", "pipeline-model text types"),
     ("runyard-evaluation", "tables text types"),
     ("runyard-blobs", "proto s3 support transport types"),
     ("runyard-telemetry", "proto"),
@@ -23,11 +24,11 @@ const ALLOWED: &[(&str, &str)] = &[
     ("runyard-capture", "tables text types"),
     ("runyard-capture-job", "blobs capture proto tables types"),
     ("runyard-support", "types"),
-    ("runyard-state", "pipeline planted types"),
+    ("runyard-state", "pipeline-model planted types"),
     ("runyard-scheduler", "types"),
-    ("runyard-tuning", "pipeline types"),
+    ("runyard-tuning", "pipeline-model types"),
     ("runyard-consensus", "planted"),
-    ("runyard-encryption", "pipeline state types"),
+    ("runyard-encryption", "pipeline-model state types"),
     ("runyard-replication", "consensus state support telemetry transport types"),
     ("runyard-datadir", "blobs consensus encryption state support transport types"),
     ("runyard-pki", "datadir encryption proto state support transport"),
@@ -37,7 +38,8 @@ const ALLOWED: &[(&str, &str)] = &[
     ),
     (
         "runyard-history",
-        "blobs evaluation pipeline proto replication search state support text transport types",
+        "blobs evaluation pipeline-model proto replication search state support text \
+         transport types",
     ),
     (
         "runyard-leader",
@@ -46,7 +48,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ),
     (
         "runyard-stage-cache",
-        "blobs leader mlflow pipeline replication state support tracking transport types",
+        "blobs leader mlflow pipeline-model replication state support tracking transport types",
     ),
     (
         "runyard-agents",
@@ -77,7 +79,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("runyard-search", ""),
     (
         "runyard-requests",
-        "blobs consensus datadir leader pipeline proto remote replication state support \
+        "blobs consensus datadir leader pipeline-model proto remote replication state support \
          telemetry tracking transport types",
     ),
     ("runyard-ui", ""),
@@ -132,6 +134,7 @@ const PURE: &[&str] = &[
     "runyard-planted",
     "runyard-types",
     "runyard-pipeline",
+    "runyard-pipeline-model",
     "runyard-evaluation",
     "runyard-state",
     "runyard-scheduler",

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use runyard_leader::repeat::repeating_run;
 use runyard_leader::run_policy::concurrency_groups;
-use runyard_pipeline::Pipeline;
+use runyard_pipeline::{Pipeline, retain_stages};
 use runyard_state::entity::{Approval, ManualStart, PullRequestOrigin, RunState, TriggerEvent};
 use runyard_state::{AddDatasetVersion, Command, RetryRun, State, SubmitRun, VersionContent};
 use runyard_types::{Digest, ProjectName};
@@ -79,9 +79,10 @@ fn leave_out_stages(submission: &mut SubmitRun, random: &mut SimRng) {
 
     let full = submission.pipeline.clone();
     let names = full.stages.iter().map(|stage| stage.name.clone());
-    submission
-        .pipeline
-        .retain_stages(&names.filter(|it| !omitted.contains(&it.as_str())).collect());
+    retain_stages(
+        &mut submission.pipeline,
+        &names.filter(|it| !omitted.contains(&it.as_str())).collect(),
+    );
     submission.policy.note_omitted_stages(&submission.pipeline, &full);
     submission.policy.note_staging_stages(&submission.pipeline, &full);
 }

@@ -7,7 +7,7 @@ use prost_reflect::prost::Message as _;
 use runyard_client::{Client, CommandContext, new_idempotency_key, retry};
 use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_output::{Progress, bytes, count, escape_controls};
-use runyard_pipeline::{ParamError, Pipeline, Selection};
+use runyard_pipeline::{ParamError, Pipeline, Selection, resolve_params};
 use runyard_proto::{MESSAGE_BYTES_MAX, v1};
 
 use super::{RunSourceArgs, file_warnings, git, quota_check, snapshot_warnings};
@@ -274,7 +274,7 @@ fn parse_params(pipeline: &Pipeline, assignments: &[String]) -> Result<BTreeMap<
         pairs.push(pair);
     }
 
-    pipeline.resolve_params(pairs.iter().copied()).map_err(|errors| {
+    resolve_params(pipeline, pairs.iter().copied()).map_err(|errors| {
         let sentences: Vec<String> = errors.iter().map(ParamError::to_string).collect();
         let declared: Vec<&str> = pipeline.params.keys().map(|name| name.as_str()).collect();
         let help = if declared.is_empty() {

@@ -1,5 +1,6 @@
 use std::collections::BTreeMap;
 
+use runyard_pipeline::add_preparation_stages;
 use runyard_state::entity::PinnedVersion;
 
 use super::*;
@@ -25,7 +26,7 @@ fn pinned_run(
     let mut pipeline = whole.clone();
     pipeline.stages.retain(|stage| stage.name.as_str() == "train");
     let pins = env.state.resolve_pins(&project(), &pipeline, &Default::default()).expect("pins");
-    pipeline.add_preparation_stages(|_| None);
+    add_preparation_stages(&mut pipeline, |_| None);
     env.state.pin_captures(&project(), &mut pipeline, &whole, &pins).expect("pinned");
     (pipeline, pins)
 }

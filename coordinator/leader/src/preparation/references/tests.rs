@@ -1,5 +1,6 @@
 use std::sync::Arc;
 
+use runyard_pipeline::add_preparation_stages;
 use runyard_state::entity::{Alias, ConcurrencyGroup, GroupName, Model, ModelVersion};
 use runyard_state::{
     AddDatasetVersion, Command, RemoveDataset, Resolution, ResolveTasks, VersionContent,
@@ -65,7 +66,7 @@ fn pipeline(against: &str) -> String {
 }
 
 fn submit(env: &mut StateFixture, against: &str) {
-    env.submit_with(&pipeline(against), |run| run.pipeline.add_preparation_stages(|_| None));
+    env.submit_with(&pipeline(against), |run| add_preparation_stages(&mut run.pipeline, |_| None));
 }
 
 fn resolve(
@@ -125,7 +126,7 @@ fn run_that_waits_for_its_turn_compares_with_the_champion_of_that_time() {
     let mut env = cluster();
     for _ in 0..2 {
         env.submit_with(&pipeline(CHAMPION), |run| {
-            run.pipeline.add_preparation_stages(|_| None);
+            add_preparation_stages(&mut run.pipeline, |_| None);
             let name = GroupName::Custom("g".into());
             run.policy.groups = vec![ConcurrencyGroup { name, if_running: Default::default() }];
         });
@@ -226,7 +227,7 @@ fn reference_is_kept_only_while_it_is_needed() {
 fn reproduction_has_no_drift_checks() {
     let parsed = runyard_pipeline::parse("runyard.yaml", &pipeline(CHAMPION));
     let mut pipeline = parsed.expect("it is valid").pipeline;
-    pipeline.add_preparation_stages(|_| None);
+    add_preparation_stages(&mut pipeline, |_| None);
 
     remove_drift_checks(&mut pipeline);
     assert!(!pipeline.to_canonical_json().contains("drift"));

@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use runyard_pipeline::StageKind;
+use runyard_pipeline::{StageKind, add_preparation_stages};
 use runyard_proto::v1::CodeFile;
 use runyard_state::entity::PinnedVersion;
 use runyard_test_state::StateFixture;
@@ -155,7 +155,7 @@ fn other_rows_for_the_test_are_a_committed_change() {
 
     let delayed = |delay_ms: u64, version_time_ms: u64| {
         let mut run = selecting(5);
-        Arc::make_mut(&mut run.pipeline).add_preparation_stages(|_| None);
+        add_preparation_stages(Arc::make_mut(&mut run.pipeline), |_| None);
         let delay = runyard_types::DurationMs(delay_ms);
         let labels = Some(runyard_types::LabelSettings { delay, default: None, within: None });
         let select = stage_mut(&mut run, "test.select").preparation.as_mut().expect("built in");

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_ci::repositories::monitor::RepositoryStatus;
 use runyard_history::run_summary::with_labels;
+use runyard_pipeline::next_firing_after;
 use runyard_proto::v1::{self, ListPipelinesResponse, PipelineSummary};
 use runyard_replication::StateView;
 use runyard_state::State;
@@ -84,8 +85,10 @@ fn connected_pipeline(
             let (name, triggers) = (&pipeline.name, &pipeline.triggers);
             let now_ms = wall_ms();
             let schedules = triggers.schedule.iter().filter(|_| !repository.paused);
-            summary.next_firing_ms =
-                schedules.filter_map(|schedule| schedule.next_after(now_ms)).min().unwrap_or(0);
+            summary.next_firing_ms = schedules
+                .filter_map(|schedule| next_firing_after(schedule, now_ms))
+                .min()
+                .unwrap_or(0);
             summary.name = name.to_string();
             summary.triggers = describe_triggers(triggers);
 

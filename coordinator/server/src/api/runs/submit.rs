@@ -18,7 +18,8 @@ use runyard_leader::{
 };
 use runyard_pipeline::{
     Code, Diagnostic, IfRunning, Parsed, Pipeline, Selection, Source, Stage, StageKind,
-    parse_with_params,
+    add_preparation_stages, parse_with_params, resolve_date_param, retain_stages,
+    reuse_preparations_of,
 };
 use runyard_proto::v1::{CodeFile, SubmitRequest, SubmitResponse};
 use runyard_requests::admission::storage_quota;
@@ -326,7 +327,8 @@ pub(crate) fn validate_except_secrets(
     if pipeline.date_param.is_none() && request.date_param.is_empty() {
         pipeline.date_param = view.state.released_date_param(&project, &pipeline);
     }
-    pipeline.resolve_date_param(&request.date_param, &params).map_err(Status::invalid_argument)?;
+    resolve_date_param(&mut pipeline, &request.date_param, &params)
+        .map_err(Status::invalid_argument)?;
     // The days of a range must not replace or skip each other.
     if !request.date_param.is_empty()
         && let Some(concurrency) = &mut pipeline.concurrency
@@ -372,8 +374,10 @@ pub(crate) fn validate_except_secrets(
     check_streamed_versions(&pipeline, &pinned).map_err(Status::invalid_argument)?;
     // Adds the built-in stages that fetch remote inputs and check data.
     // `in_place` is the bucket or mount of a dataset that is not in the blob store.
-    pipeline.add_preparation_stages(|source| pinned.get(&source.to_string())?.in_place.as_deref());
-    pipeline.reuse_preparations_of(&cached_upstream);
+    add_preparation_stages(&mut pipeline, |source| {
+        pinned.get(&source.to_string())?.in_place.as_deref()
+    });
+    reuse_preparations_of(&mut pipeline, &cached_upstream);
     view.state
         .pin_captures(&project, &mut pipeline, &full_pipeline, &pinned)
         .map_err(Status::failed_precondition)?;
@@ -497,7 +501,7 @@ fn resolve_params(
     request: &SubmitRequest,
 ) -> Result<BTreeMap<String, String>, Status> {
     let overrides = request.params.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-    let params = pipeline.resolve_params(overrides).map_err(|errors| {
+    let params = runyard_pipeline::resolve_params(pipeline, overrides).map_err(|errors| {
         let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
         Status::invalid_argument(messages.join("\n"))
     })?;
@@ -633,8 +637,8 @@ pub(super) fn select_stages(
 
     let mut retained = &selected | &cached_upstream;
     retained.extend(pipeline.preparations_of(&retained));
-    pipeline.retain_stages(&retained);
-    pipeline.reuse_preparations_of(&cached_upstream);
+    retain_stages(&mut pipeline, &retained);
+    reuse_preparations_of(&mut pipeline, &cached_upstream);
     Ok((pipeline, cached_upstream))
 }
 

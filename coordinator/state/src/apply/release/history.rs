@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use runyard_pipeline::{ModelRef, Stage};
+use runyard_pipeline_model::{ModelRef, Stage};
 use runyard_types::{Digest, ModelName, ProjectName, RunName, StageName};
 
 use crate::entity::{

@@ -2,7 +2,7 @@
 //!
 //! A rollback leaves a *hold*, which *keeps out* the releases that have the same sources.
 
-use runyard_pipeline::Stage;
+use runyard_pipeline_model::Stage;
 use runyard_planted::{Bug, planted};
 use runyard_types::DeploymentName;
 

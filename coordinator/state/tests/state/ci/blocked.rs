@@ -1,6 +1,6 @@
 //! Tests that a blocked trigger notifies once per cause, and which run a branch is compared with.
 
-use runyard_pipeline::Notify;
+use runyard_pipeline_model::Notify;
 use runyard_state::entity::{
     BlockKind, BlockedTrigger, OutboxMessage, Repository, TriggerDecision, TriggerSource,
 };

@@ -1,6 +1,6 @@
 //! Tests concurrency groups.
 
-use runyard_pipeline::IfRunning::{self, Queue, Replace, Skip};
+use runyard_pipeline_model::IfRunning::{self, Queue, Replace, Skip};
 use runyard_state::entity::{ConcurrencyGroup, GroupName, RunHold, RunPolicy};
 use runyard_types::Outcome;
 

@@ -1,6 +1,6 @@
 //! Tests which statuses, comments and notifications enter and leave the outbox.
 
-use runyard_pipeline::NotifyOn;
+use runyard_pipeline_model::NotifyOn;
 use runyard_state::entity::{CheckOutcome, GateVerdict, OutboxMessage, RunPolicy};
 use runyard_state::{ClearOutbox, Command, RepositoryChange, RevisionStep};
 use runyard_types::Outcome;

@@ -1,6 +1,6 @@
 //! Tests which triggered runs start, and what they may do.
 
-use runyard_pipeline::SecretName;
+use runyard_pipeline_model::SecretName;
 use runyard_state::entity::{Ciphertext, GateVerdict, RunPolicy, SecretReservation, TriggerEvent};
 use runyard_state::{
     Command, DecideGate, RemoveSecret, RepositoryChange, SetSecret, SetVersion, SubmitRun,

@@ -1,6 +1,6 @@
 //! Tests the versions that a run pins and registers.
 
-use runyard_pipeline::{IfRunning, Source};
+use runyard_pipeline_model::{IfRunning, Source};
 use runyard_state::Resolution;
 use runyard_state::entity::{ConcurrencyGroup, GroupName, ResolvedSource};
 use runyard_types::Digest;

@@ -1,7 +1,9 @@
 //! Warns about parameters that a run would record, but that its script would not get.
 
 use runyard_init::{ScriptSwitches, SwitchDefault};
-use runyard_pipeline::{InvokedKind, OmittedSwitch, Pipeline, Stage, invoked_files};
+use runyard_pipeline::{
+    InvokedKind, OmittedSwitch, Pipeline, Stage, invoked_files, omitted_switches,
+};
 use serde_json::Value;
 
 /// Returns the warnings about `stage`. `read_file` returns the text of a file of the code snapshot.
@@ -20,7 +22,7 @@ fn lost_false_values(
     stage: &Stage,
     read_file: &dyn Fn(&str) -> Option<String>,
 ) -> Vec<String> {
-    let omitted = pipeline.omitted_switches(stage);
+    let omitted = omitted_switches(pipeline, stage);
     if omitted.is_empty() {
         return Vec::new();
     }

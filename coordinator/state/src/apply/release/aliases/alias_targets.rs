@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use runyard_pipeline::{Deploy, ModelAt};
+use runyard_pipeline_model::{Deploy, ModelAt};
 use runyard_types::{AliasName, ModelName, PipelineName, ProjectName};
 
 use crate::apply::release::DeploymentKey;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::{ModelAt, ModelRef, Pipeline, StageKind};
+use runyard_pipeline_model::{ModelAt, ModelRef, Pipeline, StageKind};
 use runyard_types::ProjectName;
 
 use crate::entity::{AliasView, ModelVersion, Run, promoted_alias};

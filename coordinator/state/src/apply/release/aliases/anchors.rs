@@ -1,6 +1,6 @@
 //! Looks up the automatic anchors of an alias. A release changes them only once it is live.
 
-use runyard_pipeline::{ModelAt, ModelRef};
+use runyard_pipeline_model::{ModelAt, ModelRef};
 use runyard_types::ProjectName;
 
 use crate::entity::{AnchoredCheck, AutomaticAnchor, CheckAnchor, ReleaseEvaluation};

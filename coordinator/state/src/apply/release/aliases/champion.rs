@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use runyard_pipeline::{ModelAt, ModelRef, Stage, StageKind, TestDefinition};
+use runyard_pipeline_model::{ModelAt, ModelRef, Stage, StageKind, TestDefinition};
 use runyard_types::{Digest, ModelName, ProjectName, TaskKey};
 
 use super::alias_targets::AliasKey;

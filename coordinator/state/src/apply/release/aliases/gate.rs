@@ -4,7 +4,7 @@
 //! checks *reject* a model, and an approver *refuses* it. An *objection* is a reason why the
 //! release policy asks for an approval. A verdict's `record` is the digest of its stored evidence.
 
-use runyard_pipeline::{Inconclusive, Stage, StageKind};
+use runyard_pipeline_model::{Inconclusive, Stage, StageKind};
 use runyard_types::FrozenText::GateWaitsAsInconclusive;
 use runyard_types::{Outcome, TaskKey};
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::{ModelAt, Stage};
+use runyard_pipeline_model::{ModelAt, Stage};
 use runyard_types::TaskKey;
 
 use crate::command::OverrideGate;

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use runyard_pipeline::{ModelAt, ModelRef, RegisterAs, StageKind};
+use runyard_pipeline_model::{ModelAt, ModelRef, RegisterAs, StageKind};
 use runyard_types::{Digest, ModelName, Parent, ProjectName, StageName, TaskKey};
 
 use super::alias_targets::AliasWrite;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use runyard_pipeline::StageKind;
+use runyard_pipeline_model::StageKind;
 use runyard_types::{ModelName, TaskKey};
 
 use crate::entity::{Run, SiblingModel};

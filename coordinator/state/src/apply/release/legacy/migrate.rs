@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::{ModelAt, ModelRef, Stage, StageKind};
+use runyard_pipeline_model::{ModelAt, ModelRef, Stage, StageKind};
 use runyard_types::{AliasName, RunName, TimestampMs};
 
 use crate::apply::release::aliases::AliasWrite;

@@ -1,6 +1,6 @@
 //! Reconstructs what earlier state versions did not record.
 
-use runyard_pipeline::{ModelAt, ModelRef};
+use runyard_pipeline_model::{ModelAt, ModelRef};
 use runyard_types::FrozenText;
 use runyard_types::{ProjectName, RunName, TimestampMs};
 

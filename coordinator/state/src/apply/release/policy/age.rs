@@ -4,7 +4,7 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use runyard_pipeline::{ModelAt, Pipeline, RegisterAs};
+use runyard_pipeline_model::{ModelAt, Pipeline, RegisterAs};
 use runyard_planted::{Bug, planted};
 use runyard_types::{DatasetName, Name, ProjectName};
 

@@ -1,7 +1,7 @@
 //! Lets a deploy stage's `approval:` ask everything that is known about the release, so that one
 //! decision is enough, and ends a request that no decision can help any more.
 
-use runyard_pipeline::{ModelRef, Stage, StageKind, Tier};
+use runyard_pipeline_model::{ModelRef, Stage, StageKind, Tier};
 use runyard_types::TaskKey;
 
 use crate::entity::{Objection, ObjectionKind, PinTarget, Run, TaskState};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use runyard_pipeline::{ModelRef, Pipeline, Stage, StageKind};
+use runyard_pipeline_model::{ModelRef, Pipeline, Stage, StageKind};
 use runyard_types::{Digest, ModelName, StageName, TaskKey};
 
 use crate::apply::retry::depends_on;

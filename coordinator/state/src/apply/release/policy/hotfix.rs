@@ -3,7 +3,7 @@
 //! A *hotfix* takes those weights through the gate with `--reuse`. A run that leaves the gate out
 //! must not give them other feature code unasked.
 
-use runyard_pipeline::ModelAt;
+use runyard_pipeline_model::ModelAt;
 
 use crate::entity::{Objection, ObjectionKind, ReleaseSources, Run, promoted_alias};
 use crate::state::State;

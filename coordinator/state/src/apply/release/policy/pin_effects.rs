@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::Stage;
+use runyard_pipeline_model::Stage;
 use runyard_types::ProjectName;
 
 use crate::apply::release::rollbacks::is_recreated_by_rollback;

@@ -1,6 +1,6 @@
 //! Sets and removes pins, and says which apply to a release.
 
-use runyard_pipeline::{ModelRef, Source, Stage, StageKind};
+use runyard_pipeline_model::{ModelRef, Source, Stage, StageKind};
 use runyard_types::{Digest, ProjectName, TaskKey};
 
 use crate::apply::release::rollbacks::rollback_cause;

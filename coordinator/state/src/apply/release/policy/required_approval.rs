@@ -1,6 +1,6 @@
 //! Remembers the `approval:` on the way to a deployment, so that no other path bypasses it.
 
-use runyard_pipeline::Stage;
+use runyard_pipeline_model::Stage;
 use runyard_types::DeploymentName;
 
 use crate::apply::release::DeploymentKey;

@@ -6,7 +6,7 @@
 //! or a deployment is the run whose release it has now. An *objection* is a reason why a person
 //! must approve a change first.
 
-use runyard_pipeline::{ApproverRole, Deploy, Gate, ModelAt, ModelRef, OnFail, Stage};
+use runyard_pipeline_model::{ApproverRole, Deploy, Gate, ModelAt, ModelRef, OnFail, Stage};
 use runyard_types::FrozenText::ProtectedAlias;
 use runyard_types::{AliasName, DeploymentName, Digest, ModelName, ProjectName, RunName, TaskKey};
 

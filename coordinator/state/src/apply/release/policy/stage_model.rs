@@ -4,7 +4,7 @@
 //! *staging* revision is one that an earlier deploy stage of the same run created. A model's *root*
 //! is the digest of its files.
 
-use runyard_pipeline::{Deploy, ModelAt, ModelRef, Source, Stage, StageKind};
+use runyard_pipeline_model::{Deploy, ModelAt, ModelRef, Source, Stage, StageKind};
 use runyard_planted::{Bug, planted};
 use runyard_types::Digest;
 

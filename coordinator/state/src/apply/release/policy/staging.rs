@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_pipeline::{ModelRef, Pipeline, Source};
+use runyard_pipeline_model::{ModelRef, Pipeline, Source};
 use runyard_types::{Digest, ModelName, ProjectName};
 
 use crate::command::SubmitRun;

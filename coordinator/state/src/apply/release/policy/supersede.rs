@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use runyard_pipeline::{ModelAt, ModelRef, Stage, StageKind};
+use runyard_pipeline_model::{ModelAt, ModelRef, Stage, StageKind};
 use runyard_planted::{Bug, planted};
 use runyard_types::FrozenText::RunSuperseded;
 use runyard_types::{DeploymentName, TaskKey};

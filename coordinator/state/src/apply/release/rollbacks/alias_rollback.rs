@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use runyard_pipeline::{ModelAt, ModelRef};
+use runyard_pipeline_model::{ModelAt, ModelRef};
 use runyard_types::{DeploymentName, Digest, ModelName, PipelineName, ProjectName};
 
 use super::hold::rollback_cause;

@@ -4,7 +4,7 @@
 //! to the revision that still serves, so a repeated rollback finds them as the first one did. The
 //! pin and the holds stay.
 
-use runyard_pipeline::{ModelAt, ModelRef};
+use runyard_pipeline_model::{ModelAt, ModelRef};
 
 use crate::apply::release::aliases::AliasWrite;
 use crate::entity::{AliasTarget, Deployment, PinTarget, ReleaseOutcome, Revision};

@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use runyard_pipeline::{ModelAt, Source, Stage};
+use runyard_pipeline_model::{ModelAt, Source, Stage};
 use runyard_types::{Digest, ProjectName, TimestampMs};
 
 use super::hold::rollback_cause;

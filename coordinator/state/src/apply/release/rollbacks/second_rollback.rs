@@ -2,7 +2,7 @@
 //!
 //! Both usually answer the same incident, and the second would go back one release too far.
 
-use runyard_pipeline::ModelRef;
+use runyard_pipeline_model::ModelRef;
 use runyard_types::{DurationMs, ProjectName};
 
 use super::hold::rollback_cause;

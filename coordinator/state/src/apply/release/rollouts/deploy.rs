@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use runyard_pipeline::StageKind;
+use runyard_pipeline_model::StageKind;
 use runyard_planted::{Bug, planted};
 use runyard_types::{DeploymentName, Protocol, TaskKey};
 

@@ -4,7 +4,7 @@
 //! That system has whatever the last command left there. So a deployment's commands never overlap, no
 //! revision stays warm, and the serving revision's command runs again after a newer revision has failed.
 
-use runyard_pipeline::Publish;
+use runyard_pipeline_model::Publish;
 use runyard_types::{Cause, DeploymentName, DurationMs, Outcome, Parent, ProjectName, TaskKey};
 
 use crate::command::DeploymentAction;

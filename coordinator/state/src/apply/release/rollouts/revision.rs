@@ -4,7 +4,7 @@
 //! A *warm* revision has been replaced, but keeps its replicas for a rollback. A revision's
 //! `task` is the deploy task that created it. `wording()` has the messages of this state version.
 
-use runyard_pipeline::StageKind;
+use runyard_pipeline_model::StageKind;
 use runyard_types::FrozenText::RolledBack;
 use runyard_types::{DeploymentName, ProjectName, TaskKey};
 

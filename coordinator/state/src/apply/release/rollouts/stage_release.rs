@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use runyard_pipeline::{Deploy, Stage, StageKind};
+use runyard_pipeline_model::{Deploy, Stage, StageKind};
 use runyard_types::FrozenText::DeploySuperseded;
 use runyard_types::TaskKey;
 

@@ -10,7 +10,7 @@ pub struct CommitImage(pub String);
 
 impl CommitImage {
     /// The expression, in the spelling that the parser stores.
-    pub(crate) const EXPRESSION: &str = "${{ git.commit }}";
+    pub const EXPRESSION: &str = "${{ git.commit }}";
 
     /// Returns the image of `commit`.
     pub fn at(&self, commit: &str) -> Result<ImageRef, ImageError> {

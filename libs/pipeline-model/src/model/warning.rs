@@ -8,23 +8,14 @@ use std::fmt;
 use runyard_types::StageName;
 use serde::{Deserialize, Serialize};
 
-use crate::codes::Code;
-use crate::diagnostic::{Diagnostic, Severity};
-
 /// The codes under `ignore-warnings:`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct IgnoredWarnings(pub(crate) BTreeSet<String>);
+pub struct IgnoredWarnings(pub BTreeSet<String>);
 
 impl IgnoredWarnings {
     /// Returns whether warnings with `code`, such as `RY0516`, are silenced.
     pub fn contains(&self, code: &str) -> bool {
         self.0.contains(code)
-    }
-
-    /// Returns whether `diagnostic` is silenced. An error never is, although it may share its code with
-    /// a warning.
-    pub fn silences(&self, diagnostic: &Diagnostic) -> bool {
-        diagnostic.severity == Severity::Warning && self.contains(diagnostic.code.as_str())
     }
 
     /// Returns whether no warning is silenced.
@@ -37,7 +28,7 @@ impl IgnoredWarnings {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StageWarning {
     pub stage: StageName,
-    /// The name of a [`Code`].
+    /// The diagnostic's code, such as `RY0516`.
     pub code: String,
     /// The problem and its remedy, without a full stop.
     pub message: String,
@@ -45,7 +36,7 @@ pub struct StageWarning {
 
 impl StageWarning {
     /// Creates a warning. `message` need not name the stage or the code.
-    pub fn new(stage: &StageName, code: Code, message: impl Into<String>) -> Self {
+    pub fn new(stage: &StageName, code: impl fmt::Display, message: impl Into<String>) -> Self {
         Self { stage: stage.clone(), code: code.to_string(), message: message.into() }
     }
 }

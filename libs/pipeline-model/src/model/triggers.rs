@@ -26,14 +26,14 @@ pub struct Triggers {
 
 impl Triggers {
     /// Returns the `params` of the push trigger, the pull request trigger and each schedule.
-    pub(crate) fn param_sets(&self) -> impl Iterator<Item = &BTreeMap<String, String>> {
+    pub fn param_sets(&self) -> impl Iterator<Item = &BTreeMap<String, String>> {
         let push = self.push.iter().map(|trigger| &trigger.params);
         let pull_request = self.pull_request.iter().map(|trigger| &trigger.params);
         push.chain(pull_request).chain(self.schedule.iter().map(|schedule| &schedule.params))
     }
 
     /// Returns the parameter that the schedules set to a date.
-    pub(crate) fn date_param(&self) -> Option<&Name> {
+    pub fn date_param(&self) -> Option<&Name> {
         self.schedule.iter().find_map(|schedule| Some(&schedule.date.as_ref()?.param))
     }
 

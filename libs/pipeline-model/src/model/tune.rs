@@ -58,7 +58,7 @@ impl Tune {
 
     /// Builds a point from `partial_point` and the constants. The error is the first hyperparameter
     /// without a valid value.
-    pub(crate) fn complete_point(&self, partial_point: &SearchPoint) -> Result<SearchPoint, &Name> {
+    pub fn complete_point(&self, partial_point: &SearchPoint) -> Result<SearchPoint, &Name> {
         let mut point = SearchPoint::new();
         for parameter in &self.parameters {
             if !parameter.is_active(&point) {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{CheckLimit, Input};
+use crate::model::{CheckLimit, Input, Stage};
 
 /// A comparison of the rows of two inputs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,7 +57,7 @@ impl OverlapCheck {
 
     /// Returns whether this check makes the comparison of `other`, with no higher limit. The data
     /// behind the inputs' names may differ.
-    pub(crate) fn is_as_strict_as(&self, other: &Self) -> bool {
+    pub fn is_as_strict_as(&self, other: &Self) -> bool {
         let is_same_side =
             |a: &OverlapSide, b: &OverlapSide| a.reference == b.reference && a.files == b.files;
         is_same_side(&self.train, &other.train)
@@ -65,5 +65,17 @@ impl OverlapCheck {
             && self.columns == other.columns
             && self.max.0 <= other.max.0
             && (self.matching == other.matching || self.matching == OverlapMatch::Normalized)
+    }
+}
+
+impl Stage {
+    /// Returns the inputs that the stage's `overlap:` compares. They may belong to other stages.
+    pub fn compared_inputs(&self) -> impl Iterator<Item = &Input> {
+        self.overlap.iter().flat_map(OverlapCheck::sides).map(|(_, side)| &side.input)
+    }
+
+    /// Returns the inputs that a run of the stage needs: its own, and those of its `overlap:`.
+    pub fn required_inputs(&self) -> impl Iterator<Item = &Input> {
+        self.inputs.values().chain(self.compared_inputs())
     }
 }

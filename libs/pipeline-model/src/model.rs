@@ -58,7 +58,7 @@ pub use pipeline::{Experiments, Pipeline};
 pub use preparation::{Preparation, PreparationStep, RecordedOutput, RecordedPreparation};
 pub use remote::{HubRepoKind, RemoteSource, RemoteSourceError};
 pub use rows::{ExcludedKeys, FeedbackScore, PinnedCapture, RowSelector, RowSpan, SelectedRows};
-pub(crate) use search_space::step_index_range;
+pub use search_space::step_index_range;
 pub use search_space::{Distribution, SearchPoint, TuneParameter};
 pub use secret::{SecretName, SecretNameError};
 pub use seeds::Sibling;

@@ -304,7 +304,7 @@ impl Parser {
                     _ if is_trigger => Reference::Trigger(field),
                     _ => {
                         let roots = ["params", "git", "trigger", "matrix", "stages"];
-                        let message = match crate::diagnostic::closest_match(&stage, roots) {
+                        let message = match crate::messages::closest_match(&stage, roots) {
                             Some(root) if root != stage => {
                                 format!("unknown name `{stage}`; did you mean `{root}`?")
                             }
@@ -361,7 +361,7 @@ impl Parser {
 fn unknown_function(span: Range<usize>, name: &str) -> ExprError {
     let functions = Function::ALL.iter().map(|(function_name, _)| *function_name);
     let candidates = functions.chain(["success", "failure", "always"]);
-    let message = match crate::diagnostic::closest_match(name, candidates) {
+    let message = match crate::messages::closest_match(name, candidates) {
         Some(suggestion) => format!("unknown function `{name}`; did you mean `{suggestion}`?"),
         None => format!("unknown function `{name}`"),
     };

@@ -1,11 +1,11 @@
 //! The built-in stages that prepare an input before the stages that use it start.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_types::{Digest, StageName};
+use runyard_types::{Digest, Name, StageName};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Input, OverlapCheck, PinnedCapture, ReferenceSlot};
+use crate::model::{Input, OverlapCheck, PinnedCapture, Pipeline, ReferenceSlot, Stage};
 
 /// What a built-in stage does with its input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -140,5 +140,40 @@ impl Preparation {
             && self.input.streamed == input.streamed
             && (self.input.rows, self.input.optional) == (input.rows, input.optional)
             && (self.step != PreparationStep::Check || self.input.checks == input.checks)
+    }
+}
+
+impl Pipeline {
+    /// Returns the built-in stage that does `step` for an input of `stage`, if there is one.
+    pub fn preparing_stage(
+        &self,
+        stage: &StageName,
+        input: &Name,
+        step: PreparationStep,
+    ) -> Option<&Stage> {
+        let stage = self.stage(stage.as_str())?;
+        self.preparing_need(stage, stage.inputs.get(input)?, step)
+    }
+
+    /// Returns the built-in stage in `stage.needs` that does `step` for `input`, if there is one.
+    pub fn preparing_need(
+        &self,
+        stage: &Stage,
+        input: &Input,
+        step: PreparationStep,
+    ) -> Option<&Stage> {
+        let built_in = stage.needs.iter().filter(|need| Preparation::is_stage_name(need));
+        built_in.filter_map(|need| self.stage(need.as_str())).find(|need| {
+            need.preparation
+                .as_ref()
+                .is_some_and(|preparation| preparation.step == step && preparation.serves(input))
+        })
+    }
+
+    /// Returns the built-in stages that `stages` need.
+    pub fn preparations_of(&self, stages: &BTreeSet<StageName>) -> BTreeSet<StageName> {
+        let consumers = self.stages.iter().filter(|stage| stages.contains(&stage.name));
+        let needs = consumers.flat_map(|stage| &stage.needs);
+        needs.filter(|need| Preparation::is_stage_name(need)).cloned().collect()
     }
 }

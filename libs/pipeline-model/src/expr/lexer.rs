@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use crate::diagnostic::excerpt;
 use crate::expr::{ExprError, ExprErrorKind};
+use crate::messages::excerpt;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Token {

@@ -38,7 +38,7 @@ pub enum MatrixError {
 }
 
 /// Returns the product of the axis lengths, or `None` if it overflows 64 bits.
-pub(crate) fn points_before_exclude(matrix: &Matrix) -> Option<u64> {
+pub fn points_before_exclude(matrix: &Matrix) -> Option<u64> {
     matrix
         .axes
         .values()
@@ -60,7 +60,7 @@ pub fn expand_matrix(stage: &Stage) -> Result<Vec<Point>, MatrixError> {
 }
 
 /// Expands a matrix into its points; see [`expand_matrix`].
-pub(crate) fn expand(matrix: &Matrix) -> Result<Vec<Point>, MatrixError> {
+fn expand(matrix: &Matrix) -> Result<Vec<Point>, MatrixError> {
     let count = points_before_exclude(matrix);
     let Some(count) = count.filter(|count| *count <= STAGE_TASKS_MAX) else {
         return Err(MatrixError::TooLarge(count));

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_types::{Name, PipelineName, StageName};
 use serde::{Deserialize, Serialize};
 
-use crate::bundle::resolve_import_path;
 use crate::model::{Concurrency, IgnoredWarnings, Notify, Param, Stage, StageWarning, Triggers};
 
 /// A pipeline whose references, names and graph have been validated.
@@ -94,13 +93,6 @@ impl Pipeline {
     /// file to be parsed again.
     pub fn choosing_params(&self) -> BTreeSet<&Name> {
         self.stages.iter().flat_map(|stage| stage.chosen_by.names()).collect()
-    }
-
-    /// Returns the paths of the imported files, given the path of the main file.
-    pub fn imported_paths(&self, main_path: &str) -> Vec<String> {
-        let files: BTreeSet<_> =
-            self.stages.iter().flat_map(|stage| &stage.imported_files).collect();
-        files.into_iter().map(|file| resolve_import_path(main_path, file)).collect()
     }
 
     /// Serializes the pipeline as JSON with sorted keys and no whitespace, so that equal pipelines

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::path::Path;
 
 use runyard_types::{AliasName, DeploymentName, ModelName, Name, StageName};
 use serde::{Deserialize, Serialize};
@@ -84,6 +85,11 @@ pub enum Source {
 }
 
 impl Source {
+    /// Returns whether this is a `file:` input at or above the repository's `path`.
+    pub fn holds_file(&self, path: &str) -> bool {
+        matches!(self, Self::File(input) if Path::new(path).starts_with(input))
+    }
+
     /// Returns the stage of the same run that produces the content, if one does.
     pub fn stage(&self) -> Option<&StageName> {
         match self {
@@ -124,7 +130,7 @@ pub struct Input {
     /// The input's path in the workspace. If unset, Runyard chooses one.
     #[serde(default)]
     pub at: Option<String>,
-    /// Patterns for the files to take, as [`IncludeFilter`](crate::IncludeFilter) reads them. If
+    /// Patterns for the files to take, as `IncludeFilter` reads them. If
     /// empty, all files are taken.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub include: Vec<String>,
@@ -254,7 +260,7 @@ pub struct Output {
 
 impl Output {
     /// Creates an output that keeps the files at `path`.
-    pub(crate) fn files(path: &str) -> Self {
+    pub fn files(path: &str) -> Self {
         Self {
             path: path.to_owned(),
             kind: "files".to_owned(),

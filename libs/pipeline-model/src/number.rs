@@ -6,14 +6,14 @@ use std::cmp::Ordering;
 pub(crate) const TWO_POW_63: f64 = 9_223_372_036_854_775_808.0;
 
 /// Parses a finite decimal number, rejecting `inf`, `nan` and overflows such as `1e309`.
-pub(crate) fn parse_float(text: &str) -> Option<f64> {
+pub fn parse_float(text: &str) -> Option<f64> {
     let is_decimal = text.bytes().all(|b| b.is_ascii_digit() || b"+-.eE".contains(&b));
     text.parse::<f64>().ok().filter(|value| is_decimal && value.is_finite())
 }
 
 /// Compares an integer with a float exactly, even if the integer has more digits than a float can
 /// hold.
-pub(crate) fn compare_int_to_float(int: i64, float: f64) -> Option<Ordering> {
+pub fn compare_int_to_float(int: i64, float: f64) -> Option<Ordering> {
     if float.is_nan() {
         None
     } else if float >= TWO_POW_63 {

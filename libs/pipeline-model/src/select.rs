@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_types::StageName;
 
-use crate::diagnostic::{closest_match, excerpt};
 use crate::expr::{Expr, Reference, Template};
+use crate::messages::{closest_match, excerpt};
 use crate::model::{Pipeline, Stage, StageKind};
 
 /// The stages requested for a run. An empty selection means all stages.
@@ -34,7 +34,7 @@ pub enum SelectError {
 }
 
 /// Returns the stages whose outputs, results, metrics or values `stage` uses.
-pub(crate) fn data_dependencies(stage: &Stage) -> BTreeSet<StageName> {
+pub fn data_dependencies(stage: &Stage) -> BTreeSet<StageName> {
     let mut dependencies: BTreeSet<_> =
         stage.inputs.values().filter_map(|input| input.source.stage()).cloned().collect();
     if let StageKind::Gate(gate) = &stage.kind {
@@ -181,7 +181,7 @@ impl Pipeline {
 
     /// Adds all transitive dependencies to `included`. Stages are in topological order, so one
     /// reverse pass is enough.
-    pub(crate) fn with_needs(&self, mut included: BTreeSet<StageName>) -> BTreeSet<StageName> {
+    pub fn with_needs(&self, mut included: BTreeSet<StageName>) -> BTreeSet<StageName> {
         for stage in self.stages.iter().rev() {
             if included.contains(&stage.name) {
                 included.extend(stage.needs.iter().cloned());

@@ -330,7 +330,7 @@ impl Python {
     }
 
     /// Returns the path that the environment is built from, as written.
-    pub(crate) fn file(&self) -> Option<&str> {
+    pub fn file(&self) -> Option<&str> {
         match &self.source {
             PythonSource::Requirements(path)
             | PythonSource::Project(path)
@@ -428,7 +428,7 @@ impl Stage {
 
     /// Returns whether the stage is cached although it declares nothing to restore. Only its run shows
     /// whether it has metrics.
-    pub(crate) fn may_cache_empty_result(&self) -> bool {
+    pub fn may_cache_empty_result(&self) -> bool {
         self.cache && self.kind == StageKind::Task && self.outputs.is_empty() && self.tune.is_none()
     }
 
@@ -438,12 +438,12 @@ impl Stage {
     }
 
     /// Returns the parameters under `test:`.
-    pub(crate) fn test_params(&self) -> impl Iterator<Item = &Name> {
+    pub fn test_params(&self) -> impl Iterator<Item = &Name> {
         self.test.iter().flat_map(|test| &test.params)
     }
 
     /// Returns whether `gate` puts another model into this evaluation, which has neither `test:` nor a deploy stage's server.
-    pub(crate) fn lacks_test_for(&self, gate: &Gate) -> bool {
+    pub fn lacks_test_for(&self, gate: &Gate) -> bool {
         gate.against.is_some()
             && self.evaluates.len() == 1
             && self.test.is_none()

@@ -29,7 +29,7 @@ pub struct TuneParameter {
 impl TuneParameter {
     /// Converts a name as written in a file. W&B and Hydra allow names that are no [`Name`], such as
     /// `LR`, `net._target_` and `+model/encoder`. None of these characters is special to a shell.
-    pub(crate) fn normalize_name(written_name: &str) -> Option<Name> {
+    pub fn normalize_name(written_name: &str) -> Option<Name> {
         let is_plain =
             written_name.bytes().all(|b| b.is_ascii_alphanumeric() || b"_.-/@+".contains(&b));
         if !is_plain || written_name.len() > 100 {
@@ -139,7 +139,7 @@ impl Distribution {
 }
 
 /// Returns the factors of the first and the last multiple of `step` from `min` to `max`.
-pub(crate) fn step_index_range(min: f64, max: f64, step: f64) -> (f64, f64) {
+pub fn step_index_range(min: f64, max: f64, step: f64) -> (f64, f64) {
     ((min / step - 1e-9).ceil(), (max / step + 1e-9).floor())
 }
 

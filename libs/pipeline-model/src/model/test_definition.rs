@@ -13,7 +13,7 @@ pub struct TestDefinition {
     /// of `params` chooses.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub inputs: BTreeSet<Name>,
-    /// Patterns for files of the code snapshot, in [`PatternDialect::Code`](crate::PatternDialect::Code).
+    /// Patterns for files of the code snapshot, in `PatternDialect::Code`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub files: BTreeSet<String>,
     /// Parameters of the pipeline.

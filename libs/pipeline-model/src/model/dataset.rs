@@ -6,7 +6,7 @@ use std::str::FromStr;
 use runyard_types::{AliasName, DatasetName, IdError, ModelName};
 use serde::{Deserialize, Serialize};
 
-use crate::diagnostic::excerpt;
+use crate::messages::excerpt;
 use crate::model::data::{ModelAt, ModelRef};
 
 /// Selects a version of a dataset.
