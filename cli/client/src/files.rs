@@ -4,6 +4,7 @@ use std::io::{Read, Write as _};
 use std::path::Path;
 
 use runyard_errors::{CliError, CliErrorKind, ErrorContext, Result};
+use runyard_text::decode_text;
 
 /// Maximum size of a text file that is read into memory, in bytes.
 const TEXT_BYTES_MAX: u64 = 8 << 20;
@@ -33,9 +34,7 @@ pub fn read_text(path: &Path) -> Result<String> {
         )));
     }
 
-    String::from_utf8(bytes).map_err(|error| {
-        CliError::usage(format!("`{display_path}` is not valid UTF-8")).because(error)
-    })
+    decode_text(&bytes).map_err(|error| CliError::usage(format!("`{display_path}`: {error}")))
 }
 
 /// Reads a file that holds a secret. Like ssh, rejects a file that other users can read.
@@ -86,6 +85,18 @@ mod tests {
             assert!(text.contains("chmod 600") && text.contains("token"), "{text}");
             assert!(!text.contains("secret\n") && !text.contains("runyard_1"), "{text}");
         }
+    }
+
+    #[test]
+    fn file_from_powershell_is_decoded_and_latin_1_is_refused_with_its_line() {
+        let dir = tempfile::tempdir().expect("tempdir");
+        let path = dir.path().join("runyard.yaml");
+        fs_err::write(&path, b"\xff\xfea\0:\0").expect("writes");
+        assert_eq!(read_text(&path).expect("reads"), "a:");
+
+        fs_err::write(&path, b"a:\n# caf\xe9\n").expect("writes");
+        let text = read_text(&path).expect_err("Latin-1").render();
+        assert!(text.contains("runyard.yaml`: line 2 is not UTF-8"), "{text}");
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use runyard_tables::FileKind;
+use runyard_text::decode_text;
 
 use crate::error::ExamplesError;
 use crate::example::{Example, LABEL, Value};
@@ -240,11 +241,11 @@ fn file_label(reader: &ExampleReader<'_>, path: String) -> Result<Value, Example
             "give it another extension, to get its path instead",
         ));
     }
-    let text = String::from_utf8(fs_err::read(file)?).ok().filter(|text| !text.contains('\0'));
+    let text = decode_text(&fs_err::read(file)?).ok().filter(|text| !text.contains('\0'));
     let text = text.ok_or_else(|| {
         ExamplesError::new(format!("the label `{path}` is not UTF-8"), "save it as UTF-8")
     })?;
-    let text = text.trim_start_matches('\u{feff}').trim().replace("\r\n", "\n");
+    let text = text.trim().replace("\r\n", "\n");
     if text.is_empty() && reader.metric_with_labels().is_some() {
         return Err(ExamplesError::new(format!("the label `{path}` is empty"), "write it there"));
     }

@@ -11,6 +11,7 @@ use std::io::{ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
 
 use runyard_pipeline::RemoteSource;
+use runyard_text::{InvalidText, decode_text};
 
 use crate::error::{RemoteError, RemoteErrorKind};
 use crate::notices::Notices;
@@ -98,9 +99,10 @@ fn read_text(path: &Path) -> Result<String, RemoteError> {
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(invalid("is larger than 4 MiB", "check that it is the right file"));
     }
-    if bytes.contains(&0) {
+    // A comment may be in another encoding.
+    let text = decode_text(&bytes).unwrap_or_else(InvalidText::into_lossy);
+    if text.contains('\0') {
         return Err(invalid("is not UTF-8 text", "save it as UTF-8"));
     }
-    // A comment may be in another encoding.
-    Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned())
+    Ok(text)
 }

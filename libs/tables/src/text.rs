@@ -1,5 +1,7 @@
 //! A window that moves over a text file, converted to UTF-8, and that counts its lines.
 
+use encoding_rs::{Decoder, DecoderResult, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
+
 use crate::compression::ByteStream;
 use crate::error::TableError;
 use crate::input::Input;
@@ -7,24 +9,17 @@ use crate::input::Input;
 const CHUNK_BYTES: usize = 256 << 10;
 const REMEDY: &str = "write the file with encoding='utf-8', or as \"CSV UTF-8\" in Excel";
 
-/// The characters of the bytes from 0x80 to 0x9F, in which Windows-1252 differs from Latin-1.
-const WINDOWS_1252: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
-
-#[derive(Clone, Copy)]
-enum Encoding {
-    Utf8,
-    /// UTF-8, in which each invalid byte is read as Windows-1252.
-    Utf8OrWindows1252,
-    Utf16(fn([u8; 2]) -> u16),
-}
-
-/// The text of a file. Byte order marks stay in it, because concatenated files have several, which
-/// the parsers skip anyway.
+/// The text of a file: the streaming form of `runyard_text::decode_text`. Concatenated files have
+/// further byte order marks, which the parsers skip.
 pub(crate) struct Text<'a> {
     stream: ByteStream<'a>,
-    encoding: Encoding,
-    /// Bytes that were read, but do not yet form a whole character.
-    undecoded: Vec<u8>,
+    decoder: Decoder,
+    /// Whether bytes that are not UTF-8 are read as Windows-1252, as in Excel's plain CSV.
+    allows_windows_1252: bool,
+    /// The last bytes that were read.
+    bytes: Vec<u8>,
+    /// How many of `bytes` the decoder has taken.
+    decoded_bytes: usize,
     window: String,
     /// The start of the text that has not been consumed.
     position: usize,
@@ -39,25 +34,27 @@ pub(crate) struct Text<'a> {
 impl<'a> Text<'a> {
     pub(crate) fn open(input: &Input<'a>, allows_windows_1252: bool) -> Result<Self, TableError> {
         let mut stream = ByteStream::open(input)?;
-        let mut undecoded = Vec::new();
-        stream.read(&mut undecoded, 4)?;
+        let mut bytes = Vec::new();
+        stream.read(&mut bytes, 4)?;
 
-        let encoding = match undecoded[..] {
+        // A byte order mark overrides this. Python's `utf-16-le` and `utf-16-be` write none.
+        let encoding = match bytes[..] {
             [0xff, 0xfe, 0, 0] | [0, 0, 0xfe, 0xff] | [1..=0xff, 0, 0, 0] | [0, 0, 0, _] => {
                 return Err(TableError::in_file(format!(
                     "the file is UTF-32 or not text; {REMEDY}"
                 )));
             }
-            [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => Encoding::Utf16(u16::from_le_bytes),
-            [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => Encoding::Utf16(u16::from_be_bytes),
-            _ if allows_windows_1252 => Encoding::Utf8OrWindows1252,
-            _ => Encoding::Utf8,
+            [1..=0xff, 0, ..] => UTF_16LE,
+            [0, 1..=0xff, ..] => UTF_16BE,
+            _ => UTF_8,
         };
 
         let mut text = Self {
             stream,
-            encoding,
-            undecoded,
+            decoder: encoding.new_decoder(),
+            allows_windows_1252,
+            bytes,
+            decoded_bytes: 0,
             window: String::new(),
             position: 0,
             line: 1,
@@ -124,6 +121,11 @@ impl<'a> Text<'a> {
     /// Appends more of the file to the rest. A long rest doubles, so that parsing it again from its
     /// start stays linear.
     pub(crate) fn extend(&mut self) -> Result<(), TableError> {
+        // The decoder panics if it is used after the end.
+        if self.is_complete {
+            return Ok(());
+        }
+
         let rest = self.rest();
         if rest.len() > self.row_bytes_max {
             let line = self.line_at(rest.len() - rest.trim_start().len());
@@ -132,84 +134,60 @@ impl<'a> Text<'a> {
 
         let length = rest.len().min(self.row_bytes_max - rest.len()).max(CHUNK_BYTES);
         self.window.drain(..std::mem::take(&mut self.position));
-        let mut bytes = std::mem::take(&mut self.undecoded);
-        self.is_complete = self.stream.read(&mut bytes, length)?;
 
-        let decoded_bytes = match self.encoding {
-            Encoding::Utf16(decode_unit) => self.append_utf16(&bytes, decode_unit)?,
-            _ => self.append_utf8(&bytes)?,
-        };
-        bytes.drain(..decoded_bytes);
-        self.undecoded = bytes;
-        Ok(())
+        // A character that the next chunk shows to be invalid can start in the last three bytes.
+        let obsolete_bytes = self.decoded_bytes.saturating_sub(3);
+        self.bytes.drain(..obsolete_bytes);
+        self.decoded_bytes -= obsolete_bytes;
+        self.is_complete = self.stream.read(&mut self.bytes, length)?;
+        self.decode()
     }
 
-    /// Returns the number of bytes that were decoded.
-    fn append_utf8(&mut self, bytes: &[u8]) -> Result<usize, TableError> {
-        let mut rest = bytes;
+    fn decode(&mut self) -> Result<(), TableError> {
+        // Each call of the decoder touches all spare capacity, of which the window has too much.
+        let mut piece = String::with_capacity(16 << 10);
         loop {
-            let error = match std::str::from_utf8(rest) {
-                Ok(text) => {
-                    self.window.push_str(text);
-                    return Ok(bytes.len());
+            let rest = &self.bytes[self.decoded_bytes..];
+            let is_end = rest.is_empty() && self.is_complete;
+            let (result, length) =
+                self.decoder.decode_to_string_without_replacement(rest, &mut piece, is_end);
+            self.decoded_bytes += length;
+            self.window.push_str(&piece);
+            piece.clear();
+
+            match result {
+                DecoderResult::Malformed(length, _) => {
+                    self.append_invalid(length.into(), is_end)?
                 }
-                Err(error) => error,
+                DecoderResult::InputEmpty if is_end || !self.is_complete => return Ok(()),
+                DecoderResult::InputEmpty | DecoderResult::OutputFull => {}
+            }
+        }
+    }
+
+    /// Handles the last `length` decoded bytes, which are no character. `is_cut` says that they start
+    /// one at the end of the file.
+    fn append_invalid(&mut self, length: usize, is_cut: bool) -> Result<(), TableError> {
+        if self.decoder.encoding() != UTF_8 {
+            return Err(self.error_at(usize::MAX, format!("invalid or truncated UTF-16; {REMEDY}")));
+        }
+
+        let invalid = &self.bytes[self.decoded_bytes.saturating_sub(length)..self.decoded_bytes];
+        if !self.allows_windows_1252 || (is_cut && self.windows_1252_line.is_none()) {
+            let byte = invalid.first().unwrap_or(&0);
+            let cause = if is_cut {
+                "the file is truncated, or in Latin-1 or Windows-1252"
+            } else {
+                "probably Latin-1 or Windows-1252"
             };
-            let (valid, invalid) = rest.split_at(error.valid_up_to());
-            self.window.push_str(std::str::from_utf8(valid).unwrap_or_default());
-
-            let is_cut = error.error_len().is_none();
-            if is_cut && !self.is_complete {
-                return Ok(bytes.len() - invalid.len());
-            }
-
-            let is_windows_1252 = matches!(self.encoding, Encoding::Utf8OrWindows1252)
-                && (!is_cut || self.windows_1252_line.is_some());
-            if !is_windows_1252 {
-                return Err(self.invalid_utf8(invalid[0], is_cut));
-            }
-            if self.windows_1252_line.is_none() {
-                self.windows_1252_line = Some(self.line_at(usize::MAX));
-            }
-            let special = WINDOWS_1252.chars().nth(usize::from(invalid[0] & 0x7f));
-            self.window.push(special.unwrap_or(char::from(invalid[0])));
-            rest = &invalid[1..];
-        }
-    }
-
-    fn invalid_utf8(&self, byte: u8, is_cut: bool) -> TableError {
-        let cause = if is_cut {
-            "the file is truncated, or in Latin-1 or Windows-1252"
-        } else {
-            "probably Latin-1 or Windows-1252"
-        };
-        self.error_at(usize::MAX, format!("invalid UTF-8 (byte 0x{byte:02X}, {cause}); {REMEDY}"))
-    }
-
-    /// Returns the number of bytes that were decoded.
-    fn append_utf16(
-        &mut self,
-        bytes: &[u8],
-        decode_unit: fn([u8; 2]) -> u16,
-    ) -> Result<usize, TableError> {
-        let damaged = |text: &Self| {
-            text.error_at(usize::MAX, format!("invalid or truncated UTF-16; {REMEDY}"))
-        };
-        let (mut units, _) = bytes.as_chunks::<2>();
-        if let [whole @ .., last] = units
-            && (0xd800..0xdc00).contains(&decode_unit(*last))
-        {
-            // The second half of this surrogate pair has not been read.
-            units = whole;
+            let problem = format!("invalid UTF-8 (byte 0x{byte:02X}, {cause}); {REMEDY}");
+            return Err(self.error_at(usize::MAX, problem));
         }
 
-        for character in char::decode_utf16(units.iter().copied().map(decode_unit)) {
-            let character = character.map_err(|_| damaged(self))?;
-            self.window.push(character);
+        if self.windows_1252_line.is_none() {
+            self.windows_1252_line = Some(self.line_at(usize::MAX));
         }
-        if self.is_complete && units.len() * 2 < bytes.len() {
-            return Err(damaged(self));
-        }
-        Ok(units.len() * 2)
+        self.window.push_str(&WINDOWS_1252.decode_without_bom_handling(invalid).0);
+        Ok(())
     }
 }

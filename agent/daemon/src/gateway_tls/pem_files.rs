@@ -3,6 +3,7 @@
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use runyard_text::{InvalidText, decode_text};
 use rustls::client::verify_server_name;
 use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::pem::{self, PemObject as _};
@@ -98,20 +99,18 @@ fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, GatewayTlsError> {
     })
 }
 
-/// Reads PEM text and undoes what editors and `cat` do to it: byte order marks, indentation, and a
+/// Reads PEM text and undoes what editors and `cat` do to it: indentation, and a byte order mark or a
 /// missing line break between sections. The parser would silently skip such a section.
 fn read_pem(path: &Path) -> Result<String, GatewayTlsError> {
     let mut bytes = Vec::new();
     std::fs::File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
         .map_err(|error| unusable(path, error))?;
-    if bytes.contains(&0) || bytes.len() as u64 > FILE_BYTES_MAX {
-        let problem =
-            "it is not PEM text; convert DER or PKCS #12 with `openssl`, and UTF-16 to UTF-8";
-        return Err(unusable(path, problem));
+    let text = decode_text(&bytes).unwrap_or_else(InvalidText::into_lossy);
+    if text.contains('\0') || bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(unusable(path, "it is not PEM text; convert DER or PKCS #12 with `openssl`"));
     }
 
-    let text = String::from_utf8_lossy(&bytes).replace('\u{feff}', "");
-    let text = text.replace("----------", "-----\n-----");
+    let text = text.replace('\u{feff}', "").replace("----------", "-----\n-----");
     Ok(text.split(['\r', '\n']).flat_map(|line| [line.trim(), "\n"]).collect())
 }

@@ -5,6 +5,8 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use runyard_text::{InvalidText, decode_text};
+
 use super::EnvironmentError;
 
 /// Maximum size in bytes of a file that is read. conda's record of a large package has several MB.
@@ -29,7 +31,7 @@ pub(super) fn read_text(path: &Path) -> io::Result<String> {
 
     let mut bytes = Vec::new();
     file.take(TEXT_BYTES_MAX).read_to_end(&mut bytes)?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
+    Ok(decode_text(&bytes).unwrap_or_else(InvalidText::into_lossy))
 }
 
 /// Returns the sorted names in a directory, or none if it cannot be read.

@@ -93,7 +93,7 @@ fn section_entries(text: &str, section: &str) -> Vec<(String, String)> {
     let mut is_in_section = false;
     let mut entry_indent = None;
 
-    for raw in text.trim_start_matches('\u{feff}').lines() {
+    for raw in text.lines() {
         let line = raw.trim();
         let indent = raw.len() - raw.trim_start().len();
         if line.is_empty() || line.starts_with(['#', ';']) {

@@ -6,6 +6,7 @@ use std::io::Read as _;
 use std::ops::RangeInclusive;
 
 use runyard_output::escape_controls;
+use runyard_text::{InvalidText, decode_text};
 
 /// Maximum number of files that are opened. More candidates are sampled evenly.
 const OPENED_FILES_MAX: usize = 20_000;
@@ -95,8 +96,8 @@ fn dvc_pointers<'f>(files: &[(&'f str, u64)]) -> impl Iterator<Item = &'f str> {
 }
 
 fn kind_of(path: &str, start: &[u8]) -> Option<PlaceholderKind> {
-    let text = String::from_utf8_lossy(start).to_ascii_lowercase();
-    let text = text.trim_start_matches('\u{feff}').trim_start();
+    let text = decode_text(start).unwrap_or_else(InvalidText::into_lossy).to_ascii_lowercase();
+    let text = text.trim_start();
     // S3 and the stores like it answer with an XML error.
     let is_page = text.starts_with("<!doctype html")
         || text.starts_with("<html")

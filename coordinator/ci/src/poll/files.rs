@@ -10,6 +10,7 @@ use runyard_pipeline::{
 };
 use runyard_state::PollUpdate;
 use runyard_support::truncate_with_ellipsis;
+use runyard_text::decode_text;
 use runyard_transport::task::blocking;
 
 use super::pass::Poll;
@@ -108,9 +109,9 @@ fn text_of(
     path: &str,
     read: Result<Option<Vec<u8>>, GitError>,
 ) -> Result<Option<Result<String, String>>, Problem> {
-    let not_text = |_| format!("{path} is not UTF-8 text; save it as UTF-8");
+    let not_text = |error| format!("{path}: {error}");
     match read {
-        Ok(bytes) => Ok(bytes.map(|bytes| String::from_utf8(bytes).map_err(not_text))),
+        Ok(bytes) => Ok(bytes.map(|bytes| decode_text(&bytes).map_err(not_text))),
         Err(error) if error.is_permanent() => Ok(Some(Err(format!("{error}; {}", error.remedy())))),
         Err(error) => Err(error.into()),
     }

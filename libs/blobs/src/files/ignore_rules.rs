@@ -6,6 +6,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
+use runyard_text::{InvalidText, decode_text};
 
 use super::FileError;
 use super::git_ignored::IncludedFolder;
@@ -187,10 +188,10 @@ fn read_patterns(dir: &Path, file: &Path) -> Result<Option<Rc<Gitignore>>, FileE
     let ignore_error = |reason: String| FileError::BadIgnoreFile(file.to_owned(), reason);
     let bytes = fs_err::read(file).map_err(|error| ignore_error(error.to_string()))?;
     // A comment in another encoding must not hide the patterns after it.
-    let text = String::from_utf8_lossy(&bytes);
+    let text = decode_text(&bytes).unwrap_or_else(InvalidText::into_lossy);
 
     let mut builder = GitignoreBuilder::new(dir);
-    for (index, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
+    for (index, line) in text.lines().enumerate() {
         let added = builder.add_line(None, line);
         added.map_err(|error| ignore_error(format!("line {}: {error}", index + 1)))?;
     }

@@ -22,7 +22,7 @@ pub(super) fn read_sample<'t>(text: &'t mut Text<'_>) -> Result<&'t str, TableEr
 
 pub(super) fn detect(text: &mut Text<'_>, is_tsv: bool) -> Result<Dialect, TableError> {
     let sample = read_sample(text)?;
-    let body = sample.trim_start_matches(['\u{feff}', '\r', '\n']);
+    let body = sample.trim_start_matches(['\r', '\n']);
     let first_line = body.split(['\r', '\n']).next().unwrap_or_default();
 
     // Excel's way to name the delimiter.

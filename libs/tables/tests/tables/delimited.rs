@@ -56,6 +56,17 @@ fn latin_1_is_read_with_a_note_but_truncated_utf_8_is_refused() {
 }
 
 #[test]
+fn windows_1252_bytes_are_read_wherever_a_chunk_ends() {
+    // The first read takes 4 bytes and 256 KiB. E9 80 could start a character of three bytes.
+    for length in (256 << 10) - 4..(256 << 10) + 4 {
+        let padding = "a".repeat(length);
+        let bytes = [b"x\n", padding.as_bytes(), b"\xe9\x80!\n", "é\n".as_bytes(), b"\xe8"];
+        let csv = table("t.csv", bytes.concat());
+        assert_eq!(csv.rows, [[format!("{padding}é€!")], ["é".into()], ["è".into()]]);
+    }
+}
+
+#[test]
 fn decimal_commas_depend_on_the_whole_file() {
     // More than the 1 MiB from which the dialect is guessed.
     let rows = format!("1,500;{}\n", "a".repeat(100)).repeat(15_000);

@@ -23,7 +23,7 @@ use runyard_pipeline::output_path::OutputMatcher;
 use runyard_proto::agent::{OutputSpec, WorkerSpec};
 use runyard_proto::unkept_notice::UNDECLARED_FILES;
 use runyard_runtime::workspace::Workspace;
-use runyard_text::numbered_checkpoint;
+use runyard_text::{InvalidText, decode_text, numbered_checkpoint};
 use runyard_transport::task::blocking;
 
 use super::sources::{FileSource, FileVersion, SourceKind, is_output_empty};
@@ -332,8 +332,8 @@ impl<'a> UnkeptSearch<'a> {
         }
 
         let bytes = stage_files::read(&self.work, SCRATCH_FILE, SCRATCH_BYTES_MAX)?;
-        let text = String::from_utf8_lossy(&bytes);
-        let lines = Vec::from_iter(text.trim_start_matches('\u{feff}').lines().map(str::to_owned));
+        let text = decode_text(&bytes).unwrap_or_else(InvalidText::into_lossy);
+        let lines: Vec<_> = text.lines().map(str::to_owned).collect();
         ExcludeFilter::new(&lines).map(Some).map_err(|error| error.to_string())
     }
 
