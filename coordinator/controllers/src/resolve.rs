@@ -26,7 +26,7 @@ use runyard_leader::release::{mentions_datasets_library, mentions_registry};
 use runyard_leader::requeue::Requeue;
 use runyard_leader::resolve::{ResolveFailure, TaskReadiness, task_readiness, task_variables};
 use runyard_leader::stage_spec;
-use runyard_pipeline::{Source, Stage};
+use runyard_pipeline::{FanOut, Source, Stage, StageRole};
 use runyard_proto::v1::CodeFile;
 use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_stage_cache::{RegistryCheck, RegistryVerdict};
@@ -232,8 +232,7 @@ fn resolutions(
                     // Later runs and plans explain cache misses from this history, so keep out the
                     // inputs of forks, of shells, of ad hoc commands and of reproductions of old runs.
                     if !run.policy.is_fork()
-                        && !stage.is_adhoc()
-                        && stage.shell_host.is_none()
+                        && !matches!(stage.role(), StageRole::AdHoc | StageRole::Shell)
                         && run.policy.reproduces.is_none()
                     {
                         history.set(ctx, &task.key, &components);
@@ -346,7 +345,9 @@ fn decide_from(
         TaskReadiness::Runs(inputs) => inputs,
     };
     trees.complete(&ctx.store, run, stage, &mut inputs)?;
-    if let Some(name) = stage.sharded_input().filter(|_| task.shard.is_none()) {
+    if let FanOut::Shards(name) = stage.fan_out()
+        && task.shard.is_none()
+    {
         let is_file = stage.inputs.get(name).is_some_and(|it| matches!(it.source, Source::File(_)));
         return match shards::expand(&ctx.store, run, stage, name, inputs) {
             // A plan uploads no files.
@@ -536,7 +537,7 @@ fn miss_reason(
     }
 
     let previous = history.get(ctx, &task.key);
-    let Some(input) = stage.sharded_input() else {
+    let FanOut::Shards(input) = stage.fan_out() else {
         return match previous {
             None => "it has not run before".to_owned(),
             Some(previous) => describe_changes(&current.describe_changes_since(&previous)),

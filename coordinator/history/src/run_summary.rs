@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use runyard_pipeline_model::{Stage, StageKind};
+use runyard_pipeline_model::{Stage, StageKind, StageRole};
 use runyard_proto::v1;
 use runyard_state::State;
 use runyard_state::entity::{
@@ -84,9 +84,10 @@ fn is_scheduled(run: &Run) -> bool {
 /// Returns whether the run has succeeded without running any of its own commands. This needs no task,
 /// so it also works for an archived run.
 fn is_wholly_cached(run: &Run) -> bool {
-    let commands = run.pipeline.stages.iter().filter(|stage| {
-        matches!(stage.kind, StageKind::Task | StageKind::Evaluation) && stage.preparation.is_none()
-    });
+    let commands = run
+        .pipeline
+        .user_stages()
+        .filter(|stage| !matches!(stage.role(), StageRole::Gate | StageRole::Deploy));
     let stages = Vec::from_iter(commands.filter_map(|stage| run.stages.get(&stage.name)));
     run.state == RunState::Succeeded
         && stages.iter().any(|stage| stage.succeeded > 0)
@@ -229,9 +230,9 @@ pub fn run_base(state: &State, run: &Run) -> v1::Run {
 
 /// Returns the shortened command of a run that `run -- COMMAND` has submitted.
 fn adhoc_command(run: &Run) -> Option<String> {
-    let mut stages = run.pipeline.stages.iter().filter(|stage| stage.preparation.is_none());
-    let stage = stages.next().filter(|stage| stage.is_adhoc())?;
-    if stages.next().is_some() || run.policy.shell.is_some() || run.policy.trigger.is_some() {
+    let mut stages = run.pipeline.user_stages();
+    let stage = stages.next().filter(|stage| stage.role() == StageRole::AdHoc)?;
+    if stages.next().is_some() || run.policy.trigger.is_some() {
         return None;
     }
 

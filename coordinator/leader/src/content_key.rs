@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use runyard_blobs::tree::TreeFile;
 use runyard_blobs::{BlobStore, StoreError};
 use runyard_pipeline::git_requirements::without_credentials;
-use runyard_pipeline::{PathPatterns, PatternDialect, TestDefinition};
+use runyard_pipeline::{FanOut, PathPatterns, PatternDialect, TestDefinition};
 use runyard_pipeline::{RemoteSource, Source, Stage, test_scripts};
 use runyard_proto::v1::CodeFile;
 use runyard_state::entity::{ResolvedInput, ResolvedSource, Run, Task};
@@ -485,7 +485,7 @@ pub fn components(
     }
 
     for (name, input) in &stage.inputs {
-        if !input.include.is_empty() && stage.sharded_input() != Some(name.as_str()) {
+        if !input.include.is_empty() && stage.fan_out() != FanOut::Shards(name.as_str()) {
             components.insert(format!("`include` of input {name}"), format!("{:?}", input.include));
         }
         if input.uses_symlinks {

@@ -5,7 +5,7 @@ mod server_spec;
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::{Checkpoint, Collect, ReferenceSlot, Stage, StageKind, WhenIdle};
+use runyard_pipeline::{Checkpoint, Collect, ReferenceSlot, Stage, StageKind, StageRole, WhenIdle};
 use runyard_proto::agent as wire;
 use runyard_state::State;
 use runyard_state::entity::{
@@ -273,7 +273,7 @@ fn stage_spec(
         input.lists_bucket_objects = declared.is_some_and(|it| it.is_streamed_from_bucket());
         // A built-in stage follows symlinks.
         input.uses_symlinks =
-            stage.preparation.is_some() || declared.is_some_and(|it| it.uses_symlinks);
+            stage.role() == StageRole::BuiltIn || declared.is_some_and(|it| it.uses_symlinks);
     }
     spec.model_places = model_places::of_evaluation(stage, &task.inputs);
 

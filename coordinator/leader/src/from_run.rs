@@ -9,7 +9,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use runyard_pipeline::{FromRun, PythonSource, Stage, sourced_files};
+use runyard_pipeline::{FromRun, PythonSource, Stage, StageRole, sourced_files};
 use runyard_proto::v1::CodeFile;
 use runyard_state::State;
 use runyard_state::entity::{Attempt, ResolvedInput, ResolvedSource, Run, Task, TaskState};
@@ -57,9 +57,8 @@ impl<'a> AdhocTask<'a> {
         }
         let run =
             state.run(&reader.project, name).ok_or("it is archived, or of another cluster")?;
-        let policy = &run.policy;
-        let is_plain = policy.trigger.is_none() && policy.shell.is_none();
-        let stage = run.pipeline.stages.iter().find(|it| is_plain && it.is_adhoc());
+        let is_plain = run.policy.trigger.is_none() && run.policy.shell.is_none();
+        let stage = run.pipeline.stages.iter().find(|it| is_plain && it.role() == StageRole::AdHoc);
         let stage = stage.ok_or("it is no ad hoc run")?;
 
         let task = state.stage_tasks(&run.project, name, &stage.name).next();

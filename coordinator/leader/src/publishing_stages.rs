@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use runyard_pipeline::expr::{Expr, Reference};
-use runyard_pipeline::{Pipeline, Stage, StageKind};
+use runyard_pipeline::{Pipeline, Stage, StageKind, StageRole};
 use runyard_state::entity::{RunPolicy, TriggerEvent};
 use runyard_types::FrozenText;
 use runyard_types::StageName;
@@ -53,12 +53,13 @@ pub fn leave_out_publishing_stages(pipeline: &mut Pipeline, policy: &RunPolicy) 
 /// Returns the stages that follow another one and keep no result, nor lead to a stage that keeps one.
 fn final_stages(pipeline: &Pipeline) -> BTreeSet<StageName> {
     let is_written = |name: &StageName| {
-        pipeline.stage(name.as_str()).is_some_and(|stage| stage.preparation.is_none())
+        pipeline.stage(name.as_str()).is_some_and(|stage| stage.role() != StageRole::BuiltIn)
     };
 
     let (mut final_stages, mut needed) = (BTreeSet::new(), BTreeSet::new());
     for stage in pipeline.stages.iter().rev() {
-        let keeps_nothing = is_command(stage) && stage.outputs.is_empty() && stage.tune.is_none();
+        let keeps_nothing =
+            is_command(stage) && stage.outputs.is_empty() && !stage.fan_out().is_sweep();
         if keeps_nothing && !needed.contains(&stage.name) && stage.needs.iter().any(is_written) {
             final_stages.insert(stage.name.clone());
         } else {
@@ -84,7 +85,7 @@ fn is_meant_for_releases(stage: &Stage, follows_gate: bool, policy: &RunPolicy) 
 }
 
 fn is_command(stage: &Stage) -> bool {
-    matches!(stage.kind, StageKind::Task) && stage.preparation.is_none()
+    matches!(stage.role(), StageRole::Task | StageRole::AdHoc | StageRole::Shell)
 }
 
 #[cfg(test)]

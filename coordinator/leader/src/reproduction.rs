@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use runyard_pipeline::expr::{Reference, Template};
 use runyard_pipeline::{
-    ModelAt, Pipeline, Source, Stage, StartWith, TuneMethod, remove_overlap_checks, retain_stages,
+    ModelAt, Pipeline, Source, Stage, StageRole, StartWith, TuneMethod, remove_overlap_checks,
+    retain_stages,
 };
 use runyard_state::State;
 use runyard_state::entity::{
@@ -42,7 +43,7 @@ pub fn reproducing_run(
 
     let trial_counts = best_trial_counts(&pipeline);
     let scored_sweeps = sweeps_with_used_score(&pipeline);
-    for stage in pipeline.stages.iter_mut().filter(|stage| stage.preparation.is_none()) {
+    for stage in pipeline.stages.iter_mut().filter(|stage| stage.role() != StageRole::BuiltIn) {
         if run.policy.reused_stage(&stage.name).is_some() {
             continue;
         }
@@ -159,8 +160,8 @@ fn sweeps_with_used_score(pipeline: &Pipeline) -> BTreeSet<String> {
 
 /// Returns for each sweep how many of its best trials the pipeline uses.
 pub(crate) fn best_trial_counts(pipeline: &Pipeline) -> BTreeMap<StageName, u32> {
-    let sweeps = pipeline.stages.iter().filter(|stage| stage.tune.is_some());
-    let mut counts: BTreeMap<_, _> = sweeps.map(|stage| (stage.name.clone(), 1)).collect();
+    let mut counts: BTreeMap<_, _> =
+        pipeline.sweeps().map(|stage| (stage.name.clone(), 1)).collect();
     for input in pipeline.stages.iter().flat_map(|stage| stage.inputs.values()) {
         if let Source::TopTrials { stage, count, .. } = &input.source {
             counts.entry(stage.clone()).and_modify(|highest| *highest = (*highest).max(*count));

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use runyard_pipeline::expr::Expr;
-use runyard_pipeline::{Input, ModelAt, ModelRef, Source, Stage, StageKind};
+use runyard_pipeline::{FanOut, Input, ModelAt, ModelRef, Source, Stage, StageKind, StageRole};
 use runyard_state::entity::{
     ModelVersion, RecordedTask, ResolvedInput, ResolvedSource, Run, StageProgress, Task, TaskState,
 };
 use runyard_state::{Resolution, StageModel, State};
-use runyard_types::{Cause, Digest, ProjectName, TaskKey};
+use runyard_types::{Cause, Digest, ProjectName, StageName, TaskKey};
 
 use crate::expressions::TaskEnv;
 use crate::private_server::joint_variables;
@@ -91,8 +91,11 @@ pub fn task_readiness(
 
 /// Returns whether `input` is the output of a stage with `for-each`.
 pub fn has_shard_outputs(run: &Run, input: &Input) -> bool {
-    let producer = input.source.stage().and_then(|name| run.pipeline.stage(name.as_str()));
-    producer.and_then(Stage::sharded_input).is_some()
+    input.source.stage().is_some_and(|producer| has_shards(run, producer))
+}
+
+fn has_shards(run: &Run, stage: &StageName) -> bool {
+    run.pipeline.stage(stage.as_str()).is_some_and(|it| it.fan_out().is_shards())
 }
 
 /// Evaluates the environment variables of a task that will run.
@@ -127,7 +130,7 @@ fn skip_reason(
             })
     };
     // A user who asks for a shell gets it, whatever the stage's condition says.
-    let condition = stage.condition.as_ref().filter(|_| stage.shell_host.is_none());
+    let condition = stage.condition.as_ref().filter(|_| stage.role() != StageRole::Shell);
     let Some(source) = condition else { return Ok(blocking_need()) };
 
     let expr = Expr::parse(source).map_err(|error| {
@@ -170,7 +173,7 @@ fn resolve_inputs(
             continue;
         }
 
-        if task.shard.is_some() && stage.sharded_input() == Some(name.as_str()) {
+        if task.shard.is_some() && stage.fan_out() == FanOut::Shards(name.as_str()) {
             let split = task.inputs.iter().find(|it| it.name == name.as_str()).ok_or_else(|| {
                 let reason = format!(
                     "input `{name}` was made again, and may have other shards; start a new run, which \
@@ -335,11 +338,11 @@ fn resolve_stage_output(
     run: &Run,
     name: &str,
     target_path: &Option<String>,
-    producer: &runyard_types::StageName,
+    producer: &StageName,
     output: &runyard_types::Name,
 ) -> Result<Vec<ResolvedInput>, ResolveFailure> {
     let mut resolved = Vec::new();
-    let is_sharded = run.pipeline.stage(producer.as_str()).and_then(Stage::sharded_input).is_some();
+    let is_sharded = has_shards(run, producer);
     for task in state.stage_tasks(&run.project, &run.name, producer) {
         if is_sharded && task.shard.is_none() && task.state == TaskState::Succeeded {
             continue;

@@ -9,7 +9,7 @@ mod written_files;
 
 use std::collections::BTreeMap;
 
-use runyard_pipeline::{Pipeline, StageKind, StartWith};
+use runyard_pipeline::{Pipeline, StageKind, StageRole, StartWith};
 use runyard_state::State;
 use runyard_state::entity::{Resumption, RetainedData, Run};
 use runyard_types::StageName;
@@ -81,7 +81,8 @@ pub fn plan_resume(
 /// Returns a warning if `run` hosted a shell in a stage with checkpoints, where nothing saves them.
 fn shell_warning(run: &Run) -> Option<(StageName, String)> {
     let mut stages = run.pipeline.stages.iter();
-    let host = stages.find(|stage| stage.shell_host.is_some() && stage.checkpoint.is_some())?;
+    let host =
+        stages.find(|stage| stage.role() == StageRole::Shell && stage.checkpoint.is_some())?;
     let warning = format!(
         "what was saved in the shell {0} is no checkpoint, and is not used; continue with it in \
          `runyard shell {0}`, or download it with `runyard artifacts get {0}` and pass it as a \

@@ -9,7 +9,7 @@ pub(crate) mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use runyard_pipeline::{ApproverRole, Pipeline, Source, StageKind, retain_stages};
+use runyard_pipeline::{ApproverRole, Pipeline, Source, StageKind, StageRole, retain_stages};
 use runyard_state::State;
 use runyard_state::entity::{RetainedData, Reuse, ReusedStage, Run};
 use runyard_types::StageName;
@@ -114,7 +114,7 @@ fn check_stage(earlier: &Run, pipeline: &Pipeline, name: &StageName) -> Result<(
         return Err("it ran code from a fork, whose results no other run gets".to_owned());
     }
     let before = earlier.pipeline.stage(name.as_str());
-    let before = before.filter(|stage| stage.run.is_some() && stage.shell_host.is_none());
+    let before = before.filter(|stage| stage.run.is_some() && stage.role() != StageRole::Shell);
     let before = before.ok_or_else(|| format!("it did not run a stage {name}"))?;
     if !earlier.stages.get(name).is_some_and(|progress| progress.is_success()) {
         return Err(format!(

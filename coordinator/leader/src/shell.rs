@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use runyard_pipeline::expr::{Reference, Template};
 use runyard_pipeline::{
-    Pipeline, ShellHost, Stage, StageKind, expand_matrix, remove_overlap_checks, retain_stages,
-    variable_suffix,
+    FanOut, Matrix, Pipeline, ShellHost, Stage, StageKind, StageRole, expand_matrix,
+    remove_overlap_checks, retain_stages, variable_suffix,
 };
 use runyard_proto::agent as wire;
 use runyard_state::State;
@@ -64,8 +64,7 @@ pub fn host_in_stage(
 
     let mut warnings = Vec::new();
     for stage in pipeline.stages.iter_mut().filter(|stage| stage.name.as_str() == name) {
-        warnings.extend(keep_first_matrix_point(stage));
-        warnings.extend(drop_hyperparameters(stage));
+        warnings.extend(keep_one_task(stage));
         warnings.extend(missing_server_warning(stage));
         make_host(stage, host, script);
     }
@@ -80,20 +79,37 @@ fn keep_only(pipeline: &mut Pipeline, stages: &BTreeSet<StageName>) {
     pipeline.notify.clear();
 }
 
-fn keep_first_matrix_point(stage: &mut Stage) -> Option<String> {
-    if let Some(input) = stage.sharded_input().map(str::to_owned) {
-        stage.matrix = None;
-        drop_variables(stage, |reference| matches!(reference, Reference::Matrix(_)));
-        return Some(format!(
-            "stage {} has `for-each`, and the shell gets all of `{input}`; for one shard, name a task of a run",
-            stage.name
-        ));
+/// Reduces the stage to one task. Returns a warning about the values that the shell gets.
+fn keep_one_task(stage: &mut Stage) -> Option<String> {
+    let original = stage.clone();
+    let name = &original.name;
+    match original.fan_out() {
+        FanOut::Single => None,
+        FanOut::Matrix(matrix) => {
+            let first = expand_matrix(stage).ok()?.into_iter().next()?;
+            let axes = first.values.into_iter().map(|(axis, value)| (axis, vec![value])).collect();
+            stage.matrix = Some(Matrix { axes, exclude: Vec::new(), ..matrix.clone() });
+            Some(format!("stage {name} has a matrix; the shell gets the values {}", first.label))
+        }
+        FanOut::Shards(input) => {
+            stage.matrix = None;
+            drop_variables(stage, |reference| matches!(reference, Reference::Matrix(_)));
+            Some(format!(
+                "stage {name} has `for-each`, and the shell gets all of `{input}`; for one shard, name a task of a run"
+            ))
+        }
+        FanOut::Sweep(tune) => {
+            stage.tune = None;
+            drop_variables(
+                stage,
+                |it| matches!(it, Reference::Param(param) if tune.parameter(param).is_some()),
+            );
+            Some(format!(
+                "stage {name} is a sweep, and the shell gets no sampled values; for those of a trial, use \
+                 `runyard shell RUN/{name}[N]`"
+            ))
+        }
     }
-    let first = expand_matrix(stage).ok()?.into_iter().next()?;
-    let matrix = stage.matrix.as_mut()?;
-    matrix.axes = first.values.into_iter().map(|(axis, value)| (axis, vec![value])).collect();
-    matrix.exclude.clear();
-    Some(format!("stage {} has a matrix; the shell gets the values {}", stage.name, first.label))
 }
 
 fn missing_server_warning(stage: &Stage) -> Option<String> {
@@ -101,18 +117,6 @@ fn missing_server_warning(stage: &Stage) -> Option<String> {
     Some(format!(
         "the shell has no server, so `$RUNYARD_SERVER_URL` is not set; to use that of stage {}, enter its \
          task while it runs",
-        stage.name
-    ))
-}
-
-fn drop_hyperparameters(stage: &mut Stage) -> Option<String> {
-    let tune = stage.tune.take()?;
-    let is_tuned = |reference: &Reference| matches!(reference, Reference::Param(name) if tune.parameter(name).is_some());
-    drop_variables(stage, is_tuned);
-
-    Some(format!(
-        "stage {0} is a sweep, and the shell gets no sampled values; for those of a trial, use \
-         `runyard shell RUN/{0}[N]`",
         stage.name
     ))
 }
@@ -149,7 +153,7 @@ fn make_host(stage: &mut Stage, host: ShellHost, script: &str) {
 /// Gives the stage that hosts a shell a timeout, unless `timeout_ms` is 0. A node with a time limit
 /// accepts no shell without one.
 pub fn limit_time(pipeline: &mut Pipeline, timeout_ms: u64) {
-    let hosts = pipeline.stages.iter_mut().filter(|stage| stage.shell_host.is_some());
+    let hosts = pipeline.stages.iter_mut().filter(|stage| stage.role() == StageRole::Shell);
     for stage in hosts.filter(|_| timeout_ms > 0) {
         stage.timeout = Some(DurationMs(timeout_ms));
     }
@@ -251,7 +255,9 @@ pub fn run_for_task(
 fn stage_of_ended_task<'a>(run: &'a Run, task: &Task) -> Result<&'a Stage, String> {
     let key = &task.key;
     let stage = run.definition_of(task);
-    let stage = stage.filter(|it| it.preparation.is_none() && !stage_spec::runs_on_coordinator(it));
+    let stage = stage.filter(|it| {
+        !matches!(it.role(), StageRole::BuiltIn | StageRole::Gate | StageRole::Deploy)
+    });
     let stage = stage.ok_or_else(|| format!("{key} runs no command, so it has no shell"))?;
 
     if !task.state.is_final() {
@@ -326,7 +332,7 @@ fn output_overlays(stage: &Stage, task: &Task) -> Vec<ShellOverlay> {
 /// changes of its attempts. Empty for any other task.
 pub fn shell_files(run: &Run, task: &Task) -> Vec<ShellOverlay> {
     let stage = run.definition_of(task);
-    let is_host = stage.is_some_and(|stage| stage.shell_host.is_some());
+    let is_host = stage.is_some_and(|stage| stage.role() == StageRole::Shell);
     let Some(setup) = run.policy.shell.as_ref().filter(|_| is_host) else { return Vec::new() };
 
     // An attempt's changes include those that it was started with, unless it deleted them. But it
@@ -351,12 +357,14 @@ pub fn shell_files(run: &Run, task: &Task) -> Vec<ShellOverlay> {
 pub fn awaits_changes(state: &State, task: &Task) -> bool {
     let run = || state.run(&task.key.project, task.key.run()?);
     task.attempts.iter().any(|attempt| state.is_uploading_kept(&task.key, attempt))
-        && run().and_then(|run| run.stage_of(&task.key)).is_some_and(|it| it.shell_host.is_some())
+        && run()
+            .and_then(|run| run.stage_of(&task.key))
+            .is_some_and(|it| it.role() == StageRole::Shell)
 }
 
 /// Returns whether the task hosts a shell in place of a command, which it then gets as a variable.
 pub(crate) fn replaces_command(run: &Run, task: &Task) -> bool {
-    let host = run.stage_of(&task.key).filter(|stage| stage.shell_host.is_some());
+    let host = run.stage_of(&task.key).filter(|stage| stage.role() == StageRole::Shell);
     let script = run.policy.shell.as_ref().map(|setup| &setup.script);
     host.is_some_and(|stage| stage.run.as_ref() != script)
 }

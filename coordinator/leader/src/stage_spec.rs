@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_pipeline::{
-    Pipeline, PythonSource, ReferenceSlot, SecretName, Source, Stage, StageKind, command_line,
-    param_variable,
+    FanOut, Pipeline, PythonSource, ReferenceSlot, SecretName, Source, Stage, StageKind, StageRole,
+    command_line, param_variable,
 };
 use runyard_proto::agent::{RungRule, WorkerSpec};
 use runyard_state::entity::{
@@ -109,9 +109,7 @@ pub(crate) fn rung_rule(stage: &Stage, task: &Task, attempt: &Attempt) -> Option
 /// Returns whether a stage that lacks an output keeps the other files that it wrote. A stage of a
 /// pipeline file that declares no output, such as a test, lacks none.
 pub(crate) fn keeps_undeclared_files(state: &State, stage: &Stage) -> bool {
-    // Every ad hoc command without outputs has this flag, and no stage of a pipeline file has.
-    let is_ad_hoc = stage.tracks_mlflow;
-    state.version_keeps_files() && (is_ad_hoc || !stage.outputs.is_empty())
+    state.version_keeps_files() && (stage.role() == StageRole::AdHoc || !stage.outputs.is_empty())
 }
 
 /// Selects where a stage's worker gets metrics from, in addition to `$RUNYARD_METRICS`.
@@ -132,7 +130,7 @@ pub fn mentions_param(stage: &Stage, name: &Name) -> bool {
 /// Returns whether the stage's definition gives its tasks the parameter. One that only chooses the inputs
 /// of a stage with `for-each` must not be in the cache key of each shard.
 pub fn gets_param(stage: &Stage, name: &Name) -> bool {
-    reads_param(stage, name) || stage.chosen_by.contains(name) && stage.sharded_input().is_none()
+    reads_param(stage, name) || stage.chosen_by.contains(name) && !stage.fan_out().is_shards()
 }
 
 /// Returns whether the stage's command, condition, variables or inline server get the parameter.
@@ -233,7 +231,7 @@ pub(crate) fn pipeline_version(run: &Run, stage: &Stage) -> u32 {
 /// Returns the secrets that a task of `stage` receives. A preparation stage, which is added to
 /// fetch or check an input, gets the credentials for that input.
 pub(crate) fn secret_names(stage: &Stage, task: &Task) -> BTreeSet<SecretName> {
-    if stage.preparation.is_some() { credential_names(task) } else { stage.secrets.clone() }
+    if stage.role() == StageRole::BuiltIn { credential_names(task) } else { stage.secrets.clone() }
 }
 
 /// Returns a resolved input with the stage's settings for it. `variables` are the task's.
@@ -260,7 +258,7 @@ pub fn is_optional_model(stage: &Stage, input: &str) -> bool {
 /// Returns the root of the task's shard, if `input` is the one that `for-each` splits. A shard has only
 /// the files that `include` selects.
 pub(crate) fn shard_of(stage: &Stage, task: &Task, input: &str) -> Option<Digest> {
-    task.shard.as_deref().copied().filter(|_| stage.sharded_input() == Some(input))
+    task.shard.as_deref().copied().filter(|_| stage.fan_out() == FanOut::Shards(input))
 }
 
 /// Like [`describe_input`], for an input of `task`, which may get only a shard of it.

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline_model::Preparation;
+use runyard_pipeline_model::{FanOut, Preparation, Stage};
 use runyard_types::{Digest, ProjectName};
 
 use crate::blob_lifetime::{BlobLifetime, RetentionRules, RunRetention};
@@ -354,8 +354,8 @@ fn visit_task(retention: &RunRetention<'_>, task: &Task, visit: &mut dyn FnMut(B
         |kind, digest| BlobRef::new(&task.key.project, BlobOwner::Task(&task.key), kind, digest);
 
     let is_pinned = |root: &Digest| retention.run.pinned.values().any(|pin| pin.root == *root);
-    let sharded = retention.run.definition_of(task).and_then(|stage| stage.sharded_input());
-    let shard = task.inputs.iter().find(|it| Some(it.name.as_str()) == sharded);
+    let fan_out = retention.run.definition_of(task).map(Stage::fan_out);
+    let shard = task.inputs.iter().find(|it| fan_out == Some(FanOut::Shards(&it.name)));
     let shard = shard.map(|input| &input.name).zip(task.shard.as_deref().copied());
     let trees = task.inputs.iter().filter_map(|input| match &input.source {
         ResolvedSource::Tree(root) => Some((&input.name, *root)),

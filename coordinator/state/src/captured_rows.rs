@@ -185,8 +185,7 @@ impl State {
         let Source::Dataset(dataset) = source else { return false };
         let Some(expiry) = self.row_expiry(project, &dataset.name) else { return false };
 
-        let user_stages = pipeline.stages.iter().filter(|stage| stage.preparation.is_none());
-        let mut inputs = user_stages.flat_map(|stage| stage.required_inputs());
+        let mut inputs = pipeline.user_stages().flat_map(|stage| stage.required_inputs());
         let reads_whole_version =
             inputs.any(|input| input.source == *source && input.rows.is_none());
 

@@ -152,7 +152,7 @@ fn v8_stage_features(stage: &Stage) -> impl Iterator<Item = (&'static str, Upgra
             Upgrade::Coordinators,
             stage.deploy().and_then(|it| it.capture.as_ref()).is_some_and(|it| it.files.is_some()),
         ),
-        ("`for-each`", Upgrade::Coordinators, stage.sharded_input().is_some()),
+        ("`for-each`", Upgrade::Coordinators, stage.fan_out().is_shards()),
         (
             "an optional model",
             Upgrade::Coordinators,

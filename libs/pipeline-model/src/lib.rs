@@ -23,13 +23,13 @@ mod messages;
 mod model;
 pub mod number;
 mod private_server;
+mod role;
 mod select;
 mod tiers;
 
 pub use day::Day;
-pub use matrix::{
-    MatrixError, Point, RUN_TASKS_MAX, STAGE_TASKS_MAX, expand_matrix, points_before_exclude,
-};
+pub use matrix::{MatrixError, Point, RUN_TASKS_MAX, STAGE_TASKS_MAX, expand_matrix};
 pub use messages::{closest_match, excerpt, without_credentials};
 pub use model::*;
+pub use role::{FanOut, StageRole};
 pub use select::{SelectError, Selection, data_dependencies};

@@ -38,7 +38,7 @@ pub enum MatrixError {
 }
 
 /// Returns the product of the axis lengths, or `None` if it overflows 64 bits.
-pub fn points_before_exclude(matrix: &Matrix) -> Option<u64> {
+pub(crate) fn points_before_exclude(matrix: &Matrix) -> Option<u64> {
     matrix
         .axes
         .values()

@@ -230,7 +230,7 @@ pub fn add_model_places(
     for place in &own {
         let input = place.input.as_ref().and_then(|name| stage.inputs.get(name));
         let producer = input.and_then(|input| pipeline.stage(input.source.stage()?.as_str()));
-        if producer.is_some_and(|it| it.matrix.is_some())
+        if producer.is_some_and(|it| it.fan_out().is_matrix_or_shards())
             || own.iter().any(|it| it.path == place.path && it.input != place.input)
         {
             contested.insert(place.path.clone());

@@ -8,6 +8,7 @@ use runyard_types::{CpuMilli, DurationMs, Name, Resources, StageName};
 
 use crate::model::{
     Input, Output, Pipeline, Preparation, PreparationStep, Retry, Source, Stage, StageKind,
+    StageRole,
 };
 
 pub use overlap::remove_overlap_checks;
@@ -28,7 +29,7 @@ pub fn add_preparation_stages<'a>(
     pipeline: &mut Pipeline,
     in_place_location: impl Fn(&Source) -> Option<&'a str>,
 ) {
-    if pipeline.stages.iter().any(|stage| stage.preparation.is_some()) {
+    if pipeline.stages.iter().any(|stage| stage.role() == StageRole::BuiltIn) {
         return;
     }
 
@@ -66,9 +67,10 @@ pub fn add_preparation_stages<'a>(
 
 /// Lets the built-in stages that only the `deselected` stages need reuse their last results.
 pub fn reuse_preparations_of(pipeline: &mut Pipeline, deselected: &BTreeSet<StageName>) {
-    let user_stages = pipeline.stages.iter().filter(|stage| stage.preparation.is_none());
-    let selected =
-        user_stages.map(|stage| stage.name.clone()).filter(|name| !deselected.contains(name));
+    let selected = pipeline
+        .user_stages()
+        .map(|stage| stage.name.clone())
+        .filter(|name| !deselected.contains(name));
     let needed_by_selected = pipeline.preparations_of(&selected.collect());
 
     for stage in &mut pipeline.stages {

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
-use crate::model::{Pipeline, Python, Stage, StageKind, StageWarning};
+use crate::model::{Pipeline, Python, Stage, StageKind, StageRole, StageWarning};
 use crate::output_path::{self, OutputMatcher};
 use crate::path_warnings::path_warnings;
 use crate::schedule_warnings::{cached_on_schedule, fixed_default_date};
@@ -92,7 +92,7 @@ fn skipped_after_rollback(pipeline: &Pipeline, stage: &Stage) -> Option<String> 
         matches!(&other.kind, StageKind::Gate(gate) if gate.evaluations().any(|it| *it == stage.name))
     });
 
-    (stage.may_cache_empty_result() && stage.preparation.is_none() && !is_judged).then(|| {
+    (stage.may_cache_empty_result() && stage.role() != StageRole::BuiltIn && !is_judged).then(|| {
         format!(
             "it has no outputs but is cached, so it does not run when {alias} returns to an earlier \
              version; add `cache: false` if it acts outside Runyard"

@@ -198,7 +198,7 @@ fn resolution(
         TaskReadiness::Runs(inputs) => inputs,
     };
     if let Some(input) =
-        inputs.first().filter(|_| stage.sharded_input().is_some() && task.shard.is_none())
+        inputs.first().filter(|_| stage.fan_out().is_shards() && task.shard.is_none())
     {
         let names = (0..run.name.number % 5).map(|number| number.to_string());
         let shards = names.map(|name| (name.clone(), Digest::of(name.as_bytes()))).collect();

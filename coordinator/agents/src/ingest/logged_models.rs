@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use runyard_pipeline::Stage;
+use runyard_pipeline::{Stage, StageRole};
 use runyard_state::entity::{LoggedModelFiles, OutputRoot};
 use runyard_state::{Command, FinishAttempt};
 use runyard_tracking::{
@@ -71,7 +71,7 @@ async fn add_to_result(ctx: &ReportContext, finish: &mut FinishAttempt) -> Resul
     let Some((run, stage)) = run.zip(stage) else { return Ok(()) };
 
     let may_have_logged = (run.pipeline.version > 1 || stage.tracks_mlflow)
-        && stage.preparation.is_none()
+        && stage.role() != StageRole::BuiltIn
         && state.tracking_roots.contains_key(project);
     if !state.version_records_mlflow_use()
         || !may_have_logged && model_outputs(stage).next().is_none()
@@ -103,7 +103,7 @@ async fn add_to_result(ctx: &ReportContext, finish: &mut FinishAttempt) -> Resul
 
 /// Returns the name, the model's name and the type of each output with `logged-model:`.
 fn model_outputs(stage: &Stage) -> impl Iterator<Item = (&str, &str, &str)> {
-    let outputs = stage.outputs.iter().filter(|_| stage.shell_host.is_none());
+    let outputs = stage.outputs.iter().filter(|_| stage.role() != StageRole::Shell);
     outputs.filter_map(|(name, output)| {
         Some((name.as_str(), output.logged_model.as_deref()?, output.kind.as_str()))
     })

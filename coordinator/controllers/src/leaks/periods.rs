@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use runyard_leader::resolve::model_version;
-use runyard_pipeline::{Input, Source, Stage, StageKind};
+use runyard_pipeline::{Input, Source, Stage, StageKind, StageRole};
 use runyard_state::entity::{Ancestor, ModelVersion, Selection};
 use runyard_types::{DatasetName, Name, StageName, TimestampMs};
 
@@ -173,7 +173,7 @@ impl RunInputs<'_> {
             periods.extend(inputs.filter_map(|(_, input)| self.input_period(stage, input)));
 
             let Some(reused) = self.run.policy.reused_stage(&stage.name) else { continue };
-            let commands = reused.definitions.iter().filter(|it| it.preparation.is_none());
+            let commands = reused.definitions.iter().filter(|it| it.role() != StageRole::BuiltIn);
             let inputs = commands
                 .flat_map(|it| &it.inputs)
                 .filter(|(name, _)| counts(&stage.name, name.as_str()));

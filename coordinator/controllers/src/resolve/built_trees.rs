@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use runyard_blobs::{BlobStore, tree};
 use runyard_leader::resolve::{ResolveFailure, has_shard_outputs};
-use runyard_pipeline::Stage;
+use runyard_pipeline::{FanOut, Stage};
 use runyard_state::entity::{ResolvedInput, ResolvedSource, Run};
 use runyard_types::{Cause, Digest, ProjectName, encode};
 
@@ -26,7 +26,7 @@ impl BuiltTrees {
             let is_own = |it: &ResolvedInput| it.name == name.as_str();
             let is_whole = inputs.iter().any(|it| is_own(it) && it.matrix_dir.is_none());
             // The outputs of an ordinary matrix are split as one tree too.
-            let is_sharded = stage.sharded_input() == Some(name.as_str());
+            let is_sharded = stage.fan_out() == FanOut::Shards(name.as_str());
             if is_whole
                 || !(is_sharded || input.is_optional_model() || has_shard_outputs(run, input))
             {

@@ -27,7 +27,7 @@ pub struct StageOutlooks(BTreeMap<StageName, StageOutlook>);
 impl StageOutlooks {
     pub fn for_run(state: &State, run: &Run) -> Self {
         let mut outlooks = Self(BTreeMap::new());
-        for stage in run.pipeline.stages.iter().filter(|stage| stage.preparation.is_none()) {
+        for stage in run.pipeline.user_stages() {
             outlooks.0.insert(stage.name.clone(), outlooks.predict(state, run, stage));
         }
         outlooks

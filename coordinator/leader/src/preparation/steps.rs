@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use runyard_pipeline::{
     Input, Pipeline, Preparation, PreparationStep, RecordedOutput, RecordedPreparation,
-    RemoteSource, Source, Stage,
+    RemoteSource, Source, Stage, StageRole,
 };
 use runyard_state::entity::{
     OutputRoot, ResolvedInput, ResolvedSource, Run, Task, TaskResult, TaskState,
@@ -258,7 +258,8 @@ pub fn task_with_same_fetch<'a>(state: &'a State, task: &Task, key: Digest) -> O
     let mut runs = runs.filter(|run| !run.state.is_final() && !run.policy.is_fork());
 
     runs.find_map(|run| {
-        let built_in = run.pipeline.stages.iter().filter(|stage| stage.preparation.is_some());
+        let built_in =
+            run.pipeline.stages.iter().filter(|stage| stage.role() == StageRole::BuiltIn);
         let tasks = built_in.filter_map(|stage| only_task(state, run, &stage.name));
         tasks.filter(|candidate| candidate.content_key == Some(key)).find(|candidate| {
             match candidate.state {

@@ -197,8 +197,7 @@ pub fn pull_request_params(
 fn with_lenders(run: &Run, names: BTreeSet<StageName>) -> Vec<&Stage> {
     let mut included = run.pipeline.lenders(&names);
     included.extend(names);
-    let stages = run.pipeline.stages.iter();
-    stages.filter(|stage| included.contains(&stage.name) && stage.preparation.is_none()).collect()
+    run.pipeline.user_stages().filter(|stage| included.contains(&stage.name)).collect()
 }
 
 fn changed_sources(

@@ -224,11 +224,7 @@ impl SourceReader<'_> {
         let names = &run.pipeline.lenders(&producer) | &producer;
 
         let mut sources = SourceSet::default();
-        // A stage with a `preparation` is built in: it fetches or checks another stage's inputs.
-        let stages = run.pipeline.stages.iter();
-        for stage in
-            stages.filter(|stage| names.contains(&stage.name) && stage.preparation.is_none())
-        {
+        for stage in run.pipeline.user_stages().filter(|stage| names.contains(&stage.name)) {
             if let Some(reused) = run.policy.reused_stage(&stage.name) {
                 sources.0.extend(reused.sources.0.iter().cloned());
                 continue;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::{SearchPoint, Stage, StageKind, expand_matrix};
+use runyard_pipeline::{FanOut, SearchPoint, Stage, StageKind, expand_matrix};
 use runyard_state::entity::{
     Ancestor, Checkpoint, ResumePoint, ResumedTrial, RetainedData, Run, Task, TaskState,
 };
@@ -73,14 +73,16 @@ impl EarlierRun<'_> {
             expand_matrix(stage).into_iter().flatten().map(|point| point.values).collect();
         let obstacle = |values: &CompactMap, is_trial: bool| {
             let values = search_point(values);
-            let has_task = match &stage.tune {
-                Some(tune) => is_trial && tune.adopt(&values).as_ref() == Some(&values),
-                None => !is_trial && matrix.contains(&values),
+            let has_task = match stage.fan_out() {
+                FanOut::Sweep(tune) => is_trial && tune.adopt(&values).as_ref() == Some(&values),
+                FanOut::Single | FanOut::Matrix(_) | FanOut::Shards(_) => {
+                    !is_trial && matrix.contains(&values)
+                }
             };
             if stage.kind != StageKind::Task {
                 // Its results could mix those of two models, and a gate would trust them.
                 Some("an evaluation is never resumed")
-            } else if stage.sharded_input().is_some() {
+            } else if stage.fan_out().is_shards() {
                 Some("shards resume only with `runyard retry`")
             } else if stage.checkpoint.is_none() {
                 Some("the stage has no `checkpoint:` now")

@@ -2,7 +2,7 @@
 //!
 //! A task either finishes before the end, or saves a checkpoint and resumes on another node.
 
-use runyard_pipeline::{Checkpoint, Stage};
+use runyard_pipeline::{Checkpoint, Stage, StageRole};
 use runyard_scheduler::time_limit_ms;
 use runyard_state::entity::{Attempt, Node};
 use runyard_state::{Command, EvictAttempt, State};
@@ -42,7 +42,7 @@ impl RequiredTime {
     pub(crate) fn of_task(state: &State, key: &TaskKey) -> Option<Self> {
         let (run, task) = (state.run(&key.project, key.run()?)?, state.tasks.get(key)?);
         let stage = run.definition_of(task)?;
-        if stage.preparation.is_none() {
+        if stage.role() != StageRole::BuiltIn {
             // A retry renews the run's start.
             let is_recent =
                 |it: &&Attempt| run.started_at.is_some_and(|since| it.placed_at >= since);
@@ -58,7 +58,7 @@ impl RequiredTime {
 
 /// Returns the checkpoint settings of a stage that can resume elsewhere. A shell saves nothing.
 fn resumable(stage: &Stage) -> Option<&Checkpoint> {
-    if stage.shell_host.is_some() { None } else { stage.checkpoint.as_ref() }
+    if stage.role() == StageRole::Shell { None } else { stage.checkpoint.as_ref() }
 }
 
 /// Returns the longest time for which two attempts since the last checkpoint have had a node and, although

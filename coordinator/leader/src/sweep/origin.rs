@@ -78,8 +78,7 @@ pub fn earlier_sweep<'a>(
         ))
     })?;
 
-    let sweeps = run.pipeline.stages.iter().filter(|stage| stage.tune.is_some());
-    let sweeps: Vec<&StageName> = sweeps.map(|stage| &stage.name).collect();
+    let sweeps: Vec<&StageName> = run.pipeline.sweeps().map(|stage| &stage.name).collect();
     let chosen = match (stage_name, sweeps.as_slice()) {
         (None, [only_sweep]) => *only_sweep,
         _ => stage_name.unwrap_or(&stage.name),

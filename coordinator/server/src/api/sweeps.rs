@@ -135,7 +135,7 @@ runyard_requests::grpc_service!(
 
 /// Summarizes the sweep in `stage`, or the run's only sweep if `stage` is empty.
 fn find<'a>(state: &'a State, run: &'a Run, stage: &str) -> Result<SweepSummary<'a>, Status> {
-    let sweeps: Vec<_> = run.pipeline.stages.iter().filter(|stage| stage.tune.is_some()).collect();
+    let sweeps: Vec<_> = run.pipeline.sweeps().collect();
     let choices: Vec<_> =
         sweeps.iter().map(|sweep| format!("{}/{}", run.name, sweep.name)).collect();
     let choices = choices.join(" or ");

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline_model::{ModelAt, ModelRef, Pipeline, Stage, StageKind};
+use runyard_pipeline_model::{ModelAt, ModelRef, Pipeline, Stage, StageKind, StageRole};
 use runyard_types::{Digest, ModelName, ProjectName, RunName, StageName, TaskKey};
 
 use crate::command::CancelRun;
@@ -192,8 +192,8 @@ fn pull_request_of(run: &Run) -> Option<(RepositoryRef, u64)> {
 /// Returns whether a stage may train, or write outside the cluster. Built-in stages do neither.
 fn needs_request(pipeline: &Pipeline, stage: &Stage) -> bool {
     let producers = model_producers(pipeline);
-    stage.preparation.is_none()
-        && (stage.tune.is_some()
+    stage.role() != StageRole::BuiltIn
+        && (stage.fan_out().is_sweep()
             || stage.lease.is_some()
             || matches!(stage.kind, StageKind::Task) && stage.resources.gpu.count > 0
             || producers.contains(&stage.name)

@@ -49,7 +49,8 @@ impl State {
             .stage(stage.as_str())
             .ok_or_else(|| CommandError::not_found("stage", &stage))?;
         let definition = released.as_ref().map_or(definition, |released| &released.definition);
-        let has_matrix = definition.matrix.is_some() && self.version_supports_matrix_references();
+        let has_matrix =
+            definition.fan_out().is_matrix_or_shards() && self.version_supports_matrix_references();
         let points = if has_matrix {
             expand_matrix(definition).map_err(|error| CommandError::Invalid {
                 what: format!("stage {stage}: {error}"),

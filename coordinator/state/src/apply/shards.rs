@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use runyard_pipeline_model::Matrix;
+use runyard_pipeline_model::{FanOut, Matrix};
 use runyard_types::{Digest, TaskKey};
 
 use crate::entity::{ResolvedInput, Run, Task, TaskState};
@@ -16,7 +16,7 @@ use crate::state::{ApplyContext, State};
 impl State {
     pub(super) fn check_awaits_shards(&self, task: &Task) -> Result<(), CommandError> {
         let stage = self.run_of(&task.key)?.definition_of(task);
-        if stage.and_then(|it| it.sharded_input()).is_none() || task.shard.is_some() {
+        if !stage.is_some_and(|it| it.fan_out().is_shards()) || task.shard.is_some() {
             return Err(CommandError::precondition(format!("{} awaits no shards", task.key)));
         }
         Ok(())
@@ -67,8 +67,14 @@ impl State {
             tasks.iter().filter(|it| it.variant.is_none()).filter_map(|it| it.stage.as_ref());
         let stages = BTreeSet::from_iter(stages);
         for task in tasks.iter().filter(|task| task.shard.is_some()) {
-            let input = run.definition_of(task).and_then(|it| it.inputs.get(it.sharded_input()?));
-            if input.and_then(|it| it.source.stage()).is_some_and(|it| stages.contains(it)) {
+            if let Some(stage) = run.definition_of(task)
+                && let FanOut::Shards(input) = stage.fan_out()
+                && stage
+                    .inputs
+                    .get(input)
+                    .and_then(|it| it.source.stage())
+                    .is_some_and(|it| stages.contains(it))
+            {
                 self.task_mut(&task.key)?.inputs.clear();
             }
         }

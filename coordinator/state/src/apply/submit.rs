@@ -378,7 +378,7 @@ pub(super) fn new_tasks<'a>(
         key: TaskKey {
             project: project.clone(),
             parent: parent.clone(),
-            index: stage.matrix.is_some().then_some(point.index),
+            index: stage.fan_out().is_matrix_or_shards().then_some(point.index),
         },
         stage: Some(stage.name.clone()),
         label: point.label,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_pipeline_model::expr::{Env as _, Expr};
 use runyard_pipeline_model::{
-    DatasetAt, Day, Deploy, ModelAt, ModelRef, Preparation, Source, Stage, StageKind,
+    DatasetAt, Day, Deploy, ModelAt, ModelRef, Preparation, Source, Stage, StageKind, StageRole,
 };
 use runyard_types::StageName;
 
@@ -21,7 +21,7 @@ impl Run {
     /// Returns why the run skips `stage`, if that belongs to a holdout and the run may not release.
     pub fn holdout_skip_reason(&self, stage: &Stage) -> Option<String> {
         let reason = self.policy.no_promote.as_ref()?;
-        (stage.shell_host.is_none() && self.pipeline.is_part_of_holdout(stage))
+        (stage.role() != StageRole::Shell && self.pipeline.is_part_of_holdout(stage))
             .then(|| format!("only releases take the holdout: {reason}"))
     }
 

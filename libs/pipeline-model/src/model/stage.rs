@@ -407,16 +407,6 @@ pub enum Priority {
 }
 
 impl Stage {
-    /// Returns the name of the input that `for-each` splits into shards.
-    pub fn sharded_input(&self) -> Option<&str> {
-        self.matrix.as_ref()?.for_each.as_ref().map(Name::as_str)
-    }
-
-    /// Returns whether the stage has the form in which the CLI submits an ad hoc command.
-    pub fn is_adhoc(&self) -> bool {
-        self.name.as_str() == "main" && !self.cache && self.matrix.is_none() && self.tune.is_none()
-    }
-
     /// Returns the command of a task, evaluation or deployment as written, without appended
     /// parameters.
     pub fn command(&self) -> Option<&str> {

@@ -282,7 +282,7 @@ fn check_reference(
         }
         Reference::Matrix(axis) => {
             let axes = stage.stage.matrix.as_ref().map(|matrix| &matrix.axes);
-            let shard = stage.stage.sharded_input().map(|_| crate::Matrix::SHARD_AXIS);
+            let shard = stage.stage.fan_out().is_shards().then_some(crate::Matrix::SHARD_AXIS);
             let names =
                 || axes.into_iter().flat_map(|axes| axes.keys().map(Name::as_str)).chain(shard);
             if !names().any(|name| name == axis) {

@@ -230,7 +230,7 @@ fn reject_matrix_model_gate(
     let matrix_producer =
         promoted_source.into_iter().chain(compared_sources).find_map(|(name, part)| {
             let producer = draft.stages.iter().find(|candidate| candidate.stage.name == *name)?;
-            producer.stage.matrix.is_some().then_some((producer, part))
+            producer.stage.fan_out().is_matrix_or_shards().then_some((producer, part))
         });
     let Some((producer, part)) = matrix_producer else { return };
 

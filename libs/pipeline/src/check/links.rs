@@ -25,7 +25,7 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
                 continue;
             };
 
-            if link.kind == LinkKind::Expression && target.stage.sharded_input().is_some() {
+            if link.kind == LinkKind::Expression && target.stage.fan_out().is_shards() {
                 let message = format!("each shard of `{}` has its own metrics and values", link.to);
                 cx.error(Code::UnknownName, &link.span, message);
                 cx.help("write them to an output, and combine those in a later stage");

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_types::StageName;
 
 use crate::codes::Code;
-use crate::model::{RUN_TASKS_MAX, StageKind, data_dependencies, points_before_exclude};
+use crate::model::{RUN_TASKS_MAX, StageKind, data_dependencies};
 use crate::read::{PipelineDraft, ReadContext, StageDraft, StagePart};
 use crate::seeds::{SeedCounts, sibling_name};
 
@@ -132,8 +132,7 @@ fn check_task_count(cx: &mut ReadContext<'_>, stages: &[&StageDraft], counts: &S
     }
 
     let task_count = |StageDraft { stage, .. }: &StageDraft| {
-        let trials = stage.tune.as_ref().map(|tune| u64::from(tune.trials + tune.confirm));
-        let tasks = stage.matrix.as_ref().and_then(points_before_exclude).or(trials).unwrap_or(1);
+        let tasks = stage.fan_out().declared_tasks().unwrap_or(1);
         tasks * u64::from(counts.get(&stage.name).copied().unwrap_or(1))
     };
     let total: u64 = stages.iter().map(|draft| task_count(draft)).sum();

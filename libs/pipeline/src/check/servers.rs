@@ -102,7 +102,7 @@ fn evaluates_one_model(draft: &PipelineDraft, stage: &Stage) -> bool {
     let model = stage.evaluates.first().and_then(|name| stage.inputs.get(name));
     model.filter(|_| stage.evaluates.len() == 1).is_some_and(|model| {
         let producer = draft.stages.iter().find(|it| Some(&it.stage.name) == model.source.stage());
-        producer.is_none_or(|producer| producer.stage.matrix.is_none())
+        producer.is_none_or(|producer| !producer.stage.fan_out().is_matrix_or_shards())
             && !matches!(
                 model.source,
                 Source::Mount { .. } | Source::Dataset(_) | Source::TopTrials { .. }

@@ -1,25 +1,18 @@
 //! Enforces the task limits per stage and per run before any matrix is expanded.
 
 use crate::codes::Code;
-use crate::model::{
-    MatrixError, RUN_TASKS_MAX, STAGE_TASKS_MAX, expand_matrix, points_before_exclude,
-};
+use crate::model::{MatrixError, RUN_TASKS_MAX, STAGE_TASKS_MAX, expand_matrix};
 use crate::read::{PipelineDraft, ReadContext, StagePart};
 
 pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     let mut total_tasks: u64 = 0;
     let mut largest_stage = None;
     for stage in &draft.stages {
-        let tasks = match &stage.stage.matrix {
-            // A sweep has a task for each trial and for each confirmation run of the best trial.
-            None => Some(
-                stage.stage.tune.as_ref().map_or(1, |tune| u64::from(tune.trials + tune.confirm)),
-            ),
-            Some(matrix) => points_before_exclude(matrix),
-        };
+        let fan_out = stage.stage.fan_out();
+        let tasks = fan_out.declared_tasks();
 
         // A sweep's own limit was checked when it was read.
-        match tasks.filter(|tasks| *tasks <= STAGE_TASKS_MAX || stage.stage.matrix.is_none()) {
+        match tasks.filter(|tasks| *tasks <= STAGE_TASKS_MAX || fan_out.is_sweep()) {
             Some(tasks) => {
                 // Cannot overflow: there are at most 20,000 stages of 4,096 tasks.
                 total_tasks += tasks;

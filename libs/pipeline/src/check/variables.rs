@@ -210,7 +210,7 @@ fn warn_unknown_variables(
     let stage_variables = stage.spans.keys().filter_map(|part| match part {
         StagePart::Input(name) if gets_input(name) => Some(input_variable(name)),
         StagePart::Axis(name) => Some(matrix_variable(name)),
-        StagePart::Matrix if stage.stage.sharded_input().is_some() => {
+        StagePart::Matrix if stage.stage.fan_out().is_shards() => {
             Name::new(crate::Matrix::SHARD_AXIS).ok().as_ref().map(matrix_variable)
         }
         StagePart::Hyperparameter(name) => Some(param_variable(name)),

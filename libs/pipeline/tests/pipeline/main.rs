@@ -30,6 +30,7 @@ mod presets;
 mod pull_request_params;
 mod reference_page;
 mod results;
+mod roles;
 mod rows;
 mod rules;
 mod schedules;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_pipeline::{parse, parse_with_params};
+use runyard_pipeline::{FanOut, parse, parse_with_params};
 
 use crate::common::{name, task, version_2, with_task};
 
@@ -11,7 +11,7 @@ fn for_each_takes_the_options_of_a_matrix() {
     let stage = task(
         "inputs: { i: { from: 'dataset://d', optional: true } }\nfor-each: i\nmatrix: { max-parallel: 2 }",
     );
-    assert_eq!(stage.sharded_input(), Some("i"));
+    assert_eq!(stage.fan_out(), FanOut::Shards("i"));
     assert_eq!(stage.matrix.and_then(|it| it.max_parallel), Some(2));
 }
 

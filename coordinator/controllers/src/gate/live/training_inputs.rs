@@ -98,9 +98,10 @@ fn inputs_in_run(state: &State, version: &ModelVersion) -> Option<Vec<Vec<Traini
 
     // A built-in stage reads more than it passes on, such as the rows that it does not select.
     let lenders = run.pipeline.lenders(&[stage.name.clone()].into());
-    let earlier = run.pipeline.stages.iter().filter(|other| {
-        lenders.contains(&other.name) && other.name != stage.name && other.preparation.is_none()
-    });
+    let earlier = run
+        .pipeline
+        .user_stages()
+        .filter(|other| lenders.contains(&other.name) && other.name != stage.name);
     let earlier = earlier.flat_map(|stage| {
         let mut tasks = state.stage_tasks(&run.project, &run.name, &stage.name);
         let task = tasks.find(|task| !task.inputs.is_empty());

@@ -99,7 +99,7 @@ impl<'a> RunSide<'a> {
     fn inputs(self) -> RunInputs {
         let (state, run) = (self.target.state(), self.run);
         let mut inputs = RunInputs::new();
-        for stage in run.pipeline.stages.iter().filter(|stage| stage.preparation.is_none()) {
+        for stage in run.pipeline.user_stages() {
             let mut add = |name: &str, value: InputValue| {
                 inputs.insert((stage.name.to_string(), name.to_owned()), value);
             };

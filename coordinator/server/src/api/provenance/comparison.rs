@@ -53,7 +53,7 @@ pub(super) async fn compare(
     let is_producer =
         |key: &TaskKey| (run.stage_of(key), key.index) == (run.stage_of(&producer), producer.index);
     // Skip the built-in stages that prepare inputs, and the stages that did not run again.
-    let stages = run.pipeline.stages.iter().filter(|stage| stage.preparation.is_none());
+    let stages = run.pipeline.user_stages();
     for stage in stages.filter(|stage| run.policy.reused_stage(&stage.name).is_none()) {
         let tasks = view.state.stage_tasks(&project, &run.name, &stage.name);
         // Skip the task that stands for a whole sweep. Its trials are tasks of their own.

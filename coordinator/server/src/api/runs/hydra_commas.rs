@@ -27,7 +27,7 @@ pub(super) fn mark_stages(
     let is_affected = |stage: &Stage| {
         let command = stage.command().unwrap_or_default();
         stage.args == Some(Args::Hydra)
-            && (with_comma.is_some() || stage.tune.is_some())
+            && (with_comma.is_some() || stage.fan_out().is_sweep())
             && !mentions_multirun(command)
             && !command.lines().any(has_short_flag)
     };

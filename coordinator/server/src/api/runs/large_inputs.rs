@@ -76,9 +76,7 @@ pub(super) fn oversized_input_warnings(
 
     let mut measured = BTreeMap::new();
     let mut warnings = Vec::new();
-    for stage in
-        pipeline.stages.iter().filter(|it| it.preparation.is_none() && it.sibling.is_none())
-    {
+    for stage in pipeline.user_stages().filter(|it| it.sibling.is_none()) {
         // Equal inputs can share one copy.
         let mut sizes = BTreeMap::new();
         for (name, input) in stage.inputs.iter().filter(|(_, it)| !it.streamed && it.rows.is_none())

@@ -21,7 +21,7 @@ pub(super) fn late_failure_warnings(
 ) -> Vec<String> {
     let submission = Submission { state, project, pipeline, may_promote };
     let mut warnings = Vec::new();
-    for stage in pipeline.stages.iter().filter(|stage| stage.preparation.is_none()) {
+    for stage in pipeline.user_stages() {
         let mut problems = Vec::from_iter(submission.unavailable_mount(stage));
         problems.extend(stage.inputs.values().filter_map(|it| submission.uncaptured_dataset(it)));
         match &stage.kind {

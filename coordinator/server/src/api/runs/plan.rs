@@ -7,7 +7,7 @@ use runyard_leader::old_agents::mark_old_agents;
 use runyard_leader::scheduling::end_times::RequiredTime;
 use runyard_leader::scheduling::placement::{cluster_snapshot, without_allocations};
 use runyard_leader::stage_spec;
-use runyard_pipeline::{Input, Source};
+use runyard_pipeline::{FanOut, Input, Source, expand_matrix};
 use runyard_proto::v1::{PlanResponse, PlannedStage, SubmitRequest};
 use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_scheduler::{Demand, PassOptions, schedule};
@@ -59,12 +59,12 @@ fn build_plan(
         .stages
         .iter()
         .map(|stage| {
-            let tasks = match &stage.tune {
+            let tasks = match stage.fan_out() {
+                FanOut::Single => 1,
+                FanOut::Matrix(_) => expand_matrix(stage).map_or(0, |points| points.len() as u32),
+                FanOut::Shards(_) => prediction.shards.get(&stage.name).copied().unwrap_or(1),
                 // `confirm` counts the reruns of the best trial.
-                Some(tune) => tune.trials + tune.confirm,
-                None => prediction.shards.get(&stage.name).copied().unwrap_or_else(|| {
-                    runyard_pipeline::expand_matrix(stage).map_or(0, |points| points.len() as u32)
-                }),
+                FanOut::Sweep(tune) => tune.trials + tune.confirm,
             };
             let mut planned = PlannedStage {
                 stage: stage.name.to_string(),

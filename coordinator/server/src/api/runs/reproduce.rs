@@ -65,8 +65,10 @@ pub(crate) async fn reproduce(
         reply => return Err(unexpected_reply("submit the run", &reply)),
     };
 
-    let stages = new_run.pipeline.stages.iter().filter(|stage| stage.preparation.is_none());
-    let stages = stages.filter(|stage| new_run.policy.reused_stage(&stage.name).is_none());
+    let stages = new_run
+        .pipeline
+        .user_stages()
+        .filter(|stage| new_run.policy.reused_stage(&stage.name).is_none());
     let stages = stages.map(|stage| stage.name.to_string()).collect();
     Ok(ReproduceResponse { run, version: version_name, original_run, stages })
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use runyard_leader::reuse::can_reuse;
-use runyard_pipeline::{Pipeline, Selection, Stage, StageKind};
+use runyard_pipeline::{Pipeline, Selection, StageKind};
 use runyard_state::State;
 use runyard_state::entity::{GateVerdict, Run};
 use runyard_text::shell_quote_if_needed;
@@ -19,7 +19,7 @@ pub(super) fn resume_command(run: &Run) -> String {
         flags += " --release";
     }
     let is_partial = run.policy.is_partial || run.policy.reuses.is_some();
-    let stages = user_stages(&run.pipeline).map(|stage| &stage.name);
+    let stages = run.pipeline.user_stages().map(|stage| &stage.name);
     command(run, &flags, stages.filter(|it| is_partial && run.policy.reused_stage(it).is_none()))
 }
 
@@ -46,7 +46,7 @@ pub(super) fn reuse_from(
 ) -> (String, BTreeSet<StageName>) {
     // The fix is a new commit, whose image has yet to be built.
     let upstream = pipeline.cached_upstream(&selected);
-    let builds = user_stages(pipeline).filter(|build| {
+    let builds = pipeline.user_stages().filter(|build| {
         build.kind == StageKind::Task
             && !upstream.contains(&build.name)
             && !selected.contains(&build.name)
@@ -63,7 +63,7 @@ pub(super) fn reuse_from(
 
     let from = from.iter().filter(|_| !lists_all).map(|it| format!("--from {it} "));
     let flags = format!("{}--reuse {}", String::from_iter(from), earlier);
-    let only = user_stages(pipeline).map(|stage| &stage.name);
+    let only = pipeline.user_stages().map(|stage| &stage.name);
     let only = only.filter(|it| lists_all && selected.contains(*it));
     (command(run, &flags, only), selected)
 }
@@ -71,7 +71,7 @@ pub(super) fn reuse_from(
 /// Returns the values of `--from` that repeat what went wrong in `run`, and the stages that they select.
 fn stages_to_run_again(state: &State, run: &Run) -> Option<(Vec<String>, BTreeSet<StageName>)> {
     let (mut selection, mut selected) = (Selection::default(), BTreeSet::new());
-    for stage in user_stages(&run.pipeline) {
+    for stage in run.pipeline.user_stages() {
         let progress = run.stages.get(&stage.name)?;
         let is_broken = progress.failed + progress.error + progress.cancelled > 0;
         let has_verdict = || {
@@ -113,7 +113,8 @@ pub(super) fn uncached_remedy(
     pipeline: &Pipeline,
     upstream: &BTreeSet<StageName>,
 ) -> String {
-    let selected = &BTreeSet::from_iter(user_stages(pipeline).map(|it| it.name.clone())) - upstream;
+    let selected =
+        &BTreeSet::from_iter(pipeline.user_stages().map(|it| it.name.clone())) - upstream;
     let mut runs = state.runs.values().rev().filter(|run| {
         (&run.project, &run.name.pipeline) == (project, &pipeline.name)
             && run.policy.pull_request().is_none()
@@ -125,10 +126,6 @@ pub(super) fn uncached_remedy(
         }
         None => String::new(),
     }
-}
-
-fn user_stages(pipeline: &Pipeline) -> impl Iterator<Item = &Stage> {
-    pipeline.stages.iter().filter(|stage| stage.preparation.is_none())
 }
 
 /// Returns `runyard run` with `flags`, and with the file, parameters and limits of `run`.

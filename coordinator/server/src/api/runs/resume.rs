@@ -6,7 +6,7 @@ use runyard_leader::resume::{
     ResumePlan, changed_inputs_warning, is_worth_resuming, plan_resume, record_written_files,
     repeat_trials,
 };
-use runyard_pipeline::{Stage, StageKind, expand_matrix};
+use runyard_pipeline::{FanOut, Stage, StageKind, expand_matrix};
 use runyard_proto::v1::{self, SubmitRequest};
 use runyard_requests::grpc_status;
 use runyard_state::State;
@@ -66,8 +66,7 @@ pub(super) fn resume_from(
             .push(format!("{name} may still store a newer checkpoint, which is not used"));
     }
 
-    let is_training = |stage: &&Stage| stage.kind == StageKind::Task && stage.preparation.is_none();
-    for stage in submission.pipeline.stages.iter().filter(is_training) {
+    for stage in submission.pipeline.user_stages().filter(|stage| stage.kind == StageKind::Task) {
         let points = submission.policy.resumes.as_ref().and_then(|it| it.points.get(&stage.name));
         let start = match points {
             _ if submission.policy.reused_stage(&stage.name).is_some() => continue,
@@ -84,10 +83,12 @@ fn describe_start(stage: &Stage, points: &[ResumePoint]) -> String {
     let newest: Vec<_> = ResumePoint::newest_of_each_task(points).collect();
     let first = newest.first().map(|point| point.label()).unwrap_or_default();
 
-    let tasks = match (&stage.tune, &stage.matrix) {
-        (None, None) => return format!("resumes from {first}"),
-        (Some(tune), _) => format!("{} trials", tune.trials + tune.confirm),
-        (None, Some(_)) => format!("{} tasks", expand_matrix(stage).map_or(0, |all| all.len())),
+    let tasks = match stage.fan_out() {
+        FanOut::Single => return format!("resumes from {first}"),
+        FanOut::Sweep(tune) => format!("{} trials", tune.trials + tune.confirm),
+        FanOut::Matrix(_) | FanOut::Shards(_) => {
+            format!("{} tasks", expand_matrix(stage).map_or(0, |all| all.len()))
+        }
     };
     format!(
         "has checkpoints for {} of its {tasks}, such as {first}; any others start from the beginning \

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use runyard_leader::content_key::list_snapshot_files;
 use runyard_leader::shell::{limit_time, run_for_task, shell_files};
-use runyard_pipeline::{Pipeline, ShellHost};
+use runyard_pipeline::{Pipeline, ShellHost, StageRole};
 use runyard_proto::v1::{CodeFile, ShellRequest, SubmitRequest};
 use runyard_requests::grpc_status;
 use runyard_requests::names::{self, ResolvedTarget};
@@ -132,7 +132,7 @@ pub(super) fn resume_changes(
         Status::failed_precondition(format!("cannot continue with the files of {name}: {reason}"))
     };
     let is_host = |task: &&Arc<Task>| {
-        earlier.stage_of(&task.key).is_some_and(|stage| stage.shell_host.is_some())
+        earlier.stage_of(&task.key).is_some_and(|stage| stage.role() == StageRole::Shell)
     };
     let Some(task) = state.tasks_of(earlier).find(is_host) else {
         return Err(refuse(&format!(

@@ -17,7 +17,7 @@ use runyard_leader::{
     content_key, git_requirements, model_places, stage_spec, stalled_labels, untrusted_labels,
 };
 use runyard_pipeline::{
-    Code, Diagnostic, IfRunning, Parsed, Pipeline, Selection, Source, Stage, StageKind,
+    Code, Diagnostic, IfRunning, Parsed, Pipeline, Selection, Source, Stage, StageKind, StageRole,
     add_preparation_stages, parse_with_params, resolve_date_param, retain_stages,
     reuse_preparations_of,
 };
@@ -550,7 +550,7 @@ fn check_placement(
     for stage in &pipeline.stages {
         // A built-in stage fits wherever the stages that need it do, and a sibling wherever its
         // first seed does.
-        if stage.preparation.is_some()
+        if stage.role() == StageRole::BuiltIn
             || stage.sibling.as_ref().is_some_and(|it| pipeline.stage(it.of.as_str()).is_some())
             || stage_spec::runs_on_coordinator(stage) && stage.command().is_none()
         {

@@ -25,7 +25,7 @@ use runyard_leader::scheduling::queue_report::queue_report;
 use runyard_leader::scheduling::sharing::add_sharing_snapshot;
 use runyard_leader::shell::awaits_changes;
 use runyard_leader::{LeaderSoftState, git_requirements};
-use runyard_pipeline::Source;
+use runyard_pipeline::{Source, StageRole};
 use runyard_proto::v1::{Reason, WhyRequest, WhyResponse};
 use runyard_requests::names;
 use runyard_scheduler::{
@@ -380,7 +380,7 @@ fn describe_waiting(state: &State, task: &Task) -> String {
     if !unfinished_needs.is_empty() {
         return format!("it is waiting for {}", unfinished_needs.join(", "));
     }
-    if stage.preparation.is_some() {
+    if stage.role() == StageRole::BuiltIn {
         return "it is waiting for another run that fetches the same data, for the results that decide \
                 whether a stage needs the data, or for an agent to list a mount"
             .to_owned();
