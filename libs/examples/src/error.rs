@@ -7,7 +7,7 @@ pub struct ExamplesError {
     pub problem: String,
     pub remedy: String,
     /// The subfolders do not make two classes, which is also so in a shard of them.
-    pub lacks_classes: bool,
+    pub(crate) lacks_classes: bool,
 }
 
 impl ExamplesError {

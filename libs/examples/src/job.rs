@@ -48,6 +48,9 @@ pub struct ExamplesJob {
     model_inputs: Vec<String>,
     /// Whether the stage has `test:`, so that its command also reads the model's files.
     loads_model: bool,
+    /// Whether the stage has `for-each`, so that a task sees only a part of the data.
+    #[serde(default)]
+    reads_shard: bool,
 }
 
 /// Where a job reads and writes.
@@ -72,6 +75,7 @@ impl ExamplesJob {
             excluded_patterns: stage.code_exclude.clone(),
             model_inputs: Vec::new(),
             loads_model: stage.test.is_some(),
+            reads_shard: stage.fan_out().is_shards(),
         };
         if let Some(test) = &stage.test {
             job.test_patterns = test.files.iter().cloned().collect();
@@ -104,6 +108,15 @@ impl ExamplesJob {
         let notes = reader.read(|example| {
             self.check_files(&example, &unlisted, std::mem::take(&mut is_first))?;
             Ok(writeln!(lines, "{}", example.to_json())?)
+        });
+        let notes = notes.map_err(|mut error| {
+            if self.reads_shard && error.lacks_classes {
+                error.remedy =
+                    "with `for-each`, a task reads only its shard, so shard a table and \
+                                not the folders of classes"
+                        .to_owned();
+            }
+            error
         })?;
         lines.flush()?;
 

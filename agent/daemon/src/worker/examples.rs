@@ -50,7 +50,6 @@ pub(super) async fn prepare(
     let (work, prepared) = (workspace.work_dir(), workspace.examples_dir());
     let host_error = |error: std::io::Error| WorkerFailure::system_error_from(&error);
     let is_shell = spec.shell_host.is_some();
-    let is_shard = spec.env.contains_key("RUNYARD_MATRIX_SHARD");
 
     let notes = blocking(move || {
         let output = Path::new(Examples::OUTPUT_PATH);
@@ -68,15 +67,8 @@ pub(super) async fn prepare(
         match result {
             // A shell is how the user looks at such data.
             Err(error) if is_shell => Ok(vec![error.to_string()]),
-            result => result.map_err(|mut error| {
-                if is_shard && error.lacks_classes {
-                    error.remedy =
-                        "with `for-each`, a task reads only its shard, so shard a table \
-                                    and not the folders of classes"
-                            .to_owned();
-                }
-                WorkerFailure::user_failure(escape_controls(&error.to_string()))
-            }),
+            result => result
+                .map_err(|error| WorkerFailure::user_failure(escape_controls(&error.to_string()))),
         }
     });
     Ok(notes.await??.iter().map(|note| escape_controls(note)).collect())

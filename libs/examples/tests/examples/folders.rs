@@ -27,6 +27,17 @@ fn subfolders_are_the_classes_and_paths_the_ids() {
 }
 
 #[test]
+fn single_class_is_blamed_on_shards_only_with_for_each() {
+    let project =
+        |keys| Project::new(&named(&["v/a/1.txt"]), "from: v, metric: accuracy").with_keys(keys);
+    let sharded = project("inputs: { v: { from: 'file:v', at: v } }, for-each: v");
+    assert_refused(sharded.predict("1"), "a task reads only its shard");
+
+    let grid = project("matrix: { axes: { shard: [1, 2] } }");
+    assert_refused(grid.predict("1"), "name the folder whose subfolders are the classes");
+}
+
+#[test]
 fn file_without_a_class_is_refused_unless_the_user_scores() {
     let project =
         |names, metric| Project::new(&named(names), &format!("from: v, metric: {metric}"));
