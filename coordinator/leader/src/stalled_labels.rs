@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use runyard_pipeline::{Pipeline, Source};
 use runyard_state::State;
 use runyard_state::entity::PinnedVersion;
-use runyard_support::format_utc_minute;
-use runyard_types::{DurationMs, ProjectName, TimestampMs};
+use runyard_types::{DurationMs, ProjectName, TimestampMs, format_utc_minute};
 
 /// Daily labels that pause over a weekend are less late than this.
 const STALL_MIN: DurationMs = DurationMs(4 * 86_400_000);

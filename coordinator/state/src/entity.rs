@@ -110,8 +110,8 @@ pub use metric_summary::{MetricSummary, ObjectiveRun, ObjectiveSummary};
 pub use model::{
     Alias, AliasMove, Model, ModelNotes, ModelVersion, RemovedModelVersion, SiblingModel,
 };
+pub(crate) use model_rollback::RecentRollback;
 pub use model_rollback::{ModelRollback, RevisionRef};
-pub(crate) use model_rollback::{RecentRollback, format_utc_minute};
 pub use node::{AllocatedResources, Eligibility, Node, NodeDevice, NodeReachability};
 pub use outage::Outage;
 pub use outbox::{OutboxItem, OutboxKey, OutboxMessage};

@@ -11,5 +11,5 @@ pub use atomic_file::{replace_file, write_atomically};
 pub use clock::wall_ms;
 pub use error_chain::error_chain;
 pub use text::truncate_with_ellipsis;
-pub use time_format::{format_rfc3339, format_utc_minute};
+pub use time_format::format_rfc3339;
 pub use version::VERSION;

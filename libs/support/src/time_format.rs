@@ -8,9 +8,3 @@ pub fn format_rfc3339(timestamp: TimestampMs) -> String {
     let since_epoch = std::time::Duration::from_millis(timestamp.0.min(253_402_300_799_000));
     humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + since_epoch).to_string()
 }
-
-/// Formats a timestamp in UTC to the minute, as shown in tables: `2026-12-25 02:00Z`.
-pub fn format_utc_minute(timestamp: TimestampMs) -> String {
-    let text = format_rfc3339(timestamp);
-    text.get(..16).map_or(text.clone(), |prefix| format!("{}Z", prefix.replace('T', " ")))
-}

@@ -2,6 +2,8 @@
 
 use std::fmt::Write;
 
+use runyard_types::civil_date;
+
 use crate::cell::CellKind;
 use crate::input::Purpose;
 
@@ -152,16 +154,7 @@ fn write_float16(out: &mut String, bits: u16) -> CellKind {
 
 /// Writes `2024-05-01 12:00:00.5`, without the time at midnight.
 pub(crate) fn write_instant(out: &mut String, nanos: i128) -> CellKind {
-    // Years start in March here, so that a leap day is the last day of its year.
-    let days = nanos.div_euclid(NANOS_PER_DAY) + 719_468;
-    let (era, day_of_era) = (days.div_euclid(146_097), days.rem_euclid(146_097));
-    let year_of_era =
-        (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let year = era * 400 + year_of_era + month_from_march / 10;
-    let month = (month_from_march + 2) % 12 + 1;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
+    let (year, month, day) = civil_date(nanos.div_euclid(NANOS_PER_DAY));
     let _ = write!(out, "{year:04}-{month:02}-{day:02}");
 
     let time = nanos.rem_euclid(NANOS_PER_DAY);

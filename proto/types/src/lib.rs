@@ -2,6 +2,7 @@
 //!
 //! Invariant: nothing in this crate reads a clock, a file, the network or a source of randomness.
 
+mod calendar;
 mod capture;
 mod codec;
 mod constraint_error;
@@ -24,6 +25,7 @@ pub mod states;
 mod status;
 mod units;
 
+pub use calendar::{civil_date, format_utc_minute};
 pub use capture::{CaptureSettings, FileSettings, LabelSettings};
 pub use codec::{DecodeError, decode, encode, encode_into};
 pub use constraint_error::ConstraintError;

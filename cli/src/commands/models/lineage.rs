@@ -8,9 +8,8 @@ use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
 use runyard_output::{Cell, Column, Printable, RenderOptions, Table, escape_controls, json_of};
 use runyard_proto::v1::{self, LineageNode};
-use runyard_support::format_utc_minute;
-use runyard_types::TimestampMs;
 use runyard_types::states::{RemovalState, VersionStatus};
+use runyard_types::{TimestampMs, format_utc_minute};
 use serde_json::Value;
 
 /// The depth at which a branch continues as a new tree, so that long chains fit the terminal.

@@ -9,9 +9,8 @@ use runyard_proto::v1::{AddPredictionsRequest, AddPredictionsResponse};
 use runyard_requests::grpc_status::shared_store_status;
 use runyard_state::AddPredictions;
 use runyard_state::entity::{Capture, Deployment, Fingerprint, PendingSegment, Revision};
-use runyard_support::format_utc_minute;
 use runyard_types::states::RevisionState;
-use runyard_types::{Digest, DurationMs, TimestampMs, encode};
+use runyard_types::{Digest, DurationMs, TimestampMs, encode, format_utc_minute};
 use tonic::Status;
 
 use super::earlier_rows::EarlierRows;

@@ -8,8 +8,8 @@ use runyard_leader::triggers::{Firing, latest_firing, missed_days_warning, sched
 use runyard_pipeline::{Schedule, day_of_firing, next_firing_after};
 use runyard_state::PollUpdate;
 use runyard_state::entity::{TriggerEvent, TriggerSource};
-use runyard_support::{format_utc_minute, wall_ms};
-use runyard_types::TimestampMs;
+use runyard_support::wall_ms;
+use runyard_types::{TimestampMs, format_utc_minute};
 
 use super::delays::{Delay, StatusTarget};
 use super::files::PipelineFile;

@@ -7,8 +7,8 @@ use runyard_proto::v1::{RequestUsage, RequestUsages, Usage, UsageRequest, UsageR
 use runyard_requests::grpc_status::proposal_status;
 use runyard_state::State;
 use runyard_state::entity::{Grants, USAGE_DAY, UsageTotals};
-use runyard_support::{format_utc_minute, wall_ms};
-use runyard_types::TimestampMs;
+use runyard_support::wall_ms;
+use runyard_types::{TimestampMs, format_utc_minute};
 use tonic::Status;
 
 use crate::context::ServerContext;

@@ -1,6 +1,6 @@
 //! The record of a model that was rolled back, which keeps it from being deployed again unnoticed.
 
-use runyard_types::{DeploymentName, DurationMs, TimestampMs};
+use runyard_types::{DeploymentName, DurationMs, TimestampMs, format_utc_minute};
 use serde::{Deserialize, Serialize};
 
 /// Identifies a revision within a project by its deployment and number.
@@ -51,24 +51,6 @@ pub(crate) struct RecentRollback {
     pub(crate) until: DurationMs,
     /// The revision that the deployment left, or the version to which the alias returned.
     pub(crate) number: u64,
-}
-
-/// Formats a time in UTC, such as `2026-01-31 09:05Z`.
-pub(crate) fn format_utc_minute(at: TimestampMs) -> String {
-    let minutes = at.0 / 60_000;
-
-    // Count from 0000-03-01 in eras of 400 years, so that a leap day ends its year.
-    let days = minutes / 1_440 + 719_468;
-    let (era, day_of_era) = (days / 146_097, days % 146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let months_since_march = (5 * day_of_year + 2) / 153;
-    let month = (months_since_march + 2) % 12 + 1;
-    let day = day_of_year - (153 * months_since_march + 2) / 5 + 1;
-    let year = era * 400 + year_of_era + u64::from(month <= 2);
-
-    format!("{year}-{month:02}-{day:02} {:02}:{:02}Z", minutes / 60 % 24, minutes % 60)
 }
 
 #[cfg(test)]

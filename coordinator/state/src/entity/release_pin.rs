@@ -3,10 +3,8 @@
 use std::fmt;
 
 use runyard_pipeline_model::ModelRef;
-use runyard_types::{DeploymentName, ProjectName, TimestampMs};
+use runyard_types::{DeploymentName, ProjectName, TimestampMs, format_utc_minute};
 use serde::{Deserialize, Serialize};
-
-use super::format_utc_minute;
 
 /// Makes every release to its target wait for an operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

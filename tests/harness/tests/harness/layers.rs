@@ -18,7 +18,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("runyard-text", ""),
     ("runyard-s3", ""),
     ("runyard-remote", "pipeline s3 text transport"),
-    ("runyard-tables", "text"),
+    ("runyard-tables", "text types"),
     ("runyard-checks", "evaluation pipeline tables text"),
     ("runyard-examples", "checks pipeline tables text types"),
     ("runyard-capture", "tables text types"),

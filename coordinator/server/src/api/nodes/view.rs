@@ -5,9 +5,9 @@ use runyard_leader::scheduling::placement::engine_fault;
 use runyard_proto::v1;
 use runyard_state::State;
 use runyard_state::entity::{Eligibility, Node, NodeDevice};
-use runyard_support::{format_utc_minute, wall_ms};
+use runyard_support::wall_ms;
 use runyard_types::states::{EligibilityStatus, HEALTHY};
-use runyard_types::{DurationMs, ProjectName, TimestampMs, WorkerKey};
+use runyard_types::{DurationMs, ProjectName, TimestampMs, WorkerKey, format_utc_minute};
 
 use crate::context::ServerContext;
 

@@ -13,8 +13,7 @@ use runyard_proto::v1::{StorageExplanation, StorageKeeper, StoredItem};
 use runyard_requests::grpc_status::store_status;
 use runyard_requests::names::{self, ResolvedTarget};
 use runyard_state::{BlobLifetime, BlobOwner, BlobPart, BlobRef, RetentionRules, State};
-use runyard_support::format_utc_minute;
-use runyard_types::{AliasName, Digest, ProjectName};
+use runyard_types::{AliasName, Digest, ProjectName, format_utc_minute};
 use tonic::Status;
 
 use super::job::{StorageJob, UNKNOWN_SIZE};

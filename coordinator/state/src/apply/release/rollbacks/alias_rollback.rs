@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use runyard_pipeline_model::{ModelAt, ModelRef};
-use runyard_types::{DeploymentName, Digest, ModelName, PipelineName, ProjectName};
+use runyard_types::{
+    DeploymentName, Digest, ModelName, PipelineName, ProjectName, format_utc_minute,
+};
 
 use super::hold::rollback_cause;
 use crate::apply::release::DeploymentKey;
@@ -15,7 +17,7 @@ use crate::apply::release::policy::check_reason_length;
 use crate::command::RollBackAlias;
 use crate::entity::{
     AliasTarget, AliasTargets, Deployment, Objection, ObjectionKind, PinTarget, Release,
-    ReleaseOutcome, Revision, RevisionSpec, Run, format_utc_minute,
+    ReleaseOutcome, Revision, RevisionSpec, Run,
 };
 use crate::error::CommandError;
 use crate::event::EventKind;

@@ -3,13 +3,12 @@
 //! A cancellation is no rollback: it sets no pin, and other weights go out as usual. A `root` is the
 //! digest of a model's weights.
 
-use runyard_types::{Digest, ProjectName};
+use runyard_types::{Digest, ProjectName, format_utc_minute};
 
 use super::hold::rollback_cause;
 use crate::command::CancelRun;
 use crate::entity::{
     Deployment, Objection, ObjectionKind, Revision, RevisionState, Run, TaskState,
-    format_utc_minute,
 };
 use crate::state::State;
 

@@ -3,12 +3,12 @@
 //! Both usually answer the same incident, and the second would go back one release too far.
 
 use runyard_pipeline_model::ModelRef;
-use runyard_types::{DurationMs, ProjectName};
+use runyard_types::{DurationMs, ProjectName, format_utc_minute};
 
 use super::hold::rollback_cause;
 use crate::apply::release::DeploymentKey;
 use crate::command::{RollBackAlias, Rollback};
-use crate::entity::{RecentRollback, format_utc_minute};
+use crate::entity::RecentRollback;
 use crate::error::CommandError;
 use crate::state::State;
 
