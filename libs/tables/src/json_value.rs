@@ -16,6 +16,14 @@ const ROW_CAPACITY: usize = 32;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Json<'a>(pub(crate) &'a str);
 
+/// The error of [`Json::parse_document`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NotJson {
+    Invalid,
+    /// The text has more than 128 levels of nesting, and may be valid.
+    TooDeep,
+}
+
 /// Memory that is reused for the text of one cell after another.
 #[derive(Debug, Default)]
 pub struct CellBuffer {
@@ -31,6 +39,20 @@ impl<'a> Json<'a> {
     pub fn parse(text: &'a str) -> Option<Self> {
         let (position, depth) = (0, 0);
         Some(Self(&text[..end_of_value(text.as_bytes(), position, depth).ok()?]))
+    }
+
+    /// Returns the one value in `text`, which may have space around it.
+    ///
+    /// # Errors
+    /// If the text is anything else, or is nested too deeply to tell.
+    pub fn parse_document(text: &'a str) -> Result<Self, NotJson> {
+        let (bytes, depth) = (text.as_bytes(), 0);
+        let start = skip_space(bytes, 0);
+        match end_of_value(bytes, start, depth) {
+            Ok(end) if skip_space(bytes, end) == bytes.len() => Ok(Self(&text[start..end])),
+            Err(error) if error.is_too_deep => Err(NotJson::TooDeep),
+            _ => Err(NotJson::Invalid),
+        }
     }
 
     /// Returns the items of the valid list with which `text` starts, in one pass.

@@ -36,7 +36,7 @@ pub use error::{TableError, first_five, quote_cell, shorten};
 pub use file_kind::{FileKind, LeftOutReason, TableFormat, without_compression_suffix};
 pub use input::{Purpose, ReadOptions};
 pub use json_value::scan::is_plain_decimal;
-pub use json_value::{CellBuffer, Json, write_string as write_json_string};
+pub use json_value::{CellBuffer, Json, NotJson, write_string as write_json_string};
 pub use media::media_extension;
 pub use names::{find_column, fold_name};
 pub use partitions::{Partition, partitions};

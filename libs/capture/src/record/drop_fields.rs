@@ -4,7 +4,9 @@
 
 use std::collections::BTreeSet;
 
-use super::json_tree::{JsonNode, is_json, unquote};
+use runyard_tables::{Json, NotJson};
+
+use super::json_tree::{JsonNode, unquote};
 use super::{LabelRecord, LabelTarget, Record};
 
 /// The fields that name the columns of a table whose rows are lists: MLflow's and Seldon's.
@@ -56,15 +58,13 @@ impl DropFields {
     /// Returns the body without the dropped fields, or `None` if it is unreadable. Adds the names
     /// that occur to `matched`.
     pub fn clean(&self, body: String, matched: &mut BTreeSet<String>) -> Option<CleanJson> {
-        if !is_json(&body) {
-            return None;
-        }
+        let document = Json::parse_document(&body).ok()?;
         if self.is_empty() {
             return Some(CleanJson { text: body, has_dropped_fields: false });
         }
 
         let mut removal = Removal { drop: self, matched, removed: 0, encodings: 0 };
-        let rewritten = removal.rewrite(&body)?;
+        let rewritten = removal.rewrite(document)?;
         Some(CleanJson { has_dropped_fields: rewritten.is_some(), text: rewritten.unwrap_or(body) })
     }
 
@@ -131,14 +131,14 @@ struct Removal<'a> {
 }
 
 impl Removal<'_> {
-    /// Returns the new text of a valid document, or `Some(None)` if it has no dropped field.
-    fn rewrite(&mut self, document: &str) -> Option<Option<String>> {
+    /// Returns the new text of a document, or `Some(None)` if it has no dropped field.
+    fn rewrite(&mut self, document: Json<'_>) -> Option<Option<String>> {
         let removed_before = self.removed;
-        let mut tree = JsonNode::parse(document)?;
+        let mut tree = JsonNode::of(document)?;
         self.visit(&mut tree)?;
 
         Some((self.removed > removed_before).then(|| {
-            let mut text = String::with_capacity(document.len());
+            let mut text = String::with_capacity(document.text().len());
             tree.write(&mut text);
             text
         }))
@@ -171,13 +171,17 @@ impl Removal<'_> {
         // The quotes around a name would be escaped.
         let may_hold_names = scalar.starts_with('"') && scalar.contains('\\');
         let string = may_hold_names.then(|| unquote(scalar)).flatten();
-        let Some(document) = string.filter(|string| is_json(string)) else { return Some(None) };
+        let document = match string.as_deref().map(Json::parse_document) {
+            None | Some(Err(NotJson::Invalid)) => return Some(None),
+            Some(Err(NotJson::TooDeep)) => return None,
+            Some(Ok(document)) => document,
+        };
         if self.encodings == ENCODINGS_MAX {
             return None;
         }
 
         self.encodings += 1;
-        let rewritten = self.rewrite(&document);
+        let rewritten = self.rewrite(document);
         self.encodings -= 1;
         rewritten
     }
@@ -233,7 +237,7 @@ impl Removal<'_> {
         let Some(output) = is_output.then(|| unquote(text)).flatten() else { return false };
 
         (is_call || output.trim_start_matches(['[', ' ', '\n', '\r', '\t']).starts_with('{'))
-            && !is_json(&output)
+            && Json::parse_document(&output).is_err()
             && output.split(['"', '\'', '\\']).any(|part| self.is_dropped(part))
     }
 

@@ -3,10 +3,7 @@
 
 use std::borrow::Cow;
 
-use serde::de::IgnoredAny;
-
-/// Maximum nesting of a document, which bounds the stack.
-const DEPTH_MAX: usize = 100;
+use runyard_tables::Json;
 
 #[derive(Debug)]
 pub(super) enum JsonNode<'a> {
@@ -15,28 +12,6 @@ pub(super) enum JsonNode<'a> {
     Array(Vec<JsonNode<'a>>),
     /// Each field's name is its JSON text, with the quotes.
     Object(Vec<(&'a str, JsonNode<'a>)>),
-}
-
-/// Returns whether the text is JSON as Python writes it, where a missing number is `NaN`.
-pub(super) fn is_json(text: &str) -> bool {
-    let is_strict = |text: &str| serde_json::from_str::<IgnoredAny>(text).is_ok();
-    is_strict(text) || with_finite_numbers(text).is_some_and(|text| is_strict(&text))
-}
-
-/// Returns the text with 0 in place of each number that is not finite.
-fn with_finite_numbers(mut text: &str) -> Option<String> {
-    let mut output = String::with_capacity(text.len());
-    while let Some(byte) = text.bytes().next() {
-        if is_separator(byte) || matches!(byte, b'[' | b']' | b'{' | b'}') {
-            output.push(byte.into());
-            text = text.get(1..)?;
-        } else {
-            let scalar = take_scalar(&mut text)?;
-            let is_finite = !matches!(scalar, "NaN" | "Infinity" | "-Infinity");
-            output.push_str(if is_finite { scalar } else { "0" });
-        }
-    }
-    Some(output)
 }
 
 /// Returns the string that a scalar's JSON text stands for, if it is a valid string.
@@ -49,27 +24,24 @@ pub(super) fn unquote(text: &str) -> Option<Cow<'_, str>> {
 }
 
 impl<'a> JsonNode<'a> {
-    /// Splits text that has passed [`is_json`]. Returns `None` if it is nested too deeply.
-    pub(super) fn parse(mut text: &'a str) -> Option<Self> {
-        Self::take(&mut text, 0)
+    /// Splits a value, whose nesting the scanner has bounded.
+    pub(super) fn of(document: Json<'a>) -> Option<Self> {
+        Self::take(&mut document.text())
     }
 
-    fn take(text: &mut &'a str, depth: usize) -> Option<Self> {
+    fn take(text: &mut &'a str) -> Option<Self> {
         let opening = skip_separators(text)?;
         if !matches!(opening, b'[' | b'{') {
             return take_scalar(text).map(|scalar| Self::Scalar(scalar.into()));
-        }
-        if depth == DEPTH_MAX {
-            return None;
         }
 
         *text = text.get(1..)?;
         let (mut items, mut fields) = (Vec::new(), Vec::new());
         while !matches!(skip_separators(text)?, b']' | b'}') {
             if opening == b'[' {
-                items.push(Self::take(text, depth + 1)?);
+                items.push(Self::take(text)?);
             } else {
-                fields.push((take_scalar(text)?, Self::take(text, depth + 1)?));
+                fields.push((take_scalar(text)?, Self::take(text)?));
             }
         }
 
@@ -103,33 +75,15 @@ impl<'a> JsonNode<'a> {
     }
 }
 
-fn is_separator(byte: u8) -> bool {
-    matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | b',' | b':')
-}
-
 /// Advances to the next value or closing bracket, and returns its first byte.
 fn skip_separators(text: &mut &str) -> Option<u8> {
+    let is_separator = |byte: u8| matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | b',' | b':');
     *text = text.get(text.bytes().position(|byte| !is_separator(byte))?..)?;
     text.bytes().next()
 }
 
 fn take_scalar<'a>(text: &mut &'a str) -> Option<&'a str> {
-    let bytes = text.as_bytes();
-    let length = if bytes.first() == Some(&b'"') {
-        let mut end = 1;
-        loop {
-            end += memchr::memchr2(b'"', b'\\', bytes.get(end..)?)?;
-            if bytes[end] == b'"' {
-                break end + 1;
-            }
-            end += 2;
-        }
-    } else {
-        let is_end = |byte: &u8| is_separator(*byte) || matches!(byte, b']' | b'}');
-        bytes.iter().position(is_end).unwrap_or(bytes.len())
-    };
-
-    let (scalar, rest) = text.split_at_checked(length)?;
-    *text = rest;
+    let scalar = Json::parse(text)?.text();
+    *text = text.get(scalar.len()..)?;
     Some(scalar)
 }

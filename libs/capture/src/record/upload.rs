@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use runyard_tables::{Json, NotJson};
 use runyard_types::TimestampMs;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::json_tree::is_json;
 use super::{BODY_BYTES_MAX, DropFields, RequestRecord};
 use crate::file_name::upload_path;
 use crate::multipart::{self, FormPart};
@@ -64,7 +64,12 @@ impl RequestRecord {
         for part in parts.iter().filter(|part| !(part.has_file_name && part.content.is_empty())) {
             let value = match std::str::from_utf8(part.content) {
                 // Clients send a form's metadata as a file of JSON, which `drop` must reach.
-                Ok(text) if !part.has_file_name || is_json(text) => text.to_owned(),
+                Ok(text)
+                    if !part.has_file_name
+                        || Json::parse_document(text) != Err(NotJson::Invalid) =>
+                {
+                    text.to_owned()
+                }
                 _ => {
                     let bytes = body.slice_ref(part.content);
                     let file = UploadedFile { field: part.name.to_owned(), bytes };

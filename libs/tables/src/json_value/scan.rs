@@ -14,6 +14,7 @@ pub(crate) struct SyntaxError {
     pub(crate) problem: &'static str,
     /// Whether the text is valid as far as it goes.
     pub(crate) is_truncated: bool,
+    pub(crate) is_too_deep: bool,
 }
 
 /// The positions of an object's key, with its quotes, and of its value.
@@ -26,7 +27,7 @@ pub(crate) fn invalid<T>(
 ) -> Result<T, SyntaxError> {
     let is_truncated = offset >= bytes.len();
     let problem = if is_truncated { "the file ends inside a value" } else { problem };
-    Err(SyntaxError { offset, problem, is_truncated })
+    Err(SyntaxError { offset, problem, is_truncated, is_too_deep: false })
 }
 
 pub(crate) fn skip_space(bytes: &[u8], mut position: usize) -> usize {
@@ -46,6 +47,7 @@ pub(crate) fn end_of_value(
         Some(b'"') => end_of_string(bytes, position),
         Some(b'[' | b'{') if depth == DEPTH_MAX => {
             invalid(bytes, position, "more than 128 levels of nesting")
+                .map_err(|error| SyntaxError { is_too_deep: true, ..error })
         }
         Some(b'[') => end_of_container(bytes, position, b']', depth, |_| ()),
         Some(b'{') => end_of_container(bytes, position, b'}', depth, |_| ()),

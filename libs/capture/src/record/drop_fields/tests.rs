@@ -51,6 +51,7 @@ fn body_without_a_dropped_field_keeps_its_text() {
 #[test]
 fn body_that_cannot_be_cleaned_is_unreadable() {
     let deep = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));
+    let deep_in_string = serde_json::Value::from(format!(r#"{{"email": "x", "a": {deep}}}"#));
     for body in [
         "",
         "email=x",
@@ -63,6 +64,7 @@ fn body_that_cannot_be_cleaned_is_unreadable() {
         r#"{"columns": ["email"], "data": [{"values": ["x"]}]}"#,
         r#"{"columns": ["email", "a"], "columns": ["a", "email"], "data": [[1, "x"]]}"#,
         &deep,
+        &deep_in_string.to_string(),
     ] {
         assert_eq!(clean(body), None, "{body:.80}");
     }
