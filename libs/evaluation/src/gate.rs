@@ -38,7 +38,6 @@ mod narrow;
 mod new_labels;
 mod notes;
 mod questions;
-mod recompute;
 mod record;
 mod relative;
 mod remark;
@@ -83,7 +82,6 @@ pub use live::{
     PromotedMetric, TESTED_ROWS_MAX, UnexpectedLabels, is_confidence, look_at_deployment,
     look_for_falls, promoted_metrics, share_of_look,
 };
-pub use recompute::RecomputeError;
 pub use record::{
     CheckRecord, ConditionKind, ConditionRecord, DecisionRecord, FirstSeedRecord, RECORD_FORMAT,
     RecordError, ResultsSource, ResultsSources, SeedsRecord, SiblingSources, SideRecord,

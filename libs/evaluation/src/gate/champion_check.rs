@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use super::champion_record::{ChampionCheck, ChampionMetric};
 use super::comparability::table_of;
 use super::conditions::{condition_spec, evaluate_per_slice};
-use super::default_method::default_estimator_by;
+use super::default_method::default_estimator;
 use super::figures::model_values;
 use super::input::{GateInput, ReleasedResults, Side};
 use super::record::ConditionKind;
@@ -18,9 +18,7 @@ use super::selection::{Scores, Selection};
 use super::siblings::{Recipe, Seeds};
 use super::spec::{CheckSpec, Goal, OnFail};
 use super::test_changes::moved_examples;
-use super::unchanged_examples::{
-    describe_relabeled, recipe, reduce, reduce_seeds, unchanged_examples,
-};
+use super::unchanged_examples::{recipe, reduce, reduce_seeds, unchanged_examples};
 use super::verdict::Verdict;
 use crate::results::{Results, Table};
 use crate::stats::PairedCounts;
@@ -33,7 +31,6 @@ pub(super) fn check_champion(
     input: &GateInput<'_>,
     seeds: &Seeds<'_>,
     released: &ReleasedResults,
-    has_release_2: bool,
 ) -> Option<ChampionCheck> {
     let champion = seeds.champion.as_ref()?.first;
     let groups = margins_by_metric(&input.spec.checks);
@@ -42,12 +39,12 @@ pub(super) fn check_champion(
     }
 
     let mut record = ChampionCheck::default();
-    if has_release_2 && let (Ok(then), Ok(now)) = (table_of(&released.side), table_of(champion)) {
+    if let (Ok(then), Ok(now)) = (table_of(&released.side), table_of(champion)) {
         let shared = then.shared_examples(now).count() + moved_examples(then, now);
         let [dropped, added] = [then, now].map(|table| (table.len() - shared) as u64);
         record.exchanged = (dropped > 0 && added > 0).then_some([dropped, added]);
     }
-    let shared = match SharedResults::of(released, champion, &seeds.candidate, has_release_2) {
+    let shared = match SharedResults::of(released, champion, &seeds.candidate) {
         Ok(shared) => shared,
         Err(reason) => return Some(ChampionCheck { unchecked: Some(reason), ..record }),
     };
@@ -55,7 +52,7 @@ pub(super) fn check_champion(
     let alpha = FALSE_ALARM_RATE / groups.len() as f64;
     let mut tested_groups = Vec::new();
     for checks in &groups {
-        match shared.test_champion(checks[0], alpha, seeds.has_release_2) {
+        match shared.test_champion(checks[0], alpha) {
             Ok(metric) => {
                 record.metrics.push(metric);
                 tested_groups.push(checks);
@@ -68,7 +65,7 @@ pub(super) fn check_champion(
 
     if record.is_worse() {
         for (metric, checks) in record.metrics.iter_mut().zip(tested_groups) {
-            let passes = checks.iter().all(|check| shared.candidate_passes(input, seeds, check));
+            let passes = checks.iter().all(|check| shared.candidate_passes(input, check));
             metric.candidate_passes = Some(passes);
         }
     }
@@ -108,7 +105,6 @@ impl<'a> SharedResults<'a> {
         released: &'a ReleasedResults,
         champion: &'a Side,
         candidate: &Recipe<'a>,
-        allows_new_labels: bool,
     ) -> Result<Self, String> {
         let then = match &released.side.results {
             Ok(Results::Rows(table)) => table,
@@ -117,10 +113,6 @@ impl<'a> SharedResults<'a> {
         };
         let now = table_of(champion).map_err(|_| "it has no per-example results of today")?;
         let (old, new) = unchanged_examples(then, now, released.has_same_data)?;
-        let shared = then.shared_examples(now).count();
-        if old.len() < shared && !allows_new_labels {
-            return Err(describe_relabeled(shared - old.len(), shared));
-        }
 
         let has_examples = table_of(candidate.first).is_ok_and(|table| table.ids == now.ids);
         Ok(Self {
@@ -135,12 +127,7 @@ impl<'a> SharedResults<'a> {
 
     /// Tests the first seed's model, which is the one that serves. It is paired with itself, so the
     /// variation between seeds does not count.
-    fn test_champion(
-        &self,
-        check: &CheckSpec,
-        alpha: f64,
-        has_release_2: bool,
-    ) -> Result<ChampionMetric, String> {
+    fn test_champion(&self, check: &CheckSpec, alpha: f64) -> Result<ChampionMetric, String> {
         let released = Scores::of(table_of(&self.released[0])?, &check.metric, "release")?;
         let today = Scores::of(table_of(&self.today)?, &check.metric, "champion")?;
         let value = |sample: &ConditionSample| {
@@ -159,7 +146,7 @@ impl<'a> SharedResults<'a> {
             sample => sample.ok(),
         };
         let scores_worse = sample.as_ref().is_some_and(|sample| {
-            let interval = default_estimator_by(has_release_2, check.stat, sample).interval(alpha);
+            let interval = default_estimator(check.stat, sample).interval(alpha);
             if check.goal == Goal::Max { interval.high < 0.0 } else { interval.low > 0.0 }
         });
 
@@ -182,12 +169,7 @@ impl<'a> SharedResults<'a> {
     }
 
     /// Applies the check's margin, with its slices and all seeds, to the released results.
-    fn candidate_passes(
-        &self,
-        input: &GateInput<'_>,
-        seeds: &Seeds<'_>,
-        check: &CheckSpec,
-    ) -> bool {
+    fn candidate_passes(&self, input: &GateInput<'_>, check: &CheckSpec) -> bool {
         let (Some(candidate), Some(released), Some(margin)) = (
             recipe("candidate", &self.candidate),
             recipe("champion", &self.released),
@@ -200,7 +182,7 @@ impl<'a> SharedResults<'a> {
             return false;
         };
 
-        let condition = condition_spec(input, seeds, check, ConditionKind::Margin, margin);
+        let condition = condition_spec(input, check, ConditionKind::Margin, margin);
         let records =
             evaluate_per_slice(&condition, (table, &candidate), Some((released_table, &released)));
         Verdict::all(records.iter().map(|record| record.verdict)) == Verdict::Pass

@@ -23,7 +23,7 @@ impl ConditionSpec<'_> {
     ) -> Option<ConditionRecord> {
         let is_perfect_bound = [(ConditionKind::Min, 1.0), (ConditionKind::Max, 0.0)]
             .contains(&(self.kind, self.bound));
-        if !is_perfect_bound || self.check.stat != Stat::Mean || !self.has_release_2 {
+        if !is_perfect_bound || self.check.stat != Stat::Mean {
             return None;
         }
 

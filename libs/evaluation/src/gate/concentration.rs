@@ -119,16 +119,6 @@ fn weighs_classes_alike(metric: &SetMetric) -> bool {
 }
 
 impl DecisionRecord {
-    /// Leaves the finding out of a recomputed decision if `stored` has none, as up to release 0.5.0.
-    pub(super) fn with_concentration_as_in(mut self, stored: &Self) -> Self {
-        if stored.concentration_sentence().is_none() {
-            let conditions = self.checks.iter_mut().flat_map(|check| &mut check.conditions);
-            conditions.for_each(|condition| condition.concentration = None);
-            self.findings = self.statistical_remarks();
-        }
-        self
-    }
-
     /// Describes the first check that a few examples decide.
     pub(super) fn concentration_sentence(&self) -> Option<String> {
         let (name, concentration) = self.checks.iter().find_map(|check| {

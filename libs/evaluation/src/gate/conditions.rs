@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use super::anchor::evaluate_on_last_results;
 use super::comparability::{Tolerance, comparable_tables};
 use super::evaluate::{ConditionSpec, Evidence};
-use super::identical::IdentityRule;
-use super::input::{Against, GateInput};
+use super::identical::identity_reason;
+use super::input::{Against, GateInput, Side};
 use super::record::{ConditionKind, ConditionRecord};
 use super::selection::{Scores, Source};
 use super::siblings::{Recipe, Seeds};
@@ -30,10 +30,10 @@ const SLICES_MAX: usize = 200;
 pub(super) fn evaluate_check(
     input: &GateInput<'_>,
     seeds: &Seeds<'_>,
-    identity: IdentityRule<'_>,
+    released: Option<&Side>,
     check: &CheckSpec,
 ) -> Vec<ConditionRecord> {
-    let condition = |kind, bound| condition_spec(input, seeds, check, kind, bound);
+    let condition = |kind, bound| condition_spec(input, check, kind, bound);
 
     let mut records = Vec::new();
     let bounds = [(ConditionKind::Min, check.min), (ConditionKind::Max, check.max)];
@@ -49,13 +49,13 @@ pub(super) fn evaluate_check(
         input.spec.if_none == IfNone::Absolute && *input.champion == Against::Nothing;
     if !skips_champion {
         let condition = condition(ConditionKind::Margin, margin);
-        records.extend(evaluate_margin(input, seeds, identity, &condition));
+        records.extend(evaluate_margin(input, seeds, released, &condition));
     }
     if let Some(margin) = input.spec.anchor_margin
         && check.has_absolute_margin()
     {
         let condition = condition(ConditionKind::AnchorMargin, margin);
-        records.extend(evaluate_margin(input, seeds, identity, &condition));
+        records.extend(evaluate_margin(input, seeds, released, &condition));
     }
     records
 }
@@ -63,7 +63,6 @@ pub(super) fn evaluate_check(
 /// Makes a check's estimates untestable if its metric needs two classes, and the whole test has one.
 pub(super) fn require_two_classes(
     input: &GateInput<'_>,
-    seeds: &Seeds<'_>,
     check: &CheckSpec,
     records: &mut [ConditionRecord],
 ) {
@@ -76,7 +75,7 @@ pub(super) fn require_two_classes(
     let reason = "all examples have the same class, so there can be no false positives; add examples \
                   of the other classes (for captured rows, set `capture.labels`), or check `recall`";
     for record in records.iter_mut().filter(|record| record.estimate.is_some()) {
-        let condition = condition_spec(input, seeds, check, record.kind, record.bound);
+        let condition = condition_spec(input, check, record.kind, record.bound);
         let untestable = condition.cannot_test_record(record.slice.as_deref(), reason.to_owned());
         *record = ConditionRecord { n: record.n, ..untestable };
     }
@@ -84,7 +83,6 @@ pub(super) fn require_two_classes(
 
 pub(super) fn condition_spec<'a>(
     input: &GateInput<'_>,
-    seeds: &Seeds<'_>,
     check: &'a CheckSpec,
     kind: ConditionKind,
     bound: f64,
@@ -96,8 +94,6 @@ pub(super) fn condition_spec<'a>(
         alpha: check.alpha.unwrap_or(input.spec.alpha),
         seed: input.seed,
         resamples: input.spec.resamples,
-        splits_seed_column: seeds.splits_seed_column,
-        has_release_2: seeds.has_release_2,
         promotes_inconclusive: input.spec.inconclusive == Inconclusive::Allow,
         is_holdout: input.spec.is_holdout,
         is_against_stage: kind == ConditionKind::Margin
@@ -131,7 +127,7 @@ fn evaluate_bound(condition: &ConditionSpec<'_>, recipe: &Recipe<'_>) -> Vec<Con
 fn evaluate_margin(
     input: &GateInput<'_>,
     seeds: &Seeds<'_>,
-    identity: IdentityRule<'_>,
+    released: Option<&Side>,
     condition: &ConditionSpec<'_>,
 ) -> Vec<ConditionRecord> {
     let spec = input.spec;
@@ -159,9 +155,10 @@ fn evaluate_margin(
 
     let tolerance = Tolerance::of(spec, evaluation);
     let is_shared_champion = condition.kind == ConditionKind::Margin && evaluation.is_shared();
-    let identity = if is_shared_champion { identity } else { identity.without_release() };
+    let released = if is_shared_champion { released } else { None };
     let metric = &condition.check.metric;
-    if let Some(reason) = identity.pass_reason(input.candidate, (baseline, role), metric, tolerance)
+    if let Some(reason) =
+        identity_reason(input.candidate, (baseline, role), released, metric, tolerance)
     {
         return vec![ConditionRecord {
             verdict: Verdict::Pass,
@@ -186,9 +183,7 @@ pub(super) fn evaluate_per_slice(
     baseline: Option<(&Table, &Recipe<'_>)>,
 ) -> Vec<ConditionRecord> {
     let evaluate = || -> Result<Vec<ConditionRecord>, String> {
-        if condition.has_release_2 {
-            table.check_group_table()?;
-        }
+        table.check_group_table()?;
 
         let name = &condition.check.metric;
         let evidence = Evidence {

@@ -16,7 +16,6 @@ use super::comparability::{Tolerance, comparable_tables};
 use super::conditions::{evaluate_check, require_two_classes};
 use super::further_anchors::FurtherAnchor;
 use super::gated_metrics::measure_candidate;
-use super::identical::IdentityRule;
 use super::input::{Against, GateInput, ReleasedResults, Side};
 use super::questions::{load_question, test_questions};
 use super::record::{CheckRecord, DecisionRecord, RECORD_FORMAT, SET_STAT, SideRecord};
@@ -33,6 +32,7 @@ use crate::stats::{benjamini_hochberg, holm};
 const CHAMPION_METHOD: &str = "release/2";
 
 impl DecisionRecord {
+    /// Returns whether the decision was made by the current rules, whose advice its report may give.
     pub(super) fn has_release_2(&self) -> bool {
         self.champion_method.as_deref() == Some(CHAMPION_METHOD)
     }
@@ -82,48 +82,18 @@ pub fn decide_with_anchors(
     released: Option<&ReleasedResults>,
     further_anchors: &[FurtherAnchor],
 ) -> Result<DecisionRecord, SpecError> {
-    let methods =
-        Methods { splits_seed_column: true, has_champion_method: true, has_release_2: true };
-    decide_by(methods, input, siblings, released, further_anchors)
-}
-
-/// The methods that an earlier release may have lacked when it made a decision.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Methods {
-    pub(super) splits_seed_column: bool,
-    pub(super) has_champion_method: bool,
-    /// With `release/1`, one changed label turned off the champion's check, an unchanged model could be
-    /// stopped, and there were no questions. Every rule that release 0.4.0 lacked depends on this.
-    pub(super) has_release_2: bool,
-}
-
-pub(super) fn decide_by(
-    Methods { splits_seed_column, has_champion_method, has_release_2 }: Methods,
-    input: &GateInput<'_>,
-    siblings: &Siblings,
-    released: Option<&ReleasedResults>,
-    further_anchors: &[FurtherAnchor],
-) -> Result<DecisionRecord, SpecError> {
     input.spec.validate()?;
-    let seeds = Seeds::of(input, siblings, further_anchors, splits_seed_column, has_release_2);
-    let identity = if has_champion_method {
-        IdentityRule::Model { released: released.map(|released| &released.side) }
-    } else {
-        IdentityRule::Weights
-    };
+    let seeds = Seeds::of(input, siblings, further_anchors);
 
-    let evaluate = |check| check_record(input, &seeds, identity, check);
+    let evaluate = |check| check_record(input, &seeds, released.map(|it| &it.side), check);
     let mut checks: Vec<CheckRecord> = input.spec.checks.iter().map(evaluate).collect();
-    // Up to release 0.3.0, whose records have no such method, one class was enough.
-    if has_champion_method {
-        for (check, record) in input.spec.checks.iter().zip(&mut checks) {
-            require_two_classes(input, &seeds, check, &mut record.conditions);
-        }
+    for (check, record) in input.spec.checks.iter().zip(&mut checks) {
+        require_two_classes(input, check, &mut record.conditions);
     }
     let mut questions = Vec::new();
-    if has_release_2 && let Some(released) = released {
+    if let Some(released) = released {
         for (check, record) in input.spec.checks.iter().zip(&mut checks) {
-            pass_unchanged_model(input, &seeds, released, check, &mut record.conditions);
+            pass_unchanged_model(input, released, check, &mut record.conditions);
         }
         questions = test_questions(input, released);
     }
@@ -159,14 +129,12 @@ pub(super) fn decide_by(
         further_anchors: further_anchors.iter().map(FurtherAnchor::to_record).collect(),
         notes: super::notes::notes(input, &seeds),
         seed_method: seeds.are_used().then(|| SEED_METHOD.to_owned()),
-        champion_method: has_champion_method
-            .then(|| if has_release_2 { CHAMPION_METHOD } else { "release/1" }.to_owned()),
+        champion_method: Some(CHAMPION_METHOD.to_owned()),
         released: released.map(released_record),
-        champion_check: released
-            .and_then(|released| check_champion(input, &seeds, released, has_release_2)),
+        champion_check: released.and_then(|released| check_champion(input, &seeds, released)),
         questions,
         remedy: if verdict == Verdict::CannotTest { baseline_remedy(input) } else { None },
-        metrics: if has_champion_method { measure_candidate(input) } else { Vec::new() },
+        metrics: measure_candidate(input),
         findings: Vec::new(),
         changes: super::changes::summarize(input),
         sources: None,
@@ -182,7 +150,7 @@ pub(super) fn decide_by(
 fn check_record(
     input: &GateInput<'_>,
     seeds: &Seeds<'_>,
-    identity: IdentityRule<'_>,
+    released: Option<&Side>,
     check: &CheckSpec,
 ) -> CheckRecord {
     let is_set_metric = match &input.candidate.results {
@@ -199,7 +167,7 @@ fn check_record(
         is_goal_assumed: check.is_goal_assumed,
         on_fail: check.on_fail,
         verdict: None,
-        conditions: evaluate_check(input, seeds, identity, check),
+        conditions: evaluate_check(input, seeds, released, check),
     }
 }
 
@@ -335,7 +303,7 @@ pub(super) fn results_of(against: &Against) -> Option<&Side> {
     }
 }
 
-pub(super) fn released_record(released: &ReleasedResults) -> ReleasedRecord {
+fn released_record(released: &ReleasedResults) -> ReleasedRecord {
     ReleasedRecord {
         side: side_record(&released.side, &released.siblings),
         unavailable: released.side.results.as_ref().err().cloned(),
@@ -344,7 +312,7 @@ pub(super) fn released_record(released: &ReleasedResults) -> ReleasedRecord {
     }
 }
 
-pub(super) fn side_record(side: &Side, siblings: &[Side]) -> SideRecord {
+fn side_record(side: &Side, siblings: &[Side]) -> SideRecord {
     let (results_digest, set_digest, examples, error_rows) = match &side.results {
         Ok(Results::Rows(table)) => (
             table.digest().to_string(),

@@ -25,15 +25,6 @@ pub(super) const CONTINUOUS_VALUES_MIN: usize = 20;
 
 /// Returns the default estimator of `stat`.
 pub(crate) fn default_estimator(stat: Stat, sample: &ConditionSample) -> Estimator {
-    default_estimator_by(true, stat, sample)
-}
-
-/// Like [`default_estimator`], by the rules of a decision that may be an earlier release's.
-pub(super) fn default_estimator_by(
-    has_release_2: bool,
-    stat: Stat,
-    sample: &ConditionSample,
-) -> Estimator {
     let design = sample.design();
     match (&sample.data, stat) {
         (SampleData::Values(values), _) if are_identical(values, stat) => Estimator::Exact(0.0),
@@ -41,7 +32,7 @@ pub(super) fn default_estimator_by(
             jackknife_estimator(candidate, baseline.as_ref(), &design)
         }
         (SampleData::Set { metric, candidate, baseline }, _) => {
-            set_metric_estimator(metric, candidate, baseline.as_ref(), design, has_release_2)
+            set_metric_estimator(metric, candidate, baseline.as_ref(), design)
         }
         (SampleData::Values(values), Stat::Quantile(q)) => {
             quantile_estimator(values, q, sample.is_iid(), &design)
@@ -193,7 +184,6 @@ fn set_metric_estimator(
     candidate: &SetScore,
     baseline: Option<&SetScore>,
     design: SampleDesign,
-    pairs_ratios: bool,
 ) -> Estimator {
     let is_auc = matches!(metric, SetMetric::RocAuc(_));
     let is_ranking = is_auc || matches!(metric, SetMetric::AveragePrecision(_));
@@ -230,8 +220,7 @@ fn set_metric_estimator(
     } else if is_error_metric {
         score = score.allow_skew(&spread, design.effective_units);
     }
-    if pairs_ratios
-        && let Some(own) = &candidate.ratio_terms
+    if let Some(own) = &candidate.ratio_terms
         && let Some(other) = baseline.and_then(|baseline| baseline.ratio_terms.as_ref())
         && !agree_by_chance(own, other)
     {

@@ -3,7 +3,7 @@
 //! A *cluster* is a group of examples that are not independent. A *slice* holds the examples with
 //! one value in the check's `by` column. An *anchor* is a fixed older model version.
 
-use super::default_method::default_estimator_by;
+use super::default_method::default_estimator;
 use super::estimator::Estimator;
 use super::named_method::named_estimator;
 use super::record::{ConditionKind, ConditionRecord};
@@ -46,10 +46,6 @@ pub(crate) struct ConditionSpec<'a> {
     pub(crate) alpha: f64,
     pub(crate) seed: u64,
     pub(crate) resamples: u32,
-    /// Whether the values of a `seed` column count as seeds.
-    pub(crate) splits_seed_column: bool,
-    /// False when a decision of release 0.4.0 or earlier is recomputed.
-    pub(crate) has_release_2: bool,
     /// Whether the gate has `inconclusive: allow`.
     pub(crate) promotes_inconclusive: bool,
     /// Whether the baseline is another stage of the run.
@@ -277,7 +273,7 @@ impl ConditionSpec<'_> {
         slice: Option<&str>,
     ) -> Result<ConditionRecord, SampleError> {
         let check = self.check;
-        let default = default_estimator_by(self.has_release_2, check.stat, sample);
+        let default = default_estimator(check.stat, sample);
         let default = self.adapt_to_margin(sample, default);
         let default_verdict = self.verdict(default.interval(self.alpha));
         let estimator = self.estimator(sample, seed, default)?;

@@ -8,55 +8,35 @@ use super::input::Side;
 use super::selection::{Scores, Source};
 use crate::results::Table;
 
-/// What must be identical for a margin to pass without a test.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum IdentityRule<'a> {
-    /// The rule of records without a `champion_method`.
-    Weights,
-    /// The weights, and either the evaluations or their scores.
-    Model {
-        /// The results at its release of a baseline that the candidate's evaluation has scored.
-        /// Only they can show a change that affects both sides.
-        released: Option<&'a Side>,
-    },
-}
-
-impl IdentityRule<'_> {
-    /// Returns the rule for a baseline whose released results do not apply.
-    pub(super) fn without_release(self) -> Self {
-        match self {
-            Self::Weights => Self::Weights,
-            Self::Model { .. } => Self::Model { released: None },
-        }
+/// Returns why the candidate cannot be worse than the baseline in `metric`, if that is so: they have
+/// the same weights, and the same evaluations or scores.
+///
+/// `released` has the results at its release of a baseline that the candidate's evaluation has scored.
+/// Only they can show a change that affects both sides.
+pub(super) fn identity_reason(
+    candidate: &Side,
+    (baseline, role): (&Side, &str),
+    released: Option<&Side>,
+    metric: &str,
+    tolerance: Tolerance,
+) -> Option<String> {
+    if baseline.model.is_empty() || candidate.model != baseline.model {
+        return None;
     }
 
-    /// Returns why the candidate cannot be worse than the baseline in `metric`, if that is so.
-    pub(super) fn pass_reason(
-        self,
-        candidate: &Side,
-        (baseline, role): (&Side, &str),
-        metric: &str,
-        tolerance: Tolerance,
-    ) -> Option<String> {
-        if baseline.model.is_empty() || candidate.model != baseline.model {
-            return None;
-        }
-
-        let identical =
-            format!("the candidate is byte-identical to the {role}, so it cannot be worse");
-        let Self::Model { released } = self else { return Some(identical) };
-        let has_same_key = |side: &Side| side.evaluation_key == candidate.evaluation_key;
-        let with_known_key = released.filter(|side| !side.evaluation_key.is_empty());
-        if has_same_key(baseline) && with_known_key.is_none_or(has_same_key) {
-            return Some(identical);
-        }
-
-        let (table, _) = comparable_tables(candidate, baseline, tolerance).ok()?;
-        let scores_alike =
-            |side: &Side| table_of(side).is_ok_and(|other| have_equal_scores(table, other, metric));
-        (scores_alike(baseline) && released.is_none_or(scores_alike))
-            .then(|| format!("the candidate has the {role}'s weights and the same scores"))
+    let has_same_key = |side: &Side| side.evaluation_key == candidate.evaluation_key;
+    let with_known_key = released.filter(|side| !side.evaluation_key.is_empty());
+    if has_same_key(baseline) && with_known_key.is_none_or(has_same_key) {
+        return Some(format!(
+            "the candidate is byte-identical to the {role}, so it cannot be worse"
+        ));
     }
+
+    let (table, _) = comparable_tables(candidate, baseline, tolerance).ok()?;
+    let scores_alike =
+        |side: &Side| table_of(side).is_ok_and(|other| have_equal_scores(table, other, metric));
+    (scores_alike(baseline) && released.is_none_or(scores_alike))
+        .then(|| format!("the candidate has the {role}'s weights and the same scores"))
 }
 
 /// Returns whether two tables share answered examples, and agree on all that they share.

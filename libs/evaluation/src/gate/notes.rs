@@ -15,7 +15,7 @@ pub(super) fn notes(input: &GateInput<'_>, seeds: &Seeds<'_>) -> Vec<String> {
     for recipe in distinct_recipes(seeds) {
         let role = recipe.role;
         let sides = std::iter::once(recipe.first).chain(recipe.siblings.iter().copied());
-        let on_results = sides.flat_map(|side| side_notes(input, side, role, seeds.has_release_2));
+        let on_results = sides.flat_map(|side| side_notes(input, side, role));
         for text in recipe.note_on_copies().into_iter().chain(on_results) {
             match notes.iter_mut().find(|(existing, _)| *existing == text) {
                 Some((_, roles)) if roles.contains(&role) => {}
@@ -52,12 +52,7 @@ fn retries_note(seeds: &Seeds<'_>) -> Option<String> {
     ))
 }
 
-fn side_notes(
-    input: &GateInput<'_>,
-    side: &Side,
-    role: &'static str,
-    has_release_2: bool,
-) -> Vec<String> {
+fn side_notes(input: &GateInput<'_>, side: &Side, role: &'static str) -> Vec<String> {
     let table = match &side.results {
         Ok(Results::Rows(table)) => table,
         Ok(Results::Flat(flat)) => return flat.warnings.clone(),
@@ -82,9 +77,7 @@ fn side_notes(
             if !matches!(scores.source, Source::Grouped(_)) {
                 notes.extend(mean_error_rate_note(table, check));
             }
-            if has_release_2 {
-                notes.extend(table.no_spread_note(&check.metric));
-            }
+            notes.extend(table.no_spread_note(&check.metric));
         }
     }
     notes

@@ -5,7 +5,7 @@
 
 use super::concentration::Concentration;
 use super::correlation::Correlation;
-use super::default_method::default_estimator_by;
+use super::default_method::default_estimator;
 use super::evaluate::{ConditionSpec, Evidence, smallest_alpha};
 use super::figures::{POWER, model_values};
 use super::input::Side;
@@ -31,11 +31,7 @@ impl ConditionSpec<'_> {
         sample: &ConditionSample,
         slice: Option<&str>,
     ) -> Result<ConditionRecord, SampleError> {
-        let seeds = if self.splits_seed_column {
-            SeedSample::of_columns(evidence, examples, sample)?
-        } else {
-            None
-        };
+        let seeds = SeedSample::of_columns(evidence, examples, sample)?;
         let record = match &seeds {
             Some(seeds) if seeds.seeds_max() > 1 => {
                 self.record_over_seeds(evidence, seeds, slice)?
@@ -49,14 +45,10 @@ impl ConditionSpec<'_> {
         };
 
         let has_uneven_seeds = seeds.is_some_and(|seeds| seeds.has_uneven_column);
-        let correlation =
-            if self.has_release_2 { Correlation::find(evidence, examples, sample) } else { None };
+        let correlation = Correlation::find(evidence, examples, sample);
         // Every class is rare in a small slice, as its interval shows.
-        let concentration = if self.has_release_2 && slice.is_none() {
-            Concentration::find(evidence, examples, sample)
-        } else {
-            None
-        };
+        let concentration =
+            if slice.is_none() { Concentration::find(evidence, examples, sample) } else { None };
         Ok(ConditionRecord { has_uneven_seeds, correlation, concentration, ..record })
     }
 
@@ -143,11 +135,7 @@ impl ConditionSpec<'_> {
         let stat = self.check.stat;
         let seed = self.resampling_seed(evidence, sample.seeds_max().min(PAIRS_MAX), slice);
         let estimator = SeedEstimator::of(stat, sample, |pair| {
-            self.estimator(
-                pair,
-                seed,
-                self.adapt_to_margin(pair, default_estimator_by(self.has_release_2, stat, pair)),
-            )
+            self.estimator(pair, seed, self.adapt_to_margin(pair, default_estimator(stat, pair)))
         })?;
         let estimator = estimator.with_stretched_baseline(self.baseline_factor());
         let condition = self.in_metric_unit(estimator.variation.baseline.map(|it| it.mean))?;
@@ -156,7 +144,7 @@ impl ConditionSpec<'_> {
         record.clusters = sample.layout.clusters.as_ref().map(|(_, count)| *count as u64);
         if self.check.method.is_some() {
             let default = SeedEstimator::of(stat, sample, |pair| {
-                Ok(self.adapt_to_margin(pair, default_estimator_by(self.has_release_2, stat, pair)))
+                Ok(self.adapt_to_margin(pair, default_estimator(stat, pair)))
             })?;
             let default = default.with_stretched_baseline(self.baseline_factor());
             let default_verdict = condition.verdict(default.interval(self.alpha));

@@ -30,10 +30,6 @@ pub(super) struct Seeds<'a> {
     pub(super) champion: Option<Recipe<'a>>,
     pub(super) anchor: Option<Recipe<'a>>,
     pub(super) further_anchors: Vec<(&'a FurtherAnchor, Option<Recipe<'a>>)>,
-    /// False when a decision of release 0.2.0 is recomputed, which averaged a `seed` column.
-    pub(super) splits_seed_column: bool,
-    /// False when a decision of release 0.4.0 or earlier is recomputed.
-    pub(super) has_release_2: bool,
 }
 
 /// The models that one way of training gave.
@@ -60,8 +56,6 @@ impl<'a> Seeds<'a> {
         input: &GateInput<'a>,
         siblings: &'a Siblings,
         further_anchors: &'a [FurtherAnchor],
-        splits_seed_column: bool,
-        has_release_2: bool,
     ) -> Self {
         let baseline = |role, against: &'a Against, siblings: &'a [Side]| match against {
             Against::Model(first) => Some(Recipe::of(role, first, siblings)),
@@ -74,8 +68,6 @@ impl<'a> Seeds<'a> {
             further_anchors: (further_anchors.iter())
                 .map(|it| (it, baseline("anchor", &it.model, &it.siblings)))
                 .collect(),
-            splits_seed_column,
-            has_release_2,
         }
     }
 
@@ -99,12 +91,12 @@ impl<'a> Seeds<'a> {
         }
     }
 
-    /// Returns whether any side has siblings, or a `seed` column that is split.
+    /// Returns whether any side has siblings, or a `seed` column.
     pub(super) fn are_used(&self) -> bool {
         self.recipes().any(|recipe| {
             let has_column =
                 matches!(&recipe.first.results, Ok(Results::Rows(table)) if table.has_seed_column());
-            !recipe.siblings.is_empty() || (self.splits_seed_column && has_column)
+            !recipe.siblings.is_empty() || has_column
         })
     }
 }

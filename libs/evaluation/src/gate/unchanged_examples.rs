@@ -32,13 +32,10 @@ pub(super) fn unchanged_examples(
     let (old, new): (Vec<usize>, Vec<usize>) =
         shared().filter(|pair| labels(pair).is_none_or(|(old, new)| old == new)).unzip();
     if old.is_empty() {
-        return Err(describe_relabeled(shared().count(), shared().count()));
+        let count = shared().count();
+        return Err(format!("the label differs in {count} of {count} examples"));
     }
     Ok((old, new))
-}
-
-pub(super) fn describe_relabeled(count: usize, shared: usize) -> String {
-    format!("the label differs in {count} of {shared} examples")
 }
 
 pub(super) fn recipe<'a>(role: &'static str, sides: &'a [Cow<'_, Side>]) -> Option<Recipe<'a>> {

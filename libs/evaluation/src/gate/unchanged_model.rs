@@ -9,7 +9,6 @@ use super::conditions::condition_spec;
 use super::identical::have_equal_scores;
 use super::input::{Against, GateInput, ReleasedResults, Side};
 use super::record::{ConditionKind, ConditionRecord};
-use super::siblings::Seeds;
 use super::spec::{CheckSpec, OnFail};
 use super::verdict::Verdict;
 use crate::results::MetricData;
@@ -17,7 +16,6 @@ use crate::results::MetricData;
 /// Passes those `conditions` of `check` that must not stop an unchanged model.
 pub(super) fn pass_unchanged_model(
     input: &GateInput<'_>,
-    seeds: &Seeds<'_>,
     released: &ReleasedResults,
     check: &CheckSpec,
     conditions: &mut [ConditionRecord],
@@ -51,7 +49,7 @@ pub(super) fn pass_unchanged_model(
             | ConditionKind::Margin
             | ConditionKind::AnchorMargin => continue,
         };
-        let condition = condition_spec(input, seeds, check, record.kind, record.bound);
+        let condition = condition_spec(input, check, record.kind, record.bound);
         let untested = condition.cannot_test_record(record.slice.as_deref(), reason.to_owned());
         *record = ConditionRecord { verdict: Verdict::Pass, ..untested };
     }

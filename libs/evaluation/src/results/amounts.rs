@@ -28,9 +28,4 @@ impl Table {
         };
         amount.get_or_init(read).as_ref()
     }
-
-    /// Lets only metrics be summed, as releases up to 0.4.0 did.
-    pub(crate) fn hide_label_amounts(&mut self) {
-        self.label_amounts = [None.into(), None.into()];
-    }
 }

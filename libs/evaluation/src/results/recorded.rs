@@ -10,8 +10,8 @@ use super::options::ResultsOptions;
 /// Release 0.2.0 counted a `Total` row as an example, told the ID `1.0` from `1`, and read no
 /// partition columns. Up to 0.3.0, the files of promptfoo and Inspect were read like any other, and
 /// in 0.4.0 promptfoo's `results.json` still was. Up to 0.5.0, a single `proba_` column gave no metric.
-/// If only such a reading has the recorded digest, it is returned, so that the decision's figures
-/// can be recomputed.
+/// If only such a reading has the recorded digest, it is returned, so that `gate diff` shows the
+/// examples that the decision counted.
 pub fn parse_recorded(
     parts: &[ResultsPart<'_>],
     options: &ResultsOptions,

@@ -161,13 +161,7 @@ fn each_check_is_compared_with_its_own_anchor_and_reports_name_it() {
     assert!(record.render_markdown().contains("anchor of b"), "{}", record.render_markdown());
     assert_eq!(record.for_anchor_of(None).anchor.map(|it| it.label).as_deref(), Some("m@1"));
 
-    let stored = DecisionRecord::from_bytes(&record.to_bytes()).expect("a record");
-    let recompute = |further| {
-        let (anchors, siblings) = ((&champion, further), &Siblings::default());
-        stored.recompute_with_anchors(&candidate, &champion, anchors, siblings, None)
-    };
-    assert_eq!(recompute(&further[..]), Ok(record));
-    assert!(recompute(&[]).is_err());
+    assert_eq!(DecisionRecord::from_bytes(&record.to_bytes()).expect("a record"), record);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use runyard_evaluation::gate::BaselineEvaluation::{self, AsReleased, Shared, Stage};
 use runyard_evaluation::gate::{
-    Against, CheckSpec, DecisionRecord, Differences, GateInput, GateSpec, Side, Verdict,
+    Against, CheckSpec, Differences, GateInput, GateSpec, Side, Verdict,
 };
 
 use crate::champion::{decide, margin, model, release};
@@ -50,15 +50,6 @@ fn same_weights_skip_the_test_if_the_evaluations_or_the_scores_are_the_same() {
         let record = judge(&spec, &model("a", 90), &with_own_evaluation(model("a", 90)));
         assert_eq!(record.verdict, Verdict::Pass);
     }
-}
-
-#[test]
-fn record_without_a_champion_method_is_recomputed_by_weights_alone() {
-    let (candidate, champion) = (model("a", 60), with_own_evaluation(model("a", 90)));
-    let record = judge(&GateSpec { stored: true, ..margin(0.02) }, &candidate, &champion);
-    let old = DecisionRecord { champion_method: None, ..record };
-    let again = old.recompute(&candidate, &champion, &Against::Nothing).expect("the same inputs");
-    assert_eq!((again.verdict, again.champion_method), (Verdict::Pass, None));
 }
 
 #[test]
@@ -128,7 +119,7 @@ fn gated_metrics_cover_the_whole_test_even_if_no_condition_does() {
 }
 
 #[test]
-fn precision_and_f1_need_two_classes_in_the_whole_test_but_old_records_stand() {
+fn precision_and_f1_need_two_classes_in_the_whole_test() {
     let model = |negatives: usize| {
         let row = |i: usize| {
             let group = if i < 100 { "a" } else { "b" };
@@ -149,8 +140,4 @@ fn precision_and_f1_need_two_classes_in_the_whole_test_but_old_records_stand() {
         assert_eq!(decide(metric, None, 0).verdict, Verdict::Pass, "{metric}");
     }
     assert_eq!(decide("f1", Some("region"), 10).verdict, Verdict::Pass);
-
-    let old = DecisionRecord { champion_method: None, ..decide("f1", None, 0) };
-    let again = old.recompute(&model(0), &Against::Nothing, &Against::Nothing);
-    assert_eq!(again.expect("the same inputs").verdict, Verdict::Pass);
 }

@@ -35,7 +35,7 @@ pub(crate) fn decide(
     decide_over(spec, released, [today, candidate], &Siblings::default())
 }
 
-/// Decides on narrowed results, and checks that the stored record is recomputed from whole ones.
+/// Decides on narrowed results, and checks that whole ones give the record that is stored.
 fn decide_over(
     spec: &GateSpec,
     released: ReleasedResults,
@@ -50,12 +50,9 @@ fn decide_over(
     let record = decide_with_release(&input, siblings, Some(&narrowed)).expect("a valid spec");
 
     let stored = DecisionRecord::from_bytes(&record.to_bytes()).expect("a record");
-    let champion = Against::Model(today);
-    let recompute = |released: Option<ReleasedResults>| {
-        stored.recompute_with_release(&candidate, &champion, anchor, siblings, released.as_ref())
-    };
-    assert_eq!(recompute(Some(released)).as_ref(), Ok(&record));
-    assert!(recompute(None).is_err());
+    let whole = GateInput { candidate: &candidate, champion: &Against::Model(today), ..input };
+    assert_eq!(stored, record);
+    assert_eq!(decide_with_release(&whole, siblings, Some(&released)), Ok(stored));
     record
 }
 

@@ -1,6 +1,6 @@
 //! Tests `min: 1` and `max: 0` on columns of 0s and 1s.
 
-use runyard_evaluation::gate::{Against, CheckSpec, DecisionRecord, GateSpec, Side, Verdict};
+use runyard_evaluation::gate::{Against, CheckSpec, GateSpec, Side, Verdict};
 use runyard_evaluation::results::{ErrorRows, Missing, ResultsOptions};
 
 use crate::gate::{accuracy, gate, judge, latency, numbers, reason, side, side_with};
@@ -68,17 +68,11 @@ fn checklist_covers_every_seed_and_sample() {
 }
 
 #[test]
-fn other_columns_and_recorded_decisions_keep_their_interval() {
+fn other_columns_keep_their_interval() {
     let none = Against::Nothing;
     let spec = gate([CheckSpec { min: Some(1.0), ..latency() }]);
     let record = judge(&spec, &side("m", &numbers(20, |i| i as f64)), &none);
     assert_eq!(record.verdict, Verdict::Pass);
-
-    let model = suite("1,0,", ErrorRows::Zero);
-    let champion_method = Some("release/1".into());
-    let recorded = DecisionRecord { champion_method, ..judge(&checklists(None), &model, &none) };
-    let recomputed = recorded.recompute(&model, &none, &none).expect("the same results");
-    assert_eq!(recomputed.verdict, Verdict::Inconclusive);
 }
 
 #[test]

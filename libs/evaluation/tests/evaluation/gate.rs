@@ -2,7 +2,7 @@
 
 use runyard_evaluation::gate::{
     Against, CheckSpec, Correction, DecisionRecord, GateInput, GateSpec, Goal, IfNone, MethodName,
-    OnFail, RECORD_FORMAT, RecomputeError, RecordError, Side, SpecError, Stat, Verdict, decide,
+    OnFail, RECORD_FORMAT, RecordError, Side, SpecError, Stat, Verdict, decide,
 };
 use runyard_evaluation::results::{ErrorRows, Missing, ResultsOptions, parse};
 
@@ -472,16 +472,10 @@ fn decision_record_is_reproducible_byte_for_byte() {
     let bytes = record.to_bytes();
     let stored = DecisionRecord::from_bytes(&bytes).expect("its own bytes");
     assert_eq!(stored.to_bytes(), bytes, "reading loses nothing");
-    let again =
-        stored.recompute(&candidate, &champion, &Against::Nothing).expect("the same inputs");
-    assert_eq!(again.to_bytes(), bytes);
+    assert_eq!(judge(&stored.spec, &candidate, &champion).to_bytes(), bytes);
 
-    let tampered = side("b", &both(0.2));
-    assert_eq!(
-        stored.recompute(&tampered, &champion, &Against::Nothing),
-        Err(RecomputeError::Other { which: "candidate", what: "the results' digest" })
-    );
-    assert!(stored.recompute(&candidate, &Against::Nothing, &Against::Nothing).is_err());
+    let other = judge(&spec, &side("b", &both(0.2)), &champion);
+    assert_ne!(other.candidate.results_digest, stored.candidate.results_digest);
     let now = format!("{{\"format\":{RECORD_FORMAT},");
     let newer = String::from_utf8(bytes).expect("json").replace(&now, "{\"format\":9,");
     let error = DecisionRecord::from_bytes(newer.as_bytes()).expect_err("a newer one");

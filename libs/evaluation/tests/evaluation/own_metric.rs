@@ -380,15 +380,6 @@ fn verdict_says_that_a_few_groups_decide() {
         assert!(note.contains("from 4 of 20") && note.contains("at least 25"), "{note}");
     }
     assert_eq!(few_examples_note(&compare(&files(0.6).side(), &files(0.5).side())), None);
-
-    let (candidate, none) = (with_rare_class(0.9), Against::Nothing);
-    let record = bound(&candidate);
-    let mut of_release_0_5 = record.clone();
-    of_release_0_5.checks[0].conditions[0].concentration = None;
-    of_release_0_5.findings = of_release_0_5.statistical_remarks();
-    for stored in [record, of_release_0_5] {
-        assert_eq!(stored.recompute(&candidate, &none, &none), Ok(stored));
-    }
 }
 
 #[test]

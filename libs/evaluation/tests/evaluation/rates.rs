@@ -92,27 +92,22 @@ fn forecaster(name: &str, extra: &str, miss: fn(u32) -> f64) -> Side {
     side(name, &format!("id,y_true,y_pred,sales,{extra}\n{}", String::from_iter((0..280).map(row))))
 }
 
-/// Returns today's decision, and the one that release 0.4.0 made.
-fn judge_forecasts(metric: &str, extra: &str, miss: fn(u32) -> f64) -> [DecisionRecord; 2] {
+fn judge_forecasts(metric: &str, extra: &str, miss: fn(u32) -> f64) -> DecisionRecord {
     let spec = gate([CheckSpec { margin: Some(0.001), goal: Goal::Min, ..check(metric) }]);
     let candidate = forecaster("new", extra, miss).narrowed_to(&spec);
     let champion = Against::Model(forecaster("old", extra, |_| 0.5).narrowed_to(&spec));
 
-    let record = judge(&spec, &candidate, &champion);
-    let mut old = record.clone();
-    old.champion_method = Some("release/1".into());
-    [record, old.recompute(&candidate, &champion, &Against::Nothing).expect("the same inputs")]
+    judge(&spec, &candidate, &champion)
 }
 
 #[test]
-fn wape_sums_the_ground_truth_and_is_paired_in_new_decisions() {
-    for (column, old_verdict) in [("y_true", Verdict::CannotTest), ("sales", Verdict::Inconclusive)]
-    {
+fn wape_sums_the_ground_truth_and_is_paired() {
+    for column in ["y_true", "sales"] {
         let metric = format!("sum(absolute_error) / sum({column})");
-        let [new, old] = judge_forecasts(&metric, "store", |_| 0.51);
-        assert_eq!((new.verdict, old.verdict), (Verdict::Pass, old_verdict));
-        assert!((value(&new).expect("a value") - 0.1401).abs() < 1e-12);
-        assert_eq!(new.changes.expect("the errors stand in").scores[0].score, "absolute_error");
+        let record = judge_forecasts(&metric, "store", |_| 0.51);
+        assert_eq!(record.verdict, Verdict::Pass);
+        assert!((value(&record).expect("a value") - 0.1401).abs() < 1e-12);
+        assert_eq!(record.changes.expect("the errors stand in").scores[0].score, "absolute_error");
     }
 
     let classes = judge_alone("sum(correct) / sum(y_true)", "id,y_true,y_pred\na,x,x\nb,y,x\n");
@@ -135,9 +130,9 @@ fn correlated_differences_are_noted_until_the_results_name_clusters() {
         report
     };
     for metric in ["mae", "rmse", "sum(absolute_error) / sum(sales)"] {
-        assert_eq!(judge_forecasts(metric, "store", f64::from).map(is_noted), [true, false]);
-        assert_eq!(judge_forecasts(metric, "cluster_id", f64::from).map(is_noted), [false; 2]);
+        assert!(is_noted(judge_forecasts(metric, "store", f64::from)));
+        assert!(!is_noted(judge_forecasts(metric, "cluster_id", f64::from)));
     }
     // These differences vary only by rounding.
-    assert_eq!(judge_forecasts("mae", "store", |_| 0.1).map(is_noted), [false; 2]);
+    assert!(!is_noted(judge_forecasts("mae", "store", |_| 0.1)));
 }

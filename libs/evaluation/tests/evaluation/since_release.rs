@@ -1,8 +1,8 @@
 //! Tests what a gate makes of the changes since the champion's release.
 
 use runyard_evaluation::gate::{
-    Against, BaselineEvaluation, CheckSpec, DecisionRecord, GateInput, GateSpec, Inconclusive,
-    ReleasedResults, Siblings, Side, SinceRelease, Verdict, decide_with_release,
+    Against, BaselineEvaluation, CheckSpec, GateInput, GateSpec, Inconclusive, ReleasedResults,
+    Siblings, Side, SinceRelease, Verdict, decide_with_release,
 };
 
 use crate::champion::{decide, margin, model, release};
@@ -16,20 +16,9 @@ fn edited_release(old: &str, new: &str) -> ReleasedResults {
 #[test]
 fn one_changed_label_does_not_hide_a_fallen_champion() {
     let released = edited_release("e0001,1", "e0001,2");
-    let record = decide(&margin(0.02), released.clone(), model("a", 51), model("b", 79));
+    let record = decide(&margin(0.02), released, model("a", 51), model("b", 79));
     assert!(record.approval_reason().is_some());
     assert_eq!(record.champion_check.as_ref().expect("a check").metrics[0].examples, 999);
-
-    let old = DecisionRecord { champion_method: Some("release/1".into()), ..record };
-    let (champion, siblings) = (Against::Model(model("a", 51)), Siblings::default());
-    let again = old.recompute_with_release(
-        &model("b", 79),
-        &champion,
-        &Against::Nothing,
-        &siblings,
-        Some(&released),
-    );
-    assert_eq!(again.expect("the same inputs").approval_reason(), None);
 }
 
 #[test]

@@ -318,6 +318,5 @@ fn assumed_direction_stands_beside_the_figure_in_every_report() {
             assert_eq!(report.lines().any(says_so), is_goal_assumed, "{report}");
         }
         assert!(!record.spec.checks[0].is_goal_assumed, "older clients could not read the spec");
-        assert_eq!(record.recompute(&candidate, &champion, &Against::Nothing), Ok(record));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::slice::from_ref;
 
-use runyard_evaluation::gate::{Against, CheckSpec, DecisionRecord, Side, Stat, Verdict};
+use runyard_evaluation::gate::{CheckSpec, DecisionRecord, Side, Stat, Verdict};
 
 use super::{assert_says, condition, is_right, judge_seeds, margin, models};
 use crate::gate::{accuracy, gate, latency, side};
@@ -58,21 +58,10 @@ fn seed_column_gives_the_interval_of_sibling_models_for_every_kind_of_metric() {
 }
 
 #[test]
-fn decision_that_averaged_the_column_is_recomputed_to_its_narrower_interval() {
+fn gain_within_the_spread_of_a_seed_column_is_inconclusive() {
     let (candidate, champion) = (complete("new", &CANDIDATE), complete("old", &CHAMPION));
     let record = judge_seeds(&margin(0.0), from_ref(&candidate), from_ref(&champion));
     assert_eq!(record.verdict, Verdict::Inconclusive);
-
-    let champion = Against::Model(champion);
-    let recompute =
-        |record: &DecisionRecord| record.recompute(&candidate, &champion, &Against::Nothing);
-    assert_eq!(recompute(&record).as_ref(), Ok(&record));
-    let earlier =
-        recompute(&DecisionRecord { seed_method: None, ..record }).expect("the same inputs");
-    assert_eq!(
-        (earlier.verdict, condition(&earlier).method.as_deref()),
-        (Verdict::Pass, Some("skew-t/1"))
-    );
 }
 
 #[test]

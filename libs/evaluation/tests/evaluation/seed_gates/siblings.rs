@@ -1,8 +1,7 @@
 //! Tests gates on one model for each training seed.
 
 use runyard_evaluation::gate::{
-    Against, CheckSpec, DecisionRecord, GateSpec, Inconclusive, MethodName, RecomputeError,
-    Siblings, Side, Standing, Verdict,
+    CheckSpec, DecisionRecord, GateSpec, Inconclusive, MethodName, Side, Standing, Verdict,
 };
 
 use super::{assert_says, compare, condition, judge_seeds, margin, models};
@@ -150,22 +149,12 @@ fn aggregate_numbers_get_an_interval_over_seeds() {
 }
 
 #[test]
-fn decision_over_siblings_is_recomputed_only_from_all_of_them() {
+fn stored_decision_names_the_siblings_of_both_sides() {
     let (candidate, champion) = (models("candidate", &[88.0, 85.0]), models("old", &[82.0, 84.0]));
     let bytes = judge_seeds(&margin(0.0), &candidate, &champion).to_bytes();
     let stored = DecisionRecord::from_bytes(&bytes).expect("its own bytes");
 
-    let siblings = Siblings {
-        candidate: candidate[1..].to_vec(),
-        champion: champion[1..].to_vec(),
-        anchor: Vec::new(),
-    };
-    let champion = Against::Model(champion[0].clone());
-    let again =
-        stored.recompute_with_siblings(&candidate[0], &champion, &Against::Nothing, &siblings);
-    assert_eq!(again.expect("the same inputs").to_bytes(), bytes);
-    assert_eq!(
-        stored.recompute(&candidate[0], &champion, &Against::Nothing),
-        Err(RecomputeError::Other { which: "candidate", what: "the list of its siblings" })
-    );
+    assert_eq!(stored.to_bytes(), bytes);
+    assert_eq!(stored.candidate.siblings[0].model, candidate[1].model);
+    assert_eq!(stored.champion.expect("a champion").siblings[0].model, champion[1].model);
 }
