@@ -1,4 +1,4 @@
-version: 1
+version: 3
 name: tiny
 defaults: { resources: { cpu: 0.1 } }
 stages:

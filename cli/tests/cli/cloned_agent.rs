@@ -11,7 +11,7 @@ const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 /// agent has been detected.
 const LINES: usize = 200;
 const PATIENCE: Duration = Duration::from_secs(120);
-const PIPELINE: &str = r#"version: 1
+const PIPELINE: &str = r#"version: 3
 name: long
 stages:
   count:

@@ -14,7 +14,7 @@ const OVER: Duration = Duration::from_secs(120);
 /// evaluation writes fixed rows.
 const PIPELINE: &str = include_str!("../tiny.yaml");
 
-const FAILS: &str = "version: 1\nname: fails\ndefaults: { resources: { cpu: 0.1 } }\nstages:\n  a:\n    \
+const FAILS: &str = "version: 3\nname: fails\ndefaults: { resources: { cpu: 0.1 } }\nstages:\n  a:\n    \
                      run: echo the last words; exit 3\n  b: { run: \"true\", needs: a }\n";
 
 const EXAMPLES: &str = r#"version: 3

@@ -7,11 +7,11 @@ mod message_text;
 mod offline;
 mod operator;
 mod permissions;
-mod pipeline_upgrade;
 mod prompt;
 mod queries;
 mod releases;
 mod roles;
 mod strict_validation;
+mod validate;
 
 runyard_testkit::kill_descendants_on_exit!();

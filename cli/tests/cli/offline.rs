@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-const GOOD: &str = "version: 1\nname: demo\nstages:\n  train:\n    run: python train.py\n";
+const GOOD: &str = "version: 3\nname: demo\nstages:\n  train:\n    run: python train.py\n";
 const BAD: &str =
-    "version: 1\nname: demo\nstages:\n  train:\n    run: python train.py\n    gpu: 4\n";
+    "version: 3\nname: demo\nstages:\n  train:\n    run: python train.py\n    gpu: 4\n";
 
 pub(crate) struct Home {
     dir: tempfile::TempDir,
@@ -82,7 +82,7 @@ fn validate_accepts_valid_and_rejects_invalid_pipeline() {
 #[test]
 fn validate_checks_referenced_files_exist() {
     let home = Home::new();
-    let stage = "version: 1\nname: d\nstages:\n  a:\n    run: \"true\"\n";
+    let stage = "version: 3\nname: d\nstages:\n  a:\n    run: \"true\"\n";
     home.write("runyard.yaml", &format!("{stage}    python: nope.txt\n"));
     let wrong = home.run(&["validate", "--format", "github"]);
     assert_eq!(code(&wrong), 5, "{}", err(&wrong));

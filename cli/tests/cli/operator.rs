@@ -10,7 +10,7 @@ const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// One stage that finishes and one that keeps running.
-const PIPELINE: &str = "version: 1\nname: two\ndefaults: { resources: { cpu: 0.1 } }\nstages:\n  \
+const PIPELINE: &str = "version: 3\nname: two\ndefaults: { resources: { cpu: 0.1 } }\nstages:\n  \
                         short: { run: \"true\" }\n  long:\n    run: sleep 600\n    needs: short\n    \
                         resources: { gpu: 1, cpu: 0.1 }\n";
 
@@ -133,7 +133,7 @@ fn irreversible_commands_prompt_only_on_a_terminal() {
 fn the_logs_of_tasks_that_run_at_once_are_followed_at_once() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let folder = cluster.folder("repository");
-    let both = "version: 1\nname: both\ndefaults: { resources: { cpu: 0.1 } }\nstages:\n  t:\n    \
+    let both = "version: 3\nname: both\ndefaults: { resources: { cpu: 0.1 } }\nstages:\n  t:\n    \
                 run: echo here; sleep 600\n    matrix: { axes: { n: [0, 1] } }\n";
     write_files(&folder, &[("runyard.yaml", both)]);
     let run = cluster.cli(&folder, &["run", "-d"]).exits(0).stdout;

@@ -29,7 +29,7 @@ fn wait_task(cluster: &Cluster, run: &str, state: &str) {
     });
 }
 
-const CHAIN: &str = "version: 1\nname: chain\ndefaults: { resources: { cpu: 0.1 } }\nstages:\n  \
+const CHAIN: &str = "version: 3\nname: chain\ndefaults: { resources: { cpu: 0.1 } }\nstages:\n  \
     make:\n    run: sh make.sh\n    code: [make.sh]\n    outputs: { word: out, second: also }\n  \
     use:\n    run: cat \"$RUNYARD_INPUT_WORD/word\" \"$RUNYARD_INPUT_DATA/rows.csv\" && mkdir got && echo x > got/x\n    \
     code: [use.sh]\n    inputs: { word: make.word, data: \"file:data\" }\n    outputs: { got: got }\n";
@@ -104,9 +104,9 @@ fn plan_predicts_cache_hits_and_uploads_nothing() {
     cluster.stop();
 }
 
-const FAILS: &str = "version: 1\nname: fails\ndefaults: { resources: { cpu: 0.1 } }\nstages:\n  \
+const FAILS: &str = "version: 3\nname: fails\ndefaults: { resources: { cpu: 0.1 } }\nstages:\n  \
     a: { run: \"echo first; echo the last words; exit 3\" }\n  b: { run: \"true\", needs: a }\n";
-const SLOW: &str = "version: 1\nname: slow\nstages:\n  \
+const SLOW: &str = "version: 3\nname: slow\nstages:\n  \
     a: { run: \"echo begun; sleep 600\", resources: { cpu: 0.1 }, lost-after: 10m }\n";
 
 fn why(cluster: &Cluster, folder: &Path, target: &str) -> Value {

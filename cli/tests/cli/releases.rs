@@ -113,9 +113,7 @@ http.urlopen(http.Request(url, body, {"Content-Type": "application/json"}))
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let folder = cluster.folder("repository");
     let (until_gate, _) = PIPELINE.split_once("  serve:").expect("a deploy stage");
-    let pipeline = until_gate
-        .replace("version: 1", "version: 2")
-        .replace("mkdir", "python3 alias.py && mkdir");
+    let pipeline = until_gate.replace("mkdir", "python3 alias.py && mkdir");
     write_files(&folder, &[("runyard.yaml", &pipeline), ("alias.py", SET_ALIAS)]);
     cluster.cli(&folder, &["models", "add", "tiny", "alias.py"]).exits(0);
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use runyard_harness::{HaCluster, wait_for, write_files};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
-const PIPELINE: &str = "version: 1\nname: one\nstages:\n  a: { run: python3 train.py }\n";
+const PIPELINE: &str = "version: 3\nname: one\nstages:\n  a: { run: python3 train.py }\n";
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[test]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use runyard_leader::run_policy::concurrency_groups;
-use runyard_pipeline::Notify;
+use runyard_pipeline::{Notify, Severity, parse_despite_errors, parse_with_params};
 use runyard_proto::v1::{Git, SubmitRequest};
 use runyard_replication::ProposalError;
 use runyard_requests::admission::storage_quota;
@@ -119,11 +119,27 @@ async fn fire(
     }
 }
 
-/// Returns the `notify:` of the submitted file, whose run may have been archived.
+/// Returns the `notify:` of the submitted file, whose run may have been archived. A refused file has it
+/// too, so that the refusal is reported.
 pub async fn template_webhooks(template: &RunTemplate) -> Vec<Notify> {
     let file = template.file.clone();
-    let parsed = blocking(move || runyard_pipeline::parse(&file.name, &file.text).ok()).await;
-    parsed.ok().flatten().map(|parsed| parsed.pipeline.notify).unwrap_or_default()
+    let pipeline = blocking(move || parse_despite_errors(&file.name, &file.text, &file.params));
+    pipeline.await.ok().flatten().map(|pipeline| pipeline.notify).unwrap_or_default()
+}
+
+/// Returns the cause and the remedy if this release refuses the submitted file, which an earlier one
+/// accepted. Blocks.
+pub fn template_refusal(template: &RunTemplate) -> Option<String> {
+    let RunTemplate { file, run, .. } = template;
+    let diagnostics = parse_with_params(&file.name, &file.text, &file.params).err()?;
+    // An old version may be the cause of the other errors.
+    let errors = diagnostics.iter().filter(|it| it.severity == Severity::Error);
+    let error = errors.min_by_key(|it| it.code != runyard_pipeline::Code::UnsupportedVersion)?;
+    Some(format!(
+        "the trigger repeats {run}, whose file is refused ({} in {}): {}; then submit the pipeline \
+         again with `runyard run`",
+        error.code, error.file, error.message
+    ))
 }
 
 /// Submits the template again, with the checks that its user's own submission would get now.
@@ -133,6 +149,12 @@ async fn submit(
     template: &RunTemplate,
     firing: &DataFiring,
 ) -> Result<(), Status> {
+    let stored = template.clone();
+    let refusal = blocking(move || template_refusal(&stored)).await;
+    if let Some(refusal) = refusal.map_err(grpc_status::task_failed("parse the pipeline"))? {
+        return Err(Status::invalid_argument(refusal));
+    }
+
     let _guard = ctx.store.guard_against_collection();
     let (commit, branch) = (template.git.commit.clone(), template.git.branch.clone());
     let request = SubmitRequest {

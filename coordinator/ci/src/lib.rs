@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 pub use self::context::{CiContext, CiHost};
-pub use self::data_triggers::template_webhooks;
+pub use self::data_triggers::{template_refusal, template_webhooks};
 pub use self::poll::manual::{RefPreview, RefRunOptions, RefTarget, preview_ref, start_at_ref};
 
 /// Starts polling, data triggers and delivery. All end with `stop`.

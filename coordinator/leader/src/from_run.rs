@@ -9,7 +9,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use runyard_pipeline::{FromRun, PythonSource, Stage, StageRole, sourced_files};
+use runyard_pipeline::{FromRun, PythonSource, Stage, StageRole, can_hide_failure};
 use runyard_proto::v1::CodeFile;
 use runyard_state::State;
 use runyard_state::entity::{Attempt, ResolvedInput, ResolvedSource, Run, Task, TaskState};
@@ -68,6 +68,12 @@ impl<'a> AdhocTask<'a> {
             .ok_or("it has not succeeded")?;
         if task.result.has_misread_inputs || !task.result.unverified_mounts.is_empty() {
             return Err("its inputs may have changed while it ran".to_owned());
+        }
+        // Version 1 ran commands with plain `sh -c`.
+        if run.pipeline.version == 1 && stage.run.as_deref().is_some_and(can_hide_failure) {
+            return Err(
+                "it ran without `-e` and `pipefail`, so it may have crashed unnoticed".to_owned()
+            );
         }
         Ok(Self { run, stage, task, attempt })
     }
@@ -135,7 +141,7 @@ impl<'a> AdhocTask<'a> {
     }
 }
 
-/// Returns whether an ad hoc command and a stage's command differ only in what the CLI adds to each.
+/// Returns whether an ad hoc command and a stage's command differ only in what `init` adds.
 fn is_same_command((adhoc, command): (&String, &String)) -> bool {
     // `init` restores the directories that a stage loses with the snapshot's files at its outputs.
     let is_mkdir =
@@ -143,13 +149,7 @@ fn is_same_command((adhoc, command): (&String, &String)) -> bool {
     let lines = |text: &str| {
         Vec::from_iter(text.trim().lines().filter(|it| !is_mkdir(it)).map(str::to_owned))
     };
-    let (adhoc, wanted) = (lines(adhoc), lines(command));
-
-    // `run` defines `source` for a command that calls it, and a stage's shell has it.
-    let defines_source = adhoc.first().is_some_and(|line| line.starts_with("command -v source "));
-    // That definition is a quoted copy of the command and one more line.
-    let is_rest_same = adhoc.len() == 2 * wanted.len() + 1 && adhoc.ends_with(&wanted);
-    adhoc == wanted || defines_source && is_rest_same && !sourced_files(command).is_empty()
+    lines(adhoc) == lines(command)
 }
 
 fn stage_packages_file(stage: &Stage) -> Option<&str> {

@@ -71,7 +71,7 @@ pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Optio
     let concurrency = draft.concurrency.map(|(concurrency, _span)| concurrency);
 
     Some(Pipeline {
-        version: cx.file_version,
+        version: Pipeline::LATEST_VERSION,
         name,
         params,
         stages,

@@ -1,6 +1,6 @@
 //! Diagnostic codes and their `explain` pages. A code is never reused with a different meaning.
 //!
-//! `NotBuilt` in a name means "not implemented", in this release or in an older one.
+//! `NotBuilt` in a name means "not implemented".
 
 use std::fmt;
 
@@ -32,6 +32,10 @@ macro_rules! codes {
     };
 }
 
+/// The codes of warnings that are never reported. `ignore-warnings:` still accepts them.
+pub(crate) const RETIRED_WARNINGS: &[&str] =
+    &["RY0505", "RY0523", "RY0601", "RY0602", "RY0603", "RY0604", "RY0605", "RY0606", "RY0607"];
+
 codes! {
     Syntax = "RY0101", "invalid YAML",
         "The file could not be parsed as a single YAML 1.2 document. The reported location is where the \
@@ -55,8 +59,9 @@ codes! {
     MissingKey = "RY0107", "missing key",
         "A required key is missing. The error points to the incomplete section and says what to add.";
     UnsupportedVersion = "RY0108", "unsupported version",
-        "`version` specifies the file format. This release reads versions 1 to 3. Use `version: 3` in new \
-         files; `runyard validate --upgrade --to 3` converts an older file and lists what changes.";
+        "`version` specifies the file format. This release reads only `version: 3`, also in imported \
+         files, where the key is optional. To convert a file of version 1 or 2, write `version: 3`, and \
+         check its stages against the table of differences in the changelog's entry for 0.7.0.";
     BadName = "RY0109", "invalid name",
         "A name must have 1 to 63 characters from `a-z 0-9 . _ -`, begin and end with a letter or digit, \
          and not contain `..`. These rules prevent lookalike names. A stage name cannot contain `.` at all, \
@@ -108,10 +113,6 @@ codes! {
         "Anyone who knows a webhook's URL can post to it, so `url` and `signing-key` under `notify:` take \
          the name of a secret. Store the value with `runyard secrets set SLACK_URL` and write `url: \
          SLACK_URL`. If the value was already committed, replace the webhook or key.";
-    NeedsNewerVersion = "RY0120", "key requires a newer file version",
-        "`import:` requires `version: 2`. So do `shell:` and `if-false:`, because version 1 runs every \
-         command with `/bin/sh -c`, and passes a boolean with its value. `runyard validate --upgrade` \
-         rewrites the file and lists what else changes.";
     ArgsMisplaced = "RY0121", "`args` may not reach the program",
         "`args:` appends the parameters to the end of `run:`, so `run:` must end in its only program. \
          Comments and setup commands such as `cd` and `export` may come first, and redirections are \
@@ -261,9 +262,6 @@ codes! {
     NothingAbsolute = "RY0504", "first model cannot be tested",
         "With `if-none: absolute`, the first model has no champion to compare with, so it is tested only \
          against the checks' `min` and `max`. In this gate, no rejecting check has either.";
-    SetMetric = "RY0505", "dataset-level metrics are not computed by an older release",
-        "This release computes metrics such as F1 and AUC from predictions and never reports this code. If \
-         you see it, upgrade the CLI or coordinator that reported it.";
     UnusedSecret = "RY0506", "unused secret",
         "A secret is declared at the top level, but no stage lists it under its own `secrets:`. A secret is \
          passed only to the stages that list it.";
@@ -309,7 +307,7 @@ codes! {
          parameters and inputs. After a change to the preprocessing, the prompt or the architecture, that \
          is not the model that was released.\n\nName the test data and the scoring code in the evaluation, \
          as in `test: { inputs: [data], files: [score.py] }`. The champion then gets only these from the \
-         new run, and everything else from its release. Files of version 1 or 2 do not get this warning.";
+         new run, and everything else from its release.";
     TestInputFromStage = "RY0516", "test input comes from a stage",
         "Earlier stages never run again for the champion, so it gets this input as the candidate's run made \
          it. If that stage scales, encodes or tokenizes the examples for the candidate, the champion is \
@@ -336,9 +334,6 @@ codes! {
     SuspiciousPath = "RY0522", "path may not be the one intended",
         "The paths of outputs, results and checkpoints expand no variables, and cannot be inside a mount. \
          A checkpoint path and an invalid pattern are taken literally.";
-    CachedWithoutOutputs = "RY0523", "stage without outputs is cached",
-        "Before version 3, such a stage does not run again when a model alias returns to an earlier \
-         version. Add `cache: false` if it acts outside Runyard.";
     OldModelFiles = "RY0524", "committed files can pass for the model",
         "The code snapshot has files under the path at which a model was written, and the model does not \
          replace them. Code that reads that path could load an old model. Add the files to .runyardignore, \
@@ -347,7 +342,7 @@ codes! {
         "Every process of the stage that handles the signal gets it. The workers of PyTorch's DataLoader \
          handle TERM by exiting, so the training can crash before it saves. Use the default, USR1.";
     NewMetricDirection = "RY0530", "doubtful direction of a metric",
-        "Like RY0507, for names whose direction is new in 0.5.0, such as `cost` and `latencyMs`. With the \
+        "Like RY0507, for names such as `cost` and `latencyMs`. With the \
          wrong `goal`, a worse model passes.";
     CachedTiming = "RY0531", "times may come from the cache",
         "A cached evaluation keeps the times of the day and node on which it ran, and no interval covers \
@@ -362,91 +357,24 @@ codes! {
         "Only a schedule's `date` sets the date parameter. Other triggers use its default, so each of their \
          runs works on that one day. Use a default that is no date, such as `latest`, and handle it in the \
          stage.";
-    FailureIgnored = "RY0601", "version 1 ignores a failed command",
-        "Version 1 runs `run:` with `/bin/sh -c`, so only the last command of the script or of a pipe decides \
-         the result. A stage whose training crashed can succeed and be cached. Version 2 uses `bash -eo \
-         pipefail`; `runyard validate --upgrade` converts the file. To stay with version 1, begin the script \
-         with `set -e`, and redirect to a file instead of using a pipe.";
-    ShebangIgnored = "RY0602", "version 1 ignores `#!`",
-        "Version 1 runs every command with `/bin/sh -c`, to which a `#!` line is a comment. Version 2 runs \
-         the interpreter that the line names; `runyard validate --upgrade` converts the file.";
-    ArgsMayBeLost = "RY0603", "version 1 may misplace `args`",
-        "`args:` appends the parameters to the end of `run:`. After `&& echo done`, a pipe or a `# comment`, \
-         the program does not get them and runs with its defaults. Version 2 rejects such a stage; see \
-         RY0121 for the fixes.";
-    BooleanFlagValue = "RY0604", "version 1 passes a boolean flag with a value",
-        "With `args: flags`, version 1 passes `--amp true` or `--amp false`. argparse's `store_true` rejects \
-         the value, and `type=bool` reads both as true. Version 2 passes `--amp` or nothing. Ignore this \
-         warning if the program parses the two words.";
-    GpuModelSubstring = "RY0605", "version 1 matches part of a GPU model",
-        "Version 1 accepts a GPU whose name contains the requested text, so `A10` matches an A100 and `L4` \
-         an L40S. Version 2 matches whole words; `runyard validate --upgrade` converts the file.";
-    GpuUuids = "RY0606", "version 1 passes GPU UUIDs",
-        "Version 1 sets `CUDA_VISIBLE_DEVICES` to UUIDs, which vLLM and the DeepSpeed launcher try to parse \
-         as integers. Version 2 counts from 0 wherever other GPUs are hidden from the stage; `runyard \
-         validate --upgrade` converts the file.";
-    CheckpointRules = "RY0607", "version 1 expects renamed checkpoints",
-        "Version 1 expects each checkpoint to appear in the checkpoint directory complete and under a new \
-         name. Hugging Face Trainer, Lightning, Accelerate and `torch.save` write in place, which needs \
-         version 2; `runyard validate --upgrade` converts the file. Ignore this warning if the program \
-         renames each finished checkpoint into the directory.";
-    TriggersNotBuilt = "RY0901", "this trigger is not supported by an older release",
-        "This release supports `dataset` and `model` triggers and never reports this code. If you see it, \
-         upgrade the CLI or coordinator that reported it.";
-    ConcurrencyNotBuilt = "RY0903", "`concurrency` is not supported by an older release",
-        "This release supports `concurrency` and never reports this code. If you see it, upgrade the CLI \
-         or coordinator that reported it.";
-    TuneNotBuilt = "RY0904", "`tune` is not supported by an older release",
-        "This release supports `tune` and never reports this code. If you see it, upgrade the CLI \
-         or coordinator that reported it.";
-    LaunchNotBuilt = "RY0906", "`launch: mpi` is not supported by an older release",
-        "This release supports `launch: mpi` and never reports this code. If you see it, upgrade the CLI \
-         or coordinator that reported it.";
     RemoteInputNotBuilt = "RY0907", "this remote input is not implemented yet",
         "This release fetches `s3://`, `https://` and `hf://` inputs, but not `gs://` or `az://`. Use \
-         the store's S3 interface, or `mount:/PATH` for data on the host. If this code is reported for \
-         another scheme, upgrade the CLI or coordinator that reported it.";
-    DatasetNotBuilt = "RY0908", "datasets are not supported by an older release",
-        "This release supports `dataset://` and never reports this code. If you see it, \
-         upgrade the CLI or coordinator that reported it.";
+         the store's S3 interface, or `mount:/PATH` for data on the host.";
     DeviceShareNotBuilt = "RY0909", "`nvlink` is not implemented yet",
         "This release cannot require NVLink between a worker's GPUs. Label the nodes that have it, and \
-         select them with `resources: { labels: { nvlink: 'yes' } }`. If this code is reported for a share \
-         (`gpu: 0.5`) or for `mig`, upgrade the CLI or coordinator that reported it.";
-    // RY0910 ("`checkpoint` is not built yet") is retired and must not be reused.
-    AnchorNotBuilt = "RY0911", "`anchor` is not supported by an older release",
-        "This release supports `anchor` and never reports this code. If you see it, upgrade the CLI \
-         or coordinator that reported it.";
-    // RY0912 ("`exclusive` is not built yet") is retired and must not be reused.
+         select them with `resources: { labels: { nvlink: 'yes' } }`.";
     RolloutNotBuilt = "RY0913", "this rollout is not implemented yet",
         "This release supports the strategies `canary`, `blue-green` and `shadow`, but not `recreate` or \
-         `rolling`. If this code is reported for `blue-green` or for several `steps`, upgrade the CLI or \
-         coordinator that reported it.";
-    CondaNotBuilt = "RY0914", "`conda` is not supported by an older release",
-        "This release supports `conda` and never reports this code. If you see it, upgrade the CLI \
-         or coordinator that reported it.";
+         `rolling`.";
     ServingNotBuilt = "RY0915", "this serving option is not implemented yet",
         "`protocol` is `http`, `grpc`, or `none` for a worker that takes no requests; `tcp` and `http2` are \
-         not supported. If this code is reported for anything else, upgrade the CLI or coordinator that \
-         reported it.";
-    SweepRefNotBuilt = "RY0916", "sweep references are not supported by an older release",
-        "This release supports `sweep.best` and `sweep.top(n)` and never reports this code. If you see it, \
-         upgrade the CLI or coordinator that reported it.";
-    ParquetNotBuilt = "RY0917", "Parquet results are not supported by an older release",
-        "This release reads Parquet and never reports this code. If you see it, upgrade the CLI \
-         or coordinator that reported it.";
+         not supported.";
     LockNotBuilt = "RY0918", "this lock file format is not implemented yet",
         "`uv.lock` and `poetry.lock` are supported. Export other lock files to a requirements file: \
          `pipenv requirements > requirements.txt` or `pdm export -o requirements.txt`.";
-    // RY0919 ("`digest` of a mount is not built yet") is retired and must not be reused.
 }
 
 impl Code {
-    /// Returns whether the code reports a valid key or value that is not implemented yet.
-    pub fn is_not_built(self) -> bool {
-        self.as_str().starts_with("RY09")
-    }
-
     /// Returns the code with this name, in any letter case.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|code| code.as_str().eq_ignore_ascii_case(name))
@@ -454,7 +382,7 @@ impl Code {
 
     /// Returns whether a warning can have this code. New warnings get the next code in `RY05..`.
     pub(crate) fn can_warn(self) -> bool {
-        ["RY05", "RY06"].iter().any(|prefix| self.as_str().starts_with(prefix))
+        self.as_str().starts_with("RY05")
             || matches!(
                 self,
                 Self::OutOfRange
@@ -525,10 +453,19 @@ mod tests {
     }
 
     #[test]
+    fn retired_codes_are_not_reused() {
+        let errors = "RY0120 RY0901 RY0903 RY0904 RY0906 RY0908 RY0910 RY0911 RY0912 RY0914 RY0916 \
+                      RY0917 RY0919";
+        for code in errors.split(' ').chain(RETIRED_WARNINGS.iter().copied()) {
+            assert_eq!(Code::from_name(code), None);
+        }
+    }
+
+    #[test]
     fn only_the_warnings_of_release_0_4_fail_strict_validation() {
         assert_eq!(
             codes().iter().filter(|code| code.can_warn() && code.fails_strict()).count(),
-            21
+            20
         );
     }
 

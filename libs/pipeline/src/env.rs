@@ -91,17 +91,6 @@ fn rewritten_argument(stage: &Stage, name: &Name, value: &str) -> Option<(String
     Some((variable, hydra::rewrite(value, commas)?))
 }
 
-/// Appends the parameters to the command as in version 1, where a boolean has a value like any other
-/// parameter.
-pub fn command_with_args(run: &str, args: Option<Args>, params: &[Name]) -> String {
-    let Some(args) = args else { return run.to_owned() };
-    let mut command = run.trim_end().to_owned();
-    for name in params {
-        command += &format_argument(args, name, name.as_str());
-    }
-    command
-}
-
 /// Formats a parameter as a reference to its environment variable, so that no value is ever parsed
 /// as shell code.
 fn format_argument(args: Args, name: &Name, written_name: &str) -> String {
@@ -126,11 +115,8 @@ mod tests {
 
     #[test]
     fn a4_appended_args_reference_env_vars_instead_of_inlining_values() {
-        let names = [Name::new("lr").unwrap()];
-        let flags = command_with_args("python t.py\n", Some(Args::Flags), &names);
-        assert_eq!(flags, "python t.py --lr \"$RUNYARD_PARAM_LR\"");
-        let hydra = command_with_args("python t.py", Some(Args::Hydra), &names);
-        assert_eq!(hydra, "python t.py lr=\"$RUNYARD_PARAM_LR\"");
-        assert_eq!(command_with_args("x", None, &names), "x");
+        let name = Name::new("lr").unwrap();
+        assert_eq!(format_argument(Args::Flags, &name, "lr"), " --lr \"$RUNYARD_PARAM_LR\"");
+        assert_eq!(format_argument(Args::Hydra, &name, "lr"), " lr=\"$RUNYARD_PARAM_LR\"");
     }
 }

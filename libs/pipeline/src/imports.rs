@@ -58,7 +58,7 @@ pub(crate) fn load_files(cx: &mut ReadContext<'_>) -> Option<FileTrees> {
         for (path, span) in &loader.missing {
             let message = format!("the imported file `{}` was not sent", excerpt(path));
             cx.error(Code::BadImport, span, message);
-            cx.help("submit the pipeline with `runyard run` of release 0.3.0 or later");
+            cx.help("submit the pipeline with `runyard run`, which sends its imports");
         }
     }
     (!cx.has_errors()).then_some(FileTrees { main, imported: loader.imported })

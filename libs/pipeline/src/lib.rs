@@ -45,7 +45,6 @@ mod trigger_filters;
 mod trigger_paths;
 mod trigger_warnings;
 mod untrusted_labels;
-mod upgrade;
 mod wandb;
 mod yaml;
 
@@ -58,21 +57,23 @@ pub use changed_gates::changed_gates;
 pub use codes::{Code, codes, explain};
 pub use diagnostic::{Diagnostic, Label, Severity};
 pub use env::{
-    argument_variables, command_line, command_with_args, deployment_variable, input_variable,
-    matrix_variable, param_variable, params_env, variable_suffix,
+    argument_variables, command_line, deployment_variable, input_variable, matrix_variable,
+    param_variable, params_env, variable_suffix,
 };
 pub use imports::PipelineText;
 pub use include::{IncludeFilter, include_matches};
 pub use model_places::add_model_places;
 pub use params::{ParamError, resolve_date_param, resolve_params};
-pub use parse::{Parsed, missing_secrets, missing_test_files, parse, parse_with_params};
+pub use parse::{
+    Parsed, missing_secrets, missing_test_files, parse, parse_despite_errors, parse_with_params,
+};
 pub use patterns::{PathPatterns, PatternDialect, PatternError};
 pub use preparation::{add_preparation_stages, remove_overlap_checks, reuse_preparations_of};
 pub use private_server::with_server;
 pub use read::METHODS;
 pub use schedule::{day_of_firing, last_firing_in, next_firing_after};
 pub use schema::schema;
-pub use script::{InvokedFile, InvokedKind, sourced_files};
+pub use script::{InvokedFile, InvokedKind, can_hide_failure};
 pub use snapshot_paths::{fresh_paths, invoked_files, unmatched_code_patterns};
 pub use snapshot_warnings::{all_snapshot_warnings, snapshot_warnings};
 pub use switches::{OmittedSwitch, omitted_switches};
@@ -84,7 +85,4 @@ pub use trigger_warnings::{
     PushGroup, TriggerWarning, is_pipeline_file_name, unmatched_trigger_paths,
 };
 pub use untrusted_labels::{untrusted_label_warning, untrusted_label_warnings};
-pub use upgrade::{
-    ChangeTopic, StageChange, UpgradedFile, upgrade, upgrade_to, version_1_warnings,
-};
 pub use wandb::{WandbSweep, convert_wandb_sweep};

@@ -74,6 +74,20 @@ pub fn parse_with_params(
     })
 }
 
+/// Returns what a stored file declares, even if this release refuses it. The result is for describing the
+/// file and for its `notify:`, and must never run. `None` if the file has no name or no valid graph.
+pub fn parse_despite_errors(
+    file_name: &str,
+    source: &str,
+    params: &BTreeMap<String, String>,
+) -> Option<Pipeline> {
+    let mut cx = ReadContext::new(SourceFile::new(file_name, source));
+    cx.choices.overrides.clone_from(params);
+    let trees = load_files(&mut cx)?;
+    let draft = read::read_root(&mut cx, &trees);
+    check::check(&mut cx, draft)
+}
+
 fn parse_verbatim(
     file_name: &str,
     source: &str,

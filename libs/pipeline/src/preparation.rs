@@ -291,7 +291,7 @@ mod tests {
 
     fn expanded(stages: &str) -> Pipeline {
         let parsed =
-            crate::parse("runyard.yaml", &format!("version: 2\nname: p\nstages:\n{stages}"));
+            crate::parse("runyard.yaml", &format!("version: 3\nname: p\nstages:\n{stages}"));
         let mut pipeline = parsed.unwrap_or_else(|errors| panic!("{errors:#?}")).pipeline;
         add_preparation_stages(&mut pipeline, |source| {
             (source.to_string() == "dataset://outside@1").then_some("s3://bucket/outside")

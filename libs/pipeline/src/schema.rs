@@ -135,7 +135,7 @@ pub(crate) struct ParamReference(#[schemars(regex(pattern = r"\$\{\{ *params\.")
 #[derive(JsonSchema)]
 #[schemars(transparent)]
 #[expect(dead_code, reason = "only used to generate the schema")]
-pub(crate) struct Version(#[schemars(range(min = 1, max = 3))] u32);
+pub(crate) struct Version(#[schemars(range(min = 3, max = 3))] u32);
 
 schema_alternatives! {
     /// A string or a list of strings.
@@ -203,13 +203,13 @@ schema_maps! {
         /// How parameters are appended to the command.
         style: Args,
         /// With `flags`, the argument to pass for each named boolean when it is false, such as
-        /// `{ anneal: --no-anneal }`. Requires version 2. Default: nothing is passed.
+        /// `{ anneal: --no-anneal }`. Default: nothing is passed.
         /// The text is split at spaces, without quotes or variables.
         if_false: Option<BTreeMap<String, String>>,
     }
     /// A Runyard pipeline.
     struct File {
-        /// The version of the file format: 3, or 1 or 2 to keep the behaviour of older files.
+        /// The version of the file format: 3.
         version: Version,
         /// The pipeline's name. Runs are named NAME-1, NAME-2 and so on.
         name: NameText,
@@ -239,8 +239,8 @@ schema_maps! {
         /// The stages by name, in any order. Their dependencies determine the order in which they
         /// run. Required unless the file has `import`.
         stages: Option<BTreeMap<String, Stage>>,
-        /// Files of the same repository whose stages are added, relative to this file. Requires
-        /// version 2. See [Imports](stages.md#imports).
+        /// Files of the same repository whose stages are added, relative to this file.
+        /// See [Imports](stages.md#imports).
         /// Imports can nest 4 deep. Symlinks, patterns and URLs are refused.
         import: Option<OneOrMany>,
     }
@@ -272,7 +272,7 @@ schema_maps! {
         /// The timeout for each attempt of stages that do not set `timeout`.
         timeout: Option<Duration>,
         /// Whether stages reuse cached results. Does not apply to exclusive stages. Default: true,
-        /// but from version 3 not for a stage that left no outputs, results or metrics.
+        /// but not for a stage that left no outputs, results or metrics.
         cache: Option<bool>,
         /// Glob patterns for the files whose changes invalidate the cache. Default: all files.
         code: Option<OneOrMany>,
@@ -291,7 +291,6 @@ schema_maps! {
         /// name.
         env: Option<BTreeMap<String, Scalar>>,
         /// The interpreter of commands that have neither their own `shell` nor a `#!` line.
-        /// Requires version 2.
         shell: Option<String>,
         /// How parameters are appended to the commands of stages that do not set `args`. Default:
         /// `none`.
@@ -330,13 +329,12 @@ schema_maps! {
         /// The stage waits until a user with at least this role runs `runyard approve`. Default: no
         /// approval.
         approval: Option<Role>,
-        /// The command or script. Required, except in gate and deploy stages. Version 2 runs it
+        /// The command or script. Required, except in gate and deploy stages. It runs
         /// with `bash -eo pipefail`, unless `shell` or a `#!` line names another interpreter.
-        /// Version 1 runs it with `/bin/sh -c`.
         run: Option<String>,
         /// The interpreter of the command, with optional arguments, such as `python` or `zsh -e`.
-        /// `bash` alone means `bash -eo pipefail`, and `sh` alone means `sh -e`. Requires version
-        /// 2, and cannot be combined with a `#!` line. Default: `bash`.
+        /// `bash` alone means `bash -eo pipefail`, and `sh` alone means `sh -e`. Cannot be
+        /// combined with a `#!` line. Default: `bash`.
         shell: Option<String>,
         /// The stage's inputs. Each input's path is passed in `$RUNYARD_INPUT_NAME`. A deploy
         /// stage pins them in its revision, and so cannot use `mount:`.
@@ -392,7 +390,7 @@ schema_maps! {
         /// The timeout for each attempt. Default: none.
         timeout: Option<Duration>,
         /// Whether to reuse the result of an identical earlier stage. Default: true, or false for
-        /// an exclusive stage and, from version 3, for one that left no outputs, results or metrics.
+        /// an exclusive stage and for one that left no outputs, results or metrics.
         cache: Option<bool>,
         /// An ad hoc run whose result the stage takes without running, as long as it has that run's
         /// files, command, variables, inputs and packages. `runyard init --from-run` writes it.
@@ -420,7 +418,7 @@ schema_maps! {
         /// file.
         secrets: Option<OneOrMany>,
         /// How parameters are appended to the command: `flags` as `--name VALUE`, `hydra` as
-        /// `name=VALUE`. In version 2, `flags` passes a boolean as `--name` or not at all, and `run`
+        /// `name=VALUE`. `flags` passes a boolean as `--name` or not at all, and `run`
         /// must end in its only program. Default: `none`.
         args: Option<ArgsOr>,
         /// Makes the stage an evaluation and locates its per-example results. Default with
@@ -475,8 +473,8 @@ schema_maps! {
         labels: Option<BTreeMap<String, ScalarOrMany>>,
     }
     struct Gpu {
-        /// The acceptable GPU models, such as `[H100, A100]`. Version 2 matches whole words of
-        /// the model name, and version 1 any part of it. Default: any model.
+        /// The acceptable GPU models, such as `[H100, A100]`. Matches whole words of
+        /// the model name. Default: any model.
         any: Option<OneOrMany>,
         /// The number of GPUs for each worker, from 1 to 1024. Default: 1.
         count: Option<CountOr>,

@@ -1,17 +1,15 @@
 //! Analyses the shell code of `run:` without running it: whether appended arguments reach its
-//! program, which failures it ignores, and which files it runs.
+//! program, whether it can hide a failure, and which files it runs.
 
 mod appended_args;
-mod ignored_failures;
 mod lexer;
 mod programs;
 
 pub(crate) use appended_args::args_obstacle;
-pub(crate) use ignored_failures::ignored_failures;
 pub(crate) use programs::invoked_files;
 pub use programs::{InvokedFile, InvokedKind};
 
-use self::lexer::{TokenKind, tokenize};
+use self::lexer::{ShellToken, TokenKind, tokenize};
 
 /// Shells with POSIX syntax for words, quotes and variables.
 const SHELLS: &[&str] = &["sh", "bash", "dash", "ash", "ksh", "mksh", "zsh"];
@@ -36,38 +34,47 @@ pub(crate) fn is_shell(program: &str) -> bool {
     SHELLS.contains(&file_name(program))
 }
 
-/// Returns the script's words without their quotes. Comments and here-documents are omitted.
-pub(crate) fn words(script: &str) -> Vec<String> {
-    let tokens = tokenize(script).unwrap_or_default().into_iter();
-    tokens
-        .filter_map(|token| match token.kind {
-            TokenKind::Word(word) => Some(word.text),
-            _ => None,
-        })
-        .collect()
-}
+/// Returns whether a shell without `-e` and `pipefail` may exit with 0 although a program of the script
+/// failed. It cannot if the script is one chain of `&&`, apart from lines that only export variables.
+pub fn can_hide_failure(script: &str) -> bool {
+    let Ok(tokens) = tokenize(script) else { return true };
+    let is_operator = |token: &ShellToken| matches!(token.kind, TokenKind::Operator(_));
+    if tokens.iter().any(|token| is_operator(token) && !token.is_operator(&["&&", "\n"])) {
+        return true;
+    }
 
-/// Returns the files that the script passes to `source`, as written. Commands inside quotes and
-/// substitutions are not examined.
-pub fn sourced_files(script: &str) -> Vec<String> {
-    const BEFORE_COMMAND: &[&str] =
-        &["if", "then", "elif", "else", "while", "until", "do", "!", "{"];
-    let tokens = tokenize(script).unwrap_or_default();
-    let commands = tokens.split(|token| matches!(token.kind, TokenKind::Operator(_)));
-    let files = commands.filter_map(|command| {
-        let tokens = command.iter().skip_while(|token| token.is_keyword(BEFORE_COMMAND));
-        let mut words = tokens.filter_map(|token| token.word()).skip_while(|it| it.is_assignment());
-        let is_source = words.next()?.text == "source";
-        is_source.then(|| words.next().map(|word| word.text.clone()).unwrap_or_default())
-    });
-    files.collect()
-}
-
-/// Returns whether the script contains a pipe outside quotes and substitutions.
-pub(crate) fn has_pipe(script: &str) -> bool {
-    tokenize(script).unwrap_or_default().iter().any(|token| token.is_operator(&["|", "|&"]))
+    let runs_nothing = |line: &[ShellToken]| {
+        line.first().is_none_or(|it| it.kind == TokenKind::Comment || it.is_keyword(&["export"]))
+            && !line.iter().any(is_operator)
+    };
+    let lines = tokens.split(|token| token.is_operator(&["\n"]));
+    lines.skip_while(|line| runs_nothing(line)).skip(1).any(|line| !line.is_empty())
 }
 
 fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_single_chain_of_programs_shows_every_failure() {
+        for script in ["train 'a | b' 2>&1 >log\n", "cd a && train", "export A=\"$PWD\"\ntrain"] {
+            assert!(!can_hide_failure(script), "{script}");
+        }
+        for script in [
+            "train | tee log",
+            "train; echo done",
+            "train\necho done",
+            "train\nexport A=1",
+            "export A=1 && train\necho done",
+            "train || true",
+            "train &",
+            "train 'unclosed",
+        ] {
+            assert!(can_hide_failure(script), "{script}");
+        }
+    }
 }

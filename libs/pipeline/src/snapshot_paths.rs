@@ -20,7 +20,7 @@ pub(crate) fn matches_no_file(pattern: &str, paths: &[&str]) -> bool {
 }
 
 /// Returns the stage's output paths and patterns, results globs and checkpoint path, sorted and
-/// without duplicates. From version 2, a stage starts without the snapshot's files at these paths.
+/// without duplicates. A stage starts without the snapshot's files at these paths.
 pub fn fresh_paths(stage: &Stage) -> Vec<String> {
     let outputs = stage.outputs.values().map(|output| &output.path);
     let results = stage.results.iter().flat_map(|results| &results.files);

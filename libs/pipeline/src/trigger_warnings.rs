@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     fn pipeline(keys: &str) -> Pipeline {
-        let text = format!("version: 2\nname: p\n{keys}\nstages: {{ a: {{ run: 'true' }} }}\n");
+        let text = format!("version: 3\nname: p\n{keys}\nstages: {{ a: {{ run: 'true' }} }}\n");
         crate::parse("runyard.yaml", &text).expect("parses").pipeline
     }
 

@@ -120,7 +120,7 @@ fn inputs_behind<'a>(
 mod tests {
     use super::*;
 
-    const GUARDED: &str = "version: 2
+    const GUARDED: &str = "version: 3
 name: t
 stages:
   tidy: { run: x, inputs: { raw: { from: 'dataset://traffic', rows: labelled } }, outputs: { rows: out } }

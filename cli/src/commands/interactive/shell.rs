@@ -25,17 +25,8 @@ use crate::commands::value_parsers::{parse_duration, parse_size};
 const SHELL_SCRIPT: &str = "if command -v bash >/dev/null; then exec bash; else exec sh; fi";
 const DEFAULT_IDLE: Duration = Duration::from_secs(30 * 60);
 /// The arguments that describe a stage, and so conflict with those that name one.
-const ADHOC_ARGUMENTS: [&str; 9] = [
-    "gpus",
-    "cpus",
-    "memory",
-    "python",
-    "pipeline_version",
-    "inputs",
-    "image",
-    "variables",
-    "secrets",
-];
+const ADHOC_ARGUMENTS: [&str; 8] =
+    ["gpus", "cpus", "memory", "python", "inputs", "image", "variables", "secrets"];
 
 /// Arguments of `runyard shell`.
 #[derive(Debug, clap::Args)]

@@ -4,7 +4,6 @@ mod clip;
 mod diagnostics;
 mod imports;
 mod referenced_files;
-mod version_1;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,7 +13,7 @@ use runyard_errors::ErrorCause;
 use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_pipeline::{Diagnostic, Label, Parsed, Pipeline, Severity};
 
-pub(crate) use diagnostics::{DiagnosticFormat, diagnostics_json};
+pub(crate) use diagnostics::DiagnosticFormat;
 pub(crate) use imports::with_imports;
 
 /// Default name of the pipeline file.
@@ -35,7 +34,7 @@ pub(crate) struct PipelineFile {
 }
 
 impl PipelineFile {
-    pub(crate) fn new(path: PathBuf, text: String, parsed: Parsed) -> Self {
+    fn new(path: PathBuf, text: String, parsed: Parsed) -> Self {
         let Parsed { pipeline, warnings, files, .. } = parsed;
         Self { path, text, pipeline, warnings, adhoc: None, files }
     }
@@ -115,7 +114,7 @@ impl PipelineFile {
         findings
     }
 
-    /// Prints `findings`, which are the file's [findings](Self::findings) and any further warnings.
+    /// Prints `findings`, which are the file's [findings](Self::findings).
     ///
     /// # Errors
     /// Fails if any missing file has error severity.
@@ -126,11 +125,7 @@ impl PipelineFile {
         findings: &[Diagnostic],
     ) -> Result<()> {
         diagnostics::print(env, format, &self.name(), &self.text, findings)?;
-        self.reject_missing_files(findings)
-    }
 
-    /// Fails if `findings` has a missing file with error severity.
-    pub(crate) fn reject_missing_files(&self, findings: &[Diagnostic]) -> Result<()> {
         let missing = findings.iter().filter(|finding| finding.severity == Severity::Error).count();
         match missing {
             0 => Ok(()),
@@ -164,7 +159,7 @@ pub(crate) fn load(
 ///
 /// Without a `path`, uses `runyard.yaml` in the current directory, or else the nearest one in a
 /// parent directory of the same Git repository.
-pub(crate) fn read(env: &CommandContext, path: Option<&Path>) -> Result<(PathBuf, String)> {
+fn read(env: &CommandContext, path: Option<&Path>) -> Result<(PathBuf, String)> {
     let default_path = Path::new(DEFAULT_NAME);
     let ancestor = if path.is_none() && !default_path.exists() {
         std::env::current_dir().ok().and_then(|folder| find_in_ancestors(&folder))

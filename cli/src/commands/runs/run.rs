@@ -16,7 +16,6 @@ mod quota_check;
 mod report;
 mod slow_servers;
 mod source;
-mod source_builtin;
 mod submission;
 mod unused_gpus;
 mod without_checkout;

@@ -27,7 +27,7 @@ impl Poll<'_> {
         }
         self.record_declarations(&files).await?;
 
-        let status_names = self.trigger_status_names(&[&files], " (data)");
+        let status_names = self.status_names(&[&files], " (data)");
         let pending: Vec<(String, Vec<DataFiring>)> = {
             let view = self.ctx.replicated.local_view();
             let triggers = view.state.repository_triggers(&self.repository_key);

@@ -130,17 +130,8 @@ pub(super) fn imported_paths(commits: [&PipelineFiles; 2], path: &str) -> Vec<St
 }
 
 /// Returns the name of each file's commit status: `runyard/NAME` and `suffix`. The name is that of
-/// the pipeline in the first of `sources` where the file is valid, or else the file's path.
-pub(super) fn commit_status_names(
-    paths: &[String],
-    sources: &[&PipelineFiles],
-    suffix: &str,
-) -> BTreeMap<String, String> {
-    status_names_with_fallback(paths, sources, suffix, |_| None)
-}
-
-/// `earlier_name` gives the pipeline's name for a file that is valid in none of `sources`.
-fn status_names_with_fallback(
+/// the pipeline in the first of `sources` where the file is valid, or else its `earlier_name`, or else its path.
+fn commit_status_names(
     paths: &[String],
     sources: &[&PipelineFiles],
     suffix: &str,
@@ -162,9 +153,9 @@ fn status_names_with_fallback(
 }
 
 impl Poll<'_> {
-    /// Returns the status names of pushes and firings. A file that is valid in none of `sources` keeps
+    /// Returns the status name of each file. A file that is valid in none of `sources` keeps
     /// the name of its last run on the default branch, so that its failure is in the usual status.
-    pub(super) fn trigger_status_names(
+    pub(super) fn status_names(
         &self,
         sources: &[&PipelineFiles],
         suffix: &str,
@@ -181,7 +172,7 @@ impl Poll<'_> {
             let last_push_run = self.repository.last_push_run(&git_ref, path).map(|(run, _)| run);
             Some(recent_run.or(last_push_run)?.pipeline.to_string())
         };
-        status_names_with_fallback(&self.repository.settings.files, sources, suffix, earlier_name)
+        commit_status_names(&self.repository.settings.files, sources, suffix, earlier_name)
     }
 
     /// Reads the pipeline files of a commit that is in the mirror.

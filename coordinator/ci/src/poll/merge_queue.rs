@@ -11,7 +11,7 @@ use runyard_state::PollUpdate;
 use runyard_state::entity::{CheckOutcome, CommitCheck, ForgeKind, PullRequestOrigin};
 use runyard_types::StageName;
 
-use super::files::{PipelineFiles, Submodules, commit_status_names, imported_paths};
+use super::files::{PipelineFiles, Submodules, imported_paths};
 use super::pass::{ALL_FILES, Failure, Poll, reason_of, short_id};
 use super::pull_base::FileVersions;
 use super::pull_start::{base_trigger, file_in, status_suffix};
@@ -50,7 +50,7 @@ impl Poll<'_> {
 
         let suffix = status_suffix(&self.repository, &entry.origin.base);
         let sources = [&*base_files, &*files];
-        let names = commit_status_names(&self.repository.settings.files, &sources, &suffix);
+        let names = self.status_names(&sources, &suffix);
         for (path, status_name) in names {
             let no_run = match self.start_queued(&entry, sources, &path, &status_name).await {
                 Ok(()) => continue,

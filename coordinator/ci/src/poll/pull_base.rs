@@ -119,7 +119,7 @@ mod tests {
 
     fn file(keys: &str, min: f64) -> PipelineFile {
         let text = format!(
-            "version: 2\nname: p\n{keys}stages:\n  eval: {{ run: x, results: rows.csv }}\n  gate:\n    \
+            "version: 3\nname: p\n{keys}stages:\n  eval: {{ run: x, results: rows.csv }}\n  gate:\n    \
              gate: {{ results: eval, checks: {{ a: {{ metric: correct, min: {min} }} }} }}\n"
         );
         let parsed = runyard_pipeline::parse("runyard.yaml", &text).expect("a valid file");

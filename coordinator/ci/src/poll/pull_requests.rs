@@ -15,7 +15,6 @@ use runyard_state::PollUpdate;
 use runyard_state::entity::{self, CheckOutcome, CommitCheck, GroupName, PullRequestSeen, Run};
 use runyard_types::{Digest, encode};
 
-use super::files::commit_status_names;
 use super::pass::{ALL_FILES, CommitName, Failure, Poll, reason_of, short_id, summarize_reason};
 use super::pull_reruns::{CLOSED_REASON, NextStep, is_unasked};
 use super::pull_start::{FetchedPull, status_suffix};
@@ -212,7 +211,7 @@ impl Poll<'_> {
         let suffix = status_suffix(&self.repository, &pull.target_branch);
         let last_valid_files = self.last_valid_files(&fetched).await?;
         let sources = [&*fetched.base_files, &*fetched.head_files, &*last_valid_files];
-        let mut names = commit_status_names(&self.repository.settings.files, &sources, &suffix);
+        let mut names = self.status_names(&sources, &suffix);
         names.retain(|path, _| due_files.contains(path));
 
         let mut outcome = PullOutcome::default();
@@ -306,7 +305,7 @@ impl Poll<'_> {
     ) -> Result<PullOutcome, Problem> {
         let files = self.files_at(base_commit).await?;
         let suffix = status_suffix(&self.repository, &pull.target_branch);
-        let status_names = commit_status_names(&self.repository.settings.files, &[&files], &suffix);
+        let status_names = self.status_names(&[&files], &suffix);
         let checks = status_names.into_iter().map(|(file, status_name)| CommitCheck {
             file,
             status_name,

@@ -144,7 +144,7 @@ impl Poll<'_> {
         let default_files = self.default_branch_files().await.unwrap_or_default();
         let suffix = self.status_suffix(git_ref);
 
-        for (file, status_name) in self.trigger_status_names(&[&default_files], &suffix) {
+        for (file, status_name) in self.status_names(&[&default_files], &suffix) {
             if self.expects_run(git_ref, default_files.get(&file)) {
                 let source =
                     TriggerSource::Push { file: file.clone(), git_ref: git_ref.to_owned() };
@@ -193,7 +193,7 @@ impl Poll<'_> {
         }
 
         let suffix = self.status_suffix(git_ref);
-        for (path, status_name) in self.trigger_status_names(&[&files, &default_files], &suffix) {
+        for (path, status_name) in self.status_names(&[&files, &default_files], &suffix) {
             let trigger = RunTrigger {
                 repository: self.repository.name.clone(),
                 file: path.clone(),

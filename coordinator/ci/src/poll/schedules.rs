@@ -25,7 +25,7 @@ impl Poll<'_> {
 
         let now_ms = wall_ms();
         let mut handled = BTreeMap::new();
-        for (path, status_name) in self.trigger_status_names(&[&files], " (schedule)") {
+        for (path, status_name) in self.status_names(&[&files], " (schedule)") {
             let file = files.get(&path);
             let Some((file, pipeline)) = file.zip(file.and_then(PipelineFile::pipeline)) else {
                 // Keep the times of a missing or invalid file's schedules, so that their firings count

@@ -120,14 +120,8 @@ pub(super) fn store(
     warnings.extend(code.missing_content_warnings("the code snapshot", FileOrigin::Commit));
     let paths = code.tree_paths();
     let paths: Vec<&str> = paths.iter().map(RelPath::as_str).collect();
-    let upgrade_command = "runyard validate --upgrade";
     let no_stage_filter = &[];
-    warnings.extend(snapshot_warnings(
-        &file.parsed.pipeline,
-        no_stage_filter,
-        &paths,
-        upgrade_command,
-    ));
+    warnings.extend(snapshot_warnings(&file.parsed.pipeline, no_stage_filter, &paths));
 
     Ok(Snapshot { code_root, files, warnings: limit_warnings(&warnings) })
 }

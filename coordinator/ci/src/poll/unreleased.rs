@@ -129,7 +129,7 @@ mod tests {
 
     fn pipeline(command: &str) -> Pipeline {
         let text = format!(
-            "version: 2
+            "version: 3
 name: p
 stages:
   train: {{ run: {command}, code: [train.py], inputs: {{ rows: 'file:data' }}, outputs: {{ model: {{ path: out, type: model }} }} }}

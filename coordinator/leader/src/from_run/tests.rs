@@ -109,11 +109,18 @@ fn change_to_the_requirements_that_the_adhoc_run_installed_counts() {
 }
 
 #[test]
-fn definition_of_source_is_no_part_of_the_command() {
-    let command = "source env.sh\ntrain".to_owned();
-    let adhoc = format!("command -v source || exec bash -c '{command}'\neval x\n{command}");
-    assert!(is_same_command((&adhoc, &command)));
-    assert!(!is_same_command((&adhoc.replace("source env", "a\nsource env"), &command)));
+fn stored_run_of_version_1_is_not_taken_if_it_could_have_crashed_unnoticed() {
+    let refusal = |version: u32, command: &str| {
+        let adhoc = format!(
+            "version: {version}\nname: t\nstages: {{ main: {{ run: '{command}', cache: false }} }}"
+        );
+        let (env, run) = submitted(&adhoc, PIPELINE);
+        find(&env, &run).err()
+    };
+    let piped = "python train.py | tee log";
+    assert!(refusal(1, piped).is_some_and(|reason| reason.contains("crashed unnoticed")));
+    assert_eq!(refusal(1, "cd src && python train.py"), None);
+    assert_eq!(refusal(3, piped), None);
 }
 
 #[test]

@@ -2,6 +2,8 @@
 
 pub(super) mod view;
 
+use std::sync::Arc;
+
 use runyard_pipeline::{DatasetRef, RemoteSource};
 use runyard_proto::v1::datasets_server::Datasets;
 use runyard_proto::v1::{
@@ -10,7 +12,7 @@ use runyard_proto::v1::{
     RemoveDataTriggerResponse, RemoveDatasetRequest, RemoveDatasetResponse, SetDatasetAliasRequest,
 };
 use runyard_requests::auth::{authentication, authorization};
-use runyard_requests::grpc_status::{proposal_status, unexpected_reply};
+use runyard_requests::grpc_status::{proposal_status, task_failed, unexpected_reply};
 use runyard_requests::names;
 use runyard_requests::new_version::NewVersion;
 use runyard_requests::proposals::propose_idempotent;
@@ -19,6 +21,7 @@ use runyard_state::{
     AddDatasetVersion, Command, CommandReply, RemoveDataTrigger, RemoveDataset, SetDatasetAlias,
     State,
 };
+use runyard_transport::task::blocking;
 use runyard_types::{AliasName, DatasetName, PipelineName, ProjectName};
 use tonic::{Request, Response, Status};
 
@@ -215,26 +218,27 @@ runyard_requests::grpc_service!(
             let project = names::parse_project(&request.get_ref().project)?;
             let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
 
-            let items = view.state.data_triggers_of(&project).map(|(owner, trigger)| {
-                let wait_reason = match owner {
-                    TriggerOwner::Submitted(_) => trigger.delay_reason.clone(),
-                    TriggerOwner::Repository { repository, .. } => {
-                        let key = (project.clone(), repository.clone());
-                        let is_paused = view
-                            .state
-                            .ci
-                            .repositories
-                            .get(&key)
-                            .is_some_and(|connected| connected.paused);
-                        let problems = self.ctx.repositories.status(&key).problems;
-                        let pause_reason =
-                            is_paused.then(|| format!("repository `{repository}` is paused"));
-                        pause_reason.or_else(|| Some(problems.first()?.error.clone()))
-                    }
-                };
-                view::trigger((&view.state, &project), owner, trigger, &wait_reason.unwrap_or_default())
+            let polls = Arc::clone(&self.ctx.repositories);
+            let list = blocking(move || {
+                let items = view.state.data_triggers_of(&project).map(|(owner, trigger)| {
+                    let wait_reason = match owner {
+                        TriggerOwner::Submitted(_) => trigger.delay_reason.clone(),
+                        TriggerOwner::Repository { repository, .. } => {
+                            let key = (project.clone(), repository.clone());
+                            let connected = view.state.ci.repositories.get(&key);
+                            if connected.is_some_and(|connected| connected.paused) {
+                                Some(format!("repository `{repository}` is paused"))
+                            } else {
+                                polls.status(&key).problems.first().map(|it| it.error.clone())
+                            }
+                        }
+                    };
+                    let wait_reason = wait_reason.unwrap_or_default();
+                    view::trigger((&view.state, &project), owner, trigger, &wait_reason)
+                });
+                ListDataTriggersResponse { index: view.index, items: items.collect() }
             });
-            Ok(Response::new(ListDataTriggersResponse { index: view.index, items: items.collect() }))
+            Ok(Response::new(list.await.map_err(task_failed("list the triggers"))?))
         }
 
         async fn remove_trigger(

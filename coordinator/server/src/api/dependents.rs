@@ -8,7 +8,7 @@ mod tests;
 use std::sync::Arc;
 
 use runyard_leader::secrets::store::parse_secret_name;
-use runyard_pipeline::Pipeline;
+use runyard_pipeline::{Pipeline, parse_despite_errors};
 use runyard_proto::v1::{Dependent, ListDependentsRequest, ListDependentsResponse};
 use runyard_requests::grpc_status::{proposal_status, task_failed};
 use runyard_requests::projects::readable_projects;
@@ -79,14 +79,13 @@ impl DependentSearch<'_> {
         runs.filter(|run| run.project == *self.project && !run.state.is_final())
     }
 
-    /// Returns the submissions that data triggers repeat.
+    /// Returns the submissions that data triggers repeat. One whose file is refused counts too: it still
+    /// notifies, and needs the same once it is corrected.
     fn submitted_triggers(&self) -> impl Iterator<Item = (&RunTemplate, Pipeline)> {
         self.state.data_triggers_of(self.project).filter_map(|(_, trigger)| {
             let template = trigger.template.as_deref()?;
             let file = &template.file;
-            let parsed =
-                runyard_pipeline::parse_with_params(&file.name, &file.text, &file.params).ok()?;
-            Some((template, parsed.pipeline))
+            Some((template, parse_despite_errors(&file.name, &file.text, &file.params)?))
         })
     }
 }

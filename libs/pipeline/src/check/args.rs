@@ -55,22 +55,15 @@ fn check_if_false_names(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
 
 fn check_commands(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     for stage in draft.stages.iter().filter(|stage| stage.stage.args.is_some()) {
-        // Without parameters, nothing is appended. A version 1 file may have a misplaced `args:`,
-        // except in a sweep, whose trials would all run with the same defaults.
-        let run_param = if cx.file_version >= 2 {
-            draft.param_names.first().map(|(name, _)| name)
-        } else {
-            None
-        };
+        // Without parameters, nothing is appended.
+        let run_param = draft.param_names.first().map(|(name, _)| name);
         let param = stage.hyperparameters().next().map(|(name, _)| name).or(run_param);
         let Some(variable) = param.map(param_variable) else { continue };
         let Some(command) = stage.stage.run.as_deref() else { continue };
 
         let name = &stage.stage.name;
         let interpreter = stage.stage.shell.as_deref().or(shebang(command)).map(interpreter_name);
-        if let Some(program) =
-            interpreter.filter(|program| cx.file_version >= 2 && !is_shell(program))
-        {
+        if let Some(program) = interpreter.filter(|program| !is_shell(program)) {
             let message = format!(
                 "`args` needs a shell command, but stage `{name}` runs with `{}`",
                 excerpt(program)

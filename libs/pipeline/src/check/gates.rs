@@ -27,10 +27,7 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
         if let Some(against) = &gate.against {
             check_evaluation_comparable(cx, stage, evaluation, against);
             check_first_model_testable(cx, stage, gate, against);
-            if cx.file_version >= 3
-                && evaluation.server.is_none()
-                && evaluation.stage.lacks_test_for(gate)
-            {
+            if evaluation.server.is_none() && evaluation.stage.lacks_test_for(gate) {
                 warn_of_missing_test(cx, stage, evaluation, against);
             }
         }

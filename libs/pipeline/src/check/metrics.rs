@@ -48,8 +48,7 @@ pub(super) fn is_share(metric: &str) -> bool {
 fn check_spelling(cx: &mut ReadContext<'_>, stage: &StageDraft, name: &Name, check: &Check) {
     let help = match spelling_correction(&check.metric) {
         Some(correction) => format!("did you mean `{correction}`?"),
-        // A new warning would fail `--strict` for a file of an earlier version.
-        None if cx.file_version >= 3 && is_unknown_formula(&check.metric) => {
+        None if is_unknown_formula(&check.metric) => {
             "the only formula is `sum(A) / sum(B)`; for a column's mean, write its name".to_owned()
         }
         None => return,

@@ -144,9 +144,7 @@ fn promoted_aliases(draft: &PipelineDraft, evaluation: &StageName) -> BTreeSet<M
 
 fn warn_of_unset_url(cx: &mut ReadContext<'_>, stage: &StageDraft) {
     let only_expansions = true;
-    // A new warning would fail `--strict` for a file of an earlier version.
-    if cx.file_version >= 3
-        && !stage.spans.contains_key(&StagePart::Server)
+    if !stage.spans.contains_key(&StagePart::Server)
         && let Some(command) = &stage.stage.run
         && mentioned_variables(command, only_expansions).any(|word| word == URL_VARIABLE)
     {

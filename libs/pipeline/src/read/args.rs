@@ -46,10 +46,7 @@ pub(super) fn read_args(
     let mut args = DeclaredArgs { style, if_false: BTreeMap::new() };
     let Some(entry) = fields.entry("if-false") else { return Some(args) };
 
-    if cx.file_version < 2 {
-        cx.error(Code::NeedsNewerVersion, &entry.key_span, "`if-false` requires `version: 2`");
-        cx.help("version 1 passes `--name false`; `runyard validate --upgrade` converts the file");
-    } else if style != Some(Args::Flags) {
+    if style != Some(Args::Flags) {
         let message = "`if-false` is only allowed with `style: flags`";
         cx.error(Code::KeyOutOfPlace, &entry.key_span, message);
         cx.help("`hydra` already passes `name=false`");

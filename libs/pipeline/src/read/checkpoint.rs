@@ -57,10 +57,7 @@ pub(super) fn read_checkpoint(cx: &mut ReadContext<'_>, node: &YamlNode) -> Opti
     }
     if let Some(node) = fields.get("own-shards") {
         checkpoint.own_shards = read_file_patterns(cx, node, "`own-shards`");
-        if cx.file_version < 2 {
-            cx.error(Code::NeedsNewerVersion, &node.span, "`own-shards` requires `version: 2`");
-            cx.help("`runyard validate --upgrade` raises the version and lists what changes");
-        } else if checkpoint.from == Collect::First {
+        if checkpoint.from == Collect::First {
             cx.error(
                 Code::KeyOutOfPlace,
                 &node.span,

@@ -8,7 +8,7 @@ use runyard_types::IdError;
 
 use crate::codes::Code;
 use crate::diagnostic::{Diagnostic, Label, Severity, SourceFile, closest_match, excerpt};
-use crate::model::{IgnoredWarnings, Pipeline};
+use crate::model::IgnoredWarnings;
 use crate::read::param_choices::ParamChoices;
 use crate::yaml::{MapEntry, YamlNode, YamlValue};
 
@@ -42,8 +42,6 @@ impl MapShape {
 #[derive(Debug)]
 pub(crate) struct ReadContext<'a> {
     pub(crate) source: SourceFile<'a>,
-    /// The file's `version:`. The latest if it is missing or invalid, to avoid follow-up errors.
-    pub(crate) file_version: u32,
     diagnostics: Vec<Diagnostic>,
     /// The index of the diagnostic that was reported last, or `None` if it was dropped.
     last_index: Option<usize>,
@@ -88,10 +86,8 @@ impl<'n> MapFields<'n> {
 
 impl<'a> ReadContext<'a> {
     pub(crate) fn new(source: SourceFile<'a>) -> Self {
-        let version = Pipeline::LATEST_VERSION;
         Self {
             source,
-            file_version: version,
             diagnostics: Vec::new(),
             last_index: None,
             required_files: BTreeMap::new(),

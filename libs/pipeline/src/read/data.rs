@@ -452,10 +452,6 @@ fn read_logged_model(
     node: &YamlNode,
     fields: MapFields<'_>,
 ) -> Option<String> {
-    if cx.file_version < 2 {
-        cx.error(Code::KeyOutOfPlace, &node.span, "`logged-model` needs `version: 2`");
-        cx.help("only the stages of a version 2 file log to Runyard's MLflow server");
-    }
     for key in ["path", "from", "exclude", "predictions"] {
         if let Some(entry) = fields.entry(key) {
             let message = format!("`{key}` is not allowed with `logged-model`");

@@ -97,7 +97,7 @@ pub(crate) fn read_deploy(
             watch::read_watch(cx, node, protocol, &rollout.steps, has_capture)
         })
         .unwrap_or_default();
-    if cx.file_version >= 3 && protocol != Protocol::None {
+    if protocol != Protocol::None {
         watch::make_feedback_optional(fields, &mut watch);
     }
     watch::check_drift_window(cx, fields, &watch, capture.as_ref());

@@ -93,7 +93,6 @@ pub(crate) enum StagePart {
     Args,
     /// A key of `args.if-false`.
     IfFalse(Name),
-    Resources,
     Matrix,
     Tune,
     Seeds,

@@ -1,6 +1,6 @@
 //! Parses `ignore-warnings:`.
 
-use crate::codes::Code;
+use crate::codes::{Code, RETIRED_WARNINGS};
 use crate::diagnostic::excerpt;
 use crate::model::IgnoredWarnings;
 use crate::read::context::ReadContext;
@@ -22,6 +22,7 @@ pub(super) fn read_ignored_warnings(cx: &mut ReadContext<'_>, node: &YamlNode) -
                     "remove it from the list; `runyard explain {code}` describes the error"
                 ));
             }
+            None if RETIRED_WARNINGS.iter().any(|code| code.eq_ignore_ascii_case(name)) => {}
             None => {
                 cx.error(
                     Code::BadReference,

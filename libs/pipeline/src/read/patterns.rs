@@ -83,7 +83,7 @@ mod tests {
     fn plus_warns_only_where_github_would_repeat() {
         let warns = |pattern: &str| {
             let text = format!(
-                "version: 2\nname: t\ntriggers: {{ push: {{ tags: ['{pattern}'] }} }}\nstages: {{ a: {{ run: x }} }}"
+                "version: 3\nname: t\ntriggers: {{ push: {{ tags: ['{pattern}'] }} }}\nstages: {{ a: {{ run: x }} }}"
             );
             let parsed = crate::parse("runyard.yaml", &text).expect("valid");
             parsed.warnings.iter().any(|warning| warning.code == Code::LiteralPlus)

@@ -67,8 +67,8 @@ pub(crate) fn read_resources(
 
     if let Some(node) = fields.get("gpu") {
         resources.gpu = read_gpu(cx, node, &mut constraints).unwrap_or_default();
-        // From version 2, model names match by whole words, so that `A10` does not select an A100.
-        resources.gpu.whole_words = cx.file_version >= 2 && !resources.gpu.models.is_empty();
+        // Model names match by whole words, so that `A10` does not select an A100.
+        resources.gpu.whole_words = !resources.gpu.models.is_empty();
     }
     if let Some(node) = fields.get("arch") {
         constraints.arch = cx.choice(node, "`arch`", ARCHS);

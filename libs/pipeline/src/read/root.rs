@@ -36,7 +36,7 @@ pub(crate) fn read_root(cx: &mut ReadContext<'_>, trees: &FileTrees) -> Pipeline
     let Some(fields) = cx.fields(&trees.main, &ROOT) else { return draft };
 
     if let Some(node) = fields.require(cx, "version") {
-        read_version(cx, node);
+        check_version(cx, node);
     } else {
         cx.help("begin the file with `version: 3`");
     }
@@ -77,10 +77,6 @@ pub(crate) fn read_root(cx: &mut ReadContext<'_>, trees: &FileTrees) -> Pipeline
         Some(node) => stage::read_defaults(cx, node),
         None => stage::StageDefaults::default(),
     };
-    if let Some(entry) = fields.entry("import").filter(|_| cx.file_version < 2) {
-        cx.error(Code::NeedsNewerVersion, &entry.key_span, "`import` needs `version: 2`");
-        cx.help("run `runyard validate --upgrade`");
-    }
     let has_imports = !trees.imported.is_empty();
     let own_stages = if has_imports { fields.get("stages") } else { fields.require(cx, "stages") };
     let mut stage_maps = Vec::from_iter(own_stages);
@@ -116,13 +112,8 @@ fn read_imported_root<'n>(cx: &mut ReadContext<'_>, root: &'n YamlNode) -> Optio
     }
 
     let fields = cx.fields(root, &IMPORTED_ROOT)?;
-    if let Some(node) = fields.get("version")
-        && cx.text(node, "`version`").is_some_and(|version| {
-            !(2..=Pipeline::LATEST_VERSION).any(|supported| supported.to_string() == version)
-        })
-    {
-        cx.error(Code::UnsupportedVersion, &node.span, "an imported file must have version 2 or 3");
-        cx.help("remove the key; the main file's version applies to every stage");
+    if let Some(node) = fields.get("version") {
+        check_version(cx, node);
     }
     if fields.get("import").is_some() { fields.get("stages") } else { fields.require(cx, "stages") }
 }
@@ -159,21 +150,20 @@ fn stage_entries<'n>(
     stages
 }
 
-fn read_version(cx: &mut ReadContext<'_>, node: &YamlNode) {
+/// Refuses every version but the latest. The rest of the file is read all the same, so that its author
+/// sees at once what else to change.
+fn check_version(cx: &mut ReadContext<'_>, node: &YamlNode) {
     let Some(text) = cx.text(node, "`version`") else { return };
-    if let Some(version) =
-        (1..=Pipeline::LATEST_VERSION).find(|version| version.to_string() == text)
-    {
-        cx.file_version = version;
+    if text == Pipeline::LATEST_VERSION.to_string() {
         return;
     }
 
-    let message = format!("unsupported `version: {}`", excerpt(text));
+    // Notifications and commit statuses show no help, so the message has the step to take.
+    let message = format!("`version: {}` is not supported; write `version: 3`", excerpt(text));
     cx.error(Code::UnsupportedVersion, &node.span, message);
     cx.help(match text.parse::<u32>() {
-        Ok(number) if number > Pipeline::LATEST_VERSION => {
-            "this release reads versions 1 to 3; upgrade Runyard, or write `version: 3`"
-        }
-        _ => "`version` is the file's format, from 1 to 3; write `version: 3` in a new file",
+        Ok(1 | 2) => "some rules differ: see the table in the changelog's entry for 0.7.0",
+        Ok(4..) => "if the file is for a newer release, upgrade Runyard instead",
+        _ => "`version` is the file's format",
     });
 }

@@ -12,12 +12,6 @@ const SHELL_BYTES_MAX: usize = 256;
 /// spaces.
 pub(super) fn read_shell(cx: &mut ReadContext<'_>, fields: MapFields<'_>) -> Option<String> {
     let entry = fields.entry("shell")?;
-    if cx.file_version < 2 {
-        cx.error(Code::NeedsNewerVersion, &entry.key_span, "`shell` requires `version: 2`");
-        cx.help("write `version: 2`; `runyard validate --upgrade` does so and lists what changes");
-        return None;
-    }
-
     let text = cx.non_blank(&entry.node, "`shell`")?.trim();
     let (problem, help) = if text.contains("{0}") {
         ("has a `{0}` placeholder", "remove it; Runyard passes the command to the interpreter")

@@ -127,9 +127,7 @@ fn read_common_settings(
         env = data::read_env(cx, node, spans);
     }
 
-    for (key, part) in [("args", StagePart::Args), ("resources", StagePart::Resources)] {
-        spans.extend(fields.get(key).map(|node| (part, node.span.clone())));
-    }
+    spans.extend(fields.get("args").map(|node| (StagePart::Args, node.span.clone())));
 
     image::reject_several_environments(cx, fields);
     let conda = fields.get("conda").and_then(|node| python::read_conda(cx, node));
@@ -227,9 +225,8 @@ pub(crate) fn read_stage(
         exclusive::read_exclusive(cx, fields, &mut draft.stage);
         tune::read_sweep(cx, fields, &mut draft);
         seeds::read_seeds(cx, fields, &mut draft);
-        draft.stage.reruns_if_empty = cx.file_version >= 3
-            && explicit.cache.or(inherited.cache).is_none()
-            && draft.stage.may_cache_empty_result();
+        draft.stage.reruns_if_empty =
+            explicit.cache.or(inherited.cache).is_none() && draft.stage.may_cache_empty_result();
     }
 
     model_dir::read_model_dir(cx, fields, &mut draft);

@@ -173,7 +173,7 @@ schema_maps! {
         /// [pattern](files.md#outputs), such as `out/*.pt`. Required unless there is `logged-model`.
         path: Option<String>,
         /// Instead of `path`: the name under which the stage [logs a model](../guide/track.md#logged-models)
-        /// with MLflow's `log_model`. The default `type` is then `model`. Needs `version: 2`.
+        /// with MLflow's `log_model`. The default `type` is then `model`.
         logged_model: Option<String>,
         /// The deployment whose captured dataset gets this [table of predictions](../guide/batch.md). The
         /// stage is then never cached.

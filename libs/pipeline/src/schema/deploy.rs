@@ -64,8 +64,8 @@ schema_maps! {
         rollout: Option<Rollout>,
         /// What is compared with the previous revision. Default: only errors.
         watch: Option<Watch>,
-        /// Records requests, answers and labels in a dataset. Requires `version: 2` and `protocol:
-        /// http` or `publish`. Default: nothing is recorded.
+        /// Records requests, answers and labels in a dataset. Requires `protocol: http`
+        /// or `publish`. Default: nothing is recorded.
         capture: Option<Capture>,
         /// Host names, timeouts and overload limits.
         gateway: Option<Gateway>,
@@ -207,7 +207,7 @@ schema_maps! {
         latency: Option<LatencyOr>,
         /// Compares the time to the first byte of the response body. Default: false.
         first_byte: Option<LatencyOr>,
-        /// Compares the scores that clients report. Default: if any arrive; before version 3, false.
+        /// Compares the scores that clients report. Default: if any arrive.
         feedback: Option<FeedbackOr>,
         /// Up to 8 fields of JSON responses whose distributions are compared. Requires `protocol:
         /// http`.

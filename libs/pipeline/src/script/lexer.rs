@@ -309,7 +309,7 @@ mod tests {
             for token in tokenize(&script).unwrap_or_default() {
                 assert!(!script[token.span].is_empty());
             }
-            crate::script::ignored_failures(&script);
+            crate::script::can_hide_failure(&script);
             crate::script::args_obstacle(&script);
             crate::script::invoked_files(&script);
         }

@@ -1,4 +1,4 @@
-version: 1
+version: 3
 name: churn
 triggers:                                  # not `on`, which YAML 1.1 reads as `true`
   push:         { branches: [main], paths: ["src/**"] }

@@ -1,4 +1,4 @@
-version: 1
+version: 3
 name: digits
 params:
   model: { type: string, default: logistic, choices: [logistic, forest], help: what is trained }

@@ -4,7 +4,7 @@ use runyard_pipeline::{ApproverRole, Selection, changed_gates, retain_stages};
 
 use crate::common::{clean, codes, with_task};
 
-const FILE: &str = "version: 2
+const FILE: &str = "version: 3
 name: t
 stages:
   build: { run: x }

@@ -1,4 +1,4 @@
-//! Tests that `args:` reaches the program in version 2, or that the file is rejected.
+//! Tests that `args:` reaches the program, or that the file is rejected.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -7,7 +7,7 @@ use runyard_pipeline::{
     Pipeline, argument_variables, command_line, omitted_switches, param_variable,
 };
 
-use crate::common::{accepted, codes, name, only, version_2, with_script, with_stages};
+use crate::common::{accepted, codes, name, only, with_script, with_stages};
 
 /// Runs the first stage's command, in which `show` prints its arguments, and returns the output.
 fn received(pipeline: &Pipeline, values: &[(&str, &str)]) -> String {
@@ -39,7 +39,7 @@ fn accepted_commands_receive_their_arguments_as_text() {
         "set -e; export A=1 # why\nshow",
         "sh -c 'printf \"[%s]\" \"$@\"' sh",
     ] {
-        let pipeline = accepted(&version_2(&with_script(script, "args: flags"))).pipeline;
+        let pipeline = accepted(&with_script(script, "args: flags")).pipeline;
         let got = received(&pipeline, &[("lr", value)]);
         assert!(got.ends_with(&format!("[--lr][{value}]")), "{script:?} got {got}");
     }
@@ -71,9 +71,8 @@ fn commands_that_could_lose_their_arguments_are_rejected() {
         ("sh -c 'train \"$@\"'", "does not pass on \"$@\""),
     ] {
         let source = with_script(script, "args: hydra");
-        let error = only(&version_2(&source));
+        let error = only(&source);
         assert!(error.contains("RY0121") && error.ends_with(obstacle), "{script:?}: {error}");
-        accepted(&source);
     }
 }
 
@@ -82,23 +81,22 @@ fn args_require_a_shell_as_interpreter() {
     for (script, keys) in
         [("print(1)", "args: flags, shell: python -u"), ("#!/usr/bin/env python\nf", "args: flags")]
     {
-        assert!(only(&version_2(&with_script(script, keys))).ends_with("runs with `python`"));
+        assert!(only(&with_script(script, keys)).ends_with("runs with `python`"));
     }
-    accepted(&version_2(&with_script("train", "args: flags, shell: /bin/zsh -e")));
+    accepted(&with_script("train", "args: flags, shell: /bin/zsh -e"));
 }
 
 #[test]
 fn args_error_points_into_a_block_and_args_none_overrides_the_default() {
     let stages = "  a:\n    run: |\n      cd src\n      train # small\n";
-    let file =
-        version_2(&with_stages(stages)) + "KEYS\nparams: { lr: 1 }\ndefaults: { args: flags }";
+    let file = with_stages(stages) + "KEYS\nparams: { lr: 1 }\ndefaults: { args: flags }";
     assert!(only(&file.replace("KEYS", "")).starts_with("7:13 RY0121"));
     assert_eq!(accepted(&file.replace("KEYS", "    args: none")).pipeline.stages[0].args, None);
 }
 
 #[test]
 fn hydra_gets_a_value_in_quotes_only_if_it_needs_them() {
-    let pipeline = accepted(&version_2(&with_script("show", "args: hydra"))).pipeline;
+    let pipeline = accepted(&with_script("show", "args: hydra")).pipeline;
     let values = [("a", "[1, 2]"), ("b", "dt=$(exit 1)")];
     assert_eq!(received(&pipeline, &values), "[a=[1, 2]][b='dt=$(exit 1)']");
 
@@ -109,25 +107,26 @@ fn hydra_gets_a_value_in_quotes_only_if_it_needs_them() {
 }
 
 #[test]
-fn boolean_is_a_switch_only_for_flags_in_version_2() {
+fn boolean_is_a_switch_only_for_flags_and_not_in_a_stored_run_of_version_1() {
     let values = [("amp", "true"), ("debug", "false"), ("tag", "true")];
     for (version, args, expected) in [
-        (2, "flags", "[--amp][--tag][true]"),
-        (2, "hydra", "[amp=true][debug=false][tag=true]"),
+        (3, "flags", "[--amp][--tag][true]"),
+        (3, "hydra", "[amp=true][debug=false][tag=true]"),
         (1, "flags", "[--amp][true][--debug][false][--tag][true]"),
     ] {
         let source = format!(
-            "version: {version}\nname: t\nparams: {{ amp: false, debug: true, tag: x }}\n\
+            "version: 3\nname: t\nparams: {{ amp: false, debug: true, tag: x }}\n\
              stages: {{ a: {{ run: show, args: {args} }} }}"
         );
-        assert_eq!(received(&accepted(&source).pipeline, &values), expected);
+        let stored = Pipeline { version, ..accepted(&source).pipeline };
+        assert_eq!(received(&stored, &values), expected);
     }
 }
 
 /// Returns a file with the booleans `amp` and `anneal`, and a stage with these keys.
 fn with_booleans(keys: &str) -> String {
     format!(
-        "version: 2\nname: t\nparams: {{ amp: false, anneal: true, lr: 1 }}\n\
+        "version: 3\nname: t\nparams: {{ amp: false, anneal: true, lr: 1 }}\n\
          stages: {{ a: {{ run: show, {keys} }} }}\n"
     )
 }
@@ -160,7 +159,6 @@ fn switches_that_can_be_false_without_an_argument_are_listed() {
     let source = with_booleans(&format!("{SWEEP}, args: flags"));
     assert_eq!(omitted(&source), ["amp=false", "anneal=true", "Use_EMA=false"]);
     assert_eq!(omitted(&source.replace("flags", "hydra")), [""; 0]);
-    assert_eq!(omitted(&source.replace("version: 2", "version: 1")), [""; 0]);
 }
 
 #[test]
@@ -178,5 +176,4 @@ fn if_false_that_could_have_no_effect_is_rejected() {
     }
     let source = with_booleans("args: { style: flags, if-false: { amp: --no } }");
     assert!(codes(&source.replace("style: flags, ", "")).contains(&"RY0107".to_owned()));
-    assert!(only(&source.replace("version: 2", "version: 1")).contains("RY0120"));
 }

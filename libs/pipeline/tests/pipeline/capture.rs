@@ -2,10 +2,10 @@
 
 use runyard_types::{CaptureSettings, DurationMs};
 
-use crate::common::{accepted, deploy, only, parsed_deploy, version_2, with_stages};
+use crate::common::{accepted, deploy, only, parsed_deploy, with_stages};
 
 fn capture(keys: &str) -> String {
-    version_2(&deploy(&format!("capture: {{ to: traffic, {keys} }}")))
+    deploy(&format!("capture: {{ to: traffic, {keys} }}"))
 }
 
 #[test]
@@ -49,9 +49,8 @@ fn contradictory_settings_are_refused() {
         assert!(diagnostic.contains(message), "{diagnostic}");
     }
 
-    assert!(only(&deploy("capture: { to: traffic }")).contains("requires `version: 2`"));
     for protocol in ["grpc", "none"] {
-        let source = version_2(&deploy(&format!("protocol: {protocol}, capture: {{ to: t }}")));
+        let source = deploy(&format!("protocol: {protocol}, capture: {{ to: t }}"));
         assert!(only(&source).contains("`capture` has no effect"), "{protocol}");
     }
     assert!(accepted(&capture("drop: user.email")).warnings[0].message.contains("not a path"));
@@ -64,7 +63,7 @@ fn captured_dataset_has_one_writer() {
             "  {name}: {{ deploy: {{ name: {name}, model: m@1, run: x, capture: {{ to: t }} }} }}\n"
         )
     };
-    let with_first = |second: &str| version_2(&with_stages(&(stage("a") + second)));
+    let with_first = |second: &str| with_stages(&(stage("a") + second));
 
     assert!(only(&with_first(&stage("b"))).contains("both capture to `t`"));
     let registers = "  b: { run: x, outputs: { rows: { path: out, register: t } } }\n";
@@ -82,14 +81,14 @@ fn default_label_keeps_its_type() {
 
 #[test]
 fn stage_that_sends_predictions_is_never_cached() {
-    let text = "version: 2\nname: p\nstages:\n  a: { run: x, outputs: { o: { path: o, predictions: d } } }";
+    let text = "version: 3\nname: p\nstages:\n  a: { run: x, outputs: { o: { path: o, predictions: d } } }";
     let parsed = runyard_pipeline::parse("runyard.yaml", text).expect("valid");
     assert!(!parsed.pipeline.stages[0].cache);
 }
 
 #[test]
 fn only_predictions_can_replace() {
-    let text = "version: 2\nname: p\nstages:\n  a: { run: x, outputs: { o: { path: o, predictions: d, replace: true } } }";
+    let text = "version: 3\nname: p\nstages:\n  a: { run: x, outputs: { o: { path: o, predictions: d, replace: true } } }";
     let parsed = runyard_pipeline::parse("runyard.yaml", text).expect("valid");
     assert!(parsed.pipeline.stages[0].outputs.values().all(|output| output.replaces));
     assert!(runyard_pipeline::parse("runyard.yaml", &text.replace("predictions: d,", "")).is_err());

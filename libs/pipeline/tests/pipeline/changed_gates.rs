@@ -4,7 +4,7 @@ use runyard_pipeline::changed_gates;
 
 use crate::common::accepted;
 
-const BASE: &str = "version: 1
+const BASE: &str = "version: 3
 name: t
 params: { full: true, lr: 0.1 }
 stages:

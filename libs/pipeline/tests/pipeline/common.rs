@@ -5,18 +5,13 @@ use runyard_types::Name;
 
 /// Returns a file with these lines under `stages:`. They must already be indented by two spaces.
 pub(crate) fn with_stages(stages: &str) -> String {
-    format!("version: 1\nname: t\nstages:\n{stages}")
+    format!("version: 3\nname: t\nstages:\n{stages}")
 }
 
 /// Returns a file with a single task that has these additional lines.
 pub(crate) fn with_task(lines: &str) -> String {
     let lines: String = lines.lines().map(|line| format!("    {line}\n")).collect();
     with_stages(&format!("  a:\n    run: x\n{lines}"))
-}
-
-/// Returns `source`, a file made by these helpers, with `version: 2`.
-pub(crate) fn version_2(source: &str) -> String {
-    source.replacen("version: 1", "version: 2", 1)
 }
 
 /// Returns a file with the parameter `lr` and a single task that runs `script` and has these

@@ -152,7 +152,7 @@ fn fetch_false_is_refused_where_files_are_needed() {
         ),
     ] {
         let keys = keys.replace("STREAMED", "from: 'dataset://d', fetch: false");
-        let error = only(&format!("version: 2\nname: p\nstages:\n  a: {{ {keys} }}\n"));
+        let error = only(&format!("version: 3\nname: p\nstages:\n  a: {{ {keys} }}\n"));
         assert!(error.contains(expected), "{keys}: {error}");
     }
 }

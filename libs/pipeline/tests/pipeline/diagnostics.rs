@@ -78,18 +78,18 @@ fn duplicate_key_diagnostic_shows_both_locations() {
 
 #[test]
 fn yaml_syntax_error_has_a_location() {
-    insta::assert_snapshot!(shown("version: 1\nstages:\n  a: [1, 2\n  b: }\n"), @r#"
+    insta::assert_snapshot!(shown("version: 3\nstages:\n  a: [1, 2\n  b: }\n"), @r#"
     error[RY0101]: invalid YAML: illegal placement of ':' indicator
       --> runyard.yaml:4:4
       |
     4 |   b: }
       |    ^
     "#);
-    insta::assert_snapshot!(shown("version: 1\n\tname: t\n"), @r#"
+    insta::assert_snapshot!(shown("version: 3\n\tname: t\n"), @r#"
     error[RY0101]: invalid YAML: while scanning a plain scalar, found a tab
       --> runyard.yaml:1:10
       |
-    1 | version: 1
+    1 | version: 3
       |          ^
     "#);
 }

@@ -102,11 +102,8 @@ fn invalid_checks_are_explained() {
 }
 
 #[test]
-fn only_version_3_rejects_the_change_of_a_rare_class() {
-    for (version, rejects) in [("version: 2", false), ("version: 3", true)] {
-        let text = file("drift: 'dataset://d@1'", "").replace("version: 1", version);
-        let pipeline = accepted(&text).pipeline;
-        let input = &pipeline.stage("a").expect("it exists").inputs[&name("i")];
-        assert_eq!(input.checks[0].rejects_rare_classes(), rejects);
-    }
+fn change_of_a_rare_class_is_rejected() {
+    let pipeline = accepted(&file("drift: 'dataset://d@1'", "")).pipeline;
+    let input = &pipeline.stage("a").expect("it exists").inputs[&name("i")];
+    assert!(input.checks[0].rejects_rare_classes());
 }

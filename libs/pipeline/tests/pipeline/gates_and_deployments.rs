@@ -147,7 +147,7 @@ fn key_of_another_stage_kind_is_rejected() {
 fn container_deployment_may_set_port_and_use_image_command() {
     let file = |defaults: &str, stage: &str, deploy: &str| {
         format!(
-            "version: 1\nname: t\ndefaults: {{ {defaults} }}\nstages:\n  s: {{ {stage} deploy: {{ name: d, model: m@c, {deploy} }} }}\n"
+            "version: 3\nname: t\ndefaults: {{ {defaults} }}\nstages:\n  s: {{ {stage} deploy: {{ name: d, model: m@c, {deploy} }} }}\n"
         )
     };
     let read = |text: &str| {

@@ -1,6 +1,6 @@
 //! Tests `ignore-warnings:`, and which warnings belong in a verdict.
 
-use runyard_pipeline::{all_snapshot_warnings, snapshot_warnings, version_1_warnings};
+use runyard_pipeline::{all_snapshot_warnings, snapshot_warnings};
 
 use crate::common::{accepted, clean, codes, only, with_task};
 
@@ -42,16 +42,17 @@ fn warnings_about_gates_and_evaluations_are_kept_for_a_base_that_does_not_silenc
 }
 
 #[test]
-fn warnings_about_the_snapshot_and_version_1_are_silenced() {
-    let shown = snapshot_warnings(&accepted(WARNED).pipeline, &[], &[], "").concat();
+fn warnings_about_the_snapshot_are_silenced() {
+    let shown = snapshot_warnings(&accepted(WARNED).pipeline, &[], &[]).concat();
     assert!(shown.ends_with("(RY0519)"), "{shown}");
     let silenced = accepted(&ignoring("RY0519", WARNED)).pipeline;
-    assert_eq!(snapshot_warnings(&silenced, &[], &[], ""), [""; 0]);
-    assert_eq!(all_snapshot_warnings(&silenced, &[], "").len(), 1);
+    assert_eq!(snapshot_warnings(&silenced, &[], &[]), [""; 0]);
+    assert_eq!(all_snapshot_warnings(&silenced, &[]).len(), 1);
+}
 
-    let piped = "version: 1\nname: t\nstages: { a: { run: python t.py | tee log } }";
-    let count = |codes| version_1_warnings("", &ignoring(codes, piped), &|_| None).len();
-    assert_eq!(["[]", "RY0601"].map(count), [1, 0]);
+#[test]
+fn code_of_a_retired_warning_is_accepted() {
+    assert!(clean(&ignoring("[RY0601, ry0523]", &with_task(""))).ignored_warnings.is_empty());
 }
 
 #[test]

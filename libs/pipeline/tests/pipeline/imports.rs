@@ -2,12 +2,11 @@
 
 use runyard_pipeline::{
     Code, PipelineText, SecretName, changed_gates, imported_paths, main_file_text, missing_secrets,
-    upgrade,
 };
 
 use crate::common::{accepted, clean, only, refused, rendered};
 
-const MAIN: &str = "version: 2\nname: t\nimport: ci/gate.yaml\ndefaults: { timeout: 1h }\nstages:\n  \
+const MAIN: &str = "version: 3\nname: t\nimport: ci/gate.yaml\ndefaults: { timeout: 1h }\nstages:\n  \
                     eval: { run: x, results: rows.csv }\n";
 const GATE: &str =
     "stages:\n  gate:\n    gate: { results: eval, checks: { a: { metric: correct, min: 0.5 } } }\n";
@@ -41,7 +40,7 @@ fn imported_stages_join_the_graph_under_the_main_files_defaults() {
     let gate = format!("\u{feff}import: [../../shared.yaml, more.yaml]\n{GATE}");
     let files = [
         ("ci/gate.yaml", gate.as_str()),
-        ("ci/more.yaml", "version: 2\r\nimport: ./../../shared.yaml"),
+        ("ci/more.yaml", "version: 3\r\nimport: ./../../shared.yaml"),
         ("../shared.yaml", "---\nstages: { report: { run: x, needs: gate } }\n"),
     ];
     let source = with_files(MAIN, &files);
@@ -73,6 +72,7 @@ fn diagnostics_name_the_file_and_line() {
         ("stages:\n  a:\n\u{a0}   run: x\n", "ci/gate.yaml:3:1 RY0101 line 3"),
         ("params: { a: 1 }\nstages: { a: { run: x } }\n", "ci/gate.yaml:1:1 RY0112"),
         ("version: 1\nstages: { a: { run: x } }\n", "ci/gate.yaml:1:10 RY0108"),
+        ("version: 2\nstages: { a: { run: x } }\n", "ci/gate.yaml:1:10 RY0108"),
         ("", "ci/gate.yaml:1:1 RY0106"),
         (
             "import: b.yaml\n",
@@ -126,11 +126,4 @@ fn depth_count_and_size_are_limited() {
 
     let values = bundled(&main("[a, b]"), |_| Some(format!("x-a: [{}]", "1,".repeat(15_000))));
     assert!(located(&values).starts_with("b:1:") && only(&values).contains("RY0103"));
-}
-
-#[test]
-fn import_needs_version_2_and_such_a_file_can_be_upgraded() {
-    let old = with_files(&MAIN.replace("version: 2", "version: 1"), &[("ci/gate.yaml", GATE)]);
-    assert!(only(&old).starts_with("3:1 RY0120"));
-    assert_eq!(main_file_text(&upgrade("runyard.yaml", &old).expect("it is valid").text), MAIN);
 }

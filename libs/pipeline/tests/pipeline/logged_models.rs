@@ -2,7 +2,7 @@
 
 use runyard_pipeline::RegisterAs;
 
-use crate::common::{clean, codes, name, version_2, with_task};
+use crate::common::{clean, codes, name, with_task};
 
 fn with_output(output: &str) -> String {
     with_task(&format!("outputs: {{ net: {output} }}"))
@@ -10,17 +10,16 @@ fn with_output(output: &str) -> String {
 
 #[test]
 fn logged_model_is_an_output_of_type_model() {
-    let pipeline = clean(&version_2(&with_output("{ logged-model: forest, register: churn }")));
+    let pipeline = clean(&with_output("{ logged-model: forest, register: churn }"));
     let output = &pipeline.stages[0].outputs[&name("net")];
     assert_eq!((output.logged_model.as_deref(), output.kind.as_str()), (Some("forest"), "model"));
     assert!(matches!(output.register, Some(RegisterAs::Model(_))));
 }
 
 #[test]
-fn logged_model_needs_version_2_and_excludes_the_keys_of_a_path() {
-    assert_eq!(codes(&with_output("{ logged-model: m }")).len(), 1);
+fn logged_model_excludes_the_keys_of_a_path() {
     for key in ["path: out", "from: all", "exclude: x"] {
-        let source = version_2(&with_output(&format!("{{ logged-model: m, {key} }}")));
+        let source = with_output(&format!("{{ logged-model: m, {key} }}"));
         assert_eq!(codes(&source).len(), 1, "{key}");
     }
 }

@@ -24,7 +24,7 @@ fn refused_unexpanded(source: &str, code: &str) {
 
 #[test]
 fn a1_an_alias_bomb_is_refused_by_its_expansion() {
-    let mut bomb = "version: 1\nx-a: &a [x,x,x,x,x,x,x,x,x]\n".to_owned();
+    let mut bomb = "version: 3\nx-a: &a [x,x,x,x,x,x,x,x,x]\n".to_owned();
     for (name, of) in
         ["b", "c", "d", "e", "f", "g", "h", "i", "j", "k"].iter().zip("abcdefghij".chars())
     {
@@ -75,7 +75,7 @@ fn a1_oversized_pipeline_file_is_rejected() {
 #[test]
 fn a1_all_duplicate_keys_are_reported_at_every_level() {
     let source =
-        "version: 1\nversion: 1\nname: t\nstages:\n  a: { run: x, run: y }\n  a: { run: z }\n";
+        "version: 3\nversion: 3\nname: t\nstages:\n  a: { run: x, run: y }\n  a: { run: z }\n";
     assert_eq!(codes(source), ["RY0104", "RY0104", "RY0104"]);
     let outputs = with_task("outputs:\n  model: out\n  model: out2");
     assert_eq!(only(&outputs), "8:7 RY0104 duplicate key `model` in `outputs`");
@@ -180,7 +180,7 @@ fn a8_names_that_look_alike_are_refused_and_shown_escaped() {
         let shown = found[0].render(&with_stages(&format!("  \"{name}\": {{ run: x }}\n")));
         assert!(!shown.contains(['\u{202e}', '\u{200b}']), "{shown}");
     }
-    assert!(only("version: 1\nname: 'x\\u{202e}'\nstages: { a: { run: x } }\n").contains("RY0109"));
+    assert!(only("version: 3\nname: 'x\\u{202e}'\nstages: { a: { run: x } }\n").contains("RY0109"));
 }
 
 #[test]
@@ -214,7 +214,7 @@ fn deepest_allowed_file_parses_on_a_small_stack() {
 /// Generates random files from pipeline fragments, so that they get past the first syntax check.
 fn soup() -> impl Strategy<Value = String> {
     let words = [
-        "version: 1\n",
+        "version: 3\n",
         "name: t\n",
         "stages:\n",
         "  a:\n",

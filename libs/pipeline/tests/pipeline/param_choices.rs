@@ -4,7 +4,7 @@ use runyard_pipeline::{Code, Diagnostic, Parsed, parse_with_params};
 
 use crate::common::{accepted, clean, name, only, refused, rendered};
 
-const FILE: &str = r#"version: 2
+const FILE: &str = r#"version: 3
 name: t
 params: { v: latest, g: "1" }
 stages:
@@ -34,7 +34,7 @@ fn chosen_values_equal_written_ones() {
     assert_eq!(pipeline.stages[0].inputs[&name("data")].source.to_string(), "dataset://wine@3");
     assert_eq!(Vec::from_iter(pipeline.choosing_params()), [&name("g"), &name("v")]);
 
-    let defaults = "version: 2\nname: t\nparams: { gb-each: 4 }\nstages: { a: { run: x } }\n\
+    let defaults = "version: 3\nname: t\nparams: { gb-each: 4 }\nstages: { a: { run: x } }\n\
                     defaults: { resources: { memory: '${{ params[\"gb-each\"] }}GB' } }\n";
     let stage = clean(defaults).stages.remove(0);
     assert_eq!(stage.resources.memory.0, 4_000_000_000);
@@ -102,7 +102,7 @@ fn version_that_a_trigger_does_not_change_gives_a_warning() {
 
 #[test]
 fn parameter_that_chooses_the_test_data_is_part_of_the_gate() {
-    const GATED: &str = r#"version: 2
+    const GATED: &str = r#"version: 3
 name: t
 params: { v: 1, test: 1 }
 triggers: { push: { params: { v: 7, test: 8 } } }

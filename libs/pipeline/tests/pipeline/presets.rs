@@ -2,15 +2,11 @@
 
 use std::process::Command;
 
-use crate::common::{clean, codes, deploy, only, parsed_deploy, version_2};
+use crate::common::{clean, codes, deploy, only, parsed_deploy};
 
 /// Returns a file whose deploy stage has the keys `stage`, and `keys` inside `deploy:`.
 fn file(stage: &str, keys: &str) -> String {
-    version_2(&deploy(keys)).replace("run: serve,", "").replacen(
-        "s: {",
-        &format!("s: {{ {stage}"),
-        1,
-    )
+    deploy(keys).replace("run: serve,", "").replacen("s: {", &format!("s: {{ {stage}"), 1)
 }
 
 /// Returns the arguments after the port that a replica on 0.2 of a GPU passes to its server.
@@ -128,21 +124,20 @@ fn extra_arguments_that_would_be_ignored_or_misread_are_refused() {
 }
 
 #[test]
-fn vllm_preset_leaves_alone_what_the_config_file_sets_from_version_3() {
+fn vllm_preset_leaves_alone_what_the_config_file_sets() {
     let path = format!("{}/vllm's $config {}", env!("CARGO_TARGET_TMPDIR"), std::process::id());
-    let added_flags = |version: &str, gpu: &str, config: &str| {
+    let added_flags = |gpu: &str, config: &str| {
         std::fs::write(&path, config).expect("a file");
         let keys = format!("preset: vllm, extra-args: [--config, {path:?}]");
         let source = file(&format!("resources: {{ gpu: {gpu} }},"), &keys);
-        let words = arguments_of(&source.replace("version: 2", &format!("version: {version}")));
+        let words = arguments_of(&source);
         words[..words.len() - 2].join(" ")
     };
 
     let with_size = |size: u32| format!("--served-model-name d --tensor-parallel-size {size}");
     let own = "served_model_name: e\n'tensor-parallel-size': 2\ngpu-memory-utilization: 0.1";
-    assert_eq!([added_flags("3", "8", own), added_flags("3", "0.2", own)], ["", ""]);
-    assert_eq!(added_flags("2", "8", own), with_size(8));
-    assert_eq!(added_flags("3", "0.2", ""), "--served-model-name d --gpu-memory-utilization 0.17");
+    assert_eq!([added_flags("8", own), added_flags("0.2", own)], ["", ""]);
+    assert_eq!(added_flags("0.2", ""), "--served-model-name d --gpu-memory-utilization 0.17");
 
     for (config, size) in [
         ("# served-model-name: e\na:\n  draft_tensor_parallel_size: 1", 8),
@@ -150,7 +145,7 @@ fn vllm_preset_leaves_alone_what_the_config_file_sets_from_version_3() {
         (r#"{"data-parallel-size": 2, "pipeline-parallel-size": 2}"#, 2),
         ("data-parallel-size: 16", 1),
     ] {
-        assert_eq!(added_flags("3", "8", config), with_size(size), "{config}");
+        assert_eq!(added_flags("8", config), with_size(size), "{config}");
     }
     std::fs::remove_file(&path).expect("it exists");
 }

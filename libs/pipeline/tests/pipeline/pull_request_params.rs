@@ -2,7 +2,7 @@
 
 use crate::common::{accepted, clean};
 
-const FILE: &str = "version: 2
+const FILE: &str = "version: 3
 name: churn
 triggers: { push: {}, pull_request: {} }
 params:

@@ -9,7 +9,6 @@ const INTRODUCTION: &str = "\
 This page lists every key of `runyard.yaml`. For examples, see the
 [pipeline guide](../guide/pipeline.md). `runyard validate` checks a file, and `runyard schema` prints
 the JSON Schema for editors. Unknown keys are errors, except those that start with `x-`.
-[Pipeline file versions](../guide/upgrade.md) lists the differences between versions 1, 2 and 3,
 [Sweeps](../guide/tune.md) explains `tune`, and [Gateway](gateway.md) gives the defaults of `gateway`.
 ";
 const TOP_LEVEL: &str = "Top level";

@@ -3,7 +3,7 @@
 use runyard_pipeline::{Pipeline, SelectedRows, TriggerConditions, add_preparation_stages};
 use runyard_types::{DurationMs, TimestampMs};
 
-use crate::common::{accepted, clean, name, only, task, version_2, with_stages, with_task};
+use crate::common::{accepted, clean, name, only, task, with_stages, with_task};
 
 fn with_rows(rest: &str) -> String {
     format!("inputs: {{ i: {{ from: 'dataset://d', {rest} }} }}")
@@ -58,7 +58,7 @@ fn needs(pipeline: &Pipeline, stage: &str) -> String {
 
 #[test]
 fn checks_overlap_and_the_gate_of_a_deployment_wait_for_selections() {
-    let mut pipeline = accepted(&version_2(&with_stages(
+    let mut pipeline = accepted(&with_stages(
         "  train:
     run: x
     inputs: { old: { from: 'dataset://d', rows: { skip-last: 1d }, checks: { min-rows: 1 } } }
@@ -78,7 +78,7 @@ fn checks_overlap_and_the_gate_of_a_deployment_wait_for_selections() {
     inputs: { index: { from: 'dataset://d', rows: labelled } }
     deploy: { name: m, model: m@champion, run: x }
 ",
-    )))
+    ))
     .pipeline;
     add_preparation_stages(&mut pipeline, |_| None);
 
@@ -104,10 +104,10 @@ fn dataset_trigger_takes_names_and_conditions() {
 #[test]
 fn trigger_on_the_files_own_capture_should_have_conditions() {
     let is_warned = |trigger: &str| {
-        let parsed = accepted(&version_2(&with_stages(&format!(
+        let parsed = accepted(&with_stages(&format!(
             "  serve: {{ deploy: {{ name: m, model: m@champion, run: x, capture: {{ to: t }} }} }}\n\
              triggers: {{ dataset: [{trigger}] }}\n"
-        ))));
+        )));
         parsed.warnings.iter().any(|warning| warning.message.contains("every period"))
     };
     assert!(is_warned("t") && is_warned("{ name: t }"));

@@ -14,11 +14,11 @@ fn the_top_level_needs_version_name_and_stages() {
     assert_eq!(codes("[1]"), ["RY0106"]);
     assert_eq!(
         only("version: 4\nname: t\nstages: { a: { run: x } }\n"),
-        "1:10 RY0108 unsupported `version: 4`"
+        "1:10 RY0108 `version: 4` is not supported; write `version: 3`"
     );
-    assert_eq!(only("version: 1\nname: t\nstages: {}\n"), "3:1 RY0209 the pipeline has no stages");
+    assert_eq!(only("version: 3\nname: t\nstages: {}\n"), "3:1 RY0209 the pipeline has no stages");
     assert_eq!(
-        only("version: 1\nname: T\nstages: { a: { run: x } }\n").split(' ').next(),
+        only("version: 3\nname: T\nstages: { a: { run: x } }\n").split(' ').next(),
         Some("2:7")
     );
     assert!(only("a: [1\nb: 2\n").contains("RY0101 invalid YAML"));
@@ -26,7 +26,7 @@ fn the_top_level_needs_version_name_and_stages() {
 
 #[test]
 fn unknown_keys_are_errors_with_suggestion_unless_x_prefixed() {
-    let source = "version: 1\nname: t\nx-note: { a: [1] }\nstages:\n  a: { run: x, x-b: 1, ouputs: {} }\nstage: {}\n";
+    let source = "version: 3\nname: t\nx-note: { a: [1] }\nstages:\n  a: { run: x, x-b: 1, ouputs: {} }\nstage: {}\n";
     let found = refused(source);
     let told: Vec<_> = found.iter().map(|d| (d.message.as_str(), d.help.as_deref())).collect();
     assert_eq!(
@@ -40,7 +40,7 @@ fn unknown_keys_are_errors_with_suggestion_unless_x_prefixed() {
 
 #[test]
 fn all_diagnostics_are_reported_at_once_in_file_order() {
-    let source = "version: 1\nname: t\nparams: { p: { type: number } }\nstages:\n  a: { run: x, needs: b, timeout: 5 }\n  c: { run: x, if: 'params.q > 1', outputs: { o: ../o } }\n";
+    let source = "version: 3\nname: t\nparams: { p: { type: number } }\nstages:\n  a: { run: x, needs: b, timeout: 5 }\n  c: { run: x, if: 'params.q > 1', outputs: { o: ../o } }\n";
     assert_eq!(codes(source), ["RY0501", "RY0113", "RY0201", "RY0110", "RY0302", "RY0111"]);
 }
 
@@ -153,7 +153,7 @@ fn both_forms_of_a_reference_name_an_output() {
 fn colliding_env_var_names_and_nested_paths_are_rejected() {
     assert_eq!(codes(&with_task("inputs: { a-b: 'file:x', a.b: 'file:y' }")), ["RY0204"]);
     assert_eq!(codes(&with_task("matrix: { axes: { a-b: [1], a_b: [1] } }")), ["RY0204"]);
-    let params = "version: 1\nname: t\nparams: { a-b: 1, a_b: 2 }\nstages: { a: { run: 'x $RUNYARD_PARAM_A_B' } }\n";
+    let params = "version: 3\nname: t\nparams: { a-b: 1, a_b: 2 }\nstages: { a: { run: 'x $RUNYARD_PARAM_A_B' } }\n";
     assert_eq!(codes(params), ["RY0204"]);
     assert_eq!(codes(&with_task("outputs: { a: out, b: ./out/ }")), ["RY0205"]);
     assert_eq!(codes(&with_task("outputs: { a: out, b: out/x, c: out-x }")), ["RY0205"]);
@@ -175,7 +175,7 @@ fn image_names_are_fully_qualified_and_override_default_python_env() {
     assert_eq!(image(&task("image: python:3.12")), python);
     let of = |defaults: &str| {
         let text = format!(
-            "version: 1\nname: t\ndefaults: {{ {defaults} }}\nstages:\n  a: {{ run: x }}\n  b: {{ run: x, image: python:3.12 }}\n  c: {{ run: x, python: r.txt }}\n"
+            "version: 3\nname: t\ndefaults: {{ {defaults} }}\nstages:\n  a: {{ run: x }}\n  b: {{ run: x, image: python:3.12 }}\n  c: {{ run: x, python: r.txt }}\n"
         );
         let stages = clean(&text).stages;
         stages.iter().map(|one| (one.python.is_some(), image(one))).collect::<Vec<_>>()
@@ -303,7 +303,7 @@ fn idle_gpu_policy_is_parsed() {
     assert_eq!((all.after, all.below_permille), (DurationMs(1_800_000), 25));
     assert_eq!(all.then, WhenIdle::Allow);
     // An `idle` setting in `defaults` is not an error for a stage without devices.
-    let text = "version: 1\nname: t\ndefaults: { idle: stop }\nstages:\n  a: { run: x }\n  b: { run: x, resources: { gpu: 1 } }\n";
+    let text = "version: 3\nname: t\ndefaults: { idle: stop }\nstages:\n  a: { run: x }\n  b: { run: x, resources: { gpu: 1 } }\n";
     let stages = clean(text).stages;
     let rule =
         |name| stages.iter().find(|stage| stage.name.as_str() == name).expect("a stage").idle;
@@ -320,7 +320,7 @@ fn exclusive_stages_have_a_lease_and_are_uncached_by_default() {
     let all = task("exclusive: true\nlease: 50s\ncache: true\nnodes: 1");
     assert_eq!((all.lease, all.cache), (Some(DurationMs(50_000)), true));
     // An exclusive stage does not inherit `cache` or `lost-after` from `defaults`.
-    let text = "version: 1\nname: t\ndefaults: { cache: true, lost-after: 10m }\nstages:\n  a: { run: x, exclusive: true }\n";
+    let text = "version: 3\nname: t\ndefaults: { cache: true, lost-after: 10m }\nstages:\n  a: { run: x, exclusive: true }\n";
     let stage = clean(text).stages.remove(0);
     assert_eq!((stage.cache, stage.lost_after), (false, None));
     let gate = "  a: { run: x }\n  b: { exclusive: true, gate: { results: a } }\n";
@@ -330,7 +330,7 @@ fn exclusive_stages_have_a_lease_and_are_uncached_by_default() {
 #[test]
 fn secrets_are_declared_at_top_level_and_granted_per_stage() {
     let file = |top: &str, stage: &str| {
-        format!("version: 1\nname: t\nsecrets: {top}\nstages:\n  a: {{ run: x, {stage} }}\n")
+        format!("version: 3\nname: t\nsecrets: {top}\nstages:\n  a: {{ run: x, {stage} }}\n")
     };
     let pipeline = clean(&file("[HF_TOKEN, KEY]", "secrets: [KEY, HF_TOKEN]"));
     let given = pipeline.stages[0].secrets.iter().map(SecretName::as_str);
@@ -353,7 +353,7 @@ fn secrets_are_declared_at_top_level_and_granted_per_stage() {
     }
     let idle = accepted(&file("[A]", "cache: true")).warnings;
     assert_eq!(idle.iter().map(|d| d.code.to_string()).collect::<Vec<_>>(), ["RY0506"]);
-    let deploy = "version: 1\nname: t\nsecrets: A\nstages:\n  a: { run: x, secrets: A }\n  s: { secrets: A, deploy: { name: d, model: d@champion, run: x } }\n";
+    let deploy = "version: 3\nname: t\nsecrets: A\nstages:\n  a: { run: x, secrets: A }\n  s: { secrets: A, deploy: { name: d, model: d@champion, run: x } }\n";
     let serving = &clean(deploy).stages[1];
     assert_eq!(serving.secrets.iter().map(SecretName::as_str).collect::<Vec<_>>(), ["A"]);
 
@@ -395,7 +395,7 @@ fn matrices_expand_by_sorted_axes() {
 
 #[test]
 fn defaults_fill_what_a_stage_leaves_out() {
-    let source = "version: 1\nname: t\ndefaults: { timeout: 1h, env: { A: '1', B: '1' }, resources: { gpu: 1 }, retry: 0, python: r.txt }\nstages:\n  a: { run: x, env: { B: '2' }, timeout: 2h }\n  b: { run: x, resources: { cpu: 2 } }\n  s: { deploy: { name: d, model: m@c, run: y } }\n  e: { run: x, results: r }\n  g: { gate: { results: e, checks: { a: { metric: m, min: 1 } } } }\n";
+    let source = "version: 3\nname: t\ndefaults: { timeout: 1h, env: { A: '1', B: '1' }, resources: { gpu: 1 }, retry: 0, python: r.txt }\nstages:\n  a: { run: x, env: { B: '2' }, timeout: 2h }\n  b: { run: x, resources: { cpu: 2 } }\n  s: { deploy: { name: d, model: m@c, run: y } }\n  e: { run: x, results: r }\n  g: { gate: { results: e, checks: { a: { metric: m, min: 1 } } } }\n";
     let pipeline = clean(source);
     let stage = |name: &str| pipeline.stage(name).expect("a stage");
     assert_eq!((stage("a").env["A"].as_str(), stage("a").env["B"].as_str()), ("1", "2"));
@@ -421,7 +421,7 @@ fn defaults_fill_what_a_stage_leaves_out() {
 fn parameters_accept_short_and_long_declarations() {
     let file = |params: &str| {
         format!(
-            "version: 1\nname: t\nparams: {{ p: {params} }}\nstages: {{ a: {{ run: x, args: flags }} }}\n"
+            "version: 3\nname: t\nparams: {{ p: {params} }}\nstages: {{ a: {{ run: x, args: flags }} }}\n"
         )
     };
     let default = |params: &str| clean(&file(params)).params[&name("p")].default.clone();
@@ -489,7 +489,7 @@ fn warnings_do_not_reject_the_pipeline() {
         found.iter().map(|d| d.code.to_string()).collect::<Vec<_>>()
     };
     let file = |run: &str| {
-        format!("version: 1\nname: t\nparams: {{ lr: 1 }}\nstages: {{ a: {{ run: '{run}' }} }}\n")
+        format!("version: 3\nname: t\nparams: {{ lr: 1 }}\nstages: {{ a: {{ run: '{run}' }} }}\n")
     };
     assert_eq!(warned(&file("x")), ["RY0501"]);
     assert_eq!(warned(&file("x --lr ${RUNYARD_PARAM_LR}")), [""; 0]);

@@ -6,7 +6,7 @@ use runyard_types::{
     DurationMs, FeedbackWatch, FieldWatch, LatencyWatch, OnAlarm, TrafficSettings, WatchSettings,
 };
 
-use crate::common::{accepted, clean, deploy, only, parsed_deploy, version_2, with_stages};
+use crate::common::{accepted, clean, deploy, only, parsed_deploy, with_stages};
 
 fn options(keys: &str) -> ServingOptions {
     *parsed_deploy(&deploy(keys)).options
@@ -14,7 +14,7 @@ fn options(keys: &str) -> ServingOptions {
 
 #[test]
 fn publish_takes_a_command_and_refuses_the_keys_of_a_server() {
-    let file = |keys: &str| version_2(&deploy(keys).replace("run: serve, ", ""));
+    let file = |keys: &str| deploy(keys).replace("run: serve, ", "");
     let parsed = parsed_deploy(&file("publish: { run: push, timeout: 1m }, capture: { to: rows }"));
     let limits = parsed.options.publish.expect("it publishes");
     assert_eq!((parsed.run.as_str(), limits.timeout.0, limits.lease.0), ("push", 60_000, 300_000));
@@ -77,19 +77,18 @@ fn watch_takes_switches_and_maps() {
 }
 
 #[test]
-fn scores_are_never_errors_under_version_3() {
+fn scores_are_never_errors() {
     for (keys, is_compared, is_optional) in [
         ("", true, true),
         ("watch: { latency: true }", true, true),
         ("watch: { feedback: true }", true, false),
         ("watch: { feedback: false }", false, true),
     ] {
-        let watch = parsed_deploy(&deploy(keys).replace("version: 1", "version: 3")).options.watch;
+        let watch = parsed_deploy(&deploy(keys)).options.watch;
         let found = (watch.feedback.is_some(), watch.is_feedback_optional);
         assert_eq!(found, (is_compared, is_optional), "{keys}");
         assert!(!watch.counts_scores_as_errors());
     }
-    assert!(parsed_deploy(&version_2(&deploy(""))).options.watch.counts_scores_as_errors());
 }
 
 #[test]
@@ -101,7 +100,7 @@ fn stated_feedback_tolerance_is_told_from_the_default() {
         ("watch: { feedback: true }", true, false),
         ("watch: { feedback: { tolerance: 2% } }", false, true),
     ] {
-        let watch = parsed_deploy(&deploy(keys).replace("version: 1", "version: 3")).options.watch;
+        let watch = parsed_deploy(&deploy(keys)).options.watch;
         let applied = watch.effective_feedback().expect("a signal");
         assert_eq!((applied.tolerance_permille, applied.is_tolerance_assumed), (20, is_assumed));
         let json = serde_json::to_string(&watch.feedback).expect("JSON");
@@ -118,7 +117,7 @@ fn stated_feedback_tolerance_is_told_from_the_default() {
 #[test]
 fn quality_and_drift_are_on_by_default_and_need_capture() {
     let watch = |keys: &str| {
-        let file = version_2(&deploy(&format!("capture: {{ to: t }}, watch: {{ {keys} }}")));
+        let file = deploy(&format!("capture: {{ to: t }}, watch: {{ {keys} }}"));
         parsed_deploy(&file).options.watch
     };
     assert!(!watch("quality: true").has_live_settings());
@@ -130,7 +129,7 @@ fn quality_and_drift_are_on_by_default_and_need_capture() {
 
     assert_eq!(watch("drift: { window: 1h }").drift_window().map(|it| it.get()), Some(3_600_000));
     let unfilled = deploy("capture: { to: t, keep: 7d }, watch: { drift: { window: 7d } }");
-    assert!(only(&version_2(&unfilled)).contains("over half of `keep`"));
+    assert!(only(&unfilled).contains("over half of `keep`"));
 
     let off = watch("drift: false");
     let stored: WatchSettings =
@@ -200,7 +199,7 @@ fn ready_with_any_status_has_no_path() {
 
 #[test]
 fn replay_needs_capture_but_no_steps() {
-    let file = |keys| version_2(&deploy(&format!("capture: {{ to: t }}, rollout: {{ {keys} }}")));
+    let file = |keys| deploy(&format!("capture: {{ to: t }}, rollout: {{ {keys} }}"));
     let parsed = parsed_deploy(&file("replay: 2000"));
     assert_eq!((parsed.options.replay, parsed.canary), (Some(2_000), None));
     assert!(parsed.options.steps.is_empty());
@@ -250,7 +249,7 @@ fn deploy_stage_takes_every_input_that_can_be_pinned() {
       prompt: 'file:prompt.txt'
     deploy: { name: d, model: m@1, run: serve $RUNYARD_INPUT_ADAPTER }",
     );
-    let mut pipeline = clean(&version_2(&file));
+    let mut pipeline = clean(&file);
     add_preparation_stages(&mut pipeline, |_| None);
     let serve = pipeline.stage("serve").expect("the stage");
     let needs: Vec<_> = serve.needs.iter().map(|need| need.as_str()).collect();

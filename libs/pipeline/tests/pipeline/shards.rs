@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use runyard_pipeline::{FanOut, parse, parse_with_params};
 
-use crate::common::{name, task, version_2, with_task};
+use crate::common::{name, task, with_task};
 
 #[test]
 fn for_each_takes_the_options_of_a_matrix() {
@@ -31,7 +31,7 @@ fn misplaced_keys_are_refused() {
             "`symlinks` is only",
         ),
     ] {
-        let errors = parse("runyard.yaml", &version_2(&with_task(lines))).expect_err(lines);
+        let errors = parse("runyard.yaml", &with_task(lines)).expect_err(lines);
         assert!(errors.iter().any(|it| it.message.contains(expected)), "{lines}: {errors:?}");
     }
 }
@@ -40,7 +40,7 @@ fn misplaced_keys_are_refused() {
 fn window_of_days_ends_at_the_parameter_and_requires_only_that_day() {
     let read = |window: &str, day: &str| {
         let input = format!("inputs: {{ i: {{ from: 'dataset://d', include: 'dt={window}/' }} }}");
-        let text = version_2(&with_task(&input)) + "params: { day: unset }\n";
+        let text = with_task(&input) + "params: { day: unset }\n";
         let params = BTreeMap::from([("day".to_owned(), day.to_owned())]);
         let parsed = parse_with_params("runyard.yaml", &text, &params).ok()?;
         let input = &parsed.pipeline.stage("a")?.inputs[&name("i")];

@@ -6,11 +6,11 @@ use crate::common::clean;
 
 const FILES: &[&str] = &["requirements.txt", "src/models/train.py", "train.py"];
 
-/// Returns the warnings about a version 2 stage with these keys. None of them is a diagnostic, which
+/// Returns the warnings about a stage with these keys. None of them is a diagnostic, which
 /// `validate --strict` would count.
 fn warnings(keys: &str) -> Vec<String> {
-    let pipeline = clean(&format!("version: 2\nname: t\nstages:\n  a: {{ {keys} }}\n"));
-    snapshot_warnings(&pipeline, &[], FILES, "upgrade")
+    let pipeline = clean(&format!("version: 3\nname: t\nstages:\n  a: {{ {keys} }}\n"));
+    snapshot_warnings(&pipeline, &[], FILES)
 }
 
 #[test]
@@ -55,11 +55,4 @@ fn stages_that_work_get_no_warning() {
     ] {
         assert_eq!(warnings(keys), [""; 0], "{keys}");
     }
-}
-
-#[test]
-fn version_1_warns_of_old_files_that_match_an_output_pattern() {
-    let pipeline = clean("version: 1\nname: t\nstages: { a: { run: x, outputs: { m: 'run-*' } } }");
-    let found = snapshot_warnings(&pipeline, &[], &["run-1/model.pt"], "upgrade");
-    assert!(matches!(&found[..], [only] if only.contains("`run-1/model.pt`")), "{found:?}");
 }

@@ -8,16 +8,16 @@ use runyard_pipeline::{
 };
 use runyard_types::DurationMs;
 
-use crate::common::{accepted, clean, codes, name, only, version_2, with_stages};
+use crate::common::{accepted, clean, codes, name, only, with_stages};
 
 const SPACE: &str = "parameters: { lr: { min: 0.001, max: 1 }, opt: { values: [sgd, adam] }, \
                      m: { min: 1, max: 9, when: { opt: sgd } }, n: { value: 5 } }";
 
 /// Returns a file whose stage `s` is a sweep with these keys besides `metric`.
 pub(crate) fn sweep_file(keys: &str) -> String {
-    version_2(&with_stages(&format!(
+    with_stages(&format!(
         "  s:\n    run: x\n    args: flags\n    tune: {{ metric: {{ name: loss, goal: min }}, {keys} }}\n"
-    )))
+    ))
 }
 
 pub(crate) fn tune(keys: &str) -> Tune {
@@ -166,10 +166,7 @@ fn args_passes_hyperparameters_as_written() {
     assert_eq!(command(&source, "false"), r#"x --model.LR "MODEL_LR" --word "WORD""#);
     let hydra = source.replace("flags", "hydra");
     assert_eq!(command(&hydra, "true"), r#"x model.LR="MODEL_LR" use-amp="USE_AMP" word="WORD""#);
-    for version in ["version: 1", "version: 2"] {
-        let piped = source.replace("version: 2", version).replace("run: x", "run: x | tee log");
-        assert_eq!(codes(&piped), ["RY0121"]);
-    }
+    assert_eq!(codes(&source.replace("run: x", "run: x | tee log")), ["RY0121"]);
 }
 
 #[test]

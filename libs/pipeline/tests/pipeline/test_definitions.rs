@@ -86,12 +86,12 @@ fn output_of_a_stage_as_test_input_gets_a_warning() {
 }
 
 #[test]
-fn only_version_3_warns_of_a_comparison_without_test() {
+fn comparison_without_test_gets_a_warning() {
     let source = with_test("").replace("    test: \n", "");
     assert_eq!(warnings(&source), [Code::TestUndeclared]);
 
     clean(&source.replace("against: m@champion,", "").replace("margin: 1pt", "min: 0.5"));
-    let stored = clean(&source.replace("version: 3", "version: 2")).to_canonical_json();
+    let stored = accepted(&source).pipeline.to_canonical_json();
     assert!(!stored.contains("\"test\"") && !stored.contains("against_results"), "{stored}");
 }
 
@@ -105,7 +105,6 @@ fn edits_to_the_test_change_the_gate() {
         ("judge: small", "judge: lenient", 1),
         ("test:", "# test:", 1),
         ("./score.py, cases/", "cases, score.py", 0),
-        ("version: 3", "version: 2", 0),
     ] {
         let head = accepted(&source.replace(old, new)).pipeline;
         assert_eq!(changed_gates(&head, &clean(&source)).len(), changed_count, "{old}");
@@ -125,19 +124,16 @@ fn pattern_without_a_file_is_an_error_if_its_stage_runs() {
 }
 
 #[test]
-fn imported_stages_follow_the_version_of_the_main_file() {
+fn imported_stages_declare_their_test() {
     let source = with_test(TEST);
     let (_, stages) = source.split_once("stages:").unwrap();
-    for (main, imported) in [(2, 3), (3, 2), (3, 3)] {
-        let bundle = |stages: &str| {
-            let text =
-                format!("version: {main}\nname: t\nparams: {{ judge: a }}\nimport: s.yaml\n");
-            let mut text = PipelineText::new("runyard.yaml", &text);
-            text.add("s.yaml", Ok(format!("version: {imported}\nstages:{stages}")));
-            text.into_string()
-        };
+    let bundle = |stages: &str| {
+        let main = "version: 3\nname: t\nparams: { judge: a }\nimport: s.yaml\n";
+        let mut text = PipelineText::new("runyard.yaml", main);
+        text.add("s.yaml", Ok(format!("version: 3\nstages:{stages}")));
+        text.into_string()
+    };
 
-        assert!(clean(&bundle(stages)).stage("eval").unwrap().test.is_some());
-        assert_eq!(warnings(&bundle(&stages.replace("test:", "# test:"))).is_empty(), main == 2);
-    }
+    assert!(clean(&bundle(stages)).stage("eval").unwrap().test.is_some());
+    assert_eq!(warnings(&bundle(&stages.replace("test:", "# test:"))), [Code::TestUndeclared]);
 }

@@ -22,7 +22,7 @@ fn lookalike_that_breaks_the_file_is_named_on_its_line() {
     ] {
         assert_eq!(only(&with_task(&format!("{line}\nenv: {{ A: 'a\u{a0}b' }}"))), expected);
     }
-    let first_line = only("name:\u{a0} x\nversion: 1\nstages: { a: { run: x } }\n");
+    let first_line = only("name:\u{a0} x\nversion: 3\nstages: { a: { run: x } }\n");
     assert_eq!(first_line, "1:6 RY0101 line 1 contains a no-break space (U+00A0)");
     let indented = refused(&with_stages("\u{a0}\u{a0}a:\n\u{a0}\u{a0}\u{a0}\u{a0}run: x\n"));
     assert!(indented.iter().all(|d| d.message.contains("no-break space")), "{indented:?}");

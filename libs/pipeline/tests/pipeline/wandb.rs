@@ -4,7 +4,7 @@ use runyard_pipeline::{
     Args, CurveScore, Distribution, RungUnit, Tune, WandbSweep, convert_wandb_sweep,
 };
 
-use crate::common::{accepted, rendered, version_2, with_stages};
+use crate::common::{accepted, rendered, with_stages};
 
 const BASE: &str =
     "program: train.py\nmethod: random\nrun_cap: 9\nmetric: { name: val/acc, goal: maximize }\n";
@@ -17,7 +17,7 @@ fn converted(source: &str) -> (WandbSweep, Tune) {
         .unwrap_or_else(|found| panic!("{}", rendered(source, &found)));
     let run = serde_json::Value::from(sweep.run.join(" "));
     let stage = format!("  s:\n    run: {run}\n    tune:\n      {}\n", sweep.tune.join("\n      "));
-    let tune = accepted(&version_2(&with_stages(&stage))).pipeline.stages.remove(0).tune;
+    let tune = accepted(&with_stages(&stage)).pipeline.stages.remove(0).tune;
     (sweep, *tune.expect("a sweep"))
 }
 

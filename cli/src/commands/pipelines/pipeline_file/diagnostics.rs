@@ -60,7 +60,7 @@ pub(super) fn print(
 }
 
 /// Returns the JSON document that lists diagnostics.
-pub(crate) fn diagnostics_json(diagnostics: &[Diagnostic]) -> Value {
+fn diagnostics_json(diagnostics: &[Diagnostic]) -> Value {
     // Other lists give their Raft index here. This one does not come from the cluster.
     json!({ "api_version": "runyard.v1", "index": 0, "items": diagnostics })
 }

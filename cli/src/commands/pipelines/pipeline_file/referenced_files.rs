@@ -104,7 +104,7 @@ fn points_at(diagnostic: &Diagnostic, file: &PipelineFile, path: &str) -> bool {
 mod tests {
     use super::*;
 
-    const TEXT: &str = "version: 1\nname: d\ndefaults: { python: nope.txt }\nstages:\n  a:\n    run: \"true\"\n    \
+    const TEXT: &str = "version: 3\nname: d\ndefaults: { python: nope.txt }\nstages:\n  a:\n    run: \"true\"\n    \
                         inputs: { x: \"file:data/x.csv\" }\n  b:\n    run: \"true\"\n    inputs: { y: \"file:other\" }\n  \
                         s:\n    deploy:\n      name: d\n      model: d@champion\n      run: ./serve\n      \
                         ready: { warm-up: nope.jsonl }\n";

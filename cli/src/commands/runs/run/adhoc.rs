@@ -13,7 +13,6 @@ use runyard_text::{escape_controls, shell_quote, shell_quote_if_needed};
 use runyard_types::states::RunState;
 use serde_json::{Map, Value, json};
 
-use super::source_builtin::with_source_builtin;
 use super::{RunSourceArgs, adhoc_history, host_python, work_tree_root};
 use crate::commands::pipelines::pipeline_file::DEFAULT_NAME;
 
@@ -106,19 +105,15 @@ pub(super) fn pipeline_text(source: &RunSourceArgs, submission: &AdhocSubmission
 
     // An ad hoc command should always run, so disable the cache.
     stage.insert("cache".into(), json!(false));
-    let version = source.pipeline_version.unwrap_or(1);
-    // Later versions run bash, and so does the file that `init --from-run` makes of `submission`.
-    if version == 1 {
-        script = with_source_builtin(&script);
-    }
     stage.insert("run".into(), json!(script));
-    // The CLI's own scripts are written for `sh`. Version 2's default shell would fail a pipe whose
-    // reader exits early.
-    if source.is_builtin_script && version >= 2 {
+    // The CLI's own scripts are written for `sh`. The default shell would fail a pipe whose reader
+    // exits early.
+    if source.is_builtin_script {
         stage.insert("shell".into(), json!("sh"));
     }
 
-    let mut file = json!({ "version": version, "name": name, "stages": { "main": stage } });
+    let mut file =
+        json!({ "version": Pipeline::LATEST_VERSION, "name": name, "stages": { "main": stage } });
     if let Some(secrets) = submission.stage.get("secrets") {
         file["secrets"] = secrets.clone();
     }
@@ -207,13 +202,6 @@ fn split_assignment<'a>(flag: &str, form: &str, text: &'a str) -> Result<(&'a st
     })
 }
 
-/// Parses the value of `--pipeline-version`.
-pub(super) fn parse_pipeline_version(text: &str) -> Result<u32, String> {
-    let supported = 1..=Pipeline::LATEST_VERSION;
-    let version = text.parse().ok().filter(|version| supported.contains(version));
-    version.ok_or_else(|| "this release supports versions 1 to 3".to_owned())
-}
-
 /// Returns `text` as a number if it is an unsigned integer, because `2` and `"2"` differ in YAML.
 fn scalar(text: &str) -> Value {
     match text.parse::<u64>() {
@@ -234,7 +222,7 @@ pub(crate) fn pipeline_name_for_dir(folder: &Path) -> String {
     if sanitized.is_empty() { "run".into() } else { sanitized.to_owned() }
 }
 
-/// Joins arguments into an `sh` command line, quoted so that each reaches the command unchanged.
+/// Joins arguments into a shell command line, quoted so that each reaches the command unchanged.
 pub(crate) fn shell_line(arguments: &[String]) -> String {
     // A single argument is already a shell command line, as in `-- 'a | b'`.
     if let [line] = arguments {
@@ -304,25 +292,13 @@ mod tests {
     }
 
     #[test]
-    fn pipeline_version_defaults_to_1_and_needs_a_command() {
-        let version = |arguments: &[&str]| {
-            runyard_pipeline::parse("(command)", &written(arguments))
-                .expect("parses")
-                .pipeline
-                .version
-        };
-        assert_eq!(version(&["--", "true"]), 1);
-        assert_eq!(version(&["--pipeline-version", "2", "--", "true"]), 2);
-        for bad in [&["--pipeline-version=4", "--", "true"][..], &["--pipeline-version=2"]] {
-            assert!(SourceParser::try_parse_from([&["run"], bad].concat()).is_err(), "{bad:?}");
-        }
-    }
-
-    #[test]
-    fn only_version_1_gets_lines_that_define_source() {
-        let command = "source env.sh && train";
-        assert!(written(&["--", command]).contains("exec bash"));
-        assert!(!written(&["--pipeline-version=3", "--", command]).contains("exec bash"));
+    fn a_command_follows_the_rules_of_a_stage() {
+        let command = "source env.sh && train | tee log";
+        let parsed = runyard_pipeline::parse("(command)", &written(&["--", command]));
+        let pipeline = parsed.expect("parses").pipeline;
+        let stage = &pipeline.stages[0];
+        assert_eq!(pipeline.version, Pipeline::LATEST_VERSION);
+        assert_eq!((stage.run.as_deref(), stage.shell.as_deref()), (Some(command), None));
     }
 
     #[test]
@@ -345,19 +321,6 @@ mod tests {
         }
         for bad in [&["run", "--env", "A=1"][..], &["run", "-f", "x.yaml", "--image", "x"]] {
             assert!(SourceParser::try_parse_from(bad).is_err(), "{bad:?}");
-        }
-    }
-
-    #[test]
-    fn a_command_is_tracked_unless_an_output_keeps_mlflows_files() {
-        let is_tracked = |arguments: &[&str]| {
-            let line = SourceParser::try_parse_from([&["run"], arguments].concat());
-            line.expect("parses").source.tracks_mlflow()
-        };
-        assert!(is_tracked(&["--out", "mlruns=model", "--", "true"]));
-        assert!(!is_tracked(&[]), "a pipeline file has its own version");
-        for output in ["runs=./mlruns/", "runs=mlruns/0", "db=src/mlflow.db"] {
-            assert!(!is_tracked(&["--out", output, "--", "true"]), "{output}");
         }
     }
 

@@ -12,27 +12,17 @@ use self::lost_params::lost_param_warnings;
 use crate::commands::pipelines::pipeline_file::PipelineFile;
 
 /// Returns the warnings about the code snapshot for the stages in `only` (all if it is empty).
-/// `upgrade_hint` is the command or flag that selects a later version. Needs no cluster and hashes
-/// nothing.
+/// Needs no cluster and hashes nothing.
 ///
 /// Files that cannot be listed give no warning, because the upload fails with the cause.
-pub(crate) fn snapshot_warnings(
-    file: &PipelineFile,
-    only: &[String],
-    upgrade_hint: &str,
-) -> Vec<String> {
+pub(crate) fn snapshot_warnings(file: &PipelineFile, only: &[String]) -> Vec<String> {
     let Ok(folder) = fs_err::canonicalize(file.folder()) else { return Vec::new() };
     let Ok(listing) = scan_code(&folder, ScanLimits::default()) else { return Vec::new() };
     let paths = listing.tree_paths();
     let paths: Vec<&str> = paths.iter().map(RelPath::as_str).collect();
 
     let mut warnings = listing.missing_content_warnings("the code snapshot", FileOrigin::WorkTree);
-    warnings.extend(runyard_pipeline::snapshot_warnings(
-        &file.pipeline,
-        only,
-        &paths,
-        upgrade_hint,
-    ));
+    warnings.extend(runyard_pipeline::snapshot_warnings(&file.pipeline, only, &paths));
 
     let read_file =
         |path: &str| paths.contains(&path).then(|| files::read_text(&folder.join(path)).ok())?;

@@ -30,9 +30,6 @@ pub(crate) struct AdhocResourceArgs {
     /// as a Slurm allocation
     #[arg(long, value_name = "DURATION")]
     pub(crate) timeout: Option<String>,
-    /// Version of the pipeline file format whose rules the stage follows: 1, 2 or 3 [default: 1]
-    #[arg(long, value_name = "N", value_parser = adhoc::parse_pipeline_version)]
-    pipeline_version: Option<u32>,
     /// Give the stage an input, such as data=dataset://digits, at $RUNYARD_INPUT_NAME
     #[arg(long = "input", value_name = "NAME=SOURCE")]
     inputs: Vec<String>,
@@ -122,10 +119,6 @@ pub(crate) struct RunSourceArgs {
     /// Keep a file or directory that the command writes, as an output named NAME
     #[arg(long = "out", value_name = "NAME=PATH", requires = "command")]
     pub(super) outputs: Vec<String>,
-    /// Version of the pipeline file format whose rules the command follows: 1, 2 or 3 [default: 1]
-    #[arg(long, value_name = "N", requires = "command", conflicts_with = "file",
-          value_parser = adhoc::parse_pipeline_version)]
-    pub(super) pipeline_version: Option<u32>,
     /// Give the command an input, such as data=dataset://digits, at $RUNYARD_INPUT_NAME
     #[arg(
         long = "input",
@@ -165,7 +158,6 @@ impl RunSourceArgs {
             memory,
             python,
             timeout: stage_timeout,
-            pipeline_version,
             inputs,
             image,
             variables,
@@ -180,7 +172,6 @@ impl RunSourceArgs {
             python,
             stage_timeout,
             command,
-            pipeline_version,
             inputs,
             image,
             variables,
@@ -193,14 +184,6 @@ impl RunSourceArgs {
     /// Creates a source that selects one stage of a pipeline file.
     pub(crate) fn for_stage(file: Option<PathBuf>, stage: String, params: Vec<String>) -> Self {
         Self { file, params, only: vec![stage], ..Self::default() }
-    }
-
-    /// Returns whether the run asks for a tracking URI although its pipeline may have version 1.
-    /// A command whose `--out` keeps MLflow's local files needs MLflow to write them.
-    pub(super) fn tracks_mlflow(&self) -> bool {
-        let is_mlflow_store = |part: &str| matches!(part, "mlruns" | "mlflow.db");
-        let mut paths = self.outputs.iter().filter_map(|output| output.split_once('='));
-        !self.command.is_empty() && !paths.any(|(_, path)| path.split('/').any(is_mlflow_store))
     }
 
     /// Reads and parses the pipeline file, or generates one for the command, and checks that the
@@ -216,13 +199,6 @@ impl RunSourceArgs {
         let only = submission::select_stages(&file.pipeline, self)?;
         let missing_input_severity = Severity::Error;
         file.report_findings(env, human, &file.findings(&only, missing_input_severity))?;
-
-        if self.command.is_empty() {
-            let upgrade = file.command_line("validate --upgrade");
-            file.print_version_1_warnings(env, &format!("switch to version 2 with `{upgrade}`"));
-        } else if !self.is_builtin_script {
-            file.print_version_1_warnings(env, "switch to version 3 with `--pipeline-version 3`");
-        }
         Ok(file)
     }
 

@@ -131,13 +131,7 @@ async fn build_request_without_files(
 
     let folder = file.folder();
     let input_paths = file_input_paths(&file.pipeline, &stages_with_inputs);
-    let upgrade_hint = if source.command.is_empty() {
-        file.command_line("validate --upgrade")
-    } else {
-        "--pipeline-version 3".to_owned()
-    };
-
-    let mut warnings = snapshot_warnings(file, &only_stages, &upgrade_hint);
+    let mut warnings = snapshot_warnings(file, &only_stages);
     warnings.extend(file_warnings::input_warnings(file, &input_paths));
     warnings.extend(ungated_deploy_warnings(&file.pipeline, &only_stages));
     let git = match git::state(&folder).await {
@@ -175,7 +169,7 @@ async fn build_request_without_files(
         priority: source.priority,
         resume_from,
         reuse,
-        tracks_mlflow: source.tracks_mlflow(),
+        tracks_mlflow: !source.command.is_empty(),
         ..Default::default()
     };
     Ok((request, input_paths))
@@ -184,8 +178,7 @@ async fn build_request_without_files(
 /// Returns the warning for a run without Git metadata, if it needs one.
 ///
 /// # Errors
-/// From version 2 of the pipeline file, fails if git refused and the pipeline's expressions depend
-/// on its answer.
+/// Fails if git refused and the pipeline's expressions depend on its answer.
 fn missing_git_warning(pipeline: &Pipeline, reason: &git::NoGitState) -> Result<Option<String>> {
     match (reason, uses_git(pipeline)) {
         (git::NoGitState::NoCommit, false) => Ok(None),
@@ -193,11 +186,11 @@ fn missing_git_warning(pipeline: &Pipeline, reason: &git::NoGitState) -> Result<
             "`git.*` is empty in the pipeline's expressions, because its directory has no git commit"
                 .to_owned(),
         )),
-        (git::NoGitState::Refused(stderr), true) if pipeline.version >= 2 => {
+        (git::NoGitState::Refused(stderr), true) => {
             Err(CliError::failed(format!("the pipeline uses `git.*`, but git failed: {stderr}"))
                 .help("make `git status` work in the pipeline's directory; nothing was submitted"))
         }
-        (git::NoGitState::Refused(stderr), _) => Ok(Some(format!(
+        (git::NoGitState::Refused(stderr), false) => Ok(Some(format!(
             "the run records no commit and `git.*` is empty, because git failed: {stderr}"
         ))),
     }
@@ -310,13 +303,13 @@ mod tests {
     use super::*;
 
     fn pipeline() -> Pipeline {
-        let text = "version: 1\nname: d\nparams:\n  lr: { type: float, default: 0.1, min: 0 }\nstages:\n  \
+        let text = "version: 3\nname: d\nparams:\n  lr: { type: float, default: 0.1, min: 0 }\nstages:\n  \
                     a: { run: \"echo $RUNYARD_PARAM_LR\" }\n  b: { run: \"true\", needs: a }\n";
         runyard_pipeline::parse("runyard.yaml", text).expect("parses").pipeline
     }
 
     #[test]
-    fn git_refusal_is_a_warning_unless_a_version_2_file_depends_on_git() {
+    fn git_refusal_is_a_warning_unless_the_file_depends_on_git() {
         let refused = git::NoGitState::Refused("dubious ownership".into());
         let warning = missing_git_warning(&pipeline(), &refused).expect("only warns");
         assert!(warning.is_some_and(|text| text.contains("dubious ownership")));
@@ -326,8 +319,7 @@ mod tests {
         };
         assert_eq!(outside(&pipeline), None);
         pipeline.stages[0].condition = Some("git.branch == \"main\"".into());
-        assert!(outside(&pipeline).is_some() && missing_git_warning(&pipeline, &refused).is_ok());
-        pipeline.version = 2;
+        assert!(outside(&pipeline).is_some());
         assert!(missing_git_warning(&pipeline, &refused).is_err());
     }
 

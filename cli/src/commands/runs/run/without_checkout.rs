@@ -26,7 +26,6 @@ const LOCAL_FLAGS: [&str; 20] = [
     "nodes",
     "python",
     "outputs",
-    "pipeline_version",
     "inputs",
     "image",
     "variables",

@@ -88,7 +88,7 @@ fn unsuccessful_run_names_its_cause() {
 fn summary_of_a_failed_run_names_the_failed_task() {
     let mut env = StateFixture::new();
     env.node("n1", &[]);
-    env.submit("version: 1\nname: digits\nstages: { train: { run: x } }\n");
+    env.submit("version: 3\nname: digits\nstages: { train: { run: x } }\n");
     env.queue("digits-1/train", Vec::new());
     let attempt = env.place("digits-1/train", &["n1"]);
     let outcome = Outcome::Ended { cause: Cause::Failure, reason: "exit status 1".into() };

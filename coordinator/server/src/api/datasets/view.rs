@@ -134,7 +134,7 @@ pub(super) fn started_pipelines(
 }
 
 /// Converts a trigger. Of the firings that wait for no condition, the oldest waits because of
-/// `wait_reason`.
+/// `wait_reason`. Blocks, to parse a submitted file.
 pub(in crate::api) fn trigger(
     (state, project): (&State, &ProjectName),
     owner: &TriggerOwner,
@@ -182,6 +182,10 @@ pub(in crate::api) fn trigger(
         view.run = template.run.to_string();
         view.principal = template.principal.clone();
         view.file.clone_from(&template.file.name);
+        // The state learns of a refused file only at the next firing.
+        if let Some(refusal) = runyard_ci::template_refusal(template) {
+            view.problem = refusal;
+        }
     }
     view
 }

@@ -20,12 +20,16 @@ stages:
 
 /// Returns a state with the run `first-1` and the trigger `nightly`, both of `ann`.
 fn with_trigger() -> StateFixture {
+    with_stored_trigger(PIPELINE)
+}
+
+/// Like [`with_trigger`], with `text` as the trigger's stored file.
+fn with_stored_trigger(text: &str) -> StateFixture {
     let mut env = StateFixture::finalized();
     env.submitter(Role::Operator, false);
     let pipeline = runyard_pipeline::parse("runyard.yaml", PIPELINE).expect("valid").pipeline;
     let declaration = TriggerDeclaration::from_pipeline(&pipeline).expect("a trigger");
-    let file =
-        SubmittedFile { name: "runyard.yaml".into(), text: PIPELINE.into(), params: [].into() };
+    let file = SubmittedFile { name: "runyard.yaml".into(), text: text.into(), params: [].into() };
     env.submit_with("version: 3\nname: first\nstages:\n  a: { run: 'true' }\n", |run| {
         run.data_trigger = Some(DataTriggerChange::Declare(declaration, file));
     });
@@ -68,6 +72,24 @@ fn trigger_depends_on_the_secrets_of_its_stages_inputs_and_notifications() {
         assert_eq!(of_secret(&env, "other", secret, true), "");
     }
     assert_eq!(of_secret(&env, "default", "AWS_REGION", true), "");
+}
+
+#[test]
+fn trigger_whose_stored_file_is_refused_shows_the_remedy_and_keeps_its_dependencies() {
+    let project = ProjectName::default_project();
+    let problem = |env: &StateFixture| {
+        let (owner, trigger) = env.state.data_triggers_of(&project).next().expect("a trigger");
+        crate::api::datasets::view::trigger((&env.state, &project), owner, trigger, "").problem
+    };
+    assert_eq!(problem(&with_trigger()), "");
+
+    let env = with_stored_trigger(&PIPELINE.replace("version: 3", "version: 2"));
+    let problem = problem(&env);
+    assert!(problem.contains("write `version: 3`; then submit the pipeline again"), "{problem}");
+    let found = of_secret(&env, "default", "CHAT", true);
+    assert!(found.starts_with("trigger nightly needs it for notifications"), "{found}");
+    let search = DependentSearch { state: &env.state, project: &project, is_removal: true };
+    assert_eq!(search.of_user("ann")[0].subject, "trigger nightly");
 }
 
 #[test]

@@ -293,9 +293,8 @@ pub(crate) fn validate_except_secrets(
         verdict_warnings: file_warnings,
         assumed_goals,
         ..
-    } = parse_with_params(file_name(request), &request.pipeline, &request.params).map_err(
-        |diagnostics| Status::invalid_argument(render_diagnostics(&diagnostics, &request.pipeline)),
-    )?;
+    } = parse_with_params(file_name(request), &request.pipeline, &request.params)
+        .map_err(|diagnostics| invalid_file(request, &diagnostics))?;
     let mut data_trigger = data_trigger::requested_change(
         &ctx.replicated.local_view().state,
         &project,
@@ -675,6 +674,20 @@ fn check_tree(
         }
         Err(error) => Err(Status::invalid_argument(format!("{description}: {error}"))),
     }
+}
+
+fn invalid_file(request: &SubmitRequest, diagnostics: &[Diagnostic]) -> Status {
+    // The CLI writes the file of an ad hoc command, so its user cannot change the version.
+    if request.file_name == runyard_proto::ADHOC_FILE_NAME
+        && diagnostics.iter().any(|it| it.code == Code::UnsupportedVersion)
+    {
+        return Status::invalid_argument(format!(
+            "this CLI submits commands in an unsupported version of the pipeline format; use the \
+             CLI of release {}",
+            runyard_support::VERSION
+        ));
+    }
+    Status::invalid_argument(render_diagnostics(diagnostics, &request.pipeline))
 }
 
 fn render_diagnostics(diagnostics: &[Diagnostic], source: &str) -> String {

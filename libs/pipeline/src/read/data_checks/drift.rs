@@ -24,7 +24,7 @@ pub(super) fn read_drift(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Dr
             None
         }
     }?;
-    Some(DriftCheck { rejects_rare_classes: cx.file_version >= 3, ..drift })
+    Some(DriftCheck { rejects_rare_classes: true, ..drift })
 }
 
 fn read_settings(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<DriftCheck> {

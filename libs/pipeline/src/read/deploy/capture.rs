@@ -27,10 +27,6 @@ pub(super) fn read_capture(
     protocol: Protocol,
 ) -> Option<CaptureSettings> {
     let entry = deploy.entry("capture")?;
-    if cx.file_version < 2 {
-        cx.error(Code::NeedsNewerVersion, &entry.key_span, "`capture` requires `version: 2`");
-        cx.help("write `version: 2`; `runyard validate --upgrade` does so and lists what changes");
-    }
     let situation = match protocol {
         Protocol::Http => None,
         Protocol::Grpc => Some("with `protocol: grpc`, whose messages are not JSON"),

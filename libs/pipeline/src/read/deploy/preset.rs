@@ -54,7 +54,7 @@ pub(super) fn read_preset(
 
     let extra_args = settings.extra_args;
     let mut defaults = match (cx.choice(node, "`preset`", SERVERS)?, settings.protocol) {
-        (ModelServer::Vllm, Protocol::Http) => vllm(settings, cx.file_version),
+        (ModelServer::Vllm, Protocol::Http) => vllm(settings),
         (ModelServer::Mlflow, Protocol::Http) => mlflow(settings),
         (ModelServer::Triton, Protocol::Http) => triton(extra_args, "http", "grpc", 8_000),
         (ModelServer::Triton, Protocol::Grpc) => triton(extra_args, "grpc", "http", 8_001),
@@ -74,9 +74,9 @@ pub(super) fn read_preset(
     Some(defaults)
 }
 
-fn vllm(settings: &PresetSettings<'_>, file_version: u32) -> PresetDefaults {
+fn vllm(settings: &PresetSettings<'_>) -> PresetDefaults {
     let PresetSettings { name, stage, extra_args, .. } = settings;
-    let flags = VllmFlags::new(extra_args, file_version).defaults(name, stage);
+    let flags = VllmFlags::new(extra_args).defaults(name, stage);
     let command = format!(r#"vllm serve "$RUNYARD_MODEL" --host "$HOST" --port "$PORT"{flags}"#);
 
     PresetDefaults {

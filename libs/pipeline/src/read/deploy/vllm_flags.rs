@@ -24,14 +24,13 @@ const OTHER_PARALLEL_SIZES: [(&str, &[&str]); 3] = [
 /// What the user passes to vLLM.
 pub(super) struct VllmFlags<'a> {
     extra_args: &'a ExtraArgs,
-    /// The `--config` file as a shell word. Before version 3, the preset overrides it.
+    /// The `--config` file as a shell word.
     config: Option<String>,
 }
 
 impl<'a> VllmFlags<'a> {
-    pub(super) fn new(extra_args: &'a ExtraArgs, file_version: u32) -> Self {
-        let config = extra_args.value("--config").filter(|_| file_version >= 3);
-        Self { extra_args, config: config.map(shell_quote_if_needed) }
+    pub(super) fn new(extra_args: &'a ExtraArgs) -> Self {
+        Self { extra_args, config: extra_args.value("--config").map(shell_quote_if_needed) }
     }
 
     /// Returns the preset's flags as shell text, with a space before each.

@@ -67,7 +67,7 @@ pub(super) fn read_watch(
     })
 }
 
-/// Applies the default of version 3: scores are compared if they arrive, unless `feedback` is `false`.
+/// Applies the default: scores are compared if they arrive, unless `feedback` is `false`.
 pub(super) fn make_feedback_optional(deploy: MapFields<'_>, watch: &mut WatchSettings) {
     let has_key = deploy.get("watch").is_some_and(|node| {
         matches!(&node.value, YamlValue::Map(entries) if entries.iter().any(|it| it.key == "feedback"))

@@ -34,7 +34,7 @@ fn release(
     let text = &generated.text;
     let parsed = runyard_pipeline::parse("runyard.yaml", text).expect(text);
     assert!(parsed.warnings.is_empty(), "{text}{:?}", parsed.warnings);
-    let warnings = runyard_pipeline::snapshot_warnings(&parsed.pipeline, &[], &files, "");
+    let warnings = runyard_pipeline::snapshot_warnings(&parsed.pipeline, &[], &files);
     assert!(warnings.is_empty(), "{text}{warnings:?}");
     Ok((generated, parsed.pipeline))
 }

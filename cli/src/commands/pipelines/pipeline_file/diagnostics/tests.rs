@@ -3,7 +3,7 @@
 use super::*;
 
 const SOURCE: &str =
-    "version: 1\nname: demo\nstages:\n  train:\n    run: python train.py\n    gpu: 4\n";
+    "version: 3\nname: demo\nstages:\n  train:\n    run: python train.py\n    gpu: 4\n";
 
 fn found() -> Vec<Diagnostic> {
     runyard_pipeline::parse("dir/runyard.yaml", SOURCE).expect_err("`gpu` is no key of a stage")
@@ -18,7 +18,7 @@ fn human_diagnostic_shows_file_location_and_underlined_span() {
 fn diagnostic_clips_long_line_to_terminal_width() {
     let wide = "x".repeat(3_000);
     let text = format!(
-        "version: 1\nname: demo\nstages:\n  train: {{ run: \"{wide}\", gpu: 4, env: {{ A: \"{wide}\" }} }}\n"
+        "version: 3\nname: demo\nstages:\n  train: {{ run: \"{wide}\", gpu: 4, env: {{ A: \"{wide}\" }} }}\n"
     );
     let found = runyard_pipeline::parse("runyard.yaml", &text).expect_err("`gpu` is no key");
     for width in [60, 100] {

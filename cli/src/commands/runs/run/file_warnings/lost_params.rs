@@ -97,7 +97,7 @@ mod tests {
     /// Returns the warnings about a stage with these keys, if every file has `text`.
     fn warnings(params: &str, keys: &str, text: &str) -> String {
         let source =
-            format!("version: 2\nname: t\nparams: {params}\nstages: {{ a: {{ {keys} }} }}");
+            format!("version: 3\nname: t\nparams: {params}\nstages: {{ a: {{ {keys} }} }}");
         let pipeline = runyard_pipeline::parse("", &source).expect("parses").pipeline;
         lost_param_warnings(&pipeline, &pipeline.stages[0], &|_| Some(text.to_owned())).concat()
     }

@@ -33,7 +33,7 @@ pub(super) fn add(
     }
 
     let paths = Vec::from_iter(files.iter().map(|file| file.path.as_str()));
-    warnings.extend(all_snapshot_warnings(full, &paths, "runyard validate --upgrade"));
+    warnings.extend(all_snapshot_warnings(full, &paths));
     warnings.extend(test_helper_warnings(full, &paths, read_file));
     warnings.retain(|warning| stages.contains(&warning.stage));
 

@@ -1,21 +1,11 @@
-//! Tests of `version`, `shell`, `conda`, `no-build-isolation`, an output's `exclude`, and a stage's
+//! Tests of `shell`, `conda`, `no-build-isolation`, an output's `exclude`, and a stage's
 //! paths in the snapshot.
 
 use runyard_pipeline::{PythonSource, fresh_paths, unmatched_code_patterns};
 
 use crate::common::{
-    accepted, clean, codes, name, only, refused, task, version_2, with_script, with_stages,
-    with_task,
+    accepted, clean, codes, name, only, task, with_script, with_stages, with_task,
 };
-
-#[test]
-fn unknown_version_is_the_only_error_and_names_the_known_ones() {
-    for version in ["0", "4", "2.0", "v2", "02"] {
-        let source = with_task("shell: bash").replacen('1', version, 1);
-        assert!(only(&source).contains("RY0108"), "{version}");
-        assert!(refused(&source)[0].help.as_ref().is_some_and(|help| help.contains("version: 3")));
-    }
-}
 
 #[test]
 fn file_without_the_new_keys_is_stored_without_them() {
@@ -26,14 +16,13 @@ fn file_without_the_new_keys_is_stored_without_them() {
 }
 
 #[test]
-fn shell_requires_version_2_and_plain_words() {
-    assert_eq!(only(&with_task("shell: bash")), "6:5 RY0120 `shell` requires `version: 2`");
-    let shell = |text: &str| version_2(&with_task(&format!("shell: {text}")));
+fn shell_takes_plain_words() {
+    let shell = |text: &str| with_task(&format!("shell: {text}"));
     assert_eq!(clean(&shell("zsh   -e")).stages[0].shell.as_deref(), Some("zsh -e"));
     for bad in ["''", "bash -e {0}", "$SHELL", "sh -c 'x'", "-e", "\"a\\nb\""] {
         assert_eq!(codes(&shell(bad)), ["RY0113"], "{bad}");
     }
-    let both = version_2(&with_script("#!/bin/sh\nx $RUNYARD_PARAM_LR", "shell: bash"));
+    let both = with_script("#!/bin/sh\nx $RUNYARD_PARAM_LR", "shell: bash");
     assert!(only(&both).contains("both `shell` and a `#!` line"));
 }
 
@@ -42,7 +31,7 @@ fn default_shell_applies_to_commands_that_do_not_choose_their_own() {
     let stages = "  a: { run: x }\n  b: { run: x, shell: sh }\n  c: { run: \"#!/bin/sh\\nx\" }\n  \
                   d: { deploy: { name: d, model: m@1, run: x } }\n  \
                   e: { image: i, deploy: { name: e, model: m@1 } }\ndefaults: { shell: zsh }\n";
-    let pipeline = accepted(&version_2(&with_stages(stages))).pipeline;
+    let pipeline = accepted(&with_stages(stages)).pipeline;
     let shells: Vec<_> = pipeline.stages.iter().map(|stage| stage.shell.as_deref()).collect();
     assert_eq!(shells, [Some("zsh"), Some("sh"), None, Some("zsh"), None]);
 }
@@ -95,12 +84,11 @@ fn stage_paths_relate_to_the_snapshot() {
 }
 
 #[test]
-fn own_shards_need_version_2_and_a_part_from_every_worker() {
+fn own_shards_need_a_part_from_every_worker() {
     let file = |keys: &str| with_task(&format!("nodes: 2\ncheckpoint: {{ own-shards: {keys} }}"));
-    assert!(clean(&version_2(&file("'rank-*'"))).to_canonical_json().contains("rank-*"));
-    assert!(only(&file("'rank-*'")).contains("`version: 2`"));
-    assert_eq!(codes(&version_2(&file("'rank-*', from: first"))), ["RY0112"]);
-    assert_eq!(codes(&version_2(&file("'a['"))), ["RY0115"]);
+    assert!(clean(&file("'rank-*'")).to_canonical_json().contains("rank-*"));
+    assert_eq!(codes(&file("'rank-*', from: first")), ["RY0112"]);
+    assert_eq!(codes(&file("'a['")), ["RY0115"]);
 }
 
 #[test]
