@@ -22,6 +22,7 @@ use tonic::{Code, Status};
 
 use crate::context::ClusterContext;
 use crate::health::PeerHealth;
+use crate::raise::outdated_peer_message;
 
 /// A peer counts as silent after this long. Healthy peers send several messages per second.
 const SILENCE_THRESHOLD_MS: u64 = 3_000;
@@ -81,8 +82,11 @@ pub fn quorum_loss_message(replicated: &ReplicatedState) -> Option<String> {
     let is_reachable = |id: &&u64| silence_ms(replicated, &status, **id).is_none();
     let reachable = voters.iter().filter(is_reachable).count();
     (!has_known_leader(&status) && reachable <= voters.len() / 2).then(|| {
+        // A peer that is refused for its version is silent too.
+        let outdated = outdated_peer_message(&replicated.local_view().state, status.identity.peer.0);
+        let outdated = outdated.map_or_else(String::new, |message| format!("{message}; "));
         format!(
-            "no quorum: this coordinator can reach {reachable} of {} voters, including itself, so no changes \
+            "{outdated}no quorum: this coordinator can reach {reachable} of {} voters, including itself, so no changes \
              are possible; restart the others or restore connectivity to them; only if they are permanently \
              lost, run `runyard cluster recover` to continue with this one alone",
             voters.len()

@@ -2,6 +2,8 @@
 
 use runyard_consensus::RaftStatus;
 use runyard_proto::peer::Envelope;
+use runyard_state::entity::ReleaseVersion;
+use runyard_support::VERSION;
 use serde::{Deserialize, Serialize};
 
 /// This peer's identity, as sent to other peers.
@@ -58,6 +60,12 @@ pub(crate) enum PeerHandshakeError {
     WrongGeneration { peer: u64, claimed: u64, expected: u64 },
     #[error("peer {peer:016x} was permanently removed from the cluster")]
     Removed { peer: u64 },
+    #[error(
+        "peer {peer:016x} runs runyard {release}, and runyard {VERSION} works only with coordinators of {} or \
+         later; upgrade all coordinators together",
+        ReleaseVersion::OLDEST_SUPPORTED
+    )]
+    TooOld { peer: u64, release: ReleaseVersion },
     #[error(
         "peer {peer:016x} is behind its previously reported progress (was start {}, term {}, index {}; now \
          start {}, term {}, index {}): its disk was rolled back to an older state, so it can neither vote \

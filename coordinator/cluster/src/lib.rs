@@ -27,6 +27,7 @@ pub mod leader_eligibility;
 pub mod local_health;
 pub mod membership;
 pub mod raft_transport;
+pub mod raise;
 mod removed_members;
 mod rollback_detection;
 pub mod router;

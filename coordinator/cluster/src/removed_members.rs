@@ -16,8 +16,8 @@ use tonic::Status;
 /// Response header that tells the calling peer that it was removed from the cluster.
 const REMOVED_HEADER: &str = "runyard-left";
 
-const REMOVE_PEER_PATH: &str = "/runyard.v1.Fleet/RemovePeer";
-const STATUS_PATH: &str = "/runyard.v1.Fleet/Status";
+pub(crate) const REMOVE_PEER_PATH: &str = "/runyard.v1.Fleet/RemovePeer";
+pub(crate) const STATUS_PATH: &str = "/runyard.v1.Fleet/Status";
 /// Maximum size of a `RemovePeer` request, which names just one peer.
 const REMOVAL_BYTES_MAX: usize = 4 << 10;
 /// Length of the gRPC message prefix: a compression flag and the message length.

@@ -16,6 +16,7 @@ use runyard_replication::{ReplicatedState, state_digest};
 use runyard_requests::audit::AuditLog;
 use runyard_requests::audit::stream::stream_dir;
 use runyard_requests::grpc_status::proposal_status;
+use runyard_requests::old_programs::unsupported_release;
 use runyard_state::{Command, SetPeer};
 use runyard_support::VERSION;
 use runyard_transport::task::blocking;
@@ -60,7 +61,7 @@ impl PeerService {
     }
 
     /// Returns the calling peer's ID from its certificate. Rejects peers that have left the
-    /// cluster.
+    /// cluster or are too old.
     fn authenticate_peer<T>(&self, request: &Request<T>) -> Result<u64, Status> {
         let info = ConnectInfo::from_request(request);
         let Some(ConnectInfo { identity: ClientIdentity::Peer { id, .. }, .. }) = info else {
@@ -70,6 +71,11 @@ impl PeerService {
         };
         if has_left(&self.replicated, *id) {
             return Err(refuse(&PeerHandshakeError::Removed { peer: *id }));
+        }
+        let user_agent = request.metadata().get("user-agent");
+        if let Some(release) = user_agent.and_then(|it| unsupported_release(it.as_encoded_bytes()))
+        {
+            return Err(refuse(&PeerHandshakeError::TooOld { peer: *id, release }));
         }
         Ok(*id)
     }

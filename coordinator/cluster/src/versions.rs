@@ -2,6 +2,7 @@
 //! manages the state version.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use runyard_blobs::BlobStore;
 use runyard_pki::identity::ClusterIdentity;
@@ -18,6 +19,8 @@ const VERSION_FILE: &str = "version";
 const BACKUP_DIR: &str = "kept";
 /// Number of pre-upgrade backups to retain.
 const BACKUPS_MAX: usize = 3;
+/// Minimum interval between checks for a new state version.
+const VERSION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The pre-upgrade backup failed, so this version cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -86,18 +89,22 @@ fn save_backup(
     Ok(path)
 }
 
-/// Raises a brand-new cluster to this binary's state version. A cluster with no history has no need
-/// to downgrade.
-pub async fn upgrade_new_cluster(replicated: &ReplicatedState) {
-    let view = replicated.local_view();
-    let is_new = view.state.events.is_empty() && view.state.tokens.is_empty();
-    if !is_new || view.state.version >= STATE_VERSION {
-        return;
-    }
+/// Writes a snapshot whenever the state version differs from `version`, so that later binaries need
+/// not replay the entries of the earlier one.
+pub async fn snapshot_after_raises(replicated: ReplicatedState, mut version: u32) {
+    let mut changes = replicated.watch();
+    loop {
+        let current = replicated.local_view().state.version;
+        // This binary does not know how to raise the state to a version that it does not support.
+        if current != version && current <= STATE_VERSION {
+            replicated.consensus().snapshot_now();
+            version = current;
+        }
 
-    let command = SetVersion { version: STATE_VERSION, principal: "server init".to_owned() };
-    if let Err(error) = replicated.propose(Command::SetVersion(command)).await {
-        tracing::warn!(%error, "cluster starts at an older state version; raise it with `runyard cluster finalize`");
+        tokio::time::sleep(VERSION_CHECK_INTERVAL).await;
+        if changes.changed().await.is_err() {
+            return;
+        }
     }
 }
 
@@ -112,7 +119,7 @@ pub fn supported_state_versions(state: &State) -> (u32, u32) {
 }
 
 /// Raises the state version to the highest that any coordinator supports. Fails, naming the
-/// coordinator, if one does not support it.
+/// coordinator, if one does not support it. Also turns collection on.
 ///
 /// If `oldest_agent` is given, older agents get no new work from then on.
 pub async fn finalize(
@@ -136,6 +143,10 @@ pub async fn finalize(
     let command = SetVersion { version, principal: principal.clone() };
     replicated.propose(Command::SetVersion(command)).await.map_err(proposal_status)?;
 
+    if !replicated.local_view().state.is_collection_on() {
+        let command = Command::turn_collection_on(principal.clone());
+        replicated.propose(command).await.map_err(proposal_status)?;
+    }
     if oldest_agent.is_some() {
         let ClusterSettings { revision: expected_revision, backups, allows_two_voters, .. } =
             replicated.local_view().state.settings;

@@ -168,6 +168,11 @@ impl<S: StateMachine> Applier<S> {
             || self.bytes_since_snapshot >= self.snapshot_bytes.clamp(min_bytes, max_bytes)
     }
 
+    /// Returns the size of the newest snapshot.
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
+        self.snapshot_bytes
+    }
+
     /// Records the size of a newly saved snapshot.
     pub(crate) fn record_snapshot_size(&mut self, bytes: u64) {
         self.snapshot_bytes = bytes;

@@ -32,6 +32,10 @@ const PAUSE_FACTOR: u32 = 10;
 /// One in this many scheduled collections is thorough, in a project with captured data.
 const THOROUGH_ROUNDS: u64 = 24;
 
+/// Says why nothing is collected, and how to change that.
+pub const COLLECTION_IS_OFF: &str = "collection is off, because this cluster has never had it on and its older backups \
+     protect no files; once you need none of them, turn it on with `runyard cluster finalize`";
+
 /// The options of a requested collection.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct CollectOptions {
@@ -43,7 +47,7 @@ pub struct CollectOptions {
 /// Collects a project, once any running collection has ended.
 ///
 /// # Errors
-/// Fails before the upgrade is finalized, while the blobs are being moved, and if it cannot tell
+/// Fails while collection is off, while the blobs are being moved, and if it cannot tell
 /// what is live.
 ///
 /// # Cancel safety
@@ -67,16 +71,21 @@ pub(crate) async fn run(ctx: ControllerContext, stop: CancellationToken) {
         }
         condemned::finish_deletions(&ctx).await;
 
+        if !ctx.replicated.local_view().state.is_collection_on() {
+            tracing::warn!("{COLLECTION_IS_OFF}");
+        }
         tokio::time::sleep(FIRST_DELAY).await;
         for round in 0_u64.. {
             let started_at = Instant::now();
-            if ctx.replicated.local_view().state.version_collects_blobs() {
+            if ctx.replicated.local_view().state.is_collection_on() {
                 for project in ctx.store.project_names() {
                     let has_captures = ctx.replicated.local_view().state.has_captures(&project);
                     let mode = scheduled_mode(round, has_captures);
                     // The failure has been logged, and does not concern other projects.
                     let _ = collect(&ctx, &project, mode, DEFAULT_GRACE).await;
                 }
+            } else {
+                tracing::warn!("{COLLECTION_IS_OFF}");
             }
             tokio::time::sleep(INTERVAL.max(started_at.elapsed() * PAUSE_FACTOR)).await;
         }
@@ -104,11 +113,8 @@ async fn collect(
 ) -> Result<CollectReport, Status> {
     let writable = ctx.store.raw_files().check_writable();
     writable.map_err(|error| Status::failed_precondition(error.to_string()))?;
-    if !ctx.replicated.local_view().state.version_collects_blobs() {
-        return Err(Status::failed_precondition(
-            "collection starts only after the upgrade is finalized; when all coordinators are \
-             upgraded, run `runyard cluster finalize`",
-        ));
+    if mode != CollectionMode::DryRun && !ctx.replicated.local_view().state.is_collection_on() {
+        return Err(Status::failed_precondition(COLLECTION_IS_OFF));
     }
     if !ctx.store.project_names().contains(project) {
         return Ok(CollectReport::default());

@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use runyard_consensus::{DiskState, ProposeError, RaftHandle, RaftRole, RaftStatus, ReadError};
 use runyard_state::{
-    ApplyResult, Command, CommandError, CommandReply, Entry, EntryTimestamp, State,
+    ApplyResult, Command, CommandError, CommandReply, Entry, EntryTimestamp, STATE_VERSION, State,
 };
 use runyard_support::wall_ms;
 use runyard_telemetry::Histogram;
@@ -31,6 +31,8 @@ const BATCH_BYTES_MAX: usize = 128 << 10;
 /// The batch size limit while the disk is full except for the reserve: space that the WAL keeps for
 /// commands that end work or release resources.
 const FULL_DISK_BATCH_BYTES_MAX: usize = 16 << 10;
+/// How long a clean stop waits for its snapshot.
+const FINAL_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Encodes each command separately and splits the commands into groups that each fit in one log
 /// entry.
@@ -134,6 +136,17 @@ impl ReplicatedState {
         drop(blocking(move || consensus.shutdown()).await);
     }
 
+    /// Writes a snapshot before a clean stop, so that the next binary replays few entries. A failure is
+    /// only logged.
+    pub async fn snapshot_before_close(&self) {
+        // This binary does not know how to raise the state to such a version.
+        if self.local_view().state.version > STATE_VERSION {
+            return;
+        }
+        let consensus = Arc::clone(&self.consensus);
+        drop(blocking(move || consensus.snapshot_before_shutdown(FINAL_SNAPSHOT_TIMEOUT)).await);
+    }
+
     /// Returns a handle for stale reads, which succeed even without a leader.
     pub fn with_stale_reads(&self) -> Self {
         Self { allows_stale_reads: true, ..self.clone() }
@@ -219,8 +232,8 @@ impl ReplicatedState {
     ) -> Result<Vec<ApplyResult>, ProposalError> {
         let mut results = Vec::new();
         let may_use_reserve = commands.iter().all(Command::may_use_wal_reserve);
-        // `SetVersion` needs its own entry, because an older binary would apply the commands after
-        // it differently.
+        // `SetVersion` shares its entry with no other caller, because an older binary would apply the
+        // commands after it differently.
         let needs_own_entry =
             commands.iter().any(|command| matches!(command, Command::SetVersion(_)));
 

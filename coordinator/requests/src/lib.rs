@@ -22,6 +22,7 @@ pub mod latency;
 pub mod metrics;
 pub mod names;
 pub mod new_version;
+pub mod old_programs;
 pub mod projects;
 pub mod proposals;
 pub mod rpc_policy;

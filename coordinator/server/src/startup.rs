@@ -23,7 +23,7 @@ use runyard_ci::repositories::access::RepositoryAccess;
 use runyard_cluster::blob_migration_state::BlobMigration;
 use runyard_cluster::certificate_renewal::{self, CertificateSubject, ListenerCertificate};
 use runyard_cluster::local_health::disks::DiskMonitor;
-use runyard_cluster::{authority_updates, versions};
+use runyard_cluster::{authority_updates, raise, versions};
 use runyard_datadir::blob_dir::remove_setting;
 use runyard_datadir::directory::{self, ServerIdentity};
 use runyard_datadir::error::InitError;
@@ -152,11 +152,13 @@ async fn try_start(
     .await
     .map_err(ServerError::task_failed("creating the pre-upgrade backup"))??;
 
+    let state_version = base.replicated.local_view().state.version;
     let tracker = TaskTracker::new();
     let peer_address = recovered.peer_listener.as_ref().map(|peers| peers.listener.local_addr());
     let (router, stop) = match recovered.peer_listener {
         None => {
             let ctx = base.take_over(recovered.status.term).await?;
+            raise::raise(&ctx.replicated, base.identity.peer_id).await?;
             (start_leader_tasks(&ctx, &base, &tracker, &stop).await, stop)
         }
         Some(peers) => {
@@ -164,6 +166,11 @@ async fn try_start(
         }
     };
     start_background_tasks(&base, config.dir, certificate, &tracker, &stop);
+    let snapshots = versions::snapshot_after_raises(base.replicated.clone(), state_version);
+    let snapshots = stop.clone().run_until_cancelled_owned(snapshots);
+    drop(task::spawn("version-snapshots", async move {
+        snapshots.await;
+    }));
 
     let router = router.layer(axum::middleware::map_request(request_body::read_ahead));
     let stopping = stop.clone();

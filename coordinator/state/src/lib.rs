@@ -9,6 +9,7 @@ mod blob_ref;
 mod blob_refs;
 mod captured_rows;
 mod clock;
+mod collection_switch;
 mod command;
 mod compact_serde;
 mod compact_types;
@@ -50,4 +51,4 @@ pub use new_features::{
 };
 pub use state::{ApplyResult, CommandReply, FiringWait, RunRef, StageRef, State, StateLimits};
 pub use sweeps::is_trial;
-pub use version::STATE_VERSION;
+pub use version::{OLDEST_SERVED_VERSION, STATE_VERSION};

@@ -1,23 +1,26 @@
 //! State versions, and what each one adds. `version_gates.rs` has the checks that depend on them.
 //!
-//! During a rolling upgrade, peers with different binaries share one log and must all apply each
-//! entry identically. `apply` therefore depends on `State::version`, which only `SetVersion`
+//! Peers with different binaries share one log, and a new binary replays an old log. All must apply
+//! each entry identically. `apply` therefore depends on `State::version`, which only `SetVersion`
 //! raises, and never on what the binary supports.
 //!
-//! **Versions 1 to 7 are frozen.** Release 0.5.0 has version 7, so what `apply` does under these
-//! versions never changes, not even to fix a bug. New behaviour of `apply` goes under version 8:
+//! A leader raises an older state to [`OLDEST_SERVED_VERSION`] before it serves. Only `apply`, and what
+//! runs before that raise, needs checks for the versions up to that one.
 //!
-//! 1. List the change in the doc comment of `V8`.
-//! 2. Give a new command `since V8` in the table in `command.rs`. For a new field of an
+//! **Versions 1 to 8 are frozen.** Release 0.6.0 has version 8, so what `apply` does under these
+//! versions never changes, not even to fix a bug. New behaviour of `apply` needs version 9:
+//!
+//! 1. Add `V9`, make it `NEWEST`, and list the change in its doc comment.
+//! 2. Give a new command `since V9` in the table in `command.rs`. For a new field of an
 //!    existing command, add an arm to `Command::fields_version`. `State::check_version_allows` then rejects it
 //!    until `runyard cluster finalize` has raised the version.
-//! 3. For a different effect of an existing command, add a predicate `self.version >= V8` to
+//! 3. For a different effect of an existing command, add a predicate `self.version >= V9` to
 //!    `version_gates.rs`, and keep the old code for when it is false.
-//! 4. Give new serialized fields `#[serde(default, skip_serializing_if = …)]`, so that a version 7
+//! 4. Give new serialized fields `#[serde(default, skip_serializing_if = …)]`, so that a version 8
 //!    state encodes to the same bytes.
 //! 5. To reword a message, add a row with both texts to `wording.rs`.
 //!
-//! Version 8 collects all such changes until it ships in a release. Then it is frozen too.
+//! Version 9 collects all such changes until it ships in a release. Then it is frozen too.
 
 /// The initial state version. Every new state starts with it, whichever binary creates it, because
 /// another binary may read its log.
@@ -202,7 +205,7 @@ pub(crate) const V6: u32 = 6;
 /// * A revision records that it follows an alias, and so never counts as a restart.
 /// * When staging returns an alias, it takes rollbacks in production into account.
 pub(crate) const V7: u32 = 7;
-/// Not released yet. It adds:
+/// The state version of release 0.6.0. It adds:
 ///
 /// * An evaluation can have `examples`.
 /// * An evaluation's result records that its server opened no file of the model.
@@ -234,6 +237,8 @@ pub(crate) const V7: u32 = 7;
 /// * A day whose run has failed is recorded until it has run. A run with a date parameter records its file.
 pub(crate) const V8: u32 = 8;
 
+/// The state version to which a leader raises an older state before it serves or runs controllers.
+pub const OLDEST_SERVED_VERSION: u32 = V8;
 pub(crate) const NEWEST: u32 = V8;
 /// The newest state version that this binary supports. With the `next-version` feature, the binary
 /// claims to support one more.

@@ -446,11 +446,6 @@ impl State {
         self.version >= V4
     }
 
-    /// Returns whether unreferenced blobs may be deleted.
-    pub fn version_collects_blobs(&self) -> bool {
-        self.version >= V4
-    }
-
     /// Returns whether attempts can be evicted.
     pub fn version_supports_eviction(&self) -> bool {
         self.version >= V3

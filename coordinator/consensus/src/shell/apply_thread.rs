@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::Arc,
+    sync::{Arc, mpsc},
     time::{Duration, Instant},
 };
 
@@ -35,6 +35,8 @@ pub(super) enum ApplyMessage<R> {
     SnapshotNow {
         force: bool,
     },
+    /// Takes a snapshot before a shutdown, and sends its index. The sender is dropped if none is saved.
+    FinalSnapshot(mpsc::Sender<u64>),
     /// The result of the snapshot thread. `Ok(None)` means that the disk is full.
     SnapshotSaved(Result<Option<SnapshotMeta>, FatalError>),
 }
@@ -44,6 +46,9 @@ const TIME_SLICE: Duration = Duration::from_millis(5);
 
 /// Interval between snapshot attempts on a full disk. Each attempt costs time and disk bandwidth.
 const SNAPSHOT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The largest state that gets a snapshot at shutdown, which cannot interrupt the save.
+const FINAL_SNAPSHOT_BYTES_MAX: u64 = 64 << 20;
 
 pub(super) struct ApplyThread<S: StateMachine> {
     pub(super) applier: Applier<S>,
@@ -57,6 +62,8 @@ pub(super) struct ApplyThread<S: StateMachine> {
     pub(super) snapshot_thread: Option<HelperThread>,
     /// When to retry a snapshot that could not be saved.
     pub(super) snapshot_retry_at: Option<Instant>,
+    /// Set while a shutdown waits for the snapshot that is being saved.
+    pub(super) final_snapshot: Option<mpsc::Sender<u64>>,
 }
 
 type ApplyQueue<R> = VecDeque<(ApplyItem, Option<PendingProposal<R>>)>;
@@ -105,8 +112,28 @@ impl<S: StateMachine> ApplyThread<S> {
                 }
                 self.save_snapshot();
             }
-            ApplyMessage::SnapshotSaved(result) => {
+            ApplyMessage::FinalSnapshot(saved) => {
+                if self.applier.snapshot_bytes() <= FINAL_SNAPSHOT_BYTES_MAX {
+                    self.save_snapshot();
+                }
+                self.final_snapshot = self.snapshot_thread.is_some().then_some(saved);
+            }
+            ApplyMessage::SnapshotSaved(mut result) => {
                 self.snapshot_thread = None;
+                if let Some(saved) = self.final_snapshot.take() {
+                    match &result {
+                        Ok(Some(meta)) => {
+                            // The caller may have given up.
+                            let _ = saved.send(meta.index);
+                        }
+                        Ok(None) => {}
+                        // The WAL still holds all entries.
+                        Err(error) => {
+                            tracing::warn!(%error, "failed to save snapshot before shutdown");
+                            result = Ok(None);
+                        }
+                    }
+                }
                 match result? {
                     Some(meta) => {
                         self.applier.record_snapshot_size(meta.bytes);

@@ -8,9 +8,9 @@ use std::{
     fmt, io,
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError, mpsc},
     thread::{self, JoinHandle},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use super::{
@@ -31,7 +31,7 @@ use crate::{
     config::{FatalHook, RaftConfig},
     core::{MembershipChange, RaftCore, RaftInput},
     disk::{DirLock, Disk},
-    disk_admission,
+    disk_admission::{self, DiskState},
     error::{FatalError, ProposeError, StartError},
     ids::PeerId,
     machine::StateMachine,
@@ -177,6 +177,7 @@ pub fn start<S: StateMachine>(
         ready_index,
         snapshot_thread: None,
         snapshot_retry_at: None,
+        final_snapshot: None,
     };
 
     let handle = RaftHandle {
@@ -326,6 +327,23 @@ impl<R: Send + 'static> RaftHandle<R> {
     /// Requests a snapshot. None is taken if nothing was applied since the last one.
     pub fn snapshot_now(&self) {
         self.apply_inbox.push(ApplyMessage::SnapshotNow { force: false });
+    }
+
+    /// Takes a snapshot before a [shutdown](Self::shutdown), and waits up to `timeout` until the WAL has
+    /// recorded it. A failure to save it is not fatal. A very large state or a full disk gets none.
+    pub fn snapshot_before_shutdown(&self, timeout: Duration) {
+        let status = self.status();
+        if status.stopped || status.disk != DiskState::Ready {
+            return;
+        }
+
+        let deadline = Instant::now() + timeout;
+        let (sender, receiver) = mpsc::channel();
+        self.apply_inbox.push(ApplyMessage::FinalSnapshot(sender));
+        let Ok(index) = receiver.recv_timeout(timeout) else { return };
+        while self.status().snapshot_index < index && Instant::now() < deadline {
+            thread::sleep(Duration::from_millis(2));
+        }
     }
 
     /// Shuts down gracefully. Writes already passed to the WAL are completed, and pending requests

@@ -408,6 +408,34 @@ fn entries_are_applied_and_answered_while_a_snapshot_is_written() {
 }
 
 #[test]
+fn snapshot_before_shutdown_covers_the_log_and_its_failure_loses_nothing() {
+    for fault in [None, Some(DiskFault::Io), Some(DiskFault::NoSpace)] {
+        let settings = || RaftConfig { snapshot_every_entries: 1_000_000, ..config(&dir(), PEER) };
+        let disk = SimDisk::new();
+        found(&disk).expect("founded");
+        let (handle, _) = run(settings(), Arc::new(disk.clone())).expect("started");
+        assert!(handle.wait_ready(scaled_timeout(PATIENCE)));
+        assert_eq!(propose(&handle, entry(0)), Ok(1));
+        await_reserve(&disk);
+        until(&handle, "the applied index", |status| status.applied == status.last_index);
+        let last_index = handle.status().last_index;
+
+        let expected_index = if fault.is_some() { 0 } else { last_index };
+        if let Some(fault) = fault {
+            disk.fail(disk.operations(), fault);
+        }
+        handle.snapshot_before_shutdown(scaled_timeout(PATIENCE));
+        assert!(!handle.status().stopped);
+        handle.shutdown();
+
+        let (handle, _) = run(settings(), Arc::new(disk)).expect("started");
+        assert!(handle.wait_ready(scaled_timeout(PATIENCE)));
+        assert_eq!(handle.status().snapshot_index, expected_index);
+        assert_eq!(propose(&handle, entry(1)), Ok(2));
+    }
+}
+
+#[test]
 fn a_panic_in_the_state_machine_stops_the_peer_instead_of_hanging_it() {
     #[derive(Debug)]
     struct Panics;

@@ -7,7 +7,7 @@ use std::time::Instant;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Query, Request, State};
-use axum::http::header::{AUTHORIZATION, COOKIE, SET_COOKIE};
+use axum::http::header::{AUTHORIZATION, COOKIE, SET_COOKIE, USER_AGENT};
 use axum::http::{Extensions, HeaderMap, Response, StatusCode, Uri};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::routing::{MethodRouter, any};
@@ -30,7 +30,7 @@ use crate::audit::pending_record::{AuditOutcome, PendingAuditRecord};
 use crate::rpc_policy::{
     CallerKind, ROUTES, RPCS, RequiredRole, RoleScope, RpcPolicy, find_policy,
 };
-use crate::{admission, http_error};
+use crate::{admission, http_error, old_programs};
 
 /// The protobuf field number of the project in every request with [`RoleScope::Project`].
 const PROJECT_FIELD: u32 = 1;
@@ -262,6 +262,10 @@ async fn authorize_rpc_user(
     request: &mut Request,
     audit_record: &mut PendingAuditRecord,
 ) -> Result<StreamOwner, Status> {
+    if let Some(user_agent) = request.headers().get(USER_AGENT) {
+        old_programs::check_cli(user_agent.as_bytes())?;
+    }
+
     let header = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let header = header.ok_or_else(authentication::missing_token_error)?;
     // Authenticate before reading any of the body.

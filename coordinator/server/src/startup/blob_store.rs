@@ -63,7 +63,7 @@ pub(super) fn open(
         && !is_new_cluster
         && recorded_location(data_dir)?.as_ref() != Some(&location)
     {
-        return Err(ServerError::BucketBeforeFinalize { location: location.to_string() });
+        return Err(ServerError::BucketBeforeRaise { location: location.to_string() });
     }
 
     let may_be_release_0_2 = !state.version_answers_roll_calls();

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use runyard_blobs::StoreError;
 use runyard_cluster::certificate_renewal::CertRenewalError;
+use runyard_cluster::raise::RaiseError;
 use runyard_cluster::versions::PreUpgradeBackupError;
 use runyard_consensus::StartError;
 use runyard_datadir::error::InitError;
@@ -41,12 +42,12 @@ pub enum ServerError {
     MissingSharedStore { dir: PathBuf },
     #[error(transparent)]
     SharedBlobDir(#[from] SharedBlobDirError),
-    /// The previous release could not read a bucket after a downgrade.
+    /// The state is from a release that kept no blobs in a bucket.
     #[error(
-        "the blobs can be kept in {location} only after the upgrade is finalized; start without --blobs, run \
-         `runyard cluster finalize`, then `runyard cluster move-blobs {location}`"
+        "the blobs can be kept in {location} only after the state is upgraded; start without --blobs, then run \
+         `runyard cluster move-blobs {location}`"
     )]
-    BucketBeforeFinalize { location: String },
+    BucketBeforeRaise { location: String },
     #[error("this coordinator cannot lead yet: {0}")]
     NotLeading(String),
     #[error("failed to open the blob store in {}", dir.display())]
@@ -68,6 +69,8 @@ pub enum ServerError {
     Serve(#[source] tonic::transport::Error),
     #[error(transparent)]
     PreUpgradeBackup(#[from] PreUpgradeBackupError),
+    #[error(transparent)]
+    Raise(#[from] RaiseError),
     #[error("a background thread failed while {0}")]
     TaskFailed(&'static str, #[source] JoinError),
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
-use runyard_cluster::versions;
 use runyard_requests::metrics::traffic;
 use runyard_state::entity::TokenKind;
 use runyard_state::{Command, CreateToken};
@@ -21,14 +20,13 @@ use crate::ci;
 use crate::context::ServerContext;
 
 /// Starts the leader's work, which runs until `term_stop` is cancelled. Returns the router for users and
-/// agents.
+/// agents. The state must have been [raised](runyard_cluster::raise).
 pub(super) async fn start_leader_tasks(
     ctx: &ServerContext,
     base: &BaseContext,
     tracker: &TaskTracker,
     term_stop: &CancellationToken,
 ) -> axum::Router {
-    versions::upgrade_new_cluster(&ctx.replicated).await;
     if let Some(token) = &base.server_identity.first_token {
         store_initial_admin_token(ctx, token).await;
     }

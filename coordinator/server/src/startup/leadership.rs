@@ -11,7 +11,7 @@ use std::time::Duration;
 use runyard_cluster::leader_eligibility::LeaderEligibility;
 use runyard_cluster::local_health::store_ownership;
 use runyard_cluster::router::{LeaderInfo, LeaderRouter, RequestRoute};
-use runyard_cluster::{consistency_check, membership};
+use runyard_cluster::{consistency_check, membership, raise};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -20,6 +20,7 @@ use tokio_util::task::TaskTracker;
 use super::ServerError;
 use super::base_context::BaseContext;
 use super::leader_tasks::start_leader_tasks;
+use super::routes::routes;
 use crate::context::ServerContext;
 
 /// Retry interval for taking over.
@@ -114,12 +115,20 @@ async fn lead(
     let tracking = runyard_mlflow::tracking::open(&replicated, &ctx.store);
     let ctx = ServerContext { replicated, tracking, ..ctx };
     let tracker = TaskTracker::new();
-    let local_routes = start_leader_tasks(&ctx, base, &tracker, term_stop).await;
 
+    // This starts before the raise, which may wait for the removal of an older peer.
     drop(runyard_transport::task::spawn(
         "members",
         tracker.track_future(membership::run(ctx.cluster_context(), term_stop.clone())),
     ));
+    let all_routes = || routes(&ctx, base);
+    tokio::select! {
+        // Cancel-safe: the other branch never completes.
+        () = raise::raise_or_wait(&ctx.replicated, base.identity.peer_id, router, all_routes) => {}
+        never = eligibility.step_down_when_ineligible(|| transport.last_eligible_at()) => match never {},
+    }
+
+    let local_routes = start_leader_tasks(&ctx, base, &tracker, term_stop).await;
     drop(runyard_transport::task::spawn(
         "compare",
         tracker.track_future(consistency_check::run(

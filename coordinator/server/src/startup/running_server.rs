@@ -69,6 +69,9 @@ impl RunningServer {
         // period.
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, tracker.wait()).await;
         serving.abort();
+        if stop_reason.get().is_none() {
+            base.replicated.snapshot_before_close().await;
+        }
         base.replicated.close().await;
 
         match stop_reason.get() {

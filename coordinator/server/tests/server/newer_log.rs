@@ -29,11 +29,11 @@ impl StateMachine for Entries {
     }
 
     fn restore(&mut self, _: &[u8]) -> Result<(), RestoreError> {
-        Err(RestoreError("there is no snapshot yet".into()))
+        Ok(())
     }
 }
 
-/// Appends entries to the log of a stopped coordinator, and returns all of its entries.
+/// Appends entries to the log of a stopped coordinator, and returns its entries since the last snapshot.
 fn append(dir: &Path, entries: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let raft = dir.join("raft");
     let identity = runyard_consensus::identity(&raft, &OsDisk).expect("a peer");
@@ -82,7 +82,7 @@ async fn f20_coordinator_stops_at_unreadable_log_entry_without_data_loss() {
         let place = dir.clone();
         let before =
             tokio::task::spawn_blocking(move || append(&place, &[added])).await.expect("ran");
-        assert!(before.len() >= 2, "the first token, and the entry");
+        assert_eq!(before, [entry], "the clean stop has put the rest into a snapshot");
 
         for _ in 0..2 {
             let error = start(config(), CancellationToken::new()).await.expect_err("too old");

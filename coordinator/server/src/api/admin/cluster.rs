@@ -2,7 +2,7 @@
 
 use runyard_blobs::store::WriteBan;
 use runyard_cluster::local_health::disks;
-use runyard_cluster::{admin, expiry, versions};
+use runyard_cluster::{admin, expiry, raise, versions};
 use runyard_proto::v1::{
     FinalizeRequest, RemovePeerRequest, StatusRequest, StatusResponse, TransferLeaderRequest,
 };
@@ -68,6 +68,7 @@ pub(crate) async fn cluster_status(
         trouble: store_loss
             .map(|ban| ban.explain(ctx.store.location()))
             .or_else(|| admin::quorum_loss_message(&ctx.replicated))
+            .or_else(|| raise::outdated_peer_message(&view.state, cluster.peer_id))
             .unwrap_or_default(),
         rehearsal: write_ban == Some(WriteBan::Rehearsal),
         blobs_taken_over: store_loss.is_some(),
@@ -91,7 +92,7 @@ pub(crate) async fn remove_peer(
     cluster_status(ctx, request.map(|_| StatusRequest {})).await
 }
 
-/// Raises the state version after an upgrade.
+/// Raises the state version after an upgrade, and turns collection on.
 pub(crate) async fn finalize(
     ctx: &ServerContext,
     request: Request<FinalizeRequest>,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use runyard_controllers::collect::COLLECTION_IS_OFF;
 use runyard_proto::v1::{RetentionPolicy, RetentionRule, SetRetentionRequest};
 use runyard_requests::auth::authentication::Principal;
 use runyard_requests::grpc_status::proposal_status;
@@ -40,6 +41,14 @@ pub(super) async fn set(
             text => Some(text.parse().map_err(|error: String| Status::invalid_argument(error))?),
         };
         periods.insert(data, period);
+    }
+
+    // While collection is off, this period records that.
+    let sets_partial_default = project.is_none() && periods.contains_key(&RetainedData::Partial);
+    if sets_partial_default && !ctx.replicated.local_view().state.is_collection_on() {
+        return Err(Status::failed_precondition(format!(
+            "cannot set the default for partial outputs: {COLLECTION_IS_OFF}"
+        )));
     }
 
     let command = SetRetention { project: project.clone(), periods, principal: principal.name };
@@ -83,6 +92,6 @@ fn policy(state: &State, project: Option<&ProjectName>) -> RetentionPolicy {
 
     RetentionPolicy {
         project: project.map(ToString::to_string).unwrap_or_default(),
-        rules: state.retained_data().map(rule).collect(),
+        rules: RetainedData::ALL.into_iter().map(rule).collect(),
     }
 }
