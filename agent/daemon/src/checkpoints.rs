@@ -1,8 +1,8 @@
 //! Checkpoint and resume. A checkpoint that a running stage writes is uploaded as soon as it is
 //! complete, and restored before the next attempt starts so that the attempt can resume from it.
 //!
-//! Under version 1 of the pipeline file, a checkpoint is one entry of the checkpoint directory
-//! ([`directory`]). From version 2 on, it is a snapshot of the whole directory ([`folder`]).
+//! A checkpoint is a snapshot of the whole checkpoint directory ([`folder`]). In a stored run of
+//! pipeline file version 1, it is one entry of that directory ([`directory`]).
 //!
 //! An entry's `step` is its name in the directory.
 
@@ -34,6 +34,7 @@ use runyard_support::error_chain;
 use runyard_transport::task::blocking;
 
 use crate::fault::WorkerFailure;
+use crate::stored_pipelines;
 
 /// Interval between scans for checkpoints. A scan costs a few system calls, regardless of
 /// checkpoint size.
@@ -50,7 +51,7 @@ pub(crate) enum CheckpointWatcher {
 
 /// Returns whether a worker's checkpoints are snapshots of the whole directory.
 fn saves_folder(spec: &WorkerSpec) -> bool {
-    spec.pipeline_version >= 2
+    !stored_pipelines::saves_checkpoint_entries(spec)
 }
 
 /// Saves each of a worker's checkpoints as soon as it is complete, until the worker ends.

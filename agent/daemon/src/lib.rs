@@ -56,6 +56,7 @@ mod stacks;
 mod stage_files;
 mod stage_users;
 mod state_dir;
+mod stored_pipelines;
 mod stores;
 mod tasks;
 mod track_rpc;

@@ -148,8 +148,9 @@ fn reason_to_distrust_old_entry(
     entry: &StageCacheEntry,
     mentions_registry: &dyn Fn() -> bool,
 ) -> Option<String> {
-    // The stages of a version 1 pipeline get no MLflow endpoint.
-    if entry.version >= REGISTRY_USE_VERSION || run.pipeline.version < 2 {
+    if entry.version >= REGISTRY_USE_VERSION
+        || runyard_leader::stored_pipelines::predates_mlflow(&run.pipeline)
+    {
         return None;
     }
 

@@ -21,6 +21,7 @@ pub use self::server::{files_named_by_server, server_values};
 use crate::git_requirements::with_texts;
 use crate::requirement_files::{included, may_be_included};
 use crate::stage_spec;
+use crate::stored_pipelines::{self, CHECKPOINT_PATH_COMPONENT, VERSION_COMPONENT};
 
 /// Increment this when a change to how stages run affects their outputs.
 const KEY_VERSION: u32 = 1;
@@ -256,7 +257,7 @@ fn code_files_by_content(
 
     let paths = Vec::from_iter(files.iter().map(|file| file.path.as_str()));
     let mut digests = match stage_spec::python_environment(stage) {
-        Some(python) if pipeline_version >= 3 => {
+        Some(python) if !stored_pipelines::finds_requirements_by_name(pipeline_version) => {
             let requirements = included(&python.requirements_path, &paths, read);
             select_files(files, stage, |path| requirements.contains(path))
         }
@@ -287,15 +288,15 @@ pub fn list_snapshot_files(
     Ok(tree.files.iter().map(file).collect())
 }
 
-/// Like `code_files`, but recognizes requirements by their names, as versions 1 and 2 do.
+/// Like `code_files`, but recognizes requirements by their names.
 pub fn code_files_in_listing(
     files: &[CodeFile],
     stage: &Stage,
     pipeline_version: u32,
 ) -> BTreeMap<String, String> {
     let requirements = stage_spec::python_environment(stage).map(|python| python.requirements_path);
-    // `uv.toml` selects package indexes. Version 1 pipelines omit it, so their keys stay valid.
-    let reads_uv_settings = pipeline_version >= 2
+    // `uv.toml` selects package indexes.
+    let reads_uv_settings = !stored_pipelines::ignores_uv_settings(pipeline_version)
         && requirements.as_ref().is_some_and(|requirements_path| !requirements_path.is_empty());
 
     select_files(files, stage, |path| {
@@ -403,13 +404,8 @@ pub fn components(
 
     let mut components = BTreeMap::new();
     components.insert("the command".to_owned(), stage_spec::command(run, stage, task));
+    components.insert(VERSION_COMPONENT.to_owned(), run.pipeline.execution_version().to_string());
     // Features newer than release 0.1.0 add a component only where used, so old keys stay valid.
-    if run.pipeline.version > 1 {
-        components.insert(
-            "the pipeline file's version".to_owned(),
-            run.pipeline.execution_version().to_string(),
-        );
-    }
     if *uses_entrypoint {
         components.insert("`entrypoint`".to_owned(), true.to_string());
     }
@@ -525,17 +521,16 @@ pub fn components(
     if let Some(results) = results {
         components.insert("the results' files".to_owned(), format!("{:?}", results.files));
     }
-    // In version 2 the stage starts without the snapshot's files at this path.
-    if run.pipeline.version > 1
-        && let Some(checkpoint) = checkpoint
-    {
-        components.insert("the checkpoint path".to_owned(), checkpoint.path.clone());
+    // The stage starts without the snapshot's files at this path.
+    if let Some(checkpoint) = checkpoint {
+        components.insert(CHECKPOINT_PATH_COMPONENT.to_owned(), checkpoint.path.clone());
     }
 
     components.insert(NODES_COMPONENT.to_owned(), format!("{nodes} {launch:?}"));
     // Only the count matters: results are assumed to be the same on any kind of device.
     let devices = resources.gpu.count;
     components.insert("the number of devices".to_owned(), devices.to_string());
+    stored_pipelines::adapt_cache_key(&run.pipeline, &mut components);
     CacheKeyInputs(components)
 }
 

@@ -36,7 +36,7 @@ use crate::model_places::{for_followed_alias, without_idle_places};
 use crate::private_server::{check_tested_base, replica_variables};
 use crate::release::{CodeSnapshots, changed_servers, deploy_sources};
 use crate::soft_state::LeaderSoftState;
-use crate::{routes, stage_spec};
+use crate::{routes, stage_spec, stored_pipelines};
 
 /// How often to try to free capacity while tasks are queued.
 const CAPACITY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -313,7 +313,7 @@ fn revision_spec(
         uses_entrypoint: *uses_entrypoint,
         port: deploy.port,
         command: deploy.run.clone(),
-        pipeline_version: stage_spec::pipeline_version(run, stage),
+        pipeline_version: stored_pipelines::worker_version(run, stage),
         shell: shell.clone().unwrap_or_default(),
         env: variables,
         secrets: current_secret_revisions(state, &run.project, secrets.iter())?,

@@ -17,7 +17,9 @@ use runyard_types::{Cause, DurationMs, NodeName, Parent, STAGE_GRACE, WorkerKey}
 
 use crate::private_server::client_task;
 use crate::reports::convert;
-use crate::{forks, launcher, model_places, old_agents, routes, shell, stage_spec};
+use crate::{
+    forks, launcher, model_places, old_agents, routes, shell, stage_spec, stored_pipelines,
+};
 
 /// Maximum length of the stop reason sent to an agent.
 const REASON_BYTES_MAX: usize = 512;
@@ -156,7 +158,7 @@ fn desired_worker(
             let run = state.run(&key.attempt.task.project, run)?;
             let stage = run.definition_of(task)?;
             let mut spec = stage_spec(run, &client_task(stage, task), attempt, key)?;
-            stage_spec::set_metric_sources(state, stage, &mut spec);
+            stage_spec::set_metric_sources(state, run, stage, &mut spec);
             spec.keeps_undeclared_files = stage_spec::keeps_undeclared_files(state, stage);
             spec.objective_rule = crate::metric_summary::objective_rule(state, task, attempt);
             spec.env.extend(crate::deployment_variables::address_variables(state, run, task));
@@ -251,12 +253,10 @@ fn stage_spec(
     spec.stage = stage.name.to_string();
     spec.cache_scope = forks::cache_scope(run);
     spec.command = stage_spec::command(run, stage, task);
-    spec.pipeline_version = stage_spec::pipeline_version(run, stage);
+    spec.pipeline_version = stored_pipelines::worker_version(run, stage);
     spec.shell = stage.shell.clone().unwrap_or_default();
-    if spec.pipeline_version >= 2 {
-        // Every rank starts without these files, whether or not its outputs are collected.
-        spec.fresh_paths = runyard_pipeline::fresh_paths(stage);
-    }
+    // Every rank starts without these files, whether or not its outputs are collected.
+    spec.fresh_paths = runyard_pipeline::fresh_paths(stage);
     spec.code_root = run.code_root_of(task).map(|root| root.to_string()).unwrap_or_default();
     spec.python = stage_spec::pinned_python_environment(stage, task).as_ref().map(wire_python);
 
@@ -317,6 +317,7 @@ fn stage_spec(
         spec.env.retain(|name, _| name.starts_with(ReferenceSlot::VARIABLE_PREFIX));
         spec.fresh_paths.clear();
     }
+    stored_pipelines::adapt_worker(&run.pipeline, stage, &mut spec);
     Some(spec)
 }
 

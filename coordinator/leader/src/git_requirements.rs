@@ -14,9 +14,9 @@ use std::collections::BTreeSet;
 
 use runyard_blobs::BlobStore;
 use runyard_blobs::tree::ChunkSource as _;
-use runyard_pipeline::git_requirements::{find as find_unpinned, without_credentials};
+use runyard_pipeline::git_requirements::find as find_unpinned;
 use runyard_pipeline::named_files::resolve_path;
-use runyard_pipeline::{Pipeline, PythonSource, Stage, StageKind};
+use runyard_pipeline::{PythonSource, Stage, StageKind};
 use runyard_proto::v1::CodeFile;
 use runyard_state::State;
 use runyard_state::entity::Run;
@@ -24,16 +24,17 @@ use runyard_types::{Digest, ProjectName};
 
 use self::workspace::UvWorkspaces;
 use crate::stage_spec;
+use crate::stored_pipelines;
 
 /// Maximum number of files read for one stage.
 const FILES_MAX: usize = 1_000;
 /// Maximum total size of those files. The agent rejects larger requirements.
 const BYTES_MAX: usize = 16 << 20;
 
-/// Returns whether the stage's git requirements are resolved to commits. Those of a version 1 file
-/// are not, because that would change its cache keys.
+/// Returns whether the stage's git requirements are resolved to commits.
 pub fn needs_pinning(run: &Run, stage: &Stage) -> bool {
-    run.pipeline.version >= 2 && requirements_file(stage).is_some()
+    !stored_pipelines::leaves_git_requirements_unpinned(&run.pipeline)
+        && requirements_file(stage).is_some()
 }
 
 /// Returns the commit that a task of the run has already resolved for `requirement`.
@@ -107,29 +108,6 @@ fn decode(bytes: &[u8]) -> Option<String> {
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
         [0xef, 0xbb, 0xbf, rest @ ..] | rest => std::str::from_utf8(rest).ok().map(str::to_owned),
     }
-}
-
-/// Returns a warning if a version 1 file has a requirement that follows a git branch or tag.
-pub fn version_1_warning(
-    store: &BlobStore,
-    project: &ProjectName,
-    files: &[CodeFile],
-    pipeline: &Pipeline,
-) -> Option<String> {
-    if pipeline.version != 1 {
-        return None;
-    }
-
-    let mut seen = BTreeSet::new();
-    pipeline.stages.iter().filter(|stage| seen.insert(requirements_file(stage))).find_map(|stage| {
-        let key = unpinned_in_snapshot(store, project, files, stage).ok()?.pop_first()?;
-        Some(format!(
-            "stage {}: cached results and environments are reused even if git+{} has moved; name a full \
-             commit ID, or use `version: 2`, which resolves it in every run",
-            stage.name,
-            without_credentials(&key)
-        ))
-    })
 }
 
 /// Returns the unpinned `URL@REF` keys. `paths` lists the snapshot, and `read` returns a file's text.

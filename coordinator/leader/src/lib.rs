@@ -72,6 +72,7 @@ pub mod shell;
 pub mod soft_state;
 pub mod stage_spec;
 pub mod stalled_labels;
+pub mod stored_pipelines;
 pub mod sweep;
 #[cfg(test)]
 mod tests;

@@ -18,6 +18,7 @@ use crate::private_server::own_variables;
 use crate::release::RunInState;
 use crate::run_policy::{check_secret_not_reserved, may_get_secret};
 use crate::stage_spec;
+use crate::stored_pipelines;
 
 /// Maximum size of an encoded [`ReleasedStage`]: half that of a log entry.
 const ENCODED_BYTES_MAX: usize = 512 << 10;
@@ -48,10 +49,7 @@ pub fn released_stage(
         with_current_test((today, evaluation), (released, stage), gate)?
     };
 
-    let Run { name, pipeline, .. } = released.run;
-    if pipeline.execution_version() != today.run.pipeline.execution_version() {
-        return Err(format!("the pipeline file of {name} had version {}", pipeline.version));
-    }
+    stored_pipelines::check_same_rules(released.run, today.run)?;
     if encode(&combined).len() > ENCODED_BYTES_MAX {
         return Err(format!("its inputs and variables exceed {} KiB", ENCODED_BYTES_MAX >> 10));
     }

@@ -21,6 +21,7 @@ pub use self::points::HasTree;
 use self::points::{describe_fallback, is_unfinished, search_point};
 pub(crate) use self::trust::check_origin;
 pub use self::written_files::{ListFiles, missing_files_warning, record_written_files};
+use crate::stored_pipelines;
 
 /// The checkpoints that a new run inherits.
 #[derive(Debug)]
@@ -67,13 +68,8 @@ pub fn plan_resume(
     if points.is_empty() {
         return Err(source.refusal(&source.explain_lack_of_points()));
     }
-    if (earlier.pipeline.version >= 2) != (new.pipeline.version >= 2) {
-        return Err(source.refusal(&format!(
-            "its checkpoints have the format of pipeline file version {0}; keep `version: {0}` until \
-             the training has finished",
-            earlier.pipeline.version
-        )));
-    }
+    stored_pipelines::check_checkpoint_format(earlier, new)
+        .map_err(|reason| source.refusal(&reason))?;
     let resumption = Resumption { run: earlier.name.clone(), points };
     Ok(ResumePlan { resumption, warnings: source.warnings })
 }

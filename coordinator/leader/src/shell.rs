@@ -376,9 +376,7 @@ pub(crate) fn configure_worker(run: &Run, stage: &Stage, task: &Task, spec: &mut
     if command != setup.script {
         spec.env.entry(COMMAND_VARIABLE.to_owned()).or_insert(command);
     }
-    if spec.pipeline_version >= 2 {
-        "sh".clone_into(&mut spec.shell);
-    }
+    "sh".clone_into(&mut spec.shell);
 
     spec.shell_host = Some(wire::ShellHost { changes_bytes_max: host.changes_bytes_max });
     let overlays = shell_files(run, task).into_iter();

@@ -7,13 +7,14 @@ use runyard_pipeline::{
     command_line, param_variable,
 };
 use runyard_proto::agent::{RungRule, WorkerSpec};
+use runyard_state::State;
 use runyard_state::entity::{
     Attempt, PythonEnvironment, ResolvedInput, ResolvedSource, Run, Task, WorkerInput,
 };
-use runyard_state::{State, stage_uses_v4_features};
 use runyard_types::{Digest, Name, StageName};
 
 use crate::preparation::{credential_names, hub_snapshot};
+use crate::stored_pipelines;
 
 /// Returns the parameters that a stage receives and that are part of its cache key.
 ///
@@ -113,13 +114,22 @@ pub(crate) fn keeps_undeclared_files(state: &State, stage: &Stage) -> bool {
 }
 
 /// Selects where a stage's worker gets metrics from, in addition to `$RUNYARD_METRICS`.
-pub(crate) fn set_metric_sources(state: &State, stage: &Stage, spec: &mut WorkerSpec) {
+pub(crate) fn set_metric_sources(state: &State, run: &Run, stage: &Stage, spec: &mut WorkerSpec) {
     const URI: &str = "MLFLOW_TRACKING_URI";
     spec.merges_metrics = state.version_supports_merged_metrics() && spec.preparation.is_empty();
     let has_own_server = spec.env.contains_key(URI) || spec.secrets.iter().any(|name| name == URI);
     spec.serves_mlflow = spec.merges_metrics
-        && (spec.pipeline_version >= 2 || stage.tracks_mlflow)
-        && !has_own_server;
+        && !has_own_server
+        && !keeps_local_mlflow_store(stage)
+        && !stored_pipelines::lacks_mlflow_address(&run.pipeline, stage);
+}
+
+/// Returns whether an output is one of MLflow's default stores, or a part of it. MLflow writes those only
+/// if it has no address. An output with `logged-model` needs the address, and so takes precedence.
+fn keeps_local_mlflow_store(stage: &Stage) -> bool {
+    let is_store = |part: &str| matches!(part, "mlruns" | "mlflow.db");
+    stage.outputs.values().all(|output| output.logged_model.is_none())
+        && stage.outputs.values().any(|output| output.path.split('/').any(is_store))
 }
 
 /// Returns whether the stage's definition in the pipeline file references the parameter.
@@ -165,30 +175,6 @@ pub(crate) fn command(run: &Run, stage: &Stage, task: &Task) -> String {
     }
 }
 
-/// A shell script that passes the worker's position in its gang to torchrun. torchrun needs IPv6
-/// addresses in brackets. The program to run must be appended.
-const TORCHRUN: &str = r#"
-command -v torchrun > /dev/null || {
-  echo '`launch: torchrun` requires torchrun, but it was not found in the stage environment:' >&2
-  echo 'add torch to the `python:` dependencies, use an `image:` that includes it, or use `launch: per-gpu`' >&2
-  exit 127
-}
-case $MASTER_ADDR in *:*) at="[$MASTER_ADDR]" ;; *) at=$MASTER_ADDR ;; esac
-exec torchrun --nnodes="$NNODES" --node_rank="$NODE_RANK" --nproc_per_node="$NPROC_PER_NODE" \
-  --master_addr="$at" --master_port="$MASTER_PORT" --no_python"#;
-
-/// Returns the argv that runs `command` once per device, using the torchrun in the stage's
-/// environment. From version 2 of the pipeline file on, the agent appends the command together with
-/// its interpreter.
-pub(crate) fn torchrun_argv(pipeline_version: u32, command: &str) -> Vec<String> {
-    let (program, command) = match pipeline_version {
-        0 | 1 => (r#"/bin/sh -c "$1""#, Some(command)),
-        _ => (r#""$@""#, None),
-    };
-    let script = format!("{TORCHRUN} {program}\n");
-    ["/bin/sh", "-c", &script, "torchrun"].into_iter().chain(command).map(str::to_owned).collect()
-}
-
 /// Returns the specification from which the agent builds the stage's Python environment. Its paths
 /// refer to the code snapshot.
 pub(crate) fn python_environment(stage: &Stage) -> Option<PythonEnvironment> {
@@ -220,12 +206,6 @@ pub(crate) fn python_environment(stage: &Stage) -> Option<PythonEnvironment> {
 pub(crate) fn pinned_python_environment(stage: &Stage, task: &Task) -> Option<PythonEnvironment> {
     let git_commits = task.git_commits().map(|(key, commit)| (key.clone(), commit.clone()));
     Some(PythonEnvironment { git_commits: git_commits.collect(), ..python_environment(stage)? })
-}
-
-/// Returns the `pipeline_version` of the stage's workers: 0 if an agent of release 0.1.0 can run
-/// them, and otherwise the file's execution version.
-pub(crate) fn pipeline_version(run: &Run, stage: &Stage) -> u32 {
-    if stage_uses_v4_features(&run.pipeline, stage) { run.pipeline.execution_version() } else { 0 }
 }
 
 /// Returns the secrets that a task of `stage` receives. A preparation stage, which is added to
@@ -310,19 +290,7 @@ pub fn runs_on_coordinator(stage: &Stage) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::process::Command;
-
-    use super::{contains_word, torchrun_argv};
-
-    #[test]
-    fn missing_torchrun_logs_a_remedy() {
-        let words = torchrun_argv(1, "true");
-        let output = Command::new(&words[0]).args(&words[1..]).env("PATH", "/nowhere").output();
-        let output = output.expect("a shell");
-        let text = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(127), "{text}");
-        assert!(text.contains("add torch to the `python:` dependencies"), "{text}");
-    }
+    use super::contains_word;
 
     #[test]
     fn variable_reference_matches_whole_words_only() {

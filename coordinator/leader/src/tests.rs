@@ -1,4 +1,4 @@
-//! Tests what version 2 of the pipeline file, and the keys that came with it, mean to the leader.
+//! Tests what a pipeline's keys, and the stored file versions 1 and 2, mean to the leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -327,4 +327,23 @@ fn examples_and_their_runner_are_in_the_cache_key_and_need_a_new_agent() {
     let needs_new_agent =
         |text: &String| crate::old_agents::needs_agent_0_6(&submitted(text).state, &task("p-1/a"));
     assert_eq!([&plain, &eight].map(needs_new_agent), [false, true]);
+}
+
+#[test]
+fn stage_that_keeps_mlflows_local_store_gets_no_mlflow_address() {
+    for (version, outputs, is_served) in [
+        (3, "mlruns: model", true),
+        (3, "runs: old-mlruns", true),
+        (3, "runs: ./mlruns/", false),
+        (3, "model: out, runs: mlruns/0", false),
+        (3, "db: src/mlflow.db", false),
+        (3, "runs: mlruns, model: { logged-model: forest }", true),
+        (1, "model: out", false),
+    ] {
+        let mut env = submitted(&file(version, &format!("outputs: {{ {outputs} }}")));
+        env.queue("p-1/a", Vec::new());
+        env.place("p-1/a", &["n1"]);
+        let spec = first_spec(&desired_set(&env.state, 1, 1, &node("n1")));
+        assert_eq!(spec.serves_mlflow, is_served, "{outputs}");
+    }
 }

@@ -1,4 +1,5 @@
-//! Tracks a worker's checkpoint directory and detects which checkpoints are complete.
+//! Detects the complete checkpoints of a stored run of pipeline file version 1, each of which is one
+//! entry of the checkpoint directory.
 //!
 //! A checkpoint is complete once it has been renamed into place or contains a `.done` file. Renames
 //! are reported by inotify. Renames that happened without a watch are inferred from timestamps: a
@@ -361,7 +362,7 @@ impl CheckpointIdentity {
 /// Explains why the entry `step` is not a checkpoint, with the remedy.
 fn explain_unmarked(step: &str) -> String {
     format!(
-        "`{step}` was not renamed into place and contains no `{DONE_MARKER}` file; with `version: 2` in the \
+        "`{step}` was not renamed into place and contains no `{DONE_MARKER}` file; with `version: 3` in the \
          pipeline file, neither is needed"
     )
 }

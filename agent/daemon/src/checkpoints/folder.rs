@@ -1,5 +1,5 @@
-//! Checkpoints under version 2 of the pipeline file: snapshots of the whole checkpoint directory,
-//! taken whenever the stage has completed a save.
+//! Checkpoints as snapshots of the whole checkpoint directory, taken whenever the stage has completed
+//! a save.
 
 mod capture;
 mod contents;

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use runyard_proto::agent::WorkerSpec;
 use runyard_runtime::workspace::Workspace;
-use runyard_text::shell_quote;
 
 use super::shell_words::shell_script;
 use super::{launcher, ranks};
+use crate::stored_pipelines;
 
 /// Runs `$1` with bash, or with `sh` if there is none. The stage's own `PATH` and file system
 /// decide, which for a container are the image's.
@@ -54,8 +54,7 @@ pub(super) fn command_line(
     let is_torchrun = ranks::is_torchrun(spec);
     let CommandLine { argv, script } = if !spec.argv.is_empty() && !is_torchrun {
         CommandLine { argv: spec_argv(), script: None }
-    } else if spec.pipeline_version < 2 {
-        let argv = ["/bin/sh", "-c", &spec.command].map(OsString::from).into();
+    } else if let Some(argv) = stored_pipelines::plain_shell_argv(spec) {
         CommandLine { argv, script: None }
     } else {
         interpreted(spec, workspace)
@@ -71,22 +70,17 @@ pub(super) fn command_line(
         ranks::per_gpu_argv(spec, rank_argv)
     } else if !is_torchrun {
         rank_argv
-    } else if spec.pipeline_version >= 2 {
-        [spec_argv(), rank_argv].concat()
+    } else if let Some(argv) =
+        stored_pipelines::torchrun_argv(spec, waits_for_saves.then_some(&rank_argv[..]))
+    {
+        argv
     } else {
-        // In version 1, the wrapper's last argument is a shell command.
-        let mut wrapper = spec_argv();
-        if waits_for_saves && let Some(command) = wrapper.last_mut() {
-            let words: Vec<_> =
-                rank_argv.iter().map(|word| shell_quote(&word.to_string_lossy())).collect();
-            *command = format!("exec {}", words.join(" ")).into();
-        }
-        wrapper
+        [spec_argv(), rank_argv].concat()
     };
     CommandLine { argv, script }
 }
 
-/// Returns the command line that passes a version 2 command to its interpreter.
+/// Returns the command line that passes a command to its interpreter.
 fn interpreted(spec: &WorkerSpec, workspace: &Workspace) -> CommandLine {
     let mut words = interpreter(spec);
     if words.is_empty() {

@@ -17,15 +17,16 @@ use runyard_runtime::environment::bytes_on_disk;
 use runyard_runtime::workspace::remove_all;
 
 use crate::state_dir::AgentPaths;
+use crate::stored_pipelines;
 
 const DATA: &str = "data";
 /// The prefix of an entry that is being deleted. No project's name starts with a dot.
 const EVICTED: &str = ".evicted-";
 
 /// Returns whether a worker uses its project's cache. A fork's worker, which has a cache scope, must
-/// not. A host process of a version 1 pipeline keeps its caches in `$HOME`.
+/// not.
 pub(super) fn uses_framework_cache(spec: &WorkerSpec) -> bool {
-    spec.cache_scope.is_empty() && (spec.pipeline_version >= 2 || !spec.image.is_empty())
+    spec.cache_scope.is_empty() && !stored_pipelines::uses_home_caches(spec)
 }
 
 /// The directory that holds the framework caches of all projects. Its methods block.

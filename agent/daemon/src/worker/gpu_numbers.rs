@@ -23,9 +23,9 @@ pub(super) struct GpuNumbers {
     pub(super) variables: Vec<(OsString, OsString)>,
 }
 
-/// Numbers a worker's GPUs, from pipeline version 2 on. `all_files` are the device files of the
-/// host's GPUs, including any that the driver does not list. `has_device_limits` says whether
-/// they can be hidden from a host process. Returns `None` if the worker must use UUIDs.
+/// Numbers a worker's GPUs. `all_files` are the device files of the host's GPUs, including any that
+/// the driver does not list. `has_device_limits` says whether they can be hidden from a host process.
+/// Returns `None` if the worker must use UUIDs.
 pub(super) fn gpu_numbers(
     spec: &WorkerSpec,
     inventory: &[DeviceInfo],
@@ -33,7 +33,7 @@ pub(super) fn gpu_numbers(
     has_device_limits: bool,
 ) -> Option<GpuNumbers> {
     let devices = crate::worker_spec::command_devices(spec);
-    if spec.pipeline_version < 2 || devices.is_empty() {
+    if crate::stored_pipelines::names_gpus_by_uuid(spec) || devices.is_empty() {
         return None;
     }
 

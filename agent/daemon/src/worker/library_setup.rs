@@ -10,6 +10,7 @@ use runyard_runtime::Account;
 use runyard_runtime::container::BindMount;
 
 use super::operator_settings::is_cache_directory;
+use crate::stored_pipelines;
 
 /// Each library's cache variable, its directory in the project's cache, and shell patterns that
 /// match if an image ships files in the library's default location.
@@ -71,10 +72,8 @@ pub(super) fn library_setup(spec: &WorkerSpec, host: &LibraryHost<'_>) -> Librar
     let is_container = !spec.image.is_empty();
     // Only a run for a fork's pull request has a cache scope of its own.
     let is_fork = !spec.cache_scope.is_empty();
-    // A version 1 host process of the agent's own user shares the agent's home, and with it the
-    // Hugging Face login.
     let shares_login =
-        spec.pipeline_version < 2 && !is_container && !is_fork && host.stage_user.is_none();
+        stored_pipelines::uses_home_caches(spec) && !is_fork && host.stage_user.is_none();
 
     let mut caches = Vec::new();
     for (name, value) in host.operator_settings {

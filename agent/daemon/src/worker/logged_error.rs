@@ -3,6 +3,7 @@
 //!
 //! Here a *peer* is another rank of the same attempt.
 
+pub(super) mod broken_pipe;
 mod parse;
 #[cfg(test)]
 mod tests;
@@ -41,26 +42,37 @@ pub(super) async fn add_logged_error(
 ) {
     // An OOM kill explains the failure better than anything in the log.
     let exit = report.exit.as_ref().filter(|exit| !exit.oom && is_distributed(&worker.spec()));
-    let (Some(exit), Ok(Some(shim))) = (exit, worker.open_shim_dir(paths)) else { return };
+    let Some(exit) = exit else { return };
 
-    let log_end = report.log_end;
     let ended_ms = exit.ended_ms;
     let signal = exit.signal.or(exit.code.map(|code| code.saturating_sub(128)));
     let has_crashed = signal.is_some_and(|signal| CRASH_SIGNALS.contains(&signal));
-    let search = blocking(move || {
-        let mut reader =
-            shim.output_reader().read_from(log_end.saturating_sub(TAIL_BYTES_MAX as u64));
-        let records = reader.poll_final(TAIL_BYTES_MAX, Some(log_end));
-        let records = records.map_err(|error| WorkerFailure::system_error_from(&error))?;
-        Ok(parse::find_error(&lines(&records), ended_ms))
-    });
-    let logged = WorkerFailure::flatten(search.await).ok().flatten();
+    let find_error = move |lines: &[LogLine]| parse::find_error(lines, ended_ms);
+    let logged = search_log_tail(paths, worker, report.log_end, find_error).await;
     report.logged_error = logged.filter(|logged| !(has_crashed && logged.is_lost_peer));
 
     let is_lost_peer = matches!(report.logged_error, Some(LoggedError { is_lost_peer: true, .. }));
     if is_lost_peer && !was_stop_requested && worker.spec().nnodes > 1 {
         worker.skip_optional_steps.run_until_cancelled(tokio::time::sleep(LOST_PEER_DELAY)).await;
     }
+}
+
+/// Applies `find` to the last lines of a worker's log. Returns `None` if they cannot be read.
+async fn search_log_tail<T: Send + 'static>(
+    paths: &AgentPaths,
+    worker: &WorkerHandle,
+    log_end: u64,
+    find: impl FnOnce(&[LogLine]) -> Option<T> + Send + 'static,
+) -> Option<T> {
+    let shim = worker.open_shim_dir(paths).ok()??;
+    let search = blocking(move || {
+        let mut reader =
+            shim.output_reader().read_from(log_end.saturating_sub(TAIL_BYTES_MAX as u64));
+        let records = reader.poll_final(TAIL_BYTES_MAX, Some(log_end));
+        let records = records.map_err(|error| WorkerFailure::system_error_from(&error))?;
+        Ok(find(&lines(&records)))
+    });
+    WorkerFailure::flatten(search.await).ok().flatten()
 }
 
 /// Splits records into lines, without joining parts of stdout and stderr.

@@ -58,6 +58,11 @@ pub(super) fn writable_mounts_warning(status: &ExitStatus, spec: &WorkerSpec) ->
 
 const EXIT_STATUS: FrozenText = FrozenText::ExitStatus;
 
+/// The cause and the remedy of a failure to write to a pipe.
+pub(super) const EARLY_READER_ADVICE: &str = "a program fails if the reader of its pipe exits early, as \
+    in `… | head`, and that fails the whole command; use a reader that takes all input, such as \
+    `sed -n 1,10p`";
+
 /// The token in the shim's isolation report that means that mounts were read-only.
 const READ_ONLY: &str = "read-only-mounts";
 /// The shell that runs stage commands. Every host has it.
@@ -213,6 +218,10 @@ fn describe_exit_code(code: i32) -> String {
     match code {
         126 => format!("{EXIT_STATUS} 126 (the command is not executable)"),
         127 => format!("{EXIT_STATUS} 127 (command not found)"),
+        141 => format!(
+            "{EXIT_STATUS} 141 (SIGPIPE in a child): {EARLY_READER_ADVICE}, or write \
+             `{{ WRITER || [ $? = 141 ]; }} | head`"
+        ),
         // Shells report a child's fatal signal as 128 + N.
         129..=159 => format!("{EXIT_STATUS} {code} ({} in a child)", signal_name(code - 128)),
         _ => format!("{EXIT_STATUS} {code}"),
@@ -295,6 +304,8 @@ mod tests {
             (code(3), Cause::Failure, "exit status 3"),
             (code(127), Cause::Failure, "command not found"),
             (code(139), Cause::Failure, "signal 11 (SIGSEGV)"),
+            (code(141), Cause::Failure, "exits early, as in `… | head`"),
+            (code(141), Cause::Failure, "`{ WRITER || [ $? = 141 ]; } | head`"),
             (killed, Cause::Failure, "killed by signal 9 (SIGKILL)"),
             (oom.clone(), Cause::Failure, "2.0 GiB of the 2.0 GiB"),
             (

@@ -112,7 +112,7 @@ fn hash_file(meta: &Metadata, hasher: &mut DefaultHasher) {
 /// Gives each output an equal part of the limit, so that a large one cannot hide the others.
 fn hash_outputs(spec: &WorkerSpec, work_dir: &Path, hasher: &mut DefaultHasher) {
     // `outputs` lacks those that this worker writes but does not upload. `fresh_paths` has them,
-    // from version 2 of the pipeline file on, together with the checkpoint directory.
+    // together with the checkpoint directory.
     let uploaded = spec.outputs.iter().map(|output| &output.path);
     let mut paths: BTreeSet<_> = uploaded.chain(&spec.fresh_paths).collect();
     if let Some(rule) = &spec.checkpoints {

@@ -51,6 +51,7 @@ pub(crate) fn try_publish_inline(
     let outcome = determine_outcome(ctx, worker, &spec, was_stop_requested, &mut report).ok()?;
     if outcome != Outcome::Succeeded
         && (logged_error::is_distributed(&spec)
+            || logged_error::broken_pipe::is_possible(&spec, &report)
             || !spec.image.is_empty()
             || node_faults::is_possible(ctx, worker))
     {
@@ -197,6 +198,7 @@ async fn collect_result(
     }
     if let Outcome::Ended { cause, reason } = outcome {
         logged_error::add_logged_error(&ctx.paths, worker, was_stop_requested, report).await;
+        let reason = logged_error::broken_pipe::explain(&ctx.paths, worker, report, reason).await;
         return Err(match outcome::built_in_failure(&spec, report) {
             Some(described) if cause == Cause::Failure => described,
             _ => WorkerFailure { cause, reason },

@@ -18,6 +18,7 @@ use crate::python::{
     BACKEND_SCRIPT, ResolvedPythonEnv, add_setup_projects, apply_stage_settings, build_failure,
     cuda_mismatch, host_environment, locate_requirements, read_requirements, secret_names,
 };
+use crate::stored_pipelines;
 
 /// Minimum interval between progress reports of a build.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
@@ -50,13 +51,13 @@ pub(super) async fn environment(
     .await?
 }
 
-/// Fails with `problem`, although the stage might run despite it. Under version 1 of the pipeline
-/// file, which has no such checks, returns a warning instead.
+/// Fails with `problem`, although the stage might run despite it. Returns a warning instead
+/// for a stored pipeline that has no such checks.
 fn refuse_or_warn(job: &WorkerHandle, problem: String) -> Result<String, WorkerFailure> {
-    match job.spec().pipeline_version {
-        0 | 1 => Ok(format!("warning: {problem}")),
-        _ => Err(WorkerFailure::user_failure(problem)),
+    if stored_pipelines::tolerates_environment_problems(&job.spec()) {
+        return Ok(format!("warning: {problem}"));
     }
+    Err(WorkerFailure::user_failure(problem))
 }
 
 /// Provides the environment that the files in `root` describe. `scratch` is for temporary files.

@@ -15,6 +15,7 @@ use runyard_proto::agent::WorkerSpec;
 use super::input_plan::PlannedInput;
 use crate::fault::WorkerFailure;
 use crate::stage_files::reject_symlink_in_path;
+use crate::stored_pipelines;
 
 /// Maximum number of files that a line of the log names.
 const NAMED_MAX: usize = 5;
@@ -40,7 +41,7 @@ pub(super) fn select(
 ) -> SnapshotChanges {
     let mut changes = SnapshotChanges::default();
     for input in inputs {
-        changes.notices.extend(remove_replaced(snapshot, input, spec.pipeline_version));
+        changes.notices.extend(remove_replaced(snapshot, input, spec));
     }
     changes.remove_fresh_paths(snapshot, spec, inputs);
 
@@ -56,7 +57,7 @@ pub(super) fn select(
 fn remove_replaced(
     snapshot: &mut TreeListing,
     input: &PlannedInput,
-    pipeline_version: u32,
+    spec: &WorkerSpec,
 ) -> Option<String> {
     let path = input.path.as_ref()?;
     let folder = input.folder.as_str();
@@ -69,9 +70,8 @@ fn remove_replaced(
     let mut replaced = HashSet::new();
     let mut dirs: HashSet<String> = ancestors(folder).map(str::to_owned).collect();
     let mut content: HashMap<String, ContentRef> = HashMap::new();
-    // In version 1, a directory input is merged with the snapshot's other files there.
     let is_mount = input.tree.is_none();
-    if pipeline_version >= 2 || is_mount {
+    if is_mount || !stored_pipelines::merges_directory_inputs(spec) {
         // The outputs of a matrix are placed side by side in `shared_folder`.
         replaced.extend([path].into_iter().chain(&input.shared_folder).map(RelPath::to_string));
     }

@@ -9,6 +9,7 @@ mod exclusive;
 mod hung_file_server;
 mod joining;
 mod mount_fingerprints;
+mod pipes;
 mod renewal;
 
 runyard_testkit::kill_descendants_on_exit!();

@@ -70,9 +70,10 @@ async fn add_to_result(ctx: &ReportContext, finish: &mut FinishAttempt) -> Resul
     let stage = run.and_then(|run| run.definition_of(task));
     let Some((run, stage)) = run.zip(stage) else { return Ok(()) };
 
-    let may_have_logged = (run.pipeline.version > 1 || stage.tracks_mlflow)
-        && stage.role() != StageRole::BuiltIn
-        && state.tracking_roots.contains_key(project);
+    let may_have_logged =
+        !runyard_leader::stored_pipelines::lacks_mlflow_address(&run.pipeline, stage)
+            && stage.role() != StageRole::BuiltIn
+            && state.tracking_roots.contains_key(project);
     if !state.version_records_mlflow_use()
         || !may_have_logged && model_outputs(stage).next().is_none()
     {

@@ -7,7 +7,7 @@ use runyard_state::entity::{ResolvedSource, Run, Task};
 use super::{wire_input, wire_python};
 use crate::private_server::{server_inputs, server_task};
 use crate::reports::convert;
-use crate::{model_places, routes, stage_spec};
+use crate::{model_places, routes, stage_spec, stored_pipelines};
 
 /// Returns `None` if `client` has no server. `client_spec` describes its command.
 pub(super) fn server_spec(
@@ -39,7 +39,7 @@ pub(super) fn server_spec(
     let mut spec = wire::WorkerSpec {
         stage: name.to_string(),
         command: stage.command()?.to_owned(),
-        pipeline_version: stage_spec::pipeline_version(run, stage),
+        pipeline_version: stored_pipelines::worker_version(run, stage),
         shell: shell.clone().unwrap_or_default(),
         env: (*own.env).clone(),
         code_root: run.server_code_root_of(task).map(|root| root.to_string()).unwrap_or_default(),

@@ -13,6 +13,7 @@ use runyard_types::{AttemptKey, Cause, Digest, TimestampMs, WorkerKey};
 use super::{gang_parts, size_limits};
 use crate::context::LeaderContext;
 use crate::metric_summary::checkpoint_summary;
+use crate::stored_pipelines;
 
 /// Appends the checkpoint commands that follow from a report on a worker of an active attempt.
 /// Returns `false` if a transient store error may have left some out; the liveness monitor then
@@ -81,12 +82,11 @@ pub(super) fn ingest_checkpoints(
     })
 }
 
-/// Returns whether the leader must pair the parts of the attempt's checkpoints. Under version 1 of
-/// the pipeline file, the state does so by name.
+/// Returns whether the leader must pair the parts of the attempt's checkpoints.
 fn leader_pairs_parts(state: &State, key: &AttemptKey, attempt: &Attempt) -> bool {
     let run = key.task.run().and_then(|run| state.run(&key.task.project, run));
     state.checkpoint_part_count(&key.task, attempt) > 1
-        && run.is_some_and(|run| run.pipeline.version >= 2)
+        && run.is_some_and(|run| !stored_pipelines::saves_checkpoint_entries(&run.pipeline))
 }
 
 /// Appends a command for each of a worker's `checkpoints` that is new and complete in the store.

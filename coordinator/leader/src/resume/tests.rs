@@ -147,7 +147,7 @@ fn resume_is_refused_with_the_reason() {
         (FILE.to_owned(), &["a", "b"][..], "have been lost"),
         (FILE.replace("checkpoint: ckpt, ", ""), &[], "has no `checkpoint:` now"),
         (FILE.replace("train:", "fit:"), &[], "has no such task"),
-        (FILE.replace("version: 3", "version: 1"), &[], "keep `version: 3`"),
+        (FILE.replace("version: 3", "version: 1"), &[], "with `runyard retry t-1`"),
     ] {
         let error = plan(&env, "t-1", &file, lost).expect_err(reason);
         assert!(error.contains(reason), "{error}");

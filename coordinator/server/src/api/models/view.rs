@@ -200,13 +200,13 @@ fn add_report(view: &mut v1::GateView, record: &DecisionRecord) {
     );
 }
 
-/// Returns whether the gate has no `promote:`. Returns `false` for a file that release 0.3.0
-/// accepts, because programs may rely on the decision being `promoted`.
+/// Returns whether a pass is shown as that of a check, because the gate has no `promote:`.
 fn is_shown_as_check(run: &Run, task: &Task) -> bool {
     let Some(StageKind::Gate(gate)) = run.definition_of(task).map(|stage| &stage.kind) else {
         return false;
     };
-    gate.promote.is_none() && (run.pipeline.version >= 3 || gate.against_results.is_some())
+    gate.promote.is_none()
+        && !runyard_leader::stored_pipelines::shows_check_as_promotion(&run.pipeline, gate)
 }
 
 /// Says how the release of a gate that passed has ended, if it did not go live or was taken back.

@@ -37,14 +37,6 @@ pub(super) fn late_failure_warnings(
             }
             StageKind::Deploy(_) | StageKind::Task | StageKind::Evaluation => {}
         }
-        // From version 2, a submission with a missing model input is refused.
-        for input in
-            stage.inputs.values().filter(|it| pipeline.version == 1 && !it.is_optional_model())
-        {
-            if let Source::Model(model) = &input.source {
-                problems.extend(submission.missing_model(stage, model));
-            }
-        }
         warnings.extend(problems.iter().map(|problem| format!("stage {}: {problem}", stage.name)));
     }
     warnings
@@ -137,14 +129,13 @@ impl Submission<'_> {
             return Some(format!("{model} does not exist{remedy}"));
         }
 
-        // From version 2, a script can register the model through MLflow. That is unlikely to be
-        // the plan of a pipeline with a gate that promotes.
+        // A script can register the model through MLflow. That is unlikely to be the plan of a pipeline
+        // with a gate that promotes.
         let has_promotion =
             self.pipeline.stages.iter().any(|other| promoted_alias(other).is_some());
-        let may_come_from_script = self.pipeline.version >= 2 && !has_promotion;
 
         // A stage that waits for no other fails at once, with its own message.
-        (!stage.needs.is_empty() && !may_come_from_script && self.is_missing(stage, model)).then(|| {
+        (!stage.needs.is_empty() && has_promotion && self.is_missing(stage, model)).then(|| {
             format!(
                 "{model} does not exist, and no stage of this run promotes or registers it; check \
                  the name with `runyard models ls`"

@@ -13,9 +13,7 @@ use runyard_leader::reuse::select_for_reuse;
 use runyard_leader::run_policy::concurrency_groups;
 use runyard_leader::scheduling::placement::cluster_snapshot;
 use runyard_leader::shell::{host_in_stage, limit_time, shell_policy};
-use runyard_leader::{
-    content_key, git_requirements, model_places, stage_spec, stalled_labels, untrusted_labels,
-};
+use runyard_leader::{content_key, model_places, stage_spec, stalled_labels, untrusted_labels};
 use runyard_pipeline::{
     Code, Diagnostic, IfRunning, Parsed, Pipeline, Selection, Source, Stage, StageKind, StageRole,
     add_preparation_stages, parse_with_params, resolve_date_param, retain_stages,
@@ -431,12 +429,6 @@ pub(crate) fn validate_except_secrets(
         pipeline.ignored_warnings = Default::default();
         full_pipeline.ignored_warnings = Default::default();
     }
-    warnings.extend(git_requirements::version_1_warning(
-        &ctx.store,
-        &project,
-        &code_files,
-        &pipeline,
-    ));
     if no_promote.is_none() && shell.is_none() {
         warnings.extend(omitted_deploy_warnings(&view.state, &pipeline, &full_pipeline));
         warnings.extend(label_warnings);
