@@ -16,7 +16,7 @@ use serde_json::Value;
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(300);
 
-/// The three lines that an evaluation needs, as given by `init` and the contract.
+/// The three lines that an evaluation needs to write its results.
 const THREE_LINES: &str = r#"    import csv, os
     rows = csv.writer(open(os.path.join(os.environ["RUNYARD_RESULTS"], "rows.csv"), "w", newline=""))
     rows.writerows([("example_id", "y_true", "y_pred"), *zip(ids, y[ids], predicted)])
@@ -136,12 +136,13 @@ fn user_repository_is_onboarded_then_gated_retried_and_cancelled() {
     let dev = home.dev(&["--mount", &share.display().to_string()]);
     let mine = Adopted { home: home.clone() };
 
-    // Three lines for the evaluation, `init` for the rest, one line for the mount.
+    // Three lines for the evaluation, a plain stage that the user extends, one line for the mount.
     change(&folder.join("eval.py"), LAST_LINE, &format!("{THREE_LINES}{LAST_LINE}"));
-    let said = home.cli(&["init"]).exits(0);
-    for part in ["found data data", "1 gap to fill in", "gate: the bounds on `correct`"] {
+    let said = home.cli(&["init", "--", "python", "train.py"]).exits(0);
+    for part in ["1 gap to fill in", "`inputs:`", "--from-run"] {
         assert!(said.stderr.contains(part), "`{part}` is missing in {said}");
     }
+    write_files(&folder, &[("runyard.yaml", include_str!("onboarding/runyard.yaml"))]);
     let mount = format!(
         "stages:\n  sites: {{ run: \"cat there/sites.txt\", cache: true, inputs: {{ there: {{ from: \"mount:{}\", at: there }} }} }}",
         share.display()

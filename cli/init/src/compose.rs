@@ -1,28 +1,27 @@
-//! Generates the text of a pipeline file from an analysed repository.
+//! Generates the text of a pipeline file.
 
 mod command;
 mod dvc;
 mod from_run;
-mod stages;
+mod sweep;
 mod triggers;
 mod yaml;
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use runyard_pipeline::WandbSweep;
-
+pub(super) use command::compose as from_command;
 pub(super) use dvc::compose as from_dvc;
 pub(super) use from_run::{check as check_from_run, compose as from_run};
+pub(super) use sweep::compose as from_wandb;
 
 use crate::gap::PipelineGap;
-use crate::job::Job;
-use crate::options::ScriptOption;
 use crate::random_text::possible_keys;
 use crate::repository::Repository;
 
-/// Data of this many bytes or more is suggested as a `mount:` input.
-pub(super) const MOUNT_THRESHOLD_BYTES: u64 = 20 << 30;
+/// The gap of a stage that asks for no GPU although its packages could use one.
+const GPU_GAP: &str =
+    "a stage gets no GPU by default: if it needs one, add `resources: { gpu: 1 }`";
 
 /// The generated pipeline file, with notes for the user.
 #[derive(Debug)]
@@ -39,10 +38,8 @@ impl GeneratedPipeline {
     /// Adds a gap if the finished text may hold a credential that nothing recognized by its name.
     pub(super) fn report_possible_keys(&mut self, root: &Path, repository: &Repository) {
         let root = root.to_string_lossy();
-        let is_in_path = |run: &str| {
-            let data = repository.data.iter().map(|data| data.path.as_str());
-            repository.files.paths().chain(data).chain([&*root]).any(|path| path.contains(run))
-        };
+        let is_in_path =
+            |run: &str| repository.files.paths().chain([&*root]).any(|path| path.contains(run));
         let keys = possible_keys(&self.text).filter(|run| !is_in_path(run));
         let beginnings: BTreeSet<String> = keys.map(|key| format!("`{}…`", &key[..4])).collect();
         if beginnings.is_empty() {
@@ -62,67 +59,14 @@ impl GeneratedPipeline {
     }
 }
 
-/// Generates the pipeline file. `root` is the repository's absolute path, used for mounts.
-/// `job` is the training command, if the user or the project names one.
-pub(super) fn compose(
-    repository: &Repository,
-    job: Option<&Job>,
-    name: &str,
-    root: &Path,
-) -> GeneratedPipeline {
-    let mut composer = stages::PipelineComposer::new(repository, name, root);
-    composer.write_stages(job);
-    let is_sweep = false;
-    assemble(composer, repository, name, is_sweep)
-}
-
-/// Generates a pipeline file whose only stage is a sweep of `repository.train`.
-pub(super) fn from_wandb(
-    sweep: &WandbSweep,
-    repository: &Repository,
-    name: &str,
-    root: &Path,
-) -> GeneratedPipeline {
-    let mut composer = stages::PipelineComposer::new(repository, name, root);
-    composer.write_sweep(sweep);
-    let is_sweep = true;
-    assemble(composer, repository, name, is_sweep)
-}
-
-/// Puts the header before the generated stages.
-fn assemble(
-    mut composer: stages::PipelineComposer<'_>,
-    repository: &Repository,
-    name: &str,
-    is_sweep: bool,
-) -> GeneratedPipeline {
-    let mut gaps = std::mem::take(&mut composer.pipeline_gaps);
-    let header = PipelineHeader {
-        repository,
-        name,
-        uploads: composer.uploads(),
-        params: composer.params(),
-        secrets: &composer.secrets,
-        needs_python: is_sweep || repository.train.is_some(),
-        has_triggers: !is_sweep,
-    };
-
-    let text = header.text(&mut gaps) + &composer.text();
-    gaps.append(&mut composer.stage_gaps);
-    GeneratedPipeline { text, notes: composer.notes(), gaps, imported_stages: Vec::new() }
-}
-
-/// The stage of a pipeline for which none could be generated. It fails, so that a run of the
-/// unfinished file does not look like a success.
-const PLACEHOLDER_STAGE: &str = "  todo:\n    run: echo \"no training command; run runyard init --force -- COMMAND\" >&2 && exit 1\n";
-
 /// The part of the file before the stages.
 struct PipelineHeader<'a> {
     repository: &'a Repository,
     name: &'a str,
     /// The paths of the `file:` inputs.
     uploads: &'a BTreeSet<String>,
-    params: &'a [ScriptOption],
+    /// The `params:` block, which may be empty.
+    params: &'a str,
     secrets: &'a [String],
     needs_python: bool,
     /// False for a sweep, which is too costly to run on every push.
@@ -136,7 +80,7 @@ impl PipelineHeader<'_> {
         let environment = &self.repository.environment;
         let is_incomplete =
             environment.dependency_file.is_none() || environment.conversion_advice.is_some();
-        if self.needs_python && is_incomplete && !self.repository.is_installed_by_command {
+        if self.needs_python && is_incomplete {
             let message = environment.conversion_advice.as_deref().unwrap_or(
                 "no dependency file was found, so stages use the packages of the node's Python: list them in \
                  requirements.txt and set `defaults: { python: requirements.txt }`",
@@ -157,15 +101,13 @@ impl PipelineHeader<'_> {
             text.extend(gaps.iter().map(|gap| gap.todo_comment(indent)));
         }
         if self.has_triggers {
-            text.push_str(&triggers::block(self.repository, self.uploads, self.params));
+            text.push_str(&triggers::block(self.repository, self.uploads));
         }
-        text.push_str(&yaml::params(self.params));
+        text.push_str(self.params);
         if !self.secrets.is_empty() {
             text.push_str(&format!("\nsecrets: {}\n", yaml::list(self.secrets)));
         }
-        if let Some(file) = environment.dependency_file.as_deref().map(yaml::string)
-            && !self.repository.is_installed_by_command
-        {
+        if let Some(file) = environment.dependency_file.as_deref().map(yaml::string) {
             let python = match &environment.version {
                 Some(version) => {
                     format!("{{ {}: {file}, version: \"{version}\" }}", environment.key())
@@ -180,11 +122,23 @@ impl PipelineHeader<'_> {
 
         text + "\nstages:\n"
     }
-}
 
-/// A Python snippet, suggested to the user, that writes one result row per example.
-pub(super) const RESULTS_SNIPPET: [&str; 3] = [
-    "import csv, os",
-    r#"rows = csv.writer(open(os.path.join(os.environ.get("RUNYARD_RESULTS", "/tmp"), "rows.csv"), "w", newline=""))"#,
-    r#"rows.writerows([("example_id", "y_true", "y_pred"), *zip(ids, y_true, y_pred)])"#,
-];
+    /// Returns the pipeline whose only stage is `stage`, with these gaps and lines.
+    fn with_stage(
+        &self,
+        stage: &str,
+        todos: &[String],
+        lines: &[String],
+        notes: Vec<String>,
+    ) -> GeneratedPipeline {
+        let mut gaps = Vec::new();
+        let mut text = self.text(&mut gaps) + &format!("  {stage}:\n");
+        for todo in todos {
+            let (gap, indent) = (PipelineGap::new(Some(stage), todo), 4);
+            text += &gap.todo_comment(indent);
+            gaps.push(gap);
+        }
+        text.extend(lines.iter().map(|line| format!("    {line}\n")));
+        GeneratedPipeline { text, notes, gaps, imported_stages: Vec::new() }
+    }
+}

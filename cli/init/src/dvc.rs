@@ -13,15 +13,33 @@ use std::path::Path;
 
 pub(crate) use stage::DvcStage;
 pub(crate) use template::{CommandPart, DvcVariable};
-pub(crate) use value::{DvcValue, load as load_document};
+pub(crate) use value::DvcValue;
 
-use crate::repository::{RepositoryFiles, folder_of, is_auxiliary_file, read_text};
+use crate::paths::folder_of;
+use crate::repository::{RepositoryFiles, read_text};
 use template::{FlagStyle, VariableScope};
 
 /// Maximum number of stages, after expanding `foreach` and `matrix`.
 const STAGES_MAX: usize = 200;
 /// Maximum number of `dvc.yaml` files, and of `.dvc` files.
 const FILES_MAX: usize = 2000;
+/// Directories whose files are not part of the main workflow.
+const AUXILIARY_DIRS: &[&str] = &[
+    "test",
+    "tests",
+    "testing",
+    "docs",
+    "doc",
+    "examples",
+    "example",
+    "vendor",
+    "third_party",
+    "external",
+    "build",
+    "conf",
+    "config",
+    "configs",
+];
 
 /// The contents of a repository's DVC files. Paths are relative to the repository.
 #[derive(Debug, Default)]
@@ -124,6 +142,11 @@ impl DvcProject {
         }
         Ok(())
     }
+}
+
+/// Returns whether a file belongs to a test, an example or a tool rather than to the workflow.
+fn is_auxiliary_file(path: &str) -> bool {
+    folder_of(path).split('/').any(|name| AUXILIARY_DIRS.contains(&name) || name.starts_with('.'))
 }
 
 /// Returns the paths that a `.dvc` file in `folder` tracks.

@@ -1,12 +1,31 @@
-//! Checks the paths that scripts mention.
+//! Compares and classifies the paths of a repository.
 
-/// Returns whether `path` could be a path inside the repository.
-pub(crate) fn is_plain_relative(path: &str) -> bool {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./".contains(c);
-    !path.is_empty()
-        && !path.starts_with('/')
-        && path.chars().all(is_plain)
-        && !path.split('/').any(|part| part == "..")
+/// File extensions of model files.
+pub(crate) const MODEL_EXTENSIONS: &[&str] = &[
+    "pt",
+    "pth",
+    "ckpt",
+    "pkl",
+    "pickle",
+    "joblib",
+    "h5",
+    "hdf5",
+    "keras",
+    "onnx",
+    "safetensors",
+    "bin",
+    "model",
+    "cbm",
+];
+
+/// Returns whether `path` is `folder` or is inside it.
+pub(crate) fn is_within(path: &str, folder: &str) -> bool {
+    path.strip_prefix(folder).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// Returns a path's directory, which is empty for the repository root.
+pub(crate) fn folder_of(path: &str) -> &str {
+    path.rsplit_once('/').map_or("", |(folder, _)| folder)
 }
 
 /// Returns a relative path without `.` components and extra slashes. The directory itself is `.`.

@@ -95,7 +95,7 @@ fn repository(cluster: &Cluster) -> PathBuf {
             ("b.csv", "example_id,correct\na,1\nc,0\n"),
             ("examples.yaml", EXAMPLES),
             ("predict.py", "def predict(example): print('asked'); return 1"),
-            ("other/train.py", "open('out/m', 'w')\n"),
+            ("other/dvc.yaml", "stages: { fit: { cmd: touch m.txt, outs: [m.txt] } }"),
         ],
     );
     folder

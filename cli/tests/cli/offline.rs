@@ -123,23 +123,34 @@ fn below_a_repositorys_root_its_pipeline_is_used() {
 }
 
 #[test]
+fn init_without_a_source_says_what_to_run() {
+    let home = Home::new();
+    home.write("train.py", "");
+    let said = home.run(&["init", "--name", "wine"]);
+    assert!(code(&said) == 3 && err(&said).contains("init --from-run RUN"), "{}", err(&said));
+    assert!(!home.path().join("runyard.yaml").exists());
+}
+
+#[test]
 fn init_writes_valid_pipeline_only_once() {
     let home = Home::new();
-    home.write("train.py", "import joblib\njoblib.dump(1, 'out/model.joblib')\n");
-    let dry = home.run(&["init", "--name", "wine", "--dry-run"]);
+    home.write("train.py", "");
+    let init =
+        |flags: &[&str]| home.run(&[&["init"], flags, &["--", "python3", "train.py"]].concat());
+    let dry = init(&["--name", "wine", "--dry-run"]);
     assert!(code(&dry) == 0 && out(&dry).contains("name: wine"), "{}", err(&dry));
     assert!(!home.path().join("runyard.yaml").exists());
-    assert_eq!(code(&home.run(&["init", "--name", "wine"])), 0);
+    assert_eq!(code(&init(&["--name", "wine"])), 0);
     let written = fs_err::read_to_string(home.path().join("runyard.yaml")).expect("is there");
     assert_eq!(written, out(&dry));
     assert!(home.path().join(".runyardignore").exists());
     assert_eq!(code(&home.run(&["validate", "--strict"])), 0);
     home.write("runyard.yaml", "mine");
-    let again = home.run(&["init", "--name", "wine"]);
+    let again = init(&["--name", "wine"]);
     assert_eq!(code(&again), 6);
     assert_eq!(fs_err::read_to_string(home.path().join("runyard.yaml")).expect("is there"), "mine");
-    assert_eq!(code(&home.run(&["init", "--name", "wine", "--force"])), 0);
-    assert_eq!(code(&home.run(&["init", "--name", "No Name", "--force"])), 3);
+    assert_eq!(code(&init(&["--name", "wine", "--force"])), 0);
+    assert_eq!(code(&init(&["--name", "No Name", "--force"])), 3);
 }
 
 #[test]

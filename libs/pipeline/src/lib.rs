@@ -73,7 +73,7 @@ pub use private_server::with_server;
 pub use read::METHODS;
 pub use schedule::{day_of_firing, last_firing_in, next_firing_after};
 pub use schema::schema;
-pub use script::{InvokedFile, InvokedKind, can_hide_failure};
+pub use script::{CommandWord, InvokedFile, InvokedKind, ShellCode, can_hide_failure};
 pub use snapshot_paths::{fresh_paths, invoked_files, unmatched_code_patterns};
 pub use snapshot_warnings::{all_snapshot_warnings, snapshot_warnings};
 pub use switches::{OmittedSwitch, omitted_switches};

@@ -2,10 +2,12 @@
 //! program, whether it can hide a failure, and which files it runs.
 
 mod appended_args;
+mod commands;
 mod lexer;
 mod programs;
 
 pub(crate) use appended_args::args_obstacle;
+pub use commands::{CommandWord, ShellCode};
 pub(crate) use programs::invoked_files;
 pub use programs::{InvokedFile, InvokedKind};
 

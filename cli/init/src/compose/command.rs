@@ -1,70 +1,63 @@
-//! Builds the command line that runs a script.
+//! Generates a pipeline whose only stage runs a command of the user.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
-use crate::options::ScriptOption;
-use crate::paths::is_plain_relative;
-use crate::python::PyValue;
-use crate::repository::Script;
+use super::{GPU_GAP, GeneratedPipeline, PipelineHeader, yaml};
+use crate::job::{Job, JobResources};
+use crate::repository::Repository;
 
-/// A command line under construction. Flags appear in the order added, and positional arguments in
-/// the script's order.
-#[derive(Debug, Clone)]
-pub(super) struct ScriptCommandLine {
-    parts: Vec<String>,
-    positional_by_index: BTreeMap<usize, String>,
+const UNOBSERVED_GAP: &str = "declare the data that git ignores under `inputs:` and the model under `outputs:`, \
+    or let `init` observe the command: `runyard run -- COMMAND`, then `runyard init --force --from-run RUN`";
+
+pub(crate) fn compose(job: Job, repository: &Repository, name: &str) -> GeneratedPipeline {
+    let mut todos = job.todos;
+    let mut lines = vec![format!("run: {}", yaml::script(&job.run, 6))];
+    if !job.secrets.is_empty() {
+        lines.push(format!("secrets: {}", yaml::list(&job.secrets)));
+    }
+    match &job.resources {
+        Some(resources) => lines.extend(resource_lines(resources)),
+        None if repository.environment.uses_gpu => todos.push(GPU_GAP.into()),
+        None => {}
+    }
+    todos.push(UNOBSERVED_GAP.into());
+
+    let header = PipelineHeader {
+        repository,
+        name,
+        uploads: &BTreeSet::new(),
+        params: "",
+        secrets: &job.secrets,
+        needs_python: job.run.contains("python") || job.run.contains(".py"),
+        has_triggers: true,
+    };
+    header.with_stage("train", &todos, &lines, job.notes)
 }
 
-impl ScriptCommandLine {
-    pub(super) fn new(script: &Script) -> Self {
-        Self { parts: vec![script.launch_command.clone()], positional_by_index: BTreeMap::new() }
+fn resource_lines(resources: &JobResources) -> Vec<String> {
+    let mut lines = Vec::new();
+    if resources.nodes > 1 {
+        lines.push(format!("nodes: {}", resources.nodes));
+    }
+    if resources.is_per_gpu {
+        lines.push("launch: per-gpu".into());
+    }
+    if let Some(seconds) = resources.timeout_seconds {
+        let parts = [(seconds / 3600, 'h'), (seconds / 60 % 60, 'm'), (seconds % 60, 's')];
+        let parts = parts.iter().filter(|(count, _)| *count > 0);
+        let duration: Vec<String> = parts.map(|(count, unit)| format!("{count}{unit}")).collect();
+        lines.push(format!("timeout: {}", duration.concat()));
     }
 
-    /// Passes `value` for `option`.
-    pub(super) fn pass_option(&mut self, script: &Script, option: &ScriptOption, value: &str) {
-        if !option.flag.is_empty() {
-            self.parts.push(format!("{} {value}", option.flag));
-            return;
-        }
-
-        let index = script.options.iter().position(|declared| declared.name == option.name);
-        self.positional_by_index.insert(index.unwrap_or(usize::MAX), value.to_owned());
-    }
-
-    /// Sets a switch.
-    pub(super) fn set_switch(&mut self, option: &ScriptOption) {
-        self.parts.push(option.flag.clone());
-    }
-
-    /// Renders the command. Unset positional arguments that precede a set one are filled in with
-    /// their default or `""`.
-    pub(super) fn text(&self, script: &Script) -> String {
-        let last_set_index = self.positional_by_index.keys().next_back().copied();
-        let mut parts = self.parts.clone();
-        for (index, option) in script.options.iter().enumerate() {
-            if !option.flag.is_empty() {
-                continue;
-            }
-            match (self.positional_by_index.get(&index), &option.default) {
-                (Some(value), _) => parts.push(value.clone()),
-                (None, Some(default)) if Some(index) < last_set_index => {
-                    parts.push(format_default(default))
-                }
-                (None, None) if Some(index) < last_set_index => parts.push("\"\"".into()),
-                (None, _) => {}
-            }
-        }
-
-        parts.join(" ")
-    }
-}
-
-fn format_default(value: &PyValue) -> String {
-    match value {
-        PyValue::Bool(value) => value.to_string(),
-        PyValue::Int(value) => value.to_string(),
-        PyValue::Float(value) => format!("{value:?}"),
-        PyValue::Text(text) if is_plain_relative(text) => text.clone(),
-        _ => "\"\"".into(),
-    }
+    let fields = [
+        (resources.gpus > 0).then(|| format!("gpu: {}", resources.gpus)),
+        Some(format!("cpu: {}", resources.cpus)),
+        resources.memory_mib.map(|mib| match mib % 1024 {
+            0 => format!("memory: {}GiB", mib / 1024),
+            _ => format!("memory: {mib}MiB"),
+        }),
+    ];
+    let fields: Vec<String> = fields.into_iter().flatten().collect();
+    lines.push(format!("resources: {{ {} }}", fields.join(", ")));
+    lines
 }

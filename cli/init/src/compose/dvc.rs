@@ -9,12 +9,16 @@ use std::path::Path;
 
 use runyard_pipeline::Severity;
 
-use super::{GeneratedPipeline, PLACEHOLDER_STAGE, PipelineHeader, yaml};
+use super::{GeneratedPipeline, PipelineHeader, yaml};
 use crate::dvc::DvcProject;
 use crate::gap::PipelineGap;
-use crate::options::ScriptOption;
 use crate::repository::Repository;
+use command::ImportedParam;
 use stage::{DvcImporter, ImportedStage};
+
+/// The stage of a pipeline for which none could be imported. It fails, so that a run of the
+/// unfinished file does not look like a success.
+const PLACEHOLDER_STAGE: &str = "  todo:\n    run: echo \"no training command; run runyard init --force -- COMMAND\" >&2 && exit 1\n";
 
 /// Generates the pipeline file. A stage that Runyard would reject is commented out with the reason,
 /// so the file is always valid.
@@ -63,10 +67,10 @@ fn render(
     stages: &[ImportedStage],
 ) -> (GeneratedPipeline, Vec<usize>) {
     let enabled_stages = || stages.iter().filter(|stage| stage.enabled);
-    let mut params: Vec<ScriptOption> = Vec::new();
+    let mut params: Vec<&ImportedParam> = Vec::new();
     for param in enabled_stages().flat_map(|stage| &stage.params) {
         if !params.iter().any(|added| added.name == param.name) {
-            params.push(param.clone());
+            params.push(param);
         }
     }
 
@@ -96,7 +100,7 @@ fn render(
         repository,
         name,
         uploads: &uploads,
-        params: &params,
+        params: &params_block(&params),
         secrets: &[],
         needs_python,
         has_triggers: true,
@@ -127,11 +131,25 @@ fn render(
         })
         .collect();
     if enabled_stages().next().is_some() {
+        notes.push("every stage runs again when any file of the code changes: list its files under `code:`".into());
         notes.push("DVC has no gates or deployments, so none were generated".into());
     }
 
     let imported = enabled_stages().map(|stage| stage.name.clone()).collect();
     (GeneratedPipeline { text, notes, gaps, imported_stages: imported }, stage_offsets)
+}
+
+/// Formats the `params:` block. Returns an empty string if there are no parameters.
+fn params_block(params: &[&ImportedParam]) -> String {
+    if params.is_empty() {
+        return String::new();
+    }
+
+    let mut block = "\n# Set them with `runyard run -p NAME=VALUE`; stages see them as $RUNYARD_PARAM_NAME.\nparams:\n".to_owned();
+    for ImportedParam { name, declaration } in params {
+        block.push_str(&format!("  {}: {declaration}\n", yaml::string(name)));
+    }
+    block
 }
 
 /// Maximum number of problems that are listed one by one.

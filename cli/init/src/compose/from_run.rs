@@ -78,7 +78,7 @@ pub(crate) fn compose(
     let holdout = options.holdout_data.as_ref().map(|data| TestStages::holdout(data, &outputs));
     let tests = || [&test].into_iter().chain(&holdout);
     let uploads: Vec<_> = tests().flat_map(|test| test.parts.uploads.clone()).collect();
-    text += &triggers::block(repository, &data_outside_git(run, repository, &uploads), &[]);
+    text += &triggers::block(repository, &data_outside_git(run, repository, &uploads));
     text += &defaults_block(&mut stage, python);
 
     let gaps_of = |stage, job: &Job| -> Vec<PipelineGap> {

@@ -4,46 +4,23 @@
 use std::collections::BTreeSet;
 
 use super::yaml;
-use crate::options::ScriptOption;
 use crate::repository::Repository;
 
 /// Formats the block. `uploads` are the paths of the `file:` inputs, which are only generated for
 /// data that is not in git.
-pub(super) fn block(
-    repository: &Repository,
-    uploads: &BTreeSet<String>,
-    params: &[ScriptOption],
-) -> String {
-    let mut obstacles = String::new();
-    let data_outside_git: BTreeSet<&String> =
-        uploads.iter().chain(&repository.untracked_data).collect();
-    if !data_outside_git.is_empty() {
-        obstacles.push_str(&format!(
-            "# A triggered run sees only what is in git, and this data is not: {}.\n\
-             # Commit it (with Git LFS if it is large) or use a `mount:` input.\n",
-            format_names(data_outside_git)
-        ));
-    }
-
-    let required_params: Vec<_> = params
-        .iter()
-        .filter(|param| !yaml::has_typed_default(param))
-        .map(|param| &param.name)
-        .collect();
-    if !required_params.is_empty() {
-        obstacles.push_str(&format!(
-            "# A triggered run needs a value for {}.\n\
-             # Add a default, or set it under each trigger's `params:`.\n",
-            format_names(required_params)
-        ));
-    }
-
+pub(super) fn block(repository: &Repository, uploads: &BTreeSet<String>) -> String {
     let branch =
         yaml::string(&escape_pattern(repository.default_branch.as_deref().unwrap_or("main")));
-    let (explanation, prefix) = if obstacles.is_empty() {
+    let (explanation, prefix) = if uploads.is_empty() {
         (String::new(), "")
     } else {
-        (format!("{obstacles}# Then uncomment these lines.\n"), "# ")
+        let explanation = format!(
+            "# A triggered run sees only what is in git, and this data is not: {}.\n\
+             # Commit it (with Git LFS if it is large) or use a `mount:` input.\n\
+             # Then uncomment these lines.\n",
+            format_names(uploads)
+        );
+        (explanation, "# ")
     };
     format!(
         "\n# What starts a run once the repository is connected with `runyard repos add URL`.\n\

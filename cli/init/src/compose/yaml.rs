@@ -4,9 +4,6 @@ use std::collections::BTreeSet;
 
 use runyard_pipeline::variable_suffix;
 
-use crate::options::{OptionType, ScriptOption};
-use crate::python::PyValue;
-
 /// Formats a string as YAML: plain if that is safe, otherwise as a JSON string, which is valid
 /// YAML.
 pub(super) fn string(value: &str) -> String {
@@ -23,81 +20,6 @@ pub(super) fn string(value: &str) -> String {
     } else {
         serde_json::Value::from(value).to_string()
     }
-}
-
-/// Formats a Python literal as YAML, if it is a scalar.
-pub(super) fn scalar(value: &PyValue) -> Option<String> {
-    Some(match value {
-        PyValue::Bool(value) => value.to_string(),
-        PyValue::Int(value) => value.to_string(),
-        PyValue::Float(value) => format!("{value:?}"),
-        PyValue::Text(value) => string(value),
-        PyValue::None | PyValue::List(_) | PyValue::Code(_) => return None,
-    })
-}
-
-/// Formats the `params:` block. Returns an empty string if there are no parameters.
-pub(super) fn params(options: &[ScriptOption]) -> String {
-    if options.is_empty() {
-        return String::new();
-    }
-
-    let mut block = "\n# Set them with `runyard run -p NAME=VALUE`; stages see them as $RUNYARD_PARAM_NAME.\nparams:\n".to_owned();
-    for option in options {
-        let kind = match option.kind {
-            OptionType::Bool => "bool",
-            OptionType::Int => "int",
-            OptionType::Float => "float",
-            OptionType::Text => "string",
-        };
-        let mut fields = vec![format!("type: {kind}")];
-        if let Some(default) =
-            option.default.as_ref().and_then(|value| typed_scalar(value, option.kind))
-        {
-            fields.push(format!("default: {default}"));
-        }
-        let choices: Option<Vec<String>> =
-            option.choices.iter().map(|value| typed_scalar(value, option.kind)).collect();
-        if let Some(choices) = choices.filter(|choices| !choices.is_empty()) {
-            fields.push(format!("choices: [{}]", choices.join(", ")));
-        }
-        if !option.help.is_empty() {
-            // Drop argparse's `%(default)s` note, since the default is listed separately.
-            let help = option.help.split(" (default").next().unwrap_or_default();
-            fields.push(format!("help: {}", serde_json::Value::from(help.replace("%%", "%"))));
-        }
-
-        let required_comment = match &option.default {
-            None => format!("   # required: runyard run -p {}=…", option.name),
-            Some(_) => String::new(),
-        };
-        block.push_str(&format!(
-            "  {}: {{ {} }}{required_comment}\n",
-            string(&option.name),
-            fields.join(", ")
-        ));
-    }
-    block
-}
-
-/// Formats a value as the parameter's type. An int is accepted as a float, and any scalar as a
-/// string.
-fn typed_scalar(value: &PyValue, kind: OptionType) -> Option<String> {
-    match (kind, value) {
-        (OptionType::Int, PyValue::Int(_)) | (OptionType::Bool, PyValue::Bool(_)) => scalar(value),
-        (OptionType::Float, PyValue::Int(number)) => Some(format!("{number}.0")),
-        (OptionType::Float, PyValue::Float(_)) => scalar(value),
-        (OptionType::Text, PyValue::Text(value)) => Some(string(value)),
-        (OptionType::Text, PyValue::Int(_) | PyValue::Float(_) | PyValue::Bool(_)) => {
-            Some(serde_json::Value::from(scalar(value)?).to_string())
-        }
-        _ => None,
-    }
-}
-
-/// Returns whether the option has a default of its own type, which a parameter can then use.
-pub(super) fn has_typed_default(option: &ScriptOption) -> bool {
-    option.default.as_ref().is_some_and(|value| typed_scalar(value, option.kind).is_some())
 }
 
 /// Derives a valid name from a path's last component.
@@ -164,9 +86,16 @@ pub(super) fn list(items: &[String]) -> String {
     format!("[{}]", items.iter().map(|item| string(item)).collect::<Vec<_>>().join(", "))
 }
 
-/// Formats `code:`, with a reminder that the list must stay complete.
-pub(super) fn code_line(patterns: &[String]) -> String {
-    format!("code: {}   # add new files that the stage uses", list(patterns))
+/// Comments out `block` so that removing `# ` restores it. Existing comments are unchanged.
+pub(super) fn comment_out(block: &str) -> String {
+    let comment_line = |line: &str| {
+        if line.trim_start().starts_with('#') || line.is_empty() {
+            format!("{line}\n")
+        } else {
+            format!("  # {}\n", line.strip_prefix("  ").unwrap_or(line))
+        }
+    };
+    block.lines().map(comment_line).collect()
 }
 
 /// Replaces control characters so that `text` fits in a one-line comment.

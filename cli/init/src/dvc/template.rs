@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use super::resolve_path;
 use super::value::{self, DvcValue};
-use crate::repository::quote_path_for_shell;
+use crate::shell::quote_path_for_shell;
 
 /// Maximum length of one string after interpolation, in bytes.
 pub(super) const TEXT_BYTES_MAX: usize = 64 << 10;

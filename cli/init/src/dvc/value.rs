@@ -1,13 +1,12 @@
-//! Loads the YAML, JSON and TOML files of DVC, MLflow and Kedro into one tree type,
-//! within limits of size and depth.
+//! Loads the YAML, JSON and TOML files of DVC into one tree type, within limits of size and depth.
 
 use std::fmt;
 use std::path::Path;
 
 use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
-/// Maximum size of a file, in bytes.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+use crate::repository::read_bytes;
+
 /// Maximum nesting depth of maps and lists.
 const DEPTH_MAX: usize = 24;
 /// Maximum number of values, and of parser events that aliases repeat.
@@ -36,16 +35,12 @@ fn parse(root: &Path, path: &str) -> Result<DvcValue, String> {
         return Err("parameters in Python files are not supported".into());
     }
 
-    let full_path = root.join(path);
-    let metadata = full_path.metadata().map_err(|error| error.kind().to_string())?;
-    if !metadata.is_file() || metadata.len() > FILE_BYTES_MAX {
-        return Err("it is not a file of at most 1 MiB".into());
+    let text =
+        runyard_text::decode_text(&read_bytes(root, path)?).map_err(|error| error.to_string())?;
+    if text.contains('\0') {
+        return Err("it is not UTF-8 text; save it as UTF-8".into());
     }
-
-    let bytes = fs_err::read(&full_path).map_err(|error| error.kind().to_string())?;
-    let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
-    let text = text.ok_or("it is not UTF-8 text; save it as UTF-8")?;
-    let text = text.trim_start_matches('\u{feff}');
+    let text = text.as_str();
 
     if path.ends_with(".toml") {
         return toml::from_str(text).map_err(|error| error.message().to_owned());

@@ -1,11 +1,11 @@
 //! Replaces the credentials in a command by secrets, so that they are not written into the file.
 
-use runyard_pipeline::{SecretName, variable_suffix};
+use runyard_pipeline::{CommandWord, SecretName, variable_suffix};
+use runyard_text::shell_quote_if_needed;
 
-use super::arguments::NamedValue;
-use super::{Job, parse, parse_code};
+use super::{Job, parse};
 use crate::random_text::{long_runs, looks_random};
-use crate::shell::{Edits, Word};
+use crate::shell::{self, Edits};
 
 /// The beginnings of well-known kinds of token.
 const TOKEN_PREFIXES: &[&str] =
@@ -74,7 +74,7 @@ pub(crate) fn replace(source: &str, job: &mut Job) -> Result<String, String> {
             .into());
     }
 
-    let mut heredocs = parse_code(&source)?.heredocs.into_iter();
+    let mut heredocs = shell::parse(&source)?.heredocs.into_iter();
     if heredocs.any(|span| named_credentials(&source[span]).next().is_some()) {
         job.todos.push(
             "a here-document seems to hold a credential: before you commit this file, replace it by a variable \
@@ -85,7 +85,47 @@ pub(crate) fn replace(source: &str, job: &mut Job) -> Result<String, String> {
     Ok(source)
 }
 
-fn has_word(words: &[Word], text: &str) -> bool {
+/// An option with a value: `--name value`, `--name=value` or `name=value`.
+struct NamedValue<'a> {
+    /// The name as written, with any dashes.
+    flag: &'a str,
+    value: &'a str,
+    /// The word that holds the value.
+    word: &'a CommandWord,
+}
+
+impl<'a> NamedValue<'a> {
+    /// Interprets `words[index]` as the word that holds a value.
+    fn at(words: &'a [CommandWord], index: usize) -> Option<Self> {
+        let word = &words[index];
+        let is_key = |c: char| c.is_ascii_alphanumeric() || "_-./+@".contains(c);
+        if let Some((flag, value)) = word.text.split_once('=')
+            && !flag.is_empty()
+            && flag.chars().all(is_key)
+        {
+            return Some(Self { flag, value, word });
+        }
+
+        let flag = words[..index].last()?.text.as_str();
+        let takes_value = is_flag(flag) && flag.chars().all(is_key) && !is_flag(&word.text);
+        (takes_value && word.text != "--").then_some(Self { flag, value: &word.text, word })
+    }
+
+    /// Returns the word with the environment variable `variable` in place of its value.
+    fn with_variable(&self, variable: &str) -> String {
+        match &self.word.text[..self.word.text.len() - self.value.len()] {
+            "" => format!("\"${variable}\""),
+            prefix => format!("{}\"${variable}\"", shell_quote_if_needed(prefix)),
+        }
+    }
+}
+
+/// Returns whether a word is an option's name, and not a value such as `-1`.
+fn is_flag(word: &str) -> bool {
+    word.starts_with('-') && word.trim_start_matches('-').starts_with(char::is_alphabetic)
+}
+
+fn has_word(words: &[CommandWord], text: &str) -> bool {
     words.iter().any(|word| word.text == text)
 }
 
@@ -97,7 +137,7 @@ fn variable_and_default(reference: &str) -> Option<(&str, &str)> {
 }
 
 /// Returns whether a value is a credential because of the command's words `before` it.
-fn is_login_argument(before: &[Word], flag: &str, value: &str) -> bool {
+fn is_login_argument(before: &[CommandWord], flag: &str, value: &str) -> bool {
     if has_word(before, "curl") {
         let is_user = flag.ends_with("-user") || flag.ends_with('u') && !flag.starts_with("--");
         let password = value.split_once(':').map_or("", |(_, password)| password);

@@ -1,11 +1,15 @@
 //! Reads what `sbatch`, its script and `srun` ask Slurm for.
 
+mod setup;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::{Job, parse};
+use runyard_pipeline::CommandWord;
+
+use super::{Job, JobResources, parse, program_index};
 use crate::repository::read_text;
-use crate::shell::Word;
+use crate::shell::assignment;
 
 const SHORT_OPTIONS: &[(char, &str)] = &[
     ('N', "nodes"),
@@ -63,9 +67,34 @@ const UNCONVERTED: &[(&str, &str)] = &[
     ("ntasks-per-gpu", "`launch: per-gpu`"),
 ];
 
+/// Returns the shell code that `command` runs through `sbatch` or `srun`, and sets the job's resources.
+/// Any other command is returned as it is.
+pub(super) fn convert(root: &Path, command: &str, job: &mut Job) -> Result<String, String> {
+    let commands = parse(command)?;
+    let starts = |words: &[CommandWord], program: &str| {
+        words.get(program_index(words)).is_some_and(|word| word.text == program)
+    };
+
+    let mut request = SlurmRequest::default();
+    let script = match commands.as_slice() {
+        [words] if starts(words, "sbatch") => {
+            let (before, sbatch) = words.split_at(program_index(words));
+            let variables = before.iter().filter(|word| assignment(&word.text).is_some());
+            let exports = variables.map(|word| format!("export {}\n", &command[word.span.clone()]));
+            exports.collect::<String>() + &request.read_batch(root, command, &sbatch[1..])?
+        }
+        all if all.iter().any(|words| starts(words, "srun")) => command.to_owned(),
+        _ => return Ok(command.to_owned()),
+    };
+
+    let script = setup::remove_setup(&script, &mut request, job)?;
+    request.apply(job)?;
+    Ok(script)
+}
+
 /// The options of a job, by their long names.
 #[derive(Debug, Default)]
-pub(super) struct SlurmRequest {
+struct SlurmRequest {
     options: BTreeMap<String, String>,
     is_batch: bool,
     uses_srun: bool,
@@ -74,11 +103,11 @@ pub(super) struct SlurmRequest {
 impl SlurmRequest {
     /// Reads the script that `sbatch ARGUMENTS` submits, and returns its commands. `source` is the
     /// text of `arguments`.
-    pub(super) fn read_batch(
+    fn read_batch(
         &mut self,
         root: &Path,
         source: &str,
-        arguments: &[Word],
+        arguments: &[CommandWord],
     ) -> Result<String, String> {
         let mut given = BTreeMap::new();
         let [file, script_arguments @ ..] = read_options(arguments, &mut given) else {
@@ -90,7 +119,7 @@ impl SlurmRequest {
         let text = read_text(root, path).ok_or_else(|| {
             format!("cannot read {path}: name a file of at most 1 MiB, relative to the repository")
         })?;
-        let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+        let text = text.replace("\r\n", "\n").replace('\r', "\n");
 
         let is_header = |line: &&str| line.trim().is_empty() || line.trim_start().starts_with('#');
         let header: Vec<&str> = text.split_inclusive('\n').take_while(is_header).collect();
@@ -129,7 +158,7 @@ impl SlurmRequest {
     }
 
     /// Reads the options of `srun`, and returns the command after them.
-    pub(super) fn read_srun<'w>(&mut self, arguments: &'w [Word]) -> &'w [Word] {
+    fn read_srun<'w>(&mut self, arguments: &'w [CommandWord]) -> &'w [CommandWord] {
         let mut given = BTreeMap::new();
         let command = read_options(arguments, &mut given);
         // In a batch script, a step only takes a part of what the job has.
@@ -146,11 +175,7 @@ impl SlurmRequest {
     }
 
     /// Converts the request to that of each of a stage's nodes.
-    pub(super) fn apply(&self, job: &mut Job) -> Result<(), String> {
-        if !self.is_batch && !self.uses_srun {
-            return Ok(());
-        }
-
+    fn apply(&self, job: &mut Job) -> Result<(), String> {
         let count = |text: &str| text.parse::<u16>().ok().map(u64::from);
         let positive = |text: &str| count(text).filter(|count| *count > 0);
         let nodes = self.value("nodes", |range| positive(range.split('-').next()?))?.unwrap_or(1);
@@ -171,7 +196,6 @@ impl SlurmRequest {
             .or(self.value("gpus-per-task", typed_count)?.map(|gpus| gpus * tasks))
             .or(self.value("gpus", typed_count)?.map(|gpus| gpus.div_ceil(nodes)))
             .or(self.value("gres", gres_count)?)
-            .or(job.resources.gpus)
             .unwrap_or(0);
         let cpus = (self.value("cpus-per-task", positive)?.map(|cpus| cpus * tasks))
             .or(self.value("cpus-per-gpu", positive)?.map(|cpus| cpus * gpus.max(1)))
@@ -181,21 +205,23 @@ impl SlurmRequest {
             .or(self.value("mem-per-gpu", mebibytes)?.map(|mib| mib.saturating_mul(gpus)));
 
         // In Slurm, a size or time of 0 means no limit.
-        job.resources = super::JobResources {
-            gpus: Some(gpus),
-            cpus: Some(cpus),
+        let resources = JobResources {
+            gpus,
+            cpus,
             memory_mib: memory_mib.filter(|mib| *mib > 0),
             timeout_seconds: self.value("time", seconds)?.filter(|seconds| *seconds > 0),
-            nodes: Some(nodes),
+            nodes,
             is_per_gpu: self.uses_srun && tasks > 1 && tasks == gpus,
         };
-        self.report_differences(tasks, nodes, job);
+        self.report_differences(tasks, &resources, job);
+        job.resources = Some(resources);
         Ok(())
     }
 
-    fn report_differences(&self, tasks: u64, nodes: u64, job: &mut Job) {
+    fn report_differences(&self, tasks: u64, resources: &JobResources, job: &mut Job) {
+        let JobResources { nodes, is_per_gpu, .. } = *resources;
         if self.uses_srun && (tasks > 1 || nodes > 1) {
-            let starts = if job.resources.is_per_gpu { "for each GPU" } else { "on each node" };
+            let starts = if is_per_gpu { "for each GPU" } else { "on each node" };
             job.todos.push(format!(
                 "`srun` started {tasks} on each node, and the stage runs all of `run:` once {starts}, without \
                  Slurm's variables: check `launch:`, and that the program reads RANK and WORLD_SIZE"
@@ -243,7 +269,10 @@ impl SlurmRequest {
 }
 
 /// Adds the options at the start of `words` to `options`, and returns the other words.
-fn read_options<'w>(mut words: &'w [Word], options: &mut BTreeMap<String, String>) -> &'w [Word] {
+fn read_options<'w>(
+    mut words: &'w [CommandWord],
+    options: &mut BTreeMap<String, String>,
+) -> &'w [CommandWord] {
     while let [word, rest @ ..] = words
         && let Some(flag) = word.text.strip_prefix('-')
     {

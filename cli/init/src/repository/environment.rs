@@ -2,19 +2,15 @@
 
 use std::path::Path;
 
-use super::files::{RepositoryFiles, folder_of};
-use super::script::read_text;
+use super::{RepositoryFiles, read_text};
 
 /// The value for `python:`, and what that environment provides.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Environment {
     /// The file that lists the dependencies. If `None`, stages use the host's Python.
     pub(crate) dependency_file: Option<String>,
-    /// Repository directories on the stages' module search path. `""` is the root.
-    sources: Vec<String>,
     /// Whether the dependencies include a GPU library.
     pub(crate) uses_gpu: bool,
-    pub(crate) has_papermill: bool,
     /// The Python version that the project asks for, such as `3.11`.
     pub(crate) version: Option<String>,
     /// What a stage's environment would lack, and what to do about it.
@@ -42,30 +38,18 @@ const GPU_PACKAGES: &[&str] = &[
 ];
 
 impl Environment {
-    #[cfg(test)]
-    pub(super) fn new(file: &str, sources: &[&str]) -> Self {
-        let sources = sources.iter().map(|source| (*source).to_owned()).collect();
-        Self { dependency_file: Some(file.into()), sources, ..Self::default() }
-    }
-
     /// Describes the environment of the dependency file at `path`.
-    pub(crate) fn from_file(root: &Path, path: &str) -> Self {
+    fn from_file(root: &Path, path: &str) -> Self {
         let read_file = |name: &str| read_text(root, name).unwrap_or_default();
         let is_lock = path.ends_with(".lock");
         let text = read_file(if is_lock { "pyproject.toml" } else { path });
-        let installs_project = path == "pyproject.toml"
-            || text.lines().any(|line| matches!(line.trim(), "-e ." | "." | "--editable ."));
-        let source_dir = if root.join("src").is_dir() { "src" } else { "" };
 
         let chooses_by_extra = text.split_once("[tool.uv.sources]").is_some_and(|(_, sources)| {
             sources.split("\n[").next().is_some_and(|table| table.contains("extra ="))
         });
         let environment = Self {
             dependency_file: Some(path.to_owned()),
-            // Without a source directory, commands set `PYTHONPATH` themselves where they need it.
-            sources: installs_project.then(|| source_dir.to_owned()).into_iter().collect(),
             uses_gpu: has_gpu_package(&text),
-            has_papermill: text.contains("papermill"),
             version: None,
             conversion_advice: chooses_by_extra.then(|| {
                 "pyproject.toml chooses a package's index by an extra, but a stage installs no extras: to use one, \
@@ -82,16 +66,10 @@ impl Environment {
         }
     }
 
-    /// Describes an environment that the project declares in a way that a stage cannot use.
-    pub(crate) fn unusable(advice: String) -> Self {
-        Self { conversion_advice: Some(advice), ..Self::default() }
-    }
-
     /// Takes the version from the first line of `text` that is not a comment. Anything but a plain
     /// version of Python 3, such as `pypy3.10` or a virtual environment of pyenv, is a gap.
-    pub(crate) fn with_version(mut self, text: &str) -> Self {
-        // Without its zero bytes and its byte order mark, ASCII text in UTF-16 is readable too.
-        let text = text.replace(['\0', '\u{feff}', '\u{fffd}', '"', '\''], "");
+    fn with_version(mut self, text: &str) -> Self {
+        let text = text.replace(['"', '\''], "");
         let mut lines = text
             .split(['\n', '\r'])
             .filter_map(|line| line.split('#').next()?.split_whitespace().next());
@@ -157,43 +135,6 @@ impl Environment {
             ..Self::default()
         }
     }
-
-    /// Returns the interpreter's name. An environment has `python`, but a host may have only
-    /// `python3`.
-    pub(super) fn interpreter(&self) -> &'static str {
-        if self.dependency_file.is_some() { "python" } else { "python3" }
-    }
-
-    pub(super) fn is_on_module_path(&self, source: &str) -> bool {
-        self.sources.iter().any(|source_dir| source_dir == source)
-    }
-
-    /// Returns the suffix that a custom `PYTHONPATH` needs to keep the environment's source
-    /// directories.
-    pub(super) fn python_path_suffix(&self) -> &'static str {
-        if self.sources.is_empty() { "" } else { ":\"$PYTHONPATH\"" }
-    }
-}
-
-/// Returns the top-level directories that have their own dependencies, if the root has neither
-/// dependencies nor Python files.
-pub(super) fn separate_projects(files: &RepositoryFiles) -> Vec<&str> {
-    let is_dependency_file = |path: &&str| {
-        let name = path.rsplit('/').next().unwrap_or_default();
-        ["requirements.txt", "pyproject.toml", "environment.yml", "environment.yaml"]
-            .contains(&name)
-    };
-    let is_project_file =
-        |path: &str| path.ends_with(".py") || path != "pyproject.toml" && is_dependency_file(&path);
-    if files.paths().any(|path| !path.contains('/') && is_project_file(path)) {
-        return Vec::new();
-    }
-
-    let folders = files.paths().filter(is_dependency_file).map(folder_of);
-    let mut folders: Vec<&str> =
-        folders.filter(|folder| !folder.is_empty() && !folder.contains('/')).collect();
-    folders.dedup();
-    folders
 }
 
 fn has_gpu_package(text: &str) -> bool {
@@ -221,13 +162,9 @@ mod tests {
         let project = ("pyproject.toml", "[project]\nname='x'\ndependencies = [\"torch>=2\"]\n");
         let both = read(&[project, ("requirements.txt", "-e .\n"), ("src/x/a.py", "")]);
         assert_eq!(both.dependency_file.as_deref(), Some("requirements.txt"));
-        assert!(both.is_on_module_path("src") && !both.uses_gpu);
+        assert!(!both.uses_gpu);
         let alone = read(&[project]);
-        assert!(
-            alone.dependency_file.as_deref() == Some("pyproject.toml")
-                && alone.uses_gpu
-                && alone.is_on_module_path("")
-        );
+        assert!(alone.dependency_file.as_deref() == Some("pyproject.toml") && alone.uses_gpu);
         let tools = read(&[("pyproject.toml", "[tool.ruff]\n")]);
         assert!(tools.dependency_file.is_none() && tools.conversion_advice.is_none());
         let poetry = read(&[("pyproject.toml", "[tool.poetry]\nname='x'\n")]);

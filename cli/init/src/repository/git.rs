@@ -6,12 +6,10 @@ use std::process::{Command, Stdio};
 /// Lists the paths that git ignores; directories end in `/`. Returns `None` outside a git
 /// repository.
 pub(super) fn ignored(root: &Path) -> Option<Vec<String>> {
-    list_untracked(root, "--ignored")
-}
-
-/// Lists the paths that git neither tracks nor ignores; directories end in `/`.
-pub(super) fn untracked(root: &Path) -> Vec<String> {
-    list_untracked(root, "--no-empty-directory").unwrap_or_default()
+    let arguments =
+        ["ls-files", "--others", "--ignored", "--exclude-standard", "--directory", "-z"];
+    let text = run_git(root, &arguments)?;
+    Some(text.split('\0').filter(|path| !path.is_empty()).map(str::to_owned).collect())
 }
 
 /// Returns the default branch of `origin`, else `main` or `master` if it exists, else the current
@@ -28,12 +26,6 @@ pub(super) fn default_branch(root: &Path) -> Option<String> {
     target("refs/remotes/origin/HEAD", "refs/remotes/origin/")
         .or_else(|| ["main", "master"].into_iter().find(exists).map(str::to_owned))
         .or_else(|| target("HEAD", "refs/heads/"))
-}
-
-fn list_untracked(root: &Path, filter: &str) -> Option<Vec<String>> {
-    let arguments = ["ls-files", "--others", filter, "--exclude-standard", "--directory", "-z"];
-    let text = run_git(root, &arguments)?;
-    Some(text.split('\0').filter(|path| !path.is_empty()).map(str::to_owned).collect())
 }
 
 /// Runs git and returns its output, or `None` if it fails.

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use runyard_pipeline::{Pipeline, params_env};
+use runyard_pipeline::Pipeline;
 
 use crate::tests::{checked, git_init, repository_with};
 use crate::{command_from_arguments, generate_from_command};
@@ -23,30 +23,37 @@ pub(super) fn run_of(pipeline: &Pipeline) -> &str {
     pipeline.stage("train").and_then(|stage| stage.command()).expect("a training")
 }
 
-/// Runs the stage with its defaults and a stand-in for `python`, and returns that one's arguments.
-pub(super) fn python_arguments(pipeline: &Pipeline) -> Vec<String> {
-    let defaults = pipeline
-        .params
-        .iter()
-        .filter_map(|(name, param)| Some((name.clone(), param.default.clone()?)));
+/// Runs the stage with a stand-in for `python`, and returns that one's arguments.
+fn python_arguments(pipeline: &Pipeline) -> Vec<String> {
     let script = format!("python() {{ printf '%s\\0' \"$@\"; }}\n{}", run_of(pipeline));
     let dir = tempfile::tempdir().expect("tempdir");
     let mut bash = Command::new("bash");
-    let output = bash
-        .args(["-ec", &script])
-        .envs(params_env(&defaults.collect()))
-        .current_dir(&dir)
-        .output()
-        .expect("bash");
+    let output = bash.args(["-ec", &script]).current_dir(&dir).output().expect("bash");
 
     assert!(output.status.success(), "{script}\n{output:?}");
     String::from_utf8_lossy(&output.stdout).split_terminator('\0').map(str::to_owned).collect()
 }
 
-fn param_names(pipeline: &Pipeline) -> Vec<&str> {
-    let mut names: Vec<&str> = pipeline.params.keys().map(|name| name.as_str()).collect();
-    names.sort_unstable();
-    names
+#[test]
+fn command_becomes_a_plain_stage_that_points_to_from_run() {
+    let train = "p.add_argument('--lr', default=0.1)\ntorch.save(net, 'out/net.pt')\n";
+    let files = [("train.py", train), ("eval.py", train), ("requirements.txt", "torch\n")];
+    insta::assert_snapshot!(generated(&files, "python train.py --lr 3e-4 | tee log").1);
+}
+
+#[test]
+fn python_version_comes_from_the_version_file() {
+    for (version, expected) in [
+        ("\u{feff}# ours\r\n3.12.4\r\n3.9\r\n", "version: \"3.12.4\" }"),
+        ("my-venv\n", "python: requirements.txt\n"),
+        ("3.13t\n", "asks for Python `3.13t`"),
+        ("pypy3.10\n", "asks for Python `pypy3.10`"),
+        ("2.7.18\n", "asks for Python `2.7.18`"),
+    ] {
+        let text =
+            generated(&[(".python-version", version), ("requirements.txt", "")], "python t.py").1;
+        assert!(text.contains(expected), "{expected}\n{text}");
+    }
 }
 
 #[test]
@@ -88,12 +95,7 @@ fn program_gets_the_same_arguments_as_before() {
     let (pipeline, text) = generated(&[("finetune.py", "")], &command_from_arguments(&command));
 
     assert_eq!(python_arguments(&pipeline), arguments, "{text}");
-    let names = ["empty", "id", "lr", "model.net", "n", "on", "p", "q", "save_strategy", "text"];
-    assert_eq!(param_names(&pipeline), names, "{text}");
-    assert!(
-        text.contains("A='x y' python") && text.contains("{ type: int, default: -1 }"),
-        "{text}"
-    );
+    assert!(pipeline.params.is_empty() && text.contains("A='x y' python"), "{text}");
 }
 
 #[test]
@@ -106,7 +108,7 @@ fn credentials_become_secrets() {
         ("python t.py --db=postgres://me:s3cr3t@host/db".to_owned(), "SECRET"),
         ("python t.py --url 'https://host/a?token=s3cr3t'".to_owned(), "URL"),
         ("bash -c 'python t.py --api-key s3cr3t'".to_owned(), "SECRET"),
-        (format!("python t.py {known} # s3cr3t"), "SECRET"),
+        (format!("python t.py {known}"), "SECRET"),
         (
             format!("export WANDB_API_KEY=\"${{WANDB_API_KEY:-{HEX}}}\"; python t.py"),
             "WANDB_API_KEY",
@@ -143,97 +145,14 @@ fn ordinary_commands_have_no_secret_and_no_gap_of_their_own() {
         "${1:-a} 2>&1 |& cat && echo CUDA_VISIBLE_DEVICES=$CUDA_VISIBLE_DEVICES &>log",
     ] {
         let text = generated(&files, &format!("python t.py {rest}")).1;
-        assert!(!text.contains("secrets") && !text.contains("TODO"), "{text}");
-    }
-}
-
-#[test]
-fn first_run_and_last_value_get_the_parameters() {
-    let command = "python t.py --n 1 --n 2 --out a --out b && python t.py --n 2 --test";
-    let (pipeline, text) = generated(&[], command);
-    let run =
-        "python t.py --n 1 --n \"$RUNYARD_PARAM_N\" --out a --out b && python t.py --n 2 --test";
-    assert_eq!(run_of(&pipeline), run, "{text}");
-    assert!(text.contains("path: b,") && text.contains("only the first, `t.py`"), "{text}");
-}
-
-#[test]
-fn launchers_stay_and_give_the_number_of_gpus() {
-    for (command, run, gpus) in [
-        (
-            "torchrun --nproc_per_node=8 -m a.b -- --n=1",
-            "torchrun --nproc_per_node=8 -m a.b -- --n=\"$N\"",
-            8,
-        ),
-        (
-            "accelerate launch --num_processes 2 t.py --n 1",
-            "accelerate launch --num_processes 2 t.py --n \"$N\"",
-            2,
-        ),
-        ("CUDA_VISIBLE_DEVICES=2,3 python -u t.py -n 1", "python -u t.py -n \"$N\"", 2),
-        ("CUDA_VISIBLE_DEVICES= python t.py", "python t.py", 0),
-        ("uv run --no-sync t.py --n 1", "python t.py --n \"$N\"", 1),
-        ("uv run --extra gpu python t.py --n 1", "uv run --extra gpu python t.py --n \"$N\"", 1),
-        (". .venv/bin/activate && .venv/bin/python t.py", "python t.py", 1),
-        ("nohup python t.py > log 2>&1 & # go", "nohup python t.py > log 2>&1", 1),
-        ("nvidia-smi; learn --n 1", "nvidia-smi; learn --n \"$N\"", 1),
-        ("python -W ignore t.py --n 1", "python -W ignore t.py --n \"$N\"", 1),
-        (
-            "python -m torch.distributed.run --nproc_per_node 2 t.py",
-            "python -m torch.distributed.run --nproc_per_node 2 t.py",
-            2,
-        ),
-        ("make -j 2 train N=1", "make -j 2 train N=\"$N\"", 1),
-        ("python t.py --n 1 | tee -a log", "python t.py --n \"$N\" | tee -a log", 1),
-        ("fit --n 1", "python -c 'import sys; from t import main; sys.exit(main())' --n \"$N\"", 1),
-    ] {
-        let project = "[project]\ndependencies = ['torch']\n[project.scripts]\nfit = 't:main'\n";
-        let files = [("pyproject.toml", project), ("uv.lock", ""), ("t.py", "")];
-        let (pipeline, text) = generated(&files, command);
-        assert_eq!(run_of(&pipeline), run.replace("$N", "$RUNYARD_PARAM_N"), "{text}");
-        assert_eq!(pipeline.stages[0].resources.gpu.count, gpus, "{text}");
-    }
-}
-
-#[test]
-fn paths_on_the_command_line_become_inputs_outputs_or_gaps() {
-    let files = [
-        ("t.py", ""),
-        (".gitignore", "corpus/\ntuned/\nbase.pt\n"),
-        ("corpus/a.jsonl", "{}"),
-        ("tuned/config.json", "{}"),
-        ("base.pt", "1"),
-        ("lib/net.py", ""),
-    ];
-    let command = "python t.py --data corpus/a.jsonl --output_dir ./tuned/ --init base.pt --more /mnt/x --run $RUN";
-    let (pipeline, text) = generated(&files, command);
-    assert_eq!(param_names(&pipeline), ["data", "init", "more"], "{text}");
-    for part in [
-        "file:corpus",
-        "path: tuned,",
-        "`base.pt` is not in",
-        "`/mnt/x` is outside",
-        "not have $RUN",
-    ] {
-        assert!(text.contains(part), "{part}\n{text}");
-    }
-    assert!(!text.contains("file:tuned"), "{text}");
-
-    for folder in ["lib", "./lib/", "."] {
-        let (pipeline, text) = generated(&files, &format!("python t.py --out {folder}"));
-        assert!(
-            pipeline.stages[0].outputs.is_empty() && text.contains("also holds code"),
-            "{text}"
-        );
+        assert!(!text.contains("secrets") && text.matches("TODO").count() == 1, "{text}");
     }
 }
 
 #[test]
 fn unusable_commands_are_refused_with_a_remedy() {
     let dir = repository_with(&[]);
-    for command in
-        ["", "A=1", "python 'x", "sbatch", "sbatch gone.sh", "srun -n 1", "mlflow run .", "uv run"]
-    {
+    for command in ["", "A=1", "python 'x", "sbatch", "sbatch gone.sh", "srun -n 1"] {
         let refused = generate_from_command(dir.path(), "t", command);
         assert!(refused.is_err_and(|reason| reason.contains(": ")), "{command}");
     }
@@ -242,10 +161,9 @@ fn unusable_commands_are_refused_with_a_remedy() {
 #[test]
 fn commands_that_may_not_do_what_was_meant_have_a_gap() {
     for (command, gap) in [
-        ("CUDA_VISIBLE_DEVICES=0 python a.py & CUDA_VISIBLE_DEVICES=1 python b.py", "same GPUs"),
-        ("python a.py '&&' python b.py", "gets `&&` as an argument"),
-        ("cd ~/work && python a.py", "`cd ~/work` was left out"),
-        ("python train.py ../data/*.csv", "`../data` is outside"),
+        ("CUDA_VISIBLE_DEVICES=0 python a.py", "sets `CUDA_VISIBLE_DEVICES`"),
+        ("python a.py --run $RUN", "not have $RUN"),
+        ("cd ~/work && srun python a.py", "`cd ~/work` was left out"),
         ("python a.py & wait", "runs in the background"),
         (
             "for i in 0 1; do CUDA_VISIBLE_DEVICES=$i python a.py; done",
@@ -259,49 +177,4 @@ fn commands_that_may_not_do_what_was_meant_have_a_gap() {
         let text = generated(&[], command).1;
         assert!(text.contains(gap), "{text}");
     }
-}
-
-#[test]
-fn data_that_any_program_of_the_command_reads_becomes_an_input() {
-    let files = [
-        ("train.py", ""),
-        ("score.py", ""),
-        ("report.py", "import glob\nprint(glob.glob('holdout/*.csv'))"),
-        (".gitignore", "data/\nholdout/\nscores/\n"),
-        ("data/a.csv", "x"),
-        ("holdout/a.csv", "x"),
-        ("scores/a.csv", "x"),
-    ];
-    for rest in [
-        "&& python score.py --data holdout --out scores",
-        "&& python score.py --test=holdout; mkdir -p scores",
-        "&& python score.py holdout/a.csv -o scores/a.csv --logdir scores",
-        "&& python score.py --held-out holdout",
-        "&& python score.py holdout --out scores && python score.py ./scores/",
-        "&& python score.py --out holdout && python score.py holdout/*.csv holdout/a.csv",
-        "&& python report.py",
-        "holdout/*.csv",
-    ] {
-        let (pipeline, text) = generated(&files, &format!("python train.py --data data {rest}"));
-
-        let inputs = pipeline.stage("train").expect("a training").inputs.values();
-        let sources = Vec::from_iter(inputs.map(|input| input.source.to_string()));
-        assert_eq!(sources, ["file:data", "file:holdout"], "{text}");
-    }
-}
-
-#[test]
-fn absolute_paths_of_shell_tools_are_no_gap() {
-    let command = "df -h /tmp; cat /etc/os-release; python train.py | sed -n '/loss/p'";
-    let text = generated(&[("train.py", "")], command).1;
-
-    assert!(!text.contains("outside the stage's directory"), "{text}");
-}
-
-#[test]
-fn absolute_path_of_a_second_script_is_a_gap() {
-    let files = [("train.py", ""), ("score.py", "")];
-    let text = generated(&files, "python train.py && python score.py /srv/holdout").1;
-
-    assert!(text.contains("`/srv/holdout` is outside"), "{text}");
 }

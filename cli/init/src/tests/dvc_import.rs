@@ -156,15 +156,14 @@ fn untranslatable_parts_are_gaps_in_a_valid_file() {
 }
 
 #[test]
-fn dvc_file_without_stages_leaves_the_scripts_to_be_found() {
-    let files = [("dvc.yaml", "metrics: [m.json]\n"), ("train.py", "fit()\n")];
-    assert_eq!(commands(&files, &["train"]).0, ["python3 train.py"]);
+fn dvc_file_without_stages_is_not_imported() {
+    let dir = repository_with(&[("dvc.yaml", "metrics: [m.json]\n"), ("train.py", "fit()\n")]);
+    assert!(crate::generate_from_dvc(dir.path(), "t").is_none());
 }
 
 #[test]
-fn stage_that_runs_a_shell_script_has_no_code_list() {
-    let file =
-        "stages: { a: { cmd: sh a.sh, deps: [a.sh] }, b: { cmd: python b.py, deps: [b.py] } }";
-    let parsed = pipeline(&[("dvc.yaml", file), ("a.sh", "python b.py"), ("b.py", "")]).0;
-    assert!(parsed.stage("a").is_some_and(|stage| stage.code.is_empty()));
+fn dvc_stage_whose_output_holds_code_is_commented_out() {
+    let stages = "stages: { fit: { cmd: python models/fit.py, outs: [models] } }";
+    let (parsed, text) = pipeline(&[("dvc.yaml", stages), ("models/fit.py", "")]);
+    assert!(parsed.stage("fit").is_none() && text.contains("holds models/fit.py"), "{text}");
 }

@@ -1,6 +1,6 @@
 //! Tests of pipelines that are generated from a W&B sweep file.
 
-use runyard_pipeline::{Source, Stage, convert_wandb_sweep, parse};
+use runyard_pipeline::{Stage, convert_wandb_sweep, parse};
 
 use crate::generate_from_wandb;
 use crate::tests::{git_init, repository_with};
@@ -23,40 +23,18 @@ fn generated(sweep: &str, files: &[(&str, &str)]) -> (Stage, String) {
 }
 
 #[test]
-fn sweep_gets_the_environment_and_data_of_its_program() {
-    let (stage, gaps) = generated(
-        SWEEP,
-        &[
-            ("src/fit.py", "import wandb\nrows = open('data/x.csv')\nprint(wandb.config.lr)\n"),
-            ("requirements.txt", "torch\n"),
-            (".gitignore", "data/\n"),
-            ("data/x.csv", "a,b\n1,2\n"),
-        ],
-    );
+fn sweep_gets_the_environment_and_gaps_for_what_its_file_does_not_say() {
+    let (stage, gaps) = generated(SWEEP, &[("src/fit.py", ""), ("requirements.txt", "torch\n")]);
     assert_eq!(stage.tune.expect("a sweep").trials, 8);
-    assert!(stage.python.is_some() && stage.resources.gpu.count == 1);
-    assert!(stage.inputs.values().any(|input| input.source == Source::File("data".into())));
-    assert!(gaps.contains("`wandb.log`") && gaps.contains("`wandb.config`"), "{gaps}");
-}
-
-#[test]
-fn trial_gets_the_gpus_of_its_launcher() {
-    let launched = |launcher: &str| {
-        let sweep = format!("command: [{launcher}, '${{program}}', '${{args}}']\n{SWEEP}");
-        let (stage, gaps) = generated(&sweep, &[("src/fit.py", "import torch\n")]);
-        (stage.resources.gpu.count, gaps.contains("how many GPUs"))
-    };
-    assert_eq!(launched("torchrun, --nproc_per_node=4"), (4, false));
-    assert_eq!(
-        launched("'${env}', '${interpreter}', -m, torch.distributed.run, --nproc-per-node, 2"),
-        (2, false)
-    );
-    assert_eq!(launched("accelerate, launch"), (1, true));
+    assert!(stage.python.is_some() && !gaps.contains("src/fit.py"), "{gaps}");
+    for part in ["`wandb.log`", "`wandb.config`", "`inputs:`", "gpu: 1"] {
+        assert!(gaps.contains(part), "{part}\n{gaps}");
+    }
 }
 
 #[test]
 fn missing_program_is_a_gap() {
-    assert!(generated(SWEEP, &[]).1.contains("cannot read src/fit.py"));
+    assert!(generated(SWEEP, &[]).1.contains("src/fit.py is not in the code snapshot"));
     let (stage, gaps) = generated(&SWEEP.replace("program: src/fit.py\n", ""), &[]);
     assert!(gaps.contains("no `program` or `command`"), "{gaps}");
     assert!(stage.run.expect("a command").ends_with("exit 1"));

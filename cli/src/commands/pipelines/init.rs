@@ -1,4 +1,4 @@
-//! `runyard init`: generates a pipeline file from a run or a repository, with its gaps marked.
+//! `runyard init`: generates a pipeline file from a run, a command or the files of DVC or W&B, with its gaps marked.
 
 mod ask;
 mod from_run;
@@ -29,7 +29,7 @@ pub(crate) struct Args {
     /// Name of the pipeline [default: the directory's name]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Convert this W&B sweep file instead of searching for scripts
+    /// Convert this W&B sweep file
     #[arg(long, value_name = "FILE")]
     from_wandb: Option<PathBuf>,
     /// Overwrite an existing runyard.yaml, and the list of packages that --from-run writes; never runyard_eval.py
@@ -41,7 +41,7 @@ pub(crate) struct Args {
     /// Exit with status 3 if the file has gaps to fill in; it is still written
     #[arg(long)]
     strict: bool,
-    /// The command that trains the model, as you run it in DIR [default: ask on a terminal, or detect it]
+    /// Write one stage that runs this command; `sbatch SCRIPT` also gives its resources [default: import dvc.yaml, or ask on a terminal]
     #[arg(last = true, value_name = "COMMAND", conflicts_with = "from_wandb")]
     command: Vec<String>,
     #[command(flatten)]
@@ -70,7 +70,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let file = root.join(DEFAULT_NAME);
     check_overwrite(&args, &file)?;
 
-    let unusable = |reason| release::usage_error(InitError::unusable_command(reason));
+    let from_command = |command: &str| {
+        runyard_init::generate_from_command(&root, &name, command)
+            .map_err(|reason| release::usage_error(InitError::unusable_command(reason)))
+    };
     let mut judged = None;
     let generated = match (&observed, &args.from_wandb) {
         (Some(observed), _) => {
@@ -82,11 +85,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         (None, Some(path)) => {
             runyard_init::generate_from_wandb(&root, &name, &wandb_sweep(env, path)?)
         }
-        (None, None) => match ask::training_command(env, &root, &args.command)? {
-            Some(command) => {
-                runyard_init::generate_from_command(&root, &name, &command).map_err(unusable)?
-            }
-            None => runyard_init::generate(&root, &name),
+        (None, None) if !args.command.is_empty() => {
+            from_command(&runyard_init::command_from_arguments(&args.command))?
+        }
+        (None, None) => match runyard_init::generate_from_dvc(&root, &name) {
+            Some(imported) => imported,
+            None => from_command(&ask::training_command(env)?)?,
         },
     };
     validate_generated(&generated.text)?;
@@ -136,19 +140,6 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     if !generated.imported.is_empty() {
         let stages = count(generated.imported.len() as u64, "stage");
         env.printer.note(&format!("  imported {stages} from DVC"));
-    }
-    for script in &generated.scripts {
-        let options = count(script.option_count as u64, "option");
-        env.printer.note(&format!("  found {} ({options})", script.path));
-    }
-    for data in &generated.data {
-        let link = data
-            .link_target
-            .as_ref()
-            .map(|link| format!(", a symlink to {link}"))
-            .unwrap_or_default();
-        let size = runyard_output::bytes(data.bytes);
-        env.printer.note(&escape_controls(&format!("  found data {} ({size}{link})", data.path)));
     }
     for note in &generated.notes {
         env.printer.note(&escape_controls(&format!("  note: {note}")));
@@ -236,11 +227,17 @@ fn wandb_sweep(env: &CommandContext, path: &Path) -> Result<WandbSweep> {
 /// error.
 fn validate_generated(text: &str) -> Result<()> {
     runyard_pipeline::parse(DEFAULT_NAME, text).map(|_| ()).map_err(|diagnostics| {
-        let rendered: Vec<String> = diagnostics.iter().map(|diagnostic| diagnostic.render(text)).collect();
-        CliError::new(CliErrorKind::Internal, "`init` generated an invalid pipeline file; nothing was written")
-            .because(rendered.join("\n"))
-            .help("please report this bug and include your scripts' options; `runyard schema` can help you \
-                 write the file by hand")
+        let rendered: Vec<String> =
+            diagnostics.iter().map(|diagnostic| diagnostic.render(text)).collect();
+        CliError::new(
+            CliErrorKind::Internal,
+            "`init` generated an invalid pipeline file; nothing was written",
+        )
+        .because(rendered.join("\n"))
+        .help(
+            "please report this bug and include your command line; `runyard schema` can help you \
+                 write the file by hand",
+        )
     })
 }
 

@@ -34,6 +34,8 @@ pub(super) struct ShellWord {
     pub(super) text: String,
     /// Whether any part is quoted or escaped, so that the word cannot be a keyword.
     pub(super) is_quoted: bool,
+    /// Whether the word has a `$` or a backtick that is neither escaped nor in single quotes.
+    pub(super) has_expansion: bool,
     /// Whether the word contains a command substitution.
     pub(super) has_command_substitution: bool,
 }
@@ -242,6 +244,9 @@ impl<'s> ShellLexer<'s> {
                 _ => None,
             };
 
+            let is_verbatim = matches!(innermost, Some('\'' | '$')) || closer == Some('$');
+            word.has_expansion |= matches!(c, '$' | '`') && !is_verbatim;
+
             let source_text = &self.script[start..self.offset];
             let is_arithmetic = source_text == "(" || self.rest().starts_with('(');
             word.has_command_substitution |=
@@ -312,6 +317,7 @@ mod tests {
             crate::script::can_hide_failure(&script);
             crate::script::args_obstacle(&script);
             crate::script::invoked_files(&script);
+            _ = crate::script::ShellCode::parse(&script);
         }
     }
 }

@@ -111,7 +111,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("runyard-errors", "proto transport"),
     ("runyard-output", "errors proto support text types"),
     ("runyard-client", "blobs devcluster errors output proto support text transport types"),
-    ("runyard-init", "blobs examples output pipeline text types"),
+    ("runyard-init", "blobs examples pipeline text types"),
     ("runyard-devcluster", "support transport"),
 ];
 

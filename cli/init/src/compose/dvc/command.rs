@@ -7,13 +7,17 @@ use runyard_pipeline::variable_suffix;
 use super::super::yaml;
 use super::stage::{DvcImporter, ImportedStage};
 use crate::dvc::{CommandPart, DvcStage, DvcValue, DvcVariable, resolve_path};
-use crate::options::{OptionType, ScriptOption};
-use crate::python::PyValue;
-use crate::repository::{folder_of, is_within, quote_path_for_shell, read_text};
+use crate::paths::{folder_of, is_within};
+use crate::repository::read_text;
+use crate::shell::quote_path_for_shell;
 
-/// Programs that run no file of the repository.
-const PLAIN_PROGRAMS: &[&str] =
-    &["mkdir", "cp", "mv", "rm", "echo", "cat", "touch", "tar", "unzip", "gzip", "gunzip"];
+/// An entry of `params:`.
+#[derive(Debug, Clone)]
+pub(super) struct ImportedParam {
+    pub(super) name: String,
+    /// The type and the default, as YAML.
+    pub(super) declaration: String,
+}
 
 /// Returns a stage's commands as DVC would run them, one per line.
 pub(super) fn command_text(stage: &DvcStage) -> String {
@@ -54,29 +58,10 @@ impl DvcImporter<'_> {
         candidates.filter_map(|path| files.resolve_script(&path)).collect()
     }
 
-    /// Returns whether a stage runs only Python scripts of the repository and plain file commands.
-    pub(super) fn runs_only_known_programs(&self, stage: &DvcStage) -> bool {
-        let text = command_text(stage);
-        let files = &self.repository.files;
-        let runs_known_program = |command: &str| {
-            let words = command.split_whitespace().filter(|word| *word != "-u");
-            match words.skip_while(|word| word.contains('=')).take(3).collect::<Vec<_>>()[..] {
-                [] => true,
-                ["python" | "python3", "-m", module] => files.resolve_module(module).is_some(),
-                ["python" | "python3", script, ..] => {
-                    resolve_path(&stage.working_dir, script).is_some_and(|path| files.has(&path))
-                }
-                [program, ..] => PLAIN_PROGRAMS.contains(&program),
-            }
-        };
-
-        !text.contains(['$', '`', '*']) && text.split(['\n', ';', '&', '|']).all(runs_known_program)
-    }
-
     /// Chooses the variables that become parameters: those that reach the stages only through their
     /// commands. For any other, `-p` would change the command but not what a script reads from the
     /// file, or not the paths of the inputs and outputs.
-    pub(super) fn choose_params(&self) -> Vec<(DvcVariable, ScriptOption)> {
+    pub(super) fn choose_params(&self) -> Vec<(DvcVariable, ImportedParam)> {
         let stages = &self.project.stages;
         let keys_in_paths_or_loops: BTreeSet<&String> =
             stages.iter().flat_map(|stage| &stage.fixed_variable_keys).collect();
@@ -231,27 +216,20 @@ fn shell_path(path: &str) -> String {
 fn declare_parameter(
     variable: &DvcVariable,
     taken_names: &mut BTreeSet<String>,
-) -> Option<ScriptOption> {
+) -> Option<ImportedParam> {
     let (kind, default) = match &variable.value {
-        DvcValue::Bool(value) => (OptionType::Bool, PyValue::Bool(*value)),
-        DvcValue::Int(value) => (OptionType::Int, PyValue::Int(*value)),
-        DvcValue::Float(value) if value.is_finite() => (OptionType::Float, PyValue::Float(*value)),
+        DvcValue::Bool(value) => ("bool", value.to_string()),
+        DvcValue::Int(value) => ("int", value.to_string()),
+        DvcValue::Float(value) if value.is_finite() => ("float", format!("{value:?}")),
         DvcValue::Text(text) if !text.is_empty() && quote_path_for_shell(text) == text.as_str() => {
-            (OptionType::Text, PyValue::Text(text.clone()))
+            ("string", yaml::string(text))
         }
         _ => return None,
     };
 
-    Some(ScriptOption {
-        flag: String::new(),
+    Some(ImportedParam {
         name: yaml::claim_unique_name(&yaml::identifier(&variable.key, "param"), taken_names),
-        kind,
-        default: Some(default),
-        required: false,
-        choices: Vec::new(),
-        help: String::new(),
-        is_switch: false,
-        is_default_from_invocation: false,
+        declaration: format!("{{ type: {kind}, default: {default} }}"),
     })
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::super::yaml;
 use super::stage::{DvcImporter, ImportedStage};
 use crate::dvc::DvcStage;
-use crate::repository::is_within;
+use crate::paths::is_within;
 
 /// Maximum number of `file:` inputs for the data in one directory.
 const FILES_MAX: usize = 16;

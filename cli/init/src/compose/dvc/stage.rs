@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::super::yaml;
-use super::command;
+use super::command::{self, ImportedParam};
 use crate::dvc::{DvcProject, DvcStage, DvcVariable};
 use crate::gap::PipelineGap;
-use crate::options::ScriptOption;
-use crate::paths::is_source_file;
-use crate::repository::{CodeIndex, Repository, is_within};
+use crate::paths::{is_source_file, is_within};
+use crate::repository::Repository;
 
 /// A translated stage.
 #[derive(Debug, Default)]
@@ -19,7 +18,7 @@ pub(super) struct ImportedStage {
     pub(super) enabled: bool,
     /// What the user must fill in or check. Each is written as a `TODO` comment.
     pub(super) gaps: Vec<PipelineGap>,
-    pub(super) params: Vec<ScriptOption>,
+    pub(super) params: Vec<ImportedParam>,
     /// The paths of the `file:` inputs.
     pub(super) uploads: Vec<String>,
     pub(super) uses_python: bool,
@@ -73,7 +72,7 @@ pub(super) struct DvcImporter<'a> {
     /// The name of each stage in the pipeline file.
     pub(super) stage_names: Vec<String>,
     pub(super) outputs: Vec<NamedOutput>,
-    pub(super) params: Vec<(DvcVariable, ScriptOption)>,
+    pub(super) params: Vec<(DvcVariable, ImportedParam)>,
 }
 
 impl<'a> DvcImporter<'a> {
@@ -105,25 +104,16 @@ impl<'a> DvcImporter<'a> {
 
     /// Translates all stages, in their order.
     pub(super) fn stages(&self) -> Vec<ImportedStage> {
-        let stages = &self.project.stages;
-        let scripts: BTreeSet<String> =
-            stages.iter().flat_map(|stage| self.scripts(stage)).collect();
-        let input_paths = [];
-        let code = CodeIndex::new(self.root, &self.repository.files, &scripts, &input_paths);
-        stages
-            .iter()
-            .enumerate()
-            .map(|(index, stage)| self.import_stage(index, stage, &code))
-            .collect()
+        let stages = self.project.stages.iter().enumerate();
+        stages.map(|(index, stage)| self.import_stage(index, stage)).collect()
     }
 
-    fn import_stage(&self, index: usize, stage: &DvcStage, code: &CodeIndex) -> ImportedStage {
-        let scripts = self.scripts(stage);
+    fn import_stage(&self, index: usize, stage: &DvcStage) -> ImportedStage {
         let command = command::command_text(stage);
         let mut imported = ImportedStage {
             name: self.stage_names[index].clone(),
             enabled: true,
-            uses_python: command.contains("python") || !scripts.is_empty(),
+            uses_python: command.contains("python") || !self.scripts(stage).is_empty(),
             ..ImportedStage::default()
         };
 
@@ -134,16 +124,8 @@ impl<'a> DvcImporter<'a> {
         self.write_command(stage, &mut imported);
         self.write_inputs(index, stage, &mut imported);
         self.write_outputs(index, &mut imported);
-
-        let mut needed_paths = scripts;
-        needed_paths.extend(stage.dependencies.iter().cloned());
-        needed_paths.extend(stage.file_params.iter().map(|(file, _)| file.clone()));
         if stage.always_changed {
             imported.write_line("cache: false");
-        } else if self.runs_only_known_programs(stage)
-            && let Some(patterns) = code.patterns(&needed_paths, &command)
-        {
-            imported.write_line(&yaml::code_line(&patterns));
         }
         imported
     }

@@ -7,7 +7,7 @@ use runyard_text::{numbered_checkpoint, numbered_name_globs};
 
 use super::paths::{escape, file_name, is_model_file};
 use crate::observed::ObservedRun;
-use crate::repository::folder_of;
+use crate::paths::folder_of;
 
 /// A file with such a word in its name is taken for the model among numbered ones.
 const FINAL_MODEL_WORDS: [&str; 4] = ["best", "final", "last", "model"];

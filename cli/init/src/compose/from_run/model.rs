@@ -7,8 +7,8 @@ use runyard_pipeline::output_path::{OutputMatcher, clears_matches, is_pattern, l
 use super::paths::{file_name, is_model_file, summarize};
 use crate::error::InitError;
 use crate::observed::ObservedRun;
+use crate::paths::folder_of;
 use crate::release_options::ReleaseOptions;
-use crate::repository::folder_of;
 
 /// Plots and logs, which no server loads.
 const REPORT_ENDINGS: [&str; 7] = [".png", ".jpg", ".jpeg", ".gif", ".svg", ".pdf", ".log"];

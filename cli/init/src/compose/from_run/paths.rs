@@ -10,7 +10,7 @@ use runyard_text::{numbered_checkpoint, numbered_name_globs, shell_quote_if_need
 
 use crate::job::Job;
 use crate::observed::ObservedRun;
-use crate::repository::{MODEL_EXTENSIONS, folder_of};
+use crate::paths::{MODEL_EXTENSIONS, folder_of};
 
 const RARE_MODEL_EXTENSIONS: [&str; 7] = ["sav", "skops", "dill", "ubj", "pb", "tflite", "gguf"];
 const OUTPUTS_MAX: usize = 24;

@@ -6,8 +6,7 @@ use runyard_examples::EXAMPLES_VARIABLE;
 use runyard_pipeline::{PathPatterns, PatternDialect};
 use serde_json::Value;
 
-use super::super::stages::comment_out;
-use super::super::yaml;
+use super::super::yaml::{self, comment_out};
 use super::outputs::DeclaredOutputs;
 use super::paths::file_name;
 use super::test_data::{TestParts, TestStages, examples_block};

@@ -1,9 +1,6 @@
 //! Warns about parameters that a run would record, but that its script would not get.
 
-use runyard_init::{ScriptSwitches, SwitchDefault};
-use runyard_pipeline::{
-    InvokedKind, OmittedSwitch, Pipeline, Stage, invoked_files, omitted_switches,
-};
+use runyard_pipeline::{InvokedKind, Pipeline, Stage, invoked_files, omitted_switches};
 use serde_json::Value;
 
 /// Returns the warnings about `stage`. `read_file` returns the text of a file of the code snapshot.
@@ -12,57 +9,22 @@ pub(super) fn lost_param_warnings(
     stage: &Stage,
     read_file: &dyn Fn(&str) -> Option<String>,
 ) -> Vec<String> {
-    let mut problems = lost_false_values(pipeline, stage, read_file);
+    let mut problems = lost_false_values(pipeline, stage);
     problems.extend(untagged_notebook(stage, read_file));
     problems.iter().map(|problem| format!("stage {}: {problem}", stage.name)).collect()
 }
 
-fn lost_false_values(
-    pipeline: &Pipeline,
-    stage: &Stage,
-    read_file: &dyn Fn(&str) -> Option<String>,
-) -> Vec<String> {
-    let omitted = omitted_switches(pipeline, stage);
-    if omitted.is_empty() {
-        return Vec::new();
-    }
-
-    // A command with `args:` has only one program.
-    let script = invoked_files(stage).pop().and_then(|file| {
-        let in_src = (file.kind == InvokedKind::Module).then(|| format!("src/{}", file.path));
-        let mut paths = [file.path].into_iter().chain(in_src);
-        paths.find_map(|path| Some((ScriptSwitches::find(&read_file(&path)?), path)))
-    });
-
-    let describe = |switch: &OmittedSwitch<'_>| {
-        let name = switch.name;
-        let setting = |argument: &str| {
-            format!("`args: {{ style: flags, if-false: {{ {name}: {argument} }} }}`")
-        };
-        let declared =
-            script.as_ref().and_then(|(switches, path)| Some((switches.default_of(name)?, path)));
-        match declared {
-            Some((SwitchDefault::On { off_argument }, path)) => {
-                let remedy = match off_argument {
-                    Some(argument) => format!("write {}", setting(argument)),
-                    None => "give the script an argument that turns it off, and name that under \
-                             `if-false` in `args`"
-                        .to_owned(),
-                };
-                Some(format!(
-                    "`{name}=false` has no effect: `args: flags` passes nothing for false, and \
-                     `{path}` has the option on by default; {remedy}"
-                ))
-            }
-            None if switch.defaults_to_true => Some(format!(
-                "`{name}=false` may have no effect: it defaults to true, and `args: flags` passes \
-                 nothing for false; name the program's argument, as in {}, or \"\" if it needs none",
-                setting(&format!("--no-{name}"))
-            )),
-            Some((SwitchDefault::Off, _)) | None => None,
-        }
+/// Describes the switches that default to true, which suggests that the program's own default is on too.
+fn lost_false_values(pipeline: &Pipeline, stage: &Stage) -> Vec<String> {
+    let describe = |name: &str| {
+        format!(
+            "`{name}=false` may have no effect: it defaults to true, and `args: flags` passes \
+             nothing for false; name the program's argument, as in \
+             `args: {{ style: flags, if-false: {{ {name}: --no-{name} }} }}`, or \"\" if it needs none"
+        )
     };
-    omitted.iter().filter_map(describe).collect()
+    let omitted = omitted_switches(pipeline, stage).into_iter();
+    omitted.filter(|switch| switch.defaults_to_true).map(|switch| describe(switch.name)).collect()
 }
 
 /// Describes a notebook whose own values would overwrite those that papermill is given.
@@ -91,9 +53,6 @@ fn untagged_notebook(stage: &Stage, read_file: &dyn Fn(&str) -> Option<String>) 
 mod tests {
     use super::*;
 
-    const ON: &str = "p.add_argument('--anneal', action=BooleanOptionalAction, default=True)";
-    const OFF: &str = "p.add_argument('--anneal', action='store_true')";
-
     /// Returns the warnings about a stage with these keys, if every file has `text`.
     fn warnings(params: &str, keys: &str, text: &str) -> String {
         let source =
@@ -105,16 +64,9 @@ mod tests {
     #[test]
     fn false_that_cannot_reach_the_script_is_reported_with_its_remedy() {
         let flags = "run: python a.py, args: flags";
-        let remedy = "write `args: { style: flags, if-false: { anneal: --no-anneal } }`";
-        let sweep = format!(
-            "{flags}, tune: {{ metric: {{ name: loss, goal: min }}, trials: 2, \
-             parameters: {{ anneal: {{ values: [true, false] }} }} }}"
-        );
-        assert!(warnings("{ anneal: false }", flags, ON).ends_with(remedy));
-        assert!(warnings("{}", &sweep, ON).ends_with(remedy));
-        assert!(warnings("{ anneal: true }", flags, "").contains("may have no effect"));
+        let warning = warnings("{ anneal: true }", flags, "");
+        assert!(warning.contains("may have no effect") && warning.contains("anneal: --no-anneal"));
 
-        assert_eq!(warnings("{ anneal: true }", flags, OFF), "");
         assert_eq!(warnings("{ anneal: false }", flags, ""), "");
         let confirmed = "run: python a.py, args: { style: flags, if-false: { anneal: '' } }";
         assert_eq!(warnings("{ anneal: true }", confirmed, ""), "");
