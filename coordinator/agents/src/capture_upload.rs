@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use runyard_capture::record::{
     DropFields, Record, SEGMENT_BYTES_MAX, SkipReason, append_record, read_segment,
 };
-use runyard_leader::old_agents::has_agent_before_0_6;
 use runyard_proto::agent::{CaptureReceipt, CaptureUpload};
 use runyard_requests::admission::storage_quota::check_storage_quota;
 use runyard_requests::grpc_status::{
@@ -53,9 +52,6 @@ pub async fn receive(
     let Some(capture) = view.state.capture(&project, &dataset).filter(is_wanted).cloned() else {
         return Ok(CaptureReceipt { is_duplicate: false, is_unwanted: true });
     };
-    // An older coordinator or agent would take an empty request for a row to train on, and lose files.
-    let needs_requests = !view.state.version_captures_without_request()
-        || view.state.nodes.values().any(|node| has_agent_before_0_6(node));
     drop(view);
 
     if capture.has_received(&upload.spool, upload.sequence) {
@@ -80,7 +76,7 @@ pub async fn receive(
     // Protects the blob from garbage collection until the state refers to it.
     let _guard = ctx.store.guard_against_collection();
     let storing_ctx = ctx.clone();
-    let store = move || store_segment(&storing_ctx, &capture, upload, command, needs_requests);
+    let store = move || store_segment(&storing_ctx, &capture, upload, command);
     let command = blocking(store).await.map_err(task_failed("store the segment"))??;
 
     let command = Command::AddCaptureSegment(Box::new(command));
@@ -112,7 +108,6 @@ fn store_segment(
     capture: &Capture,
     upload: CaptureUpload,
     mut command: AddCaptureSegment,
-    needs_requests: bool,
 ) -> Result<AddCaptureSegment, Status> {
     if upload.segment.is_empty() {
         return Ok(command);
@@ -120,7 +115,7 @@ fn store_segment(
     capture.check_not_full().map_err(|refusal| refusal_status(&refusal))?;
     check_storage_quota(&ctx.replicated, &ctx.store, &capture.project)?;
 
-    let segment = permitted_records(capture, &upload, &mut command, needs_requests);
+    let segment = permitted_records(capture, &upload, &mut command);
     if segment.is_empty() {
         return Ok(command);
     }
@@ -138,7 +133,6 @@ fn permitted_records(
     capture: &Capture,
     upload: &CaptureUpload,
     command: &mut AddCaptureSegment,
-    needs_requests: bool,
 ) -> Vec<u8> {
     let applied = DropFields::new(&upload.applied_drop);
     let dropped = DropFields::new(capture.dropped_fields().filter(|name| !applied.matches(name)));
@@ -152,9 +146,6 @@ fn permitted_records(
     for record in read_segment(&upload.segment).flatten() {
         lost_count = lost_count.saturating_sub(1);
         match permitted_record(capture, &dropped, record) {
-            Ok(Record::Request(it)) if needs_requests && !it.has_original_request() => {
-                skip(SkipReason::NotJson, 1)
-            }
             Ok(record) => {
                 append_record(&mut segment, &record);
                 command.records += 1;

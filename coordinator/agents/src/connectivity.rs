@@ -132,13 +132,11 @@ async fn probe_next_path(ctx: &ConnectivityContext) -> Duration {
         return POLL_INTERVAL;
     }
 
-    let can_probe = |node: &NodeName| {
-        ctx.soft_state.session(node).map(|session| session.capabilities.probes_peers)
-    };
+    let is_connected = |node: &NodeName| ctx.soft_state.session(node).is_some();
     let paths = planner::paths_to_probe(&view.state);
     let due_probe = ctx.connectivity.with_state(|probes| {
         probes.results.retain(|path, _| paths.contains(path));
-        planner::next_due_probe(&view.state, &paths, &probes.results, can_probe, Instant::now())
+        planner::next_due_probe(&view.state, &paths, &probes.results, is_connected, Instant::now())
     });
     if let Some((path, bytes)) = &due_probe {
         let report = probe_path(ctx, &path.from, &path.to, &path.address, *bytes).await;
@@ -147,9 +145,9 @@ async fn probe_next_path(ctx: &ConnectivityContext) -> Duration {
     }
 
     let view = ctx.replicated.local_view();
-    let updates = ctx.connectivity.with_state(|probes| {
-        planner::reachability_updates(&view.state, &paths, &probes.results, can_probe)
-    });
+    let updates = ctx
+        .connectivity
+        .with_state(|probes| planner::reachability_updates(&view.state, &paths, &probes.results));
     for update in updates {
         // `SetApart` records whether a node is excluded from gangs.
         // On failure, the next pass proposes the change again.

@@ -7,7 +7,6 @@ mod segments;
 use std::sync::Arc;
 use std::time::Duration;
 
-use runyard_leader::old_agents::{has_agent_before_0_5, has_agent_before_0_6};
 use runyard_leader::reports::convert;
 use runyard_pipeline::Stage;
 use runyard_proto::v1::{AddPredictionsRequest, AddPredictionsResponse};
@@ -148,22 +147,6 @@ fn admit(
         }
     };
 
-    // Without such an agent, the table would hold up all later rows.
-    let has_new_agent = state.nodes.values().any(|node| !has_agent_before_0_5(node));
-    if replaces && !(state.version_replaces_rows() && has_new_agent) {
-        return Err(Status::failed_precondition(
-            "replacing rows needs a finalized cluster and an agent of release 0.5.0 or later; run \
-             `runyard nodes upgrade` and `runyard cluster finalize`",
-        ));
-    }
-    if prunes
-        && (!state.version_prunes_rows() || state.nodes.values().all(|it| has_agent_before_0_6(it)))
-    {
-        return Err(Status::failed_precondition(
-            "pruning rows needs a finalized cluster and an agent of release 0.6.0 or later; run \
-             `runyard nodes upgrade` and `runyard cluster finalize`",
-        ));
-    }
     capture.check_not_full().map_err(|_| backlog_status())?;
     let (deployment, capture) = (deployment.clone(), capture.clone());
     Ok(TableTarget { deployment, capture, default_model, replaces, prunes })

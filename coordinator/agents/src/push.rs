@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use runyard_leader::old_agents::{hide_serving_features, refuse_unstarted_workers};
 use runyard_leader::push::PushState;
 use runyard_leader::soft_state::SessionSender;
 use runyard_proto::agent::{InputPrefetch, ToAgent, to_agent};
@@ -17,24 +16,18 @@ pub(crate) async fn push_desired(ctx: SessionContext, node: NodeName, sender: Se
     let mut push_state = PushState::default();
     let mut prefetches = ctx.soft_state.watch_input_prefetches();
     let mut sent_prefetch = InputPrefetch::default();
-    let session =
-        ctx.soft_state.session(&node).filter(|session| session.sender.same_channel(&sender));
-    let capabilities = session.map(|session| session.capabilities).unwrap_or_default();
 
     loop {
         let Ok(permit) = sender.reserve().await else { return };
         changes.mark_unchanged();
         let now_ms = ctx.soft_state.leadership_age_ms();
-        if let Some(mut desired_set) = push_state.next_update(
+        if let Some(desired_set) = push_state.next_update(
             &ctx.soft_state,
             &ctx.replicated.local_view(),
             ctx.identity.generation,
             &node,
             now_ms,
         ) {
-            // These two change the set only for an agent that is too old for parts of it.
-            refuse_unstarted_workers(&mut desired_set, capabilities);
-            hide_serving_features(&mut desired_set, capabilities);
             permit
                 .send(Box::new(ToAgent { message: Some(to_agent::Message::Desired(desired_set)) }));
         }
@@ -42,7 +35,6 @@ pub(crate) async fn push_desired(ctx: SessionContext, node: NodeName, sender: Se
         let prefetch = prefetches.borrow_and_update().get(&node).cloned().unwrap_or_default();
         if prefetch != sent_prefetch {
             sent_prefetch.clone_from(&prefetch);
-            // An agent before release 0.4.0 ignores this message.
             let message = Some(to_agent::Message::InputPrefetch(prefetch));
             let Ok(()) = sender.send(Box::new(ToAgent { message })).await else { return };
         }

@@ -16,7 +16,7 @@ use runyard_leader::logs;
 use runyard_leader::node_timeouts::HEARTBEAT_MS;
 use runyard_leader::reports::convert;
 use runyard_leader::session::check_may_open_session;
-use runyard_leader::soft_state::{AgentCapabilities, SessionHandle, SessionSender};
+use runyard_leader::soft_state::{SessionHandle, SessionSender};
 use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::agent::agent_server::Agent;
 use runyard_proto::agent::{
@@ -169,8 +169,7 @@ runyard_requests::grpc_service!(
             let rival_session = self.rival_session(&node, nonce);
 
             let (sender, receiver) = mpsc::channel(32);
-            let capabilities = AgentCapabilities::from(&hello);
-            let session = self.ctx.soft_state.open_session(&node, sender.clone(), capabilities);
+            let session = self.ctx.soft_state.open_session(&node, sender.clone(), &hello);
             self.ctx.soft_state.set_health(&node, hello.health.unwrap_or_default());
             if let StreamOwner::Agent { not_after_ms: Some(until_ms), .. } = &caller {
                 self.ctx.soft_state.record_session_certificate(&node, *until_ms, hello.authorities);

@@ -3,7 +3,6 @@
 //! Agents before 0.3.0 share the cache of Hugging Face's `datasets` among stages, and that library
 //! names a local folder's entry after the folder, not after its content.
 
-use runyard_leader::old_agents::has_agent_before_0_3;
 use runyard_pipeline_model::Stage;
 use runyard_state::entity::Attempt;
 use runyard_state::{EventKind, State};
@@ -18,7 +17,7 @@ pub(crate) fn had_private_caches(state: &State, attempt: &Attempt) -> bool {
         let was_upgraded = events.take_while(|event| event.at >= attempt.placed_at).any(|event| {
             matches!(&event.kind, EventKind::NodeUpgraded { node, .. } if *node == worker.node)
         });
-        !was_upgraded && state.nodes.get(&worker.node).is_some_and(|it| !has_agent_before_0_3(it))
+        !was_upgraded && state.nodes.get(&worker.node).is_some_and(|it| !it.has_outdated_agent())
     })
 }
 
@@ -30,7 +29,7 @@ pub fn reason_to_distrust_data(
 ) -> Option<String> {
     (!entry.had_private_caches && !stage.inputs.is_empty() && uses_datasets()).then(|| {
         format!(
-            "its cached result is from {}, under an agent older than 0.3.0, where Hugging Face \
+            "its cached result is from {}, under an old agent, where Hugging Face \
              `datasets` may have read another version of an input",
             entry.attempt
         )
@@ -87,7 +86,7 @@ stages:
         env.queue("p-1/make", Vec::new());
         let key = env.place("p-1/make", &["n1"]);
 
-        for (version, expected) in [("0.2.0", false), ("0.3.0", true)] {
+        for (version, expected) in [("0.2.0", false), ("0.6.0", true)] {
             let old_node = env.state.nodes.values().next().expect("a node");
             let node = Node { version: version.into(), ..Node::clone(old_node) };
             env.state.nodes.insert_mut(node.name.clone(), node.into());

@@ -217,13 +217,12 @@ pub(crate) fn deploy_stage_command(
     Some(command.unwrap_or_else(fail))
 }
 
-/// Checks that the gateways can honour a new revision's settings.
+/// Checks that a new revision does not claim the host name of a gateway.
 fn check_gateways(state: &State, spec: &RevisionSpec) -> Result<(), String> {
-    if !spec.has_serving_options() || spec.is_published() {
+    if spec.is_published() {
         return Ok(());
     }
 
-    routes::check_gateways_support(state, "this deployment's settings")?;
     for url in routes::gateways(state).filter_map(|node| node.gateway_url()) {
         // The URL has the form `scheme://host:port`.
         let gateway_host = url.split(['/', ':']).nth(3).unwrap_or_default().to_lowercase();

@@ -19,20 +19,12 @@ pub(crate) fn address_variables(state: &State, run: &Run, task: &Task) -> Vec<(S
         if deploy.protocol == Protocol::None {
             return None;
         }
-        let gateway =
-            routes::gateways(state).min_by_key(|node| node.liveness != Liveness::Ready)?;
+        let gateway = routes::gateways(state)
+            .min_by_key(|node| (node.liveness != Liveness::Ready, node.has_outdated_agent()))?;
         let url = gateway.gateway_url()?;
 
         let name = &deploy.name;
-        // A gateway of release 0.2.0 refuses a shared name even to its owner.
-        let is_shared = state
-            .routed_deployments()
-            .any(|other| other.name == *name && other.project != run.project);
-        let path = if is_shared {
-            format!("{name}@{}", run.project)
-        } else {
-            state.deployment_path(&run.project, name)
-        };
+        let path = state.deployment_path(&run.project, name);
         Some((deployment_variable(name), format!("{url}/{path}")))
     };
     state.upstream_revisions(run, stage).into_iter().filter_map(variable).collect()

@@ -17,9 +17,7 @@ use runyard_types::{Cause, DurationMs, NodeName, Parent, STAGE_GRACE, WorkerKey}
 
 use crate::private_server::client_task;
 use crate::reports::convert;
-use crate::{
-    forks, launcher, model_places, old_agents, routes, shell, stage_spec, stored_pipelines,
-};
+use crate::{forks, launcher, model_places, routes, shell, stage_spec, stored_pipelines};
 
 /// Maximum length of the stop reason sent to an agent.
 const REASON_BYTES_MAX: usize = 512;
@@ -66,9 +64,11 @@ pub(crate) fn desired_set(
         }
         set.workers.extend(desired_worker(state, task, attempt, key));
     }
-    old_agents::allow_symlinks(state, &mut set);
-    if old_agents::has_agent_before_0_3(node) {
-        old_agents::separate_datasets_caches(node, &mut set);
+    if node.has_outdated_agent() {
+        // Such an agent may ignore a fork's cache scope, so that code starts only after the upgrade.
+        set.workers.retain(|worker| {
+            worker.started || worker.spec.iter().all(|spec| spec.cache_scope.is_empty())
+        });
     }
 
     for (key, stop) in &node.orphans {
@@ -83,10 +83,7 @@ pub(crate) fn desired_set(
         });
     }
 
-    // `gateway` is the address of the node's gateway, or empty if it has none.
-    if !node.gateway.is_empty() {
-        set.routes = routes::routes(state);
-    }
+    set.routes = routes::routes(state, node);
     // Also for a node that reports no engine, which may only be late after a reboot.
     set.kept_images = state.deployment_images().iter().map(ToString::to_string).collect();
     set
@@ -170,6 +167,7 @@ fn desired_worker(
             replica_spec(deployment, deployment.revision(*revision)?, task, attempt, key)
         }
     };
+    spec.keep_links = true;
     spec.gpu_share = gpu_share(state, task, worker);
     spec.allows_overlay = crate::input_overlays::allows_overlay(state, task);
     spec.uncached_roots = crate::captured_inputs::captured_roots(state, task);

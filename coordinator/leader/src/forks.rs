@@ -26,17 +26,10 @@ pub(crate) fn cache_scope(run: &Run) -> String {
 #[cfg(test)]
 mod tests {
     use runyard_proto::agent as wire;
-    use runyard_scheduler::{PassOptions, schedule};
-    use runyard_state::Command;
     use runyard_test_state::StateFixture;
     use runyard_types::NodeName;
-    use tokio::sync::mpsc;
 
     use crate::desired_set::desired_set;
-    use crate::old_agents::{FORK_REFUSAL, mark_old_agents, refuse_unstarted_workers};
-    use crate::scheduling::demands::ready_demands;
-    use crate::scheduling::placement::{cluster_snapshot, place_queued_tasks};
-    use crate::{AgentCapabilities, LeaderSoftState};
 
     const FILE: &str =
         "version: 3\nname: p\nstages:\n  a: { run: train, python: requirements.txt }\n";
@@ -61,7 +54,7 @@ mod tests {
         for task in ["p-1/a", "p-2/a", "p-3/a"] {
             env.place(task, &["n1"]);
         }
-        let mut set = desired_set(&env.state, 1, 1, &node);
+        let set = desired_set(&env.state, 1, 1, &node);
         let specs = |set: &wire::DesiredSet| -> Vec<_> {
             set.workers.iter().filter_map(|worker| worker.spec.clone()).collect()
         };
@@ -69,39 +62,7 @@ mod tests {
         let scopes: Vec<_> = before.iter().map(|spec| spec.cache_scope.as_str()).collect();
         assert_eq!(scopes, ["default/p-1@c0ffee", "default/p-2@c0ffee", ""]);
 
-        set.workers[1].started = true;
-        refuse_unstarted_workers(&mut set, AgentCapabilities::default());
-        let after = specs(&set);
-        assert_eq!((after[0].command.as_str(), &after[0].python), (FORK_REFUSAL, &None));
-        assert_eq!(after[1..], before[1..]);
-    }
-
-    #[test]
-    fn fork_task_waits_until_the_agent_supports_cache_scopes() {
-        let (mut env, node) = forks();
-        env.submit(FILE);
-        env.queue("p-3/a", Vec::new());
-        let (live, now) = (LeaderSoftState::new(), env.state.clock.elapsed);
-        let placed = |cache_scopes| {
-            let can = AgentCapabilities {
-                supports_cache_scopes: cache_scopes,
-                ..AgentCapabilities::default()
-            };
-            live.open_session(&node, mpsc::channel(1).0, can);
-            let commands = place_queued_tasks(&live, &env.state, now).0.into_iter().flatten();
-            let placements = commands.flat_map(|command| match command {
-                Command::Place(placements) => placements,
-                _ => Vec::new(),
-            });
-            placements.map(|placement| placement.task.to_string()).collect::<Vec<_>>()
-        };
-        assert_eq!(placed(false), ["p-3/a"]);
-        let mut fleet = cluster_snapshot(&env.state);
-        mark_old_agents(&live, &mut fleet);
-        let queue = ready_demands(&env.state, now, usize::MAX).demands;
-        let plan = schedule(&fleet, &queue, &PassOptions::default());
-        let reason = plan.waiting[0].reasons[0].reason.to_string();
-        assert!(reason.contains("agent too old for a fork's run"), "{reason}");
-        assert_eq!(placed(true), ["p-1/a", "p-2/a", "p-3/a"]);
+        env.set_agent_version("n1", "0.1.0");
+        assert_eq!(specs(&desired_set(&env.state, 1, 1, &node)), before[2..]);
     }
 }

@@ -13,7 +13,6 @@
 //! | Releases and deployments | [`release`], [`released_stage`], [`mod@deploy`] |
 //! | Upkeep of the cluster | [`session`], [`liveness`], [`upgrade`], [`membership`], [`retention`] |
 
-mod agent_release;
 pub mod approval_waiver;
 pub mod cache_trust;
 pub mod cache_use;
@@ -42,7 +41,6 @@ pub mod merge_queue;
 mod metric_summary;
 pub mod model_places;
 pub mod node_timeouts;
-pub mod old_agents;
 pub mod permissions;
 pub mod preparation;
 mod preparation_timeout;
@@ -99,4 +97,4 @@ pub use scheduling::placement::place_queued_tasks;
 pub use secrets::delivery::secrets_for_worker;
 pub use secrets::store::set_secret_command;
 pub use session::check_may_open_session;
-pub use soft_state::{AgentCapabilities, LeaderSoftState};
+pub use soft_state::LeaderSoftState;

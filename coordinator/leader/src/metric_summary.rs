@@ -108,7 +108,7 @@ fn objective(
     };
 
     let summary = match reports.iter().find(has_metric) {
-        // An agent of release 0.2.0 reports only the last value.
+        // Without a summary, the worker's last value counts.
         Some(report) => report.objective.as_ref().map(|summary| from_wire(state, summary)),
         None => inherited(attempt)?.objective.clone(),
     };

@@ -1,7 +1,7 @@
 //! The leader's limit on the preparation of gangs and replicas.
 //!
 //! An agent fails a preparation that makes no progress, so a worker that its agent *watches* may take
-//! any time. The limit is for the others: workers on lost nodes, and on agents up to release 0.3.0.
+//! any time. The limit is for the others: workers on lost nodes, and those that their agent has not begun.
 
 use runyard_state::entity::{Attempt, Liveness, WorkerPhase};
 use runyard_state::{Command, State, StopAttempt};
@@ -62,9 +62,7 @@ pub(crate) fn unwatched_reason(
             return Some(format!("node {node} is lost"));
         }
         // A node without a session either reconnects or is lost soon.
-        if !soft_state.session(node)?.capabilities.watches_preparation {
-            return Some(format!("the agent on {node} is too old to report progress; upgrade it"));
-        }
+        soft_state.session(node)?;
 
         let is_unreported = soft_state.leadership_age_ms() > REPORTS_DUE_MS
             && soft_state.worker_report(&WorkerKey { attempt: key.clone(), rank }).is_none();
@@ -78,7 +76,6 @@ mod tests {
     use runyard_test_state::StateFixture;
 
     use super::*;
-    use crate::soft_state::AgentCapabilities;
 
     /// Returns a gang's unprepared worker on `n2`. A single task is being prepared there too.
     fn half_prepared_gang() -> (StateFixture, WorkerKey) {
@@ -101,14 +98,10 @@ mod tests {
         env.ok(Command::ReportWorkers(ReportWorkers { node: node.parse().unwrap(), items }));
     }
 
-    fn leader(age_ms: u64, watches_preparation: bool) -> LeaderSoftState {
+    fn leader(age_ms: u64) -> LeaderSoftState {
         let soft_state = LeaderSoftState::with_clock(move || age_ms);
-        let capabilities = AgentCapabilities { watches_preparation, ..Default::default() };
-        soft_state.open_session(
-            &"n2".parse().unwrap(),
-            tokio::sync::mpsc::channel(1).0,
-            capabilities,
-        );
+        let sender = tokio::sync::mpsc::channel(1).0;
+        soft_state.open_session(&"n2".parse().unwrap(), sender, &Default::default());
         soft_state
     }
 
@@ -123,24 +116,23 @@ mod tests {
     #[test]
     fn f43_a_gang_that_is_not_prepared_in_time_is_stopped() {
         let (mut env, worker) = half_prepared_gang();
-        let with_old_agent = leader(0, false);
-        assert_eq!(stop_reason(&with_old_agent, &env), "");
+        let leader = leader(PREPARE_MS_MAX);
+        assert_eq!(stop_reason(&leader, &env), "");
 
         env.pass(PREPARE_MS_MAX + 1);
-        assert!(stop_reason(&with_old_agent, &env).contains("n2 is too old"));
-        assert!(stop_reason(&leader(PREPARE_MS_MAX, true), &env).contains("n2 has not begun"));
+        assert!(stop_reason(&leader, &env).contains("n2 has not begun"));
 
         prepare(&mut env, "n2", worker);
-        assert_eq!(stop_reason(&with_old_agent, &env), "");
+        assert_eq!(stop_reason(&leader, &env), "");
     }
 
     #[test]
     fn watched_gang_prepares_for_hours_and_across_leaders_until_its_node_is_lost() {
         let (mut env, worker) = half_prepared_gang();
         env.pass(10 * PREPARE_MS_MAX);
-        let first = leader(10 * PREPARE_MS_MAX, true);
+        let first = leader(10 * PREPARE_MS_MAX);
         first.set_worker_report(worker, Default::default());
-        for soft_state in [&first, &LeaderSoftState::new(), &leader(1_000, true)] {
+        for soft_state in [&first, &LeaderSoftState::new(), &leader(1_000)] {
             assert_eq!(stop_reason(soft_state, &env), "");
         }
 

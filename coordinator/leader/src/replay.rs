@@ -11,18 +11,15 @@ use runyard_state::entity::{ReplayCounts, ReplayOutcome};
 use runyard_types::NodeName;
 
 use self::changed_fields::{ChangedFields, excerpt};
-use crate::agent_release::{has_agent_before_0_3, has_agent_before_0_4};
 use crate::routes;
 
 /// The number of failures after which no more requests are sent. The report lists them all.
 const FAILURES_MAX: usize = 20;
 const SHARED_FAILURES_MAX: usize = 3;
 
-/// Returns the nodes whose gateways can replay requests. Those of release 0.3 do not assemble streams,
-/// so every streamed completion would count towards a limit on changes.
-pub fn replay_gateways(state: &State, limits_changes: bool) -> Vec<NodeName> {
-    let is_too_old = if limits_changes { has_agent_before_0_4 } else { has_agent_before_0_3 };
-    let gateways = routes::gateways(state).filter(|node| !is_too_old(node));
+/// Returns the nodes whose gateways can replay requests.
+pub fn replay_gateways(state: &State) -> Vec<NodeName> {
+    let gateways = routes::gateways(state).filter(|node| !node.has_outdated_agent());
     gateways.map(|node| node.name.clone()).collect()
 }
 

@@ -71,7 +71,7 @@ fn stopping_replica(state: &State, key: &WorkerKey) -> Option<(String, u64)> {
 /// Returns whether a gateway may still have requests on the replica at `address`.
 ///
 /// A gateway that is cut off keeps its last routes, so its last report counts until it is lost. A
-/// new leader first lets the gateways report. Those of release 0.1.0 never do.
+/// new leader first lets the gateways report.
 fn is_in_use(soft_state: &LeaderSoftState, state: &State, address: &str) -> bool {
     let is_new_leader = soft_state.leadership_age_ms() < RECONNECT_TIMEOUT_MS;
     soft_state.with_serving_memory(|memory| {

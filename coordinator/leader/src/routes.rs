@@ -4,27 +4,37 @@ use runyard_pipeline::{ReadyCheck, RolloutStep};
 use runyard_proto::agent as wire;
 use runyard_state::State;
 use runyard_state::entity::{
-    ApiKey, Attempt, Deployment, FULL_WEIGHT, Liveness, Node, Revision, RevisionSpec,
-    RevisionState, TaskState,
+    ApiKey, Attempt, Deployment, FULL_WEIGHT, Liveness, Node, ReleaseVersion, Revision,
+    RevisionSpec, RevisionState, TaskState,
 };
 use runyard_types::{DurationMs, Name, Protocol};
 use serde::Serialize;
 
-use crate::agent_release::{has_agent_before_0_3, has_agent_before_0_6};
 use crate::soft_state::LeaderSoftState;
 
 /// The longest default for `watch.warm-up`.
 const WATCH_WARM_UP_MAX: DurationMs = DurationMs(60_000);
 
+/// Gateways before this release ignore API keys.
+const FIRST_WITH_KEYS: ReleaseVersion = ReleaseVersion(0, 2, 0);
+/// Gateways before this release pass a project's keys on to the replicas of its open deployments.
+const FIRST_WITH_PROJECT_KEYS: ReleaseVersion = ReleaseVersion(0, 6, 0);
+
+/// Returns whether the node runs a gateway that gets routes.
+fn has_gateway(node: &Node) -> bool {
+    !node.gateway.is_empty() && !node.has_agent_before(FIRST_WITH_KEYS)
+}
+
 /// Returns the nodes that run a gateway and are not lost.
 pub fn gateways(state: &State) -> impl Iterator<Item = &Node> {
     let nodes = state.nodes.values().map(|node| &**node);
-    nodes.filter(|node| !node.gateway.is_empty() && node.liveness != Liveness::Lost)
+    nodes.filter(|node| has_gateway(node) && node.liveness != Liveness::Lost)
 }
 
 /// Returns the deployment's URL at each gateway. Gateways behind one load balancer share a URL.
 pub fn deployment_urls(state: &State, deployment: &Deployment) -> Vec<String> {
-    let gateway_urls = state.nodes.values().filter_map(|node| node.gateway_url());
+    let nodes = state.nodes.values().filter(|node| has_gateway(node));
+    let gateway_urls = nodes.filter_map(|node| node.gateway_url());
     let path = state.deployment_path(&deployment.project, &deployment.name);
     let mut urls: Vec<String> = gateway_urls.map(|url| format!("{url}/{path}/")).collect();
     let mut seen = std::collections::BTreeSet::new();
@@ -32,44 +42,18 @@ pub fn deployment_urls(state: &State, deployment: &Deployment) -> Vec<String> {
     urls
 }
 
-/// Checks that no gateway is of release 0.1.0, which would ignore API keys and serving options.
-///
-/// # Errors
-/// Names such a gateway, and says that it is too old for `feature`.
-pub fn check_gateways_support(state: &State, feature: &str) -> Result<(), String> {
-    gateways(state)
-        .find(|node| node.version.starts_with("0.1."))
-        .map_or(Ok(()), |node| Err(too_old(node, feature)))
-}
-
-/// Checks that no gateway is older than 0.6.0, and would pass a project's key on to open deployments.
+/// Checks that no gateway would lose a project's routes because the project gets a key.
 ///
 /// # Errors
 /// Names such a gateway.
 pub fn check_gateways_support_project_keys(state: &State) -> Result<(), String> {
-    gateways(state)
-        .find(|node| has_agent_before_0_6(node))
-        .map_or(Ok(()), |node| Err(too_old(node, "a project's API keys")))
-}
-
-fn too_old(node: &Node, feature: &str) -> String {
-    format!(
-        "the gateway on {} is too old for {feature}; run `runyard nodes upgrade` first",
-        node.name
-    )
-}
-
-/// Returns a warning that names the gateways that are too old to capture, if there are any.
-pub fn capture_warning(state: &State) -> Option<String> {
-    let old_gateways = gateways(state).filter(|node| has_agent_before_0_3(node));
-    let names: Vec<&str> = old_gateways.map(|node| node.name.as_str()).collect();
-    (!names.is_empty()).then(|| {
-        format!(
-            "gateways older than 0.3.0 capture no requests and discard labels: {}; run `runyard \
-             nodes upgrade`",
-            names.join(", ")
-        )
-    })
+    match gateways(state).find(|node| node.has_agent_before(FIRST_WITH_PROJECT_KEYS)) {
+        Some(node) => Err(format!(
+            "the gateway on {} is too old for a project's API keys; run `runyard nodes upgrade` first",
+            node.name
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Returns the nodes whose gateways still ask for API keys that the deployment lost in a restore.
@@ -88,10 +72,22 @@ pub fn gateways_keeping_keys(
     gateways(state).filter(keeps_keys).map(|node| node.name.to_string()).collect()
 }
 
-/// Returns the routes of all deployments that take requests.
-pub(crate) fn routes(state: &State) -> Vec<wire::Route> {
+/// Returns the routes for the gateway of `node`: the deployments that take requests, and whose keys
+/// it can protect.
+pub(crate) fn routes(state: &State, node: &Node) -> Vec<wire::Route> {
+    if !has_gateway(node) {
+        return Vec::new();
+    }
+
     let gateway_count = gateways(state).count() as u32;
-    state.routed_deployments().map(|deployment| route(state, deployment, gateway_count)).collect()
+    let mut routes: Vec<_> = state
+        .routed_deployments()
+        .map(|deployment| route(state, deployment, gateway_count))
+        .collect();
+    if node.has_agent_before(FIRST_WITH_PROJECT_KEYS) {
+        routes.retain(|route| !route.keys.iter().any(|key| key.covers_project));
+    }
+    routes
 }
 
 fn route(state: &State, deployment: &Deployment, gateway_count: u32) -> wire::Route {
@@ -271,22 +267,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn capture_warning_names_only_gateways_before_0_3() {
-        let mut env = StateFixture::new();
-        for (name, version, gateway) in
-            [("a", "0.2.0", "a:1"), ("b", "0.3.0", "b:1"), ("c", "0.2.0", "")]
-        {
-            env.node(name, &[]);
-            let name: NodeName = name.parse().expect("a name");
-            let node = std::sync::Arc::make_mut(env.state.nodes.get_mut(&name).expect("a node"));
-            (node.version, node.gateway) = (version.into(), gateway.into());
-        }
-
-        let warning = capture_warning(&env.state).expect("a warning");
-        assert!(warning.contains("labels: a; run"), "{warning}");
-    }
-
-    #[test]
     fn a16_route_excludes_superseded_replica_attempt() {
         let mut env = StateFixture::new();
         env.model();
@@ -302,7 +282,8 @@ mod tests {
             attempt
         };
         let addresses = |env: &StateFixture| {
-            let routed_replicas = routes(&env.state).remove(0).revisions.remove(0).replicas;
+            let deployment = env.state.routed_deployments().next().expect("a deployment");
+            let routed_replicas = route(&env.state, deployment, 1).revisions.remove(0).replicas;
             routed_replicas.into_iter().map(|replica| replica.address).collect::<Vec<_>>()
         };
         let turn = |env: &mut StateFixture, liveness| {

@@ -363,7 +363,7 @@ pub fn awaits_changes(state: &State, task: &Task) -> bool {
 }
 
 /// Returns whether the task hosts a shell in place of a command, which it then gets as a variable.
-pub(crate) fn replaces_command(run: &Run, task: &Task) -> bool {
+fn replaces_command(run: &Run, task: &Task) -> bool {
     let host = run.stage_of(&task.key).filter(|stage| stage.role() == StageRole::Shell);
     let script = run.policy.shell.as_ref().map(|setup| &setup.script);
     host.is_some_and(|stage| stage.run.as_ref() != script)

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 
 use self::sessions::AgentConnection;
 pub(crate) use self::sessions::RECONNECT_TIMEOUT_MS;
-pub use self::sessions::{AgentCapabilities, NodeSilence, SessionHandle, SessionSender};
+pub use self::sessions::{NodeSilence, SessionHandle, SessionSender};
 use crate::input_locations::InputLocations;
 use crate::input_sizes::InputSizes;
 use crate::node_timeouts::NodeTimeouts;

@@ -1,25 +1,22 @@
 //! Tests what a pipeline's keys, and the stored file versions 1 and 2, mean to the leader.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use runyard_proto::agent as wire;
 use runyard_proto::v1::CodeFile;
 use runyard_scheduler::{PassOptions, schedule};
 use runyard_state::entity::{ResolvedInput, ResumePoint, Run};
-use runyard_state::{Command, STATE_VERSION, stage_needs_agent_0_6};
-use runyard_test_state::{StateFixture, submission, task};
-use runyard_types::{Digest, NodeName, ProjectName, Uid, encode};
-use tokio::sync::mpsc;
+use runyard_state::{Command, STATE_VERSION};
+use runyard_test_state::{StateFixture, task};
+use runyard_types::{Digest, NodeName, ProjectName, encode};
 
+use crate::LeaderSoftState;
 use crate::content_key::{CacheKeyInputs, code_files_in_listing, components};
 use crate::deploy::deployment_commands;
 use crate::desired_set::desired_set;
-use crate::old_agents::{PIPELINE_REFUSAL, mark_old_agents, refuse_unstarted_workers};
 use crate::release::{CodeSnapshots, NoSnapshots, SnapshotReader, mentions_registry};
 use crate::scheduling::demands::ready_demands;
 use crate::scheduling::placement::cluster_snapshot;
-use crate::{AgentCapabilities, LeaderSoftState};
 
 /// The keys that a version 1 stage can have, but release 0.1.0 lacks.
 const NEW_KEYS: [&str; 4] = [
@@ -92,12 +89,11 @@ fn version_shell_excludes_build_options_and_commits_change_the_cache_key() {
 }
 
 #[test]
-fn symlinks_change_the_cache_key_and_need_a_new_agent() {
+fn symlinks_change_the_cache_key() {
     let [plain, linked] = [false, true].map(|uses_symlinks| {
         file(3, &format!("inputs: {{ d: {{ from: 'dataset://d', symlinks: {uses_symlinks} }} }}"))
     });
     let stages = [plain, linked].map(|text| runyard_test_state::pipeline(&text).stages.remove(0));
-    assert_eq!(stages.each_ref().map(stage_needs_agent_0_6), [false, true]);
 
     let env = submitted(&file(3, ""));
     let run = env.state.runs.values().next().expect("a run");
@@ -165,39 +161,28 @@ fn excluded_files_do_not_count_as_code_but_requirements_do() {
 }
 
 #[test]
-fn new_features_need_a_finalized_state_and_a_new_agent() {
-    for text in NEW_KEYS.map(|keys| file(1, keys)).into_iter().chain([file(2, "")]) {
-        let mut env = submitted(&text);
-        let mut old = env.state.clone();
-        old.version = 3;
-        let uid = Uid::parse("01ARZ3NDEKTSV4RRFFQ69G5FAV").expect("a ULID");
-        let refusal =
-            old.check_version_allows(&submission(&text, uid)).expect_err(&text).to_string();
-        assert!(refusal.contains("runyard cluster finalize"), "{refusal}");
+fn outdated_agent_keeps_its_workers_and_gets_no_task() {
+    let mut env = submitted(&file(3, "resources: { cpu: 0.1 }"));
+    env.queue("p-1/a", Vec::new());
+    env.place("p-1/a", &["n1"]);
+    env.submit(&file(3, "resources: { cpu: 0.1 }"));
+    env.queue("p-2/a", Vec::new());
+    let workers = desired_set(&env.state, 1, 1, &node("n1"));
+    let mut plan = |version| {
+        env.set_agent_version("n1", version);
+        env.set_agent_version("n2", version);
+        assert_eq!(desired_set(&env.state, 1, 1, &node("n1")), workers, "{version}");
+        let queue = ready_demands(&env.state, env.state.clock.elapsed, usize::MAX).demands;
+        schedule(&cluster_snapshot(&env.state), &queue, &PassOptions::default())
+    };
 
-        env.queue("p-1/a", Vec::new());
-        let plan = |new_pipelines| {
-            let (live, mut fleet) = (LeaderSoftState::new(), cluster_snapshot(&env.state));
-            for name in ["n1", "n2"] {
-                let can = AgentCapabilities {
-                    supports_pipeline_v2: new_pipelines,
-                    ..AgentCapabilities::default()
-                };
-                live.open_session(&node(name), mpsc::channel(1).0, can);
-            }
-            mark_old_agents(&live, &mut fleet);
-            let queue = ready_demands(&env.state, env.state.clock.elapsed, usize::MAX).demands;
-            schedule(&fleet, &queue, &PassOptions::default())
-        };
-        let reason = plan(false).waiting[0].reasons[0].reason.to_string();
-        assert!(reason.contains("agent too old for this pipeline file"), "{reason}");
-        assert_eq!(plan(true).placements.len(), 1);
-
-        // The agent is downgraded after the placement.
-        env.place("p-1/a", &["n1"]);
-        let mut set = desired_set(&env.state, 1, 1, &node("n1"));
-        refuse_unstarted_workers(&mut set, AgentCapabilities::default());
-        assert_eq!(first_spec(&set).command, PIPELINE_REFUSAL);
+    for version in ["0.1.0", "0.5.9"] {
+        let reason = plan(version).waiting[0].reasons[0].reason.to_string();
+        let expected = format!("{version}, and the minimum is 0.6.0; run `runyard nodes upgrade`");
+        assert!(reason.contains(&expected), "{reason}");
+    }
+    for version in ["0.6.0", "0.10.0+next"] {
+        assert_eq!(plan(version).placements.len(), 1, "{version}");
     }
 }
 
@@ -222,22 +207,11 @@ fn every_rank_gets_the_version_shell_fresh_paths_and_commits() {
 }
 
 #[test]
-fn links_are_kept_only_if_no_reader_of_release_0_1_0_can_get_them() {
-    for (version, state_version, agent, expected) in [
-        (1, 4, "0.2.0", true),
-        (1, 3, "0.2.0", false),
-        (1, 4, "0.1.0", false),
-        (2, 4, "0.1.0", true),
-    ] {
-        let mut env = submitted(&file(version, ""));
-        env.queue("p-1/a", Vec::new());
-        env.place("p-1/a", &["n1"]);
-        env.state.version = state_version;
-        let other = env.state.nodes.get_mut(&node("n2")).expect("a node");
-        Arc::make_mut(other).version = agent.into();
-        let spec = first_spec(&desired_set(&env.state, 1, 1, &node("n1")));
-        assert_eq!(spec.keep_links, expected, "{version} {state_version} {agent}");
-    }
+fn workers_keep_symbolic_links() {
+    let mut env = submitted(&file(3, ""));
+    env.queue("p-1/a", Vec::new());
+    env.place("p-1/a", &["n1"]);
+    assert!(first_spec(&desired_set(&env.state, 1, 1, &node("n1"))).keep_links);
 }
 
 #[test]
@@ -253,41 +227,10 @@ fn replicas_get_the_version_shell_and_commits_of_their_deploy_stage() {
     let (mut commands, _) =
         deployment_commands(&live, &env.state, now, &|_, _, _| Ok(String::new()), &NoSnapshots);
     env.ok(commands.remove(0));
-    assert!(ready_demands(&env.state, now, usize::MAX).demands[0].needs_new_agent);
     env.place("digits@1/replica[0]", &["n1"]);
     let spec = first_spec(&desired_set(&env.state, 1, 1, &node("n1")));
     assert_eq!((spec.pipeline_version, &*spec.shell), (2, "zsh"));
     assert_eq!(spec.python.expect("Python").git_commits["https://h/x@main"], "c0ffee");
-}
-
-#[test]
-fn replica_with_its_models_requirements_avoids_agents_of_release_0_2() {
-    let mut env = submitted(
-        "version: 2\nname: p\nstages:\n  a:\n    python: $RUNYARD_MODEL/requirements.txt\n    deploy: { name: digits, model: digits@1, run: serve }\n",
-    );
-    env.model();
-    let items = vec![(task("p-1/a"), runyard_state::Resolution::Begin { inputs: Vec::new() })];
-    env.ok(Command::ResolveTasks(runyard_state::ResolveTasks { items }));
-    let (soft_state, now) = (LeaderSoftState::new(), env.state.clock.elapsed);
-    let (mut commands, _) = deployment_commands(
-        &soft_state,
-        &env.state,
-        now,
-        &|_, _, _| Ok(String::new()),
-        &NoSnapshots,
-    );
-    env.ok(commands.remove(0));
-
-    for (version, placements) in [("0.2.0", 0), ("0.3.0", 1)] {
-        for name in ["n1", "n2"] {
-            let stored = env.state.nodes.get_mut(&node(name)).expect("a node");
-            std::sync::Arc::make_mut(stored).version = version.into();
-        }
-
-        let queue = ready_demands(&env.state, now, usize::MAX).demands;
-        let plan = schedule(&cluster_snapshot(&env.state), &queue, &PassOptions::default());
-        assert_eq!(plan.placements.len(), placements, "{version}");
-    }
 }
 
 #[test]
@@ -302,31 +245,22 @@ fn uv_settings_count_as_code_from_version_2() {
 }
 
 #[test]
-fn entrypoint_changes_the_cache_key_and_needs_a_new_agent() {
+fn entrypoint_changes_the_cache_key() {
     let key = |keys| key_inputs(&file(3, keys), &[]);
     let (plain, with_key) = ("image: i", "image: i, entrypoint: true");
     assert_eq!(key(plain), key("image: i, entrypoint: false"));
     assert_eq!(key(with_key).describe_changes_since(&key(plain)), ["`entrypoint` (new)"]);
-
-    let needs_new_agent =
-        |keys| crate::old_agents::needs_agent_0_5(&submitted(&file(3, keys)).state, &task("p-1/a"));
-    assert_eq!([plain, with_key].map(needs_new_agent), [false, true]);
 }
 
 #[test]
-fn examples_and_their_runner_are_in_the_cache_key_and_need_a_new_agent() {
+fn examples_and_their_runner_are_in_the_cache_key() {
     let text = |keys| file(3, &format!("evaluates: {{ m: 'file:m' }}, {keys}"));
-    let [plain, eight, nine] =
-        ["", "examples: { from: v, in-flight: 8 }", "examples: { from: v, in-flight: 9 }"]
-            .map(text);
+    let [eight, nine] =
+        ["examples: { from: v, in-flight: 8 }", "examples: { from: v, in-flight: 9 }"].map(text);
     let key = |text: &str| key_inputs(text, &[]);
     assert_eq!(key(&nine).describe_changes_since(&key(&eight)), ["`examples`"]);
     let runner = runyard_examples::runner_digest().to_string();
     assert!(key(&eight).0.values().any(|value| *value == runner));
-
-    let needs_new_agent =
-        |text: &String| crate::old_agents::needs_agent_0_6(&submitted(text).state, &task("p-1/a"));
-    assert_eq!([&plain, &eight].map(needs_new_agent), [false, true]);
 }
 
 #[test]

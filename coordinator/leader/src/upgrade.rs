@@ -158,15 +158,21 @@ fn next_batch<'a>(
             continue;
         };
         match soft_state.session(name) {
-            Some(session) if !session.capabilities.upgrades_itself => skipped.push(skip(
-                "its agent does not accept remote upgrades (it is too old, or they are disabled); run \
-                 `runyard agent upgrade` on the host".into(),
+            Some(session) if !session.upgrades_itself => skipped.push(skip(
+                "its agent does not accept remote upgrades, because they are disabled; run \
+                 `runyard agent upgrade` on the host"
+                    .into(),
             )),
             Some(_) if reason_to_defer(node).is_none() => ready.push((name, UpgradeStep::Ask)),
             // Give the agents time to find a new leader first.
-            None if soft_state.leadership_age_ms() < RECONNECT_TIMEOUT_MS && node.liveness == Liveness::Ready => return skipped,
+            None if soft_state.leadership_age_ms() < RECONNECT_TIMEOUT_MS
+                && node.liveness == Liveness::Ready =>
+            {
+                return skipped;
+            }
             _ => {
-                let reason = reason_to_defer(node).unwrap_or_else(|| "its agent is not connected".into());
+                let reason =
+                    reason_to_defer(node).unwrap_or_else(|| "its agent is not connected".into());
                 deferred.push(skip(format!("{reason}; upgrade it when it is healthy")));
             }
         }

@@ -32,11 +32,6 @@ pub(crate) struct DemandShape<'a> {
     mounts: &'a [String],
     needs_container: bool,
     is_fork: bool,
-    needs_new_agent: bool,
-    needs_agent_0_3: bool,
-    needs_agent_0_4: bool,
-    needs_agent_0_5: bool,
-    needs_agent_0_6: bool,
     /// The nodes, or devices by UUID, on which the task has just failed.
     avoid: &'a BTreeSet<(NodeName, Option<String>)>,
     cached_inputs: &'a BTreeMap<NodeName, ByteSize>,
@@ -65,11 +60,6 @@ impl<'a> DemandShape<'a> {
             mounts: &demand.mounts,
             needs_container: demand.needs_container,
             is_fork: demand.is_fork,
-            needs_new_agent: demand.needs_new_agent,
-            needs_agent_0_3: demand.needs_agent_0_3,
-            needs_agent_0_4: demand.needs_agent_0_4,
-            needs_agent_0_5: demand.needs_agent_0_5,
-            needs_agent_0_6: demand.needs_agent_0_6,
             avoid: &demand.avoid,
             cached_inputs: &demand.cached_inputs,
             large_inputs: &demand.large_inputs,
@@ -105,15 +95,8 @@ pub(crate) struct DemandClass {
     pub(crate) nodes_without_mounts: BTreeSet<usize>,
     /// Whether the node must have a container runtime.
     pub(crate) needs_container: bool,
-    /// Whether the node must accept code from forks.
+    /// Whether the task runs code from a fork, which shares no device.
     pub(crate) is_fork: bool,
-    /// Whether the node's agent must be newer than release 0.1.0.
-    pub(crate) needs_new_agent: bool,
-    /// Whether the node's agent must be newer than release 0.2.0.
-    pub(crate) needs_agent_0_3: bool,
-    pub(crate) needs_agent_0_4: bool,
-    pub(crate) needs_agent_0_5: bool,
-    pub(crate) needs_agent_0_6: bool,
     /// Nodes whose end time comes before the task is certain to have finished, or can have saved.
     pub(crate) ending_too_soon: BTreeSet<usize>,
     /// Nodes whose maintenance window starts before the task is expected to finish.
@@ -197,12 +180,6 @@ impl DemandClass {
             },
             needs_container: demand.needs_container,
             is_fork: demand.is_fork,
-            // An old agent would not hold a worker to its share.
-            needs_new_agent: demand.needs_new_agent || gpu.share.is_some(),
-            needs_agent_0_3: demand.needs_agent_0_3,
-            needs_agent_0_4: demand.needs_agent_0_4,
-            needs_agent_0_5: demand.needs_agent_0_5,
-            needs_agent_0_6: demand.needs_agent_0_6,
             ending_too_soon: view
                 .end_times
                 .iter()
@@ -250,6 +227,6 @@ impl DemandClass {
     pub(crate) fn with_share(&self, view: &ClusterView<'_>, share: GpuShare) -> Self {
         let gpu = GpuRequest { count: 1, share: Some(share), ..GpuRequest::default() };
         let part = GpuPart::new(&gpu, self.is_fork, view);
-        Self { device_count: 1, gpu_part: part, needs_new_agent: true, ..self.clone() }
+        Self { device_count: 1, gpu_part: part, ..self.clone() }
     }
 }

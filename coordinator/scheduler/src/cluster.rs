@@ -87,18 +87,6 @@ pub struct Node {
     pub input_space: Option<InputSpace>,
     /// Whether the node has Podman or Docker.
     pub has_containers: bool,
-    /// Whether the node's agent is too old to keep a fork's run out of the shared caches.
-    pub refuses_forks: bool,
-    /// Whether the node's agent knows only the pipeline files of release 0.1.0.
-    pub has_old_agent: bool,
-    /// Whether the node's agent is of release 0.1 or 0.2.
-    pub has_agent_before_0_3: bool,
-    /// Whether the node's agent is of release 0.3 or older.
-    pub has_agent_before_0_4: bool,
-    /// Whether the node's agent is of release 0.4 or older.
-    pub has_agent_before_0_5: bool,
-    /// Whether the node's agent is of release 0.5 or older.
-    pub has_agent_before_0_6: bool,
     /// The CPU architecture, or `None` if unknown.
     pub arch: Option<Arch>,
     /// Taints, each of which excludes the tasks that do not tolerate it.

@@ -151,8 +151,6 @@ fn order_and_amount(blocker: Option<Blocker>, availability: &Availability) -> (u
         Some(Blocker::Unlabelled) => (26, 0),
         Some(Blocker::BehindNat) => (27, 0),
         Some(Blocker::GangUnreachable) => (28, 0),
-        Some(Blocker::Fork) => (29, 0),
-        Some(Blocker::OldAgent) => (30, 0),
         Some(Blocker::MigInstances(count)) => (31, count as u64),
         Some(Blocker::MigProfile) => (32, 0),
         Some(Blocker::ShareOfInstance) => (33, 0),
@@ -207,8 +205,6 @@ fn to_wait_reason(
         Blocker::GangUnreachable => WaitReason::GangUnreachable { cause: detail.to_owned() },
         Blocker::Mount => WaitReason::Mount { requested: demand.mounts.clone() },
         Blocker::Container => WaitReason::Container,
-        Blocker::Fork => WaitReason::Fork,
-        Blocker::OldAgent => WaitReason::OldAgent,
         Blocker::MigInstances(_) => WaitReason::MigInstances { requested: count, available },
         Blocker::MigProfile => WaitReason::MigProfile {
             requested: resources.gpu.mig.clone().unwrap_or_default(),

@@ -30,16 +30,6 @@ pub struct Demand {
     pub needs_container: bool,
     /// Whether the task runs code from a fork.
     pub is_fork: bool,
-    /// Whether the task uses pipeline features that an agent of release 0.1.0 would ignore.
-    pub needs_new_agent: bool,
-    /// Whether the task uses features that an agent of release 0.2.0 lacks.
-    pub needs_agent_0_3: bool,
-    /// Whether the task uses features that an agent of release 0.3.0 lacks.
-    pub needs_agent_0_4: bool,
-    /// Whether the task uses features that an agent of release 0.4.0 lacks.
-    pub needs_agent_0_5: bool,
-    /// Whether the task uses features that an agent of release 0.5.0 lacks.
-    pub needs_agent_0_6: bool,
     /// Nodes (`None`) and devices (`Some(uuid)`) on which the task has just failed. They are reused
     /// only if no other open node could run the task, even when empty. The nodes are allowed again
     /// first, and the devices only as a last resort.
@@ -105,11 +95,6 @@ impl Demand {
             mounts: Vec::new(),
             needs_container: false,
             is_fork: false,
-            needs_new_agent: false,
-            needs_agent_0_3: false,
-            needs_agent_0_4: false,
-            needs_agent_0_5: false,
-            needs_agent_0_6: false,
             avoid: BTreeSet::new(),
             cached_inputs: BTreeMap::new(),
             large_inputs: Vec::new(),

@@ -36,9 +36,6 @@ pub(crate) enum Blocker {
     GangUnreachable,
     Mount,
     Container,
-    /// The task runs code from a fork, which the node refuses.
-    Fork,
-    OldAgent,
     Arch,
     /// The node lacks a required label.
     Unlabelled,
@@ -173,12 +170,6 @@ fn for_each_blocker(
         class.unreachable_nodes.contains(&node_index).then_some(Blocker::GangUnreachable),
         class.nodes_without_mounts.contains(&node_index).then_some(Blocker::Mount),
         (class.needs_container && !node.has_containers).then_some(Blocker::Container),
-        (class.is_fork && node.refuses_forks).then_some(Blocker::Fork),
-        (class.needs_new_agent && node.has_old_agent).then_some(Blocker::OldAgent),
-        (class.needs_agent_0_3 && node.has_agent_before_0_3).then_some(Blocker::OldAgent),
-        (class.needs_agent_0_4 && node.has_agent_before_0_4).then_some(Blocker::OldAgent),
-        (class.needs_agent_0_5 && node.has_agent_before_0_5).then_some(Blocker::OldAgent),
-        (class.needs_agent_0_6 && node.has_agent_before_0_6).then_some(Blocker::OldAgent),
         class.host_mismatches[node.host_kind].map(|mismatch| match mismatch {
             HostMismatch::Arch => Blocker::Arch,
             HostMismatch::Label => Blocker::Unlabelled,

@@ -86,10 +86,6 @@ pub enum WaitReason {
     },
     /// The nodes have no working Podman or Docker.
     Container,
-    /// The nodes' agents are too old to run code from a fork.
-    Fork,
-    /// The nodes' agents are too old for the pipeline file's version or for one of its keys.
-    OldAgent,
     /// The nodes have a different CPU architecture.
     Arch {
         requested: Option<Arch>,
@@ -295,10 +291,6 @@ impl fmt::Display for WaitReason {
                  free or add disk space"
             ),
             Self::Container => f.write_str("no podman or docker to run the image"),
-            Self::Fork => f.write_str("agent too old for a fork's run (`runyard nodes upgrade`)"),
-            Self::OldAgent => {
-                f.write_str("agent too old for this pipeline file (`runyard nodes upgrade`)")
-            }
             Self::Arch { requested } => match requested {
                 Some(arch) => write!(f, "not {arch}"),
                 None => f.write_str("wrong architecture"),

@@ -53,15 +53,6 @@ pub(crate) struct NodeState<'a> {
     pub(crate) mounts: &'a [String],
     pub(crate) input_space: Option<InputSpace>,
     pub(crate) has_containers: bool,
-    /// Whether the agent is too old to run the code of a pull request from a fork.
-    pub(crate) refuses_forks: bool,
-    /// Whether the agent is too old for the newer pipeline features.
-    pub(crate) has_old_agent: bool,
-    /// Whether the agent is too old to build a Python environment from a file of a model.
-    pub(crate) has_agent_before_0_3: bool,
-    pub(crate) has_agent_before_0_4: bool,
-    pub(crate) has_agent_before_0_5: bool,
-    pub(crate) has_agent_before_0_6: bool,
     pub(crate) host_kind: usize,
     pub(crate) allocations: &'a [WorkerAllocation],
     /// Whether the node is being or has been freed for a waiting demand by preemption.
@@ -193,12 +184,6 @@ impl<'a> ClusterView<'a> {
                     mounts: &node.mounts,
                     input_space: node.input_space.clone(),
                     has_containers: node.has_containers,
-                    refuses_forks: node.refuses_forks,
-                    has_old_agent: node.has_old_agent,
-                    has_agent_before_0_3: node.has_agent_before_0_3,
-                    has_agent_before_0_4: node.has_agent_before_0_4,
-                    has_agent_before_0_5: node.has_agent_before_0_5,
-                    has_agent_before_0_6: node.has_agent_before_0_6,
                     host_kind: host_kinds.intern(HostAttributes::from_node(node)),
                     allocations: &node.allocations,
                     is_promised: false,

@@ -46,9 +46,7 @@ pub use decay::USAGE_HALF_LIFE;
 pub use error::CommandError;
 pub use event::{Event, EventKind, EventNumber};
 pub use invariants::{StateViolation, check_invariants};
-pub use new_features::{
-    needs_new_agent, stage_needs_agent_0_5, stage_needs_agent_0_6, stage_uses_v4_features,
-};
+pub use new_features::stage_uses_v4_features;
 pub use state::{ApplyResult, CommandReply, FiringWait, RunRef, StageRef, State, StateLimits};
 pub use sweeps::is_trial;
 pub use version::{OLDEST_SERVED_VERSION, STATE_VERSION};

@@ -1,5 +1,5 @@
 //! Detects the pipeline features that release 0.1.0 would ignore or misread. Work that uses them
-//! needs state version 4 and a newer agent. Those that 0.2.0 lacks need state version 5,
+//! needs state version 4. Those that 0.2.0 lacks need state version 5,
 //! those that 0.3.0 lacks need version 6, and so on.
 
 mod reviewed_fields;
@@ -7,10 +7,9 @@ mod reviewed_fields;
 use runyard_pipeline_model::{
     DataCheck, Deploy, Experiments, Input, Pipeline, PythonSource, Source, Stage, StageKind,
 };
-use runyard_types::{Launch, Parent, Protocol};
+use runyard_types::{Launch, Protocol};
 
-use crate::entity::{RevisionSpec, Task};
-use crate::state::State;
+use crate::entity::RevisionSpec;
 
 /// Returns whether a stage is in a version 2 file or has a key that release 0.1.0 lacks.
 pub fn stage_uses_v4_features(pipeline: &Pipeline, stage: &Stage) -> bool {
@@ -118,12 +117,7 @@ pub(crate) fn v7_feature(pipeline: &Pipeline) -> Option<&'static str> {
     if pipeline.date_param.is_some() {
         return Some("a date parameter");
     }
-    pipeline.definitions().flat_map(v7_stage_features).next().map(|(name, _)| name)
-}
-
-/// Returns whether a stage or its server has a key that an agent of release 0.4.0 would ignore.
-pub fn stage_needs_agent_0_5(stage: &Stage) -> bool {
-    stage.definitions().flat_map(v7_stage_features).any(|(_, needs)| needs == Upgrade::Agent)
+    pipeline.definitions().flat_map(v7_stage_features).next()
 }
 
 /// Names a feature of the pipeline that a coordinator of release 0.5.0 would drop or misread.
@@ -131,65 +125,40 @@ pub(crate) fn v8_feature(pipeline: &Pipeline) -> Option<&'static str> {
     if pipeline.experiments == Experiments::Judge {
         return Some("`experiments: judge`");
     }
-    pipeline.definitions().flat_map(v8_stage_features).next().map(|(name, _)| name)
-}
-
-/// Returns whether a stage or its server has a key that an agent of release 0.5.0 would ignore.
-pub fn stage_needs_agent_0_6(stage: &Stage) -> bool {
-    stage.definitions().flat_map(v8_stage_features).any(|(_, needs)| needs == Upgrade::Agent)
+    pipeline.definitions().flat_map(v8_stage_features).next()
 }
 
 /// Names the stage's features that release 0.5.0 lacks.
-fn v8_stage_features(stage: &Stage) -> impl Iterator<Item = (&'static str, Upgrade)> {
+fn v8_stage_features(stage: &Stage) -> impl Iterator<Item = &'static str> {
     let features = [
-        ("`examples`", Upgrade::Agent, stage.examples.is_some()),
-        ("a map under `server`", Upgrade::Agent, stage.inline_server().is_some()),
-        ("`symlinks`", Upgrade::Agent, stage.inputs.values().any(|it| it.uses_symlinks)),
-        ("`holdout`", Upgrade::Coordinators, stage.holdout().is_some()),
-        ("`prune`", Upgrade::Coordinators, stage.outputs.values().any(|it| it.prunes)),
+        ("`examples`", stage.examples.is_some()),
+        ("a map under `server`", stage.inline_server().is_some()),
+        ("`symlinks`", stage.inputs.values().any(|it| it.uses_symlinks)),
+        ("`holdout`", stage.holdout().is_some()),
+        ("`prune`", stage.outputs.values().any(|it| it.prunes)),
         (
             "`capture.files`",
-            Upgrade::Coordinators,
             stage.deploy().and_then(|it| it.capture.as_ref()).is_some_and(|it| it.files.is_some()),
         ),
-        ("`for-each`", Upgrade::Coordinators, stage.fan_out().is_shards()),
-        (
-            "an optional model",
-            Upgrade::Coordinators,
-            stage.inputs.values().any(Input::is_optional_model),
-        ),
-        ("`from-run`", Upgrade::Coordinators, stage.from_run.is_some()),
-        ("`tier`", Upgrade::Coordinators, stage.deploy().is_some_and(|it| it.tier.is_some())),
-        (
-            "a deploy stage's `priority`",
-            Upgrade::Coordinators,
-            stage.deploy().is_some_and(|it| it.priority.is_some()),
-        ),
-        ("a comma under `args: hydra`", Upgrade::Coordinators, stage.quotes_commas),
+        ("`for-each`", stage.fan_out().is_shards()),
+        ("an optional model", stage.inputs.values().any(Input::is_optional_model)),
+        ("`from-run`", stage.from_run.is_some()),
+        ("`tier`", stage.deploy().is_some_and(|it| it.tier.is_some())),
+        ("a deploy stage's `priority`", stage.deploy().is_some_and(|it| it.priority.is_some())),
+        ("a comma under `args: hydra`", stage.quotes_commas),
         (
             "`feedback` without a `tolerance`",
-            Upgrade::Coordinators,
             stage
                 .deploy()
                 .and_then(|it| it.options.watch.feedback)
                 .is_some_and(|it| it.is_tolerance_assumed),
         ),
     ];
-    features.into_iter().filter_map(|(name, needs, is_used)| is_used.then_some((name, needs)))
-}
-
-/// What must be upgraded before a stage can use a feature.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Upgrade {
-    Coordinators,
-    /// Also the agent that runs the stage.
-    Agent,
+    features.into_iter().filter_map(|(name, is_used)| is_used.then_some(name))
 }
 
 /// Names the stage's features that release 0.4.0 lacks.
-fn v7_stage_features(stage: &Stage) -> impl Iterator<Item = (&'static str, Upgrade)> {
-    use Upgrade::{Agent, Coordinators};
-
+fn v7_stage_features(stage: &Stage) -> impl Iterator<Item = &'static str> {
     let deploy = stage.deploy();
     let gate = if let StageKind::Gate(gate) = &stage.kind { Some(gate) } else { None };
     let has_chosen_files = !stage.chosen_by.files.is_empty()
@@ -200,38 +169,22 @@ fn v7_stage_features(stage: &Stage) -> impl Iterator<Item = (&'static str, Upgra
     let has_relative_margin = gate.is_some_and(|it| it.checks.values().any(|it| it.is_relative));
 
     let features = [
-        ("a parameter in a path or in `include`", Agent, has_chosen_files),
-        ("`model-dir`", Agent, !stage.model_places.is_empty()),
-        ("`code-exclude`", Coordinators, !stage.code_exclude.is_empty()),
-        // The capture controller chooses the agent that applies it.
-        ("`labels.within`", Coordinators, label_reach.is_some()),
-        ("`replace`", Agent, stage.outputs.values().any(|it| it.replaces)),
-        ("`entrypoint`", Agent, stage.uses_entrypoint),
-        ("`ready.status`", Agent, deploy.is_some_and(|it| it.ready.path.is_empty())),
-        ("an `anchor` without `model`", Coordinators, has_automatic_anchor),
-        ("a relative `margin`", Coordinators, has_relative_margin),
+        ("a parameter in a path or in `include`", has_chosen_files),
+        ("`model-dir`", !stage.model_places.is_empty()),
+        ("`code-exclude`", !stage.code_exclude.is_empty()),
+        ("`labels.within`", label_reach.is_some()),
+        ("`replace`", stage.outputs.values().any(|it| it.replaces)),
+        ("`entrypoint`", stage.uses_entrypoint),
+        ("`ready.status`", deploy.is_some_and(|it| it.ready.path.is_empty())),
+        ("an `anchor` without `model`", has_automatic_anchor),
+        ("a relative `margin`", has_relative_margin),
     ];
-    features.into_iter().filter_map(|(name, needs, is_used)| is_used.then_some((name, needs)))
-}
-
-/// Returns whether a task, of a stage or of a revision, uses features that release 0.1.0 lacks.
-pub fn needs_new_agent(state: &State, task: &Task) -> bool {
-    let project = &task.key.project;
-    match &task.key.parent {
-        Parent::Stage { run, .. } => state.run(project, run).is_some_and(|run| {
-            let uses_new_features = |stage| stage_uses_v4_features(&run.pipeline, stage);
-            run.definition_of(task).is_some_and(uses_new_features)
-        }),
-        Parent::Revision { deployment, revision } => state
-            .deployment(project, deployment)
-            .and_then(|deployment| deployment.revision(*revision))
-            .is_some_and(|revision| revision.spec.uses_v4_features()),
-    }
+    features.into_iter().filter_map(|(name, is_used)| is_used.then_some(name))
 }
 
 impl RevisionSpec {
     /// Returns whether the revision comes from a stage for which [`stage_uses_v4_features`] holds.
-    pub fn uses_v4_features(&self) -> bool {
+    pub(crate) fn uses_v4_features(&self) -> bool {
         // `pipeline_version` is left at 0 if release 0.1.0 can run the revision.
         self.pipeline_version != 0
             || self.resources.gpu.is_partial()
@@ -240,7 +193,7 @@ impl RevisionSpec {
     }
 
     /// Returns whether the revision has settings that a gateway of release 0.1.0 would ignore.
-    pub fn has_serving_options(&self) -> bool {
+    fn has_serving_options(&self) -> bool {
         self.protocol != Protocol::Http || !self.options.is_default()
     }
 }

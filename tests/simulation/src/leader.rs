@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use runyard_blobs::StoreError;
 use runyard_consensus::FatalError;
 use runyard_leader as leader;
-use runyard_leader::{AgentCapabilities, IngestedReports, LeaderSoftState, PushState};
+use runyard_leader::{IngestedReports, LeaderSoftState, PushState};
 use runyard_proto::agent::{Hello, Report, SealRequest, WorkerReport};
 use runyard_state::entity::Node;
 use runyard_state::{Command, SealChannel, SealSegment, State};
@@ -190,9 +190,8 @@ impl SimServer {
         if leader.sessions.get(&node).is_some_and(|session| session.number > number) {
             return Ok(());
         }
-        let capabilities = AgentCapabilities::from(&hello);
         // The channel is unused: messages go over the simulated network.
-        let id = leader.live.open_session(&node, mpsc::channel(1).0, capabilities);
+        let id = leader.live.open_session(&node, mpsc::channel(1).0, &hello);
         let known = |report: &WorkerReport| {
             WorkerKey::parse(&ProjectName::new(&report.project).ok()?, &report.key).ok()
         };

@@ -85,6 +85,11 @@ impl StateFixture {
         }
     }
 
+    pub fn set_agent_version(&mut self, node: &str, version: &str) {
+        let name: NodeName = node.parse().expect("a name");
+        Arc::make_mut(self.state.nodes.get_mut(&name).expect("a node")).version = version.into();
+    }
+
     /// Gives the node `count` devices, named `n1:0` and so on.
     pub fn devices(&mut self, name: &str, count: u32) {
         self.ok(hello(name.parse().expect("a name"), &[], count));

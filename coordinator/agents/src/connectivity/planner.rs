@@ -153,7 +153,9 @@ pub(super) fn paths_to_probe(state: &State) -> BTreeSet<NetworkPath> {
 }
 
 fn is_present(node: &Node) -> bool {
-    matches!(node.liveness, Liveness::Ready | Liveness::Unreachable) && !node.address.is_empty()
+    matches!(node.liveness, Liveness::Ready | Liveness::Unreachable)
+        && !node.address.is_empty()
+        && !node.has_outdated_agent()
 }
 
 /// Returns the networks on which gangs may use `node`, by the same rule as the scheduler.
@@ -164,18 +166,17 @@ fn networks(node: &Node) -> Vec<&str> {
     node.networks.iter().map(String::as_str).collect()
 }
 
-/// Returns the path to probe now and the number of bytes to send. `can_probe` returns whether a node's
-/// agent supports probes, or `None` if the agent is not connected.
+/// Returns the path to probe now and the number of bytes to send.
 pub(super) fn next_due_probe(
     state: &State,
     paths: &BTreeSet<NetworkPath>,
     results: &BTreeMap<NetworkPath, PathProbeResult>,
-    can_probe: impl Fn(&NodeName) -> Option<bool>,
+    is_connected: impl Fn(&NodeName) -> bool,
     now: Instant,
 ) -> Option<(NetworkPath, u64)> {
     let is_available = |name: &NodeName| {
         let is_ready = |node: &Arc<Node>| node.liveness == Liveness::Ready;
-        state.nodes.get(name).is_some_and(is_ready) && can_probe(name) == Some(true)
+        state.nodes.get(name).is_some_and(is_ready) && is_connected(name)
     };
 
     let candidates = paths.iter().filter_map(|path| {
@@ -223,16 +224,12 @@ pub(super) fn reachability_updates(
     state: &State,
     paths: &BTreeSet<NetworkPath>,
     results: &BTreeMap<NetworkPath, PathProbeResult>,
-    can_probe: impl Fn(&NodeName) -> Option<bool>,
 ) -> Vec<SetUnreachableNodes> {
     let mut exclusions = choose_exclusions(state, results);
 
-    // A previous leader's finding stands until this leader has probed the path, unless an agent is
-    // too old to probe.
+    // A previous leader's finding stands until this leader has probed the path.
     let awaits_result = |path: &NetworkPath| {
         !results.get(path).is_some_and(|result| result.is_working() || result.is_blocked())
-            && can_probe(&path.from) != Some(false)
-            && can_probe(&path.to) != Some(false)
     };
     let may_keep_finding = |node: &Node| {
         let node_paths: Vec<&NetworkPath> =
@@ -329,8 +326,8 @@ mod tests {
         env
     }
 
-    fn can(_: &NodeName) -> Option<bool> {
-        Some(true)
+    fn can(_: &NodeName) -> bool {
+        true
     }
 
     fn failed(why: &str) -> Option<WayReport> {
@@ -383,7 +380,7 @@ mod tests {
             next_due_probe(&env.state, &all, &probe_results, can, now + INTERVAL).is_some(),
             "and again later"
         );
-        assert!(next_due_probe(&env.state, &all, &BTreeMap::new(), |_| Some(false), now).is_none());
+        assert!(next_due_probe(&env.state, &all, &BTreeMap::new(), |_| false, now).is_none());
 
         env.submit(PIPELINE);
         env.queue("t-1/alone", Vec::new());
@@ -423,7 +420,7 @@ mod tests {
         );
 
         let probe_results = tried(&all, |_, to| to == "n2");
-        let updates = reachability_updates(&env.state, &all, &probe_results, can);
+        let updates = reachability_updates(&env.state, &all, &probe_results);
         let why = "n1 cannot reach it at 127.0.0.1: no answer within 3 s".to_owned();
         let apart = BTreeMap::from([(String::new(), why)]);
         assert_eq!(
@@ -431,31 +428,29 @@ mod tests {
             [SetUnreachableNodes { node: "n2".parse().expect("a name"), gang_exclusions: apart }]
         );
         updates.into_iter().for_each(|set| drop(env.ok(Command::SetApart(set))));
-        assert!(
-            reachability_updates(&env.state, &all, &probe_results, can).is_empty(),
-            "said once"
-        );
+        assert!(reachability_updates(&env.state, &all, &probe_results).is_empty(), "said once");
 
         let half = reachability_updates(
             &env.state,
             &all,
             &tried(&all, |from, to| (from, to) == ("n2", "n1")),
-            can,
         );
         let words = half.iter().map(|set| (set.node.as_str(), set.gang_exclusions[""].as_str()));
         let still = "it cannot reach n1 at 127.0.0.1: no answer within 3 s";
         assert_eq!(words.collect::<Vec<_>>(), [("n2", still)], "it stays the one");
 
         // A new leader has no probe results yet.
-        assert!(reachability_updates(&env.state, &all, &BTreeMap::new(), can).is_empty());
-        assert!(reachability_updates(&env.state, &all, &BTreeMap::new(), |_| None).is_empty());
+        assert!(reachability_updates(&env.state, &all, &BTreeMap::new()).is_empty());
         let open = tried(&all, |_, _| false);
         let clears_exclusions = |updates: Vec<SetUnreachableNodes>| {
             updates.len() == 1 && updates[0].gang_exclusions.is_empty()
         };
-        assert!(clears_exclusions(reachability_updates(&env.state, &all, &open, can)));
-        let too_old = reachability_updates(&env.state, &all, &BTreeMap::new(), |_| Some(false));
-        assert!(clears_exclusions(too_old), "nobody would ever look again");
+        assert!(clears_exclusions(reachability_updates(&env.state, &all, &open)));
+
+        let mut mixed = env.clone();
+        mixed.set_agent_version("n1", "0.5.0");
+        let outdated = "n1".parse().expect("a name");
+        assert!(paths_to_probe(&mixed.state).iter().all(|path| !path.touches(&outdated)));
 
         // The other hosts reboot, and will come back to the same firewall.
         for node in ["n1", "n3"].map(|name| name.parse::<NodeName>().expect("a name")) {
@@ -463,18 +458,13 @@ mod tests {
         }
         let nobody_else = paths_to_probe(&env.state);
         assert!(nobody_else.is_empty());
-        assert!(reachability_updates(&env.state, &nobody_else, &BTreeMap::new(), can).is_empty());
+        assert!(reachability_updates(&env.state, &nobody_else, &BTreeMap::new()).is_empty());
         for node in ["n1", "n3"].map(|name| name.parse::<NodeName>().expect("a name")) {
             let remove = RemoveNode { node, force: false, principal: "ops".into() };
             env.ok(Command::RemoveNode(remove));
         }
         assert!(
-            clears_exclusions(reachability_updates(
-                &env.state,
-                &nobody_else,
-                &BTreeMap::new(),
-                can
-            )),
+            clears_exclusions(reachability_updates(&env.state, &nobody_else, &BTreeMap::new())),
             "they are no more"
         );
     }

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use runyard_leader::scheduling::placement::feasible_nodes;
-use runyard_leader::soft_state::AgentCapabilities;
 use runyard_pipeline::git_requirements::is_commit;
 use runyard_proto::agent::{SurveyReport, SurveyRequest, to_agent};
 use runyard_types::{Arch, Digest, NodeName};
@@ -33,6 +32,7 @@ const AGENT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const NODE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum number of nodes asked about one subject.
 const NODES_MAX: usize = 64;
+const NO_NODE: &str = "no node that provides it and could run the stage is accepting work";
 
 /// Whether a node's agent can be asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,8 +40,6 @@ enum AgentAvailability {
     Connected,
     /// The node is considered healthy, and its agent is expected to connect soon.
     Connecting,
-    /// The agent's version is too old to support lookups.
-    TooOld,
 }
 
 /// One node's lookup result.
@@ -119,7 +117,7 @@ pub(super) async fn look_up_input_fingerprint(
             }
             Some(_) | None => {
                 return Err(
-                    best_failure.map_or_else(|| no_node_reason(&nodes), |failure| failure.reason)
+                    best_failure.map_or_else(|| NO_NODE.to_owned(), |failure| failure.reason)
                 );
             }
         }
@@ -149,9 +147,6 @@ async fn verify_digest_on_all_nodes(
         if nodes.len() > NODES_MAX {
             let count = nodes.len();
             return Err(format!("it is on the local disks of {count} nodes, too many to query"));
-        }
-        if nodes.values().any(|availability| *availability == AgentAvailability::TooOld) {
-            return Err(no_node_reason(&nodes));
         }
         // An agent that never connects does not block this for long: the liveness monitor soon
         // marks its node unreachable.
@@ -186,34 +181,15 @@ async fn verify_digest_on_all_nodes(
     Ok(digest)
 }
 
-/// Returns a message explaining why `nodes` cannot answer the lookup.
-fn no_node_reason(nodes: &BTreeMap<NodeName, AgentAvailability>) -> String {
-    let too_old =
-        nodes.iter().find(|(_, availability)| **availability == AgentAvailability::TooOld);
-    match too_old {
-        None => "no node that provides it and could run the stage is accepting work".to_owned(),
-        Some((name, _)) => {
-            format!("the agent on node {name} is too old to inspect it; upgrade the agent")
-        }
-    }
-}
-
 /// Returns the nodes that could run the stage, with the availability of their agents.
 fn candidates(
     ctx: &InputLookupContext,
     query: &LookupQuery,
 ) -> BTreeMap<NodeName, AgentAvailability> {
-    let supports = |capabilities: AgentCapabilities| match query.subject {
-        FingerprintSubject::Git(_) => capabilities.supports_pipeline_v2,
-        FingerprintSubject::Mount { .. } | FingerprintSubject::Image(_) => {
-            capabilities.fingerprints_mounts
-        }
-    };
     let availability_of = |node: &NodeName| {
         let session = ctx.soft_state.session(node).filter(|session| !session.sender.is_closed());
         match session {
-            Some(session) if supports(session.capabilities) => AgentAvailability::Connected,
-            Some(_) => AgentAvailability::TooOld,
+            Some(_) => AgentAvailability::Connected,
             None => AgentAvailability::Connecting,
         }
     };

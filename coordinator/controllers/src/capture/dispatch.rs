@@ -3,10 +3,8 @@
 use std::time::Duration;
 
 use runyard_capture_job::{CaptureJob, JobOutcome};
-use runyard_leader::old_agents::{has_agent_before_0_5, has_agent_before_0_6};
 use runyard_proto::agent::{CaptureJobRequest, to_agent};
 use runyard_requests::grpc_status::internal;
-use runyard_state::entity::Capture;
 use runyard_types::{NodeName, ProjectName};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
@@ -20,8 +18,7 @@ const CONNECT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 const NODES_TRIED_MAX: usize = 3;
 const NO_AGENT: &str = "no node can add rows or labels; start, upgrade or uncordon an agent, which \
-                        must be of release 0.4.0 or later (0.5.0 for `labels.within` and `replace`, \
-                        0.6.0 to prune rows or replace labels) and have no taint (see `runyard nodes`)";
+                        must have no taint (see `runyard nodes`)";
 
 /// Returns the cause and the remedy if no node can make the versions of a project's captured datasets.
 pub fn missing_agent(ctx: &ControllerContext, project: &ProjectName) -> Option<&'static str> {
@@ -35,12 +32,12 @@ pub(super) async fn run(
     job: &CaptureJob,
 ) -> Result<JobOutcome, Status> {
     let deadline = Instant::now() + CONNECT_TIMEOUT;
-    while candidates_for(ctx, project, job).is_empty() && Instant::now() < deadline {
+    while candidates(ctx, project).is_empty() && Instant::now() < deadline {
         sleep(CONNECT_POLL_INTERVAL).await;
     }
 
     let mut failure = Status::failed_precondition(NO_AGENT);
-    for node in candidates_for(ctx, project, job).into_iter().take(NODES_TRIED_MAX) {
+    for node in candidates(ctx, project).into_iter().take(NODES_TRIED_MAX) {
         match run_on_node(ctx, project, job, &node).await {
             Err(status) if status.code() == Code::Unavailable => {
                 failure = Status::unavailable(format!("on node {node}: {}", status.message()));
@@ -51,31 +48,13 @@ pub(super) async fn run(
     Err(failure)
 }
 
-/// Returns the [`candidates`] that would not ignore a part of the job's table of labels.
-fn candidates_for(
-    ctx: &ControllerContext,
-    project: &ProjectName,
-    job: &CaptureJob,
-) -> Vec<NodeName> {
-    let mut nodes = candidates(ctx, project);
-    if job.table.as_ref().is_some_and(|table| table.replaces) {
-        let view = ctx.replicated.local_view();
-        nodes.retain(|name| view.state.nodes.get(name).is_some_and(|it| !has_agent_before_0_6(it)));
-    }
-    nodes
-}
-
 /// Returns the nodes that may run a job, best first. A node that is closed to ordinary stages comes
 /// last, and qualifies only if it already sees the project's data or traffic.
 pub(super) fn candidates(ctx: &ControllerContext, project: &ProjectName) -> Vec<NodeName> {
     let view = ctx.replicated.local_view();
-    let captures = || view.state.captures.values().filter(|it| it.project == *project);
-    let needs_new_agent = captures().any(|it| needs_agent_0_5(it));
-    let prunes = captures().flat_map(|it| &it.pending).any(|segment| segment.prunes);
 
     let mut ranked = Vec::from_iter(view.state.nodes.values().filter_map(|node| {
-        let session = ctx.soft_state.session(&node.name)?;
-        if needs_new_agent && has_agent_before_0_5(node) || prunes && has_agent_before_0_6(node) {
+        if ctx.soft_state.session(&node.name).is_none() || node.has_outdated_agent() {
             return None;
         }
 
@@ -84,16 +63,11 @@ pub(super) fn candidates(ctx: &ControllerContext, project: &ProjectName) -> Vec<
             || node.workers.iter().any(|worker| worker.attempt.task.project == *project);
         let is_gateway = !node.gateway.is_empty();
 
-        (session.capabilities.runs_capture_jobs && (is_open || has_access || is_gateway))
+        (is_open || has_access || is_gateway)
             .then(|| ((!is_open, !has_access, is_gateway), node.name.clone()))
     }));
     ranked.sort();
     ranked.into_iter().map(|(_, node)| node).collect()
-}
-
-/// Returns whether an agent of release 0.4.0 would make a wrong version of the dataset.
-fn needs_agent_0_5(capture: &Capture) -> bool {
-    capture.settings.label_reach().is_some() || capture.pending.iter().any(|it| it.replaces)
 }
 
 async fn run_on_node(

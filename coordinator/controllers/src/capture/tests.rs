@@ -62,9 +62,8 @@ impl Fixture {
         let mut env = serving_fixture();
         env.state.version = runyard_state::STATE_VERSION;
         env.node("n2", &[]);
-        let node =
-            env.state.nodes.get_mut(&"n2".parse::<runyard_types::NodeName>().expect("a name"));
-        Arc::make_mut(node.expect("a node")).version = "0.4.0".into();
+        env.node("old", &[]);
+        env.set_agent_version("old", "0.5.0");
         let node =
             env.state.nodes.get_mut(&"n1".parse::<runyard_types::NodeName>().expect("a name"));
         Arc::make_mut(node.expect("a node")).gateway = "127.0.0.1:1".into();

@@ -122,17 +122,14 @@ impl<'a> ReplaySender<'a> {
     async fn send(&mut self, request: &RequestRecord) -> Result<AnswerPair, String> {
         loop {
             let try_started = Instant::now();
-            let limits_changes = self.max_changed_permille.is_some();
-            let gateways = replay_gateways(&self.ctx.replicated.local_view().state, limits_changes);
+            let gateways = replay_gateways(&self.ctx.replicated.local_view().state);
             let problem = match gateways.get(self.faults % gateways.len().max(1)) {
                 Some(node) => match self.ask_gateway(node, request).await {
                     Ok(answers) => return Ok(answers),
                     Err(problem) => format!("at the gateway on {node}, {problem}"),
                 },
-                None if limits_changes => {
-                    "`max-changed` needs a gateway of release 0.4.0 or later".to_owned()
-                }
-                None => "no gateway of release 0.3.0 or later is running".to_owned(),
+                None => "no gateway is running on an agent that gets work (see `runyard nodes`)"
+                    .to_owned(),
             };
             self.wait_after_fault(try_started, &problem).await?;
         }

@@ -163,7 +163,7 @@ impl BuiltInResolver {
 }
 
 /// Returns whether a cached result may be restored. That of a check must come from an agent that reads
-/// all data files, which the key cannot ensure while older agents remain.
+/// all data files, which the key of a stored result does not show.
 fn is_reusable(step: PreparationStep, result: &TaskResult) -> bool {
     step != PreparationStep::Check || result.values.contains_key(Preparation::CHECKED_VALUE)
 }

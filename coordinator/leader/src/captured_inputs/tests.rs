@@ -14,7 +14,6 @@ use runyard_test_state::{StateFixture, task};
 use runyard_types::{CaptureSettings, Digest, DurationMs, TimestampMs};
 
 use super::*;
-use crate::old_agents::{needs_agent_0_3, needs_agent_0_4};
 use crate::preparation::{
     PreparationReadiness, StageOutlooks, add_drift_references, preparation_readiness,
 };
@@ -227,8 +226,6 @@ fn nodes_cache_neither_a_captured_version_nor_a_selection() {
     let uncached = BTreeSet::from_iter(tasks.flat_map(|task| captured_roots(&env.state, task)));
     let version_root = dataset(&env).latest().expect("a version").root;
     assert_eq!(uncached, [version_root.to_string(), selection_root().to_string()].into());
-    assert!(needs_agent_0_3(&env.state, &task("t-1/train")));
-    assert!(!needs_agent_0_3(&env.state, &task("t-1/report")));
 }
 
 #[test]
@@ -282,26 +279,10 @@ fn selection_pins_the_label_settings_of_its_file_and_is_cached_by_them() {
         let created_at = dataset(&env).latest().expect("a version").created_at;
         let time_ms = preparation.capture.as_ref().map(|it| it.version_time_ms);
         assert_eq!(time_ms, (!labels.is_empty()).then_some(created_at.0));
-        assert_eq!(
-            needs_agent_0_4(&env.state, &task(&format!("{name}/data.select"))),
-            time_ms.is_some()
-        );
 
         let outlooks = StageOutlooks::for_run(&env.state, run);
         let readiness = preparation_readiness(&env.state, run, (stage, preparation), &outlooks);
         let Ok(PreparationReadiness::Runs(work)) = readiness else { panic!("{readiness:?}") };
         assert!(keys.insert(work.key));
     }
-}
-
-#[test]
-fn selection_by_score_avoids_agents_that_would_select_by_label() {
-    let mut env = cluster(false);
-    let text = "version: 3\nname: t\nstages:\n  train: { run: x, inputs: { data: { from: \
-                'dataset://traffic', rows: { min-score: 1 } } } }\n";
-    env.submit_with(text, |run| {
-        add_preparation_stages(&mut run.pipeline, |_| None);
-    });
-
-    assert!(needs_agent_0_4(&env.state, &task("t-1/data.select")));
 }

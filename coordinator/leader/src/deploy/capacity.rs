@@ -18,7 +18,6 @@ use super::fit::{
 };
 use super::rolling::{ReplicaCapacity, RollingReplacement};
 use super::yielding::{warm_revision_that_blocks_a_yield, yield_command};
-use crate::old_agents::mark_old_agents;
 use crate::scheduling::demands::{demand, ready_demands};
 use crate::scheduling::placement::{cluster_snapshot, without_allocations, without_attempts};
 use crate::soft_state::LeaderSoftState;
@@ -129,12 +128,11 @@ fn make_capacity_for_rollout(
 
         let demands_of = |revision: &Revision| replica_demands(deployment, revision);
         let is_within_grace = now.0.saturating_sub(rolling.state_since.0) < OUTAGE_GRACE.0;
-        let mut empty_fleet = if is_within_grace {
+        let empty_fleet = if is_within_grace {
             expected_empty_fleet(state, now)
         } else {
             without_allocations(cluster_snapshot(state))
         };
-        mark_old_agents(soft_state, &mut empty_fleet);
         let waiting: Vec<Demand> =
             unplaced_replicas(state, deployment, rolling).map(|task| demand(state, task)).collect();
         if all_fit(&empty_fleet, &[demands_of(serving), demands_of(rolling)].concat()) {

@@ -42,8 +42,7 @@ pub(super) fn blind_signal(
         })
     };
     let options = &revision.spec.options;
-    // A gateway of release 0.3.0 reports optional feedback as blind too.
-    let awaits_feedback = options.min_requests.is_some() && !options.watch.is_feedback_optional;
+    let awaits_feedback = options.min_requests.is_some();
 
     let blind = signals().find(|signal| {
         !signal.blind_reason.is_empty()

@@ -6,7 +6,6 @@ use runyard_state::entity::{Deployment, Revision, RevisionState};
 use runyard_types::{DurationMs, Parent, Resources, TaskKey};
 
 use super::readiness::can_retire_warm_revision;
-use crate::old_agents::{has_model_environment, mark_old_agents, revision_needs_agent_0_5};
 use crate::scheduling::placement::{cluster_snapshot, without_attempts};
 use crate::scheduling::sharing::add_sharing_snapshot;
 use crate::soft_state::LeaderSoftState;
@@ -20,7 +19,6 @@ pub(super) fn settled_fleet(
 ) -> ClusterSnapshot {
     let mut fleet =
         without_attempts(state, cluster_snapshot(state), |_, attempt| attempt.stop.is_some());
-    mark_old_agents(soft_state, &mut fleet);
     // Adds what the scheduler needs for fair share.
     add_sharing_snapshot(soft_state, state, now, &mut fleet);
     fleet
@@ -78,21 +76,13 @@ pub(super) fn replicas_that_can_stay(
 /// Returns a scheduler demand for each of a revision's replicas, whether or not they exist.
 pub(super) fn replica_demands(deployment: &Deployment, revision: &Revision) -> Vec<Demand> {
     let spec = &revision.spec;
-    let demands = identical_demands(
+    identical_demands(
         deployment,
         revision.number,
         &spec.resources,
         spec.image.is_some(),
         revision.initial_replicas(),
-    );
-    // Older agents cannot run the features that state version 4 added.
-    let needs_new_agent = spec.uses_v4_features();
-    let needs_agent_0_3 = has_model_environment(spec);
-    let needs_agent_0_5 = revision_needs_agent_0_5(spec);
-    demands
-        .into_iter()
-        .map(|demand| Demand { needs_new_agent, needs_agent_0_3, needs_agent_0_5, ..demand })
-        .collect()
+    )
 }
 
 pub(super) fn identical_demands(

@@ -152,6 +152,10 @@ fn state(deployment: &Deployment) -> State {
     state
 }
 
+fn routes(state: &State) -> Vec<Route> {
+    crate::routes::routes(state, &state.nodes[&gateway()])
+}
+
 fn gateway() -> NodeName {
     "gateway".parse().expect("a name")
 }

@@ -17,7 +17,6 @@ use super::credentials::{credentials_env, remote_source};
 use super::inputs::{
     only_task, output_root, prepared_source, step_task, unprepared_reason, verified_mount,
 };
-use crate::agent_release::has_agent_before_0_3;
 use crate::permissions::check_owner_may_submit;
 
 /// Increment this when a change to the built-in stages affects their results.
@@ -103,9 +102,7 @@ pub fn preparation_readiness(
     // Verifying a mount has no output, and must be repeated to get the mount's fingerprint.
     let recorded =
         recorded_result(preparation).filter(|result| !is_mounted || !result.outputs.is_empty());
-    // An older agent would need disk space for the previous fetch, and still download everything.
-    let has_old_agent = || state.nodes.values().any(|node| has_agent_before_0_3(node));
-    let series_key = series_key(run, preparation, &env).filter(|_| !has_old_agent());
+    let series_key = series_key(run, preparation, &env);
     let work = PreparationWork { inputs, env, key, uses_cache, recorded, series_key };
     Ok(PreparationReadiness::Runs(work))
 }

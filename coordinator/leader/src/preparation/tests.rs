@@ -230,20 +230,6 @@ fn set_secrets(env: &mut StateFixture, names: &[&str]) {
     }
 }
 
-#[test]
-fn fetch_gets_no_previous_files_while_a_node_has_an_old_agent() {
-    let mut env = cluster();
-    submit(&mut env, "p", "  a: { run: x, inputs: { data: SOURCE } }\n");
-    pin(&mut env, "p-1/data.pin");
-
-    for (release, has_series) in [("0.2.0", false), ("0.3.0", true)] {
-        let mut node = runyard_state::entity::Node::clone(env.state.nodes.values().next().unwrap());
-        node.version = release.into();
-        env.state.nodes.insert_mut(node.name.clone(), node.into());
-        assert_eq!(work(&env, "p-1/data.fetch").series_key.is_some(), has_series);
-    }
-}
-
 const TWO_STORES: &str =
     "  a: { run: x, inputs: { aws: SOURCE, lab: { from: SOURCE, connection: LAB } } }\n";
 
@@ -259,9 +245,6 @@ fn connection_gets_only_its_own_secrets_and_results() {
     assert_eq!(aws.env[CREDENTIALS_VARIABLE], "AWS_SECRET_ACCESS_KEY");
     assert_eq!(lab.env[CREDENTIALS_VARIABLE], "LAB_AWS_ENDPOINT_URL");
     assert!(aws.key != lab.key && aws.series_key != lab.series_key);
-
-    let needs_new_agent = |key: &str| crate::old_agents::needs_agent_0_3(&env.state, &task(key));
-    assert!(needs_new_agent("p-1/lab.fetch") && !needs_new_agent("p-1/aws.fetch"));
 }
 
 #[test]
@@ -330,14 +313,11 @@ const STREAMED: &str =
     "  a: { run: x, inputs: { copy: SOURCE, list: { from: SOURCE, fetch: false } } }\n";
 
 #[test]
-fn streamed_input_has_its_own_pin_no_fetch_and_needs_a_new_agent() {
+fn streamed_input_has_its_own_pin_and_no_fetch() {
     let mut env = cluster();
     submit(&mut env, "p", STREAMED);
     assert!(run_of(&env, "p-1/a").pipeline.stage("list.fetch").is_none());
     assert_ne!(work(&env, "p-1/copy.pin").key, work(&env, "p-1/list.pin").key);
-
-    let needs_new_agent = |key: &str| crate::old_agents::needs_agent_0_4(&env.state, &task(key));
-    assert_eq!(["p-1/copy.pin", "p-1/list.pin", "p-1/a"].map(needs_new_agent), [false, true, true]);
 }
 
 #[test]

@@ -229,7 +229,7 @@ pub(super) fn is_cancelled(attempt: &Attempt) -> bool {
 }
 
 /// Returns whether, on every node, the attempt read the inputs that its cache key names: its mounts
-/// matched their fingerprints, which older agents do not report, no shared input was read as zeros,
+/// matched their fingerprints, no shared input was read as zeros,
 /// and the objects of its streamed inputs were unchanged.
 pub(super) fn inputs_matched(ctx: &impl LeaderContext, state: &State, key: &AttemptKey) -> bool {
     let Some((task, attempt)) = state.attempt(key) else { return false };

@@ -10,13 +10,12 @@ use std::time::Duration;
 use runyard_pipeline::Stage;
 use runyard_scheduler::{Demand, PreemptionBehavior, time_limit_ms};
 use runyard_state::entity::{ResolvedSource, Task, TaskState};
-use runyard_state::{State, is_trial, needs_new_agent};
+use runyard_state::{State, is_trial};
 use runyard_types::{DurationMs, NodeName, Parent, TaskKey};
 
 use super::end_times::RequiredTime;
 use super::failed_placements::{failed_placements, hung_nodes};
 use crate::forks::is_fork_task;
-use crate::old_agents::{needs_agent_0_3, needs_agent_0_4, needs_agent_0_5, needs_agent_0_6};
 use crate::permissions::check_owner_may_submit;
 use crate::shell::awaits_changes;
 
@@ -296,11 +295,6 @@ pub fn demand(state: &State, task: &Task) -> Demand {
         mounts: mounts.collect(),
         needs_container: task.image().is_some(),
         is_fork: is_fork_task(state, &task.key),
-        needs_new_agent: needs_new_agent(state, task),
-        needs_agent_0_3: needs_agent_0_3(state, &task.key),
-        needs_agent_0_4: needs_agent_0_4(state, &task.key),
-        needs_agent_0_5: needs_agent_0_5(state, &task.key),
-        needs_agent_0_6: needs_agent_0_6(state, &task.key),
         avoid: failed_placements(task),
         sibling_replicas: sibling_replicas(state, &task.key),
         ..Demand::new(task.key.clone(), resources)

@@ -13,7 +13,6 @@ use super::placement::{
     DEMANDS_PER_STAGE_MAX, cluster_snapshot, pass_options, release_devices, release_quota,
 };
 use super::sharing::add_sharing_snapshot;
-use crate::old_agents::mark_old_agents;
 use crate::soft_state::LeaderSoftState;
 
 /// Returns the command that stops a gang's survivors. It handles one gang at most, because two
@@ -34,7 +33,6 @@ pub(crate) fn stop_survivors_command(
 
     let mut fleet = cluster_snapshot(state);
     let queue = ready_demands(state, now, DEMANDS_PER_STAGE_MAX).demands;
-    mark_old_agents(soft_state, &mut fleet);
     add_sharing_snapshot(soft_state, state, now, &mut fleet);
     let options = pass_options(state, now);
 
@@ -128,19 +126,11 @@ mod tests {
     fn survivors_are_not_stopped_for_a_node_whose_agent_is_too_old() {
         let (mut env, other) = lost(GANG);
         env.finish(other, Outcome::Succeeded, 0, Default::default());
-        for new_pipelines in [false, true] {
-            let soft_state = LeaderSoftState::new();
-            let can = crate::AgentCapabilities {
-                supports_pipeline_v2: new_pipelines,
-                ..Default::default()
-            };
-            soft_state.open_session(
-                &"n3".parse().expect("a name"),
-                tokio::sync::mpsc::channel(1).0,
-                can,
-            );
-            let stop = stop_survivors_command(&soft_state, &env.state, env.state.clock.elapsed);
-            assert_eq!(stop.is_some(), new_pipelines);
+        for (version, is_stopped) in [("0.5.0", false), ("0.6.0", true)] {
+            env.set_agent_version("n3", version);
+            let now = env.state.clock.elapsed;
+            let stop = stop_survivors_command(&LeaderSoftState::new(), &env.state, now);
+            assert_eq!(stop.is_some(), is_stopped);
         }
     }
 }

@@ -52,7 +52,7 @@ pub(super) fn input_prefetches(
 
 /// Returns the task's inputs and model, without captured traffic, which no node may cache.
 fn inputs(soft_state: &LeaderSoftState, state: &State, key: &TaskKey) -> Vec<PrefetchTree> {
-    // Without these reports, all agents are too old to prefetch, and the pass has measured no input.
+    // Without these reports, the pass has measured no input.
     let task = state.tasks.get(key).filter(|_| soft_state.has_input_space_reports());
     let Some(task) = task else { return Vec::new() };
 

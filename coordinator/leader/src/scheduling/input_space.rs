@@ -205,7 +205,6 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::AgentCapabilities;
     use crate::scheduling::placement::place_queued_tasks;
 
     const GIB: u64 = 1 << 30;
@@ -246,7 +245,7 @@ mod tests {
         let (mut env, soft_state) = (StateFixture::new(), LeaderSoftState::new());
         let name: NodeName = "n1".parse().expect("a name");
         env.node("n1", &[]);
-        soft_state.open_session(&name, mpsc::channel(1).0, AgentCapabilities::default());
+        soft_state.open_session(&name, mpsc::channel(1).0, &Default::default());
         let input_space = Some(wire::InputSpace { disk_bytes: GIB, ..Default::default() });
         soft_state.set_health(&name, NodeHealth { input_space, ..NodeHealth::default() });
 
@@ -293,7 +292,7 @@ mod tests {
         let (mut env, soft_state) = (StateFixture::new(), LeaderSoftState::new());
         let node: NodeName = "n1".parse().expect("a name");
         env.node("n1", &[]);
-        soft_state.open_session(&node, mpsc::channel(1).0, AgentCapabilities::default());
+        soft_state.open_session(&node, mpsc::channel(1).0, &Default::default());
         let stage = "{ run: x, resources: { cpu: 0.1 } }";
         env.submit(&format!(
             "version: 3\nname: p\nstages: {{ a: {stage}, b: {stage}, c: {stage} }}\n"
@@ -302,7 +301,7 @@ mod tests {
             env.queue(task, input(content));
         }
         let worker = WorkerKey { attempt: env.place("p-1/a", &["n1"]), rank: 0 };
-        assert_eq!(placed(&soft_state, &env.state), ["p-1/b", "p-1/c"], "a 0.2.0 agent");
+        assert_eq!(placed(&soft_state, &env.state), ["p-1/b", "p-1/c"], "before a report");
 
         let report = |free_gib: u64, is_counted: bool| {
             let project = worker.attempt.task.project.to_string();

@@ -24,8 +24,6 @@ use super::preempt::{self, PREEMPTION_INTERVAL};
 use super::prefetch::{self, PREFETCH_TIMEOUT};
 use super::running_workers::running_workers;
 use super::sharing::add_sharing_snapshot;
-use crate::agent_release::{has_agent_before_0_4, has_agent_before_0_5, has_agent_before_0_6};
-use crate::old_agents::{has_agent_before_0_3, mark_old_agents};
 use crate::requeue::Requeue;
 use crate::soft_state::LeaderSoftState;
 
@@ -214,7 +212,6 @@ pub(super) fn connected_cluster(
 ) -> ClusterSnapshot {
     let mut fleet = cluster_snapshot(state);
     add_sharing_snapshot(soft_state, state, now, &mut fleet);
-    mark_old_agents(soft_state, &mut fleet);
 
     for name in soft_state.nodes_without_session(state.nodes.keys()) {
         if let Some(node) = fleet.nodes.get_mut(name)
@@ -394,12 +391,6 @@ pub fn cluster_snapshot(state: &State) -> ClusterSnapshot {
                 input_space: None,
                 has_containers: !node.container_runtime.is_empty()
                     || !has_working_engine && engine_fault(node).is_some(),
-                refuses_forks: false,
-                has_old_agent: false,
-                has_agent_before_0_3: has_agent_before_0_3(node),
-                has_agent_before_0_4: has_agent_before_0_4(node),
-                has_agent_before_0_5: has_agent_before_0_5(node),
-                has_agent_before_0_6: has_agent_before_0_6(node),
                 arch: Arch::of_platform(&node.platform),
                 taints: node.all_taints().into_iter().cloned().collect(),
                 labels: node.all_labels(),

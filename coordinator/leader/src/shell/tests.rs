@@ -7,7 +7,6 @@ use runyard_types::{Cause, Digest, Outcome};
 
 use super::*;
 use crate::desired_set::desired_set;
-use crate::old_agents::needs_agent_0_3;
 use crate::resolve::{TaskReadiness, task_readiness};
 
 const HOST: ShellHost = ShellHost { changes_bytes_max: 7 };
@@ -96,7 +95,6 @@ fn shell_for_a_stage_is_one_plain_worker_with_its_set_up() {
     assert_eq!(spec.env[COMMAND_VARIABLE], "train $RUNYARD_PARAM_LR");
     assert_eq!((&*spec.env["RUNYARD_PARAM_LR"], &*spec.env["RUNYARD_MATRIX_SEED"]), ("0.1", "4"));
     assert_eq!(spec.shell_host, Some(wire::ShellHost { changes_bytes_max: 7 }));
-    assert!(needs_agent_0_3(&env.state, &task("t-1/train[0]")));
 }
 
 #[test]
@@ -140,7 +138,7 @@ fn shell_for_a_task_of_a_fork_has_its_inputs_files_and_limits() {
     };
     assert_eq!(spec.overlays, [overlay]);
     assert_eq!((spec.cache_scope.as_str(), spec.secrets.len()), ("default/t-1@c0ffee", 0));
-    assert!(run.policy.is_fork() && needs_agent_0_3(&env.state, &task("t-2/train")));
+    assert!(run.policy.is_fork());
 }
 
 #[test]

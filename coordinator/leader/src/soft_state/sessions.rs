@@ -24,47 +24,8 @@ pub type SessionSender = mpsc::Sender<Box<ToAgent>>;
 pub struct SessionHandle {
     pub id: u64,
     pub sender: SessionSender,
-    pub capabilities: AgentCapabilities,
-}
-
-/// Optional agent features that older agents lack.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct AgentCapabilities {
-    /// The agent can fingerprint the contents of a mount.
-    pub fingerprints_mounts: bool,
-    /// The agent can give users interactive access to its workers.
-    pub allows_exec: bool,
-    /// The agent can upgrade itself to another binary.
+    /// Whether the agent accepts an order to switch to another binary.
     pub upgrades_itself: bool,
-    /// The agent can probe connectivity to other nodes.
-    pub probes_peers: bool,
-    /// The agent fails a preparation that makes no progress.
-    pub watches_preparation: bool,
-    /// The agent starts the server of an evaluation with `server:`.
-    pub runs_evaluation_servers: bool,
-    /// The agent can make versions of captured datasets.
-    pub runs_capture_jobs: bool,
-    /// The agent can keep a fork's workers out of the caches that other runs read.
-    pub supports_cache_scopes: bool,
-    /// The agent supports version 2 of the pipeline file, the keys that were added with it, and git
-    /// lookups.
-    pub supports_pipeline_v2: bool,
-}
-
-impl From<&Hello> for AgentCapabilities {
-    fn from(hello: &Hello) -> Self {
-        Self {
-            fingerprints_mounts: hello.surveys,
-            allows_exec: hello.enters,
-            upgrades_itself: hello.upgrades,
-            probes_peers: hello.meets,
-            watches_preparation: hello.watches_preparation,
-            runs_evaluation_servers: hello.runs_evaluation_servers,
-            runs_capture_jobs: hello.runs_capture_jobs,
-            supports_cache_scopes: hello.cache_scopes,
-            supports_pipeline_v2: hello.pipeline_version >= 2,
-        }
-    }
 }
 
 /// The state of a node's connection. Times are on the [`LeaderSoftState::leadership_age_ms`] clock.
@@ -137,19 +98,15 @@ impl LeaderSoftState {
     }
 
     /// Opens a session, replacing any older session of the node, and returns its ID.
-    pub fn open_session(
-        &self,
-        node: &NodeName,
-        sender: SessionSender,
-        capabilities: AgentCapabilities,
-    ) -> u64 {
+    pub fn open_session(&self, node: &NodeName, sender: SessionSender, hello: &Hello) -> u64 {
         let now_ms = self.leadership_age_ms();
         let id = self.with_inner(|inner| {
             inner.next_session += 1;
             let id = inner.next_session;
 
             let connection = inner.connection(node, now_ms);
-            connection.session = Some(SessionHandle { id, sender, capabilities });
+            connection.session =
+                Some(SessionHandle { id, sender, upgrades_itself: hello.upgrades });
             connection.last_seen_ms = now_ms;
             connection.closed_at_ms = None;
             connection.has_sent_hello = false;
@@ -208,18 +165,6 @@ impl LeaderSoftState {
         })
     }
 
-    /// Returns the nodes with an open session whose agent cannot run all kinds of workers.
-    pub(crate) fn old_agents(&self) -> Vec<(NodeName, AgentCapabilities)> {
-        self.with_inner(|inner| {
-            let old_agents = inner.connections.iter().filter_map(|(node, connection)| {
-                let capabilities = connection.session.as_ref()?.capabilities;
-                (!capabilities.supports_cache_scopes || !capabilities.supports_pipeline_v2)
-                    .then(|| (node.clone(), capabilities))
-            });
-            old_agents.collect()
-        })
-    }
-
     /// Records a heartbeat. Returns `false` if `session_id` is not the node's open session.
     pub fn record_heartbeat(&self, node: &NodeName, session_id: u64) -> bool {
         let now_ms = self.leadership_age_ms();
@@ -272,7 +217,7 @@ mod tests {
         let comes = async {
             live.wake_controllers();
             tokio::task::yield_now().await;
-            live.open_session(&node, mpsc::channel(1).0, AgentCapabilities::default())
+            live.open_session(&node, mpsc::channel(1).0, &Hello::default())
         };
         let (met, id) = tokio::join!(biased; live.wait_for_session(&node), comes);
         assert_eq!(met.expect("it has come").id, id);

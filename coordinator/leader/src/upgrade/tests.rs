@@ -10,7 +10,7 @@ use runyard_types::{Digest, DurationMs, NodeName};
 use tokio::sync::mpsc;
 
 use super::{HEALTHY_TIMEOUT_MS, due_commands};
-use crate::soft_state::{AgentCapabilities, LeaderSoftState};
+use crate::soft_state::LeaderSoftState;
 
 const SETTLE_MS: u64 = 30_000;
 
@@ -50,7 +50,7 @@ impl UpgradeFixture {
         self.live.open_session(
             &name(node),
             send,
-            AgentCapabilities { upgrades_itself: upgrade, ..AgentCapabilities::default() },
+            &runyard_proto::agent::Hello { upgrades: upgrade, ..Default::default() },
         );
     }
 

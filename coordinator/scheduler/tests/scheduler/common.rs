@@ -295,7 +295,6 @@ impl Scenario {
             mounts: args.list("mounts").into_iter().map(str::to_owned).collect(),
             needs_container: args.get("container").is_some(),
             is_fork: false,
-            needs_new_agent: false,
             avoid: avoid.collect(),
             cached_inputs: preferred.collect(),
             max_duration_ms: args.parsed("lasts"),

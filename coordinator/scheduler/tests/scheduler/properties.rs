@@ -50,12 +50,6 @@ fn node() -> impl Strategy<Value = Node> {
             mounts: if cpu % 2 == 0 { vec!["/data".into()] } else { Vec::new() },
             has_containers: cpu % 3 == 0,
             input_space: None,
-            refuses_forks: cpu % 5 == 0,
-            has_old_agent: cpu == 6,
-            has_agent_before_0_3: false,
-            has_agent_before_0_4: false,
-            has_agent_before_0_5: false,
-            has_agent_before_0_6: false,
             arch: Some(if cpu % 4 == 1 { Arch::Aarch64 } else { Arch::X86_64 }),
             taints: if cpu == 7 { vec!["team=a".parse().expect("a taint")] } else { Vec::new() },
             labels: (cpu % 2 == 1).then(|| ("disk".into(), "nvme".into())).into_iter().collect(),
@@ -123,7 +117,6 @@ fn queue() -> impl Strategy<Value = Vec<Demand>> {
             mounts: if gang.1 == 1 { vec!["/data/rows".into()] } else { Vec::new() },
             needs_container: gang.1 == 2,
             is_fork: gang.1 == 2,
-            needs_new_agent: gang.1 == 3,
             avoid: avoid
                 .map(|(n, d)| (name(n), d.map(|d| format!("GPU-{n}-{d}"))))
                 .into_iter()
@@ -228,8 +221,6 @@ fn could_start(cluster: &ClusterSnapshot, demand: &Demand, kept: &[NodeName]) ->
             && !demand.avoid.contains(&(name.clone(), None))
             && (demand.mounts.is_empty() || !node.mounts.is_empty())
             && (!demand.needs_container || node.has_containers)
-            && !(demand.is_fork && node.refuses_forks)
-            && !(demand.needs_new_agent && node.has_old_agent)
             && (demand.nodes < 2
                 || !node.gang_exclusions.contains_key(demand.network.as_deref().unwrap_or("")))
             && node
@@ -410,7 +401,7 @@ proptest! {
                 (name.clone(), Node { cpu_used, memory_used, devices,
                     availability: Availability::Open, gang_exclusions: BTreeMap::new(), ends_in_ms: None, maintenance_in_ms: None, ..node.clone() })
             }).collect(), ..ClusterSnapshot::default() };
-            let alone = Demand { network: None, avoid: BTreeSet::new(), mounts: Vec::new(), needs_container: false, is_fork: false, needs_new_agent: false, ..demand.clone() };
+            let alone = Demand { network: None, avoid: BTreeSet::new(), mounts: Vec::new(), needs_container: false, is_fork: false, ..demand.clone() };
             let fits = runyard_scheduler::check_ever_schedulable(&cluster, &alone.resources, alone.nodes);
             let placed = schedule(&empty, std::slice::from_ref(&alone), &LIMITS).placements;
             prop_assert_eq!(fits.is_ok(), !placed.is_empty());

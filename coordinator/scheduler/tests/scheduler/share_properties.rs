@@ -56,8 +56,8 @@ fn cluster() -> impl Strategy<Value = ClusterSnapshot> {
             for (d, device) in devices.iter_mut().enumerate() {
                 device.uuid += &format!("-{n}-{d}");
             }
-            let (cpu, has_old_agent) = (CpuMilli(cpus * 1_000), cpus == 5);
-            (node_name(&format!("n-{n}")), Node { cpu, devices, has_old_agent, ..Node::default() })
+            let cpu = CpuMilli(cpus * 1_000);
+            (node_name(&format!("n-{n}")), Node { cpu, devices, ..Node::default() })
         });
         ClusterSnapshot { nodes: nodes.collect(), running, ..ClusterSnapshot::default() }
     })
@@ -80,7 +80,7 @@ fn would_take(demand: &Demand, node: &Node, device: &Device) -> Option<u32> {
     let gpu = &demand.resources.gpu;
     let is_instance = device.uuid.starts_with("MIG-");
     let size = match gpu.share {
-        Some(_) if is_instance || node.has_old_agent => return None,
+        Some(_) if is_instance => return None,
         Some(GpuShare::Thousandths(thousandths)) => u32::from(thousandths),
         Some(GpuShare::Memory(bytes)) => (bytes.0 * 1_000).div_ceil(device.memory.0) as u32,
         None if is_instance && gpu.count > 1 => return None,
@@ -190,7 +190,6 @@ proptest! {
     fn feasibility_check_matches_the_empty_fleet(cluster in cluster(), wanted in resources()) {
         let mut empty = cluster.clone();
         for node in empty.nodes.values_mut() {
-            node.has_old_agent = false;
             for device in &mut node.devices {
                 (device.holder, device.withheld_reason, device.shares) = (None, None, Vec::new());
             }

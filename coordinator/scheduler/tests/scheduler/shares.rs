@@ -140,18 +140,16 @@ fn whole_request_waits_for_a_gpu_with_the_smallest_share() {
 }
 
 #[test]
-fn share_avoids_instances_withheld_devices_and_old_agents() {
+fn share_avoids_instances_and_withheld_devices() {
     let withheld = Device { withheld_reason: Some("xid 79".into()), ..gpu(&[100]) };
-    let mut fleet = cluster(&[&[instance("2g.20gb")], &[withheld], &[gpu(&[])], &[small_gpu()]]);
-    fleet.nodes.get_mut("c").expect("a node").has_old_agent = true;
+    let fleet = cluster(&[&[instance("2g.20gb")], &[withheld], &[small_gpu()]]);
     let waits = outcome(&fleet, gigabytes(18));
     assert_eq!(
         waits.split(" + ").collect::<Vec<_>>(),
         [
             "1 node: GPUs unavailable (xid 79): none free, 1 wanted [b]",
-            "1 node: agent too old for this pipeline file (`runyard nodes upgrade`) [c]",
             "1 node: only MIG instances, which cannot be shared [a]",
-            "1 node: GPUs with at most 16 GB of memory, a share of 18 GB wanted [d]",
+            "1 node: GPUs with at most 16 GB of memory, a share of 18 GB wanted [c]",
         ]
     );
 }

@@ -95,13 +95,7 @@ impl WorkersService {
             ))
         };
 
-        let session = self.ctx.soft_state.wait_for_session(node).await.ok_or_else(not_connected)?;
-        if !session.capabilities.allows_exec {
-            return Err(Status::failed_precondition(format!(
-                "the agent on node {node} is older than this coordinator and does not support tunnels into \
-                 workers; upgrade it (its workers keep running)"
-            )));
-        }
+        self.ctx.soft_state.wait_for_session(node).await.ok_or_else(not_connected)?;
 
         let project = worker.attempt.task.project.to_string();
         let worker = worker.to_string();

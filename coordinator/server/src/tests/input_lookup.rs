@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use runyard_agents::ingest::ingest_workers;
-use runyard_leader::soft_state::AgentCapabilities;
 use runyard_proto::agent::{
     Exit, Phase, Result as WorkerResult, SurveyReport, SurveyRequest, ToAgent, WorkerReport,
     to_agent,
@@ -50,25 +49,23 @@ impl LookupFixture {
         Self { stage, stop, runs: 0 }
     }
 
-    /// Adds a node that offers `/data` and has an open session. `surveys` sets whether its agent
-    /// supports lookups.
-    async fn node(&self, name: &str, surveys: bool) -> AgentReceiver {
-        self.node_with(name, surveys, 8).await
+    /// Adds a node that offers `/data` and has an open session.
+    async fn node(&self, name: &str) -> AgentReceiver {
+        self.node_with(name, "0.6.0", 8).await
     }
 
-    /// Like `node`, with `cpus` CPUs.
-    async fn node_with(&self, name: &str, surveys: bool, cpus: u64) -> AgentReceiver {
+    /// Like `node`, with the agent's `version` and `cpus` CPUs.
+    async fn node_with(&self, name: &str, version: &str, cpus: u64) -> AgentReceiver {
         for mut command in node(name, &["/data"]) {
             if let Command::NodeHello(hello) = &mut command {
                 hello.cpu = CpuMilli(1_000 * cpus);
+                hello.version = version.into();
             }
             self.stage.propose(command).await;
         }
         let (send, told) = mpsc::channel(64);
         let (ctx, name) = (self.stage.ctx.clone(), name.parse().expect("a name"));
-        let can =
-            AgentCapabilities { fingerprints_mounts: surveys, ..AgentCapabilities::default() };
-        let session = ctx.soft_state.open_session(&name, send, can);
+        let session = ctx.soft_state.open_session(&name, send, &Default::default());
         let stop = self.stop.clone();
         // A node that is silent for ten seconds is not asked, so send heartbeats.
         drop(task::spawn("heartbeat", async move {
@@ -194,7 +191,7 @@ async fn asked(told: &mut AgentReceiver) -> SurveyRequest {
 #[tokio::test(flavor = "multi_thread")]
 async fn stage_with_mount_input_is_cached_while_mount_is_unchanged() {
     let mut scene = LookupFixture::new().await;
-    let mut told = scene.node("n1", true).await;
+    let mut told = scene.node("n1").await;
     let plan = scene.plan(READS).await;
     assert_eq!(plan.stages[0].reason, "it has not run before");
 
@@ -251,14 +248,14 @@ async fn failed_mount_lookup_queues_task_uncached_with_reason() {
     assert_eq!(*task.cache_reason, unknown(nobody));
     assert_eq!((task.state, task.content_key), (TaskState::Queued, None));
 
-    let _old = scene.node("n1", false).await;
+    let _old = scene.node_with("n1", "0.5.0", 8).await;
     let task = scene.submit(READS).await;
     let reason = scene.resolved(&task).await.cache_reason.to_string();
-    assert!(reason.starts_with(&unknown("the agent on node n1 is too old")), "{reason}");
+    assert_eq!(reason, unknown(nobody), "an outdated agent is not asked");
 
     // If one node fails the lookup, another is asked.
-    let mut second = scene.node("n2", true).await;
-    let mut third = scene.node("n3", true).await;
+    let mut second = scene.node("n2").await;
+    let mut third = scene.node("n3").await;
     let refuse = |request: SurveyRequest, refused: &str| SurveyReport {
         ticket: request.ticket,
         refused: refused.into(),
@@ -280,7 +277,7 @@ async fn failed_mount_lookup_queues_task_uncached_with_reason() {
 #[tokio::test(flavor = "multi_thread")]
 async fn matrix_shares_one_mount_lookup_and_cancelled_run_abandons_it() {
     let mut scene = LookupFixture::new().await;
-    let mut told = scene.node("n1", true).await;
+    let mut told = scene.node("n1").await;
     let many = READS.replace("run: 'true'", "run: 'true', matrix: { axes: { n: [1, 2, 3] } }");
     scene.submit(&many).await;
     scene.answer(asked(&mut told).await, "rows").await;
@@ -314,7 +311,7 @@ async fn matrix_shares_one_mount_lookup_and_cancelled_run_abandons_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn stages_arriving_during_mount_lookup_share_the_next_lookup() {
     let mut scene = LookupFixture::new().await;
-    let mut told = scene.node("n1", true).await;
+    let mut told = scene.node("n1").await;
     let first = scene.submit(READS).await;
     let request = asked(&mut told).await;
     let mut others = Vec::new();
@@ -335,8 +332,8 @@ async fn stages_arriving_during_mount_lookup_share_the_next_lookup() {
 #[tokio::test(flavor = "multi_thread")]
 async fn mount_lookup_skips_nodes_that_cannot_run_the_stage() {
     let mut scene = LookupFixture::new().await;
-    let _small = scene.node_with("n1", true, 1).await;
-    let mut large = scene.node_with("n2", true, 8).await;
+    let _small = scene.node_with("n1", "0.6.0", 1).await;
+    let mut large = scene.node_with("n2", "0.6.0", 8).await;
     let large_stage = READS.replace("run: 'true'", "run: 'true', resources: { cpu: 4 }");
     let task = scene.submit(&large_stage).await;
     // The data is on a local disk, but the small node's copy is irrelevant.
@@ -347,8 +344,8 @@ async fn mount_lookup_skips_nodes_that_cannot_run_the_stage() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_local_mount_is_cacheable_only_if_identical_on_all_nodes() {
     let mut scene = LookupFixture::new().await;
-    let mut first = scene.node("n1", true).await;
-    let mut second = scene.node("n2", true).await;
+    let mut first = scene.node("n1").await;
+    let mut second = scene.node("n2").await;
     let differs = "cannot determine whether `mount:/data/rows` has changed: its contents differ between node n2 and node n1";
     for (other, reason) in [("rows", "it has not run before"), ("new rows", differs)] {
         let task = scene.submit(READS).await;
@@ -364,8 +361,8 @@ async fn node_local_mount_is_cacheable_only_if_identical_on_all_nodes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn image_lookup_fails_over_to_another_node_if_registry_is_unreachable() {
     let mut scene = LookupFixture::new().await;
-    let mut first = scene.node("n1", true).await;
-    let mut second = scene.node("n2", true).await;
+    let mut first = scene.node("n1").await;
+    let mut second = scene.node("n2").await;
     scene.containers(&["n1", "n2"]).await;
     let task = scene.submit(IN_IMAGE).await;
     let request = asked(&mut first).await;
@@ -393,8 +390,8 @@ fn has_resolved_image(task: &Task) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn local_image_lookup_retries_same_node_after_transient_error() {
     let mut scene = LookupFixture::new().await;
-    let mut first = scene.node("n1", true).await;
-    let mut second = scene.node("n2", true).await;
+    let mut first = scene.node("n1").await;
+    let mut second = scene.node("n2").await;
     scene.containers(&["n1", "n2"]).await;
     let task = scene.submit(&IN_IMAGE.replace("python:3.12", "localhost/own")).await;
     scene.tell(transient_failure_report(asked(&mut first).await)).await;
@@ -407,8 +404,8 @@ async fn local_image_lookup_retries_same_node_after_transient_error() {
 #[tokio::test(flavor = "multi_thread")]
 async fn locally_built_image_must_be_identical_on_all_nodes() {
     let mut scene = LookupFixture::new().await;
-    let mut first = scene.node("n1", true).await;
-    let mut second = scene.node("n2", true).await;
+    let mut first = scene.node("n1").await;
+    let mut second = scene.node("n2").await;
     scene.containers(&["n1", "n2"]).await;
     let task = scene.submit(&IN_IMAGE.replace("python:3.12", "localhost/own")).await;
     scene.tell(found(asked(&mut first).await, "a build")).await;

@@ -384,7 +384,7 @@ async fn add_node(stage: &TestServer) {
         name: name.clone(),
         boot_id: "boot".to_owned(),
         session_counter: 1,
-        version: "0.1.0".to_owned(),
+        version: runyard_support::VERSION.to_owned(),
         cpu: CpuMilli(8_000),
         memory: ByteSize(64 << 30),
         devices: vec![device(0), device(1)],

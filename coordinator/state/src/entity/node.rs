@@ -16,6 +16,9 @@ use crate::wording::Wording;
 /// The label that `deploy/slurm` gives a node, which also marks a job without a time limit.
 const SLURM_JOB_LABEL: &str = "slurm-job";
 
+/// The oldest release whose agents get new work. `apply` must not use it, because releases raise it.
+const OLDEST_AGENT: ReleaseVersion = ReleaseVersion(0, 6, 0);
+
 /// A host that runs an agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
@@ -158,10 +161,27 @@ impl Node {
     /// Returns why the node gets no new work even if it is ready and open: an outdated agent or a
     /// health problem.
     pub fn unavailable_reason(&self) -> Option<String> {
-        self.unavailable_reason_in(Wording::Current)
+        let outdated = self.has_outdated_agent().then(|| {
+            let (version, minimum) = (&self.version, self.unmet_min_version.unwrap_or(OLDEST_AGENT));
+            format!(
+                "its agent has version {version}, and the minimum is {}; run `runyard nodes upgrade`",
+                minimum.max(OLDEST_AGENT)
+            )
+        });
+        outdated.or_else(|| self.unavailable_reason_in(Wording::Current))
     }
 
-    /// Returns why the node gets no new work, in the `wording` that `apply` must store.
+    /// Returns whether the agent is too old for new work of any kind. It keeps its workers and routes.
+    pub fn has_outdated_agent(&self) -> bool {
+        self.has_agent_before(OLDEST_AGENT)
+    }
+
+    /// Returns whether the agent has reported a version below `release`.
+    pub fn has_agent_before(&self, release: ReleaseVersion) -> bool {
+        ReleaseVersion::parse(&self.version).is_some_and(|version| version < release)
+    }
+
+    /// Returns the reason that the state records, in the `wording` that `apply` must store.
     pub(crate) fn unavailable_reason_in(&self, wording: Wording) -> Option<String> {
         let outdated =
             self.unmet_min_version.map(|minimum| wording.agent_outdated(&self.version, minimum));

@@ -1,6 +1,6 @@
 //! Tests workers that share a device: allocation, release, accounting and the state version.
 
-use runyard_state::{Command, CommandError, Placement, WorkerPlacement, needs_new_agent};
+use runyard_state::{Command, CommandError, Placement, WorkerPlacement};
 use runyard_types::{AttemptKey, Outcome, TimestampMs};
 
 use super::ci::{connected, fork};
@@ -90,7 +90,6 @@ fn parts_of_a_gpu_need_a_finalized_cluster_and_a_new_agent() {
         assert!(error.contains("runyard cluster finalize"), "{error}");
         env.finalize();
         env.submit(&text);
-        assert!(needs_new_agent(&env.state, env.task("s-1/a")));
     }
 }
 

@@ -291,6 +291,7 @@ async fn check_nodes(client: &Client, checks: &mut Vec<HostCheck>) {
             remedy,
         ),
     });
+    checks.extend(super::node::check_health(&nodes));
     if !unhealthy_devices.is_empty() {
         checks.push(HostCheck::fail("devices", unhealthy_devices.join("; "), remedy));
     }

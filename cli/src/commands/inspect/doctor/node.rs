@@ -1,6 +1,8 @@
 //! The checks of `runyard doctor --node`: the coordinator's view of the node, and the agent's
 //! checks of its host.
 
+use std::collections::BTreeMap;
+
 use runyard_client::{Client, request_once};
 use runyard_errors::{CliErrorKind, Result};
 use runyard_output::{age, bytes, count};
@@ -32,6 +34,7 @@ pub(super) fn coordinator_checks(
 ) -> Vec<HostCheck> {
     let name = &node.name;
     let mut checks = vec![check_liveness(node, now_ms), check_eligibility(node)];
+    checks.extend(check_health(std::slice::from_ref(node)));
     checks.push(match node.version.as_str() {
         version if version == coordinator_version => HostCheck::ok("version", version),
         version => HostCheck::warn(
@@ -134,6 +137,22 @@ fn check_eligibility(node: &v1::Node) -> HostCheck {
     )
 }
 
+/// Returns a warning for each problem that ready nodes have, such as an outdated agent.
+pub(super) fn check_health(nodes: &[v1::Node]) -> Vec<HostCheck> {
+    let mut names_by_problem: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for node in nodes {
+        if node.liveness == Liveness::Ready && !is_healthy(&node.health) {
+            names_by_problem.entry(&node.health).or_default().push(&node.name);
+        }
+    }
+
+    let warning = |(problem, names): (&str, Vec<&str>)| {
+        let finding = format!("{}: {problem}", names.join(", "));
+        HostCheck::warn("health", finding, "run `runyard nodes get NAME` for details")
+    };
+    names_by_problem.into_iter().map(warning).collect()
+}
+
 fn check_isolation(node: &v1::Node) -> HostCheck {
     // The agent includes `WEAKER` in its report when its isolation guarantees are reduced.
     match (node.isolation.is_empty(), !node.isolation.contains("WEAKER")) {
@@ -189,6 +208,23 @@ mod tests {
             coordinator_checks(node, "1.0", 20_000).into_iter().chain([check_isolation(node)]);
         let bad = all.chain(check_devices(node)).filter(|check| check.state != "ok");
         bad.map(|check| check.name).collect()
+    }
+
+    #[test]
+    fn ready_nodes_with_the_same_problem_share_a_warning() {
+        let old = "its agent has version 0.5.0, and the minimum is 0.6.0";
+        let nodes =
+            [("a", "ready", old), ("b", "ready", ""), ("c", "lost", old), ("d", "ready", old)];
+        let nodes = nodes.map(|(name, liveness, health)| v1::Node {
+            name: name.into(),
+            liveness: liveness.into(),
+            health: health.into(),
+            ..Default::default()
+        });
+
+        let findings: Vec<_> = check_health(&nodes).into_iter().map(|check| check.found).collect();
+        assert_eq!(findings, [format!("a, d: {old}")]);
+        assert!(wrong(&nodes[0]).contains(&"health".to_owned()));
     }
 
     #[test]

@@ -4,10 +4,9 @@ use bytes::Bytes;
 use runyard_blobs::tree::{ContentRef, TreeBuilder};
 use runyard_blobs::{BlobStore, Chunk, RelPath};
 use runyard_capture_job::{CaptureJob, ChunkStore};
-use runyard_leader::soft_state::AgentCapabilities;
 use runyard_proto::agent::{CaptureJobResult, CheckReport, ToAgent, to_agent};
 use runyard_transport::task;
-use runyard_types::{Digest, DurationMs, LabelSettings, NodeName};
+use runyard_types::{Digest, DurationMs, NodeName};
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -33,19 +32,14 @@ fn name(node: &str) -> NodeName {
     node.parse().expect("a name")
 }
 
-fn open_session(
-    ctx: &ControllerContext,
-    node: &str,
-    runs_capture_jobs: bool,
-) -> mpsc::Receiver<Box<ToAgent>> {
+fn open_session(ctx: &ControllerContext, node: &str) -> mpsc::Receiver<Box<ToAgent>> {
     let (sender, messages) = mpsc::channel(8);
-    let capabilities = AgentCapabilities { runs_capture_jobs, ..Default::default() };
-    ctx.soft_state.open_session(&name(node), sender, capabilities);
+    ctx.soft_state.open_session(&name(node), sender, &Default::default());
     messages
 }
 
 pub(super) fn connect(ctx: &ControllerContext, node: &str) {
-    let mut messages = open_session(ctx, node, true);
+    let mut messages = open_session(ctx, node);
     let (store, reports) = (ctx.store.clone(), ctx.check_reports.clone());
     drop(task::spawn("agent", async move {
         while let Some(message) = messages.recv().await {
@@ -67,23 +61,27 @@ pub(super) fn connect(ctx: &ControllerContext, node: &str) {
 }
 
 #[tokio::test]
-async fn job_skips_older_and_disconnected_agents() {
+async fn job_skips_outdated_and_disconnected_agents() {
     let fixture = Fixture::start(|_| {}).await;
     let (ctx, project) = (&fixture.0.ctx, key().0);
     ctx.soft_state.grant_project(&name("n2"), &project);
 
-    let _older = open_session(ctx, "n2", false);
+    ctx.soft_state.grant_project(&name("old"), &project);
+    let _outdated = open_session(ctx, "old");
     assert_eq!(candidates(ctx, &project), [name("n1")]);
 
-    drop(open_session(ctx, "n2", true));
+    drop(open_session(ctx, "n2"));
     assert_eq!(candidates(ctx, &project), [name("n2"), name("n1")]);
     fixture.upload(1, &[request("a", 10)]).await;
     fixture.commit(None).await.expect("committed");
     assert_eq!(fixture.counts().await, (1, 0));
 
     assert_eq!(missing_agent(ctx, &project), None);
-    let _all_older = ["n1", "n2"].map(|node| open_session(ctx, node, false));
-    assert!(missing_agent(ctx, &project).is_some_and(|problem| problem.contains("0.4.0")));
+    for node in ["n1", "n2"].map(name) {
+        let session = ctx.soft_state.session(&node).expect("it is connected");
+        ctx.soft_state.close_session(&node, session.id);
+    }
+    assert!(missing_agent(ctx, &project).is_some_and(|problem| problem.contains("upgrade")));
 }
 
 #[tokio::test]
@@ -102,33 +100,7 @@ async fn only_what_an_agent_added_must_be_complete() {
 }
 
 #[tokio::test]
-async fn job_skips_an_agent_that_would_ignore_within() {
-    let labels = LabelSettings { delay: DurationMs(1), default: None, within: Some(DurationMs(1)) };
-    let fixture = Fixture::start(|capture| capture.settings.labels = Some(labels)).await;
-
-    let _older = open_session(&fixture.0.ctx, "n2", true);
-    assert!(!candidates(&fixture.0.ctx, &key().0).contains(&name("n2")));
-}
-
-#[tokio::test]
-async fn withdrawals_wait_for_an_agent_that_would_not_store_them_as_rows() {
-    let segment = runyard_state::entity::PendingSegment {
-        blob: Digest::of(b"rows"),
-        bytes: 1,
-        records: 1,
-        newest: Default::default(),
-        received_at: DurationMs(0),
-        replaces: false,
-        prunes: true,
-    };
-    let fixture = Fixture::start(|it| it.pending = vec![segment]).await;
-
-    let _older = open_session(&fixture.0.ctx, "n2", true);
-    assert!(!candidates(&fixture.0.ctx, &key().0).contains(&name("n2")));
-}
-
-#[tokio::test]
-async fn replacement_has_a_job_of_its_own_on_a_new_agent() {
+async fn replacement_has_a_job_of_its_own() {
     let segment = |replaces| runyard_state::entity::PendingSegment {
         blob: Digest::of(b"rows"),
         bytes: 1,
@@ -140,7 +112,4 @@ async fn replacement_has_a_job_of_its_own_on_a_new_agent() {
     };
     let fixture = Fixture::start(|it| it.pending = [true, true, false].map(segment).into()).await;
     assert_eq!(batch(&fixture.basis().await.capture).len(), 2);
-
-    let _older = open_session(&fixture.0.ctx, "n2", true);
-    assert!(!candidates(&fixture.0.ctx, &key().0).contains(&name("n2")));
 }

@@ -15,10 +15,10 @@ use runyard_state::{
 use runyard_test_state::StateFixture;
 use runyard_types::{AttemptKey, Cause, NodeName, Outcome, ProjectName, TaskKey, WorkerKey};
 
+use super::routes;
 use crate::deploy::deployment_commands;
 use crate::drain::due_evictions;
 use crate::release::NoSnapshots;
-use crate::routes::routes;
 use crate::scheduling::demands::ready_demands;
 use crate::scheduling::placement::cluster_snapshot;
 use crate::soft_state::LeaderSoftState;

@@ -5,15 +5,13 @@ use runyard_state::entity::TaskState;
 
 use super::fleet::Fleet;
 use crate::preparation_timeout::PREPARE_MS_MAX;
-use crate::soft_state::AgentCapabilities;
 
 #[test]
 fn rollout_outlasts_a_long_download_only_if_the_agent_watches_it() {
     for watches_preparation in [true, false] {
         let mut fleet = Fleet::with_gpus(&[1]);
-        let capabilities = AgentCapabilities { watches_preparation, ..Default::default() };
         let sender = tokio::sync::mpsc::channel(1).0;
-        fleet.soft_state.open_session(&"n1".parse().unwrap(), sender, capabilities);
+        fleet.soft_state.open_session(&"n1".parse().unwrap(), sender, &Default::default());
         let task = fleet.submit("new", "replicas: 1");
         fleet.run_until(|fleet| {
             let mut tasks = fleet.env.state.tasks.values();

@@ -5,8 +5,8 @@ use runyard_state::{Command, RevisionStep, RevisionUpdate};
 use runyard_types::TaskKey;
 
 use super::fleet::Fleet;
+use super::routes;
 use crate::deploy::commands::{advance_command, update_command};
-use crate::routes::routes;
 
 fn keys(rollout: &str) -> String {
     format!("capture: {{ to: traffic }}, rollout: {{ replay: 5, {rollout} }}")

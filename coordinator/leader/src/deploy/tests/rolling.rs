@@ -172,7 +172,7 @@ fn shadow_with_too_few_replicas_gets_fewer_copies() {
     fleet.submit("new", keys);
     fleet.run_until(|fleet| fleet.has_state(2, Canary));
 
-    assert_eq!(crate::routes::routes(&fleet.env.state)[0].revisions[1].mirror_permille, 333);
+    assert_eq!(super::routes(&fleet.env.state)[0].revisions[1].mirror_permille, 333);
 }
 
 #[test]

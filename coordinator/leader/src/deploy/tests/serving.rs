@@ -1,12 +1,11 @@
-//! Tests autoscaling during a rollout, and what gateways of release 0.1.0 receive.
+//! Tests autoscaling during a rollout, and what old gateways receive.
 
 use runyard_pipeline::Autoscale;
-use runyard_proto::agent::{DesiredWorker, WorkerSpec};
-use runyard_state::RevisionUpdate;
+use runyard_state::{ApiKeyChange, ChangeProjectKeys, RevisionUpdate};
 
 use super::*;
 use crate::deploy::autoscale::scale_command;
-use crate::old_agents::hide_serving_features;
+use crate::routes::{check_gateways_support_project_keys, deployment_urls, gateways};
 
 fn autoscaled(states: &[RevisionState]) -> Deployment {
     let rule =
@@ -56,17 +55,38 @@ fn revision_scales_to_zero_only_when_every_gateway_reports_no_load() {
     assert_eq!(replicas(&live, &deployment), [0]);
 }
 
+fn with_gateway_of(version: &str) -> runyard_test_state::StateFixture {
+    let mut env = runyard_test_state::StateFixture::finalized();
+    env.state = state(&Deployment { api_keys: Some(BTreeMap::new()), ..promoted() });
+    env.state.version = runyard_state::STATE_VERSION;
+    env.set_agent_version("gateway", version);
+    env
+}
+
 #[test]
-fn old_agent_gets_neither_a_route_with_keys_nor_deployment_variables() {
-    let deployment = Deployment { api_keys: Some(BTreeMap::new()), ..promoted() };
-    let mut set = desired_set::desired_set(&state(&deployment), 9, 1, &gateway());
-    let env = ["A", "RUNYARD_DEPLOYMENT_A", "RUNYARD_REVISION_A"].map(|it| (it.into(), "1".into()));
-    let spec = Some(WorkerSpec { env: env.into(), ..Default::default() });
-    set.workers.push(DesiredWorker { spec, ..Default::default() });
-    assert!(set.routes[0].requires_key);
-    hide_serving_features(&mut set, Default::default());
-    assert_eq!(
-        (set.routes.len(), set.workers[0].spec.as_ref().map(|it| it.env.len())),
-        (0, Some(1))
-    );
+fn only_a_gateway_that_ignores_keys_loses_its_routes() {
+    for (version, count) in [("0.1.0", 0), ("0.2.0", 1), ("0.5.0", 1), ("0.6.0", 1)] {
+        let state = with_gateway_of(version).state;
+        let routes = desired_set::desired_set(&state, 9, 1, &gateway()).routes;
+        assert!(routes.iter().all(|route| route.requires_key));
+
+        let urls = deployment_urls(&state, &promoted());
+        assert_eq!([routes.len(), urls.len(), gateways(&state).count()], [count; 3], "{version}");
+    }
+}
+
+#[test]
+fn gateway_that_would_leak_a_projects_key_gets_none_of_its_routes() {
+    for (version, is_safe) in [("0.5.0", false), ("0.6.0", true)] {
+        let mut env = with_gateway_of(version);
+        assert_eq!(check_gateways_support_project_keys(&env.state).is_ok(), is_safe);
+
+        let (name, hash) = ("web".parse().expect("a name"), Digest::of(b"key"));
+        env.ok(Command::ChangeProjectKeys(ChangeProjectKeys {
+            project: promoted().project,
+            change: ApiKeyChange::Add { name, hash, rate: None, before_deploy: true },
+            principal: "ada".into(),
+        }));
+        assert_eq!(routes(&env.state).len(), usize::from(is_safe), "{version}");
+    }
 }

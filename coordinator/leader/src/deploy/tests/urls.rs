@@ -4,7 +4,6 @@ use runyard_state::entity::RevisionRelease;
 use runyard_types::Protocol;
 
 use super::*;
-use crate::routes::routes;
 
 /// Returns a serving deployment that was created at `created_ms`.
 fn created(project: &str, name: &str, created_ms: u64) -> Deployment {
@@ -15,7 +14,7 @@ fn created(project: &str, name: &str, created_ms: u64) -> Deployment {
 }
 
 fn routes_of(deployments: [Deployment; 2]) -> Vec<Route> {
-    let mut state = State::default();
+    let mut state = state(&deployments[0]);
     for deployment in deployments {
         let key = (deployment.project.clone(), deployment.name.clone());
         state.deployments.insert_mut(key, deployment.into());

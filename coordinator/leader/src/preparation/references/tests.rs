@@ -9,7 +9,6 @@ use runyard_test_state::{StateFixture, task};
 use runyard_types::{Outcome, ProjectName, TimestampMs};
 
 use super::*;
-use crate::old_agents::needs_agent_0_3;
 use crate::preparation::{PreparationReadiness, StageOutlooks, preparation_readiness};
 
 const CHAMPION: &str = "model://m@champion";
@@ -117,8 +116,6 @@ fn each_run_keeps_the_champion_of_its_start_and_has_its_own_cache_key() {
     let run = env.state.run(&project(), &"t-2".parse().expect("a name")).expect("it exists");
     let stage = run.pipeline.stage("i.check").expect("it exists");
     assert_eq!(crate::stage_spec::include_patterns(stage, &second.inputs[1].name), ["*.csv"]);
-    assert!(needs_agent_0_3(&env.state, &task("t-2/i.check")));
-    assert!(!needs_agent_0_3(&env.state, &task("t-2/a")));
 }
 
 #[test]

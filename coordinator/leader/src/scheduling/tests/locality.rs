@@ -7,8 +7,8 @@ use runyard_test_state::StateFixture;
 use runyard_types::{Cause, Digest, NodeName, Outcome, ProjectName, WorkerKey};
 use tokio::sync::mpsc;
 
+use crate::LeaderSoftState;
 use crate::scheduling::placement::place_queued_tasks;
-use crate::{AgentCapabilities, LeaderSoftState};
 
 const GIB: u64 = 1 << 30;
 const FILE: &str = "version: 3
@@ -42,8 +42,7 @@ fn cluster(gpus: &[u32]) -> (StateFixture, LeaderSoftState) {
 }
 
 fn connect(soft_state: &LeaderSoftState, name: &str) {
-    let capabilities = AgentCapabilities { supports_pipeline_v2: true, ..Default::default() };
-    soft_state.open_session(&node(name), mpsc::channel(1).0, capabilities);
+    soft_state.open_session(&node(name), mpsc::channel(1).0, &Default::default());
     let input_space = Some(InputSpace { free_bytes: 1_000 * GIB, ..Default::default() });
     soft_state.set_health(&node(name), NodeHealth { input_space, ..Default::default() });
 }

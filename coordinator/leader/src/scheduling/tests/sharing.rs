@@ -10,11 +10,11 @@ use runyard_state::{
 use runyard_test_state::{StateFixture, task};
 use runyard_types::{AttemptKey, Cause, DurationMs, Outcome, ProjectName};
 
+use crate::LeaderSoftState;
 use crate::scheduling::demands::ready_demands;
 use crate::scheduling::placement::{connected_cluster, place_queued_tasks};
 use crate::scheduling::preempt::preemption_commands;
 use crate::scheduling::queue_report::queue_report;
-use crate::{AgentCapabilities, LeaderSoftState};
 
 /// A cluster with one node of 8 CPUs.
 struct SharedCluster {
@@ -24,8 +24,11 @@ struct SharedCluster {
 
 fn new_leader() -> LeaderSoftState {
     let live = LeaderSoftState::with_clock(|| 0);
-    let can = AgentCapabilities { supports_pipeline_v2: true, ..AgentCapabilities::default() };
-    live.open_session(&"n1".parse().expect("a name"), tokio::sync::mpsc::channel(1).0, can);
+    live.open_session(
+        &"n1".parse().expect("a name"),
+        tokio::sync::mpsc::channel(1).0,
+        &Default::default(),
+    );
     live
 }
 

@@ -6,7 +6,6 @@ use runyard_state::SaveCheckpoint;
 use super::*;
 use crate::desired_set::desired_set;
 use crate::metric_summary::{checkpoint_summary, complete_result};
-use crate::old_agents::needs_agent_0_3;
 
 /// Returns a sweep of two trials with further settings of its metric and of the sweep.
 fn scored_file(metric: &str, tune: &str) -> String {
@@ -133,10 +132,8 @@ fn evaluation_after_the_checkpoint_is_inherited_but_lost_work_is_not_the_best() 
 }
 
 #[test]
-fn new_settings_avoid_old_agents_and_results_without_their_summary() {
+fn new_settings_avoid_results_without_their_summary() {
     let mut it = SweepCluster::new(&scored_file("", ""));
-    let needs_new_agent = |it: &SweepCluster| needs_agent_0_3(&it.env.state, &it.task("s[0]").key);
-    assert!(!needs_new_agent(&it));
 
     let mut keys = vec![it.content_key("s[0]")];
     for (run, text) in [
@@ -145,7 +142,7 @@ fn new_settings_avoid_old_agents_and_results_without_their_summary() {
         ("p-4", scored_file("", ", early-stop: { by: reports }")),
     ] {
         it.submit_next(run, &text);
-        assert!(needs_new_agent(&it) && !keys.contains(&it.content_key("s[0]")), "{text}");
+        assert!(!keys.contains(&it.content_key("s[0]")), "{text}");
         keys.push(it.content_key("s[0]"));
     }
 

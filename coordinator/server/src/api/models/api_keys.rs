@@ -1,8 +1,6 @@
 //! Lists and changes the API keys of a deployment or a project.
 
-use runyard_leader::routes::{
-    check_gateways_support, check_gateways_support_project_keys, gateways_keeping_keys,
-};
+use runyard_leader::routes::{check_gateways_support_project_keys, gateways_keeping_keys};
 use runyard_proto::v1;
 use runyard_requests::auth::authentication::Principal;
 use runyard_requests::grpc_status::proposal_status;
@@ -62,13 +60,10 @@ pub(super) fn parse_addition(
     ctx: &ServerContext,
     request: &v1::AddApiKeyRequest,
 ) -> Result<ApiKeyChange, Status> {
-    let view = ctx.replicated.local_view();
-    let support = if request.project_wide {
-        check_gateways_support_project_keys(&view.state)
-    } else {
-        check_gateways_support(&view.state, "API keys")
-    };
-    support.map_err(Status::failed_precondition)?;
+    if request.project_wide {
+        check_gateways_support_project_keys(&ctx.replicated.local_view().state)
+            .map_err(Status::failed_precondition)?;
+    }
 
     let hash = Digest::parse(&request.digest)
         .map_err(|_| Status::invalid_argument("`digest` must be the BLAKE3 digest of the key"))?;

@@ -1,7 +1,6 @@
 //! Converts what a deployment captures to a response message.
 
 use runyard_controllers::capture::missing_agent;
-use runyard_leader::routes::capture_warning;
 use runyard_proto::v1;
 use runyard_requests::admission::storage_quota::check_storage_quota;
 use runyard_state::State;
@@ -25,7 +24,7 @@ pub(super) fn status(
 
     let capture_key = (capture.project.clone(), settings.to.clone());
     let mut warnings = ctx.capture_writer.warnings(&capture_key, settings.key.as_deref());
-    warnings.extend(capture_warning(state).into_iter().chain(unmatched_drop(capture)));
+    warnings.extend(unmatched_drop(capture));
 
     Some(v1::CaptureStatus {
         dataset: settings.to.to_string(),

@@ -3,7 +3,6 @@
 pub(super) mod predict;
 
 use runyard_leader::deploy::held_gpus::held_gpus;
-use runyard_leader::old_agents::mark_old_agents;
 use runyard_leader::scheduling::end_times::RequiredTime;
 use runyard_leader::scheduling::placement::{cluster_snapshot, without_allocations};
 use runyard_leader::stage_spec;
@@ -11,7 +10,6 @@ use runyard_pipeline::{FanOut, Input, Source, expand_matrix};
 use runyard_proto::v1::{PlanResponse, PlannedStage, SubmitRequest};
 use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_scheduler::{Demand, PassOptions, schedule};
-use runyard_state::stage_uses_v4_features;
 use runyard_transport::task::blocking;
 use tonic::Status;
 
@@ -47,8 +45,7 @@ fn build_plan(
     submission.warnings.extend(submit::describe_uncached_upstream(ctx, &submission, request)?);
 
     // Compute placements on the current nodes as if they were empty.
-    let mut nodes = without_allocations(cluster_snapshot(&view.state));
-    mark_old_agents(&ctx.soft_state, &mut nodes);
+    let nodes = without_allocations(cluster_snapshot(&view.state));
     // The run has no number yet, so use a placeholder.
     let run_name =
         runyard_types::RunName { pipeline: submission.pipeline.name.clone(), number: u64::MAX };
@@ -99,7 +96,6 @@ fn build_plan(
                 network: stage.network.clone(),
                 mounts: stage.inputs.values().filter_map(mount_path).collect(),
                 needs_container: stage.definitions().any(|it| it.image.is_some()),
-                needs_new_agent: stage_uses_v4_features(&submission.pipeline, stage),
                 max_duration_ms: required_time.ms,
                 unsaved_ms: required_time.unsaved_ms,
                 ..Demand::new(key, stage.resources.clone())

@@ -16,7 +16,6 @@ use std::sync::Arc;
 
 use runyard_history::run_trigger::waiting_for;
 use runyard_leader::deploy::held_gpus::{held_gpus, priority_remedy};
-use runyard_leader::old_agents::mark_old_agents;
 use runyard_leader::permissions::check_owner_may_submit;
 use runyard_leader::scheduling::demands::{demand, queue_including_task};
 use runyard_leader::scheduling::input_space::add_input_space;
@@ -225,7 +224,6 @@ fn explain_queued(state: &State, ctx: WhyContext<'_>, task: &Task, response: &mu
     }
 
     let mut cluster = cluster_snapshot_with_holders(state, grants);
-    mark_old_agents(soft_state, &mut cluster);
     add_sharing_snapshot(soft_state, state, now, &mut cluster);
     let mut queue = queue_including_task(state, now, &task.key);
     add_input_space(soft_state, state, &mut cluster.nodes, &mut queue);
