@@ -30,7 +30,7 @@ CHECKS: dict[str, tuple[Callable[[Checks], str], str]] = {
     "stage-user": (Checks.stage_user, "let the stage user write there, or change that variable for the agent; the node also needs `python3`"),
     "devices": (Checks.devices, "run `nvidia-smi` as the stage user; docs/reference/health.md explains each fault of a GPU"),
     "second-gpu": (Checks.second_gpu, "report it; until then, give each stage all GPUs, because two stages could use the same one"),
-    "ad-hoc": (Checks.ad_hoc, "try `runyard run --pipeline-version 3`, and report it"),
+    "ad-hoc": (Checks.ad_hoc, "report it"),
     "telemetry": (Checks.telemetry, "stop other programs on the GPU and check again; if it persists, report it with `nvidia-smi -q`"),
     "container": (Checks.container, "install the NVIDIA Container Toolkit and generate its CDI file, as in docs/reference/host-setup.md"),
     "data-loader": (Checks.data_loader, "use --venv with a PyTorch for this driver; if a worker failed, check TMPDIR and the size of /dev/shm"),

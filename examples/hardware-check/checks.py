@@ -129,8 +129,7 @@ class Checks:
         expect_own_gpus(report, 1)
         if self.cluster.attempts(run)[-1]["workers"][0]["node"] != self.cluster.node_name:
             raise NotChecked("a command cannot select a node, and this one succeeded on another")
-        advice = "" if report["variable"].isdigit() else "; it gets a UUID, so give vLLM and DeepSpeed `--pipeline-version 3`"
-        return f"`run --gpus 1 -- COMMAND` saw exactly its GPU{advice}"
+        return "`run --gpus 1 -- COMMAND` saw exactly its GPU"
 
     def require_room(self) -> None:
         self.gpus()

@@ -79,13 +79,9 @@ if attempt == 2 and os.environ.get("AGAIN"):
 "#;
 
 /// Writes a project with one stage for each of `stages`: its name, pattern and further keys.
-fn submit(
-    cluster: &Cluster,
-    version: u32,
-    stages: &[(&str, &str, &str)],
-) -> (String, StageBarrier) {
-    let (folder, hold) = (cluster.folder(&format!("train{version}")), cluster.hold());
-    let mut pipeline = format!("version: {version}\nname: train{version}\nstages:\n");
+fn submit(cluster: &Cluster, stages: &[(&str, &str, &str)]) -> (String, StageBarrier) {
+    let (folder, hold) = (cluster.folder("train"), cluster.hold());
+    let mut pipeline = "version: 3\nname: train\nstages:\n".to_owned();
     for (name, kind, more) in stages {
         pipeline += &format!(
             "  {name}:\n    run: python3 -S train.py {kind}\n    checkpoint: out/\n    \
@@ -116,8 +112,7 @@ fn stages_resume_from_checkpoints_written_in_place() {
     ];
     // The agent's `tracker` tests cover the patterns of the last three.
     let stages = &stages[..runyard_testkit::case_count(3, 6).min(6) as usize];
-    let (run, hold) = submit(&cluster, 2, stages);
-    let (old_run, _old_hold) = submit(&cluster, 1, &stages[..1]);
+    let (run, hold) = submit(&cluster, stages);
     let log = |stage: &str| {
         let target = format!("{run}/{stage}");
         cluster.cli(cluster.root(), &["logs", &target, "--no-follow"]).stdout
@@ -140,13 +135,6 @@ fn stages_resume_from_checkpoints_written_in_place() {
             }
         };
         stages.iter().all(|(name, ..)| has_saved(name)).then_some(()).ok_or(now.to_string())
-    });
-
-    // Version 1 saves none of this, and says so while the stage runs.
-    wait_for("a warning", OVER, || {
-        let said = cluster.cli(cluster.root(), &["watch", &old_run, "--timeout", "1s"]).stderr;
-        let is_warned = said.contains("not being saved") && said.contains("`version: 3`");
-        is_warned.then_some(()).ok_or(said)
     });
 
     hold.release();

@@ -156,7 +156,7 @@ stages:
 "#;
 
 #[test]
-fn version_3_reruns_only_the_stages_with_nothing_to_restore() {
+fn only_the_stages_with_nothing_to_restore_run_again() {
     let cluster = Cluster::shared(env!("CARGO_BIN_EXE_runyard"));
     let folder = cluster.folder("publish");
     write_files(&folder, &[("runyard.yaml", PUBLISH)]);

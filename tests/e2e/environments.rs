@@ -137,6 +137,4 @@ fn setup_py_project_reruns_and_rebuilds_only_for_what_it_depends_on() {
     assert!(line.expect("it ran").contains("1.17.0") && plan.contains("deps.txt"), "{plan}");
     let (plan, _) = run(&[("requirements.txt", "-e .[web]")]);
     assert!(plan.contains("requirements.txt") && !plan.contains("gone"), "{plan}");
-    let (plan, _) = run(&[("runyard.yaml", &pipeline.replace("version: 3", "version: 2"))]);
-    assert!(plan.contains("prompt.txt"), "{plan}");
 }

@@ -56,3 +56,13 @@ fn first_pipeline_runs_take_the_adhoc_result_until_a_file_changes() {
     // A training gives the very files that were taken from the ad hoc run.
     assert!(cli("describe toy-4").stdout.contains("same as model://toy@1"));
 }
+
+#[test]
+fn command_that_crashes_before_a_pipe_fails() {
+    let cluster = Cluster::shared(BINARY);
+    let folder = cluster.folder("crash");
+    write_files(&folder, &[("train.sh", "echo epoch 1 > model.pt; echo MemoryError; exit 1")]);
+    let output = cluster.cli(&folder, &["run", "--", "sh train.sh | tee train.log"]).exits(1);
+    assert!(output.stdout.contains("MemoryError"), "{output}");
+    assert_eq!(cluster.run("crash-1").expect("a run")["state"], "failed");
+}

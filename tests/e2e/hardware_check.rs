@@ -261,7 +261,7 @@ fn hardware_check_finds_each_fault_of_a_stage_and_reports_no_secret() {
                 "not checked",
                 "GPU#1 as CUDA_VISIBLE_DEVICES=1; the others are not hidden",
             ),
-            ("ad-hoc", "not checked", "saw exactly its GPU; it gets a UUID"),
+            ("ad-hoc", "not checked", "saw exactly its GPU"),
             ("vllm", "not checked", "vLLM itself did not run"),
         ],
     );

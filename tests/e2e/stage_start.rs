@@ -51,7 +51,7 @@ stages:
 "#;
 
 #[test]
-fn version_2_stage_starts_fresh_keeps_its_caches_and_fails_early() {
+fn stage_starts_fresh_keeps_its_caches_and_fails_early() {
     let builder = Cluster::builder(BINARY).agents(1).env("HF_HOME", "").env("HF_HUB_CACHE", "");
     let cluster = builder.env("NCCL_DEBUG", "WARN").env("HF_TOKEN", "the-operators").start();
     let files =

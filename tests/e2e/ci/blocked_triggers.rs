@@ -1,7 +1,7 @@
 //! Tests that a trigger which cannot start its run sets a status, notifies once, and shows in `doctor`.
 
 use runyard_harness::{skip_without, wait_for, write_files};
-use runyard_test_forge::{MockKind, WebhookReceiver};
+use runyard_test_forge::{MockKind, MockPullRequest, WebhookReceiver};
 
 use super::mock_forge::{FILE, MAIN, Repository, TIMEOUT, TOKEN, assert_contains};
 use super::start_cluster;
@@ -90,4 +90,40 @@ fn invalid_file_and_refused_credential_are_each_reported_once() {
     let remove = |secret| repository.cli(&["secrets", "rm", secret]).exits(0).stderr;
     assert_contains(&remove("CHAT"), "of repository tune needs it for notifications");
     assert_contains(&remove("FORGE"), "repository tune cannot be polled");
+}
+
+#[test]
+fn file_of_an_older_version_is_reported_and_its_conversion_needs_approval() {
+    if skip_without(&["git"]) {
+        return;
+    }
+    let (cluster, chat) = (start_cluster(), WebhookReceiver::start());
+    cluster.set_secret("CHAT", &chat.url());
+    let file = "version: 3\nname: old\ntriggers: { push: { branches: [main] }, pull_request: {} }\n\
+                notify: { url: CHAT, events: [run-failed] }\n\
+                stages: { work: { run: 'true', resources: { cpu: 0.1 } } }\n";
+    let repository = Repository::connect(&cluster, MockKind::GitHub, "old", &[(FILE, file)]);
+    let remedy = "write `version: 3`";
+
+    let old = repository.push(MAIN, &[(FILE, &file.replace("version: 3", "version: 2"))]);
+    repository.poll();
+    let delivery = wait_for("a notification", TIMEOUT, || {
+        chat.deliveries().into_iter().next().ok_or_else(|| "none".to_owned())
+    });
+    assert_contains(&delivery.json()["text"].to_string(), "is not supported; write");
+    wait_for("a status", TIMEOUT, || match repository.forge.status(&old, "runyard/old (push)") {
+        Some(status) if status.state == "failure" => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+
+    let unconverted = repository.open(MockPullRequest::new("other"), &[("notes", "1")]);
+    assert_eq!(repository.wait_status(unconverted, "failure", "").context, "runyard/old");
+    repository.wait_comment(unconverted, remedy);
+
+    // The base's gates are unknown, so the pull request could have weakened them.
+    let converted = repository.open(MockPullRequest::new("convert"), &[(FILE, file)]);
+    let run = repository.run_of(converted);
+    repository.wait_comment(converted, "succeeded, waiting for approval");
+    repository.cli(&["approve", &run]).exits(0);
+    assert_eq!(repository.wait_status(converted, "success", &run).context, "runyard/old");
 }

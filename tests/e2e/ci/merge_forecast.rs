@@ -145,7 +145,6 @@ fn comment_warns_only_of_servers_that_no_evaluation_started() {
         )
     };
     let (head, _) = PIPELINE.split_once("  serve:").expect("a deploy stage");
-    let head = head.replace("version: 2", "version: 3");
     let pipeline = head
         .replace("run: sh eval.sh", "server: shop, code: [eval.sh], run: sh eval.sh")
         + &deploy("shop", "sh serve.sh")

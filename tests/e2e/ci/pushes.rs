@@ -122,7 +122,7 @@ fn stages_come_from_a_submodule_and_its_move_passes_the_path_filter() {
     };
     publish_step("old");
     repo.git(&["submodule", "add", "../steps.git", "shared"]);
-    let file = pipeline("{ paths: [src] }", TRIVIAL).replace("version: 1", "version: 2");
+    let file = pipeline("{ paths: [src] }", TRIVIAL);
     repo.commit("first", &[(FILE, &format!("{file}import: shared/steps.yaml\n"))]);
     repo.push("main");
     let first = ended(&cluster, &repo.add(&cluster, &[]).run(), "succeeded");

@@ -97,10 +97,9 @@ fn pin_holds_through_a_restart_until_it_is_removed() {
     }
     let mut cluster = Cluster::builder(env!("CARGO_BIN_EXE_runyard")).agents(1).gateway().start();
     let repo = GitRepo::new(&cluster, "app");
-    let pipeline = PIPELINE.replace("version: 2", "version: 3");
     repo.commit(
         "first",
-        &[("runyard.yaml", &pipeline), ("eval.sh", EVAL), ("train.py", TRAIN), ("layers.py", "")],
+        &[("runyard.yaml", PIPELINE), ("eval.sh", EVAL), ("train.py", TRAIN), ("layers.py", "")],
     );
     repo.push("main");
     ended(&cluster, &repo.add(&cluster, &[]).run(), "succeeded");

@@ -118,7 +118,7 @@ fn readiness_command_runs_inside_the_container() {
     let folder = cluster.folder("serve");
     // Only the image has `/which`, and only the stage's environment has the secret.
     let check = r#"exec: 'test -e /which && test "$KEY" = "owl feather"'"#;
-    let pipeline = SERVE.replace("version: 1", "version: 2").replace("path: /which", check);
+    let pipeline = SERVE.replace("path: /which", check);
     let pipeline = pipeline.replace("NAMED", IMAGE) + RUN.trim_start_matches('\n');
     write_files(&folder, &[("runyard.yaml", &pipeline), ("model/weights", "1")]);
     cluster.set_secret("KEY", "owl feather");

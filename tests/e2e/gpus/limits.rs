@@ -48,14 +48,14 @@ fn a_stage_can_open_the_gpus_that_it_was_given_and_no_others() {
     // Print the numbers of the GPUs that the stage was given, and of those that it can open.
     let [one, other] = files.0.each_ref().map(|file| file.display().to_string());
     let script = format!(
-        "echo \"given $(echo $CUDA_VISIBLE_DEVICES | sed 's/GPU-[-0]*//g')\"\n      \
+        "echo \"given $(echo $RUNYARD_DEVICES | sed 's/GPU-[-0]*//g') as $CUDA_VISIBLE_DEVICES\"\n      \
          for file in {one} {other}; do (: <$file) 2>/dev/null && echo \"opened ${{file#/dev/nvidia}}\"; done; true"
     );
-    let said_in = |version: u32, gpus: u32| {
+    let said = |gpus: u32| {
         let folder = cluster.folder(&format!("repository-{gpus}"));
         let gpu = if gpus > 0 { format!("gpu: {gpus}, ") } else { String::new() };
         let pipeline = format!(
-            "version: {version}\nname: opens\nstages:\n  look:\n    run: |\n      {script}\n    cache: false\n    \
+            "version: 3\nname: opens\nstages:\n  look:\n    run: |\n      {script}\n    cache: false\n    \
              resources: {{ {gpu}cpu: 0.1 }}\n"
         );
         write_files(&folder, &[("runyard.yaml", &pipeline)]);
@@ -64,18 +64,15 @@ fn a_stage_can_open_the_gpus_that_it_was_given_and_no_others() {
         assert_eq!(over["state"], "succeeded", "{over}");
         cluster.cli(cluster.root(), &["logs", &run]).exits(0).stdout
     };
-    let said = |gpus: u32| said_in(1, gpus);
     let (first, second) = (100 * HOST, 100 * HOST + 1);
-    assert_eq!(said(0), "given \n");
+    assert_eq!(said(0), "given  as \n");
     let alone = said(1);
     assert!(
-        [first, second].map(|gpu| format!("given {gpu}\nopened {gpu}\n")).contains(&alone),
+        [first, second].map(|gpu| format!("given {gpu} as 0\nopened {gpu}\n")).contains(&alone),
         "{alone}"
     );
-    assert_eq!(said(2), format!("given {first},{second}\nopened {first}\nopened {second}\n"));
-    let numbered = said_in(2, 1);
-    assert!(
-        [first, second].map(|gpu| format!("given 0\nopened {gpu}\n")).contains(&numbered),
-        "{numbered}"
+    assert_eq!(
+        said(2),
+        format!("given {first},{second} as 0,1\nopened {first}\nopened {second}\n")
     );
 }

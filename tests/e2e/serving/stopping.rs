@@ -27,8 +27,7 @@ const REGIONS: &str = r#"  eu:
 
 fn start(stages: &str) -> Shop {
     let shop = Shop::on(Cluster::builder(BINARY).agents(1).gateway().start());
-    let header = HEADER.replace("version: 2", "version: 3");
-    shop.write(&[("runyard.yaml", &format!("{header}{stages}"))]);
+    shop.write(&[("runyard.yaml", &format!("{HEADER}{stages}"))]);
     shop
 }
 

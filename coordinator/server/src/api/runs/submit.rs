@@ -685,3 +685,30 @@ fn invalid_file(request: &SubmitRequest, diagnostics: &[Diagnostic]) -> Status {
 fn render_diagnostics(diagnostics: &[Diagnostic], source: &str) -> String {
     diagnostics.iter().map(|diagnostic| diagnostic.render(source)).collect::<Vec<_>>().join("\n")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::TestServer;
+
+    #[tokio::test]
+    async fn older_file_version_is_refused_with_a_step_that_its_submitter_can_take() {
+        let server = TestServer::new().await;
+        for (file_name, remedy) in [
+            ("runyard.yaml", "write `version: 3`"),
+            (runyard_proto::ADHOC_FILE_NAME, "use the CLI"),
+        ] {
+            let request = SubmitRequest {
+                pipeline: "version: 1\nname: t\nstages: { main: { run: x } }\n".into(),
+                file_name: file_name.into(),
+                ..Default::default()
+            };
+            let Err(refusal) = validate_submission(&server.ctx, &request, BlobRequirement::Stored)
+            else {
+                panic!("{file_name} was accepted")
+            };
+            assert_eq!(refusal.code(), tonic::Code::InvalidArgument);
+            assert!(refusal.message().contains(remedy), "{refusal}");
+        }
+    }
+}

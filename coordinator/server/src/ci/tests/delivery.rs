@@ -5,17 +5,19 @@ use std::time::Duration;
 use runyard_encryption::{encrypt_secret_with_nonce, generate_nonce};
 use runyard_pipeline::SecretName;
 use runyard_state::entity::{
-    ForgeKind, PullRequestOrigin, RepositorySettings, RunTrigger, TriggerEvent,
+    ForgeKind, PullRequestOrigin, RepositorySettings, RunTrigger, SubmittedFile,
+    TriggerDeclaration, TriggerEvent,
 };
 use runyard_state::{
-    CancelRun, ChangeRepository, Command, FailTask, RepositoryChange, Resolution, ResolveTasks,
-    STATE_VERSION, SetSecret,
+    AddDatasetVersion, CancelRun, ChangeRepository, Command, DataTriggerChange, FailTask,
+    RepositoryChange, Resolution, ResolveTasks, STATE_VERSION, SetSecret, VersionContent,
 };
 use runyard_test_forge::{MockForge, MockKind, MockPullRequest, WebhookReceiver};
 use runyard_test_state::{StateFixture, submission, task};
 use runyard_testkit::wait_for_async;
-use runyard_types::{Cause, DurationMs, ProjectName, Uid};
+use runyard_types::{Cause, Digest, DurationMs, ProjectName, Uid};
 use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
 
 use crate::testing::{PIPELINE, TestServer};
 
@@ -142,4 +144,50 @@ async fn hanging_webhook_does_not_delay_one_whose_secret_is_set_late() {
     let [request] = &receiver.requests()[..] else { panic!("not exactly one request") };
     let text = request.json()["text"].to_string();
     assert!(text.contains("Run failed: <https://gpu.example:7443/#/runs/dl-1|dl-1>"), "{text}");
+}
+
+#[tokio::test]
+async fn data_trigger_whose_stored_file_is_refused_notifies_with_the_remedy() {
+    // Under version 3, this file also has a misplaced `args`.
+    const STORED: &str = "version: 1
+name: nightly
+params: { lr: 1 }
+triggers: { dataset: [clicks] }
+notify: { url: CHAT, events: [run-failed] }
+stages: { train: { run: train | tee log, args: flags } }
+";
+    let mut env = StateFixture::finalized();
+    let converted = runyard_test_state::pipeline(&STORED.replace(" | tee log", ""));
+    let declaration = TriggerDeclaration::from_pipeline(&converted).expect("a trigger");
+    let file =
+        SubmittedFile { name: "runyard.yaml".into(), text: STORED.into(), params: [].into() };
+    env.submit_with("version: 3\nname: nightly\nstages: { train: { run: x } }\n", |run| {
+        run.data_trigger = Some(DataTriggerChange::Declare(declaration, file));
+    });
+    env.ok(Command::AddDatasetVersion(Box::new(AddDatasetVersion {
+        project: project(),
+        dataset: "clicks".parse().expect("a name"),
+        content: VersionContent { root: Digest::of(b"rows"), bytes: 1, files: 1 },
+        in_place: None,
+        base: None,
+        message: String::new(),
+        principal: "ann".into(),
+    })));
+
+    let receiver = WebhookReceiver::start();
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = TestServer::start_with_state(env.state, dir).await;
+    set_secret(&server, "CHAT", &receiver.url()).await;
+    let stop = CancellationToken::new();
+    runyard_ci::start(&crate::ci::context(&server.ctx), &TaskTracker::new(), &stop);
+    let _stop = stop.drop_guard();
+
+    wait_until("the notification is delivered", || !receiver.requests().is_empty()).await;
+    let text = receiver.requests()[0].json()["text"].to_string();
+    assert!(text.contains("version: 3") && text.contains("submit the pipeline again"), "{text}");
+    let view = server.ctx.replicated.local_view();
+    assert_eq!(
+        (view.state.data_triggers.triggers.iter().count(), view.state.runs.iter().count()),
+        (1, 1)
+    );
 }
