@@ -78,8 +78,7 @@ impl ListItem for v1::DataTrigger {
 
             // A firing is one change of the watched data. Only the newest one's row names the trigger.
             let mut heading = [trigger.pipeline.clone(), trigger.watched.join(" "), target];
-            let placeholder = trigger.firings.is_empty().then(v1::DataFiring::default);
-            for firing in trigger.firings.iter().rev().chain(&placeholder) {
+            for firing in status_row(trigger).iter().chain(trigger.firings.iter().rev()) {
                 let [pipeline, watched, target] = std::mem::take(&mut heading).map(Cell::new);
                 let age = Cell::age(options, firing.at_ms);
                 table.row([
@@ -96,10 +95,34 @@ impl ListItem for v1::DataTrigger {
     }
 }
 
+/// Returns a row without a change, for a problem that no firing shows or a trigger that has not fired.
+fn status_row(trigger: &v1::DataTrigger) -> Option<v1::DataFiring> {
+    let v1::DataTrigger { problem, firings, .. } = trigger;
+    if problem.is_empty() || firings.iter().any(|firing| firing.reason == *problem) {
+        return firings.is_empty().then(v1::DataFiring::default);
+    }
+    Some(v1::DataFiring { state: "blocked".into(), reason: problem.clone(), ..Default::default() })
+}
+
 fn outcome(firing: &v1::DataFiring) -> String {
     match (firing.run.as_str(), firing.reason.lines().next()) {
         ("", None) => firing.state.clone(),
         ("", Some(reason)) => format!("{}: {reason}", firing.state),
         (run, _) => format!("started {run}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn problem_is_shown_once_also_before_the_next_firing() {
+        let mut trigger = v1::DataTrigger { problem: "old file".into(), ..Default::default() };
+        let shown = |trigger: &v1::DataTrigger| status_row(trigger).as_ref().map(outcome);
+        assert_eq!(shown(&trigger).as_deref(), Some("blocked: old file"));
+
+        trigger.firings.push(v1::DataFiring { reason: "old file".into(), ..Default::default() });
+        assert_eq!(shown(&trigger), None);
     }
 }
