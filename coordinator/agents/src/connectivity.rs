@@ -128,10 +128,6 @@ pub async fn run(ctx: ConnectivityContext, stop: CancellationToken) {
 /// Probes one path if any is due. Returns the delay until the next pass.
 async fn probe_next_path(ctx: &ConnectivityContext) -> Duration {
     let view = ctx.replicated.local_view();
-    if !view.state.version_records_node_connectivity() {
-        return POLL_INTERVAL;
-    }
-
     let is_connected = |node: &NodeName| ctx.soft_state.session(node).is_some();
     let paths = planner::paths_to_probe(&view.state);
     let due_probe = ctx.connectivity.with_state(|probes| {

@@ -18,12 +18,9 @@ pub(crate) async fn propose_if_changed(
 ) -> Result<(), Status> {
     let view = ctx.replicated.local_view();
     let state = &view.state;
-    if !state.version_records_device_updates() {
-        return Ok(());
-    }
     let Some(node) = state.nodes.get(name) else { return Ok(()) };
 
-    let devices = node_devices(state, devices);
+    let devices = node_devices(devices);
     if is_same(&node.devices, &node.apply_device_limit(devices.clone())) {
         return Ok(());
     }

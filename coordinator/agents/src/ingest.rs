@@ -162,7 +162,7 @@ async fn propose_health(
 ) -> Result<(), Status> {
     let view = ctx.replicated.local_view();
     let health_problem = convert::unhealthy_reason(health);
-    let is_leaving = health.leaving && view.state.version_records_departures();
+    let is_leaving = health.leaving;
     if view.state.nodes.get(node).is_some_and(|stored_node| {
         stored_node.health_problem == health_problem && stored_node.is_leaving == is_leaving
     }) {

@@ -30,7 +30,7 @@ pub(crate) async fn plan(
 pub(crate) async fn record(
     ctx: &ReportContext,
     node: NodeName,
-    mut request: KeepFilesRequest,
+    request: KeepFilesRequest,
 ) -> Result<KeepFilesResponse, Status> {
     let worker = convert::worker_key(&request.project, &request.worker)?;
     let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
@@ -38,7 +38,6 @@ pub(crate) async fn record(
     if !view.state.nodes.get(&node).is_some_and(|node| node.uploading_kept.contains(&worker)) {
         return Ok(KeepFilesResponse {});
     }
-    kept_files::remove_unsupported(&view.state, &mut request);
     // Release the view first: I/O on the blob directory can block indefinitely.
     drop(view);
 

@@ -34,8 +34,6 @@ pub(crate) async fn seal(
         ControlFlow::Continue(sealed) => sealed.clone(),
         ControlFlow::Break(sealed_to) => return Ok(SealResponse { sealed_to }),
     };
-    // A chained manifest refers to an earlier one instead of repeating its segments.
-    let chains_manifests = view.state.version_supports_manifest_chains();
     // Release the view first: I/O on the blob directory can block indefinitely.
     drop(view);
 
@@ -68,7 +66,8 @@ pub(crate) async fn seal(
             lines: request.lines,
             last_at_ms: wall_ms(),
         };
-        let append_result = if chains_manifests && let Some(stored_manifest) = sealed.manifest {
+        // A chained manifest refers to an earlier one instead of repeating its segments.
+        let append_result = if let Some(stored_manifest) = sealed.manifest {
             manifest.append_chained_segment(stored_manifest, segment, request.last)
         } else {
             manifest.push(segment, request.last)

@@ -22,11 +22,6 @@ pub(crate) async fn receive(
     if batch.rows.len() > ROWS_MAX {
         return Err(Status::invalid_argument(format!("a batch may have {ROWS_MAX} rows")));
     }
-    // A refusal by `apply` would still take an entry of the log.
-    if !ctx.replicated.local_view().state.version_records_requests() {
-        let message = "requests are counted once an admin has run `runyard cluster finalize`";
-        return Err(Status::failed_precondition(message));
-    }
 
     let command = RecordRequests {
         node,

@@ -56,8 +56,7 @@ impl StageCacheEntry {
         (run, task, attempt): (&Run, &Task, &Attempt),
         result: TaskResult,
     ) -> Self {
-        let is_recorded = state.version_records_mlflow_use()
-            && !result.registry_use().is_some_and(|registry| registry.began_unrecorded);
+        let is_recorded = !result.registry_use().is_some_and(|registry| registry.began_unrecorded);
         Self {
             version: if is_recorded { REGISTRY_USE_VERSION } else { 1 },
             attempt: AttemptKey { task: task.key.clone(), number: attempt.number }.to_string(),

@@ -58,14 +58,11 @@ async fn follow_schedule(ctx: &ControllerContext, stop: &CancellationToken) {
         let state = Arc::clone(&ctx.replicated.local_view().state);
         let schedule = state.settings.backups;
         let last_due = state.backups.last_completed.as_ref().map(|backup| backup.due);
-        let supports_backups = state.version_makes_scheduled_backups();
         // Holding this version of the state while sleeping would keep deleted data in memory.
         drop(state);
 
         let not_before = started_at + first_delay(&schedule);
         let wait = match next_backup_action(&schedule, last_due, TimestampMs(wall_ms())) {
-            // An older binary could not read the command that records the backup.
-            _ if !supports_backups => POLL_INTERVAL,
             BackupAction::Never => POLL_INTERVAL,
             BackupAction::Wait(wait) => wait.min(POLL_INTERVAL),
             BackupAction::Create(due) => {

@@ -131,6 +131,5 @@ async fn read_basis(
         latest: view.state.dataset(project, dataset).and_then(Dataset::latest).cloned(),
         elapsed: ctx.replicated.elapsed(&view.state),
         now: TimestampMs(wall_ms()),
-        records_label_deliveries: view.state.version_records_label_deliveries(),
     })
 }

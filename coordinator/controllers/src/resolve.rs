@@ -395,10 +395,8 @@ fn decide_from(
     if fingerprint_status == FingerprintStatus::InProgress {
         return Ok(ResolveDecision::Later);
     }
-    if state.version_records_input_warnings() {
-        selected.warn_of_unmatched_patterns(&ctx.store, (run, stage), &mut inputs)?;
-        crate::leaks::warn_of_leak(&ctx.store, (state, run, stage, task), &mut inputs);
-    }
+    selected.warn_of_unmatched_patterns(&ctx.store, (run, stage), &mut inputs)?;
+    crate::leaks::warn_of_leak(&ctx.store, (state, run, stage, task), &mut inputs);
     if stage_spec::runs_on_coordinator(stage) || task.sweep().is_some() {
         // The leader drives such a task itself, so it begins without being queued.
         return Ok(ResolveDecision::Resolved(Resolution::Begin { inputs }));

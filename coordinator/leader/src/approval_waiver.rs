@@ -46,7 +46,7 @@ fn ends_unasked(
 ) -> Option<bool> {
     let run = state.run(&key.project, key.run()?)?;
     let stage = run.stage_of(key)?;
-    if !state.version_waives_approvals() || !matches!(stage.kind, StageKind::Deploy(_)) {
+    if !matches!(stage.kind, StageKind::Deploy(_)) {
         return Some(false);
     }
 

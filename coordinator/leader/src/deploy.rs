@@ -34,7 +34,7 @@ use self::rollout::next_command;
 use crate::expressions::TaskEnv;
 use crate::model_places::{for_followed_alias, without_idle_places};
 use crate::private_server::{check_tested_base, replica_variables};
-use crate::release::{CodeSnapshots, changed_servers, deploy_sources};
+use crate::release::{CodeSnapshots, deploy_sources};
 use crate::soft_state::LeaderSoftState;
 use crate::{routes, stage_spec, stored_pipelines};
 
@@ -194,9 +194,6 @@ pub(crate) fn deploy_stage_command(
         let spec = revision_spec(read_text, state, run, stage, deploy, task)?;
         let live = deployment.and_then(|it| it.serving_revision());
         let spec = without_idle_places(snapshots, &run.project, spec, live.map(|it| &it.spec));
-        if !state.version_has_release_policy() {
-            state.check_deploy_stage(run, stage, deploy)?;
-        }
         check_gateways(state, &spec)?;
 
         let command = Command::Deploy(Box::new(Deploy {
@@ -204,8 +201,7 @@ pub(crate) fn deploy_stage_command(
             deployment: deploy.name.clone(),
             task: Some(key.clone()),
             sources: deploy_sources(snapshots, state, run, (stage, deploy)),
-            // The rolled-back revisions of this model whose server the run changes.
-            changed_servers: changed_servers(snapshots, state, run, spec.model_root),
+            changed_servers: Vec::new(),
             spec,
         }));
         state.dry_run(command.clone()).map_err(|refusal| refusal.to_string())?;

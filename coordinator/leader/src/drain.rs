@@ -30,10 +30,6 @@ pub(crate) fn due_evictions(
     state: &State,
     now: DurationMs,
 ) -> Vec<Command> {
-    if !state.version_supports_eviction() {
-        return Vec::new();
-    }
-
     let draining = state.nodes.values().filter(|node| node.eligibility == Eligibility::Draining);
     // Handle nodes past their deadline first: they evict unconditionally, and the other nodes must
     // account for that.
@@ -89,10 +85,7 @@ fn node_evictions<'a>(
 pub fn shutdown_evictions(state: &State, node: &Node) -> Vec<Command> {
     let cause = node.health_problem.as_deref().unwrap_or("its host is about to shut down");
     let reason = format!("node {}: {cause}", node.name);
-    let active_workers = node
-        .workers
-        .iter()
-        .filter(|key| state.version_supports_eviction() && !is_ending(state, key));
+    let active_workers = node.workers.iter().filter(|key| !is_ending(state, key));
     let evict =
         |key: &WorkerKey| EvictAttempt { attempt: key.attempt.clone(), reason: reason.clone() };
     active_workers.map(|key| Command::EvictAttempt(evict(key))).collect()

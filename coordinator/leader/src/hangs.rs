@@ -102,6 +102,5 @@ fn watched_attempt<'a>(state: &'a State, key: &AttemptKey) -> Option<(&'a Stage,
     let stage = run.definition_of(task)?;
     let is_running =
         attempt.started_at.is_some() && attempt.outcome.is_none() && attempt.stop.is_none();
-    (is_running && state.version_records_diagnoses() && hang_policy(stage).is_some())
-        .then_some((stage, attempt))
+    (is_running && hang_policy(stage).is_some()).then_some((stage, attempt))
 }

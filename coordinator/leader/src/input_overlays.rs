@@ -22,8 +22,7 @@ pub(crate) fn allows_overlay(state: &State, task: &Task) -> bool {
     let command = stage.and_then(|stage| stage.run.as_deref()).unwrap_or_default();
     let mut words = command.split(|c: char| !c.is_alphanumeric() && !"-_.".contains(c));
 
-    state.version_allows_input_overlays()
-        && !is_fetch
+    !is_fetch
         && !words.any(|word| DAEMON_CLIENTS.contains(&word))
         && !task.env.keys().any(|name| {
             ENGINE_VARIABLES.contains(&name.trim_start_matches(EvaluationServer::PREFIX))
@@ -39,16 +38,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn overlay_needs_a_finalized_cluster_and_a_stage_that_names_no_daemon() {
-        let allows = |mut env: StateFixture, command: &str, variable: &str| {
+    fn overlay_needs_a_stage_that_names_no_daemon() {
+        let allows = |command: &str, variable: &str| {
+            let mut env = StateFixture::new();
             env.submit(&format!("version: 3\nname: p\nstages: {{ a: {{ run: '{command}' }} }}\n"));
             let mut task = Task::clone(env.state.tasks.get(&task("p-1/a")).expect("a task"));
             task.env = BTreeMap::from([(variable.to_owned(), "x".to_owned())]).into();
             allows_overlay(&env.state, &task)
         };
-        assert!(allows(StateFixture::finalized(), "ls .ssh", "SEED"));
-        assert!(!allows(StateFixture::finalized(), "x", "DOCKER_HOST"));
-        assert!(!allows(StateFixture::finalized(), "x;/usr/bin/srun y", "SEED"));
-        assert!(!allows(StateFixture::new(), "x", "SEED"), "its agents may still be downgraded");
+        assert!(allows("ls .ssh", "SEED"));
+        assert!(!allows("x", "DOCKER_HOST"));
+        assert!(!allows("x;/usr/bin/srun y", "SEED"));
     }
 }

@@ -32,7 +32,7 @@ pub(crate) fn objective_rule(
     let stop_rule = tune.early_stop.filter(|_| tune.counts_reports() && trial.confirms.is_none());
     let earlier = inherited(attempt).and_then(|summary| summary.objective.as_ref());
 
-    state.version_summarizes_metrics().then(|| wire::ObjectiveRule {
+    Some(wire::ObjectiveRule {
         metric: tune.metric.name.clone(),
         rung_reports: stop_rule.as_ref().map(runyard_tuning::rungs).unwrap_or_default(),
         earlier: earlier.filter(|earlier| earlier.metric == tune.metric.name).map(to_wire),
@@ -60,8 +60,7 @@ pub(crate) fn checkpoint_summary(
 
     let summary =
         MetricSummary { last_values, objective: objective(state, key, attempt, &reports) };
-    (state.version_summarizes_metrics() && !summary.last_values.is_empty())
-        .then(|| Arc::new(summary))
+    (!summary.last_values.is_empty()).then(|| Arc::new(summary))
 }
 
 /// Adds the objective's summary, the inherited last values and W&B's config to an attempt's result.
@@ -73,17 +72,12 @@ pub(crate) fn complete_result(
     reports: &[wire::WorkerReport],
     result: &mut TaskResult,
 ) {
-    if !state.version_summarizes_metrics() {
-        return;
-    }
-
     result.objective = objective(state, key, attempt, reports).map(Box::new);
     if let Some(summary) = inherited(attempt) {
         add_missing_values(&mut result.metrics, &summary.last_values);
     }
 
-    if state.version_records_logger_details()
-        && let Some(report) = reports.iter().find(|report| !report.logged_params.is_empty())
+    if let Some(report) = reports.iter().find(|report| !report.logged_params.is_empty())
         && encode(&report.logged_params).len() <= PARAMS_BYTES_MAX
     {
         result.logged_params.clone_from(&report.logged_params);
@@ -109,7 +103,7 @@ fn objective(
 
     let summary = match reports.iter().find(has_metric) {
         // Without a summary, the worker's last value counts.
-        Some(report) => report.objective.as_ref().map(|summary| from_wire(state, summary)),
+        Some(report) => report.objective.as_ref().map(from_wire),
         None => inherited(attempt)?.objective.clone(),
     };
     summary.filter(|summary| summary.metric == *metric)
@@ -127,12 +121,20 @@ fn add_missing_values(values: &mut BTreeMap<String, f64>, others: &BTreeMap<Stri
     }
 }
 
-fn from_wire(state: &State, summary: &wire::ObjectiveSummary) -> ObjectiveSummary {
+fn from_wire(summary: &wire::ObjectiveSummary) -> ObjectiveSummary {
     let omitted = summary.runs.len().saturating_sub(ObjectiveSummary::RUNS_MAX);
     let runs = summary.runs[omitted..].iter().map(|run| {
-        let wire::ObjectiveRun { id, last, min, max, first_step, last_step, is_finished, .. } =
-            *run;
-        let family = if state.version_records_logger_details() { run.family } else { 0 };
+        let wire::ObjectiveRun {
+            id,
+            last,
+            min,
+            max,
+            first_step,
+            last_step,
+            is_finished,
+            family,
+            ..
+        } = *run;
         ObjectiveRun { id, last, min, max, first_step, last_step, is_finished, family }
     });
 

@@ -34,27 +34,23 @@ pub fn add_to_pipeline(
 ) -> Vec<StageWarning> {
     let paths = paths_of(files);
     let recorded = |model: &ModelRef| recorded_path(state, project, model);
-    let message = |path: &str, remedy: &str| {
+    let message = |path: &str| {
         format!(
             "the code snapshot has files at `{path}`, where a model was written, so an old one could be \
-             evaluated or served instead; add them to .runyardignore{remedy}"
+             evaluated or served instead; add them to .runyardignore"
         )
     };
 
     let mut warnings = Vec::new();
     for stage in &mut pipeline.stages {
         let name = stage.name.clone();
-        let warning = |path: &str, remedy| {
-            StageWarning::new(&name, Code::OldModelFiles, message(path, remedy))
-        };
         let stage = code_owner(stage);
         let contested = add_model_places(full, stage, &paths, &recorded);
-        warnings.extend(contested.iter().map(|path| warning(path, "")));
-        if !state.version_places_models() {
-            let remedy = ", or finish the upgrade with `runyard cluster finalize`";
-            let added = stage.model_places.extract_if(.., |place| !place.is_declared);
-            warnings.extend(added.map(|place| warning(&place.path, remedy)));
-        }
+        warnings.extend(
+            contested
+                .iter()
+                .map(|path| StageWarning::new(&name, Code::OldModelFiles, message(path))),
+        );
     }
     warnings
 }
@@ -86,7 +82,7 @@ pub(crate) fn for_followed_alias(
     deployment: &Deployment,
     spec: &RevisionSpec,
 ) -> Option<Vec<ModelPlace>> {
-    if !state.version_places_models() || !spec.model_places.is_empty() {
+    if !spec.model_places.is_empty() {
         return None;
     }
 

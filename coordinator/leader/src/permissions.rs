@@ -9,11 +9,6 @@ use runyard_state::entity::{Role, Run};
 /// # Errors
 /// Returns a message that says what the owner lacks and how to proceed.
 pub fn check_owner_may_submit(state: &State, run: &Run) -> Result<(), String> {
-    // Older state versions skip the check, because no other user could take over a refused run.
-    if !state.version_records_retrying_user() {
-        return Ok(());
-    }
-
     let (owner, name) = (run.owner(), &run.name);
     state.check_owner_has_role(run, Role::Submitter).map_err(|problem| {
         let remedy = match state.users.get(owner) {

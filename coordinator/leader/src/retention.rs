@@ -40,8 +40,6 @@ pub struct ArchiveBatch {
     /// The batch covers all of the project's events up to this one, except those of deleted runs.
     pub events_to: EventNumber,
     pub replicas: Vec<ReplicaToArchive>,
-    /// Whether the cluster's state version supports archiving replicas and rewriting archives.
-    supports_rewrite: bool,
 }
 
 impl ArchiveBatch {
@@ -62,7 +60,7 @@ impl ArchiveBatch {
             to: written.end,
             manifest: written.manifest,
             replicas: replicas.map(|(replica, offset)| replica.command_entry(offset)).collect(),
-            base_manifest: if self.supports_rewrite { self.archive.manifest } else { None },
+            base_manifest: self.archive.manifest,
         }
     }
 
@@ -132,17 +130,7 @@ pub fn next_archive_batch(
         project_runs.map(|run| (Arc::clone(run), state.tasks_of(run).cloned().collect())).collect();
     let names: Vec<RunName> = runs.iter().map(|(run, _)| run.name.clone()).collect();
     let runs_digest = state.archived_runs_digest(&project, &names);
-    let supports_rewrite = state.version_supports_replica_archive_and_run_delete();
-    Some(ArchiveBatch {
-        project,
-        archive,
-        runs,
-        runs_digest,
-        events,
-        events_to,
-        replicas,
-        supports_rewrite,
-    })
+    Some(ArchiveBatch { project, archive, runs, runs_digest, events, events_to, replicas })
 }
 
 /// Returns the earliest-ended runs that may be archived, enough to cover `tasks` tasks if there are

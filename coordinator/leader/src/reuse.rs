@@ -100,8 +100,7 @@ pub fn can_reuse(
     pipeline: &Pipeline,
     selected: &BTreeSet<StageName>,
 ) -> bool {
-    state.version_reuses_results()
-        && !state.is_past_retention(earlier, RetainedData::Outputs)
+    !state.is_past_retention(earlier, RetainedData::Outputs)
         && stages_to_reuse(pipeline, selected).is_ok_and(|stages| {
             stages.iter().all(|name| check_stage(earlier, pipeline, name).is_ok())
         })

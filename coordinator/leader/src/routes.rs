@@ -200,9 +200,7 @@ fn route_revision(
                 .any(|task| task.state == TaskState::Queued),
         watch_warm_up_ms: watch_warm_up(spec).0,
         step: revision.step().map_or(0, |_| revision.progress.step + 1),
-        proven: state.version_requires_evidence()
-            && revision.state == RevisionState::Serving
-            && !revision.progress.is_unproven,
+        proven: revision.state == RevisionState::Serving && !revision.progress.is_unproven,
     }
 }
 

@@ -7,7 +7,6 @@ use runyard_pipeline::{
     command_line, param_variable,
 };
 use runyard_proto::agent::{RungRule, WorkerSpec};
-use runyard_state::State;
 use runyard_state::entity::{
     Attempt, PythonEnvironment, ResolvedInput, ResolvedSource, Run, Task, WorkerInput,
 };
@@ -109,14 +108,14 @@ pub(crate) fn rung_rule(stage: &Stage, task: &Task, attempt: &Attempt) -> Option
 
 /// Returns whether a stage that lacks an output keeps the other files that it wrote. A stage of a
 /// pipeline file that declares no output, such as a test, lacks none.
-pub(crate) fn keeps_undeclared_files(state: &State, stage: &Stage) -> bool {
-    state.version_keeps_files() && (stage.role() == StageRole::AdHoc || !stage.outputs.is_empty())
+pub(crate) fn keeps_undeclared_files(stage: &Stage) -> bool {
+    stage.role() == StageRole::AdHoc || !stage.outputs.is_empty()
 }
 
 /// Selects where a stage's worker gets metrics from, in addition to `$RUNYARD_METRICS`.
-pub(crate) fn set_metric_sources(state: &State, run: &Run, stage: &Stage, spec: &mut WorkerSpec) {
+pub(crate) fn set_metric_sources(run: &Run, stage: &Stage, spec: &mut WorkerSpec) {
     const URI: &str = "MLFLOW_TRACKING_URI";
-    spec.merges_metrics = state.version_supports_merged_metrics() && spec.preparation.is_empty();
+    spec.merges_metrics = spec.preparation.is_empty();
     let has_own_server = spec.env.contains_key(URI) || spec.secrets.iter().any(|name| name == URI);
     spec.serves_mlflow = spec.merges_metrics
         && !has_own_server

@@ -74,9 +74,7 @@ async fn add_to_result(ctx: &ReportContext, finish: &mut FinishAttempt) -> Resul
         !runyard_leader::stored_pipelines::lacks_mlflow_address(&run.pipeline, stage)
             && stage.role() != StageRole::BuiltIn
             && state.tracking_roots.contains_key(project);
-    if !state.version_records_mlflow_use()
-        || !may_have_logged && model_outputs(stage).next().is_none()
-    {
+    if !may_have_logged && model_outputs(stage).next().is_none() {
         return Ok(());
     }
 

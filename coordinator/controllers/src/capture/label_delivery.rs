@@ -16,10 +16,6 @@ pub(super) fn after_job(
     outcome: &JobOutcome,
     trees: &[Option<TreeListing>; 2],
 ) -> Option<LabelDelivery> {
-    if !basis.records_label_deliveries {
-        return None;
-    }
-
     let previous = basis.capture.label_delivery.as_ref();
     // Feedback that waits for more rows is joined again. A time in the future is from a wrong clock.
     if let Some(at) = sent_at(outcome, basis.now)
@@ -38,9 +34,7 @@ pub(super) fn after_job(
 fn sent_at(outcome: &JobOutcome, now: TimestampMs) -> Option<TimestampMs> {
     match (&outcome.report, outcome.newest_feedback) {
         (Some(table), _) if table.matched > 0 || table.unmatched == 0 => Some(now),
-        (_, Some(received)) => Some(received.min(now)),
-        // An agent of release 0.4.0 does not report the time of feedback.
-        (_, None) => (outcome.new_labels > 0).then_some(now),
+        (_, received) => received.map(|received| received.min(now)),
     }
 }
 

@@ -34,7 +34,6 @@ pub(super) struct VersionBasis {
     pub(super) latest: Option<DatasetVersion>,
     pub(super) elapsed: DurationMs,
     pub(super) now: TimestampMs,
-    pub(super) records_label_deliveries: bool,
 }
 
 /// The labels that a user adds in one call.

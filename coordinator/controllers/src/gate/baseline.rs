@@ -135,13 +135,6 @@ impl<'a> Evaluation<'a> {
                 stage.name
             )
         })?;
-        if stage.matrix.is_some() && !state.version_supports_matrix_references() {
-            return Ok(Baseline::Broken(format!(
-                "stage {} has a matrix, so it needs state version 4 to evaluate the {role}; finish \
-                 the cluster's upgrade",
-                stage.name
-            )));
-        }
 
         let add_evaluation = |role: &str, root| -> Result<Baseline<'a>, String> {
             Ok(Baseline::Add(Box::new(Command::AddReferenceTask(AddReferenceTask {

@@ -4,10 +4,10 @@ mod basis;
 
 use runyard_blobs::store::unless_unavailable;
 use runyard_evaluation::gate::{DecisionRecord, GatedMetric, Remark};
-use runyard_leader::release::{RunInState, changed_servers, gate_promotion, gate_sources};
-use runyard_pipeline::{Gate, Inconclusive};
+use runyard_leader::release::{RunInState, gate_promotion, gate_sources};
+use runyard_pipeline::Gate;
 use runyard_requests::grpc_status::{self, store_unavailable};
-use runyard_state::entity::{GateVerdict, JudgedEvaluation, ReleaseMetric, Run};
+use runyard_state::entity::{JudgedEvaluation, ReleaseMetric, Run};
 use runyard_state::{Command, DecideGate, FailTask, State};
 use runyard_support::truncate_with_ellipsis;
 use runyard_text::escape_controls;
@@ -40,7 +40,7 @@ pub(super) async fn decision_command(
     mut notes: ComparisonNotes,
 ) -> Result<Command, Status> {
     notes.remarks.extend(unused_weights_warning(ctx, run, gate, &result.record).await);
-    let test_use = result.test_use.filter(|_| state.version_counts_test_uses());
+    let test_use = result.test_use;
     let (set_uses, wear_note) = wear::assess(state, (run, gate), key, test_use.as_ref());
     notes.remarks.extend(wear_note);
     let (served, questions) = notes.served.conclude(&result.record, &mut notes.remarks);
@@ -71,14 +71,7 @@ pub(super) async fn decision_command(
         .map_err(grpc_status::shared_store_status)?;
 
     let promote = match gate_promotion(state, run, gate) {
-        Ok(None) => None,
-        Ok(Some(mut promote)) => {
-            // The rolled-back revisions of this model whose server the run changes.
-            let changed =
-                unless_unavailable(|| changed_servers(&*ctx.store, state, run, promote.root));
-            promote.changed_servers = changed.ok_or_else(store_unavailable)?;
-            Some(promote)
-        }
+        Ok(promote) => promote,
         Err(reason) => return Ok(fail_command(key, Cause::Failure, reason)),
     };
 
@@ -90,7 +83,7 @@ pub(super) async fn decision_command(
         .without_waiting(|| unless_unavailable(|| (read_sources(), read_basis())))
         .ok_or_else(store_unavailable)?;
 
-    let mut decision = DecideGate {
+    let decision = DecideGate {
         task: key.clone(),
         verdict: result.verdict,
         record,
@@ -112,15 +105,6 @@ pub(super) async fn decision_command(
             .approval_reason()
             .map(|reason| truncate_with_ellipsis(&reason, SUMMARY_BYTES_MAX)),
     };
-    if !state.version_records_evaluations() {
-        decision.evaluation = None;
-        // Before state version 6, only an inconclusive verdict can make the gate wait.
-        if let Some(reason) = decision.champion_drop.take() {
-            (decision.verdict, decision.inconclusive) =
-                (GateVerdict::Inconclusive, Inconclusive::Ask);
-            decision.summary = format!("{reason}\n{}", decision.summary);
-        }
-    }
     Ok(Command::DecideGate(Box::new(decision)))
 }
 

@@ -63,10 +63,7 @@ pub(super) async fn review(
     let releasing_gate = releasing_gate(current.in_state(), gate, against.map(|it| &it.model));
     let released_in = releasing_gate.and_then(|(gate, _)| gate.run());
     let earlier_runs = runs_with_earlier_tests(state, run, gate, released_in);
-    let mut test = compare_test(ctx, &current, &stage.name, &record, &earlier_runs).await?;
-    // Before state version 5, the state cannot hold the status. A warning says so instead.
-    let is_unheld = test.needs_approval && !state.version_has_release_policy();
-    test.needs_approval &= !is_unheld;
+    let test = compare_test(ctx, &current, &stage.name, &record, &earlier_runs).await?;
     let changed_test = test.needs_approval.then(|| test.describe_examples());
 
     let mut training = None;
@@ -86,7 +83,7 @@ pub(super) async fn review(
         let listed = BTreeSet::from_iter(files);
         training.other_files.retain(|path| !listed.contains(path.as_str()));
     }
-    record.remarks.extend(test_warning(run, &test, is_unheld, champion.is_some()));
+    record.remarks.extend(test_warning(run, &test, champion.is_some()));
     record.remarks.extend(notes.remarks);
     record.remarks.extend(misread_input_warning(state, run, gate));
     if let Some(warning) = untrusted_labels::verdict_warning(state, run, stage) {
@@ -219,21 +216,14 @@ fn params_warning(run: &Run, gate: &Gate, champion: Option<&Run>) -> Option<Rema
 }
 
 /// Warns about what may have made a pull request's test easier, but does not hold its status.
-fn test_warning(
-    run: &Run,
-    test: &TestDifferences,
-    is_unheld: bool,
-    has_champion: bool,
-) -> Option<Remark> {
+fn test_warning(run: &Run, test: &TestDifferences, has_champion: bool) -> Option<Remark> {
     run.policy.pull_request().filter(|_| !test.needs_approval)?;
     let examples = test.describe_examples();
     let is_altered = test.examples.is_some_and(|examples| examples.alters_examples());
     let may_have_changed =
         if test.compared_with.is_some() { !test.sources.is_empty() } else { has_champion };
 
-    let (title, text) = if is_unheld {
-        ("the test changed", format!("The test changed: {examples}."))
-    } else if test.examples.is_none() && may_have_changed {
+    let (title, text) = if test.examples.is_none() && may_have_changed {
         let text = format!("Review the evaluation's code and data, because Runyard {examples}.");
         ("the test could not be compared", text)
     } else if !test.edits.is_empty() {

@@ -41,10 +41,6 @@ pub(super) fn next_anchors(
         let is_renewed = is_refactoring && state.is_own_anchor(&run.project, champion, check);
         if is_replaced || is_renewed { None } else { kept(check) }
     };
-    if !state.version_anchors_each_check() {
-        return (next(None, record.replaces_anchor()).map(Box::new), Vec::new());
-    }
-
     let of_check = |check: AnchoredCheck| CheckAnchor {
         anchor: next(Some(&check), record.replaces_anchor_of(&check.name)),
         check,

@@ -226,9 +226,7 @@ impl ReleasedRun {
             }
         }
 
-        if today.state.version_places_models() {
-            model_places::add_to_released(store, &source.run, &mut stage);
-        }
+        model_places::add_to_released(store, &source.run, &mut stage);
         if let Some(test) = &evaluation.test
             && let Some((released, current)) = stage.code_root.zip(today.run.code_root)
             && let Some(judged) = self.evaluation()

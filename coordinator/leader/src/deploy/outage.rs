@@ -83,7 +83,7 @@ pub(super) fn report_command(
     };
 
     let (project, deployment) = key;
-    (is_due && state.version_reports_outages()).then(|| {
+    is_due.then(|| {
         Command::ReportOutage(Box::new(ReportOutage { project, deployment, is_down, reason }))
     })
 }

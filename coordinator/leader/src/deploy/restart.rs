@@ -50,10 +50,7 @@ pub(crate) fn has_capacity_for_replacement(
     revision: &Revision,
 ) -> bool {
     let has_traffic = matches!(revision.state, RevisionState::Serving | RevisionState::Canary);
-    if !state.version_keeps_deployments_up()
-        || !has_traffic
-        || revision.spec.protocol == Protocol::None
-    {
+    if !has_traffic || revision.spec.protocol == Protocol::None {
         return false;
     }
 
@@ -83,13 +80,10 @@ impl<'a> RunningReplicas<'a> {
     pub(super) fn stop_unhealthy(&self) -> Vec<Command> {
         let Self { soft_state, state, deployment, revision, .. } = *self;
         let reports = gateway_reports(soft_state, state, deployment, revision);
-        // Before state version 5, a canary would be rolled back for one stopped replica.
-        let would_roll_back =
-            revision.state == RevisionState::Canary && !state.version_keeps_deployments_up();
         // Only the gateways know which replicas are busy.
         let awaits_reports = revision.spec.protocol != Protocol::None
             && !have_gateways_reported(soft_state, state, deployment, revision);
-        if would_roll_back || awaits_reports {
+        if awaits_reports {
             return Vec::new();
         }
 
@@ -128,10 +122,6 @@ impl<'a> RunningReplicas<'a> {
     /// gateway can reach. Without a gateway's report, a replica stays until its node is lost.
     pub(super) fn give_up_unreachable(&self) -> Vec<Command> {
         let Self { soft_state, state, .. } = *self;
-        if !state.version_replaces_unreachable_replicas() {
-            return Vec::new();
-        }
-
         let give_up = |replica: &Task| {
             let node =
                 self.node_of(replica).filter(|node| node.liveness == Liveness::Unreachable)?;

@@ -44,8 +44,8 @@ pub(super) struct RollingReplacement<'a> {
 
 /// Returns whether a rollout with these steps may replace replicas one at a time. Blue-green
 /// promises to move all traffic at once.
-pub(super) fn can_replace_gradually(state: &State, steps: &[RolloutStep]) -> bool {
-    state.version_keeps_deployments_up() && steps.iter().all(|step| step.has_traffic())
+pub(super) fn can_replace_gradually(steps: &[RolloutStep]) -> bool {
+    steps.iter().all(|step| step.has_traffic())
 }
 
 impl<'a> RollingReplacement<'a> {
@@ -58,7 +58,7 @@ impl<'a> RollingReplacement<'a> {
         rolling: &'a Revision,
     ) -> Option<Self> {
         let serving = deployment.serving_revision()?;
-        if !can_replace_gradually(state, &rolling.spec.options.steps) {
+        if !can_replace_gradually(&rolling.spec.options.steps) {
             return None;
         }
 

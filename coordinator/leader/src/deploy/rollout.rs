@@ -181,22 +181,20 @@ impl ObservedRevision<'_> {
         {
             return None;
         }
-        if state.version_requires_evidence() {
-            if !readiness::have_gateways_reported(soft_state, state, deployment, revision) {
-                return None;
-            }
-
-            // A gateway that is out of contact, or has yet to see this step, counts an earlier one.
-            let reports = readiness::gateway_reports(soft_state, state, deployment, revision);
-            if revision.spec.options.min_requests.is_some() && self.elapsed_ms < REPORT_DELAY_MS {
-                return None;
-            }
-            if let Some(missing) = evidence::missing_for_step(revision, &reports) {
-                return self.await_evidence(missing);
-            }
+        if !readiness::have_gateways_reported(soft_state, state, deployment, revision) {
+            return None;
         }
 
-        // A single canary step must also work before state version 4.
+        // A gateway that is out of contact, or has yet to see this step, counts an earlier one.
+        let reports = readiness::gateway_reports(soft_state, state, deployment, revision);
+        if revision.spec.options.min_requests.is_some() && self.elapsed_ms < REPORT_DELAY_MS {
+            return None;
+        }
+        if let Some(missing) = evidence::missing_for_step(revision, &reports) {
+            return self.await_evidence(missing);
+        }
+
+        // A plain `canary:` has no list of steps to finish.
         if revision.spec.options.steps.is_empty() && progress.weight_limit.is_none() {
             return Some(self.advance(RevisionStep::Serving));
         }
@@ -228,7 +226,7 @@ impl ObservedRevision<'_> {
         let timeout = revision.spec.ready_within;
         let is_overdue = readiness::unplaced_for(now, state, deployment, revision)? > timeout;
 
-        (is_overdue && state.version_keeps_deployments_up()).then(|| {
+        is_overdue.then(|| {
             let reason =
                 format!("there has been no capacity for any of its replicas for {timeout}");
             self.report(RevisionOutcome::Failed { reason })
@@ -246,7 +244,7 @@ impl ObservedRevision<'_> {
 
         let is_in_contact =
             |name| state.nodes.get(name).is_some_and(|node| node.liveness == Liveness::Ready);
-        if !state.version_keeps_deployments_up() || nodes.iter().copied().any(is_in_contact) {
+        if nodes.iter().copied().any(is_in_contact) {
             return None;
         }
         nodes.first().copied()
@@ -349,11 +347,7 @@ impl ObservedRevision<'_> {
     }
 
     fn update_alarm(&self) -> Option<Command> {
-        let Self { state, deployment, revision, now, .. } = *self;
-        if !state.version_has_rollout_steps() {
-            return None;
-        }
-
+        let Self { deployment, revision, now, .. } = *self;
         let epoch = revision.progress.watch_epoch;
         if revision.progress.alarm.as_ref().is_some_and(|alarm| now >= alarm.until) {
             return Some(update_command(
@@ -368,7 +362,7 @@ impl ObservedRevision<'_> {
             let alarm = RevisionUpdate::RaiseLiveAlarm { epoch };
             return Some(update_command(deployment, revision, alarm));
         };
-        let fails_nearly_all = report.fails_nearly_all && state.version_requires_evidence();
+        let fails_nearly_all = report.fails_nearly_all;
         revision.takes_alarm(fails_nearly_all).then(|| {
             let (reason, affected) = (alarm_reason(report), self.sum(failed_requests));
             let alarm = RevisionUpdate::RaiseAlarm { epoch, reason, affected, fails_nearly_all };

@@ -188,7 +188,7 @@ pub(super) fn rollout_capacity_warning(
 
     let (first_old, first_new) = (old_demands.get(..1)?, new_demands.get(..1)?);
     let one_of_each = [first_old, first_new].concat();
-    if can_replace_gradually(state, &deploy.options.steps) && all_fit(&fleet, &one_of_each) {
+    if can_replace_gradually(&deploy.options.steps) && all_fit(&fleet, &one_of_each) {
         let has_spare = all_fit(&fleet, &[&old_demands, first_new].concat());
         return (!has_spare).then(|| {
             format!(
@@ -216,19 +216,11 @@ pub(super) fn rollout_capacity_warning(
         return None;
     }
     let steps_note = if has_steps { " The rollout's steps are skipped." } else { "" };
-    let rollback_note = if state.version_requires_evidence() {
-        "Until the new revision is proven, an alarm restarts the old one".to_owned()
-    } else {
-        format!(
-            "Once the new revision is serving, gateways cannot roll back automatically: if it turns \
-             out to be bad, use `runyard rollback {}`",
-            deploy.name
-        )
-    };
     Some(format!(
         "stage {}: not enough capacity for two revisions of {}: revision {} will be stopped before the new \
          one starts (recreate), and restarted if the new one fails. No requests are served in the \
-         meantime{downtime_note}.{steps_note} {rollback_note}",
+         meantime{downtime_note}.{steps_note} Until the new revision is proven, an alarm restarts \
+         the old one",
         stage.name, deploy.name, serving.number
     ))
 }

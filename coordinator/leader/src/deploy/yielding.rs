@@ -291,7 +291,7 @@ fn hand_over(
     let first @ SpareReplica { deployment, revision, .. } = chosen.first()?;
     let replicas = *limits.get(&first.key())?;
     let concurrency = expected_concurrency(soft_state, state, deployment, revision);
-    let yields_to = state.version_records_yields().then(|| name_for(deployment, &to.key));
+    let yields_to = Some(name_for(deployment, &to.key));
     let update = RevisionUpdate::Scale { replicas, concurrency, yields_to };
     Some(update_command(deployment, revision, update))
 }

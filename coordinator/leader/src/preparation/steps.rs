@@ -202,7 +202,7 @@ fn resolve_inputs(
                 path: path.into(),
                 digest: false,
                 fingerprint: None,
-                listing: if state.version_lists_mounts() { pinned.map(|it| it.root) } else { None },
+                listing: pinned.map(|it| it.root),
             };
             (manifest, mount.map(mount_source))
         }

@@ -191,8 +191,7 @@ impl<'a> Merge<'a> {
     }
 
     fn stays_on_staging(&self, gate: &Stage) -> bool {
-        self.state.version_protects_production()
-            && promoted_alias(gate).is_some_and(|it| self.run.reaches_only_staging(&it, Some(gate)))
+        promoted_alias(gate).is_some_and(|it| self.run.reaches_only_staging(&it, Some(gate)))
     }
 
     /// Returns whether a gate's alias, or a deploy stage's deployment, has this release already.

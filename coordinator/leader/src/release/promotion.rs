@@ -5,7 +5,7 @@ use runyard_state::entity::Run;
 use runyard_state::{Promotion, State};
 
 /// Returns the promotion to perform if `gate` passes, or `None` if the gate has no `promote` or
-/// the run may not promote. The caller fills in `changed_servers`, which takes access to the store.
+/// the run may not promote.
 pub fn gate_promotion(state: &State, run: &Run, gate: &Gate) -> Result<Option<Promotion>, String> {
     let (Some(promote), None) = (&gate.promote, &run.policy.no_promote) else { return Ok(None) };
 

@@ -40,15 +40,10 @@ pub fn gates_of<'a>(
 }
 
 /// Returns `full` if `partial` deploys a model and leaves out the gate that promotes it.
-pub fn pipeline_to_record(
-    state: &State,
-    partial: &Pipeline,
-    full: &Pipeline,
-) -> Option<Arc<Pipeline>> {
+pub fn pipeline_to_record(partial: &Pipeline, full: &Pipeline) -> Option<Arc<Pipeline>> {
     let lacks_gate =
         |stage| gates_of(full, stage).next().is_some() && gates_of(partial, stage).next().is_none();
-    let is_needed = state.version_judges_hotfixes() && partial.stages.iter().any(lacks_gate);
-    is_needed.then(|| Arc::new(full.clone()))
+    partial.stages.iter().any(lacks_gate).then(|| Arc::new(full.clone()))
 }
 
 /// Returns `None` if `run` has the gate of `stage`, nothing is live, or the code cannot be read.

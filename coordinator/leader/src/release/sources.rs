@@ -13,8 +13,8 @@ use runyard_pipeline::{
 };
 use runyard_state::entity::SourceKind::{Data, Declared, Resolved, Traffic, Uncached, Unlisted};
 use runyard_state::entity::{
-    Ancestor, Fingerprint, ModelRollback, ReleaseSources, ResolvedSource, RevisionRef, Run,
-    ServerSources, SourceSet, Task, promoted_alias,
+    Ancestor, Fingerprint, ReleaseSources, ResolvedSource, Run, ServerSources, SourceSet, Task,
+    promoted_alias,
 };
 use runyard_state::{StageModel, State};
 use runyard_types::FrozenText::{
@@ -26,7 +26,6 @@ use runyard_types::{Digest, Name, StageName, TrafficSettings};
 use super::server_changes::server_changes;
 use super::snapshots::CodeSnapshots;
 use crate::captured_inputs::datasets_with_traffic;
-use crate::expressions::TaskEnv;
 use crate::{content_key, stage_spec};
 
 /// Maximum number of a stage's `code:` matches, and of its named files, that are listed one by one.
@@ -35,8 +34,8 @@ pub(super) const COMMAND_SOURCE: &str = "the command";
 pub(super) const IMAGE_SOURCE: &str = "`image`";
 pub(super) const RESOURCES_SOURCE: &str = "`resources`";
 
-/// Returns the sources of the release that a gate judges. `None` if it promotes nothing, before
-/// state version 5, or if the code snapshot cannot be read.
+/// Returns the sources of the release that a gate judges. `None` if it promotes nothing, or if
+/// the code snapshot cannot be read.
 pub fn gate_sources(
     snapshots: &dyn CodeSnapshots,
     state: &State,
@@ -44,10 +43,6 @@ pub fn gate_sources(
     gate: &Stage,
 ) -> Option<ReleaseSources> {
     let StageKind::Gate(definition) = &gate.kind else { return None };
-    if !state.version_has_release_policy() {
-        return None;
-    }
-
     let reader = SourceReader { snapshots, state, run };
     reader.with_servers(
         reader.model(&definition.promote.as_ref()?.stage)?,
@@ -63,10 +58,6 @@ pub fn deploy_sources(
     run: &Run,
     (stage, deploy): (&Stage, &Deploy),
 ) -> Option<ReleaseSources> {
-    if !state.version_has_release_policy() {
-        return None;
-    }
-
     let reader = SourceReader { snapshots, state, run };
     let StageModel { version, gate } = state.stage_model(run, stage, &deploy.model).ok()?;
     let mut sources = if let Some(gate) = gate {
@@ -131,62 +122,6 @@ pub(crate) fn stage_sources(
     stage: &StageName,
 ) -> Option<SourceSet> {
     SourceReader { snapshots, state, run }.model(stage)
-}
-
-/// Returns the revisions that were rolled back with the model `root` and whose command, image, port, replicas,
-/// resources, variables or server code `run` changes. State version 4 takes this in place of the sources.
-pub fn changed_servers(
-    snapshots: &dyn CodeSnapshots,
-    state: &State,
-    run: &Run,
-    root: Digest,
-) -> Vec<RevisionRef> {
-    if state.version_has_release_policy() {
-        return Vec::new();
-    }
-
-    let is_changed = |rollback: &ModelRollback| {
-        let old_spec = &state
-            .deployment(&run.project, &rollback.deployment)?
-            .revision(rollback.revision)?
-            .spec;
-        let (stage, deploy) =
-            run.deploy_stages().find(|(_, deploy)| deploy.name == rollback.deployment)?;
-        let task = state.result_task(run, &stage.name)?;
-
-        let mut variables = TaskEnv { state, run, stage, task }.variables().unwrap_or_default();
-        // These differ in every run.
-        variables.retain(|name, _| {
-            stage
-                .env
-                .get(name)
-                .is_some_and(|text| !text.contains("git.") && !text.contains("trigger."))
-        });
-
-        let code_fingerprint =
-            |root| Some(StageFiles::read(snapshots, run, root, stage)?.fingerprint());
-        // A tag is pinned only when the deploy stage starts. Until then, assume that it has not moved.
-        let old_digest = old_spec.image.as_ref().and_then(|image| image.digest());
-        let image =
-            task.image().or(stage.image.as_ref()).map(|image| match (image.digest(), old_digest) {
-                (None, Some(digest)) => image.at(digest),
-                _ => image.clone(),
-            });
-
-        Some(
-            (image, deploy.port, deploy.replicas)
-                != (old_spec.image.clone(), old_spec.port, old_spec.replicas)
-                || (&deploy.run, &stage.resources) != (&old_spec.command, &old_spec.resources)
-                || stage.uses_entrypoint != old_spec.uses_entrypoint
-                || variables.iter().any(|(name, value)| old_spec.env.get(name) != Some(value))
-                || code_fingerprint(run.code_root)? != code_fingerprint(old_spec.code_root)?,
-        )
-    };
-    let rollbacks = state.blocking_rollbacks(&run.project, root);
-    rollbacks
-        .filter(|rollback| is_changed(rollback) == Some(true))
-        .map(ModelRollback::revision_ref)
-        .collect()
 }
 
 #[derive(Clone, Copy)]

@@ -53,11 +53,7 @@ pub fn node_hello(
     source_address: Option<IpAddr>,
 ) -> Result<NodeHello, Status> {
     let inventory = hello.inventory.clone().unwrap_or_default();
-    let reachability = if state.version_records_node_connectivity() {
-        reachability(state, &node, &inventory, source_address)
-    } else {
-        NodeReachability::default()
-    };
+    let reachability = reachability(state, &node, &inventory, source_address);
     let workers = hello
         .workers
         .iter()
@@ -71,14 +67,13 @@ pub fn node_hello(
         version: hello.version.clone(),
         cpu: CpuMilli(inventory.cpu_milli),
         memory: ByteSize(inventory.memory_bytes),
-        devices: devices::node_devices(state, &inventory.devices),
+        devices: devices::node_devices(&inventory.devices),
         labels: inventory.labels,
         networks: inventory.networks,
         isolation: inventory.isolation,
         address: inventory.address,
         gateway: inventory.gateway,
-        gateway_url: if state.version_records_gateway_urls() && is_http_url(&inventory.gateway_url)
-        {
+        gateway_url: if is_http_url(&inventory.gateway_url) {
             size_limits::truncate_reason(&inventory.gateway_url)
         } else {
             String::new()
@@ -86,21 +81,12 @@ pub fn node_hello(
         reachability,
         platform: inventory.platform,
         mounts: inventory.mounts,
-        container_runtime: if state.version_supports_container_stages() {
-            size_limits::truncate_reason(&inventory.containers)
-        } else {
-            String::new()
-        },
+        container_runtime: size_limits::truncate_reason(&inventory.containers),
         // When the node will go away, as a rented host does; 0 if it has no end time.
-        ends_at: (inventory.until_ms > 0 && state.version_supports_node_end_times())
-            .then_some(TimestampMs(inventory.until_ms)),
+        ends_at: (inventory.until_ms > 0).then_some(TimestampMs(inventory.until_ms)),
         // Drop malformed taints, which no toleration could match. The agent has already validated
         // them.
-        taints: if state.version_supports_taints() {
-            inventory.taints.iter().filter_map(|taint| taint.parse().ok()).collect()
-        } else {
-            Default::default()
-        },
+        taints: inventory.taints.iter().filter_map(|taint| taint.parse().ok()).collect(),
         // Whether the agent can queue a task behind a running one, to take over its resources.
         supports_prefetch: hello.chains,
         health_problem: hello.health.as_ref().and_then(unhealthy_reason),

@@ -2,7 +2,6 @@
 
 use runyard_proto::agent::WorkerReport;
 use runyard_proto::v1::Device;
-use runyard_state::State;
 use runyard_state::entity::{DeviceUse, NodeDevice};
 use runyard_types::states::is_healthy;
 use runyard_types::{ByteSize, DeviceVersions, DurationMs};
@@ -18,16 +17,11 @@ const TIME_SLICES_MAX: usize = 64;
 ///
 /// On the wire, `busy` names a device's user outside Runyard, and `sign` is a hardware symptom that
 /// leaves it schedulable. Each is empty if there is none.
-pub fn node_devices(state: &State, devices: &[Device]) -> Vec<NodeDevice> {
+pub fn node_devices(devices: &[Device]) -> Vec<NodeDevice> {
     let convert = |device: &Device| {
         let is_healthy = is_healthy(&device.health);
-        let mut unhealthy = (!is_healthy).then(|| size_limits::truncate_reason(&device.health));
-        let mut busy =
-            (!device.busy.is_empty()).then(|| size_limits::truncate_reason(&device.busy));
-        if !state.version_records_device_updates() {
-            unhealthy = unhealthy.or(busy.take().map(|occupant| format!("busy ({occupant})")));
-        }
-
+        let unhealthy = (!is_healthy).then(|| size_limits::truncate_reason(&device.health));
+        let busy = (!device.busy.is_empty()).then(|| size_limits::truncate_reason(&device.busy));
         NodeDevice {
             index: device.index,
             uuid: device.uuid.clone(),
@@ -36,14 +30,8 @@ pub fn node_devices(state: &State, devices: &[Device]) -> Vec<NodeDevice> {
             simulated: device.simulated,
             unhealthy,
             occupied_by: busy,
-            warning: Some(&device.sign)
-                .filter(|warning| !warning.is_empty() && state.version_records_device_updates())
-                .map(|warning| size_limits::truncate_reason(warning)),
-            versions: if state.version_records_device_updates() {
-                versions(device)
-            } else {
-                Default::default()
-            },
+            warning: (!device.sign.is_empty()).then(|| size_limits::truncate_reason(&device.sign)),
+            versions: versions(device),
         }
     };
 
@@ -65,11 +53,7 @@ fn versions(device: &Device) -> DeviceVersions {
 }
 
 /// Returns the device usage that an attempt's workers sent in their final reports.
-pub(super) fn device_usage(state: &State, reports: &[WorkerReport]) -> Vec<DeviceUse> {
-    if !state.version_records_device_updates() {
-        return Vec::new();
-    }
-
+pub(super) fn device_usage(reports: &[WorkerReport]) -> Vec<DeviceUse> {
     let uses = (0..).zip(reports).flat_map(|(rank, report)| {
         report.used.iter().take(DEVICES_MAX).map(move |usage| (rank, usage))
     });
@@ -105,7 +89,7 @@ mod tests {
             ..Device::default()
         };
         let all = [device("GPU-1", ""), device("MIG-1", "GPU-1"), device("GPU-2", "")];
-        let named = node_devices(&State::default(), &all);
+        let named = node_devices(&all);
         let uuids: Vec<&str> = named.iter().map(|device| device.uuid.as_str()).collect();
         assert_eq!(uuids, ["MIG-1", "GPU-2"]);
     }

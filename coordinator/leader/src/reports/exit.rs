@@ -15,7 +15,7 @@ pub(crate) fn exit_command(
     attempt: &Attempt,
 ) -> Option<Command> {
     let is_replica = key.task.run().is_none();
-    if !state.version_records_exits() || is_replica || !attempt.accepts_exit() {
+    if is_replica || !attempt.accepts_exit() {
         return None;
     }
 
@@ -151,12 +151,10 @@ mod tests {
     }
 
     #[test]
-    fn older_agent_short_disk_and_older_state_keep_the_allocation() {
+    fn upload_without_an_exit_and_short_disk_keep_the_allocation() {
         let mut it = Fixture::new();
         let attempt = it.start("t-1/a", "n1:0");
         assert!(!it.frees(&attempt, 0, in_phase(Phase::Publishing)));
         assert!(!it.frees(&attempt, 0, WorkerReport { is_disk_short: true, ..exited() }));
-        it.env.state.version = 5;
-        assert!(!it.frees(&attempt, 0, exited()));
     }
 }

@@ -87,11 +87,10 @@ pub(super) fn finish(
     });
     complete_result(state, &key.attempt, attempt, &final_reports, &mut result);
     result.device_kinds = server_device_kinds(state, &key.attempt).unwrap_or_default();
-    result.has_misread_inputs = state.version_records_misread_inputs()
-        && final_reports.iter().any(|report| report.has_misread_inputs);
+    result.has_misread_inputs = final_reports.iter().any(|report| report.has_misread_inputs);
     // A server that loads its model lazily may have got no request from a command that failed.
     if outcome == Outcome::Succeeded && decisive.has_unopened_model {
-        result.has_unopened_model = state.version_records_unopened_models();
+        result.has_unopened_model = true;
         result.warning = match result.warning.as_str() {
             "" => UNOPENED_MODEL_WARNING.to_owned(),
             others => format!("{UNOPENED_MODEL_WARNING}; {others}"),
@@ -139,7 +138,7 @@ pub(super) fn finish(
     {
         *cause = stop.cause;
         reason.clone_from(&stop.reason);
-    } else if state.version_records_diagnoses() {
+    } else {
         result.rank_error = rank_error(decisive);
     }
 
@@ -160,7 +159,7 @@ pub(super) fn finish(
             .zip(&attempt.workers)
             .map(|(report, worker)| log_end(report, worker))
             .collect(),
-        device_usage: devices::device_usage(state, &final_reports),
+        device_usage: devices::device_usage(&final_reports),
     })))
 }
 

@@ -22,7 +22,7 @@ pub(crate) fn idle_status_command(
     let is_reported_idle = !report.idle.is_empty();
     let has_changed = worker.idle.is_some() != is_reported_idle;
     let is_active = attempt.outcome.is_none() && attempt.stop.is_none();
-    if !(state.version_records_device_updates() && is_running && has_changed && is_active) {
+    if !(is_running && has_changed && is_active) {
         return None;
     }
 

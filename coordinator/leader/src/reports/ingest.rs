@@ -164,13 +164,7 @@ fn ingest_results(
         // The attempt was abandoned while its node was silent.
         if worker.phase < WorkerPhase::Finished {
             let only_rank = Some(key.rank);
-            commands.extend(kept_files::announcements(
-                ctx.soft_state(),
-                state,
-                key,
-                attempt,
-                only_rank,
-            ));
+            commands.extend(kept_files::announcements(ctx.soft_state(), key, attempt, only_rank));
         }
         return true;
     }
@@ -201,13 +195,7 @@ fn ingest_results(
             }
             finished.push(finish.attempt.clone());
             let only_rank = None;
-            commands.extend(kept_files::announcements(
-                ctx.soft_state(),
-                state,
-                key,
-                attempt,
-                only_rank,
-            ));
+            commands.extend(kept_files::announcements(ctx.soft_state(), key, attempt, only_rank));
             // The result must precede the release, in the same log entry.
             commands.push(Command::FinishAttempt(finish));
         }

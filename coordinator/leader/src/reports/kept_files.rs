@@ -22,15 +22,10 @@ const SHELL_BYTES_MIN: u64 = 16_000_000;
 /// `only_rank`. They must precede the workers' results in the same entry.
 pub(super) fn announcements(
     soft_state: &LeaderSoftState,
-    state: &State,
     key: &WorkerKey,
     attempt: &Attempt,
     only_rank: Option<u32>,
 ) -> Vec<Command> {
-    if !state.version_keeps_files() {
-        return Vec::new();
-    }
-
     let workers = attempt.workers.iter().zip(0..);
     let selected = workers.filter(|(_, rank)| only_rank.is_none_or(|only| only == *rank));
     let commands = selected.filter_map(|(worker, rank)| {
@@ -50,7 +45,7 @@ pub fn plan(state: &State, node: &NodeName, key: &WorkerKey, stored_bytes: u64) 
     let nothing = KeepPlan { is_expected, ..KeepPlan::default() };
     let found = state.attempt(&key.attempt).zip(state.worker(key));
     let Some(((task, attempt), (_, worker))) = found else { return nothing };
-    if worker.node != *node || !state.version_keeps_files() {
+    if worker.node != *node {
         return nothing;
     }
     if attempt.outcome.is_none() || worker.phase < WorkerPhase::Finished {
@@ -109,13 +104,6 @@ fn quota_sharers(state: &State, key: &WorkerKey) -> u64 {
         sharers.extend(workers.filter(|worker| worker.attempt.task.project == task.project));
     }
     sharers.len() as u64
-}
-
-/// Removes the files that the cluster's state version cannot record, so that it accepts the others.
-pub fn remove_unsupported(state: &State, request: &mut KeepFilesRequest) {
-    if !state.version_keeps_tensorboard_files() {
-        request.files.retain(|stored| stored.kind != KeptKind::Tensorboard.as_str());
-    }
 }
 
 /// Returns the commands that record what `node` has stored. A tree that is not complete in the store
@@ -267,25 +255,14 @@ mod tests {
     }
 
     #[test]
-    fn tensorboard_files_are_recorded_from_state_version_7() {
-        for (version, is_supported) in [(6, false), (7, true)] {
-            let (mut env, worker) = announced();
-            env.state.version = version;
-            let stored = StoredFiles { kind: "tensorboard".into(), ..Default::default() };
-            let mut request =
-                KeepFilesRequest { files: vec![stored.clone()], ..Default::default() };
-            remove_unsupported(&env.state, &mut request);
-            assert_eq!(request.files.len(), usize::from(is_supported));
+    fn tensorboard_files_are_recorded() {
+        let (mut env, worker) = announced();
+        let stored = StoredFiles { kind: "tensorboard".into(), ..Default::default() };
 
-            let step = KeepStep::Stored(vec![kept_files(stored, None).expect("a known kind")]);
-            let _ = env.apply(Command::KeepFiles(KeepFiles {
-                node: n1(),
-                worker: worker.clone(),
-                step,
-            }));
-            let (_, worker) = env.state.worker(&worker).expect("a worker");
-            assert_eq!(worker.kept.len(), usize::from(is_supported));
-        }
+        let step = KeepStep::Stored(vec![kept_files(stored, None).expect("a known kind")]);
+        env.ok(Command::KeepFiles(KeepFiles { node: n1(), worker: worker.clone(), step }));
+        let (_, worker) = env.state.worker(&worker).expect("a worker");
+        assert_eq!(worker.kept.len(), 1);
     }
 
     #[test]

@@ -24,10 +24,6 @@ pub fn keep_as_partial(
     state: &State,
     commands: &mut Vec<Command>,
 ) -> Result<(), StoreError> {
-    if !state.version_keeps_files() {
-        return Ok(());
-    }
-
     let mut added = Vec::new();
     for command in commands.iter() {
         let Command::FinishAttempt(finish) = command else { continue };

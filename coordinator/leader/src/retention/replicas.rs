@@ -61,10 +61,6 @@ pub(super) fn replicas_to_archive(
     state: &State,
     stuck_projects: &BTreeSet<ProjectName>,
 ) -> Vec<ReplicaToArchive> {
-    if !state.version_supports_replica_archive_and_run_delete() {
-        return Vec::new();
-    }
-
     let mut by_project: BTreeMap<&ProjectName, ArchivableReplicas<'_>> = BTreeMap::new();
     for ((project, name), deployment) in state.deployments.iter() {
         if stuck_projects.contains(project) {

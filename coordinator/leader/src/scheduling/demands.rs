@@ -288,7 +288,7 @@ pub fn demand(state: &State, task: &Task) -> Demand {
         on_preemption: stage.map_or(PreemptionBehavior::Forbidden, preemption_behavior),
         is_trial: is_trial(state, task),
         // The replacement of a lost attempt is not queued, and so cannot preempt.
-        lends_reservation: state.version_preempts_within_class() && task.state == TaskState::Queued,
+        lends_reservation: task.state == TaskState::Queued,
         ready_since_ms: task.queued_at.map_or(0, |queued_at| queued_at.0),
         nodes: task.nodes,
         network: task.network.as_deref().map(str::to_owned),

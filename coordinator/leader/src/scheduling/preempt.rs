@@ -38,10 +38,6 @@ pub(super) fn preemption_commands(
     queue: &[Demand],
     awaited: &BTreeSet<TaskKey>,
 ) -> Option<Vec<Command>> {
-    if !state.version_supports_eviction() {
-        return None;
-    }
-
     // A class of `i32::MIN` outranks nothing.
     let class = |key: &TaskKey| match state.tasks.get(key) {
         Some(task) if state.queued_tasks.contains(key) => task.priority_class(),

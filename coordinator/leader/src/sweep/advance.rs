@@ -60,7 +60,7 @@ fn next_step(
     }
 
     let slots = state.free_trial_slots(summary.task) as usize;
-    let first_failed = repeated_failure(state, summary);
+    let first_failed = repeated_failure(summary);
     if first_failed.is_none()
         && let Some(step) = new_trials::search_step(run, summary, slots, store)
     {

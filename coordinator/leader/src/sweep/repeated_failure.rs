@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use runyard_state::State;
 use runyard_state::entity::{Task, TaskState};
 use runyard_types::states::TrialStatus;
 
@@ -20,13 +19,11 @@ const FAILURES_MAX: usize = 20;
 /// Returns the first trial, if the first trials all failed in the same way and no other has ended
 /// differently. The sweep then starts no further trial, and fails once the open ones have.
 pub(super) fn repeated_failure<'a, 'b>(
-    state: &State,
     summary: &'a SweepSummary<'b>,
 ) -> Option<&'a TrialSummary<'b>> {
-    // A user who continues the sweep has seen the error. Older states cannot record that.
+    // A user who continues the sweep has seen the error.
     let sweep = summary.sweep;
-    let is_exempt = sweep.is_continued || !state.version_summarizes_metrics();
-    if is_exempt || sweep.trials_created >= sweep.trials_max {
+    if sweep.is_continued || sweep.trials_created >= sweep.trials_max {
         return None;
     }
 

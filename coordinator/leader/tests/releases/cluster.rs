@@ -189,7 +189,8 @@ impl Cluster {
             basis: None,
             champion_drop: files.get("champion drop").cloned().or(question),
             served,
-            sources: gate_sources(&self.repository, state, run, stage),
+            sources: gate_sources(&self.repository, state, run, stage)
+                .filter(|_| state.version_has_release_policy()),
         })))
     }
 
@@ -219,7 +220,12 @@ impl Cluster {
             state,
             state.clock.elapsed,
             &|_, _, _| Ok(String::new()),
-            &self.repository,
+            // Without snapshots, the command has no sources, which state version 4 lacks.
+            if state.version_has_release_policy() {
+                &self.repository
+            } else {
+                &runyard_leader::release::NoSnapshots
+            },
         );
         // Publishing needs no gateway, so the leader decides all of it.
         let publishes = state.deployments.values().any(|it| it.is_published());

@@ -63,7 +63,7 @@ impl Cluster {
             run.pipeline.stages[0].needs.clear();
             run.policy.note_omitted_stages(&run.pipeline, &full);
             run.policy.omitted_tests = state.omitted_tests(&run.pipeline, &full);
-            run.policy.full_pipeline = pipeline_to_record(&state, &run.pipeline, &full);
+            run.policy.full_pipeline = pipeline_to_record(&run.pipeline, &full);
         })
     }
 

@@ -72,15 +72,6 @@ fn deployment_keeps_its_approval() {
 }
 
 #[test]
-fn rollback_before_the_finalize_lets_only_a_changed_server_bring_the_weights_back() {
-    let mut cluster = Cluster::live_at_version_4();
-    cluster.train("b").roll_back();
-
-    cluster.push_readme().ship("m@2").says("ship-1/serve", "rolled back").serves(1);
-    cluster.edit("codec.py", "fixed").ship("m@2").serves(2);
-}
-
-#[test]
 fn release_that_failed_on_staging_is_not_taken_for_released() {
     let mut cluster = Cluster::live_at_version_4();
 

@@ -105,11 +105,9 @@ fn alias_move_does_not_become_final_unasked() {
 }
 
 #[test]
-fn pin_and_older_state_version_ask_as_before() {
+fn pinned_deployment_asks_for_its_approval() {
     let mut cluster = two_regions();
-    cluster.clone().pin("us").push_readme().asks("m-2", "serve");
-    cluster.env.state.version = 7;
-    cluster.push_readme().asks("m-2", "serve");
+    cluster.pin("us").push_readme().asks("m-2", "serve");
 }
 
 #[test]

@@ -9,17 +9,13 @@ use runyard_state::entity::{Run, VerdictBasis};
 use runyard_types::{Digest, Parent, StageName, TaskKey, encode};
 use serde::Serialize;
 
-/// Returns `None` before state version 7, or if the code snapshot cannot be read.
+/// Returns `None` if the code snapshot cannot be read.
 pub(super) fn verdict_basis(
     snapshots: &dyn CodeSnapshots,
     (state, run): (&State, &Run),
     key: &TaskKey,
     record: &DecisionRecord,
 ) -> Option<VerdictBasis> {
-    if !state.version_keeps_guarantees() {
-        return None;
-    }
-
     let stage = run.stage_of(key)?;
     let weights = (state.gate_candidate(run, stage), &record.candidate.model);
     let release = digest_of(&(weights, &stage.kind, gated_servers(snapshots, state, run, stage)?));

@@ -117,7 +117,7 @@ impl<'a> Look<'a> {
             used_fields: drift.used_fields,
             rows_added: self.capture.rows_added,
             labels_added: self.capture.labels_added,
-            findings: findings(self.state, &report, drift.can_alarm),
+            findings: findings(&report, drift.can_alarm),
             replaced_fall: quality.replaced_fall,
             basis: self.basis,
         };
@@ -155,16 +155,12 @@ impl<'a> Look<'a> {
 }
 
 /// Returns what in `report` raises an alarm, the gravest first.
-fn findings(
-    state: &State,
-    report: &v1::LiveReport,
-    has_rows_for_drift_alarm: bool,
-) -> Vec<LiveFinding> {
+fn findings(report: &v1::LiveReport, has_rows_for_drift_alarm: bool) -> Vec<LiveFinding> {
     let mut metrics = report.quality.iter().flat_map(|quality| &quality.metrics);
     let fall = metrics.find(|metric| metric.has_fallen).map(|metric| LiveFinding {
         is_drift: false,
         reason: truncate_with_ellipsis(&metric.detail, REASON_BYTES_MAX),
-        metric: state.version_records_fallen_metrics().then(|| metric.name.clone()),
+        metric: Some(metric.name.clone()),
     });
 
     let drift = report.drift.as_ref().filter(|drift| drift.has_drifted && has_rows_for_drift_alarm);

@@ -51,7 +51,7 @@ fn unreachable_replica_is_replaced_at_once_despite_a_full_quota_and_its_dead_gat
 
 #[test]
 fn replica_stays_unless_the_leader_and_every_gateway_have_lost_it() {
-    for case in ["reached", "new leader", "node is back", "no report", "no gateway", "version 5"] {
+    for case in ["reached", "new leader", "node is back", "no report", "no gateway"] {
         let silent_ms = if case == "new leader" { 9_999 } else { 60_000 };
         let (mut fleet, node) = with_silent_node(&[1, 1], silent_ms);
         match case {
@@ -59,7 +59,6 @@ fn replica_stays_unless_the_leader_and_every_gateway_have_lost_it() {
             "node is back" => set_liveness(&mut fleet, &node, Liveness::Ready),
             "no report" => add_gateway(&mut fleet, if node == "n1" { "n2" } else { "n1" }),
             "no gateway" => set_liveness(&mut fleet, "gateway", Liveness::Unreachable),
-            "version 5" => fleet.env.state.version = 5,
             _ => {}
         }
 

@@ -37,9 +37,7 @@ impl Merge<'_> {
     fn approval_wait(&self, stage: &Stage) -> Option<(ApproverRole, String)> {
         let role = stage.approval?;
         // Only the merged commit's run can tell whether `replicas` or a later stage makes it ask.
-        let may_be_waived = self.state.version_waives_approvals()
-            && deploy_of(stage).is_some()
-            && self.changes_nothing(stage);
+        let may_be_waived = deploy_of(stage).is_some() && self.changes_nothing(stage);
         let exception = if may_be_waived { ", unless the release changes nothing" } else { "" };
         Some((role, format!("it has `approval:`{exception}")))
     }
@@ -66,9 +64,8 @@ impl Merge<'_> {
 
         let (project, pipeline) = (&self.run.project, &self.run.name.pipeline);
         let (alias, owner) = self.state.uncompared_foreign_alias(project, pipeline, gate)?;
-        // With the same weights, the release still replaces the champion's evaluation.
-        let waits = self.state.version_records_evaluations() || !self.changes_nothing(stage);
-        waits.then(|| format!("{alias} belongs to pipeline {owner}"))
+        // Even with the same weights, the release replaces the champion's evaluation.
+        Some(format!("{alias} belongs to pipeline {owner}"))
     }
 
     fn deployment_wait(&self, stage: &Stage) -> Option<(ApproverRole, String)> {

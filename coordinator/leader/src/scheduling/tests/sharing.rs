@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use runyard_state::entity::{Run, SweepOrigin, TaskState};
 use runyard_state::{
-    AdvanceSweep, Command, NewTrial, Preempt, Resolution, ResolveTasks, STATE_VERSION, SweepStep,
-    check_invariants,
+    AdvanceSweep, Command, NewTrial, Preempt, Resolution, ResolveTasks, SweepStep, check_invariants,
 };
 use runyard_test_state::{StateFixture, task};
 use runyard_types::{AttemptKey, Cause, DurationMs, Outcome, ProjectName};
@@ -33,9 +32,8 @@ fn new_leader() -> LeaderSoftState {
 }
 
 impl SharedCluster {
-    fn new(gpus: u32, version: u32) -> Self {
+    fn new(gpus: u32) -> Self {
         let mut env = StateFixture::new();
-        env.state.version = version;
         env.node("n1", &[]);
         env.devices("n1", gpus);
         Self { env, live: new_leader() }
@@ -125,7 +123,7 @@ const ONE_GPU: &str = "resources: { gpu: 1 }";
 
 #[test]
 fn newcomer_goes_before_a_backlog_with_a_higher_submission_priority() {
-    let mut cluster = SharedCluster::new(1, STATE_VERSION);
+    let mut cluster = SharedCluster::new(1);
     cluster.submit("ann", "many", &format!("{ONE_GPU}, matrix: {{ axes: {{ n: [0, 1, 2] }} }}"));
     for index in 0..3 {
         let own = cluster.env.state.tasks.get_mut(&task(&format!("many-1/s[{index}]")));
@@ -144,7 +142,7 @@ fn newcomer_goes_before_a_backlog_with_a_higher_submission_priority() {
 
 #[test]
 fn short_tasks_are_prefetched_despite_their_reservation_but_not_past_a_newcomer() {
-    let mut cluster = SharedCluster::new(0, STATE_VERSION);
+    let mut cluster = SharedCluster::new(0);
     let axis: Vec<u32> = (0..60).collect();
     cluster.submit(
         "ann",
@@ -165,8 +163,8 @@ fn short_tasks_are_prefetched_despite_their_reservation_but_not_past_a_newcomer(
 }
 
 /// Returns a cluster in which `large-1/s` waits for the GPU of `first-1/s`, and 3 others are free.
-fn blocked(version: u32) -> SharedCluster {
-    let mut cluster = SharedCluster::new(4, version);
+fn blocked() -> SharedCluster {
+    let mut cluster = SharedCluster::new(4);
     assert_eq!(cluster.run("ann", "first", &format!("{ONE_GPU}, timeout: 1h")), ["first-1/s"]);
     assert!(cluster.run("ann", "large", "resources: { gpu: 4 }").is_empty());
     cluster
@@ -174,24 +172,22 @@ fn blocked(version: u32) -> SharedCluster {
 
 #[test]
 fn reservation_admits_only_work_that_ends_in_time_or_can_be_preempted() {
-    for (stage, starts, starts_before_finalize) in [
-        ("timeout: 50m", true, true),
-        ("timeout: 1h", false, false),
-        ("retry: 0", false, false),
-        ("checkpoint: c", true, false),
-        ("priority: low", true, false),
-        ("priority: low, exclusive: true", false, false),
+    for (stage, starts) in [
+        ("timeout: 50m", true),
+        ("timeout: 1h", false),
+        ("retry: 0", false),
+        ("checkpoint: c", true),
+        ("priority: low", true),
+        ("priority: low, exclusive: true", false),
     ] {
-        for (version, starts) in [(STATE_VERSION, starts), (3, starts_before_finalize)] {
-            let placed = blocked(version).run("bob", "small", &format!("{ONE_GPU}, {stage}"));
-            assert_eq!(placed.len(), usize::from(starts), "{stage} in version {version}");
-        }
+        let placed = blocked().run("bob", "small", &format!("{ONE_GPU}, {stage}"));
+        assert_eq!(placed.len(), usize::from(starts), "{stage}");
     }
 }
 
 #[test]
 fn borrower_is_preempted_when_it_alone_is_in_the_way_even_after_a_failover() {
-    let mut cluster = blocked(STATE_VERSION);
+    let mut cluster = blocked();
     assert_eq!(cluster.run("bob", "small", &format!("{ONE_GPU}, checkpoint: c")), ["small-1/s"]);
     assert_eq!(cluster.preempt(), []);
     assert!(cluster.is_refused("large-1/s", "first-1/s"));
@@ -210,7 +206,7 @@ fn borrower_is_preempted_when_it_alone_is_in_the_way_even_after_a_failover() {
 
 #[test]
 fn trials_give_gpus_back_down_to_their_owners_share() {
-    let mut cluster = SharedCluster::new(4, STATE_VERSION);
+    let mut cluster = SharedCluster::new(4);
     let tune = "tune: { metric: { name: loss, goal: min }, trials: 4, parallel: 4, parameters: { x: { min: 0.0, max: 1.0 } } }";
     cluster.submit("ann", "sweep", &format!("{ONE_GPU}, checkpoint: c, {tune}"));
     let trial = NewTrial {

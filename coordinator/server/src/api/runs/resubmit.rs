@@ -189,8 +189,7 @@ fn submission_from_stage(
         submission.policy.note_staging_stages(&submission.pipeline, &run.pipeline);
     }
     if submission.policy.full_pipeline.is_none() {
-        submission.policy.full_pipeline =
-            pipeline_to_record(state, &submission.pipeline, &run.pipeline);
+        submission.policy.full_pipeline = pipeline_to_record(&submission.pipeline, &run.pipeline);
     }
     if let Some(root) = run.code_root {
         let listing = content_key::list_snapshot_files(&ctx.store, &run.project, root);

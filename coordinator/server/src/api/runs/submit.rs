@@ -459,7 +459,7 @@ pub(crate) fn validate_except_secrets(
             policy.note_staging_stages(&pipeline, &full_pipeline);
         }
         policy.omitted_tests = view.state.omitted_tests(&pipeline, &full_pipeline);
-        policy.full_pipeline = pipeline_to_record(&view.state, &pipeline, &full_pipeline);
+        policy.full_pipeline = pipeline_to_record(&pipeline, &full_pipeline);
         if let Some(log) = &request.commit_log {
             let commits =
                 log.commits.iter().map(|commit| (commit.id.as_str(), commit.committed_ms / 1000));

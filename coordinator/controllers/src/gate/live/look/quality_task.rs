@@ -97,8 +97,7 @@ impl Look<'_> {
 
         let earlier_looks = self.state.earlier_looks(self.deployment);
         let look = earlier_looks.saturating_add(self.deployment.next_look_number());
-        let rows_wait = self.capture.settings.has_default_label()
-            && self.state.version_records_label_deliveries();
+        let rows_wait = self.capture.settings.has_default_label();
         let job = TrafficJob {
             schema: job_file(schema_file),
             files,
@@ -153,9 +152,7 @@ impl Look<'_> {
 
         let mut records = BTreeSet::from([record]);
         for (index, revision) in replaced.into_iter().enumerate() {
-            let metrics = if !self.state.version_watches_replaced_models() {
-                Err("the upgrade is not complete; run `runyard cluster finalize`".to_owned())
-            } else if revision.progress.past_live_alarms.has_any_fall() {
+            let metrics = if revision.progress.past_live_alarms.has_any_fall() {
                 Err("their fall has already raised an alarm".to_owned())
             } else if !(start..start + TESTED_MODELS_MAX).contains(&index) {
                 Err(format!("the limit is {TESTED_MODELS_MAX} replaced models"))
