@@ -50,7 +50,7 @@ impl World {
         let host = random.below(self.hosts.len() as u64) as usize;
         self.after(wait, SimEvent::People);
         if upgrades {
-            self.continue_upgrade()?;
+            self.continue_upgrade();
         }
 
         let Some(leader) = self.seats.iter().position(leads) else { return Ok(()) };

@@ -26,6 +26,7 @@ mod leader;
 mod logins;
 mod network;
 mod node;
+mod old_leader;
 mod operator;
 mod oracle;
 mod pipelines;

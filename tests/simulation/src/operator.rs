@@ -31,7 +31,7 @@ impl World {
         if self.goal.is_some_and(|goal| self.is_reached(goal)) {
             self.goal = None;
         }
-        self.finalize()?;
+        self.finish_upgrade();
         self.stop_orphans()?;
         self.tend_nodes()?;
         self.move_alias()?;

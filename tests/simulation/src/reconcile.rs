@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use runyard_consensus::FatalError;
 use runyard_leader as leader;
 use runyard_leader::approval_waiver::request_or_waive;
-use runyard_leader::release::{changed_servers, gate_sources};
+use runyard_leader::release::{CodeSnapshots, NoSnapshots, gate_sources};
 use runyard_leader::{RetentionPolicy, TaskReadiness};
 use runyard_pipeline::{Inconclusive, Stage, StageKind};
 use runyard_replication::ArchiveWriteResult;
@@ -36,11 +36,16 @@ impl SimServer {
         if self.leader.is_none() {
             return Ok(());
         }
+        if self.awaits_raise() {
+            return self.raise(turn);
+        }
         self.relieve(turn)?;
         self.monitor(turn)?;
         let view = self.view();
         let mut items = resolutions(&view.state, turn.repository);
-        waive_approvals(&view.state, turn.repository, &mut items);
+        if view.state.version == runyard_state::STATE_VERSION {
+            waive_approvals(&view.state, turn.repository, &mut items);
+        }
         if !items.is_empty() {
             let resolve = Command::ResolveTasks(ResolveTasks { items });
             self.propose(turn, vec![resolve], ProposalContinuation::Nothing)?;
@@ -105,8 +110,11 @@ impl SimServer {
         let (view, now) = (self.view(), DurationMs(self.elapsed(turn.now)));
         let Some(leader) = &self.leader else { return Ok(()) };
         let read = |_: &Run, _, path: &str| Err(format!("no simulated run has {path}"));
+        // Without snapshots, a deployment has no sources, which state version 4 lacks.
+        let snapshots: &dyn CodeSnapshots =
+            if view.state.version_has_release_policy() { turn.repository } else { &NoSnapshots };
         let (commands, _) =
-            leader::deployment_commands(&leader.live, &view.state, now, &read, turn.repository);
+            leader::deployment_commands(&leader.live, &view.state, now, &read, snapshots);
         for command in commands {
             self.propose(turn, vec![command], ProposalContinuation::Nothing)?;
         }
@@ -239,16 +247,15 @@ fn decide_gate(state: &State, key: &TaskKey, turn: &mut StepContext<'_>) -> Opti
         return None;
     }
 
-    let mut promote = leader::gate_promotion(state, run, gate).ok()?;
-    if let Some(promotion) = &mut promote {
-        if let Err(reason) = state.check_may_release(run) {
-            return Some(Command::FailTask(FailTask {
-                task: key.clone(),
-                cause: Cause::Failure,
-                reason,
-            }));
-        }
-        promotion.changed_servers = changed_servers(turn.repository, state, run, promotion.root);
+    let promote = leader::gate_promotion(state, run, gate).ok()?;
+    if promote.is_some()
+        && let Err(reason) = state.check_may_release(run)
+    {
+        return Some(Command::FailTask(FailTask {
+            task: key.clone(),
+            cause: Cause::Failure,
+            reason,
+        }));
     }
 
     // An earlier model tends to score lower than the champion.

@@ -15,13 +15,15 @@ use runyard_leader::gang_release_commands;
 use runyard_proto::agent::Hello;
 use runyard_replication::StateView;
 use runyard_state::{
-    ApplyResult, ArchiveRuns, Command, CommandReply, Entry, EntryTimestamp, SetPeer, State,
+    ApplyResult, ArchiveRuns, Command, CommandReply, Entry, EntryTimestamp, STATE_VERSION, SetPeer,
+    SetVersion, State,
 };
 use runyard_types::{AttemptKey, DurationMs, NodeName, TimestampMs, WorkerKey, encode};
 
 use crate::clock::SimClock;
 use crate::coordinator_host::CoordinatorHost;
 use crate::leader::SimLeader;
+use crate::old_leader;
 use crate::random::SimRng;
 use crate::releases::repository::SimRepository;
 use crate::secrets::{self, SecretsDelivery};
@@ -264,9 +266,7 @@ impl SimServer {
     ) -> Result<(), FatalError> {
         match message {
             ToPeer::Raft(bytes) => self.step(turn, RaftInput::Message(bytes)),
-            ToPeer::Agent(node, message) if self.leader.is_some() => {
-                self.hear(turn, &node, message)
-            }
+            ToPeer::Agent(node, message) if self.serves() => self.hear(turn, &node, message),
             ToPeer::Agent(node, _) => {
                 turn.out.agents.push((node, ToAgent::Elsewhere(self.peer.status().leader)));
                 Ok(())
@@ -294,7 +294,7 @@ impl SimServer {
             UserOperation::Once(once) => Some(once.command),
             UserOperation::SetSecret(setting) => setting.command(self.state()),
         };
-        if self.leader.is_none() {
+        if !self.serves() {
             let said = UserResult::Elsewhere(self.peer.status().leader);
             turn.out.users.push(UserResponse { user, number, said });
             return Ok(());
@@ -306,6 +306,27 @@ impl SimServer {
             return Ok(());
         };
         self.propose(turn, vec![command], ProposalContinuation::User { user, number })
+    }
+
+    fn serves(&self) -> bool {
+        self.leader.is_some() && !self.awaits_raise()
+    }
+
+    /// Returns whether this is the newest binary on an older state. Version 1 is that of a cluster that is being founded.
+    pub(crate) fn awaits_raise(&self) -> bool {
+        self.knows == STATE_VERSION && (2..STATE_VERSION).contains(&self.state().version)
+    }
+
+    /// Raises the state to the newest version, once all coordinators support it.
+    pub(crate) fn raise(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
+        let raise = Command::SetVersion(SetVersion {
+            version: STATE_VERSION,
+            principal: "upgrade".to_owned(),
+        });
+        if self.state().dry_run(raise.clone()).is_err() {
+            return Ok(());
+        }
+        self.propose(turn, vec![raise], ProposalContinuation::Nothing)
     }
 
     /// Announces this coordinator's address and supported state version to the cluster.
@@ -365,10 +386,15 @@ impl SimServer {
     pub(crate) fn propose(
         &mut self,
         turn: &mut StepContext<'_>,
-        commands: Vec<Command>,
+        mut commands: Vec<Command>,
         after: ProposalContinuation,
     ) -> Result<(), FatalError> {
         let min_version = self.state().version;
+        if self.awaits_raise() {
+            commands.retain(old_leader::precedes_raise);
+        } else if (2..STATE_VERSION).contains(&min_version) {
+            commands.retain_mut(|command| old_leader::adapt(self.state(), command));
+        }
         let Some(leader) = self.leader.as_mut().filter(|_| !commands.is_empty()) else {
             return Ok(());
         };

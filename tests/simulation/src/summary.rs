@@ -75,7 +75,7 @@ pub struct SimSummary {
     pub recovered: u64,
     /// Restores from a backup.
     pub restored: u64,
-    /// Upgrades finalized by raising the state version.
+    /// Upgrades that ended with the raise of the state version.
     pub finalized: u64,
     /// Coordinators that stopped because their binary was too old.
     pub outdated: u64,

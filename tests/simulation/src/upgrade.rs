@@ -1,10 +1,9 @@
-//! Simulates rolling upgrades and downgrades of coordinators, and finalizing an upgrade.
+//! Simulates rolling upgrades and downgrades of coordinators. The leader raises the state itself.
 
 use runyard_consensus::FatalError;
-use runyard_state::{Command, STATE_VERSION, SetVersion};
+use runyard_state::STATE_VERSION;
 
-use crate::server::ProposalContinuation;
-use crate::world::{SimEvent, World, leads};
+use crate::world::{SimEvent, World};
 
 impl World {
     /// Randomly upgrades or downgrades the binary of a coordinator that is down.
@@ -18,33 +17,24 @@ impl World {
         }
     }
 
-    /// Takes the next step of a planned upgrade: restarts a coordinator with the new binary, or
-    /// finalizes. Upgrades by crashes alone would rarely end while releases are under way.
-    pub(crate) fn continue_upgrade(&mut self) -> Result<(), String> {
+    /// Restarts a coordinator with the new binary, and returns whether one needed that. Upgrades by
+    /// crashes alone would rarely end while releases are under way.
+    pub(crate) fn continue_upgrade(&mut self) -> bool {
         let outdated = self.seats.iter().position(|seat| !seat.is_over() && !seat.is_next);
-        let Some(peer) = outdated else { return self.finalize() };
+        let Some(peer) = outdated else { return false };
         if self.server_down(peer) {
             self.after(500, SimEvent::PeerUp(peer));
         }
         self.seats[peer].is_next = true;
-        Ok(())
+        true
     }
 
-    /// Occasionally finalizes the upgrade, usually once all coordinators are upgraded.
-    pub(crate) fn finalize(&mut self) -> Result<(), String> {
-        let is_done = self.seats.iter().all(|seat| seat.is_over() || seat.is_next);
-        let is_tried = self.random.chance(if is_done { 700 } else { 50 });
-        let Some(leader) = self.seats.iter().position(leads).filter(|_| is_tried) else {
-            return Ok(());
-        };
-        let before = self.history.state().version;
-        if before == STATE_VERSION {
-            return Ok(());
-        }
-        let raise = SetVersion { version: STATE_VERSION, principal: "ops".to_owned() };
-        self.serve(leader, |server, turn| {
-            server.propose(turn, vec![Command::SetVersion(raise)], ProposalContinuation::Nothing)
-        })
+    /// Upgrades all coordinators if a leader waits for them, or once the faults are over.
+    pub(crate) fn finish_upgrade(&mut self) {
+        let mut servers = self.seats.iter().filter_map(|seat| seat.server.as_ref());
+        let is_waiting = servers.any(|server| server.leader.is_some() && server.awaits_raise());
+        let is_due = !self.faults && self.history.state().version < STATE_VERSION;
+        while (is_waiting || is_due) && self.continue_upgrade() {}
     }
 
     /// Handles a coordinator's fatal error. If its binary is too old for the cluster's state,

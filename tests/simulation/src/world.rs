@@ -281,6 +281,9 @@ impl World {
         if !self.seats.iter().any(leads) {
             return Some("nobody leads".into());
         }
+        if self.history.state().version < runyard_state::STATE_VERSION {
+            return Some("the state is not raised".into());
+        }
         if let Some(goal) = self.goal {
             return Some(format!("the group does not agree on {goal:?}"));
         }
