@@ -38,7 +38,7 @@ impl UsageUploader {
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
             tokio::time::sleep(INTERVAL).await;
-            // The session reports a lost connection, and an older cluster refuses until its upgrade.
+            // The session reports a lost connection.
             if let Err(status) = self.send_all().await {
                 tracing::debug!(%status, "failed to send request counts; retrying");
             }

@@ -60,7 +60,7 @@ impl KeyStore {
                 RequiredKeys { keys, generation, keys_disabled_index, is_kept: false },
             );
         } else if let Some(last) = current.get_mut(&name) {
-            // Within a generation, only a user can open a deployment. Older clusters send no index.
+            // Within a generation, only a user can open a deployment.
             if generation != last.generation && keys_disabled_index <= last.keys_disabled_index {
                 if !std::mem::replace(&mut last.is_kept, true) {
                     tracing::warn!(deployment = name, "keeping API keys that a restore has lost");

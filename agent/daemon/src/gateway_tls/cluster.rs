@@ -74,7 +74,6 @@ async fn request(
 
 fn explain(status: &Status) -> String {
     match status.code() {
-        Code::Unimplemented => "the coordinators are too old to issue one; upgrade them".into(),
         Code::PermissionDenied | Code::InvalidArgument => format!(
             "{}; name another host with --gateway-url, or use --gateway-cert",
             status.message()

@@ -170,9 +170,8 @@ async fn send(
 /// estimate is clamped to the range consistent with that, so a slow response changes it only as far
 /// as it is certainly wrong.
 fn estimate_skew(estimate_ms: i64, sent_ms: u64, coordinator_ms: u64, received_ms: u64) -> i64 {
-    // An older coordinator sends no time, and the local clock may have stepped backwards during the
-    // request.
-    if coordinator_ms == 0 || received_ms < sent_ms {
+    // The local clock may have stepped backwards during the request.
+    if received_ms < sent_ms {
         return estimate_ms;
     }
 
@@ -196,6 +195,5 @@ mod tests {
         );
         assert_eq!(estimate_skew(-12_000, 10_000, 10_900, 11_800), -900, "it was put right since");
         assert_eq!(estimate_skew(7, 10_000, 22_050, 9_000), 7, "ours was put back meanwhile");
-        assert_eq!(estimate_skew(7, 10_000, 0, 10_100), 7);
     }
 }

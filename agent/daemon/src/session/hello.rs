@@ -1,9 +1,7 @@
-//! Builds the inventory of resources that this node offers in its hello, and watches it for changes.
+//! Builds the inventory of resources that this node offers in its hello.
 
-use runyard_proto::{agent as wire, v1};
-use runyard_runtime::container::{ContainerEngine, EngineUnavailable};
+use runyard_proto::agent as wire;
 use runyard_runtime::environment::find_python;
-use tokio::sync::watch;
 
 use super::SessionContext;
 use crate::config::AgentConfig;
@@ -75,38 +73,6 @@ impl StaticInventory {
                 .into_iter()
                 .map(|(name, address)| wire::Interface { name, address: address.to_string() })
                 .collect(),
-        }
-    }
-}
-
-/// Watches the parts of the inventory that can change, and that only a hello reports.
-pub(super) struct InventoryChanges {
-    engine: watch::Receiver<Result<ContainerEngine, EngineUnavailable>>,
-    devices: watch::Receiver<Vec<v1::Device>>,
-    has_reported_devices: bool,
-}
-
-impl InventoryChanges {
-    /// Starts watching. Call this before building the hello, so that no change is missed.
-    pub(super) fn new(ctx: &SessionContext, devices: watch::Receiver<Vec<v1::Device>>) -> Self {
-        Self { engine: ctx.containers.changes(), devices, has_reported_devices: false }
-    }
-
-    pub(super) fn mark_reported(&mut self, hello: &wire::Hello) {
-        self.has_reported_devices =
-            hello.inventory.as_ref().is_some_and(|inventory| !inventory.devices.is_empty());
-    }
-
-    /// Waits until the container engine changes or the first devices appear. Cancel-safe.
-    pub(super) async fn changed(&mut self) {
-        // The driver may respond only after the first hello. Until a cluster's upgrade is finalized,
-        // it accepts new devices only in a hello.
-        let has_devices = async { self.devices.wait_for(|all| !all.is_empty()).await.is_ok() };
-        tokio::select! {
-            Ok(()) = self.engine.changed() => {}
-            true = has_devices, if !self.has_reported_devices => self.has_reported_devices = true,
-            // The agent is stopping.
-            else => std::future::pending().await,
         }
     }
 }

@@ -90,7 +90,7 @@ impl RequestHandlers {
             self.tasks.spawn("survey", async move {
                 let (project, root) = (request.project.clone(), request.listing.clone());
                 let listing = async {
-                    // An older leader names neither.
+                    // Only a listing needs a project.
                     let Ok(project) = project.parse() else { return Ok(None) };
                     let downloader =
                         Downloader::new(client.remote_store(&project)).with_cache(files);

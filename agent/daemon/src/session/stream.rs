@@ -12,6 +12,7 @@ use runyard_proto::agent::agent_client::AgentClient;
 use runyard_proto::agent::{FromAgent, Hello, ToAgent, from_agent, to_agent};
 use runyard_proto::{MESSAGE_BYTES_MAX, SESSION_PROTOCOL, v1};
 use runyard_runtime::clock;
+use runyard_runtime::container::{ContainerEngine, EngineUnavailable};
 use runyard_support::{error_chain, wall_ms};
 use runyard_transport::retry::Backoff;
 use runyard_transport::{ClusterTarget, membership, task};
@@ -22,7 +23,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use super::hello::InventoryChanges;
 use super::{
     HeartbeatConfig, RequestHandlers, SessionContext, StaticInventory, drain, node_address, routes,
 };
@@ -108,13 +108,12 @@ impl CoordinatorSession {
 
         let (sender, receiver) = mpsc::channel(OUTGOING_MAX);
         self.advance_session_counter();
-        let mut inventory_changes = InventoryChanges::new(&self.ctx, self.devices.clone());
+        // Watch the engine before building the hello, which alone reports it, so that no change is missed.
+        let engine = self.ctx.containers.changes();
         self.pressure.mark_unchanged();
         self.upgrade.mark_unchanged();
         self.ctx.outbox.begin_session();
-        let hello = self.build_hello();
-        inventory_changes.mark_reported(&hello);
-        let hello = FromAgent { message: Some(from_agent::Message::Hello(hello)) };
+        let hello = FromAgent { message: Some(from_agent::Message::Hello(self.build_hello())) };
         // Does not block: the queue is still empty.
         let _ = sender.send(hello).await;
 
@@ -133,14 +132,13 @@ impl CoordinatorSession {
         // Must precede this session's heartbeats and desired sets.
         self.ctx.inbox.send_input(CoreInput::Connected).await;
 
-        let (welcome_tx, welcome_rx) = watch::channel(None);
         // Cancel-safe: the first branch to finish ends the session, and the next hello marks every
         // report as unsent again.
         tokio::select! {
-            result = self.handle_messages(&mut incoming, &channel, welcome_tx) => {
+            result = self.handle_messages(&mut incoming, &channel) => {
                 result.map(|()| "closed by the coordinator")
             }
-            result = self.send_reports(sender, inventory_changes, welcome_rx) => result,
+            result = self.send_reports(sender, engine) => result,
             // Only a new connection can present the new certificate.
             _ = renewals.changed() => Ok("reconnecting with the renewed certificate"),
             () = node_address::outdated(&self.ctx, &self.target) => Ok("the node's address has changed"),
@@ -207,14 +205,10 @@ impl CoordinatorSession {
         &self,
         incoming: &mut Streaming<ToAgent>,
         channel: &Channel,
-        latest_welcome: watch::Sender<Option<wire::Welcome>>,
     ) -> Result<(), Status> {
         while let Some(message) = incoming.message().await? {
             match message.message {
-                Some(to_agent::Message::Welcome(welcome)) => {
-                    self.on_welcome(&welcome, channel);
-                    latest_welcome.send_replace(Some(welcome));
-                }
+                Some(to_agent::Message::Welcome(welcome)) => self.on_welcome(&welcome, channel),
                 Some(to_agent::Message::Desired(set)) => self.apply_desired_set(set).await,
                 Some(to_agent::Message::InputPrefetch(list)) => {
                     self.ctx.client.prefetches.replace(list.trees);
@@ -295,8 +289,7 @@ impl CoordinatorSession {
     async fn send_reports(
         &self,
         sender: mpsc::Sender<FromAgent>,
-        mut inventory_changes: InventoryChanges,
-        mut welcome: watch::Receiver<Option<wire::Welcome>>,
+        mut engine: watch::Receiver<Result<ContainerEngine, EngineUnavailable>>,
     ) -> Result<&'static str, Status> {
         let ctx = &self.ctx;
         let mut tick = tokio::time::interval(REPORT_INTERVAL);
@@ -314,10 +307,7 @@ impl CoordinatorSession {
                 () = ctx.outbox.wait_until_due() => (false, false),
                 () = gateway_changed(&mut gateway_changes) => (false, true),
                 _ = tick.tick() => (true, true),
-                () = inventory_changes.changed() => {
-                    if !accepts_repeated_hello(&mut welcome).await {
-                        return Ok("reconnecting to report the inventory to an older coordinator");
-                    }
+                Ok(()) = engine.changed() => {
                     send(&sender, from_agent::Message::Hello(self.build_hello())).await?;
                     continue;
                 }
@@ -427,13 +417,6 @@ async fn send(
 ) -> Result<(), Status> {
     let sent = sender.send(FromAgent { message: Some(message) }).await;
     sent.map_err(|_| Status::unavailable("the coordinator closed the report stream"))
-}
-
-/// Waits for the welcome. Coordinators up to 0.3.0 silently ignore a repeated hello.
-async fn accepts_repeated_hello(welcome: &mut watch::Receiver<Option<wire::Welcome>>) -> bool {
-    let received = welcome.wait_for(Option::is_some).await;
-    received
-        .is_ok_and(|welcome| welcome.as_ref().is_some_and(|welcome| welcome.accepts_repeated_hello))
 }
 
 async fn gateway_changed(changes: &mut Option<watch::Receiver<u64>>) {

@@ -119,7 +119,7 @@ impl UncommittedPoints {
             if is_buffer_lost {
                 self.resend(head.buffer_id, send).await?;
             }
-            // A leader of release 0.2.0 names no buffer, and executes every request.
+            // A response without a buffer, such as a refusal, is final.
             if !is_buffer_lost || response.buffer_id == 0 {
                 self.log().record(&head, body, &response);
                 return Ok((response, content));

@@ -38,16 +38,6 @@ async fn late_engine_is_reported_on_the_open_session() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn late_engine_is_reported_to_an_old_coordinator_in_a_new_session() {
-    let group = Group::start().await;
-    group.heard.act_as_old_release();
-    let _agent = restart_with_late_engine(&group).await;
-
-    let hello = group.wait("a third session", |heard| heard.hellos().get(2).cloned()).await;
-    assert_eq!(engine(&hello), "podman 5.0.0");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn agent_calls_no_engine_if_containers_are_turned_off() {
     let group = Group::start().await;
     let mut command = group.agent_with_slow_podman();

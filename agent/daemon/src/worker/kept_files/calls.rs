@@ -18,7 +18,7 @@ const FAILURE_TIMEOUT: Duration = Duration::from_secs(600);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(2));
 
 /// Waits until the worker's attempt has an outcome, and returns the plan. Returns `None` if the
-/// cluster expects no files, or is too old to keep any.
+/// cluster expects no files.
 pub(super) async fn fetch_plan(client: &CoordinatorClient, key: &WorkerKey) -> Option<KeepPlan> {
     let request =
         KeepPlanRequest { project: key.attempt.task.project.to_string(), worker: key.to_string() };
@@ -84,10 +84,7 @@ where
         if !*client.connected.borrow() {
             failing_since = Instant::now();
         }
-        let is_refused = matches!(
-            status.code(),
-            Code::Unimplemented | Code::PermissionDenied | Code::InvalidArgument
-        );
+        let is_refused = matches!(status.code(), Code::PermissionDenied | Code::InvalidArgument);
         if is_refused || failing_since.elapsed() >= FAILURE_TIMEOUT {
             tracing::info!(worker = %key, %status, "the cluster does not keep the worker's files");
             return Err(status);

@@ -46,8 +46,6 @@ struct Inner {
     /// The hellos that opened a session.
     hellos: Vec<Hello>,
     repeated_hellos: Vec<Hello>,
-    /// Whether the welcome is that of release 0.3.0.
-    is_old_release: bool,
     devices: Vec<runyard_proto::v1::Device>,
     orphans: Vec<String>,
     /// The `leaving` flag of the latest health report.
@@ -133,9 +131,6 @@ impl Heard {
     }
     pub(crate) fn repeated_hellos(&self) -> Vec<Hello> {
         self.look(|inner| inner.repeated_hellos.clone())
-    }
-    pub(crate) fn act_as_old_release(&self) {
-        self.with(|inner| inner.is_old_release = true);
     }
     pub(crate) fn devices(&self) -> Vec<runyard_proto::v1::Device> {
         self.look(|inner| inner.devices.clone())
@@ -372,7 +367,7 @@ impl Agent for Fake {
             session: "s".into(),
             heartbeat_ms: 100,
             generation: 1,
-            accepts_repeated_hello: !self.heard.look(|inner| inner.is_old_release),
+            accepts_repeated_hello: true,
             ..Welcome::default()
         };
         for message in [to_agent::Message::Welcome(welcome), to_agent::Message::Desired(set)] {
