@@ -358,30 +358,14 @@ impl State {
         (self.version >= V3).then_some(self.clock.elapsed)
     }
 
-    /// Returns whether a log's manifest may link to a previous one. Older binaries read only the
-    /// newest.
-    pub fn version_supports_manifest_chains(&self) -> bool {
-        self.version >= V3
-    }
-
     /// Returns whether requests and tokens are counted by key and model.
     pub fn version_records_requests(&self) -> bool {
-        self.version >= V8
-    }
-
-    /// Returns whether the event of a scaling can name the work to which replicas yield.
-    pub fn version_records_yields(&self) -> bool {
         self.version >= V8
     }
 
     /// Returns whether a revision whose replica waits for a GPU can be left unchanged.
     pub(crate) fn version_keeps_waiting_revisions(&self) -> bool {
         self.version >= V8
-    }
-
-    /// Returns whether a task's inputs record their patterns that match nothing.
-    pub fn version_records_input_warnings(&self) -> bool {
-        self.version >= V5
     }
 
     /// Returns whether a new dataset version can name the version that it was made from.
@@ -412,7 +396,7 @@ impl State {
 
     /// Returns whether device changes during a session, and the device utilization of attempts, are
     /// recorded.
-    pub fn version_records_device_updates(&self) -> bool {
+    pub(crate) fn version_records_device_updates(&self) -> bool {
         self.version >= V3
     }
 
@@ -421,13 +405,8 @@ impl State {
         self.version >= V3
     }
 
-    /// Returns whether stages may run in containers and nodes report their container runtime.
-    pub fn version_supports_container_stages(&self) -> bool {
-        self.version >= V3
-    }
-
     /// Returns whether a task can preempt borrowers of its reservation and other users' trials.
-    pub fn version_preempts_within_class(&self) -> bool {
+    pub(crate) fn version_preempts_within_class(&self) -> bool {
         self.version >= V4
     }
 
@@ -437,39 +416,8 @@ impl State {
     }
 
     /// Returns whether rollouts record their steps, and revisions their alarms.
-    pub fn version_has_rollout_steps(&self) -> bool {
+    pub(crate) fn version_has_rollout_steps(&self) -> bool {
         self.version >= V4
-    }
-
-    /// Returns whether hangs and the errors of ranks are recorded.
-    pub fn version_records_diagnoses(&self) -> bool {
-        self.version >= V4
-    }
-
-    /// Returns whether attempts can be evicted.
-    pub fn version_supports_eviction(&self) -> bool {
-        self.version >= V3
-    }
-
-    /// Returns whether nodes may report an end time.
-    pub fn version_supports_node_end_times(&self) -> bool {
-        self.version >= V3
-    }
-
-    /// Returns whether node reachability details and the results of connectivity probes are
-    /// recorded.
-    pub fn version_records_node_connectivity(&self) -> bool {
-        self.version >= V3
-    }
-
-    /// Returns whether nodes record their gateway's URL in addition to its address.
-    pub fn version_records_gateway_urls(&self) -> bool {
-        self.version >= V4
-    }
-
-    /// Returns whether nodes can have taints.
-    pub fn version_supports_taints(&self) -> bool {
-        self.version >= V3
     }
 
     /// Returns whether nodes record their unkillable workers and keep the reasons up to date.
@@ -548,12 +496,7 @@ impl State {
 
     /// Returns whether model versions can be removed and dataset versions erased, and gates record
     /// their test data.
-    pub fn version_removes_used_versions(&self) -> bool {
-        self.version >= V5
-    }
-
-    /// Returns whether an output path that can be a pattern needs an agent that reads it so.
-    pub fn version_requires_output_patterns(&self) -> bool {
+    pub(crate) fn version_removes_used_versions(&self) -> bool {
         self.version >= V5
     }
 
@@ -569,17 +512,17 @@ impl State {
 
     /// Returns whether checkpoints and trials summarize their metrics, and sweeps record that a user
     /// continued them.
-    pub fn version_summarizes_metrics(&self) -> bool {
+    pub(crate) fn version_summarizes_metrics(&self) -> bool {
         self.version >= V5
     }
 
     /// Returns whether rollouts wait for evidence, and revisions start as unproven.
-    pub fn version_requires_evidence(&self) -> bool {
+    pub(crate) fn version_requires_evidence(&self) -> bool {
         self.version >= V5
     }
 
     /// Returns whether replicas are scaled, restarted and replaced one at a time while they serve.
-    pub fn version_keeps_deployments_up(&self) -> bool {
+    pub(crate) fn version_keeps_deployments_up(&self) -> bool {
         self.version >= V5
     }
 
@@ -600,28 +543,12 @@ impl State {
     }
 
     /// Returns whether a gate can run a matrix evaluation on another model.
-    pub fn version_supports_matrix_references(&self) -> bool {
-        self.version >= V4
-    }
-
-    /// Returns whether all coordinators can read trees that have symbolic links.
-    pub fn version_supports_symlinks(&self) -> bool {
-        self.version >= V4
-    }
-
-    /// Returns whether all coordinators can read the lines that agents add to a metric series.
-    pub fn version_supports_merged_metrics(&self) -> bool {
+    pub(crate) fn version_supports_matrix_references(&self) -> bool {
         self.version >= V4
     }
 
     /// Returns whether the numbers of dataset and model versions skip those lost in a re-bootstrap.
     pub fn version_allows_version_gaps(&self) -> bool {
-        self.version >= V5
-    }
-
-    /// Returns whether agents may share inputs through overlay mounts. A 0.2.0 agent that adopted such a
-    /// worker would upload zeros, so no downgrade must be possible.
-    pub fn version_allows_input_overlays(&self) -> bool {
         self.version >= V5
     }
 
@@ -651,7 +578,7 @@ impl State {
     }
 
     /// Returns whether the outages of deployments are recorded and notify.
-    pub fn version_reports_outages(&self) -> bool {
+    pub(crate) fn version_reports_outages(&self) -> bool {
         self.version >= V6
     }
 
@@ -662,11 +589,6 @@ impl State {
 
     /// Returns whether a run can reuse the results of an earlier one.
     pub fn version_reuses_results(&self) -> bool {
-        self.version >= V6
-    }
-
-    /// Returns whether results have W&B's config and the families of TensorBoard directories.
-    pub fn version_records_logger_details(&self) -> bool {
         self.version >= V6
     }
 
@@ -685,23 +607,18 @@ impl State {
         self.version >= V6
     }
 
-    /// Returns whether workers keep TensorBoard's event files.
-    pub fn version_keeps_tensorboard_files(&self) -> bool {
-        self.version >= V7
-    }
-
     /// Returns whether findings and alarms record the metric that has fallen.
     pub fn version_records_fallen_metrics(&self) -> bool {
         self.version >= V7
     }
 
     /// Returns whether a capture records when labels last came.
-    pub fn version_records_label_deliveries(&self) -> bool {
+    pub(crate) fn version_records_label_deliveries(&self) -> bool {
         self.version >= V7
     }
 
     /// Returns whether a model's files can take the place of committed ones.
-    pub fn version_places_models(&self) -> bool {
+    pub(crate) fn version_places_models(&self) -> bool {
         self.version >= V7
     }
 
@@ -715,28 +632,8 @@ impl State {
         self.version >= V7
     }
 
-    /// Returns whether a task's result records that its inputs may have been misread.
-    pub fn version_records_misread_inputs(&self) -> bool {
-        self.version >= V7
-    }
-
-    /// Returns whether an evaluation's result records that its server opened no file of the model.
-    pub fn version_records_unopened_models(&self) -> bool {
-        self.version >= V8
-    }
-
     /// Returns whether the state counts the models that were judged on a test.
     pub fn version_counts_test_uses(&self) -> bool {
-        self.version >= V8
-    }
-
-    /// Returns whether each check of a gate has its own automatic anchor.
-    pub fn version_anchors_each_check(&self) -> bool {
-        self.version >= V8
-    }
-
-    /// Returns whether a deploy stage that changes nothing can pass its `approval:`.
-    pub fn version_waives_approvals(&self) -> bool {
         self.version >= V8
     }
 
@@ -781,23 +678,8 @@ impl State {
         self.version >= V8
     }
 
-    /// Returns whether a table that replaces rows can remove the others of its time.
-    pub fn version_prunes_rows(&self) -> bool {
-        self.version >= V8
-    }
-
-    /// Returns whether a captured record may lack its request.
-    pub fn version_captures_without_request(&self) -> bool {
-        self.version >= V8
-    }
-
-    /// Returns whether the mount of an in-place version records its listing.
-    pub fn version_lists_mounts(&self) -> bool {
-        self.version >= V8
-    }
-
     /// Returns whether a table can replace rows, or bring back removed ones.
-    pub fn version_replaces_rows(&self) -> bool {
+    pub(crate) fn version_replaces_rows(&self) -> bool {
         self.version >= V7
     }
 

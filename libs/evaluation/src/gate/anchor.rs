@@ -10,7 +10,7 @@ use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord}
 use super::remark::Remark;
 use super::siblings::{Recipe, Seeds};
 use super::spec::{BaselineEvaluation, Inconclusive, OnFail};
-use super::standing::{Standing, is_worse};
+use super::standing::Standing;
 use super::unchanged_examples::{recipe, reduce_seeds, unchanged_examples};
 use super::verdict::Verdict;
 
@@ -26,24 +26,8 @@ impl DecisionRecord {
         })
     }
 
-    /// Like [`Self::replaces_anchor_of`], for one anchor that all checks share, as up to release 0.5.0. The
-    /// candidate must be better in one deciding check and worse in none, or be stopped in any.
-    pub fn replaces_anchor(&self) -> bool {
-        let standings = self
-            .deciding_anchored_checks()
-            .filter_map(|it| it.standing_in(ConditionKind::AnchorMargin));
-        let standings = Vec::from_iter(standings);
-
-        self.is_stopped_by_anchor()
-            || standings.contains(&Standing::Better) && !standings.into_iter().any(is_worse)
-    }
-
-    /// Returns whether a deciding check with an absolute margin has not passed against its anchor.
-    pub fn is_stopped_by_anchor(&self) -> bool {
-        self.checks_stopped_by_anchor().is_some()
-    }
-
-    /// Names the checks behind [`Self::is_stopped_by_anchor`] for a message; `None` if there are none.
+    /// Names the deciding checks with an absolute margin that have not passed against their anchor;
+    /// `None` if there are none.
     pub fn checks_stopped_by_anchor(&self) -> Option<String> {
         let stopped = self.deciding_anchored_checks().filter(|check| self.is_stopped_in(check));
         let names: Vec<String> = stopped.map(|check| check.name.clone()).collect();

@@ -103,7 +103,7 @@ impl CheckRecord {
     }
 }
 
-pub(super) fn is_worse(standing: Standing) -> bool {
+fn is_worse(standing: Standing) -> bool {
     matches!(standing, Standing::Worse | Standing::WorseWithinMargin)
 }
 

@@ -53,7 +53,9 @@ fn last_results_count_on_unchanged_examples_and_without_any_a_person_is_asked() 
     for anchor in [earlier("e0", "x0"), Against::Broken("gone".into())] {
         let record = with(anchor);
         assert_eq!(record.verdict, Verdict::Pass);
-        assert!(record.approval_reason().is_some() && record.replaces_anchor());
+        assert!(
+            record.approval_reason().is_some() && record.replaces_anchor_of(&record.checks[0].name)
+        );
     }
 }
 

@@ -85,7 +85,8 @@ fn anchor_neither_applies_to_a_relative_margin_nor_is_replaced_for_it() {
     let [champion, anchor] = &[1.0, 0.5].map(|factor| Against::Model(model(factor)));
     let input = GateInput { spec, candidate: &model(1.02), champion, anchor, seed: 7, set_uses: 0 };
     let record = decide(&input).expect("a valid gate");
-    assert_eq!((record.verdict, record.replaces_anchor()), (Verdict::Pass, false));
+    assert_eq!(record.verdict, Verdict::Pass);
+    assert!(record.checks.iter().all(|check| !record.replaces_anchor_of(&check.name)));
     assert!(record.equals_champion(), "a noisy latency must not keep an outdated anchor");
 }
 
