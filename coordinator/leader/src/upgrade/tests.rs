@@ -88,6 +88,13 @@ impl UpgradeFixture {
 }
 
 #[test]
+fn outdated_agent_is_asked_to_upgrade() {
+    let mut fleet = UpgradeFixture::new(&["n1"], 1);
+    fleet.env.set_agent_version("n1", "0.1.0");
+    assert_eq!(fleet.pass(), ["n1 Ask"]);
+}
+
+#[test]
 fn next_upgrade_batch_starts_after_previous_batch_stays_healthy() {
     let mut fleet = UpgradeFixture::new(&["n1", "n2", "n3"], 2);
     assert_eq!(fleet.pass(), ["n1 Ask", "n2 Ask"]);

@@ -122,13 +122,37 @@ async fn worker_on_terminating_node_is_evicted_and_retried_elsewhere() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn agent_before_the_previous_release_gets_work_only_after_its_upgrade() {
+    let group = Group::start().await;
+    let identity = group.join("node-1").await;
+    let open = async |session, version: &str| {
+        let hello = Hello { version: version.into(), ..hello("node-1", 1, session) };
+        Session::open(group.agent(&identity), hello).await.expect("open")
+    };
+
+    let _outdated = open(1, "0.5.0").await;
+    submit(&group).await;
+    let reason = "version 0.5.0, and the minimum is 0.6.0; run `runyard nodes upgrade`";
+    assert!(group.node("node-1").await.health.contains(reason));
+    wait_for_async("the reason in words", DEADLINE, async || {
+        match why_not(&group, "one-1").await {
+            told if told.contains(reason) => Ok(()),
+            told => Err(told),
+        }
+    })
+    .await;
+
+    open(2, "0.6.0").await.desired(|set| !set.workers.is_empty()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a40_outdated_agent_finishes_running_work_but_gets_no_new_work() {
     const OWN: &str = env!("CARGO_PKG_VERSION");
     let group = Group::start().await;
     let identity = group.join("node-1").await;
     let greeting =
         |session, version: &str| Hello { version: version.into(), ..hello("node-1", 1, session) };
-    let old = greeting(1, "0.0.9");
+    let old = greeting(1, "0.6.0");
     let mut session = Session::open(group.agent(&identity), old).await.expect("open");
     submit(&group).await;
     let set = session.desired(|set| !set.workers.is_empty()).await;
@@ -148,7 +172,7 @@ async fn a40_outdated_agent_finishes_running_work_but_gets_no_new_work() {
     let status = require(OWN).await.expect("required").into_inner();
     assert_eq!(status.oldest_agent, OWN);
     let told = group.node("node-1").await;
-    for part in ["version 0.0.9", OWN, "runyard agent upgrade"] {
+    for part in ["version 0.6.0", OWN, "runyard agent upgrade"] {
         assert!(told.health.contains(part), "`{part}` is missing in {}", told.health);
     }
     submit(&group).await;
@@ -161,7 +185,7 @@ async fn a40_outdated_agent_finishes_running_work_but_gets_no_new_work() {
     .await;
     // Reconnecting with the same version changes nothing, and running work continues.
     let running = || vec![report(&key, Phase::Running)];
-    let again = Hello { workers: running(), ..greeting(2, "0.0.9") };
+    let again = Hello { workers: running(), ..greeting(2, "0.6.0") };
     let mut session = Session::open(group.agent(&identity), again).await.expect("served");
     let set = session.desired(|set| !set.workers.is_empty()).await;
     assert!(set.tombstones.is_empty() && set.workers.len() == 1, "{set:?}");

@@ -162,11 +162,8 @@ impl Node {
     /// health problem.
     pub fn unavailable_reason(&self) -> Option<String> {
         let outdated = self.has_outdated_agent().then(|| {
-            let (version, minimum) = (&self.version, self.unmet_min_version.unwrap_or(OLDEST_AGENT));
-            format!(
-                "its agent has version {version}, and the minimum is {}; run `runyard nodes upgrade`",
-                minimum.max(OLDEST_AGENT)
-            )
+            let version = &self.version;
+format!("its agent has version {version}, and the minimum is {OLDEST_AGENT}; run `runyard nodes upgrade`")
         });
         outdated.or_else(|| self.unavailable_reason_in(Wording::Current))
     }
