@@ -29,9 +29,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const UNADVERTISED_MAX: usize = 4;
 
 /// Handle to the background discovery task. Lets a command wait for the first result to be saved
-/// before it exits. That result is whether the cluster is a rehearsal of a restore.
+/// before it exits. That result is the cluster's status.
 #[derive(Debug, Default)]
-pub(super) struct EndpointDiscovery(Mutex<Option<oneshot::Receiver<bool>>>);
+pub(super) struct EndpointDiscovery(Mutex<Option<oneshot::Receiver<Option<v1::StatusResponse>>>>);
 
 impl EndpointDiscovery {
     /// Starts refreshing the endpoints for as long as the command runs, so that `client` can fail
@@ -51,20 +51,19 @@ impl EndpointDiscovery {
             loop {
                 let status = refresh(&client, &mut ca, context.as_ref()).await;
                 if let Some(sender) = first_refresh_sender.take() {
-                    let _ = sender.send(status.as_ref().is_some_and(|status| status.rehearsal));
+                    let _ = sender.send(status.clone());
                 }
                 sleep(if status.is_some() { REFRESH_INTERVAL } else { RETRY_INTERVAL }).await;
             }
         }));
     }
 
-    /// Waits up to `FINISH_TIMEOUT` for the first result to be saved to the context. Returns whether
-    /// the cluster is known to be a rehearsal.
-    pub(super) async fn finish(&self) -> bool {
-        let first_refresh = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let Some(first_refresh) = first_refresh else { return false };
+    /// Waits up to `FINISH_TIMEOUT` for the first result to be saved to the context. Returns the
+    /// cluster's status, if it is known.
+    pub(super) async fn finish(&self) -> Option<v1::StatusResponse> {
+        let first_refresh = self.0.lock().unwrap_or_else(PoisonError::into_inner).take()?;
         // After a timeout or failure, the next command repeats the discovery.
-        matches!(tokio::time::timeout(FINISH_TIMEOUT, first_refresh).await, Ok(Ok(true)))
+        tokio::time::timeout(FINISH_TIMEOUT, first_refresh).await.ok()?.ok()?
     }
 }
 

@@ -177,9 +177,13 @@ impl CommandContext {
     }
 
     /// Called after a successful command. Waits briefly for discovered endpoints to be saved, and warns if
-    /// the command went to a rehearsal.
+    /// the command went to a rehearsal or to a cluster that is too old.
     pub async fn finish_discovery(&self) {
-        if self.discovery.finish().await {
+        let Some(status) = self.discovery.finish().await else { return };
+        if let Some(message) = crate::old_cluster::old_cluster_message(&status) {
+            self.printer.warn(&format!("warning: {message}; it may have ignored some options"));
+        }
+        if status.rehearsal {
             self.printer.warn(
                 "warning: this command went to a rehearsal of a restore, not to the live cluster",
             );

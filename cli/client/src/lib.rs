@@ -10,6 +10,7 @@ mod connection;
 mod discovery;
 mod env;
 pub mod files;
+mod old_cluster;
 mod options;
 mod paths;
 mod rpc;

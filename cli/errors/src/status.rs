@@ -58,18 +58,11 @@ impl From<tonic::Status> for CliError {
             }
         };
 
-        let error = Self { cause: cause_of(&status), ..error };
+        let error = Self { cause: RefusalKind::of(&status).map(ErrorCause::Refused), ..error };
         match StdError::source(&status) {
             Some(_) => error.because(status),
             None => error,
         }
-    }
-}
-
-fn cause_of(status: &tonic::Status) -> Option<ErrorCause> {
-    match status.code() {
-        tonic::Code::Unimplemented => Some(ErrorCause::Unsupported),
-        _ => RefusalKind::of(status).map(ErrorCause::Refused),
     }
 }
 

@@ -80,8 +80,6 @@ pub struct ObservedRun {
     pub metrics: BTreeMap<String, f64>,
     /// Whether the run's host can build conda environments.
     pub has_micromamba: bool,
-    /// Whether the run's cluster knows the key `from-run:`.
-    pub supports_from_run: bool,
     /// Why the observation is incomplete, each with a remedy.
     pub gaps: Vec<String>,
 }

@@ -38,11 +38,3 @@ pub(super) async fn probe_binary_version(copy: &Path, original: &Path) -> Result
     let version = document["client"]["version"].as_str();
     version.map(ToOwned::to_owned).ok_or_else(|| CliError::failed(error_message()).help(help))
 }
-
-/// Compares releases by their numbers.
-pub(crate) fn is_older(version: &str, other: &str) -> bool {
-    let numbers = |text: &str| -> Vec<u32> {
-        text.split(['.', '-', '+']).take(3).map_while(|number| number.parse().ok()).collect()
-    };
-    numbers(version) < numbers(other)
-}

@@ -8,8 +8,6 @@ use regex_lite::Regex;
 use crate::docs_paths::{root, source_files};
 
 const EXEMPT_FILES: &[&str] = &[
-    // It looks for the code of a diagnostic.
-    "cli/src/commands/runs/run/older_coordinator.rs",
     // It is a part of the tests.
     "libs/blobs/src/store/collect/model.rs",
     // These read the messages of other programs.

@@ -97,9 +97,6 @@ pub struct RestoreReport {
     pub summary: BackupSummary,
     /// The shared blob store that the coordinator will use; `None` if it keeps its own blobs.
     pub shared_blob_store: Option<String>,
-    /// Whether the numbers of dataset and model versions skip ahead. If not, they do so once the
-    /// upgrade is finalized.
-    pub skips_version_numbers: bool,
     /// Whether triggers' releases wait for an operator. An older state version cannot record that.
     pub is_pinned: bool,
     /// The repositories that were paused instead.
@@ -178,7 +175,6 @@ pub fn restore_as(
 
     RestoreRecord { mode, generation, refused_store: None }.save(dir)?;
 
-    let skips_version_numbers = state.version_allows_version_gaps();
     let state = encode_state(state);
     let init_report = init::bootstrap_first_coordinator(
         dir,
@@ -193,7 +189,6 @@ pub fn restore_as(
         generation,
         summary,
         shared_blob_store: blobs.as_ref().map(ToString::to_string),
-        skips_version_numbers,
         is_pinned,
         paused_repositories,
     })

@@ -107,8 +107,7 @@ async fn fire(
     // `if-running: skip` is no fault, and an outage of the store or the leader passes by itself.
     let is_fault =
         !matches!(failure.code(), Code::AlreadyExists | Code::Unavailable | Code::Internal);
-    let can_alert = ctx.replicated.local_view().state.version_tracks_triggers();
-    let alert = if is_fault && can_alert { Some(template_webhooks(template).await) } else { None };
+    let alert = if is_fault { Some(template_webhooks(template).await) } else { None };
 
     let refusal =
         RefuseFiring { trigger: key.clone(), firing: firing.number, reason, is_temporary, alert };

@@ -18,7 +18,7 @@ use runyard_support::{VERSION, wall_ms};
 use runyard_types::TimestampMs;
 use runyard_types::states::{DiskStatus, PeerRole};
 use tokio::time::Instant;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::context::ClusterContext;
 use crate::health::PeerHealth;
@@ -432,15 +432,12 @@ pub async fn renew_certificates(ctx: &ClusterContext, id: &str) -> Result<u64, S
     let response = tokio::time::timeout(RENEWAL_TIMEOUT, client.renew(RenewRequest {})).await;
     let response =
         response.unwrap_or_else(|_| Err(Status::deadline_exceeded("it is not responding")));
-    response.map(|renewal| renewal.into_inner().until_ms).map_err(|status| match status.code() {
-        Code::Unimplemented => Status::failed_precondition(format!(
-            "coordinator {id} runs an older version that renews its certificates only at startup; restart it"
-        )),
-        _ => Status::failed_precondition(format!(
+    response.map(|renewal| renewal.into_inner().until_ms).map_err(|status| {
+        Status::failed_precondition(format!(
             "failed to renew the certificates of coordinator {id}: {}; try again when `runyard cluster \
              status` shows it as healthy",
             status.message()
-        )),
+        ))
     })
 }
 
@@ -539,8 +536,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn command_unknown_to_older_coordinators_is_not_logged_before_finalize() {
-        let stage = TestPeer::new().await;
+    async fn command_unknown_to_older_coordinators_is_not_logged_before_the_raise() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let stage = TestPeer::start_with_state(State::default(), dir).await;
         let index = || stage.ctx.replicated.local_view().index;
         let before = index();
         let refused =

@@ -164,12 +164,11 @@ mod tests {
     use crate::testing::TestPeer;
 
     #[tokio::test]
-    async fn move_to_a_bucket_is_refused_before_finalize_and_other_urls_are_no_directories() {
+    async fn move_to_an_unusable_location_is_refused() {
         let stage = TestPeer::new().await;
         let ctx = &stage.ctx;
         let inside = format!("{}/below", ctx.store.location());
         for (to, why) in [
-            ("s3://bucket/blobs", "runyard cluster finalize"),
             ("gs://bucket", "`gs:` is not supported"),
             ("shared", "not an absolute path"),
             (inside.as_str(), "inside the current blob directory"),

@@ -40,12 +40,9 @@ pub async fn certificates(ctx: &ClusterContext) -> Vec<PeerCertificates> {
             id: format!("{id:016x}"),
             address: peer.addresses.first().cloned().unwrap_or_default(),
             peer_address: peer.address.clone(),
-            certificates: fetch_certificates(ctx, *id).await.map_err(|status| {
-                match status.code() {
-                    Code::Unimplemented => "it runs an older version: upgrade it".to_owned(),
-                    _ => format!("it is not responding: {}", error_message(&status)),
-                }
-            }),
+            certificates: fetch_certificates(ctx, *id)
+                .await
+                .map_err(|status| format!("it is not responding: {}", error_message(&status))),
         }
     });
     join_all(requests).await

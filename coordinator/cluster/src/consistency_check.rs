@@ -47,10 +47,7 @@ pub async fn run(
 
         let halt_command = |peer, index| Command::HaltPeer(HaltPeer { peer, index });
         let has_other_voters = ctx.replicated.raft_status().members.voters.len() > 1;
-        // A check is pointless until all peers support the `HaltPeer` command.
-        if !has_other_voters
-            || ctx.replicated.local_view().state.check_version_allows(&halt_command(0, 0)).is_err()
-        {
+        if !has_other_voters {
             checked_index = ctx.replicated.local_view().index;
             continue;
         }

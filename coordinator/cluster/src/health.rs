@@ -84,7 +84,7 @@ struct PeerHealthEntry {
 
 impl PeerHealthTable {
     pub(crate) fn record(&self, peer: u64, envelope: &Envelope, now: Instant) {
-        // Older versions send no health data.
+        // The sender has applied nothing yet.
         if envelope.applied_index == 0 {
             return;
         }

@@ -23,11 +23,8 @@ use runyard_state::{Command, JoinPeer, STATE_VERSION};
 use runyard_support::VERSION;
 use runyard_transport::retry::{self, Backoff};
 use runyard_transport::token::JoinToken;
-use runyard_transport::{
-    ClusterTarget, DialError, RequestKey, TrustAnchor, certificate_to_pem, fetch_ca,
-};
+use runyard_transport::{ClusterTarget, DialError, RequestKey, TrustAnchor, fetch_ca};
 use runyard_types::{decode, encode};
-use rustls::pki_types::CertificateDer;
 use tonic::{Request, Response, Status};
 
 use crate::context::ClusterContext;
@@ -52,6 +49,8 @@ pub enum JoinClusterError {
          move-blobs DIR` moves them to a directory or an s3:// location that all coordinators will share"
     )]
     Standalone,
+    #[error("the cluster sent no valid encryption key; upgrade its coordinators to {VERSION}")]
+    NoKey,
 }
 
 /// The result of joining a cluster.
@@ -102,17 +101,8 @@ pub async fn join(
 
     let peer_addresses: BTreeMap<u64, String> =
         response.peers.into_iter().map(|peer| (peer.peer, peer.address)).collect();
-    // A cluster that predates encryption keys derives this same key from its CA key.
-    let legacy_key = EncryptionKey::derive_legacy_key(&response.ca_key_der);
-    let sealing_key = EncryptionKey::parse(&response.sealing_key).unwrap_or(legacy_key);
-    let ca_pem = if response.ca_pem.is_empty() {
-        // Older versions send a single CA certificate rather than a chain.
-        certificate_to_pem(&CertificateDer::from(response.ca_der.to_vec()))
-    } else {
-        response.ca_pem
-    };
+    let sealing_key = EncryptionKey::parse(&response.sealing_key).ok_or(JoinClusterError::NoKey)?;
 
-    // Older versions do not send the blob directory; it must then be given at startup.
     if let Ok(blob_location) = parse_location(Path::new(&response.blobs)) {
         record_location(dir, &blob_location)?;
     }
@@ -126,7 +116,7 @@ pub async fn join(
             peer: response.peer,
             generation: response.generation,
             initial_voters: &response.founders,
-            ca_pem,
+            ca_pem: response.ca_pem,
             ca_key: &response.ca_key_der,
             first_token: None,
             sealing_key: &sealing_key,

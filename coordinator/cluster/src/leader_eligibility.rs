@@ -160,7 +160,7 @@ impl LeaderEligibility {
             return can_lead;
         }
 
-        // Older versions must be asked explicitly. That is only a fallback, because it needs a
+        // A peer without a recent report must be asked. That is only a fallback, because it needs a
         // connection and file descriptors may be exhausted.
         let Ok(mut client) = self.transport.client(peer) else { return false };
         matches!(timeout(RESPONSE_TIMEOUT, client.reach(ReachRequest {})).await, Ok(Ok(_)))

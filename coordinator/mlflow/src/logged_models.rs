@@ -128,7 +128,7 @@ async fn set_tags(
     // The client's `register_model` ends by setting this tag. Any stage that may promote may set it, because the model may
     // come from an earlier run whose stage was cached.
     let lists_versions = matches!(&tags[..], [(key, _)] if key == VERSIONS_TAG);
-    if lists_versions && drafting_attempt(&ctx.replicated.local_view().state, &caller).is_some() {
+    if lists_versions && drafting_attempt(&caller).is_some() {
         // The version is only a draft.
         return empty_reply();
     }

@@ -93,13 +93,6 @@ impl TrackingHost for ReplicatedHost {
 
     fn admit(&self, project: &ProjectName, enforces_quota: bool) -> Result<(), TrackingError> {
         let view = self.replicated.local_view();
-        if !view.state.version_stores_tracking_data() {
-            return Err(TrackingError::Refused(
-                "MLflow tracking starts only after the upgrade is finalized; when all coordinators \
-                 are upgraded, run `runyard cluster finalize`"
-                    .to_owned(),
-            ));
-        }
         if !enforces_quota {
             return Ok(());
         }

@@ -138,8 +138,8 @@ struct StateSnapshotHeader {
 }
 
 const SNAPSHOT_FORMAT: u32 = 1;
-/// Advice for an operator who starts an older binary after `cluster finalize`.
-const DOWNGRADE_ADVICE: &str = "To downgrade after `runyard cluster finalize`, restore an earlier backup: see `kept` in the \
+/// Advice for an operator who starts an older binary after the state version was raised.
+const DOWNGRADE_ADVICE: &str = "To downgrade after the state version was raised, restore an earlier backup: see `kept` in the \
      coordinator's directory, and `runyard backup restore --help`";
 
 /// Streams the state to `out` in the snapshot file format.

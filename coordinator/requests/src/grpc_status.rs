@@ -10,7 +10,6 @@ use runyard_tracking::TrackingError;
 use runyard_transport::refusal::RefusalKind;
 use runyard_transport::retry::busy_status;
 use runyard_transport::task::BlockingError;
-use runyard_types::FrozenText;
 use tonic::Status;
 
 const BUSY: &str = "the coordinator's Raft log is overloaded; try again in a moment";
@@ -80,7 +79,7 @@ pub fn refusal_status(refusal: &CommandError) -> Status {
 
 /// Asks the client to upload `tree` again.
 pub fn incomplete_upload(tree: &str) -> Status {
-    let text = format!("{tree} {}; upload it again", FrozenText::IncompleteUpload);
+    let text = format!("{tree} is incomplete in the store; upload it again");
     RefusalKind::IncompleteUpload.mark(Status::failed_precondition(text))
 }
 

@@ -32,6 +32,8 @@ mod tests {
             let refusal = check_cli(old.as_bytes()).expect_err(old);
             assert!(refusal.message().contains("needs 0.6.0 or later; install"), "{refusal}");
         }
+        let oldest = ReleaseVersion::OLDEST_SUPPORTED.to_string();
+        assert_eq!(oldest, runyard_support::OLDEST_SUPPORTED_VERSION, "the CLI has the same limit");
         let accepted = [
             "runyard/0.6.0 tonic/0.14.9",
             "runyard/0.10.0",

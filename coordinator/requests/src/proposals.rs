@@ -52,7 +52,7 @@ impl SerialUpdates {
     }
 }
 
-/// Wraps `command` with the idempotency key, if there is one and the state version supports it.
+/// Wraps `command` with the idempotency key, if there is one.
 /// Rejects commands that an older binary in the cluster could not read.
 pub fn with_idempotency_key(
     replicated: &ReplicatedState,
@@ -63,10 +63,8 @@ pub fn with_idempotency_key(
     view.state.check_version_allows(&command).map_err(|refusal| refusal_status(&refusal))?;
 
     Ok(match key {
-        Some(key) if view.state.version_caches_command_replies() => {
-            Command::Once(Box::new(IdempotentCommand { key: key.digest(), command }))
-        }
-        _ => command,
+        Some(key) => Command::Once(Box::new(IdempotentCommand { key: key.digest(), command })),
+        None => command,
     })
 }
 

@@ -20,7 +20,7 @@ pub enum TrackingError {
     #[error("{0}")]
     Invalid(String),
     /// A retry does not help until an operator acts: the storage quota is used up, the disk is
-    /// full, or the upgrade is not finalized.
+    /// full.
     #[error("{0}")]
     Refused(String),
     /// `REQUEST_LIMIT_EXCEEDED`: backpressure. The client should retry.

@@ -95,20 +95,6 @@ impl Pipeline {
         self.stages.iter().flat_map(Stage::definitions)
     }
 
-    /// Gives the deploy stages the meaning that they had up to release 0.5.0: the default tolerance of
-    /// `watch.feedback` is a stated one, and replicas have no `priority`.
-    pub fn read_deploys_as_in_0_5(&mut self) {
-        let Ok(()) = self.change_definitions(|stage| {
-            if let StageKind::Deploy(deploy) = &mut stage.kind {
-                deploy.priority = None;
-                if let Some(feedback) = &mut deploy.options.watch.feedback {
-                    feedback.is_tolerance_assumed = false;
-                }
-            }
-            Ok::<_, std::convert::Infallible>(())
-        });
-    }
-
     /// Applies `change` to each of the [definitions](Self::definitions).
     ///
     /// # Errors

@@ -12,4 +12,4 @@ pub use clock::wall_ms;
 pub use error_chain::error_chain;
 pub use text::truncate_with_ellipsis;
 pub use time_format::format_rfc3339;
-pub use version::VERSION;
+pub use version::{OLDEST_SUPPORTED_VERSION, VERSION, is_older};

@@ -15,20 +15,16 @@ pub enum RefusalKind {
     ProtectedAlias,
     /// The caller is logged in, but as no admin, or in a way that cannot create tokens.
     NoAdminToken,
-    /// The coordinator maps only groups of single sign-on.
-    GroupRequired,
 }
 
 impl RefusalKind {
-    const ALL: [Self; 4] =
-        [Self::IncompleteUpload, Self::ProtectedAlias, Self::NoAdminToken, Self::GroupRequired];
+    const ALL: [Self; 3] = [Self::IncompleteUpload, Self::ProtectedAlias, Self::NoAdminToken];
 
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::IncompleteUpload => "incomplete_upload",
             Self::ProtectedAlias => "protected_alias",
             Self::NoAdminToken => "no_admin_token",
-            Self::GroupRequired => "group_required",
         }
     }
 
@@ -38,22 +34,17 @@ impl RefusalKind {
         status
     }
 
-    /// Returns the kind of a refusal by a coordinator of any release.
+    /// Returns the kind with which the coordinator has marked `status`.
     pub fn of(status: &Status) -> Option<Self> {
-        match status.metadata().get(HEADER) {
-            Some(name) => Self::ALL.into_iter().find(|kind| *name == kind.as_str()),
-            None => Self::of_frozen_message(status.message()),
-        }
+        let name = status.metadata().get(HEADER)?;
+        Self::ALL.into_iter().find(|kind| *name == kind.as_str())
     }
 
-    /// For coordinators before 0.6.0, and for the replies that the state stores.
+    /// Returns the kind of a refusal by the state, which stores only its text.
     pub fn of_frozen_message(message: &str) -> Option<Self> {
         let kinds = [
-            (FrozenText::IncompleteUpload, Self::IncompleteUpload),
             (FrozenText::ProtectedAlias, Self::ProtectedAlias),
-            (FrozenText::NeedsAdmin, Self::NoAdminToken),
             (FrozenText::LoginCannotCreateTokens, Self::NoAdminToken),
-            (FrozenText::GroupRequired, Self::GroupRequired),
         ];
         kinds.into_iter().find(|(text, _)| text.is_in(message)).map(|(_, kind)| kind)
     }
@@ -64,12 +55,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metadata_decides_and_the_words_count_only_without_it() {
-        let old = Status::failed_precondition("m@champion is protected");
-        assert_eq!(RefusalKind::of(&old), Some(RefusalKind::ProtectedAlias));
+    fn only_the_metadata_decides() {
+        let unmarked = Status::failed_precondition("m@champion is protected");
+        assert_eq!(RefusalKind::of(&unmarked), None);
         for kind in RefusalKind::ALL {
-            assert_eq!(RefusalKind::of(&kind.mark(old.clone())), Some(kind));
+            assert_eq!(RefusalKind::of(&kind.mark(unmarked.clone())), Some(kind));
         }
-        assert_eq!(RefusalKind::of(&Status::failed_precondition("no")), None);
     }
 }

@@ -37,14 +37,9 @@ macro_rules! frozen_texts {
 }
 
 frozen_texts! {
-    // Refusals, by which released CLIs decide.
-    /// The client must upload a tree again.
-    IncompleteUpload = Anywhere "is incomplete in the store",
+    // Refusals, which the state stores as replies.
     ProtectedAlias = Anywhere "is protected",
-    NeedsAdmin = Anywhere "requires the admin role",
     LoginCannotCreateTokens = Anywhere "cannot create user tokens",
-    /// An older coordinator has refused a mapping of single sign-on without a group.
-    GroupRequired = Anywhere "the group is required",
 
     // Stored reasons of runs, tasks, revisions and checks.
     /// It follows the names of a run's failed stages.
@@ -141,14 +136,11 @@ mod tests {
 
     /// A message of each kind, as a release has sent or stored it. Never change one.
     const RELEASED: &[(FrozenText, &str)] = &[
-        (IncompleteUpload, "the tree 1f is incomplete in the store; upload it again"),
         (ProtectedAlias, "m@champion is protected: only its gate or a rollback can move it"),
-        (NeedsAdmin, "this requires the admin role in the cluster"),
         (
             LoginCannotCreateTokens,
             "a login by single sign-on cannot create user tokens, which could outlast it",
         ),
-        (GroupRequired, "the group is required"),
         (StagesFailed, "deploy, gate did not succeed"),
         (RunSuperseded, "superseded by m-2"),
         (DeploySuperseded, "superseded: m-2 is newer"),

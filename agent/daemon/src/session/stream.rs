@@ -79,7 +79,7 @@ pub(crate) async fn run(mut session: CoordinatorSession) {
             Ok(reason) => tracing::info!(why = reason, "session ended"),
             Err(status) => {
                 if let Some(gateway) = &session.ctx.gateway
-                    && membership::is_denial(&status, session.ctx.config.node.as_str())
+                    && membership::is_denial(&status)
                 {
                     gateway.mark_removed();
                 }

@@ -114,9 +114,6 @@ pub(crate) fn compose(
     text += &stages.text();
 
     gaps.extend(tests().flat_map(|test| test.gaps.clone()).chain(server_gaps));
-    if options.test_data.is_some() && !run.supports_from_run {
-        job.notes.push("the cluster does not know `examples:` yet: upgrade it, and run `runyard cluster finalize`".to_owned());
-    }
     job.notes.extend(test_data.notes.iter().cloned());
     let holdout_notes = options.holdout_data.iter().flat_map(|data| &data.notes);
     job.notes.extend(holdout_notes.map(|note| format!("holdout: {note}")));
@@ -132,7 +129,7 @@ pub(crate) fn compose(
 fn from_run_key(run: &ObservedRun, packages: Option<&EnvironmentFile>) -> Option<Value> {
     let python = run.submission.python.as_ref();
     let used_other_code = python.is_some_and(|it| !it.live_paths.is_empty());
-    if !run.supports_from_run || !run.gaps.is_empty() || used_other_code {
+    if !run.gaps.is_empty() || used_other_code {
         return None;
     }
 

@@ -97,7 +97,8 @@ enum ClusterCommand {
                       downgrade.\n\n\
                       Until then, coordinators of both versions work together, and each can be \
                       restarted with the old version. The command fails while a coordinator \
-                      still runs the old version, and names that coordinator."
+                      still runs the old version, and names that coordinator. It also turns \
+                      collection on, if the cluster has never had it."
     )]
     Finalize {
         /// Give no new work to agents older than this version; their running work finishes
@@ -127,8 +128,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             let backups = status.backups.clone().unwrap_or_default();
             peers::show(env, status)?;
 
-            // Skip the warning while an upgrade awaits finalization; that is reported below.
-            if !backups.trouble.is_empty() && supported <= version {
+            if !backups.trouble.is_empty() {
                 env.printer.warn(&format!("the next backup is blocked: {}", backups.trouble));
             }
             if supported > version {

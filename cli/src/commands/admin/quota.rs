@@ -113,12 +113,6 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 })
                 .await?;
 
-            // An older coordinator ignores the field.
-            if weight.is_some() && quota.weight == 0 {
-                let message = "the weight was not set: the coordinator is too old for fair share";
-                return Err(CliError::usage(message)
-                    .help("upgrade the coordinators and run `runyard cluster finalize`"));
-            }
             // This response carries no log index.
             IndexedList { raft_index: 0, items: vec![quota] }
         }
@@ -183,11 +177,7 @@ impl ListItem for v1::Quota {
                 Cell::new(format_limit(quota.runs)),
                 Cell::new(quota.tasks_used),
                 Cell::new(format_limit(quota.tasks)),
-                match quota.gpu_thousandths_used {
-                    // An older coordinator reports only whole GPUs.
-                    0 => Cell::new(quota.gpus_used),
-                    thousandths => Cell::new(runyard_output::gpu_amount(thousandths)),
-                },
+                Cell::new(runyard_output::gpu_amount(quota.gpu_thousandths_used)),
                 Cell::new(format_limit(quota.gpus)),
                 stored,
                 Cell::new(quota.stored_bytes.map_or_else(|| "-".to_owned(), bytes)),

@@ -4,7 +4,6 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use runyard_client::{Client, CommandContext, request_once};
-use runyard_errors::RefusalKind;
 use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{Cell, Column, Printable, RenderOptions, Table, escape_controls, json_of};
 use runyard_proto::v1;
@@ -128,16 +127,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 let (mut fleet, request) = (client.fleet(), request.clone());
                 async move { fleet.map_sso_group(request).await }
             });
-            let has_new_field = !request.email.is_empty() || !request.hosted_domain.is_empty();
-            write.await.map_err(|error| {
-                if has_new_field && error.is_refusal(RefusalKind::GroupRequired) {
-                    return CliError::failed(
-                        "the coordinator is too old to map anything but groups",
-                    )
-                    .help("upgrade all coordinators first");
-                }
-                error
-            })?
+            write.await?
         }
         SsoCommand::Off => {
             env.confirm("turn single sign-on off, end its logins, and hold its users' runs?")?;

@@ -43,7 +43,7 @@ enum TokenCommand {
         role: Option<RoleArg>,
         /// Lifetime of the token; by default a user token never expires, and a join token lasts 1h.
         /// An agent's is limited to 30d, and a coordinator's to 1h
-        #[arg(long, alias = "ttl", value_name = "DURATION", value_parser = parse_duration)]
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
         expires: Option<Duration>,
         #[command(flatten)]
         binding: NodeBindingArgs,
@@ -239,6 +239,10 @@ async fn create(
     kind: TokenKindArg,
     request: v1::CreateTokenRequest,
 ) -> Result<()> {
+    // An old coordinator would create the token without its restrictions.
+    if !request.role.is_empty() || !request.project.is_empty() || request.binding.is_some() {
+        client.require_supported_cluster().await?;
+    }
     let created = client.write(|client| {
         let (mut fleet, request) = (client.fleet(), request.clone());
         async move { fleet.create_token(request).await }
@@ -255,10 +259,6 @@ async fn create(
         }
         _ => error,
     })?;
-
-    if has_token_restrictions(&request) {
-        verify_token_restrictions(client, &request, &created.id).await?;
-    }
 
     print_created(env, &created)?;
     if env.printer.is_structured_format() {
@@ -291,49 +291,6 @@ fn print_created(env: &CommandContext, created: &v1::CreateTokenResponse) -> Res
     env.printer
         .note(&format!("created token {}{validity}; it will not be shown again", created.id));
     Ok(())
-}
-
-fn has_token_restrictions(request: &v1::CreateTokenRequest) -> bool {
-    !request.role.is_empty() || !request.project.is_empty() || request.binding.is_some()
-}
-
-/// Verifies that a new token has the requested restrictions, and revokes it before it is printed if
-/// not. An older coordinator ignores the restrictions and creates an unrestricted token.
-async fn verify_token_restrictions(
-    client: &Client,
-    request: &v1::CreateTokenRequest,
-    id: &str,
-) -> Result<()> {
-    let listed = list(client, request.project.clone()).await;
-    let failure = match listed {
-        Ok(listed)
-            if listed.items.iter().any(|token| token.id == id && has_requested_restrictions(request, token)) =>
-        {
-            return Ok(());
-        }
-        Ok(_) => CliError::failed(
-            "the coordinator is too old to support token restrictions, and created an unrestricted token",
-        )
-        .help("upgrade all coordinators first"),
-        Err(error) => error,
-    };
-
-    let revoked = client.write(|client| {
-        let (mut fleet, id, project) = (client.fleet(), id.to_owned(), request.project.clone());
-        async move { fleet.revoke_token(v1::RevokeTokenRequest { id, project }).await }
-    });
-    Err(match revoked.await {
-        Ok(_) => failure,
-        Err(_) => failure.help(format!(
-            "failed to verify or revoke token {id}; revoke it with `runyard token revoke {id}`"
-        )),
-    })
-}
-
-fn has_requested_restrictions(request: &v1::CreateTokenRequest, token: &v1::TokenInfo) -> bool {
-    token.role == request.role
-        && token.project == request.project
-        && token.binding == request.binding
 }
 
 /// Returns the ID part if `text` is a complete token, so that its secret is never sent. Otherwise
@@ -439,27 +396,5 @@ mod tests {
         assert_eq!(of("nope").expect("none"), "nope");
         let several = of("abcd").expect_err("three").render();
         assert!(several.contains("3 token IDs") && several.contains("abcd1, abcd2"), "{several}");
-    }
-
-    #[test]
-    fn token_broader_than_requested_is_detected() {
-        let request = v1::CreateTokenRequest {
-            role: "viewer".into(),
-            project: "vision".into(),
-            ..v1::CreateTokenRequest::default()
-        };
-        let token_info = |role: &str, project: &str| v1::TokenInfo {
-            role: role.into(),
-            project: project.into(),
-            ..v1::TokenInfo::default()
-        };
-        assert!(
-            has_token_restrictions(&request)
-                && !has_token_restrictions(&v1::CreateTokenRequest::default())
-        );
-        assert!(has_requested_restrictions(&request, &token_info("viewer", "vision")));
-        // An older coordinator lists the token without its restrictions.
-        assert!(!has_requested_restrictions(&request, &token_info("", "")));
-        assert!(!has_requested_restrictions(&request, &token_info("viewer", "")));
     }
 }

@@ -128,7 +128,6 @@ async fn add(
     let defaults = v1::RepositorySettings { url, link: web_ui_url, ..Default::default() };
 
     let client = env.client().await?;
-    flags.check_supported(&client).await?;
     let settings = flags.apply(/* url */ None, defaults);
     let added = client.write(|client| {
         let (mut repositories, project) = (client.repositories(), client.project);
@@ -206,7 +205,6 @@ async fn set(
 
     let url = url.as_deref().map(settings::resolve_url).transpose()?;
     let client = env.client().await?;
-    flags.check_supported(&client).await?;
     let mut base = get(&client, &name).await?.settings;
     let repository = loop {
         let request = v1::SetRepositoryRequest {

@@ -28,7 +28,6 @@ pub(crate) use sweep::task_rows;
 pub(crate) use trigger::{short_ref, trigger_facts};
 
 use runyard_client::{Client, CommandContext};
-use runyard_errors::ErrorCause;
 use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
 use runyard_output::Printable;
 use runyard_proto::v1;
@@ -117,11 +116,8 @@ async fn find_non_run_objects(
     {
         views.push(("deployment", Box::new(DeploymentView(deployment))));
     }
-    match none_if_missing(datasets::get(client, name).await) {
-        Ok(Some(dataset)) => views.push(("dataset", Box::new(dataset))),
-        // A coordinator of release 0.1.0 has no datasets.
-        Err(error) if error.cause != Some(ErrorCause::Unsupported) => return Err(error),
-        Ok(None) | Err(_) => {}
+    if let Some(dataset) = none_if_missing(datasets::get(client, name).await)? {
+        views.push(("dataset", Box::new(dataset)));
     }
 
     if !views.is_empty() {

@@ -3,7 +3,7 @@
 mod requests;
 
 use runyard_client::CommandContext;
-use runyard_errors::{CliError, ExitOutcome, Result};
+use runyard_errors::{ExitOutcome, Result};
 use runyard_output::{
     Cell, Column, Printable, RenderOptions, Table, json_of, percent, time_to_minute,
 };
@@ -60,29 +60,20 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             }
         });
     let report = UsageView { response: read.await?, by: args.by };
-    if until_ms.is_some_and(|until_ms| report.response.until_ms > until_ms) {
-        return Err(CliError::failed("the coordinator is too old for --until")
-            .help("upgrade it, or subtract the report of a later --since"));
-    }
 
     if let Some(by @ (UsageGrouping::Key | UsageGrouping::Model)) = args.by {
-        RequestsView::new(report.response, by == UsageGrouping::Key)?.show(env)?;
+        RequestsView::new(report.response, by == UsageGrouping::Key).show(env)?;
         return Ok(ExitOutcome::OK);
     }
 
     env.printer.show(&report)?;
-    match report.response.recorded_since_ms {
-        Some(recorded) if !env.printer.is_structured_format() => {
-            env.printer.note(&describe_period(&report.response, recorded));
-            if report.response.requests.is_some_and(|requests| !requests.items.is_empty()) {
-                env.printer.note("`runyard usage --by key` shows requests and tokens.");
-            }
+    if let Some(recorded) = report.response.recorded_since_ms
+        && !env.printer.is_structured_format()
+    {
+        env.printer.note(&describe_period(&report.response, recorded));
+        if report.response.requests.is_some_and(|requests| !requests.items.is_empty()) {
+            env.printer.note("`runyard usage --by key` shows requests and tokens.");
         }
-        Some(_) => {}
-        None => env.printer.warn(
-            "only running tasks are counted: usage is recorded once an admin has run `runyard \
-             cluster finalize`",
-        ),
     }
     Ok(ExitOutcome::OK)
 }

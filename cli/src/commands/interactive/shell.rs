@@ -139,7 +139,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let started = host.wait_until_ready(&progress, options.changes_bytes_max()).await;
     progress.clear();
     match started {
-        Ok(keeps_changes) => use_and_end(&host, keeps_changes, args.keep, args.jupyter).await,
+        Ok(()) => use_and_end(&host, args.keep, args.jupyter).await,
         Err(error) => {
             host.cancel_or_warn().await;
             Err(error)
@@ -150,7 +150,6 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 /// Opens a session in a new stage, and afterwards ends the stage unless it is to stay.
 async fn use_and_end(
     host: &HostStage<'_>,
-    keeps_changes: bool,
     keeps_stage: bool,
     is_jupyter: bool,
 ) -> Result<ExitOutcome> {
@@ -174,7 +173,7 @@ async fn use_and_end(
     if exit.is_err() || keeps_stage && !host.has_ended().await {
         let flag = if is_jupyter { " --jupyter" } else { "" };
         env.printer.suggest_command(&format!("runyard shell {run}{flag}"));
-    } else if host.cancel_or_warn().await && keeps_changes {
+    } else if host.cancel_or_warn().await {
         changes::report(host).await;
     }
     exit

@@ -50,15 +50,15 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
     if view.graph.unrecorded_versions > 0 {
         env.printer.warn(&format!(
-            "the inputs of {} later model versions were not recorded, because they are from before `runyard \
-             cluster finalize`; `runyard why NAME@VERSION` shows what each one read",
+            "the inputs of {} later model versions were not recorded, because they are from an \
+             earlier release; `runyard why NAME@VERSION` shows what each one read",
             view.graph.unrecorded_versions
         ));
     }
     if view.graph.unrecorded_judgements > 0 {
         env.printer.warn(&format!(
-            "the test data of {} model versions was not recorded, because they are from before `runyard \
-             cluster finalize`; `runyard describe RUN` shows what their runs read",
+            "the test data of {} model versions was not recorded, because they are from an \
+             earlier release; `runyard describe RUN` shows what their runs read",
             view.graph.unrecorded_judgements
         ));
     }

@@ -187,19 +187,7 @@ pub(crate) async fn fetch_view(client: &Client, text: &str) -> Result<Box<dyn Pr
 /// Fetches a model with exactly the one version that `reference` selects.
 async fn get_version(client: &Client, reference: &ModelRef) -> Result<v1::Model> {
     let (name, selector) = (reference.name.as_str(), version_selector(reference));
-    let mut model = fetch_page(client, name, &selector, 0).await?;
-
-    // A coordinator of release 0.1.0 ignores the selector.
-    let aliased = model.aliases.iter().find(|alias| alias.name == selector);
-    let number = selector.parse().ok().or(aliased.map(|alias| alias.version));
-    model.versions.retain(|version| Some(version.version) == number);
-    if model.versions.is_empty() {
-        return Err(CliError::not_found(format!(
-            "model `{name}` has no version or alias `{selector}`"
-        ))
-        .help(format!("`runyard models get {name}` lists them")));
-    }
-    Ok(model)
+    fetch_page(client, name, &selector, 0).await
 }
 
 fn version_selector(reference: &ModelRef) -> String {
@@ -270,8 +258,7 @@ impl ListItem for v1::Model {
                 model.aliases.iter().map(|alias| format!("{}={}", alias.name, alias.version));
             table.row([
                 Cell::new(&model.name),
-                // A coordinator of release 0.1.0 sends all versions and no total.
-                Cell::new(model.versions_total.max(model.versions.len() as u64)),
+                Cell::new(model.versions_total),
                 Cell::new(latest.map(|version| version.version.to_string()).unwrap_or_default()),
                 Cell::with_csv(aliases.join(" "), Vec::from_iter(raw_aliases).join(" ")),
                 Cell::age(options, latest.map_or(0, |version| version.created_ms)),

@@ -42,8 +42,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(ExitOutcome::OK)
 }
 
-/// Fetches a model's releases, newest first, to annotate other output. Returns none on an error,
-/// which a cluster before state version 5 always gives.
+/// Fetches a model's releases, newest first, to annotate other output. Returns none on an error.
 pub(super) async fn list_for_model(client: &Client, name: &str) -> Vec<v1::Release> {
     let (project, name, kind) = (client.project.clone(), name.to_owned(), "model".to_owned());
     // A limit of 0 asks for the most that the coordinator returns.

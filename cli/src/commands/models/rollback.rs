@@ -29,14 +29,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
     let before = match super::deploy::get(&client, &args.name).await {
         Err(error) if error.kind == CliErrorKind::NotFound => {
-            // A coordinator up to release 0.3.0 fails that request, and the exit code must stay.
-            let rolled_back = roll_back_model(args, &client, env).await;
-            return rolled_back.map_err(|cause| match cause.kind {
-                CliErrorKind::Failed => {
-                    error.help(format!("rolling back a model of that name failed too: {cause}"))
-                }
-                _ => cause,
-            });
+            return roll_back_model(args, &client, env).await;
         }
         before => before?,
     };
@@ -97,14 +90,14 @@ fn describe_rollback(before: &v1::Deployment, after: &v1::Deployment) -> String 
         return format!(
             "rolling {name} back to {}: it is live once its `publish` command succeeds; `runyard \
              logs {name}@{}` shows the output",
-            describe_release(after, target),
+            describe_release(target),
             target.number
         );
     }
 
     let Some(restarted) = restarted else {
         let release =
-            restored.map(|revision| format!(": {} will serve", describe_release(after, revision)));
+            restored.map(|revision| format!(": {} will serve", describe_release(revision)));
         return format!("rolling {name} back to revision {serving}{}", release.unwrap_or_default());
     };
 
@@ -117,15 +110,14 @@ fn describe_rollback(before: &v1::Deployment, after: &v1::Deployment) -> String 
     format!(
         "rolling {name} back to {}: its replicas are no longer running, so it restarts as revision {}; \
          {meanwhile}",
-        describe_release(after, restarted),
+        describe_release(restarted),
         restarted.number
     )
 }
 
 /// Names the model that a revision serves, and its commit if that is known.
-fn describe_release(deployment: &v1::Deployment, revision: &v1::Revision) -> String {
-    // A coordinator of release 0.1.0 names only the deployment's model.
-    let model = if revision.model.is_empty() { &deployment.model } else { &revision.model };
+fn describe_release(revision: &v1::Revision) -> String {
+    let model = &revision.model;
     match revision.commit.as_str() {
         "" => format!("model {model}@{}", revision.model_version),
         commit => format!("model {model}@{} (commit {commit:.8})", revision.model_version),

@@ -9,7 +9,7 @@ use runyard_output::{
 use runyard_proto::v1;
 use serde_json::{Value, json};
 
-use super::run::{RunSourceArgs, UploadEstimate, explain_refusal, prepare_plan};
+use super::run::{RunSourceArgs, UploadEstimate, prepare_plan};
 
 /// Arguments of `runyard plan`.
 #[derive(Debug, clap::Args)]
@@ -30,10 +30,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         let (mut runs, request) = (client.runs(), request.clone());
         async move { runs.plan(request).await }
     });
-    let plan = match planned.await {
-        Ok(plan) => plan,
-        Err(error) => return Err(explain_refusal(&client, error).await),
-    };
+    let plan = planned.await?;
 
     for warning in file.unprinted_warnings(&plan.warnings) {
         env.printer.warn(&format!("warning: {}", escape_controls(warning)));

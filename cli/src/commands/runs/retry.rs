@@ -34,8 +34,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         .iter()
         .for_each(|warning| env.printer.warn(&runyard_output::escape_controls(warning)));
 
-    // Older coordinators do not return the run's name.
-    let run = if response.run.is_empty() { target.run.clone() } else { response.run };
+    let run = response.run;
     env.printer.show_if_structured(&json!({ "run": run, "tasks": response.tasks }))?;
     if run != target.run {
         if !env.printer.is_structured_format() {

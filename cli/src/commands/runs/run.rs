@@ -11,7 +11,6 @@ mod file_warnings;
 mod git;
 mod host_python;
 mod includes;
-mod older_coordinator;
 mod quota_check;
 mod report;
 mod slow_servers;
@@ -38,10 +37,9 @@ use failure_logs::{failed_tasks, is_failed_sweep};
 pub(crate) use file_warnings::snapshot_warnings;
 pub(crate) use git::{work_tree_paths, work_tree_root};
 pub(crate) use includes::include_in_snapshot;
-pub(crate) use older_coordinator::explain_refusal;
 pub(crate) use slow_servers::SlowServerNotes;
 pub(crate) use source::{AdhocResourceArgs, RunSourceArgs};
-pub(crate) use submission::{UploadEstimate, prepare_plan, prepare_submission, state_version};
+pub(crate) use submission::{UploadEstimate, prepare_plan, prepare_submission};
 
 use super::watch;
 use crate::commands::host::offer_workstation;
@@ -210,7 +208,6 @@ async fn submit(
             // A chunk that the store had during the upload has been collected since.
             (_, Err(error))
                 if uploads < UPLOADS_MAX && error.is_refusal(RefusalKind::IncompleteUpload) => {}
-            (key, Err(error)) => break (key, Err(Box::pin(explain_refusal(client, error)).await)),
             outcome => break outcome,
         }
     };

@@ -190,7 +190,7 @@ async fn obtain_token(
         _ if std::io::stdin().is_terminal() => match begin_sso().await {
             Ok(login) => return login.finish(env).await,
             Err(error) if error.kind == CliErrorKind::Unreachable => return Err(error),
-            // The cluster has no single sign-on, or is too old for it.
+            // The cluster has no single sign-on.
             Err(_) => stdin::prompt_hidden(env, "the token")?,
         },
         _ => stdin::text()?,

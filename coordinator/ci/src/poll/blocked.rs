@@ -38,9 +38,7 @@ impl Poll<'_> {
         };
 
         self.record(status.with(CheckOutcome::Failed(reason.to_owned()))).await?;
-        if tracks_triggers(self.ctx) {
-            self.record(PollUpdate::Blocked(source, blocked)).await?;
-        }
+        self.record(PollUpdate::Blocked(source, blocked)).await?;
         Ok(())
     }
 
@@ -132,7 +130,7 @@ impl Poll<'_> {
     /// Records the `notify:` of the default branch's files. A missing or invalid file keeps that of
     /// its last valid version, so that its own fault can be reported.
     pub(super) async fn record_webhooks(&mut self, files: &PipelineFiles) -> Result<(), Problem> {
-        if files.is_empty() || !tracks_triggers(self.ctx) {
+        if files.is_empty() {
             return Ok(());
         }
 
@@ -168,10 +166,6 @@ impl Poll<'_> {
     }
 }
 
-fn tracks_triggers(ctx: &CiContext) -> bool {
-    ctx.replicated.local_view().state.version_tracks_triggers()
-}
-
 /// Returns the delay that `problem` causes for the whole repository.
 pub(super) fn delay(problem: &Problem) -> Delay {
     let Problem { error, remedy, needs_action } = problem;
@@ -200,7 +194,7 @@ pub(super) async fn report_delays(
         delays.finish_poll(&repository.blocked, has_undelivered, wall_ms())
     };
 
-    if !updates.is_empty() && tracks_triggers(ctx) {
+    if !updates.is_empty() {
         let command = RecordPoll { repository: key.clone(), updates };
         ctx.replicated.propose(Command::RecordPoll(command)).await?;
     }

@@ -71,11 +71,7 @@ impl Poll<'_> {
             };
             Some((path.clone(), declaration?))
         });
-        let mut files: BTreeMap<_, _> = declared.collect();
-        // Each run of such a file is then refused, with the advice to finalize the upgrade.
-        if !self.ctx.replicated.local_view().state.version_has_trigger_conditions() {
-            files.values_mut().for_each(|declaration| declaration.conditions.clear());
-        }
+        let files: BTreeMap<_, _> = declared.collect();
 
         if files != recorded {
             let command = SetRepositoryTriggers { repository: self.repository_key.clone(), files };

@@ -74,9 +74,6 @@ impl Poll<'_> {
         git_ref: &'a str,
         commit: &'a Commit,
     ) -> Result<QueueEntry<'a>, &'static str> {
-        if !self.can_rerun() {
-            return Err("a merge queue needs a finished upgrade; run `runyard cluster finalize`");
-        }
         let pulls = &self.repository.pull_requests;
         if pulls.values().any(|pull| pull.seen.head == commit.id) {
             return Err("the commit is the head of a pull request, and has its status");

@@ -147,7 +147,7 @@ impl Poll<'_> {
             || recorded.checks.values().any(|check| check.commit != pull.head_commit);
 
         let mut comments = RunComments::new(forge, pull, &recorded.seen);
-        if (is_changed || has_comment_turn) && self.can_rerun() {
+        if is_changed || has_comment_turn {
             let result = comments.read_new_requests(&self.repository_key, self.cache).await;
             self.keep_problem(result);
         }

@@ -38,11 +38,6 @@ fn is_in_progress(run: &Run) -> bool {
 }
 
 impl Poll<'_> {
-    /// Returns whether the state version lets a head run again, and comments be answered.
-    pub(super) fn can_rerun(&self) -> bool {
-        self.ctx.replicated.local_view().state.version_renews_pull_verdicts()
-    }
-
     /// Returns how many renewals this poll may start. One that waits for a person takes no slot.
     pub(super) fn renewals_allowed(&self) -> usize {
         let pulls = &self.repository.pull_requests;
@@ -114,7 +109,7 @@ impl Poll<'_> {
         let live_run = view.state.run(&self.repository.project, run);
         let with_cause = |cause| Some(Rerun { replaces: run.clone(), cause });
         let rerun = match (request, followed) {
-            _ if !self.can_rerun() || live_run.is_some_and(|run| is_in_progress(run)) => None,
+            _ if live_run.is_some_and(|run| is_in_progress(run)) => None,
             (Some(comment), _) => with_cause(RerunCause::Comment(comment)),
             (None, None) => with_cause(RerunCause::NoVerdict),
             (None, Some(_)) => self.due_rerun(&view.state, pull, path, run),
@@ -150,7 +145,7 @@ impl Poll<'_> {
 
         let rerun = Rerun { replaces: run.clone(), cause };
         let is_new = self.started_run(pull, path, Some(&rerun)).is_none();
-        (is_new && state.version_renews_pull_verdicts()).then_some(rerun)
+        is_new.then_some(rerun)
     }
 
     /// Returns the run that `rerun` has started or, without one, the head's newest run.

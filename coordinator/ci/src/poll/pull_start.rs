@@ -217,9 +217,7 @@ impl Poll<'_> {
         } else {
             (fetched.head.id.clone(), Arc::clone(&fetched.head_files))
         };
-        // Before state version 5, a run cannot record that it has the base's old gates.
-        let merge_base_files =
-            fetched.merge_base_files.as_ref().filter(|_| !is_merged && self.can_rerun());
+        let merge_base_files = fetched.merge_base_files.as_ref().filter(|_| !is_merged);
         let versions = FileVersions {
             judged: file_in(&files, path),
             base: file_in(&fetched.base_files, path),
@@ -288,12 +286,6 @@ impl Poll<'_> {
         &self,
         fetched: &mut FetchedPull<'_>,
     ) -> Result<(String, Arc<PipelineFiles>), Failure> {
-        if !self.can_rerun() {
-            return Err(Failure::invalid(
-                "`checkout: merge` needs a finished upgrade; run `runyard cluster finalize`, then \
-                 comment `/runyard run`",
-            ));
-        }
         if fetched.commits_behind == 0 {
             return Ok((fetched.head.id.clone(), Arc::clone(&fetched.head_files)));
         }

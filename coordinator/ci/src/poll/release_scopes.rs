@@ -13,10 +13,6 @@ use crate::repositories::problem::Problem;
 impl Poll<'_> {
     /// Brings the recorded scopes up to date with the recorded heads.
     pub(super) async fn record_release_scopes(&mut self) -> Result<(), Problem> {
-        if !self.ctx.replicated.local_view().state.version_marks_experiments() {
-            return Ok(());
-        }
-
         let mut scopes = BTreeMap::new();
         for file in &self.repository.settings.files {
             scopes.extend(self.release_scope(file).await?.map(|scope| (file.clone(), scope)));

@@ -110,10 +110,8 @@ impl Poll<'_> {
         }
 
         // A pull request's `file` has the list of its base, which the submitted text lacks.
-        if self.ctx.replicated.local_view().state.version_keeps_guarantees() {
-            let ignored = &request.file.parsed.pipeline.ignored_warnings;
-            command.pipeline.ignored_warnings.clone_from(ignored);
-        }
+        let ignored = &request.file.parsed.pipeline.ignored_warnings;
+        command.pipeline.ignored_warnings.clone_from(ignored);
 
         let warnings = [request.trigger.warnings.clone(), warnings].concat();
         let trigger = Some(Box::new(RunTrigger { warnings, ..request.trigger }));

@@ -54,16 +54,6 @@ pub(super) async fn check_locally(
         )));
     }
 
-    let needs_finalized_upgrade = ctx.store.is_shared() || target.folder().is_none();
-    if needs_finalized_upgrade
-        && !ctx.replicated.local_view().state.version_supports_buckets_and_blob_moves()
-    {
-        return Err(Status::failed_precondition(format!(
-            "the blobs can be moved from {source} to {target} only after the upgrade is finalized; when all \
-             coordinators are upgraded, run `runyard cluster finalize`"
-        )));
-    }
-
     let ctx = ctx.clone();
     let target = target.clone();
     let check = run_step("check the new blob store", move || {

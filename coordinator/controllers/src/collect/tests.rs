@@ -2,7 +2,7 @@
 
 use runyard_blobs::store::PackName;
 use runyard_replication::ProposalError;
-use runyard_state::{Command, PackList, STATE_VERSION, SetVersion};
+use runyard_state::{Command, PackList};
 use tonic::Code;
 
 use super::*;
@@ -10,20 +10,19 @@ use crate::testing::TestPeer;
 
 const AT_ONCE: CollectOptions = CollectOptions { dry_run: false, grace: Some(Duration::ZERO) };
 
-async fn finalize(server: &TestPeer) {
-    let raise = SetVersion { version: STATE_VERSION, principal: "ann".to_owned() };
-    server.propose(Command::SetVersion(raise)).await;
-}
-
 #[tokio::test]
-async fn collection_waits_for_finalize_and_spares_what_an_open_guard_has_used() {
+async fn collection_waits_until_it_is_on_and_spares_what_an_open_guard_has_used() {
     let (server, project) = (TestPeer::new().await, ProjectName::default_project());
     let ctx = &server.ctx;
     let garbage = ctx.store.put_blob(&project, "garbage").expect("written");
-    let refused = collect_now(ctx, &project, AT_ONCE).await.expect_err("not finalized");
+    server.propose(Command::turn_collection_off("upgrade".into())).await;
+    let refused = collect_now(ctx, &project, AT_ONCE).await.expect_err("it is off");
     assert!(refused.message().contains("cluster finalize"), "{refused}");
+    let dry_run = CollectOptions { dry_run: true, ..AT_ONCE };
+    collect_now(ctx, &project, dry_run).await.expect("it deletes nothing");
+    assert_eq!(ctx.store.find_missing(&project, &[garbage]), []);
 
-    finalize(&server).await;
+    server.propose(Command::turn_collection_on("ann".into())).await;
     let report = collect_now(ctx, &project, CollectOptions::default()).await.expect("collected");
     assert_eq!((report.freed_bytes, report.spared_bytes), (0, 7));
     let pause = ctx.store.pause_collection().await;
@@ -49,7 +48,6 @@ async fn collection_waits_for_finalize_and_spares_what_an_open_guard_has_used() 
 async fn new_leader_finishes_deletions_and_earlier_term_cannot_condemn() {
     let (server, project) = (TestPeer::new().await, ProjectName::default_project());
     let ctx = &server.ctx;
-    finalize(&server).await;
     let blob = ctx.store.put_blob(&project, "condemned").expect("written");
     ctx.store.flush_journal(&project).expect("packed");
     let (path, _) = ctx.store.locate_chunk_file(&project, &blob).expect("a pack");

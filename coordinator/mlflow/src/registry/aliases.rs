@@ -42,23 +42,17 @@ async fn move_aliases(
     model: &ModelName,
     moves: &[(&str, Option<u64>)],
 ) -> Result<bool, MlflowError> {
-    if let Some(attempt) = drafting_attempt(&catalog.state, caller) {
+    if let Some(attempt) = drafting_attempt(caller) {
         return draft_moves(ctx, caller, &catalog.state, attempt, model, moves).await;
     }
 
     let mut commands = Vec::new();
     for &(alias, version) in moves {
         caller.audit.set_subject(format!("{model}@{alias}"));
-        let mut command = set_alias(caller, model, alias_name(alias)?, version);
-        if !catalog.state.version_has_release_policy() {
-            stage_use::authorize(&catalog.state, caller, Role::Operator)?;
-            command.task = None;
-        }
-
-        let command = Command::SetAlias(command);
+        let command = Command::SetAlias(set_alias(caller, model, alias_name(alias)?, version));
         if let Err(refusal) = catalog.state.dry_run(command.clone()) {
             let status = refusal_status(&refusal);
-            let attempt = stage_use::recorded_attempt(&catalog.state, caller);
+            let attempt = stage_use::recorded_attempt(caller);
             if let Some(attempt) = attempt.filter(|_| status.code() == Code::PermissionDenied) {
                 stage_use::record(ctx, attempt, RegistryAction::Refusal).await?;
             }
@@ -204,7 +198,7 @@ pub(super) async fn transition_stage(
     }
 
     for (number, is_archived) in archive_flags {
-        if let Some(attempt) = drafting_attempt(&catalog.state, &caller) {
+        if let Some(attempt) = drafting_attempt(&caller) {
             record_draft(&ctx, attempt, &model.id, DraftChange::Archive { number, is_archived })
                 .await?;
             continue;

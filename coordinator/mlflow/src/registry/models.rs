@@ -62,7 +62,7 @@ pub(super) async fn create(
 
     let description = fields.non_empty_text("description")?.unwrap_or_default().to_owned();
     let created = RegistryQuery::Model { name: name.to_owned() };
-    if let Some(attempt) = drafting_attempt(&catalog.state, &caller) {
+    if let Some(attempt) = drafting_attempt(&caller) {
         let tags = tags.into_iter().map(|(key, value)| (key, Some(value))).collect();
         let notes = ModelNotes { description: Some(description), tags };
         record_draft(&ctx, attempt, &id, DraftChange::Model { name: name.to_owned(), notes })
@@ -94,7 +94,7 @@ async fn change_notes(
 ) -> Result<(), MlflowError> {
     let catalog = ModelCatalog::load(ctx, caller).await?;
     let model = catalog.model(request.fields().text("name")?)?;
-    if let Some(attempt) = drafting_attempt(&catalog.state, caller) {
+    if let Some(attempt) = drafting_attempt(caller) {
         let change = DraftChange::Model { name: model.details.name.clone(), notes };
         return record_draft(ctx, attempt, &model.id, change).await;
     }

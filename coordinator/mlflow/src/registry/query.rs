@@ -95,7 +95,7 @@ fn query_route(call: &str, parse: ParseQuery) -> MlflowRoute {
 /// Answers `query`. For a stage it first records the answer, even if that is an error.
 async fn serve(ctx: MlflowContext, caller: MlflowCaller, query: RegistryQuery) -> MlflowResult {
     let catalog = ModelCatalog::load(&ctx, &caller).await?;
-    let attempt = stage_use::recorded_attempt(&catalog.state, &caller).cloned();
+    let attempt = stage_use::recorded_attempt(&caller).cloned();
 
     let answered = blocking(move || {
         let answer = query.answer(&catalog);

@@ -9,25 +9,17 @@ use crate::caller::MlflowCaller;
 use crate::context::MlflowContext;
 use crate::error::MlflowError;
 
-/// Returns the calling stage's attempt, if its use of the registry is recorded.
-pub(super) fn recorded_attempt<'a>(
-    state: &State,
-    caller: &'a MlflowCaller,
-) -> Option<&'a AttemptKey> {
-    let (attempt, _) = caller.as_pipeline_stage()?;
-    state.version_records_mlflow_use().then_some(attempt)
+/// Returns the caller's attempt, if it is a stage.
+pub(super) fn recorded_attempt(caller: &MlflowCaller) -> Option<&AttemptKey> {
+    caller.as_pipeline_stage().map(|(attempt, _)| attempt)
 }
 
 /// Returns the calling stage's attempt if its changes become drafts, because its run may not promote
 /// or because it is a sibling. Only the first seed's model may become a version.
-pub(crate) fn drafting_attempt<'a>(
-    state: &State,
-    caller: &'a MlflowCaller,
-) -> Option<&'a AttemptKey> {
-    let (_, run) = caller.as_pipeline_stage()?;
-    recorded_attempt(state, caller).filter(|attempt| {
-        run.policy.no_promote.is_some() || run.sibling_seed(&attempt.task).is_some()
-    })
+pub(crate) fn drafting_attempt(caller: &MlflowCaller) -> Option<&AttemptKey> {
+    let (attempt, run) = caller.as_pipeline_stage()?;
+    let is_draft = run.policy.no_promote.is_some() || run.sibling_seed(&attempt.task).is_some();
+    is_draft.then_some(attempt)
 }
 
 /// Returns what the task of `attempt` has done with the registry so far.
@@ -64,7 +56,7 @@ pub(super) async fn record_change(
     caller: &MlflowCaller,
     model: &ModelName,
 ) -> Result<(), MlflowError> {
-    let Some(attempt) = recorded_attempt(state, caller) else { return Ok(()) };
+    let Some(attempt) = recorded_attempt(caller) else { return Ok(()) };
     if use_so_far(state, attempt).is_some_and(|so_far| so_far.changed_models.contains(model)) {
         return Ok(());
     }

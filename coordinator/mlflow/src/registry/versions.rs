@@ -40,7 +40,7 @@ pub(super) async fn create(
     let catalog = ModelCatalog::load(&ctx, &caller).await?;
     let name = fields.text("name")?.to_owned();
     let model = catalog.model(&name)?;
-    let drafting = drafting_attempt(&catalog.state, &caller);
+    let drafting = drafting_attempt(&caller);
     if drafting.is_none() {
         begin_change(&ctx, &catalog.state, &caller, &model.id).await?;
     }
@@ -110,7 +110,7 @@ impl RequestedVersion {
         };
         let number = add(ctx, &caller.project, root, Box::new(command)).await?;
 
-        let attempt = stage_use::recorded_attempt(&ctx.replicated.local_view().state, caller);
+        let attempt = stage_use::recorded_attempt(caller);
         if let Some(attempt) = attempt {
             stage_use::record(ctx, attempt, RegistryAction::Change(model.clone(), Some(number)))
                 .await?;
@@ -180,7 +180,7 @@ async fn change_notes(
     let stored = model.requested_version(fields)?.stored;
     caller.audit.set_subject(format!("{}@{}", model.id, stored.number));
 
-    if let Some(attempt) = drafting_attempt(&catalog.state, caller) {
+    if let Some(attempt) = drafting_attempt(caller) {
         let change = DraftChange::VersionNotes { number: stored.number, notes };
         return record_draft(ctx, attempt, &model.id, change).await;
     }

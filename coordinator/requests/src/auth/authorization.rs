@@ -5,7 +5,6 @@ use runyard_state::entity::{Grants, Role, Token, User};
 use runyard_state::{Event, EventKind, State};
 use runyard_support::wall_ms;
 use runyard_transport::refusal::RefusalKind;
-use runyard_types::FrozenText::NeedsAdmin;
 use runyard_types::{DatasetName, ProjectName};
 use tonic::Status;
 
@@ -120,7 +119,7 @@ impl AuthzContext {
         let role_name = role.as_str();
         let denied = |details: String| match role {
             Role::Admin => RefusalKind::NoAdminToken
-                .mark(Status::permission_denied(format!("this {NeedsAdmin} {details}"))),
+                .mark(Status::permission_denied(format!("this requires the admin role {details}"))),
             _ => Status::permission_denied(format!("this requires the {role_name} role {details}")),
         };
         let user_role = state.users.get(name).and_then(|user| scope.role(&user.grants));

@@ -92,7 +92,6 @@ runyard_requests::grpc_service!(
 
             let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
             authorization::authorize_dataset_version(&view.state, &principal, &project, &name)?;
-            let checks_base_version = view.state.version_checks_dataset_base();
             drop(view);
 
             let new_version = NewVersion {
@@ -117,7 +116,7 @@ runyard_requests::grpc_service!(
                 new_version.add(&self.ctx.replicated, &self.ctx.store, Box::new(command)).await?
             else {
                 // With `check_only`, nothing is added.
-                let response = AddDatasetResponse { checks_base_version, ..Default::default() };
+                let response = AddDatasetResponse { checks_base_version: true, ..Default::default() };
                 return Ok(Response::new(response));
             };
             principal.audit_details.set_subject(format!("{name}@{number}"));
@@ -134,7 +133,7 @@ runyard_requests::grpc_service!(
                 version: version.map(view::version),
                 existed,
                 triggered,
-                checks_base_version,
+                checks_base_version: true,
             }))
         }
 

@@ -368,9 +368,6 @@ runyard_requests::grpc_service!(
                 warnings.extend(rollback::still_serving(state, deployment));
                 warnings.extend(rollback::old_secret_note(state, deployment));
                 warnings.extend(rollback::pin_note(state, deployment));
-                if request.to_revision == 0 {
-                    warnings.extend(rollback::undone_rollback_note(deployment, from));
-                }
             }
             Ok(response)
         }

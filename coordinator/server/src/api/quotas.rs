@@ -112,7 +112,6 @@ fn changed_quota(current: entity::Quota, request: &SetQuotaRequest) -> entity::Q
 #[cfg(test)]
 mod tests {
     use runyard_proto::v1::fleet_server::Fleet as _;
-    use runyard_state::{STATE_VERSION, SetVersion};
 
     use super::*;
     use crate::api::fleet::FleetService;
@@ -121,8 +120,6 @@ mod tests {
     #[tokio::test]
     async fn quota_for_unknown_project_is_accepted_and_flagged_as_possible_typo() {
         let stage = TestServer::new().await;
-        let principal = "ada".to_owned();
-        stage.propose(Command::SetVersion(SetVersion { version: STATE_VERSION, principal })).await;
         let service = FleetService::new(stage.ctx.clone());
         let set = async |name: &str| {
             let request =
@@ -141,8 +138,6 @@ mod tests {
     #[tokio::test]
     async fn weight_and_limits_are_set_independently() {
         let stage = TestServer::new().await;
-        let principal = "ada".to_owned();
-        stage.propose(Command::SetVersion(SetVersion { version: STATE_VERSION, principal })).await;
         let service = FleetService::new(stage.ctx.clone());
         let set = async |gpus, weight| {
             let request = SetQuotaRequest { name: "a".into(), gpus, weight, ..Default::default() };

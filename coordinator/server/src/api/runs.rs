@@ -20,7 +20,6 @@ mod late_failures;
 mod list;
 pub(crate) mod logs;
 mod metrics;
-mod mlflow_tracking;
 mod omitted_deploys;
 mod param_usage;
 mod plan;

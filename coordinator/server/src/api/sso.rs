@@ -278,7 +278,6 @@ pub(super) fn finish_login(
 #[cfg(test)]
 mod tests {
     use runyard_proto::v1::fleet_server::Fleet as _;
-    use runyard_state::{STATE_VERSION, SetVersion};
     use runyard_test_forge::{MockIdentityProvider, MockVendor};
 
     use super::*;
@@ -307,8 +306,6 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn concurrent_changes_of_different_settings_are_both_kept() {
         let (server, provider) = (TestServer::new().await, MockIdentityProvider::start());
-        let version = SetVersion { version: STATE_VERSION, principal: "ada".into() };
-        server.propose(Command::SetVersion(version)).await;
         let service = FleetService::new(server.ctx.clone());
         let set = async |request: SetSsoRequest| {
             service.set_sso(server.request(request)).await.expect("set");
@@ -342,8 +339,6 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn groups_scope_follows_the_issuer() {
         let server = TestServer::new().await;
-        let version = SetVersion { version: STATE_VERSION, principal: "ada".into() };
-        server.propose(Command::SetVersion(version)).await;
         let service = FleetService::new(server.ctx.clone());
         let [google, okta] =
             [MockVendor::Google, MockVendor::Okta].map(MockIdentityProvider::imitating);

@@ -160,11 +160,8 @@ runyard_requests::grpc_service!(
             let (permit, state) = self.admit(&request).await?;
             let request = request.into_inner();
             let projects = self.projects(&state, &request.project)?;
-            if !state.supports_retention() {
-                return Err(Status::failed_precondition(
-                    "collection starts only after `runyard cluster finalize`; run that when all \
-                     coordinators are upgraded",
-                ));
+            if !request.dry_run && !state.is_collection_on() {
+                return Err(Status::failed_precondition(runyard_controllers::collect::COLLECTION_IS_OFF));
             }
 
             let job = StorageJob::default();

@@ -51,11 +51,11 @@ fn report(
             "the period ends before it starts; give an earlier start",
         ));
     }
-    let recorded_since = state.usage.since.or(state.version_records_usage().then_some(now));
-    if let Some(since) = recorded_since.filter(|since| until <= *since) {
+    let recorded_since = state.usage.since.unwrap_or(now);
+    if until <= recorded_since {
         return Err(Status::invalid_argument(format!(
             "the period ends before the records begin, at {}",
-            format_utc_minute(since)
+            format_utc_minute(recorded_since)
         )));
     }
 
@@ -72,21 +72,23 @@ fn report(
         *groups.entry((project, if by_user { user } else { String::new() })).or_default() += usage;
     }
 
-    let row = |usage| usage_row(state, usage);
-    let visible_rows =
-        groups.into_iter().map(|((project, user), usage)| Usage { project, user, ..row(usage) });
+    let visible_rows = groups.into_iter().map(|((project, user), usage)| Usage {
+        project,
+        user,
+        ..usage_row(usage)
+    });
     let mut items: Vec<Usage> = visible_rows.collect();
     items.sort_by_key(|item| Reverse((item.gpu_ms, item.cpu_ms)));
-    items.extend(hidden_total.map(|usage| Usage { hidden: true, ..row(usage) }));
+    items.extend(hidden_total.map(|usage| Usage { hidden: true, ..usage_row(usage) }));
 
     Ok(UsageResponse {
         index: 0,
         items,
-        total: Some(row(total)),
-        since_ms: since_ms.max(recorded_since.unwrap_or_default().0),
+        total: Some(usage_row(total)),
+        since_ms: since_ms.max(recorded_since.0),
         until_ms: now.min(until).0,
-        recorded_since_ms: recorded_since.map(|since| since.0),
-        requests: request_usage(state, grants, TimestampMs(since_ms), until),
+        recorded_since_ms: Some(recorded_since.0),
+        requests: Some(request_usage(state, grants, TimestampMs(since_ms), until)),
     })
 }
 
@@ -95,7 +97,7 @@ fn request_usage(
     grants: &Grants,
     since: TimestampMs,
     until: TimestampMs,
-) -> Option<RequestUsages> {
+) -> RequestUsages {
     let totals = state.requests.totals(since, until).into_iter();
     let visible = totals.filter(|(account, _)| grants.role_in(Some(&account.project)).is_some());
     let items = visible.map(|(account, counts)| RequestUsage {
@@ -109,18 +111,16 @@ fn request_usage(
         uncounted_answers: counts.uncounted_answers,
     });
     let complete_since_ms = state.requests.complete_since.filter(|it| *it > since).map(|it| it.0);
-    state
-        .version_records_requests()
-        .then(|| RequestUsages { items: items.collect(), complete_since_ms })
+    RequestUsages { items: items.collect(), complete_since_ms }
 }
 
-fn usage_row(state: &State, usage: UsageTotals) -> Usage {
+fn usage_row(usage: UsageTotals) -> Usage {
     // `measured_ms` is the part of `gpu_ms` for which a driver reported utilization.
     let UsageTotals { gpu_ms, held_ms, measured_ms, busy_ms, cpu_ms } = usage;
     Usage {
         gpu_ms,
         gpu_hours: gpu_ms as f64 / HOUR_MS,
-        held_gpu_ms: state.version_records_exits().then_some(held_ms),
+        held_gpu_ms: Some(held_ms),
         measured_gpu_ms: measured_ms,
         // Spreading an attempt over days rounds the two amounts separately.
         utilization: (measured_ms > 0).then(|| (busy_ms as f64 / measured_ms as f64).min(1.0)),
@@ -132,7 +132,7 @@ fn usage_row(state: &State, usage: UsageTotals) -> Usage {
 #[cfg(test)]
 mod tests {
     use runyard_state::entity::Role;
-    use runyard_state::{Command, ReportWorkers, STATE_VERSION, SetVersion, WorkerStep};
+    use runyard_state::{Command, ReportWorkers, WorkerStep};
     use runyard_test_state::StateFixture;
     use runyard_types::WorkerKey;
 
@@ -149,6 +149,7 @@ mod tests {
         let items = vec![(worker, WorkerStep::Running { port: 0 })];
         let node = "n1".parse().expect("a name");
         env.ok(Command::ReportWorkers(ReportWorkers { node, items }));
+        env.state.usage.since = Some(env.state.clock.wall);
         env
     }
 
@@ -160,10 +161,8 @@ mod tests {
 
     #[test]
     fn running_task_is_reported_with_unknown_utilization() {
-        let mut env = cluster_with_running_task();
+        let env = cluster_with_running_task();
         let grants = Grants::everywhere(Role::Viewer);
-        assert_eq!(two_hours_later(&env, &grants, "").recorded_since_ms, None);
-        env.ok(Command::SetVersion(SetVersion { version: STATE_VERSION, principal: "ada".into() }));
         for (by, project, user) in
             [("", "default", "ann"), ("user", "", "ann"), ("project", "default", "")]
         {
@@ -177,8 +176,7 @@ mod tests {
 
     #[test]
     fn adjacent_periods_add_up_and_consist_of_whole_days() {
-        let mut env = cluster_with_running_task();
-        env.ok(Command::SetVersion(SetVersion { version: STATE_VERSION, principal: "ada".into() }));
+        let env = cluster_with_running_task();
         let (start, day) = (env.state.clock.wall.0, USAGE_DAY.0);
         let (midnight, now) = ((start + 1).next_multiple_of(day), TimestampMs(start + 3 * day));
         let gpu_ms = |since_ms, until_ms| {
@@ -212,8 +210,6 @@ mod tests {
 
         let mut env = cluster_with_running_task();
         let viewer = Grants::everywhere(Role::Viewer);
-        assert_eq!(two_hours_later(&env, &viewer, "").requests, None);
-        env.ok(Command::SetVersion(SetVersion { version: STATE_VERSION, principal: "ada".into() }));
         let node: runyard_types::NodeName = "n1".parse().expect("a name");
         std::sync::Arc::make_mut(env.state.nodes.get_mut(&node).expect("a node")).gateway =
             "n1:1".into();

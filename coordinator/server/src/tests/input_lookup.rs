@@ -10,8 +10,8 @@ use runyard_proto::agent::{
 };
 use runyard_proto::v1::runs_server::Runs as _;
 use runyard_proto::v1::{PlanResponse, SubmitRequest, WhyRequest};
+use runyard_state::Command;
 use runyard_state::entity::{ResolvedSource, Task, TaskState};
-use runyard_state::{Command, STATE_VERSION, SetVersion};
 use runyard_test_state::{node, submission};
 use runyard_testkit::scaled_timeout;
 use runyard_transport::task;
@@ -78,8 +78,6 @@ impl LookupFixture {
 
     /// Enables containers on the named nodes.
     async fn containers(&self, names: &[&str]) {
-        let raise = SetVersion { version: STATE_VERSION, principal: "ada".into() };
-        self.stage.propose(Command::SetVersion(raise)).await;
         for name in names {
             let [_, _, mut hello] = node(name, &["/data"]);
             if let Command::NodeHello(hello) = &mut hello {

@@ -107,11 +107,6 @@ fn stated_feedback_tolerance_is_told_from_the_default() {
         assert_eq!(json == stored, is_stored_as_before, "{keys}");
     }
     assert_eq!(serde_json::from_str(stored).ok(), Some(FeedbackWatch::with_tolerance(20)));
-
-    let mut before_finalize = clean(&deploy("watch: { feedback: true }"));
-    before_finalize.read_deploys_as_in_0_5();
-    let watch = &before_finalize.stages[0].deploy().expect("a deploy stage").options.watch;
-    assert_eq!(watch.feedback, Some(FeedbackWatch::with_tolerance(20)));
 }
 
 #[test]

@@ -176,7 +176,7 @@ fn named_model_is_exactly_that_path_and_other_checkpoints_are_no_outputs() {
 
 #[test]
 fn training_names_a_complete_run_and_the_packages_that_it_had() {
-    let mut run = ObservedRun { supports_from_run: true, ..observed("", "m.pt") };
+    let mut run = observed("", "m.pt");
     let (_, stage, packages) = generate(&run);
     let list = runyard_types::Digest::of(packages.as_bytes());
     let key = stage.from_run.expect("is set");

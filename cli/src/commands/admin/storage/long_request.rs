@@ -6,7 +6,7 @@ use runyard_client::CommandContext;
 use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_output::{ByteProgress, Progress, escape_controls};
 use runyard_proto::v1::StorageProgress;
-use tonic::{Code, Response, Status, Streaming};
+use tonic::{Response, Status, Streaming};
 
 /// The coordinator reports progress every second.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -15,17 +15,13 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// and the final result that a streamed message holds.
 pub(super) async fn request_with_progress<M, T, F>(
     env: &CommandContext,
-    mut send: impl FnMut() -> F,
+    send: impl FnMut() -> F,
     split: fn(M) -> (Option<StorageProgress>, Option<T>),
 ) -> Result<T>
 where
     F: Future<Output = Result<Response<Streaming<M>>, Status>>,
 {
-    let mut stream = runyard_client::retry(|| {
-        let response = send();
-        async move { response.await.map_err(explain_old_coordinator) }
-    })
-    .await?;
+    let mut stream = runyard_client::retry(send).await?;
 
     let progress = Progress::new(&env.printer);
     let mut step = String::new();
@@ -57,15 +53,4 @@ where
 
     progress.clear();
     outcome
-}
-
-/// Replaces the empty error of a coordinator that has no `Storage` service.
-pub(super) fn explain_old_coordinator(status: Status) -> Status {
-    match status.code() {
-        Code::Unimplemented => Status::failed_precondition(
-            "the coordinator is too old for `runyard storage`; upgrade the coordinators and run \
-             `runyard cluster finalize`",
-        ),
-        _ => status,
-    }
 }

@@ -1,13 +1,11 @@
 //! `runyard storage retention`: shows and sets how long the data of finished runs is kept.
 
 use runyard_client::CommandContext;
-use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
+use runyard_errors::{ExitOutcome, Result};
 use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of, time_to_minute};
 use runyard_proto::v1;
 use runyard_types::DurationMs;
 use serde_json::Value;
-
-use super::long_request::explain_old_coordinator;
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -48,19 +46,9 @@ pub(super) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let project = if args.all_projects { String::new() } else { client.project.clone() };
     let current = client.read(|client| {
         let (mut storage, project) = (client.storage(), project.clone());
-        async move {
-            let policy = storage.get_retention(v1::GetRetentionRequest { project }).await;
-            policy.map_err(explain_old_coordinator)
-        }
+        async move { storage.get_retention(v1::GetRetentionRequest { project }).await }
     });
     let mut policy = current.await?;
-
-    // An older coordinator would ignore the field.
-    if args.partial.is_some() && !policy.rules.iter().any(|rule| rule.kind == "partial") {
-        let message = "this cluster does not keep partial outputs yet";
-        return Err(CliError::new(CliErrorKind::Conflict, message)
-            .help("upgrade its coordinators, then run `runyard cluster finalize`"));
-    }
 
     // An empty period leaves the setting as it is.
     let periods = [args.outputs, args.checkpoints, args.logs, args.cache, args.partial]

@@ -2,14 +2,11 @@
 
 use std::time::Duration;
 
-use runyard_client::Client;
 use runyard_errors::{CliError, Result};
 use runyard_proto::v1;
 use runyard_types::Name;
 
 use crate::commands::value_parsers::parse_duration;
-
-const GITHUB_APP_STATE_VERSION: u32 = 6;
 
 /// The settings of a repository, other than its URL.
 #[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
@@ -56,22 +53,6 @@ pub(super) struct SettingsArgs {
 }
 
 impl SettingsArgs {
-    /// Fails if the coordinator would ignore the flags of a GitHub App.
-    pub(super) async fn check_supported(&self, client: &Client) -> Result<()> {
-        if self.github_app.iter().chain(&self.app_submodules).all(String::is_empty) {
-            return Ok(());
-        }
-        let status = client.read(|client| {
-            let mut fleet = client.fleet();
-            async move { fleet.status(v1::StatusRequest {}).await }
-        });
-        if status.await?.state_version < GITHUB_APP_STATE_VERSION {
-            return Err(CliError::failed("the cluster is too old for --github-app")
-                .help("upgrade all coordinators, then run `runyard cluster finalize`"));
-        }
-        Ok(())
-    }
-
     /// Returns `old` with the given flags and a new `url` applied.
     pub(super) fn apply(
         self,

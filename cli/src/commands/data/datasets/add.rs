@@ -2,7 +2,7 @@
 
 use runyard_blobs::PublishedTree;
 use runyard_client::{Client, CommandContext};
-use runyard_errors::{CliError, CliErrorKind, Result};
+use runyard_errors::{CliError, Result};
 use runyard_output::{Progress, count, escape_controls, json_of};
 use runyard_pipeline::IncludeFilter;
 use runyard_proto::v1;
@@ -92,10 +92,10 @@ pub(super) async fn run(args: AddArgs, env: &CommandContext) -> Result<()> {
 
     // Let the coordinator refuse the request before anything is uploaded.
     let location = path.unwrap_or_default();
-    let checked = send(/* root */ String::new(), &location, /* base_version */ None).await?;
+    send(/* root */ String::new(), &location, /* base_version */ None).await?;
     let mut edit = VersionEdit { client: &client, name: &name, remove: &remove, first_base: None };
     if is_edit {
-        require_base_version_check(&checked)?;
+        client.require_supported_cluster().await?;
         if let Some(base) = edit.base().await? {
             edit.first_base = Some(client.tree_listing(&base.root).await?);
         }
@@ -139,20 +139,6 @@ fn lost_partition_warning(path: &str) -> Option<String> {
              keep it, append a directory that holds `{name}`"
         ))
     })
-}
-
-/// Fails if the coordinator would ignore the base version, and so lose a concurrent change.
-fn require_base_version_check(checked: &v1::AddDatasetResponse) -> Result<()> {
-    if checked.checks_base_version {
-        return Ok(());
-    }
-    Err(CliError::new(
-        CliErrorKind::Conflict,
-        "--append and --remove need a cluster of 0.3.0 or later",
-    )
-    .help(
-        "upgrade the coordinators and run `runyard cluster finalize`, or add the whole directory",
-    ))
 }
 
 async fn report(
@@ -217,15 +203,4 @@ async fn count_changes(
     let older = super::fetch_page(client, name, /* selector */ "", version.version).await?.versions;
     let previous = older.iter().rfind(|older| !older.outdated).or(older.last());
     ChangeCounts::between(client, previous.map(stored), stored(version), version.files).await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn coordinator_that_would_ignore_the_base_version_is_refused() {
-        let error = require_base_version_check(&v1::AddDatasetResponse::default()).unwrap_err();
-        assert!(error.render().contains("cluster finalize"));
-    }
 }

@@ -104,12 +104,6 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         env.printer.warn(&lost_changes::describe(&audit, as_of_ms));
         env.printer.warn(&triggers_warning(&restored));
     }
-    if !rehearse && !restored.skips_version_numbers {
-        env.printer.warn(
-            "The backup is from before an upgrade was finalized. Run `runyard cluster finalize` \
-             before any dataset or model gets a new version, or lost numbers are given out again.",
-        );
-    }
     if !keeps_ca {
         env.printer.warn(&new_ca_warning(&cluster.ca_pin, has_key));
     }
@@ -161,7 +155,7 @@ fn triggers_warning(restored: &RestoreReport) -> String {
 
 const PINNED_NOTE: &str = "Runs that triggers start will release nothing, and wait for approval. Once \
      you have pinned what was rolled back since the backup, end that with: runyard unpin --restore";
-const UNPINNED_WARNING: &str = "The backup is from before an upgrade was finalized, so it cannot be \
+const UNPINNED_WARNING: &str = "The backup has a state version before 6, so it cannot be \
      pinned. Unfinished runs, and triggers on datasets and models, can still release: check `runyard ps` \
      and `runyard triggers ls` right after the start.";
 

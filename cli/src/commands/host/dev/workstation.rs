@@ -15,13 +15,12 @@ use runyard_client::{Client, CommandContext};
 use runyard_devcluster::ClusterLayout;
 use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_output::escape_controls;
-use runyard_support::VERSION;
+use runyard_support::{VERSION, is_older};
 use runyard_transport::ContextStore;
 use tokio::task::block_in_place;
 
 use super::handle::{DevClusterHandle, admin_client};
 use super::{local_config, shutdown};
-use crate::commands::build_info::is_older;
 use crate::commands::host::gpu_flags::GPU_FLAGS;
 pub(super) use installation::WorkstationSettings;
 use installation::installed_version;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use runyard_client::CommandContext;
-use runyard_errors::{CliError, Result};
+use runyard_errors::Result;
 use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of, time_to_minute};
 use runyard_proto::v1;
 use serde_json::Value;
@@ -17,15 +17,12 @@ pub(super) struct RequestsView {
 
 impl RequestsView {
     /// Without `has_keys`, adds up the keys of each model.
-    pub(super) fn new(mut response: v1::UsageResponse, has_keys: bool) -> Result<Self> {
-        let requests = response.requests.as_mut().ok_or_else(|| {
-            CliError::failed("the cluster does not count requests yet")
-                .help("upgrade it to 0.6.0, and run `runyard cluster finalize`")
-        })?;
+    pub(super) fn new(mut response: v1::UsageResponse, has_keys: bool) -> Self {
+        let requests = response.requests.get_or_insert_default();
         if !has_keys {
             requests.items = sum_by_model(std::mem::take(&mut requests.items));
         }
-        Ok(Self { response, has_keys })
+        Self { response, has_keys }
     }
 
     pub(super) fn show(&self, env: &CommandContext) -> Result<()> {

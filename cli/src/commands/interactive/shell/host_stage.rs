@@ -11,10 +11,8 @@ use super::idle_script::is_idle_script;
 use crate::commands::interactive::remote_command::{self, WorkerTargetArgs};
 use crate::commands::runs::watch;
 
-/// Prints a line that is empty unless the agent knows that the stage hosts a shell, and then the
-/// stage's own command.
-const PROBE_SCRIPT: &str =
-    r#"printf '%s\n%s' "${RUNYARD_IDLE_MARKER:+yes}" "${RUNYARD_STAGE_COMMAND-}""#;
+/// Prints the stage's own command.
+const PROBE_SCRIPT: &str = r#"printf '%s' "${RUNYARD_STAGE_COMMAND-}""#;
 
 /// A stage that hosts a shell.
 pub(super) struct HostStage<'a> {
@@ -23,8 +21,6 @@ pub(super) struct HostStage<'a> {
     pub(super) run: String,
     /// The stage's name. The run may have others, which fetch its inputs.
     pub(super) stage: String,
-    /// Whether the cluster knows shells from other stages.
-    pub(super) is_supported: bool,
 }
 
 impl HostStage<'_> {
@@ -38,7 +34,7 @@ impl HostStage<'_> {
         &self,
         progress: &Progress,
         changes_bytes_max: u64,
-    ) -> Result<bool> {
+    ) -> Result<()> {
         let ready = async {
             self.wait_until_running(progress).await?;
             progress.clear();
@@ -46,7 +42,7 @@ impl HostStage<'_> {
         };
         tokio::select! {
             // Cancel-safe: it only reads, and the caller cancels the run.
-            keeps_changes = ready => keeps_changes,
+            ready = ready => ready,
             _ = tokio::signal::ctrl_c() => Err(CliError::new(CliErrorKind::Interrupted, "interrupted")),
         }
     }
@@ -69,17 +65,16 @@ impl HostStage<'_> {
         Ok(())
     }
 
-    async fn introduce(&self, changes_bytes_max: u64) -> Result<bool> {
+    async fn introduce(&self, changes_bytes_max: u64) -> Result<()> {
         let argv = ["/bin/sh", "-c", PROBE_SCRIPT].map(str::to_owned).to_vec();
         let mut stdout = Vec::new();
         remote_command::run_piped(self.client, &self.selector(), argv, empty(), &mut stdout)
             .await?
             .into_result()?;
-        let stdout = String::from_utf8_lossy(&stdout);
-        let (is_known_to_agent, command) = stdout.split_once('\n').unwrap_or_default();
+        let command = String::from_utf8_lossy(&stdout);
 
         let printer = &self.env.printer;
-        if !command.is_empty() && !is_idle_script(command) {
+        if !command.is_empty() && !is_idle_script(&command) {
             let lines = command.lines().map(|line| format!("    {}", escape_controls(line)));
             let lines: Vec<String> = lines.collect();
             printer.note(&format!(
@@ -88,21 +83,11 @@ impl HostStage<'_> {
             ));
         }
 
-        let keeps_changes = !is_known_to_agent.is_empty();
-        if keeps_changes {
-            let limit = bytes(changes_bytes_max);
-            printer.note(&format!(
-                "● files that you change in the working directory are kept, up to {limit} (--max-changes)"
-            ));
-        } else {
-            let part = if self.is_supported { "this node's agent" } else { "the cluster" };
-            printer.warn(&format!(
-                "warning: changed files are deleted when this shell ends, because {part} has not been \
-                 upgraded to 0.3; copy them first with `runyard cp {}:PATH .`",
-                self.run
-            ));
-        }
-        Ok(keeps_changes)
+        let limit = bytes(changes_bytes_max);
+        printer.note(&format!(
+            "● files that you change in the working directory are kept, up to {limit} (--max-changes)"
+        ));
+        Ok(())
     }
 
     /// Returns whether the stage is known to have ended.

@@ -1,6 +1,6 @@
 //! Submits the run whose stage hosts a shell.
 
-use runyard_client::{Client, CommandContext, new_idempotency_key, retry};
+use runyard_client::{Client, CommandContext, new_idempotency_key};
 use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_output::{Progress, escape_controls};
 use runyard_proto::v1;
@@ -11,11 +11,9 @@ use super::changes;
 use super::host_stage::HostStage;
 use crate::commands::interactive::remote_command::WorkerTargetArgs;
 use crate::commands::pipelines::pipeline_file::PipelineFile;
-use crate::commands::runs::run::{RunSourceArgs, explain_refusal, prepare_submission};
+use crate::commands::runs::run::{RunSourceArgs, prepare_submission};
 use crate::commands::runs::watch::has_ended;
 
-/// The first state version in which every coordinator honours `SubmitRequest.shell`.
-const SHELL_STATE_VERSION: u32 = 5;
 const DEFAULT_CHANGES_BYTES_MAX: u64 = 1 << 30;
 /// The stage of an ad hoc pipeline.
 const ADHOC_STAGE: &str = "main";
@@ -110,16 +108,6 @@ impl ShellSetup {
         }
         Ok(Some(Self::EndedTask { key: task.key.clone(), stage: stage.to_owned() }))
     }
-
-    /// Returns the feature in use that an older coordinator would ignore.
-    fn new_feature(&self, options: &ShellOptions) -> Option<&'static str> {
-        match self {
-            Self::EndedTask { .. } => Some("a shell for a stage that has ended"),
-            Self::Local { stage: Some(_), .. } => Some("--stage"),
-            Self::Local { .. } if options.resume_from.is_some() => Some("--resume-from"),
-            Self::Local { .. } => options.max_changes.map(|_| "--max-changes"),
-        }
-    }
 }
 
 fn tasks_with_stages(run: &v1::Run) -> impl Iterator<Item = (&str, &v1::Task)> {
@@ -158,8 +146,6 @@ pub(super) async fn submit<'a>(
     setup: ShellSetup,
     options: &ShellOptions,
 ) -> Result<HostStage<'a>> {
-    let status = retry(|| async { client.fleet().status(v1::StatusRequest {}).await }).await?;
-    let is_supported = check_supported(status.state_version, setup.new_feature(options))?;
     let resume_from = match &options.resume_from {
         Some(name) => client.resolve_target(name).await?.run,
         None => String::new(),
@@ -182,13 +168,10 @@ pub(super) async fn submit<'a>(
             (v1::SubmitRequest { project, idempotency_key, ..Default::default() }, stage.clone())
         }
     };
-    request.shell = is_supported.then_some(shell);
+    request.shell = Some(shell);
     request.resume_from = resume_from;
 
-    let response = match client.submit(request).await {
-        Ok(response) => response,
-        Err(error) => return Err(explain_refusal(client, error).await),
-    };
+    let response = client.submit(request).await?;
     let warnings: Vec<&String> = match &setup {
         ShellSetup::Local { file, .. } => file.unprinted_warnings(&response.warnings).collect(),
         ShellSetup::EndedTask { .. } => response.warnings.iter().collect(),
@@ -200,34 +183,12 @@ pub(super) async fn submit<'a>(
     for note in &response.notes {
         progress.print_line(&format!("● {}", escape_controls(note)));
     }
-    Ok(HostStage { client, env, run: response.run.clone(), stage, is_supported })
-}
-
-/// Returns whether the cluster honours `SubmitRequest.shell`. An older coordinator ignores it, and
-/// would run the stage's own command, so a `new_feature` is then refused.
-fn check_supported(state_version: u32, new_feature: Option<&str>) -> Result<bool> {
-    let is_supported = state_version >= SHELL_STATE_VERSION;
-    let Some(feature) = new_feature.filter(|_| !is_supported) else { return Ok(is_supported) };
-
-    let message = format!(
-        "{feature} needs state version {SHELL_STATE_VERSION}, and the cluster has {state_version}; \
-         nothing was submitted"
-    );
-    Err(CliError::new(CliErrorKind::Conflict, message)
-        .help("upgrade all coordinators, then run `runyard cluster finalize`"))
+    Ok(HostStage { client, env, run: response.run.clone(), stage })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn old_cluster_gets_a_plain_shell_but_none_that_needs_the_new_fields() {
-        assert!(!check_supported(4, None).expect("works as released"));
-        assert!(check_supported(5, Some("--stage")).expect("is supported"));
-        let error = check_supported(4, Some("--stage")).expect_err("would run the stage's command");
-        assert!(error.render().contains("cluster finalize"), "{}", error.render());
-    }
 
     #[test]
     fn a_run_stands_for_its_only_failed_task() {

@@ -63,11 +63,6 @@ pub(super) async fn run(env: &CommandContext, client: &Client, args: Args) -> Re
         replace,
     };
     let response = send(client, messages(first, std::mem::take(&mut table.labels))).await?;
-    if replace && response.rows_withdrawn.is_none() {
-        let message = "withdrew no label: the coordinator is too old for `--replace`";
-        return Err(CliError::new(CliErrorKind::Conflict, message)
-            .help("upgrade the cluster, and send the table again"));
-    }
 
     let report = LabelsReport {
         deployment: deployment.name,

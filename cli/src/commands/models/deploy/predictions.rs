@@ -70,16 +70,6 @@ pub(super) async fn run(env: &CommandContext, client: &Client, args: Args) -> Re
         .await?;
 
     env.printer.note(&escape_controls(&describe(&response)));
-    if replace && response.replaced.is_none() {
-        let message = "replaced no row: the coordinator is too old for `--replace`";
-        return Err(CliError::new(CliErrorKind::Conflict, message)
-            .help("upgrade the cluster, and send the table again"));
-    }
-    if prune && response.removed.is_none() {
-        let message = "removed no row: the coordinator is too old for `--prune`";
-        return Err(CliError::new(CliErrorKind::Conflict, message)
-            .help("upgrade the cluster, and send the table again"));
-    }
     if let Some(text) = response.describe_remaining("`--replace --prune`") {
         let prefix = if prune { "" } else { "warning: " };
         env.printer.warn(&format!("{prefix}{}", escape_controls(&text)));

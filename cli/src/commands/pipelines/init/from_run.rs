@@ -12,10 +12,7 @@ use runyard_proto::{unkept_notice, v1};
 use runyard_types::states::RunState;
 
 use crate::commands::runs::artifacts::for_kept_files;
-use crate::commands::runs::run::{adhoc_history, state_version};
-
-/// The first state version with the key `from-run:`.
-const FROM_RUN_STATE_VERSION: u32 = 8;
+use crate::commands::runs::run::adhoc_history;
 
 /// A finished ad hoc run.
 pub(super) struct Observation {
@@ -71,7 +68,6 @@ pub(super) async fn observe(env: &CommandContext, text: &str) -> Result<Observat
         submission,
         ..ObservedRun::default()
     };
-    observed.supports_from_run = state_version(&client).await? >= FROM_RUN_STATE_VERSION;
     let search_path = std::env::var_os("PATH").unwrap_or_default();
     observed.has_micromamba =
         std::env::split_paths(&search_path).any(|dir| dir.join("micromamba").is_file());

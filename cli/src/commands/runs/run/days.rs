@@ -17,11 +17,8 @@ use runyard_proto::v1;
 
 use self::report::{DayOutcome, RangeReport, awaits_person, first_line};
 use super::attach::summary_line;
-use super::submission::{check_supported, state_version};
 use super::{Args, announce, submit};
 
-/// The first state version in which a run has a date.
-const DAYS_STATE_VERSION: u32 = 7;
 /// The longest range. A longer one probably has a mistyped year.
 const DAYS_MAX: usize = 3_660;
 
@@ -78,7 +75,7 @@ pub(super) async fn run(
         );
     }
     let client = env.client().await?;
-    check_supported("--days", DAYS_STATE_VERSION, state_version(&client).await?)?;
+    client.require_supported_cluster().await?;
 
     let progress = Progress::new(&env.printer);
     let first_day = &OnceLock::new();

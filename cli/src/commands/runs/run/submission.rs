@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost_reflect::prost::Message as _;
-use runyard_client::{Client, CommandContext, new_idempotency_key, retry};
-use runyard_errors::{CliError, CliErrorKind, Result};
+use runyard_client::{Client, CommandContext, new_idempotency_key};
+use runyard_errors::{CliError, Result};
 use runyard_output::{Progress, bytes, count, escape_controls};
 use runyard_pipeline::{ParamError, Pipeline, Selection, resolve_params};
 use runyard_proto::{MESSAGE_BYTES_MAX, v1};
@@ -13,13 +13,6 @@ use runyard_proto::{MESSAGE_BYTES_MAX, v1};
 use super::{RunSourceArgs, file_warnings, git, quota_check, snapshot_warnings};
 use crate::commands::pipelines::pipeline_file::PipelineFile;
 use crate::commands::pipelines::ungated_deploys::ungated_deploy_warnings;
-
-/// The first state version in which every coordinator honours `no_promote`.
-const NO_PROMOTE_STATE_VERSION: u32 = 4;
-/// The first state version in which every coordinator honours `resume_from`.
-const RESUME_STATE_VERSION: u32 = 5;
-/// The first state version in which every coordinator honours `reuse`.
-const REUSE_STATE_VERSION: u32 = 6;
 
 /// Uploads the code and inputs that the run needs, and returns the submit request.
 pub(crate) async fn prepare_submission(
@@ -113,18 +106,13 @@ async fn build_request_without_files(
 ) -> Result<(v1::SubmitRequest, BTreeSet<String>)> {
     let params = parse_params(&file.pipeline, &source.params)?;
     let only_stages = select_stages(&file.pipeline, source)?;
-    if source.no_promote {
-        check_supported("--no-promote", NO_PROMOTE_STATE_VERSION, state_version(client).await?)?;
-    }
     let mut resume_from = String::new();
     if let Some(run) = &source.resume_from {
-        check_supported("--resume-from", RESUME_STATE_VERSION, state_version(client).await?)?;
         resume_from = resolve_earlier_run(client, "--resume-from", run).await?;
     }
     let mut reuse = String::new();
     let mut stages_with_inputs = with_cached_upstream_stages(&file.pipeline, &only_stages);
     if let Some(run) = &source.reuse {
-        check_supported("--reuse", REUSE_STATE_VERSION, state_version(client).await?)?;
         reuse = resolve_earlier_run(client, "--reuse", run).await?;
         stages_with_inputs.clone_from(&only_stages);
     }
@@ -216,25 +204,6 @@ async fn resolve_earlier_run(client: &Client, flag: &str, text: &str) -> Result<
         .help(format!("use {flag} {}, and select stages with --stage or --only", target.run)))
 }
 
-pub(crate) async fn state_version(client: &Client) -> Result<u32> {
-    let status = retry(|| async { client.fleet().status(v1::StatusRequest {}).await }).await?;
-    Ok(status.state_version)
-}
-
-/// Refuses `flag` on an older cluster, whose coordinators would ignore it.
-pub(super) fn check_supported(flag: &str, needed_version: u32, state_version: u32) -> Result<()> {
-    if state_version >= needed_version {
-        return Ok(());
-    }
-
-    let message = format!(
-        "{flag} needs state version {needed_version}, and the cluster has {state_version}; nothing \
-         was submitted"
-    );
-    Err(CliError::new(CliErrorKind::Conflict, message)
-        .help("upgrade all coordinators, then run `runyard cluster finalize`"))
-}
-
 /// Returns the paths of the `file:` inputs as written in the pipeline, for the stages in `only`
 /// (all stages if it is empty).
 fn file_input_paths(pipeline: &Pipeline, only: &[String]) -> BTreeSet<String> {
@@ -321,14 +290,6 @@ mod tests {
         pipeline.stages[0].condition = Some("git.branch == \"main\"".into());
         assert!(outside(&pipeline).is_some());
         assert!(missing_git_warning(&pipeline, &refused).is_err());
-    }
-
-    #[test]
-    fn no_promote_is_refused_if_a_coordinator_could_ignore_it() {
-        let check = |version| check_supported("--no-promote", NO_PROMOTE_STATE_VERSION, version);
-        let error = check(3).expect_err("release 0.1 would promote");
-        assert!(error.render().contains("cluster finalize"), "{}", error.render());
-        assert!(check(4).is_ok());
     }
 
     #[test]

@@ -26,17 +26,11 @@ pub(super) fn schedule_message(state: &State) -> BackupSchedule {
     // `every` is the interval, or `None` if backups are off. `keep` is the number to retain.
     let entity::BackupSchedule { every, keep } = state.settings.backups;
     let entity::BackupStatus { last_completed: last_backup, failure } = &state.backups;
-    let needs_finalize =
-        "scheduled backups start once `runyard cluster finalize` completes the upgrade";
     BackupSchedule {
         every_ms: every.map(DurationMs::get),
         keep,
         saved_ms: last_backup.as_ref().map_or(0, |last_backup| last_backup.saved.0),
-        trouble: if state.version_makes_scheduled_backups() {
-            failure.clone().unwrap_or_default()
-        } else {
-            needs_finalize.to_owned()
-        },
+        trouble: failure.clone().unwrap_or_default(),
     }
 }
 

@@ -9,7 +9,7 @@ use runyard_proto::v1::{
 };
 use runyard_replication::ProposalError;
 use runyard_requests::auth::authentication::Principal;
-use runyard_requests::grpc_status::{proposal_status, refusal_status};
+use runyard_requests::grpc_status::proposal_status;
 use runyard_state::entity::{Peer, Token, TokenKind};
 use runyard_state::{Command, ReplacePeer, State};
 use runyard_support::wall_ms;
@@ -113,15 +113,6 @@ pub(crate) async fn replace(
         )));
     }
 
-    let command = |token: String| {
-        Command::ReplacePeer(ReplacePeer { peer, token, principal: principal.name.clone() })
-    };
-    // Validate before creating the token, which would otherwise admit a coordinator that replaces
-    // no other.
-    view.state
-        .check_version_allows(&command(String::new()))
-        .map_err(|refusal| refusal_status(&refusal))?;
-
     let host = match request.host.trim() {
         "" => old_peer.addresses.first().map_or("", |address| host_of(address)),
         host => host,
@@ -131,7 +122,9 @@ pub(crate) async fn replace(
     let superseded_ids: Vec<String> = superseded_ids.map(|token| token.id.clone()).collect();
     let invitation = invite(ctx, &principal, host.to_owned(), superseded_ids).await?;
 
-    if let Err(error) = ctx.replicated.propose(command(invitation.id.clone())).await {
+    let command =
+        ReplacePeer { peer, token: invitation.id.clone(), principal: principal.name.clone() };
+    if let Err(error) = ctx.replicated.propose(Command::ReplacePeer(command)).await {
         // Revoke the token only on a rejection. After any other failure the client retries, and it
         // has not seen the token yet.
         if matches!(error, ProposalError::Refused(_)) {

@@ -64,8 +64,8 @@ mod tests {
     use runyard_leader::requeue::Requeue;
     use runyard_proto::v1::fleet_server::Fleet as _;
     use runyard_proto::v1::{BackupRequest, RotateSealingKeyRequest, SetSecretRequest};
+    use runyard_state::SetCaBundle;
     use runyard_state::entity::CaBundle;
-    use runyard_state::{STATE_VERSION, SetCaBundle, SetVersion};
 
     use super::*;
     use crate::api::fleet::FleetService;
@@ -73,8 +73,6 @@ mod tests {
 
     async fn stage() -> (TestServer, FleetService) {
         let stage = TestServer::new().await;
-        let principal = "ada".to_owned();
-        stage.propose(Command::SetVersion(SetVersion { version: STATE_VERSION, principal })).await;
         let service = FleetService::new(stage.ctx.clone());
         (stage, service)
     }

@@ -99,7 +99,6 @@ pub(super) async fn change(
         change,
         principal: principal.name,
     };
-    check_gateways_will_open(ctx, &command)?;
     propose_idempotent(&ctx.replicated, principal.idempotency_key, Command::ChangeApiKeys(command))
         .await?;
 
@@ -127,21 +126,4 @@ pub(super) async fn change_project_wide(
     });
     propose_idempotent(&ctx.replicated, principal.idempotency_key, command).await?;
     list(ctx, project, deployment).await
-}
-
-/// Refuses to disable keys if the state version cannot tell the gateways that keep them.
-fn check_gateways_will_open(ctx: &ServerContext, command: &ChangeApiKeys) -> Result<(), Status> {
-    let view = ctx.replicated.local_view();
-    let deployment = view.state.deployment(&command.project, &command.deployment);
-    if command.change == ApiKeyChange::Disable
-        && !view.state.version_records_disabled_keys()
-        && deployment
-            .is_some_and(|it| !gateways_keeping_keys(&ctx.soft_state, &view.state, it).is_empty())
-    {
-        return Err(Status::failed_precondition(
-            "keys that gateways have kept across a restore cannot be disabled until the upgrade is \
-             finalized; run `runyard cluster finalize` first",
-        ));
-    }
-    Ok(())
 }

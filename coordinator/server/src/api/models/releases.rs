@@ -31,11 +31,6 @@ pub(super) fn list(
         "deployment" => (None, Some(names::parse_deployment(name)?), "deployment"),
         _ => return Err(Status::invalid_argument("unknown kind; use model or deployment")),
     };
-    if !state.version_has_release_policy() {
-        let message = "releases are recorded from state version 5 on; when all coordinators are \
-                       upgraded, `runyard cluster finalize` raises it";
-        return Err(Status::failed_precondition(message));
-    }
 
     let is_of_model = |release: &Release| model.as_ref() == Some(&release.model.name);
     let mut releases: Vec<&Release> = (state.releases_in(&project))

@@ -14,7 +14,7 @@ pub(super) fn pin_note(state: &State, deployment: &Deployment) -> Option<String>
     if state.pins_in(project).any(|pin| pin.target == target) {
         return Some(super::pins::describe_pinned(&target));
     }
-    (state.version_has_pins() && state.has_source_hold(project, name)).then(|| format!(
+    state.has_source_hold(project, name).then(|| format!(
         "a commit or new data can undo this rollback, even if it fixes nothing; to prevent that, run \
          `runyard pin {name} --reason TEXT`. With `version: 3` in the pipeline file, every rollback pins"
     ))
@@ -140,24 +140,6 @@ pub(super) fn newer_target_note(deployment: &Deployment, from: u32) -> Option<St
     })
 }
 
-/// Warns if revision `from` was the starting target of an earlier rollback, which is now undone. Before
-/// state version 5, a second `runyard rollback` does that.
-pub(super) fn undone_rollback_note(deployment: &Deployment, from: u32) -> Option<String> {
-    let stopped = deployment.revision(from).filter(|it| it.state == RevisionState::Failed)?;
-    let kept = deployment.rolling_revision().or(deployment.serving_revision())?;
-
-    let target = original_number(deployment, stopped);
-    let leaving = original_number(deployment, kept);
-
-    (target < leaving && leaving < from).then(|| {
-        format!(
-            "this undid the rollback from revision {leaving} to {target}, which was still starting; to \
-             roll back after all, run `runyard rollback {} --to {target}`",
-            deployment.name
-        )
-    })
-}
-
 /// Returns the number of the revision that `revision` restarts, or else its own.
 fn original_number(deployment: &Deployment, revision: &Revision) -> u32 {
     let release_of = |revision: &Revision| revision.release.as_ref().map(|release| release.number);
@@ -218,14 +200,6 @@ mod tests {
 
     /// Rolls back, and returns the note about a newer target.
     fn roll_back(env: &mut StateFixture, to: Option<u32>) -> Option<String> {
-        roll_back_with(newer_target_note, env, to)
-    }
-
-    fn roll_back_with(
-        note: fn(&Deployment, u32) -> Option<String>,
-        env: &mut StateFixture,
-        to: Option<u32>,
-    ) -> Option<String> {
         let reply = env.ok(Command::Rollback(Rollback {
             project: ProjectName::default_project(),
             deployment: "digits".parse().unwrap(),
@@ -235,7 +209,7 @@ mod tests {
         }));
         let CommandReply::Revision(from) = reply else { panic!("{reply:?}") };
 
-        note(env.state.deployments.values().next().unwrap(), from)
+        newer_target_note(env.state.deployments.values().next().unwrap(), from)
     }
 
     /// Makes revision 3 serve, after two that have stopped.
@@ -249,17 +223,6 @@ mod tests {
             }
         }
         env
-    }
-
-    #[test]
-    fn second_rollback_before_state_version_5_warns_that_it_undid_the_first() {
-        let mut env = with_three_revisions(StateFixture::new());
-        assert_eq!(roll_back_with(undone_rollback_note, &mut env, Some(1)), None);
-
-        let note = roll_back_with(undone_rollback_note, &mut env, None).unwrap();
-
-        assert!(note.contains("undid the rollback from revision 3 to"), "{note}");
-        assert_eq!(roll_back_with(undone_rollback_note, &mut env, Some(1)), None);
     }
 
     #[test]

@@ -69,8 +69,7 @@ pub(crate) fn model(state: &State, model: &Model) -> v1::Model {
     with_version_page(state, model, FROM_NEWEST, PAGE_BYTES)
 }
 
-/// Converts a project's models. Versions are left out only if they do not all fit in a response,
-/// because the CLI of release 0.1.0 counts those that it gets.
+/// Converts a project's models. Versions are left out only if they do not all fit in a response.
 pub(super) fn list_items(state: &State, project: &ProjectName) -> Vec<v1::Model> {
     let models = || {
         let models = state.models.values().filter(|model| model.project == *project);

@@ -100,7 +100,6 @@ pub(super) async fn repeat_of(
     let run_ctx = ctx.with_archived(project, name).await?;
     let view = run_ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let run = names::resolve_run(&view.state, &project_name, name)?;
-    check_finalized(&view.state)?;
     check_code_retained(&view.state, run)?;
 
     repeating_run(run, changed_params)
@@ -116,7 +115,6 @@ pub(super) async fn ref_target(
     let project = names::parse_project(&request.project)?;
     let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let (repository, file) = find_file(&view.state, &project, request)?;
-    check_finalized(&view.state)?;
 
     let no_promote = if request.no_promote {
         Some("the run has `--no-promote`".to_owned())
@@ -167,16 +165,6 @@ fn find_file(
             choices(several)
         ))),
     }
-}
-
-fn check_finalized(state: &State) -> Result<(), Status> {
-    if state.version_has_release_policy() {
-        return Ok(());
-    }
-    Err(Status::failed_precondition(
-        "a run at a ref or a repeat needs a finalized upgrade; upgrade all coordinators, then run \
-         `runyard cluster finalize`",
-    ))
 }
 
 /// Identifies a request by its ULID, or by a new one if `key` is empty.

@@ -8,7 +8,7 @@ use runyard_git::{UrlKind, check_url};
 use runyard_proto::v1::SetRepositoryRequest;
 use runyard_requests::auth::authentication::Principal;
 use runyard_requests::auth::authorization::{AuthzContext, AuthzScope};
-use runyard_requests::grpc_status::{proposal_status, refusal_status};
+use runyard_requests::grpc_status::proposal_status;
 use runyard_requests::proposals::{already_applied, propose_idempotent};
 use runyard_state::entity::{RepositoryRef, RepositorySettings, Role};
 use runyard_state::{ChangeRepository, Command, RepositoryChange, State};
@@ -84,9 +84,6 @@ async fn store_settings(
         RepositoryChange::Update(settings.clone())
     };
 
-    state
-        .check_version_allows(&command(&principal, &key, change.clone()))
-        .map_err(|error| refusal_status(&error))?;
     if is_new || find(state, &key)?.settings.url != settings.url {
         authorize_url(state, &principal, &settings.url)?;
     }

@@ -3,7 +3,7 @@
 use runyard_proto::v1::fleet_server::Fleet as _;
 use runyard_proto::v1::{RepositorySettings, SetSecretRequest};
 use runyard_state::entity::{ForgeKind, Role};
-use runyard_state::{Command, Grant, IssueToken, STATE_VERSION, SetUser, SetVersion};
+use runyard_state::{Command, Grant, IssueToken, SetUser};
 use runyard_test_forge::{MockApp, MockForge, MockKind};
 use runyard_transport::token::UserToken;
 use tonic::Code;
@@ -22,13 +22,6 @@ fn on_github() -> RepositorySettings {
 
 fn set_request(settings: RepositorySettings) -> SetRepositoryRequest {
     SetRepositoryRequest { name: "ml".into(), settings: Some(settings), ..Default::default() }
-}
-
-async fn finalized_server() -> TestServer {
-    let server = TestServer::new().await;
-    let principal = "ada".to_owned();
-    server.propose(Command::SetVersion(SetVersion { version: STATE_VERSION, principal })).await;
-    server
 }
 
 /// Stores a repository without probing it.
@@ -96,10 +89,8 @@ async fn refused_add_explains_why_and_stores_nothing() {
         assert!(server.ctx.replicated.local_view().state.ci.repositories.is_empty());
         added.expect_err("refused").message().to_owned()
     };
-    let message = refusal(&TestServer::new().await, missing.clone()).await;
-    assert!(message.contains("runyard cluster finalize"), "{message}");
 
-    let server = finalized_server().await;
+    let server = TestServer::new().await;
     let secret = SetSecretRequest {
         name: "TOKEN".into(),
         value: "a long value".into(),
@@ -124,7 +115,7 @@ async fn refused_add_explains_why_and_stores_nothing() {
 
 #[tokio::test]
 async fn only_a_new_local_path_needs_an_admin_of_all_projects() {
-    let server = finalized_server().await;
+    let server = TestServer::new().await;
     let grant = Some(Grant { project: "default".parse().ok(), role: Some(Role::Admin) });
     let (name, principal) = ("project-admin".to_owned(), "ada".to_owned());
     let user = SetUser { name: name.clone(), grant, disabled: None, principal: principal.clone() };
@@ -153,7 +144,7 @@ async fn only_a_new_local_path_needs_an_admin_of_all_projects() {
 
 #[tokio::test]
 async fn poll_waits_for_the_poller_and_is_refused_while_paused() {
-    let server = finalized_server().await;
+    let server = TestServer::new().await;
     store(&server, with_url("/srv/ml.git")).await;
     let service = RepositoriesService::new(server.ctx.clone());
     let poll = || {
@@ -180,7 +171,7 @@ async fn poll_waits_for_the_poller_and_is_refused_while_paused() {
 
 #[tokio::test]
 async fn run_started_by_hand_has_nothing_to_approve() {
-    let server = finalized_server().await;
+    let server = TestServer::new().await;
     let request = ApproveRunRequest { run: server.submit("a change").await, ..Default::default() };
     let service = RepositoriesService::new(server.ctx.clone());
     let error = service.approve_run(server.request(request)).await.expect_err("refused");
@@ -194,7 +185,7 @@ async fn fork_that_changes_a_gate_is_explained_and_needs_two_approvals() {
     use runyard_proto::v1::{GetRunRequest, WhyRequest};
     use runyard_state::entity::{Approval, PullRequestOrigin, RunTrigger, TriggerEvent};
 
-    let server = finalized_server().await;
+    let server = TestServer::new().await;
     store(&server, on_github()).await;
     let uid = runyard_types::Uid(ulid::Ulid::generate());
     let mut submit = runyard_test_state::submission(crate::testing::PIPELINE, uid);
@@ -248,7 +239,7 @@ async fn github_app_reads_the_repository_by_git_and_by_api() {
     if runyard_testkit::skip_without(&["git", "openssl"]) {
         return;
     }
-    let (server, forge) = (finalized_server().await, MockForge::start(MockKind::GitHub, "unused"));
+    let (server, forge) = (TestServer::new().await, MockForge::start(MockKind::GitHub, "unused"));
     forge.add_empty_commit("refs/heads/main");
     let value = MockApp::key_pem().into();
     let secret = SetSecretRequest { name: "KEY".into(), value, ..Default::default() };

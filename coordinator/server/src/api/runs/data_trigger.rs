@@ -29,7 +29,6 @@ pub(super) fn requested_change(
     }
 
     let Some(declaration) = TriggerDeclaration::from_pipeline(pipeline) else {
-        // Withdraw only a trigger that exists: an older state version refuses any trigger change.
         let key = (project.clone(), TriggerOwner::Submitted(pipeline.name.clone()));
         return state
             .data_triggers

@@ -27,9 +27,9 @@ impl EarlierRuns {
         let task = request.shell.as_ref().map_or("", |shell| shell.task.as_str());
         let project = &request.project;
         Ok(Self {
-            shell_task: state_with(ctx, project, task, "a shell for a task that has ended").await?,
-            resumed: state_with(ctx, project, &request.resume_from, "`--resume-from`").await?,
-            reused: state_with(ctx, project, &request.reuse, "`--reuse`").await?,
+            shell_task: state_with(ctx, project, task).await?,
+            resumed: state_with(ctx, project, &request.resume_from).await?,
+            reused: state_with(ctx, project, &request.reuse).await?,
         })
     }
 }
@@ -38,15 +38,11 @@ async fn state_with(
     ctx: &ServerContext,
     project: &str,
     target: &str,
-    feature: &str,
 ) -> Result<Option<Arc<State>>, Status> {
     if target.is_empty() {
         return Ok(None);
     }
     let view = ctx.with_archived(project, target).await?.replicated.local_view();
-    if !view.state.version_resumes_runs() {
-        return Err(shell::needs_finalize(feature));
-    }
     Ok(Some(Arc::clone(&view.state)))
 }
 

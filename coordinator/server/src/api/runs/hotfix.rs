@@ -92,14 +92,9 @@ pub(super) fn advice(state: &State, run: &Run, stage: &Stage) -> Vec<String> {
     let mut lines = Vec::new();
     match gated_command(state, run, pipeline, stage, live) {
         Some(command) => {
-            let effect = if state.version_judges_hotfixes() {
-                "keeps any pin"
-            } else {
-                "ends a rollback's pin unless you first run `runyard cluster finalize`"
-            };
             lines.push(format!(
                 "to put today's server with the live weights through the gate: `{command}`, and approve that \
-                 run, which {effect}"
+                 run, which keeps any pin"
             ));
             if !is_server_judged(pipeline, stage) {
                 lines.push(format!("the server is not judged, because no gate's evaluation has `server: {}`", stage.name));

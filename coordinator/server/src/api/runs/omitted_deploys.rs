@@ -1,16 +1,11 @@
 //! Warns about a partial run that moves an alias without deploying it.
 
 use runyard_pipeline::{Pipeline, Stage, StageKind};
-use runyard_state::State;
 use runyard_state::entity::promoted_alias;
 
 /// Returns a warning for each gate in `partial` that moves an alias whose deploy stage is only in
 /// `full`, the pipeline before stages were selected. A run that reaches only staging moves no alias.
-pub(super) fn omitted_deploy_warnings(
-    state: &State,
-    partial: &Pipeline,
-    full: &Pipeline,
-) -> Vec<String> {
+pub(super) fn omitted_deploy_warnings(partial: &Pipeline, full: &Pipeline) -> Vec<String> {
     let moves_alias = |gate: &&Stage| {
         let alias = promoted_alias(gate);
         let deploys = full.stages.iter().filter(|stage| {
@@ -18,9 +13,7 @@ pub(super) fn omitted_deploy_warnings(
                 && stage.deploy().is_some_and(|deploy| Some(&deploy.model) == alias.as_ref())
         });
         let mut deploys = deploys.peekable();
-        !state.version_protects_production()
-            || deploys.peek().is_none()
-            || !deploys.all(|stage| full.is_staging_for_production(stage))
+        deploys.peek().is_none() || !deploys.all(|stage| full.is_staging_for_production(stage))
     };
     let gates = partial.stages.iter().filter(moves_alias);
     gates.filter_map(|gate| warning(partial, full, gate)).collect()

@@ -6,7 +6,7 @@ use runyard_leader::reproduction::reproducing_run;
 use runyard_proto::v1::ReproduceResponse;
 use runyard_requests::admission::storage_quota;
 use runyard_requests::auth::authentication::Principal;
-use runyard_requests::grpc_status::{refusal_status, task_failed, unexpected_reply};
+use runyard_requests::grpc_status::{task_failed, unexpected_reply};
 use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::Ancestor;
 use runyard_state::{Command, CommandReply, IdempotencyKey, SubmitRun};
@@ -59,7 +59,6 @@ pub(crate) async fn reproduce(
     let command =
         full_submission(&new_run).into_command(idempotency, Default::default(), no_cache, priority);
     let command = Command::SubmitRun(Box::new(SubmitRun { git: new_run.git.clone(), ..command }));
-    view.state.check_version_allows(&command).map_err(|refusal| refusal_status(&refusal))?;
     let run = match propose_idempotent(&ctx.replicated, principal.idempotency_key, command).await? {
         CommandReply::Run { name, .. } => name.to_string(),
         reply => return Err(unexpected_reply("submit the run", &reply)),

@@ -121,10 +121,7 @@ pub(super) fn uncached_remedy(
     });
     match runs.find(|run| can_reuse(state, run, pipeline, &selected)) {
         Some(run) => format!(", or add `--reuse {}` to take the results of that run", run.name),
-        None if state.version_reuses_results() => {
-            ", or name a run that has them with `--reuse RUN`".to_owned()
-        }
-        None => String::new(),
+        None => ", or name a run that has them with `--reuse RUN`".to_owned(),
     }
 }
 

@@ -90,13 +90,7 @@ pub(super) async fn resubmit(
     // Use the cache even if the original run disabled it, so that successful work is not repeated.
     let no_cache = false;
     let command = submission.into_command(idempotency, Default::default(), no_cache, run.priority);
-    let retry_of = ctx
-        .replicated
-        .local_view()
-        .state
-        .version_supports_replica_archive_and_run_delete()
-        .then(|| run.name.clone());
-    let command = SubmitRun { git: run.git.clone(), resubmits: retry_of, ..command };
+    let command = SubmitRun { git: run.git.clone(), resubmits: Some(run.name.clone()), ..command };
     let command = Command::SubmitRun(Box::new(command));
 
     match propose_idempotent(&ctx.replicated, principal.idempotency_key, command).await? {
@@ -178,16 +172,12 @@ fn submission_from_stage(
     (submission.pipeline, submission.cached_upstream) =
         submit::select_stages(submission.pipeline, &selected)?;
     let state = &ctx.replicated.local_view().state;
-    if state.version_has_release_policy() {
-        submission.policy.note_omitted_stages(&submission.pipeline, &run.pipeline);
-        submission
-            .policy
-            .omitted_tests
-            .extend(state.omitted_tests(&submission.pipeline, &run.pipeline));
-    }
-    if state.version_protects_production() {
-        submission.policy.note_staging_stages(&submission.pipeline, &run.pipeline);
-    }
+    submission.policy.note_omitted_stages(&submission.pipeline, &run.pipeline);
+    submission
+        .policy
+        .omitted_tests
+        .extend(state.omitted_tests(&submission.pipeline, &run.pipeline));
+    submission.policy.note_staging_stages(&submission.pipeline, &run.pipeline);
     if submission.policy.full_pipeline.is_none() {
         submission.policy.full_pipeline = pipeline_to_record(&submission.pipeline, &run.pipeline);
     }

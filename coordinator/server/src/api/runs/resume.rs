@@ -100,7 +100,7 @@ fn describe_start(stage: &Stage, points: &[ResumePoint]) -> String {
 /// Adds to `view` what its tasks inherited, and the command that resumes the run.
 pub(super) fn add_to_view(view: &mut v1::Run, state: &State, run: &Run) {
     let is_unsuccessful = run.state.is_final() && run.state != RunState::Succeeded;
-    if is_unsuccessful && state.version_resumes_runs() && is_worth_resuming(state, run) {
+    if is_unsuccessful && is_worth_resuming(state, run) {
         view.resume_command = resume_command(run);
     }
     if run.policy.resumes.is_none() {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use runyard_leader::content_key::list_snapshot_files;
 use runyard_leader::shell::{limit_time, run_for_task, shell_files};
-use runyard_pipeline::{Pipeline, ShellHost, StageRole};
-use runyard_proto::v1::{CodeFile, ShellRequest, SubmitRequest};
+use runyard_pipeline::{ShellHost, StageRole};
+use runyard_proto::v1::{CodeFile, ShellRequest};
 use runyard_requests::grpc_status;
 use runyard_requests::names::{self, ResolvedTarget};
 use runyard_state::State;
@@ -40,39 +40,6 @@ pub(super) fn shell_host(shell: &ShellRequest) -> Result<ShellHost, Status> {
 
     let limit = Some(shell.changes_bytes_max).filter(|bytes| *bytes > 0);
     Ok(ShellHost { changes_bytes_max: limit.unwrap_or(CHANGES_BYTES_DEFAULT) })
-}
-
-/// Returns the request's shell, unless the cluster can only run it as an ordinary command.
-///
-/// # Errors
-/// Fails if the cluster can do neither.
-pub(super) fn supported_shell<'a>(
-    state: &State,
-    request: &'a SubmitRequest,
-    pipeline: &Pipeline,
-    warnings: &mut Vec<String>,
-) -> Result<Option<&'a ShellRequest>, Status> {
-    let Some(shell) = &request.shell else { return Ok(None) };
-    if state.version_resumes_runs() {
-        return Ok(Some(shell));
-    }
-
-    if !matches!(pipeline.stages.as_slice(), [stage] if stage.run.as_ref() == Some(&shell.script)) {
-        return Err(needs_finalize("a shell for a stage"));
-    }
-    warnings.push(
-        "files that you change in this shell are not kept, because the cluster's upgrade is not \
-         finalized; copy them with `runyard cp`"
-            .to_owned(),
-    );
-    Ok(None)
-}
-
-/// Returns the error for a feature that needs state version 5.
-pub(super) fn needs_finalize(feature: &str) -> Status {
-    Status::failed_precondition(format!(
-        "{feature} needs state version 5; upgrade all coordinators, then run `runyard cluster finalize`"
-    ))
 }
 
 /// Builds the submission of a shell with the set-up and files of the ended task `shell.task`, whose

@@ -36,7 +36,6 @@ use tonic::Status;
 use super::earlier_run::{self, EarlierRuns};
 use super::large_inputs::{check_streamed_versions, oversized_input_warnings};
 use super::late_failures::late_failure_warnings;
-use super::mlflow_tracking::track_on_request;
 use super::omitted_deploys::omitted_deploy_warnings;
 use super::param_usage::{ParamUsage, param_usage};
 use super::plan::predict::predict;
@@ -301,7 +300,7 @@ pub(crate) fn validate_except_secrets(
         file_name(request),
     );
     let label_warnings = ctx.replicated.local_view().state.open_label_warnings(&project, &pipeline);
-    // The run does not need the triggers, and an older state version would refuse them.
+    // The run does not need the triggers.
     pipeline.triggers = Default::default();
 
     let reads_other_version = warnings
@@ -332,17 +331,12 @@ pub(crate) fn validate_except_secrets(
     {
         concurrency.if_running = IfRunning::Queue;
     }
-    let shell = shell::supported_shell(&view.state, request, &pipeline, &mut warnings)?;
+    let shell = request.shell.as_ref();
     if request.tracks_mlflow {
-        warnings.extend(track_on_request(&view.state, &mut pipeline));
+        pipeline.stages.iter_mut().for_each(|stage| stage.tracks_mlflow = true);
     }
 
-    if !view.state.version_records_assumed_tolerances() {
-        // An older coordinator would drop the new fields.
-        pipeline.read_deploys_as_in_0_5();
-    }
-
-    let mut full_pipeline = pipeline.clone();
+    let full_pipeline = pipeline.clone();
     let (mut pipeline, cached_upstream) = match (shell, request.only_stages.as_slice()) {
         (Some(shell), _) => {
             let host = shell::shell_host(shell)?;
@@ -418,28 +412,20 @@ pub(crate) fn validate_except_secrets(
         &code_files,
     );
     warnings.extend(pipeline.shown_warnings(&place_warnings, &[]));
-    if view.state.version_keeps_guarantees() {
-        let found = [file_warnings, place_warnings].concat();
-        let reader = code_root.map(|root| CodeSnapshots::reader(&*ctx.store, &project, root));
-        let read_file = |path: &str| reader.as_ref()?(path);
-        verdict_warnings::add(&mut pipeline, &full_pipeline, found, &code_files, &read_file);
-        pipeline.assumed_goals = assumed_goals;
-    } else {
-        // An older coordinator would drop the list.
-        pipeline.ignored_warnings = Default::default();
-        full_pipeline.ignored_warnings = Default::default();
-    }
+    let found = [file_warnings, place_warnings].concat();
+    let reader = code_root.map(|root| CodeSnapshots::reader(&*ctx.store, &project, root));
+    let read_file = |path: &str| reader.as_ref()?(path);
+    verdict_warnings::add(&mut pipeline, &full_pipeline, found, &code_files, &read_file);
+    pipeline.assumed_goals = assumed_goals;
     if no_promote.is_none() && shell.is_none() {
-        warnings.extend(omitted_deploy_warnings(&view.state, &pipeline, &full_pipeline));
+        warnings.extend(omitted_deploy_warnings(&pipeline, &full_pipeline));
         warnings.extend(label_warnings);
         warnings.extend(untrusted_labels::submission_warnings(&view.state, &project, &pipeline));
     }
 
     let mut notes = Vec::from_iter(ruling.note);
-    if view.state.version_quotes_hydra_commas() {
-        let snapshot = (&*ctx.store, &project);
-        notes.extend(hydra_commas::mark_stages(snapshot, &code_files, &params, &mut pipeline));
-    }
+    let snapshot = (&*ctx.store, &project);
+    notes.extend(hydra_commas::mark_stages(snapshot, &code_files, &params, &mut pipeline));
     let param_usage = param_usage(&ctx.store, &project, &code_files, &full_pipeline, &params);
     stage_spec::retain_params_of(&pipeline, &full_pipeline, &param_usage, &mut params);
 
@@ -449,23 +435,18 @@ pub(crate) fn validate_except_secrets(
         }
         None => RunPolicy { no_promote, experiment: ruling.experiment, ..RunPolicy::default() },
     };
-    if pipeline.date_param.is_some() && view.state.version_records_failed_days() {
+    if pipeline.date_param.is_some() {
         policy.dated_file = Some(file_name(request).to_owned());
     }
-    let mut ancestry = CommitAncestry::default();
-    if view.state.version_has_release_policy() {
-        policy.note_omitted_stages(&pipeline, &full_pipeline);
-        if view.state.version_protects_production() {
-            policy.note_staging_stages(&pipeline, &full_pipeline);
-        }
-        policy.omitted_tests = view.state.omitted_tests(&pipeline, &full_pipeline);
-        policy.full_pipeline = pipeline_to_record(&pipeline, &full_pipeline);
-        if let Some(log) = &request.commit_log {
-            let commits =
-                log.commits.iter().map(|commit| (commit.id.as_str(), commit.committed_ms / 1000));
-            ancestry = CommitAncestry::from_log(commits, log.shallow);
-        }
-    }
+    policy.note_omitted_stages(&pipeline, &full_pipeline);
+    policy.note_staging_stages(&pipeline, &full_pipeline);
+    policy.omitted_tests = view.state.omitted_tests(&pipeline, &full_pipeline);
+    policy.full_pipeline = pipeline_to_record(&pipeline, &full_pipeline);
+    let ancestry = request.commit_log.as_ref().map_or_else(CommitAncestry::default, |log| {
+        let commits =
+            log.commits.iter().map(|commit| (commit.id.as_str(), commit.committed_ms / 1000));
+        CommitAncestry::from_log(commits, log.shallow)
+    });
 
     Ok(ValidatedSubmission {
         project,

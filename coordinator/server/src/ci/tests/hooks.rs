@@ -5,7 +5,7 @@ use runyard_ci::hooks::{BODY_BYTES_MAX, REFUSAL};
 use runyard_proto::v1::SetSecretRequest;
 use runyard_proto::v1::fleet_server::Fleet as _;
 use runyard_state::entity::{RepositoryRef, RepositorySettings};
-use runyard_state::{ChangeRepository, Command, RepositoryChange, STATE_VERSION, SetVersion};
+use runyard_state::{ChangeRepository, Command, RepositoryChange};
 use runyard_types::{DurationMs, ProjectName};
 
 use crate::api::fleet::FleetService;
@@ -23,8 +23,6 @@ fn key(name: &str) -> RepositoryRef {
 /// Starts a coordinator with the repositories `signed` and `unsigned`.
 async fn server() -> TestServer {
     let server = TestServer::new().await;
-    let principal = "ada".to_owned();
-    server.propose(Command::SetVersion(SetVersion { version: STATE_VERSION, principal })).await;
     let secret =
         SetSecretRequest { name: "HOOK".into(), value: SECRET.into(), ..Default::default() };
     FleetService::new(server.ctx.clone()).set_secret(server.request(secret)).await.expect("set");

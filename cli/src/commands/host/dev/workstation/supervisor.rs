@@ -109,7 +109,11 @@ pub(super) async fn run(layout: &ClusterLayout, env: &CommandContext) -> Result<
 async fn finalize(layout: &ClusterLayout, client: &Client) -> Result<()> {
     connected_node(client).await?.ok_or_else(|| CliError::failed("the agent has not connected"))?;
     installation::record_this_version(layout)?;
-    request_once(client.fleet().finalize(v1::FinalizeRequest::default())).await?;
+    // Finalizing also turns collection on, so it is not done without need.
+    let status = request_once(client.fleet().status(v1::StatusRequest {})).await?;
+    if status.known_state_version > status.state_version {
+        request_once(client.fleet().finalize(v1::FinalizeRequest::default())).await?;
+    }
     Ok(())
 }
 

@@ -13,7 +13,7 @@ use runyard_proto::v1::fleet_server::Fleet as _;
 use runyard_proto::v1::{BackupRequest, SetSecretRequest};
 use runyard_replication::{PublishedState, RaftStateMachine};
 use runyard_state::entity::{CaBundle, Ciphertext};
-use runyard_state::{Command, STATE_VERSION, SetCaBundle, SetEncryptionKey, SetVersion, State};
+use runyard_state::{Command, SetCaBundle, SetEncryptionKey, State};
 use runyard_types::ProjectName;
 
 use crate::api::fleet::FleetService;
@@ -134,8 +134,6 @@ async fn restored_backup_needs_only_the_newest_encryption_key() {
     let root = tempfile::tempdir().expect("a folder");
     let at = |name: &str| root.path().join(name);
     let (group, principal) = (&stage.ctx.identity, || "ada".to_owned());
-    let version = SetVersion { version: STATE_VERSION, principal: principal() };
-    stage.propose(Command::SetVersion(version)).await;
     let (name, value) = ("KEY".to_owned(), b"hunter22".to_vec().into());
     let request = SetSecretRequest { name, value, ..Default::default() };
     let service = FleetService::new(stage.ctx.clone());

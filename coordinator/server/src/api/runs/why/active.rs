@@ -196,8 +196,7 @@ fn describe_unreachable_worker(
 
     let may_go_sooner = task.key.run().is_none()
         && task.running_attempt().is_some()
-        && state.exclusive_lease_of(&task.key).is_none()
-        && state.version_replaces_unreachable_replicas();
+        && state.exclusive_lease_of(&task.key).is_none();
     let (fate, capacity_clause) = if may_go_sooner {
         ("it will be rescheduled", ", or sooner if the gateways report that they cannot reach it,")
     } else if will_restart {
