@@ -358,19 +358,9 @@ impl State {
         (self.version >= V3).then_some(self.clock.elapsed)
     }
 
-    /// Returns whether requests and tokens are counted by key and model.
-    pub fn version_records_requests(&self) -> bool {
-        self.version >= V8
-    }
-
     /// Returns whether a revision whose replica waits for a GPU can be left unchanged.
     pub(crate) fn version_keeps_waiting_revisions(&self) -> bool {
         self.version >= V8
-    }
-
-    /// Returns whether a new dataset version can name the version that it was made from.
-    pub fn version_checks_dataset_base(&self) -> bool {
-        self.version >= V5
     }
 
     /// Returns whether runs record who retried them.
@@ -378,20 +368,10 @@ impl State {
         self.version >= V3
     }
 
-    /// Returns whether replicas can be archived and runs can be deleted.
-    pub fn version_supports_replica_archive_and_run_delete(&self) -> bool {
-        self.version >= V3
-    }
-
     /// Returns whether all coordinators can use a bucket for their blobs, and follow a move of the
     /// shared blob store.
     pub fn version_supports_buckets_and_blob_moves(&self) -> bool {
         self.version >= V4
-    }
-
-    /// Returns whether the cluster makes scheduled backups.
-    pub fn version_makes_scheduled_backups(&self) -> bool {
-        self.version >= V3
     }
 
     /// Returns whether device changes during a session, and the device utilization of attempts, are
@@ -407,11 +387,6 @@ impl State {
 
     /// Returns whether a task can preempt borrowers of its reservation and other users' trials.
     pub(crate) fn version_preempts_within_class(&self) -> bool {
-        self.version >= V4
-    }
-
-    /// Returns whether projects can store what MLflow clients log.
-    pub fn version_stores_tracking_data(&self) -> bool {
         self.version >= V4
     }
 
@@ -484,11 +459,6 @@ impl State {
         self.version >= V5
     }
 
-    /// Returns whether dataset triggers can have conditions.
-    pub fn version_has_trigger_conditions(&self) -> bool {
-        self.version >= V5
-    }
-
     /// Returns whether workers keep partial outputs, the changes made in a shell and W&B's runs.
     pub fn version_keeps_files(&self) -> bool {
         self.version >= V5
@@ -501,12 +471,7 @@ impl State {
     }
 
     /// Returns whether pull requests record their base and champions, and their heads can run again.
-    pub fn version_renews_pull_verdicts(&self) -> bool {
-        self.version >= V5
-    }
-
-    /// Returns whether runs can resume from earlier ones, and host shells.
-    pub fn version_resumes_runs(&self) -> bool {
+    pub(crate) fn version_renews_pull_verdicts(&self) -> bool {
         self.version >= V5
     }
 
@@ -533,7 +498,7 @@ impl State {
 
     /// Returns whether tasks record their logged models and their use of the registry, and the tags of
     /// model versions have MLflow's limits.
-    pub fn version_records_mlflow_use(&self) -> bool {
+    pub(crate) fn version_records_mlflow_use(&self) -> bool {
         self.version >= V5
     }
 
@@ -548,7 +513,7 @@ impl State {
     }
 
     /// Returns whether the numbers of dataset and model versions skip those lost in a re-bootstrap.
-    pub fn version_allows_version_gaps(&self) -> bool {
+    pub(crate) fn version_allows_version_gaps(&self) -> bool {
         self.version >= V5
     }
 
@@ -558,17 +523,17 @@ impl State {
     }
 
     /// Returns whether the usage of ended attempts is recorded for fair share and reports.
-    pub fn version_records_usage(&self) -> bool {
+    pub(crate) fn version_records_usage(&self) -> bool {
         self.version >= V4
     }
 
     /// Returns whether a replica can be replaced before its node is lost.
-    pub fn version_replaces_unreachable_replicas(&self) -> bool {
+    pub(crate) fn version_replaces_unreachable_replicas(&self) -> bool {
         self.version >= V6
     }
 
     /// Returns whether deployments record when their API keys were disabled.
-    pub fn version_records_disabled_keys(&self) -> bool {
+    pub(crate) fn version_records_disabled_keys(&self) -> bool {
         self.version >= V6
     }
 
@@ -593,7 +558,7 @@ impl State {
     }
 
     /// Returns whether attempts record their exit, and usage the GPU time outside their commands.
-    pub fn version_records_exits(&self) -> bool {
+    pub(crate) fn version_records_exits(&self) -> bool {
         self.version >= V6
     }
 
@@ -623,7 +588,7 @@ impl State {
     }
 
     /// Returns whether a hotfix keeps pins, and a deployment without its gate is checked for unjudged files.
-    pub fn version_judges_hotfixes(&self) -> bool {
+    pub(crate) fn version_judges_hotfixes(&self) -> bool {
         self.version >= V7
     }
 
@@ -634,16 +599,6 @@ impl State {
 
     /// Returns whether the state counts the models that were judged on a test.
     pub fn version_counts_test_uses(&self) -> bool {
-        self.version >= V8
-    }
-
-    /// Returns whether a stage records that `args: hydra` passes `a,b` as a string.
-    pub fn version_quotes_hydra_commas(&self) -> bool {
-        self.version >= V8
-    }
-
-    /// Returns whether a watch records that its `feedback` states no tolerance.
-    pub fn version_records_assumed_tolerances(&self) -> bool {
         self.version >= V8
     }
 
@@ -674,7 +629,7 @@ impl State {
     }
 
     /// Returns whether the days whose runs have failed are recorded.
-    pub fn version_records_failed_days(&self) -> bool {
+    pub(crate) fn version_records_failed_days(&self) -> bool {
         self.version >= V8
     }
 

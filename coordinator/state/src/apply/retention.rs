@@ -20,7 +20,7 @@ const CATCH_UP_SPEED: u64 = 24;
 
 impl State {
     /// Returns whether retention can be set and data can expire.
-    pub fn supports_retention(&self) -> bool {
+    pub(crate) fn supports_retention(&self) -> bool {
         self.version >= V4
     }
 

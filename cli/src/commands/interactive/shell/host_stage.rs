@@ -28,8 +28,7 @@ impl HostStage<'_> {
         WorkerTargetArgs { target: format!("{}/{}", self.run, self.stage), rank: None }
     }
 
-    /// Waits until the stage runs, and tells the user what it offers. Returns whether its changed
-    /// files will be kept.
+    /// Waits until the stage runs, and tells the user what it offers.
     pub(super) async fn wait_until_ready(
         &self,
         progress: &Progress,
