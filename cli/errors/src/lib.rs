@@ -97,6 +97,8 @@ pub struct CliError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ErrorCause {
     Refused(RefusalKind),
+    /// The coordinator does not know the request.
+    Unsupported,
     /// A file that the pipeline names does not exist.
     MissingFile,
 }

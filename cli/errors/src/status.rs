@@ -58,11 +58,18 @@ impl From<tonic::Status> for CliError {
             }
         };
 
-        let error = Self { cause: RefusalKind::of(&status).map(ErrorCause::Refused), ..error };
+        let error = Self { cause: cause_of(&status), ..error };
         match StdError::source(&status) {
             Some(_) => error.because(status),
             None => error,
         }
+    }
+}
+
+fn cause_of(status: &tonic::Status) -> Option<ErrorCause> {
+    match status.code() {
+        tonic::Code::Unimplemented => Some(ErrorCause::Unsupported),
+        _ => RefusalKind::of(status).map(ErrorCause::Refused),
     }
 }
 
