@@ -3,23 +3,16 @@
 
 mod build_backend;
 mod build_variables;
-mod conda_file;
 mod cuda_check;
-mod poetry_graph;
-mod poetry_lock;
-mod pyproject;
-mod requirement_lines;
-mod requirements;
-mod snapshot_reader;
+mod snapshot_dir;
 #[cfg(test)]
 mod tests;
-mod uv_lock;
-mod uv_settings;
 
 use std::path::{Path, PathBuf};
 
 use runyard_pipeline::git_requirements::pin;
 use runyard_proto::agent::{Python, WorkerSpec};
+use runyard_requirements::Requirements;
 use runyard_runtime::environment::{
     BuiltEnvironment, EnvironmentCache, EnvironmentError, EnvironmentSpec,
 };
@@ -28,7 +21,7 @@ use runyard_support::error_chain;
 pub(crate) use self::build_backend::{BACKEND_SCRIPT, add_setup_projects};
 pub(crate) use self::build_variables::secret_names;
 pub(crate) use self::cuda_check::cuda_mismatch;
-use self::requirements::Requirements;
+use self::snapshot_dir::SnapshotDir;
 use crate::fault::WorkerFailure;
 use crate::stage_files::open_stage_file;
 
@@ -58,12 +51,7 @@ pub(crate) fn apply_stage_settings(
     spec.no_build_isolation.sort();
     spec.no_build_isolation.dedup();
 
-    let mut texts = vec![&mut spec.requirements, &mut spec.constraints];
-    if let Some(uv) = &mut spec.uv {
-        // `tables` is the TOML text of uv's indexes and sources, which may name git repositories.
-        texts.extend(uv.requirements.iter_mut().chain([&mut uv.tables]));
-    }
-    for text in texts {
+    for text in spec.unlocked_texts() {
         *text = pin(text, |key| python.git_commits.get(key).cloned());
     }
     spec.variables = build_variables::plain_variables(spec, stage);
@@ -127,10 +115,11 @@ pub(crate) fn read_requirements(
     work: &Path,
 ) -> Result<Requirements, WorkerFailure> {
     let path = &python.requirements_path;
+    let snapshot = &mut SnapshotDir::new(work);
     if path.is_empty() {
-        return requirements::from_text(work, &python.requirements).map_err(|reason| {
-            WorkerFailure::user_failure(format!("Python environment: {reason}"))
-        });
+        return runyard_requirements::read_inline(snapshot, &python.requirements).map_err(
+            |reason| WorkerFailure::user_failure(format!("Python environment: {reason}")),
+        );
     }
 
     let invalid = |reason| WorkerFailure::user_failure(format!("`python: {path}`: {reason}"));
@@ -141,11 +130,9 @@ pub(crate) fn read_requirements(
             let folder = work.join(path).parent().map_or_else(|| work.into(), Path::to_path_buf);
             let exported =
                 environments.export_uv_lock(&folder).map_err(|error| build_failure(&error))?;
-            uv_lock::read(work, path, &exported)
+            runyard_requirements::read_uv_lock(snapshot, path, &exported)
         }
-        "poetry.lock" => poetry_lock::read(work, path),
-        name if name.ends_with(".yml") || name.ends_with(".yaml") => conda_file::read(work, path),
-        _ => requirements::read(work, path),
+        _ => runyard_requirements::read(snapshot, path),
     };
     read.map_err(invalid)
 }

@@ -21,7 +21,6 @@ mod plan;
 mod pyenv;
 mod scope;
 mod script;
-mod spec;
 mod step_runner;
 mod tool;
 mod variables;
@@ -32,11 +31,10 @@ pub use credentials::{BuildSecrets, is_installer_variable};
 pub(crate) use credentials::{git_login_variables, login_ranges};
 pub use cuda::{CudaRequirement, required_cuda};
 pub use evict::{CachedEnvironment, EvictionSummary, bytes_on_disk};
-pub use scope::{CacheScope, private_cache_variables};
-pub use spec::{
-    CondaPackages, EnvironmentSpec, LockedPackage, PackageIndex, UvSources, normalize_package_name,
-    requirement_name,
+pub use runyard_requirements::{
+    CondaPackages, EnvironmentSpec, LockedPackage, PackageIndex, UvSources,
 };
+pub use scope::{CacheScope, private_cache_variables};
 pub use tool::{PythonInterpreter, find_python};
 
 use std::io;

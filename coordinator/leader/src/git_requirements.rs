@@ -4,32 +4,23 @@
 //! The search covers what the agent installs and no more, because a repository that cannot be
 //! reached fails the stage. Files that are missing or invalid are left for the agent to report.
 
-mod conda;
-mod pyproject;
 #[cfg(test)]
 mod tests;
-mod workspace;
 
 use std::collections::BTreeSet;
 
 use runyard_blobs::BlobStore;
 use runyard_blobs::tree::ChunkSource as _;
 use runyard_pipeline::git_requirements::find as find_unpinned;
-use runyard_pipeline::named_files::resolve_path;
 use runyard_pipeline::{PythonSource, Stage, StageKind};
 use runyard_proto::v1::CodeFile;
+use runyard_requirements::{BYTES_MAX, ListedSnapshot, survey};
 use runyard_state::State;
 use runyard_state::entity::Run;
 use runyard_types::{Digest, ProjectName};
 
-use self::workspace::UvWorkspaces;
 use crate::stage_spec;
 use crate::stored_pipelines;
-
-/// Maximum number of files read for one stage.
-const FILES_MAX: usize = 1_000;
-/// Maximum total size of those files. The agent rejects larger requirements.
-const BYTES_MAX: usize = 16 << 20;
 
 /// Returns whether the stage's git requirements are resolved to commits.
 pub fn needs_pinning(run: &Run, stage: &Stage) -> bool {
@@ -89,25 +80,12 @@ pub(crate) fn with_texts<T>(
                 read_error = Some(format!("failed to read `{path}` from the code snapshot"));
                 return None;
             };
-            bytes_left = bytes_left.checked_sub(chunk.len())?;
+            bytes_left = bytes_left.checked_sub(chunk.len() as u64)?;
             bytes.extend_from_slice(&chunk);
         }
-        decode(&bytes)
+        runyard_text::decode_text(&bytes).ok()
     });
     (found, read_error)
-}
-
-/// Decodes what the agent accepts: UTF-8, or UTF-16 with a byte order mark.
-fn decode(bytes: &[u8]) -> Option<String> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units = bytes.chunks(2).map(|pair| Some(unit(pair.try_into().ok()?)));
-        String::from_utf16(&units.collect::<Option<Vec<_>>>()?).ok()
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => std::str::from_utf8(rest).ok().map(str::to_owned),
-    }
 }
 
 /// Returns the unpinned `URL@REF` keys. `paths` lists the snapshot, and `read` returns a file's text.
@@ -116,54 +94,9 @@ fn unpinned_in_stage(
     paths: &[&str],
     read: &mut dyn FnMut(&str) -> Option<String>,
 ) -> BTreeSet<String> {
-    let mut keys = BTreeSet::new();
-    if let Some(path) = requirements_file(stage) {
-        walk_requirements(&path, paths, read, |text| keys.extend(find_unpinned(text)));
-    }
-    keys
-}
-
-/// Passes the requirements in the file `path`, and in all that it includes, to `visit`. Returns the
-/// paths of those files, existing or not. A local project's is that of its `pyproject.toml`.
-pub(crate) fn walk_requirements(
-    path: &str,
-    paths: &[&str],
-    read: &mut dyn FnMut(&str) -> Option<String>,
-    mut visit: impl FnMut(&str),
-) -> BTreeSet<String> {
-    let is_conda = path.ends_with(".yml") || path.ends_with(".yaml");
-    // pip resolves project paths against its working directory, which conda sets to the file's.
-    let base = if is_conda { folder_of(path) } else { "" };
-
-    // Each file's path, with the extras requested from it.
-    let mut pending_files = vec![(resolve_path("", path), BTreeSet::new())];
-    let mut seen = BTreeSet::new();
-    let mut workspaces = UvWorkspaces::new(paths);
-    while seen.len() < FILES_MAX
-        && let Some(file) = pending_files.pop()
-    {
-        if !seen.insert(file.clone()) {
-            continue;
-        }
-        let (path, extras) = file;
-        let Some(mut text) = read(&path) else { continue };
-
-        let folder = folder_of(&path);
-        let mut base = base;
-        let is_first_file = seen.len() == 1;
-        if is_conda && is_first_file {
-            text = conda::pip_requirements(&text);
-        } else if path.rsplit('/').next() == Some("pyproject.toml") {
-            let workspace = workspaces.workspace_containing(folder, read);
-            text = pyproject::requirements(folder, &text, extras, workspace);
-            base = "";
-        }
-
-        let text = text.replace("\\\r\n", "").replace("\\\n", "");
-        visit(&text);
-        pending_files.extend(text.lines().filter_map(|line| referenced_file(line, folder, base)));
-    }
-    seen.into_iter().map(|(path, _)| path).collect()
+    let Some(path) = requirements_file(stage) else { return BTreeSet::new() };
+    let mut spec = survey(&mut ListedSnapshot::new(paths, &mut *read), &path).spec;
+    spec.unlocked_texts().into_iter().flat_map(|text| find_unpinned(text)).collect()
 }
 
 /// Returns the file that lists the stage's requirements, unless they are locked or it has none.
@@ -174,34 +107,4 @@ fn requirements_file(stage: &Stage) -> Option<String> {
         return None;
     }
     Some(stage_spec::python_environment(stage)?.requirements_path)
-}
-
-/// Returns the file that a line refers to, with the requested extras: an included file, which is
-/// relative to `folder`, or the `pyproject.toml` of a local project, which is relative to `base`.
-fn referenced_file(line: &str, folder: &str, base: &str) -> Option<(String, BTreeSet<String>)> {
-    let unquoted = |text: &str| text.trim().trim_matches(['"', '\'']).to_owned();
-    let line = unquoted(line.split(" #").next()?.split(';').next()?);
-    let option_value = |options: &[&str]| {
-        let value = options.iter().find_map(|option| line.strip_prefix(option))?;
-        Some(unquoted(value.trim_start_matches('=')))
-    };
-
-    if let Some(file) = option_value(&["--requirement", "--constraint", "-r", "-c"]) {
-        return Some((resolve_path(folder, file.trim_start_matches("file:")), BTreeSet::new()));
-    }
-
-    let is_path = !line.starts_with(['-', '#']) && (line.starts_with('.') || line.contains('/'));
-    let project = option_value(&["--editable", "-e"]).or_else(|| is_path.then(|| line.clone()))?;
-    if project.contains("://") {
-        return None;
-    }
-    let path = project.split('[').next()?;
-    Some((
-        resolve_path(base, &format!("{path}/pyproject.toml")),
-        pyproject::extras(&project).collect(),
-    ))
-}
-
-pub(crate) fn folder_of(path: &str) -> &str {
-    path.rsplit_once('/').map_or("", |(folder, _)| folder)
 }

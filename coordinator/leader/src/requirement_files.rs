@@ -7,8 +7,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use runyard_pipeline::named_files::{self, resolve_path};
-
-use crate::git_requirements::{folder_of, walk_requirements};
+use runyard_requirements::{ListedSnapshot, Survey, survey};
 
 /// Returns the file `requirements_path` and the files that it includes, some of which may not exist.
 /// `paths` lists the snapshot, and `read` returns a file's text.
@@ -17,25 +16,17 @@ pub(crate) fn included(
     paths: &[&str],
     read: &mut dyn FnMut(&str) -> Option<String>,
 ) -> BTreeSet<String> {
-    let mut files = BTreeSet::from([resolve_path("", requirements_path)]);
-    // The project selects which of the locked packages are installed.
-    let start = match name_of(requirements_path) {
-        "uv.lock" | "poetry.lock" => resolve_path(folder_of(requirements_path), "pyproject.toml"),
-        _ => requirements_path.to_owned(),
-    };
+    let Survey { mut files, projects, .. } =
+        survey(&mut ListedSnapshot::new(paths, &mut *read), requirements_path);
 
-    // This also records the projects that are read only to find a workspace.
-    let mut read_and_record = |path: &str| {
-        files.insert(path.to_owned());
-        if name_of(path) == "pyproject.toml" {
-            files.insert(resolve_path(folder_of(path), "uv.toml"));
-        }
-        Some(read(path)?.replace("\r\n", "\n").replace('\r', "\n").replace("\t#", " #"))
-    };
-    let walked = walk_requirements(&start, paths, &mut read_and_record, |_| {});
+    // These include the projects that are read only to find a workspace.
+    let project_files = files.iter().filter(|path| name_of(path) == "pyproject.toml");
+    let uv_settings: Vec<String> =
+        project_files.map(|path| resolve_path(path, "../uv.toml")).collect();
+    files.extend(uv_settings);
 
-    for project in walked.iter().filter(|path| name_of(path) == "pyproject.toml") {
-        files.extend(setup_files(folder_of(project), paths, read));
+    for folder in &projects {
+        files.extend(setup_files(&resolve_path("", folder), paths, read));
     }
     files
 }

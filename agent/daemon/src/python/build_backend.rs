@@ -7,15 +7,14 @@ use std::path::Path;
 
 use runyard_pipeline::git_requirements::{find as find_unpinned, without_credentials};
 use runyard_proto::agent::Python;
-use runyard_runtime::environment::{
-    EnvironmentError, EnvironmentSpec, normalize_package_name, requirement_name,
+use runyard_requirements::{
+    Requirements, SetupProject, normalize_package_name, requirement_name, resolve_path,
 };
+use runyard_runtime::environment::{EnvironmentError, EnvironmentSpec};
 use serde::Deserialize;
 use serde_json::json;
 
 use super::build_failure;
-use super::requirement_lines::resolve_path;
-use super::requirements::{Requirements, SetupProject};
 use crate::fault::WorkerFailure;
 
 /// The Python script that calls a hook of the backend.

@@ -4,8 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use super::activation::Activation;
-use super::files::{io_error, read_text};
-use super::spec::quoted;
+use super::files::{io_error, quoted, read_text};
 use super::step_runner::StepRunner;
 use super::variables::BuildVariables;
 use super::{CondaPackages, EnvironmentError, EnvironmentSpec};

@@ -6,9 +6,9 @@ use std::ops::Range;
 use std::path::Path;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use runyard_requirements::variable_references;
 
 use super::files::{read_text, replace_file};
-use super::spec::variable_references;
 use super::variables::BuildVariables;
 use crate::secrets::{SecretMasker, StageSecrets};
 

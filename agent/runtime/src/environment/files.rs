@@ -63,3 +63,13 @@ pub(super) fn io_error<'a>(
 ) -> impl FnOnce(io::Error) -> EnvironmentError + 'a {
     move |source| EnvironmentError::Io { operation, path: path.to_path_buf(), source }
 }
+
+/// Quotes a string for TOML or YAML.
+pub(super) fn quoted(text: &str) -> String {
+    let escape = |c: char| match c {
+        '"' | '\\' => format!("\\{c}"),
+        c if c.is_control() => format!("\\u{:04x}", u32::from(c)),
+        c => c.to_string(),
+    };
+    format!("\"{}\"", text.chars().map(escape).collect::<String>())
+}

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
+use runyard_requirements::{normalize_package_name, requirement_name};
+
 use super::credentials::hide_git_login;
+use super::files::quoted;
 use super::indexes::{IndexSettings, split_index_options};
 use super::pip_config::PipConfig;
-use super::spec::{normalize_package_name, quoted, requirement_name};
 use super::step_runner::StepRunner;
 use super::variables::BuildVariables;
 use super::{EnvironmentError, EnvironmentSpec, PackageIndex};

@@ -5,7 +5,7 @@ use std::ffi::{OsStr, OsString};
 use std::fmt;
 use std::path::PathBuf;
 
-use super::spec::variable_references;
+use runyard_requirements::variable_references;
 
 /// Environment variables, which may hold credentials.
 #[derive(Clone, Default)]

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use runyard_requirements::{EnvironmentSpec, ListedSnapshot, survey};
+
 use super::{RepositoryFiles, read_text};
 
 /// The value for `python:`, and what that environment provides.
@@ -39,7 +41,7 @@ const GPU_PACKAGES: &[&str] = &[
 
 impl Environment {
     /// Describes the environment of the dependency file at `path`.
-    fn from_file(root: &Path, path: &str) -> Self {
+    fn from_file(root: &Path, files: &RepositoryFiles, path: &str) -> Self {
         let read_file = |name: &str| read_text(root, name).unwrap_or_default();
         let is_lock = path.ends_with(".lock");
         let text = read_file(if is_lock { "pyproject.toml" } else { path });
@@ -49,7 +51,7 @@ impl Environment {
         });
         let environment = Self {
             dependency_file: Some(path.to_owned()),
-            uses_gpu: has_gpu_package(&text),
+            uses_gpu: packages(root, files, path).package_names().any(|name| GPU_PACKAGES.contains(&name.as_str())),
             version: None,
             conversion_advice: chooses_by_extra.then(|| {
                 "pyproject.toml chooses a package's index by an extra, but a stage installs no extras: to use one, \
@@ -114,7 +116,7 @@ impl Environment {
             .chain(["environment.yml", "environment.yaml", "conda.yaml", "conda.yml"])
             .chain(is_project.then_some("pyproject.toml"));
         if let Some(name) = names.find(|name| files.has(name)) {
-            return Self::from_file(root, name);
+            return Self::from_file(root, files, name);
         }
 
         let (name, note) = if pyproject.contains("[tool.poetry") {
@@ -129,18 +131,20 @@ impl Environment {
             return Self::default();
         };
         let note = Some(format!("the dependencies in {name} cannot be installed from it: {note}"));
-        Self {
-            uses_gpu: has_gpu_package(&read_file(name)),
-            conversion_advice: note,
-            ..Self::default()
-        }
+        Self { conversion_advice: note, ..Self::default() }
     }
 }
 
-fn has_gpu_package(text: &str) -> bool {
-    let lower = text.to_ascii_lowercase();
-    let words = lower.split(|c: char| !c.is_alphanumeric() && c != '-' && c != '_');
-    words.into_iter().any(|word| GPU_PACKAGES.contains(&word))
+/// Returns the packages that a stage would get from the dependency file at `path`, as far as it can be read.
+fn packages(root: &Path, files: &RepositoryFiles, path: &str) -> EnvironmentSpec {
+    let paths: Vec<&str> = files.paths().collect();
+    let mut read = |path: &str| read_text(root, path);
+    let snapshot = &mut ListedSnapshot::new(&paths, &mut read);
+    match path {
+        // The project of Poetry 1 has no standard list of dependencies.
+        "poetry.lock" => runyard_requirements::read(snapshot, path).unwrap_or_default().spec,
+        _ => survey(snapshot, path).spec,
+    }
 }
 
 #[cfg(test)]
@@ -162,7 +166,8 @@ mod tests {
         let project = ("pyproject.toml", "[project]\nname='x'\ndependencies = [\"torch>=2\"]\n");
         let both = read(&[project, ("requirements.txt", "-e .\n"), ("src/x/a.py", "")]);
         assert_eq!(both.dependency_file.as_deref(), Some("requirements.txt"));
-        assert!(!both.uses_gpu);
+        assert!(both.uses_gpu, "the project that it installs needs torch");
+        assert!(!read(&[("requirements.txt", "numpy # not torch\n")]).uses_gpu);
         let alone = read(&[project]);
         assert!(alone.dependency_file.as_deref() == Some("pyproject.toml") && alone.uses_gpu);
         let tools = read(&[("pyproject.toml", "[tool.ruff]\n")]);

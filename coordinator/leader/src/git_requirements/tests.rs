@@ -1,4 +1,4 @@
-use super::{decode, unpinned_in_stage};
+use super::unpinned_in_stage;
 
 const PROJECT: &str = r#"
 [project]
@@ -70,11 +70,4 @@ fn workspace_members_and_inherited_sources_are_searched() {
     assert_eq!(found("ws/pyproject.toml"), ["shared@v2", "x@HEAD"]);
     assert_eq!(found("ws/libs/a/pyproject.toml"), ["shared@v2", "x@HEAD"]);
     assert_eq!(found("ws/libs/alone/pyproject.toml"), ["x@HEAD"]);
-}
-
-#[test]
-fn byte_order_marks_select_the_encoding() {
-    for bytes in [&b"\xff\xfe-\0r\0"[..], b"\xfe\xff\0-\0r", b"\xef\xbb\xbf-r", b"-r"] {
-        assert_eq!(decode(bytes).as_deref(), Some("-r"));
-    }
 }

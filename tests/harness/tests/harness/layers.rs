@@ -16,6 +16,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("runyard-transport", "proto types"),
     ("runyard-planted", ""),
     ("runyard-text", ""),
+    ("runyard-requirements", "text"),
     ("runyard-s3", ""),
     ("runyard-remote", "pipeline s3 text transport"),
     ("runyard-tables", "text types"),
@@ -43,8 +44,8 @@ const ALLOWED: &[(&str, &str)] = &[
     ),
     (
         "runyard-leader",
-        "blobs consensus encryption examples pipeline proto remote replication scheduler state \
-         support transport tuning types",
+        "blobs consensus encryption examples pipeline proto remote replication requirements \
+         scheduler state support text transport tuning types",
     ),
     (
         "runyard-stage-cache",
@@ -96,12 +97,12 @@ const ALLOWED: &[(&str, &str)] = &[
     ),
     ("runyard-agent-core", "planted proto types"),
     ("runyard-devices", "support types"),
-    ("runyard-runtime", "text types"),
+    ("runyard-runtime", "requirements text types"),
     ("runyard-gateway", "capture evaluation support transport types"),
     (
         "runyard-daemon",
         "agent-core blobs capture capture-job checks devices evaluation examples gateway pipeline \
-         proto remote runtime support telemetry text transport types",
+         proto remote requirements runtime support telemetry text transport types",
     ),
     (
         "runyard",
@@ -111,7 +112,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("runyard-errors", "proto transport"),
     ("runyard-output", "errors proto support text types"),
     ("runyard-client", "blobs devcluster errors output proto support text transport types"),
-    ("runyard-init", "blobs examples pipeline text types"),
+    ("runyard-init", "blobs examples pipeline requirements text types"),
     ("runyard-devcluster", "support transport"),
 ];
 
@@ -140,6 +141,7 @@ const PURE: &[&str] = &[
     "runyard-scheduler",
     "runyard-search",
     "runyard-text",
+    "runyard-requirements",
     "runyard-tables",
     "runyard-capture",
     "runyard-tuning",

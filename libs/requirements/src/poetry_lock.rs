@@ -1,22 +1,17 @@
 //! Reads a `poetry.lock`, and selects what a plain `poetry install` would: every group that is not
 //! optional, and no extra.
 
-use std::path::Path;
-
-use runyard_runtime::environment::{
-    LockedPackage, PackageIndex, normalize_package_name, requirement_name,
-};
 use toml::{Table, Value};
 
 use super::poetry_graph::{any_of_markers, evaluate_extra_terms, markers_from_graph};
+use super::reader::RequirementsReader;
 use super::requirement_lines::{folder_of, resolve_path};
-use super::requirements::{Requirements, RequirementsReader};
 use super::snapshot_reader::{items, lookup, strings, text_of};
+use super::spec::{LockedPackage, PackageIndex, normalize_package_name, requirement_name};
 
-/// Reads the lock file at `path` in `snapshot_dir`, with the `pyproject.toml` next to it.
-pub(super) fn read(snapshot_dir: &Path, path: &str) -> Result<Requirements, String> {
+/// Reads the lock file at `path`, with the `pyproject.toml` next to it.
+pub(super) fn read(reader: &mut RequirementsReader<'_>, path: &str) -> Result<(), String> {
     let folder = folder_of(path);
-    let mut reader = RequirementsReader::new(snapshot_dir, folder);
     let lock = reader.files.toml(path)?;
     let project = reader.files.toml(&resolve_path(folder, "pyproject.toml")?)?;
     let packages: Vec<&Table> = items(lock.get("package")).filter_map(Value::as_table).collect();
@@ -51,7 +46,7 @@ pub(super) fn read(snapshot_dir: &Path, path: &str) -> Result<Requirements, Stri
             None => reader.collected.spec.locked.push(locked_package(&lock, package, &marker)?),
         }
     }
-    reader.finish()
+    Ok(())
 }
 
 fn is_optional_group(project: &Table, group: &str) -> bool {

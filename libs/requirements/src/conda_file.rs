@@ -1,15 +1,14 @@
 //! Reads a conda `environment.yml`.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
-use runyard_runtime::environment::CondaPackages;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
+use super::reader::RequirementsReader;
 use super::requirement_lines::folder_of;
-use super::requirements::{Requirements, RequirementsReader};
+use super::spec::CondaPackages;
 
 /// Unknown keys are refused, because a misspelled `channels` would silently select other packages.
 #[derive(Deserialize)]
@@ -28,10 +27,9 @@ struct EnvironmentFile {
     _category: Option<IgnoredAny>,
 }
 
-/// Reads the file at `path` in the snapshot `work`. Paths in its `pip:` section are relative to the
-/// file, as in conda.
-pub(super) fn read(work: &Path, path: &str) -> Result<Requirements, String> {
-    let mut reader = RequirementsReader::new(work, folder_of(path));
+/// Reads the file at `path`. Paths in its `pip:` section are relative to the file, as in conda.
+pub(super) fn read(reader: &mut RequirementsReader<'_>, path: &str) -> Result<(), String> {
+    reader.set_base(folder_of(path));
     let file: EnvironmentFile = serde_saphyr::from_str(&reader.files.text(path)?)
         .map_err(|error| format!("not a conda environment file: {error}"))?;
     let channels = file.channels.unwrap_or_default();
@@ -65,7 +63,7 @@ pub(super) fn read(work: &Path, path: &str) -> Result<Requirements, String> {
         }
     }
 
-    let mut requirements = reader.finish()?;
+    let requirements = &mut reader.collected;
     if packages.is_empty()
         && requirements.spec.requirements.is_empty()
         && requirements.setup_projects.is_empty()
@@ -83,6 +81,6 @@ pub(super) fn read(work: &Path, path: &str) -> Result<Requirements, String> {
     };
     match requirements.variables.iter().find(is_invalid) {
         Some((name, _)) => Err(format!("`variables` cannot set `{name}`")),
-        None => Ok(requirements),
+        None => Ok(()),
     }
 }

@@ -7,18 +7,16 @@
 //! packages through `PYTHONPATH`, which is essentially what an editable install does.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 
-use runyard_runtime::environment::{
-    EnvironmentSpec, UvSources, normalize_package_name, requirement_name,
-};
 use toml::{Table, Value};
 
 use super::pyproject::Project;
 use super::requirement_lines::{
     folder_of, local_project, logical_lines, option_value, resolve_path,
 };
+use super::snapshot::Snapshot;
 use super::snapshot_reader::{SnapshotReader, lookup, strings, text_of};
+use super::spec::{EnvironmentSpec, UvSources, normalize_package_name, requirement_name};
 use super::uv_settings::{DependencySource, UvSettings, is_outside_snapshot};
 
 /// Maximum number of files and projects in one stage's requirements, which bounds the recursion.
@@ -26,55 +24,41 @@ const INCLUDES_MAX: usize = 256;
 
 /// The packages to install, and the additional directories to import from.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Requirements {
+pub struct Requirements {
     /// The environment, as far as the files describe it.
-    pub(crate) spec: EnvironmentSpec,
+    pub spec: EnvironmentSpec,
     /// Directories that contain packages, relative to the snapshot. `.` is its root.
-    pub(crate) source_dirs: Vec<String>,
+    pub source_dirs: Vec<String>,
     /// The variables that a conda environment file sets.
-    pub(crate) variables: BTreeMap<String, String>,
+    pub variables: BTreeMap<String, String>,
     /// Describes what the files ask for but `spec` lacks, so that other packages may be installed.
-    pub(crate) problems: Vec<String>,
+    pub problems: Vec<String>,
     /// The projects whose dependencies `spec` still lacks.
-    pub(crate) setup_projects: Vec<SetupProject>,
+    pub setup_projects: Vec<SetupProject>,
     /// The normalized names of the snapshot's projects, as far as they are known.
-    pub(super) project_names: BTreeSet<String>,
+    pub project_names: BTreeSet<String>,
 }
 
-/// A project whose dependencies only its [build backend](super::build_backend) knows.
+/// A project whose dependencies only its build backend knows.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct SetupProject {
-    pub(super) folder: String,
-    pub(super) extras: Vec<String>,
+pub struct SetupProject {
+    pub folder: String,
+    pub extras: Vec<String>,
     /// The entries of `[build-system]`.
-    pub(super) build_requires: Vec<String>,
-    pub(super) backend: Option<String>,
-    pub(super) backend_path: Vec<String>,
+    pub build_requires: Vec<String>,
+    pub backend: Option<String>,
+    pub backend_path: Vec<String>,
     /// Whether a failure of the backend fails the stage. It does not for a project that shows no
-    /// sign of dependencies, which release 0.3.0 ran without asking.
-    pub(super) needs_backend: bool,
+    /// sign of dependencies.
+    pub needs_backend: bool,
 }
 
-/// Reads the requirements file or `pyproject.toml` at `path` in the snapshot `code_dir`. An error
-/// is a message that names the file.
-pub(super) fn read(code_dir: &Path, path: &str) -> Result<Requirements, String> {
-    let mut reader = RequirementsReader::new(code_dir, ".");
-    match path.rsplit('/').next() {
-        Some("pyproject.toml") => {
-            reader.main_project = folder_of(path);
-            reader.add_project(folder_of(path), &[])?;
-        }
-        _ => reader.add_file(path, RequirementsKind::Requirements)?,
-    }
-    reader.finish()
-}
-
-/// Parses requirements that were sent inline with the stage. Included files are read from the
-/// snapshot.
-pub(super) fn from_text(code_dir: &Path, text: &str) -> Result<Requirements, String> {
-    let mut reader = RequirementsReader::new(code_dir, ".");
-    reader.add_lines(text, ".")?;
-    reader.finish()
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Install,
+    /// Continues after errors, and follows whatever a project declares. A lock file installs projects
+    /// that could not be installed without it, and a cache key must cover their files.
+    Survey,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -87,12 +71,15 @@ enum RequirementsKind {
 pub(super) struct RequirementsReader<'a> {
     pub(super) files: SnapshotReader<'a>,
     pub(super) collected: Requirements,
+    /// The directories of the projects that were added.
+    pub(super) projects: BTreeSet<String>,
+    purpose: Purpose,
     /// The files and projects already read, since includes may form cycles.
     seen: BTreeSet<(RequirementsKind, String)>,
     /// The directory that project paths are relative to.
-    base: &'a str,
+    base: String,
     /// The directory of the project whose indexes apply to all packages.
-    main_project: &'a str,
+    main_project: String,
     /// The indexes and requirements from `[tool.uv]`, as they go into the environment's spec.
     uv: UvSources,
     /// The entries of `[tool.uv.sources]` for `uv.requirements`, and the indexes that they name.
@@ -101,14 +88,15 @@ pub(super) struct RequirementsReader<'a> {
 }
 
 impl<'a> RequirementsReader<'a> {
-    /// Returns a reader that resolves project paths against the directory `base` of the snapshot.
-    pub(super) fn new(code_dir: &'a Path, base: &'a str) -> Self {
+    pub(super) fn new(snapshot: &'a mut dyn Snapshot, purpose: Purpose) -> Self {
         Self {
-            files: SnapshotReader::new(code_dir),
+            files: SnapshotReader::new(snapshot),
             collected: Requirements::default(),
+            projects: BTreeSet::new(),
+            purpose,
             seen: BTreeSet::new(),
-            base,
-            main_project: base,
+            base: ".".into(),
+            main_project: ".".into(),
             uv: UvSources::default(),
             uv_sources: Table::new(),
             uv_indexes: BTreeMap::new(),
@@ -133,9 +121,28 @@ impl<'a> RequirementsReader<'a> {
         Ok(self.collected)
     }
 
+    /// Makes project paths relative to `folder`, whose project is then the main one.
+    pub(super) fn set_base(&mut self, folder: &str) {
+        (self.base, self.main_project) = (folder.to_owned(), folder.to_owned());
+    }
+
+    pub(super) fn add_main_project(&mut self, folder: &str) -> Result<(), String> {
+        self.main_project = folder.to_owned();
+        self.add_project(folder, &[])
+    }
+
+    pub(super) fn add_requirements_file(&mut self, path: &str) -> Result<(), String> {
+        self.add_file(path, RequirementsKind::Requirements)
+    }
+
     /// Adds requirements in pip's format, whose includes are relative to `folder`.
     pub(super) fn add_lines(&mut self, text: &str, folder: &str) -> Result<(), String> {
         self.parse_lines(text, folder, RequirementsKind::Requirements)
+    }
+
+    /// Passes an error on, unless this is a survey.
+    fn stop_unless_survey(&self, result: Result<(), String>) -> Result<(), String> {
+        if self.purpose == Purpose::Survey { Ok(()) } else { result }
     }
 
     /// Returns whether a file or project is read for the first time.
@@ -166,34 +173,39 @@ impl<'a> RequirementsReader<'a> {
         kind: RequirementsKind,
     ) -> Result<(), String> {
         for line in logical_lines(text) {
-            let included = option_value(&line, "-r", "--requirement").map(|file| (file, kind));
-            let included = included.or_else(|| {
-                option_value(&line, "-c", "--constraint")
-                    .map(|file| (file, RequirementsKind::Constraints))
-            });
-            if let Some((file, kind)) = included.filter(|(file, _)| !file.contains("://")) {
-                self.add_file(&resolve_path(folder, file)?, kind)?;
-                continue;
-            }
+            let added = self.add_line(&line, folder, kind);
+            self.stop_unless_survey(added)?;
+        }
+        Ok(())
+    }
 
-            if let Some(location) = option_value(&line, "-f", "--find-links")
-                && !is_outside_snapshot(location)
-            {
-                return Err(format!(
-                    "`{line}`: cannot install package files from the code snapshot; publish them to an index"
-                ));
-            }
+    fn add_line(&mut self, line: &str, folder: &str, kind: RequirementsKind) -> Result<(), String> {
+        let included = option_value(line, "-r", "--requirement").map(|file| (file, kind));
+        let included = included.or_else(|| {
+            option_value(line, "-c", "--constraint")
+                .map(|file| (file, RequirementsKind::Constraints))
+        });
+        if let Some((file, kind)) = included.filter(|(file, _)| !file.contains("://")) {
+            return self.add_file(&resolve_path(folder, file)?, kind);
+        }
 
-            let editable = option_value(&line, "-e", "--editable");
-            let requirement = editable.unwrap_or(&line);
-            match local_project(requirement, editable.is_some()) {
-                Some((location, extras)) => {
-                    self.add_project(&resolve_path(self.base, location)?, &extras)?
-                }
-                // Drop `-e`: an editable checkout of a remote repository would be placed inside the
-                // environment.
-                None => self.push(requirement, kind),
+        if let Some(location) = option_value(line, "-f", "--find-links")
+            && !is_outside_snapshot(location)
+        {
+            return Err(format!(
+                "`{line}`: cannot install package files from the code snapshot; publish them to an index"
+            ));
+        }
+
+        let editable = option_value(line, "-e", "--editable");
+        let requirement = editable.unwrap_or(line);
+        match local_project(requirement, editable.is_some()) {
+            Some((location, extras)) => {
+                self.add_project(&resolve_path(&self.base, location)?, &extras)?
             }
+            // Drop `-e`: an editable checkout of a remote repository would be placed inside the
+            // environment.
+            None => self.push(requirement, kind),
         }
         Ok(())
     }
@@ -210,7 +222,11 @@ impl<'a> RequirementsReader<'a> {
     /// Adds a project from the snapshot: its dependencies and its package directory.
     fn add_project(&mut self, folder: &str, extras: &[&str]) -> Result<(), String> {
         if self.is_new(RequirementsKind::Requirements, format!("{folder}/{extras:?}"))? {
-            self.add_dependencies(folder, extras)?;
+            self.projects.insert(folder.to_owned());
+            match self.purpose {
+                Purpose::Install => self.add_dependencies(folder, extras)?,
+                Purpose::Survey => _ = self.survey_dependencies(folder, extras),
+            }
         }
         self.add_source_dir(folder)
     }
@@ -218,7 +234,7 @@ impl<'a> RequirementsReader<'a> {
     /// Makes the packages of the project in `folder` importable.
     pub(super) fn add_source_dir(&mut self, folder: &str) -> Result<(), String> {
         let source = resolve_path(folder, "src")?;
-        let source = if self.files.root.join(&source).is_dir() {
+        let source = if self.files.snapshot.has_folder(&source) {
             source
         } else {
             resolve_path(folder, ".")?
@@ -227,6 +243,16 @@ impl<'a> RequirementsReader<'a> {
             self.collected.source_dirs.push(source);
         }
         Ok(())
+    }
+
+    /// Follows what a project's `pyproject.toml` declares, whether or not its build backend uses it.
+    fn survey_dependencies(&mut self, folder: &str, extras: &[&str]) -> Result<(), String> {
+        let table = self.files.toml(&resolve_path(folder, "pyproject.toml")?)?;
+        let project = Project::parse(&table).unwrap_or_default();
+        for list in &project.dynamic_lists {
+            _ = resolve_path(folder, list).and_then(|path| self.add_requirements_file(&path));
+        }
+        self.add_with_sources(folder, &project, extras)
     }
 
     fn add_dependencies(&mut self, folder: &str, extras: &[&str]) -> Result<(), String> {
@@ -240,17 +266,14 @@ impl<'a> RequirementsReader<'a> {
         let table = self.files.optional_toml(&file)?;
         let needs_backend = match &table {
             Some(table) if has_setup && !table.contains_key("project") => true,
-            Some(_) => {
-                let project = Project::parse(&self.files.text(&file)?).map_err(in_file)?;
+            Some(table) => {
+                let project = Project::parse(table).map_err(in_file)?;
                 self.collected.project_names.insert(normalize_package_name(&project.name));
                 let lists = project.requirement_files();
                 let is_computed = has_setup && lists.is_err();
                 if !is_computed {
                     for list in lists.map_err(in_file)? {
-                        self.add_file(
-                            &resolve_path(folder, list)?,
-                            RequirementsKind::Requirements,
-                        )?;
+                        self.add_requirements_file(&resolve_path(folder, list)?)?;
                     }
                 }
                 self.add_with_sources(folder, &project, extras)?;
@@ -313,19 +336,23 @@ impl<'a> RequirementsReader<'a> {
         let (lines, extras) = project.dependencies(extras);
         for line in lines {
             let name = requirement_name(line).unwrap_or_default();
-            let added = match settings.source(&mut self.files, &name, line, &extras) {
+            let added = match settings.source(&self.files, &name, line, &extras) {
                 Ok(DependencySource::Requirement(line)) => {
                     self.push(&line, RequirementsKind::Requirements);
                     Ok(())
                 }
                 Ok(DependencySource::Local(folder)) => {
-                    let extras = line
-                        .split(['[', ']'])
-                        .nth(1)
-                        .into_iter()
-                        .flat_map(|names| names.split(','));
-                    self.add_project(&folder, &extras.map(str::trim).collect::<Vec<_>>())?;
+                    let added = self.add_project(&folder, &requested_extras(line));
+                    self.stop_unless_survey(added)?;
                     Ok(())
+                }
+                Ok(DependencySource::ConditionalLocal(folders)) => {
+                    if self.purpose == Purpose::Survey {
+                        for folder in folders {
+                            _ = self.add_project(&folder, &requested_extras(line));
+                        }
+                    }
+                    Err("a local project cannot have a `marker`".into())
                 }
                 Ok(DependencySource::Uv(entries)) => {
                     self.add_uv_source(&settings, &name, line, entries)
@@ -378,4 +405,10 @@ impl<'a> RequirementsReader<'a> {
             self.collected.problems.push(problem);
         }
     }
+}
+
+/// Returns the extras of a requirement such as `name[a, b]`.
+fn requested_extras(requirement: &str) -> Vec<&str> {
+    let list = requirement.split(['[', ']']).nth(1);
+    list.into_iter().flat_map(|names| names.split(',')).map(str::trim).collect()
 }

@@ -81,10 +81,33 @@ impl EnvironmentSpec {
         names.dedup();
         names
     }
+
+    /// Returns the texts in which a git requirement can follow a branch or a tag.
+    pub fn unlocked_texts(&mut self) -> Vec<&mut String> {
+        let mut texts = vec![&mut self.requirements, &mut self.constraints];
+        if let Some(uv) = &mut self.uv {
+            texts.extend(uv.requirements.iter_mut().chain([&mut uv.tables]));
+        }
+        texts
+    }
+
+    /// Returns the normalized names of the packages that the spec lists.
+    pub fn package_names(&self) -> impl Iterator<Item = String> {
+        let sourced = self.uv.iter().flat_map(|uv| &uv.requirements).map(String::as_str);
+        let locked = self.locked.iter().map(|package| package.requirement.as_str());
+        let conda = self.conda.iter().flat_map(|conda| &conda.packages);
+        let conda = conda.filter_map(|package| package.rsplit("::").next());
+        self.requirements
+            .lines()
+            .chain(sourced)
+            .chain(locked)
+            .chain(conda)
+            .filter_map(requirement_name)
+    }
 }
 
 /// Returns the names that `text` refers to as `${NAME}`.
-pub(super) fn variable_references(text: &str) -> impl Iterator<Item = &str> {
+pub fn variable_references(text: &str) -> impl Iterator<Item = &str> {
     let names = text.split("${").skip(1).filter_map(|rest| Some(rest.split_once('}')?.0));
     let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
     names.filter(move |name| !name.is_empty() && name.chars().all(is_name_char))
@@ -110,16 +133,6 @@ pub fn requirement_name(requirement: &str) -> Option<String> {
         (name, _) = split_name(egg);
     }
     name.starts_with(|c: char| c.is_ascii_alphanumeric()).then(|| normalize_package_name(name))
-}
-
-/// Quotes a string for TOML or YAML.
-pub(super) fn quoted(text: &str) -> String {
-    let escape = |c: char| match c {
-        '"' | '\\' => format!("\\{c}"),
-        c if c.is_control() => format!("\\u{:04x}", u32::from(c)),
-        c => c.to_string(),
-    };
-    format!("\"{}\"", text.chars().map(escape).collect::<String>())
 }
 
 #[cfg(test)]

@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use runyard_runtime::environment::{normalize_package_name, requirement_name};
 use toml::{Table, Value};
 
 use super::snapshot_reader::{items, strings, text_of};
+use super::spec::{normalize_package_name, requirement_name};
 
 /// Markers that stand for constants, which the marker syntax lacks.
 const TRUE: &str = "python_version >= \"0\"";

@@ -1,24 +1,25 @@
 //! Restores the index of each package in the export of a `uv.lock`, which names none.
 
-use std::path::Path;
-
-use runyard_runtime::environment::{LockedPackage, normalize_package_name, requirement_name};
 use toml::{Table, Value};
 
+use super::reader::RequirementsReader;
 use super::requirement_lines::{
     folder_of, local_project, logical_lines, option_value, resolve_path,
 };
-use super::requirements::{Requirements, RequirementsReader};
 use super::snapshot_reader::{items, lookup, text_of};
+use super::spec::{LockedPackage, normalize_package_name, requirement_name};
 use super::uv_settings::{UvSettings, is_outside_snapshot};
 
 /// The registry that uv records if no index is configured. The node's default index replaces it.
 const PYPI: &str = "https://pypi.org/simple";
 
-/// Reads the lock file at `path` in the snapshot `work_dir`, given its `uv export` output.
-pub(super) fn read(work_dir: &Path, path: &str, exported: &str) -> Result<Requirements, String> {
+/// Reads the lock file at `path`, given its `uv export` output.
+pub(super) fn read(
+    reader: &mut RequirementsReader<'_>,
+    path: &str,
+    exported: &str,
+) -> Result<(), String> {
     let folder = folder_of(path);
-    let mut reader = RequirementsReader::new(work_dir, folder);
     let lock = reader.files.toml(path)?;
     let settings = UvSettings::read(&mut reader.files, folder)?;
 
@@ -39,7 +40,7 @@ pub(super) fn read(work_dir: &Path, path: &str, exported: &str) -> Result<Requir
     }
 
     reader.collected.spec.no_build_isolation = settings.no_build_isolation;
-    reader.finish()
+    Ok(())
 }
 
 /// Returns the registry of the locked package that an exported line stands for.

@@ -56,19 +56,14 @@ pub(super) fn folder_of(path: &str) -> &str {
 }
 
 /// Resolves `path` against `folder`. The result is relative to the snapshot, with `.` for its root.
-pub(super) fn resolve_path(folder: &str, path: &str) -> Result<String, String> {
-    let outside_error = || format!("`{path}` is outside the code snapshot");
-    if path.starts_with('/') {
-        return Err(outside_error());
-    }
-
-    let mut parts: Vec<&str> = Vec::new();
-    for part in folder.split('/').chain(path.split('/')) {
-        match part {
-            "" | "." => {}
-            ".." => drop(parts.pop().ok_or_else(outside_error)?),
-            part => parts.push(part),
+///
+/// # Errors
+/// Fails if it leads outside the snapshot, where no cache key would cover the file.
+pub fn resolve_path(folder: &str, path: &str) -> Result<String, String> {
+    match runyard_text::resolve_path(folder, path).inside_root() {
+        Some(resolved) if !path.starts_with('/') => {
+            Ok(if resolved.is_empty() { ".".to_owned() } else { resolved })
         }
+        _ => Err(format!("`{path}` is outside the code snapshot")),
     }
-    Ok(if parts.is_empty() { ".".to_owned() } else { parts.join("/") })
 }

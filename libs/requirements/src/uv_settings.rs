@@ -3,11 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_runtime::environment::{PackageIndex, UvSources, normalize_package_name};
+use globset::{GlobBuilder, GlobSet, GlobSetBuilder};
 use toml::{Table, Value};
 
 use super::requirement_lines::{folder_of, resolve_path};
-use super::snapshot_reader::{SnapshotReader, items, lookup, strings, text_of};
+use super::snapshot_reader::{SnapshotReader, WorkspaceMember, items, lookup, strings, text_of};
+use super::spec::{PackageIndex, UvSources, normalize_package_name};
+
+/// Maximum number of a workspace's members.
+const MEMBERS_MAX: usize = 1_000;
 
 /// The settings of uv that apply to one project.
 #[derive(Debug, Default)]
@@ -16,8 +20,8 @@ pub(super) struct UvSettings {
     indexes: Vec<Table>,
     /// The sources of each package, and the directory that their paths are relative to.
     sources: BTreeMap<String, (String, Vec<Table>)>,
-    /// The directories of the workspace's members.
-    members: Vec<String>,
+    /// The members of the project's workspace.
+    members: Vec<WorkspaceMember>,
     /// uv's `index-strategy`.
     strategy: Option<String>,
     /// The packages that are built without build isolation.
@@ -30,6 +34,8 @@ pub(super) enum DependencySource {
     Requirement(String),
     /// A project in this directory of the snapshot.
     Local(String),
+    /// Projects in these directories, each under a marker.
+    ConditionalLocal(Vec<String>),
     /// Only uv can apply these entries of `[tool.uv.sources]`.
     Uv(Vec<Table>),
 }
@@ -46,15 +52,8 @@ impl UvSettings {
             let uv = lookup(&project, &["tool", "uv"]).and_then(Value::as_table);
             let workspace = uv.and_then(|uv| uv.get("workspace")?.as_table());
             if let Some(workspace) = workspace {
-                let folders = |key: &str| -> Vec<String> {
-                    strings(workspace.get(key))
-                        .flat_map(|glob| files.matching_folders(current_dir, glob))
-                        .collect()
-                };
-                let (mut members, excluded) = (folders("members"), folders("exclude"));
-                members.retain(|member| !excluded.contains(member));
-                members.push(current_dir.to_owned());
-                if members.iter().any(|member| member == folder) {
+                let members = workspace_members(files, current_dir, workspace);
+                if members.iter().any(|member| member.folder == folder) {
                     settings.members = members;
                 }
             }
@@ -147,7 +146,7 @@ impl UvSettings {
     /// installed with `extras`.
     pub(super) fn source(
         &self,
-        files: &mut SnapshotReader<'_>,
+        files: &SnapshotReader<'_>,
         name: &str,
         requirement: &str,
         extras: &BTreeSet<String>,
@@ -181,28 +180,72 @@ impl UvSettings {
                     return Ok(DependencySource::Local(folder));
                 }
                 if entry.contains_key("workspace") {
-                    return self.member(files, name).map(DependencySource::Local);
+                    return self.member(name).map(DependencySource::Local);
                 }
                 direct_requirement(name, requirement, entry).map(DependencySource::Requirement)
             }
             several if several.iter().any(is_local) => {
-                Err("a local project cannot have a `marker`".into())
+                let folders =
+                    several.iter().filter(|entry| is_local(entry)).filter_map(
+                        |entry| match text_of(entry, "path") {
+                            Some(path) => resolve_path(folder, path).ok(),
+                            None => self.member(name).ok(),
+                        },
+                    );
+                Ok(DependencySource::ConditionalLocal(folders.collect()))
             }
             _ => Ok(DependencySource::Uv(entries)),
         }
     }
 
-    fn member(&self, files: &mut SnapshotReader<'_>, name: &str) -> Result<String, String> {
-        for folder in &self.members {
-            let project =
-                files.optional_toml(&resolve_path(folder, "pyproject.toml")?)?.unwrap_or_default();
-            let member_name = lookup(&project, &["project", "name"]).and_then(Value::as_str);
-            if member_name.is_some_and(|member_name| normalize_package_name(member_name) == name) {
-                return Ok(folder.clone());
-            }
+    fn member(&self, name: &str) -> Result<String, String> {
+        match self.members.iter().find(|member| member.name.as_deref() == Some(name)) {
+            Some(member) => Ok(member.folder.clone()),
+            None => Err("no member of the workspace in the code snapshot has this name".into()),
         }
-        Err("no member of the workspace in the code snapshot has this name".into())
     }
+}
+
+/// Returns the members of the `workspace` that the project in `root` declares, with that project last.
+fn workspace_members(
+    files: &mut SnapshotReader<'_>,
+    root: &str,
+    workspace: &Table,
+) -> Vec<WorkspaceMember> {
+    if let Some(members) = files.workspaces.get(root) {
+        return members.clone();
+    }
+
+    let (included, excluded) = (globs(workspace.get("members")), globs(workspace.get("exclude")));
+    let prefix = if root == "." { String::new() } else { format!("{root}/") };
+    let is_member = |path: &str| included.is_match(path) && !excluded.is_match(path);
+    let mut folders = files.snapshot.project_folders();
+    folders.retain(|folder| folder != root && folder.strip_prefix(&prefix).is_some_and(is_member));
+    folders.sort();
+    folders.truncate(MEMBERS_MAX);
+    folders.push(root.to_owned());
+
+    let mut members = Vec::new();
+    for folder in folders {
+        // An invalid file is an error only if its project is installed.
+        let project = resolve_path(&folder, "pyproject.toml").and_then(|path| files.toml(&path));
+        let project = project.unwrap_or_default();
+        let name = lookup(&project, &["project", "name"]).and_then(Value::as_str);
+        members.push(WorkspaceMember { folder, name: name.map(normalize_package_name) });
+    }
+    files.workspaces.insert(root.to_owned(), members.clone());
+    members
+}
+
+/// Compiles the valid patterns of a list of directories.
+fn globs(patterns: Option<&Value>) -> GlobSet {
+    let mut set = GlobSetBuilder::new();
+    for pattern in strings(patterns).filter_map(|pattern| resolve_path(".", pattern).ok()) {
+        if let Ok(glob) = GlobBuilder::new(&pattern).literal_separator(true).build() {
+            set.add(glob);
+        }
+    }
+    set.build().unwrap_or_else(|_| GlobSet::empty())
 }
 
 /// Returns whether an index is a URL or a path on the node.

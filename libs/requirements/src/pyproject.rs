@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_runtime::environment::normalize_package_name;
 use serde::Deserialize;
 
-use super::snapshot_reader::lookup;
+use super::snapshot_reader::{lookup, strings};
+use super::spec::normalize_package_name;
 
 /// The fields of the `[project]` table that determine what to install.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 pub(super) struct Project {
     #[serde(default)]
     pub(super) name: String,
@@ -20,7 +20,7 @@ pub(super) struct Project {
     dynamic: Vec<String>,
     /// The files from which setuptools reads dynamic dependencies.
     #[serde(skip)]
-    requirement_files: Vec<String>,
+    pub(super) dynamic_lists: Vec<String>,
     /// Whether the file declares package indexes for Poetry.
     #[serde(skip)]
     pub(super) has_poetry_sources: bool,
@@ -28,24 +28,18 @@ pub(super) struct Project {
 
 impl Project {
     /// Parses a `pyproject.toml`. An error is a message about the file, for the user.
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let mut file: toml::Table =
-            toml::from_str(text).map_err(|error| error.message().to_owned())?;
+    pub(super) fn parse(file: &toml::Table) -> Result<Self, String> {
         let project = file
-            .remove("project")
+            .get("project")
             .ok_or("no `[project]` table; use a requirements file or poetry.lock instead")?;
-        let mut project: Self =
-            project.try_into().map_err(|error: toml::de::Error| error.message().to_owned())?;
+        let mut project: Self = project
+            .clone()
+            .try_into()
+            .map_err(|error: toml::de::Error| error.message().to_owned())?;
 
-        project.has_poetry_sources = lookup(&file, &["tool", "poetry", "source"]).is_some();
-        project.requirement_files =
-            match lookup(&file, &["tool", "setuptools", "dynamic", "dependencies", "file"]) {
-                Some(toml::Value::String(path)) => vec![path.clone()],
-                Some(toml::Value::Array(paths)) => {
-                    paths.iter().filter_map(|path| path.as_str().map(str::to_owned)).collect()
-                }
-                _ => Vec::new(),
-            };
+        project.has_poetry_sources = lookup(file, &["tool", "poetry", "source"]).is_some();
+        let lists = lookup(file, &["tool", "setuptools", "dynamic", "dependencies", "file"]);
+        project.dynamic_lists = strings(lists).map(str::to_owned).collect();
         Ok(project)
     }
 
@@ -56,9 +50,9 @@ impl Project {
     /// Returns the requirements files that hold the dynamic dependencies, relative to the project.
     pub(super) fn requirement_files(&self) -> Result<&[String], String> {
         let is_dynamic = self.dynamic.iter().any(|field| field == "dependencies");
-        match (is_dynamic, self.requirement_files.is_empty()) {
+        match (is_dynamic, self.dynamic_lists.is_empty()) {
             (false, _) => Ok(&[]),
-            (true, false) => Ok(&self.requirement_files),
+            (true, false) => Ok(&self.dynamic_lists),
             (true, true) => Err("the dependencies are dynamic (computed at build time); use a requirements file instead"
                 .to_owned()),
         }
