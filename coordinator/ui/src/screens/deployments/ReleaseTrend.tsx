@@ -6,7 +6,6 @@ import { Card, ErrorBox } from "../../components";
 import { formatTime } from "../../format";
 import { links } from "../../router";
 import { formatValue } from "../gate/figures";
-import { recordsNoReleases } from "../models/Releases";
 import { liveValue, newestPoints, releaseTrends, type Trend } from "./trend";
 
 /** Rejected releases count too. */
@@ -22,7 +21,7 @@ const SIZES = {
 };
 
 export function ReleaseTrendCard({ releases: { data, error, refresh } }: { releases: Query<ListReleasesResponse> }) {
-  if (!data) return error && !recordsNoReleases(error) ? <ErrorBox error={error} onRetry={refresh} /> : null;
+  if (!data) return error ? <ErrorBox error={error} onRetry={refresh} /> : null;
   const trends = releaseTrends(data.items).slice(0, CHARTS_SHOWN);
   if (trends.length === 0) return null;
 

@@ -111,14 +111,10 @@ function UsageCard() {
   return (
     <Card title="Usage" actions={actions} flush>
       <Loaded query={query}>
-        {({ items, since_ms, recorded_since_ms }) => (
+        {({ items, since_ms }) => (
           <>
             <DataTable label="Usage" columns={USAGE_COLUMNS} rows={items} rowKey={(it) => `${it.project}/${it.user}`} empty={<EmptyState title="Nothing ran in this period" />} />
-            <div class="table-foot">
-              {recorded_since_ms === undefined
-                ? "Only running tasks count until the cluster's upgrade is finalized."
-                : `Since ${formatTime(Math.max(since_ms, recorded_since_ms))}`}
-            </div>
+            <div class="table-foot">{`Since ${formatTime(since_ms)}`}</div>
           </>
         )}
       </Loaded>

@@ -1,6 +1,6 @@
 // The release history of a model or a deployment.
 
-import { ApiError, useRpc, type Release } from "../../api";
+import { useRpc, type Release } from "../../api";
 import { Age, Card, CliCommand, DataTable, EmptyState, Loaded, StateBadge, type Column } from "../../components";
 import { formatCount } from "../../format";
 import { links, useParam } from "../../router";
@@ -55,17 +55,10 @@ function DatasetLink({ reference }: { reference: string }) {
   return <div><a href={links.dataset(name, { version })}>{reference}</a></div>;
 }
 
-/** An upgraded cluster records no releases until it is finalized. */
-export function recordsNoReleases(error: Error | undefined): boolean {
-  return error instanceof ApiError && error.code === "failed_precondition";
-}
-
 export function Releases({ kind, name }: { kind: "model" | "deployment"; name: string }) {
   const [extent, setExtent] = useParam("releases");
   const isExpanded = extent === "all";
   const query = useRpc("Models/ListReleases", { kind, name, limit: isExpanded ? 0 : RELEASES_SHOWN }, { ...SLOW_POLL, keepPrevious: true });
-
-  if (kind === "model" && recordsNoReleases(query.error)) return null;
 
   return (
     <Loaded query={query}>
