@@ -258,3 +258,40 @@ runyard_requests::grpc_service!(
         }
     }
 );
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use runyard_transport::ca::Ca;
+
+    use super::*;
+    use crate::handshake::LocalPeer;
+    use crate::testing::TestPeer;
+
+    #[tokio::test]
+    async fn peer_before_0_6_is_refused_with_the_remedy() {
+        let (leader, dir) = (TestPeer::new().await, tempfile::tempdir().expect("a folder"));
+        let ca = Ca::create("test", SystemTime::now()).expect("a CA");
+        let local = LocalPeer { cluster_id: 7, generation: 1, peer: 1, address: String::new() };
+        let tls = ca.issue_peer(1, SystemTime::now()).expect("issued");
+        let service = PeerService::new(PeerTransport::new(local, tls, dir.path()), &leader.ctx);
+        let authenticate = |user_agent: &str| {
+            let mut request = Request::new(());
+            request.metadata_mut().insert("user-agent", user_agent.parse().expect("a value"));
+            request.extensions_mut().insert(ConnectInfo {
+                peer_addr: "10.0.0.2:7444".parse().expect("an address"),
+                identity: ClientIdentity::Peer {
+                    id: 2,
+                    fingerprint: runyard_types::Digest::of(b"a key"),
+                },
+                not_after_ms: None,
+            });
+            service.authenticate_peer(&request)
+        };
+
+        assert_eq!(authenticate("runyard/0.6.0 tonic/0.14.9").ok(), Some(2));
+        let refusal = authenticate("runyard/0.5.0 tonic/0.14.9").expect_err("it is too old");
+        assert!(refusal.message().ends_with("upgrade all coordinators together"), "{refusal}");
+    }
+}

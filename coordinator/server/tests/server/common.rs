@@ -61,7 +61,7 @@ impl Group {
         Self::start_as(true, |_| {}).await
     }
 
-    async fn start_as(is_peer: bool, change: impl FnOnce(&Path)) -> Self {
+    pub(crate) async fn start_as(is_peer: bool, change: impl FnOnce(&Path)) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let made = init(dir.path()).expect("init");
         change(dir.path());

@@ -11,6 +11,7 @@ mod idempotency;
 mod join_tokens;
 mod lost_logs;
 mod newer_log;
+mod older_release;
 mod other_version;
 mod read_model;
 mod renewal;

@@ -34,7 +34,7 @@ impl StateMachine for Entries {
 }
 
 /// Appends entries to the log of a stopped coordinator, and returns its entries since the last snapshot.
-fn append(dir: &Path, entries: &[Vec<u8>]) -> Vec<Vec<u8>> {
+pub(crate) fn append(dir: &Path, entries: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let raft = dir.join("raft");
     let identity = runyard_consensus::identity(&raft, &OsDisk).expect("a peer");
     let config = RaftConfig::new(raft, identity.cluster_id, identity.peer);
