@@ -1,7 +1,9 @@
 #!/usr/bin/env python3
 """Records what a release of Runyard stores and answers. See README.md in this folder.
 
-Usage: record.py BINARY OUT_DIR
+Usage: record.py [BINARY_OF_0.1.0] BINARY OUT_DIR
+
+With two binaries, it records a log without a snapshot that begins under the first.
 """
 
 import os
@@ -12,6 +14,7 @@ import sys
 import tarfile
 from pathlib import Path
 
+from recorder import whole_log
 from recorder.answers import record_answers, write_json
 from recorder.cluster import NODE, ROOT, Cluster
 from recorder.state import create_cluster, populate
@@ -20,11 +23,13 @@ from recorder.verbs import record_verbs
 SCENARIO = Path(__file__).resolve().parent / "scenario"
 NOBODY = 65534
 BOOT_ID = "00000000-0000-4000-8000-000000000000"
+NEXT_BINARY = ROOT / "next-runyard"
 # What goes into stored.tar.gz.
-STORED = ["server", "agent", "project", "state.backup", "ca.pem", "alice.token", "logins", "keys", "repository", "adopted"]
+COORDINATOR_FILES = ["server", "project", "state.backup", "ca.pem"]
+RELEASE_FILES = [*COORDINATOR_FILES, "agent", "alice.token", "logins", "keys", "repository", "adopted", "checkouts"]
 
 
-def pack(archive: Path) -> None:
+def pack(archive: Path, names: list[str]) -> None:
     def anonymize(member: tarfile.TarInfo) -> tarfile.TarInfo:
         member.uid = member.gid = 0
         member.uname = member.gname = ""
@@ -32,18 +37,21 @@ def pack(archive: Path) -> None:
         return member
 
     with tarfile.open(archive, "w:gz") as tar:
-        for name in STORED:
+        for name in names:
             tar.add(ROOT / name, name, filter=anonymize)
 
 
-def record() -> None:
-    cluster = Cluster()
-    out = ROOT / "out"
-    out.mkdir()
+def record_whole_log(cluster: Cluster, out: Path) -> None:
+    whole_log.populate(cluster, NEXT_BINARY)
+    pack(out / "stored.tar.gz", COORDINATOR_FILES)
+    whole_log.record_answers(cluster, out)
+
+
+def record_release(cluster: Cluster, out: Path) -> None:
     write_json(out / "cli.json", record_verbs(cluster))
     create_cluster(cluster)
     populate(cluster)
-    pack(out / "stored.tar.gz")
+    pack(out / "stored.tar.gz", RELEASE_FILES)
     record_answers(cluster, out)
 
 
@@ -61,7 +69,7 @@ def hide_host() -> None:
 
 
 def main() -> None:
-    if len(sys.argv) != 3:
+    if len(sys.argv) not in (3, 4):
         sys.exit(__doc__)
     if os.getuid() != 0:
         sys.exit("run this as root: it creates namespaces, then records as `nobody`")
@@ -69,12 +77,14 @@ def main() -> None:
         # The PID namespace also ends every process of the recording when the recorder exits.
         namespaces = ["--mount", "--uts", "--cgroup", "--pid", "--kill-child", "--mount-proc"]
         os.execvp("unshare", ["unshare", *namespaces, sys.executable, *sys.argv])
-    binary, out = Path(sys.argv[1]), Path(sys.argv[2])
+    *binaries, out = map(Path, sys.argv[1:])
     for path in (ROOT, out):
         if path.exists():
             sys.exit(f"{path} exists; remove it first")
     (ROOT / "home").mkdir(parents=True)
-    shutil.copy(binary, ROOT / "runyard")
+    (ROOT / "out").mkdir()
+    for binary, copy in zip(binaries, (ROOT / "runyard", NEXT_BINARY)):
+        shutil.copy(binary, copy)
     shutil.copytree(SCENARIO, ROOT / "project")
     for path in (ROOT, *ROOT.rglob("*")):
         os.chown(path, NOBODY, NOBODY)
@@ -83,7 +93,8 @@ def main() -> None:
         os.setgroups([])
         os.setgid(NOBODY)
         os.setuid(NOBODY)
-        record()
+        record = record_release if len(binaries) == 1 else record_whole_log
+        record(Cluster(), ROOT / "out")
         return
     if os.waitpid(child, 0)[1] != 0:
         sys.exit(f"recording failed; the daemons' logs are in {ROOT}")

@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 from typing import Any
 
-from . import adoption, regions, tracking
+from . import adoption, file_versions, regions, tracking
 from .baselines import ANCHOR_PROJECTS, GROUP_PROJECTS
 from .cluster import NODE, Cluster, wait_for
 from .deployments import RUN_COUNTS
@@ -13,13 +13,12 @@ from .evaluations import PINNED_PROJECTS
 
 RUNS = ["churn-1", "churn-2", "churn-3", "fails-1", "fails-2", "waits-1"]
 # Answers that follow from the stored state. The test compares their values.
-STORED_QUERIES = [
+CORE_QUERIES = [
     "audit -n 0",
     "nodes ls",
     f"nodes get {NODE}",
     "deploy ls",
     "deploy get churn",
-    *(f"deploy get ranker --project {project}" for project in RUN_COUNTS),
     "ps -a",
     *(f"{verb} {run}" for run in RUNS for verb in ("describe", "why", "events")),
     *(f"{verb} {run}" for run in RUNS[:3] for verb in ("artifacts ls", "metrics", "gate show")),
@@ -41,7 +40,11 @@ STORED_QUERIES = [
     "backup ls",
     "backup inspect ../state.backup",
     "backup verify ../state.backup --key ../server/sealing.key --blobs ../server/blobs",
-    "validate -f churn.yaml",
+]
+STORED_QUERIES = [
+    *CORE_QUERIES,
+    *(f"deploy get ranker --project {project}" for project in RUN_COUNTS),
+    "validate -f ranker-tiers.yaml",
     "results check rows.csv",
     "describe missing-1",
     "describe padding-1 --project padding",
@@ -98,6 +101,16 @@ STORED_QUERIES = [
     "gate diff ranker-3 --anchor --project anchor-log",
     *(f"gate show ranker-2 --project {project}" for project in GROUP_PROJECTS),
     "gate diff ranker-2 --project groups-log",
+    *(f"{query} --project tiers" for query in ("describe ranker-2", "releases ranker", "models get ranker")),
+    *(f"deploy get {name} --project tiers" for name in ("ranker", "ranker-staging")),
+    *(f"gate show ranker-2/{stage} --project tiers" for stage in ("gate", "holdout")),
+    *(f"{query} --project uploads" for query in ("deploy get ranker", "deploy keys ls", "datasets get photos")),
+    *(f"{query} --project shards" for query in ("describe shards-2", "why shards-3", "pipelines")),
+    *(
+        f"{query} --project {project}"
+        for project in file_versions.PROJECTS
+        for query in ("describe adhoc-1", "artifacts ls adhoc-1", "describe adhoc-2", "triggers ls", "deploy get ranker")
+    ),
 ]
 # Answers about the host, the binary or the present moment. The test compares their keys and types.
 LIVE_QUERIES = [
@@ -112,7 +125,8 @@ LIVE_QUERIES = [
     "config explain",
     "context ls",
     "explain RY0101",
-    "plan -f churn.yaml",
+    "plan -f ranker-tiers.yaml",
+    "usage --since 2026-01-01",
     "doctor",
     f"doctor --node {NODE}",
 ]
@@ -169,11 +183,7 @@ def shape(values: list[Any]) -> Any:
     return {str: "string", bool: "boolean", int: "number", float: "number"}.get(type(first), "null")
 
 
-def record_answers(cluster: Cluster, out: Path) -> None:
-    """Opens the stored directories again and takes the same steps as the test."""
-    cluster.start_server()
-    write_json(out / "answers.json", [cluster.answer(query) for query in STORED_QUERIES])
-    write_json(out / "mlflow.json", tracking.answers(cluster))
+def record_logs_and_outputs(cluster: Cluster, out: Path) -> None:
     for task in LOGS:
         path = out / "logs" / task
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -181,8 +191,18 @@ def record_answers(cluster: Cluster, out: Path) -> None:
     for run in RUNS[:3]:
         cluster.run(f"artifacts get {run} --into {out}/outputs/{run}")
 
+
+def record_answers(cluster: Cluster, out: Path) -> None:
+    """Opens the stored directories again and takes the same steps as the test."""
+    cluster.start_server()
+    write_json(out / "answers.json", [cluster.answer(query) for query in STORED_QUERIES])
+    write_json(out / "mlflow.json", tracking.answers(cluster))
+    record_logs_and_outputs(cluster, out)
+
     cluster.start_agent()
     cluster.wait_state("waits-1 --project in-flight", "succeeded")
+    for project in file_versions.PROJECTS:
+        cluster.wait_state(f"ranker-2 --project {project}", "failed")
     probe = cluster.run("run -f probe.yaml -d").decode().strip()
     cluster.wait_state(probe, "succeeded")
     (out / "probe.txt").write_bytes(cluster.run(f"logs {probe}/probe --raw"))

@@ -11,13 +11,17 @@ from . import (
     data,
     deployments,
     evaluations,
+    file_versions,
     packs,
     published,
     regions,
     releases,
     repository,
+    shards,
     sign_on,
+    tiers,
     tracking,
+    uploads,
 )
 from .cluster import NODE, ROOT, Cluster, wait_for
 
@@ -36,12 +40,15 @@ def create_cluster(cluster: Cluster) -> None:
     (ROOT / "alice.token").write_text(cluster.json("token create user alice")["token"])
     cluster.run("quota set default --runs 50 --gpus 2 --stored 1GB")
     cluster.run(f"nodes label {NODE} disk=nvme")
-    cluster.run("storage retention --all-projects --outputs never --checkpoints never --logs never --cache never")
-    cluster.run("storage retention --all-projects --partial never")
     # One scheduled backup, and no more: later ones would change the answers as time passes.
     cluster.run("backup schedule --every 1s --keep 1")
     wait_for("a scheduled backup", lambda: cluster.json("backup ls")["items"])
     cluster.run("backup schedule --off")
+
+
+def keep_everything(cluster: Cluster) -> None:
+    cluster.run("storage retention --all-projects --outputs never --checkpoints never --logs never --cache never")
+    cluster.run("storage retention --all-projects --partial never")
 
 
 def force_archive(cluster: Cluster) -> None:
@@ -92,6 +99,7 @@ def start_waiting_run(cluster: Cluster, project: str) -> Path:
 
 def populate(cluster: Cluster) -> None:
     """Creates the state: first what is archived, then what the snapshot has, then log entries."""
+    keep_everything(cluster)
     cluster.run("run -f churn.yaml --wait")
     cluster.run("run -f fails.yaml --wait", code=1)
     cluster.run("run -f churn.yaml -p quality=90 --wait")
@@ -107,6 +115,10 @@ def populate(cluster: Cluster) -> None:
     adoption.before_snapshot(cluster)
     regions.before_snapshot(cluster)
     baselines.before_snapshot(cluster)
+    tiers.before_snapshot(cluster)
+    uploads.before_snapshot(cluster)
+    shards.before_snapshot(cluster)
+    file_versions.before_snapshot(cluster)
     packs.before_snapshot(cluster)
     sign_on.before_snapshot(cluster)
     data.before_snapshot(cluster)
@@ -123,6 +135,10 @@ def populate(cluster: Cluster) -> None:
     adoption.after_snapshot(cluster)
     regions.after_snapshot(cluster)
     baselines.after_snapshot(cluster)
+    tiers.after_snapshot(cluster)
+    uploads.after_snapshot(cluster)
+    shards.after_snapshot(cluster)
+    file_versions.after_snapshot(cluster)
     packs.after_snapshot(cluster)
     sign_on.after_snapshot(cluster)
     data.after_snapshot(cluster)
