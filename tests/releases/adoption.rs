@@ -13,7 +13,11 @@ pub(crate) fn assert_generated_pipelines_stay_cached_and_judge(cluster: &Recorde
         let ranker = Ranker::adopted(cluster, project);
         ranker.cli("run --stage eval -d").exits(0);
         ranker.wait_succeeded("ranker-3");
-        ranker.assert_cached("ranker-3", &["train", "eval"]);
+        ranker.assert_cached("ranker-3", &["train"]);
+        // Later releases wrote `examples:`, whose evaluations run again when an upgrade changes their runner.
+        if cluster.release.version == "0.5.0" {
+            ranker.assert_cached("ranker-3", &["eval"]);
+        }
         ranker.assert_live(1, "81");
 
         assert_candidate_replaces_champion(&ranker);
@@ -33,7 +37,8 @@ fn assert_candidate_replaces_champion(ranker: &Ranker) {
     ranker.cli("run -d").exits(0);
     ranker.wait_succeeded("ranker-4");
     for task in ["ranker-4/eval", "ranker-4/eval.champion"] {
-        ranker.assert_logged(task, "asked about 300 examples, of which 0 failed");
+        let log = ranker.cli(&format!("logs {task}")).exits(0).stdout;
+        assert!(log.contains("asked about 300 examples") && log.contains(" 0 failed"), "{log}");
     }
     ranker.assert_compared("ranker-4", "margin", "pass", [0.92, 0.81]);
 

@@ -4,23 +4,37 @@
 //! share a cluster unless they change the same project.
 
 use crate::cluster::RecordedCluster;
+use crate::deployments::{
+    assert_rolled_back_model_stays_out_until_approved,
+    assert_rolled_back_model_stays_out_until_fixed,
+};
 use crate::parallel::in_parallel;
 use crate::release::Release;
 use crate::{
     adoption, baselines, capture, chunk_index, committed_model, data, deployments, evaluations,
-    live, promotions, published, regions, repository, sign_on,
+    file_versions, live, promotions, published, regions, repository, shards, sign_on, tiers,
+    uploads,
 };
 
 /// A check, and the first release whose recording has what it needs.
 type Check = (&'static str, fn(&RecordedCluster));
 
-/// The checks that run after a collection, both before and after `finalize`.
-const SINCE_0_3: [Check; 14] = [
+const CHECKS: &[Check] = &[
+    ("0.1.0", live::assert_work_resumes_and_new_pipelines_run),
+    ("0.2.0", deployments::assert_rollout_finishes_and_rolls_back),
+    ("0.2.0", deployments::assert_approved_stage_deploys),
+    ("0.2.0", deployments::assert_api_keys_authorize_and_deployment_follows_alias),
+    ("0.2.0", |cluster| assert_rolled_back_model_stays_out_until_fixed(cluster, "rollback-log")),
+    ("0.2.0", |cluster| {
+        assert_rolled_back_model_stays_out_until_approved(cluster, "rollback-snapshot")
+    }),
+    ("0.2.0", repository::assert_only_a_new_commit_starts_a_run),
+    ("0.2.0", data::assert_datasets_sweep_and_checkpoint_are_usable),
     ("0.3.0", |cluster| {
         data::assert_partial_outputs_download(cluster);
         sign_on::assert_new_login_finds_recorded_user(cluster);
     }),
-    ("0.3.0", promotions::assert_pending_aliases_settle),
+    ("0.3.0", promotions::assert_pending_alias_returns),
     ("0.3.0", promotions::assert_hold_lasts_until_its_source_changes),
     ("0.3.0", promotions::assert_gate_evaluates_recorded_seeds),
     ("0.3.0", capture::assert_traffic_becomes_labelled_rows),
@@ -33,72 +47,31 @@ const SINCE_0_3: [Check; 14] = [
     ("0.5.0", regions::assert_release_finishes_and_champion_follows_production),
     ("0.5.0", baselines::assert_recorded_anchors_limit_the_total_loss),
     ("0.5.0", baselines::assert_recorded_group_tables_are_compared),
+    ("0.6.0", file_versions::assert_stored_work_keeps_its_rules),
+    ("0.6.0", file_versions::assert_only_triggers_of_version_3_fire),
+    ("0.6.0", tiers::assert_staged_model_goes_to_production),
+    ("0.6.0", uploads::assert_project_keys_authorize_and_files_become_rows),
+    ("0.6.0", shards::assert_failed_day_runs_only_its_new_shard),
 ];
 
-fn run_checks(cluster: &RecordedCluster, checks: impl IntoIterator<Item = Check>) {
-    let checks = checks.into_iter().filter(|(first, _)| cluster.release.is_since(first));
-    in_parallel(checks, |(_, check)| check(cluster));
-}
-
-/// Runs each check on a sample of the releases, and starts no cluster for a release without a check.
-fn run_sampled_checks(checks: &[Check], start: fn(&Release) -> RecordedCluster) {
+#[test]
+fn recorded_projects_continue_after_collection() {
     in_parallel(Release::all(), |release| {
-        let mut checks = checks.to_vec();
+        let mut checks = CHECKS.to_vec();
         checks.retain(|(first, _)| release.is_sampled_since(first));
         if !checks.is_empty() {
-            run_checks(&start(&release), checks);
+            let cluster = RecordedCluster::start_collected(&release);
+            in_parallel(checks, |(_, check)| check(&cluster));
         }
     });
 }
 
 #[test]
-fn runs_and_deployments_continue_before_finalize() {
-    let checks: [Check; 5] = [
-        ("0.1.0", live::assert_work_resumes_and_new_pipelines_run),
-        ("0.2.0", deployments::assert_rollout_finishes),
-        ("0.2.0", deployments::assert_approved_stage_deploys),
-        ("0.2.0", deployments::assert_api_keys_authorize_and_deployment_follows_alias),
-        ("0.2.0", deployments::assert_rolled_back_models_stay_out),
-    ];
-
-    run_sampled_checks(&checks, RecordedCluster::start);
-}
-
-#[test]
-#[ignore = "long: the default tests continue the same deployments, and fix a rollback of 0.3.0"]
-fn deployments_continue_after_finalize_in_mid_rollout() {
-    let checks: [Check; 4] = [
-        ("0.2.0", deployments::assert_rollout_finishes_and_rolls_back),
-        ("0.2.0", deployments::assert_approved_stage_deploys),
-        ("0.2.0", deployments::assert_api_keys_authorize_and_deployment_follows_alias),
-        ("0.2.0", deployments::assert_rolled_back_models_stay_out_until_fixed),
-    ];
-
+#[ignore = "long: the default test ends the same two rollbacks, each in the other way"]
+fn rolled_back_models_stay_out_in_snapshot_and_log() {
     in_parallel(Release::since("0.2.0"), |release| {
-        let cluster = RecordedCluster::start(&release);
-        deployments::assert_rollout_is_in_first_step(&cluster);
-        cluster.finalize();
-        run_checks(&cluster, checks);
+        let cluster = RecordedCluster::start_collected(&release);
+        assert_rolled_back_model_stays_out_until_fixed(&cluster, "rollback-snapshot");
+        assert_rolled_back_model_stays_out_until_approved(&cluster, "rollback-log");
     });
-}
-
-#[test]
-#[ignore = "long: the next test runs the same checks after `finalize`"]
-fn recorded_projects_continue_after_collection_before_finalize() {
-    in_parallel(Release::since("0.3.0"), |release| {
-        run_checks(&RecordedCluster::start_collected(&release, false), SINCE_0_3);
-    });
-}
-
-#[test]
-fn recorded_projects_continue_after_finalize_and_collection() {
-    let checks: [Check; 4] = [
-        ("0.2.0", deployments::assert_rollout_finishes_and_rolls_back),
-        ("0.2.0", repository::assert_only_a_new_commit_starts_a_run),
-        ("0.2.0", data::assert_datasets_sweep_and_checkpoint_are_usable),
-        ("0.2.0", deployments::assert_gates_of_rolled_back_models_are_approved),
-    ];
-
-    let checks = [checks.as_slice(), &SINCE_0_3].concat();
-    run_sampled_checks(&checks, |release| RecordedCluster::start_collected(release, true));
 }

@@ -24,7 +24,7 @@ pub(crate) fn assert_traffic_becomes_labelled_rows(cluster: &RecordedCluster) {
     fs_err::write(cluster.path("labels.csv"), "customer,label\nc2,1\nc4,0\n").expect("written");
     assert_eq!(ranker.json("deploy labels ranker ../labels.csv")["matched"], 2);
 
-    ranker.cli("run -f select.yaml -d").exits(0);
+    ranker.upgrade_and_submit("select.yaml", "");
     ranker.wait_succeeded("select-2");
     ranker.cli("artifacts get select-2/copy --into ../selected-rows").exits(0);
     let expected = ["r1,31,1,1", "r2,32,1,1", "r3,33,1,0", "r4,34,1,0", "r5,35,1,1"];

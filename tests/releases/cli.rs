@@ -6,7 +6,16 @@ use std::sync::Mutex;
 use serde::Deserialize;
 
 use crate::cluster::runyard;
-use crate::release::Release;
+use crate::release::{OLDEST_PROGRAMS, Release};
+
+/// The flags that the changelog lists as removed, with their verbs.
+const REMOVED: &[(&str, &str)] = &[
+    ("run", "--pipeline-version"),
+    ("plan", "--pipeline-version"),
+    ("shell", "--pipeline-version"),
+    ("validate", "--upgrade"),
+    ("validate", "--to"),
+];
 
 /// An entry of `cli.json`.
 #[derive(Debug, Deserialize)]
@@ -42,7 +51,7 @@ struct HelpEntry {
 
 #[test]
 fn every_recorded_verb_and_flag_exists() {
-    for release in Release::all() {
+    for release in Release::since(OLDEST_PROGRAMS) {
         let verbs: Vec<Verb> = release.json("cli.json");
         assert!(!verbs[0].accepts("--no-such-flag"), "`accepts` must recognize the parser's error");
         let differences = verbs.iter().flat_map(|verb| {
@@ -68,6 +77,7 @@ impl Verb {
         let mut positionals = entries.iter().filter(|entry| !entry.header.starts_with('-'));
         for argument in &self.arguments {
             differences.extend(match &argument.long {
+                Some(long) if REMOVED.contains(&(self.verb.as_str(), long.as_str())) => Vec::new(),
                 Some(long) => self.flag_differences(long, argument, &entries),
                 None => argument.positional_differences(positionals.next()),
             });
@@ -134,9 +144,7 @@ impl Argument {
         let listed = text.split_once("Possible values:").map(|(_, list)| list);
         let values = words(listed.unwrap_or_else(|| bracket("possible values")));
         let env = words(bracket("env"));
-        // Since 0.4.0, the size of an agent's cache follows its disk.
-        let default = self.default.iter().filter(|_| header != "--cache <SIZE>");
-        let missing = (default.filter(|default| *default != bracket("default")))
+        let missing = (self.default.iter().filter(|default| *default != bracket("default")))
             .chain(self.env.iter().filter(|name| !env.contains(&name.as_str())))
             .chain(self.values.iter().filter(|value| !values.contains(&value.as_str())));
         missing

@@ -21,11 +21,12 @@ use crate::release::Release;
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(45);
 
 /// The projects that `start_collected` collects, by the first release that has them.
-const COLLECTED_PROJECTS: [(&str, &[&str]); 4] = [
+const COLLECTED_PROJECTS: [(&str, &[&str]); 5] = [
     ("0.2.0", &["data"]),
     ("0.3.0", &["hold", "pending", "seeds", "capture"]),
     ("0.4.0", &["test-snapshot", "server-log", "committed", "published", "packs"]),
     ("0.5.0", &["init-snapshot", "regions-log", "anchor-snapshot", "groups-log"]),
+    ("0.6.0", &["version-1", "version-2", "tiers", "uploads", "shards"]),
 ];
 
 /// Returns a command for the current binary that ignores the caller's Runyard settings.
@@ -50,6 +51,13 @@ fn path_without_container_engines(root: &Path) -> String {
     }
 
     format!("{}:{}", stubs.display(), runyard_testkit::path_with_python().display())
+}
+
+/// Takes the changelog's step for a recorded pipeline file of version 1 or 2, so that it can be submitted again.
+pub(crate) fn set_version_3(file: &Path) {
+    let text = fs_err::read_to_string(file).expect("a pipeline file");
+    let upgraded = text.replace("\nversion: 1\n", "\nversion: 3\n");
+    fs_err::write(file, upgraded.replace("\nversion: 2\n", "\nversion: 3\n")).expect("written");
 }
 
 /// An unpacked `stored.tar.gz`, and the daemons that run on it.
@@ -89,23 +97,11 @@ impl RecordedCluster {
         }
     }
 
-    /// Unpacks a release, and starts its coordinator and its agent. The upgrade is not finalized.
-    pub(crate) fn start(release: &Release) -> Self {
+    /// Unpacks a release, starts its coordinator, collects the blobs, and starts its agent.
+    pub(crate) fn start_collected(release: &Release) -> Self {
         let mut cluster = Self::unpack(release);
         cluster.reserve_agent();
         cluster.start_server("server");
-        cluster.start_agent();
-        cluster
-    }
-
-    /// Like `start`, but first finalizes the upgrade if asked to, and collects the blobs.
-    pub(crate) fn start_collected(release: &Release, is_finalized: bool) -> Self {
-        let mut cluster = Self::unpack(release);
-        cluster.reserve_agent();
-        cluster.start_server("server");
-        if is_finalized {
-            cluster.finalize();
-        }
 
         let recorded = COLLECTED_PROJECTS.iter().filter(|(first, _)| release.is_since(first));
         for project in recorded.flat_map(|(_, projects)| *projects) {
@@ -116,7 +112,7 @@ impl RecordedCluster {
         cluster
     }
 
-    /// Raises the state version to the newest that the current binary supports.
+    /// Raises the state version to the newest that the current binary supports, and turns collection on.
     pub(crate) fn finalize(&self) {
         self.cli("cluster finalize --yes").exits(0);
 
@@ -126,6 +122,15 @@ impl RecordedCluster {
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.root.path().join(name)
+    }
+
+    /// Copies a pipeline that needs no code to a folder of its own, with version 3. Returns its path.
+    pub(crate) fn upgraded_pipeline(&self, name: &str) -> String {
+        let file = self.path(&format!("upgraded-{name}/{name}"));
+        fs_err::create_dir_all(file.with_file_name("")).expect("created");
+        fs_err::copy(self.path("project").join(name), &file).expect("copied");
+        set_version_3(&file);
+        file.display().to_string()
     }
 
     pub(crate) fn read(&self, name: &str) -> String {

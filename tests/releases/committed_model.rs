@@ -6,9 +6,6 @@
 use crate::cluster::RecordedCluster;
 use crate::ranker::Ranker;
 
-/// The state version from which a model's files replace committed ones.
-const PLACES_MODELS: u64 = 7;
-
 pub(crate) fn assert_only_new_revisions_replace_the_file(cluster: &RecordedCluster) {
     let ranker = Ranker::new(cluster, "committed");
     let has_placed_models = cluster.release.is_since("0.5.0");
@@ -18,11 +15,8 @@ pub(crate) fn assert_only_new_revisions_replace_the_file(cluster: &RecordedClust
     ranker.cli("run -f ranker-committed.yaml -p quality=90 -d").exits(0);
     ranker.wait_succeeded("ranker-3");
     ranker.assert_cached("ranker-3", &["train"]);
-    let state_version = cluster.json("cluster status")["state_version"].as_u64();
-    let is_replaced = !has_placed_models && state_version.expect("a version") >= PLACES_MODELS;
-    let (revisions, quality) = if is_replaced { (3, "90") } else { (2, second) };
-    assert_eq!(ranker.revision_count(), revisions);
-    ranker.assert_live(2, quality);
+    assert_eq!(ranker.revision_count(), if has_placed_models { 2 } else { 3 });
+    ranker.assert_live(2, "90");
 
     ranker.cli("rollback ranker --to 1 --reason complaints --yes").exits(0);
     ranker.assert_live(1, first);

@@ -3,10 +3,11 @@
 use std::path::Path;
 
 use crate::cluster::RecordedCluster;
+use crate::file_versions::{add_reviews, wait_refused_firing};
 
 pub(crate) fn assert_datasets_sweep_and_checkpoint_are_usable(cluster: &RecordedCluster) {
     assert_datasets_download_with_links(cluster);
-    assert_new_version_fires_trigger(cluster);
+    assert_trigger_needs_version_3(cluster);
     assert_sweep_extends(cluster);
     assert_retry_finds_checkpoint_directory(cluster);
 }
@@ -23,10 +24,14 @@ fn assert_datasets_download_with_links(cluster: &RecordedCluster) {
     }
 }
 
-fn assert_new_version_fires_trigger(cluster: &RecordedCluster) {
-    fs_err::write(cluster.path("rows.txt"), "best\n").expect("written");
-    cluster.cli("datasets add reviews ../rows.txt --project data").exits(0);
-    cluster.wait_field("describe clean-3 --project data", "/state", "succeeded");
+fn assert_trigger_needs_version_3(cluster: &RecordedCluster) {
+    add_reviews(cluster, "data", "refused");
+    wait_refused_firing(cluster, "data");
+
+    let upgraded = cluster.upgraded_pipeline("clean.yaml");
+    cluster.cli(&format!("run -f {upgraded} --wait --project data")).exits(0);
+    add_reviews(cluster, "data", "best");
+    cluster.wait_field("describe clean-4 --project data", "/state", "succeeded");
 
     cluster.cli("datasets pull cleaned@latest --into ../triggered --project data").exits(0);
     assert_eq!(cluster.read("triggered/latest.txt"), "BEST\n");

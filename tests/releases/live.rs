@@ -9,7 +9,8 @@ use serde_json::Value;
 
 use crate::answers::shape_differences;
 use crate::cluster::{ALICE, RecordedCluster, TIMEOUT};
-use crate::release::{Release, read_tree};
+use crate::ranker::Ranker;
+use crate::release::{OLDEST_PROGRAMS, Release, read_tree};
 
 /// An entry of `metrics.json`.
 #[derive(Debug, Deserialize)]
@@ -22,11 +23,12 @@ pub(crate) fn assert_work_resumes_and_new_pipelines_run(cluster: &RecordedCluste
     assert_shim_files_are_collected(cluster);
     assert_deployment_serves(cluster, "90");
     assert_user_token_secret_and_variables(cluster, &cluster.release);
-    assert_shapes(cluster, &cluster.release);
-    assert_metrics(cluster, &cluster.release, cluster.agent_metrics.expect("an agent"));
+    if cluster.release.is_since(OLDEST_PROGRAMS) {
+        assert_shapes(cluster, &cluster.release);
+        assert_metrics(cluster, &cluster.release, cluster.agent_metrics.expect("an agent"));
+    }
     assert_retry_resumes_from_checkpoint(cluster);
-    assert_recorded_stages_are_cached(cluster);
-    assert_new_model_is_promoted_and_deployed(cluster);
+    assert_new_model_is_deployed_and_rolled_back(cluster);
 }
 
 /// One stage ended while the recorded agent was down. Its exit, log and output are only in the agent's directory.
@@ -62,7 +64,8 @@ fn assert_deployment_serves(cluster: &RecordedCluster, quality: &str) {
 /// Runs `probe.yaml` as Alice. It prints the secret's checksum and the names of a stage's variables.
 fn assert_user_token_secret_and_variables(cluster: &RecordedCluster, release: &Release) {
     cluster.cli_as(ALICE, "user set mallory --role admin --all-projects").exits(4);
-    cluster.cli_as(ALICE, "run -f probe.yaml -d").exits(0);
+    let probe = cluster.upgraded_pipeline("probe.yaml");
+    cluster.cli_as(ALICE, &format!("run -f {probe} -d")).exits(0);
     cluster.wait_succeeded("probe-1");
     assert_eq!(cluster.json("describe probe-1")["principal"], "alice");
 
@@ -129,21 +132,16 @@ fn assert_retry_resumes_from_checkpoint(cluster: &RecordedCluster) {
     assert!(log.contains("resumed from step 7"), "{log}");
 }
 
-fn assert_recorded_stages_are_cached(cluster: &RecordedCluster) {
-    cluster.cli("run -f churn.yaml -p quality=80 --stage eval -d").exits(0);
-    cluster.wait_succeeded("churn-4");
-    let run = cluster.json("describe churn-4");
-    for stage in ["prepare", "train", "eval"] {
-        assert_eq!(task(&run, stage)["cached"], true, "{:#}", task(&run, stage));
-    }
-}
-
-/// Trains a better model. The gate compares it with the recorded champion.
-fn assert_new_model_is_promoted_and_deployed(cluster: &RecordedCluster) {
-    cluster.cli("run -f churn.yaml -p quality=100 -d").exits(0);
-    cluster.wait_succeeded("churn-5");
-    assert_eq!(cluster.json("gate show churn-5")["decision"], "promoted");
+/// Trains a better model. The gate compares it with the recorded champion, whose file had version 1.
+fn assert_new_model_is_deployed_and_rolled_back(cluster: &RecordedCluster) {
+    let client = Ranker::new(cluster, "default");
+    client.upgrade_and_submit("churn.yaml", "-p quality=100");
+    client.wait_succeeded("churn-4");
+    client.assert_compared("churn-4", "margin", "pass", [1.0, 0.9]);
     assert_deployment_serves(cluster, "100");
+
+    client.cli("rollback churn --reason complaints --yes").exits(0);
+    assert_deployment_serves(cluster, "90");
 }
 
 /// Returns the first task of a stage in the answer of `describe`.

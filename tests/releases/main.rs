@@ -1,4 +1,4 @@
-//! Checks the current binary against every recorded release: stored data, JSON answers, verbs and flags.
+//! Checks the current binary against the data that each release stored, and the verbs, flags and JSON of the latest ones.
 //!
 //! `README.md` describes the recordings. A failure here means that a promise of `docs/guide/upgrade.md` is
 //! broken, so fix the code and leave the recording as it is.
@@ -16,6 +16,7 @@ mod committed_model;
 mod data;
 mod deployments;
 mod evaluations;
+mod file_versions;
 mod gates;
 mod live;
 mod parallel;
@@ -25,10 +26,13 @@ mod ranker;
 mod regions;
 mod release;
 mod repository;
+mod shards;
 mod sign_on;
 mod since_0_3;
 mod storage;
 mod stored;
+mod tiers;
 mod tracking;
+mod uploads;
 
 runyard_testkit::kill_descendants_on_exit!();

@@ -3,18 +3,16 @@
 use crate::cluster::RecordedCluster;
 use crate::ranker::Ranker;
 
-/// In both projects, version 2 has passed its gate, and its deploy stage waits for an approval.
-pub(crate) fn assert_pending_aliases_settle(cluster: &RecordedCluster) {
-    for (project, verb, champion) in [("pending", "reject", 1), ("approval", "approve", 2)] {
-        let ranker = Ranker::new(cluster, project);
-        let query = format!("models get ranker --project {project}");
-        assert_eq!(cluster.json(&query)["aliases"][0]["pending"], true, "{project}");
-        assert_eq!(ranker.champion(), 2, "{project}");
+/// Version 2 has passed its gate, and its deploy stage waits for an approval.
+pub(crate) fn assert_pending_alias_returns(cluster: &RecordedCluster) {
+    const GET_MODEL: &str = "models get ranker --project pending";
+    let ranker = Ranker::new(cluster, "pending");
+    assert_eq!(cluster.json(GET_MODEL)["aliases"][0]["pending"], true);
+    assert_eq!(ranker.champion(), 2);
 
-        ranker.cli(&format!("{verb} ranker-2/serve --reason checked")).exits(0);
-        cluster.wait_field(&query, "/aliases/0/pending", false);
-        assert_eq!(ranker.champion(), champion, "{project}");
-    }
+    ranker.cli("reject ranker-2/serve --reason checked").exits(0);
+    cluster.wait_field(GET_MODEL, "/aliases/0/pending", false);
+    assert_eq!(ranker.champion(), 1);
 }
 
 /// The rolled-back release differed only in `features.sh`, which added 10 to the quality.
@@ -22,7 +20,7 @@ pub(crate) fn assert_hold_lasts_until_its_source_changes(cluster: &RecordedClust
     let ranker = Ranker::new(cluster, "hold");
 
     // These weights are new, so only the recorded sources can keep them out.
-    ranker.cli("run -f ranker-hold.yaml -p quality=85 -d").exits(0);
+    ranker.upgrade_and_submit("ranker-hold.yaml", "-p quality=85");
     ranker.wait_gate_waiting("ranker-3");
     let reason = ranker.json("releases ranker")["items"][0]["detail"].to_string();
     assert!(reason.contains("features.sh"), "{reason}");
@@ -40,7 +38,7 @@ pub(crate) fn assert_gate_evaluates_recorded_seeds(cluster: &RecordedCluster) {
     // With more examples, no evaluation comes from the cache.
     ranker.edit("ranker-seeds.yaml", "seq 0 199", "seq 0 299");
 
-    ranker.cli("run -f ranker-seeds.yaml -p quality=90 -d").exits(0);
+    ranker.upgrade_and_submit("ranker-seeds.yaml", "-p quality=90");
     ranker.wait_succeeded("ranker-3");
     assert_eq!(ranker.champion(), 3);
 

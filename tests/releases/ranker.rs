@@ -8,7 +8,7 @@ use std::process::Command;
 use runyard_harness::{CliOutput, scaled_timeout, wait_for};
 use serde_json::Value;
 
-use crate::cluster::{RecordedCluster, TIMEOUT};
+use crate::cluster::{RecordedCluster, TIMEOUT, set_version_3};
 use crate::live::task;
 
 /// A client of the pipeline, model and deployment `ranker` in one project.
@@ -40,6 +40,11 @@ impl<'a> Ranker<'a> {
         Self::in_checkout(cluster, project, cluster.path(&format!("adopted/{project}/ranker")))
     }
 
+    /// Returns a client that works in the directory from which the release submitted this project's files.
+    pub(crate) fn with_own_files(cluster: &'a RecordedCluster, project: &'a str) -> Self {
+        Self::in_checkout(cluster, project, cluster.path(&format!("checkouts/{project}")))
+    }
+
     fn in_checkout(cluster: &'a RecordedCluster, project: &'a str, checkout: PathBuf) -> Self {
         Self { cluster, project, checkout, deployment: "ranker", key_header: String::new() }
     }
@@ -61,6 +66,13 @@ impl<'a> Ranker<'a> {
         self.cluster.cli_in(&self.checkout, &self.in_project(arguments))
     }
 
+    /// Gives a pipeline of the checkout version 3, and submits it without waiting.
+    #[track_caller]
+    pub(crate) fn upgrade_and_submit(&self, file: &str, flags: &str) {
+        set_version_3(&self.checkout.join(file));
+        self.cli(&format!("run -f {file} {flags} -d")).exits(0);
+    }
+
     #[track_caller]
     pub(crate) fn json(&self, arguments: &str) -> Value {
         self.cluster.json(&self.in_project(arguments))
@@ -69,6 +81,11 @@ impl<'a> Ranker<'a> {
     #[track_caller]
     pub(crate) fn wait_succeeded(&self, run: &str) {
         self.cluster.wait_succeeded(&self.in_project(run));
+    }
+
+    #[track_caller]
+    pub(crate) fn wait_state(&self, run: &str, state: &str) {
+        self.cluster.wait_field(&self.in_project(&format!("describe {run}")), "/state", state);
     }
 
     #[track_caller]

@@ -6,6 +6,11 @@ use std::path::{Path, PathBuf};
 use runyard_testkit::case_step;
 use serde::de::DeserializeOwned;
 
+const RECORDINGS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/releases");
+
+/// The oldest release whose programs must keep working.
+pub(crate) const OLDEST_PROGRAMS: &str = "0.6.0";
+
 /// The folder that `record.py` wrote for one release.
 #[derive(Debug, Clone)]
 pub(crate) struct Release {
@@ -16,8 +21,7 @@ pub(crate) struct Release {
 impl Release {
     /// Returns every folder of `tests/releases` whose name is a version.
     pub(crate) fn all() -> Vec<Self> {
-        let parent = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/releases");
-        let releases: Vec<Self> = fs_err::read_dir(parent)
+        let releases: Vec<Self> = fs_err::read_dir(RECORDINGS)
             .expect("the folder of releases")
             .map(|entry| entry.expect("an entry"))
             .map(|entry| Self {
@@ -28,6 +32,11 @@ impl Release {
             .collect();
         assert!(releases.iter().any(|release| release.version == "0.1.0"), "{releases:?}");
         releases
+    }
+
+    /// Returns the recording whose log has no snapshot. It began under 0.1.0, and 0.6.0 answered.
+    pub(crate) fn whole_log() -> Self {
+        Self { version: "0.6.0".to_owned(), dir: Path::new(RECORDINGS).join("log-since-0.1.0") }
     }
 
     /// Returns the release `first` and all later ones.

@@ -6,7 +6,7 @@ use runyard_harness::{skip, skip_without, wait_for};
 use runyard_test_forge::{MockForge, MockKind, WebhookReceiver};
 
 use crate::clock::{find_libfaketime, set_clock_to_recording};
-use crate::cluster::{RecordedCluster, TIMEOUT};
+use crate::cluster::{RecordedCluster, TIMEOUT, set_version_3};
 use crate::release::Release;
 
 const TOKEN: &str = "test-only-token";
@@ -24,7 +24,6 @@ fn pending_outbox_is_delivered() {
         // A notification expires after a day, and a status after a week.
         set_clock_to_recording(&mut cluster, &library);
         cluster.start_server("server");
-        cluster.finalize();
         assert_eq!(cluster.json(GET_REPOSITORY)["undelivered"], 2);
 
         let forge = connect_forge(&cluster);
@@ -60,21 +59,27 @@ pub(crate) fn assert_only_a_new_commit_starts_a_run(cluster: &RecordedCluster) {
     cluster.cli("repos poll ml --project ci");
     cluster.cli("describe pushed-3 --project ci").exits(5);
 
-    let commit = forge.add_empty_commit("refs/heads/main");
+    set_version_3(&cluster.path("repository/runyard.yaml"));
+    git(cluster, &["commit", "--all", "--allow-empty", "--message", "third"]);
+    push(cluster, &forge);
     cluster.wait_field("describe pushed-3 --project ci", "/state", "failed");
-    wait_failure_status(&forge, &commit);
+    wait_failure_status(&forge, git(cluster, &["rev-parse", "main"]).trim());
 }
 
 /// Starts a forge with the recorded commits, and gives the repository its address and token.
 fn connect_forge(cluster: &RecordedCluster) -> MockForge {
     let forge = MockForge::start(MockKind::GitHub, TOKEN);
-    git(cluster, &["push", &forge.git_dir().display().to_string(), "main"]);
+    push(cluster, &forge);
 
     // The secret has a new name, so that it is never sent to the recorded address.
     cluster.set_secret("ci", "NEW_TOKEN", TOKEN);
     let addresses = format!("--url {} --api {}", forge.clone_url(), forge.api_url());
     cluster.cli(&format!("repos set ml {addresses} --credential NEW_TOKEN --project ci")).exits(0);
     forge
+}
+
+fn push(cluster: &RecordedCluster, forge: &MockForge) {
+    git(cluster, &["push", &forge.git_dir().display().to_string(), "main"]);
 }
 
 #[track_caller]
@@ -90,7 +95,8 @@ fn wait_failure_status(forge: &MockForge, commit: &str) {
 /// Runs git in the recorded repository, and returns its stdout.
 fn git(cluster: &RecordedCluster, arguments: &[&str]) -> String {
     let mut command = Command::new("git");
-    command.arg("--git-dir").arg(cluster.path("repository/.git")).args(arguments);
+    command.args(["-c", "user.name=Alice", "-c", "user.email=alice@example.com"]);
+    command.current_dir(cluster.path("repository")).args(arguments);
 
     let output = command.env("GIT_CONFIG_GLOBAL", "/dev/null").output().expect("git starts");
     assert!(output.status.success(), "{output:?}");

@@ -8,14 +8,17 @@ use crate::cluster::{RecordedCluster, TIMEOUT};
 
 const ADA: &str = "logins/ada";
 const GRACE: &str = "logins/grace";
-const SUBMIT: &str = "run -f partial.yaml -d --project data";
 const PROVIDER: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/releases/recorder/identity_provider.py");
 
+fn submit_command(cluster: &RecordedCluster) -> String {
+    format!("run -f {} -d --project data", cluster.upgraded_pipeline("partial.yaml"))
+}
+
 pub(crate) fn assert_recorded_logins_have_their_roles(cluster: &RecordedCluster) {
-    cluster.cli_as(ADA, SUBMIT).exits(0);
+    cluster.cli_as(ADA, &submit_command(cluster)).exits(0);
     cluster.cli_as(GRACE, "ps --project data").exits(0);
-    cluster.cli_as(GRACE, SUBMIT).exits(4);
+    cluster.cli_as(GRACE, &submit_command(cluster)).exits(4);
 }
 
 pub(crate) fn assert_unmapped_group_ends_login(cluster: &RecordedCluster) {
@@ -37,6 +40,6 @@ pub(crate) fn assert_new_login_finds_recorded_user(cluster: &RecordedCluster) {
     });
     fs_err::write(cluster.path(ADA), token).expect("written");
 
-    cluster.cli_as(ADA, SUBMIT).exits(0);
+    cluster.cli_as(ADA, &submit_command(cluster)).exits(0);
     assert_eq!(cluster.json("describe partial-3 --project data")["principal"], "ada");
 }

@@ -18,10 +18,6 @@ fn logins_and_traffic_history_outlast_the_upgrade() {
         cluster.start_server("server");
         sign_on::assert_recorded_logins_have_their_roles(&cluster);
         capture::assert_history_has_requests(&cluster);
-
-        cluster.finalize();
-        sign_on::assert_recorded_logins_have_their_roles(&cluster);
-        capture::assert_history_has_requests(&cluster);
         sign_on::assert_unmapped_group_ends_login(&cluster);
     }
 }

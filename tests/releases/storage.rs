@@ -1,4 +1,4 @@
-//! Collects the blob store that a release wrote, before and after an admin sets a retention.
+//! Collects the blob store that a release wrote, once an admin turns collection on, and again with a retention.
 
 use runyard_harness::wait_for;
 
@@ -9,18 +9,22 @@ use crate::release::{Release, read_tree};
 use crate::stored::assert_logs_and_outputs;
 
 #[test]
-fn upgraded_cluster_expires_nothing_until_a_retention_is_set() {
+fn upgraded_cluster_collects_only_after_finalize_and_expires_nothing_until_a_retention_is_set() {
     let release = Release::all().into_iter().find(|release| release.version == "0.1.0");
     let release = release.expect("the recording of 0.1.0");
     let mut cluster = RecordedCluster::unpack(&release);
     cluster.start_server("server");
-    for change in ["storage gc", "storage retention --outputs 1s"] {
-        let refused = cluster.cli(change).exits(6).stderr;
-        assert!(refused.contains("finalize"), "{change}: {refused}");
+    // The leader has raised the state, but only an operator turns collection on.
+    for _ in ["first start", "restart"] {
+        assert!(cluster.json("cluster status")["state_version"].as_u64() >= Some(8));
+        let refused = cluster.cli("storage gc --grace 0").exits(6).stderr;
+        assert!(refused.contains("runyard cluster finalize"), "{refused}");
+        cluster.stop();
+        cluster.start_server("server");
     }
     cluster.cli("storage check").exits(0);
 
-    cluster.cli("cluster finalize --yes").exits(0);
+    cluster.finalize();
     let retention = cluster.json("storage retention");
     let rules = retention["rules"].as_array().expect("rules");
     // No release before 0.3.0 stored partial outputs.

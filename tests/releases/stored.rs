@@ -9,7 +9,7 @@ use crate::gates::assert_decisions_recompute;
 use crate::parallel::in_parallel;
 use crate::release::{Release, read_tree};
 
-/// All answers are compared after `finalize`. The default tier samples them before it, and after a restore.
+/// All answers are compared after a restart. The default tier samples them before it, and after a restore.
 const ANSWER_STEP: usize = 7;
 
 /// The commands whose answers a restore keeps. It changes others by design: it revokes join tokens, for example.
@@ -46,22 +46,43 @@ const CHANGED_BY_PIN: &[&str] = &[
 ];
 
 #[test]
-fn coordinator_directory_gives_the_recorded_answers_before_and_after_finalize() {
+fn coordinator_directory_gives_the_recorded_answers() {
     in_parallel(Release::all(), |release| {
-        let answers: Vec<RecordedAnswer> = release.json("answers.json");
-        let mut cluster = RecordedCluster::unpack(&release);
-        cluster.start_server("server");
-        // The audit log is read first and only once: the next audited call removes files that are over 400 days old.
-        assert!(answers[0].command.starts_with("audit"));
-        assert_answers(&cluster, answers.iter().step_by(case_step(ANSWER_STEP)));
-
-        cluster.cli("cluster finalize --yes").exits(0);
-        cluster.stop();
-        cluster.start_server("server");
-        assert_answers(&cluster, &answers[1..]);
-        assert_logs_and_outputs(&cluster, &release);
-        assert_decisions_recompute(&cluster, &release, &answers);
+        assert_directory_answers(RecordedCluster::unpack(&release))
     });
+}
+
+#[test]
+fn log_that_began_under_0_1_0_replays_to_the_recorded_answers() {
+    let cluster = RecordedCluster::unpack(&Release::whole_log());
+    assert!(!has_snapshot(&cluster));
+
+    assert_directory_answers(cluster);
+}
+
+fn assert_directory_answers(mut cluster: RecordedCluster) {
+    let release = cluster.release.clone();
+    let mut answers: Vec<RecordedAnswer> = release.json("answers.json");
+    // This file has version 1.
+    answers.retain(|answer| answer.command != "validate -f churn.yaml");
+    cluster.start_server("server");
+    // The audit log is read first and only once: the next audited call removes files that are over 400 days old.
+    assert!(answers[0].command.starts_with("audit"));
+    assert_answers(&cluster, answers.iter().step_by(case_step(ANSWER_STEP)));
+
+    // The restart reads what the replay produced, from the snapshot of the clean stop.
+    cluster.finalize();
+    cluster.stop();
+    assert!(has_snapshot(&cluster));
+    cluster.start_server("server");
+    assert_answers(&cluster, &answers[1..]);
+    assert_logs_and_outputs(&cluster, &release);
+    assert_decisions_recompute(&cluster, &release, &answers);
+}
+
+fn has_snapshot(cluster: &RecordedCluster) -> bool {
+    let mut files = fs_err::read_dir(cluster.path("server/raft")).expect("the log's folder");
+    files.any(|file| file.expect("an entry").path().extension().is_some_and(|it| it == "snap"))
 }
 
 #[test]

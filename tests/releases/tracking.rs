@@ -20,7 +20,6 @@ fn mlflow_runs_and_artifacts_survive_collection_and_an_open_run_continues() {
         cluster.cli("ps").exits(0);
         release.assert_no_differences(&differences(&cluster, &responses));
 
-        cluster.finalize();
         cluster.cli("storage gc --project data --grace 0").exits(0);
         cluster.stop();
         cluster.start_server("server");
