@@ -30,6 +30,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          # `long` builds the previous release from its commit, and has no credentials to fetch that later.
+          fetch-depth: ${{ matrix.part == 'long' && '0' || '1' }}
       - run: git config --system --add safe.directory '*'
       - run: rustup component add clippy rustfmt
       - uses: mamba-org/setup-micromamba@v2

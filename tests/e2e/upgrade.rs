@@ -2,6 +2,7 @@
 //! `cluster finalize`.
 
 mod agents;
+mod previous_release;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -25,14 +26,16 @@ const SHORT: &str =
 /// Returns the build of this binary that claims to be the next version, or reports a skip. To build
 /// it, run `cargo build -p runyard --bin runyard-next --features next-version`.
 fn next_version() -> Option<PathBuf> {
-    let Some(path) = std::env::var_os("RUNYARD_TEST_NEXT_BINARY") else {
-        skip("RUNYARD_TEST_NEXT_BINARY does not name a build with the feature `next-version`");
+    binary_named_by("RUNYARD_TEST_NEXT_BINARY")
+}
+
+/// Returns the path in an environment variable that `.ci/full long` sets, or reports a skip.
+fn binary_named_by(variable: &str) -> Option<PathBuf> {
+    let Some(path) = std::env::var_os(variable) else {
+        skip(format_args!("{variable} does not name a binary; `.ci/full long` builds it"));
         return None;
     };
-    Some(
-        fs_err::canonicalize(path)
-            .expect("RUNYARD_TEST_NEXT_BINARY is the absolute path of a file"),
-    )
+    Some(fs_err::canonicalize(path).expect("the absolute path of a binary"))
 }
 
 /// Submits and cancels a run, and returns the recorded reason. The next version words it
