@@ -176,3 +176,29 @@ fn run_offers_a_workstation_that_recovers_from_a_crash_and_a_reboot() {
     bystander.kill().expect("it runs");
     bystander.wait().expect("it ends");
 }
+
+#[test]
+fn hugging_face_login_reaches_only_the_runs_that_the_owner_starts() {
+    let user = WorkstationUser::new();
+    // A stage may have a `/tmp` of its own.
+    let cache = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    write_files(cache.path(), &[("huggingface/token", "hf_made_up")]);
+    let script = r#"echo "login=$(cat "$HF_TOKEN_PATH" 2>/dev/null) cache=$HF_HOME""#;
+    let file = "version: 3\nname: p\nstages: { a: { run: sh show.sh } }\n";
+    write_files(user.home.path(), &[("code/show.sh", script), ("code/runyard.yaml", file)]);
+
+    let mut start = user.command("dev --workstation");
+    start.env("XDG_CACHE_HOME", cache.path()).env_remove("HF_TOKEN_PATH").env_remove("HF_HOME");
+    CliOutput::new("dev".into(), start.output().expect("the binary starts")).exits(0);
+    let created = user.cli("token create user bob --role submitter -o json").exits(0).json();
+    write_files(user.home.path(), &[("bob.token", created["token"].as_str().expect("a token"))]);
+
+    for line in ["run -- sh show.sh", "run"] {
+        let own = user.cli(line).exits(0).to_string();
+        assert!(own.contains("login=hf_made_up cache=") && own.contains("/frameworks/"), "{own}");
+
+        let other = user.cli(&format!("--token-file ../bob.token {line}")).exits(0).to_string();
+        assert!(other.contains("login= cache="), "{other}");
+    }
+    user.cli("dev --workstation --stop --yes").exits(0);
+}

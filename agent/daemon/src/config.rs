@@ -82,6 +82,9 @@ pub struct AgentConfig {
     /// The users that stages run as when they are host processes. Any user other than the agent's
     /// own requires root.
     pub stage_users: StageUsers,
+    /// On a workstation, the cluster's name for the user that the agent runs as. The runs that this user
+    /// starts get their Hugging Face login.
+    pub owner: Option<String>,
     /// When this host goes away, for example at the end of a Slurm job, in ms since the Unix epoch.
     /// 0 means never.
     pub available_until_ms: u64,
@@ -148,6 +151,7 @@ impl AgentConfig {
             metrics: None,
             gpu_check_interval: Some(DEFAULT_GPU_CHECK_INTERVAL),
             stage_users: StageUsers::default(),
+            owner: None,
             available_until_ms: 0,
             mounts: Vec::new(),
             cache_bytes: None,

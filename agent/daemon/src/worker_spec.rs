@@ -40,6 +40,7 @@ pub(crate) fn private_server(worker: &wire::DesiredWorker) -> Option<wire::Desir
         devices: devices.clone(),
         gpu_share: if devices.is_empty() { None } else { client.gpu_share },
         cache_scope: client.cache_scope.clone(),
+        started_by: client.started_by.clone(),
         allows_overlay: client.allows_overlay,
         uncached_roots: client.uncached_roots.clone(),
         log_quota_bytes: client.log_quota_bytes,

@@ -30,6 +30,8 @@ pub fn clear_unfinished_init(dir: &Path) -> Result<(), InitError> {
         .map_err(|source| InitError::Log { dir: dir.to_owned(), source })
 }
 
+/// The user whose token `server init` generates.
+pub const INITIAL_ADMIN: &str = "admin";
 /// Size of a WAL segment. Two segments always exist.
 const SEGMENT_BYTES: u64 = 8 << 20;
 

@@ -69,8 +69,9 @@ impl<'a> AdhocTask<'a> {
         if task.result.has_misread_inputs || !task.result.unverified_mounts.is_empty() {
             return Err("its inputs may have changed while it ran".to_owned());
         }
-        // Version 1 ran commands with plain `sh -c`.
-        if run.pipeline.version == 1 && stage.run.as_deref().is_some_and(can_hide_failure) {
+        if crate::stored_pipelines::runs_plain_shell(&run.pipeline)
+            && stage.run.as_deref().is_some_and(can_hide_failure)
+        {
             return Err(
                 "it ran without `-e` and `pipefail`, so it may have crashed unnoticed".to_owned()
             );

@@ -62,6 +62,7 @@ pub mod retention;
 pub mod reuse;
 pub mod routes;
 pub mod run_policy;
+mod run_starter;
 pub mod scheduling;
 pub mod secrets;
 mod serving_memory;

@@ -38,6 +38,11 @@ pub(crate) fn adapt_worker(pipeline: &Pipeline, stage: &Stage, spec: &mut Worker
     }
 }
 
+/// Returns whether commands run with `/bin/sh -c`, so that only their last part decides the exit status.
+pub(crate) fn runs_plain_shell(pipeline: &Pipeline) -> bool {
+    pipeline.version < 2
+}
+
 /// Removes the components that the cache keys of the pipeline's version lack.
 pub(crate) fn adapt_cache_key(pipeline: &Pipeline, components: &mut BTreeMap<String, String>) {
     if pipeline.version < 2 {

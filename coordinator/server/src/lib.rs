@@ -38,7 +38,9 @@ pub use runyard_cluster::join::{JoinClusterError, JoinedCluster, join as enter};
 pub use runyard_cluster::versions::PreUpgradeBackupError;
 pub use runyard_controllers::gate::child_process::gate_child_main;
 pub use runyard_datadir::error::InitError;
-pub use runyard_datadir::init::{ExternalCa, InitReport, init, init_cluster_with_ca};
+pub use runyard_datadir::init::{
+    ExternalCa, INITIAL_ADMIN, InitReport, init, init_cluster_with_ca,
+};
 pub use runyard_datadir::restored::RestoreMode;
 pub use runyard_datadir::shared_blob_dir::SharedBlobDirError;
 pub use runyard_leader::node_timeouts::{NodeTimeoutError, NodeTimeouts};

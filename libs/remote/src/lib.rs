@@ -28,6 +28,7 @@ pub use error::{RemoteError, RemoteErrorKind};
 pub use listed_files::ListedFiles;
 pub use local_copies::LocalCopies;
 pub use manifest::{RemoteFile, RemoteManifest};
+pub use saved_logins::hub_token_file;
 
 #[cfg(test)]
 runyard_testkit::kill_descendants_on_exit!();

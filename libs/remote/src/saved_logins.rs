@@ -63,15 +63,20 @@ fn hub_login(environment: Environment<'_>) -> Result<SavedVariables, RemoteError
         return Ok(SavedVariables::new());
     }
 
-    let path = |name: &str| path_in_variable(name, environment);
-    let token_file = path("HF_TOKEN_PATH")
-        .or_else(|| Some(path("HF_HOME")?.join("token")))
-        .or_else(|| Some(path("XDG_CACHE_HOME")?.join("huggingface/token")))
-        .or_else(|| Some(path("HOME")?.join(".cache/huggingface/token")));
+    let token_file = hub_token_file(environment);
     let text = token_file.as_deref().map(read_text).transpose()?.unwrap_or_default();
 
     let token = Some(text.trim().to_owned()).filter(|token| !token.is_empty());
     Ok(token.map(|token| ("HF_TOKEN", token)).into_iter().collect())
+}
+
+/// Returns the file in which Hugging Face's tools save the login of a user with these variables.
+pub fn hub_token_file(environment: &dyn Fn(&str) -> Option<String>) -> Option<PathBuf> {
+    let path = |name: &str| path_in_variable(name, environment);
+    path("HF_TOKEN_PATH")
+        .or_else(|| Some(path("HF_HOME")?.join("token")))
+        .or_else(|| Some(path("XDG_CACHE_HOME")?.join("huggingface/token")))
+        .or_else(|| Some(path("HOME")?.join(".cache/huggingface/token")))
 }
 
 fn path_in_variable(name: &str, environment: Environment<'_>) -> Option<PathBuf> {

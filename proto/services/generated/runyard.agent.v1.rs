@@ -706,6 +706,9 @@ pub struct WorkerSpec {
     /// for an evaluation with `examples:`, what to read and the runner to install, as JSON
     #[prost(string, tag = "800")]
     pub examples: ::prost::alloc::string::String,
+    /// the user who started the run by hand and answers for its code; empty: a trigger started it, or the code is from another run or a pull request
+    #[prost(string, tag = "900")]
+    pub started_by: ::prost::alloc::string::String,
 }
 /// A path among the code that gets a model's files.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

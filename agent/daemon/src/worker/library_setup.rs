@@ -1,6 +1,7 @@
 //! Configures a worker's ML libraries: passes on the operator's settings, and chooses where Hugging
 //! Face, PyTorch, Triton and vLLM keep their caches.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{AT_FDCWD, AtFlags};
@@ -31,6 +32,10 @@ const NCCL_FILES: [&str; 3] = ["NCCL_TOPO_FILE", "NCCL_GRAPH_FILE", "NCCL_CONF_F
 pub(super) struct LibraryHost<'a> {
     /// The library variables that the node's operator has set in the agent's environment.
     pub(super) operator_settings: &'a [(String, String)],
+    /// The file in which the agent's own user saves a Hugging Face login. It need not exist.
+    pub(super) login_file: Option<PathBuf>,
+    /// On a workstation, the cluster's name for the agent's own user.
+    pub(super) owner: Option<&'a str>,
     /// The project's stage user; `None` for the agent's own.
     pub(super) stage_user: Option<&'a Account>,
     /// Whether the worker runs as the same user as the project's host processes.
@@ -72,8 +77,10 @@ pub(super) fn library_setup(spec: &WorkerSpec, host: &LibraryHost<'_>) -> Librar
     let is_container = !spec.image.is_empty();
     // Only a run for a fork's pull request has a cache scope of its own.
     let is_fork = !spec.cache_scope.is_empty();
-    let shares_login =
-        stored_pipelines::uses_home_caches(spec) && !is_fork && host.stage_user.is_none();
+    let is_own_user = !is_container && !is_fork && host.stage_user.is_none();
+    let is_owners_run = !spec.started_by.is_empty() && host.owner == Some(spec.started_by.as_str());
+    let shares_home = is_own_user && stored_pipelines::uses_home_caches(spec);
+    let shares_login = shares_home || is_own_user && is_owners_run;
 
     let mut caches = Vec::new();
     for (name, value) in host.operator_settings {
@@ -107,12 +114,17 @@ pub(super) fn library_setup(spec: &WorkerSpec, host: &LibraryHost<'_>) -> Librar
         }
     }
 
-    if !shares_login && is_set(&caches, HF_HOME) {
-        // Neither read the operator's token, nor leave a stage's login in a shared directory.
-        caches.push((HF_TOKEN_PATH.to_owned(), path_text(&host.tmp.join(".huggingface/token"))));
+    if !shares_home && is_set(&caches, HF_HOME) {
+        let token = match &host.login_file {
+            // The library would look for the login in the project's cache.
+            Some(file) if shares_login => file.clone(),
+            // Neither read the operator's token, nor leave a stage's login in a shared directory.
+            _ => host.tmp.join(".huggingface/token"),
+        };
+        caches.push((HF_TOKEN_PATH.to_owned(), path_text(&token)));
     }
     if !shares_login && !is_container {
-        setup.hidden_token_files = token_files(host.operator_settings);
+        setup.hidden_token_files = token_files(host);
     }
 
     if !is_container {
@@ -208,12 +220,13 @@ fn is_offline(settings: &[(String, String)]) -> bool {
 }
 
 /// Returns the existing files in which Hugging Face keeps the operator's tokens.
-fn token_files(settings: &[(String, String)]) -> Vec<PathBuf> {
-    let homes = settings.iter().filter(|(name, _)| name == HF_HOME);
+fn token_files(host: &LibraryHost<'_>) -> Vec<PathBuf> {
+    let homes = host.operator_settings.iter().filter(|(name, _)| name == HF_HOME);
     let tokens = homes.map(|(_, home)| Path::new(home).join("token"));
-    let tokens = tokens.chain(std::env::var_os(HF_TOKEN_PATH).map(PathBuf::from));
+    let tokens = tokens.chain(host.login_file.clone());
     let files = tokens.flat_map(|token| [token.with_file_name("stored_tokens"), token]);
-    files.filter_map(|file| file.canonicalize().ok()).filter(|file| file.is_file()).collect()
+    let files: BTreeSet<_> = files.filter_map(|file| file.canonicalize().ok()).collect();
+    files.into_iter().filter(|file| file.is_file()).collect()
 }
 
 fn path_text(path: &Path) -> String {

@@ -341,8 +341,11 @@ fn set_up_libraries(
         ))
     })?;
 
+    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let host = LibraryHost {
         operator_settings: operator_settings(),
+        login_file: runyard_remote::hub_token_file(&variable),
+        owner: ctx.config.owner.as_deref(),
         stage_user,
         is_stage_user: user == stage_user,
         project_cache,

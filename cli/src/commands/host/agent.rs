@@ -161,6 +161,9 @@ struct AgentRunArgs {
         hide_env_values = true
     )]
     stage_users: Vec<String>,
+    /// The cluster's user whose workstation this is
+    #[arg(long, hide = true, value_name = "USER")]
+    owner: Option<String>,
     /// Refuse upgrades from the cluster (`runyard nodes upgrade`), leaving them to this host's
     /// administrator
     #[arg(long)]
@@ -332,6 +335,7 @@ fn build_config(args: AgentRunArgs) -> Result<AgentConfig> {
     config.workers_cgroup = args.workers_cgroup.map(check_cgroup_name).transpose()?;
     config.version = runyard_support::VERSION.to_owned();
     config.stage_users = parse_stage_users(&args.stage_users)?;
+    config.owner.clone_from(&args.owner);
     Ok(config)
 }
 

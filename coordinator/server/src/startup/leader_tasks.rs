@@ -85,7 +85,7 @@ async fn store_initial_admin_token(ctx: &ServerContext, (id, hash): &(String, Di
     let command = CreateToken {
         id: id.clone(),
         kind: TokenKind::User,
-        name: "admin".to_owned(),
+        name: runyard_datadir::init::INITIAL_ADMIN.to_owned(),
         hash: *hash,
         ttl: None,
         principal: "server init".to_owned(),

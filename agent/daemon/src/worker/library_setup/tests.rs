@@ -20,6 +20,8 @@ impl Operator {
     fn host(&self) -> LibraryHost<'_> {
         LibraryHost {
             operator_settings: &self.settings,
+            login_file: Some(self.dir.path().join("token")),
+            owner: None,
             stage_user: None,
             is_stage_user: true,
             project_cache: Some("/project".into()),
@@ -74,6 +76,33 @@ fn version_1_process_of_the_agents_user_keeps_its_caches_and_login() {
     let expected = ["FI_PROVIDER_PATH=/opt/fi", "HF_HOME=/operator", "NCCL_DEBUG=INFO"];
     assert_eq!(operator.lines(&setup.variables), expected);
     assert!(setup.hidden_token_files.is_empty());
+}
+
+#[test]
+fn only_the_owners_process_on_a_workstation_gets_the_login() {
+    let mut operator = Operator::new();
+    operator.settings.clear();
+    let by = |user: &str, spec| WorkerSpec { started_by: user.into(), ..spec };
+
+    for (owner, spec, has_login) in [
+        (Some("ann"), by("ann", version(2)), true),
+        (Some("ann"), by("bob", version(2)), false),
+        (Some("ann"), by("", version(2)), false),
+        (Some(""), by("", version(2)), false),
+        (None, by("ann", version(2)), false),
+        (Some("ann"), WorkerSpec { cache_scope: "fork-1".into(), ..by("ann", version(2)) }, false),
+        (Some("ann"), by("ann", container()), false),
+    ] {
+        let setup = library_setup(&spec, &LibraryHost { owner, ..operator.host() });
+        let defaults = setup.image_defaults.iter().flat_map(|default| &default.variables);
+        let lines = operator.lines(setup.variables.iter().chain(defaults));
+
+        assert!(lines.contains(&"HF_HOME=/project/huggingface".to_owned()), "{lines:?}");
+        let token = "HF_TOKEN_PATH=/operator/token".to_owned();
+        assert_eq!(lines.contains(&token), has_login, "{owner:?} {spec:?}");
+        let needs_no_hiding = has_login || !spec.image.is_empty();
+        assert_eq!(setup.hidden_token_files.is_empty(), needs_no_hiding, "{owner:?} {spec:?}");
+    }
 }
 
 #[test]

@@ -25,6 +25,8 @@ impl Node {
     fn start(&self, spec: &WorkerSpec, settings: &[(String, String)]) -> Vec<(String, String)> {
         let host = LibraryHost {
             operator_settings: settings,
+            login_file: None,
+            owner: None,
             stage_user: None,
             is_stage_user: true,
             project_cache: (spec.pipeline_version >= 2).then(|| self.path("project")),

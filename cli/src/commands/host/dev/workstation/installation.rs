@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use runyard_client::CommandContext;
 use runyard_devcluster::{AgentOptions, ClusterLayout, ClusterOptions};
 use runyard_errors::{CliErrorKind, ErrorContext as _, Result};
+use runyard_server::INITIAL_ADMIN;
 use runyard_support::{VERSION, write_atomically};
 use serde::{Deserialize, Serialize};
 
@@ -81,7 +82,7 @@ impl WorkstationSettings {
                 name: NODE.into(),
                 gateway: Some(loopback(self.gateway_port)),
                 mounts: self.allowed_mounts(),
-                flags: self.gpus.to_flags(),
+                flags: [self.gpus.to_flags(), vec![format!("--owner={INITIAL_ADMIN}")]].concat(),
                 ..AgentOptions::default()
             }],
             environments: env.paths.cache.join("envs"),
