@@ -1,7 +1,8 @@
 """Creates a raft log without a snapshot that begins under release 0.1.0, and continues under the recorded binary.
 
 Each of the projects `old`, `before` and `after` releases two models and rolls the second back: under 0.1.0, and under the
-recorded binary before and after `cluster finalize`. The three rollbacks follow different rules when the log is replayed.
+recorded binary before and after `cluster finalize`. A third run then has the rolled-back weights, which
+go out in `before`, and wait in the two projects that submit it after `finalize`.
 """
 
 from pathlib import Path
