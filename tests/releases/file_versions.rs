@@ -8,6 +8,7 @@ use runyard_harness::wait_for;
 use runyard_test_forge::WebhookReceiver;
 
 use crate::cluster::{RecordedCluster, TIMEOUT};
+use crate::live::task;
 use crate::parallel::in_parallel;
 use crate::ranker::Ranker;
 
@@ -30,7 +31,19 @@ pub(crate) fn assert_stored_work_keeps_its_rules(cluster: &RecordedCluster) {
 
         ranker.cli("rollback ranker --to 1 --reason complaints --yes").exits(0);
         ranker.assert_live(1, &format!("80 {rules}"));
+        assert_cache_serves_version_3_only_from_version_2(&ranker);
     });
+}
+
+/// Trains again with the code and the parameters of `ranker-1`.
+fn assert_cache_serves_version_3_only_from_version_2(ranker: &Ranker) {
+    ranker.edit("score.sh", "300 examples", "200 examples");
+    ranker.edit("score.sh", "seq 0 299", "seq 0 199");
+    ranker.cli("run --stage train -d").exits(0);
+    ranker.wait_succeeded("ranker-4");
+
+    let run = ranker.json("describe ranker-4");
+    assert_eq!(task(&run, "train")["cached"], ranker.project == "version-2", "{run:#}");
 }
 
 fn assert_ad_hoc_runs_keep_rules(cluster: &RecordedCluster, ranker: &Ranker, rules: &str) {

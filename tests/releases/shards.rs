@@ -9,7 +9,7 @@ const FAILED_DAY: &str = "2026-03-04";
 
 pub(crate) fn assert_failed_day_runs_only_its_new_shard(cluster: &RecordedCluster) {
     let client = Ranker::new(cluster, "shards");
-    let lists_failed_day = || client.json("pipelines").to_string().contains(FAILED_DAY);
+    let lists_failed_day = || client.json("pipelines")["notes"].to_string().contains(FAILED_DAY);
     assert!(lists_failed_day());
 
     client.cli("datasets pull events --into ../events").exits(0);
