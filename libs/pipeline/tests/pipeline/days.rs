@@ -127,9 +127,7 @@ fn date_parameter_takes_a_date_or_its_default() {
 #[test]
 fn first_stage_that_a_schedule_never_runs_again_gives_a_warning() {
     let warns = |file: &str| {
-        snapshot_warnings(&accepted(file).pipeline, &[], &[], "")
-            .concat()
-            .contains("`cache: false`")
+        snapshot_warnings(&accepted(file).pipeline, &[], &[]).concat().contains("`cache: false`")
     };
     assert!(!warns(SCHEDULED));
     assert!(warns(&SCHEDULED.replace("run: train", "run: train $RUNYARD_PARAM_DAY")));
@@ -158,7 +156,7 @@ fn trigger_that_always_gets_the_default_date_gives_one_warning() {
         let file = SCHEDULED
             .replace("latest", default)
             .replace("schedule:", &format!("{trigger} schedule:"));
-        let warnings = snapshot_warnings(&accepted(&file).pipeline, &[], &[], "").concat();
+        let warnings = snapshot_warnings(&accepted(&file).pipeline, &[], &[]).concat();
         assert_eq!(warnings.matches("works on 2026-03-01").count(), expected, "{file}");
     }
 }
