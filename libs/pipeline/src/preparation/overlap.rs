@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_types::{Name, StageName};
 
 use super::{StageExpansion, required_steps};
-use crate::model::{Input, OverlapCheck, Pipeline, Preparation, PreparationStep, Source, Stage};
+use crate::model::{OverlapCheck, Pipeline, Preparation, PreparationStep, Source, Stage};
 
 /// Returns a name such as `train.overlap` for each stage of `base` whose `overlap:` is gone or weaker.
 pub(crate) fn weakened_overlap_checks(pipeline: &Pipeline, base: &Pipeline) -> BTreeSet<StageName> {
