@@ -4,7 +4,7 @@ use std::slice::from_ref;
 
 use runyard_evaluation::gate::{CheckSpec, DecisionRecord, Side, Stat, Verdict};
 
-use super::{assert_says, condition, is_right, judge_seeds, margin, models};
+use super::{assert_says, is_right, judge_seeds, margin, models};
 use crate::gate::{accuracy, gate, latency, side};
 
 /// Returns a model's rows for these seeds, each with its accuracy. `keeps` selects the rows by
