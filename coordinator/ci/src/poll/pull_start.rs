@@ -232,7 +232,7 @@ impl Poll<'_> {
             Some(pipeline) => self.unreleased_changes(pipeline, base_commit, path).await?,
             None => None,
         };
-        origin.base_position = self.can_rerun().then(|| BasePosition {
+        origin.base_position = Some(BasePosition {
             commit: base_commit.to_owned(),
             commits_behind,
             is_merged,
