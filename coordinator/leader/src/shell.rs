@@ -362,13 +362,6 @@ pub fn awaits_changes(state: &State, task: &Task) -> bool {
             .is_some_and(|it| it.role() == StageRole::Shell)
 }
 
-/// Returns whether the task hosts a shell in place of a command, which it then gets as a variable.
-fn replaces_command(run: &Run, task: &Task) -> bool {
-    let host = run.stage_of(&task.key).filter(|stage| stage.role() == StageRole::Shell);
-    let script = run.policy.shell.as_ref().map(|setup| &setup.script);
-    host.is_some_and(|stage| stage.run.as_ref() != script)
-}
-
 /// Makes the worker of a shell's stage run the shell's script, and store nothing but its changes.
 pub(crate) fn configure_worker(run: &Run, stage: &Stage, task: &Task, spec: &mut wire::WorkerSpec) {
     let Some((host, setup)) = stage.shell_host.zip(run.policy.shell.as_ref()) else { return };

@@ -169,7 +169,7 @@ fn session() -> LeaderSoftState {
 
 fn open(live: &LeaderSoftState) {
     let (send, _) = tokio::sync::mpsc::channel(1);
-    live.open_session(&gateway(), send, Default::default());
+    live.open_session(&gateway(), send, &Default::default());
 }
 
 fn said(number: u32) -> RevisionReport {

@@ -76,7 +76,7 @@ fn queue() -> impl Strategy<Value = Vec<Demand>> {
 
 /// Returns the thousandths that the demand would take of `device` now, or `None` if it cannot. A
 /// naive reference implementation, independent of the scheduler.
-fn would_take(demand: &Demand, node: &Node, device: &Device) -> Option<u32> {
+fn would_take(demand: &Demand, device: &Device) -> Option<u32> {
     let gpu = &demand.resources.gpu;
     let is_instance = device.uuid.starts_with("MIG-");
     let size = match gpu.share {
@@ -99,7 +99,7 @@ fn rooms<'c>(cluster: &'c ClusterSnapshot, demand: &Demand) -> Vec<Vec<&'c Devic
     let nodes = cluster.nodes.values();
     let nodes = nodes.filter(|node| node.cpu_used.0 + demand.resources.cpu.0 <= node.cpu.0);
     let devices = nodes.map(|node| {
-        let fitting = node.devices.iter().filter(|one| would_take(demand, node, one).is_some());
+        let fitting = node.devices.iter().filter(|one| would_take(demand, one).is_some());
         fitting.collect::<Vec<_>>()
     });
     devices.filter(|devices| devices.len() >= demand.resources.gpu.count as usize).collect()
@@ -118,7 +118,7 @@ fn start(
     let mut taken = 0;
     for uuid in &worker.devices {
         let place = node.devices.iter().position(|one| one.uuid == *uuid).expect("its device");
-        let size = would_take(demand, node, &node.devices[place]);
+        let size = would_take(demand, &node.devices[place]);
         prop_assert!(size.is_some(), "{} cannot take {}", demand.key, uuid);
         let (holder, thousandths) = (demand.key.to_string(), size.unwrap_or(0));
         node.devices[place].shares.push(DeviceShare { holder, thousandths });

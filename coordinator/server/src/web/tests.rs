@@ -406,7 +406,7 @@ async fn add_node(stage: &TestServer) {
     };
     stage.propose(Command::NodeHello(Box::new(hello))).await;
     let (send, _) = tokio::sync::mpsc::channel(1);
-    stage.ctx.soft_state.open_session(&name, send, Default::default());
+    stage.ctx.soft_state.open_session(&name, send, &Default::default());
     let live = |index: u32, last| runyard_proto::v1::Device {
         index,
         uuid: format!("GPU-{index}"),

@@ -31,7 +31,7 @@ async fn get(server: &TestServer, models: &ModelsService) -> Deployment {
 async fn report(server: &TestServer, node: &str, report: RevisionReport) -> u64 {
     let node: NodeName = node.parse().expect("a name");
     let (sender, _) = tokio::sync::mpsc::channel(1);
-    let session = server.ctx.soft_state.open_session(&node, sender, Default::default());
+    let session = server.ctx.soft_state.open_session(&node, sender, &Default::default());
 
     let report = Report { revisions: vec![report], ..Default::default() };
     ingest(&server.ctx.session_context().report_context(), &node, report).await;
