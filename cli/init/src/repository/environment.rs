@@ -49,15 +49,24 @@ impl Environment {
         let chooses_by_extra = text.split_once("[tool.uv.sources]").is_some_and(|(_, sources)| {
             sources.split("\n[").next().is_some_and(|table| table.contains("extra ="))
         });
+        let extra_advice = chooses_by_extra.then(|| {
+            "pyproject.toml chooses a package's index by an extra, but a stage installs no extras: to use one, \
+             set `python:` to a requirements file with the line `-e .[EXTRA]`"
+                .into()
+        });
+
+        let (spec, conversion_advice) = match packages(root, files, path) {
+            Ok(spec) => (spec, extra_advice),
+            Err(reason) => {
+                let advice = format!("a stage could not install {path}, so correct it: {reason}");
+                (EnvironmentSpec::default(), Some(advice))
+            }
+        };
         let environment = Self {
             dependency_file: Some(path.to_owned()),
-            uses_gpu: packages(root, files, path).package_names().any(|name| GPU_PACKAGES.contains(&name.as_str())),
+            uses_gpu: spec.package_names().any(|name| GPU_PACKAGES.contains(&name.as_str())),
             version: None,
-            conversion_advice: chooses_by_extra.then(|| {
-                "pyproject.toml chooses a package's index by an extra, but a stage installs no extras: to use one, \
-                 set `python:` to a requirements file with the line `-e .[EXTRA]`"
-                    .into()
-            }),
+            conversion_advice,
         };
 
         // A conda file names its own version.
@@ -135,15 +144,17 @@ impl Environment {
     }
 }
 
-/// Returns the packages that a stage would get from the dependency file at `path`, as far as it can be read.
-fn packages(root: &Path, files: &RepositoryFiles, path: &str) -> EnvironmentSpec {
+/// Returns the packages that a stage would get from the dependency file at `path`, or why it would fail.
+fn packages(root: &Path, files: &RepositoryFiles, path: &str) -> Result<EnvironmentSpec, String> {
     let paths: Vec<&str> = files.paths().collect();
     let mut read = |path: &str| read_text(root, path);
     let snapshot = &mut ListedSnapshot::new(&paths, &mut read);
     match path {
-        // The project of Poetry 1 has no standard list of dependencies.
-        "poetry.lock" => runyard_requirements::read(snapshot, path).unwrap_or_default().spec,
-        _ => survey(snapshot, path).spec,
+        // Only uv can export its lock file.
+        "uv.lock" => Ok(survey(snapshot, path).spec),
+        // This one may be too large to read here, which is no error for a stage.
+        "poetry.lock" => Ok(runyard_requirements::read(snapshot, path).unwrap_or_default().spec),
+        _ => runyard_requirements::read(snapshot, path).map(|requirements| requirements.spec),
     }
 }
 
@@ -159,6 +170,12 @@ mod tests {
             fs_err::write(path, text).expect("write");
         }
         Environment::read(dir.path(), &RepositoryFiles::read(dir.path()))
+    }
+
+    #[test]
+    fn file_that_a_stage_could_not_install_is_reported() {
+        let advice = read(&[("requirements.txt", "-r ../base.txt\n")]).conversion_advice;
+        assert!(advice.is_some_and(|advice| advice.contains("`../base.txt` is outside")));
     }
 
     #[test]
