@@ -1,5 +1,5 @@
-//! Pairs the parts that a gang's workers saved into one checkpoint, under version 2 of the pipeline
-//! file. Each agent sees only its own worker's directory, and some workers write nothing.
+//! Pairs the parts that a gang's workers saved into one checkpoint. Each agent sees only its own
+//! worker's directory, and some workers write nothing.
 //!
 //! With `needs_all`, such a worker is waited for. It may hold restored shards that no other part has.
 
