@@ -413,9 +413,11 @@ pub(crate) fn validate_except_secrets(
     );
     warnings.extend(pipeline.shown_warnings(&place_warnings, &[]));
     let found = [file_warnings, place_warnings].concat();
-    let reader = code_root.map(|root| CodeSnapshots::reader(&*ctx.store, &project, root));
-    let read_file = |path: &str| reader.as_ref()?(path);
-    verdict_warnings::add(&mut pipeline, &full_pipeline, found, &code_files, &read_file);
+    {
+        let reader = code_root.map(|root| CodeSnapshots::reader(&*ctx.store, &project, root));
+        let read_file = |path: &str| reader.as_ref()?(path);
+        verdict_warnings::add(&mut pipeline, &full_pipeline, found, &code_files, &read_file);
+    }
     pipeline.assumed_goals = assumed_goals;
     if no_promote.is_none() && shell.is_none() {
         warnings.extend(omitted_deploy_warnings(&pipeline, &full_pipeline));
