@@ -272,7 +272,7 @@ mod tests {
     use runyard_blobs::tree::encode_dir;
     use runyard_consensus::PeerId;
     use runyard_proto::agent::{Result as Ended, SavedCheckpoint};
-    use runyard_state::{ReportWorkers, STATE_VERSION, SaveCheckpoint, StopAttempt, WorkerStep};
+    use runyard_state::{ReportWorkers, SaveCheckpoint, StopAttempt, WorkerStep};
     use runyard_test_state::StateFixture;
     use runyard_types::{Cause, Digest, Outcome, ProjectName, TimestampMs, WorkerKey};
 
@@ -300,7 +300,6 @@ mod tests {
 
     /// Places a single-worker stage on node `n1` and returns its worker.
     fn alone(env: &mut StateFixture) -> WorkerKey {
-        env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.submit(ALONE);
         env.queue("g-1/a", Vec::new());
@@ -420,7 +419,7 @@ mod tests {
 
     #[tokio::test]
     async fn unreadable_tracking_data_delays_only_the_attempt_that_needs_it() {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.submit("version: 3\nname: g\nstages: { a: { run: x }, b: { run: x } }\n");
         let [succeeded, failed] = ["g-1/a", "g-1/b"].map(|key| {

@@ -112,7 +112,6 @@ pub(crate) async fn seal(
 mod tests {
     use bytes::Bytes;
     use runyard_blobs::segment::{SegmentRecord, SegmentWriter};
-    use runyard_state::STATE_VERSION;
     use runyard_test_state::StateFixture;
     use runyard_types::WorkerKey;
 
@@ -131,7 +130,6 @@ mod tests {
     #[tokio::test]
     async fn log_with_many_segments_is_readable_from_start_middle_and_end() {
         let mut env = StateFixture::new();
-        env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.submit("version: 3\nname: long\nstages: { a: { run: x } }\n");
         env.queue("long-1/a", Vec::new());

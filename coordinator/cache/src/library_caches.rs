@@ -80,7 +80,7 @@ stages:
 
     #[test]
     fn attempt_on_an_old_agent_had_shared_caches() {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.submit(PIPELINE);
         env.queue("p-1/make", Vec::new());

@@ -84,7 +84,7 @@ async fn archive_batch(ctx: &ControllerContext, batch: ArchiveBatch) -> Result<b
 mod tests {
     use runyard_blobs::BlobStore;
     use runyard_history::archive::replicas::replica_at;
-    use runyard_state::{ArchiveRuns, CancelRun, RevisionStep, STATE_VERSION};
+    use runyard_state::{ArchiveRuns, CancelRun, RevisionStep};
     use runyard_test_state::{StateFixture, submission, task};
     use runyard_types::{Digest, Outcome, ProjectName, RunName, Uid};
 
@@ -99,7 +99,6 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let store = BlobStore::open(dir.path()).expect("a store");
         let mut env = StateFixture::new();
-        env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.model();
         env.deploy(0, None);

@@ -173,7 +173,6 @@ stages:
     #[test]
     fn unmerged_result_leads_to_a_version_only_if_the_whole_code_is_the_same() {
         let mut env = StateFixture::new();
-        env.state.version = runyard_state::STATE_VERSION;
         env.submit(FILE);
         let access = |maker: &Run, reader: &Run| {
             let (trust, code) = (RunTrust::of(&env.state, maker), ResultCode::of(maker));

@@ -205,7 +205,7 @@ fn is_ending(state: &State, key: &WorkerKey) -> bool {
 mod tests {
     use runyard_proto::agent::RevisionReport;
     use runyard_state::entity::RevisionSpec;
-    use runyard_state::{DrainNode, ReportWorkers, RevisionStep, STATE_VERSION, WorkerStep};
+    use runyard_state::{DrainNode, ReportWorkers, RevisionStep, WorkerStep};
     use runyard_test_state::StateFixture;
     use runyard_types::{AttemptKey, NodeName};
 
@@ -247,7 +247,6 @@ mod tests {
     #[test]
     fn drain_evicts_checkpointing_tasks_immediately_and_others_at_deadline() {
         let (soft_state, mut env) = (LeaderSoftState::new(), StateFixture::new());
-        env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.submit(WORK);
         let mut attempts = Vec::new();
@@ -279,7 +278,6 @@ mod tests {
     #[test]
     fn drain_evicts_replicas_one_at_a_time_and_spares_sole_replica() {
         let (soft_state, mut env) = (LeaderSoftState::new(), StateFixture::new());
-        env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.model();
         let first = env.deploy(0, None);
@@ -337,7 +335,6 @@ mod tests {
     #[test]
     fn draining_two_nodes_does_not_evict_all_replicas() {
         let (soft_state, mut env) = (LeaderSoftState::new(), StateFixture::new());
-        env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.node("n2", &[]);
         env.model();

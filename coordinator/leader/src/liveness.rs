@@ -292,7 +292,6 @@ mod tests {
     /// Returns a cluster whose only node, `n1`, runs one attempt of a stage with the given YAML.
     fn running(stage: &str) -> StateFixture {
         let mut env = StateFixture::new();
-        env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.submit(&format!("version: 3\nname: t\nstages: {{ a: {stage} }}\n"));
         env.queue("t-1/a", Vec::new());
@@ -401,7 +400,6 @@ mod tests {
             [(OLD_ATTEMPT_MS - 2 * LOST_MS, LOST_MS), (OLD_ATTEMPT_MS, OLD_ATTEMPT_LOST_AFTER_MS)]
         {
             let mut env = StateFixture::new();
-            env.state.version = STATE_VERSION;
             env.node("n1", &[]);
             env.submit("version: 3\nname: t\nstages: { a: { run: 'true' } }\n");
             env.queue("t-1/a", Vec::new());

@@ -79,7 +79,7 @@ mod tests {
 
     /// Returns a gang's unprepared worker on `n2`. A single task is being prepared there too.
     fn half_prepared_gang() -> (StateFixture, WorkerKey) {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.node("n2", &[]);
         env.submit(

@@ -272,7 +272,7 @@ stages:
 
     /// Returns why `m-2` cannot repeat the evaluation of `m-1`, whose file had these edits.
     fn obstacle(edits: &[(&str, &str)], forks: &[&str]) -> Option<String> {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.ok(Command::SetSecret(SetSecret {
             project: ProjectName::default_project(),

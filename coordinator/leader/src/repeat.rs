@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn repeat_keeps_other_parameters_checks_changed_ones_and_never_promotes() {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.submit(FILE);
         let run = submitted(&env);
         let change = |name: &str, value: &str| {
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn repeat_refuses_to_be_asked_for_the_latest_version() {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.submit(FILE);
         let file = "version: 3\nname: p\nparams: { data: latest }\n\
                     stages: { a: { run: x, inputs: { rows: 'dataset://d@${{ params.data }}' } } }\n";
@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn alias_that_the_earlier_gate_moved_gets_a_warning() {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.submit(
             "version: 3
 name: p
@@ -185,7 +185,7 @@ stages:
 
     #[test]
     fn repeats_of_a_fork_stay_forks_and_need_its_approval() {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.submit(FILE);
         env.mark_as_fork("p-1");
         let with_approval = |approval| {

@@ -260,7 +260,7 @@ stages:
 
     #[test]
     fn only_the_needed_stages_run_with_the_recorded_image_commit_and_base_model() {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.model();
         env.submit(PIPELINE);
@@ -304,7 +304,7 @@ stages:
 
     #[test]
     fn each_stage_gets_the_parameters_that_it_had() {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.submit(
             "version: 3

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use runyard_proto::agent as wire;
 use runyard_proto::v1::CodeFile;
 use runyard_scheduler::{PassOptions, schedule};
+use runyard_state::Command;
 use runyard_state::entity::{ResolvedInput, ResumePoint, Run};
-use runyard_state::{Command, STATE_VERSION};
 use runyard_test_state::{StateFixture, task};
 use runyard_types::{Digest, NodeName, ProjectName, encode};
 
@@ -33,7 +33,6 @@ fn file(version: u32, keys: &str) -> String {
 /// Returns a finalized cluster with the nodes `n1` and `n2` and the run `p-1` of `text`.
 fn submitted(text: &str) -> StateFixture {
     let mut env = StateFixture::new();
-    env.state.version = STATE_VERSION;
     env.node("n1", &[]);
     env.node("n2", &[]);
     env.submit(text);

@@ -47,11 +47,6 @@ impl StateFixture {
         Self::default()
     }
 
-    /// Returns a fixture whose state has the newest version.
-    pub fn finalized() -> Self {
-        Self::default()
-    }
-
     /// Returns a fixture that applies commands under the rules of state version `version`.
     pub fn at_version(version: u32) -> Self {
         let mut state = State::default();

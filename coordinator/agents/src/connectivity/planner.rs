@@ -312,7 +312,7 @@ fn choose_exclusions(
 
 #[cfg(test)]
 mod tests {
-    use runyard_state::{Command, RemoveNode, STATE_VERSION, SetLiveness};
+    use runyard_state::{Command, RemoveNode, SetLiveness};
     use runyard_test_state::StateFixture;
 
     use super::*;
@@ -321,7 +321,6 @@ mod tests {
 
     fn three() -> StateFixture {
         let mut env = StateFixture::new();
-        env.state.version = STATE_VERSION;
         ["n1", "n2", "n3"].into_iter().for_each(|name| env.node(name, &[]));
         env
     }

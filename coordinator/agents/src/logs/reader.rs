@@ -268,7 +268,7 @@ mod tests {
     use futures::poll;
     use runyard_leader::soft_state::LeaderSoftState;
     use runyard_state::entity::TaskResult;
-    use runyard_state::{Command, FinishAttempt, RemoveNode, STATE_VERSION, SetLiveness};
+    use runyard_state::{Command, FinishAttempt, RemoveNode, SetLiveness};
     use runyard_test_state::StateFixture;
     use runyard_testkit::scaled_timeout;
     use runyard_types::{NodeName, Outcome};
@@ -280,7 +280,6 @@ mod tests {
     /// plan to follow a log that this node has not sealed yet.
     async fn new_leader(then: impl FnOnce(&mut StateFixture, NodeName)) -> (TestPeer, LogReadPlan) {
         let mut env = StateFixture::new();
-        env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.submit("version: 3\nname: one\nstages: { a: { run: x } }\n");
         env.queue("one-1/a", Vec::new());

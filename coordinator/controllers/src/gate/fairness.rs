@@ -257,7 +257,7 @@ mod tests {
         gate: { gate: { results: eval, checks: { a: { metric: correct, min: 0.5 } } } }\n";
 
     fn warns(key: &str, has_misread_inputs: bool, warning: &str) -> bool {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.submit(FILE);
         let (key, warning) = (task(key), warning.to_owned());
         let result = TaskResult { has_misread_inputs, warning, ..TaskResult::default() };

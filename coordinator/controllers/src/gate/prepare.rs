@@ -451,7 +451,7 @@ mod tests {
     #[tokio::test]
     async fn gate_refuses_seeds_whose_test_data_differs() {
         let server = TestPeer::new().await;
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.model();
         let with_seeds = GATED.replace("train: {", "train: { seeds: 2,");

@@ -53,7 +53,7 @@ mod tests {
     /// `settings` are those of the stage `eval`. The sides are given as stages, of which `flagged` has
     /// the finding.
     fn finding(settings: &str, sides: [&[&str]; 2]) -> Option<UnopenedModel> {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.submit(&format!(
             "version: 3\nname: t\nstages:\n  flagged: {{ run: x, outputs: {{ model: out }} }}\n  \
              eval: {{ run: x, evaluates: {{ model: flagged.model }}, {settings} }}\n  \

@@ -239,7 +239,7 @@ stages:
         let code_root = put_files(&peer.ctx.store, &files);
 
         let keys = ["old", "new"].map(|commit| {
-            let mut env = StateFixture::finalized();
+            let mut env = StateFixture::new();
             env.submit_with(FILE, |run| run.code_root = Some(code_root));
             // The run has resolved the branch for this stage, so no agent is asked.
             let pinned = ResolvedInput::git("https://h/engine@main".into(), commit.into());

@@ -156,7 +156,7 @@ mod tests {
     fn include_of_an_optional_model_may_select_nothing_only_while_it_is_absent() {
         let dir = tempfile::tempdir().expect("a folder");
         let store = BlobStore::open(dir.path()).expect("a store");
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.submit(
             "version: 3\nname: p\nstages:\n  a: { run: x, inputs: { warm: { from: 'model://m@best', \
              optional: true, include: '*.pt' } } }\n",

@@ -7,7 +7,7 @@ use super::*;
 
 /// Returns a submitted run, and its tasks.
 fn submitted(stages: &str) -> (Run, Vec<Task>) {
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.submit(&format!("version: 3\nname: t\nparams: {{ lr: 0.5 }}\nstages:\n{stages}"));
     let run = env.state.runs.values().next().expect("a run");
     let tasks = env.state.tasks_of(run).map(|task| Task::clone(task)).collect();

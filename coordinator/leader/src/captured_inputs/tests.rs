@@ -47,7 +47,7 @@ fn dataset(env: &StateFixture) -> &Dataset {
 /// Returns a cluster whose dataset `traffic` keeps rows for 90 days, and has one version that starts on
 /// day 0. Its deployment is gone.
 fn cluster(keep_for_models: bool) -> StateFixture {
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.node("n1", &[]);
     let keep = DurationMs(90 * DAY_MS);
     let settings = CaptureSettings { keep, keep_for_models, ..CaptureSettings::new(traffic()) };

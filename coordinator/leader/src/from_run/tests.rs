@@ -40,7 +40,7 @@ fn snapshot(files: &str) -> Vec<CodeFile> {
 
 /// Returns a state in which `adhoc` has succeeded as t-1, and the run t-2 of `pipeline`.
 fn submitted(adhoc: &str, pipeline: &str) -> (StateFixture, Run) {
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.node("n1", &[]);
     env.submit(adhoc);
     let variables = env.state.runs.values().flat_map(|run| run.pipeline.stages[0].env.clone());

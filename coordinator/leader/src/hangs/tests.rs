@@ -80,7 +80,7 @@ fn diagnosis_and_probes_of_a_large_gang_are_bounded() {
 
 /// Starts a gang on three of four nodes.
 fn running(then: &str) -> (StateFixture, AttemptKey) {
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     (0..4).for_each(|number| env.node(node(number).as_str(), &[]));
     env.submit(&format!(
         "version: 3\nname: t\nstages:\n  a: {{ run: x, nodes: 3, hang-after: {{ after: 5s, then: {then} }} }}\n"

@@ -3,7 +3,7 @@ use runyard_state::entity::{
     Ciphertext, OutputRoot, PullRequestOrigin, ResolvedInput, ResolvedSource, Run, TaskResult,
     TaskState, TriggerEvent,
 };
-use runyard_state::{Command, Resolution, ResolveTasks, RetryRun, STATE_VERSION, SetSecret};
+use runyard_state::{Command, Resolution, ResolveTasks, RetryRun, SetSecret};
 use runyard_test_state::{StateFixture, submission, task};
 use runyard_types::{Cause, Digest, Outcome, ProjectName, Uid};
 
@@ -15,7 +15,6 @@ const SOURCE: &str = "'s3://bucket/rows/'";
 
 fn cluster() -> StateFixture {
     let mut env = StateFixture::new();
-    env.state.version = STATE_VERSION;
     env.node("n1", &[]);
     env
 }

@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn imported_file_or_variable_mentions_the_registry_but_logging_does_not() {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.submit(
             "version: 3
 name: p

@@ -491,7 +491,7 @@ mod tests {
     #[test]
     fn commit_in_an_image_name_changes_no_source() {
         let sources = |commit: &str, content: &[u8]| {
-            let mut env = StateFixture::finalized();
+            let mut env = StateFixture::new();
             let file = "version: 3\nname: t\nstages:\n  \
                         train: { run: x, image: 'r.example/a:${{ git.commit }}' }\n";
             env.submit_with(file, |run| run.git.commit = commit.into());
@@ -510,7 +510,7 @@ mod tests {
 
     #[test]
     fn parameter_that_chooses_a_version_is_no_source() {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.model();
         let file = "version: 3\nname: t\nparams: { base: \"1\", rate: 0.1 }\nstages:\n  \
@@ -528,7 +528,7 @@ mod tests {
 
     #[test]
     fn version_that_was_read_through_mlflow_is_a_source() {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.model();
         env.submit("version: 3\nname: t\nstages:\n  train: { run: x }\n");

@@ -114,7 +114,7 @@ stages:
 
     /// Returns the inputs that a release of `file` takes from a run of [`PIPELINE`] with another judge.
     fn shared_inputs(file: &str, change: fn(&mut TestDefinition)) -> Result<String, String> {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.submit("version: 3\nname: m\nstages: { a: { run: x } }");
         let [released, today] = [(file, "1"), (PIPELINE, "2")].map(|(file, judge)| Run {
             pipeline: Arc::new(runyard_pipeline::parse("f", file).expect("parses").pipeline),

@@ -320,7 +320,6 @@ fn incomplete_checkpoints_warning(attempt: &Attempt, reports: &[WorkerReport]) -
 
 #[cfg(test)]
 mod tests {
-    use runyard_state::STATE_VERSION;
     use runyard_test_state::StateFixture;
 
     use super::*;
@@ -347,7 +346,6 @@ mod tests {
     /// Creates a gang of two that has been placed.
     fn gang() -> (StateFixture, AttemptKey) {
         let mut env = StateFixture::new();
-        env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.node("n2", &[]);
         env.submit(GANG);

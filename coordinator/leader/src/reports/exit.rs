@@ -71,7 +71,7 @@ mod tests {
 
     impl Fixture {
         fn new() -> Self {
-            let mut env = StateFixture::finalized();
+            let mut env = StateFixture::new();
             for node in ["n1", "n2"] {
                 env.node(node, &[]);
                 env.devices(node, 1);

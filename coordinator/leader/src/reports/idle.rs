@@ -50,7 +50,6 @@ fn idle_rule(state: &State, key: &TaskKey) -> Option<Idle> {
 
 #[cfg(test)]
 mod tests {
-    use runyard_state::STATE_VERSION;
     use runyard_test_state::StateFixture;
     use runyard_types::AttemptKey;
 
@@ -59,7 +58,6 @@ mod tests {
     /// Creates a running attempt of a stage with the given `idle` rule.
     fn running(idle: &str) -> (StateFixture, AttemptKey) {
         let mut env = StateFixture::new();
-        env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.devices("n1", 1);
         env.submit(&format!(

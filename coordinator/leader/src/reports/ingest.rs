@@ -479,7 +479,7 @@ mod tests {
 
     #[test]
     fn uploaded_outputs_are_kept_as_partial_if_the_leader_fails_the_attempt() {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.submit("version: 3\nname: p\nstages: { a: { run: x, outputs: { weights: out } } }\n");
         env.queue("p-1/a", Vec::new());

@@ -186,7 +186,7 @@ mod tests {
 
     /// Returns a cluster with a placed worker that has announced files.
     fn announced() -> (StateFixture, WorkerKey) {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.submit("version: 3\nname: p\nstages: { a: { run: x, outputs: { model: out } } }\n");
         env.queue("p-1/a", Vec::new());
@@ -234,7 +234,7 @@ mod tests {
 
     #[test]
     fn workers_that_may_end_together_share_the_remaining_quota() {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.submit("version: 3\nname: p\nstages: { a: { run: x }, b: { run: x } }\n");
         let quota =

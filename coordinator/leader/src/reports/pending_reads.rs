@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn last_checkpoint_is_awaited_while_it_is_read_but_not_during_an_outage() {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.submit("version: 3\nname: c\nstages: { a: { run: x, checkpoint: saved } }\n");
         env.queue("c-1/a", Vec::new());

@@ -52,7 +52,7 @@ fn crash(env: &mut StateFixture, key: &str, steps: &[&str]) {
 
 /// Returns a cluster in which `t-1/train` has saved `a` and `b`, and crashed.
 fn crashed() -> StateFixture {
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.node("n1", &[]);
     env.submit_with(FILE, |run| run.params = [("lr".into(), "0.1".into())].into());
     crash(&mut env, "t-1/train", &["a", "b"]);
@@ -182,7 +182,7 @@ fn matrix_tasks_are_matched_by_their_values() {
     let matrix = |seeds| {
         FILE.replace("run: x,", &format!("run: x, matrix: {{ axes: {{ seed: {seeds} }} }},"))
     };
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.node("n1", &[]);
     env.submit(&matrix("[1, 2]"));
     crash(&mut env, "t-1/train[0]", &["one"]);
@@ -239,7 +239,7 @@ fn checkpoint_of_a_pull_request_gets_a_warning_and_no_withheld_secret() {
 #[test]
 fn checkpoint_records_the_versions_that_its_own_task_read_through_mlflow() {
     let file = FILE.replace("run: x,", "run: x, matrix: { axes: { base: [1, 2] } },");
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.node("n1", &[]);
     env.submit(&file);
     let attempts = ["t-1/train[0]", "t-1/train[1]"].map(|key| start(&mut env, key));
@@ -346,7 +346,7 @@ fn output_that_lacks_files_of_the_interrupted_work_gets_a_warning() {
     let outputs = [("model".to_owned(), tree("whole"))].into();
     let result = TaskResult { outputs, ..TaskResult::default() };
     let file = FILE.replace("checkpoint: ckpt", "checkpoint: out/ckpt");
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.node("n1", &[]);
     env.submit(&file);
     crash(&mut env, "t-1/train", &["a"]);

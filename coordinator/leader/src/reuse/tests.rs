@@ -47,7 +47,7 @@ pub(crate) fn submit_reusing(
 }
 
 fn trained() -> StateFixture {
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.node("n1", &[]);
     env.submit(FILE);
     env.work("t-1/prep", "n1", "rows");

@@ -86,7 +86,6 @@ mod tests {
 
     fn lost(pipeline: &str) -> (StateFixture, AttemptKey) {
         let mut env = StateFixture::new();
-        env.state.version = runyard_state::STATE_VERSION;
         for name in ["n1", "n2", "n3"] {
             env.node(name, &[]);
         }

@@ -238,7 +238,6 @@ pub(super) fn wall_time(state: &State, now: DurationMs) -> TimestampMs {
 mod tests {
     use std::sync::Arc;
 
-    use runyard_state::STATE_VERSION;
     use runyard_state::entity::{CheckpointProgress, CheckpointRef};
     use runyard_test_state::{StateFixture, task};
     use runyard_types::{Cause, Outcome};
@@ -252,7 +251,6 @@ mod tests {
     /// Creates a state in which task `runs` occupies the only node and the urgent task is queued.
     fn contended(runs: &str) -> (StateFixture, AttemptKey) {
         let mut env = StateFixture::new();
-        env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.submit(WORK);
         env.queue(runs, Vec::new());

@@ -29,7 +29,6 @@ pub(super) fn running_workers(state: &State) -> Vec<RunningWorkers> {
 
 #[cfg(test)]
 mod tests {
-    use runyard_state::STATE_VERSION;
     use runyard_test_state::StateFixture;
 
     use super::*;
@@ -37,7 +36,6 @@ mod tests {
     #[test]
     fn equal_requests_are_counted_together_and_queued_tasks_are_left_out() {
         let mut env = StateFixture::new();
-        env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.devices("n1", 2);
         let stage = "{ run: x, resources: { gpu: 1 } }";

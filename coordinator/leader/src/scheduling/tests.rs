@@ -11,8 +11,7 @@ use runyard_state::entity::{
     Liveness, NodeSelector, Quota, ResolvedInput, ResolvedSource, Role, TaskResult,
 };
 use runyard_state::{
-    CancelRun, Command, LoseAttempt, PlanMaintenance, RetryRun, STATE_VERSION, SetLiveness,
-    SetQuota,
+    CancelRun, Command, LoseAttempt, PlanMaintenance, RetryRun, SetLiveness, SetQuota,
 };
 use runyard_test_state::{StateFixture, task};
 use runyard_types::{Cause, DurationMs, Outcome, ProjectName, TimestampMs};
@@ -83,7 +82,6 @@ fn a39_unschedulable_backlog_does_not_block_other_tasks() {
 #[test]
 fn a24_run_is_not_scheduled_while_its_user_lacks_submit_permission() {
     let mut env = StateFixture::new();
-    env.state.version = STATE_VERSION;
     env.node("n1", &[]);
     env.submit("version: 3\nname: t\nstages: { a: { run: x } }\n");
     env.queue("t-1/a", Vec::new());
@@ -113,7 +111,6 @@ fn a24_run_is_not_scheduled_while_its_user_lacks_submit_permission() {
 #[test]
 fn a39_gpus_count_against_project_quota_until_released_or_lost() {
     let mut env = StateFixture::new();
-    env.state.version = STATE_VERSION;
     for name in ["n1", "n2"] {
         env.node(name, &[]);
         env.devices(name, 2);
@@ -144,7 +141,6 @@ fn a39_gpus_count_against_project_quota_until_released_or_lost() {
 #[test]
 fn a39_replica_gpus_are_counted_separately_in_project_quota_usage() {
     let mut env = StateFixture::new();
-    env.state.version = STATE_VERSION;
     env.model();
     env.node("n1", &[]);
     env.devices("n1", 2);
@@ -165,7 +161,6 @@ fn node_accepts_only_tasks_likely_to_finish_before_maintenance() {
     const HOUR_MS: u64 = 3_600_000;
     let text = "version: 3\nname: m\nstages:\n  timed: { run: x, timeout: 3h }\n  new: { run: x }\n  saves: { run: x, timeout: 3h, checkpoint: c }\n";
     let mut env = StateFixture::new();
-    env.state.version = STATE_VERSION;
     env.node("n1", &[]);
     env.ok(Command::PlanMaintenance(PlanMaintenance {
         selector: NodeSelector::Node("n1".parse().expect("a name")),

@@ -225,7 +225,7 @@ fn decrypt_secrets(
 #[cfg(test)]
 mod tests {
     use runyard_state::entity::Role;
-    use runyard_state::{Command, ReportWorkers, STATE_VERSION, StopAttempt, WorkerStep};
+    use runyard_state::{Command, ReportWorkers, StopAttempt, WorkerStep};
     use runyard_test_state::{StateFixture, node, task};
     use runyard_types::{AttemptKey, Cause};
     use tonic::Code;
@@ -276,7 +276,6 @@ mod tests {
     #[test]
     fn a24_secrets_are_denied_once_runs_user_loses_submit_permission() {
         let mut env = StateFixture::new();
-        env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.submit(TWO);
         env.queue("two-1/a", Vec::new());

@@ -62,7 +62,7 @@ fn start(env: &mut StateFixture, key: &str) -> wire::WorkerSpec {
 fn shell_does_not_check_streamed_objects() {
     let mut pipeline = runyard_pipeline::parse("runyard.yaml", FILE).expect("valid").pipeline;
     host_in_stage(&mut pipeline, "train", HOST, "wait").expect("it runs a command");
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     let run = submit(&mut env, &pipeline, &shell_policy(ShellSetup::default()));
     let stage = run.pipeline.stage("train").expect("a stage");
     let any_task = env.state.tasks.values().last().expect("a task");
@@ -81,7 +81,7 @@ fn shell_for_a_stage_is_one_plain_worker_with_its_set_up() {
     host_in_stage(&mut pipeline, "train", HOST, "wait").expect("it runs a command");
     assert_eq!((pipeline.stages.len(), &pipeline.concurrency), (2, &None));
 
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.node("n1", &[]);
     let policy = shell_policy(ShellSetup { script: "wait".into(), ..Default::default() });
     let run = submit(&mut env, &pipeline, &policy);
@@ -99,7 +99,7 @@ fn shell_for_a_stage_is_one_plain_worker_with_its_set_up() {
 
 #[test]
 fn shell_for_a_task_of_a_fork_has_its_inputs_files_and_limits() {
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.node("n1", &[]);
     env.submit(&FILE.replace("nodes: 2", "nodes: 1"));
     env.mark_as_fork("t-1");
@@ -148,7 +148,7 @@ fn shell_warns_that_it_lacks_the_server() {
     let of_stage = host_in_stage(&mut pipeline, "train", HOST, "wait").expect("it runs a command");
     assert!(pipeline.stages[0].server.is_none());
 
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.node("n1", &[]);
     env.submit(file);
     env.work("t-1/train", "n1", "none");
@@ -193,7 +193,7 @@ fn shell_has_its_own_timeout_and_not_the_idle_rule_of_its_stage() {
 fn evicted_shell_waits_for_its_changes_which_replace_those_that_it_started_with() {
     use runyard_state::{Command, EvictAttempt, KeepFiles, KeepStep};
 
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.node("n1", &[]);
     let mut pipeline = idle_stage_as_host();
     pipeline.stages[0].resources = Default::default();
@@ -241,7 +241,7 @@ fn expired_files_of_a_shell_are_left_out_although_they_are_stored() {
     host_in_stage(&mut pipeline, "train", HOST, "wait").expect("it runs a command");
     let changes = ShellOverlay { root: Digest::of(b"x"), path: String::new(), is_directory: false };
     let setup = ShellSetup { script: "wait".into(), overlays: vec![changes], ..Default::default() };
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.node("n1", &[]);
     let project = submit(&mut env, &pipeline, &shell_policy(setup)).project;
     env.work("t-1/data", "n1", "rows");

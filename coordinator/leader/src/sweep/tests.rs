@@ -13,8 +13,8 @@ use runyard_pipeline::Stage;
 use runyard_proto::agent::{RungValues, WorkerReport};
 use runyard_state::entity::{OutputRoot, Run, Task, TaskResult, TaskState};
 use runyard_state::{
-    Command, CommandReply, EntryTimestamp, ReportWorkers, Resolution, ResolveTasks, STATE_VERSION,
-    State, WorkerStep, check_invariants,
+    Command, CommandReply, EntryTimestamp, ReportWorkers, Resolution, ResolveTasks, State,
+    WorkerStep, check_invariants,
 };
 use runyard_test_state::{StateFixture, task};
 use runyard_types::{
@@ -72,7 +72,6 @@ impl SweepCluster {
 
     fn unsettled(text: &str) -> Self {
         let mut env = StateFixture::new();
-        env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.submit(text);
         Self {

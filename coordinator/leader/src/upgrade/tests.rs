@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use runyard_proto::agent::{NodeHealth, UpgradeReport};
 use runyard_state::entity::{AgentBinary, Liveness};
-use runyard_state::{BeginUpgrade, Command, STATE_VERSION, SetHealth, SetLiveness, StepUpgrade};
+use runyard_state::{BeginUpgrade, Command, SetHealth, SetLiveness, StepUpgrade};
 use runyard_test_state::StateFixture;
 use runyard_types::{Digest, DurationMs, NodeName};
 use tokio::sync::mpsc;
@@ -27,7 +27,6 @@ impl UpgradeFixture {
     /// Begins an upgrade of `nodes`, whose agents support upgrades, `batch` at a time.
     fn new(nodes: &[&str], batch: u32) -> Self {
         let mut fleet = Self { env: StateFixture::new(), live: LeaderSoftState::new() };
-        fleet.env.state.version = STATE_VERSION;
         for node in nodes {
             fleet.env.node(node, &[]);
             fleet.connect(node, true);

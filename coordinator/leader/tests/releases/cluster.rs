@@ -37,7 +37,7 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn new() -> Self {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.wall_step_ms = 10;
         Self {
             env,

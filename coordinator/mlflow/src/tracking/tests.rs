@@ -20,7 +20,7 @@ async fn tracking_waits_for_finalize() {
 #[tokio::test]
 async fn root_changes_only_from_its_current_value_in_the_current_term_and_within_the_quota() {
     let dir = tempfile::tempdir().expect("a folder");
-    let server = BarePeer::start_with_state(StateFixture::finalized().state, dir).await;
+    let server = BarePeer::start_with_state(StateFixture::new().state, dir).await;
     let (ctx, project) = (&server.ctx, ProjectName::default_project());
     let tracking = open(&ctx.replicated, &ctx.store).project(&project);
     tracking.create_run(NewRun::default()).await.expect("a run");

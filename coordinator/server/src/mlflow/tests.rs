@@ -91,7 +91,7 @@ impl MlflowFixture {
     }
 
     pub(super) async fn with(change: impl FnOnce(&mut StateFixture)) -> Self {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.submitter(Role::Submitter, false);
         env.node("n1", &[]);
         env.submit(PIPELINE);

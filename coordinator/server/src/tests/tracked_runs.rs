@@ -16,7 +16,7 @@ use crate::testing::{PIPELINE, TestServer};
 
 #[tokio::test]
 async fn run_of_a_stage_ends_with_it_survives_collection_and_is_freed_by_rm() {
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.node("n1", &[]);
     env.submit(PIPELINE);
     env.queue("digits-1/train", Vec::new());

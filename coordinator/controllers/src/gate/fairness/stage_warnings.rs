@@ -100,7 +100,7 @@ mod tests {
 
     /// Returns each remark that follows one about a leak, as `title|text`.
     fn added(ignored: &str, stored: &[(&str, Code)], tasks: &[(&str, &str)]) -> Vec<String> {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         let text = format!(
             "version: 3\nname: t\nignore-warnings: [{ignored}]\nstages:\n  \
              eval: {{ run: x, results: rows.csv }}\n  other: {{ run: x, results: rows.csv }}\n  \

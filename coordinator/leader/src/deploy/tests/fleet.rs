@@ -42,7 +42,7 @@ pub(super) struct Fleet {
 impl Fleet {
     /// Creates nodes `n1`, `n2` and so on with these numbers of GPUs, and a node with the gateway.
     pub(super) fn with_gpus(gpus: &[u32]) -> Self {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.wall_step_ms = 10;
         env.model();
         for (count, number) in gpus.iter().zip(1..) {

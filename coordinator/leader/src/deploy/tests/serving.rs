@@ -56,7 +56,7 @@ fn revision_scales_to_zero_only_when_every_gateway_reports_no_load() {
 }
 
 fn with_gateway_of(version: &str) -> runyard_test_state::StateFixture {
-    let mut env = runyard_test_state::StateFixture::finalized();
+    let mut env = runyard_test_state::StateFixture::new();
     env.state = state(&Deployment { api_keys: Some(BTreeMap::new()), ..promoted() });
     env.state.version = runyard_state::STATE_VERSION;
     env.set_agent_version("gateway", version);

@@ -35,7 +35,7 @@ fn add_version(env: &mut StateFixture, dataset: &str, text: &str, in_place: Opti
 
 /// Returns a cluster with the versions 1 to 3 of the dataset `d`.
 fn cluster() -> StateFixture {
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.node("n1", &[]);
     for text in ["one", "two", "three"] {
         add_version(&mut env, "d", text, None);

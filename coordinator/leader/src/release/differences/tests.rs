@@ -20,7 +20,7 @@ stages:
 
 /// Returns a state with one run, and a copy of that run with these parameters.
 fn run_with(epochs: &str, unnamed: &str) -> (State, Run) {
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.submit(FILE);
     let mut run = Run::clone(env.state.runs.values().next().expect("a run"));
     let params = [("epochs", epochs), ("unnamed", unnamed)];
@@ -107,7 +107,7 @@ fn pull_request_cannot_pass_off_its_own_default_as_a_trigger_of_the_base() {
 
 #[test]
 fn champion_that_was_given_other_parameters_by_hand_is_not_comparable() {
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.submit(FILE);
     env.mark_as_fork("t-1");
     let mut pull = Run::clone(env.state.runs.values().next().expect("a run"));
@@ -123,7 +123,7 @@ fn champion_that_was_given_other_parameters_by_hand_is_not_comparable() {
 
 #[test]
 fn pull_request_with_the_champions_parameters_is_comparable_whatever_the_default() {
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.submit(FILE);
     env.mark_as_fork("t-1");
     let mut pull = Run::clone(env.state.runs.values().next().expect("a run"));

@@ -24,7 +24,7 @@ stages:
 ";
 
 fn forecast(pipeline: &str, base: &str, is_release_branch: bool) -> String {
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.submit(pipeline);
     let name = "p-1".parse().expect("a name");
     let run = env.state.run(&ProjectName::default_project(), &name).expect("the run");
@@ -80,7 +80,7 @@ fn server_counts_as_evaluated_unless_its_evaluation_has_ended_without_starting()
         Vec::from_iter(merge.evaluated_servers().map(|stage| stage.name.to_string()))
     };
 
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.submit(&pipeline);
     assert_eq!(evaluated(&env), ["serve"], "it may still start");
 

@@ -53,7 +53,7 @@ fn evaluate(env: &mut StateFixture, name: &str) -> (WorkerSpec, CacheKeyInputs) 
 
 /// Evaluates `m-1` with the `first` file, and `m-2` with another server. Returns their cache keys.
 fn two_runs(first: &str) -> (StateFixture, [CacheKeyInputs; 2]) {
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.node("n1", &[]);
     env.model();
     let second = PIPELINE.replace("first", "second");

@@ -14,7 +14,7 @@ const TRAIN: &str = "p-1/train";
 
 /// Returns a cluster with a queued stage that has these `keys`, and a node without an end time.
 fn cluster(keys: &str) -> StateFixture {
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.node("n1", &[]);
     env.submit(&format!("version: 3\nname: p\nstages:\n  train: {{ run: x, retry: 0, {keys} }}\n"));
     env.queue(TRAIN, Vec::new());

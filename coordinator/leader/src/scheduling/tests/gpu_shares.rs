@@ -10,7 +10,6 @@ use crate::scheduling::placement::{cluster_snapshot, without_allocations, withou
 /// Returns a node whose only device is shared by `s-1/a` with 0.5 and `s-1/b` with 20 of 80 GiB.
 fn shared() -> (StateFixture, AttemptKey) {
     let mut env = StateFixture::new();
-    env.state.version = runyard_state::STATE_VERSION;
     env.node("n1", &[]);
     env.devices("n1", 1);
     env.submit(

@@ -30,7 +30,7 @@ fn root(content: &str) -> String {
 
 /// Returns a cluster whose nodes `n1`, `n2` and so on have these numbers of GPUs.
 fn cluster(gpus: &[u32]) -> (StateFixture, LeaderSoftState) {
-    let (mut env, soft_state) = (StateFixture::finalized(), LeaderSoftState::new());
+    let (mut env, soft_state) = (StateFixture::new(), LeaderSoftState::new());
     for (count, number) in gpus.iter().zip(1..) {
         let name = format!("n{number}");
         env.node(&name, &[]);

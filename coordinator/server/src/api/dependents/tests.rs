@@ -25,7 +25,7 @@ fn with_trigger() -> StateFixture {
 
 /// Like [`with_trigger`], with `text` as the trigger's stored file.
 fn with_stored_trigger(text: &str) -> StateFixture {
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.submitter(Role::Operator, false);
     let pipeline = runyard_pipeline::parse("runyard.yaml", PIPELINE).expect("valid").pipeline;
     let declaration = TriggerDeclaration::from_pipeline(&pipeline).expect("a trigger");

@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn ended_task_lacks_points_until_its_last_upload() {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.submit("version: 3\nname: t\nstages: { a: { run: x } }\n");
         env.queue("t-1/a", Vec::new());

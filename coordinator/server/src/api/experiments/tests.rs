@@ -84,7 +84,7 @@ fn restore(env: &mut StateFixture, run: &str, producer: &str) {
 async fn server(stop: &CancellationToken) -> TestServer {
     let dir = tempfile::tempdir().expect("a folder");
     let store = BlobStore::open(dir.path().join("blobs")).expect("a store");
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.node("n1", &[]);
     train(&mut env, &store, "t-1", 0.5);
     train(&mut env, &store, "t-2", 0.25);
@@ -164,7 +164,7 @@ async fn archived_and_cached_runs_have_curves_and_the_others_a_note_and_last_val
 async fn cached_task_waits_for_its_producers_upload_or_says_that_it_is_missing() {
     let dir = tempfile::tempdir().expect("a folder");
     let store = BlobStore::open(dir.path().join("blobs")).expect("a store");
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.node("n1", &[]);
     train_without_upload(&mut env, &store, "t-1", 0.5);
     restore(&mut env, "t-2", "t-1");

@@ -227,7 +227,7 @@ mod tests {
 
     #[test]
     fn only_going_forward_warns_of_the_lost_fallback() {
-        let mut env = with_three_revisions(StateFixture::finalized());
+        let mut env = with_three_revisions(StateFixture::new());
 
         assert_eq!(roll_back(&mut env, Some(1)), None);
         assert_eq!(roll_back(&mut env, Some(3)), None, "this undoes the rollback");

@@ -235,7 +235,7 @@ mod tests {
 
     #[test]
     fn comparison_names_the_version_that_a_moved_alias_gave() {
-        let mut env = runyard_test_state::StateFixture::finalized();
+        let mut env = runyard_test_state::StateFixture::new();
         env.node("n1", &[]);
         let [original, again] = [1, 2].map(|number| {
             env.submit("version: 3\nname: t\nstages:\n  train: { run: x }\n");

@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn expired_logged_model_is_said_to_remain_in_mlflow() {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.submit("version: 3\nname: t\nstages: { a: { run: x, outputs: { rows: out } } }\n");
         env.work("t-1/a", "n1", "rows");

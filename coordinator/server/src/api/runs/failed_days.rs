@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn consecutive_days_with_the_same_parameters_share_a_command() {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         let project = ProjectName::default_project();
         let file =
             "version: 3\nname: t\nparams: { day: unset, note: x }\nstages: { a: { run: x } }\n";

@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn models_and_mounts_that_a_later_stage_lacks_are_named() {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.node("n1", &["/nas"]);
         let first = format!("{MARGIN}, against: {{ model: m@live, if-none: absolute }}, {PROMOTE}");
         let later = |model: &str, mount: &str| {
@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn missing_anchor_and_alias_of_another_pipeline_are_named() {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.model();
         let (key, model) = env.state.models.first().expect("a model");
         let (key, mut model) = (key.clone(), runyard_state::entity::Model::clone(model));

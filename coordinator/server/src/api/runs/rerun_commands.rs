@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn reuse_command_starts_at_the_evaluation_of_a_gate_without_a_verdict() {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.submit(
             "version: 3
@@ -178,7 +178,7 @@ stages:
 
     #[test]
     fn reuse_command_starts_at_a_failed_evaluation_and_names_its_first_seed() {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.submit(
             "version: 3
@@ -202,7 +202,7 @@ stages:
 
     #[test]
     fn resume_command_repeats_the_parameters_and_limits_of_the_run() {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         let file = "version: 3\nname: t\nparams: { lr: 0.1, note: x }\nstages: { a: { run: x } }\n";
         env.submit_with(file, |run| {
             run.params = [("lr", "0.1"), ("note", "a b")].map(|(a, b)| (a.into(), b.into())).into();

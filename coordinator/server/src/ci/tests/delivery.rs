@@ -156,7 +156,7 @@ triggers: { dataset: [clicks] }
 notify: { url: CHAT, events: [run-failed] }
 stages: { train: { run: train | tee log, args: flags } }
 ";
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     let converted = runyard_test_state::pipeline(&STORED.replace(" | tee log", ""));
     let declaration = TriggerDeclaration::from_pipeline(&converted).expect("a trigger");
     let file =

@@ -196,7 +196,7 @@ async fn result_without_a_record_is_made_again_if_its_stage_may_have_read_a_chan
 
 #[test]
 fn drafts_of_all_tasks_of_a_run_share_a_limit() {
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.node("n1", &[]);
     let stage = format!("{{ run: x, matrix: {{ axes: {{ n: {:?} }} }} }}", Vec::from_iter(0..11));
     env.submit(&format!("version: 3\nname: p\nstages:\n  a: {stage}\n"));
@@ -220,7 +220,7 @@ fn drafts_of_all_tasks_of_a_run_share_a_limit() {
 #[test]
 fn drafts_of_a_sibling_are_seen_only_by_its_own_seed() {
     for may_promote in [true, false] {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         env.node("n1", &[]);
         env.submit("version: 3\nname: p\nstages:\n  a: { run: x, seeds: 3 }\n");
         if !may_promote {

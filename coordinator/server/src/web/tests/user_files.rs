@@ -24,7 +24,7 @@ async fn server_with(files: &[(String, Vec<u8>)]) -> TestServer {
     }
     let tree = builder.finish().expect("a tree");
     chunks.extend(tree.chunks);
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.node("n1", &[]);
     env.submit("version: 3\nname: one\nstages: { a: { run: x }, b: { run: x } }\n");
     env.queue("one-1/a", Vec::new());
@@ -125,7 +125,7 @@ async fn tree_is_served_by_its_digest_only_in_its_own_project() {
 
 #[tokio::test]
 async fn downloaded_log_says_that_its_node_is_not_connected() {
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.node("n1", &[]);
     env.submit("version: 3\nname: one\nstages: { a: { run: x } }\n");
     env.queue("one-1/a", Vec::new());

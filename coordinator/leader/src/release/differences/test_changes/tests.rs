@@ -62,7 +62,7 @@ fn change_counts_for_the_helpers_the_producers_or_the_rest_of_the_test() {
         ("prep/raw.csv", unchanged, ("", "", true)),
         ("score.py", unchanged, ("", "", true)),
     ] {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         for (file, edited) in [(PIPELINE, ""), (&PIPELINE.replace(old, new), edited_file)] {
             env.submit_with(file, |run| {
                 run.code_root = Some(Digest::of(edited.as_bytes()));

@@ -46,7 +46,7 @@ async fn runs_are_compared_with_the_first_also_if_it_is_archived_or_their_code_i
     let new = store_code(&store, &new);
     drop(store);
 
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     env.node("n1", &["/nas"]);
     submit(&mut env, old, "1");
     env.work("t-1/train", "n1", "out");

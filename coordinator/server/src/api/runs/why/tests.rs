@@ -37,7 +37,7 @@ fn deploying_run_fixture(devices: u32) -> StateFixture {
 #[test]
 fn retry_is_not_suggested_for_files_that_a_dataset_version_may_lack() {
     for (include, next) in [(", include: [monday/]", "describe"), ("", "retry")] {
-        let mut env = StateFixture::finalized();
+        let mut env = StateFixture::new();
         let root = runyard_types::Digest::of(b"rows");
         env.ok(Command::AddDatasetVersion(Box::new(runyard_state::AddDatasetVersion {
             project: task("t-1/a").project,
@@ -358,7 +358,7 @@ fn failing_store_is_named_for_unfinished_tasks() {
 
 #[test]
 fn broken_engine_is_named_for_a_task_with_an_image_and_in_the_nodes_health() {
-    let mut env = StateFixture::finalized();
+    let mut env = StateFixture::new();
     let fault = runyard_types::NodeFault::ContainerEngine.reason("podman: no cgroups");
     for mut command in runyard_test_state::node("n1", &[]) {
         if let Command::NodeHello(hello) = &mut command {
