@@ -49,7 +49,7 @@ pub enum JoinClusterError {
          move-blobs DIR` moves them to a directory or an s3:// location that all coordinators will share"
     )]
     Standalone,
-    #[error("the cluster sent no valid encryption key; upgrade its coordinators to {VERSION}")]
+    #[error("the cluster sent no valid encryption key")]
     NoKey,
 }
 

@@ -300,6 +300,9 @@ fn join_error(error: JoinClusterError) -> CliError {
         JoinClusterError::Standalone => {
             (CliErrorKind::Conflict, "nothing was changed, and the token is still valid")
         }
+        JoinClusterError::NoKey => {
+            (CliErrorKind::Conflict, "upgrade the cluster, then join with a new token")
+        }
     };
     CliError::new(kind, error.to_string()).help(help)
 }
