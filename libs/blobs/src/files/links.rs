@@ -29,7 +29,7 @@ pub(super) fn resolve(
     for link in links {
         match relative_target(&root, link) {
             Ok(target) => drop(targets.insert(link.as_str(), target)),
-            Err(reason) => listing.skip_symlink(link, reason),
+            Err(reason) => listing.skip(link, reason),
         }
     }
 
@@ -44,7 +44,7 @@ pub(super) fn resolve(
         let copies_before = resolver.listing.symlink_copies.len();
         resolver.copy(link, target)?;
         if resolver.listing.symlink_copies.len() == copies_before {
-            resolver.listing.skip_symlink(link, "a symlink to an excluded path");
+            resolver.listing.skip(link, "a symlink to an excluded path");
         }
     }
     Ok(())

@@ -46,7 +46,6 @@ impl ScannedFile {
 pub struct SkippedEntry {
     pub path: String,
     pub reason: &'static str,
-    pub is_symlink: bool,
 }
 
 /// The entries that `exclude` patterns left out of a listing. A directory counts once.
@@ -158,11 +157,7 @@ impl FileListing {
     }
 
     pub(super) fn skip(&mut self, path: &(impl ToString + ?Sized), reason: &'static str) {
-        self.skipped.push(SkippedEntry { path: path.to_string(), reason, is_symlink: false });
-    }
-
-    pub(super) fn skip_symlink(&mut self, path: &(impl ToString + ?Sized), reason: &'static str) {
-        self.skipped.push(SkippedEntry { path: path.to_string(), reason, is_symlink: true });
+        self.skipped.push(SkippedEntry { path: path.to_string(), reason });
     }
 
     /// Checks the number of entries, plus the `extra_entries` that were only visited, against the

@@ -93,7 +93,7 @@ pub fn scan_user_path_excluding(
 
     links::resolve(&mut listing, &resolved, &links, &limits)?;
     match listing.skipped.pop() {
-        Some(SkippedEntry { path, reason, .. }) => scan_hub_snapshot(&resolved, limits, options)
+        Some(SkippedEntry { path, reason }) => scan_hub_snapshot(&resolved, limits, options)
             .ok_or(FileError::NotRegularFile { path, kind: reason }),
         None => Ok(listing),
     }
