@@ -1,7 +1,8 @@
 //! Sends a request to one replica: gRPC over HTTP/2, and everything else over HTTP/1.1.
 //!
-//! The HTTP/1.1 client is the gateway's own. It works in the request's task, where hyper's needs a
-//! second task and channels.
+//! The HTTP/1.1 client is the gateway's own. It is faster than hyper's only for large bodies; see
+//! `docs/benchmarks.md`. Unlike hyper's, it waits for `100 Continue`, and asks the kernel whether an
+//! idle connection is open before it sends a request that cannot be repeated.
 //!
 //! An *attempt* here is one try of a request. Its *observation* is what it adds to the statistics
 //! that decide a rollback.

@@ -1,4 +1,6 @@
 //! Splits delimited text into records, and notices quotes that do not follow CSV's rules.
+//!
+//! `csv-core` is slower, and reports neither a stray quote nor whether a cell was quoted.
 
 use std::ops::Range;
 
