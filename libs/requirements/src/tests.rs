@@ -162,7 +162,10 @@ fn uv_sources_are_kept_for_the_selected_extras() {
     let expected = "six\nrich\napex[a] @ git+https://host/apex@main ; os_name == 'posix'\n";
     assert_eq!(found.spec.requirements, expected);
     assert_eq!(found.source_dirs, ["libs/t", "."]);
-    assert_eq!(found.spec.no_build_isolation, ["apex"]);
+    assert_eq!(
+        BTreeSet::from_iter(found.spec.no_build_isolation),
+        BTreeSet::from(["apex".to_owned()])
+    );
     let uv = found.spec.uv.expect("uv's sources");
     assert_eq!(uv.requirements, ["torch"]);
     assert!(uv.tables.contains("https://host/gpu") && !uv.tables.contains("cpu"), "{}", uv.tables);

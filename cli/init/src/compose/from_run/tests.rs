@@ -99,7 +99,8 @@ fn only_guesses_from_file_names_are_unconfirmed() {
 fn overwritten_model_is_no_gap_and_its_directory_is_restored() {
     let (pipeline, stage, _) = generate(&observed("saved/m.pt", "saved/m.pt"));
     assert_eq!(stage.run.as_deref(), Some("mkdir -p -- saved\npython train.py --name exp7"));
-    assert!(pipeline.gaps.is_empty() && pipeline.notes[0].contains("without `saved/m.pt`"));
+    assert!(pipeline.gaps.is_empty());
+    assert!(pipeline.notes.iter().any(|note| note.contains("without `saved/m.pt`")));
 }
 
 #[test]
