@@ -1,5 +1,6 @@
 version: 3
 name: tiny
+ignore-warnings: [RY0515]
 defaults: { resources: { cpu: 0.1 } }
 stages:
   train:

@@ -21,6 +21,7 @@ stages:
     evaluates: { model: train.model }
     run: python eval.py --model "$RUNYARD_INPUT_MODEL"
     results: rows.csv
+    test: { files: [eval.py] }
 
   gate:
     gate:

@@ -46,7 +46,7 @@ fn unique_values_and_drift_are_parsed() {
         ignore: vec!["id".into()],
         row_ratio: ValueRange { min: Some(CheckLimit(0.0)), max: Some(CheckLimit(3.0)) },
         on_fail: OnFail::Warn,
-        rejects_rare_classes: false,
+        rejects_rare_classes: true,
     };
     assert_eq!(drift, expected);
     assert_eq!(drift.against.expect("it is named").to_string(), "model://m@2");

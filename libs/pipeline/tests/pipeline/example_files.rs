@@ -12,12 +12,13 @@ const CHURN: &str = include_str!("../files/churn.yaml");
 const DIGITS: &str = include_str!("../files/digits.yaml");
 
 #[test]
-fn churn_example_parses_with_two_warnings() {
+fn churn_example_parses_with_three_warnings() {
     assert_eq!(
         accepted(CHURN).warnings.iter().map(|it| it.code.as_str()).collect::<Vec<_>>(),
         [
             "RY0501", // warning: no command uses epochs
             "RY0506", // warning: no stage uses HF_TOKEN
+            "RY0515", // warning: the evaluation has no `test`
         ]
     );
 }

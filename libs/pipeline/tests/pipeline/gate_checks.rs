@@ -10,7 +10,7 @@ const ANCHORED: &str = "against: { model: m@c, anchor: { model: m@3, margin: 2pt
 fn file(results: &str, keys: &str, checks: &[&str]) -> String {
     let checks = checks.iter().enumerate().map(|(i, check)| format!("c{i}: {{ metric: {check} }}"));
     with_stages(&format!(
-        "  train: {{ run: x, outputs: {{ model: out }} }}\n  eval: {{ run: x, cache: false, evaluates: {{ model: train.model }}, results: {results} }}\n  gate: {{ gate: {{ results: eval, {keys}, checks: {{ {} }} }} }}\n",
+        "  train: {{ run: x, outputs: {{ model: out }} }}\n  eval: {{ run: x, cache: false, evaluates: {{ model: train.model }}, results: {results}, test: {{ files: s.py }} }}\n  gate: {{ gate: {{ results: eval, {keys}, checks: {{ {} }} }} }}\n",
         checks.collect::<Vec<_>>().join(", ")
     ))
 }

@@ -7,7 +7,7 @@ use crate::common::{
 use runyard_pipeline::{Missing, OnFail, StageKind};
 use runyard_types::DurationMs;
 
-const EVALUATED: &str = "  train: { run: x, outputs: { model: out, other: o2 } }\n  eval: { run: x, evaluates: { model: train.model }, results: r.csv }\n";
+const EVALUATED: &str = "  train: { run: x, outputs: { model: out, other: o2 } }\n  eval: { run: x, evaluates: { model: train.model }, results: r.csv, test: { files: s.py } }\n";
 
 fn gate(block: &str) -> String {
     with_stages(&format!("{EVALUATED}  gate: {{ gate: {{ {block} }} }}\n"))
@@ -98,10 +98,11 @@ fn results_key_parses_files_and_options() {
 }
 
 #[test]
-fn deployment_keys_of_the_first_release_need_no_serving_options() {
+fn basic_deployment_keys_change_no_serving_option() {
+    let defaults = parsed_deploy(&deploy("")).options;
     let parsed = |lines: &str| {
         let deploy = parsed_deploy(&deploy(lines));
-        assert!(deploy.options.is_default(), "{lines}");
+        assert_eq!(deploy.options, defaults, "{lines}");
         deploy
     };
     assert_eq!(parsed("rollout: { steps: [], hold: 1m }").canary, None);

@@ -10,7 +10,7 @@ params:
   plots: { type: int, default: 9 }
 stages:
   train: { run: fit $RUNYARD_PARAM_EPOCHS, outputs: { model: { path: out, type: model } } }
-  eval: { evaluates: { model: train.model }, run: score $RUNYARD_PARAM_PLOTS, results: rows.csv }
+  eval: { evaluates: { model: train.model }, run: score $RUNYARD_PARAM_PLOTS, results: rows.csv, test: { files: s.py } }
   gate:
     gate:
       results: eval

@@ -54,7 +54,7 @@ fn each_strategy_becomes_a_list_of_steps() {
 
 #[test]
 fn watch_takes_switches_and_maps() {
-    assert!(options("watch: { latency: false }").is_default());
+    assert_eq!(options("watch: { latency: false }"), options(""));
     let parsed = options(
         "watch: { latency: { quantile: 50%, tolerance: 150% }, first-byte: true, \
          feedback: { tolerance: 0% }, fields: [label, { path: scores.0, tolerance: 10% }], \

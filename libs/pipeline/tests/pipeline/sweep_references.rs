@@ -30,7 +30,7 @@ fn error(stages: &str) -> String {
 
 fn gated(evaluates: &str, promote: &str) -> String {
     format!(
-        "  eval: {{ run: x, evaluates: {{ model: {evaluates} }} }}
+        "  eval: {{ run: x, evaluates: {{ model: {evaluates} }}, test: {{ files: s.py }} }}
   gate:
     gate:
       results: eval
