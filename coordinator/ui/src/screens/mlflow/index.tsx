@@ -34,7 +34,7 @@ export function MlflowScreen({ id }: { id: string }) {
   if (id) return <MlflowRun id={id} />;
   const empty = (
     <EmptyState title="No MLflow runs yet">
-      Stages of a version 2 pipeline log here without any setup. On your own machine, set <code>MLFLOW_TRACKING_URI</code> to{" "}
+      Stages and commands log here without any setup. On your own machine, set <code>MLFLOW_TRACKING_URI</code> to{" "}
       <code>{location.origin}/mlflow/{currentProject()}</code>, <code>MLFLOW_TRACKING_TOKEN</code> to the output of <code>runyard token mlflow</code>,
       and <code>MLFLOW_TRACKING_SERVER_CERT_PATH</code> to the cluster's CA certificate.
     </EmptyState>
