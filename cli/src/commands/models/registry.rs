@@ -277,7 +277,8 @@ mod tests {
         let version =
             |version, outdated| v1::ModelVersion { version, outdated, ..Default::default() };
         let versions = vec![version(1, false), version(2, true)];
-        let model = v1::Model { name: "churn".into(), versions, ..Default::default() };
+        let model =
+            v1::Model { name: "churn".into(), versions, versions_total: 2, ..Default::default() };
         let options = RenderOptions { now_ms: 0, wide: false, width: None, color: false };
 
         let list = v1::Model::table(std::slice::from_ref(&model), &options).csv();

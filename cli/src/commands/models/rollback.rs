@@ -131,6 +131,7 @@ mod tests {
     fn deployment(serving: u32, revisions: &[(u32, &str)]) -> v1::Deployment {
         let revision = |(number, state): &(u32, &str)| v1::Revision {
             number: *number,
+            model: "shop".into(),
             model_version: 1,
             commit: "0123456789abcdef".into(),
             state: (*state).to_owned(),

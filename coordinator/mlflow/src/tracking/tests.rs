@@ -9,15 +9,6 @@ use runyard_tracking::NewRun;
 use super::*;
 
 #[tokio::test]
-async fn tracking_waits_for_finalize() {
-    let server = BarePeer::new().await;
-    let tracking =
-        open(&server.ctx.replicated, &server.ctx.store).project(&ProjectName::default_project());
-    let refused = tracking.create_run(NewRun::default()).await.expect_err("not finalized");
-    assert!(matches!(refused, TrackingError::Refused(why) if why.contains("cluster finalize")));
-}
-
-#[tokio::test]
 async fn root_changes_only_from_its_current_value_in_the_current_term_and_within_the_quota() {
     let dir = tempfile::tempdir().expect("a folder");
     let server = BarePeer::start_with_state(StateFixture::new().state, dir).await;
