@@ -242,7 +242,8 @@ mod tests {
 
     use super::*;
 
-    const PIPELINE: &str = "version: 3
+    /// A stored run that resolved the alias for each task, so that only the task records the version.
+    const PIPELINE: &str = "version: 1
 name: digits
 params: { rate: 0.1, suite: all }
 stages:

@@ -324,8 +324,9 @@ mod tests {
 
     use super::*;
 
+    /// A stored run whose parts the state pairs by name. `gang_parts` tests the leader's pairing.
     const GANG: &str =
-        "version: 3\nname: g\nstages: { a: { run: x, nodes: 2, checkpoint: { keep: 1 } } }\n";
+        "version: 1\nname: g\nstages: { a: { run: x, nodes: 2, checkpoint: { keep: 1 } } }\n";
 
     fn saved(rank: u32, step: &str, saved_ms: u64) -> SavedCheckpoint {
         let root = Digest::of(format!("{rank} {step}").as_bytes()).to_string();

@@ -25,9 +25,8 @@ use crate::testing::TestServer;
 
 const LONG: Duration = Duration::from_secs(60);
 
-const READS: &str =
-    "version: 3\nname: read\nstages:\n  a: { run: 'true', inputs: { data: 'mount:/data/rows' } }\n";
-const READS_BYTES: &str = "version: 3\nname: read\nstages:\n  a: { run: 'true', inputs: { data: { from: 'mount:/data/rows', digest: true } } }\n";
+const READS: &str = "version: 3\nname: read\nstages:\n  a: { run: 'true', cache: true, inputs: { data: 'mount:/data/rows' } }\n";
+const READS_BYTES: &str = "version: 3\nname: read\nstages:\n  a: { run: 'true', cache: true, inputs: { data: { from: 'mount:/data/rows', digest: true } } }\n";
 
 const IN_IMAGE: &str =
     "version: 3\nname: read\nstages:\n  a: { run: 'true', image: 'python:3.12' }\n";

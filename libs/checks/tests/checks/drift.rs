@@ -220,7 +220,13 @@ fn rare_class_that_vanishes_is_a_warning_which_notes_on_many_files_do_not_displa
         (name.as_str(), csv("label,other", 200, |_| "0,0".into()) + &",\n".repeat(empty_rows))
     });
 
-    let report = check_drift(&old, &shards.collect::<Vec<_>>(), "{ drift: true }");
+    // As in a stored run of file version 1 or 2. Otherwise the class fails the check.
+    let mut checks = parse_checks("{ drift: true }");
+    checks[0].drift.as_mut().expect("a drift check").rejects_rare_classes = false;
+    let (old, new) = (write_files(&old), write_files(&shards.collect::<Vec<_>>()));
+    let reference = DriftReference { label: "d@1".into(), path: old.path().to_owned() };
+
+    let report = run_checks(new.path(), &checks, &BTreeMap::from([(0, reference)]));
     assert!(report.failures.is_empty() && report.warnings.len() == 10, "{report:?}");
     assert!(report.warnings[0].starts_with("only one value is left in `label`"), "{report:?}");
 }

@@ -135,6 +135,7 @@ fn every_stored_digest_is_a_root_or_listed_as_none() {
         "coordinator/state/src/entity",
         "coordinator/state/src/event",
         "coordinator/state/src/state.rs",
+        "libs/pipeline-model/src",
         "libs/pipeline/src",
     ] {
         scan(&workspace.join(path), &mut fields);

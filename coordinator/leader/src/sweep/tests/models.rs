@@ -41,8 +41,10 @@ impl SweepCluster {
 #[test]
 fn all_trials_get_the_model_that_the_sweep_began_with() {
     let inputs = "    inputs: { base: 'model://digits@champion' }\n";
-    let mut it =
-        SweepCluster::unsettled(&file(&format!("{RANDOM}, trials: 2, parallel: 1"), inputs));
+    // A stored run of version 1 has not pinned its models at the submission.
+    let text = file(&format!("{RANDOM}, trials: 2, parallel: 1"), inputs)
+        .replace("version: 3", "version: 1");
+    let mut it = SweepCluster::unsettled(&text);
     it.env.model();
     it.set_champion("old");
     while it.resolve() || it.next_step().map(|step| it.env.ok(step)).is_some() {}

@@ -75,7 +75,7 @@ fn worker_gets_the_trials_values_as_parameters_and_its_rungs() {
 
 #[test]
 fn unfinalized_cluster_refuses_a_sweep() {
-    let text = file(&format!("{RANDOM}, trials: 2"), "");
+    let text = file(&format!("{RANDOM}, trials: 2"), "").replace("version: 3", "version: 1");
     let refusal = State::default()
         .check_version_allows(&submission(&text, Uid::parse(&"0".repeat(26)).expect("a key")));
     let refusal = refusal.expect_err("version 1").to_string();
