@@ -5,9 +5,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use runyard_state::entity::{AliasMove, Model, ModelVersion};
-use runyard_state::{AdvanceRevision, Deploy, Rollback, SetAlias, check_invariants};
+use runyard_state::{
+    AdvanceRevision, Deploy, Placement, ReportWorkers, Rollback, SetAlias, WorkerPlacement,
+    WorkerStep, check_invariants,
+};
 use runyard_testkit::case_count;
-use runyard_types::ModelName;
+use runyard_types::{AttemptKey, ModelName, WorkerKey};
 
 use super::*;
 use crate::deploy::follow_alias_command;
@@ -67,13 +70,13 @@ impl DeployFixture {
     /// Applies a command and checks the invariants. Rejections are ignored: they only mean that the
     /// command was outdated.
     fn apply(&mut self, command: Command) {
+        self.apply_after(STEP_MS, command);
+    }
+
+    fn apply_after(&mut self, ms: u64, command: Command) {
         self.index += 1;
         let wall = TimestampMs(1_767_225_600_000 + self.index * STEP_MS);
-        drop(self.state.apply(
-            self.index,
-            EntryTimestamp { wall, delta: DurationMs(STEP_MS) },
-            command,
-        ));
+        drop(self.state.apply(self.index, EntryTimestamp { wall, delta: DurationMs(ms) }, command));
         let violations = check_invariants(&self.state);
         assert!(violations.is_empty(), "{violations:#?}");
     }
@@ -121,6 +124,7 @@ impl DeployFixture {
         alias.moves.push(AliasMove { version: version.into(), at, by, by_hand: false });
         let mut spec = revision(version, RevisionState::Starting, 0, 0).spec;
         spec.alias = Some("champion".parse().expect("a name"));
+        spec.resources.cpu = CpuMilli(1);
         let deployment = self.now();
         self.apply(Command::Deploy(Box::new(Deploy {
             project: deployment.project.clone(),
@@ -150,8 +154,24 @@ impl DeployFixture {
         }
     }
 
-    /// Runs one round: the gateways report, and the leader applies the commands that are due.
+    /// Places and starts the queued replicas, which takes no time.
+    fn start_replicas(&mut self) {
+        let queued: Vec<_> = self.state.queued_tasks.iter().cloned().collect();
+        for task in queued {
+            let workers = vec![WorkerPlacement { node: gateway(), devices: Vec::new() }];
+            let placement = Placement { task: task.clone(), workers, predecessor: None };
+            self.apply_after(0, Command::Place(vec![placement]));
+
+            let number = self.state.tasks[&task].newest_attempt_number();
+            let worker = WorkerKey { attempt: AttemptKey { task, number }, rank: 0 };
+            let items = vec![(worker, WorkerStep::Running { port: 4_000 })];
+            self.apply_after(0, Command::ReportWorkers(ReportWorkers { node: gateway(), items }));
+        }
+    }
+
+    /// Runs one round: replicas start, the gateways report, and the leader applies the commands that are due.
     fn pass(&mut self) {
+        self.start_replicas();
         let deployment = self.now();
         let mut commands = Vec::from_iter(follow_alias_command(
             &crate::release::NoSnapshots,
