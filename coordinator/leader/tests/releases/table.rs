@@ -217,7 +217,7 @@ const ALARM: [Cell; 6] = [
     }),
     ("alias returns", |cluster| cluster.train("b").raise_alarm().has_live(1)),
     ("exempt", |cluster| cluster.train("b").train("c").push_readme().raise_alarm().has_live(2)),
-    ("pins, or in an older file keeps the sources out", |cluster| {
+    ("pins, or for a stored older file keeps the sources out", |cluster| {
         cluster.is_training_repeatable = false;
         cluster.train("b").raise_alarm().push_readme().has_history("live rolled_back waiting")
     }),
@@ -236,7 +236,7 @@ const ROLLBACK: [Cell; 6] = [
     }),
     ("alias returns", |cluster| cluster.train("b").roll_back().has_live(1)),
     ("exempt", |cluster| cluster.train("b").train("c").roll_back().roll_back().has_live(1)),
-    ("pins, or in an older file keeps the sources out", |cluster| {
+    ("pins, or for a stored older file keeps the sources out", |cluster| {
         cluster.is_training_repeatable = false;
         cluster.train("b").roll_back().push_readme().has_live(1);
         cluster.train("fixed").has_history("replaced rolled_back superseded live")
