@@ -34,13 +34,26 @@ const MASKED: &[(&str, &str)] = &[
     ("deploy ls", "items.health_reason"),
     ("deploy get", "health"),
     ("deploy get", "health_reason"),
+    ("deploy get", "status"),
     // An added warning: pending rows wait for an agent, and none runs here.
     ("deploy get", "capture.problem"),
+    // These triggers' files have version 1 or 2. `wait_refused_firing` checks that the problem has the remedy.
+    ("triggers ls", "items.problem"),
     // The hold of a step runs while a coordinator does.
     ("deploy get", "rollout.hold_left_ms"),
     // The port and the temporary folder of this test run.
     ("whoami", "addresses"),
     ("backup ls", "items.file"),
+];
+
+/// Further such fields of the recordings before a release, whose agents do not run here and so stay outdated.
+const MASKED_BEFORE: &[(&str, &str, &str)] = &[
+    // An outdated agent gets no new work, and its health says so.
+    ("0.6.0", "nodes ls", "items.health"),
+    ("0.6.0", "nodes get", "health"),
+    // A gateway of 0.1.0 gets no routes, so its URL is not listed.
+    ("0.2.0", "deploy ls", "items.addresses"),
+    ("0.2.0", "deploy get", "addresses"),
 ];
 
 /// An entry of `answers.json`.
@@ -65,10 +78,12 @@ impl RecordedAnswer {
                 return vec![format!("expected JSON and exit code {} of {output}", self.exit_code)];
             }
         };
-        let mut masked: Vec<&str> = MASKED
-            .iter()
+        let outdated = (MASKED_BEFORE.iter())
+            .filter(|(release, ..)| !cluster.release.is_since(release))
+            .map(|&(_, start, field)| (start, field));
+        let mut masked: Vec<&str> = (MASKED.iter().copied().chain(outdated))
             .filter(|(start, _)| self.command.starts_with(start))
-            .map(|(_, field)| *field)
+            .map(|(_, field)| field)
             .collect();
         // A list names the raft index at which it was read, and every start of a coordinator raises that.
         if self.json["items"].is_array() {

@@ -10,6 +10,10 @@ use crate::ranker::Ranker;
 pub(crate) fn assert_pinned_test_champions_are_replaced(cluster: &RecordedCluster) {
     in_parallel(["test-snapshot", "test-log"], |project| {
         let ranker = Ranker::new(cluster, project);
+        // The recorder wrote this file after the snapshot's release, so it would change the code.
+        if project == "test-snapshot" && cluster.release.is_since("0.6.0") {
+            fs_err::remove_file(ranker.checkout.join("test.csv")).expect("removed");
+        }
         ranker.cli("run -f ranker-test.yaml --stage eval -d").exits(0);
         ranker.wait_succeeded("ranker-2");
         ranker.assert_cached("ranker-2", &["train", "eval"]);

@@ -48,7 +48,8 @@ fn assert_shim_files_are_collected(cluster: &RecordedCluster) {
 fn assert_deployment_serves(cluster: &RecordedCluster, quality: &str) {
     wait_for("the deployment to answer", TIMEOUT, || {
         let deployment = cluster.json("deploy get churn");
-        let revision = deployment["revisions"].as_array().and_then(|all| all.last());
+        let mut revisions = deployment["revisions"].as_array().into_iter().flatten();
+        let revision = revisions.find(|it| it["number"] == deployment["serving_revision"]);
         if revision.is_none_or(|revision| revision["replicas"][0]["ready"] != true) {
             return Err(deployment.to_string());
         }
