@@ -6,7 +6,7 @@ use crate::common::Group;
 async fn pipe_into_head_fails_with_advice_that_works() {
     let group = Group::start().await;
     let _agent = group.agent("a");
-    let python = "python3 -c 'for n in range(10**6): print(n)'";
+    let python = "python3 -c 'for n in range(2000): print(n, 500 * \"x\")'";
 
     for (name, command, failure) in [
         ("signal", "yes | head -1".to_owned(), Some("exit status 141 (SIGPIPE")),
