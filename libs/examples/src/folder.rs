@@ -245,7 +245,8 @@ fn file_label(reader: &ExampleReader<'_>, path: String) -> Result<Value, Example
     let text = text.ok_or_else(|| {
         ExamplesError::new(format!("the label `{path}` is not UTF-8"), "save it as UTF-8")
     })?;
-    let text = text.trim().replace("\r\n", "\n");
+    // A program that reads a marked file as plain UTF-8 and saves it again doubles the mark.
+    let text = text.trim_start_matches('\u{feff}').trim().replace("\r\n", "\n");
     if text.is_empty() && reader.metric_with_labels().is_some() {
         return Err(ExamplesError::new(format!("the label `{path}` is empty"), "write it there"));
     }

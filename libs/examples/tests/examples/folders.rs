@@ -95,10 +95,12 @@ fn two_folders_pair_their_files_by_name() {
 
 #[test]
 fn text_file_is_the_label_itself_also_in_the_same_folder() {
-    let files = [("in/1.wav", ""), ("in/1.txt", "\u{feff}hello there\r\n")];
-    let outcome =
-        Project::new(&files, &PAIRED.replace("out", "in")).run(SHOW_LABEL).expect("succeeds");
-    assert_eq!((outcome.column("seen"), outcome.notes.len()), (vec!["hello there".into()], 0));
+    for text in ["\u{feff}hello there\r\n", "\u{feff}\u{feff}hello there"] {
+        let files = [("in/1.wav", ""), ("in/1.txt", text)];
+        let outcome =
+            Project::new(&files, &PAIRED.replace("out", "in")).run(SHOW_LABEL).expect("succeeds");
+        assert_eq!((outcome.column("seen"), outcome.notes.len()), (vec!["hello there".into()], 0));
+    }
 }
 
 #[test]
