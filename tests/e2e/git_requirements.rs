@@ -19,6 +19,7 @@ stages:
   first:
     secrets: [LIBRARY]
     python: requirements.txt
+    cache: true
     inputs: { hold: { from: "mount:HOLD", at: hold } }
     run: |
       python -c 'import lib; print("first has", lib.VALUE)'
@@ -27,6 +28,7 @@ stages:
     needs: [first]
     secrets: [LIBRARY]
     python: requirements-second.txt
+    cache: true
     run: python -c 'import lib; print("second has", lib.VALUE)'
 "#;
 

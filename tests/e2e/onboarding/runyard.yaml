@@ -20,7 +20,6 @@ stages:
     run: python eval.py --model "$RUNYARD_INPUT_MODEL"
     inputs: { data: { from: "file:data", at: data } }
     code: [eval.py]
-    results: rows.csv
 
   gate:
     gate:
