@@ -10,8 +10,8 @@ use runyard_proto::agent::{
 };
 use runyard_proto::v1::runs_server::Runs as _;
 use runyard_proto::v1::{PlanResponse, SubmitRequest, WhyRequest};
-use runyard_state::Command;
-use runyard_state::entity::{ResolvedSource, Task, TaskState};
+use runyard_state::entity::{ResolvedSource, Role, Task, TaskState};
+use runyard_state::{Command, Grant, SetUser};
 use runyard_test_state::{node, submission};
 use runyard_testkit::scaled_timeout;
 use runyard_transport::task;
@@ -44,6 +44,10 @@ type AgentReceiver = mpsc::Receiver<Box<ToAgent>>;
 impl LookupFixture {
     async fn new() -> Self {
         let (stage, stop) = (TestServer::new().await, CancellationToken::new());
+        // Tasks are placed only while their run's owner may submit.
+        let grant = Some(Grant { project: None, role: Some(Role::Submitter) });
+        let owner = SetUser { name: "ann".into(), grant, disabled: None, principal: "ada".into() };
+        stage.propose(Command::SetUser(owner)).await;
         runyard_controllers::start(&stage.ctx.controller_context(), &TaskTracker::new(), &stop);
         Self { stage, stop, runs: 0 }
     }
