@@ -190,14 +190,17 @@ fn hugging_face_login_reaches_only_the_runs_that_the_owner_starts() {
     let mut start = user.command("dev --workstation");
     start.env("XDG_CACHE_HOME", cache.path()).env_remove("HF_TOKEN_PATH").env_remove("HF_HOME");
     CliOutput::new("dev".into(), start.output().expect("the binary starts")).exits(0);
+    user.cli("user set bob --role submitter --project default").exits(0);
     let created = user.cli("token create user bob --role submitter -o json").exits(0).json();
-    write_files(user.home.path(), &[("bob.token", created["token"].as_str().expect("a token"))]);
 
     for line in ["run -- sh show.sh", "run"] {
         let own = user.cli(line).exits(0).to_string();
         assert!(own.contains("login=hf_made_up cache=") && own.contains("/frameworks/"), "{own}");
 
-        let other = user.cli(&format!("--token-file ../bob.token {line}")).exits(0).to_string();
+        let mut as_bob = user.command(line);
+        as_bob.env("RUNYARD_TOKEN", created["token"].as_str().expect("a token"));
+        let output = CliOutput::new(line.into(), as_bob.output().expect("the binary starts"));
+        let other = output.exits(0).to_string();
         assert!(other.contains("login= cache="), "{other}");
     }
     user.cli("dev --workstation --stop --yes").exits(0);
