@@ -32,6 +32,7 @@ const MASKED: &[(&str, &str)] = &[
     // Its deployments are then down.
     ("deploy ls", "items.health"),
     ("deploy ls", "items.health_reason"),
+    ("deploy ls", "items.status"),
     ("deploy get", "health"),
     ("deploy get", "health_reason"),
     ("deploy get", "status"),
