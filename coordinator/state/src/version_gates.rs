@@ -433,11 +433,6 @@ impl State {
         self.version >= V3
     }
 
-    /// Returns whether replies are cached, which makes retried commands idempotent.
-    pub fn version_caches_command_replies(&self) -> bool {
-        self.version >= V3
-    }
-
     /// Returns whether a failed deploy stage reports which revision serves instead.
     pub(crate) fn version_reports_serving_revision(&self) -> bool {
         self.version >= V3
@@ -552,11 +547,6 @@ impl State {
         self.version >= V6
     }
 
-    /// Returns whether a run can reuse the results of an earlier one.
-    pub fn version_reuses_results(&self) -> bool {
-        self.version >= V6
-    }
-
     /// Returns whether attempts record their exit, and usage the GPU time outside their commands.
     pub(crate) fn version_records_exits(&self) -> bool {
         self.version >= V6
@@ -570,11 +560,6 @@ impl State {
     /// Returns whether releases can be pinned, and aliases rolled back.
     pub fn version_has_pins(&self) -> bool {
         self.version >= V6
-    }
-
-    /// Returns whether findings and alarms record the metric that has fallen.
-    pub fn version_records_fallen_metrics(&self) -> bool {
-        self.version >= V7
     }
 
     /// Returns whether a capture records when labels last came.
@@ -595,16 +580,6 @@ impl State {
     /// Returns whether the rules behind the guarantees in `docs/reference/releases.md` apply.
     pub fn version_keeps_guarantees(&self) -> bool {
         self.version >= V7
-    }
-
-    /// Returns whether the state counts the models that were judged on a test.
-    pub fn version_counts_test_uses(&self) -> bool {
-        self.version >= V8
-    }
-
-    /// Returns whether repositories record what they release, so that experiments are recognized.
-    pub fn version_marks_experiments(&self) -> bool {
-        self.version >= V8
     }
 
     /// Returns whether deploy stages have tiers, and a model must pass against what production serves.

@@ -295,8 +295,7 @@ fn decide_gate(state: &State, key: &TaskKey, turn: &mut StepContext<'_>) -> Opti
         champion_drop: (has_champion_dropped || is_asked)
             .then(|| "a person must decide".to_owned()),
         served,
-        test_use: state
-            .version_counts_test_uses()
+        test_use: (state.version >= 8)
             .then(|| TestUse { model: run.name.number, examples: ExampleSketch([(0, 0)].into()) }),
         promote,
         sources: gate_sources(turn.repository, state, run, stage),

@@ -79,11 +79,7 @@ fn action(state: &State, now: u64, random: &mut SimRng) -> Option<UserOperation>
             let run = run?.name.clone();
             Command::CancelRun(CancelRun { project, run, reason: String::new(), principal })
         }
-        86..90
-            if live < LIVE_MAX
-                && state.version_reuses_results()
-                && run?.state == RunState::Succeeded =>
-        {
+        86..90 if live < LIVE_MAX && state.version >= 6 && run?.state == RunState::Succeeded => {
             let text = research_pipelines::pick(None, random);
             let submission = submission_of(&text, name, now, random.below(1 << 60));
             return Some(UserOperation::Submit(Box::new(reusing(state, run?, submission)?)));

@@ -288,10 +288,7 @@ impl SimServer {
             }
             UserOperation::Submit(submission) => Some(Command::SubmitRun(submission)),
             UserOperation::Change(command) => Some(*command),
-            UserOperation::Once(once) if self.state().version_caches_command_replies() => {
-                Some(Command::Once(once))
-            }
-            UserOperation::Once(once) => Some(once.command),
+            UserOperation::Once(once) => Some(Command::Once(once)),
             UserOperation::SetSecret(setting) => setting.command(self.state()),
         };
         if !self.serves() {

@@ -68,7 +68,7 @@ pub(crate) fn poll(
         let submission = run_of_head();
         let scope = ReleaseScope::of(&submission.pipeline, head);
         commands.extend(handle_push(submission));
-        if state.version_marks_experiments() {
+        if state.version >= 8 {
             let updates =
                 vec![PollUpdate::ReleaseScopes([(PIPELINE_FILE.to_owned(), scope)].into())];
             commands

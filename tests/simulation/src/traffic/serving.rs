@@ -97,7 +97,7 @@ pub(super) fn look_at_traffic(state: &State, random: &mut SimRng) -> Option<Comm
     let basis = state.live_basis(deployment)?;
     let (revision, number) = (basis.revision, deployment.next_look_number());
     let is_drift = random.chance(800);
-    let metric = (!is_drift && state.version_records_fallen_metrics()).then(|| "f1".to_owned());
+    let metric = (!is_drift && state.version >= 7).then(|| "f1".to_owned());
     let finding = LiveFinding { is_drift, reason: "it has changed".to_owned(), metric };
     let capture = state.capture(&deployment.project, &basis.dataset)?;
     let replaced =
