@@ -40,6 +40,8 @@ const CHANGED_BY_PIN: &[&str] = &[
     "describe ranker-3 --project rollback-log",
     "gate show ranker-3 --project rollback-snapshot",
     "gate show ranker-3 --project rollback-log",
+    "releases ranker --project rollback-snapshot",
+    "releases ranker --project rollback-log",
     "events ranker --project rollout",
     "events ranker-3 --project rollback-snapshot",
     "events ranker-3 --project rollback-log",
