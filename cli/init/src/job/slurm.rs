@@ -89,7 +89,10 @@ pub(super) fn convert(root: &Path, command: &str, job: &mut Job) -> Result<Strin
 
     let script = setup::remove_setup(&script, &mut request, job)?;
     request.apply(job)?;
-    Ok(script)
+
+    // The last line may continue into nothing, as it does if its last argument is commented out.
+    let script = script.trim_end();
+    Ok(script.strip_suffix(" \\").unwrap_or(script).to_owned())
 }
 
 /// The options of a job, by their long names.
@@ -138,7 +141,11 @@ impl SlurmRequest {
 
         // Like Slurm, ignore the directives after the first command.
         for directive in header.iter().filter_map(|line| line.strip_prefix("#SBATCH")) {
-            let words = parse(directive).map_err(|cause| format!("in {path}, {cause}"))?.concat();
+            // A directive has quotes and comments, but `--account=<name>` and `a100|h100` are plain text.
+            let directive = ['<', '>', '|', '&']
+                .iter()
+                .fold(directive.to_owned(), |text, sign| text.replace(*sign, &format!("\\{sign}")));
+            let words = parse(&directive).map_err(|cause| format!("in {path}, {cause}"))?.concat();
             if let [unexpected, ..] = read_options(&words, &mut self.options) {
                 return Err(format!(
                     "`{}` in a #SBATCH line of {path} is not an option: correct it",

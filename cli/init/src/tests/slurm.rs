@@ -51,3 +51,12 @@ fn options_of_a_step_and_missing_arguments_of_a_batch_script_are_gaps() {
     let text = generated(&[("job.sh", script)], "sbatch job.sh a").1;
     assert!(text.contains("no arguments for $2:"), "{text}");
 }
+
+#[test]
+fn directives_have_no_shell_operators_and_the_last_line_may_continue() {
+    let script = "#!/bin/sh\n#SBATCH --mail-user=<you@example.org>\n#SBATCH -A <name> -C a100|h100 --gpus=2\n\
+                  python t.py \\\n  # --amp\n";
+    let (parsed, text) = generated(&[("job.sh", script)], "sbatch job.sh");
+    assert_eq!(run_of(&parsed), "python t.py", "{text}");
+    assert!(text.contains("gpu: 2"), "{text}");
+}
