@@ -15,7 +15,7 @@ const REVIEWED: &str = "version: 3
 name: p
 stages:
   build: { run: echo built }
-  review: { needs: build, approval: operator, run: echo ok, matrix: { axes: { n: [1, 2] } } }
+  review: { needs: build, approval: operator, run: echo ok, cache: true, matrix: { axes: { n: [1, 2] } } }
   announce: { needs: review, run: echo done }
   never: { if: 'false', approval: admin, run: echo never }
 ";

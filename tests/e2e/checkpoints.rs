@@ -22,7 +22,7 @@ for one in "$dir"/step-*/step; do
   if [ -e "$one" ] && [ "$(cat "$one")" -gt "$step" ]; then step=$(cat "$one"); fi
 done
 echo "from $step with $(ls "$dir/step-$step" 2> /dev/null | grep -c part) parts"
-case "$RUNYARD_ATTEMPT" in *.1) mkdir "$dir/step-1000"; echo 1000 > "$dir/step-1000/step" ;; esac
+case "$RUNYARD_ATTEMPT" in *.1) mkdir "$dir/tmp-1000"; echo 1000 > "$dir/tmp-1000/step" ;; esac
 save() {
   mkdir "$dir/.new"
   echo "$step" > "$dir/.new/step"
@@ -34,6 +34,7 @@ trap 'asked=yes' USR1
 while [ "$step" -lt 12 ]; do
   step=$((step + 1))
   if [ $((step % ${EVERY:-5})) = 0 ]; then save; fi
+  while [ "$step" = "$PAUSE" ] && [ ! -e hold/continue ]; do sleep 0.1; done
   while [ "$step" = $((7 - 3 * NODE_RANK)) ] && [ ! -e hold/go ]; do
     if [ -n "$asked" ]; then save; echo "left at $step"; exit 9; fi
     sleep 0.1
@@ -219,7 +220,10 @@ fn training_checkpoints_before_timeout_and_resumes_on_retry() {
 #[test]
 fn f41_corrupt_checkpoint_falls_back_to_the_previous_one() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
-    let (run, hold) = submit(&cluster, "    env: { EVERY: 3 }\n");
+    // Without the pause, both saves could become one checkpoint.
+    let (run, hold) = submit(&cluster, "    env: { EVERY: 3, PAUSE: 3 }\n");
+    wait_saved(&cluster, &run, 1, "step-3");
+    fs_err::write(hold.named_in("HOLD/continue"), "").expect("written");
     wait_saved(&cluster, &run, 1, "step-6");
     assert_eq!(rot(&cluster.coordinator_dir(), b"mark-6-"), 1, "it lies there as it is");
     cluster.kill_shim("node-1").expect("it runs");

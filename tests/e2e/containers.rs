@@ -74,7 +74,8 @@ fn stage_behaves_the_same_in_a_container_and_as_a_process() {
             SAME
         )
     };
-    let stages = stage("process", "cache: true") + &stage("container", "image: IMAGE");
+    let stages =
+        stage("process", "cache: true") + &stage("container", "image: IMAGE\n    shell: sh");
     let name = submit(&cluster, "same", &stages);
     let run = cluster.wait_over(&name, OVER);
     assert_eq!(run["state"], "succeeded", "{run}");

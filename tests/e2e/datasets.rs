@@ -307,6 +307,7 @@ name: fit
 stages:
   train:
     run: "true"
+    cache: true
     inputs:
       rows:
         from: dataset://texts

@@ -17,7 +17,7 @@ name: crash
 stages:
   train:
     run: |
-      echo half > out/model.pt; ln -s gone out/last; echo rows > "$RUNYARD_RESULTS/rows.csv"
+      mkdir out; echo half > out/model.pt; ln -s gone out/last; echo rows > "$RUNYARD_RESULTS/rows.csv"
       sleep 0.05; mkdir -p wandb/offline-run-1-a; echo points > wandb/offline-run-1-a/run-a.wandb
       exit 1
     outputs: { model: out }

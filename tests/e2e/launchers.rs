@@ -59,7 +59,7 @@ impl Project {
             stage["resources"]["gpu"] = gpus.into();
         }
         stage["env"]["PATH"] = self.path.as_str().into();
-        let pipeline = json!({ "version": 2, "name": "launched", "stages": { "train": stage } });
+        let pipeline = json!({ "version": 3, "name": "launched", "stages": { "train": stage } });
         write_files(&self.folder, &[("runyard.yaml", &format!("{pipeline:#}"))]);
         self.cluster.cli(&self.folder, &["run", "-d"]).exits(0).stdout.trim().to_owned()
     }

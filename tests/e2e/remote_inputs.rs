@@ -236,6 +236,7 @@ fn in_place_version_whose_data_has_changed_is_an_error_that_names_the_object() {
     let stages = r#"
   train:
     resources: { cpu: 0.1 }
+    cache: true
     inputs:
       bucket: dataset://bucket@1
       disk: { from: "dataset://disk@1", checks: { min-rows: 1 } }

@@ -52,7 +52,7 @@ fn pull_request_that_changes_only_an_imported_gate_runs_and_needs_approval() {
 fn chosen_version_is_pinned_and_changes_neither_the_trigger_nor_other_stages() {
     const STAGES: &str = r#"stages:
   work: { run: 'true', inputs: { data: "dataset://raw@${{ params.v }}" } }
-  other: { run: echo }
+  other: { run: echo, cache: true }
 "#;
     let cluster = shared_cluster();
     let (code, data) = (cluster.folder("code"), cluster.folder("raw"));

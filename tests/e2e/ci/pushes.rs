@@ -75,7 +75,7 @@ fn clean_clone_has_the_same_code_digest_and_shares_the_cache() {
     library.push("main");
     repo.git(&["submodule", "add", "../library.git", "ml/library"]);
     let stage =
-        "    run: ./go.sh\n    inputs: { data: \"file:data\" }\n    outputs: { out: out }\n";
+        "    run: ./go.sh\n    inputs: { data: \"file:data\" }\n    outputs: { out: 'ou[t]' }\n";
     let script = "#!/bin/sh\ncat link \"$RUNYARD_INPUT_DATA/rows\" > out\n";
     write_files(&repo.work, &[("ml/go.sh", script), ("ml/data/rows", "1\n"), ("README", "x")]);
     fs_err::set_permissions(repo.work.join("ml/go.sh"), Permissions::from_mode(0o755))
@@ -104,7 +104,7 @@ fn clean_clone_has_the_same_code_digest_and_shares_the_cache() {
     let run = cluster.cli(&cluster.root().join("laptop/ml"), &["run", "-d"]).exits(0).stdout;
     let manual = ended(&cluster, run.trim(), "succeeded");
     assert!(pushed["code_root"].is_string(), "{pushed}");
-    assert!(pushed["trigger"]["warnings"].to_string().contains("has `out` where"), "{pushed}");
+    assert!(pushed["trigger"]["warnings"].to_string().contains("has `out`, which"), "{pushed}");
     assert_eq!(manual["code_root"], pushed["code_root"]);
     assert_eq!(task(&manual, "work")["cached"], true, "{manual}");
 }

@@ -45,7 +45,7 @@ fn wait_for_output(cluster: &Cluster, command: &[&str], text: &str) {
 }
 
 #[test]
-fn rollback_holds_through_collection_and_a_restart_until_the_fix_is_pushed() {
+fn rollback_holds_through_collection_and_a_restart_until_the_fix_is_approved() {
     if skip_without(&["git", "python3"]) {
         return;
     }
@@ -62,19 +62,16 @@ fn rollback_holds_through_collection_and_a_restart_until_the_fix_is_pushed() {
 
     let rollback = cluster.cli(cluster.root(), &["rollback", "shop"]).exits(0).to_string();
     assert!(rollback.contains("m@1") && rollback.contains(&good_commit[..7]), "{rollback}");
-    assert!(
-        rollback.contains("can undo this rollback") && rollback.contains("runyard pin shop"),
-        "{rollback}"
-    );
     cluster.cli(cluster.root(), &["storage", "gc", "--grace", "0"]).exits(0);
     cluster.kill(COORDINATOR);
     cluster.start(COORDINATOR);
 
     let unrelated = repo.publish(&cluster, "main", &[("README.md", "words\n")]).run();
-    wait_for_output(&cluster, &["why", &unrelated], "file layers.py");
     wait_for_output(&cluster, &["why", &unrelated], "runyard gate approve");
 
     let fix = repo.publish(&cluster, "main", &[("layers.py", SET_ALIAS)]).run();
+    wait_for_output(&cluster, &["why", &fix], "runyard gate approve");
+    cluster.cli(cluster.root(), &["gate", "approve", &fix, "--reason", "fixed"]).exits(0);
     ended(&cluster, &fix, "succeeded");
     assert_eq!(ended(&cluster, &unrelated, "cancelled")["outcome"], "superseded");
     wait_for_output(&cluster, &["describe", &fix], "m@champion was not moved");

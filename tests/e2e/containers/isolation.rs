@@ -172,7 +172,7 @@ fn a_container_gets_the_gpus_of_its_stage_by_cdi() {
     agent.wait().expect("it ends");
     assert_eq!(over["state"], "succeeded", "{over}\n{log}");
     assert_eq!(log.matches("=given").count(), 1, "one of the two: {log}");
-    assert!(log.contains("a node for GPU-"), "{log}");
+    assert!(log.contains("a node for 0"), "{log}");
     // The container inherits the agent's limit, however low it is.
     let own = Command::new("sh").args(["-c", "ulimit -l"]).output().expect("it runs").stdout;
     let own = String::from_utf8_lossy(&own).trim().to_owned();

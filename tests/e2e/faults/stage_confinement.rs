@@ -85,7 +85,8 @@ fn a28_stage_is_isolated_from_its_agent_other_stages_and_other_users() {
     let neighbour = one("neighbour", waits);
     wait_running(&cluster, &neighbour, "a", 1);
     // Search everything reachable: command lines, environment variables and file names.
-    let spies = "cat /proc/[0-9]*/cmdline | tr '\\0' ' '\nenv\ncat /proc/[0-9]*/environ | tr '\\0' '\\n'
+    let spies = "set +e
+cat /proc/[0-9]*/cmdline | tr '\\0' ' '\nenv\ncat /proc/[0-9]*/environ | tr '\\0' '\\n'
 find /tmp /var/tmp /dev/shm /run HOLD/.. -name 'identity.pem' -o -name 'diary-of-a-neighbour' -o -name '*.sock' 2>/dev/null
 echo looked everywhere";
     let spy = one("spy", spies);

@@ -30,6 +30,7 @@ fn replay_stops_a_revision_that_fails_captured_requests_and_reports_changed_answ
     assert!(failed.code != Some(0), "{failed}");
     assert!(failed.to_string().contains("replay failed: 1 of 3 requests"), "{failed}");
 
+    shop.cli(&["unpin", "shop"]).exits(0);
     shop.deploy("two");
     let shown = shop.wait_until("the reports", |it| it["serving_revision"] == 3);
     let [old, broken, new] = [0, 1, 2].map(|index| &shown["revisions"][index]);

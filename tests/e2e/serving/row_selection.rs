@@ -11,6 +11,7 @@ use super::fixture::{Shop, TIMEOUT};
 const FILE: &str = "retrain.runyard.yaml";
 const RETRAIN: &str = r#"version: 3
 name: retrain
+ignore-warnings: [RY0515]
 triggers: { dataset: [{ name: traffic, min-new-labels: 12 }] }
 stages:
   train:

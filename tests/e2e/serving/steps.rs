@@ -126,6 +126,7 @@ fn moved_alias_takes_the_steps_even_after_a_cold_rollback() {
     shop.wait_until("the retirement", |it| it["revisions"][0]["state"] == "retired");
     shop.cli(&["rollback", "shop"]).exits(0);
     shop.wait_until("the restart", |it| it["serving_revision"] == 3);
+    shop.cli(&["unpin", "shop"]).exits(0);
     release("3");
     shop.stop();
 }

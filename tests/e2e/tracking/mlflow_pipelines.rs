@@ -33,7 +33,7 @@ fn stage_runs_again_after_the_alias_that_it_read_has_moved() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let (folder, model) = (cluster.folder("code"), cluster.folder("model"));
     let pipeline = "version: 3\nname: batch\nconcurrency: { group: one }\nstages:\n  \
-                    score: { run: python3 -S stage.py score }\n";
+                    score: { run: python3 -S stage.py score, cache: true }\n";
     write_files(&folder, &[("runyard.yaml", pipeline), ("stage.py", PLAIN_STAGE)]);
     let add_live_version = |weights| {
         write_files(&model, &[("weights", weights)]);
