@@ -416,14 +416,14 @@ impl Agent for Fake {
         &self,
         _request: Request<KeepPlanRequest>,
     ) -> Result<Response<KeepPlan>, Status> {
-        Err(Status::unimplemented("as in release 0.2.0"))
+        Ok(Response::new(KeepPlan { is_expected: false, ..KeepPlan::default() }))
     }
 
     async fn keep_files(
         &self,
         _request: Request<KeepFilesRequest>,
     ) -> Result<Response<KeepFilesResponse>, Status> {
-        Err(Status::unimplemented("as in release 0.2.0"))
+        Err(Status::invalid_argument("no files are expected"))
     }
 
     async fn seal(&self, request: Request<SealRequest>) -> Result<Response<SealResponse>, Status> {
