@@ -19,7 +19,7 @@ pub(crate) fn address_variables(state: &State, run: &Run, task: &Task) -> Vec<(S
         if deploy.protocol == Protocol::None {
             return None;
         }
-        let gateway = routes::gateways(state)
+        let gateway = routes::project_gateways(state, &run.project)
             .min_by_key(|node| (node.liveness != Liveness::Ready, node.has_outdated_agent()))?;
         let url = gateway.gateway_url()?;
 

@@ -7,7 +7,7 @@ use runyard_state::entity::{
     ApiKey, Attempt, Deployment, FULL_WEIGHT, Liveness, Node, ReleaseVersion, Revision,
     RevisionSpec, RevisionState, TaskState,
 };
-use runyard_types::{DurationMs, Name, Protocol};
+use runyard_types::{DurationMs, Name, ProjectName, Protocol};
 use serde::Serialize;
 
 use crate::soft_state::LeaderSoftState;
@@ -31,9 +31,25 @@ pub fn gateways(state: &State) -> impl Iterator<Item = &Node> {
     nodes.filter(|node| has_gateway(node) && node.liveness != Liveness::Lost)
 }
 
+/// Returns whether the node's gateway gets the routes of `project`, whose keys it must protect.
+fn serves_project(state: &State, node: &Node, project: &ProjectName) -> bool {
+    has_gateway(node)
+        && (state.project_keys(project).next().is_none()
+            || !node.has_agent_before(FIRST_WITH_PROJECT_KEYS))
+}
+
+/// Returns those of the [`gateways`] that serve `project`.
+pub(crate) fn project_gateways<'a>(
+    state: &'a State,
+    project: &ProjectName,
+) -> impl Iterator<Item = &'a Node> {
+    gateways(state).filter(move |node| serves_project(state, node, project))
+}
+
 /// Returns the deployment's URL at each gateway. Gateways behind one load balancer share a URL.
 pub fn deployment_urls(state: &State, deployment: &Deployment) -> Vec<String> {
-    let nodes = state.nodes.values().filter(|node| has_gateway(node));
+    let nodes =
+        state.nodes.values().filter(|node| serves_project(state, node, &deployment.project));
     let gateway_urls = nodes.filter_map(|node| node.gateway_url());
     let path = state.deployment_path(&deployment.project, &deployment.name);
     let mut urls: Vec<String> = gateway_urls.map(|url| format!("{url}/{path}/")).collect();
@@ -69,28 +85,23 @@ pub fn gateways_keeping_keys(
                 soft_state.node_revision_report(&node.name, &key).is_some_and(|it| it.keeps_keys)
             })
     };
-    gateways(state).filter(keeps_keys).map(|node| node.name.to_string()).collect()
+    project_gateways(state, &deployment.project)
+        .filter(keeps_keys)
+        .map(|node| node.name.to_string())
+        .collect()
 }
 
 /// Returns the routes for the gateway of `node`: the deployments that take requests, and whose keys
 /// it can protect.
 pub(crate) fn routes(state: &State, node: &Node) -> Vec<wire::Route> {
-    if !has_gateway(node) {
-        return Vec::new();
-    }
-
-    let gateway_count = gateways(state).count() as u32;
-    let mut routes: Vec<_> = state
+    state
         .routed_deployments()
-        .map(|deployment| route(state, deployment, gateway_count))
-        .collect();
-    if node.has_agent_before(FIRST_WITH_PROJECT_KEYS) {
-        routes.retain(|route| !route.keys.iter().any(|key| key.covers_project));
-    }
-    routes
+        .filter(|deployment| serves_project(state, node, &deployment.project))
+        .map(|deployment| route(state, deployment))
+        .collect()
 }
 
-fn route(state: &State, deployment: &Deployment, gateway_count: u32) -> wire::Route {
+fn route(state: &State, deployment: &Deployment) -> wire::Route {
     // If none serves, take the revision that was stopped to free its resources for a rollout.
     let serving = deployment
         .serving
@@ -119,7 +130,7 @@ fn route(state: &State, deployment: &Deployment, gateway_count: u32) -> wire::Ro
         adapters: adapters.map(|(input, _)| input).collect(),
         keys_disabled_index: deployment.keys_disabled_index,
         hosts: deployment.hosts().into_iter().cloned().collect(),
-        gateways: gateway_count,
+        gateways: project_gateways(state, &deployment.project).count() as u32,
         needs_project: state.needs_project_in_url(&deployment.project, &deployment.name),
         grpc_default: state
             .default_grpc_deployment()
@@ -281,7 +292,7 @@ mod tests {
         };
         let addresses = |env: &StateFixture| {
             let deployment = env.state.routed_deployments().next().expect("a deployment");
-            let routed_replicas = route(&env.state, deployment, 1).revisions.remove(0).replicas;
+            let routed_replicas = route(&env.state, deployment).revisions.remove(0).replicas;
             routed_replicas.into_iter().map(|replica| replica.address).collect::<Vec<_>>()
         };
         let turn = |env: &mut StateFixture, liveness| {

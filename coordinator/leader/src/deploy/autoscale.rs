@@ -40,7 +40,7 @@ pub(super) fn scale_command(
     let mut needed = replicas_for(rule, concurrency).max(replicas_min.min(is_rolling.into()));
     // A gateway that is silent may have any load.
     let all_gateways_reported = gateway_reports(soft_state, state, deployment, revision).len()
-        == routes::gateways(state).count();
+        == routes::project_gateways(state, &deployment.project).count();
     if !all_gateways_reported || revision.state != RevisionState::Serving {
         needed = needed.max(current);
     }

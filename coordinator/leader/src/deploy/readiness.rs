@@ -78,7 +78,7 @@ pub(super) fn gateway_reports(
     revision: &Revision,
 ) -> Vec<RevisionReport> {
     let key = (deployment.project.clone(), deployment.name.clone(), revision.number);
-    routes::gateways(state)
+    routes::project_gateways(state, &deployment.project)
         .filter_map(|node| soft_state.node_revision_report(&node.name, &key))
         .collect()
 }
@@ -150,7 +150,8 @@ pub(super) fn have_gateways_reported(
     deployment: &Deployment,
     revision: &Revision,
 ) -> bool {
-    let in_contact = routes::gateways(state).filter(|node| node.liveness == Liveness::Ready);
+    let in_contact = routes::project_gateways(state, &deployment.project)
+        .filter(|node| node.liveness == Liveness::Ready);
     gateway_reports(soft_state, state, deployment, revision).len() >= in_contact.count().max(1)
 }
 
@@ -169,7 +170,7 @@ pub(super) fn can_retire_warm_revision(
     }
 
     let key = (deployment.project.clone(), deployment.name.clone(), serving);
-    routes::gateways(state).all(|node| {
+    routes::project_gateways(state, &deployment.project).all(|node| {
         soft_state
             .node_revision_report(&node.name, &key)
             .is_some_and(|report| report.ready && !report.rolled_back)

@@ -149,8 +149,9 @@ impl<'a> RunningReplicas<'a> {
     fn fails_at_every_gateway(&self, replica: &Task) -> bool {
         let Self { soft_state, state, deployment, revision, .. } = *self;
         let key = (deployment.project.clone(), deployment.name.clone(), revision.number);
-        let mut in_contact =
-            routes::gateways(state).filter(|node| node.liveness == Liveness::Ready).peekable();
+        let mut in_contact = routes::project_gateways(state, &deployment.project)
+            .filter(|node| node.liveness == Liveness::Ready)
+            .peekable();
 
         in_contact.peek().is_some()
             && in_contact.all(|node| {

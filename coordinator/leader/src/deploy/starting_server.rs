@@ -64,7 +64,9 @@ fn last_probe(
     if revision.spec.protocol == Protocol::None || revision.spec.is_published() {
         return None;
     }
-    if revision.state.is_rolling() && routes::gateways(state).next().is_none() {
+    if revision.state.is_rolling()
+        && routes::project_gateways(state, &task.key.project).next().is_none()
+    {
         return Some(NO_GATEWAY.to_owned());
     }
 

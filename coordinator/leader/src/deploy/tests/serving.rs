@@ -5,6 +5,7 @@ use runyard_state::{ApiKeyChange, ChangeProjectKeys, RevisionUpdate};
 
 use super::*;
 use crate::deploy::autoscale::scale_command;
+use crate::deploy::readiness::{can_retire_warm_revision, have_gateways_reported};
 use crate::routes::{check_gateways_support_project_keys, deployment_urls, gateways};
 
 fn autoscaled(states: &[RevisionState]) -> Deployment {
@@ -63,6 +64,15 @@ fn with_gateway_of(version: &str) -> runyard_test_state::StateFixture {
     env
 }
 
+fn add_project_key(env: &mut runyard_test_state::StateFixture) {
+    let (name, hash) = ("web".parse().expect("a name"), Digest::of(b"key"));
+    env.ok(Command::ChangeProjectKeys(ChangeProjectKeys {
+        project: promoted().project,
+        change: ApiKeyChange::Add { name, hash, rate: None, before_deploy: true },
+        principal: "ada".into(),
+    }));
+}
+
 #[test]
 fn only_a_gateway_that_ignores_keys_loses_its_routes() {
     for (version, count) in [("0.1.0", 0), ("0.2.0", 1), ("0.5.0", 1), ("0.6.0", 1)] {
@@ -81,12 +91,29 @@ fn gateway_that_would_leak_a_projects_key_gets_none_of_its_routes() {
         let mut env = with_gateway_of(version);
         assert_eq!(check_gateways_support_project_keys(&env.state).is_ok(), is_safe);
 
-        let (name, hash) = ("web".parse().expect("a name"), Digest::of(b"key"));
-        env.ok(Command::ChangeProjectKeys(ChangeProjectKeys {
-            project: promoted().project,
-            change: ApiKeyChange::Add { name, hash, rate: None, before_deploy: true },
-            principal: "ada".into(),
-        }));
+        add_project_key(&mut env);
         assert_eq!(routes(&env.state).len(), usize::from(is_safe), "{version}");
+    }
+}
+
+#[test]
+fn gateway_without_a_projects_routes_is_neither_awaited_nor_listed() {
+    for (version, count) in [("0.5.0", 1), ("0.6.0", 2)] {
+        let mut env = with_gateway_of("0.6.0");
+        add_project_key(&mut env);
+        let mut state = env.state;
+        let mut silent = runyard_state::entity::Node::clone(&state.nodes[&gateway()]);
+        silent.name = "silent".parse().expect("a name");
+        silent.version = version.into();
+        silent.gateway = "127.0.0.1:8081".into();
+        state.nodes.insert_mut(silent.name.clone(), std::sync::Arc::new(silent));
+
+        let (live, deployment) = (session(), promoted());
+        say(&live, &deployment, said(2));
+        let [warm, serving] = [1, 2].map(|number| deployment.revision(number).expect("a revision"));
+        assert_eq!(have_gateways_reported(&live, &state, &deployment, serving), count == 1);
+        assert_eq!(can_retire_warm_revision(&live, &state, &deployment, warm), count == 1);
+        assert_eq!(deployment_urls(&state, &deployment).len(), count, "{version}");
+        assert_eq!(routes(&state)[0].gateways as usize, count, "{version}");
     }
 }
