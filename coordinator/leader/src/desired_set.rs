@@ -157,7 +157,8 @@ fn desired_worker(
             let mut spec = stage_spec(run, &client_task(stage, task), attempt, key)?;
             stage_spec::set_metric_sources(run, stage, &mut spec);
             spec.keeps_undeclared_files = stage_spec::keeps_undeclared_files(stage);
-            spec.started_by = crate::run_starter::started_by(state, run).unwrap_or_default().into();
+            spec.started_by =
+                crate::run_starter::started_by(state, run, Some(task)).unwrap_or_default().into();
             spec.objective_rule = crate::metric_summary::objective_rule(state, task, attempt);
             spec.env.extend(crate::deployment_variables::address_variables(state, run, task));
             spec.server = server_spec::server_spec(run, stage, task, &spec).map(Box::new);

@@ -2,22 +2,35 @@
 //! owner's Hugging Face login only to that owner's runs.
 
 use runyard_state::State;
-use runyard_state::entity::{Run, TriggerEvent};
+use runyard_state::entity::{Run, Task, TriggerEvent};
 use runyard_types::RunName;
 
-/// Maximum number of runs that are followed from a copy to its original.
-const COPIES_MAX: usize = 32;
+/// Maximum number of runs that are followed to the origins of a task's code.
+const RUNS_MAX: usize = 32;
 
-/// Returns the user who started `run` by hand, and every run that it has its code from. Returns `None`
-/// if one of those is archived, because the state then does not say who started it.
-pub(crate) fn started_by<'a>(state: &'a State, mut run: &'a Run) -> Option<&'a str> {
+/// Returns the user who started `run` by hand, and every run that it or its `task` has code from.
+/// Returns `None` if one of those is archived, because the state then does not say who started it.
+pub(crate) fn started_by<'a>(
+    state: &'a State,
+    run: &'a Run,
+    task: Option<&'a Task>,
+) -> Option<&'a str> {
     let user = run.principal.as_str();
-    for _ in 0..COPIES_MAX {
+    let mut pending = vec![(run, task)];
+    for _ in 0..RUNS_MAX {
+        let Some((run, task)) = pending.pop() else { return Some(user) };
         if run.principal != user || run.owner() != user || !is_started_by_hand(run) {
             return None;
         }
-        let Some(original) = copied_run(run) else { return Some(user) };
-        run = state.run(&run.project, original)?;
+
+        if let Some(original) = copied_run(run) {
+            let shell = run.policy.shell.as_ref();
+            let origin = shell.and_then(|shell| state.tasks.get(shell.origin.as_ref()?));
+            pending.push((state.run(&run.project, original)?, origin.map(|task| &**task)));
+        }
+        if let Some(released) = task.and_then(|task| run.released_stage(task)) {
+            pending.push((state.run(&run.project, released.gate.run()?)?, None));
+        }
     }
     None
 }
@@ -91,7 +104,7 @@ mod tests {
         ] {
             let mut triggered = run(&env, "p-3");
             triggered.policy.trigger.as_mut().expect("a trigger").event = event;
-            assert_eq!(started_by(&env.state, &triggered), expected);
+            assert_eq!(started_by(&env.state, &triggered, None), expected);
         }
     }
 
@@ -100,10 +113,10 @@ mod tests {
         let env = three_runs();
         for (name, expected) in [("p-1", Some("ann")), ("p-2", None)] {
             let retried = Run { retried_by: Some("ann".into()), ..run(&env, name) };
-            assert_eq!(started_by(&env.state, &retried), expected);
+            assert_eq!(started_by(&env.state, &retried, None), expected);
         }
         let retried = Run { retried_by: Some("bob".into()), ..run(&env, "p-1") };
-        assert_eq!(started_by(&env.state, &retried), None);
+        assert_eq!(started_by(&env.state, &retried, None), None);
     }
 
     #[test]
@@ -121,7 +134,7 @@ mod tests {
             resubmission.resubmits = name;
 
             for copy in [repeat, shell, resubmission] {
-                assert_eq!(started_by(&env.state, &copy), expected, "{original}");
+                assert_eq!(started_by(&env.state, &copy, None), expected, "{original}");
             }
         }
     }

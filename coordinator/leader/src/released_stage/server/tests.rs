@@ -1,7 +1,8 @@
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use runyard_proto::agent::WorkerSpec;
-use runyard_state::entity::TaskResult;
+use runyard_state::entity::{Run, ShellSetup, TaskResult};
 use runyard_state::{AddReferenceTask, Command, Resolution, ResolveTasks};
 use runyard_test_state::{StateFixture, task};
 use runyard_types::{Digest, Outcome, ProjectName};
@@ -12,6 +13,7 @@ use crate::private_server::check_tested_base;
 use crate::release::RunInState;
 use crate::released_stage::released_stage;
 use crate::resolve::{TaskReadiness, task_readiness, task_variables};
+use crate::run_starter::started_by;
 
 const PIPELINE: &str = "version: 3
 name: m
@@ -123,4 +125,34 @@ fn server_that_never_ran_or_may_not_be_read_is_not_used() {
     let (mut env, _) = two_runs(PIPELINE);
     env.mark_as_fork("m-2");
     assert!(champion_task(&env).is_err_and(|reason| reason.contains("a fork's run")));
+}
+
+#[test]
+fn released_code_has_a_starter_only_if_the_same_user_released_it() {
+    for (releaser, expected) in [("ann", Some("ann")), ("bob", None)] {
+        let (mut env, _) = two_runs(PIPELINE);
+        let [released, today] = ["m-1", "m-2"].map(|name| {
+            (
+                ProjectName::default_project(),
+                name.parse::<runyard_types::RunName>().expect("a name"),
+            )
+        });
+        Arc::make_mut(env.state.runs.get_mut(&released).expect("a run")).principal =
+            releaser.into();
+        env.ok(champion_task(&env).expect("a released server"));
+        let (spec, _) = evaluate(&mut env, "m-2/eval.champion");
+        assert_eq!(spec.started_by, expected.unwrap_or_default());
+
+        let starter_of_shell = |env: &StateFixture, origin: &str| {
+            let mut shell = Run::clone(&env.state.runs[&today]);
+            let setup = ShellSetup { origin: Some(task(origin)), ..ShellSetup::default() };
+            shell.policy.shell = Some(Arc::new(setup));
+            started_by(&env.state, &shell, None).map(str::to_owned)
+        };
+        assert_eq!(starter_of_shell(&env, "m-2/eval").as_deref(), Some("ann"));
+        assert_eq!(starter_of_shell(&env, "m-2/eval.champion").as_deref(), expected);
+
+        env.state.runs.remove_mut(&released);
+        assert_eq!(starter_of_shell(&env, "m-2/eval.champion"), None, "its release is archived");
+    }
 }
