@@ -125,6 +125,12 @@ pub(super) fn is_replica_ready(
     }
 
     let is_in_rotation = |report: &RevisionReport| {
+        // A gateway of release 0.2.0 keeps its routes, and only counts the replicas that are ready.
+        if report.replicas.is_empty() {
+            let replicas = state.replicas(&deployment.project, &deployment.name, revision.number);
+            let running = replicas.filter(|task| task.running_attempt().is_some()).count();
+            return report.ready_replicas as usize >= running;
+        }
         replica_health(report, replica).is_some_and(|health| health.ready)
     };
     let reports = gateway_reports(soft_state, state, deployment, revision);

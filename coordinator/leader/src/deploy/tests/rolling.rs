@@ -197,3 +197,15 @@ fn rollout_that_waits_for_capacity_warns_and_the_wait_is_not_startup_time() {
     let startup = warnings::last_startup_duration(state, &deployment.project, &deployment.name);
     assert!(startup.unwrap() <= state.clock.wall.since(placed_at), "{startup:?}");
 }
+
+#[test]
+fn replicas_are_replaced_behind_a_gateway_that_only_counts_them() {
+    let mut fleet = Fleet::with_gpus(&[2, 1]);
+    fleet.tamper = Box::new(|report| report.replicas.clear());
+    fleet.deploy("old", "replicas: 3");
+
+    let task = fleet.submit("new", "replicas: 3");
+    fleet.finish(&task);
+    fleet.run_until(|fleet| fleet.running(2).len() == 3);
+    assert_eq!(fleet.fewest_ready, 2);
+}
