@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct ReleaseVersion(pub u32, pub u32, pub u32);
 
 impl ReleaseVersion {
-    /// The oldest release whose coordinators and CLIs work with this one, and whose agents get new work.
+    /// The oldest release whose coordinators and CLIs work with this one.
     pub const OLDEST_SUPPORTED: Self = Self(0, 6, 0);
 
     /// Parses a version such as `0.2.0`, ignoring any suffix after `-` or `+`. Returns `None` if

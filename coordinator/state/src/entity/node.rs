@@ -163,7 +163,10 @@ impl Node {
     pub fn unavailable_reason(&self) -> Option<String> {
         let outdated = self.has_outdated_agent().then(|| {
             let version = &self.version;
-format!("its agent has version {version}, and the minimum is {OLDEST_AGENT}; run `runyard nodes upgrade`")
+            format!(
+                "its agent has version {version}, and the minimum is {OLDEST_AGENT}; run \
+                 `runyard nodes upgrade`"
+            )
         });
         outdated.or_else(|| self.unavailable_reason_in(Wording::Current))
     }

@@ -133,7 +133,7 @@ async fn fetch(
     })
     .await?;
 
-    let mut blobs_kept_until = Err("the coordinator runs an older version".to_owned());
+    let mut blobs_kept_until = Err("the coordinator did not confirm a copy".to_owned());
     loop {
         let next = tokio::time::timeout(READ_TIMEOUT, chunks.message()).await;
         match next

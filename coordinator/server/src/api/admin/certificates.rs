@@ -288,7 +288,6 @@ impl CaRotation<'_> {
         let lag_reason =
             |node: &entity::Node| match self.ctx.soft_state.trusted_authorities(&node.name) {
                 None => Some("not connected"),
-                Some(pins) if pins.is_empty() => Some("its agent is too old: upgrade it"),
                 Some(pins) if !pins.iter().any(|pin| pin == new_pin) => Some("renewal pending"),
                 Some(_) => None,
             };
