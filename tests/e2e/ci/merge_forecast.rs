@@ -86,8 +86,11 @@ fn comment_says_what_merging_will_promote_deploy_or_wait_for() {
     repository.wait_run(&repository.runs_of(&commit)[0], "succeeded");
     repository.cli(&["rollback", "shop"]).exits(0);
     let (_, body) = propose("after", &[("README.md", "more")], "app: succeeded");
-    assert_contains(&body, "to app@champion and deploy to shop. Deployment shop was rolled back");
+    assert_contains(&body, "to app@champion and deploy to shop. The release will wait");
+    assert_contains(&body, "for an operator: shop is pinned, because it was rolled back");
+    assert_contains(&body, "These weights were rolled back, so they need an operator's approval");
 
+    repository.cli(&["unpin", "shop"]).exits(0);
     repository.cli(&["pin", "shop", "--reason", "the sale"]).exits(0);
     let (_, body) = propose("frozen", &[("README.md", "again")], "app: succeeded");
     assert_contains(&body, "The release will wait for an operator: shop was pinned");

@@ -13,7 +13,7 @@ stages:
   logs: { run: "while true; do head -c 30000000 /dev/urandom | base64; done" }
   metrics:
     run: |
-      yes '{"loss": 0.25, "accuracy": 0.5, "step": 7}' | head -c 60000000 >> "$RUNYARD_METRICS"
+      { yes '{"loss": 0.25, "accuracy": 0.5, "step": 7}' || true; } | head -c 60000000 >> "$RUNYARD_METRICS"
       while true; do sleep 1; done
   bytes:
     run: mkdir out; head -c 200000000 /dev/urandom > out/noise

@@ -30,8 +30,8 @@ fi
 if has 32 && command -v perl > /dev/null; then # what needs no process: shared memory, semaphores, a message queue
   perl -e 'my $key = $ARGV[0] + 0; shmget($key, 4096, 01600); semget($key, 1, 01600); msgget($key, 01600)' "${word#soak}"
 fi
-if [ -n "$CUDA_VISIBLE_DEVICES" ]; then # memory of its GPU
-  exec 9< "hold/$CUDA_VISIBLE_DEVICES"
+if [ -n "$RUNYARD_DEVICES" ]; then # memory of its GPU
+  exec 9< "hold/$RUNYARD_DEVICES"
 fi
 if has 64; then # deaf itself
   trap '' HUP INT TERM

@@ -87,6 +87,7 @@ async fn run_cycles(
         load.wait_for_server(&name).await?;
         serving.cli(&["rollback", "bench"])?;
         load.wait_for_server(STABLE).await?;
+        serving.cli(&["unpin", "bench"])?;
         seconds.push(begun.elapsed().as_secs_f64());
     }
     Ok(seconds)
