@@ -165,6 +165,7 @@ fn failing_promoted_revision_is_rolled_back_with_and_without_coordinator() {
 
     // Repeat with the coordinator down. The previous revision must keep serving past its keep-warm
     // period.
+    cluster.cli(&folder, &["unpin", "alone"]).exits(0);
     deploy(&cluster, &folder, "worse");
     let promoted = Instant::now();
     cluster.kill(COORDINATOR);

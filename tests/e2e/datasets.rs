@@ -363,7 +363,7 @@ fn real_libraries_read_the_pinned_version_of_an_input() {
     let user = DataUser { cluster: &cluster, variables: Vec::new() };
     let (rows, repository) = (cluster.folder("rows"), cluster.folder("repository"));
     let pipeline = format!(
-        "version: 3\nname: fit\nstages:\n  train:\n    run: {python} train.py\n    \
+        "version: 3\nname: fit\nstages:\n  train:\n    run: {python} train.py\n    cache: true\n    \
          env: {{ HF_HUB_OFFLINE: '1', HF_HUB_DISABLE_TELEMETRY: '1' }}\n    \
          inputs: {{ data: 'dataset://reviews' }}\n"
     );

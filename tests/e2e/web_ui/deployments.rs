@@ -123,6 +123,7 @@ fn deployment_shows_each_revisions_traffic_and_only_an_operator_rolls_it_back() 
 
     // A row's button names its revision. The address is one of release 0.3.0.
     ui.go("/deployments/served?revision=1");
+    cluster.cli(&folder, &["unpin", "served"]).exits(0);
     cluster.cli(&folder, &["run", "--wait", "-p", "kind=three"]).exits(0);
     ui.wait_for_texts(&column("state"), &["serving", "rolled back", "warm"]);
     assert_eq!(ui.perform("Roll back to this", None), "runyard rollback served --to 1");
