@@ -132,6 +132,16 @@ fn init_without_a_source_says_what_to_run() {
 }
 
 #[test]
+fn init_refuses_the_flags_of_from_run_beside_a_command() {
+    let home = Home::new();
+    for flag in ["--serve", "--test-data", "--model"] {
+        let refused = home.run(&["init", flag, "x", "--", "python3", "train.py"]);
+        assert!(code(&refused) == 2 && err(&refused).contains(flag), "{}", err(&refused));
+    }
+    assert!(!home.path().join("runyard.yaml").exists());
+}
+
+#[test]
 fn init_writes_valid_pipeline_only_once() {
     let home = Home::new();
     home.write("train.py", "");

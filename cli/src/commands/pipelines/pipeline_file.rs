@@ -180,7 +180,7 @@ fn read(env: &CommandContext, path: Option<&Path>) -> Result<(PathBuf, String)> 
             "specify a file with -f; `{}` exists in a parent directory, but not in the same Git repository",
             ancestor.path.display()
         )),
-        (CliErrorKind::NotFound, None) => error.help("create one with `runyard init`, or specify another file with -f"),
+        (CliErrorKind::NotFound, None) => error.help("create one with `runyard init --from-run RUN`, or specify another file with -f"),
         _ => error,
     })?;
     Ok((path.to_owned(), with_imports(path, &text)))

@@ -25,11 +25,11 @@ const NO_LABEL: &str = "-";
 #[command(group = clap::ArgGroup::new("judged").multiple(true))]
 pub(super) struct ReleaseArgs {
     /// Judge the model through this server, and deploy it. Use single quotes, and listen on $HOST and $PORT
-    #[arg(long, value_name = "COMMAND", requires = "from_run", group = "judged")]
+    #[arg(long, value_name = "COMMAND", requires = "from_run", conflicts_with_all = ["command", "from_wandb"], group = "judged")]
     serve: Option<String>,
     /// Judge the model on these examples: a folder whose subfolders are the classes, a table (CSV, JSON Lines,
     /// Parquet or Arrow), or `dataset://NAME[/PATH]`
-    #[arg(long, value_name = "PATH", requires = "from_run", group = "judged")]
+    #[arg(long, value_name = "PATH", requires = "from_run", conflicts_with_all = ["command", "from_wandb"], group = "judged")]
     test_data: Option<String>,
     /// Other examples in the same form, for a second test that only releases take
     #[arg(long, value_name = "PATH", requires = "judged")]
@@ -71,7 +71,7 @@ pub(super) struct ReleaseArgs {
     margin: Option<String>,
     /// A file or directory that the run wrote, which is the model or a part of it; repeatable [default:
     /// the one folder with model files]
-    #[arg(long, value_name = "PATH", requires = "from_run")]
+    #[arg(long, value_name = "PATH", requires = "from_run", conflicts_with_all = ["command", "from_wandb"])]
     model: Vec<String>,
 }
 
