@@ -80,6 +80,7 @@ fn docs_lists_the_guides_and_reference_pages_of_the_contents() {
         .lines()
         .filter_map(|line| line.split_once("](")?.1.strip_suffix(".md)"))
         .filter(|name| name.starts_with("guide/") || name.starts_with("reference/"))
+        .chain(["changelog"])
         .collect();
     let listed = docs(&Home::new(), &["-q"]);
     assert_eq!(Vec::from_iter(listed.lines()), expected, "update `PAGES` in the CLI");

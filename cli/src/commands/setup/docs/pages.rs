@@ -1,11 +1,11 @@
-//! The guides and reference pages, embedded in the binary.
+//! The guides, the reference pages and the changelog, embedded in the binary.
 //!
 //! An edit of a page rebuilds only the binary. With a build script or a crate for this list, it
 //! would also rebuild every test of the package.
 
 /// A page of the manual.
 pub(super) struct Page {
-    /// The path below the docs' directory, without `.md`.
+    /// The path below the docs' directory, without `.md`, or `changelog`.
     pub(super) name: &'static str,
     pub(super) markdown: &'static str,
 }
@@ -17,11 +17,13 @@ impl Page {
 }
 
 macro_rules! pages {
-    ($($name:literal,)*) => {
+    (@file $name:literal) => { concat!("docs/", $name, ".md") };
+    (@file $name:literal $file:literal) => { $file };
+    ($($name:literal $(in $file:literal)?,)*) => {
         &[$(Page {
             name: $name,
             #[cfg(not(test))]
-            markdown: include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/", $name, ".md")),
+            markdown: include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../", pages!(@file $name $($file)?))),
             // A unit test writes the CLI reference, so its build must not depend on the pages.
             #[cfg(test)]
             markdown: "",
@@ -95,4 +97,5 @@ pub(super) static PAGES: &[Page] = pages![
     "reference/http-api",
     "reference/gate-methods",
     "reference/faults",
+    "changelog" in "CHANGELOG.md",
 ];
