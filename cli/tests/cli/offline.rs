@@ -136,7 +136,7 @@ fn init_refuses_the_flags_of_from_run_beside_a_command() {
     let home = Home::new();
     for flag in ["--serve", "--test-data", "--model"] {
         let refused = home.run(&["init", flag, "x", "--", "python3", "train.py"]);
-        assert!(code(&refused) == 2 && err(&refused).contains(flag), "{}", err(&refused));
+        assert!(code(&refused) == 3 && err(&refused).contains(flag), "{}", err(&refused));
     }
     assert!(!home.path().join("runyard.yaml").exists());
 }
