@@ -28,6 +28,7 @@ pub mod local_health;
 pub mod membership;
 pub mod raft_transport;
 pub mod raise;
+pub mod raise_wait;
 mod removed_members;
 mod rollback_detection;
 pub mod router;

@@ -1,20 +1,10 @@
 //! Raises an older state to the version that a leader needs before it serves.
 
-use std::time::Duration;
-
-use axum::Router;
-use axum::extract::Request;
-use axum::middleware::{Next, from_fn};
 use runyard_replication::{ProposalError, ReplicatedState};
 use runyard_state::entity::{Peer, ReleaseVersion};
 use runyard_state::{Command, OLDEST_SERVED_VERSION, STATE_VERSION, SetPeer, SetVersion, State};
-use runyard_support::{VERSION, error_chain};
+use runyard_support::VERSION;
 
-use crate::removed_members::{REMOVE_PEER_PATH, STATUS_PATH};
-use crate::router::{LeaderRouter, RequestRoute};
-use crate::scoped_response::{is_grpc, unavailable_not_executed};
-
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The first release that leaves collection off after the raise.
 const FIRST_WITH_COLLECTION_SWITCH: ReleaseVersion = ReleaseVersion(0, 7, 0);
 
@@ -66,40 +56,6 @@ pub async fn raise(replicated: &ReplicatedState, local_id: u64) -> Result<(), Ra
     }
     tracing::info!(from = state.version, to = version, "state version raised");
     Ok(())
-}
-
-/// Retries [`raise`] until it succeeds. Meanwhile, `routes` answer only `cluster status` and `cluster
-/// remove`, and all other requests get the reason.
-pub async fn raise_or_wait(
-    replicated: &ReplicatedState,
-    local_id: u64,
-    router: &LeaderRouter,
-    routes: impl Fn() -> Router,
-) {
-    let mut reported = String::new();
-    while let Err(error) = raise(replicated, local_id).await {
-        let reason = error_chain(&error);
-        if reason != reported {
-            tracing::warn!(%reason, "cannot serve yet");
-            router
-                .set_route(RequestRoute::Local(only_status_and_removal(routes(), reason.clone())));
-            reported = reason;
-        }
-        tokio::time::sleep(RETRY_INTERVAL).await;
-    }
-}
-
-fn only_status_and_removal(routes: Router, reason: String) -> Router {
-    routes.layer(from_fn(move |request: Request, next: Next| {
-        let reason = reason.clone();
-        async move {
-            if [STATUS_PATH, REMOVE_PEER_PATH].contains(&request.uri().path()) {
-                return next.run(request).await;
-            }
-            // With this code, agents keep their work and try again.
-            unavailable_not_executed(is_grpc(request.headers()), &reason)
-        }
-    }))
 }
 
 /// Names a coordinator other than `local_id` that keeps the state from being raised, with the remedy.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use runyard_cluster::leader_eligibility::LeaderEligibility;
 use runyard_cluster::local_health::store_ownership;
 use runyard_cluster::router::{LeaderInfo, LeaderRouter, RequestRoute};
-use runyard_cluster::{consistency_check, membership, raise};
+use runyard_cluster::{consistency_check, membership, raise_wait};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -124,7 +124,7 @@ async fn lead(
     let all_routes = || routes(&ctx, base);
     tokio::select! {
         // Cancel-safe: the other branch never completes.
-        () = raise::raise_or_wait(&ctx.replicated, base.identity.peer_id, router, all_routes) => {}
+        () = raise_wait::raise_or_wait(&ctx.replicated, base.identity.peer_id, router, all_routes) => {}
         never = eligibility.step_down_when_ineligible(|| transport.last_eligible_at()) => match never {},
     }
 
