@@ -261,8 +261,9 @@ fn rot(folder: &Path, bytes: &[u8]) -> usize {
 #[test]
 fn f43_gang_resumes_from_a_step_that_all_workers_saved() {
     let cluster = Cluster::builder(BINARY).start();
-    let (run, hold) = submit(&cluster, "    nodes: 2\n    env: { EVERY: 3 }\n");
+    let (run, hold) = submit(&cluster, "    nodes: 2\n    env: { EVERY: 3, PAUSE: 3 }\n");
     let node = wait_saved(&cluster, &run, 1, "step-3");
+    fs_err::write(hold.named_in("HOLD/continue"), "").expect("written");
     // The first worker is ahead, and its part of the later checkpoint is in the store.
     wait_for("its first worker to be further", OVER, || {
         let said = cluster.cli(cluster.root(), &["logs", "--system", &node, "--no-follow"]);
