@@ -48,3 +48,22 @@ fn only_status_and_removal(routes: Router, reason: String) -> Router {
         }
     }))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn waiting_leader_answers_only_status_and_removal() {
+        use tower::ServiceExt as _;
+
+        let routes =
+            only_status_and_removal(Router::new().fallback(async || "served"), "why".into());
+        let paths = [STATUS_PATH, REMOVE_PEER_PATH, "/runyard.agent.v1.Agent/Session", "/"];
+        for (path, code) in paths.into_iter().zip([200, 200, 503, 503]) {
+            let request = Request::post(path).body(axum::body::Body::empty()).expect("a request");
+            let response = routes.clone().oneshot(request).await.expect("it answers");
+            assert_eq!(response.status(), code, "{path}");
+        }
+    }
+}
