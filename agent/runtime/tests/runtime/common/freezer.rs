@@ -22,7 +22,14 @@ impl Freezer {
         std::fs::write(&file, state).expect("written");
         wait_for(state, Duration::from_secs(60), || {
             let current = std::fs::read_to_string(&file).expect("readable");
-            if current.trim() == state { Ok(()) } else { Err(current) }
+            if current.trim() == state {
+                return Ok(());
+            }
+            // The kernel stays at FREEZING if one process waits for another that is frozen already.
+            std::fs::write(&file, "THAWED")
+                .and_then(|()| std::fs::write(&file, state))
+                .expect("written");
+            Err(current)
         });
     }
 }
