@@ -21,7 +21,7 @@ pub use self::server::{files_named_by_server, server_values};
 use crate::git_requirements::with_texts;
 use crate::requirement_files::{included, may_be_included};
 use crate::stage_spec;
-use crate::stored_pipelines::{self, CHECKPOINT_PATH_COMPONENT, VERSION_COMPONENT};
+use crate::stored_pipelines::{self, CHECKPOINT_PATH_COMPONENT};
 
 /// Increment this when a change to how stages run affects their outputs.
 const KEY_VERSION: u32 = 1;
@@ -195,14 +195,17 @@ pub fn stage_code_files(
     let (root, server_root) = task.map_or((run.code_root, run.code_root), |task| {
         (run.code_root_of(task), run.server_code_root_of(task))
     });
-    let read = |root: Option<Digest>, stage: &Stage| match root {
-        Some(root) => code_files(store, &run.project, root, stage, run.pipeline.version)
+    let [version, server_version] = task.map_or([run.pipeline.version; 2], |task| {
+        [stored_pipelines::command_version(run, task), stored_pipelines::server_version(run, task)]
+    });
+    let read = |root: Option<Digest>, stage: &Stage, version: u32| match root {
+        Some(root) => code_files(store, &run.project, root, stage, version)
             .map_err(|error| format!("failed to read the code snapshot: {error}")),
         None => Ok(BTreeMap::new()),
     };
-    let mut digests = read(root, stage)?;
+    let mut digests = read(root, stage, version)?;
     if let Some((server, root)) = stage.server.as_ref().zip(server_root) {
-        let mut own = read(Some(root), &server.stage)?;
+        let mut own = read(Some(root), &server.stage, server_version)?;
         let files = list_snapshot_files(store, &run.project, root)
             .map_err(|error| format!("failed to read the code snapshot: {error}"))?;
         let named = server::named_files(
@@ -404,7 +407,6 @@ pub fn components(
 
     let mut components = BTreeMap::new();
     components.insert("the command".to_owned(), stage_spec::command(run, stage, task));
-    components.insert(VERSION_COMPONENT.to_owned(), run.pipeline.execution_version().to_string());
     // Features newer than release 0.1.0 add a component only where used, so old keys stay valid.
     if *uses_entrypoint {
         components.insert("`entrypoint`".to_owned(), true.to_string());
@@ -530,7 +532,7 @@ pub fn components(
     // Only the count matters: results are assumed to be the same on any kind of device.
     let devices = resources.gpu.count;
     components.insert("the number of devices".to_owned(), devices.to_string());
-    stored_pipelines::adapt_cache_key(&run.pipeline, &mut components);
+    stored_pipelines::adapt_cache_key(run, task, &mut components);
     CacheKeyInputs(components)
 }
 

@@ -308,7 +308,7 @@ fn revision_spec(
         uses_entrypoint: *uses_entrypoint,
         port: deploy.port,
         command: deploy.run.clone(),
-        pipeline_version: stored_pipelines::worker_version(run, stage),
+        pipeline_version: stored_pipelines::revision_version(run, stage),
         shell: shell.clone().unwrap_or_default(),
         env: variables,
         secrets: current_secret_revisions(state, &run.project, secrets.iter())?,

@@ -155,7 +155,7 @@ fn desired_worker(
             let run = state.run(&key.attempt.task.project, run)?;
             let stage = run.definition_of(task)?;
             let mut spec = stage_spec(run, &client_task(stage, task), attempt, key)?;
-            stage_spec::set_metric_sources(run, stage, &mut spec);
+            stage_spec::set_metric_sources(run, stage, task, &mut spec);
             spec.keeps_undeclared_files = stage_spec::keeps_undeclared_files(stage);
             spec.started_by =
                 crate::run_starter::started_by(state, run, Some(task)).unwrap_or_default().into();
@@ -253,7 +253,8 @@ fn stage_spec(
     spec.stage = stage.name.to_string();
     spec.cache_scope = forks::cache_scope(run);
     spec.command = stage_spec::command(run, stage, task);
-    spec.pipeline_version = stored_pipelines::worker_version(run, stage);
+    let version = stored_pipelines::command_version(run, task);
+    spec.pipeline_version = stored_pipelines::worker_version(version);
     spec.shell = stage.shell.clone().unwrap_or_default();
     // Every rank starts without these files, whether or not its outputs are collected.
     spec.fresh_paths = runyard_pipeline::fresh_paths(stage);
@@ -317,7 +318,7 @@ fn stage_spec(
         spec.env.retain(|name, _| name.starts_with(ReferenceSlot::VARIABLE_PREFIX));
         spec.fresh_paths.clear();
     }
-    stored_pipelines::adapt_worker(&run.pipeline, stage, &mut spec);
+    stored_pipelines::adapt_worker(version, stage, &mut spec);
     Some(spec)
 }
 

@@ -42,14 +42,14 @@ pub fn released_stage(
 ) -> Result<ReleasedStage, String> {
     let judged =
         judged_stage(released.run, gate).filter(|_| gate.run() == Some(&released.run.name));
-    let combined = if evaluation.deployed_server().is_some() {
+    let mut combined = if evaluation.deployed_server().is_some() {
         server::with_released_server((today, evaluation), (released, judged), gate)?
     } else {
         let stage = judged.ok_or_else(|| format!("{gate} has no evaluation"))?;
         with_current_test((today, evaluation), (released, stage), gate)?
     };
 
-    stored_pipelines::check_same_rules(released.run, today.run)?;
+    combined.pipeline_version = stored_pipelines::released_version(released.run, today)?;
     if encode(&combined).len() > ENCODED_BYTES_MAX {
         return Err(format!("its inputs and variables exceed {} KiB", ENCODED_BYTES_MAX >> 10));
     }
@@ -99,6 +99,7 @@ fn with_current_test(
         inputs,
         commit_variables: commit_variables(state, run, &own).into_iter().collect(),
         versions,
+        pipeline_version: None,
     })
 }
 

@@ -113,14 +113,17 @@ pub(crate) fn keeps_undeclared_files(stage: &Stage) -> bool {
 }
 
 /// Selects where a stage's worker gets metrics from, in addition to `$RUNYARD_METRICS`.
-pub(crate) fn set_metric_sources(run: &Run, stage: &Stage, spec: &mut WorkerSpec) {
+pub(crate) fn set_metric_sources(run: &Run, stage: &Stage, task: &Task, spec: &mut WorkerSpec) {
     const URI: &str = "MLFLOW_TRACKING_URI";
     spec.merges_metrics = spec.preparation.is_empty();
     let has_own_server = spec.env.contains_key(URI) || spec.secrets.iter().any(|name| name == URI);
     spec.serves_mlflow = spec.merges_metrics
         && !has_own_server
         && !keeps_local_mlflow_store(stage)
-        && !stored_pipelines::lacks_mlflow_address(&run.pipeline, stage);
+        && !stored_pipelines::lacks_mlflow_address(
+            stored_pipelines::command_version(run, task),
+            stage,
+        );
 }
 
 /// Returns whether an output is one of MLflow's default stores, or a part of it. MLflow writes those only

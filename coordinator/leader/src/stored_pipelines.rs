@@ -9,23 +9,42 @@ use std::collections::BTreeMap;
 
 use runyard_pipeline::{Gate, Pipeline, Stage};
 use runyard_proto::agent::WorkerSpec;
-use runyard_state::entity::Run;
+use runyard_state::entity::{Run, Task};
 use runyard_state::stage_uses_v4_features;
 use runyard_types::Launch;
 
+use crate::release::RunInState;
+
 // The names of the components that a cache key of version 1 lacks.
-pub(crate) const VERSION_COMPONENT: &str = "the pipeline file's version";
+const VERSION_COMPONENT: &str = "the pipeline file's version";
 pub(crate) const CHECKPOINT_PATH_COMPONENT: &str = "the checkpoint path";
 
-/// Returns the `pipeline_version` of the stage's workers and revisions. Stored revisions have 0 for
+/// Returns the pipeline file version whose rules the command of `task` follows. A baseline's evaluation
+/// keeps that of its release, unless only its server is as released.
+pub(crate) fn command_version(run: &Run, task: &Task) -> u32 {
+    let released = run.released_stage(task).filter(|it| it.definition.deployed_server().is_none());
+    released.and_then(|it| it.pipeline_version).unwrap_or(run.pipeline.version)
+}
+
+/// Like [`command_version`], for the private server of `task`.
+pub(crate) fn server_version(run: &Run, task: &Task) -> u32 {
+    run.released_stage(task).and_then(|it| it.pipeline_version).unwrap_or(run.pipeline.version)
+}
+
+/// Returns the `pipeline_version` of a worker. Versions 2 and 3 run alike.
+pub(crate) fn worker_version(pipeline_version: u32) -> u32 {
+    pipeline_version.min(2)
+}
+
+/// Returns the `pipeline_version` of the stage's revisions. Stored revisions have 0 for
 /// most stages of version 1, and an unchanged stage must give an equal revision.
-pub(crate) fn worker_version(run: &Run, stage: &Stage) -> u32 {
+pub(crate) fn revision_version(run: &Run, stage: &Stage) -> u32 {
     if stage_uses_v4_features(&run.pipeline, stage) { run.pipeline.execution_version() } else { 0 }
 }
 
 /// Changes the complete `spec` of a stage's worker to what its pipeline's version means.
-pub(crate) fn adapt_worker(pipeline: &Pipeline, stage: &Stage, spec: &mut WorkerSpec) {
-    if pipeline.version >= 2 {
+pub(crate) fn adapt_worker(pipeline_version: u32, stage: &Stage, spec: &mut WorkerSpec) {
+    if pipeline_version >= 2 {
         return;
     }
 
@@ -43,11 +62,17 @@ pub(crate) fn runs_plain_shell(pipeline: &Pipeline) -> bool {
     pipeline.version < 2
 }
 
-/// Removes the components that the cache keys of the pipeline's version lack.
-pub(crate) fn adapt_cache_key(pipeline: &Pipeline, components: &mut BTreeMap<String, String>) {
-    if pipeline.version < 2 {
-        components.remove(VERSION_COMPONENT);
+/// Changes the complete cache key of `task` to what its pipeline's version means.
+pub(crate) fn adapt_cache_key(run: &Run, task: &Task, components: &mut BTreeMap<String, String>) {
+    let [command, server] =
+        [command_version(run, task), server_version(run, task)].map(worker_version);
+    if command < 2 {
         components.remove(CHECKPOINT_PATH_COMPONENT);
+    } else {
+        components.insert(VERSION_COMPONENT.to_owned(), command.to_string());
+    }
+    if server != command {
+        components.insert(format!("{VERSION_COMPONENT} of the server"), server.to_string());
     }
 }
 
@@ -69,13 +94,13 @@ pub(crate) fn leaves_git_requirements_unpinned(pipeline: &Pipeline) -> bool {
 
 /// Returns whether a checkpoint is one entry of the checkpoint directory, and not the whole directory.
 /// The state pairs the parts of such a checkpoint by name.
-pub(crate) fn saves_checkpoint_entries(pipeline: &Pipeline) -> bool {
-    pipeline.version < 2
+pub(crate) fn saves_checkpoint_entries(pipeline_version: u32) -> bool {
+    pipeline_version < 2
 }
 
 /// Returns whether a stage gets no MLflow address because of its pipeline's version.
-pub fn lacks_mlflow_address(pipeline: &Pipeline, stage: &Stage) -> bool {
-    predates_mlflow(pipeline) && !stage.tracks_mlflow
+pub fn lacks_mlflow_address(pipeline_version: u32, stage: &Stage) -> bool {
+    pipeline_version < 2 && !stage.tracks_mlflow
 }
 
 /// Returns whether the pipeline's stages, other than ad hoc commands, cannot reach the MLflow server.
@@ -88,16 +113,25 @@ pub fn shows_check_as_promotion(pipeline: &Pipeline, gate: &Gate) -> bool {
     pipeline.version < 3 && gate.against_results.is_none()
 }
 
-/// Checks that a run of `today` can execute a stage of `released`, which then gets its rules.
+/// Returns the version that a stage of `released` must record to keep its rules in today's run.
 ///
 /// # Errors
-/// Returns the reason if the stage would run under other rules than at its release.
-pub(crate) fn check_same_rules(released: &Run, today: &Run) -> Result<(), String> {
+/// Returns the reason and the remedy if the state cannot record it.
+pub(crate) fn released_version(
+    released: &Run,
+    today: RunInState<'_>,
+) -> Result<Option<u32>, String> {
     let Run { name, pipeline, .. } = released;
-    if pipeline.execution_version() == today.pipeline.execution_version() {
-        return Ok(());
+    if pipeline.execution_version() == today.run.pipeline.execution_version() {
+        Ok(None)
+    } else if today.state.version_mixes_pipeline_versions() {
+        Ok(Some(pipeline.version))
+    } else {
+        Err(format!(
+            "the pipeline file of {name} had version {}, which needs `runyard cluster finalize`",
+            pipeline.version
+        ))
     }
-    Err(format!("the pipeline file of {name} had version {}", pipeline.version))
 }
 
 /// Checks that `new` can restore the checkpoints of `earlier`.
@@ -105,7 +139,8 @@ pub(crate) fn check_same_rules(released: &Run, today: &Run) -> Result<(), String
 /// # Errors
 /// Returns the reason and the remedy if their formats differ.
 pub(crate) fn check_checkpoint_format(earlier: &Run, new: &Run) -> Result<(), String> {
-    if saves_checkpoint_entries(&earlier.pipeline) == saves_checkpoint_entries(&new.pipeline) {
+    let [old, new] = [earlier, new].map(|run| saves_checkpoint_entries(run.pipeline.version));
+    if old == new {
         return Ok(());
     }
     Err(format!(

@@ -10,7 +10,7 @@
 //! **Versions 1 to 8 are frozen.** Release 0.6.0 has version 8, so what `apply` does under these
 //! versions never changes, not even to fix a bug. New behaviour of `apply` needs version 9:
 //!
-//! 1. Add `V9`, make it `NEWEST`, and list the change in its doc comment.
+//! 1. List the change in the doc comment of `V9`.
 //! 2. Give a new command `since V9` in the table in `command.rs`. For a new field of an
 //!    existing command, add an arm to `Command::fields_version`. `State::check_version_allows` then rejects it
 //!    until `runyard cluster finalize` has raised the version.
@@ -236,10 +236,14 @@ pub(crate) const V7: u32 = 7;
 /// * A table of predictions can prune the other rows of its time, also from an output with `prune`.
 /// * A day whose run has failed is recorded until it has run. A run with a date parameter records its file.
 pub(crate) const V8: u32 = 8;
+/// The state version of release 0.7.0. It adds:
+///
+/// * A reference task can follow the rules of another pipeline file version than its run's.
+pub(crate) const V9: u32 = 9;
 
 /// The state version to which a leader raises an older state before it serves or runs controllers.
 pub const OLDEST_SERVED_VERSION: u32 = V8;
-pub(crate) const NEWEST: u32 = V8;
+pub(crate) const NEWEST: u32 = V9;
 /// The newest state version that this binary supports. With the `next-version` feature, the binary
 /// claims to support one more.
 pub const STATE_VERSION: u32 = if cfg!(feature = "next-version") { NEWEST + 1 } else { NEWEST };

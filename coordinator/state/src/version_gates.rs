@@ -13,7 +13,7 @@ use crate::new_features::{
     stage_uses_v4_features, stage_uses_v5_features, v6_feature, v7_feature, v8_feature,
 };
 use crate::state::State;
-use crate::version::{NEWEST, V1, V2, V3, V4, V5, V6, V7, V8};
+use crate::version::{NEWEST, V1, V2, V3, V4, V5, V6, V7, V8, V9};
 use crate::wording::Wording;
 
 impl Command {
@@ -26,6 +26,11 @@ impl Command {
     /// Returns the state version that the command's fields need. Fields that came later than their variant are listed here.
     fn fields_version(&self) -> u32 {
         match self {
+            Self::AddReferenceTask(add)
+                if add.released.as_ref().is_some_and(|it| it.pipeline_version.is_some()) =>
+            {
+                V9
+            }
             Self::SubmitRun(run) if v8_feature(&run.pipeline).is_some() => V8,
             Self::FinishAttempt(finish) if finish.result.has_unopened_model => V8,
             Self::SetHealth(set) if set.is_leaving => V8,
@@ -611,6 +616,11 @@ impl State {
     /// Returns whether a table can replace rows, or bring back removed ones.
     pub(crate) fn version_replaces_rows(&self) -> bool {
         self.version >= V7
+    }
+
+    /// Returns whether a reference task can follow the rules of another pipeline file version.
+    pub fn version_mixes_pipeline_versions(&self) -> bool {
+        self.version >= V9
     }
 
     /// Returns the word used in a run's cancellation reason. The `next-version` feature changes it,

@@ -71,7 +71,7 @@ async fn add_to_result(ctx: &ReportContext, finish: &mut FinishAttempt) -> Resul
     let Some((run, stage)) = run.zip(stage) else { return Ok(()) };
 
     let may_have_logged =
-        !runyard_leader::stored_pipelines::lacks_mlflow_address(&run.pipeline, stage)
+        !runyard_leader::stored_pipelines::lacks_mlflow_address(run.pipeline.version, stage)
             && stage.role() != StageRole::BuiltIn
             && state.tracking_roots.contains_key(project);
     if !may_have_logged && model_outputs(stage).next().is_none() {

@@ -39,7 +39,9 @@ pub(super) fn server_spec(
     let mut spec = wire::WorkerSpec {
         stage: name.to_string(),
         command: stage.command()?.to_owned(),
-        pipeline_version: stored_pipelines::worker_version(run, stage),
+        pipeline_version: stored_pipelines::worker_version(stored_pipelines::server_version(
+            run, task,
+        )),
         shell: shell.clone().unwrap_or_default(),
         env: (*own.env).clone(),
         code_root: run.server_code_root_of(task).map(|root| root.to_string()).unwrap_or_default(),
@@ -89,7 +91,6 @@ fn share_with_client(
     spec.env.extend(stage_variables.map(|(name, value)| (name.clone(), value.clone())));
     spec.run.clone_from(&client.run);
     spec.stage.clone_from(&client.stage);
-    spec.pipeline_version = client.pipeline_version;
 
     let inputs = client.inputs.iter().filter(|input| inline.inputs.contains(input.name.as_str()));
     spec.inputs = inputs.cloned().collect();

@@ -56,6 +56,7 @@ pub(super) fn with_released_server(
         inputs,
         commit_variables: BTreeMap::new(),
         versions,
+        pipeline_version: None,
     })
 }
 

@@ -86,7 +86,11 @@ pub(super) fn ingest_checkpoints(
 fn leader_pairs_parts(state: &State, key: &AttemptKey, attempt: &Attempt) -> bool {
     let run = key.task.run().and_then(|run| state.run(&key.task.project, run));
     state.checkpoint_part_count(&key.task, attempt) > 1
-        && run.is_some_and(|run| !stored_pipelines::saves_checkpoint_entries(&run.pipeline))
+        && run.zip(state.tasks.get(&key.task)).is_some_and(|(run, task)| {
+            !stored_pipelines::saves_checkpoint_entries(stored_pipelines::command_version(
+                run, task,
+            ))
+        })
 }
 
 /// Appends a command for each of a worker's `checkpoints` that is new and complete in the store.

@@ -132,6 +132,9 @@ pub struct ReleasedStage {
     pub commit_variables: BTreeMap<String, String>,
     /// The dataset and model versions among those inputs.
     pub versions: Vec<Ancestor>,
+    /// The version of the released pipeline file, if its stages run under other rules than today's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pipeline_version: Option<u32>,
 }
 
 impl ReleasedStage {

@@ -156,3 +156,41 @@ fn released_code_has_a_starter_only_if_the_same_user_released_it() {
         assert_eq!(starter_of_shell(&env, "m-2/eval.champion"), None, "its release is archived");
     }
 }
+
+#[test]
+fn champion_keeps_the_rules_of_its_pipeline_version() {
+    let first = PIPELINE.replace("version: 3", "version: 1");
+    let (mut env, [_, candidate_key]) = two_runs(&first);
+    let add = champion_task(&env).expect("a released server");
+
+    env.state.version = 8;
+    assert!(env.state.check_version_allows(&add).is_err());
+    assert!(champion_task(&env).is_err_and(|reason| reason.contains("cluster finalize")));
+    env.state.version = runyard_state::STATE_VERSION;
+
+    env.ok(add);
+    let (client, key) = evaluate(&mut env, "m-2/eval.champion");
+    let server = client.server.and_then(|server| server.spec).expect("a server");
+    assert_eq!([client.pipeline_version, server.pipeline_version], [2, 1]);
+    let changes = candidate_key.describe_changes_since(&key);
+    assert!(changes.iter().any(|it| it.contains("version of the server")), "{changes:?}");
+}
+
+#[test]
+fn champion_with_a_test_runs_whole_under_its_pipeline_version() {
+    let today = PIPELINE.replace("server: production", "test: { files: [score.py] }");
+    let mut env = StateFixture::new();
+    env.node("n1", &[]);
+    env.model();
+    let keys =
+        [("m-1", today.replace("version: 3", "version: 1")), ("m-2", today)].map(|(run, file)| {
+            env.submit(&file);
+            env.work(&format!("{run}/train"), "n1", "model");
+            evaluate(&mut env, &format!("{run}/eval")).1
+        });
+
+    env.ok(champion_task(&env).expect("a released evaluation"));
+    let (spec, key) = evaluate(&mut env, "m-2/eval.champion");
+    assert_eq!(spec.pipeline_version, 1);
+    assert_eq!(key, keys[0], "the released result can be restored");
+}
