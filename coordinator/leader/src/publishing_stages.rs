@@ -1,7 +1,7 @@
 //! Keeps a user's run that may not promote from publishing through a stage's own command.
 //!
-//! A repeat, or a run at an old tag, has the secrets of a release but older code. Its gates and deploy
-//! stages change nothing, but a command such as `python upload.py` would undo a later release.
+//! An experiment, a repeat or a run at an old tag has the secrets of a release, but other code. Its gates
+//! and deploy stages change nothing, but a command such as `python upload.py` would replace the release.
 
 use std::collections::BTreeSet;
 
@@ -11,43 +11,73 @@ use runyard_state::entity::{RunPolicy, TriggerEvent};
 use runyard_types::FrozenText;
 use runyard_types::StageName;
 
-/// Removes the final stages that look as if they only publish. Returns a warning for those, and one for
-/// the stages that may publish but stay. Code from outside the release refs is left as it is.
+/// The stages of a pipeline that may publish with their own command.
+#[derive(Debug)]
+pub struct PublishingStages {
+    /// The final stages that look as if they only publish, and the stages after them.
+    pub left_out: BTreeSet<StageName>,
+    /// The stages that may publish, but stay.
+    doubtful: BTreeSet<StageName>,
+}
+
+impl PublishingStages {
+    /// `has_earlier_event` is whether the run has the trigger of an earlier one.
+    pub fn of(pipeline: &Pipeline, has_earlier_event: bool) -> Self {
+        let final_stages = final_stages(pipeline);
+        let (mut after_gate, mut left_out) = (BTreeSet::new(), BTreeSet::new());
+        let mut doubtful = BTreeSet::new();
+        // Stages are in topological order.
+        for stage in &pipeline.stages {
+            let follows =
+                |names: &BTreeSet<StageName>| stage.needs.iter().any(|it| names.contains(it));
+            let is_final = final_stages.contains(&stage.name);
+            let seems_to_publish =
+                is_meant_for_releases(stage, follows(&after_gate), has_earlier_event);
+
+            if follows(&left_out) || is_final && seems_to_publish {
+                left_out.insert(stage.name.clone());
+            } else if is_final || seems_to_publish {
+                doubtful.insert(stage.name.clone());
+            }
+            if follows(&after_gate) || matches!(stage.kind, StageKind::Gate(_)) {
+                after_gate.insert(stage.name.clone());
+            }
+        }
+        Self { left_out, doubtful }
+    }
+
+    /// Returns a warning for the stages of `selected` that are left out, and one for the doubtful ones.
+    pub fn warnings(&self, selected: &Pipeline) -> Vec<String> {
+        let warning = |names: &BTreeSet<StageName>, text: &str| {
+            let names = names.iter().map(StageName::as_str);
+            let names: Vec<_> = names.filter(|name| selected.stage(name).is_some()).collect();
+            (!names.is_empty()).then(|| format!("{text}: {}", names.join(", ")))
+        };
+        let warnings = [
+            warning(&self.left_out, FrozenText::PublishingLeftOut.as_str()),
+            warning(
+                &self.doubtful,
+                "cancel this run if one of these stages publishes with its own command",
+            ),
+        ];
+        warnings.into_iter().flatten().collect()
+    }
+}
+
+/// Removes the publishing stages from a repeat or a run at a ref, and returns the warnings. Code from
+/// outside the release refs is left as it is.
 pub fn leave_out_publishing_stages(pipeline: &mut Pipeline, policy: &RunPolicy) -> Vec<String> {
     let has_release_secrets = policy.trigger.is_none() || policy.has_release_code();
     if policy.manual.is_none() || policy.no_promote.is_none() || !has_release_secrets {
         return Vec::new();
     }
 
-    let final_stages = final_stages(pipeline);
-    let (mut after_gate, mut left_out) = (BTreeSet::new(), BTreeSet::new());
-    let mut doubtful = BTreeSet::new();
-    // Stages are in topological order.
-    for stage in &pipeline.stages {
-        let follows = |names: &BTreeSet<StageName>| stage.needs.iter().any(|it| names.contains(it));
-        let is_final = final_stages.contains(&stage.name);
-        let seems_to_publish = is_meant_for_releases(stage, follows(&after_gate), policy);
-
-        if follows(&left_out) || is_final && seems_to_publish {
-            left_out.insert(stage.name.clone());
-        } else if is_final || seems_to_publish {
-            doubtful.insert(stage.name.clone());
-        }
-        if follows(&after_gate) || matches!(stage.kind, StageKind::Gate(_)) {
-            after_gate.insert(stage.name.clone());
-        }
-    }
-    pipeline.stages.retain(|stage| !left_out.contains(&stage.name));
-
-    let warning = |names: &BTreeSet<StageName>, text: &str| {
-        let names = Vec::from_iter(names.iter().map(StageName::as_str)).join(", ");
-        (!names.is_empty()).then(|| format!("{text}: {names}"))
-    };
-    let warnings = [
-        warning(&left_out, FrozenText::PublishingLeftOut.as_str()),
-        warning(&doubtful, "cancel this run if one of these stages publishes with its own command"),
-    ];
-    warnings.into_iter().flatten().collect()
+    let has_earlier_event = policy.data_firing.is_some()
+        || policy.trigger.as_ref().is_some_and(|trigger| trigger.event != TriggerEvent::Manual);
+    let publishing = PublishingStages::of(pipeline, has_earlier_event);
+    let warnings = publishing.warnings(pipeline);
+    pipeline.stages.retain(|stage| !publishing.left_out.contains(&stage.name));
+    warnings
 }
 
 /// Returns the stages that follow another one and keep no result, nor lead to a stage that keeps one.
@@ -62,7 +92,8 @@ fn final_stages(pipeline: &Pipeline) -> BTreeSet<StageName> {
             is_command(stage) && stage.outputs.is_empty() && !stage.fan_out().is_sweep();
         if keeps_nothing && !needed.contains(&stage.name) && stage.needs.iter().any(is_written) {
             final_stages.insert(stage.name.clone());
-        } else {
+        } else if stage.deploy().is_none() {
+            // The run skips its deploy stages, so it needs nothing for them.
             needed.extend(&stage.needs);
         }
     }
@@ -71,9 +102,7 @@ fn final_stages(pipeline: &Pipeline) -> BTreeSet<StageName> {
 
 /// Returns whether the stage is exclusive, runs only after a gate has passed, or runs only for some
 /// commits or for the event that started an earlier run.
-fn is_meant_for_releases(stage: &Stage, follows_gate: bool, policy: &RunPolicy) -> bool {
-    let has_earlier_event = policy.data_firing.is_some()
-        || policy.trigger.as_ref().is_some_and(|trigger| trigger.event != TriggerEvent::Manual);
+fn is_meant_for_releases(stage: &Stage, follows_gate: bool, has_earlier_event: bool) -> bool {
     let condition = stage.condition.as_deref().and_then(|text| Expr::parse(text).ok());
     let is_selective = condition.iter().flat_map(Expr::references).any(|(reference, _)| {
         matches!(reference, Reference::Git(_))
@@ -146,6 +175,11 @@ stages:
                 "up: { run: x, needs: gate }\n  tell: { run: x, needs: up, if: always() }",
                 "",
                 "tell, up",
+            ),
+            (
+                "up: { run: x, needs: gate }\n  web: { needs: up, deploy: { name: d, model: m@1, run: x } }",
+                "",
+                "up, web",
             ),
             ("up: { run: x, needs: train }", "up", "up"),
             ("tidy: { run: x, needs: gate, if: always() }", "tidy", "tidy"),

@@ -218,8 +218,8 @@ schema_maps! {
         triggers: Option<Triggers>,
         /// What a run by hand does in a connected repository, unless its code is a release ref's head
         /// without changes. With `judge` it releases nothing without `runyard run --release`. With
-        /// `release` it promotes and deploys after a warning. The key counts as the release ref has
-        /// it. See [Experiments](repositories.md#experiments). Default: `release`.
+        /// `release` it promotes and deploys. The key counts as the release ref has
+        /// it. See [Experiments](repositories.md#experiments). Default: `judge`.
         experiments: Option<Experiments>,
         /// The pipeline's parameters, set with `runyard run -p NAME=VALUE`. Commands read them from
         /// `$RUNYARD_PARAM_NAME`.

@@ -63,7 +63,7 @@ pub(super) fn of(state: &State, run: &Run) -> Vec<Remark> {
             "behind its base",
             format!(
                 "This branch is {count} commit{} behind {base}, {consequence}. Merge or rebase it, or \
-                 set `checkout: merge` under `pull_request` on {base}.",
+                 remove `checkout: head` from `pull_request` on {base}.",
                 if plural { "s" } else { "" }
             ),
         ));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_pipeline::Triggers;
+use runyard_pipeline::{Experiments, Triggers};
 use runyard_state::PollUpdate;
 use runyard_state::entity::ReleaseScope;
 
@@ -27,7 +27,9 @@ impl Poll<'_> {
     async fn release_scope(&self, file: &str) -> Result<Option<ReleaseScope>, Problem> {
         let recorded = self.repository.release_scopes.get(file).cloned();
         let Some((git_ref, commit)) = self.deciding_head(file) else { return Ok(recorded) };
-        let is_current = recorded.as_ref().is_some_and(|scope| scope.commit == commit);
+        // A stored `release` may be the default of an earlier release, so that file is read again.
+        let is_current = (recorded.as_ref())
+            .is_some_and(|scope| scope.commit == commit && scope.experiments == Experiments::Judge);
         if is_current || self.fetch_commit(&git_ref, &commit).await?.is_none() {
             return Ok(recorded);
         }
@@ -46,7 +48,11 @@ impl Poll<'_> {
                 Some(scope)
             }
             // A typing error must not let experiments into production.
-            PipelineFile::Invalid(_) => recorded.map(|scope| ReleaseScope { commit, ..scope }),
+            PipelineFile::Invalid(_) => recorded.map(|scope| ReleaseScope {
+                commit,
+                experiments: Experiments::Judge,
+                ..scope
+            }),
             PipelineFile::Missing => None,
         })
     }

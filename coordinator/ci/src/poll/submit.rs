@@ -199,6 +199,8 @@ impl Poll<'_> {
                 file_name: path,
                 commit_log,
                 params,
+                // The trigger decides whether the run may release, so it is never an experiment.
+                release: true,
                 code_root: stored.code_root.to_string(),
                 files: stored
                     .files

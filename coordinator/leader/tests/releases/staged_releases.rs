@@ -147,8 +147,6 @@ fn staged_model_is_continued_after_a_release_that_keeps_the_champion() {
     let trial = cluster.repository.working_tree.clone();
     cluster.edit("layers.py", "first").push_readme().has_live(1).repository.commits.push(trial);
 
-    let run = cluster.env.state.run(&project(), &name("m-2")).expect("a run");
-    assert!(cluster.env.state.would_continue_release(&project(), &run.pipeline, run.code_root));
     cluster.select(&["serve"]).has_live(2);
 }
 

@@ -23,7 +23,7 @@ pub struct Experiment {
 /// What a pipeline file releases, as the repository's release ref has it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseScope {
-    /// The commit that was read last. If the file is invalid there, the rest is from an earlier one.
+    /// The commit that was read last. If the file is invalid there, the targets are from an earlier one.
     pub commit: String,
     pub aliases: BTreeSet<ModelRef>,
     pub deployments: BTreeSet<DeploymentName>,

@@ -65,6 +65,9 @@ pub(crate) fn read_root(cx: &mut ReadContext<'_>, trees: &FileTrees) -> Pipeline
     }
     if let Some(node) = fields.get("experiments") {
         draft.experiments = cx.choice(node, "`experiments`", EXPERIMENTS).unwrap_or_default();
+    } else if !draft.triggers.is_empty() {
+        // Without triggers, a repository releases nothing with the file, and the key has no effect.
+        draft.experiments = Experiments::Judge;
     }
     if let Some(node) = fields.get("notify") {
         notify::read_notify(cx, node, &mut draft);

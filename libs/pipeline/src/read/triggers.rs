@@ -137,7 +137,7 @@ fn read_pull_request(
         checkout: fields
             .get("checkout")
             .and_then(|node| cx.choice(node, "`checkout`", CHECKOUTS))
-            .unwrap_or_default(),
+            .unwrap_or(Checkout::Merge),
         params: read_params(cx, fields, &entry.key_span, draft, /* date_param */ None),
     })
 }

@@ -55,7 +55,7 @@ schema_maps! {
         /// request changes a matching file. Default: any change.
         paths: Option<OneOrMany>,
         /// Whether a run gets the pull request's `head` as it is, or its `merge` into the base branch.
-        /// The status is set on the head either way. Default: `head`.
+        /// The status is set on the head either way. Default: `merge`.
         checkout: Option<Checkout>,
         /// Whether draft pull requests start runs. Default: false.
         drafts: Option<bool>,

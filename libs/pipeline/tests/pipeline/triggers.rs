@@ -146,12 +146,18 @@ fn trigger_fields_are_typed_and_a_stage_may_still_be_named_trigger() {
 }
 
 #[test]
-fn experiments_release_unless_the_file_says_judge() {
-    use runyard_pipeline::Experiments;
+fn experiments_are_judged_and_pull_requests_merged_unless_the_file_says_otherwise() {
+    use runyard_pipeline::{Checkout, Experiments};
 
-    assert_eq!(clean(&file("experiments: judge")).experiments, Experiments::Judge);
-    let released = clean(&file("experiments: release"));
-    assert_eq!(released.to_canonical_json(), clean(&file("")).to_canonical_json());
+    let read = |keys: &str| {
+        let pipeline = clean(&file(keys));
+        (pipeline.experiments, pipeline.triggers.pull_request.expect("a trigger").checkout)
+    };
+    assert_eq!(read("triggers: { pull_request: {} }"), (Experiments::Judge, Checkout::Merge));
+    assert_eq!(
+        read("triggers: { pull_request: { checkout: head } }\nexperiments: release"),
+        (Experiments::Release, Checkout::Head)
+    );
     assert_eq!(codes(&file("experiments: never")).len(), 1);
 }
 

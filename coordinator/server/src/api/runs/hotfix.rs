@@ -9,6 +9,7 @@ use runyard_state::State;
 use runyard_state::entity::{Deployment, ReleaseOutcome, Revision, Run};
 use runyard_types::{Digest, ModelName, RunName};
 
+use super::experiments::release_flag;
 use super::rerun_commands::reuse_from;
 use crate::context::ServerContext;
 
@@ -108,9 +109,10 @@ pub(super) fn advice(state: &State, run: &Run, stage: &Stage) -> Vec<String> {
         }
         None if run.policy.is_partial => {}
         None => lines.push(format!(
-            "to ship today's server with the live weights: `runyard run --only {}`, which no gate judges, and \
+            "to ship today's server with the live weights: `runyard run --only {}{}`, which no gate judges, and \
              which keeps any pin",
-            stage.name
+            stage.name,
+            release_flag(state, run)
         )),
     }
     lines.extend(describe_live_commit(state, run, live));
@@ -142,7 +144,10 @@ fn gated_command(
     let defaults = Run { params: Default::default(), ..run.clone() };
     let basis = state.run(&run.project, earlier).map_or(&defaults, |earlier| earlier);
     let is_partial = false;
-    Some(reuse_from((basis, pipeline), earlier, &from, selected, is_partial).0)
+    Some(
+        reuse_from((basis, pipeline), earlier, &from, selected, is_partial).0
+            + release_flag(state, basis),
+    )
 }
 
 /// Returns the last run whose gate passed the weights `root`, and whose release was not rolled back.

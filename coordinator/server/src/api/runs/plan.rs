@@ -23,6 +23,7 @@ pub(super) async fn plan(
     request: SubmitRequest,
 ) -> Result<PlanResponse, Status> {
     ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+    super::experiments::refresh_heads(ctx, &request).await;
     let earlier_runs = EarlierRuns::load(ctx, &request).await?;
     let ctx = ctx.clone();
     blocking(move || build_plan(&ctx, &earlier_runs, &request))

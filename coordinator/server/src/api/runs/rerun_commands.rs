@@ -9,6 +9,8 @@ use runyard_state::entity::{GateVerdict, Run};
 use runyard_text::shell_quote_if_needed;
 use runyard_types::{ProjectName, RunName, StageName};
 
+use super::experiments::release_flag;
+
 /// Returns the command that continues from the checkpoints of `run`.
 pub(super) fn resume_command(run: &Run) -> String {
     let mut flags = format!("--resume-from {}", run.name);
@@ -32,7 +34,7 @@ pub(super) fn reuse_command(state: &State, run: &Run) -> Option<String> {
     let (from, selected) = stages_to_run_again(state, run)?;
     let (command, selected) =
         reuse_from((run, &run.pipeline), &run.name, &from, selected, run.policy.is_partial);
-    can_reuse(state, run, &run.pipeline, &selected).then_some(command)
+    can_reuse(state, run, &run.pipeline, &selected).then(|| command + release_flag(state, run))
 }
 
 /// Returns the command that runs `selected`, the stages of `pipeline` from those in `from`, on the results

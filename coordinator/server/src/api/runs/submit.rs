@@ -85,6 +85,7 @@ pub(super) async fn submit(
     let git = request.git.clone().unwrap_or_default();
     let SubmitRequest { no_cache, priority, .. } = request;
 
+    experiments::refresh_heads(ctx, &request).await;
     // Keeps the code and files from being garbage-collected until the run is committed.
     let _guard = ctx.store.guard_against_collection();
     let earlier_runs = EarlierRuns::load(ctx, &request).await?;
@@ -357,6 +358,10 @@ pub(crate) fn validate_except_secrets(
         (None, []) => (pipeline, BTreeSet::new()),
         (None, selected) => select_stages(pipeline, selected)?,
     };
+    let pipelines = [&pipeline, &full_pipeline];
+    let ruling = experiments::rule(&view.state, &project, pipelines, &cached_upstream, request)?;
+    warnings.extend(ruling.warnings);
+    pipeline.stages.retain(|stage| !ruling.left_out.contains(&stage.name));
     view.state
         .check_captures(&project, &pipeline, &full_pipeline)
         .map_err(Status::failed_precondition)?;
@@ -373,8 +378,6 @@ pub(crate) fn validate_except_secrets(
         .pin_captures(&project, &mut pipeline, &full_pipeline, &pinned)
         .map_err(Status::failed_precondition)?;
 
-    let ruling = experiments::rule(&view.state, &project, &pipeline, request);
-    warnings.extend(ruling.warning);
     let requested = request.no_promote.then(|| "the run has `--no-promote`".to_owned());
     let no_promote = requested.or(ruling.no_promote);
     if no_promote.is_some() {

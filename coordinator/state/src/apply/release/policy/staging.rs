@@ -72,19 +72,6 @@ impl State {
         moves
     }
 
-    /// Returns whether a run of `pipeline` without its gates would continue a staged release of `code`.
-    pub fn would_continue_release(
-        &self,
-        project: &ProjectName,
-        pipeline: &Pipeline,
-        code: Option<Digest>,
-    ) -> bool {
-        let deploys = pipeline.stages.iter().filter_map(|stage| stage.deploy());
-        deploys.flat_map(|it| self.unreleased_staged_releases(project, pipeline, &it.model)).any(
-            |it| it.outcome == ReleaseOutcome::Staged(code) && !self.is_overtaken_on_staging(it),
-        )
-    }
-
     /// Returns the staged releases of `pipeline` that no later run has released, newest first, if it
     /// deploys `alias`.
     fn unreleased_staged_releases(
