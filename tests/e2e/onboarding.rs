@@ -139,7 +139,7 @@ fn user_repository_is_onboarded_then_gated_retried_and_cancelled() {
     // Three lines for the evaluation, a plain stage that the user extends, one line for the mount.
     change(&folder.join("eval.py"), LAST_LINE, &format!("{THREE_LINES}{LAST_LINE}"));
     let said = home.cli(&["init", "--", "python", "train.py"]).exits(0);
-    for part in ["1 gap to fill in", "`inputs:`", "--from-run"] {
+    for part in ["✓ wrote runyard.yaml", "`inputs:`", "--from-run"] {
         assert!(said.stderr.contains(part), "`{part}` is missing in {said}");
     }
     write_files(&folder, &[("runyard.yaml", include_str!("onboarding/runyard.yaml"))]);

@@ -16,6 +16,7 @@ pub(super) use from_run::{check as check_from_run, compose as from_run};
 pub(super) use sweep::compose as from_wandb;
 
 use crate::gap::PipelineGap;
+use crate::job::Job;
 use crate::random_text::possible_keys;
 use crate::repository::Repository;
 
@@ -55,7 +56,8 @@ impl GeneratedPipeline {
         let gap = PipelineGap::new(stage, &message);
         let marked = format!("\n{}stages:\n", gap.todo_comment(indent));
         self.text = self.text.replacen("\nstages:\n", &marked, 1);
-        self.gaps.push(gap);
+        // Only the first few gaps are printed.
+        self.gaps.insert(0, gap);
     }
 }
 
@@ -123,22 +125,15 @@ impl PipelineHeader<'_> {
         text + "\nstages:\n"
     }
 
-    /// Returns the pipeline whose only stage is `stage`, with these gaps and lines.
-    fn with_stage(
-        &self,
-        stage: &str,
-        todos: &[String],
-        lines: &[String],
-        notes: Vec<String>,
-    ) -> GeneratedPipeline {
+    /// Returns the pipeline whose only stage is `stage`, with the gaps and notes of `job`.
+    fn with_stage(&self, stage: &str, job: &Job, lines: &[String]) -> GeneratedPipeline {
         let mut gaps = Vec::new();
         let mut text = self.text(&mut gaps) + &format!("  {stage}:\n");
-        for todo in todos {
-            let (gap, indent) = (PipelineGap::new(Some(stage), todo), 4);
-            text += &gap.todo_comment(indent);
+        for gap in job.gaps(stage) {
+            text += &gap.todo_comment(4);
             gaps.push(gap);
         }
         text.extend(lines.iter().map(|line| format!("    {line}\n")));
-        GeneratedPipeline { text, notes, gaps, imported_stages: Vec::new() }
+        GeneratedPipeline { text, notes: job.notes.clone(), gaps, imported_stages: Vec::new() }
     }
 }

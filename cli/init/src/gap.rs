@@ -7,6 +7,8 @@ pub struct PipelineGap {
     pub stage: Option<String>,
     /// What is missing and what to do about it, on one line.
     pub message: String,
+    /// Whether a run fails until the gap is filled in. Otherwise the user only has to check it.
+    pub is_blocking: bool,
 }
 
 /// The column after which comments are wrapped.
@@ -20,21 +22,42 @@ impl PipelineGap {
             c if c.is_control() => '?',
             c => c,
         };
-        Self { stage: stage.map(str::to_owned), message: message.chars().map(printable).collect() }
+        let message = message.chars().map(printable).collect();
+        Self { stage: stage.map(str::to_owned), message, is_blocking: false }
+    }
+
+    /// Creates a gap that makes a run fail.
+    pub(crate) fn blocking(stage: Option<&str>, message: &str) -> Self {
+        Self { is_blocking: true, ..Self::new(stage, message) }
     }
 
     /// Formats the gap as comment lines, indented by `indent` spaces.
     pub(crate) fn todo_comment(&self, indent: usize) -> String {
+        self.comment("TODO", indent)
+    }
+
+    /// Formats the message as comment lines that start with `label`, which has four letters.
+    pub(crate) fn comment(&self, label: &str, indent: usize) -> String {
         let margin = " ".repeat(indent);
         let mut text = String::new();
-        let mut line = format!("{margin}# TODO:");
+        let mut line = format!("{margin}# {label}:");
+        let start = line.len();
         for word in self.message.split_whitespace() {
-            if line.len() + word.len() >= COMMENT_WIDTH && line.len() > indent + "# TODO:".len() {
+            if line.len() + word.len() >= COMMENT_WIDTH && line.len() > start {
                 text.push_str(&format!("{line}\n"));
                 line = format!("{margin}#      ");
             }
             line.push_str(&format!(" {word}"));
         }
         format!("{text}{line}\n")
+    }
+}
+
+impl std::fmt::Display for PipelineGap {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.stage {
+            Some(stage) => write!(formatter, "{stage}: {}", self.message),
+            None => formatter.write_str(&self.message),
+        }
     }
 }

@@ -11,6 +11,7 @@ use std::path::Path;
 
 use runyard_pipeline::CommandWord;
 
+use crate::gap::PipelineGap;
 use crate::shell;
 
 /// A command, and what its stage needs.
@@ -22,6 +23,9 @@ pub(crate) struct Job {
     pub(crate) secrets: Vec<String>,
     /// Only a Slurm job has them.
     pub(crate) resources: Option<JobResources>,
+    /// What makes the stage fail until the user acts.
+    pub(crate) blockers: Vec<String>,
+    /// What the user should check.
     pub(crate) todos: Vec<String>,
     pub(crate) notes: Vec<String>,
 }
@@ -50,6 +54,12 @@ impl Job {
         }
         host::report_dependencies(&mut job)?;
         Ok(job)
+    }
+
+    /// Returns the gaps of the stage that runs this job.
+    pub(crate) fn gaps(&self, stage: &str) -> Vec<PipelineGap> {
+        let blockers = self.blockers.iter().map(|it| PipelineGap::blocking(Some(stage), it));
+        blockers.chain(self.todos.iter().map(|it| PipelineGap::new(Some(stage), it))).collect()
     }
 
     fn add_note(&mut self, note: String) {

@@ -38,14 +38,17 @@ pub use shell::command_from_arguments;
 use job::Job;
 use repository::Repository;
 
+/// How many remarks are printed. The file's comments have the others.
+const PRINTED_REMARKS_MAX: usize = 3;
+
 /// The files generated for a repository.
 #[derive(Debug)]
 pub struct GeneratedPipeline {
     /// The contents of the pipeline file.
     pub text: String,
-    /// What the user must fill in or check. The pipeline is complete only if this is empty.
+    /// What the user must fill in or check.
     pub gaps: Vec<PipelineGap>,
-    /// Remarks that need no action.
+    /// Remarks that need no action, the most useful first.
     pub notes: Vec<String>,
     /// The names of the stages that were imported from `dvc.yaml`.
     pub imported: Vec<String>,
@@ -53,6 +56,16 @@ pub struct GeneratedPipeline {
     pub ignore_text: Option<String>,
     /// The name and contents of a list of packages that belongs beside the pipeline file.
     pub environment_file: Option<(&'static str, String)>,
+}
+
+impl GeneratedPipeline {
+    /// Returns the remarks to print, and how many more are only comments in the file. The gaps to check
+    /// come before the notes; those that block a run are no remarks.
+    pub fn printed_remarks(&self) -> (Vec<String>, usize) {
+        let checks = self.gaps.iter().filter(|gap| !gap.is_blocking).map(ToString::to_string);
+        let mut remarks = checks.chain(self.notes.iter().cloned());
+        (remarks.by_ref().take(PRINTED_REMARKS_MAX).collect(), remarks.count())
+    }
 }
 
 /// Generates a pipeline called `name` from the `dvc.yaml` files of the repository at the absolute path
@@ -120,13 +133,21 @@ pub fn generate_from_wandb(root: &Path, name: &str, sweep: &WandbSweep) -> Gener
     finish(root, &repository, compose::from_wandb(sweep, &repository, name))
 }
 
-/// Checks the text for keys, and adds the ignore file.
+/// Checks the text for keys, and adds the notes that are not printed and the ignore file.
 fn finish(
     root: &Path,
     repository: &Repository,
     mut composed: compose::GeneratedPipeline,
 ) -> GeneratedPipeline {
     composed.report_possible_keys(root, repository);
+    let checks = composed.gaps.iter().filter(|gap| !gap.is_blocking).count();
+    let unprinted = composed.notes.iter().skip(PRINTED_REMARKS_MAX.saturating_sub(checks));
+    let comments: String =
+        unprinted.map(|note| PipelineGap::new(None, note).comment("Note", 0)).collect();
+    if !comments.is_empty() {
+        composed.text += &format!("\n{comments}");
+    }
+
     GeneratedPipeline {
         text: composed.text,
         notes: composed.notes,

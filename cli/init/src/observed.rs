@@ -28,8 +28,10 @@ pub struct ObservedPython {
     pub version: String,
     /// A pinned requirement for each package that is neither editable nor from conda.
     pub requirements: Vec<String>,
-    /// The packages that came from a local file, a URL with a login, or the system's Python.
+    /// The packages that came from a local file or a URL with a login.
     pub private_packages: Vec<String>,
+    /// The packages that conda or the system installed for the Python beneath a virtual environment.
+    pub inherited_packages: Vec<String>,
     /// The conda packages, as `CHANNEL::NAME=VERSION=BUILD`.
     pub conda_packages: Vec<String>,
     pub conda_channels: Vec<String>,

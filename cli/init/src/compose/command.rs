@@ -9,18 +9,17 @@ use crate::repository::Repository;
 const UNOBSERVED_GAP: &str = "declare the data that git ignores under `inputs:` and the model under `outputs:`, \
     or let `init` observe the command: `runyard run -- COMMAND`, then `runyard init --force --from-run RUN`";
 
-pub(crate) fn compose(job: Job, repository: &Repository, name: &str) -> GeneratedPipeline {
-    let mut todos = job.todos;
+pub(crate) fn compose(mut job: Job, repository: &Repository, name: &str) -> GeneratedPipeline {
     let mut lines = vec![format!("run: {}", yaml::script(&job.run, 6))];
     if !job.secrets.is_empty() {
         lines.push(format!("secrets: {}", yaml::list(&job.secrets)));
     }
     match &job.resources {
         Some(resources) => lines.extend(resource_lines(resources)),
-        None if repository.environment.uses_gpu => todos.push(GPU_GAP.into()),
+        None if repository.environment.uses_gpu => job.todos.push(GPU_GAP.into()),
         None => {}
     }
-    todos.push(UNOBSERVED_GAP.into());
+    job.todos.push(UNOBSERVED_GAP.into());
 
     let header = PipelineHeader {
         repository,
@@ -31,7 +30,7 @@ pub(crate) fn compose(job: Job, repository: &Repository, name: &str) -> Generate
         needs_python: job.run.contains("python") || job.run.contains(".py"),
         has_triggers: true,
     };
-    header.with_stage("train", &todos, &lines, job.notes)
+    header.with_stage("train", &job, &lines)
 }
 
 fn resource_lines(resources: &JobResources) -> Vec<String> {

@@ -116,6 +116,7 @@ fn render(
     }
     if enabled_stages().next().is_none() {
         text.push_str(PLACEHOLDER_STAGE);
+        gaps.iter_mut().for_each(|gap| gap.is_blocking = true);
     }
 
     let param_files: BTreeSet<&String> =

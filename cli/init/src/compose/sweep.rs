@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use runyard_pipeline::{Args, WandbSweep};
 
 use super::{GPU_GAP, GeneratedPipeline, PipelineHeader, yaml};
+use crate::job::Job;
 use crate::repository::Repository;
 
 /// A command longer than this many bytes gets one line for each argument.
@@ -25,20 +26,20 @@ pub(crate) fn compose(
     repository: &Repository,
     name: &str,
 ) -> GeneratedPipeline {
-    let mut todos = sweep.gaps.clone();
+    let mut job = Job { todos: sweep.gaps.clone(), notes: sweep.notes.clone(), ..Job::default() };
     if sweep.run.is_empty() {
-        todos.push("the sweep has no `program` or `command`: put your command in `run:`, and add `args: flags`".into());
+        job.blockers.push("the sweep has no `program` or `command`: put your command in `run:`, and add `args: flags`".into());
     }
     if let Some(program) = &sweep.program
         && !repository.files.has(program.trim_start_matches("./"))
     {
-        todos.push(format!(
+        job.blockers.push(format!(
             "{program} is not in the code snapshot of this directory: check its path"
         ));
     }
-    todos.extend(PROGRAM_GAPS.map(str::to_owned));
+    job.todos.extend(PROGRAM_GAPS.map(str::to_owned));
     if repository.environment.uses_gpu {
-        todos.push(GPU_GAP.into());
+        job.todos.push(GPU_GAP.into());
     }
 
     let mut lines = command_lines(sweep);
@@ -55,7 +56,7 @@ pub(crate) fn compose(
         needs_python: true,
         has_triggers: false,
     };
-    header.with_stage("search", &todos, &lines, sweep.notes.clone())
+    header.with_stage("search", &job, &lines)
 }
 
 /// Formats `run:` and `args:`.

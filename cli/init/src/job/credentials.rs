@@ -162,7 +162,7 @@ pub(crate) fn add_secret(flag: &str, job: &mut Job) -> String {
 
     let place =
         if flag.is_empty() { "an argument".into() } else { format!("the value of `{flag}`") };
-    job.todos.push(format!(
+    job.blockers.push(format!(
         "{place} seems to hold a credential, so it is not in this file: store it with `runyard secrets set \
          {secret}`"
     ));

@@ -38,7 +38,7 @@ pub(crate) struct Args {
     /// Print the file instead of writing it
     #[arg(long)]
     dry_run: bool,
-    /// Exit with status 3 if the file has gaps to fill in; it is still written
+    /// Exit with status 3 if the file has a `TODO`; it is still written
     #[arg(long)]
     strict: bool,
     /// Write one stage that runs this command; `sbatch SCRIPT` also gives its resources [default: import dvc.yaml, or ask on a terminal]
@@ -94,7 +94,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         },
     };
     validate_generated(&generated.text)?;
-    let is_complete = generated.gaps.is_empty();
+    let blockers: Vec<_> = generated.gaps.iter().filter(|gap| gap.is_blocking).collect();
+    let is_complete = blockers.is_empty();
+    let (remarks, unprinted) = generated.printed_remarks();
     let script = judged.as_ref().map(|_| root.join(EVALUATION_SCRIPT_NAME));
 
     if args.dry_run && !env.printer.is_structured_format() {
@@ -113,10 +115,15 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             include_in_snapshot(env, &root, EVALUATION_SCRIPT_NAME)?;
         }
         files::write_file_atomically(&file, &generated.text, 0o644)?;
+        let name = relative_path(&file);
+        let more = match unprinted {
+            0 => String::new(),
+            _ => format!("; its comments have {}", count(unprinted as u64, "further note")),
+        };
         env.printer.note(&if is_complete {
-            format!("✓ wrote {}", relative_path(&file))
+            format!("✓ wrote {name}{more}")
         } else {
-            format!("! wrote {}, which is incomplete", relative_path(&file))
+            format!("! wrote {name}, which is incomplete{more}")
         });
         if let Some(ignore) = &generated.ignore_text {
             let path = root.join(runyard_init::IGNORE_FILE_NAME);
@@ -125,8 +132,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
     }
 
-    let gap_json =
-        |gap: &PipelineGap| serde_json::json!({ "stage": gap.stage, "message": gap.message });
+    let gap_json = |PipelineGap { stage, message, is_blocking }: &PipelineGap| serde_json::json!({ "stage": stage, "message": message, "blocking": is_blocking });
     env.printer.show_if_structured(&serde_json::json!({
         "file": file.display().to_string(),
         "text": generated.text,
@@ -141,7 +147,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         let stages = count(generated.imported.len() as u64, "stage");
         env.printer.note(&format!("  imported {stages} from DVC"));
     }
-    for note in &generated.notes {
+    for note in &remarks {
         env.printer.note(&escape_controls(&format!("  note: {note}")));
     }
 
@@ -155,23 +161,19 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         .and_then(|(path, options)| fill_in_step(&path, options))
         .unwrap_or_default()
         + &next;
-    if let Some(metric) = judged.map(|it| it.scoring.metric).filter(|it| it.needs_probabilities()) {
-        let name = escape_controls(metric.name());
-        env.printer.note(&format!("  note: for {name}, predict() must return probabilities"));
-    }
     if is_complete {
         env.printer.suggest_command(&next);
-        return Ok(ExitOutcome::OK);
+    } else {
+        let gaps = count(blockers.len() as u64, "gap");
+        env.printer.warn(&format!("warning: {gaps} to fill in, marked `TODO` in {DEFAULT_NAME}:"));
+        for gap in &blockers {
+            env.printer.warn(&escape_controls(&format!("  - {gap}")));
+        }
+        env.printer.suggest_command(&format!("fill in the gaps, then: {next}"));
     }
 
-    let gaps = count(generated.gaps.len() as u64, "gap");
-    env.printer.warn(&format!("warning: {gaps} to fill in, marked `TODO` in {DEFAULT_NAME}:"));
-    for gap in &generated.gaps {
-        let stage = gap.stage.as_ref().map(|stage| format!("{stage}: ")).unwrap_or_default();
-        env.printer.warn(&escape_controls(&format!("  - {stage}{}", gap.message)));
-    }
-    env.printer.suggest_command(&format!("fill in the gaps, then: {next}"));
-    Ok(if args.strict { ExitOutcome::of(CliErrorKind::Usage) } else { ExitOutcome::OK })
+    let fails = args.strict && !generated.gaps.is_empty();
+    Ok(if fails { ExitOutcome::of(CliErrorKind::Usage) } else { ExitOutcome::OK })
 }
 
 /// Writes the evaluation script, unless a file has its name.
@@ -196,8 +198,10 @@ fn write_evaluation_script(
 fn fill_in_step(path: &Path, options: &ReleaseOptions) -> Option<String> {
     let text = fs_err::read_to_string(path).unwrap_or_else(|_| options.evaluation_script());
     let functions = options.unfilled_functions(&text).join(" and ");
+    let needs_probabilities = options.scoring.metric.needs_probabilities();
+    let answer = if needs_probabilities { " (predict() must return probabilities)" } else { "" };
     (!functions.is_empty())
-        .then(|| format!("fill in {functions} in {}, then: ", relative_path(path)))
+        .then(|| format!("fill in {functions} in {}{answer}, then: ", relative_path(path)))
 }
 
 /// Fails if writing `path` would replace a file without `--force`.

@@ -123,7 +123,7 @@ impl DvcImporter<'_> {
         }
 
         let is_tracked = self.project.tracked_data.iter().any(|data| is_within(path, data));
-        imported.add_todo(&if is_tracked {
+        imported.add_blocker(&if is_tracked {
             format!("DVC tracks `{path}`, but it is not here: run `dvc pull`")
         } else {
             format!("`{path}` does not exist, and no imported stage writes it: create it")

@@ -35,9 +35,14 @@ impl ImportedStage {
         self.gaps.push(PipelineGap::new(Some(&self.name), message));
     }
 
+    pub(super) fn add_blocker(&mut self, message: &str) {
+        self.gaps.push(PipelineGap::blocking(Some(&self.name), message));
+    }
+
     /// Comments the stage out because of a validation error.
     pub(super) fn disable(&mut self, error: &str) {
         if std::mem::take(&mut self.enabled) {
+            self.gaps.iter_mut().for_each(|gap| gap.is_blocking = false);
             self.add_todo(&format!("the stage is commented out: {error}"));
         }
     }

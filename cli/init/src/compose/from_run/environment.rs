@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value, json};
 
 use super::super::yaml;
+use super::paths::summarize;
 use crate::job::Job;
 use crate::observed::{ObservedPython, ObservedRun};
 
@@ -62,7 +63,7 @@ pub(super) fn declare(
         text.extend(lines.iter().map(|line| format!("      - {}\n", yaml::string(line))));
     }
     if !run.has_micromamba {
-        job.todos.push(format!(
+        job.blockers.push(format!(
             "building {CONDA_FILE} needs micromamba: install it on your PATH, outside the environment, \
              and run `runyard dev --workstation --restart`; or use the `python:` in the comment"
         ));
@@ -92,9 +93,18 @@ fn requirement_lines(python: &ObservedPython, job: &mut Job) -> Vec<String> {
 
     if !private.is_empty() {
         job.todos.push(format!(
-            "a node may not find the run's build of {}: in the file that `python:` names, give each \
-             a URL or an `--extra-index-url`, or remove it",
+            "the run's build of {} is not from PyPI: if a node cannot install it, add its URL or an \
+             `--extra-index-url` to the file that `python:` names",
             Vec::from_iter(private).join(", ")
+        ));
+    }
+    if !python.inherited_packages.is_empty() {
+        let names: Vec<&str> = python.inherited_packages.iter().map(String::as_str).collect();
+        job.notes.push(format!(
+            "your virtual environment gets {} from the conda or system Python that it was made with. A \
+             node installs the same versions from PyPI; if that fails, remove the unused ones from \
+             {REQUIREMENTS_FILE}",
+            summarize(&names)
         ));
     }
     indexes.into_iter().chain(python.requirements.iter().cloned()).collect()

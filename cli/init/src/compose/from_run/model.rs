@@ -182,8 +182,8 @@ pub(super) fn holds_model(run: &ObservedRun, path: &str) -> bool {
     files_at(run, path).any(is_model_file)
 }
 
-/// Returns a note if the code has, in another folder, a file that is named like a model that the run wrote.
-pub(super) fn old_copy_note(run: &ObservedRun) -> Option<String> {
+/// Returns a gap if the code has, in another folder, a file that is named like a model that the run wrote.
+pub(super) fn old_copy_gap(run: &ObservedRun) -> Option<String> {
     run.written_files.iter().filter(|file| is_model_file(file)).find_map(|model| {
         let is_copy = |file: &&String| file_name(file) == file_name(model) && !run.written_files.contains(*file);
         let copy = run.code_files.iter().find(is_copy)?;

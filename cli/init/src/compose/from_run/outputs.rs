@@ -24,6 +24,8 @@ pub(super) struct DeclaredOutputs {
     /// The assumptions that rest only on file names.
     pub(super) guesses: Vec<String>,
     pub(super) model: Option<ModelOutput>,
+    /// Says which output is judged.
+    pub(super) model_note: Option<String>,
     /// The paths of the test data that the run wrote, each with the name of its output.
     pub(super) test_outputs: Vec<(String, String)>,
 }
@@ -129,11 +131,12 @@ pub(super) fn declare(
         keys.insert("type".into(), json!("model"));
     }
 
-    if options.test_data.is_some()
-        && let Some(source) = &chosen
-    {
-        describe_model(run, source, named.is_empty(), &test_paths, job);
-    }
+    let model_note = match (&options.test_data, &chosen) {
+        (Some(_), Some(source)) => {
+            Some(describe_model(run, source, named.is_empty(), &test_paths, job))
+        }
+        _ => None,
+    };
     if outputs.is_empty() && run.gaps.is_empty() {
         job.todos.push(
             "the run left no file in its directory, so nothing is kept: make the command save its \
@@ -141,7 +144,7 @@ pub(super) fn declare(
                 .into(),
         );
     }
-    Ok(DeclaredOutputs { outputs, mkdir_line, guesses, model, test_outputs })
+    Ok(DeclaredOutputs { outputs, mkdir_line, guesses, model, model_note, test_outputs })
 }
 
 /// Returns the outputs of the run's `--out` flags, without those that it did not use.
@@ -191,26 +194,25 @@ fn written_test_data<'a>(
     Ok(written)
 }
 
-/// Says which output is judged, and where the evaluation and the server could read an old file.
+/// Returns the note on which output is judged. Adds a gap where later stages could read an old file.
 fn describe_model(
     run: &ObservedRun,
     source: &ModelSource,
     is_inferred: bool,
     test_paths: &[&str],
     job: &mut Job,
-) {
-    let path = match source {
+) -> String {
+    let (path, note) = match source {
         ModelSource::Path(path) => {
             let remedy = if is_inferred { "; --model names another, or more parts" } else { "" };
-            job.notes.push(format!("the model is `{path}`{remedy}"));
-            path.as_str()
+            (path.as_str(), format!("the model is `{path}`{remedy}"))
         }
         ModelSource::Logged(name) => {
-            job.notes.push(format!(
+            let note = format!(
                 "the model is `{name}` from MLflow: a server finds it in $RUNYARD_MODEL, and an \
                  evaluation in $RUNYARD_INPUT_MODEL"
-            ));
-            ""
+            );
+            ("", note)
         }
     };
 
@@ -219,18 +221,20 @@ fn describe_model(
     let stale = model::overwritten_files(run).filter(|it| !model.covers(it) && !is_test_data(it));
     let stale = Vec::from_iter(stale);
     if !stale.is_empty() {
-        job.notes.push(format!(
-            "later stages get your copy of {}, not the one that training writes: if they read it, \
-             add it with --model",
+        job.todos.push(format!(
+            "training writes {} outside the model, so the server and the evaluation get the old version \
+             from your repository: if they read it, repeat `init` with a further --model for it",
             summarize(&stale)
         ));
     }
+    job.todos.extend(model::old_copy_gap(run));
     if let Some(path) = test_paths.first() {
-        job.notes.push(format!(
-            "each training writes `{path}` anew: split by ID or time, or the champion may be tested \
-             on examples that it was trained on"
+        job.todos.push(format!(
+            "the test data `{path}` comes from the training. That is fine if it always has the same \
+             examples; if the training draws them at random, choose them by ID or time instead"
         ));
     }
+    note
 }
 
 /// Derives an output's name from its path.

@@ -27,15 +27,25 @@ pub(super) fn choose(
     named: &[String],
     job: &mut Job,
 ) -> Vec<String> {
-    // The command probably reads a source or configuration file that it rewrites.
+    // The command probably reads a source or configuration file that it rewrites. A model card is a part
+    // of the model in its folder.
+    let models = run.written_files.iter().filter(|file| is_model_file(file) && file.contains('/'));
+    let model_folders: BTreeSet<&str> = models.map(|file| folder_of(file)).collect();
     let is_code = |path: &&str| {
         let endings = [".py", ".sh", ".ipynb", ".yaml", ".yml", ".toml", ".cfg", ".ini", ".md"];
-        run.code_files.contains(*path) && endings.iter().any(|ending| path.ends_with(ending))
+        let is_model_card = path.ends_with(".md") && model_folders.contains(folder_of(path));
+        !is_model_card
+            && run.code_files.contains(*path)
+            && endings.iter().any(|ending| path.ends_with(ending))
     };
     let (rewritten, mut files): (Vec<&str>, Vec<&str>) =
         run.written_files.iter().map(String::as_str).partition(is_code);
     if !rewritten.is_empty() {
-        job.notes.push(format!("changes to code are not kept: {}", summarize(&rewritten)));
+        job.notes.push(format!(
+            "the run rewrote {}, which it probably also reads: each training starts with the version in \
+             your repository, and no output keeps the new one",
+            summarize(&rewritten)
+        ));
     }
 
     files.retain(|file| !prefixes(file).any(|it| reserved.contains(&it)));
@@ -163,7 +173,8 @@ pub(super) fn restore_directories(
         .partition(|file| written.contains(file) || is_model_file(file) && is_declared(file));
     if !overwritten.is_empty() {
         job.notes.push(format!(
-            "training starts without {}, which the run overwrote",
+            "each training starts without {}, and writes it anew. That is fine unless it first reads the \
+             old one, as to resume; then declare that under `inputs:`",
             summarize(&overwritten)
         ));
     }

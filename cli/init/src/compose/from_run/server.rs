@@ -67,7 +67,7 @@ pub(super) fn read_command(
     }
 
     for program in commands.iter().filter_map(|words| missing_program(words, python?)) {
-        job.todos.push(format!(
+        job.blockers.push(format!(
             "the run's environment had no `{program}`: add it, and what else the server imports, to \
              the file that `python:` names"
         ));

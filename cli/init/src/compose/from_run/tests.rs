@@ -104,6 +104,26 @@ fn overwritten_model_is_no_gap_and_its_directory_is_restored() {
 }
 
 #[test]
+fn rewritten_model_card_belongs_to_the_model_and_another_readme_does_not() {
+    let (pipeline, stage, _) = generate(&observed("m/README.md", "m/a.safetensors m/README.md"));
+    assert_eq!(stage.outputs["model"].path, "m");
+    assert!(!pipeline.notes.concat().contains("rewrote"), "{:?}", pipeline.notes);
+
+    let (pipeline, stage, _) = generate(&observed("README.md", "a.safetensors README.md"));
+    assert_eq!(stage.outputs["model"].path, "a.safetensors");
+    assert!(pipeline.notes.concat().contains("rewrote `README.md`"), "{:?}", pipeline.notes);
+}
+
+#[test]
+fn packages_from_beneath_a_virtual_environment_are_one_short_note() {
+    let mut run = observed("", "m.pt");
+    run.submission.python.as_mut().expect("has one").inherited_packages = strings("a b c d e");
+    let pipeline = generate(&run).0;
+    assert!(pipeline.gaps.is_empty());
+    assert!(pipeline.notes.concat().contains("`c` and 2 more from the conda or system Python"));
+}
+
+#[test]
 fn committed_model_in_a_declared_output_is_no_gap() {
     for (code, gaps) in [("out/m.pt", 0), ("out/m.pt out/words.txt", 1)] {
         let mut run = observed(code, "");
@@ -141,7 +161,8 @@ fn local_versions_get_their_index_or_a_gap() {
     python.requirements = strings("torch==2.5.1+cpu torch-scatter==2.1+pt25");
     let (pipeline, _, file) = generate(&run);
     assert!(file.contains("https://download.pytorch.org/whl/cpu\ntorch==2.5.1+cpu\n"), "{file}");
-    assert!(pipeline.gaps[0].message.contains("build of torch-scatter:"));
+    assert!(pipeline.gaps[0].message.contains("build of torch-scatter is not"));
+    assert!(!pipeline.gaps[0].is_blocking);
     assert!(pipeline.text.contains("version: \"3.10\""));
 
     run.submission.python.as_mut().expect("has one").conda_packages = strings("c::python=3.10=h1");

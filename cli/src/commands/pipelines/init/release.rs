@@ -50,6 +50,9 @@ pub(super) struct ReleaseArgs {
     /// Take only the table's rows with this value, as in split=test; repeatable
     #[arg(long = "where", value_name = "COLUMN=VALUE", requires = "judged")]
     filter: Vec<String>,
+    /// Take the table's rows although a column such as `split` or `fold` has several values
+    #[arg(long, requires = "judged")]
+    all_rows: bool,
     /// Read the test data with your own function, as for a pickle or a split that your code makes
     #[arg(long, requires = "judged", conflicts_with_all = ["id", "cluster", "files", "filter"])]
     read_by_script: bool,
@@ -200,6 +203,9 @@ fn judge(
         }
         None => folder_labels(args, source, dialogue)?,
     };
+    if !args.all_rows {
+        source.require_one_split(&layout)?;
+    }
 
     let question = format!("Metrics: {METRIC_NAMES}, or a name of your own\nWhich one decides?");
     let further = args

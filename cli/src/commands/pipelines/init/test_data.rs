@@ -193,6 +193,34 @@ impl TestSource {
         ))
     }
 
+    /// Fails if the rows come from several splits or folds, because the model was probably trained on some.
+    pub(super) fn require_one_split(&self, layout: &ExampleLayout) -> Result<()> {
+        let ExampleLayout::Rows(columns) = layout else { return Ok(()) };
+        if columns.filter.keys().any(|name| is_split_column(name)) {
+            return Ok(());
+        }
+
+        let mut splits = BTreeMap::<String, BTreeSet<String>>::new();
+        let is_split = |name: &str| is_split_column(name) && columns.label.as_deref() != Some(name);
+        self.read(layout, None, |example| {
+            for (column, value) in example.values.iter().filter(|(name, _)| is_split(name)) {
+                if let Value::Text(text) | Value::Json(text) = value {
+                    splits.entry(column.clone()).or_default().insert(text.clone());
+                }
+            }
+        })?;
+        let Some((column, _)) = splits.iter().find(|(_, values)| values.len() > 1) else {
+            return Ok(());
+        };
+        Err(CliError::usage(escape_controls(&format!(
+            "the column `{column}` of `{}` has several values, so some rows may be training data",
+            self.from
+        )))
+        .help(format!(
+            "select the test's rows with `--where {column}=VALUE`, or pass --all-rows if training uses none"
+        )))
+    }
+
     /// Counts the examples of each label.
     pub(super) fn labels(&self, layout: &ExampleLayout) -> Result<LabelCounts> {
         let mut labels = LabelCounts::new();
@@ -214,16 +242,9 @@ impl TestSource {
         further_paths: &[String],
     ) -> Result<TestData> {
         let mut example_count = 0;
-        let mut splits = BTreeMap::<String, BTreeSet<String>>::new();
         let mut named_files = BTreeMap::<String, BTreeSet<String>>::new();
         let mut notes = self.read(&layout, Some(metric), |example| {
             example_count += 1;
-            for (column, value) in example.values.iter().filter(|(name, _)| is_split_column(name)) {
-                let values = splits.entry(column.clone()).or_default();
-                if let Value::Text(text) | Value::Json(text) = value {
-                    values.insert(text.clone());
-                }
-            }
             let files = example.files().filter(|(_, it)| !it.starts_with(Examples::OUTPUT_PATH));
             for (column, path) in files {
                 named_files.entry(column.to_owned()).or_default().insert(path.to_owned());
@@ -232,9 +253,6 @@ impl TestSource {
         if example_count > 0 {
             notes.insert(0, format!("the test has {}", count(example_count, "example")));
         }
-        notes.extend(splits.iter().filter(|(_, values)| values.len() > 1).map(|(column, _)| {
-            format!("the column `{column}` has several values; if some rows are for training, select the others with `--where {column}=VALUE`")
-        }));
 
         let mut data =
             TestData { dataset: self.dataset.clone(), notes, ..TestData::at(&self.from) };

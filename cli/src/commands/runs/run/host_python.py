@@ -14,6 +14,7 @@ from urllib.parse import unquote
 folder, prefix = realpath(sys.argv[1]), realpath(sys.prefix)
 requirements: "set[str]" = set()
 private: "set[str]" = set()
+inherited: "set[str]" = set()
 conda: "set[str]" = set()
 conda_paths: "set[str]" = set()
 channels: "set[str]" = set()
@@ -105,7 +106,9 @@ def add_package(info: str) -> None:
         requirements.add(f"{name} @ {source}")
     else:
         requirements.add(f"{name}=={version}")
-        if url or not is_below(dirname(info), prefix) and read(info, "INSTALLER").strip() not in ("pip", "uv"):
+        if not is_below(dirname(info), prefix) and read(info, "INSTALLER").strip() not in ("pip", "uv"):
+            inherited.add(name)
+        elif url:
             private.add(name)
 
 
@@ -135,6 +138,7 @@ print("\n" + json.dumps({
     "version": f"{sys.version_info.major}.{sys.version_info.minor}",
     "requirements": sorted(requirements),
     "private_packages": sorted(private),
+    "inherited_packages": sorted(inherited),
     "conda_packages": sorted(conda),
     "conda_channels": sorted(channels),
     "source_dirs": source_dirs,

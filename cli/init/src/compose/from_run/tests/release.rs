@@ -167,7 +167,10 @@ fn test_data_outside_the_snapshot_is_an_input() {
     ] {
         assert!(written.text.contains(line), "{line}: {}", written.text);
     }
-    assert!(written.gaps.is_empty() && pipeline.triggers.push.is_some());
+    assert!(
+        matches!(&written.gaps[..], [gap] if !gap.is_blocking && gap.message.contains("by ID"))
+    );
+    assert!(pipeline.triggers.push.is_some());
     assert!(
         release(&run, &options(None, "art/test.csv", "")).is_err_and(|it| it.contains("--serve"))
     );
@@ -240,7 +243,8 @@ fn server_command_needs_its_port_and_its_package() {
         (" ", Err(())),
     ] {
         let found = release(&run, &options(Some(command), "test.csv", ""));
-        assert_eq!(found.map(|it| it.0.gaps.len()).map_err(drop), expected, "{command}");
+        let blockers = found.map(|it| it.0.gaps.iter().filter(|gap| gap.is_blocking).count());
+        assert_eq!(blockers.map_err(drop), expected, "{command}");
     }
 }
 
@@ -250,6 +254,24 @@ fn copy_of_the_model_in_another_folder_is_named() {
         let (generated, _) =
             release(&observed(code, "models/m.pkl"), &options(Some(SERVER), "test.csv", ""))
                 .expect("fits");
-        assert_eq!(generated.notes.iter().any(|note| note.contains("`model-dir: api`")), is_named);
+        assert_eq!(
+            generated.gaps.iter().any(|it| it.message.contains("`model-dir: api`")),
+            is_named
+        );
     }
+}
+
+#[test]
+fn three_remarks_are_printed_and_the_file_has_the_others() {
+    let mut run = observed("test.csv out/m.pt scores.txt", "out/m.pt scores.txt");
+    run.submission.stage.insert("resources".into(), json!({ "gpu": 1 }));
+    let dir = tempfile::tempdir().expect("tempdir");
+    let options = options(Some("python serve.py"), "test.csv", "");
+    let generated = crate::generate_from_run(dir.path(), "net", &run, &options).expect("fits");
+
+    let (printed, unprinted) = generated.printed_remarks();
+    assert!(printed.len() == 3 && printed[0].starts_with("train: training writes `scores.txt`"));
+    assert_eq!((unprinted, generated.text.matches("\n# Note: ").count()), (3, 3));
+    assert!(generated.text.contains("# Note: every edit trains again"), "{}", generated.text);
+    assert!(generated.gaps.iter().all(|gap| !gap.is_blocking));
 }

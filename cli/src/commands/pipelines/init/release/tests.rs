@@ -178,19 +178,18 @@ fn init_refuses_what_the_stage_would() {
 }
 
 #[test]
-fn table_of_all_folds_gets_a_note_and_its_files_may_be_in_a_sibling_folder() {
+fn table_of_all_folds_is_refused_and_its_files_may_be_in_a_sibling_folder() {
     let table = ("d/meta/t.csv", "clip,fold,y\n1.wav,1,a\n2.wav,2,b\n");
     let (files, args) =
         ([table, ("d/audio/1.wav", ""), ("d/audio/2.wav", "")], flags(Some("y"), "accuracy"));
-    let all = described(&files, table.0, &args).expect("fits");
-    assert!(
-        all.notes.concat().contains("--where fold=VALUE") && all.paths[0] == "d/audio",
-        "{all:?}"
-    );
+    let refusal = described(&files, table.0, &args).expect_err("has two folds");
+    assert!(refusal.contains("--where fold=VALUE") && refusal.contains("--all-rows"), "{refusal}");
+    let all_rows = ReleaseArgs { all_rows: true, ..args.clone() };
+    assert_eq!(described(&files, table.0, &all_rows).expect("fits").paths[0], "d/audio");
 
     let args = ReleaseArgs { filter: vec!["fold=1".into()], ..args };
     let notes = described(&files, table.0, &args).expect("fits").notes.concat();
-    assert!(notes.contains("has 1 example") && !notes.contains("--where"), "{notes}");
+    assert!(notes.contains("has 1 example"), "{notes}");
     assert!(
         described(&[table], table.0, &args).expect("fits").gaps[0].contains("--files clip=FOLDER")
     );
