@@ -91,7 +91,7 @@ fn commands_say_what_waits_and_how_each_release_ended() {
     assert_contains(&call("gate show tiny-3").exits(0).stdout, "its release was then rejected");
 
     let moved = call("models alias tiny@champion 2 --override-reason test").exits(0);
-    assert_contains(&moved.stderr, "the next run whose gate passes moves the alias again");
+    assert!(!moved.stderr.contains("is pinned"), "a move forward: {}", moved.stderr);
     assert_contains(&moved.stderr, "runyard releases tiny");
     wait_for_output("deploy get tiny", "tiny@2 is waiting for approval by the operator role");
     assert_contains(&call("deploy get tiny").stderr, "alias tiny@champion 1 --override-reason");

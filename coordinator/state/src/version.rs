@@ -239,6 +239,8 @@ pub(crate) const V8: u32 = 8;
 /// The state version of release 0.7.0. It adds:
 ///
 /// * A reference task can follow the rules of another pipeline file version than its run's.
+/// * A person's move of an alias to an earlier release holds like a rollback.
+/// * A hotfix leaves its questions to a deploy stage's `approval:`.
 pub(crate) const V9: u32 = 9;
 
 /// The state version to which a leader raises an older state before it serves or runs controllers.

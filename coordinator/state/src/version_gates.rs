@@ -613,6 +613,16 @@ impl State {
         self.version >= V8
     }
 
+    /// Returns whether a person's move of an alias to an earlier release holds like a rollback.
+    pub(crate) fn version_holds_moves_back(&self) -> bool {
+        self.version >= V9
+    }
+
+    /// Returns whether a deploy stage's `approval:` asks about reused results.
+    pub(crate) fn version_asks_hotfixes_once(&self) -> bool {
+        self.version >= V9
+    }
+
     /// Returns whether a table can replace rows, or bring back removed ones.
     pub(crate) fn version_replaces_rows(&self) -> bool {
         self.version >= V7

@@ -10,7 +10,7 @@ use runyard_output::{Cell, Column, Printable, RenderOptions, Table};
 use runyard_pipeline::{ModelAt, ModelRef};
 use runyard_proto::v1;
 
-use super::{deploy, releases};
+use super::{deploy, pin, releases};
 use crate::commands::data::pull::{PullArgs, PulledVersion, pull};
 use crate::commands::inspect::describe::{ModelVersionView, ModelView, pending_alias_suffix};
 use crate::commands::list::{IndexedList, ListItem};
@@ -105,17 +105,18 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 expected_revision: if_revision,
             };
             let moved = set_alias(&client, request).await?;
-            let is_protected = moved.aliases.iter().any(|it| it.name == alias && it.protected);
 
             env.printer.note(&match version {
                 Some(version) => format!("{model}@{alias} now points to version {version}"),
                 None => format!("removed {model}@{alias}"),
             });
-            if is_protected {
-                env.printer.warn(
-                    "the next run whose gate passes moves the alias again, even to the weights that \
-                     it had before; if those were bad, revert or fix what made them",
-                );
+            // The move has succeeded, even if the pins cannot be listed.
+            let pins = pin::list(&client, &client.project).await.unwrap_or_default();
+            if pins.items.iter().any(|pin| pin.name == name) {
+                env.printer.note(&format!(
+                    "{name} is pinned: no run moves it until an operator approves a release or runs \
+                     `runyard unpin {name}`"
+                ));
             }
             if env.printer.is_structured_format() {
                 env.printer.show(&ModelView(moved, /* releases */ Vec::new()))?;

@@ -73,3 +73,32 @@ fn file_that_a_gate_has_passed_with_these_weights_needs_no_person() {
     cluster.edit("layers.py", "second").push_only(&["train", "eval", "gate"]).serves(1);
     cluster.push_only(&["serve"]).has_live(2);
 }
+
+#[test]
+fn hotfix_with_an_approval_stage_asks_once_there_and_keeps_the_pin() {
+    let mut cluster = rolled_back();
+    cluster.require_approval().edit("codec.py", "hotfix").push_reusing(FROM_EVAL, "m-1");
+    cluster
+        .has_event("reuses the results of m-1/train")
+        .has_event("keeps that pin")
+        .has_revisions(2);
+    cluster.approve("m-3/serve").has_revisions(3).has_live(1).has_pins(1);
+}
+
+#[test]
+fn hotfix_reaches_declared_staging_before_its_one_approval() {
+    let mut cluster = Cluster::new();
+    cluster.upgrade_file().add_staging().require_approval();
+    cluster.edit_pipeline("name: staging,", "name: staging, tier: staging,");
+    cluster.train("first").approve("m-1/serve").has_live(1);
+
+    cluster.edit("codec.py", "hotfix").push_reusing("eval gate staging smoke serve", "m-1");
+    cluster.has_revisions(1).approve("m-2/serve").has_revisions(2).has_live(1);
+}
+
+#[test]
+fn reused_new_weights_wait_at_their_gate_despite_an_approval_stage() {
+    let mut cluster = Cluster::live();
+    cluster.upgrade_file().require_approval().fail("m-2/eval").train("second");
+    cluster.push_reusing(FROM_EVAL, "m-2").says("m-3/gate", "reuses the results").has_live(1);
+}

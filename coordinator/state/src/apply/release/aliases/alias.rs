@@ -9,6 +9,7 @@ use runyard_types::TaskKey;
 
 use super::alias_targets::AliasWrite;
 use crate::apply::release::policy::{AliasCause, AliasChange, Ruling};
+use crate::apply::release::rollbacks::rollback_cause;
 use crate::command::SetAlias;
 use crate::entity::{
     AliasTarget, AliasTargets, ModelVersion, Objection, Release, ReleaseSources, Run, SourceSet,
@@ -92,6 +93,10 @@ impl State {
         };
         if let Some(root) = rolled_back {
             self.allow_rolled_back_model(project, root);
+        }
+        if let (None, Some(version)) = (task, &version) {
+            let cause = rollback_cause(principal, reason.unwrap_or_default());
+            self.hold_move_back(project, &change.model_ref(), version, cause);
         }
 
         // Unlike a gate's move, this one is final (settled) at once.

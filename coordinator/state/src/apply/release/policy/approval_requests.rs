@@ -1,16 +1,16 @@
 //! Lets a deploy stage's `approval:` ask everything that is known about the release, so that one
 //! decision is enough, and ends a request that no decision can help any more.
 
-use runyard_pipeline_model::{ModelRef, Stage, StageKind, Tier};
+use runyard_pipeline_model::{Deploy, ModelRef, Stage, StageKind, Tier};
 use runyard_types::TaskKey;
 
-use crate::entity::{Objection, ObjectionKind, PinTarget, Run, TaskState};
+use super::rulings::reusing_run_objection;
+use crate::entity::{Objection, ObjectionKind, PinTarget, Run, TaskState, promoted_alias};
 use crate::state::{ApplyContext, State};
 
 impl State {
     /// Returns whether a gate that promotes to `alias` leaves `objection` to a later `approval:`. It does
-    /// for the pin or the cancelled canary of a deployment whose stage has one, unless an `if:` could
-    /// skip that stage, or a deployment that is not declared as staging could go out unasked.
+    /// for the pin or the cancelled canary of a deployment whose stage guards production with one.
     pub(super) fn is_left_to_approval(
         &self,
         run: &Run,
@@ -29,14 +29,19 @@ impl State {
             return false;
         };
 
-        self.version_makes_stops_hold()
-            && approving.approval.is_some()
-            && approving.condition.is_none()
-            && stages.iter().all(|(other, deploy)| {
-                other.approval.is_some()
-                    || run.comes_after(other, approving)
-                    || deploy.tier == Some(Tier::Staging)
-            })
+        self.version_makes_stops_hold() && guards_production(run, approving, &stages)
+    }
+
+    /// Returns whether `run` is a hotfix whose gates and staging leave its reused results to an `approval:`.
+    pub(super) fn is_hotfix_left_to_approval(&self, run: &Run) -> bool {
+        let is_guarded = |alias: ModelRef| {
+            let gate = None;
+            let stages = run.release_deploy_stages(&alias, gate);
+            stages.iter().any(|(stage, _)| guards_production(run, stage, &stages))
+        };
+        self.version_asks_hotfixes_once()
+            && self.is_hotfix(run)
+            && run.pipeline.stages.iter().filter_map(promoted_alias).all(is_guarded)
     }
 
     /// Returns whether a gate leaves a pin to a later `approval:`, so that `alias` must not move before that.
@@ -62,6 +67,9 @@ impl State {
         let deployment = self.deployment(&run.project, &deploy.name);
         let serving = deployment.and_then(|it| it.serving_or_stopped_for_capacity());
         let approved = self.approved_objections(run, run.upstream(stage));
+        if self.version_asks_hotfixes_once() && !approved.contains(&ObjectionKind::Reused) {
+            objections.extend(reusing_run_objection(run));
+        }
         for alias in super::pins::deployed_models(stage) {
             let Ok(model) = self.stage_model(run, stage, alias) else { continue };
             let root = model.version.root;
@@ -105,4 +113,16 @@ impl State {
             }
         }
     }
+}
+
+/// Returns whether `approving` has an `approval:` that no `if:` can skip, and none of a release's deploy
+/// `stages` can go out unasked, except those that are declared as staging.
+fn guards_production(run: &Run, approving: &Stage, stages: &[(&Stage, &Deploy)]) -> bool {
+    approving.approval.is_some()
+        && approving.condition.is_none()
+        && stages.iter().all(|(other, deploy)| {
+            other.approval.is_some()
+                || run.comes_after(other, approving)
+                || deploy.tier == Some(Tier::Staging)
+        })
 }

@@ -6,7 +6,7 @@
 //! or a deployment is the run whose release it has now. An *objection* is a reason why a person
 //! must approve a change first.
 
-use runyard_pipeline_model::{ApproverRole, Deploy, Gate, ModelAt, ModelRef, OnFail, Stage};
+use runyard_pipeline_model::{ApproverRole, Deploy, Gate, ModelAt, ModelRef, OnFail, Stage, Tier};
 use runyard_types::FrozenText::ProtectedAlias;
 use runyard_types::{AliasName, DeploymentName, Digest, ModelName, ProjectName, RunName, TaskKey};
 
@@ -192,7 +192,11 @@ impl State {
                 let is_champion =
                     self.model_at(project, &name).is_some_and(|current| current.root == root)
                         && (other_owner.is_none() || !self.version_records_evaluations());
-                let reuse = reusing_run_objection(run);
+                let reuse = if self.is_hotfix_left_to_approval(run) {
+                    None
+                } else {
+                    reusing_run_objection(run)
+                };
                 let is_hotfix = self.is_hotfix(run);
                 let pins = self.pins_on_move(run, &name).into_iter();
                 let pins = pins.map(|pin| pin.objection(!is_hotfix && pin.is_reached_by(run)));
@@ -200,8 +204,9 @@ impl State {
                 {
                     // The weights stay. Whether the server may change is up to the deploy stage.
                     _ if is_champion && alias.is_some_and(|alias| !alias.is_pending()) => {
-                        // A hotfix waits here anyway, so that approval also covers the pins.
-                        let mut objections = if is_hotfix { pins.collect() } else { Vec::new() };
+                        // If a hotfix waits here anyway, that approval also covers the pins.
+                        let mut objections =
+                            if is_hotfix && reuse.is_some() { pins.collect() } else { Vec::new() };
                         objections.extend(reuse);
                         return Ruling::from_objections(objections);
                     }
@@ -344,7 +349,9 @@ impl State {
         let mut objections = self.deploy_pin_objections(run, stage);
         let mut reused = (new_models.iter())
             .filter_map(|(model, root)| self.reuse_objection(run, &model.name, Some(*root)));
-        objections.extend(reused.next().or_else(|| reusing_run_objection(run)));
+        if deploy.tier != Some(Tier::Staging) || !self.is_hotfix_left_to_approval(run) {
+            objections.extend(reused.next().or_else(|| reusing_run_objection(run)));
+        }
         for (model, root) in new_models {
             objections.extend(self.alias_rollback_objection(&run.project, root));
             objections.extend(self.cancelled_canary_objections(&run.project, root));
@@ -573,7 +580,7 @@ pub(in crate::apply::release) fn approver_role(objections: &[Objection]) -> Appr
     roles.max().unwrap_or(ApproverRole::Operator)
 }
 
-fn reusing_run_objection(run: &Run) -> Option<Objection> {
+pub(super) fn reusing_run_objection(run: &Run) -> Option<Objection> {
     let stages = run.policy.reuses.as_ref()?.stages.iter();
     let stages = Vec::from_iter(stages.map(|(name, reused)| format!("{}/{name}", reused.run)));
     let message = format!(
