@@ -20,6 +20,7 @@ mod rows;
 mod served;
 mod server_warnings;
 mod settings;
+mod setup;
 mod siblings;
 mod since_release;
 mod test_comparison;

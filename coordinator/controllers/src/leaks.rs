@@ -32,7 +32,15 @@ pub(crate) fn warn_of_leak(
     }
 
     let leaks = leaks_of(RunInputs { store, state, run, compares_objects: false }, stage, inputs);
-    for leak in leaks.into_iter().filter(|leak| leak.kind != LeakKind::HeldOutInput) {
+    let has_gate = (run.pipeline.stages.iter())
+        .any(|it| matches!(&it.kind, StageKind::Gate(gate) if gate.results == stage.name));
+    let warns = |leak: &Leak| match leak.kind {
+        // A gate asks about it instead.
+        LeakKind::Certain => !has_gate,
+        LeakKind::SharedOutcomes | LeakKind::Champion => true,
+        LeakKind::SharedSource | LeakKind::HeldOutInput => false,
+    };
+    for leak in leaks.into_iter().filter(warns) {
         if let Some(input) = inputs.iter_mut().find(|input| input.name == leak.test_input) {
             let warnings = [leak.message].into_iter().chain(input.warning.take());
             input.warning = warnings.reduce(|first, second| format!("{first}; {second}"));
@@ -44,8 +52,9 @@ pub(crate) fn warn_of_leak(
 #[derive(Default)]
 pub(crate) struct LeakReport {
     pub(crate) remarks: Vec<Remark>,
-    /// The one of the remarks that shows the candidate's scores to be too good.
-    pub(crate) of_candidate: Option<Remark>,
+    /// The warning that the candidate was trained on its test, with the test's input and the training's
+    /// source. It is not among the remarks.
+    pub(crate) certain: Option<(Remark, [String; 2])>,
 }
 
 /// Returns what a gate's report says about the separation of training and test data: a leak of
@@ -63,10 +72,12 @@ pub(crate) fn report(
         let leaks = leaks_of(run_inputs, stage, &state.result_task(run, &stage.name)?.inputs);
         (!leaks.is_empty()).then_some(leaks)
     });
-    let leaks = leaks.unwrap_or_default();
-    let mut remarks: Vec<_> = leaks.iter().map(remark_on).collect();
-    let of_candidate =
-        leaks.iter().find(|leak| matches!(leak.kind, LeakKind::Certain | LeakKind::SharedOutcomes));
+    let (certain, others): (Vec<_>, Vec<_>) =
+        leaks.iter().flatten().partition(|leak| leak.kind == LeakKind::Certain);
+    let mut remarks: Vec<_> = others.into_iter().map(remark_on).collect();
+    let certain = certain
+        .first()
+        .map(|leak| (remark_on(leak), [leak.test_input.clone(), leak.training_source.clone()]));
 
     for (stage, _) in overlap_stages(run, evaluation) {
         let task = state.result_task(run, &stage.name);
@@ -84,7 +95,7 @@ pub(crate) fn report(
             Remark::note(text)
         });
     }
-    LeakReport { remarks, of_candidate: of_candidate.map(remark_on) }
+    LeakReport { remarks, certain }
 }
 
 fn remark_on(leak: &Leak) -> Remark {
@@ -93,8 +104,7 @@ fn remark_on(leak: &Leak) -> Remark {
         LeakKind::Certain => Remark::warning("tested on its training data", text),
         LeakKind::SharedOutcomes => Remark::warning("tested on outcomes that it has learned", text),
         LeakKind::Champion => Remark::warning("the champion was trained on the test data", text),
-        LeakKind::SharedSource => Remark::warning("possibly tested on its training data", text),
-        LeakKind::SharedSplits | LeakKind::HeldOutInput => Remark::note(text),
+        LeakKind::SharedSource | LeakKind::HeldOutInput => Remark::note(text),
     }
 }
 

@@ -24,4 +24,4 @@ pub use registry_mentions::mentions_registry;
 pub use server_changes::{ServerChanges, gates_of, pipeline_to_record, server_changes};
 pub use snapshots::{CodeSnapshots, NoSnapshots, SnapshotReader};
 pub(crate) use sources::stage_sources;
-pub use sources::{deploy_sources, gate_sources, gated_servers};
+pub use sources::{deploy_sources, gate_sources, gated_servers, server_setup};

@@ -241,6 +241,7 @@ pub(crate) const V8: u32 = 8;
 /// * A reference task can follow the rules of another pipeline file version than its run's.
 /// * A person's move of an alias to an earlier release holds like a rollback.
 /// * A hotfix leaves its questions to a deploy stage's `approval:`.
+/// * An approval accepts the setups about which a gate has asked, for all later runs.
 pub(crate) const V9: u32 = 9;
 
 /// The state version to which a leader raises an older state before it serves or runs controllers.

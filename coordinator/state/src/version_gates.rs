@@ -31,6 +31,7 @@ impl Command {
             {
                 V9
             }
+            Self::DecideGate(gate) if gate.basis.iter().any(|it| !it.setups.is_empty()) => V9,
             Self::SubmitRun(run) if v8_feature(&run.pipeline).is_some() => V8,
             Self::FinishAttempt(finish) if finish.result.has_unopened_model => V8,
             Self::SetHealth(set) if set.is_leaving => V8,
@@ -626,6 +627,11 @@ impl State {
     /// Returns whether a table can replace rows, or bring back removed ones.
     pub(crate) fn version_replaces_rows(&self) -> bool {
         self.version >= V7
+    }
+
+    /// Returns whether the state remembers the setups that a person has accepted.
+    pub fn version_remembers_setups(&self) -> bool {
+        self.version >= V9
     }
 
     /// Returns whether a reference task can follow the rules of another pipeline file version.

@@ -277,6 +277,10 @@ fn decide_gate(state: &State, key: &TaskKey, turn: &mut StepContext<'_>) -> Opti
         candidate: comparison,
         comparison,
         stages_with_error_rows: flaky.into_iter().collect(),
+        setups: (has_champion_dropped && state.version_remembers_setups())
+            .then_some(comparison)
+            .into_iter()
+            .collect(),
     });
     let served = served_verdicts(state, run, stage, evaluation.as_ref());
     let is_asked = served.iter().flatten().any(|verdict| verdict.result == ServedResult::Asked);

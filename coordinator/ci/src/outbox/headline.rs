@@ -267,6 +267,7 @@ fn exception(gate: &GateSummary) -> Option<&'static str> {
     }
     gate.champion_objection().map(|_| match gate.unopened_model {
         Some(_) => "approved, but a server did not open its model",
+        None if gate.question.is_some() => "approved despite a doubt about the comparison",
         None => "approved, but not shown to match the champion's release",
     })
 }

@@ -54,6 +54,7 @@ async fn add_gate_report(ctx: &CiContext, gate: &mut GateSummary) {
     gate.baseline_role = record.spec.champion_role();
     gate.champion_scores = record.champion_check.as_ref().and_then(ChampionCheck::scores_line);
     gate.unopened_model = record.unopened_model.as_ref().map(|it| it.warning.title.clone());
+    gate.question = record.questions.first().map(|it| it.title.clone());
     gate.remarks = record.unopened_model.iter().map(|it| it.warning.clone()).collect();
     gate.remarks.extend(record.statistical_remarks());
     gate.remarks.extend(record.remarks);

@@ -113,6 +113,8 @@ pub(super) struct GateSummary {
     pub(super) champion_scores: Option<String>,
     /// The title of the warning that a server opened no file of its model.
     pub(super) unopened_model: Option<String>,
+    /// The title of the first other question that the gate's record has.
+    pub(super) question: Option<String>,
     pub(super) remarks: Vec<Remark>,
 }
 
@@ -280,6 +282,7 @@ impl RunSummary {
                 baseline_role: "champion",
                 champion_scores: None,
                 unopened_model: None,
+                question: None,
                 remarks: Vec::default(),
             })
         }));
@@ -332,7 +335,9 @@ impl GateSummary {
                     (None, None) if !self.outcome.questioned_weights().is_empty() => {
                         "not passed against what production serves"
                     }
-                    (None, None) => "the comparison needs a review",
+                    (None, None) => {
+                        self.question.as_deref().unwrap_or("the comparison needs a review")
+                    }
                 }
             }
             // Before state version 5, a rollback holds a gate without an objection.

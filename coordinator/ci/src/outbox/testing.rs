@@ -85,6 +85,7 @@ pub(super) fn gate(decision: GateDecision, markdown: &str) -> GateSummary {
         baseline_role: "champion",
         champion_scores: None,
         unopened_model: None,
+        question: None,
         remarks: Vec::new(),
     }
 }

@@ -20,8 +20,7 @@ use super::fairness::{ReviewedRecord, review};
 use super::job::GateJobResult;
 use super::next_anchors::{NextAnchors, next_anchors};
 use super::prepare::ComparisonNotes;
-use super::unused_weights::unused_weights_warning;
-use super::wear;
+use super::{setup, wear};
 use crate::context::ControllerContext;
 
 /// Maximum size of the summary stored in the state. The decision record has the full text.
@@ -39,7 +38,6 @@ pub(super) async fn decision_command(
     result: GateJobResult,
     mut notes: ComparisonNotes,
 ) -> Result<Command, Status> {
-    notes.remarks.extend(unused_weights_warning(ctx, run, gate, &result.record).await);
     let test_use = result.test_use;
     let (set_uses, wear_note) = wear::assess(state, (run, gate), key, test_use.as_ref());
     notes.remarks.extend(wear_note);
@@ -48,21 +46,16 @@ pub(super) async fn decision_command(
         let level = if remark.is_warning() { "warning" } else { "note" };
         format!("\n{level}: {}", escape_controls(&remark.text))
     };
-    let mut summary = result.summary + &notes.remarks.iter().map(line).collect::<String>();
-    let ReviewedRecord { record: mut reviewed, changed_test, leak } =
+    let summary = result.summary + &notes.remarks.iter().map(line).collect::<String>();
+    let ReviewedRecord { record: mut reviewed, changed_test, setup_questions } =
         review(ctx, state, (run, gate), key, &result.record, notes).await?;
     reviewed.set_uses = set_uses;
-    if let Some(leak) = leak.filter(|_| !reviewed.is_rejected()) {
-        // Some views show only the first line.
-        let end = summary.find('\n').unwrap_or(summary.len());
-        summary.insert_str(end, &format!("; but it is {}", leak.title));
-    }
-    // The state knows which other releases an answer covers, so they are no part of the basis.
-    let without_served = reviewed.clone();
+    // The state knows which other releases an answer covers, so they are no part of the basis. A setup is
+    // part of it whether or not it has been accepted, so that accepting it leaves the basis as it is.
+    let mut for_basis = reviewed.clone();
+    for_basis.questions.extend(setup_questions.iter().map(|it| it.warning.clone()));
+    let setups = setup::ask((state, run), setup_questions, &mut reviewed);
     reviewed.questions.extend(questions);
-    // If the gate waits for it, the state puts it first.
-    let unopened = reviewed.unopened_model.iter().filter(|it| !it.needs_approval);
-    summary.extend(unopened.map(|it| line(&it.warning)));
     let (store, bytes) = (ctx.store.clone(), reviewed.to_bytes());
     let project = key.project.clone();
     let record = blocking(move || store.put_blob(&project, bytes))
@@ -77,7 +70,7 @@ pub(super) async fn decision_command(
 
     let read_sources =
         || gate_sources(&*ctx.store, state, run, run.pipeline.promoting_gate(run.stage_of(key)?));
-    let read_basis = || verdict_basis(&*ctx.store, (state, run), key, &without_served);
+    let read_basis = || verdict_basis(&*ctx.store, (state, run), key, &for_basis, setups);
     let (sources, basis) = ctx
         .store
         .without_waiting(|| unless_unavailable(|| (read_sources(), read_basis())))

@@ -16,7 +16,7 @@ use runyard_leader::release::{
 };
 use runyard_leader::resolve::model_version;
 use runyard_leader::{stalled_labels, untrusted_labels};
-use runyard_pipeline::Gate;
+use runyard_pipeline::{Code, Gate};
 use runyard_state::State;
 use runyard_state::entity::Run;
 use runyard_types::FrozenText;
@@ -27,8 +27,8 @@ use super::earlier_runs::{LoadedRun, runs_with_earlier_tests};
 use super::prepare::ComparisonNotes;
 use super::released_run::releasing_gate;
 use super::rows::read_store;
+use super::setup::{self, SetupQuestion};
 use super::test_comparison::compare_test;
-use super::unopened_model;
 use crate::context::ControllerContext;
 use crate::leaks;
 
@@ -37,8 +37,8 @@ pub(super) struct ReviewedRecord {
     pub(super) record: DecisionRecord,
     /// How a pull request changes the test, if an operator must accept that.
     pub(super) changed_test: Option<String>,
-    /// The warning that the candidate has learned from its test.
-    pub(super) leak: Option<Remark>,
+    /// The doubts about the setup, which are not in the record yet.
+    pub(super) setup_questions: Vec<SetupQuestion>,
 }
 
 /// Adds the differences and the remarks to the record that the child process wrote.
@@ -100,30 +100,37 @@ pub(super) async fn review(
         evaluation.is_some_and(|stage| stage.inputs.values().any(|input| input.rows.is_some()));
 
     let results = gate.results.clone();
-    let find_leaks = move |store: &BlobStore| {
-        let evaluation = current.run.pipeline.stage(results.as_str())?;
-        Some(leaks::report(store, &current.state, &current.run, evaluation))
+    let read_setup = move |store: &BlobStore| {
+        let (state, run) = (&*current.state, &*current.run);
+        let mut questions = Vec::new();
+        if let Some(evaluation) = run.pipeline.stage(results.as_str()) {
+            let leaks = leaks::report(store, state, run, evaluation);
+            // The first warning leads the comment, and a leak matters most.
+            record.remarks.splice(..0, leaks.remarks);
+            questions.extend(leaks.certain.map(|(warning, inputs)| {
+                let setup = (inputs, &record.candidate.set_digest);
+                SetupQuestion::new(Code::TestInTraining, warning, &setup)
+            }));
+            questions.extend(setup::find(store, (state, run), evaluation, &mut record));
+        }
+        (record, questions)
     };
-    // The first warning leads the comment, and a leak matters most.
-    let leaks = read_store(&ctx.store, find_leaks).await?.unwrap_or_default();
-    record.remarks.splice(..0, leaks.remarks);
+    let (mut record, setup_questions) = read_store(&ctx.store, read_setup).await?;
 
-    // That finding has a place of its own, and is among the remarks only so that no task repeats it.
-    record.unopened_model = unopened_model::find(state, (run, gate), &record);
-    let unopened = record.unopened_model.as_ref().map(|it| &it.warning);
-    record.remarks.extend(unopened.cloned());
+    // The questions are among the remarks for a moment, so that no task's warning repeats them.
+    record.remarks.splice(..0, setup_questions.iter().map(|it| it.warning.clone()));
     stage_warnings::append(
         &mut record.remarks,
         run,
         (&stage.name, gate),
         state.tasks_of(run).map(|task| &**task),
     );
-    record.remarks.retain(|remark| Some(remark) != unopened);
+    record.remarks.drain(..setup_questions.len());
 
     if champion.is_some() || test.compared_with.is_some() {
         record.differences = Some(Differences { training, test, model: notes.model_changes });
     }
-    Ok(ReviewedRecord { record, changed_test, leak: leaks.of_candidate })
+    Ok(ReviewedRecord { record, changed_test, setup_questions })
 }
 
 /// Returns a warning if a task behind the verdict may have read other data than was pinned. Trials

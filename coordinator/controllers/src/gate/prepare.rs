@@ -330,13 +330,13 @@ pub(super) fn find_baseline<'a>(
     match &released {
         Ok(Some(_)) => *how = BaselineEvaluation::AsReleased,
         Ok(None) => {}
-        // The champion's warning covers an anchor that is the champion.
+        // The champion's note covers an anchor that is the champion.
         Err(_) if model.role == "anchor" && *model.reference == against.model => {}
         // Nothing would notice if today's code harmed it, so its last results count instead.
         Err(reason) if model.role == "anchor" && against.has_automatic_anchor() => {
             return Ok(Baseline::Broken(reason.clone()));
         }
-        Err(reason) => remarks.push(fallback_warning(model, reason)),
+        Err(reason) => remarks.push(fallback_note(model, reason)),
     }
     baseline
 }
@@ -352,13 +352,13 @@ fn narrower_results(
     NarrowerResults::of((store, &run.project), candidate, released)
 }
 
-fn fallback_warning(model: &BaselineModel<'_>, reason: &str) -> Remark {
+/// Only a note: the gate asks if the model scores worse than at its release or, without one, misses a bound.
+fn fallback_note(model: &BaselineModel<'_>, reason: &str) -> Remark {
     let role = if model.role == "production" { "production model" } else { model.role };
     let label = model.label();
-    let text = format!(
+    Remark::note(format!(
         "The {role} {label} ran with today's evaluation, not as it was released: {reason}."
-    );
-    Remark::warning(format!("the {role} was not evaluated as released"), text)
+    ))
 }
 
 fn own_tasks(Evaluation { state, run, stage, .. }: Evaluation<'_>) -> Vec<&Task> {

@@ -1,18 +1,22 @@
 //! Reports that the server of the candidate or the champion opened no file of its model.
 
-use runyard_evaluation::gate::{DecisionRecord, Remark, ResultsSource, UnopenedModel};
+use runyard_evaluation::gate::{DecisionRecord, Remark, ResultsSource};
 use runyard_leader::private_server::UNOPENED_MODEL_WARNING;
-use runyard_pipeline::Gate;
+use runyard_pipeline::Code;
 use runyard_state::State;
 use runyard_state::entity::Run;
-use runyard_types::TaskKey;
+use runyard_types::{Digest, TaskKey};
 
-/// The anchor does not count, because no change could fix its released server.
+use super::setup::SetupQuestion;
+
+/// `server` identifies the candidate's server. The anchor does not count, because no change could fix its
+/// released server.
 pub(super) fn find(
     state: &State,
-    (run, gate): (&Run, &Gate),
+    run: &Run,
     record: &DecisionRecord,
-) -> Option<UnopenedModel> {
+    server: impl FnOnce() -> Option<Digest>,
+) -> Option<SetupQuestion> {
     let is_flagged = |source: &ResultsSource| {
         let key = TaskKey::parse(&run.project, &source.task).ok();
         key.and_then(|key| state.tasks.get(&key)).is_some_and(|it| it.result.has_unopened_model)
@@ -22,19 +26,20 @@ pub(super) fn find(
         |tasks: &Vec<ResultsSource>| !tasks.is_empty() && tasks.iter().all(is_flagged);
 
     let sources = record.sources.as_ref()?;
-    let sides = [
-        ("candidate", &sources.candidate, &sources.siblings.candidate),
-        (record.spec.champion_role(), &sources.champion, &sources.siblings.champion),
-    ];
-    let (role, ..) = sides
-        .into_iter()
-        .find(|(_, first, siblings)| is_unopened(first) || siblings.iter().any(is_unopened))?;
+    let has_unopened = |first: &Vec<ResultsSource>, siblings: &[Vec<ResultsSource>]| {
+        is_unopened(first) || siblings.iter().any(is_unopened)
+    };
+    let (role, setup) = if has_unopened(&sources.candidate, &sources.siblings.candidate) {
+        ("candidate", server())
+    } else if has_unopened(&sources.champion, &sources.siblings.champion) {
+        (record.spec.champion_role(), Digest::parse(&record.champion.as_ref()?.model).ok())
+    } else {
+        return None;
+    };
 
     let text = format!("In the {role}'s evaluation, {UNOPENED_MODEL_WARNING}.");
-    Some(UnopenedModel {
-        warning: Remark::warning(format!("the {role}'s server did not open its model"), text),
-        needs_approval: run.pipeline.stage(gate.results.as_str())?.examples.is_some(),
-    })
+    let warning = Remark::warning(format!("the {role}'s server did not open its model"), text);
+    Some(SetupQuestion::new(Code::UnopenedModel, warning, &setup))
 }
 
 #[cfg(test)]
@@ -48,17 +53,11 @@ mod tests {
     use runyard_test_state::{StateFixture, task};
 
     use super::*;
-    use crate::gate::gate_of;
 
-    /// `settings` are those of the stage `eval`. The sides are given as stages, of which `flagged` has
-    /// the finding.
-    fn finding(settings: &str, sides: [&[&str]; 2]) -> Option<UnopenedModel> {
+    /// The sides are given as stages, of which `flagged` has the finding.
+    fn finding(sides: [&[&str]; 2]) -> Option<Remark> {
         let mut env = StateFixture::new();
-        env.submit(&format!(
-            "version: 3\nname: t\nstages:\n  flagged: {{ run: x, outputs: {{ model: out }} }}\n  \
-             eval: {{ run: x, evaluates: {{ model: flagged.model }}, {settings} }}\n  \
-             gate: {{ gate: {{ results: eval, checks: {{ a: {{ metric: correct, min: 0.5 }} }} }} }}\n"
-        ));
+        env.submit("version: 3\nname: t\nstages: { flagged: { run: x }, eval: { run: x } }\n");
         let flagged = env.state.tasks.get_mut(&task("t-1/flagged")).map(Arc::make_mut);
         flagged.expect("a task").result =
             TaskResult { has_unopened_model: true, ..TaskResult::default() }.into();
@@ -75,21 +74,17 @@ mod tests {
         let source = |stage| ResultsSource { task: format!("t-1/{stage}"), ..Default::default() };
         let [candidate, champion] = sides.map(|stages| stages.iter().map(source).collect());
         record.sources = Some(ResultsSources { candidate, champion, ..ResultsSources::default() });
-        let gate = gate_of(&env.state, &env.state.tasks[&task("t-1/gate")]).expect("a gate");
-        find(&env.state, gate, &record)
-    }
-
-    #[test]
-    fn gate_waits_only_for_an_evaluation_with_examples() {
-        let waits = |settings| finding(settings, [&["flagged"], &[]]).map(|it| it.needs_approval);
-        assert_eq!(waits("examples: { from: data }"), Some(true));
-        assert_eq!(waits("results: rows.csv"), Some(false));
+        record.champion = Some(record.candidate.clone());
+        let run = env.state.runs.values().next().expect("a run");
+        find(&env.state, run, &record, || None).map(|it| it.warning)
     }
 
     #[test]
     fn side_counts_if_all_of_its_shards_left_the_model_unopened() {
-        assert_eq!(finding("results: rows.csv", [&["flagged", "eval"], &[]]), None);
-        let found = finding("results: rows.csv", [&["eval"], &["flagged"]]).expect("a finding");
-        assert!(found.warning.text.starts_with("In the champion's evaluation"), "{found:?}");
+        assert_eq!(finding([&["flagged", "eval"], &[]]), None);
+        let found = finding([&["flagged"], &["flagged"]]).expect("a finding");
+        assert!(found.text.starts_with("In the candidate's evaluation"), "{found:?}");
+        let found = finding([&["eval"], &["flagged"]]).expect("a finding");
+        assert!(found.text.starts_with("In the champion's evaluation"), "{found:?}");
     }
 }

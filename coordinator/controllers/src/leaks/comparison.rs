@@ -58,8 +58,6 @@ pub(super) enum LeakKind {
     Champion,
     /// Both stages take all of one source, which their code may split.
     SharedSource,
-    /// Likewise, but the source is a mount or has files such as `test.csv`.
-    SharedSplits,
     /// The training gets the test data under a name such as `val`.
     HeldOutInput,
 }
@@ -172,19 +170,14 @@ fn certain_leak(test: &DataInput, train: &DataInput) -> Leak {
 }
 
 fn shared_source(test: &DataInput, train: &DataInput) -> Leak {
-    let may_have_splits = test.files.iter().any(|file| file.path.is_empty())
-        || test.files.len() > 1 && test.files.iter().any(|file| is_held_out(&file.path));
-    let kind = if may_have_splits { LeakKind::SharedSplits } else { LeakKind::SharedSource };
-
     let message = format!(
-        "both {} and {} take the whole of {}, so the model is tested on its training data unless their \
-         code keeps the splits apart; give each stage only its split, or compare the splits with \
-         `overlap:`",
+        "both {} and {} take the whole of {}, so the scores rely on their code to keep the splits apart; \
+         `overlap:` can check that",
         train.reader,
         test.reader,
         shorten(&test.source, SOURCE_CHARS_MAX)
     );
-    Leak::new(test, train, kind, message)
+    Leak::new(test, train, LeakKind::SharedSource, message)
 }
 
 fn held_out_input(test: &DataInput, train: &DataInput) -> Leak {

@@ -114,6 +114,19 @@ pub fn gated_servers(
     Some(servers)
 }
 
+/// Identifies how the server of `evaluation` loads and runs a model. Of the code, that is only what its
+/// command names or imports. `None` if there is no server, or the code snapshot cannot be read.
+pub fn server_setup(
+    snapshots: &dyn CodeSnapshots,
+    run: &Run,
+    evaluation: &Stage,
+) -> Option<Digest> {
+    let server = &evaluation.server.as_ref()?.stage;
+    let files = StageFiles::read(snapshots, run, run.code_root, server)?.named;
+    let setup = (server.command(), &server.env, server.model_dir(), &server.resources, files);
+    Some(Digest::of(&runyard_types::encode(&setup)))
+}
+
 /// Returns the sources of a stage's results. `None` if the code snapshot cannot be read.
 pub(crate) fn stage_sources(
     snapshots: &dyn CodeSnapshots,

@@ -5,13 +5,14 @@
 //! | A branch's last verdict | Its pull requests, which do not fail for a model that they inherit |
 //! | A refusal of that verdict | The branch's next runs, unless a person retries them |
 //! | An approval or override | Its run, later runs of its pull request, and one release of the merge |
+//! | An approval of a *setup*, such as a server that opens no model file | Every run with that setup |
 //!
 //! All of this needs a [`VerdictBasis`], which no verdict has before state version 7.
 
 use std::collections::BTreeSet;
 
 use runyard_pipeline_model::Stage;
-use runyard_types::{Digest, RunName, StageName, TaskKey};
+use runyard_types::{Digest, ProjectName, RunName, StageName, TaskKey};
 
 use crate::entity::{
     AcceptedPull, AnswerKind, BranchVerdict, GateDecision, GateOutcome, Objection, Precedent,
@@ -23,6 +24,17 @@ use crate::state::State;
 const ACCEPTED_PULLS_MAX: usize = 200;
 
 impl State {
+    /// Returns who has accepted a setup and in which run, as in `ann in churn-7`. The leader identifies a
+    /// setup by a digest of its parts, so a changed one has no answer.
+    pub fn setup_acceptance(&self, project: &ProjectName, setup: Digest) -> Option<&str> {
+        self.releases.accepted_setups.get(&(project.clone(), setup)).map(String::as_str)
+    }
+
+    pub(crate) fn accept_setup(&mut self, run: &Run, setup: Digest, principal: &str) {
+        let acceptance = format!("{principal} in {}", run.name);
+        self.releases.accepted_setups.insert_mut((run.project.clone(), setup), acceptance);
+    }
+
     /// Returns the answer that a person has given to this verdict. Only an override answers one that
     /// `is_rejected`, and would otherwise fail its gate. A yes also holds if less is `replaced` than it allowed.
     pub(super) fn earlier_answer<'a>(
@@ -121,6 +133,12 @@ impl State {
     ) -> Option<()> {
         let (stage, outcome) = (run.stage_of(key)?, self.tasks.get(key)?.gate.clone()?);
         let (gate, basis) = (&stage.name, outcome.basis.clone()?);
+        if kind != AnswerKind::Refusal {
+            for setup in &basis.setups {
+                self.accept_setup(run, *setup, principal);
+            }
+        }
+
         let answer = VerdictAnswer {
             kind,
             principal: principal.to_owned(),

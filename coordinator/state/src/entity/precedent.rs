@@ -15,6 +15,9 @@ pub struct VerdictBasis {
     pub comparison: Digest,
     /// The run's evaluations that had error rows, including those that the gate added.
     pub stages_with_error_rows: BTreeSet<StageName>,
+    /// The setups about which the gate asks. An approval accepts them. Empty before state version 9.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub setups: BTreeSet<Digest>,
 }
 
 /// Why a gate asked nobody about a verdict that did not pass.

@@ -54,6 +54,9 @@ pub struct ReleaseState {
     /// The last rollback of each deployment and alias, by its name.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) recent_rollbacks: RedBlackTreeMapSync<(ProjectName, String), RecentRollback>,
+    /// The setups that a person has accepted, with who did so in which run. Empty before state version 9.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) accepted_setups: RedBlackTreeMapSync<(ProjectName, Digest), String>,
 }
 
 /// What one run, or one person's move of an alias, put forward.

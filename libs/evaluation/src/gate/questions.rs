@@ -3,7 +3,7 @@
 use super::comparability::table_of;
 use super::decide::results_of;
 use super::differences::name_list;
-use super::input::{GateInput, ReleasedResults, Side};
+use super::input::{Against, GateInput, ReleasedResults, Side};
 use super::new_labels::new_labels_question;
 use super::remark::Remark;
 use super::spec::{GateSpec, OnFail};
@@ -78,19 +78,27 @@ fn hidden_harm(
         .then_some("so have the champion's scores and another part of the test")
 }
 
-/// Asks if the candidate's server fails under a load that the champion's takes. The scores do not show it,
-/// because each failed request was repeated alone. Without a champion, only the note on retries says so.
+/// Asks if the candidate's server fails under a load that the champion's takes, or if there is no champion.
+/// The scores do not show it, because each failed request was repeated alone.
 pub(super) fn load_question(input: &GateInput<'_>) -> Option<Remark> {
     let new = table_of(input.candidate).ok()?.notes();
-    let old = table_of(results_of(input.champion)?).ok()?.notes();
-    // Other results have no count of repeated requests.
-    if !old.is_from_runner || new.failure_bursts < FAILURE_BURSTS_MIN {
-        return None;
-    }
+    let (title, amount, old_retries) = if matches!(input.champion, Against::Nothing) {
+        (Remark::FIRST_UNDER_LOAD, "many concurrent requests", 0)
+    } else {
+        let old = table_of(results_of(input.champion)?).ok()?.notes();
+        // Other results have no count of repeated requests.
+        if !old.is_from_runner {
+            return None;
+        }
+        let amount = "far more concurrent requests than the champion";
+        ("the candidate fails under load", amount, old.retried_rows)
+    };
 
-    let text = "The candidate failed on far more concurrent requests than the champion, and answered them when they were \
-        repeated alone. It may fail like that in service, so fix the server; the evaluation's log has the first error. \
-        Lower `in-flight` under `examples:` only if it never gets that many requests at once.";
-    (new.retried_rows > 2 * old.retried_rows + new.rows / 20)
-        .then(|| Remark::warning("the candidate fails under load", text))
+    let text = format!(
+        "The candidate failed on {amount}, and answered them when they were repeated alone. It may fail like \
+         that in service, so fix the server; the evaluation's log has the first error. Lower `in-flight` under \
+         `examples:` only if it never gets that many requests at once."
+    );
+    (new.failure_bursts >= FAILURE_BURSTS_MIN && new.retried_rows > 2 * old_retries + new.rows / 20)
+        .then(|| Remark::warning(title, text))
 }

@@ -19,7 +19,8 @@ pub struct Remark {
 pub struct UnopenedModel {
     /// The warning with which a report starts.
     pub warning: Remark,
-    /// Whether a candidate that is not rejected waits for an operator.
+    /// Whether a candidate that is not rejected waits for an operator. Up to release 0.6.0, that
+    /// took `examples:`.
     pub needs_approval: bool,
 }
 
@@ -38,6 +39,8 @@ impl Remark {
     pub const ONE_SEED: &str = "one seed";
     pub const CORRELATION: &str = "correlation";
     pub const REMEDY: &str = "remedy";
+    /// The title of the question about a server that has no champion to be compared with.
+    pub const FIRST_UNDER_LOAD: &str = "the first server fails under load";
 
     /// Returns a note without a title.
     pub fn note(text: impl Into<String>) -> Self {

@@ -76,6 +76,18 @@ fn server_that_fails_far_more_often_than_the_champions_waits() {
     }
 }
 
+#[test]
+fn first_server_that_fails_under_load_waits() {
+    let bound = CheckSpec { min: Some(0.5), margin: None, ..accuracy() };
+    let spec = GateSpec { checks: vec![bound], ..GateSpec::default() };
+    for (retries, waits) in [(650, true), (12, false), (0, false)] {
+        let candidate = runner_side("b", 90, retries).narrowed_to(&spec);
+        let record = judge(&spec, &candidate, &Against::Nothing);
+        assert_eq!((record.verdict, record.approval_reason().is_some()), (Verdict::Pass, waits));
+        assert!(record.questions.iter().all(|it| it.title == Remark::FIRST_UNDER_LOAD));
+    }
+}
+
 /// Returns the rows of 300 examples, for which `row` gives the ID, the label and the answer or score.
 fn rows_of(header: &str, row: impl Fn(usize) -> String) -> String {
     (0..300).fold(format!("{header}\n"), |text, i| text + &row(i) + "\n")

@@ -15,6 +15,7 @@ pub(super) fn verdict_basis(
     (state, run): (&State, &Run),
     key: &TaskKey,
     record: &DecisionRecord,
+    setups: BTreeSet<Digest>,
 ) -> Option<VerdictBasis> {
     let stage = run.stage_of(key)?;
     let weights = (state.gate_candidate(run, stage), &record.candidate.model);
@@ -30,6 +31,7 @@ pub(super) fn verdict_basis(
         stages_with_error_rows: (record.by_anchor().iter())
             .flat_map(|part| stages_with_error_rows(run, part))
             .collect(),
+        setups,
     })
 }
 

@@ -23,8 +23,7 @@ fn finding(test: &[DataInput], training: &[DataInput]) -> &'static str {
     match find_leaks(test, training).first().map(|leak| leak.kind) {
         None => "nothing",
         Some(LeakKind::Certain | LeakKind::SharedOutcomes | LeakKind::Champion) => "certain",
-        Some(LeakKind::SharedSource) => "possible",
-        Some(LeakKind::SharedSplits) => "note",
+        Some(LeakKind::SharedSource) => "note",
         Some(LeakKind::HeldOutInput) => "held out",
     }
 }
@@ -45,7 +44,7 @@ fn copies_are_leaks_but_splits_are_not() {
         (("dataset://a@1", "1.csv=a 2.csv=b"), ("dataset://ab@1", "2.csv=b"), "certain"),
         (("dataset://a@1*", "train/x.csv=a"), ("dataset://a@1*", "train/x.csv=a"), "certain"),
         (("dataset://a@1*", "train/x.csv=a"), ("dataset://a@1*", "test/x.csv=a"), "certain"),
-        (("dataset://a@1", "x.csv=a"), ("dataset://a@latest", "x.csv=a"), "possible"),
+        (("dataset://a@1", "x.csv=a"), ("dataset://a@latest", "x.csv=a"), "note"),
         (("dataset://a@1", both), ("dataset://a@1", both), "note"),
         (("mount:/data", "=a"), ("mount:/data", "=a"), "note"),
         (("dataset://a@1", "x.csv=a"), ("dataset://b@1", "x.csv=b"), "nothing"),

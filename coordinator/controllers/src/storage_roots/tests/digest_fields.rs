@@ -63,6 +63,7 @@ const NOT_ROOTS: &[(&str, &str)] = &[
     ("BranchVerdict.stopped_weights", "it only identifies a model"),
     ("ObjectionKind.HoldoutOutdated", "a model version has it"),
     ("ObjectionKind.RolledBackWeights", "a model version has it"),
+    ("ReleaseState.accepted_setups", "it only identifies a setup"),
     ("ReleaseState.alias_rollbacks", "a model version has it"),
     ("ReleaseState.cancelled_canaries", "a model version has it"),
     ("Repository.started", "the keys of trigger events"),
@@ -84,6 +85,7 @@ const NOT_ROOTS: &[(&str, &str)] = &[
     ("VerdictAnswer.replaced", "it only identifies models"),
     ("VerdictBasis.candidate", "it only identifies a verdict"),
     ("VerdictBasis.comparison", "it only identifies a verdict"),
+    ("VerdictBasis.setups", "it only identifies setups"),
 ];
 
 /// Returns `Type.field` or `Enum.Variant` for each member of a type in `source` that has a digest.

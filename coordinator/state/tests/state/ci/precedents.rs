@@ -36,8 +36,12 @@ fn start(env: &mut TestEnv, policy: RunPolicy) -> String {
 
 fn verdict_on(env: &TestEnv, run: &str, verdict: GateVerdict, model: &str) -> DecideGate {
     let digest = Digest::of(model.as_bytes());
-    let basis =
-        VerdictBasis { candidate: digest, comparison: digest, stages_with_error_rows: [].into() };
+    let basis = VerdictBasis {
+        candidate: digest,
+        comparison: digest,
+        stages_with_error_rows: [].into(),
+        setups: [].into(),
+    };
     let mut command = DecideGate { basis: Some(basis), ..decide(env, run, verdict) };
     let run = env.state.run(&project(), &run.parse().expect("a name")).expect("a run");
     if run.policy.no_promote.is_some() {
@@ -288,5 +292,26 @@ fn retry_repeats_only_the_evaluations_with_error_rows() {
                 assert_eq!(stored.repeats_evaluation(&task(&key)), stage == flaky);
             }
         }
+    }
+}
+
+#[test]
+fn only_an_approval_accepts_a_setup_and_it_outlasts_its_pull_request() {
+    let setup = Digest::of(b"server");
+    for approve in [true, false] {
+        let mut env = connected();
+        let run = start(&mut env, pull("p1", |_| {}));
+        let mut command = verdict_on(&env, &run, GateVerdict::Pass, "a");
+        command.champion_drop = Some("the server opened no file".to_owned());
+        command.basis.as_mut().expect("a basis").setups.insert(setup);
+        env.ok(Command::DecideGate(Box::new(command)));
+        assert_eq!(outcome(&env, &run).decision, Waiting);
+        assert_eq!(env.state.setup_acceptance(&project(), setup), None);
+
+        answer(&mut env, &run, approve);
+        poll(&mut env, PollUpdate::PullRequestGone(PULL_REQUEST));
+        let acceptance = env.state.setup_acceptance(&project(), setup);
+        assert_eq!(acceptance, approve.then_some("ada in digits-1"));
+        assert_eq!(env.state.setup_acceptance(&project(), Digest::of(b"other")), None);
     }
 }

@@ -1,0 +1,124 @@
+//! Asks a person about a *setup* that may make a verdict wrong, such as a test that the training has read.
+//!
+//! A yes lasts until the setup changes, and the question's code under `ignore-warnings` is a yes to all.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use runyard_blobs::BlobStore;
+use runyard_evaluation::gate::{
+    BaselineEvaluation, CheckRecord, ConditionKind, DecisionRecord, OnFail, Remark, UnopenedModel,
+};
+use runyard_leader::release::server_setup;
+use runyard_pipeline::{Code, Stage};
+use runyard_state::State;
+use runyard_state::entity::Run;
+use runyard_types::{Digest, encode};
+use serde::Serialize;
+
+use super::{unopened_model, unused_weights};
+
+/// A doubt about how a verdict came about.
+pub(super) struct SetupQuestion {
+    code: Code,
+    pub(super) warning: Remark,
+    /// Identifies what a yes covers.
+    setup: Digest,
+}
+
+impl SetupQuestion {
+    pub(super) fn new(code: Code, warning: Remark, setup: &impl Serialize) -> Self {
+        Self { code, warning, setup: Digest::of(&encode(setup)) }
+    }
+}
+
+/// Returns the questions that the `record` of `evaluation` raises, and takes those out that it has. Blocks.
+pub(super) fn find(
+    store: &BlobStore,
+    (state, run): (&State, &Run),
+    evaluation: &Stage,
+    record: &mut DecisionRecord,
+) -> Vec<SetupQuestion> {
+    let server = || server_setup(store, run, evaluation);
+    let mut found = Vec::from_iter(unopened_model::find(state, run, record, server));
+    found.extend(unused_weights::find(store, run, evaluation, record));
+    found.extend(missed_bound(record));
+
+    let under_load = record.questions.extract_if(.., |it| it.title == Remark::FIRST_UNDER_LOAD);
+    found.extend(under_load.map(|it| SetupQuestion::new(Code::FailsUnderLoad, it, &server())));
+    found
+}
+
+/// Puts each question into `record`, or a note if it has an answer. Returns the setups that an approval of
+/// the gate accepts.
+pub(super) fn ask(
+    (state, run): (&State, &Run),
+    questions: Vec<SetupQuestion>,
+    record: &mut DecisionRecord,
+) -> BTreeSet<Digest> {
+    let mut open = BTreeSet::new();
+    for SetupQuestion { code, mut warning, setup } in questions {
+        let setup = Digest::of(&encode(&(&run.name.pipeline, code, setup)));
+        let acceptance = if run.pipeline.ignored_warnings.contains(code.as_str()) {
+            Some("`ignore-warnings`")
+        } else {
+            state.setup_acceptance(&run.project, setup)
+        };
+        if let Some(by) = acceptance {
+            record.remarks.push(Remark::note(format!("{} Accepted by {by}.", warning.text)));
+            continue;
+        }
+
+        warning.text += &format!(" If it is intended, add `ignore-warnings: [{code}]`.");
+        if code == Code::UnopenedModel {
+            record.unopened_model = Some(UnopenedModel { warning, needs_approval: true });
+        } else if record.is_rejected() {
+            // Nobody is asked, but an admin who overrides the rejection must see it.
+            record.remarks.insert(0, warning);
+        } else {
+            record.questions.push(warning);
+        }
+        if !record.is_rejected() && state.version_remembers_setups() {
+            open.insert(setup);
+        }
+    }
+    open
+}
+
+/// Asks if the champion misses a bound with today's evaluation, and has no released results that would show
+/// whether that evaluation has harmed it.
+fn missed_bound(record: &DecisionRecord) -> Option<SetupQuestion> {
+    let champion = record.champion.as_ref()?;
+    let reason = record.released.as_ref()?.unavailable.as_ref()?;
+    if record.spec.champion_evaluation != BaselineEvaluation::Shared {
+        return None;
+    }
+
+    let deciding = || record.checks.iter().filter(|it| it.on_fail == OnFail::Reject);
+    let check = deciding().find(|bounds| deciding().any(|it| champion_misses(bounds, it)))?;
+    let text = format!(
+        "The champion {} misses the bound of {} with today's evaluation, and cannot be compared with its \
+         release: {reason}. Check that today's code suits it, or a worse model may replace it.",
+        champion.label, check.name
+    );
+    let (code, setup) = (Code::ChampionMissesBound, (&champion.model, &champion.evaluation_key));
+    Some(SetupQuestion::new(code, Remark::warning(code.title(), text), &setup))
+}
+
+/// Returns whether the champion's score in a margin of `margins` is beyond a `min` or `max` of `bounds`.
+fn champion_misses(bounds: &CheckRecord, margins: &CheckRecord) -> bool {
+    let is_same_measure = (&bounds.metric, &bounds.stat) == (&margins.metric, &margins.stat);
+    is_same_measure
+        && bounds.conditions.iter().any(|bound| {
+            let compared = margins.conditions.iter();
+            let compared =
+                compared.filter(|it| it.kind == ConditionKind::Margin && it.slice == bound.slice);
+            compared.filter_map(|it| it.champion).any(|score| match bound.kind {
+                ConditionKind::Min => score < bound.bound,
+                ConditionKind::Max => score > bound.bound,
+                ConditionKind::Margin | ConditionKind::AnchorMargin => false,
+            })
+        })
+}
