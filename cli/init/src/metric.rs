@@ -41,6 +41,11 @@ impl GateMetric {
         KnownMetric::of(name).is_none()
     }
 
+    /// Returns whether the name implies the opposite direction. For an unknown name, the bound shows it.
+    pub(crate) fn contradicts_name(&self) -> bool {
+        KnownMetric::of(&self.name).is_some_and(|it| it.lower_is_better != self.lower_is_better)
+    }
+
     /// Parses a metric's name.
     ///
     /// # Errors

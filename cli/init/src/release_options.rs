@@ -102,17 +102,3 @@ impl Default for Scoring {
         Self { metric: GateMetric::accuracy(), bound: "0.8".into(), margin: "2pt".into() }
     }
 }
-
-/// Formats a gate's `against` and `inconclusive`. The anchor allows one and a half times the `margin` of a check.
-pub(crate) fn comparison_lines(alias: &str, margin: &str) -> String {
-    let (digits, unit) = margin.strip_suffix("pt").map_or((margin, ""), |digits| (digits, "pt"));
-    let mut text = format!("      against:\n        model: {alias}\n        if-none: absolute\n");
-    // With a margin of 0, every release is better than the last.
-    if let Some(total) = digits.parse::<f64>().ok().map(|it| it * 1.5).filter(|it| *it > 0.0) {
-        let total = format!("{total:.5e}").parse().unwrap_or(total);
-        text += &format!(
-            "        anchor: {{ margin: {total}{unit} }}    # the most that several releases may lose together\n"
-        );
-    }
-    text + "      inconclusive: ask    # an operator decides if the test cannot\n"
-}

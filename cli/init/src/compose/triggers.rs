@@ -1,5 +1,4 @@
-//! Generates `triggers:` and `experiments:`. The triggers are commented out if a triggered run could not
-//! succeed.
+//! Generates `triggers:`, which are commented out if a triggered run could not succeed.
 
 use std::collections::BTreeSet;
 
@@ -25,9 +24,7 @@ pub(super) fn block(repository: &Repository, uploads: &BTreeSet<String>) -> Stri
     format!(
         "\n# What starts a run once the repository is connected with `runyard repos add URL`.\n\
          {explanation}{prefix}triggers:\n{prefix}  push: {{ branches: [{branch}] }}\n\
-         {prefix}  pull_request: {{ checkout: merge }}\n\
-         \n# Once it is connected, a run of uncommitted or unmerged code is judged, but releases nothing\n\
-         # without `runyard run --release`.\nexperiments: judge\n"
+         {prefix}  pull_request: {{}}\n"
     )
 }
 

@@ -14,9 +14,7 @@ use super::{EXAMPLE_TEST_DATA, TRAIN_STAGE, flow};
 use crate::gap::PipelineGap;
 use crate::job::Job;
 use crate::observed::{ObservedPython, ObservedRun};
-use crate::release_options::{
-    EVALUATION_SCRIPT_NAME as SCRIPT, ReleaseOptions, Scoring, comparison_lines,
-};
+use crate::release_options::{EVALUATION_SCRIPT_NAME as SCRIPT, ReleaseOptions, Scoring};
 
 pub(super) const SERVE_STAGE: &str = "serve";
 /// A wider pattern would also match source code and data, because `*` matches `/`.
@@ -137,54 +135,59 @@ impl ReleaseStages<'_> {
 
         // Only a script that does no more than ask a server needs none of the project's packages.
         let only_asks = has_server && self.options.functions().count() == 1;
-        let python = if self.uses_uv() && !only_asks { "uv run python" } else { "python3" };
-        let command = format!("{}{python} \"${EXAMPLES_VARIABLE}\" {SCRIPT}", self.import_line());
+        let (needs_uv, import_line) = (self.uses_uv() && !only_asks, self.import_line());
+        if !needs_uv && import_line.is_empty() {
+            return text;
+        }
+        let python = if needs_uv { "uv run python" } else { "python3" };
+        let command = format!("{import_line}{python} \"${EXAMPLES_VARIABLE}\" {SCRIPT}");
         text + &format!("    run: {}\n", yaml::script(&command, 6))
     }
 
     fn gate(&self) -> String {
-        let (alias, model) = (self.alias(), self.model_output());
-        let against = comparison_lines(&alias, &self.options.scoring.margin);
-        let needs = self.holdout.map(|it| format!("    needs: {}\n", it.gate)).unwrap_or_default();
+        // With a second evaluation, each gate must name its own.
+        let results = match self.holdout {
+            Some(_) => format!("      results: {}\n", self.test.evaluation),
+            None => String::new(),
+        };
         format!(
             "\n  # Promotes a model that meets the bound, and is at most the margin worse than the champion.\n  \
-             {}:\n{needs}    gate:\n      results: {}\n{against}{}      \
-             promote: {{ model: {model}, to: {alias} }}\n",
+             {}:\n    gate:\n{results}{}      promote: {{ to: {} }}\n",
             self.test.gate,
-            self.test.evaluation,
-            self.checks()
+            self.checks(),
+            self.alias()
         )
     }
 
     fn holdout_gate(&self, TestStages { evaluation, gate, .. }: &TestStages<'_>) -> String {
         format!(
             "\n  # Pull requests skip this test, and its reports show no examples, so it wears out more slowly.\n  \
-             {gate}:\n    gate:\n      results: {evaluation}\n      holdout: true\n      \
-             against: {{ model: {}, if-none: absolute }}\n      inconclusive: ask\n{}",
-            self.alias(),
+             {gate}:\n    gate:\n      results: {evaluation}\n      holdout: true\n{}",
             self.checks()
         )
     }
 
     fn checks(&self) -> String {
         let Scoring { metric, bound, margin } = &self.options.scoring;
-        let check = yaml::string(&yaml::identifier(metric.name(), "score"));
+        let check = yaml::identifier(metric.name(), "score");
         let (goal, key) = if metric.lower_is_better() { ("min", "max") } else { ("max", "min") };
-        let goal = if metric.needs_score() { format!("goal: {goal}, ") } else { String::new() };
-        format!(
-            "      checks:\n        {check}: {{ metric: {}, {goal}{key}: {bound}, margin: {margin} }}\n",
-            yaml::string(metric.name())
-        )
+
+        let mut keys = String::new();
+        if check != metric.name() {
+            keys += &format!("metric: {}, ", yaml::string(metric.name()));
+        }
+        if metric.contradicts_name() {
+            keys += &format!("goal: {goal}, ");
+        }
+        let check = yaml::string(&check);
+        format!("      checks: {{ {check}: {{ {keys}{key}: {bound}, margin: {margin} }} }}\n")
     }
 
     fn deployment(&self) -> String {
         let mut text = format!("\n  {SERVE_STAGE}:\n");
         text.extend(self.server_gaps.iter().map(|gap| gap.todo_comment(4)));
-        text += &format!(
-            "    needs: gate\n{}{}",
-            self.model_dir_line(),
-            code_exclude_line(self.run, &[], None)
-        );
+        text += &self.model_dir_line();
+        text += &code_exclude_line(self.run, &[], None);
         if !self.server.secrets.is_empty() {
             text += &format!("    secrets: {}\n", yaml::list(&self.server.secrets));
         }
@@ -195,7 +198,7 @@ impl ReleaseStages<'_> {
 
         let command = if self.options.serve.is_some() { &self.server.run } else { EXAMPLE_SERVER };
         text + &format!(
-            "    deploy:\n      name: {}\n      tier: production\n      model: {}\n      run: {}\n      \
+            "    deploy:\n      name: {}\n      model: {}\n      run: {}\n      \
              ready: {{ status: any }}    # or the path of a health check, such as /health\n",
             yaml::string(self.name),
             self.alias(),

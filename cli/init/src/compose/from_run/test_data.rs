@@ -94,8 +94,14 @@ pub(super) fn examples_block(examples: &Examples, metric: &str) -> String {
     let line = |key: &str, value: &str| format!("      {key}: {}\n", yaml::string(value));
     let mut text = format!("    examples:\n{}", line("from", &examples.from));
     match &examples.layout {
-        ExampleLayout::Files { label_folder } => {
-            text.extend(label_folder.iter().map(|folder| line("label-folder", folder)));
+        ExampleLayout::Files { label_folder: None } => {
+            return format!(
+                "    examples: {}\n",
+                flow(&json!({ "from": examples.from, "metric": metric }))
+            );
+        }
+        ExampleLayout::Files { label_folder: Some(folder) } => {
+            text += &line("label-folder", folder)
         }
         ExampleLayout::Script { label } => {
             text += &line("read-by", "script");

@@ -1,7 +1,8 @@
 //! Tests the stages after the training.
 
 use runyard_pipeline::{
-    ExampleColumns, ExampleId, ExampleLayout, Goal, PathPatterns, PatternDialect, Pipeline,
+    ExampleColumns, ExampleId, ExampleLayout, Gate, Goal, PathPatterns, PatternDialect, Pipeline,
+    StageKind,
 };
 
 use super::*;
@@ -39,6 +40,12 @@ fn release(
     Ok((generated, parsed.pipeline))
 }
 
+fn gate_of(pipeline: &Pipeline) -> &Gate {
+    let stage = pipeline.stage("gate").expect("a gate");
+    let StageKind::Gate(gate) = &stage.kind else { panic!("{stage:?}") };
+    gate
+}
+
 #[test]
 fn server_and_test_data_give_the_whole_pipeline() {
     let mut run = observed("test.csv m.pkl docs/README_de.md", "m.pkl scaler.pkl loss.png");
@@ -50,6 +57,53 @@ fn server_and_test_data_give_the_whole_pipeline() {
         release(&run, &options(Some(SERVER), "test.csv", "")).expect("fits");
     assert!(generated.gaps.is_empty() && pipeline.triggers.push.is_some());
     insta::assert_snapshot!(generated.text);
+}
+
+#[test]
+fn readme_example_has_few_keys_and_lines_but_every_protection() {
+    fn add_keys(value: &Value, names: &mut BTreeSet<String>) {
+        for (name, inner) in value.as_object().into_iter().flatten() {
+            names.insert(name.clone());
+            add_keys(inner, names);
+        }
+    }
+
+    let mut run = observed("app.py data/val/cat/1.png data/val/dog/2.png", "models/net.pt");
+    run.submission.stage.insert("resources".into(), json!({ "gpu": 1 }));
+    run.submission.python.as_mut().expect("has one").requirements = strings("uvicorn==0.30");
+    let options = options(Some("uvicorn app:app --host $HOST --port $PORT"), "data/val", "");
+    let (GeneratedPipeline { text, gaps, .. }, pipeline) = release(&run, &options).expect("fits");
+
+    let mut names = BTreeSet::new();
+    add_keys(&serde_saphyr::from_str(&text).expect("is YAML"), &mut names);
+    // These only repeat the run's `--gpus`.
+    assert!(names.remove("resources") && names.remove("gpu"));
+    let lines = text.lines().map(str::trim).filter(|it| !it.is_empty() && !it.starts_with('#'));
+    assert!(names.len() <= 38 && lines.count() <= 32 && gaps.is_empty(), "{names:?}\n{text}");
+
+    let gate = gate_of(&pipeline);
+    assert!(gate.against.as_ref().is_some_and(|it| it.anchor.is_some()), "{gate:?}");
+    assert!(
+        pipeline.stage("serve").expect("a server").needs.iter().any(|it| it.as_str() == "gate")
+    );
+}
+
+#[test]
+fn check_names_its_metric_and_goal_only_where_they_are_not_implied() {
+    for (name, goal, check) in [
+        ("fit", Goal::Min, "fit: { max: 0.8,"),
+        ("mAP", Goal::Max, "map: { metric: mAP, min: 0.8,"),
+        ("loss", Goal::Max, "loss: { goal: max, min: 0.8,"),
+    ] {
+        let mut options = options(Some(SERVER), "test.csv", "");
+        options.scoring.metric = GateMetric::parse(name, Some(goal), &[].into()).expect("fits");
+        let run = observed("test.csv", "m.pt");
+        let text = compose(&run, &options, &Repository::default(), "net").expect("fits").0.text;
+        let parsed = runyard_pipeline::parse("runyard.yaml", &text).expect(&text).pipeline;
+        let gate = gate_of(&parsed);
+        assert!(text.contains(check), "{text}");
+        assert!(gate.checks.values().all(|it| it.goal == goal && it.metric == name), "{gate:?}");
+    }
 }
 
 #[test]
@@ -93,7 +147,7 @@ fn without_a_server_the_evaluation_loads_the_model_and_has_a_test() {
     assert!(files.matches("data/t[1].csv") && files.matches(EVALUATION_SCRIPT_NAME));
     let examples = eval.examples.as_ref().expect("is set");
     assert_eq!((&examples.layout, examples.in_flight), (&layout, 1));
-    for line in ["    model-dir: out ", "{ metric: mae, max: 0.8, margin: 0.1 }", "  # serve:"] {
+    for line in ["    model-dir: out ", "mae: { max: 0.8, margin: 0.1 }", "  # serve:"] {
         assert!(generated.text.contains(line), "{line}: {}", generated.text);
     }
 }
@@ -190,7 +244,7 @@ fn folders_that_the_training_wrote_are_outputs_and_a_dataset_is_an_input() {
         "train: d/train",
         "at: d/masks }",
         "label-folder: d/masks",
-        "dice, goal: max, min: 0.8",
+        "dice: { min: 0.8",
     ] {
         assert!(text.contains(line), "{line}: {text}");
     }
