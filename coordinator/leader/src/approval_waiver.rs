@@ -5,7 +5,7 @@
 //! ask that would change something, so a wrong forecast passes no approval.
 
 use runyard_pipeline::StageKind;
-use runyard_state::entity::{Run, TaskState};
+use runyard_state::entity::{ObjectionKind, Run, TaskState};
 use runyard_state::{Command, EntryTimestamp, Resolution, ResolveTasks, State};
 use runyard_types::{DurationMs, TaskKey};
 
@@ -21,7 +21,8 @@ const ROUNDS_PER_STAGE: usize = 3;
 pub type ResolveRun<'a> = &'a dyn Fn(&State, &Run) -> Vec<(TaskKey, Resolution)>;
 
 /// Returns the resolution of a task that lacks its approval: a waiver if it is a deploy stage, and
-/// it and all later stages would end without a change. Otherwise it is the request.
+/// it and all later stages would end without a change. Otherwise it is the request. A deploy stage with
+/// questions of its own gets a waiver too, and then asks for its approval together with them.
 pub fn request_or_waive(
     state: &State,
     key: &TaskKey,
@@ -29,15 +30,15 @@ pub fn request_or_waive(
     read_text: ReadText<'_>,
     snapshots: &dyn CodeSnapshots,
 ) -> Resolution {
-    match ends_unasked(state, key, resolve, read_text, snapshots) {
+    match may_waive(state, key, resolve, read_text, snapshots) {
         Some(true) => Resolution::WaiveApproval,
         Some(false) | None => Resolution::RequestApproval,
     }
 }
 
 /// Returns whether the stage and those after it would get through with their approvals waived, or
-/// `None` if that is unknown.
-fn ends_unasked(
+/// the stage would ask a question of its own. `None` if that is unknown.
+fn may_waive(
     state: &State,
     key: &TaskKey,
     resolve: ResolveRun<'_>,
@@ -73,6 +74,13 @@ fn ends_unasked(
         if *trial.run(&run.project, &run.name)? == before {
             break;
         }
+    }
+
+    let mut asked = trial.awaited_objections(trial.run(&run.project, &run.name)?, stage).iter();
+    if asked
+        .any(|it| matches!(it.kind, ObjectionKind::ShorterKeep | ObjectionKind::SkippedSteps(_)))
+    {
+        return Some(true);
     }
 
     let progress = &trial.run(&run.project, &run.name)?.stages;

@@ -9,6 +9,7 @@ pub mod health;
 pub mod held_gpus;
 mod outage;
 mod publish;
+mod questions;
 mod readiness;
 mod restart;
 mod rolling;
@@ -163,6 +164,7 @@ fn follow_alias_command(
         task: None,
         sources: None,
         changed_servers: Vec::new(),
+        questions: Vec::new(),
     }));
     // The model may have been rolled back elsewhere since the alias was moved.
     state.dry_run(command.clone()).is_ok().then_some(command)
@@ -202,6 +204,7 @@ pub(crate) fn deploy_stage_command(
             task: Some(key.clone()),
             sources: deploy_sources(snapshots, state, run, (stage, deploy)),
             changed_servers: Vec::new(),
+            questions: questions::deploy_questions(state, &key.project, stage, deploy),
             spec,
         }));
         state.dry_run(command.clone()).map_err(|refusal| refusal.to_string())?;

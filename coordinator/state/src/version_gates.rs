@@ -32,6 +32,7 @@ impl Command {
                 V9
             }
             Self::DecideGate(gate) if gate.basis.iter().any(|it| !it.setups.is_empty()) => V9,
+            Self::Deploy(deploy) if !deploy.questions.is_empty() => V9,
             Self::SubmitRun(run) if v8_feature(&run.pipeline).is_some() => V8,
             Self::FinishAttempt(finish) if finish.result.has_unopened_model => V8,
             Self::SetHealth(set) if set.is_leaving => V8,
@@ -621,6 +622,11 @@ impl State {
 
     /// Returns whether a deploy stage's `approval:` asks about reused results.
     pub(crate) fn version_asks_hotfixes_once(&self) -> bool {
+        self.version >= V9
+    }
+
+    /// Returns whether `Deploy` can have questions.
+    pub fn version_has_deploy_questions(&self) -> bool {
         self.version >= V9
     }
 

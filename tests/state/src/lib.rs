@@ -414,6 +414,7 @@ impl StateFixture {
             spec,
             task: by.map(task),
             changed_servers: Vec::new(),
+            questions: Vec::new(),
             sources: None,
         })));
         self.state.version = version;

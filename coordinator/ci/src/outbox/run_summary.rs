@@ -327,7 +327,11 @@ impl GateSummary {
             }
             Some(ObjectionKind::NotPassedAgainst(_)) => "not passed against what production serves",
             Some(ObjectionKind::Restores) => "restores an earlier release",
-            Some(ObjectionKind::Unapproved(_)) => "not approved for its deployment",
+            Some(
+                ObjectionKind::Unapproved(_)
+                | ObjectionKind::ShorterKeep
+                | ObjectionKind::SkippedSteps(_),
+            ) => "not approved for its deployment",
             Some(ObjectionKind::ChampionScoresWorse) => {
                 match (&self.unopened_model, &self.champion_scores) {
                     (Some(title), _) => title,

@@ -158,13 +158,21 @@ fn host_warning(
     })
 }
 
-/// Returns a warning if the fleet cannot fit the new revision beside the old one.
-pub(super) fn rollout_capacity_warning(
+/// How a rollout goes if the fleet has no capacity for an additional replica.
+pub(super) enum Shortage {
+    /// Each new replica takes the place of an old one.
+    OneAtATime,
+    /// This revision must stop before the new one starts.
+    StopsFirst(u32),
+}
+
+/// Forecasts the shortage that a new revision of the stage would meet, if any.
+pub(super) fn rollout_shortage(
     state: &State,
     project: &ProjectName,
     stage: &Stage,
     deploy: &Deploy,
-) -> Option<String> {
+) -> Option<Shortage> {
     let deployment = state.deployment(project, &deploy.name)?;
     let serving = deployment.serving_revision().filter(|it| !it.spec.is_published())?;
     let next_revision = deployment.newest_revision_number() + 1;
@@ -190,14 +198,25 @@ pub(super) fn rollout_capacity_warning(
     let one_of_each = [first_old, first_new].concat();
     if can_replace_gradually(&deploy.options.steps) && all_fit(&fleet, &one_of_each) {
         let has_spare = all_fit(&fleet, &[&old_demands, first_new].concat());
-        return (!has_spare).then(|| {
-            format!(
-                "stage {}: there is no capacity for an additional replica of {}, so a new revision \
-                 replaces the replicas one at a time, and fewer of them serve in the meantime",
-                stage.name, deploy.name
-            )
-        });
+        return (!has_spare).then_some(Shortage::OneAtATime);
     }
+    Some(Shortage::StopsFirst(serving.number))
+}
+
+/// Returns a warning if the fleet cannot fit the new revision beside the old one.
+pub(super) fn rollout_capacity_warning(
+    state: &State,
+    project: &ProjectName,
+    stage: &Stage,
+    deploy: &Deploy,
+) -> Option<String> {
+    let Shortage::StopsFirst(serving) = rollout_shortage(state, project, stage, deploy)? else {
+        return Some(format!(
+            "stage {}: there is no capacity for an additional replica of {}, so a new revision \
+             replaces the replicas one at a time, and fewer of them serve in the meantime",
+            stage.name, deploy.name
+        ));
+    };
     if needs_both_revisions(&deploy.options) {
         return Some(format!("stage {} will fail: {NEEDS_BOTH_REVISIONS}", stage.name));
     }
@@ -215,13 +234,14 @@ pub(super) fn rollout_capacity_warning(
     if !has_steps && deploy.options.autoscale.is_some_and(|rule| rule.min == 0) {
         return None;
     }
-    let steps_note = if has_steps { " The rollout's steps are skipped." } else { "" };
+    let is_unasked = has_steps && !state.version_has_deploy_questions();
+    let steps_note = if is_unasked { " The rollout's steps are skipped." } else { "" };
     Some(format!(
         "stage {}: not enough capacity for two revisions of {}: revision {} will be stopped before the new \
          one starts (recreate), and restarted if the new one fails. No requests are served in the \
          meantime{downtime_note}.{steps_note} Until the new revision is proven, an alarm restarts \
          the old one",
-        stage.name, deploy.name, serving.number
+        stage.name, deploy.name, serving
     ))
 }
 

@@ -1,10 +1,12 @@
 //! Asks for the approval of a stage or waives it, and applies `DecideStage`.
 
 use runyard_pipeline_model::{ApproverRole, StageKind};
-use runyard_types::{Parent, StageName, TaskKey};
+use runyard_types::{Parent, ProjectName, RunName, StageName, TaskKey};
 
 use crate::command::{DecideStage, Resolution};
-use crate::entity::{ApprovalDecision, Objection, Run, StageApproval, Task, TaskState};
+use crate::entity::{
+    ApprovalDecision, Objection, ObjectionKind, Run, StageApproval, Task, TaskState,
+};
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
@@ -111,6 +113,21 @@ impl State {
         Ok(())
     }
 
+    fn accept_skipped_steps(
+        &mut self,
+        project: &ProjectName,
+        run: &RunName,
+        stage: &StageName,
+        principal: &str,
+    ) {
+        let Some(run) = self.run(project, run).cloned() else { return };
+        for objection in run.approvals.get(stage).iter().flat_map(|it| &it.objections) {
+            if let ObjectionKind::SkippedSteps(setup) = objection.kind {
+                self.accept_setup(&run, setup, principal);
+            }
+        }
+    }
+
     pub(crate) fn decide_stage(
         &mut self,
         ctx: &mut ApplyContext,
@@ -139,6 +156,7 @@ impl State {
         }
 
         if approve {
+            self.accept_skipped_steps(&project, &run, &stage, &principal);
             self.emit(
                 ctx,
                 Some(&project),

@@ -5,7 +5,8 @@ use runyard_types::{AliasName, DeploymentName, Digest, ModelName, ProjectName, T
 use serde::{Deserialize, Serialize};
 
 use crate::entity::{
-    GateVerdict, JudgedEvaluation, ReleaseSources, RevisionRef, RevisionSpec, VerdictBasis,
+    GateVerdict, JudgedEvaluation, Objection, ReleaseSources, RevisionRef, RevisionSpec,
+    VerdictBasis,
 };
 
 /// Records a gate's verdict, which a child process of the leader computed.
@@ -119,6 +120,9 @@ pub struct Deploy {
     /// state version 4 reads this.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changed_servers: Vec<RevisionRef>,
+    /// What the leader wants a person to approve before the deploy task changes anything.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub questions: Vec<Objection>,
 }
 
 /// Advances a revision through its rollout. Proposed by the leader.

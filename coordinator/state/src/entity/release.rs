@@ -251,6 +251,10 @@ pub enum ObjectionKind {
     CancelledCanary(RevisionRef),
     /// These weights became the champion after the release's holdout had its verdict.
     HoldoutOutdated(Digest),
+    /// A lower `capture.keep` would delete labelled rows at once.
+    ShorterKeep,
+    /// The rollout has no capacity for its steps. The digest identifies the setup, for which a yes carries.
+    SkippedSteps(Digest),
 }
 
 /// The stage whose `approval:` every release to a deployment needs.

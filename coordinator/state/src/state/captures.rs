@@ -186,7 +186,14 @@ impl State {
         ))
     }
 
-    /// Returns a warning if `deploy` lowers `keep` so far that stored rows expire at once.
+    /// Returns whether `deploy` would wait for a person before rows expire at once: they may have labels.
+    pub fn asks_before_expiry(&self, project: &ProjectName, deploy: &Deploy) -> bool {
+        let dataset = deploy.capture.as_ref().and_then(|it| self.dataset(project, &it.to));
+        let rows = dataset.and_then(|it| it.latest()?.captured);
+        self.version_has_deploy_questions() && rows.is_some_and(|it| it.current.labelled > 0)
+    }
+
+    /// Describes the loss if `deploy` lowers `keep` so far that stored rows expire at once.
     pub fn describe_newly_expired(
         &self,
         project: &ProjectName,
@@ -249,9 +256,8 @@ fn describe_shorter_keep(
 ) -> Option<String> {
     (keep.0 < current.keep.0 && now.since(oldest_row).0 > keep.0).then(|| {
         format!(
-            "`{to}` has rows that are older than the lower `keep`; they and their labels are \
-             deleted for good once this stage starts its rollout. To keep them, cancel the run and \
-             restore `keep`, or save them with `runyard datasets pull {to}`"
+            "`{to}` has rows that are older than the lower `keep`; this stage deletes them and \
+             their labels for good. To keep them, restore `keep`, or first save them with `runyard datasets pull {to}`"
         )
     })
 }

@@ -60,6 +60,7 @@ pub(crate) fn deploy(version: u64, by: Option<&str>) -> Command {
         spec: spec(version),
         task: by.map(task),
         changed_servers: Vec::new(),
+        questions: Vec::new(),
         sources: None,
     }))
 }

@@ -402,6 +402,7 @@ pub(crate) fn deployment(env: &TestEnv, kind: u8, a: u16, b: u16) -> Option<Comm
             spec,
             task: waiting.cloned(),
             changed_servers: Vec::new(),
+            questions: Vec::new(),
             sources: None,
         })));
     }

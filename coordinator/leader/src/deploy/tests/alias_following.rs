@@ -132,6 +132,7 @@ impl DeployFixture {
             spec,
             task: None,
             changed_servers: Vec::new(),
+            questions: Vec::new(),
             sources: None,
         })));
     }

@@ -32,8 +32,10 @@ pub(super) fn late_failure_warnings(
             StageKind::Deploy(deploy) if may_promote => {
                 problems.extend(submission.missing_model(stage, &deploy.model));
                 problems.extend(state.describe_newly_dropped(project, deploy));
-                let now = runyard_types::TimestampMs(runyard_support::wall_ms());
-                problems.extend(state.describe_newly_expired(project, deploy, now));
+                if !state.asks_before_expiry(project, deploy) {
+                    let now = runyard_types::TimestampMs(runyard_support::wall_ms());
+                    problems.extend(state.describe_newly_expired(project, deploy, now));
+                }
             }
             StageKind::Deploy(_) | StageKind::Task | StageKind::Evaluation => {}
         }

@@ -61,6 +61,8 @@ pub(in crate::apply::release) enum ServeCause<'a> {
         stage: &'a Stage,
         deploy: &'a Deploy,
         sources: Option<&'a ReleaseSources>,
+        /// The leader's objections.
+        questions: &'a [Objection],
     },
     /// The deployment's alias, which a person has moved.
     FollowedAlias,
@@ -285,7 +287,7 @@ impl State {
                 objections.extend(deployment.iter().flat_map(|it| self.follow_pin_objections(it)));
                 Ruling::from_objections(objections)
             }
-            ServeCause::DeployStage { run, stage, deploy, sources } => {
+            ServeCause::DeployStage { run, stage, deploy, sources, questions } => {
                 let mut objections = Vec::new();
                 for holder in
                     deployment.iter().flat_map(|deployment| self.deployed_run_origins(deployment))
@@ -310,6 +312,7 @@ impl State {
                         .max_by_key(|required| required.role)
                         .map(|required| unapproved_objection(name, required)),
                 );
+                objections.extend_from_slice(questions);
                 let approved = run.approved_objections(stage);
                 objections.retain(|objection| {
                     approved.iter().all(|accepted| accepted.kind != objection.kind)
@@ -575,6 +578,8 @@ pub(in crate::apply::release) fn approver_role(objections: &[Objection]) -> Appr
         | ObjectionKind::NotPassedAgainst(_)
         | ObjectionKind::ChampionScoresWorse
         | ObjectionKind::HoldoutOutdated(_)
+        | ObjectionKind::ShorterKeep
+        | ObjectionKind::SkippedSteps(_)
         | ObjectionKind::Restores => ApproverRole::Operator,
     });
     roles.max().unwrap_or(ApproverRole::Operator)

@@ -78,7 +78,8 @@ impl State {
         let is_back = to.number < bad.version
             && self.model_root(project, &alias.name, bad.version) != Some(to.root);
         let passes_run = (self.releases_of(project, &alias.name))
-            .find(|it| it.model == *alias && it.run.is_some() && !it.has_ended_unreleased())
+            .filter(|it| it.model == *alias && it.run.is_some() && it.version.is_some())
+            .find(|it| !it.has_ended_unreleased() || it.was_rolled_back())
             .is_some_and(|last| last.version > Some(to.number));
         if !(self.version_holds_moves_back() && is_back && passes_run) {
             return;

@@ -30,7 +30,8 @@ impl State {
         ctx: &mut ApplyContext,
         command: Deploy,
     ) -> Result<CommandReply, CommandError> {
-        let Deploy { project, deployment: name, spec, task, sources, changed_servers } = command;
+        let Deploy { project, deployment: name, spec, task, sources, changed_servers, questions } =
+            command;
         if spec.replicas == 0 {
             return Err(CommandError::Invalid {
                 what: "a deployment needs at least one replica".to_owned(),
@@ -73,7 +74,7 @@ impl State {
         if self.version_has_release_policy() {
             self.check_routable(deployment_key, &spec).map_err(CommandError::precondition)?;
             return match &task {
-                Some(task) => self.release_by_stage(ctx, task, spec, sources),
+                Some(task) => self.release_by_stage(ctx, task, spec, sources, questions),
                 None => self.follow_alias(ctx, deployment_key, spec),
             };
         }

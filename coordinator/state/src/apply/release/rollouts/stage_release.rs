@@ -60,6 +60,7 @@ impl State {
         task: &TaskKey,
         spec: RevisionSpec,
         sources: Option<ReleaseSources>,
+        questions: Vec<Objection>,
     ) -> Result<CommandReply, CommandError> {
         let run = self.run_of(task)?.clone();
         let Some(stage @ Stage { kind: StageKind::Deploy(deploy), .. }) = run.stage_of(task) else {
@@ -82,6 +83,7 @@ impl State {
         self.apply_ruling(
             ctx,
             StageRelease { run: &run, stage, deploy, task, key, has_gate, spec, sources },
+            questions,
         )
     }
 
@@ -89,6 +91,7 @@ impl State {
         &mut self,
         ctx: &mut ApplyContext,
         release: StageRelease<'_>,
+        mut questions: Vec<Objection>,
     ) -> Result<CommandReply, CommandError> {
         let StageRelease { run, stage, deploy, task, ref spec, .. } = release;
         let deployment_key @ (project, name) = (&run.project, &deploy.name);
@@ -113,10 +116,17 @@ impl State {
             spec,
             release.revision_record(self).server_code,
         );
-        let cause =
-            ServeCause::DeployStage { run, stage, deploy, sources: release.sources.as_ref() };
+        if identical_revision.is_some() {
+            questions.retain(|it| !matches!(it.kind, ObjectionKind::SkippedSteps(_)));
+        }
+        let sources = release.sources.as_ref();
+        let cause = ServeCause::DeployStage { run, stage, deploy, sources, questions: &questions };
 
-        if let Some((_, owed)) = run.owed_approval(stage) {
+        if let Some((role, mut owed)) = run.owed_approval(stage) {
+            // The leader has put the approval off, so that it includes the questions.
+            if !questions.is_empty() {
+                owed.message = format!("the release needs `approval: {}`", role.as_str());
+            }
             let mut objections = vec![owed];
             match self.may_serve(deployment_key, spec, cause) {
                 Ruling::Allow
