@@ -2,8 +2,8 @@ version: 3
 name: wines
 
 params:
-  trees: { type: int, default: 50, min: 1, help: trees of the forest }
-  depth: { type: int, default: 4, min: 1, help: the deepest that a tree may get }
+  trees: { default: 50, min: 1, help: trees of the forest }
+  depth: { default: 4, min: 1, help: the deepest that a tree may get }
 
 defaults:
   python: requirements.txt
@@ -24,9 +24,6 @@ stages:
 
   gate:
     gate:
-      results: eval
-      against: { model: wines@champion, if-none: absolute }
       checks:
-        accuracy: { metric: correct, min: 0.8, margin: 5pt }
-      inconclusive: ask
-      promote: { model: train.model, to: wines@champion }
+        accuracy: { min: 0.8, margin: 5pt }
+      promote: { to: wines@champion }

@@ -53,15 +53,12 @@ stages:
       checks: { answers: { metric: correct, margin: 30pt } }
 
   gate:
-    needs: matches-original
     gate:
       results: eval
-      against: { model: chat@champion, if-none: absolute }
       checks: { answers: { metric: correct, min: 0.2, margin: 30pt } }
-      promote: { model: quantize.model, to: chat@champion }
+      promote: { to: chat@champion }
 
   production:
-    needs: gate
     conda: llama.yml
     code: [prompt.jinja]
     deploy:
@@ -70,7 +67,7 @@ stages:
       run: >-
         llama-server --model "$RUNYARD_MODEL/model.gguf" --host "$HOST" --port "$PORT"
         --chat-template-file prompt.jinja --temp 0 --threads 1 --parallel 1 --ctx-size 512
-      ready: { path: /health, within: 5m }
+      ready: /health
       watch: { quality: false, drift: false }   # these need labels and tabular requests
       keep-warm: 0s
       capture: { to: chats, every: 5s }   # in production, keep the defaults of `every` and `keep-warm`

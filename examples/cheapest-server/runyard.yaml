@@ -40,7 +40,7 @@ stages:
         llama-server --model "$RUNYARD_INPUT_MODELS/$WEIGHTS.gguf" --host "$HOST" --port "$PORT" --alias "$WEIGHTS/$KV_CACHE"
         --cache-type-k "$KV_CACHE" --cache-type-v "$KV_CACHE" --flash-attn on
         --temp 0 --threads 1 --parallel 1 --ctx-size 512 --verbosity 2
-      ready: { path: /health, within: 5m }
+      ready: /health
     run: python3 measure.py && mkdir out && cp "$RUNYARD_INPUT_MODELS/$WEIGHTS.gguf" out/model.gguf
     code: [measure.py, client.py]
     outputs: { model: { path: out, type: model } }
@@ -64,15 +64,12 @@ stages:
   # 60 orders can only rule out a large loss. With more of them, narrow both margins.
   gate:
     gate:
-      results: eval
-      against: { model: cities@champion, if-none: absolute }
       checks:
         quality: { metric: correct, min: 0.8, margin: 10pt }
         latency: { metric: latency_ms, stat: p50, margin: 20% relative }
-      promote: { model: search.best.model, to: cities@champion }
+      promote: { to: cities@champion }
 
   production:
-    needs: gate
     conda: llama.yml
     code: [llama.yml]
     env: { WEIGHTS: "${{ search.best.params.weights }}", KV_CACHE: "${{ search.best.params.kv_cache }}" }
@@ -83,5 +80,5 @@ stages:
         llama-server --model "$RUNYARD_MODEL/model.gguf" --host "$HOST" --port "$PORT" --alias "$WEIGHTS/$KV_CACHE"
         --cache-type-k "$KV_CACHE" --cache-type-v "$KV_CACHE" --flash-attn on
         --temp 0 --threads 1 --parallel 1 --ctx-size 512 --verbosity 2
-      ready: { path: /health, within: 5m }
+      ready: /health
       keep-warm: 0s   # in production, keep the default

@@ -8,16 +8,14 @@ name: digits
 
 triggers:                         # these apply once `runyard repos add` has connected the repository
   push: { branches: [main] }
-  pull_request: { checkout: merge }
+  pull_request: {}
 
 params:
   model:
-    type: string
     default: logistic
     choices: [logistic, starved, svc]
     help: which model to train
   fault:
-    type: bool
     default: false
     help: the server answers 500 to every fifth prediction
 
@@ -49,14 +47,11 @@ stages:
 
   gate:
     gate:
-      results: eval
-      against: { model: digits@champion, if-none: absolute }
       checks:
-        accuracy: { metric: correct, min: 0.85, margin: 2pt }
-      promote: { model: train.model, to: digits@champion }
+        accuracy: { min: 0.85, margin: 2pt }
+      promote: { to: digits@champion }
 
   serve:
-    needs: gate
     code: [serve.py, warmup.jsonl, requirements.txt]
     resources: { cpu: 0.1 }
     env: { FAULT: "${{ params.fault }}" }
@@ -65,5 +60,5 @@ stages:
       model: digits@champion
       run: python serve.py
       ready: { path: /ready, within: 2m, warm-up: warmup.jsonl }
-      rollout: { strategy: canary, steps: [20%, 100%], hold: 5s }
+      rollout: { steps: [20%, 100%], hold: 5s }
       drain: 10s

@@ -6,11 +6,10 @@ name: digits
 
 triggers:                         # these apply once `runyard repos add` has connected the repository
   push: { branches: [main] }
-  pull_request: { checkout: merge }
+  pull_request: {}
 
 params:
   fault:
-    type: bool
     default: false
     help: the server answers 500 to every fifth prediction
 
@@ -32,13 +31,11 @@ stages:
     resources: { gpu: 1, cpu: 0.25 }
     outputs: { model: { path: out, type: model } }
     tune:
-      method: tpe
       metric: { name: cv_accuracy, goal: max }   # cross-validated, so that only the gate sees the test half
       parameters:
         c: { distribution: log_uniform_values, min: 0.5, max: 20 }
         gamma: { distribution: log_uniform_values, min: 0.01, max: 0.3 }
       trials: 16
-      parallel: 4
       seed: 1
 
   eval:
@@ -51,14 +48,11 @@ stages:
 
   gate:
     gate:
-      results: eval
-      against: { model: digits@champion, if-none: absolute }
       checks:
-        accuracy: { metric: correct, min: 0.85, margin: 2pt }
-      promote: { model: train.best.model, to: digits@champion }
+        accuracy: { min: 0.85, margin: 2pt }
+      promote: { to: digits@champion }
 
   serve:
-    needs: gate
     code: [serve.py, warmup.jsonl, requirements.txt]
     resources: { cpu: 0.1 }
     env: { FAULT: "${{ params.fault }}" }
@@ -67,5 +61,5 @@ stages:
       model: digits@champion
       run: python serve.py
       ready: { path: /ready, within: 2m, warm-up: warmup.jsonl }
-      rollout: { strategy: canary, steps: [20%, 100%], hold: 5s }
+      rollout: { steps: [20%, 100%], hold: 5s }
       drain: 10s

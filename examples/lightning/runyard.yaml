@@ -3,7 +3,7 @@ version: 3
 name: lightning
 
 params:
-  epochs: { type: int, default: 30, min: 1 }
+  epochs: { default: 30, min: 1 }
 
 stages:
   train:

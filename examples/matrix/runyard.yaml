@@ -9,7 +9,6 @@ stages:
     matrix:
       axes: { seed: [0, 1, 2], suite: [clean, noisy] }
       exclude: [{ seed: 2, suite: noisy }]
-      fail-fast: false
       max-parallel: 4
     resources: { cpu: 0.25 }
     outputs: { score: out }

@@ -1,7 +1,6 @@
 # Trains a segmenter, and gates it on the mIoU that its own script computes.
 version: 3
 name: weeds
-ignore-warnings: [RY0516]           # `data` writes raw examples, not features
 
 params:
   augment: true
@@ -35,8 +34,6 @@ stages:
 
   gate:
     gate:
-      results: eval
-      against: { model: weeds@champion, if-none: absolute }
       checks:
-        overlap: { metric: mIoU, goal: max, min: 0.7, margin: 0.02 }
-      promote: { model: train.model, to: weeds@champion }
+        overlap: { metric: mIoU, min: 0.7, margin: 0.02 }
+      promote: { to: weeds@champion }

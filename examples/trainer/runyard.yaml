@@ -2,10 +2,9 @@
 # macro-F1 and serves it with FastAPI. The training code knows nothing about Runyard.
 version: 3
 name: tickets
-ignore-warnings: [RY0516]           # `data` writes raw examples, not features
 
 params:
-  steps: { type: int, default: 120, min: 1 }
+  steps: { default: 120, min: 1 }
 
 defaults:
   conda: environment.yml
@@ -34,17 +33,14 @@ stages:
 
   gate:
     gate:
-      results: eval
-      against: { model: tickets@champion, if-none: absolute }
       checks:
         quality: { metric: f1_macro, min: 0.8, margin: 2pt }
-      promote: { model: train.model, to: tickets@champion }
+      promote: { to: tickets@champion }
 
   serve:
-    needs: gate
     resources: { cpu: 0.25 }
     deploy:
       name: tickets
       model: tickets@champion
       run: uvicorn serve:app --host "$HOST" --port "$PORT"
-      ready: { path: /ready, within: 5m }
+      ready: /ready

@@ -3,7 +3,7 @@ version: 3
 name: tickets-distributed
 
 params:
-  steps: { type: int, default: 120, min: 1 }
+  steps: { default: 120, min: 1 }
 
 defaults:
   conda: environment.yml

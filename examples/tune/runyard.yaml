@@ -1,7 +1,6 @@
 # Tunes a small neural network on a validation split, gates the winner on a separate test split, and deploys it.
 version: 3
 name: spirals
-ignore-warnings: [RY0516]           # `data` writes raw examples, not features
 
 defaults:
   python: requirements.txt
@@ -22,7 +21,6 @@ stages:
     inputs: { data: { from: data.tuning, at: tuning } }   # no trial can read the test split
     outputs: { model: { path: out, type: model } }
     tune:
-      method: tpe
       metric: { name: val/loss, goal: min }
       parameters:
         lr: { distribution: log_uniform_values, min: 1e-5, max: 1e-1 }
@@ -31,7 +29,7 @@ stages:
       trials: 20
       parallel: 3
       seed: 1
-      early-stop: { type: asha, min-step: 3, max-step: 27, eta: 3 }   # compares trials after epochs 3 and 9
+      early-stop: { min-step: 3, max-step: 27 }   # compares trials after epochs 3 and 9
       confirm: 3                    # trains the winner's configuration again with three new seeds
 
   eval:
@@ -44,14 +42,11 @@ stages:
 
   gate:
     gate:
-      results: eval
-      against: { model: spirals@champion, if-none: absolute }
       checks:
-        accuracy: { metric: correct, min: 0.9, margin: 2pt }
-      promote: { model: search.best.model, to: spirals@champion }
+        accuracy: { min: 0.9, margin: 2pt }
+      promote: { to: spirals@champion }
 
   serve:
-    needs: gate
     resources: { cpu: 0.1 }
     deploy:
       name: spirals

@@ -217,19 +217,19 @@ fn declare_parameter(
     variable: &DvcVariable,
     taken_names: &mut BTreeSet<String>,
 ) -> Option<ImportedParam> {
-    let (kind, default) = match &variable.value {
-        DvcValue::Bool(value) => ("bool", value.to_string()),
-        DvcValue::Int(value) => ("int", value.to_string()),
-        DvcValue::Float(value) if value.is_finite() => ("float", format!("{value:?}")),
+    let default = match &variable.value {
+        DvcValue::Bool(value) => value.to_string(),
+        DvcValue::Int(value) => value.to_string(),
+        DvcValue::Float(value) if value.is_finite() => format!("{value:?}"),
         DvcValue::Text(text) if !text.is_empty() && quote_path_for_shell(text) == text.as_str() => {
-            ("string", yaml::string(text))
+            yaml::string(text)
         }
         _ => return None,
     };
 
     Some(ImportedParam {
         name: yaml::claim_unique_name(&yaml::identifier(&variable.key, "param"), taken_names),
-        declaration: format!("{{ type: {kind}, default: {default} }}"),
+        declaration: default,
     })
 }
 
