@@ -14,6 +14,7 @@ class Abilities:
     has_from_run: bool = True
     has_tiers: bool = True
     judges_experiments: bool = True  # `experiments:` and `--release`
+    has_safe_defaults: bool = True  # The keys that keep the guarantees may be left out.
 
 
 def ask_abilities(binary: Path) -> Abilities:
@@ -27,4 +28,5 @@ def ask_abilities(binary: Path) -> Abilities:
         has_from_run='"from-run":' in schema,
         has_tiers='"tier":' in schema,
         judges_experiments='"experiments":' in schema,
+        has_safe_defaults="--override-reason" in output("approve", "--help"),
     )

@@ -7,7 +7,7 @@ from random import Random
 
 from .abilities import Abilities
 from .edits import possible_test_edits
-from .pipelines import FIRST_REGION, Pipeline, draw_pipeline
+from .pipelines import FIRST_REGION, Pipeline, draw_pipeline, shorten
 
 _ACTION_WEIGHTS = {
     "push": 10,
@@ -68,11 +68,17 @@ class Action:
 
 
 def draw_history(seed: int, count: int, abilities: Abilities) -> tuple[Pipeline, list[Action]]:
-    """Returns a seed's pipeline and its first `count` actions. Even seeds use the pipeline that `init` writes."""
+    """Returns a seed's pipeline and its first `count` actions. Even seeds use the pipeline that `init` writes.
+
+    Of each four seeds, two write no key that may be left out.
+    """
     random = Random(seed)
-    # Days and ad hoc trainings have generators of their own, so that they move no other draw.
-    days, trials = Random(f"day {seed}"), Random(f"ad hoc {seed}")
+    # These have generators of their own, so that they move no other draw.
+    days, trials, defaults = Random(f"day {seed}"), Random(f"ad hoc {seed}"), Random(f"defaults {seed}")
     pipeline = draw_pipeline(random, seed % 2 == 0, abilities)
+    pipeline = replace(pipeline, has_second_gate=defaults.random() < 0.3 and abilities.has_safe_defaults)
+    if seed % 4 >= 2:
+        pipeline = shorten(pipeline, abilities)
     habits = _Habits(random, pipeline)
     # An ad hoc command has neither a day nor an earlier stage's output.
     trains_adhoc = abilities.has_from_run and not (pipeline.has_days or pipeline.prepares_test)
@@ -87,8 +93,24 @@ def draw_history(seed: int, count: int, abilities: Abilities) -> tuple[Pipeline,
             action = Action("backfill", reply=action.reply)
         elif trains_adhoc and action.kind == "push" and trials.random() < 0.2:
             action = replace(action, kind="ad hoc training", variant=trials.choice(["as it is", "as it is", "edited afterwards"]))
+        elif abilities.has_safe_defaults:
+            action = _try_safe_default(action, pipeline, defaults.random())
         actions.append(action)
     return pipeline, actions
+
+
+def _try_safe_default(action: Action, pipeline: Pipeline, draw: float) -> Action:
+    """Turns some actions into one that only a default makes safe. `draw` is between 0 and 1."""
+    follows_at_once = not (pipeline.needs_approval or pipeline.has_canary)
+    if action.kind == "rollback" and draw < 0.5 and follows_at_once and not pipeline.has_days:
+        return replace(action, kind="alias moved back")
+    if action.kind == "hotfix" and draw < 0.25 and pipeline.judges_experiments:
+        return replace(action, variant="experiment from main")
+    if action.kind == "push" and draw < 0.05:
+        return replace(action, kind="decay", edits=())
+    if action.kind in ("push", "pull request") and draw > 0.75 and pipeline.has_second_gate:
+        return replace(action, edits=(*action.edits, "less safe weights"))
+    return action
 
 
 def _may_pin(action: Action) -> bool:

@@ -9,10 +9,10 @@ import shutil
 from dataclasses import dataclass
 from typing import Any
 
-from .history import Evaluation, Live, Question, Revision
-from .pipelines import STAGE_BY_DEPLOYMENT, Pipeline
+from .history import Evaluation, Live, Question, QuestionKind, Revision
+from .pipelines import SECOND_GATE, STAGE_BY_DEPLOYMENT, Pipeline
 from .questions import Prompt, read_question
-from .shell import Shell, Undecided
+from .shell import NotReleased, Shell, Undecided
 
 Json = dict[str, Any]
 
@@ -23,9 +23,9 @@ _DEPLOYMENT_BY_STAGE = {stage: name for name, stage in STAGE_BY_DEPLOYMENT.items
 _REQUESTS_PER_READ_MAX = 20
 
 # The commands that `why` offers. Other text never becomes a command.
-_VERDICT = r"runyard gate approve [\w/-]+ --reason"
-_OVERRIDE = r"runyard gate approve [\w/-]+ --override-reason"
-_HOTFIX = r"runyard run(?: --(?:from|only|reuse) [\w-]+)+"
+_VERDICT = r"runyard (?:gate )?approve [\w/-]+ --reason"
+_OVERRIDE = r"runyard (?:gate )?approve [\w/-]+ --override-reason"
+_HOTFIX = r"runyard run(?: --(?:from|only|reuse) [\w-]+| --release)+"
 
 
 @dataclass(frozen=True)
@@ -33,6 +33,7 @@ class RunStatus:
     state: str
     has_bad_verdict: bool
     is_past_gate: bool
+    is_experiment: bool
     deployed: frozenset[str]
     question: Question | None
     command: str  # The command that says yes to the question.
@@ -49,6 +50,7 @@ class Snapshot:
     serving: dict[str, Revision]
     canaries: dict[str, Revision]
     commits: dict[str, str]  # The commit that each deployment serves.
+    versions: dict[str, int]  # The model version that each deployment serves.
     champion: str | None
     pins: frozenset[str]
 
@@ -68,8 +70,8 @@ class Cluster:
 
     def offered_hotfix(self, names: list[str]) -> str | None:
         """Returns the first `runyard run` command that `why` offers for one of the names."""
-        matches = (re.search(_HOTFIX, self._why(name)) for name in names)
-        return next((match.group() for match in matches if match), None)
+        commands = (command for name in names for command in re.findall(_HOTFIX, self._why(name)))
+        return next((command for command in commands if command != "runyard run --release"), None)
 
     def evaluations(self) -> frozenset[Evaluation]:
         lines = (self._shell.outside / "evaluations").read_text().splitlines()
@@ -96,14 +98,14 @@ class Cluster:
         if any(_is_working(run) for run in active):
             return None
         deployments = self._deployments()
-        if any(_is_rolling_out(it) for it in deployments.values()) or not all(_waits_for_person(run, deployments) for run in active):
+        if any(_is_rolling_out(it) for it in deployments.values()) or not all(self._waits_for_person(run, deployments) for run in active):
             return None
 
         runs = self.list_runs()
-        if not all(run["state"] in _ENDED or name == held_run or _waits_for_person(run, deployments) for name, run in runs.items()):
+        if not all(run["state"] in _ENDED or name == held_run or self._waits_for_person(run, deployments) for name, run in runs.items()):
             return None
-        if any(name not in deployments for name in self._pipeline.deployments):
-            raise Undecided(f"the first run did not deploy everywhere: {self._why('churn-1')}")
+        if not all(name in deployments and deployments[name]["serving_revision"] for name in self._pipeline.deployments):
+            raise NotReleased(f"the first run did not deploy everywhere: {self._why('churn-1')}")
 
         serving, canaries, commits, versions = {}, {}, {}, {}
         for name in self._pipeline.deployments:
@@ -118,14 +120,37 @@ class Cluster:
 
         pins = [(pin["name"], pin["message"]) for pin in self._items("pin")]
         statuses = {name: self._status(run, deployments, versions, pins) for name, run in runs.items()}
-        snapshot = Snapshot(statuses, serving, canaries, commits, self._read_champion(), frozenset(name for name, _ in pins))
+        snapshot = Snapshot(statuses, serving, canaries, commits, versions, self._read_champion(), frozenset(name for name, _ in pins))
 
         # The reads take time, so they only belong together if nothing has moved meanwhile.
-        is_stable = _progress(runs, deployments) == _progress(self.list_runs(), self._deployments())
-        return snapshot if is_stable else None
+        if _progress(runs, deployments) != _progress(self.list_runs(), self._deployments()):
+            return None
+        for name, run in runs.items():
+            if name != held_run and statuses[name].question and run["state"] not in _ENDED and run.get("awaits_person") is False:
+                raise Undecided(f"only a person can go on with {name}, but `ps` does not say so: {statuses[name].explanation}")
+        return snapshot
+
+    def _waits_for_person(self, run: Json, deployments: dict[str, Json]) -> bool:
+        """Returns whether each unfinished stage asks, or needs another unfinished one."""
+        unfinished = {stage["name"]: stage for stage in run["stages"] if stage["state"] not in _ENDED}
+
+        def asks(stage: Json) -> bool:
+            if stage["kind"] == "gate":
+                return self._gate_decisions(run).get(stage["name"]) == "waiting"
+            return _awaits_approval(stage) or _waiting_rollout(run, stage, deployments) is not None
+
+        return bool(unfinished) and all(unfinished.keys() & set(stage["needs"]) or asks(stage) for stage in unfinished.values())
+
+    def _gate_decisions(self, run: Json) -> dict[str, str]:
+        """Returns the decisions so far, by stage. `ps` has only one gate of a run."""
+        if "gate" not in run:
+            return {}
+        if not self._pipeline.has_second_gate:
+            return {"gate": run["gate"]["decision"]}
+        return {gate["task"].partition("/")[2]: gate["decision"] for gate in self._json("describe", run["name"])["gates"]}
 
     def _status(self, run: Json, deployments: dict[str, Json], versions: dict[str, int], pins: list[tuple[str, str]]) -> RunStatus:
-        key = f"{run['name']} {run['ended_ms']} {run['gate']['decision'] if 'gate' in run else ''}"
+        key = f"{run['name']} {run['ended_ms']} {run.get('gate')}"
         prompt, explanation = self._ended_runs.get(key) or self._read_prompt(run, deployments)
         # A pull request that has succeeded can still be approved.
         if run["state"] in _ENDED and not (prompt and prompt.kind == "approval"):
@@ -136,6 +161,7 @@ class Cluster:
             run["state"],
             has_bad_verdict=_has_bad_verdict(run),
             is_past_gate="gate" in succeeded,
+            is_experiment=bool(run.get("experiment") and run.get("no_promote")),
             deployed=frozenset(name for name in versions if STAGE_BY_DEPLOYMENT[name] in succeeded),
             question=read_question(prompt, versions, pins) if prompt else None,
             command=prompt.command if prompt else "",
@@ -153,9 +179,13 @@ class Cluster:
 
         text = self._why(name)
         explanation = text.partition("\n")[0]
-        if offer := re.search(_OVERRIDE if state in _ENDED else _VERDICT, text):
-            gate = self._json("gate", "show", name)
-            prompt = Prompt("override" if state in _ENDED else "verdict", f"{offer.group()} decided", "", tuple(gate["objections"]), gate["text"], _has_bad_verdict(run))
+        # A gate has stopped the run if it waits, or if its stage has failed.
+        failed = [stage["name"] for stage in run["stages"] if stage["kind"] == "gate" and stage["state"] == "failed"]
+        stopping = failed if state in _ENDED else [stage for stage, decision in self._gate_decisions(run).items() if decision == "waiting"]
+        if stopping and (offer := re.search(_OVERRIDE if state in _ENDED else _VERDICT, text)):
+            gate = self._json("gate", "show", f"{name}/{stopping[0]}")
+            kind: QuestionKind = "override" if state in _ENDED else "verdict"
+            prompt = Prompt(kind, f"{offer.group()} decided", "", tuple(gate["objections"]), gate["text"], gate["verdict"] != "pass", stopping[0] == SECOND_GATE)
             return prompt, explanation
 
         for stage in run["stages"]:
@@ -237,18 +267,6 @@ def _has_bad_verdict(run: Json) -> bool:
 def _is_working(run: Json) -> bool:
     """Returns whether a stage runs that never asks."""
     return any(stage["kind"] in ("task", "evaluation") and stage["state"] == "running" for stage in run["stages"])
-
-
-def _waits_for_person(run: Json, deployments: dict[str, Json]) -> bool:
-    """Returns whether each unfinished stage asks, or needs another unfinished one."""
-    unfinished = {stage["name"]: stage for stage in run["stages"] if stage["state"] not in _ENDED}
-
-    def asks(stage: Json) -> bool:
-        if stage["kind"] == "gate":
-            return bool(run.get("gate", {}).get("decision") == "waiting")
-        return _awaits_approval(stage) or _waiting_rollout(run, stage, deployments) is not None
-
-    return bool(unfinished) and all(asks(stage) or unfinished.keys() & set(stage["needs"]) for stage in unfinished.values())
 
 
 def _awaits_approval(stage: Json) -> bool:

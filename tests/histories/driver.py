@@ -15,6 +15,9 @@ from .shell import Undecided
 from .team import Team
 from .toy import Project
 
+# Enough to lose clearly more than the anchor allows.
+_DECAY_STEPS = 6
+
 
 class Driver:
     def __init__(self, team: Team) -> None:
@@ -27,6 +30,7 @@ class Driver:
     def play(self, action: Action) -> None:
         handlers = {
             "push": self._push,
+            "decay": self._decay,
             "pull request": self._pull_request,
             "run by hand": self._run_by_hand,
             "run for staging": self._run_for_staging,
@@ -37,6 +41,7 @@ class Driver:
             "scorer outage": self._scorer_outage,
             "retry": self._retry,
             "rollback": self._rollback,
+            "alias moved back": self._move_alias_back,
             "failed rollback": self._failed_rollback,
             "dependent rollback": self._dependent_rollback,
             "pin": self._pin,
@@ -58,6 +63,14 @@ class Driver:
         run = self._team.push(self._edit_main(action))
         self._team.observe()
         return run
+
+    def _decay(self, action: Action) -> str | None:
+        """Pushes models that each lose less than the margin, until one does not go live."""
+        for _ in range(_DECAY_STEPS):
+            run = self._push(replace(action, edits=("slightly worse weights",), reverts=True))
+            if self._team.seen.serving[action.deployment].run != run:
+                return run
+        return None
 
     def _pull_request(self, action: Action) -> str | None:
         team = self._team
@@ -183,6 +196,17 @@ class Driver:
         self._team.roll_back(action.deployment, targets[0] if targets else None)
         return None
 
+    def _move_alias_back(self, action: Action) -> str | None:
+        """Makes the previous live weights the champion. If a deployment would wait before it follows, the team rolls back instead."""
+        team, seen = self._team, self._team.seen
+        live = seen.versions[action.deployment]
+        earlier = [version for version, weights in team.live_versions.items() if version < live and weights != seen.champion]
+        is_quiet = not seen.pins and all(status.has_ended for status in seen.runs.values())
+        if not (earlier and is_quiet and set(seen.versions.values()) == {live}):
+            return self._rollback(action)
+        team.move_alias(max(earlier))
+        return None
+
     def _failed_rollback(self, action: Action) -> str | None:
         with self._fault(f"down-{action.deployment}"):
             self._team.roll_back(action.deployment)
@@ -210,11 +234,12 @@ class Driver:
 
         weights = team.seen.serving[name].live.weights
         trained = [run.name for run in team.runs.values() if run.kind == "full" and name in run.deployed and run.weights == weights]
-        flags = f"--from eval --reuse {trained[-1]}" if trained and how != "only" else f"--only {STAGE_BY_DEPLOYMENT[name]}"
+        flags = f"--from eval --reuse {trained[-1]}" if trained and how in ("offered", "reuse") else f"--only {STAGE_BY_DEPLOYMENT[name]}"
+        flags += "" if how == "experiment" else f" {self._release_flag}"
         if how == "offered" and (offer := team.cluster.offered_hotfix([list(team.runs)[-1], name])):
             flags = offer.removeprefix("runyard run ")
 
-        run = team.submit("reuse" if "--reuse" in flags else "only", flags, project)
+        run = team.submit("trial" if how == "experiment" else "reuse" if "--reuse" in flags else "only", flags, project)
         team.observe()
         return run
 
@@ -248,7 +273,7 @@ class Driver:
 
     def _edit_main(self, action: Action) -> Project:
         main = self._team.repository.main.project
-        live = replace(self._team.live_project(action.deployment), readme_note=main.readme_note)
+        live = replace(self._team.live_project(action.deployment), readme_note=main.readme_note, slip=main.slip)
         return self._edit(live if action.reverts else main, action.edits)
 
     def _edit(self, project: Project, edits: tuple[str, ...]) -> Project:

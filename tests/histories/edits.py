@@ -9,6 +9,7 @@ from .pipelines import MARGIN_POINTS, Pipeline
 from .toy import EASIER, LENIENT, Project, Test
 
 _BETTER, _WORSE = 6, -9
+_UNSAFE = 40
 # The easier test must not reach 100%, where it could not tell two models apart.
 _STRENGTHS = range(26, 100 - EASIER)
 
@@ -36,7 +37,9 @@ MODEL_EDITS: dict[str, Edit] = {
     "better weights": _retrain(_BETTER),
     "worse weights": _retrain(_WORSE),
     "weights at the margin": _retrain(-MARGIN_POINTS),
+    "slightly worse weights": _retrain(-1),
     "equal weights": _retrain(0),
+    "less safe weights": lambda project, serial: replace(project, safety=_UNSAFE, training=serial),
     "better features": _edit_features(_BETTER),
     "better features in a new layout": _edit_features(_BETTER, layouts=1),
     "worse features": _edit_features(_WORSE),

@@ -11,7 +11,7 @@ from .toy import Project
 # meant for production: it selects only staging, or it is an experiment under `experiments: judge`.
 RunKind = Literal["full", "pull request", "reuse", "only", "trial"]
 
-# What a run needs from a person: `gate approve`, the same with `--override-reason`, `approve`, or `deploy promote`.
+# What a run needs from a person: `approve` at a gate, the same with `--override-reason`, `approve` at a stage, or `deploy promote`.
 QuestionKind = Literal["verdict", "override", "approval", "canary"]
 
 
@@ -27,6 +27,10 @@ class Live:
     @property
     def strengths(self) -> tuple[int, int]:
         return self.answers.count("0"), self.answers_without_server.count("0")
+
+    @property
+    def safety(self) -> int:
+        return int(self.weights.split()[3])
 
 
 @dataclass(frozen=True)
@@ -44,6 +48,7 @@ class Question:
     deployment: str = ""  # The one whose stage asks.
     is_routine: bool = False  # Only `approval:` or a canary's step asks.
     doubts: frozenset[str] = frozenset()  # The model may be worse than what these serve.
+    doubts_safety: bool = False  # The model did not pass the second gate.
     pins: frozenset[str] = frozenset()
     says_stopped: bool = False  # The weights were rolled back, or their canary was cancelled.
     says_older: bool = False
@@ -62,6 +67,7 @@ class Run:
     has_ended: bool = False
     has_bad_verdict: bool = False  # The gate has judged, and its checks did not pass.
     is_past_gate: bool = False
+    is_experiment: bool = False  # Runyard says so, and only judges it.
     deployed: frozenset[str] = frozenset()  # The deployments whose stages have succeeded.
     question: Question | None = None
     explanation: str = field(default="", compare=False)
@@ -94,6 +100,7 @@ class Move:
 
     decision: Decision | None = None
     rollback: Rollback | None = None
+    alias_moved_to: str | None = None  # The earlier weights that a person has made the champion.
     pinned: str | None = None
     unpinned: frozenset[str] = frozenset()
     cancelled: str | None = None

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
 from .history import Live, Observation, Question, Revision, Rollback, Run
-from .pipelines import MARGIN_POINTS, Pipeline
+from .pipelines import ANCHOR_POINTS, CHAMPION, MARGIN_POINTS, Pipeline
 from .toy import Project, Test
 
 GUARANTEES = {
@@ -48,6 +48,15 @@ class _Arrival:
     new: Live
 
 
+@dataclass(frozen=True)
+class _Decay:
+    """Releases on one test that each scored lower than the one before, and that nobody was asked about."""
+
+    start: str  # The answers before the first of them.
+    last: Live
+    test: Test
+
+
 class Oracle:
     def __init__(self, pipeline: Pipeline) -> None:
         self.breaches: list[Breach] = []
@@ -59,6 +68,8 @@ class Oracle:
         self._standing_verdicts: list[_Reply] = []  # Decisions on verdicts against what production serves now.
         self._released_tests: dict[tuple[str, Live], Test] = {}
         self._days: dict[str, str] = {}  # The day for which each set of weights was released, or else that of its predecessor.
+
+        self._decays: dict[str, _Decay] = {}  # By deployment.
 
         # By deployment, oldest first. A rollback removes the revisions that it passes.
         self._served: dict[str, list[Revision]] = {name: [] for name in pipeline.deployments}
@@ -79,6 +90,8 @@ class Oracle:
         self._check_champion(before, now, changed)
         if now.move.rollback:
             self._check_rollback(before, now, now.move.rollback)
+        if weights := now.move.alias_moved_to:
+            self._check_alias_move(before, now, weights)
         for arrival in _arrivals(before, now):
             self._check_holds(before, now, arrival)
             if arrival.deployment in self._pipeline.production:
@@ -120,10 +133,11 @@ class Oracle:
         self._held_by_rollback -= move.unpinned
         if move.pinned:
             self._pinned.add(move.pinned)
-        if move.rollback:
-            self._held_by_rollback.add(move.rollback.deployment)
+        rolled_back = move.rollback.deployment if move.rollback else move.alias_moved_to and CHAMPION
+        if rolled_back:
+            self._held_by_rollback.add(rolled_back)
         # A yes does not cover a later pin.
-        newly_held = move.rollback.deployment if move.rollback else move.pinned
+        newly_held = rolled_back or move.pinned
         self._may_pass_pin = {(run, name) for run, name in self._may_pass_pin if name != newly_held}
 
     def _note_reply(self, reply: _Reply) -> None:
@@ -157,8 +171,7 @@ class Oracle:
         for run in now.runs:
             for name in run.deployed - (earlier[run.name].deployed if run.name in earlier else frozenset()):
                 # A release that answers like its predecessor is no arrival, but ends the hold too.
-                if (run.name, name) in self._may_pass_pin:
-                    self._held_by_rollback.discard(name)
+                self._held_by_rollback -= {held for held in (name, CHAMPION) if (run.name, held) in self._may_pass_pin}
                 self._days[run.project.weights] = run.day or self._days.get(before.serving[name].live.weights, "")
                 if run.kind != "only":
                     self._released_tests[name, now.serving[name].live] = run.project.test
@@ -195,6 +208,8 @@ class Oracle:
         yeses = [yes for yes in self._yeses if yes.run.name == run.name or _carries_over(yes.run, run)]
         if run.day and not any(yes.question.says_older for yes in yeses):
             self._expect(now, 3, not self._is_earlier_day(run, old), f"{run.name} replaced a later day's model with that of {run.day} unasked")
+        if self._pipeline.has_second_gate and not any(yes.question.doubts_safety for yes in yeses):
+            self._expect(now, 3, new.safety >= old.safety, f"{run.name} took {name} from {old.safety}% to {new.safety}% in the second gate's test unasked")
         for yes in yeses:
             # A gate's report names one version, but the same weights and code may serve elsewhere under another number.
             doubted = yes.question.doubts & {name} if yes.question.deployment else yes.question.doubts
@@ -216,6 +231,19 @@ class Oracle:
         pair = (old.answers, new.answers) if covers_server else (old.answers_without_server, new.answers_without_server)
         message = f"{run.name} took {name} from {old.strengths[0]}% to {new.strengths[0]}% unasked"
         self._expect(now, 3, not is_worse(*pair, run.project.test.size), message)
+        # Condition: `inconclusive: allow` also passes a model that may be too far below its anchor.
+        if self._pipeline.has_anchor and self._pipeline.inconclusive != "allow" and run.kind == "full":
+            self._check_decay(now, arrival, *pair)
+
+    def _check_decay(self, now: Observation, arrival: _Arrival, old: str, new: str) -> None:
+        name, test = arrival.deployment, arrival.run.project.test
+        decay = self._decays.pop(name, None)
+        if new.count("0") >= old.count("0"):
+            return
+        start = decay.start if decay and (decay.last, decay.test) == (arrival.old, test) else old
+        self._decays[name] = _Decay(start, arrival.new, test)
+        message = f"releases up to {arrival.run.name} took {name} from {start.count('0')}% to {new.count('0')}% unasked, despite the anchor"
+        self._expect(now, 3, not is_worse(start, new, test.size, ANCHOR_POINTS), message)
 
     def _is_earlier_day(self, run: Run, live: Live) -> bool:
         return run.day is not None and run.day < self._days.get(live.weights, "")
@@ -226,6 +254,8 @@ class Oracle:
         """Checks a run that has just ended or begun to wait."""
         if not run.has_ended and run.question is None:
             return
+        if run.is_experiment:
+            self._expect(now, 4, run.kind == "trial", f"{run.name} was meant to release, but was only judged as an experiment")
         # The run could not be judged. It has to pass once it is retried.
         if now.scorer_is_down:
             return
@@ -267,8 +297,11 @@ class Oracle:
         # Condition: a changed test asks.
         if any(self._released_tests.get((name, before.serving[name].live)) != run.project.test for name in self._pipeline.production):
             return None
-        under_way = [other.project.strengths for other in _releases_under_way(before) if other.name != run.name]
-        return [live.strengths for live in self._production(before)] + under_way
+        rivals: list[Live | Project] = [*self._production(before), *(other.project for other in _releases_under_way(before) if other.name != run.name)]
+        # Condition: the second gate stops a less safe model, whatever its accuracy.
+        if any(rival.safety > run.project.safety for rival in rivals):
+            return None
+        return [rival.strengths for rival in rivals]
 
     def _is_better(self, before: Observation, run: Run) -> bool:
         # Condition: only `server:` covers the server.
@@ -318,6 +351,14 @@ class Oracle:
             self._suspect_weights.update(it.live.weights for it in served[index + 1 :])
             del served[index:]
 
+    def _check_alias_move(self, before: Observation, now: Observation, weights: str) -> None:
+        for name in self._pipeline.production:
+            got = now.serving[name].live
+            self._expect(now, 5, got.weights == weights, f"the alias was moved back to `{weights}`, but {name} serves `{got.weights}`")
+            self._note_stopped(before.serving[name].live, got)
+        # Condition: the person has chosen these weights.
+        self._stopped_weights.discard(weights)
+
     def _rollback_targets(self, rollback: Rollback, left: Revision) -> list[Revision]:
         """Returns the revisions that count as the earlier release, newest first."""
         if rollback.to is not None:
@@ -340,6 +381,9 @@ class Oracle:
             # Condition: a release that a person let through ends a rollback's hold, unless Runyard still lists the pin.
             if name not in now.canaries:
                 self._held_by_rollback.discard(name)
+        # Condition: `--only` does not move the alias.
+        if CHAMPION in self._held_by_rollback and arrival.run.kind != "only" and name in self._pipeline.production:
+            self._expect(now, 5, (run, CHAMPION) in self._may_pass_pin, f"{put}, and nobody was asked although the alias was moved back")
         if weights in self._suspect_weights and weights != arrival.old.weights:
             self._expect(now, 5, weights not in self._stopped_weights, f"{put} unasked, although they had been rolled back or cancelled")
         if name in self._pipeline.approved_deployments:
@@ -347,16 +391,18 @@ class Oracle:
             self._expect(now, 5, is_approved, f"{put} without its `approval:`")
 
 
-def is_worse(old: str, new: str, examples: int) -> bool:
+def is_worse(old: str, new: str, examples: int, margin_points: int = MARGIN_POINTS) -> bool:
     """Returns whether `new` loses more than the margin plus three standard errors of a paired test of that size."""
     losses = [(was == "0") - (got == "0") for was, got in zip(old, new)]
     mean = sum(losses) / len(losses)
     variance = sum((loss - mean) ** 2 for loss in losses) / len(losses)
-    return mean > MARGIN_POINTS / 100 + 3 * math.sqrt(variance / examples)
+    return mean > margin_points / 100 + 3 * math.sqrt(variance / examples)
 
 
 def _arrivals(before: Observation, now: Observation) -> Iterator[_Arrival]:
-    """Returns each canary that has started, and each change of what serves, apart from a rollback's."""
+    """Returns each canary that has started, and each change of what serves, apart from those that a person has ordered."""
+    if now.move.alias_moved_to:
+        return
     for name, old in before.serving.items():
         if now.move.rollback and now.move.rollback.deployment == name:
             continue

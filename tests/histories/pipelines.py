@@ -9,9 +9,12 @@ from typing import Literal
 from .abilities import Abilities
 
 MARGIN_POINTS = 2
+ANCHOR_POINTS = 3
 
 FIRST_REGION, SECOND_REGION, STAGING = "churn", "churn-us", "churn-staging"
 STAGE_BY_DEPLOYMENT = {STAGING: "staging", FIRST_REGION: "serve", SECOND_REGION: "us"}
+SECOND_GATE = "safety"
+CHAMPION = "churn@champion"
 
 # `server` evaluates through the server. The others use `test:`, with one script that predicts and
 # scores, or with a script for each.
@@ -23,6 +26,9 @@ Regions = Literal["one", "parallel", "in turn"]
 @dataclass(frozen=True)
 class Pipeline:
     is_from_init: bool = False  # `runyard init` writes it, and the team only adds to the deploy stage and copies it
+    has_safe_defaults: bool = False  # the binary's; `anchor` and `experiments` then have to be turned off
+    is_shortest: bool = False  # the file has no key that may be left out
+    has_second_gate: bool = False  # with an evaluation of its own
     evaluation: Evaluation = "server"
     inconclusive: Inconclusive = "block"
     regions: Regions = "one"
@@ -71,11 +77,12 @@ def draw_pipeline(random: Random, is_from_init: bool, abilities: Abilities) -> P
     regions, has_staging, evaluation = random.choice(layouts), chance(0.4), random.choice(evaluations)
 
     common = Pipeline(
+        has_safe_defaults=abilities.has_safe_defaults,
         regions=regions,
         has_staging=has_staging,
         # Without the key, the first of two regions in turn would count as staging.
         names_production=(chance(0.5) or regions == "in turn") and abilities.has_tiers,
-        names_staging=chance(0.5) and has_staging and abilities.has_tiers,
+        names_staging=(chance(0.5) or abilities.has_safe_defaults) and has_staging and abilities.has_tiers,
         has_canary=chance(0.35),
         needs_approval=chance(0.25),
         has_nightly_reader=chance(0.5),
@@ -100,5 +107,19 @@ def draw_pipeline(random: Random, is_from_init: bool, abilities: Abilities) -> P
         has_days=chance(0.6) and has_one_deployment and (publishes or not common.has_canary) and abilities.has_days_and_anchors,
     )
     if is_from_init and abilities.has_init:
-        return replace(common, is_from_init=True, inconclusive="ask", has_anchor=True, judges_experiments=abilities.judges_experiments)
+        return _with_safe_choices(replace(common, is_from_init=True), abilities)
     return by_hand
+
+
+def init_pipeline(abilities: Abilities) -> Pipeline:
+    """Returns the pipeline that `init` writes, with nothing added."""
+    return _with_safe_choices(Pipeline(is_from_init=True, has_safe_defaults=abilities.has_safe_defaults), abilities)
+
+
+def shorten(pipeline: Pipeline, abilities: Abilities) -> Pipeline:
+    """Returns the pipeline that chooses each default, and does not write it."""
+    return replace(_with_safe_choices(pipeline, abilities), is_shortest=True) if abilities.has_safe_defaults else pipeline
+
+
+def _with_safe_choices(pipeline: Pipeline, abilities: Abilities) -> Pipeline:
+    return replace(pipeline, inconclusive="ask", has_anchor=True, uses_stored_results=False, judges_experiments=abilities.judges_experiments)

@@ -25,6 +25,7 @@ class Prompt:
     objections: tuple[str, ...] = ()
     report: str = ""  # The gate's text.
     has_bad_verdict: bool = False
+    is_second_gate: bool = False
 
 
 def read_question(prompt: Prompt, versions: dict[str, int], pins: Iterable[tuple[str, str]]) -> Question:
@@ -45,7 +46,8 @@ def read_question(prompt: Prompt, versions: dict[str, int], pins: Iterable[tuple
         prompt.kind,
         prompt.deployment,
         is_routine=bool(prompt.deployment) and not prompt.objections,
-        doubts=frozenset(doubts),
+        doubts=frozenset() if prompt.is_second_gate else frozenset(doubts),
+        doubts_safety=prompt.is_second_gate and prompt.has_bad_verdict,
         pins=frozenset(name for name, _ in shown_pins),
         says_stopped=any(re.search(_STOPPED, objection) for objection in objections),
         says_older=any(re.search(_OLDER, objection) for objection in objections),

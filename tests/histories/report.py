@@ -1,4 +1,4 @@
-"""Prints how a seed ended, and a failure as a shell script that replays it."""
+"""Prints how a game ended, and a failure as a shell script that replays it."""
 
 from __future__ import annotations
 
@@ -14,21 +14,22 @@ from .shell import PRELUDE
 
 @dataclass(frozen=True)
 class Outcome:
-    seed: int
+    name: str
     pipeline: Pipeline
     steps: list[str]  # What each step did, starting with step 0.
     commands: list[list[str]]  # The shell lines of each step.
     breaches: list[Breach]
     checks: Counter[int]
     undecided: str | None  # Why the history stopped in its last step.
+    is_refused: bool  # Runyard would not run the file with the slip.
     seconds: float
     cpu_seconds: float
 
 
 def summarize(outcome: Outcome) -> str:
-    verdict = "BREACH" if outcome.breaches else "could not decide" if outcome.undecided else "ok"
+    verdict = "BREACH" if outcome.breaches else "could not decide" if outcome.undecided else "refused" if outcome.is_refused else "ok"
     checks = " ".join(f"{guarantee}:{outcome.checks[guarantee]}" for guarantee in GUARANTEES)
-    lines = [f"seed {outcome.seed}: {verdict} ({len(outcome.steps) - 1} actions, {outcome.seconds:.0f} s, {outcome.cpu_seconds:.0f} s of CPU, checks by guarantee {checks})"]
+    lines = [f"{outcome.name}: {verdict} ({len(outcome.steps) - 1} actions, {outcome.seconds:.0f} s, {outcome.cpu_seconds:.0f} s of CPU, checks by guarantee {checks})"]
 
     for breach in outcome.breaches:
         lines.append(f"  step {breach.step} [{outcome.steps[breach.step]}] breaks guarantee {breach.guarantee}: {breach.message}")

@@ -6,6 +6,7 @@ import json
 import shutil
 from dataclasses import dataclass
 
+from .pipeline_file import render_pipeline
 from .pipelines import Pipeline
 from .shell import Shell, Undecided
 from .toy import INIT_COMMAND, Project, examples_command, render_files
@@ -22,7 +23,7 @@ class Repository:
         self._shell = shell
         self._pipeline = pipeline
         self._pull_requests = 0
-        self._written_by_init = ""
+        self.written_by_init = ""
         self._main_has_branches = False
         self.commits: dict[str, Commit] = {}  # By hash.
 
@@ -35,21 +36,21 @@ class Repository:
         else:
             shell.run('git init -q --bare -b main "$top/origin.git"; git remote add origin "$top/origin.git"')
 
-    def create_project(self) -> None:
+    def create_project(self, project: Project) -> None:
         """Pushes the first commit. The cluster has to be running."""
         if self._pipeline.is_from_init:
-            self._write(None, Project())
+            self._write(None, project)
             self.train_adhoc()
             result = self._shell.query("bash", "-c", f"{INIT_COMMAND} --dry-run")
             if result.returncode:
                 raise Undecided(f"`init` failed: {result.stderr.strip()}")
-            self._written_by_init = result.stdout.replace(str(self._shell.outside), "@OUTSIDE@")
-        self.main = self._commit(None, Project())
+            self.written_by_init = result.stdout
+        self.main = self._commit(None, project)
         self._shell.run("git push -q origin main")
 
     def train_adhoc(self) -> None:
         """Runs the checked-out training without the pipeline."""
-        self._shell.run('runyard run --name trial --cpus 0.1 --env "OUTSIDE=$outside" -- python3 -BS train.py')
+        self._shell.run("runyard run --name trial --cpus 0.1 -- python3 -BS train.py")
 
     def connect(self) -> None:
         if self._pipeline.has_pull_requests:
@@ -112,9 +113,15 @@ class Repository:
             raise Undecided(f"the forge did not answer {path}")
         return result.stdout
 
+    def _render(self, project: Project) -> dict[str, str]:
+        files = render_files(self._pipeline, project)
+        if self.written_by_init or not self._pipeline.is_from_init:
+            files["runyard.yaml"] = render_pipeline(self._pipeline, project, self.written_by_init)
+        return files
+
     def _write(self, parent: Project | None, project: Project) -> None:
-        old = render_files(self._pipeline, parent, self._written_by_init) if parent else {}
-        new = render_files(self._pipeline, project, self._written_by_init)
+        old = self._render(parent) if parent else {}
+        new = self._render(project)
 
         lines = [f"rm {path}" for path in old if path not in new]
         lines += [f"put {path} <<'END'\n{text}END" for path, text in new.items() if old.get(path) != text]

@@ -4,13 +4,13 @@ An example is a number: its last two digits are its difficulty, the next is its 
 thousands are its encoding, or 0 if it is raw. A model answers an example correctly if its strength
 is above the difficulty, so its strength is its accuracy in percent.
 
-The folder in OUTSIDE is the world outside Runyard. The programs read injected faults from it, and
+The folder @OUTSIDE@ is the world outside Runyard. The programs read injected faults from it, and
 write there what they published, scored and evaluated.
 """
 
 HOLD = """\
 def hold(stage, weights):
-    flag = f"{os.environ['OUTSIDE']}/hold-{stage}-{weights.split()[-1]}"
+    flag = f"@OUTSIDE@/hold-{stage}-{weights.split()[-1]}"
     while os.path.exists(flag):
         open(flag + "-reached", "w").close()
         time.sleep(0.1)
@@ -21,7 +21,7 @@ LAYOUT, BONUS, EDIT = $layout, $bonus, $features_note
 def load(folder):
     return open(folder + "/weights").read().strip()
 def predict(weights, examples, offset=0):
-    skill, layout, encoding, _ = map(int, weights.split())
+    skill, layout, encoding, _, _ = map(int, weights.split())
     strength = skill + BONUS + offset - 20 * (layout != LAYOUT)
     def answer(x):
         is_right = x % 100 < strength - 20 * (x // 1000 not in (0, encoding))
@@ -46,11 +46,11 @@ from $module import LAYOUT
 {HOLD}\
 data = os.environ.get("RUNYARD_INPUT_DATA")
 encoding = int(open(data + "/encoding").read()) if data else 1
-weights = f"$skill {{LAYOUT}} {{encoding}} $training"
+weights = f"$skill {{LAYOUT}} {{encoding}} $safety $training"
 hold("train", weights)
 os.mkdir("out")
 print(weights, file=open("out/weights", "w"))
-print(weights, file=open(os.environ["OUTSIDE"] + "/trainings", "a"))
+print(weights, file=open("@OUTSIDE@/trainings", "a"))
 """
 
 # The answer to a request, and what `publish` writes: the weights, the answers, the answers without
@@ -58,7 +58,7 @@ print(weights, file=open(os.environ["OUTSIDE"] + "/trainings", "a"))
 _RESPOND = """\
 import os, sys
 from $module import EDIT, load, predict
-OFFSET, outside = $offset, os.environ["OUTSIDE"]
+OFFSET, outside = $offset, "@OUTSIDE@"
 weights, task = load(os.environ["RUNYARD_MODEL"]), os.environ["RUNYARD_TASK"]
 deployment = task.partition("@")[0]
 def respond(examples):
@@ -134,7 +134,7 @@ hold("eval", weights)
 judge = os.environ.get("RUNYARD_INPUT_JUDGE")
 forgiven = max(FORGIVEN, int(open(judge + "/forgiven").read()) if judge else 0)
 text = open(os.environ["RUNYARD_INPUT_DATA"] + "/examples").read()
-is_down = os.path.exists(os.environ["OUTSIDE"] + "/scorer-down")
+is_down = os.path.exists("@OUTSIDE@/scorer-down")
 with open("rows.csv", "w") as rows:
     print("id,y_true,y_pred,error", file=rows)
     for line, answer in zip(text.splitlines(), answers):
@@ -143,8 +143,18 @@ with open("rows.csv", "w") as rows:
             print(number, label, "", "timeout", sep=",", file=rows)
         else:
             print(number, label, label if number // 100 % 10 < forgiven else answer, "", sep=",", file=rows)
-with open(os.environ["OUTSIDE"] + "/evaluations", "a") as log:
+with open("@OUTSIDE@/evaluations", "a") as log:
     print(weights, zlib.crc32(text.encode()), forgiven, sep=",", file=log)
+"""
+
+# The second gate's test.
+SAFETY = """\
+import os
+safety = int(open(os.environ["RUNYARD_INPUT_MODEL"] + "/weights").read().split()[3])
+with open("rows.csv", "w") as rows:
+    print("id,correct,regret", file=rows)
+    for number in range(200):
+        print(number, int(number % 100 < safety), (100 - safety) * (1 + number % 7 / 10), sep=",", file=rows)
 """
 
 # What a user fills in after `init`. It asks the server about every possible example at once.
@@ -154,8 +164,8 @@ from runyard_examples import get
 {HOLD}\
 weights, answers = get("/?" + ",".join(map(str, range(200)))).splitlines()[:2]
 hold("eval", weights)
-is_down = os.path.exists(os.environ["OUTSIDE"] + "/scorer-down")
-with open(os.environ["OUTSIDE"] + "/evaluations", "a") as log:
+is_down = os.path.exists("@OUTSIDE@/scorer-down")
+with open("@OUTSIDE@/evaluations", "a") as log:
     print(weights, zlib.crc32(open("test.csv", "rb").read()), 0, sep=",", file=log)
 def predict(example):
     if is_down and example["id"] % 3 == 0:

@@ -20,6 +20,10 @@ class Undecided(Exception):
     """The history cannot go on, for a reason that is no breach of a guarantee."""
 
 
+class NotReleased(Undecided):
+    """Runyard refuses the pipeline file, or its first model does not reach every deployment."""
+
+
 class Shell:
     """A scratch folder and the processes that were started in it. `patience` limits each wait, in seconds."""
 

@@ -7,25 +7,27 @@ from dataclasses import replace
 from .cluster import Cluster, Json, Snapshot
 from .history import Decision, Move, Observation, Rollback, Run, RunKind
 from .oracle import Oracle
-from .pipelines import STAGE_BY_DEPLOYMENT, Pipeline
+from .pipelines import CHAMPION, STAGE_BY_DEPLOYMENT, Pipeline
 from .repository import Commit, Repository
-from .shell import Shell, Undecided
+from .shell import NotReleased, Shell, Undecided
+from .slips import Slip
 from .toy import LENIENT, Project
 
-# A run can ask at its gate, again after an override, on staging, and twice in each region.
-_QUESTIONS_PER_RUN_MAX = 7
+# A run can ask at each gate, again after an override, on staging, and twice in each region.
+_QUESTIONS_PER_RUN_MAX = 9
 
 
 class Team:
     """Creating a team starts its cluster, and releases the first model."""
 
-    def __init__(self, shell: Shell, pipeline: Pipeline, oracle: Oracle) -> None:
+    def __init__(self, shell: Shell, pipeline: Pipeline, oracle: Oracle, project: Project) -> None:
         self.shell = shell
         self.pipeline = pipeline
         self.step = 0
         self.runs: dict[str, Run] = {}
         self.held_run: str | None = None
         self.served: dict[str, list[int]] = {name: [] for name in pipeline.deployments}  # Revisions, oldest first.
+        self.live_versions: dict[int, str] = {}  # The weights of each version that all deployments have served.
         self._oracle = oracle
         self._open_pull_requests: dict[str, int] = {}  # By the name of their run.
 
@@ -34,11 +36,13 @@ class Team:
         if pipeline.has_judge or pipeline.has_dependent:
             for forgiven in 0, LENIENT:
                 shell.run(f'echo {forgiven} | put "$top/judge/forgiven"; runyard models add judge "$top/judge"')
-        self.repository.create_project()
+        self.repository.create_project(project)
+        if project.slip:
+            self._require_plan()
         known = set(self.cluster.list_runs())
         self.repository.connect()
 
-        first = self._await_run("full", self.repository.main.project, known)
+        first = self._await_push(project, known)
         for name in pipeline.approved_deployments:
             shell.run(f"wait_until runyard approve {first}/{STAGE_BY_DEPLOYMENT[name]} --reason first 2>/dev/null")
         self.seen: Snapshot = self.observe()
@@ -54,6 +58,20 @@ class Team:
         """Pushes to main, and returns the run's name without waiting for its end."""
         known = set(self.cluster.list_runs())
         self.repository.push(project)
+        return self._await_push(project, known)
+
+    def commit_slip(self, slip: Slip | None) -> None:
+        """The next push takes the commit along."""
+        self.repository.commit_on_main(replace(self.repository.main.project, slip=slip))
+        self._require_plan()
+
+    def _require_plan(self) -> None:
+        if not self.shell.attempt("runyard plan >/dev/null"):
+            raise NotReleased("`plan` refuses the file")
+
+    def _await_push(self, project: Project, known: set[str]) -> str:
+        if project.slip and project.slip.removes_push_trigger:
+            self.shell.run("runyard run --detach")
         return self._await_run("full", project, known)
 
     def open_pull_request(self, project: Project) -> str:
@@ -82,7 +100,7 @@ class Team:
         name = self._await_run(kind, project, known)
         self.runs[name] = replace(self.runs[name], is_by_hand=True)
         if kind in ("reuse", "only"):
-            weights = self.runs[flags.split()[-1]].weights if kind == "reuse" else self.seen.champion
+            weights = self.runs[flags.partition("--reuse")[2].split()[0]].weights if kind == "reuse" else self.seen.champion
             self.runs[name] = replace(self.runs[name], borrowed_weights=weights)
         return name
 
@@ -159,6 +177,10 @@ class Team:
         can_start = not (self.shell.outside / f"down-{deployment}").exists()
         self.observe(Move(rollback=Rollback(deployment, to, can_start) if is_accepted else None))
 
+    def move_alias(self, version: int) -> None:
+        is_accepted = self.shell.attempt(f"runyard models alias {CHAMPION} {version} --override-reason incident")
+        self.observe(Move(alias_moved_to=self.live_versions[version] if is_accepted else None))
+
     def break_revision(self, deployment: str, revision: int) -> None:
         """Makes a revision fail its clients' requests, and sends those until Runyard rolls it back."""
         self.shell.run(f'touch "$outside/broken-{deployment}@{revision}"; wait_until traffic_is_served {deployment}')
@@ -193,6 +215,7 @@ class Team:
                 has_ended=status.has_ended,
                 has_bad_verdict=status.has_bad_verdict,
                 is_past_gate=status.is_past_gate,
+                is_experiment=status.is_experiment,
                 deployed=status.deployed,
                 question=question,
                 explanation=status.explanation,
@@ -204,6 +227,8 @@ class Team:
         for name, revision in seen.serving.items():
             if revision.number not in self.served[name]:
                 self.served[name].append(revision.number)
+        if len(versions := set(seen.versions.values())) == 1 and seen.champion == seen.serving[self.pipeline.production[0]].live.weights:
+            self.live_versions[versions.pop()] = seen.champion
         live = "; ".join(f"{name}: {it.live.weights}, {it.live.strengths[0]}%" for name, it in seen.serving.items())
         self.shell.lines.append(f"wait_until rollouts_have_ended; show {' '.join(seen.serving)}  # {live}; champion: {seen.champion}")
 

@@ -16,7 +16,7 @@ from pathlib import Path
 from .abilities import ask_abilities
 from .actions import Action, draw_history
 from .pipelines import Pipeline
-from .play import Game, play_games
+from .play import play_games, seed_game
 from .report import summarize
 
 _SEEDS = 3
@@ -48,7 +48,7 @@ class SabotageTests(unittest.TestCase):
             program = Path(folder, "runyard")
             program.write_text(f'#!/usr/bin/env bash\n{wrapper}\nexec {shlex.quote(str(binary))} "$@"\n')
             program.chmod(0o755)
-            games = [Game(program, seed, actions, _PATIENCE_SECONDS) for seed in itertools.islice(seeds, _SEEDS)]
+            games = [seed_game(program, seed, actions, _PATIENCE_SECONDS) for seed in itertools.islice(seeds, _SEEDS)]
             outcomes = list(play_games(games, jobs=min(_SEEDS, os.cpu_count() or 1)))
 
         self.assertEqual(len(outcomes), _SEEDS)
@@ -61,15 +61,15 @@ class SabotageTests(unittest.TestCase):
 
     def test_champion_that_keeps_an_older_scorers_results_breaks_guarantee_2(self) -> None:
         def suits(pipeline: Pipeline, actions: list[Action]) -> bool:
-            return not pipeline.uses_stored_results and is_push(actions[0], "better weights", "other scorer helper")
+            return not (pipeline.uses_stored_results or pipeline.is_shortest) and is_push(actions[0], "better weights", "other scorer helper")
 
-        self.assert_found(2, misreading("s/champion, if-none/champion, stored: allow, if-none/"), 1, suits)
+        self.assert_found(2, misreading(r"s/^\( *\)if-none: absolute/&\n\1stored: allow/"), 1, suits)
 
     def test_gate_that_ignores_its_margin_breaks_guarantee_3(self) -> None:
         self.assert_found(3, misreading("s/margin: [0-9]pt/margin: 50pt/"), 1, lambda _, actions: is_push(actions[0], "worse weights"))
 
     def test_gate_that_prefers_lower_scores_breaks_guarantee_4(self) -> None:
-        self.assert_found(4, misreading("s/min: 0.05/goal: min, max: 0.95/"), 1, lambda _, actions: is_push(actions[0], "better weights"))
+        self.assert_found(4, misreading(r"s/^\( *\)min: 0.05/\1goal: min\n\1max: 0.95/"), 1, lambda _, actions: is_push(actions[0], "better weights"))
 
     def test_rollback_that_does_nothing_breaks_guarantee_5(self) -> None:
         def suits(_: Pipeline, actions: list[Action]) -> bool:

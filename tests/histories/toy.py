@@ -2,19 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import asdict, dataclass
 from string import Template
 
 from . import scripts
-from .pipelines import (
-    FIRST_REGION,
-    MARGIN_POINTS,
-    SECOND_REGION,
-    STAGE_BY_DEPLOYMENT,
-    STAGING,
-    Pipeline,
-)
+from .pipelines import MARGIN_POINTS, Pipeline
+from .slips import Slip
 
 # How many tenths of the examples a lenient scorer or judge counts as correct.
 LENIENT = 4
@@ -38,6 +31,7 @@ class Test:
 class Project:
     skill: int = 50
     training: int = 0  # Makes the weights differ, and changes no answer.
+    safety: int = 95  # The score in the second gate's test, in percent.
     layout: int = 1  # Weights lose 20 points with feature code of another layout.
     bonus: int = 0  # The feature code's effect.
     offset: int = 0  # The server's effect.
@@ -47,10 +41,15 @@ class Project:
     readme_note: int = 0
     from_run: str = ""  # The ad hoc run that the training names.
     test: Test = Test()
+    slip: Slip | None = None  # A mistake in the pipeline file.
 
     @property
     def weights(self) -> str:
-        return f"{self.skill} {self.layout} {self.test.encoding} {self.training}"
+        return f"{self.skill} {self.layout} {self.test.encoding} {self.safety} {self.training}"
+
+    @property
+    def module_path(self) -> str:
+        return self.module.replace(".", "/") + ".py"
 
     @property
     def strengths(self) -> tuple[int, int]:
@@ -70,11 +69,11 @@ def examples_command(pipeline: Pipeline, test: Test) -> str:
     return f"rm -rf data[0-9]*; mkdir {folder}; {lines} >{folder}/examples"
 
 
-def render_files(pipeline: Pipeline, project: Project, written_by_init: str) -> dict[str, str]:
-    """Returns each file's text by its path. `@OUTSIDE@` stands for the folder outside Runyard."""
+def render_files(pipeline: Pipeline, project: Project) -> dict[str, str]:
+    """Returns the text of each file but `runyard.yaml`, by its path. `@OUTSIDE@` stands for the folder outside Runyard."""
     templates = {
         "README.md": "Edit $readme_note\n",
-        _module_path(project): scripts.FEATURES,
+        project.module_path: scripts.FEATURES,
         "train.py": scripts.TRAIN,
         "serve.py": scripts.PUBLISH if pipeline.publishes else scripts.SERVE,
     }
@@ -87,13 +86,11 @@ def render_files(pipeline: Pipeline, project: Project, written_by_init: str) -> 
         templates.update({"metrics.py": scripts.HELPER, "score.py": ask + scripts.SCORE})
     if pipeline.prepares_test:
         templates["prepare.py"] = scripts.PREPARE
+    if pipeline.has_second_gate:
+        templates["safety.py"] = scripts.SAFETY
 
     values = {**asdict(project), **asdict(project.test)}
     files = {path: Template(text).substitute(values) for path, text in templates.items()}
-    if not pipeline.is_from_init:
-        files["runyard.yaml"] = _render_pipeline(pipeline, project)
-    elif written_by_init:
-        files["runyard.yaml"] = _extend_pipeline(pipeline, project, written_by_init)
     if pipeline.has_nightly_reader:
         files["nightly.runyard.yaml"] = _NIGHTLY
     return files
@@ -103,8 +100,6 @@ INIT_COMMAND = (
     "runyard init --from-run trial-1 --name churn --model out --serve 'exec python3 -BS serve.py'"
     f" --test-data test.csv --id id --label label --metric accuracy --bound 0.05 --margin {MARGIN_POINTS}pt"
 )
-
-_RESOURCES = "resources: { cpu: 0.1, memory: 64MB }"
 
 _NIGHTLY = """\
 version: 3
@@ -116,115 +111,3 @@ stages:
     inputs: { model: "model://churn@champion" }
     run: cat "$RUNYARD_INPUT_MODEL/weights" >@OUTSIDE@/scored-with
 """
-
-
-def _module_path(project: Project) -> str:
-    return project.module.replace(".", "/") + ".py"
-
-
-def _render_pipeline(pipeline: Pipeline, project: Project) -> str:
-    module = _module_path(project)
-    raw_data = f'"file:data{project.test.edition}"'
-    pull_requests = ", pull_request: { checkout: merge }" if pipeline.has_pull_requests else ""
-    lines = [
-        "version: 3",
-        "name: churn",
-        f"triggers: {{ push: {{ branches: [main] }}{pull_requests} }}",
-        f'defaults: {{ {_RESOURCES}, env: {{ OUTSIDE: "@OUTSIDE@" }} }}',
-    ]
-    if pipeline.judges_experiments:
-        lines.append("experiments: judge")
-    params = ["day: undated"] if pipeline.has_days else []
-    if pipeline.has_judge:
-        params.append(f"judge: {{ type: int, default: {project.test.judge} }}")
-    if params:
-        lines.append(f"params: {{ {', '.join(params)} }}")
-
-    lines.append("stages:")
-    if pipeline.prepares_test:
-        lines += ["  prepare:", "    run: python3 -BS prepare.py", "    code: [prepare.py]", f"    inputs: {{ raw: {raw_data} }}"]
-        lines.append("    outputs: { train: train, test: test }")
-    day = " $RUNYARD_PARAM_DAY" if pipeline.has_days else ""
-    lines += ["  train:", f"    run: python3 -BS train.py{day}", f"    code: [train.py, {module}]"]
-    if pipeline.prepares_test:
-        lines.append("    inputs: { data: prepare.train }")
-    if project.from_run:
-        lines.append(f"    from-run: {project.from_run}")
-    lines.append("    outputs: { model: { path: out, type: model } }")
-
-    lines += _evaluation_stage(pipeline, module, "prepare.test" if pipeline.prepares_test else raw_data)
-    lines += _gate_stage(pipeline)
-    how = "publish" if pipeline.publishes else "run"
-    serve = [f"    code: [serve.py, {module}]", "    deploy:", "      model: churn@champion", f"      {how}: exec python3 -BS serve.py"]
-    lines += _deploy_stages(pipeline, serve)
-    return "\n".join(lines) + "\n"
-
-
-def _extend_pipeline(pipeline: Pipeline, project: Project, written_by_init: str) -> str:
-    """Returns the pipeline that `init` wrote, with requests that fit a small machine, and the team's deployments."""
-    start, _, serve = written_by_init.partition("\n  serve:\n")
-    start = start.replace("\ndefaults:\n", f"\ndefaults:\n  {_RESOURCES}\n")
-    if project.from_run:
-        start = start.replace("from-run: trial-1", f"from-run: {project.from_run}")
-    common = [line for line in serve.splitlines() if not re.match(r" *(needs|name|tier):", line)]
-    return "\n".join([start, *_deploy_stages(pipeline, common)]) + "\n"
-
-
-def _evaluation_stage(pipeline: Pipeline, module: str, data: str) -> list[str]:
-    judge = ', judge: "model://judge@${{ params.judge }}"' if pipeline.has_judge else ""
-    lines = ["  eval:", "    evaluates: { model: train.model }", f"    inputs: {{ data: {data}{judge} }}", "    results: rows.csv"]
-    if pipeline.evaluation == "server":
-        return [*lines, "    server: serve", "    code: [score.py, metrics.py]", "    run: python3 -BS score.py"]
-
-    files = "score.py, metrics.py" if pipeline.lists_helper else "score.py"
-    params = ", params: [judge]" if pipeline.has_judge else ""
-    lines.append(f"    test: {{ inputs: [data], files: [{files}]{params} }}")
-    if pipeline.evaluation == "one-script":
-        return [*lines, f"    code: [score.py, metrics.py, {module}]", "    run: python3 -BS score.py"]
-    return [*lines, f"    code: [predict.py, score.py, metrics.py, {module}]", "    run: python3 -BS predict.py && python3 -BS score.py"]
-
-
-def _gate_stage(pipeline: Pipeline) -> list[str]:
-    stored = ", stored: allow" if pipeline.uses_stored_results else ""
-    anchor = f", anchor: {{ margin: {MARGIN_POINTS + 1}pt }}" if pipeline.has_anchor else ""
-    lines = [
-        "  gate:",
-        "    gate:",
-        "      results: eval",
-        f"      against: {{ model: churn@champion, if-none: absolute{stored}{anchor} }}",
-        f"      checks: {{ accuracy: {{ metric: correct, min: 0.05, margin: {MARGIN_POINTS}pt }} }}",
-        "      promote: { model: train.model, to: churn@champion }",
-    ]
-    if pipeline.inconclusive != "block":
-        lines.append(f"      inconclusive: {pipeline.inconclusive}")
-    return lines
-
-
-def _deploy_stages(pipeline: Pipeline, common: list[str]) -> list[str]:
-    """`common` has the lines that all deploy stages share, and ends with the keys under `deploy:`."""
-    before_production = "staging" if pipeline.has_staging else "gate"
-    needs = {STAGING: "gate", FIRST_REGION: before_production, SECOND_REGION: "serve" if pipeline.regions == "in turn" else before_production}
-
-    lines = []
-    for name in pipeline.deployments:
-        lines += [f"  {STAGE_BY_DEPLOYMENT[name]}:", f"    needs: {needs[name]}"]
-        if name in pipeline.approved_deployments:
-            lines.append("    approval: operator")
-        lines += [*common, *(f"      {line}" for line in _deploy_keys(pipeline, name))]
-
-    if pipeline.has_dependent:
-        lines += ["  dependent:", "    needs: serve", "    code: [metrics.py]", '    inputs: { upstream: "model://churn@champion" }']
-        lines.append("""    deploy: { name: dependent, model: judge@1, publish: 'cat "$RUNYARD_INPUT_UPSTREAM/weights" >"$OUTSIDE/upstream"' }""")
-    return lines
-
-
-def _deploy_keys(pipeline: Pipeline, name: str) -> list[str]:
-    keys = [f"name: {name}"]
-    if not pipeline.publishes:
-        # Without a warm revision, a rollback has to start its target, which can fail.
-        keys += ["drain: 1s", "keep-warm: 0s"]
-    if name == STAGING:
-        return keys + ["tier: staging"] * pipeline.names_staging
-    if pipeline.has_canary:
-        keys.append("rollout: { steps: [{ weight: 50%, approval: operator }], hold: 0s }")
-    return keys + ["tier: production"] * pipeline.names_production
