@@ -2,6 +2,7 @@
 
 mod datasets_mentions;
 mod differences;
+mod first_model;
 mod merge_forecast;
 mod overrides;
 mod promotion;
@@ -18,6 +19,7 @@ pub use differences::{
     ChangedSource, RunInState, SourceOrigin, SourcePart, changed_files, changed_model_sources,
     changed_test_sources, model_stage, possible_data_changes, pull_request_params,
 };
+pub use first_model::check_first_model;
 pub use merge_forecast::{MergeForecast, merge_forecast};
 pub use promotion::gate_promotion;
 pub use registry_mentions::mentions_registry;

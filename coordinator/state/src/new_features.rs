@@ -128,6 +128,13 @@ pub(crate) fn v8_feature(pipeline: &Pipeline) -> Option<&'static str> {
     pipeline.definitions().flat_map(v8_stage_features).next()
 }
 
+/// Names a feature of the pipeline that a coordinator of release 0.6.0 would drop or misread.
+pub(crate) fn v9_feature(pipeline: &Pipeline) -> Option<&'static str> {
+    let blocks =
+        |it: &Stage| matches!(&it.kind, StageKind::Gate(gate) if gate.blocks_undecided_gain);
+    pipeline.stages.iter().any(blocks).then_some("`margin: 0` without `inconclusive`")
+}
+
 /// Names the stage's features that release 0.5.0 lacks.
 fn v8_stage_features(stage: &Stage) -> impl Iterator<Item = &'static str> {
     let features = [

@@ -243,6 +243,7 @@ pub(crate) const V8: u32 = 8;
 /// * A hotfix leaves its questions to a deploy stage's `approval:`.
 /// * An approval accepts the setups about which a gate has asked, for all later runs.
 /// * A deploy stage waits for the leader's questions about a lower `keep` and about skipped steps.
+/// * A gate can block the inconclusive verdicts in which only margins of 0 are undecided.
 pub(crate) const V9: u32 = 9;
 
 /// The state version to which a leader raises an older state before it serves or runs controllers.

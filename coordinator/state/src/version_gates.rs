@@ -10,7 +10,7 @@ use crate::command::{
 use crate::entity::{KeptKind, RetainedData, RunPolicy};
 use crate::error::CommandError;
 use crate::new_features::{
-    stage_uses_v4_features, stage_uses_v5_features, v6_feature, v7_feature, v8_feature,
+    stage_uses_v4_features, stage_uses_v5_features, v6_feature, v7_feature, v8_feature, v9_feature,
 };
 use crate::state::State;
 use crate::version::{NEWEST, V1, V2, V3, V4, V5, V6, V7, V8, V9};
@@ -33,6 +33,7 @@ impl Command {
             }
             Self::DecideGate(gate) if gate.basis.iter().any(|it| !it.setups.is_empty()) => V9,
             Self::Deploy(deploy) if !deploy.questions.is_empty() => V9,
+            Self::SubmitRun(run) if v9_feature(&run.pipeline).is_some() => V9,
             Self::SubmitRun(run) if v8_feature(&run.pipeline).is_some() => V8,
             Self::FinishAttempt(finish) if finish.result.has_unopened_model => V8,
             Self::SetHealth(set) if set.is_leaving => V8,
@@ -309,6 +310,9 @@ impl State {
         }
 
         let feature = match command {
+            Command::SubmitRun(run) if v9_feature(&run.pipeline).is_some() => {
+                v9_feature(&run.pipeline).unwrap_or_default()
+            }
             Command::SubmitRun(run) if v8_feature(&run.pipeline).is_some() => {
                 v8_feature(&run.pipeline).unwrap_or_default()
             }
@@ -622,6 +626,11 @@ impl State {
 
     /// Returns whether a deploy stage's `approval:` asks about reused results.
     pub(crate) fn version_asks_hotfixes_once(&self) -> bool {
+        self.version >= V9
+    }
+
+    /// Returns whether a gate can block the verdicts in which only margins of 0 are undecided.
+    pub fn version_blocks_undecided_gains(&self) -> bool {
         self.version >= V9
     }
 

@@ -2,6 +2,7 @@
 //! names and expressions.
 
 mod args;
+mod baselines;
 mod captures;
 mod collisions;
 mod conditions;
@@ -28,7 +29,6 @@ mod variables;
 
 use runyard_types::PipelineName;
 
-pub(crate) use self::metrics::assumed_goals;
 use crate::model::{Pipeline, Stage};
 use crate::read::{PipelineDraft, ReadContext};
 use crate::seeds::expand_seeds;
@@ -40,6 +40,7 @@ pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Optio
     sweeps::resolve(&mut draft);
     expressions::check(cx, &mut draft);
     links::check(cx, &draft);
+    baselines::set_defaults(&mut draft);
     gates::check(cx, &draft);
     holdouts::check(cx, &draft);
     test_definitions::check(cx, &draft);

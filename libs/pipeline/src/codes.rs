@@ -33,8 +33,10 @@ macro_rules! codes {
 }
 
 /// The codes of warnings that are never reported. `ignore-warnings:` still accepts them.
-pub(crate) const RETIRED_WARNINGS: &[&str] =
-    &["RY0505", "RY0523", "RY0601", "RY0602", "RY0603", "RY0604", "RY0605", "RY0606", "RY0607"];
+pub(crate) const RETIRED_WARNINGS: &[&str] = &[
+    "RY0504", "RY0505", "RY0523", "RY0531", "RY0601", "RY0602", "RY0603", "RY0604", "RY0605",
+    "RY0606", "RY0607",
+];
 
 codes! {
     Syntax = "RY0101", "invalid YAML",
@@ -259,23 +261,17 @@ codes! {
         "The command reads a `$RUNYARD_…` variable that will not be set in this stage. Declare the input or \
          parameter, or correct the name. `$RUNYARD_DEPLOYMENT_NAME` has the name of a deployment, not of its \
          stage, and is set in the stages that depend on that stage.";
-    NothingAbsolute = "RY0504", "first model cannot be tested",
-        "With `if-none: absolute`, the first model has no champion to compare with, so it is tested only \
-         against the checks' `min` and `max`. In this gate, no rejecting check has either.";
     UnusedSecret = "RY0506", "unused secret",
         "A secret is declared at the top level, but no stage lists it under its own `secrets:`. A secret is \
          passed only to the stages that list it.";
-    MetricDirection = "RY0507", "unclear direction of a metric",
-        "A `margin` limits how much worse the candidate may be, so the gate must know which way is better. \
-         Without `goal`, known errors and costs such as `log_loss`, `fid` and `latency_ms` use `goal: \
-         min`, and known scores such as `correct` and `f1` use `goal: max`. Any other metric uses `goal: \
-         min` if its check has a `max` and no `min`, and otherwise `goal: max`. With the wrong direction, \
-         a worse model passes.";
-    MetricUnit = "RY0508", "bound or margin in the wrong unit",
-        "Bounds and margins are in the metric's own unit, and `1pt` means 0.01 of that unit. On a share, \
-         `margin: 1` allows a loss of 100 points; write `1pt`. If your column holds percentages, give it a \
-         name such as `accuracy_percent`.\n\nThe anchor has one margin, which applies to every check that \
-         has a `margin`, so those checks should share a unit. It does not apply to `margin: 5% relative`.";
+    MetricDirection = "RY0507", "`goal` contradicts the metric's name",
+        "Lower is better for known errors and costs such as `log_loss`, `fid` and `latency_ms`, and higher for \
+         known scores such as `correct` and `f1`. The gate follows `goal`. With the wrong direction, a worse \
+         model passes.";
+    MetricUnit = "RY0508", "margin in a doubtful unit",
+        "Margins are in the metric's own unit, and `1pt` means 0.01 of that unit, also for a time.\n\nA \
+         `margin` under `anchor` applies to every check that has an absolute `margin`, so those checks \
+         should share a unit.";
     CheckUnlikelyToPass = "RY0509", "check is unlikely to pass",
         "The check fails or cannot be tested with ordinary results. A share lies between 0 and 1, and no \
          confidence interval can show that F1 or AUC is perfect. A `method` must fit the check (see \
@@ -344,9 +340,6 @@ codes! {
     NewMetricDirection = "RY0530", "doubtful direction of a metric",
         "Like RY0507, for names such as `cost` and `latencyMs`. With the \
          wrong `goal`, a worse model passes.";
-    CachedTiming = "RY0531", "times may come from the cache",
-        "A cached evaluation keeps the times of the day and node on which it ran, and no interval covers \
-         that difference. Give the evaluation `cache: false`, and run it on a quiet node.";
     PointsWithoutShare = "RY0532", "margin in points on a metric that is not a share",
         "`1pt` means 0.01. For a metric from 0 to 100, such as BLEU, one point is `margin: 1`.";
     CachedOnSchedule = "RY0545", "scheduled runs take a first stage from the cache",

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use runyard_types::{Name, StageName};
+use runyard_types::StageName;
 
 use crate::check;
 use crate::codes::Code;
@@ -24,8 +24,6 @@ pub struct Parsed {
     pub silenced_warnings: Vec<Diagnostic>,
     /// The warnings of both lists that are about a gate or an evaluation.
     pub verdict_warnings: Vec<StageWarning>,
-    /// The value for [`Pipeline::assumed_goals`].
-    pub assumed_goals: Vec<(StageName, Name)>,
     /// The local files that the pipeline refers to (`file:` inputs, `python:` files and warm-up
     /// requests), each with the location of its first mention. The caller must check that they
     /// exist.
@@ -100,7 +98,6 @@ fn parse_verbatim(
     let draft = read::read_root(&mut cx, &trees);
     let ignored = cx.ignored_warnings.clone();
     let spans = gate_and_evaluation_spans(&draft);
-    let assumed_goals = check::assumed_goals(&draft);
     let pipeline = check::check(&mut cx, draft);
 
     let has_errors = cx.has_errors();
@@ -115,7 +112,6 @@ fn parse_verbatim(
             warnings: diagnostics,
             silenced_warnings,
             verdict_warnings,
-            assumed_goals,
             files,
         }),
         _ => Err(diagnostics),

@@ -5,6 +5,7 @@ mod diff_view;
 
 use runyard_client::{Client, CommandContext, gate_exit_outcome};
 use runyard_errors::{CliError, ExitOutcome, Result};
+use runyard_evaluation::gate::DecisionRecord;
 use runyard_output::{
     Cell, Column, Printable, RenderOptions, Table, escape_controls, escape_markdown, glyph,
     json_of, wrap_with_indent,
@@ -304,6 +305,11 @@ impl Printable for GateOutput {
             gate.text.lines().for_each(|line| {
                 out.push_str(&wrap_with_indent(&escape_controls(line), options.width))
             });
+        }
+        if options.wide
+            && let Ok(record) = DecisionRecord::from_bytes(gate.record_json.as_bytes())
+        {
+            out.extend(record.method_lines().iter().map(|line| escape_controls(line) + "\n"));
         }
         out.extend(override_advice(gate).map(|advice| format!("\n{advice}\n")));
         Some(out)

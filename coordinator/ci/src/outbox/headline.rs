@@ -277,16 +277,11 @@ fn evidence(gate: &GateSummary) -> String {
     // The objections, if there are any, take the summary's first line.
     let mut lines = gate.outcome.summary.lines();
     let figures = lines.nth(usize::from(!gate.outcome.objections.is_empty())).unwrap_or_default();
-    let claims_difference = matches!(
-        gate.standing,
-        Some(Standing::Better | Standing::Worse | Standing::WorseWithinMargin)
-    );
     // The remedy follows as a sentence of its own, where a long cause cannot cut it off.
     let without_remedy = gate.remarks.iter().find_map(|remark| figures.strip_suffix(&remark.text));
     let figures = without_remedy.unwrap_or(figures);
-    let limits = gate.remarks.iter().filter(|remark| match remark.title.as_str() {
-        Remark::ONE_SEED => claims_difference,
-        title => matches!(title, Remark::CORRELATION | Remark::REMEDY),
+    let limits = gate.remarks.iter().filter(|remark| {
+        matches!(remark.title.as_str(), Remark::ONE_SEED | Remark::CORRELATION | Remark::REMEDY)
     });
 
     let limits = limits.map(|remark| message(&remark.text));

@@ -3,9 +3,9 @@
 use runyard_blobs::BlobStore;
 use runyard_evaluation::gate::{ResultsSource, SideRecord};
 use runyard_leader::release::RunInState;
-use runyard_pipeline::{Check, Gate, ModelAt, ModelRef};
+use runyard_pipeline::{Anchor, Gate, ModelAt, ModelRef};
 use runyard_state::entity::{AnchoredCheck, AutomaticAnchor};
-use runyard_types::{Digest, Name, TaskKey};
+use runyard_types::{Digest, TaskKey};
 use tonic::Status;
 
 use super::earlier_runs::LoadedRun;
@@ -36,12 +36,18 @@ impl GateAnchor {
     }
 }
 
-/// Returns the identity under which a check has an anchor of its own.
-pub(super) fn anchored_check((name, check): (&Name, &Check)) -> Option<AnchoredCheck> {
-    check.has_absolute_margin().then(|| AnchoredCheck {
-        name: name.to_string(),
-        measure: (check.metric.clone(), check.stat.clone(), check.by.clone()),
-    })
+/// Returns the identities under which the gate's checks have anchors of their own.
+pub(super) fn anchored_checks(gate: &Gate) -> impl Iterator<Item = AnchoredCheck> {
+    let anchor = gate.against.as_ref().and_then(|against| against.anchor.as_ref());
+    let covers_relative = anchor.is_some_and(|it| it.margin == Anchor::OF_EACH_CHECK);
+    (gate.checks.iter())
+        .filter(move |(_, check)| {
+            check.has_absolute_margin() || covers_relative && check.is_relative
+        })
+        .map(|(name, check)| AnchoredCheck {
+            name: name.to_string(),
+            measure: (check.metric.clone(), check.stat.clone(), check.by.clone()),
+        })
 }
 
 /// Returns the gate's distinct anchors. If the champion is among them, it comes first.
@@ -62,15 +68,14 @@ pub(super) fn anchors(today: RunInState<'_>, gate: &Gate) -> Vec<GateAnchor> {
     };
 
     let mut anchors: Vec<GateAnchor> = Vec::new();
-    for check in gate.checks.iter().filter(|(_, check)| check.has_absolute_margin()) {
-        let own = state.automatic_anchor(project, champion, anchored_check(check).as_ref());
-        let Some(own) = own else { continue };
+    for check in anchored_checks(gate) {
+        let Some(own) = state.automatic_anchor(project, champion, Some(&check)) else { continue };
         if let Some(shared) = anchors.iter_mut().find(|it| it.is(&own)) {
-            shared.checks.push(check.0.to_string());
+            shared.checks.push(check.name);
             continue;
         }
 
-        let mut anchor = GateAnchor { checks: vec![check.0.to_string()], ..named() };
+        let mut anchor = GateAnchor { checks: vec![check.name], ..named() };
         let champions_gate = anchor.released_by.as_ref().map(|(key, _)| key);
         let is_champion = version.number == own.version
             && own.released_by.as_ref().is_none_or(|(key, _)| Some(key) == champions_gate);

@@ -5,7 +5,7 @@ mod basis;
 use runyard_blobs::store::unless_unavailable;
 use runyard_evaluation::gate::{DecisionRecord, GatedMetric, Remark};
 use runyard_leader::release::{RunInState, gate_promotion, gate_sources};
-use runyard_pipeline::Gate;
+use runyard_pipeline::{Gate, Inconclusive};
 use runyard_requests::grpc_status::{self, store_unavailable};
 use runyard_state::entity::{JudgedEvaluation, ReleaseMetric, Run};
 use runyard_state::{Command, DecideGate, FailTask, State};
@@ -81,7 +81,10 @@ pub(super) async fn decision_command(
         verdict: result.verdict,
         record,
         summary: truncate_with_ellipsis(&summary, SUMMARY_BYTES_MAX),
-        inconclusive: gate.inconclusive,
+        inconclusive: match reviewed.spec.inconclusive {
+            runyard_evaluation::gate::Inconclusive::Block => Inconclusive::Block,
+            _ => gate.inconclusive,
+        },
         promote,
         champion: state.champion_of(key),
         changed_test,

@@ -88,7 +88,7 @@ async fn judge_one(
     let is_automatic = gate.against.as_ref().is_some_and(|against| against.has_automatic_anchor());
     let parts = record.by_anchor();
     if !is_automatic
-        || job.spec.anchor_margin.is_none()
+        || matches!(job.champion, JobBaseline::Nothing)
         || !parts.iter().any(DecisionRecord::lacks_anchor_results)
     {
         return Ok(Judgement::Decided(result));

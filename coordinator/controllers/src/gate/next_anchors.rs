@@ -6,7 +6,7 @@ use runyard_pipeline::{Gate, ModelRef};
 use runyard_state::entity::{AnchoredCheck, AutomaticAnchor, CheckAnchor};
 use runyard_types::{Digest, TaskKey};
 
-use super::anchor::{anchored_check, anchors};
+use super::anchor::{anchored_checks, anchors};
 
 /// The anchor of a new check, and those of the known ones. `None` stands for the candidate.
 pub(super) type NextAnchors = (Option<Box<AutomaticAnchor>>, Vec<CheckAnchor>);
@@ -45,7 +45,7 @@ pub(super) fn next_anchors(
         anchor: next(Some(&check), record.replaces_anchor_of(&check.name)),
         check,
     };
-    let own: Vec<_> = gate.checks.iter().filter_map(anchored_check).map(of_check).collect();
+    let own: Vec<_> = anchored_checks(gate).map(of_check).collect();
     let oldest = own.iter().filter_map(|it| it.anchor.clone()).min_by_key(|it| it.version);
 
     let earlier = state.check_anchors(&run.project, champion);
@@ -68,7 +68,7 @@ pub(super) fn anchor_remarks(
     // A check that was renamed together with its metric looks new, so say that it had a choice of anchors.
     let earlier = state.check_anchors(&run.project, champion);
     if earlier.iter().any(|it| it.anchor != earlier[0].anchor) {
-        let checks = gate.checks.iter().filter_map(anchored_check);
+        let checks = anchored_checks(gate);
         remarks.extend(checks.filter(|it| it.find_in(earlier).is_none()).filter_map(|check| {
             let (name, label) = (&check.name, &record.anchor_of(&check.name)?.label);
             let text =

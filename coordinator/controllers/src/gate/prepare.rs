@@ -4,7 +4,7 @@
 
 use runyard_blobs::BlobStore;
 use runyard_evaluation::gate::{BaselineEvaluation, GateSpec, Remark};
-use runyard_leader::release::RunInState;
+use runyard_leader::release::{RunInState, check_first_model};
 use runyard_leader::resolve::model_version;
 use runyard_pipeline::{Against, Gate, IfNone, ModelRef};
 use runyard_state::entity::{Run, Task};
@@ -139,6 +139,7 @@ pub(super) fn prepare(
     let mut fallbacks = Fallbacks::default();
     let (champion, anchors) = if let Some(against) = &gate.against {
         check_same_test(stage, first_candidate, &candidate_siblings)?;
+        check_first_model(state, &run.project, &run.pipeline, gate)?;
         find_baselines(
             evaluation,
             against,

@@ -33,12 +33,15 @@ pub(super) fn gate_spec(
             pipeline::Inconclusive::Ask => Inconclusive::Ask,
             pipeline::Inconclusive::Allow => Inconclusive::Allow,
         },
+        blocks_undecided_gain: gate.blocks_undecided_gain,
         if_none: match against.map(|against| against.if_none) {
             None | Some(pipeline::IfNone::Absolute) => IfNone::Absolute,
             Some(pipeline::IfNone::Block) => IfNone::CannotTest,
         },
         stored: against.is_some_and(|against| against.stored_allow),
-        anchor_margin: against.and_then(|against| Some(against.anchor.as_ref()?.margin)),
+        anchor_margin: against
+            .and_then(|against| Some(against.anchor.as_ref()?.margin))
+            .filter(|margin| *margin != pipeline::Anchor::OF_EACH_CHECK),
         show: gate.show.clone(),
         is_holdout: gate.is_holdout,
         ..GateSpec::default()

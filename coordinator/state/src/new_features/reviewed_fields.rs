@@ -40,7 +40,7 @@ assert_fields! { // Before you list a field, detect its use in `new_features.rs`
     pipeline::ExampleColumns { id label cluster files filter }
     pipeline::Examples { from layout metric in_flight }
     pipeline::FromRun { run packages }
-    pipeline::Gate { results against against_results checks correct inconclusive promote show is_holdout }
+    pipeline::Gate { results against against_results checks correct inconclusive blocks_undecided_gain promote show is_holdout }
     pipeline::Hang { after then }
     pipeline::Idle { after below_permille then }
     pipeline::InlineServer { inputs listener }

@@ -26,7 +26,7 @@ impl DecisionRecord {
         })
     }
 
-    /// Names the deciding checks with an absolute margin that have not passed against their anchor;
+    /// Names the deciding checks that have not passed against their anchor;
     /// `None` if there are none.
     pub fn checks_stopped_by_anchor(&self) -> Option<String> {
         let stopped = self.deciding_anchored_checks().filter(|check| self.is_stopped_in(check));
@@ -42,7 +42,7 @@ impl DecisionRecord {
         verdicts.is_empty() || verdicts.iter().any(|it| *it != Verdict::Pass && !is_allowed(it))
     }
 
-    /// Returns whether the candidate has the champion's score in every check that has an absolute margin.
+    /// Returns whether the candidate has the champion's score in every check that has an anchor.
     pub fn equals_champion(&self) -> bool {
         // A change that today's evaluation applies to both models shows only against the release.
         let at_release = self.champion_check.iter().flat_map(|check| &check.metrics);
@@ -102,7 +102,9 @@ impl DecisionRecord {
 
     fn checks_with_anchor(&self) -> impl Iterator<Item = &CheckRecord> {
         let checks = self.checks.iter().zip(&self.spec.checks);
-        checks.filter(|(_, spec)| spec.has_absolute_margin()).map(|(check, _)| check)
+        checks
+            .filter(|(_, spec)| self.spec.anchor_margin_of(spec).is_some())
+            .map(|(check, _)| check)
     }
 
     fn deciding_anchored_checks(&self) -> impl Iterator<Item = &CheckRecord> {

@@ -157,7 +157,7 @@ impl<'a> SharedResults<'a> {
         });
         Ok(ChampionMetric {
             check: check.name.clone(),
-            is_share: sample.as_ref().unwrap_or(&at_release).is_share(check.stat),
+            is_share: value(&at_release).is_some_and(|it| check.is_percentage(it)),
             examples: at_release.n() as u64,
             unanswered: lost,
             released: value(&at_release),
@@ -194,7 +194,7 @@ pub(super) fn whole_value(table: &Table, check: &CheckSpec) -> Option<(f64, bool
     let scores = Scores::of(table, &check.metric, "champion").ok()?;
     let sample = paired_sample(&scores, &scores).ok()?;
     let (value, _) = model_values(check.stat, &sample);
-    value.is_finite().then(|| (value, sample.is_share(check.stat)))
+    value.is_finite().then(|| (value, check.is_percentage(value)))
 }
 
 /// Pairs the examples that both sides answered, with the weights and clusters of the release.

@@ -51,9 +51,8 @@ pub(super) fn evaluate_check(
         let condition = condition(ConditionKind::Margin, margin);
         records.extend(evaluate_margin(input, seeds, released, &condition));
     }
-    if let Some(margin) = input.spec.anchor_margin
-        && check.has_absolute_margin()
-    {
+    let has_anchor = input.spec.anchor_margin.is_some() || *input.anchor != Against::Nothing;
+    if has_anchor && let Some(margin) = input.spec.anchor_margin_of(check) {
         let condition = condition(ConditionKind::AnchorMargin, margin);
         records.extend(evaluate_margin(input, seeds, released, &condition));
     }

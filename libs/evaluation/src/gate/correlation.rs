@@ -1,6 +1,5 @@
 //! Notices that the differences between two models are correlated, although the results name no
-//! clusters. The interval is then too narrow. Only the user knows the right clusters, so the verdict
-//! stands.
+//! clusters. The plain interval is then too narrow, so the related examples become clusters.
 
 mod strata;
 #[cfg(test)]
@@ -41,12 +40,12 @@ pub struct Correlation {
 }
 
 impl Correlation {
-    /// Tests `sample`, which consists of `examples`.
+    /// Tests `sample`, which consists of `examples`. Also returns a cluster for each example of the table.
     pub(super) fn find(
         evidence: &Evidence<'_>,
         examples: &[usize],
         sample: &ConditionSample,
-    ) -> Option<Self> {
+    ) -> Option<(Self, Vec<u32>)> {
         let (table, baseline) = (evidence.candidate.table, evidence.baseline.as_ref()?.table);
         if table.clusters.is_some() || baseline.clusters.is_some() || sample.groups.is_some() {
             return None;
@@ -61,36 +60,92 @@ impl Correlation {
         Self::of(table, baseline, examples, &influence)
     }
 
-    fn of(table: &Table, baseline: &Table, examples: &[usize], influence: &[f64]) -> Option<Self> {
+    fn of(
+        table: &Table,
+        baseline: &Table,
+        examples: &[usize],
+        influence: &[f64],
+    ) -> Option<(Self, Vec<u32>)> {
         let orders = table.orders_of(examples);
         let influence = &centred_within_strata(table, examples, &orders.by_row, influence);
-        let at = |position: &u32| influence[*position as usize];
 
         // The IDs are sorted, so those with one prefix are consecutive.
-        let prefixes = group_tests(&orders.prefix_depths, influence.iter().copied())
-            .map(|(groups, p_value)| Self { prefixes: Some(groups), suffixes: None, p_value });
+        let by_prefix: Vec<u32> = (0..examples.len() as u32).collect();
+        let mut tests = Vec::new();
+        for (groups, cut) in group_cuts(&by_prefix, &orders.prefix_depths) {
+            tests.push((
+                Self { prefixes: Some(groups), suffixes: None, p_value: cut.test(influence) },
+                cut,
+            ));
+        }
         // Such as the days of `store/day`.
-        let suffixes = group_tests(&orders.suffix_depths, orders.by_suffix.iter().map(at))
-            .map(|(groups, p_value)| Self { prefixes: None, suffixes: Some(groups), p_value });
-        let mut tests = Vec::from_iter(prefixes.chain(suffixes));
-
-        let serial_test = |order: &[u32]| Self {
-            prefixes: None,
-            suffixes: None,
-            p_value: serial_dependence(order.iter().map(at)),
-        };
-        tests.push(serial_test(&orders.by_id));
-        // An order that differs between the models, such as worst first, does not come from the data.
-        let baseline_row = |position: &u32| baseline.file_position(examples[*position as usize]);
-        if orders.by_row != orders.by_id && orders.by_row.is_sorted_by_key(baseline_row) {
-            tests.push(serial_test(&orders.by_row));
+        for (groups, cut) in group_cuts(&orders.by_suffix, &orders.suffix_depths) {
+            tests.push((
+                Self { prefixes: None, suffixes: Some(groups), p_value: cut.test(influence) },
+                cut,
+            ));
         }
 
-        // Groups make neighbours alike too, and say more about the remedy.
+        // An order that differs between the models, such as worst first, does not come from the data.
+        let baseline_row = |position: &u32| baseline.file_position(examples[*position as usize]);
+        let has_row_order =
+            orders.by_row != orders.by_id && orders.by_row.is_sorted_by_key(baseline_row);
+        for order in std::iter::once(&orders.by_id).chain(has_row_order.then_some(&orders.by_row)) {
+            let cut = Cut::Blocks(order);
+            tests
+                .push((Self { prefixes: None, suffixes: None, p_value: cut.test(influence) }, cut));
+        }
+
+        // Groups make neighbours alike too, so they come first. Slices share the level by their sizes.
         let count = tests.len() as f64;
-        let first = tests.iter().find(|test| test.p_value * count <= LEVEL)?;
-        let p_value = tests.iter().map(|test| test.p_value * count).fold(1.0, f64::min);
-        Some(Self { p_value, ..*first })
+        let level = LEVEL * examples.len() as f64 / table.len() as f64;
+        let (first, cut) = tests.iter().find(|(test, _)| test.p_value * count <= level)?;
+        let p_value = tests.iter().map(|(test, _)| test.p_value * count).fold(1.0, f64::min);
+        Some((Self { p_value, ..*first }, cut.clusters(examples, table.len())))
+    }
+}
+
+/// A way to cut the examples into clusters. An order lists their positions in the sample.
+#[derive(Clone, Copy)]
+enum Cut<'a> {
+    /// Between neighbours that share fewer than `depth` separators.
+    Groups { order: &'a [u32], shared: &'a [u16], depth: u16 },
+    /// Into √n blocks of √n neighbours, as for the batch means of a time series.
+    Blocks(&'a [u32]),
+}
+
+impl<'a> Cut<'a> {
+    fn order(self) -> &'a [u32] {
+        let (Self::Groups { order, .. } | Self::Blocks(order)) = self;
+        order
+    }
+
+    /// Says of each example of the order whether it starts a cluster.
+    fn starts(self) -> impl Iterator<Item = bool> + Clone {
+        let length = self.order().len();
+        let block = length.isqrt();
+        (0..length).map(move |index| match self {
+            Self::Groups { shared, depth, .. } => index == 0 || shared[index - 1] < depth,
+            Self::Blocks(_) => index % block == 0,
+        })
+    }
+
+    /// Returns the p-value of the hypothesis that the examples are independent.
+    fn test(self, influence: &[f64]) -> f64 {
+        let values = self.order().iter().map(|position| influence[*position as usize]);
+        match self {
+            Self::Groups { .. } => group_dependence(values, self.starts()),
+            Self::Blocks(_) => serial_dependence(values),
+        }
+    }
+
+    fn clusters(self, examples: &[usize], table_length: usize) -> Vec<u32> {
+        let (mut clusters, mut number) = (vec![0; table_length], 0);
+        for (position, is_start) in self.order().iter().zip(self.starts()) {
+            number += u32::from(is_start);
+            clusters[examples[*position as usize]] = number;
+        }
+        clusters
     }
 }
 
@@ -104,44 +159,44 @@ fn paired_influence(sample: &ConditionSample) -> Option<Vec<f64>> {
     })
 }
 
-/// Tests the groups of IDs that agree up to some separator, the largest groups first. `shared` counts
-/// the separators that neighbours share. Returns each test's number of groups and p-value.
-fn group_tests(
-    shared: &[u16],
-    influence: impl Iterator<Item = f64> + Clone,
-) -> impl Iterator<Item = (u64, f64)> {
-    let mut depths = BTreeSet::new();
-    depths.extend(shared.chunk_by(|a, b| a == b).map(|run| run[0]));
-
-    let test = move |depth: u16| {
-        let starts = || std::iter::once(true).chain(shared.iter().map(|count| *count < depth));
-        let groups = starts().filter(|is_start| *is_start).count();
-        (groups >= GROUPS_MIN)
-            .then(|| (groups as u64, group_dependence(influence.clone(), starts())))
+/// Returns the cuts into groups of IDs that agree up to some separator, each with its number of groups, the
+/// largest groups first. `shared` counts the separators that neighbours share.
+fn group_cuts<'a>(order: &'a [u32], shared: &'a [u16]) -> impl Iterator<Item = (u64, Cut<'a>)> {
+    let depths: BTreeSet<u16> = shared.chunk_by(|a, b| a == b).map(|run| run[0]).collect();
+    let counted = move |depth: u16| {
+        let cut = Cut::Groups { order, shared, depth };
+        let groups = cut.starts().filter(|is_start| *is_start).count();
+        (groups >= GROUPS_MIN).then_some((groups as u64, cut))
     };
-    depths.into_iter().filter_map(test).take(PREFIX_DEPTHS_MAX)
+    depths.into_iter().filter_map(counted).take(PREFIX_DEPTHS_MAX)
 }
 
 impl DecisionRecord {
-    /// Describes the first correlation that is significant among all of the gate's comparisons.
+    /// Describes the first correlation that has widened an interval, or is significant among all of the
+    /// gate's comparisons.
     pub(super) fn correlation_sentence(&self) -> Option<String> {
         let conditions = self.checks.iter().flat_map(|check| &check.conditions);
         let comparisons = conditions.filter(|it| it.champion.is_some()).count() as f64;
-        let (name, correlation) = self.checks.iter().find_map(|check| {
-            let mut found = check.conditions.iter().filter_map(|condition| condition.correlation);
-            Some((&check.name, found.find(|it| it.p_value * comparisons <= LEVEL)?))
+        let (name, correlation, clusters) = self.checks.iter().find_map(|check| {
+            check.conditions.iter().find_map(|condition| {
+                let correlation = condition.correlation?;
+                (condition.clusters.is_some() || correlation.p_value * comparisons <= LEVEL)
+                    .then_some((&check.name, correlation, condition.clusters))
+            })
         })?;
 
-        let parts = if correlation.prefixes.is_some() { "prefixes" } else { "suffixes" };
-        let among = match correlation.prefixes.or(correlation.suffixes) {
-            Some(count) => {
-                format!("within {count} ID {parts}. Unless these are fixed classes or suites,")
-            }
-            None => "between neighbouring examples, so".to_owned(),
+        let among = match (correlation.prefixes, correlation.suffixes) {
+            (Some(count), _) => format!("within {count} ID prefixes"),
+            (None, Some(count)) => format!("within {count} ID suffixes"),
+            (None, None) => "between neighbouring examples".to_owned(),
+        };
+        let effect = match clusters {
+            Some(count) => format!("is that of {count} clusters"),
+            None => "may be too narrow".to_owned(),
         };
         Some(format!(
-            "The differences in {name} are correlated {among} its interval may be too narrow. \
-             Give related examples, such as one speaker's or one month's, the same `cluster_id`."
+            "The differences in {name} are correlated {among}, so its interval {effect}. To say which \
+             examples are related, give them the same `cluster_id`, and each independent one its own."
         ))
     }
 }

@@ -14,10 +14,11 @@ use super::champion_check::check_champion;
 use super::champion_record::ReleasedRecord;
 use super::comparability::{Tolerance, comparable_tables};
 use super::conditions::{evaluate_check, require_two_classes};
+use super::format;
 use super::further_anchors::FurtherAnchor;
-use super::gated_metrics::measure_candidate;
+use super::gated_metrics::{GatedMetric, measure_candidate};
 use super::input::{Against, GateInput, ReleasedResults, Side};
-use super::questions::{load_question, test_questions};
+use super::questions::{load_question, margin_unit_question, test_questions};
 use super::record::{CheckRecord, DecisionRecord, RECORD_FORMAT, SET_STAT, SideRecord};
 use super::seed_estimator::SEED_METHOD;
 use super::selection::{Scores, Source};
@@ -98,6 +99,7 @@ pub fn decide_with_anchors(
         questions = test_questions(input, released);
     }
     questions.extend(load_question(input));
+    questions.extend(margin_unit_question(&checks));
     questions.extend(ask_about_lost_anchor(input, &seeds, &mut checks));
     for family in [OnFail::Reject, OnFail::Warn] {
         correct_for_multiplicity(input, &mut checks, family);
@@ -107,13 +109,21 @@ pub fn decide_with_anchors(
             .then(|| Verdict::all(check.conditions.iter().map(|condition| condition.verdict)));
     }
 
-    let (verdict, mut reasons) = overall_verdict(&checks);
+    let metrics = measure_candidate(input);
+    let (verdict, mut reasons) =
+        unbounded_first_model(&checks, &metrics).unwrap_or_else(|| overall_verdict(&checks));
     reasons.extend(different_evaluation_note(input));
     let (champion, champion_broken) = record_or_failure(input.champion, &siblings.champion);
     let (anchor, anchor_broken) = record_or_failure(input.anchor, &siblings.anchor);
     let mut spec = input.spec.clone();
     // Older clients refuse a spec with a field that they do not know.
     spec.checks.iter_mut().for_each(|check| check.is_goal_assumed = false);
+    if std::mem::take(&mut spec.blocks_undecided_gain)
+        && verdict == Verdict::Inconclusive
+        && lacks_only_gain(&checks)
+    {
+        spec.inconclusive = Inconclusive::Block;
+    }
     let record = DecisionRecord {
         format: RECORD_FORMAT,
         verdict,
@@ -134,7 +144,7 @@ pub fn decide_with_anchors(
         champion_check: released.and_then(|released| check_champion(input, &seeds, released)),
         questions,
         remedy: if verdict == Verdict::CannotTest { baseline_remedy(input) } else { None },
-        metrics: measure_candidate(input),
+        metrics,
         findings: Vec::new(),
         changes: super::changes::summarize(input),
         sources: None,
@@ -212,15 +222,50 @@ fn correct_for_multiplicity(input: &GateInput<'_>, checks: &mut [CheckRecord], f
     }
 }
 
+/// Returns whether there are undecided checks, and each is undecided about a margin of 0.
+fn lacks_only_gain(checks: &[CheckRecord]) -> bool {
+    let mut undecided = (checks.iter())
+        .filter(|it| it.on_fail == OnFail::Reject && it.verdict == Some(Verdict::Inconclusive))
+        .peekable();
+    undecided.peek().is_some()
+        && undecided.all(|check| {
+            check.comparisons().any(|it| it.verdict == Verdict::Inconclusive && it.bound == 0.0)
+        })
+}
+
+/// Returns the verdict on a first model if the deciding checks have only margins, which need a champion.
+/// Nothing shows that the model is good or bad, so a person gets its scores.
+fn unbounded_first_model(
+    checks: &[CheckRecord],
+    metrics: &[GatedMetric],
+) -> Option<(Verdict, Vec<String>)> {
+    let deciding = checks.iter().filter(|check| check.on_fail == OnFail::Reject);
+    if deciding.clone().any(|check| check.verdict.is_some()) {
+        return None;
+    }
+
+    let mut scores = Vec::new();
+    for CheckRecord { name, metric, .. } in deciding {
+        let Some(score) = metrics.iter().find(|it| it.check == *name) else {
+            let reason = format!(
+                "{name}: the results give no value for `{metric}`; `runyard results check` shows what they hold"
+            );
+            return Some((Verdict::CannotTest, vec![reason]));
+        };
+        scores.push(format!("{name} {}", format::value(score.value, score.is_share)));
+    }
+    let reason = format!(
+        "the first model has {}, and no check has a `min` or `max` to judge it by",
+        scores.join(", ")
+    );
+    (!scores.is_empty()).then(|| (Verdict::Inconclusive, vec![reason]))
+}
+
 pub(super) fn overall_verdict(checks: &[CheckRecord]) -> (Verdict, Vec<String>) {
     let deciding_checks = || checks.iter().filter(|check| check.on_fail == OnFail::Reject);
     let verdicts: Vec<Verdict> = deciding_checks().filter_map(|check| check.verdict).collect();
     if verdicts.is_empty() {
-        let reason = if deciding_checks().next().is_none() {
-            "no check can decide the verdict: all checks are warn-only"
-        } else {
-            "there is no champion, and no check has an absolute bound (min or max)"
-        };
+        let reason = "no check can decide the verdict: all checks are warn-only";
         return (Verdict::CannotTest, vec![reason.to_owned()]);
     }
 

@@ -3,6 +3,7 @@
 //! A *cluster* is a group of examples that are not independent. A *slice* holds the examples with
 //! one value in the check's `by` column. An *anchor* is a fixed older model version.
 
+use super::correlation::Correlation;
 use super::default_method::default_estimator;
 use super::estimator::Estimator;
 use super::named_method::named_estimator;
@@ -68,7 +69,7 @@ impl ConditionSpec<'_> {
             relative_margin: self.relative_margin(),
             checklist: None,
             verdict: Verdict::CannotTest,
-            is_share: false,
+            is_share: self.check.is_percentage(self.bound),
             n: 0,
             left_out: 0,
             clusters: None,
@@ -120,7 +121,7 @@ impl ConditionSpec<'_> {
         };
         let (verdict, negation) = if holds { (Verdict::Pass, "") } else { (Verdict::Fail, "not ") };
         let comparison = if self.kind == ConditionKind::Min { "at least" } else { "at most" };
-        let is_share = false;
+        let is_share = self.check.is_percentage(value);
         let reason = format!(
             "{} is {negation}{comparison} {} (no interval: no per-example rows)",
             format::value(value, is_share),
@@ -129,6 +130,7 @@ impl ConditionSpec<'_> {
 
         ConditionRecord {
             verdict,
+            is_share,
             candidate: Some(value),
             estimate: Some(value),
             ..self.cannot_test_record(None, reason)
@@ -152,24 +154,50 @@ impl ConditionSpec<'_> {
             Err(reason) => return self.cannot_test_record(slice, reason),
         };
 
-        let outcome =
-            ConditionSample::of(candidate, baseline, evidence.clusters.as_deref(), &selection)
-                .and_then(|sample| {
-                    self.record_with_seed_column(evidence, &selection.examples, &sample, slice)
-                });
-        let first = self.record_of_outcome(outcome, &selection, slice);
+        let sample_with = |clusters: Option<&[u32]>| {
+            ConditionSample::of(candidate, baseline, clusters, &selection)
+        };
+        let evaluate = |clusters: Option<&[u32]>, sample: Result<ConditionSample, SampleError>| {
+            let outcome = sample.and_then(|sample| {
+                self.record_with_seed_column(evidence, &selection.examples, &sample, slice)
+            });
+            let first = self.record_of_outcome(outcome, &selection, slice);
 
-        let has_siblings =
-            !evidence.candidate_siblings.is_empty() || !evidence.baseline_siblings.is_empty();
-        if !has_siblings || first.estimate.is_none() {
-            return first;
+            let has_siblings =
+                !evidence.candidate_siblings.is_empty() || !evidence.baseline_siblings.is_empty();
+            if !has_siblings || first.estimate.is_none() {
+                return first;
+            }
+            let record = self.evaluate_with_siblings(
+                evidence,
+                (examples, clusters),
+                selection.clone(),
+                &first,
+            );
+            ConditionRecord { concentration: first.concentration, ..record }
+        };
+
+        let declared = evidence.clusters.as_deref();
+        let sample = sample_with(declared);
+        let found = sample
+            .as_ref()
+            .ok()
+            .and_then(|it| Correlation::find(evidence, &selection.examples, it));
+        let plain = evaluate(declared, sample);
+        let Some((correlation, clusters)) = found else { return plain };
+
+        // A wider interval must not turn a rejection into a verdict that `inconclusive: allow` promotes.
+        let mut record = plain;
+        if matches!(record.verdict, Verdict::Pass | Verdict::Inconclusive) {
+            let clustered = evaluate(Some(&clusters), sample_with(Some(&clusters)));
+            let width =
+                |it: &ConditionRecord| it.high.zip(it.low).map_or(f64::INFINITY, |(a, b)| a - b);
+            // A check's `method` may not take clusters.
+            if clustered.estimate.is_some() && width(&clustered) >= width(&record) {
+                record = clustered;
+            }
         }
-        let record = self.evaluate_with_siblings(evidence, examples, selection, &first);
-        ConditionRecord {
-            correlation: first.correlation,
-            concentration: first.concentration,
-            ..record
-        }
+        ConditionRecord { correlation: Some(correlation), ..record }
     }
 
     /// Selects those of `examples` that are usable for these two models.
@@ -290,7 +318,7 @@ impl ConditionSpec<'_> {
 
         let mut record = ConditionRecord {
             verdict,
-            is_share,
+            is_share: check.is_percentage(candidate),
             n: sample.n() as u64,
             clusters: sample.clusters.as_ref().map(|(_, count)| *count as u64),
             candidate: finite(candidate),

@@ -128,6 +128,11 @@ pub(crate) fn magnitude(number: f64, is_share: bool) -> String {
     if is_share { format!("{:.2} pt", number * 100.0) } else { four_digits(number) }
 }
 
+/// Formats an estimate of which only two digits are known.
+pub(crate) fn roughly(number: f64) -> String {
+    trim_zeros(four_digits(format!("{number:.1e}").parse().unwrap_or(number)))
+}
+
 /// Formats a p-value.
 pub(crate) fn p_value(number: f64) -> String {
     if number < 0.0001 { "p < 0.0001".to_owned() } else { format!("p = {number:.4}") }

@@ -36,19 +36,19 @@ impl DecisionRecord {
 
 pub(super) fn measure_candidate(input: &GateInput<'_>) -> Vec<GatedMetric> {
     let gated_metric = |check: &CheckSpec| {
-        let (value, is_share) = measure(input.candidate.results.as_ref().ok()?, check)?;
+        let value = measure(input.candidate.results.as_ref().ok()?, check)?;
+        let is_share = check.is_percentage(value);
         let (check, metric) = (check.name.clone(), check.metric.clone());
         value.is_finite().then_some(GatedMetric { check, metric, value, is_share })
     };
     input.spec.checks.iter().filter_map(gated_metric).collect()
 }
 
-/// Returns the value, and whether it is a proportion.
-fn measure(results: &Results, check: &CheckSpec) -> Option<(f64, bool)> {
+fn measure(results: &Results, check: &CheckSpec) -> Option<f64> {
     let table = match results.data_for(&check.metric) {
         MetricData::Rows(table) => table,
         MetricData::Flat(_) if check.stat != Stat::Mean => return None,
-        MetricData::Flat(flat) => return Some((*flat.values.get(&check.metric)?, false)),
+        MetricData::Flat(flat) => return flat.values.get(&check.metric).copied(),
     };
 
     let scores = Scores::of(table, &check.metric, "candidate").ok()?;
@@ -56,6 +56,5 @@ fn measure(results: &Results, check: &CheckSpec) -> Option<(f64, bool)> {
     let (lower_is_better, has_negative_bound) = (check.goal == Goal::Min, false);
     let selection = select_examples(&scores, None, &examples, lower_is_better, has_negative_bound);
     let sample = ConditionSample::of(&scores, None, None, &selection.ok()?).ok()?;
-    let (value, _) = model_values(check.stat, &sample);
-    Some((value, sample.is_share(check.stat)))
+    Some(model_values(check.stat, &sample).0)
 }

@@ -5,8 +5,10 @@ use super::decide::results_of;
 use super::differences::name_list;
 use super::input::{Against, GateInput, ReleasedResults, Side};
 use super::new_labels::new_labels_question;
+use super::record::{CheckRecord, ConditionRecord};
 use super::remark::Remark;
 use super::spec::{GateSpec, OnFail};
+use super::standing::Standing;
 use super::test_changes::ExampleDifferences;
 use super::unchanged_examples::unchanged_examples;
 use super::unchanged_model::scores_alike;
@@ -18,6 +20,24 @@ pub(super) fn test_questions(input: &GateInput<'_>, released: &ReleasedResults) 
     let mut questions = changed_code_questions(input, released);
     questions.extend(new_labels_question(input, released));
     questions
+}
+
+/// Asks if a worse model passes a margin that no column of 0s and 1s can exceed. The parser sees that
+/// slip only if the metric's name shows a share.
+pub(super) fn margin_unit_question(checks: &[CheckRecord]) -> Option<Remark> {
+    let is_unlimited =
+        |it: &&ConditionRecord| it.discordant.is_some() && !it.is_share && it.bound >= 1.0;
+    let (check, margin) = checks
+        .iter()
+        .filter(|it| it.on_fail == OnFail::Reject)
+        .filter(|it| it.standing() == Some(Standing::WorseWithinMargin))
+        .find_map(|check| Some((check, check.comparisons().find(is_unlimited)?.bound)))?;
+    let text = format!(
+        "The candidate is worse in {}, whose margin of {margin} lets any model pass, because `{}` is \
+         always 0 or 1. For percentage points, write `{margin}pt`.",
+        check.name, check.metric
+    );
+    Some(Remark::warning("the margin allows any loss", text))
 }
 
 fn changed_code_questions(input: &GateInput<'_>, released: &ReleasedResults) -> Vec<Remark> {

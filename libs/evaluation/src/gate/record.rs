@@ -238,7 +238,7 @@ pub struct ConditionRecord {
     pub checklist: Option<[u64; 2]>,
     /// The condition's verdict.
     pub verdict: Verdict,
-    /// Whether the statistics are proportions: means of 0/1 values, or scores such as F1.
+    /// Whether the figures are shown as percentages: the metric is named like a proportion, such as F1.
     pub is_share: bool,
     /// The number of examples evaluated.
     pub n: u64,
@@ -290,7 +290,7 @@ pub struct ConditionRecord {
     /// Whether a `seed` column counts as one seed, because its seeds do not share their examples.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_uneven_seeds: bool,
-    /// Evidence that the examples are not independent, as the interval assumes.
+    /// Evidence that the examples are not independent. With `clusters`, the interval allows for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub correlation: Option<Correlation>,
     /// The few groups or examples that decide a metric of the whole set, if there are such.

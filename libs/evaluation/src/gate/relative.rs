@@ -12,15 +12,17 @@ use super::figures::model_values;
 use super::format;
 use super::record::ConditionKind;
 use super::sample::{ConditionSample, SampleData, SampleError};
-use super::spec::Goal;
+use super::spec::{ANCHOR_MARGINS, Goal};
 
 impl ConditionSpec<'_> {
     /// Returns the condition's margin if that is a share of the baseline's value.
     pub(super) fn relative_margin(&self) -> Option<f64> {
-        if self.kind == ConditionKind::Margin && self.check.is_relative {
-            self.check.margin
-        } else {
-            None
+        match self.kind {
+            ConditionKind::Margin if self.check.is_relative => self.check.margin,
+            ConditionKind::AnchorMargin if self.check.is_relative => {
+                Some(ANCHOR_MARGINS * self.check.margin?)
+            }
+            _ => None,
         }
     }
 
@@ -40,9 +42,13 @@ impl ConditionSpec<'_> {
             return Ok(Self { bound, ..*self });
         }
 
+        let role = match self.kind {
+            ConditionKind::AnchorMargin => "anchor",
+            _ if self.is_against_stage => "baseline",
+            _ => "champion",
+        };
         Err(SampleError::Unsuitable(format!(
-            "a relative margin needs a value above 0, but the {} has {}; write the margin in the unit of `{}`",
-            if self.is_against_stage { "baseline" } else { "champion" },
+            "a relative margin needs a value above 0, but the {role} has {}; write the margin in the unit of `{}`",
             format::value(baseline, /* is_share */ false),
             self.check.metric
         )))

@@ -4,7 +4,6 @@
 //! training seeds.
 
 use super::concentration::Concentration;
-use super::correlation::Correlation;
 use super::default_method::default_estimator;
 use super::evaluate::{ConditionSpec, Evidence, smallest_alpha};
 use super::figures::{POWER, model_values};
@@ -45,11 +44,10 @@ impl ConditionSpec<'_> {
         };
 
         let has_uneven_seeds = seeds.is_some_and(|seeds| seeds.has_uneven_column);
-        let correlation = Correlation::find(evidence, examples, sample);
         // Every class is rare in a small slice, as its interval shows.
         let concentration =
             if slice.is_none() { Concentration::find(evidence, examples, sample) } else { None };
-        Ok(ConditionRecord { has_uneven_seeds, correlation, concentration, ..record })
+        Ok(ConditionRecord { has_uneven_seeds, concentration, ..record })
     }
 
     /// Evaluates the condition over all siblings. `first` is the outcome for the first seeds alone,
@@ -57,7 +55,7 @@ impl ConditionSpec<'_> {
     pub(super) fn evaluate_with_siblings(
         &self,
         evidence: &Evidence<'_>,
-        examples: &[usize],
+        (examples, clusters): (&[usize], Option<&[u32]>),
         mut selection: Selection,
         first: &ConditionRecord,
     ) -> ConditionRecord {
@@ -75,8 +73,7 @@ impl ConditionSpec<'_> {
             }
         }
 
-        let layout =
-            ConditionSample::of(candidate, baseline, evidence.clusters.as_deref(), &selection);
+        let layout = ConditionSample::of(candidate, baseline, clusters, &selection);
         let outcome = layout.and_then(|layout| {
             let seeds = SeedSample::of_siblings(evidence, &selection.examples, &layout)?;
             Ok(self.require_first_seed(self.record_over_seeds(evidence, &seeds, slice)?, first))
@@ -176,7 +173,7 @@ impl ConditionSpec<'_> {
 
         let mut record = ConditionRecord {
             verdict,
-            is_share: estimator.is_share,
+            is_share: self.check.is_percentage(variation.candidate.mean),
             n: examples as u64,
             candidate: finite(variation.candidate.mean),
             champion: variation.baseline.and_then(|baseline| finite(baseline.mean)),

@@ -22,7 +22,7 @@ pub(super) struct SeedEstimator {
     pub(super) baseline_values: Vec<f64>,
     pub(super) variation: SeedVariation,
     /// Whether the values are proportions.
-    pub(super) is_share: bool,
+    is_share: bool,
     /// The intervals over the examples, each for one seed of each side. Empty without examples.
     pub(super) pairs: Vec<Estimator>,
 }

@@ -209,7 +209,7 @@ impl<'a> Scores<'a> {
 }
 
 /// The examples that a condition uses.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Selection {
     pub(crate) examples: Vec<usize>,
     /// The number of examples that have the metric but are not used.

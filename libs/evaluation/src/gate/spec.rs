@@ -4,7 +4,11 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
+use runyard_types::KnownMetric;
 use serde::{Deserialize, Serialize};
+
+/// How many of its own margins a check may lose against the anchor, unless the gate has an anchor margin.
+pub(super) const ANCHOR_MARGINS: f64 = 1.5;
 
 /// A stage's `gate:` block, without the stages and models that it names.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -20,13 +24,17 @@ pub struct GateSpec {
     /// The policy for an inconclusive verdict, which the caller of [`super::decide`] applies. With
     /// `Allow`, `correct` has no effect on the checks that decide.
     pub inconclusive: Inconclusive,
+    /// Whether the policy is `Block` if only margins of 0 are undecided. A record has the policy that
+    /// applies to its verdict instead.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub blocks_undecided_gain: bool,
     /// The gate's behaviour when there is no champion.
     pub if_none: IfNone,
     /// Whether stored results from a different evaluation (a different evaluation key) may be
     /// compared.
     pub stored: bool,
     /// How much worse than the anchor, a fixed older version, the candidate may be. Applies to
-    /// every check that has an absolute margin.
+    /// every check that has an absolute margin. With an anchor and `None`, each check has 1.5 of its margins.
     pub anchor_margin: Option<f64>,
     /// The number of bootstrap resamples.
     pub resamples: u32,
@@ -236,6 +244,7 @@ impl Default for GateSpec {
             alpha: 0.05,
             correct: Correction::default(),
             inconclusive: Inconclusive::default(),
+            blocks_undecided_gain: false,
             if_none: IfNone::default(),
             stored: false,
             anchor_margin: None,
@@ -275,6 +284,16 @@ impl GateSpec {
         if self.champion_evaluation == BaselineEvaluation::Stage { "baseline" } else { "champion" }
     }
 
+    /// Returns how much worse than an anchor the candidate may be in `check`, if anchors apply to it.
+    pub(super) fn anchor_margin_of(&self, check: &CheckSpec) -> Option<f64> {
+        let own = check.margin?;
+        match self.anchor_margin {
+            None => Some(ANCHOR_MARGINS * own),
+            Some(_) if check.is_relative => None,
+            shared => shared,
+        }
+    }
+
     /// Checks that the spec is valid, independently of any results.
     pub fn validate(&self) -> Result<(), SpecError> {
         if self.checks.is_empty() {
@@ -305,9 +324,11 @@ impl GateSpec {
 }
 
 impl CheckSpec {
-    /// Returns whether the check has a margin in the metric's unit, so that the anchor applies to it.
-    pub(super) fn has_absolute_margin(&self) -> bool {
-        self.margin.is_some() && !self.is_relative
+    /// Returns whether reports show a figure of this size as a percentage. The metric's name decides,
+    /// because the values of an IoU may all be 0 in one run and fractions in the next.
+    pub(super) fn is_percentage(&self, figure: f64) -> bool {
+        let is_share = KnownMetric::of(&self.metric).is_some_and(|it| it.is_share);
+        is_share && self.stat == Stat::Mean && figure.abs() <= 1.0
     }
 
     fn validate(&self) -> Result<(), SpecError> {

@@ -129,7 +129,8 @@ impl DecisionRecord {
         } else {
             "the seeds count as one, because all gave the same results"
         };
-        self.conditions().any(has_one_seed).then(|| {
+        let gains = self.checks.iter().filter(|check| check.standing() == Some(Standing::Better));
+        gains.flat_map(|check| &check.conditions).any(has_one_seed).then(|| {
             format!("With one seed, this compares two sets of weights, not two recipes; {remedy}.")
         })
     }
@@ -207,7 +208,8 @@ impl DecisionRecord {
             };
             let width = match condition.relative_margin.and(condition.champion) {
                 Some(champion) => format::relative(width / champion),
-                None => format::magnitude(width, condition.is_share),
+                None if condition.is_share => format::magnitude(width, /* is_share */ true),
+                None => format::roughly(width),
             };
             format!(
                 "This test can decide a margin of about {width} in {}: {consequence}.",

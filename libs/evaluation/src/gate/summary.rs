@@ -118,9 +118,17 @@ fn check_line(check: &CheckRecord, anchor_suffix: &str) -> String {
         "{warning}{} {verb}{}: {}{}{standing}",
         check.name,
         describe_slices(check, condition),
-        format_figures(condition, anchor_suffix),
-        format::assumption(check, condition)
+        format_figures(check, condition, anchor_suffix),
+        direction(check, condition)
     )
+}
+
+/// Says which way a difference is good, unless that is known to be upwards.
+fn direction(check: &CheckRecord, condition: &ConditionRecord) -> &'static str {
+    if check.goal == Goal::Min && !check.is_goal_assumed && condition.champion.is_some() {
+        return "; lower is better";
+    }
+    format::assumption(check, condition)
 }
 
 /// Returns the condition that best explains a check's verdict: a comparison before an absolute
@@ -163,7 +171,7 @@ fn describe_slices(check: &CheckRecord, shown: &ConditionRecord) -> String {
     }
 }
 
-fn format_figures(condition: &ConditionRecord, anchor_suffix: &str) -> String {
+fn format_figures(check: &CheckRecord, condition: &ConditionRecord, anchor_suffix: &str) -> String {
     if let Some(counts) = condition.checklist {
         return format::checklist(counts);
     }
@@ -174,10 +182,24 @@ fn format_figures(condition: &ConditionRecord, anchor_suffix: &str) -> String {
     };
 
     let interval = format::interval(condition).unwrap_or_else(|| "no interval".to_owned());
-    let against = format::baseline_role(condition);
-    let suffix = if condition.kind == ConditionKind::AnchorMargin { anchor_suffix } else { "" };
-    let against = against.map(|model| format!(" against the {model}{suffix}")).unwrap_or_default();
+    let show = |value: f64| format::value(value, condition.is_share);
     let estimate = format::estimate(estimate, condition);
+    let figures = match (format::baseline_role(condition), condition.candidate, condition.champion)
+    {
+        (Some(role), Some(candidate), Some(baseline)) => {
+            let suffix =
+                if condition.kind == ConditionKind::AnchorMargin { anchor_suffix } else { "" };
+            let [candidate, baseline] = [candidate, baseline].map(show);
+            format!("{candidate} against the {role}{suffix}'s {baseline}, {estimate} ({interval})")
+        }
+        _ => {
+            // A bound may decide a check that also compares the two models.
+            let comparison = check.comparisons().find(|it| it.slice == condition.slice);
+            let other = comparison.and_then(|it| format::baseline_role(it).zip(it.champion));
+            let other = other.map(|(role, it)| format!(" against the {role}'s {}", show(it)));
+            format!("{estimate} ({interval}){}", other.unwrap_or_default())
+        }
+    };
     let first = condition.seeds.as_ref().and_then(|seeds| seeds.first.as_ref());
     let unmet = first
         .filter(|first| !first.is_met)
@@ -185,7 +207,7 @@ fn format_figures(condition: &ConditionRecord, anchor_suffix: &str) -> String {
         .filter(|first_estimate| *first_estimate != estimate)
         .map(|first_estimate| format!("; the first seed has {first_estimate}"));
     format!(
-        "{estimate} ({interval}){against}{}, {}{}",
+        "{figures}{}, {}{}",
         format::over_seeds(condition),
         format::bound(condition),
         unmet.unwrap_or_default()

@@ -3,6 +3,7 @@
 //! A condition's *baseline* is the champion or the *anchor*, a fixed older model. The condition's
 //! `champion` field holds the value of either.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use runyard_text::escape_controls;
@@ -77,6 +78,19 @@ impl DecisionRecord {
     /// every condition.
     pub fn render_text(&self) -> String {
         self.without_repeated_conditions().text_report()
+    }
+
+    /// Returns a line for each check that names its statistical methods, for wide output.
+    pub fn method_lines(&self) -> Vec<String> {
+        let line = |check: &CheckRecord| {
+            let intervals = check.conditions.iter().filter_map(|it| it.method.as_deref());
+            let tests =
+                check.conditions.iter().filter_map(|it| Some(it.test.as_ref()?.name.as_str()));
+            let names: Vec<&str> =
+                intervals.chain(tests).collect::<BTreeSet<_>>().into_iter().collect();
+            (!names.is_empty()).then(|| format!("methods of {}: {}", check.name, names.join(", ")))
+        };
+        self.checks.iter().filter_map(line).collect()
     }
 
     fn text_report(&self) -> String {
@@ -253,7 +267,7 @@ fn seed_lines(condition: &ConditionRecord) -> Vec<String> {
     lines
 }
 
-/// Formats a condition's example counts, interval method and test.
+/// Formats a condition's example counts and the p-value of its difference.
 fn format_evidence(condition: &ConditionRecord) -> String {
     let mut parts = Vec::new();
     if condition.n > 0 {
@@ -272,11 +286,8 @@ fn format_evidence(condition: &ConditionRecord) -> String {
             "only candidate correct {only_candidate}, only {baseline} correct {only_baseline}"
         ));
     }
-    if let Some(method) = &condition.method {
-        parts.push(format!("interval {method}"));
-    }
     if let Some(test) = &condition.test {
-        parts.push(format!("{} {}", test.name, format::p_value(test.p)));
+        parts.push(format::p_value(test.p));
     }
     parts.join(", ")
 }

@@ -45,7 +45,7 @@ impl DecisionRecord {
             (None, None) => " (no champion yet)".to_owned(),
         };
         let anchor_with_checks = |part: &Self| {
-            let checks = part.spec.checks.iter().filter(|check| check.has_absolute_margin());
+            let checks = part.spec.checks.iter().filter(|it| spec.anchor_margin_of(it).is_some());
             let checks: Vec<String> = checks.map(|check| check.name.clone()).collect();
             let model = part.anchor.as_ref().map(|it| name(it, part.spec.anchor_evaluation));
             let model = model.as_deref().unwrap_or("not evaluated");

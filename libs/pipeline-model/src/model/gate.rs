@@ -24,6 +24,9 @@ pub struct Gate {
     pub correct: Correction,
     #[serde(default)]
     pub inconclusive: Inconclusive,
+    /// Whether an inconclusive verdict is blocked all the same if only margins of 0 are undecided.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub blocks_undecided_gain: bool,
     #[serde(default)]
     pub promote: Option<Promote>,
     /// The only columns that the Markdown report shows beside the worst examples.
@@ -73,8 +76,14 @@ pub struct Anchor {
     /// For an automatic anchor, the champion's alias.
     pub model: ModelRef,
     /// How much worse than the anchor the candidate may be, in every check that has an absolute margin.
-    /// Finite and at least 0.
+    /// Finite and at least 0, or [`Self::OF_EACH_CHECK`].
     pub margin: f64,
+}
+
+impl Anchor {
+    /// The `margin` with which each check, also a relative one, has 1.5 of its own margins. To a
+    /// coordinator of release 0.6.0, it is a margin that limits nothing.
+    pub const OF_EACH_CHECK: f64 = f64::MAX;
 }
 
 // The parser accepts only finite margins.
@@ -106,7 +115,7 @@ pub struct Check {
     /// The non-inferiority margin, at least 0. A margin of 0 requires superiority.
     #[serde(default)]
     pub margin: Option<f64>,
-    /// Whether `margin` is a share of the baseline model's value. The anchor then does not apply.
+    /// Whether `margin` is a share of the baseline model's value. An anchor's own margin then does not apply.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_relative: bool,
     /// A column to slice by; each slice is checked separately.

@@ -30,8 +30,7 @@ pub struct Pipeline {
     /// The warnings about the gates and their evaluations, silenced or not. The submission adds them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub verdict_warnings: Vec<StageWarning>,
-    /// The gates and checks whose margin has only an assumed direction. The submission adds them. They are
-    /// no part of a gate, so writing the same `goal` out changes no check.
+    /// The gates and checks whose margin has only an assumed direction. Only stored runs have any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub assumed_goals: Vec<(StageName, Name)>,
     /// The parameter that holds a run's date, because a schedule or a range of days sets it.

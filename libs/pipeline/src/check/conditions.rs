@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use runyard_types::{Name, SetMetric};
 
-use super::metrics::is_share;
+use super::metrics::{is_share, lacks_unit};
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
 use crate::model::{Check, Gate, IfNone, Inconclusive, OnFail, Results};
@@ -86,12 +86,12 @@ impl CheckInGate<'_> {
         } else if max.is_some_and(|max| max < 0.0) {
             self.report(cx, "max", is_certain, &range_text);
             cx.help("use a `max` above 0");
-        } else if let Some(max) = max.filter(|max| *max > 1.0) {
-            cx.warn(
-                Code::MetricUnit,
-                &self.span_of("max"),
-                format!("`max` limits nothing: {range_text}"),
-            );
+        } else if let Some(max) = *max
+            && max > 1.0
+            && lacks_unit(cx, &self.span_of("max"))
+        {
+            let message = format!("`max` limits nothing: {range_text}");
+            cx.error(Code::OutOfRange, &self.span_of("max"), message);
             cx.help(if max <= 100.0 {
                 percent_help("max", max)
             } else {
@@ -195,7 +195,7 @@ impl CheckInGate<'_> {
             let message = "`margin: 0` asks for a better model, but `inconclusive: allow` passes \
                            any model that is not clearly worse";
             cx.warn(Code::ImprovementNotRequired, &self.span_of("margin"), message);
-            cx.help("to require an improvement, set `inconclusive` to `block` or `ask`");
+            cx.help("to require an improvement, remove `inconclusive`");
         }
     }
 }

@@ -1,7 +1,4 @@
 //! Checks that each gate refers to an evaluation and promotes only the model that was evaluated.
-//!
-//! `against` names the baseline model. With `IfNone::Absolute`, a gate whose baseline does not
-//! exist yet relies on the checks that need none.
 
 use std::ops::Range;
 
@@ -9,7 +6,7 @@ use runyard_types::StageName;
 
 use super::{conditions, metrics};
 use crate::codes::Code;
-use crate::model::{Against, Check, Gate, IfNone, OnFail, Source, StageKind};
+use crate::model::{Against, Gate, Source, StageKind};
 use crate::read::{LinkKind, PipelineDraft, ReadContext, StageDraft, StagePart};
 
 pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
@@ -26,7 +23,6 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
 
         if let Some(against) = &gate.against {
             check_evaluation_comparable(cx, stage, evaluation, against);
-            check_first_model_testable(cx, stage, gate, against);
             if evaluation.server.is_none() && evaluation.stage.lacks_test_for(gate) {
                 warn_of_missing_test(cx, stage, evaluation, against);
             }
@@ -144,30 +140,6 @@ fn check_evaluation_comparable(
 /// Counts the inputs in the file, including those that failed to parse.
 fn written_input_count(stage: &StageDraft) -> usize {
     stage.spans.keys().filter(|part| matches!(part, StagePart::Input(_))).count()
-}
-
-fn check_first_model_testable(
-    cx: &mut ReadContext<'_>,
-    stage: &StageDraft,
-    gate: &Gate,
-    against: &Against,
-) {
-    let rejects_without_baseline = |check: &Check| {
-        // The anchor is a fixed second model, against which a margin can still be tested.
-        let is_anchored = check.has_absolute_margin() && against.fixed_anchor().is_some();
-        check.on_fail == OnFail::Reject
-            && (check.min.is_some() || check.max.is_some() || is_anchored)
-    };
-
-    if against.if_none == IfNone::Absolute && !gate.checks.values().any(rejects_without_baseline) {
-        let message = format!(
-            "if `{}` does not exist yet, the first model cannot be tested: no rejecting check has a `min` \
-             or `max`",
-            against.model
-        );
-        cx.warn(Code::NothingAbsolute, &stage.span_of(&StagePart::Checks), message);
-        cx.help("add a `min` or `max` to a check, or set `if-none: block`");
-    }
 }
 
 fn check_promoted_model(

@@ -1,14 +1,15 @@
 //! Compares a gate's checks with what the names of their metrics imply: direction, unit, spelling.
 //!
-//! A column of the results may have any name and unit, so nearly all findings are warnings.
+//! A column of the results may have any name and unit, so a finding is an error only if it could let a
+//! worse model pass, and the file does not say that it means it.
 
 use std::ops::Range;
 
-use runyard_types::{KnownMetric, Name, SetMetric, StageName};
+use runyard_types::{KnownMetric, Name, SetMetric};
 
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
-use crate::model::{Anchor, Check, Gate, Goal, StageKind};
+use crate::model::{Anchor, Check, Gate, Goal, OnFail};
 use crate::read::{PipelineDraft, ReadContext, StageDraft, StagePart};
 
 /// Metrics that are computed from predictions and have names long enough to recognize a typo.
@@ -35,8 +36,10 @@ pub(super) fn check(cx: &mut ReadContext<'_>, stage: &StageDraft, gate: &Gate) {
         }
     }
 
-    if let Some(anchor) = gate.against.as_ref().and_then(|against| against.anchor.as_ref()) {
-        check_anchor_unit(cx, &stage.span_of(&StagePart::AnchorMargin), anchor, gate);
+    if let Some(anchor) = gate.against.as_ref().and_then(|against| against.anchor.as_ref())
+        && let Some(span) = stage.spans.get(&StagePart::AnchorMargin)
+    {
+        check_anchor_unit(cx, span, anchor, gate);
     }
 }
 
@@ -94,23 +97,6 @@ fn spelling_correction(metric: &str) -> Option<String> {
     Some(format!("{correction}{}", excerpt(class)))
 }
 
-/// Lists the gates and checks that have a margin for which nothing says which way is better.
-pub(crate) fn assumed_goals(draft: &PipelineDraft) -> Vec<(StageName, Name)> {
-    let mut assumed = Vec::new();
-    for stage in &draft.stages {
-        let StageKind::Gate(gate) = &stage.stage.kind else { continue };
-        let checks = gate.checks.iter().filter(|(name, check)| is_goal_assumed(stage, name, check));
-        assumed.extend(checks.map(|(name, _)| (stage.stage.name.clone(), name.clone())));
-    }
-    assumed
-}
-
-fn is_goal_assumed(stage: &StageDraft, name: &Name, check: &Check) -> bool {
-    check.margin.is_some()
-        && KnownMetric::of(&check.metric).is_none()
-        && !stage.spans.contains_key(&StagePart::CheckKey(name.clone(), "goal"))
-}
-
 fn check_direction(cx: &mut ReadContext<'_>, stage: &StageDraft, name: &Name, check: &Check) {
     let goal_span = stage.spans.get(&StagePart::CheckKey(name.clone(), "goal"));
     let metric = excerpt(&check.metric);
@@ -130,11 +116,13 @@ fn check_direction(cx: &mut ReadContext<'_>, stage: &StageDraft, name: &Name, ch
             cx.warn(code, span, message);
             cx.help("remove `goal`, or rename the column if it holds something else");
         }
-        _ if is_goal_assumed(stage, name, check) => {
+        // A single bound shows the direction.
+        (None, None) if check.margin.is_some() && check.min.is_some() == check.max.is_some() => {
             let message = format!(
-                "check `{name}` has a `margin` but no `goal`, so a {assumed} `{metric}` counts as better"
+                "check `{name}` has a `margin` but no `goal`, and the name `{metric}` does not say \
+                 which way is better"
             );
-            cx.warn(code, &stage.check_key_span(name, "margin"), message);
+            cx.error(Code::MissingKey, &stage.check_key_span(name, "margin"), message);
             cx.help("add `goal: max` if higher is better, or `goal: min` if lower is better");
         }
         _ => {}
@@ -154,25 +142,35 @@ fn is_measured_time(check: &Check) -> bool {
     TIME_COSTS.iter().any(|part| letters.contains(*part))
 }
 
-/// Warns once if a gate compares times that an earlier run may have measured.
+/// Refuses a gate that compares times that an earlier run may have measured, unless `cache` is written.
 pub(super) fn check_cached_times(
     cx: &mut ReadContext<'_>,
     draft: &PipelineDraft,
     stage: &StageDraft,
     gate: &Gate,
 ) {
-    let timed = gate.checks.iter().find(|(_, it)| it.margin.is_some() && is_measured_time(it));
-    let mut stages = draft.stages.iter().map(|it| &it.stage);
-    let cached = stages.find(|it| it.cache && gate.evaluations().any(|name| *name == it.name));
+    let timed = gate.checks.iter().find(|(_, it)| {
+        it.margin.is_some() && it.on_fail == OnFail::Reject && is_measured_time(it)
+    });
+    let cached = draft.stages.iter().find(|it| {
+        let is_read = gate.evaluations().any(|name| *name == it.stage.name);
+        is_read && it.stage.cache && !it.spans.contains_key(&StagePart::Cache)
+    });
     let (Some((name, check)), Some(cached)) = (timed, cached) else { return };
 
     let message = format!(
-        "`{}` may be compared with times from another day, because `{}` lacks `cache: false`",
+        "`{}` would be compared with times from another day, because `{}` lacks `cache: false`",
         excerpt(&check.metric),
-        cached.name
+        cached.stage.name
     );
-    cx.warn(Code::CachedTiming, &stage.check_key_span(name, "margin"), message);
-    cx.help("add it, and run the evaluation on a quiet node");
+    cx.error(Code::MissingKey, &stage.check_key_span(name, "margin"), message);
+    cx.help("add it, and run the evaluation on a quiet node; `cache: true` accepts such times");
+}
+
+/// Returns whether the amount at `span` is a plain number, without `pt` or `%`.
+pub(super) fn lacks_unit(cx: &ReadContext<'_>, span: &Range<usize>) -> bool {
+    let text = cx.source.text.get(span.clone()).unwrap_or_default().trim_matches(['"', '\'']);
+    !text.ends_with("pt") && !text.ends_with('%')
 }
 
 /// Returns the `2` of a margin that is written as `2pt`.
@@ -201,15 +199,18 @@ fn check_points_fit_bounds(
     }
 }
 
-/// Warns of a margin that was probably meant in another unit.
+/// Reports a margin that was probably meant in another unit.
 fn check_margin_unit(cx: &mut ReadContext<'_>, span: &Range<usize>, margin: f64, metric: &str) {
-    if margin >= 1.0 && is_share(metric) {
+    if margin >= 1.0 && is_share(metric) && lacks_unit(cx, span) {
         let message = format!(
             "a margin of {margin} lets any model pass if `{}` lies between 0 and 1",
             excerpt(metric)
         );
-        cx.warn(Code::MetricUnit, span, message);
-        cx.help(format!("for percentage points, write `{margin}pt`"));
+        cx.error(Code::OutOfRange, span, message);
+        cx.help(format!(
+            "for percentage points, write `{margin}pt`; if the column holds percentages, write `{}pt`",
+            margin * 100.0
+        ));
     } else if points(cx, span).is_some() && has_time_word(metric) && margin > 0.0 {
         let message = format!(
             "this margin means {margin} in the unit of `{}`, not a relative change",
@@ -229,11 +230,17 @@ fn check_anchor_unit(cx: &mut ReadContext<'_>, span: &Range<usize>, anchor: &Anc
         if gate.checks.values().any(|check| check.is_relative) {
             let message = "the anchor applies to no check, because all margins are relative";
             cx.error(Code::KeyOutOfPlace, span, message);
-            cx.help("remove `anchor`, and limit the total loss with `min` or `max`");
+            cx.help("remove `anchor`: by default, each check may lose 1.5 of its margins in all");
         }
         return;
     };
 
+    let share = metrics.clone().chain([first_metric]).find(|metric| is_share(metric));
+    if anchor.margin >= 1.0
+        && let Some(share) = share
+    {
+        return check_margin_unit(cx, span, anchor.margin, share);
+    }
     let other_metric = metrics.find(|other_metric| {
         *other_metric != first_metric && !(is_share(first_metric) && is_share(other_metric))
     });
@@ -250,7 +257,7 @@ fn check_anchor_unit(cx: &mut ReadContext<'_>, span: &Range<usize>, anchor: &Anc
         excerpt(other_metric)
     );
     cx.warn(Code::MetricUnit, span, message);
-    cx.help("give one of them a margin such as `5% relative`, or only a `min` or `max`");
+    cx.help("remove `anchor`: by default, each check may lose 1.5 of its margins in all");
 }
 
 #[cfg(test)]

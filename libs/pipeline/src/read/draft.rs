@@ -110,8 +110,11 @@ pub(crate) enum StagePart {
     GateResults,
     /// A gate's `against:`, the model or the evaluation that it compares with.
     Against,
+    /// The value of a key under `against:` whose default depends on the other stages.
+    AgainstKey(&'static str),
     Promote,
-    Checks,
+    /// Present if the stage or `defaults:` has `cache`.
+    Cache,
     /// The value of a key of the named check.
     CheckKey(Name, &'static str),
     /// The `margin` of a gate's anchor, which is a fixed older model version.

@@ -88,13 +88,18 @@ pub(crate) fn read_gate(
 
     let shown_columns = fields.get("show").map(|node| read_show(cx, node));
     let is_holdout = fields.get("holdout").and_then(|node| cx.boolean(node, "`holdout`"));
+    let checks = checks.unwrap_or_default();
+    let requires_gain =
+        |check: &Check| check.margin == Some(0.0) && check.on_fail == OnFail::Reject;
+    let blocks_undecided_gain = inconclusive.is_none() && checks.values().any(requires_gain);
     Some(Gate {
         results: results?,
         against,
         against_results,
-        checks: checks.unwrap_or_default(),
+        checks,
         correct: correction.unwrap_or_default(),
-        inconclusive: inconclusive.unwrap_or_default(),
+        inconclusive: inconclusive.unwrap_or(Inconclusive::Ask),
+        blocks_undecided_gain,
         promote,
         show: shown_columns.unwrap_or_default(),
         is_holdout: is_holdout.unwrap_or_default(),
@@ -107,7 +112,6 @@ fn read_checks(
     has_baseline: bool,
     draft: &mut StageDraft,
 ) -> BTreeMap<Name, Check> {
-    draft.spans.insert(StagePart::Checks, node.span.clone());
     let mut checks = BTreeMap::new();
     for (name, entry) in cx.named_entries(node, "`checks`", Name::new) {
         if let Some(check) = read_check(cx, &name, &entry.node, has_baseline, draft) {
@@ -190,6 +194,11 @@ fn read_against_model(
     fields: MapFields<'_>,
     draft: &mut StageDraft,
 ) -> Option<Against> {
+    for key in ["if-none", "anchor"] {
+        if let Some(node) = fields.get(key) {
+            draft.spans.insert(StagePart::AgainstKey(key), node.span.clone());
+        }
+    }
     let if_none = fields.get("if-none").and_then(|node| {
         const CHOICES: &[(&str, IfNone)] =
             &[("absolute", IfNone::Absolute), ("block", IfNone::Block)];
@@ -239,8 +248,11 @@ fn read_anchor(
     baseline: Option<&ModelRef>,
     draft: &mut StageDraft,
 ) -> Option<Anchor> {
+    if matches!(&node.value, YamlValue::Text(text) if text == "none") {
+        return None;
+    }
     let Some(fields) = cx.fields(node, &ANCHOR) else {
-        cx.help("write `anchor: { margin: 3pt }`, or the model and its margin: `anchor: { model: churn@12, margin: 3pt }`");
+        cx.help("write `anchor: none`, `anchor: { margin: 3pt }`, or the model and its margin: `anchor: { model: churn@12, margin: 3pt }`");
         return None;
     };
 

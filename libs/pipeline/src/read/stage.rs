@@ -225,8 +225,11 @@ pub(crate) fn read_stage(
         exclusive::read_exclusive(cx, fields, &mut draft.stage);
         tune::read_sweep(cx, fields, &mut draft);
         seeds::read_seeds(cx, fields, &mut draft);
-        draft.stage.reruns_if_empty =
-            explicit.cache.or(inherited.cache).is_none() && draft.stage.may_cache_empty_result();
+        if explicit.cache.or(inherited.cache).is_some() {
+            draft.spans.insert(StagePart::Cache, draft.span.clone());
+        } else {
+            draft.stage.reruns_if_empty = draft.stage.may_cache_empty_result();
+        }
     }
 
     model_dir::read_model_dir(cx, fields, &mut draft);

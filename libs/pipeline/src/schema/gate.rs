@@ -11,10 +11,13 @@ schema_alternatives! {
     enum ResultsOr { Files(OneOrMany), Results(Box<Results>), }
     /// A model such as `digits@champion`, or a map.
     enum AgainstOr { Model(String), Against(Against), }
+    /// `none`, or a map.
+    enum AnchorOr { Off(NoAnchor), Anchor(Anchor), }
 }
 
 schema_keywords! {
     enum IfNone { Absolute, Block, }
+    enum NoAnchor { None, }
     enum Stored { Allow, }
     enum ReadBy { Script, }
     enum Goal { Max, Min, }
@@ -114,7 +117,7 @@ schema_maps! {
         /// (`bh`) or `none`. Default: `holm`.
         correct: Option<Correct>,
         /// What to do when the verdict is inconclusive: `block` the model, `ask` an approver, or
-        /// `allow` the model. Default: `block`.
+        /// `allow` the model. Default: `ask`, but `block` if only checks with `margin: 0` are undecided.
         inconclusive: Option<Inconclusive>,
         /// Registers the model and moves an alias to it when the gate passes. Default: no
         /// promotion.
@@ -133,15 +136,16 @@ schema_maps! {
         /// Another evaluation stage of the run, whose results are the baseline. Cannot be combined
         /// with the other keys.
         results: Option<String>,
-        /// What to do while there is no baseline: check only `min` and `max` (`absolute`), or let
-        /// no model pass (`block`). Default: `block`.
+        /// What to do while neither the baseline nor the promoted alias exists: check only `min` and `max`
+        /// (`absolute`), or let no model pass (`block`). Default: `absolute` if the gate promotes, or if
+        /// another one promotes to its baseline; otherwise `block`.
         if_none: Option<IfNone>,
         /// Set to `allow` to reuse the results with which the baseline passed its own gate, even if
         /// the evaluation has changed, but not its examples. Default: the baseline is scored on this run's test.
         stored: Option<Stored>,
         /// A second baseline, which limits the total loss over a chain of promotions.
-        /// Default: none.
-        anchor: Option<Anchor>,
+        /// Default: 1.5 margins for each check if the gate promotes to its baseline; otherwise `none`.
+        anchor: Option<AnchorOr>,
     }
     struct Anchor {
         /// The anchor model, as `NAME@VERSION`, or `NAME@ALIAS` with an alias that promotions do
@@ -158,8 +162,8 @@ schema_maps! {
         metric: String,
         /// The statistic to check: `mean`, or a percentile from `p1` to `p99`. Default: `mean`.
         stat: Option<String>,
-        /// Whether higher (`max`) or lower (`min`) values are better. Default: `min` for a known
-        /// loss, error or cost, and for an unknown metric with a `max` and no `min`; otherwise `max`.
+        /// Whether higher (`max`) or lower (`min`) values are better. Default: what the metric's name
+        /// implies, or else a single `min` or `max`. Required for a `margin` if neither does.
         goal: Option<Goal>,
         /// The lower bound for the candidate's whole confidence interval, in the metric's unit.
         /// `1%` and `1pt` mean 0.01. On 0s and 1s, `min: 1` is a checklist.

@@ -105,18 +105,6 @@ fn relative_margin_is_a_percentage_to_which_no_anchor_applies() {
 }
 
 #[test]
-fn assumed_goal_is_listed_and_writing_it_out_changes_no_gate() {
-    let source =
-        file("r.csv", "against: m@c", &["own, margin: 1", "cost, margin: 1", "own, min: 2"]);
-    let [assumed, stated] =
-        [&source, &source.replace("own", "own, goal: max")].map(|it| accepted(it));
-    let listed = assumed.assumed_goals.iter().map(|(gate, check)| format!("{gate}.{check}"));
-    assert_eq!(Vec::from_iter(listed), ["gate.c0"]);
-    assert!(stated.assumed_goals.is_empty());
-    assert!(changed_gates(&stated.pipeline, &assumed.pipeline).is_empty());
-}
-
-#[test]
 fn corrected_direction_of_a_cost_is_no_change_since_a_release() {
     let check = |text| gate(&compared(text)).checks[&name("c0")].clone();
     for (earlier, now, is_unchanged) in [

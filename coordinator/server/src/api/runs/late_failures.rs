@@ -1,10 +1,11 @@
 //! Warns at submission about stages that the cluster's state would stop only after the stages
 //! before them have run.
 //!
-//! These are never errors, because the model or the node may be added in the meantime.
+//! The model or the node may be added in the meantime, so only a baseline that looks misspelled is an error.
 
 use std::path::Path;
 
+use runyard_leader::release::check_first_model;
 use runyard_pipeline::{
     Gate, IfNone, Input, ModelAt, ModelRef, Pipeline, RegisterAs, Source, Stage, StageKind,
 };
@@ -42,6 +43,26 @@ pub(super) fn late_failure_warnings(
         warnings.extend(problems.iter().map(|problem| format!("stage {}: {problem}", stage.name)));
     }
     warnings
+}
+
+/// Refuses a gate of `pipeline` that would skip its margins although its model is not the first. `whole` also
+/// has the stages that the run leaves out.
+pub(super) fn check_baselines(
+    state: &State,
+    project: &ProjectName,
+    (pipeline, whole): (&Pipeline, &Pipeline),
+    may_promote: bool,
+) -> Result<(), String> {
+    let submission = Submission { state, project, pipeline, may_promote };
+    for stage in pipeline.user_stages() {
+        if let StageKind::Gate(gate) = &stage.kind
+            && gate.against.as_ref().is_some_and(|it| submission.is_missing(stage, &it.model))
+        {
+            check_first_model(state, project, whole, gate)
+                .map_err(|reason| format!("stage {}: {reason}", stage.name))?;
+        }
+    }
+    Ok(())
 }
 
 /// A pipeline, and the state in which it is submitted.
@@ -98,8 +119,8 @@ impl Submission<'_> {
         if self.is_missing(stage, champion) {
             return (against.if_none == IfNone::Block).then(|| {
                 format!(
-                    "{champion} does not exist, so the gate cannot pass; for a first model, add \
-                     `if-none: absolute` to `against`"
+                    "{champion} does not exist, so the gate cannot pass; for a first model, set \
+                     `if-none: absolute` under `against`"
                 )
             });
         }
@@ -204,7 +225,7 @@ mod tests {
         assert!(typos.contains("stage report: no node allows `mount:/nas2`"), "{typos}");
         assert_eq!(warnings(&env, &first, &later("m@life", "/nas"), false), "");
 
-        let blocked = warnings(&env, &first.replace(", if-none: absolute", ""), "", true);
+        let blocked = warnings(&env, &first.replace("absolute", "block"), "", true);
         assert!(blocked.starts_with("stage gate: m@live does not exist"), "{blocked}");
     }
 

@@ -35,7 +35,7 @@ use tonic::Status;
 
 use super::earlier_run::{self, EarlierRuns};
 use super::large_inputs::{check_streamed_versions, oversized_input_warnings};
-use super::late_failures::late_failure_warnings;
+use super::late_failures::{check_baselines, late_failure_warnings};
 use super::omitted_deploys::omitted_deploy_warnings;
 use super::param_usage::{ParamUsage, param_usage};
 use super::plan::predict::predict;
@@ -285,12 +285,7 @@ pub(crate) fn validate_except_secrets(
 ) -> Result<ValidatedSubmission, Status> {
     let project = names::parse_project(&request.project)?;
     let Parsed {
-        mut pipeline,
-        warnings,
-        silenced_warnings,
-        verdict_warnings: file_warnings,
-        assumed_goals,
-        ..
+        mut pipeline, warnings, silenced_warnings, verdict_warnings: file_warnings, ..
     } = parse_with_params(file_name(request), &request.pipeline, &request.params)
         .map_err(|diagnostics| invalid_file(request, &diagnostics))?;
     let mut data_trigger = data_trigger::requested_change(
@@ -337,6 +332,14 @@ pub(crate) fn validate_except_secrets(
         pipeline.stages.iter_mut().for_each(|stage| stage.tracks_mlflow = true);
     }
 
+    if !view.state.version_blocks_undecided_gains() {
+        // Such a gate asks instead, so that its file runs before `cluster finalize`.
+        for stage in &mut pipeline.stages {
+            if let StageKind::Gate(gate) = &mut stage.kind {
+                gate.blocks_undecided_gain = false;
+            }
+        }
+    }
     let full_pipeline = pipeline.clone();
     let (mut pipeline, cached_upstream) = match (shell, request.only_stages.as_slice()) {
         (Some(shell), _) => {
@@ -395,6 +398,8 @@ pub(crate) fn validate_except_secrets(
     warnings.extend(check_placement(&view.state, &project, &pipeline, request.strict)?);
     warnings.extend(oversized_input_warnings(ctx, &project, &pipeline, &pinned, &files));
     warnings.extend(stalled_labels::warning(&view.state, &project, &pipeline, &pinned));
+    check_baselines(&view.state, &project, (&pipeline, &full_pipeline), no_promote.is_none())
+        .map_err(Status::failed_precondition)?;
     warnings.extend(late_failure_warnings(&view.state, &project, &pipeline, no_promote.is_none()));
 
     let code_files = match (code_root, blobs) {
@@ -421,7 +426,6 @@ pub(crate) fn validate_except_secrets(
         let read_file = |path: &str| reader.as_ref()?(path);
         verdict_warnings::add(&mut pipeline, &full_pipeline, found, &code_files, &read_file);
     }
-    pipeline.assumed_goals = assumed_goals;
     if no_promote.is_none() && shell.is_none() {
         warnings.extend(omitted_deploy_warnings(&pipeline, &full_pipeline));
         warnings.extend(label_warnings);

@@ -21,7 +21,7 @@ fn find(table: &Table, baseline: &Table, differences: &[f64]) -> Option<Correlat
     let row = |example: usize| table.file_position(example).expect("a row").1 as usize;
     let values = Vec::from_iter((0..EXAMPLES).map(|example| differences[row(example)]));
     let (_, influence) = SampleDesign::of(EXAMPLES, None, None).mean_and_influence(&values);
-    Correlation::of(table, baseline, &examples, &influence)
+    Correlation::of(table, baseline, &examples, &influence).map(|(found, _)| found)
 }
 
 #[test]
