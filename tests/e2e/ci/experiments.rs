@@ -10,7 +10,7 @@ use super::mock_forge::{FILE, assert_contains};
 use super::shared_cluster;
 
 /// Its deploy stage is always skipped, so it needs no gateway.
-const RELEASING: &str = r#"version: 3
+const JUDGING: &str = r#"version: 3
 name: app
 triggers: { push: { branches: [main], tags: ["v*"] } }
 defaults: { resources: { cpu: 0.1 } }
@@ -33,15 +33,14 @@ stages:
     deploy: { name: app, model: m@champion, run: "sleep 60 # $PORT" }
 "#;
 
-fn judging() -> String {
-    format!("{RELEASING}experiments: judge\n")
+fn releasing() -> String {
+    format!("{JUDGING}experiments: release\n")
 }
 
 /// What the coordinator says that a run would do.
 #[derive(Debug, PartialEq)]
 enum Forecast {
     NoWarning,
-    Warned,
     OnlyJudged,
 }
 
@@ -49,11 +48,7 @@ enum Forecast {
 fn plan(cluster: &Cluster, folder: &Path, flags: &[&str]) -> Forecast {
     let plan = cluster.cli(folder, &[&["plan", "-o", "json"], flags].concat()).exits(0).json();
     let warnings = plan["warnings"].to_string();
-    match (warnings.contains("is an experiment"), warnings.contains("nothing will be")) {
-        (false, _) => Forecast::NoWarning,
-        (true, false) => Forecast::Warned,
-        (true, true) => Forecast::OnlyJudged,
-    }
+    if warnings.contains("is an experiment") { Forecast::OnlyJudged } else { Forecast::NoWarning }
 }
 
 /// Runs `weights` without committing them. Returns the ended run, and what the submission printed.
@@ -89,26 +84,34 @@ fn experiment_is_marked_and_releases_only_if_the_release_ref_or_the_user_allows_
     }
     let cluster = shared_cluster();
     let repo = GitRepo::new(&cluster, "app");
-    repo.commit("first", &[(FILE, RELEASING), ("weights", "1")]);
+    repo.commit("first", &[(FILE, &releasing()), ("weights", "1")]);
     repo.push("main");
     ended(&cluster, &repo.add(&cluster, &[]).run(), "succeeded");
 
     // The working copy's key does not count.
     let code = "uncommitted changes on branch main";
-    write_files(&repo.work, &[(FILE, &judging())]);
+    write_files(&repo.work, &[(FILE, JUDGING)]);
     let (run, stderr) = try_weights(&cluster, &repo, "2", &[]);
-    assert_contains(&stderr, &format!("warning: the run is an experiment ({code})"));
+    assert_contains(&stderr, &format!("this run can release m@champion, with {code}"));
     assert_eq!((run["experiment"].as_str(), run["no_promote"].as_str()), (Some(code), Some("")));
     assert_contains(&shown(&cluster, &["gate", "show", "app-2"]), &format!("experiment: {code}"));
     assert_contains(&shown(&cluster, &["releases", "m"]), &format!("experiment: {code}"));
 
     ended(&cluster, &repo.publish(&cluster, "main", &[("weights", "3")]).run(), "succeeded");
-    write_files(&repo.work, &[(FILE, RELEASING)]);
+    let upload =
+        format!("{JUDGING}  upload: {{ needs: gate, run: 'false' }}\nexperiments: release\n");
+    write_files(&repo.work, &[(FILE, &upload)]);
     let (run, stderr) = try_weights(&cluster, &repo, "4", &[]);
     assert_contains(&stderr, "`--release`");
-    assert_contains(run["no_promote"].as_str().expect("a reason"), "`experiments: judge`");
+    assert_contains(run["no_promote"].as_str().expect("a reason"), "is an experiment");
+    assert_contains(&stderr, "seem to publish: upload");
+    for stage in ["serve", "upload"] {
+        let refused = cluster.cli(&repo.work, &["run", "-d", "--only", stage]);
+        assert!(refused.code != Some(0) && refused.stderr.contains("`--release`"), "{refused}");
+    }
     assert_contains(&shown(&cluster, &["gate", "show", "app-4"]), code);
 
+    write_files(&repo.work, &[(FILE, JUDGING)]);
     try_weights(&cluster, &repo, "5", &["--release"]);
     let marked = |run| format!("{run}:{code}");
     assert_eq!(
@@ -116,8 +119,10 @@ fn experiment_is_marked_and_releases_only_if_the_release_ref_or_the_user_allows_
         [marked("app-5"), "app-3:".into(), marked("app-2"), "app-1:".into()]
     );
 
-    // A hotfix reaches its gate, and waits for an operator there.
-    let hotfix = cluster.cli(&repo.work, &["run", "-d", "--from", "eval", "--reuse", "app-5"]);
+    // A hotfix needs the flag too.
+    let flags = ["--from", "eval", "--reuse", "app-5"];
+    assert_eq!(plan(&cluster, &repo.work, &flags), Forecast::OnlyJudged);
+    let hotfix = cluster.cli(&repo.work, &[&["run", "-d", "--release"], &flags[..]].concat());
     let hotfix = cluster.run(hotfix.exits(0).stdout.trim()).expect("the run");
     assert_eq!(
         (hotfix["experiment"].as_str(), hotfix["no_promote"].as_str()),
@@ -135,7 +140,7 @@ fn only_the_unchanged_head_of_a_release_ref_is_no_experiment() {
     let repo = GitRepo::new(&cluster, "app");
     let forecast = |flags: &[&str]| plan(&cluster, &repo.work, flags);
     // No push starts a run, so the repository has never released.
-    let file = judging().replace("[main]", "[other]");
+    let file = JUDGING.replace("[main]", "[other]");
     let older = repo.commit("first", &[(FILE, &file), ("weights", "1")]);
     repo.push("topic");
     let head = repo.commit("second", &[]);
@@ -145,14 +150,21 @@ fn only_the_unchanged_head_of_a_release_ref_is_no_experiment() {
 
     repo.add(&cluster, &[]);
     assert_eq!(forecast(&[]), Forecast::OnlyJudged, "an unpushed commit");
-    for flags in [&["--release"][..], &["--no-promote"], &["--only", "serve"], &["--stage", "eval"]]
-    {
+    for flags in [
+        &["--release"][..],
+        &["--no-promote"],
+        &["--only", "serve", "--release"],
+        &["--stage", "eval"],
+    ] {
         assert_eq!(forecast(flags), Forecast::NoWarning, "{flags:?}");
     }
     repo.git(&["checkout", "--detach", &older]);
     assert_eq!(forecast(&[]), Forecast::OnlyJudged, "another branch's head");
     repo.git(&["checkout", "--detach", &head]);
     assert_eq!(forecast(&[]), Forecast::NoWarning, "the head, detached");
+    repo.git(&["checkout", "main"]);
+    repo.push("main");
+    assert_eq!(forecast(&[]), Forecast::NoWarning, "pushed since the last poll");
 
     let copy = cluster.folder("copy");
     let other_alias = file.replace("m@champion", "m@mine");
@@ -180,7 +192,7 @@ fn key_counts_as_the_last_released_tag_has_it() {
     let cluster = shared_cluster();
     let repo = GitRepo::new(&cluster, "app");
     let on_tags = |file: &str| file.replace("branches: [main], ", "");
-    repo.commit("first", &[(FILE, &on_tags(&judging())), ("weights", "1")]);
+    repo.commit("first", &[(FILE, &on_tags(JUDGING)), ("weights", "1")]);
     repo.push("main");
     repo.add(&cluster, &["--release", "refs/tags/v*"]);
     assert_eq!(
@@ -197,9 +209,9 @@ fn key_counts_as_the_last_released_tag_has_it() {
     release("v1");
     assert_eq!(plan(&cluster, &repo.work, &[]), Forecast::NoWarning);
 
-    repo.publish(&cluster, "main", &[(FILE, &on_tags(RELEASING))]);
+    repo.publish(&cluster, "main", &[(FILE, &on_tags(&releasing()))]);
     assert_eq!(plan(&cluster, &repo.work, &[]), Forecast::OnlyJudged);
     release("v2");
     repo.commit("third", &[]);
-    assert_eq!(plan(&cluster, &repo.work, &[]), Forecast::Warned);
+    assert_eq!(plan(&cluster, &repo.work, &[]), Forecast::NoWarning);
 }

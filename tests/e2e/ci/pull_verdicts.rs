@@ -47,17 +47,17 @@ fn base_branch_decides_whether_the_head_the_merge_or_a_conflict_is_judged() {
     let cluster = shared_cluster();
     let file =
         |on_pull| pipeline("ml", on_pull, "  test: { run: test -e from-base -a -e from-head }\n");
-    let first = file("");
+    let first = file("checkout: head");
     let files = [(FILE, first.as_str()), ("shared", "root")];
     let repository = Repository::connect(&cluster, MockKind::GitHub, "ml", &files);
-    repository.push("refs/heads/behind", &[("from-head", ""), (FILE, &file("checkout: merge"))]);
+    repository.push("refs/heads/behind", &[("from-head", ""), (FILE, &file(""))]);
     repository.push("refs/heads/conflict", &[("from-head", ""), ("shared", "head")]);
     repository.push(MAIN, &[("from-base", ""), ("shared", "base")]);
 
     let behind = repository.open(MockPullRequest::new("behind"), &[]);
     repository.wait_status(behind, "failure", "behind its base");
 
-    let base = repository.push(MAIN, &[(FILE, &file("checkout: merge"))]);
+    let base = repository.push(MAIN, &[(FILE, &file(""))]);
     assert_contains(&ask(&repository, behind, "maintainer", "/runyard run"), "Started ml-2");
     repository.wait_status(behind, "success", "ml-2");
     let run = repository.wait_run("ml-2", "succeeded");
@@ -73,7 +73,7 @@ fn base_branch_decides_whether_the_head_the_merge_or_a_conflict_is_judged() {
     repository.push(MAIN, &[(FILE, "typo")]);
     let innocent = repository.open(MockPullRequest::new("innocent"), &[("from-head", "")]);
     repository.wait_status(innocent, "failure", "invalid on main itself");
-    repository.push(MAIN, &[(FILE, &file("checkout: merge"))]);
+    repository.push(MAIN, &[(FILE, &file(""))]);
     repository.poll();
     repository.wait_status(innocent, "success", "ml-4");
 }
@@ -84,7 +84,7 @@ fn new_champion_renews_a_verdict_only_without_training() {
         return;
     }
     let cluster = shared_cluster();
-    let file = pipeline("ml", "checkout: merge", GATED);
+    let file = pipeline("ml", "", GATED);
     let files = [(FILE, file.as_str()), ("skill", "70"), ("recipe", "first")];
     let repository = Repository::connect(&cluster, MockKind::GitHub, "ml", &files);
     let promote = |skill: &str| {

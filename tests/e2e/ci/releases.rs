@@ -82,7 +82,7 @@ fn rollback_holds_through_collection_and_a_restart_until_the_fix_is_approved() {
     assert_eq!(states, ["live", "superseded", "rolled_back", "replaced"]);
 
     repo.git(&["checkout", &good_commit]);
-    let older = cluster.cli(&repo.work, &["run", "--detach"]).exits(0).stdout;
+    let older = cluster.cli(&repo.work, &["run", "--detach", "--release"]).exits(0).stdout;
     wait_for_output(&cluster, &["why", older.trim()], "which has the newer commit");
     cluster.stop();
 }
@@ -109,7 +109,11 @@ fn pin_holds_through_a_restart_until_it_is_removed() {
 
     says(&cluster, &["rollback", "shop"], "shop is pinned");
     let formatted = repo.publish(&cluster, "main", &[("layers.py", "WIDTH = 0\n")]).run();
-    wait_for_output(&cluster, &["why", &formatted], "runyard run --from eval --reuse app-1");
+    wait_for_output(
+        &cluster,
+        &["why", &formatted],
+        "runyard run --from eval --reuse app-1 --release",
+    );
     cluster.cli(cluster.root(), &["storage", "gc", "--grace", "0"]).exits(0);
     cluster.kill(COORDINATOR);
     cluster.start(COORDINATOR);

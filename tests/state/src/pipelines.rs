@@ -14,6 +14,9 @@ pub fn pipeline(text: &str) -> Pipeline {
 
     let mut pipeline = parse(&text.replacen(&format!("version: {version}"), "version: 3", 1));
     pipeline.version = version;
+    if !text.contains("experiments:") {
+        pipeline.experiments = runyard_pipeline::Experiments::Release;
+    }
     let Ok(()) = pipeline.change_definitions(|stage| {
         restore_stored_fields(stage, version);
         Ok::<_, Infallible>(())

@@ -4,6 +4,7 @@ mod age;
 mod capture;
 mod champion;
 mod cluster;
+mod deploy_questions;
 mod followed_alias;
 mod gate_override;
 mod hotfix;

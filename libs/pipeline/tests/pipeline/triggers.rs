@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use runyard_pipeline::{
-    Code, Forks, IfRunning, Missed, NotifyFormat, NotifyOn, Pipeline, SecretName, Start,
-    missing_secrets,
+    Checkout, Code, Experiments, Forks, IfRunning, Missed, NotifyFormat, NotifyOn, Pipeline,
+    PullRequestTrigger, SecretName, Start, missing_secrets,
 };
 
 use crate::common::{clean, codes, refused, rendered, with_task};
@@ -31,7 +31,8 @@ fn empty_triggers_have_the_defaults() {
         let source = file(&format!("triggers:\n  push: {empty}\n  pull_request: {empty}"));
         let triggers = clean(&source).triggers;
         assert_eq!(triggers.push, Some(Default::default()));
-        assert_eq!(triggers.pull_request, Some(Default::default()));
+        let merged = PullRequestTrigger { checkout: Checkout::Merge, ..Default::default() };
+        assert_eq!(triggers.pull_request, Some(merged));
     }
     let triggers = clean(&file("triggers: { schedule: { cron: '@daily' } }")).triggers;
     let [schedule] = triggers.schedule.as_slice() else { panic!("{triggers:?}") };
@@ -147,8 +148,6 @@ fn trigger_fields_are_typed_and_a_stage_may_still_be_named_trigger() {
 
 #[test]
 fn experiments_are_judged_and_pull_requests_merged_unless_the_file_says_otherwise() {
-    use runyard_pipeline::{Checkout, Experiments};
-
     let read = |keys: &str| {
         let pipeline = clean(&file(keys));
         (pipeline.experiments, pipeline.triggers.pull_request.expect("a trigger").checkout)

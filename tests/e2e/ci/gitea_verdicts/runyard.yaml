@@ -2,7 +2,7 @@ version: 3
 name: churn
 triggers:
   push: { branches: [main] }
-  pull_request: { checkout: merge }
+  pull_request: {}
 defaults:
   resources: { cpu: 0.1 }
 stages:

@@ -156,11 +156,33 @@ triggers: { dataset: [clicks] }
 notify: { url: CHAT, events: [run-failed] }
 stages: { train: { run: train | tee log, args: flags } }
 ";
+    let text = notification_about_stored_file(STORED, &STORED.replace(" | tee log", "")).await;
+    assert!(text.contains("version: 3") && text.contains("submit the pipeline again"), "{text}");
+}
+
+#[tokio::test]
+async fn data_trigger_whose_stored_file_lacks_a_required_key_notifies() {
+    const VALID: &str = "version: 3
+name: nightly
+triggers: { dataset: [clicks] }
+notify: { url: CHAT, events: [run-failed] }
+stages:
+  eu: { deploy: { name: eu, tier: production, model: m@champion, run: serve $PORT } }
+  us: { needs: eu, deploy: { name: us, model: m@champion, run: serve $PORT } }
+";
+    let text =
+        notification_about_stored_file(&VALID.replace("tier: production, ", ""), VALID).await;
+    assert!(text.contains("tier") && text.contains("submit the pipeline again"), "{text}");
+}
+
+/// Fires a data trigger whose file is `stored`, and returns the notification that it starts no run.
+/// `valid` is that file as the parser accepts it.
+async fn notification_about_stored_file(stored: &str, valid: &str) -> String {
     let mut env = StateFixture::new();
-    let converted = runyard_test_state::pipeline(&STORED.replace(" | tee log", ""));
+    let converted = runyard_test_state::pipeline(valid);
     let declaration = TriggerDeclaration::from_pipeline(&converted).expect("a trigger");
     let file =
-        SubmittedFile { name: "runyard.yaml".into(), text: STORED.into(), params: [].into() };
+        SubmittedFile { name: "runyard.yaml".into(), text: stored.into(), params: [].into() };
     env.submit_with("version: 3\nname: nightly\nstages: { train: { run: x } }\n", |run| {
         run.data_trigger = Some(DataTriggerChange::Declare(declaration, file));
     });
@@ -183,11 +205,10 @@ stages: { train: { run: train | tee log, args: flags } }
     let _stop = stop.drop_guard();
 
     wait_until("the notification is delivered", || !receiver.requests().is_empty()).await;
-    let text = receiver.requests()[0].json()["text"].to_string();
-    assert!(text.contains("version: 3") && text.contains("submit the pipeline again"), "{text}");
     let view = server.ctx.replicated.local_view();
     assert_eq!(
         (view.state.data_triggers.triggers.iter().count(), view.state.runs.iter().count()),
         (1, 1)
     );
+    receiver.requests()[0].json()["text"].to_string()
 }
