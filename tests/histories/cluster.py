@@ -88,6 +88,8 @@ class Cluster:
         """Waits until each run but `held_run`, and each rollout, has ended or waits for a person."""
         try:
             return self._shell.wait_for("the runs and rollouts to end", lambda: self._snapshot(held_run))
+        except NotReleased:
+            raise
         except Undecided as error:
             busy = [name for name, run in self.list_runs().items() if run["state"] not in _ENDED]
             raise Undecided("; ".join([str(error), *(f"{name}: {self._why(name)}" for name in [*busy, *self._deployments()])])) from error
