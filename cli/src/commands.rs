@@ -104,7 +104,6 @@ mod pipelines {
     pub(super) mod init;
     pub(super) mod pipeline_file;
     pub(super) mod schema;
-    pub(super) mod ungated_deploys;
     pub(super) mod validate;
 }
 

@@ -4,36 +4,13 @@ use std::time::Duration;
 
 use runyard_harness::{Cluster, wait_for, write_files};
 
-use crate::offline::{Home, code, err, out};
-
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const TIMEOUT: Duration = Duration::from_secs(60);
 const PIPELINE: &str = include_str!("../tiny.yaml");
-const UNGATED_WARNING: &str = "stage `serve` deploys tiny@champion without waiting for `gate`";
 
 #[track_caller]
 fn assert_contains(text: &str, part: &str) {
     assert!(text.contains(part), "`{part}` is missing in\n{text}");
-}
-
-#[test]
-fn deploy_stage_without_its_gate_gets_a_warning_that_fails_nothing() {
-    let home = Home::new();
-    let ungated = PIPELINE.replace("needs: gate", "needs: train");
-    let indirect =
-        PIPELINE.replace("needs: gate", "needs: pack") + "  pack: { needs: gate, run: 'true' }\n";
-    let other_alias = ungated.replace("model: tiny@champion\n", "model: tiny@stable\n");
-
-    for (text, warns) in
-        [(PIPELINE, false), (&ungated, true), (&indirect, false), (&other_alias, false)]
-    {
-        home.write("runyard.yaml", text);
-        let output = home.run(&["validate", "--strict", "-o", "json"]);
-
-        assert_eq!(code(&output), 0, "{}{}", out(&output), err(&output));
-        assert_eq!(err(&output).contains(UNGATED_WARNING), warns, "{text}{}", err(&output));
-        assert_contains(&out(&output), "\"items\": []");
-    }
 }
 
 #[test]
@@ -98,8 +75,6 @@ fn commands_say_what_waits_and_how_each_release_ended() {
     assert_contains(&call("deploy promote tiny --reason ok").exits(0).stderr, "approved tiny@2;");
     wait_for_output("deploy get tiny -o template={serving_revision}", "2");
     assert_contains(&call("rollback tiny").exits(0).stderr, "model tiny@1");
-
-    assert_contains(&submit("needs: gate", "needs: train").stderr, UNGATED_WARNING);
 }
 
 #[test]

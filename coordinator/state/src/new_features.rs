@@ -130,6 +130,9 @@ pub(crate) fn v8_feature(pipeline: &Pipeline) -> Option<&'static str> {
 
 /// Names a feature of the pipeline that a coordinator of release 0.6.0 would drop or misread.
 pub(crate) fn v9_feature(pipeline: &Pipeline) -> Option<&'static str> {
+    if !pipeline.implied_needs.is_empty() {
+        return Some("`if` in a file that leaves out the `needs` on a gate");
+    }
     let blocks =
         |it: &Stage| matches!(&it.kind, StageKind::Gate(gate) if gate.blocks_undecided_gain);
     pipeline.stages.iter().any(blocks).then_some("`margin: 0` without `inconclusive`")

@@ -649,6 +649,11 @@ impl State {
         self.version >= V9
     }
 
+    /// Returns whether a pipeline can tell its implied needs from the written ones.
+    pub fn version_has_implied_needs(&self) -> bool {
+        self.version >= V9
+    }
+
     /// Returns whether a reference task can follow the rules of another pipeline file version.
     pub fn version_mixes_pipeline_versions(&self) -> bool {
         self.version >= V9

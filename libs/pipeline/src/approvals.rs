@@ -7,9 +7,24 @@ use runyard_types::StageName;
 use crate::model::{ApproverRole, Pipeline, Stage, StageKind};
 
 /// Removes the stages outside `retained`, and the dependencies on them. A stage that loses a
-/// dependency takes over the approval that it would have waited for through that dependency.
+/// dependency takes over the approval and the gates that it would have waited for through that dependency.
 pub fn retain_stages(pipeline: &mut Pipeline, retained: &BTreeSet<StageName>) {
     let required_roles = required_approvals(pipeline);
+    let is_gate = |stage: &&Stage| matches!(stage.kind, StageKind::Gate(_));
+    let gates = pipeline.stages.iter().filter(is_gate).map(|stage| stage.name.clone());
+    // Each retained gate passes on itself, and each removed stage the retained gates that it needs.
+    let mut passed_on: BTreeMap<StageName, BTreeSet<StageName>> =
+        gates.map(|name| (name.clone(), BTreeSet::from([name]))).collect();
+    for stage in &mut pipeline.stages {
+        let gates = stage.needs.iter().filter_map(|need| passed_on.get(need)).flatten();
+        let mut needs: BTreeSet<_> = gates.cloned().collect();
+        if retained.contains(&stage.name) {
+            needs.extend(stage.needs.iter().cloned());
+            stage.needs = needs.into_iter().collect();
+        } else {
+            passed_on.insert(stage.name.clone(), needs);
+        }
+    }
     pipeline.stages.retain(|stage| retained.contains(&stage.name));
 
     for stage in &mut pipeline.stages {

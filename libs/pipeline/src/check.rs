@@ -9,6 +9,7 @@ mod conditions;
 mod deployments;
 mod drift;
 mod expressions;
+mod gate_needs;
 mod gates;
 mod graph;
 mod holdouts;
@@ -57,6 +58,11 @@ pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Optio
     streamed_inputs::check(cx, &draft);
     overlap::resolve(cx, &mut draft);
     servers::resolve(cx, &mut draft);
+    let mut implied_needs = gate_needs::resolve(cx, &mut draft);
+    // Only a condition makes them differ from written needs.
+    if draft.stages.iter().all(|it| it.stage.condition.is_none()) {
+        implied_needs.clear();
+    }
 
     let order = graph::dependency_order(cx, &draft)?;
     deployments::check(cx, &draft, &order);
@@ -81,6 +87,7 @@ pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Optio
         concurrency,
         notify: draft.notify,
         ignored_warnings: cx.ignored_warnings.clone(),
+        implied_needs,
         verdict_warnings: Vec::new(),
         assumed_goals: Vec::new(),
         experiments: draft.experiments,

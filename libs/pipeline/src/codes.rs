@@ -34,8 +34,8 @@ macro_rules! codes {
 
 /// The codes of warnings that are never reported. `ignore-warnings:` still accepts them.
 pub(crate) const RETIRED_WARNINGS: &[&str] = &[
-    "RY0504", "RY0505", "RY0523", "RY0531", "RY0601", "RY0602", "RY0603", "RY0604", "RY0605",
-    "RY0606", "RY0607",
+    "RY0504", "RY0505", "RY0516", "RY0517", "RY0523", "RY0531", "RY0601", "RY0602", "RY0603",
+    "RY0604", "RY0605", "RY0606", "RY0607",
 ];
 
 codes! {
@@ -176,9 +176,8 @@ codes! {
          because its code could then forge notifications. They do not need to be listed under the \
          top-level `secrets:`.";
     GateCannotPass = "RY0213", "gate can never pass",
-        "No results could pass this gate, so it is rejected before any training. At least one check must \
-         decide, which a check with `on-fail: warn` does not. A share such as `correct` lies between 0 and \
-         1: write `min: 90%` or `min: 0.9`, not `min: 90`.\n\nA `method` must fit every condition of its \
+        "No results could pass this gate, so it is rejected before any training. A share such as `correct` \
+         lies between 0 and 1: write `min: 90%` or `min: 0.9`, not `min: 90`.\n\nA `method` must fit every condition of its \
          check. `wilson` and `clopper-pearson` test only `min` and `max`, and `newcombe` and `agresti-min` \
          only a `margin`. A quantile takes `order-statistics`, or `percentile` for a `margin` alone. Without \
          `method`, each condition gets one that fits.";
@@ -206,8 +205,8 @@ codes! {
          `model://` input. The baseline stage of `against: { results }` replaces the same alias.";
     BadHoldout = "RY0219", "invalid holdout",
         "A gate with `holdout: true` is a second test that only releases take. It needs an evaluation of \
-         its own, and the gate that promotes the model must name it under `needs`. It has no `promote`, \
-         and no `show` or `by`, because its reports show no examples or slices.";
+         its own. It has no `promote`, and no `show` or `by`, because its reports show no examples or \
+         slices.";
     ExpressionSyntax = "RY0301", "invalid expression",
         "Expressions are a small subset of CEL, such as `params.lr < 0.1 && git.branch == \"main\"` or \
          `train.metrics[\"val/acc\"] >= 0.9`. They also support `size`, `startsWith`, `endsWith`, \
@@ -304,15 +303,6 @@ codes! {
          is not the model that was released.\n\nName the test data and the scoring code in the evaluation, \
          as in `test: { inputs: [data], files: [score.py] }`. The champion then gets only these from the \
          new run, and everything else from its release.";
-    TestInputFromStage = "RY0516", "test input comes from a stage",
-        "Earlier stages never run again for the champion, so it gets this input as the candidate's run made \
-         it. If that stage scales, encodes or tokenizes the examples for the candidate, the champion is \
-         scored on features that it was not trained on. Pass raw examples, and compute the features in the \
-         evaluation. If the stage only fetches or splits data, add `ignore-warnings: [RY0516]` at the top \
-         level of the pipeline file.";
-    GateNotNeeded = "RY0517", "no stage needs the gate",
-        "A gate stops only the stages that need it. This one can fail the run, but the model is promoted \
-         and deployed all the same. Add it to the `needs` of the gate that promotes.";
     UnlistedTestHelper = "RY0518", "test file imports an unlisted file",
         "The champion gets only `test.files` from the candidate's run, and other files from its own release. \
          If an imported file helps to score, a change to it gives the two models different tests. A gate \
@@ -406,7 +396,7 @@ impl Code {
     /// Returns whether a warning with this code fails `validate --strict`. The set never grows, so that an
     /// upgrade rejects no file that passed before.
     pub fn fails_strict(self) -> bool {
-        self <= Self::GateNotNeeded
+        self < Self::UnlistedTestHelper
             && !matches!(self, Self::ParamsNotComparable | Self::LiteralPlus)
     }
 }
@@ -474,7 +464,7 @@ mod tests {
     fn only_the_warnings_of_release_0_4_fail_strict_validation() {
         assert_eq!(
             codes().iter().filter(|code| code.can_warn() && code.fails_strict()).count(),
-            20
+            18
         );
     }
 

@@ -26,6 +26,7 @@ mod hang;
 mod idle;
 mod ignored_warnings;
 mod image;
+mod implied_keys;
 mod matrix;
 mod model_dir;
 mod notify;

@@ -230,7 +230,7 @@ schema_maps! {
         concurrency: Option<Concurrency>,
         /// Webhooks that report failed runs, gates, promotions, rollbacks, alarms and approvals.
         notify: Option<Webhooks>,
-        /// The codes of warnings to silence, such as `RY0516`. A pull request's run has the list of
+        /// The codes of warnings to silence, such as `RY0503`. A pull request's run has the list of
         /// its base branch.
         ignore_warnings: Option<OneOrMany>,
         /// Default settings for all stages. A stage's own value replaces the default, except that
@@ -321,7 +321,8 @@ schema_maps! {
     }
     /// A task, an evaluation (`results`, `evaluates`), a gate (`gate`) or a deployment (`deploy`).
     struct Stage {
-        /// Stages that must finish first. Inputs add their own dependencies automatically.
+        /// Stages that must finish first. Inputs add their own, and a stage that promotes or
+        /// deploys a model also waits for each gate that judges it.
         needs: Option<OneOrMany>,
         /// The condition for running the stage, such as `git.branch == "main"`. Default:
         /// `success()`.
@@ -330,7 +331,8 @@ schema_maps! {
         /// approval.
         approval: Option<Role>,
         /// The command or script. Required, except in gate and deploy stages. It runs
-        /// with `bash -eo pipefail`, unless `shell` or a `#!` line names another interpreter.
+        /// with `bash -eo pipefail`, unless `shell` or a `#!` line names another interpreter. Default with
+        /// `examples`: `python3 "$RUNYARD_EXAMPLES" runyard_eval.py`.
         run: Option<String>,
         /// The interpreter of the command, with optional arguments, such as `python` or `zsh -e`.
         /// `bash` alone means `bash -eo pipefail`, and `sh` alone means `sh -e`. Cannot be

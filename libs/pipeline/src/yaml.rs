@@ -33,6 +33,26 @@ pub(crate) struct YamlNode {
     pub(crate) value: YamlValue,
 }
 
+impl YamlNode {
+    /// Returns the entries of a map, and none for any other value.
+    pub(crate) fn entries(&self) -> &[MapEntry] {
+        if let YamlValue::Map(entries) = &self.value { entries } else { &[] }
+    }
+
+    pub(crate) fn get(&self, key: &str) -> Option<&Self> {
+        self.entries().iter().find(|entry| entry.key == key).map(|entry| &entry.node)
+    }
+
+    pub(crate) fn get_mut(&mut self, key: &str) -> Option<&mut Self> {
+        let YamlValue::Map(entries) = &mut self.value else { return None };
+        entries.iter_mut().find(|entry| entry.key == key).map(|entry| &mut entry.node)
+    }
+
+    pub(crate) fn text(&self) -> Option<&str> {
+        if let YamlValue::Text(text) = &self.value { Some(text) } else { None }
+    }
+}
+
 /// The content of a YAML node.
 #[derive(Debug, Clone)]
 pub(crate) enum YamlValue {

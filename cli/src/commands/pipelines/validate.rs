@@ -11,7 +11,6 @@ use runyard_output::{OutputFormat, count, escape_controls};
 use runyard_pipeline::{Diagnostic, Severity, untrusted_label_warnings};
 
 use super::pipeline_file::{self, DiagnosticFormat};
-use super::ungated_deploys::ungated_deploy_warnings;
 use crate::commands::runs::run::snapshot_warnings;
 
 /// Arguments of `runyard validate`.
@@ -50,7 +49,6 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     // These go to stderr in every format: the files next to the pipeline differ between checkouts,
     // and a file that earlier releases found clean must keep its empty `items`.
     let mut advisories = snapshot_warnings(&file, no_stage_filter);
-    advisories.extend(ungated_deploy_warnings(&file.pipeline, no_stage_filter));
     advisories.extend(untrusted_label_warnings(&file.pipeline, &BTreeSet::new()));
     advisories.extend(advisory_findings.iter().map(|Diagnostic { message, code, .. }| {
         format!("{message}; see `runyard explain {code}`")

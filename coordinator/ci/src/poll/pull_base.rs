@@ -129,11 +129,11 @@ mod tests {
     #[test]
     fn pull_request_silences_the_warnings_that_its_base_does() {
         let [judged, base] =
-            &["RY0507", "RY0516"].map(|code| file(&format!("ignore-warnings: {code}\n"), 0.5));
+            &["RY0507", "RY0503"].map(|code| file(&format!("ignore-warnings: {code}\n"), 0.5));
         let versions = FileVersions { judged, base, merge_base: None };
         let file = versions.with_ignored_warnings_of_base(judged.valid("").expect("a valid file"));
         let ignored = &file.parsed.pipeline.ignored_warnings;
-        assert!(ignored.contains("RY0516") && !ignored.contains("RY0507"));
+        assert!(ignored.contains("RY0503") && !ignored.contains("RY0507"));
     }
 
     #[test]

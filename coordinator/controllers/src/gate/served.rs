@@ -113,7 +113,6 @@ pub(super) fn prepare(
             continue;
         }
         if release.role == ServedRole::AssumedStaging {
-            notes.remarks.push(missing_tier_remark(run, &release));
             continue;
         }
 
@@ -238,16 +237,4 @@ fn describe_places(release: &ServedRelease) -> String {
     let names = Vec::from_iter(release.deployments.iter().map(ToString::to_string));
     let verb = if names.len() == 1 { "serves" } else { "serve" };
     format!("{} {verb} {}", names.join(" and "), release.model)
-}
-
-fn missing_tier_remark(run: &Run, release: &ServedRelease) -> Remark {
-    let text = format!(
-        "{}, with which this model was not compared, because a deploy stage before another one counts as \
-         staging. Give that stage `tier: production` or `tier: staging` under `deploy:`.",
-        describe_places(release)
-    );
-    match run.policy.no_promote {
-        None => Remark::warning("a deployment is taken for staging", text),
-        Some(_) => Remark::note(text),
-    }
 }

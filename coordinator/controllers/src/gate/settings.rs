@@ -12,6 +12,12 @@ pub(super) fn gate_spec(
     gate: &pipeline::Gate,
     is_goal_assumed: impl Fn(&Name) -> bool,
 ) -> Result<GateSpec, String> {
+    // The parser refuses this, but a run that release 0.1.0 stored can have it.
+    if gate.promote.is_some() && gate.checks.values().all(|it| it.on_fail == pipeline::OnFail::Warn)
+    {
+        return Err("no check can reject the model; remove `on-fail: warn` from one".to_owned());
+    }
+
     // What the candidate is compared with: the champion and, as the anchor, a fixed older version.
     // `if_none` applies if there is no champion; `stored` allows results of another evaluation.
     let against = gate.against.as_ref();

@@ -60,7 +60,8 @@ impl StageOutlooks {
                 }
                 Some(_) => {
                     has_unfinished_need = true;
-                    has_unsuccessful_need |= self.0.get(need) == Some(&StageOutlook::Skipped);
+                    has_unsuccessful_need |= self.0.get(need) == Some(&StageOutlook::Skipped)
+                        && !run.is_implied_need(stage, need);
                     has_undecided_need |= self.0.get(need) == Some(&StageOutlook::Undecided);
                 }
                 None => {}

@@ -26,13 +26,28 @@ impl Run {
     }
 
     /// Returns the stages that must succeed for `stage` to run. Those are not the built-in stages that
-    /// prepare its inputs, nor the holdouts of a gate if the run skips them.
+    /// prepare its inputs, nor the holdouts of a gate if the run skips them, nor an implied gate that
+    /// was skipped although nothing before it failed.
     pub fn deciding_needs<'a>(&'a self, stage: &'a Stage) -> impl Iterator<Item = &'a StageName> {
         let is_waived = move |need: &StageName| {
             self.policy.no_promote.is_some()
                 && self.pipeline.holdouts_of(stage).any(|(holdout, _)| holdout.name == *need)
+                || self.is_implied_need(stage, need) && self.is_skipped_without_failure(need)
         };
         stage.needs.iter().filter(move |need| !Preparation::is_stage_name(need) && !is_waived(need))
+    }
+
+    /// Returns whether `stage` needs `gate` only because that judges its model.
+    pub fn is_implied_need(&self, stage: &Stage, gate: &StageName) -> bool {
+        self.pipeline.implied_needs.contains(&(stage.name.clone(), gate.clone()))
+    }
+
+    fn is_skipped_without_failure(&self, name: &StageName) -> bool {
+        let Some(stage) = self.pipeline.stage(name.as_str()) else { return false };
+        let has_not_failed =
+            |it: &&Stage| matches!(self.stage_state(it), TaskState::Succeeded | TaskState::Skipped);
+        self.stage_state(stage) == TaskState::Skipped
+            && self.upstream(stage).iter().all(has_not_failed)
     }
 
     /// Returns the stages that `stage` needs, directly or not, later ones first.

@@ -56,7 +56,7 @@ assert_fields! { // Before you list a field, detect its use in `new_features.rs`
     pipeline::Param { kind default min max choices help }
     pipeline::PinnedCapture { labels key version_time_ms }
     pipeline::Pipeline { version name params stages triggers concurrency notify ignored_warnings
-        verdict_warnings assumed_goals date_param experiments }
+        verdict_warnings assumed_goals date_param experiments implied_needs }
     pipeline::Preparation { step input overlap reuses_result recorded capture }
     pipeline::Promote { stage output model alias }
     pipeline::Publish { timeout lease }

@@ -264,12 +264,13 @@ fn unbounded_first_model(
 pub(super) fn overall_verdict(checks: &[CheckRecord]) -> (Verdict, Vec<String>) {
     let deciding_checks = || checks.iter().filter(|check| check.on_fail == OnFail::Reject);
     let verdicts: Vec<Verdict> = deciding_checks().filter_map(|check| check.verdict).collect();
-    if verdicts.is_empty() {
-        let reason = "no check can decide the verdict: all checks are warn-only";
+    let only_advises = !checks.is_empty() && deciding_checks().next().is_none();
+    if verdicts.is_empty() && !only_advises {
+        let reason = "no check can decide the verdict";
         return (Verdict::CannotTest, vec![reason.to_owned()]);
     }
 
-    let verdict = Verdict::all(verdicts);
+    let verdict = if only_advises { Verdict::Pass } else { Verdict::all(verdicts) };
     let mut reasons = Vec::new();
     for severity in [Verdict::Fail, Verdict::CannotTest, Verdict::Inconclusive] {
         for check in deciding_checks() {
@@ -279,6 +280,7 @@ pub(super) fn overall_verdict(checks: &[CheckRecord]) -> (Verdict, Vec<String>) 
     if verdict == Verdict::Pass {
         let count = deciding_checks().map(|check| check.conditions.len()).sum::<usize>();
         reasons.push(match count {
+            0 => "the gate only advises".to_owned(),
             1 => "the condition holds".to_owned(),
             _ => format!("all {count} conditions hold"),
         });

@@ -27,6 +27,10 @@ pub struct Pipeline {
     /// A pull request's run has the list of its base branch.
     #[serde(default, skip_serializing_if = "IgnoredWarnings::is_empty")]
     pub ignored_warnings: IgnoredWarnings,
+    /// The needs that the file does not write, each as a stage and a gate that judges its model. A
+    /// condition that skips such a gate does not skip the stage. Empty if no stage has a condition.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub implied_needs: BTreeSet<(StageName, StageName)>,
     /// The warnings about the gates and their evaluations, silenced or not. The submission adds them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub verdict_warnings: Vec<StageWarning>,

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub struct IgnoredWarnings(pub BTreeSet<String>);
 
 impl IgnoredWarnings {
-    /// Returns whether warnings with `code`, such as `RY0516`, are silenced.
+    /// Returns whether warnings with `code`, such as `RY0503`, are silenced.
     pub fn contains(&self, code: &str) -> bool {
         self.0.contains(code)
     }
@@ -28,7 +28,7 @@ impl IgnoredWarnings {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StageWarning {
     pub stage: StageName,
-    /// The diagnostic's code, such as `RY0516`.
+    /// The diagnostic's code, such as `RY0503`.
     pub code: String,
     /// The problem and its remedy, without a full stop.
     pub message: String,

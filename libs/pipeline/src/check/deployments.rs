@@ -1,7 +1,8 @@
-//! Checks that deployments have distinct host names, and the variables that hold their URLs.
+//! Checks that deployments have distinct host names and known tiers, and the variables that hold their URLs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::graph::StageGraph;
 use super::variables::{CommandOfStage, mentioned_variables};
 use crate::codes::Code;
 use crate::env::deployment_variable;
@@ -25,6 +26,7 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft, order: &[us
     });
     let mut served: Vec<_> = served.collect();
     reject_shared_hosts(cx, &served);
+    require_tiers(cx, draft);
 
     served.sort_by(|a, b| a.variable.cmp(&b.variable));
     // For each stage, which elements of `served` are the stage itself or upstream of it.
@@ -47,6 +49,27 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft, order: &[us
             warn_unset_variables(cx, stage, command, &upstream, &served);
         }
         upstream_masks.insert(stage.stage.name.as_str(), mask);
+    }
+}
+
+/// Requires `tier:` of a deploy stage before another one of the same model. It may be staging, or the
+/// first region.
+fn require_tiers(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
+    let graph = StageGraph::new(draft);
+    for (index, stage) in draft.stages.iter().enumerate() {
+        let Some(deploy) = stage.stage.deploy().filter(|it| it.tier.is_none()) else { continue };
+        let mut later = graph.downstream(index).into_iter().map(|it| &draft.stages[it].stage);
+        if let Some(next) = later.find(|it| it.deploy().is_some_and(|it| it.model == deploy.model))
+        {
+            let message = format!(
+                "stage `{}` is missing `tier`, because `{}` deploys {} after it",
+                stage.stage.name, next.name, deploy.model
+            );
+            cx.error(Code::MissingKey, &stage.span_of(&StagePart::Deployment), message);
+            cx.help(
+                "add `tier: production` under `deploy` if it serves users, or else `tier: staging`",
+            );
+        }
     }
 }
 

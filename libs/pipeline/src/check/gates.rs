@@ -53,8 +53,7 @@ fn find_evaluation<'d>(
     None
 }
 
-/// Checks that `against: { results }` names an evaluation other than the gate's own, and that its
-/// verdict can stop a promotion.
+/// Checks that `against: { results }` names an evaluation other than the gate's own.
 fn check_baseline_stage(
     cx: &mut ReadContext<'_>,
     draft: &PipelineDraft,
@@ -68,16 +67,6 @@ fn check_baseline_stage(
         cx.help("name another evaluation, which scores the baseline on the same examples");
     } else {
         find_evaluation(cx, draft, baseline, &span);
-    }
-
-    let name = &stage.stage.name;
-    let is_needed = draft.stages.iter().flat_map(|it| &it.links).any(|link| link.to == *name);
-    let promoting = draft.stages.iter().map(|it| &it.stage).find(|other| matches!(&other.kind, StageKind::Gate(other) if other.promote.is_some() && other.results == gate.results));
-    if let Some(promoting) = promoting.filter(|_| gate.promote.is_none() && !is_needed) {
-        let message =
-            format!("`{}` promotes the model even if `{name}` rejects it", promoting.name);
-        cx.warn(Code::GateNotNeeded, &stage.span, message);
-        cx.help(format!("add `needs: {name}` to `{}`", promoting.name));
     }
 }
 

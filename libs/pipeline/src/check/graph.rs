@@ -4,9 +4,79 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
+use runyard_types::StageName;
+
 use crate::codes::Code;
+use crate::expr::Expr;
 use crate::model::Stage;
 use crate::read::{PipelineDraft, ReadContext, StageDraft};
+
+/// The dependencies between the stages of a draft, by their indices. It may have cycles.
+pub(super) struct StageGraph {
+    pub(super) indices: BTreeMap<StageName, usize>,
+    pub(super) needs: Vec<Vec<usize>>,
+    dependants: Vec<Vec<usize>>,
+    /// Whether each stage can run after a need has failed, as with `if: always()`.
+    asks_status: Vec<bool>,
+}
+
+impl StageGraph {
+    pub(super) fn new(draft: &PipelineDraft) -> Self {
+        let stages = || draft.stages.iter().map(|it| &it.stage);
+        let asks_status = |text: &str| Expr::parse(text).is_ok_and(|it| it.asks_status());
+        let mut graph = Self {
+            indices: stages().map(|stage| stage.name.clone()).zip(0..).collect(),
+            needs: vec![Vec::new(); draft.stages.len()],
+            dependants: vec![Vec::new(); draft.stages.len()],
+            asks_status: stages()
+                .map(|it| it.condition.as_deref().is_some_and(asks_status))
+                .collect(),
+        };
+        for (index, stage) in draft.stages.iter().enumerate() {
+            let needs = stage.links.iter().filter_map(|link| graph.indices.get(&link.to).copied());
+            let needs: BTreeSet<usize> = needs.collect();
+            needs.into_iter().for_each(|need| graph.add_need(index, need));
+        }
+        graph
+    }
+
+    pub(super) fn add_need(&mut self, stage: usize, need: usize) {
+        self.needs[stage].push(need);
+        self.dependants[need].push(stage);
+    }
+
+    /// Returns the stages that `stage` needs, directly or not.
+    pub(super) fn upstream(&self, stage: usize) -> BTreeSet<usize> {
+        let mut found = BTreeSet::new();
+        add_reachable(&self.needs, stage, &mut found, |_| true);
+        found
+    }
+
+    /// Returns the stages that need `stage`, directly or not.
+    pub(super) fn downstream(&self, stage: usize) -> BTreeSet<usize> {
+        let mut found = BTreeSet::new();
+        add_reachable(&self.dependants, stage, &mut found, |_| true);
+        found
+    }
+
+    /// Adds the stages whose failure reaches `stage` to `found`.
+    pub(super) fn add_stoppers(&self, stage: usize, found: &mut BTreeSet<usize>) {
+        add_reachable(&self.needs, stage, found, |need| !self.asks_status[need]);
+    }
+}
+
+/// Adds the stages that `edges` lead to from `start`, and goes on from each new one that `continues`.
+fn add_reachable(
+    edges: &[Vec<usize>],
+    start: usize,
+    found: &mut BTreeSet<usize>,
+    continues: impl Fn(usize) -> bool,
+) {
+    let mut pending = vec![start];
+    while let Some(index) = pending.pop() {
+        pending.extend(edges[index].iter().filter(|it| found.insert(**it) && continues(**it)));
+    }
+}
 
 /// Converts a draft into a stage whose `needs` lists all its explicit and implicit dependencies.
 pub(super) fn into_stage(draft: StageDraft) -> Stage {
@@ -20,19 +90,7 @@ pub(super) fn dependency_order(
     cx: &mut ReadContext<'_>,
     draft: &PipelineDraft,
 ) -> Option<Vec<usize>> {
-    let index_by_name: BTreeMap<_, _> =
-        draft.stages.iter().enumerate().map(|(i, stage)| (stage.stage.name.as_str(), i)).collect();
-    let needs: Vec<Vec<usize>> = draft
-        .stages
-        .iter()
-        .map(|stage| {
-            let targets =
-                stage.links.iter().filter_map(|link| index_by_name.get(link.to.as_str()).copied());
-            targets.collect::<BTreeSet<_>>().into_iter().collect()
-        })
-        .collect();
-
-    match topological_sort(&needs) {
+    match topological_sort(&StageGraph::new(draft).needs) {
         Ok(order) => Some(order),
         Err(cycle) => {
             report_cycle(cx, draft, &cycle);

@@ -1,4 +1,4 @@
-//! Checks that a holdout gate reveals no examples, has a test of its own, and can stop the promotion.
+//! Checks that a holdout gate reveals no examples, and has a test of its own.
 
 use crate::codes::Code;
 use crate::model::{Gate, StageKind};
@@ -21,7 +21,7 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
             if let StageKind::Gate(gate) = &other.stage.kind
                 && !gate.is_holdout
             {
-                check_other_gate(cx, draft, (stage, holdout), (other, gate));
+                check_other_gate(cx, (stage, holdout), (other, gate));
             }
         }
     }
@@ -29,27 +29,15 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
 
 fn check_other_gate(
     cx: &mut ReadContext<'_>,
-    draft: &PipelineDraft,
     (stage, holdout): (&StageDraft, &Gate),
     (other, gate): (&StageDraft, &Gate),
 ) {
-    let (name, other_name) = (&stage.stage.name, &other.stage.name);
+    let other_name = &other.stage.name;
     if let Some(shared) = holdout.evaluations().find(|it| gate.evaluations().any(|own| own == *it))
     {
         let message =
             format!("`{other_name}` also reads `{shared}`, which only releases would run");
         cx.error(Code::BadHoldout, &stage.span_of(&StagePart::GateResults), message);
         cx.help("give the holdout an evaluation of its own, on other examples");
-    }
-
-    let Some(promote) = &gate.promote else { return };
-    let evaluations = draft.stages.iter().filter(|it| it.stage.name == holdout.results);
-    let mut inputs = evaluations.flat_map(|it| it.stage.inputs.values());
-    let is_same_model = inputs.any(|input| input.source.stage() == Some(&promote.stage))
-        || holdout.against.as_ref().is_some_and(|it| it.model.name == promote.model);
-    if is_same_model && other.links.iter().all(|link| link.to != *name) {
-        let message = format!("`{other_name}` promotes the model even if `{name}` rejects it");
-        cx.error(Code::BadHoldout, &other.span, message);
-        cx.help(format!("add `needs: {name}` to `{other_name}`"));
     }
 }

@@ -31,17 +31,6 @@ fn check_input(cx: &mut ReadContext<'_>, draft: &StageDraft, name: &Name) {
         let message = format!("`{name}` is the evaluated model, so it cannot be part of the test");
         cx.error(Code::BadTest, &span, message);
         cx.help("remove it from `test.inputs`");
-    } else if let Some(producer) = stage.inputs.get(name).and_then(|input| input.source.stage()) {
-        let message = format!(
-            "the test input `{name}` must hold raw examples, because `{producer}` does not run again \
-             for the champion"
-        );
-        cx.warn(Code::TestInputFromStage, &span, message);
-        cx.help(format!(
-            "compute the model's features in `{}`; if `{producer}` only fetches or splits data, add \
-             `ignore-warnings: [RY0516]` to the pipeline",
-            stage.name
-        ));
     }
 }
 

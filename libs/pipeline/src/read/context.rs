@@ -70,6 +70,20 @@ impl<'n> MapFields<'n> {
         self.entries.iter().find(|entry| entry.key == key)
     }
 
+    /// Like [`Self::require`], for a key that a file can imply. `help` says why this one does not.
+    pub(crate) fn require_implied(
+        &self,
+        cx: &mut ReadContext<'_>,
+        key: &str,
+        help: &str,
+    ) -> Option<&'n YamlNode> {
+        let value = self.require(cx, key);
+        if value.is_none() {
+            cx.help(help);
+        }
+        value
+    }
+
     /// Returns the value of `key`, reporting an error if it is missing.
     pub(crate) fn require(&self, cx: &mut ReadContext<'_>, key: &str) -> Option<&'n YamlNode> {
         let value = self.get(key);

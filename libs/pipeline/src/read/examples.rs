@@ -14,6 +14,8 @@ use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
 const EXAMPLES: MapShape = MapShape::new("`examples`", schema::gate::Examples::KEYS);
+/// The command of a stage that has `examples:` and no `run:`.
+pub(super) const DEFAULT_COMMAND: &str = r#"python3 "$RUNYARD_EXAMPLES" runyard_eval.py"#;
 /// Maximum number of examples in flight. Each takes a thread.
 const IN_FLIGHT_MAX: u32 = 1_024;
 /// Maximum number of columns under `id`.

@@ -41,14 +41,18 @@ pub(crate) fn read_gate(
     draft: &mut StageDraft,
 ) -> Option<Gate> {
     let fields = cx.fields(node, &GATE)?;
-    let results = fields.require(cx, "results").and_then(|node| {
+    let help = "name the evaluation; `results` can be left out only if the file has exactly one";
+    let results = fields.require_implied(cx, "results", help).and_then(|node| {
         draft.spans.insert(StagePart::GateResults, node.span.clone());
         read_evaluation_name(cx, node, draft)
     });
 
     let has_baseline = fields.get("against").is_some();
-    let checks =
+    let mut checks =
         fields.require(cx, "checks").map(|node| read_checks(cx, node, has_baseline, draft));
+    if let Some(checks) = &mut checks {
+        read_on_fail(cx, fields, checks, draft);
+    }
     let baseline = fields.get("against").and_then(|node| {
         draft.spans.insert(StagePart::Against, node.span.clone());
         read_against(cx, node, draft)
@@ -119,16 +123,37 @@ fn read_checks(
         }
     }
 
-    let YamlValue::Map(entries) = &node.value else { return checks };
-    let warn_only_count = checks.values().filter(|check| check.on_fail == OnFail::Warn).count();
-    if entries.is_empty() {
+    if matches!(&node.value, YamlValue::Map(entries) if entries.is_empty()) {
         cx.error(Code::OutOfRange, &node.span, "a gate without checks would pass everything");
-    } else if warn_only_count == entries.len() {
-        let message = "the gate can never pass: every check has `on-fail: warn`, so none decides";
-        cx.error(Code::GateCannotPass, &node.span, message);
-        cx.help("remove `on-fail: warn` from at least one check");
     }
     checks
+}
+
+/// Applies the gate's own `on-fail:` to its checks. A gate whose checks all warn only advises.
+fn read_on_fail(
+    cx: &mut ReadContext<'_>,
+    fields: MapFields<'_>,
+    checks: &mut BTreeMap<Name, Check>,
+    draft: &StageDraft,
+) {
+    const CHOICES: &[(&str, OnFail)] = &[("reject", OnFail::Reject), ("warn", OnFail::Warn)];
+
+    let on_fail = fields.get("on-fail").and_then(|node| cx.choice(node, "`on-fail`", CHOICES));
+    for (name, check) in checks.iter_mut() {
+        if !draft.spans.contains_key(&StagePart::CheckKey(name.clone(), "on-fail")) {
+            check.on_fail = on_fail.unwrap_or_default();
+        }
+    }
+
+    // An earlier error may be that of a check that rejects.
+    if let Some(entry) = fields.entry("promote").or(fields.entry("holdout"))
+        && checks.values().all(|check| check.on_fail == OnFail::Warn)
+        && !cx.has_errors()
+    {
+        let message = format!("a gate whose checks only warn cannot have `{}`", entry.key);
+        cx.error(Code::KeyOutOfPlace, &entry.key_span, message);
+        cx.help("remove `on-fail: warn`, so that a check can reject the model");
+    }
 }
 
 /// Parses `show:`, which is one or more column names.
@@ -304,7 +329,9 @@ fn read_promote(
     draft: &mut StageDraft,
 ) -> Option<Promote> {
     let fields = cx.fields(node, &PROMOTE)?;
-    let output = fields.require(cx, "model").and_then(|node| {
+    let help =
+        "name the output; `model` can be left out only if the evaluation `evaluates` exactly one";
+    let output = fields.require_implied(cx, "model", help).and_then(|node| {
         draft.spans.insert(StagePart::Promote, node.span.clone());
         read_output_ref(cx, node, LinkKind::Promote, &mut draft.links)
     });

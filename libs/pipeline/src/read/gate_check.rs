@@ -44,7 +44,9 @@ pub(super) fn read_check(
         }
     }
 
-    let metric = fields.require(cx, "metric").and_then(|node| cx.non_blank(node, "`metric`"));
+    let help = "name the metric, because the check's name is not the `metric` under `examples`";
+    let metric =
+        fields.require_implied(cx, "metric", help).and_then(|node| cx.non_blank(node, "`metric`"));
     let stat = match fields.get("stat") {
         Some(node) => read_stat(cx, node)?,
         None => "mean".into(),
@@ -111,7 +113,7 @@ fn check_bounds(cx: &mut ReadContext<'_>, name: &Name, fields: MapFields<'_>, ha
     if !has_baseline && let Some(entry) = fields.entry("margin") {
         let message = format!("check `{name}` has a `margin`, but the gate has no baseline model");
         cx.error(Code::KeyOutOfPlace, &entry.key_span, message);
-        cx.help("set the baseline model with `against:`");
+        cx.help("set the baseline model with `against:`; it can be left out only if the model is promoted to one alias");
     }
 }
 

@@ -29,7 +29,7 @@ pub(super) fn read_ignored_warnings(cx: &mut ReadContext<'_>, node: &YamlNode) -
                     &item.span,
                     format!("unknown warning code `{}`", excerpt(name)),
                 );
-                cx.help("write a whole code, such as `RY0516`; `runyard explain` lists those of this release");
+                cx.help("write a whole code, such as `RY0503`; `runyard explain` lists those of this release");
             }
         }
     }

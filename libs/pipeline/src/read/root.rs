@@ -84,8 +84,10 @@ pub(crate) fn read_root(cx: &mut ReadContext<'_>, trees: &FileTrees) -> Pipeline
     let own_stages = if has_imports { fields.get("stages") } else { fields.require(cx, "stages") };
     let mut stage_maps = Vec::from_iter(own_stages);
     stage_maps.extend(trees.imported.iter().filter_map(|(_, root)| read_imported_root(cx, root)));
-    for (name, entry) in stage_entries(cx, &stage_maps) {
-        let mut stage = stage::read_stage(cx, name, entry, &defaults);
+    let mut entries = stage_entries(cx, &stage_maps);
+    super::implied_keys::complete_gates(&mut entries);
+    for (name, entry) in entries {
+        let mut stage = stage::read_stage(cx, name, &entry, &defaults);
         stage.stage.imported_files = trees.imported.iter().map(|(path, _)| path.clone()).collect();
         if let Some(server) = &mut stage.stage.server {
             server.stage.imported_files.clone_from(&stage.stage.imported_files);
@@ -122,10 +124,7 @@ fn read_imported_root<'n>(cx: &mut ReadContext<'_>, root: &'n YamlNode) -> Optio
 }
 
 /// Returns the stages of each file's `stages:`, in order.
-fn stage_entries<'n>(
-    cx: &mut ReadContext<'_>,
-    stage_maps: &[&'n YamlNode],
-) -> Vec<(StageName, &'n MapEntry)> {
+fn stage_entries(cx: &mut ReadContext<'_>, stage_maps: &[&YamlNode]) -> Vec<(StageName, MapEntry)> {
     let mut stages = Vec::new();
     let mut spans = BTreeMap::new();
     for &node in stage_maps {
@@ -147,7 +146,7 @@ fn stage_entries<'n>(
                 cx.error(Code::BadName, &entry.key_span, message);
                 cx.help("outputs are referenced as `stage.output`; use `-` or `_` instead");
             }
-            stages.push((name, entry));
+            stages.push((name, entry.clone()));
         }
     }
     stages

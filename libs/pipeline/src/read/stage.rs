@@ -420,6 +420,9 @@ fn read_task_settings(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &m
 
     match fields.get("run") {
         Some(node) => read_run(cx, node, draft),
+        None if fields.get("examples").is_some() => {
+            draft.stage.run = Some(examples::DEFAULT_COMMAND.to_owned());
+        }
         None => {
             let message = format!("stage `{}` is missing `run`", draft.stage.name);
             cx.error(Code::MissingKey, &draft.span, message);

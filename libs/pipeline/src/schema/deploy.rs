@@ -37,7 +37,8 @@ schema_maps! {
         /// The model to serve, such as `digits@champion`.
         model: String,
         /// Whether the deployment tests releases or serves users. A model must pass against what a
-        /// production deployment serves. Default: `staging` if a later stage deploys the same model.
+        /// production deployment serves. Required if a later stage deploys the same model. Default:
+        /// `production`.
         tier: Option<Tier>,
         /// Fills in `run`, `ready` and, with an `image`, `port` for a well-known server. Explicit
         /// keys take precedence. Default: none.

@@ -106,10 +106,10 @@ schema_maps! {
         in_flight: Option<u32>,
     }
     struct Gate {
-        /// The evaluation stage whose results are checked.
-        results: String,
-        /// The model or evaluation to compare the candidate with. Required for checks that have a
-        /// `margin`. Default: no comparison.
+        /// The evaluation stage whose results are checked. Default: the file's only evaluation.
+        results: Option<String>,
+        /// The model or evaluation to compare the candidate with. Default: if a check has a `margin`, the
+        /// only alias to which the model is promoted; otherwise no comparison.
         against: Option<AgainstOr>,
         /// The checks by name. Each needs at least one of `min`, `max` and `margin`.
         checks: BTreeMap<String, Check>,
@@ -119,6 +119,9 @@ schema_maps! {
         /// What to do when the verdict is inconclusive: `block` the model, `ask` an approver, or
         /// `allow` the model. Default: `ask`, but `block` if only checks with `margin: 0` are undecided.
         inconclusive: Option<Inconclusive>,
+        /// The default `on-fail` of the checks. If they all `warn`, the gate only advises: it passes with
+        /// warnings, and no stage waits for it without `needs`. Default: `reject`.
+        on_fail: Option<OnFail>,
         /// Registers the model and moves an alias to it when the gate passes. Default: no
         /// promotion.
         promote: Option<Promote>,
@@ -126,12 +129,12 @@ schema_maps! {
         /// posted to pull requests. Default: only IDs and scores.
         show: Option<OneOrMany>,
         /// Makes this a second test that only releases take: pull requests skip the gate and its
-        /// evaluation, and its reports show no examples or slices. The gate that promotes must name it
-        /// under `needs`. Default: `false`.
+        /// evaluation, and its reports show no examples or slices. Default: `false`.
         holdout: Option<bool>,
     }
     struct Against {
-        /// The baseline model, as `NAME@ALIAS` or `NAME@VERSION`. Required unless `results` is set.
+        /// The baseline model, as `NAME@ALIAS` or `NAME@VERSION`. Default: the only alias to which
+        /// the model is promoted.
         model: Option<String>,
         /// Another evaluation stage of the run, whose results are the baseline. Cannot be combined
         /// with the other keys.
@@ -159,7 +162,8 @@ schema_maps! {
     struct Check {
         /// The metric to check: a column of the results, or one computed from predictions, such as
         /// `correct`, `f1_macro`, `recall:CLASS`, `roc_auc` or `rmse`; or `sum(COLUMN) / sum(COLUMN)`.
-        metric: String,
+        /// Default: the check's name.
+        metric: Option<String>,
         /// The statistic to check: `mean`, or a percentile from `p1` to `p99`. Default: `mean`.
         stat: Option<String>,
         /// Whether higher (`max`) or lower (`min`) values are better. Default: what the metric's name
@@ -182,12 +186,13 @@ schema_maps! {
         /// `bca`, `percentile`, `clustered` or `order-statistics`. Default: chosen from the data.
         method: Option<String>,
         /// Whether a failed check rejects the model (`reject`) or only shows a warning (`warn`).
-        /// Default: `reject`.
+        /// Default: the gate's `on-fail`.
         on_fail: Option<OnFail>,
     }
     struct Promote {
-        /// The output to promote, such as `train.model`.
-        model: String,
+        /// The output to promote, such as `train.model`. Default: the only one that the evaluation
+        /// `evaluates`.
+        model: Option<String>,
         /// The alias to move, such as `digits@champion`.
         to: String,
     }

@@ -82,12 +82,3 @@ fn edits_to_the_baseline_stage_change_the_gate() {
         assert_eq!(names(&changed_gates(&head, &clean(SOURCE))), "check", "{new}");
     }
 }
-
-#[test]
-fn promotion_that_does_not_need_the_comparison_gets_a_warning() {
-    let source = format!("{SOURCE}  release:
-    gate: {{ results: eval, checks: {{ a: {{ metric: correct, min: 0.5 }} }}, promote: {{ model: train.model, to: m@champion }} }}
-");
-    assert!(accepted(&source).warnings[0].message.contains("even if `check` rejects it"));
-    clean(&format!("{source}    needs: check\n"));
-}

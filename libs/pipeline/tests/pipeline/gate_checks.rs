@@ -158,7 +158,6 @@ fn check_that_needs_rows_warns_on_aggregate_results() {
 #[test]
 fn gate_that_can_never_pass_is_rejected() {
     for (check, part) in [
-        ("correct, min: 0.9, on-fail: warn", "none decides"),
         ("correct, margin: 1pt, method: wilson", "cannot test a `margin`"),
         ("correct, min: 0.9, margin: 1pt, method: newcombe", "cannot test a `min`"),
         ("cost, max: 3, method: order-statistics", "requires a quantile"),

@@ -31,9 +31,8 @@ fn holdout_is_its_gate_and_each_seeds_evaluation_and_no_selection_goes_round_it(
 }
 
 #[test]
-fn holdout_that_would_reveal_examples_or_stop_nothing_is_refused() {
+fn holdout_that_would_reveal_examples_is_refused() {
     for (old, new, message) in [
-        ("    needs: holdout\n", "", "promotes the model even if `holdout` rejects it"),
         ("results: second", "results: eval", "`gate` also reads `eval`"),
         ("holdout: true", "holdout: true, show: text", "cannot have `show`"),
         ("b: {", "b: { by: country,", "cannot have `by`"),

@@ -8,9 +8,9 @@ const WARNED: &str = "version: 3
 name: t
 x-checks: &checks { error: { metric: regret, max: 2, margin: 0.1 } }
 stages:
-  train: { run: x $RUNYARD_INPUT_A, outputs: { model: { path: out, type: model }, test: test } }
+  train: { run: x, outputs: { model: { path: out, type: model }, test: test } }
   eval:
-    run: x
+    run: x $RUNYARD_INPUT_B
     code: [scr]
     evaluates: { model: train.model }
     inputs: { data: train.test }
@@ -28,16 +28,16 @@ fn only_the_listed_warnings_are_silenced() {
         let warnings = accepted(&ignoring(codes, WARNED)).warnings;
         Vec::from_iter(warnings.iter().map(|warning| warning.code.as_str()))
     };
-    assert_eq!(shown("[]"), ["RY0507", "RY0503", "RY0516"]);
-    assert_eq!(shown("RY0516"), ["RY0507", "RY0503"]);
+    assert_eq!(shown("[]"), ["RY0507", "RY0503"]);
+    assert_eq!(shown("RY0503"), ["RY0507"]);
     assert_eq!(shown("[ry0507, RY0516]"), ["RY0503"]);
 }
 
 #[test]
 fn warnings_about_gates_and_evaluations_are_kept_for_a_base_that_does_not_silence_them() {
-    let warnings = accepted(&ignoring("RY0516", WARNED)).verdict_warnings;
+    let warnings = accepted(&ignoring("RY0503", WARNED)).verdict_warnings;
     let found = Vec::from_iter(warnings.iter().map(|it| (it.stage.as_str(), it.code.as_str())));
-    assert_eq!(found, [("eval", "RY0516"), ("gate", "RY0507")]);
+    assert_eq!(found, [("eval", "RY0503"), ("gate", "RY0507")]);
     assert!(warnings[1].message.contains("; add `goal: max`"), "{warnings:?}");
 }
 

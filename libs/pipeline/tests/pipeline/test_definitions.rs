@@ -81,8 +81,8 @@ fn test_needs_an_evaluated_model() {
 }
 
 #[test]
-fn output_of_a_stage_as_test_input_gets_a_warning() {
-    assert_eq!(warnings(&with_test("{ inputs: split, files: [] }")), [Code::TestInputFromStage]);
+fn output_of_a_stage_as_test_input_gets_no_warning() {
+    assert_eq!(warnings(&with_test("{ inputs: split, files: [] }")), []);
 }
 
 #[test]

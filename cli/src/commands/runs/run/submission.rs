@@ -7,12 +7,11 @@ use prost_reflect::prost::Message as _;
 use runyard_client::{Client, CommandContext, new_idempotency_key};
 use runyard_errors::{CliError, Result};
 use runyard_output::{Progress, bytes, count, escape_controls};
-use runyard_pipeline::{ParamError, Pipeline, Selection, resolve_params};
+use runyard_pipeline::{ParamError, Pipeline, Selection, resolve_params, select_with_gates};
 use runyard_proto::{MESSAGE_BYTES_MAX, v1};
 
 use super::{RunSourceArgs, file_warnings, git, quota_check, snapshot_warnings};
 use crate::commands::pipelines::pipeline_file::PipelineFile;
-use crate::commands::pipelines::ungated_deploys::ungated_deploy_warnings;
 
 /// Uploads the code and inputs that the run needs, and returns the submit request.
 pub(crate) async fn prepare_submission(
@@ -121,7 +120,6 @@ async fn build_request_without_files(
     let input_paths = file_input_paths(&file.pipeline, &stages_with_inputs);
     let mut warnings = snapshot_warnings(file, &only_stages);
     warnings.extend(file_warnings::input_warnings(file, &input_paths));
-    warnings.extend(ungated_deploy_warnings(&file.pipeline, &only_stages));
     let git = match git::state(&folder).await {
         Ok(git) => git,
         Err(reason) => {
@@ -260,7 +258,7 @@ pub(super) fn select_stages(pipeline: &Pipeline, source: &RunSourceArgs) -> Resu
         return Ok(Vec::new());
     }
 
-    let stages = pipeline.select(&selection).map_err(|error| {
+    let stages = select_with_gates(pipeline, &selection).map_err(|error| {
         let names: Vec<&str> = pipeline.stages.iter().map(|stage| stage.name.as_str()).collect();
         CliError::usage(error.to_string()).help(format!("available stages: {}", names.join(", ")))
     })?;

@@ -127,17 +127,17 @@ mod tests {
     #[test]
     fn report_has_the_warnings_of_its_own_stages_unless_they_are_silenced() {
         let stored = [
-            ("eval", Code::TestInputFromStage),
+            ("eval", Code::UnknownVariable),
             ("other", Code::UnknownVariable),
             ("gate", Code::MetricDirection),
         ];
         let found = added("", &stored, &[]);
         let [direction, input, hint] = &found[..] else { panic!("{found:?}") };
         assert_eq!(direction, "unclear direction of a metric|RY0507 in stage gate: m.");
-        assert_eq!(input, "|RY0516 in stage eval: m.");
+        assert_eq!(input, "|RY0503 in stage eval: m.");
         assert!(hint.contains("`ignore-warnings`"), "{hint}");
 
-        assert_eq!(added("RY0507, RY0516", &stored, &[]), [""; 0]);
+        assert_eq!(added("RY0507, RY0503", &stored, &[]), [""; 0]);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use runyard_leader::model_places;
 use runyard_leader::release::pipeline_to_record;
 use runyard_leader::resume::is_worth_resuming;
 use runyard_leader::reuse::required_trees;
-use runyard_pipeline::{Selection, Stage};
+use runyard_pipeline::{Selection, Stage, select_with_gates};
 use runyard_proto::v1::SubmitRequest;
 use runyard_requests::admission::storage_quota;
 use runyard_requests::auth::authentication::Principal;
@@ -164,7 +164,7 @@ fn submission_from_stage(
     stage: &StageName,
 ) -> Result<ValidatedSubmission, Status> {
     let selection = Selection { from: vec![stage.to_string()], ..Selection::default() };
-    let selected = run.pipeline.select(&selection);
+    let selected = select_with_gates(&run.pipeline, &selection);
     let selected = selected.map_err(|error| Status::not_found(error.to_string()))?;
     let selected: Vec<String> = selected.iter().map(ToString::to_string).collect();
 
