@@ -139,8 +139,8 @@ fn only_the_unchanged_head_of_a_release_ref_is_no_experiment() {
     let cluster = shared_cluster();
     let repo = GitRepo::new(&cluster, "app");
     let forecast = |flags: &[&str]| plan(&cluster, &repo.work, flags);
-    // No push starts a run, so the repository has never released.
-    let file = JUDGING.replace("[main]", "[other]");
+    // Nothing starts a run, so the repository has never released.
+    let file = JUDGING.replace(r#"triggers: { push: { branches: [main], tags: ["v*"] } }"#, "");
     let older = repo.commit("first", &[(FILE, &file), ("weights", "1")]);
     repo.push("topic");
     let head = repo.commit("second", &[]);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_pipeline::{Experiments, Triggers};
+use runyard_pipeline::Experiments;
 use runyard_state::PollUpdate;
 use runyard_state::entity::ReleaseScope;
 
@@ -35,18 +35,7 @@ impl Poll<'_> {
         }
 
         Ok(match self.file_at(&commit, file).await? {
-            PipelineFile::Valid(file) => {
-                let pipeline = &file.parsed.pipeline;
-                let Triggers { push, schedule, dataset, model, .. } = &pipeline.triggers;
-                let releases = push.is_some()
-                    || !(schedule.is_empty() && dataset.is_empty() && model.is_empty());
-                // With only pull requests, something else releases, such as an existing CI system.
-                let mut scope = ReleaseScope::of(pipeline, &commit);
-                if !releases {
-                    (scope.aliases, scope.deployments) = Default::default();
-                }
-                Some(scope)
-            }
+            PipelineFile::Valid(file) => Some(ReleaseScope::of(&file.parsed.pipeline, &commit)),
             // A typing error must not let experiments into production.
             PipelineFile::Invalid(_) => recorded.map(|scope| ReleaseScope {
                 commit,
