@@ -65,7 +65,7 @@ fn rejected_model_shows_its_checks_and_the_examples_and_slices_that_changed() {
     let rejected = run(|i| i % 6 == 1, 7);
     assert_has(
         &rejected.stderr,
-        &["gate: failed: accuracy fails: -16.33 pt", "\n  floor passes: "],
+        &["gate: failed: accuracy fails: ", " %, -16.33 pt", "\n  floor passes: "],
     );
     let shown = cli(&["gate", "show", "pets-2"], 7).stdout;
     assert_has(&shown, &["\n  accuracy fails: ", "\n  floor passes: ", "50 examples got worse"]);

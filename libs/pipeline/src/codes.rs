@@ -263,7 +263,7 @@ codes! {
     UnusedSecret = "RY0506", "unused secret",
         "A secret is declared at the top level, but no stage lists it under its own `secrets:`. A secret is \
          passed only to the stages that list it.";
-    MetricDirection = "RY0507", "`goal` contradicts the metric's name",
+    MetricDirection = "RY0507", "unclear direction of a metric",
         "Lower is better for known errors and costs such as `log_loss`, `fid` and `latency_ms`, and higher for \
          known scores such as `correct` and `f1`. The gate follows `goal`. With the wrong direction, a worse \
          model passes.";

@@ -33,7 +33,7 @@ fn anchor_stops_a_chain_of_promotions_that_are_each_no_worse() {
     assert_estimate(condition(&project.record(&second), "anchor_margin"), -0.035);
 
     let third = run(&project, 680, REJECTED);
-    assert_gate_says(&third, &["accuracy fails: -7.00 pt", "against the anchor"]);
+    assert_gate_says(&third, &["accuracy fails: 83.00 % against the anchor's 90.00 %, -7.00 pt"]);
     let record = project.record(&third);
     assert_eq!(condition(&record, "margin")["verdict"], "pass", "{record}");
     assert_eq!(record["anchor"]["label"], "churn@1");

@@ -13,6 +13,7 @@ const GATE: &str = "    results: rows.csv
     gate:
       results: eval
       against: { model: churn@champion, if-none: absolute, anchor: { margin: 3pt } }
+      inconclusive: block
       promote: { model: train.model, to: churn@champion }
       checks:
         gaining: { metric: a, min: 0.5, goal: max, margin: 2pt }
@@ -25,9 +26,9 @@ const LOSING: &str = "        losing: { metric: b, goal: max, margin: 2pt }\n";
 fn run(project: &Project, [gains, week]: [usize; 2], exit: i32) -> Value {
     let row = |id: usize| {
         let is_wrong = id < 640 + 24 * week || id / 160 == 10 + week;
-        format!("e{id},{},{}\n", u8::from(id >= 1200 - 40 * gains), u8::from(!is_wrong))
+        format!("e{id},{id},{},{}\n", u8::from(id >= 1200 - 40 * gains), u8::from(!is_wrong))
     };
-    let rows = format!("id,a,b\n{}", (0..4000).map(row).collect::<String>());
+    let rows = format!("id,cluster_id,a,b\n{}", (0..4000).map(row).collect::<String>());
     project.run(&[("model/rows.csv", &rows), ("model/week", &week.to_string())], exit)
 }
 
@@ -60,7 +61,10 @@ fn after_three_weeks() -> Project {
 fn gains_in_one_check_do_not_carry_another_from_80_to_74_percent() {
     let project = after_three_weeks();
     let stopped = run(&project, [4, 4], INCONCLUSIVE);
-    assert_gate_says(&stopped, &["losing is inconclusive: -2.40 pt", "against the anchor churn@1"]);
+    assert_gate_says(
+        &stopped,
+        &["losing is inconclusive: 0.77600 against the anchor churn@1's 0.80000"],
+    );
     assert_report_says(&project, &stopped, "anchor of gaining: churn@4; anchor of losing: churn@1");
     assert_report_says(&project, &stopped, "it becomes the anchor of losing.");
     for stage in ["eval.champion", "eval.anchor"] {
@@ -72,7 +76,10 @@ fn gains_in_one_check_do_not_carry_another_from_80_to_74_percent() {
     }
 
     set_second_check(&project, &LOSING.replace("losing", "renamed"));
-    assert_gate_says(&run(&project, [3, 4], INCONCLUSIVE), &["renamed is inconclusive: -2.40 pt"]);
+    assert_gate_says(
+        &run(&project, [3, 4], INCONCLUSIVE),
+        &["renamed is inconclusive: 0.77600 against"],
+    );
 
     // The approval moves the anchor of the check that stopped the model, and no other.
     cli(&project, &["gate", "approve", "churn-6", "--override-reason", "a leak is gone"]);
@@ -116,7 +123,7 @@ fn anchors_outlive_a_removed_check_and_each_falls_back_alone() {
     let stopped = run(&project, [5, 4], INCONCLUSIVE);
     let anchors = "anchor of gaining: churn@5; anchor of losing: churn@1 (its last results)";
     assert_report_says(&project, &stopped, anchors);
-    assert_gate_says(&stopped, &["losing is inconclusive: -2.40 pt"]);
+    assert_gate_says(&stopped, &["losing is inconclusive: 0.77600 against"]);
     assert_eq!(tasks(&stopped, "eval.anchor")[0]["cached"], false, "{stopped}");
     assert_eq!(tasks(&stopped, "eval.anchor-2")[0]["state"], "failed", "{stopped}");
 }

@@ -19,6 +19,7 @@ stages:
   eval:
     evaluates: { model: train.model }
     run: cp "$RUNYARD_INPUT_MODEL/rows.csv" rows.csv
+    cache: true
     results: rows.csv
   gate:
     gate:

@@ -156,7 +156,7 @@ fn each_check_is_compared_with_its_own_anchor_and_reports_name_it() {
 
     let verdicts: Vec<_> = record.checks.iter().map(|check| check.verdict).collect();
     assert_eq!(verdicts, [Some(Verdict::Pass), Some(Verdict::Fail)]);
-    assert!(record.summary().contains("against the anchor m@1,"), "{}", record.summary());
+    assert!(record.summary().contains("against the anchor m@1's "), "{}", record.summary());
     let text = record.render_text();
     assert!(text.contains("new against m@4; anchor of a: m@4; anchor of b: m@1"), "{text}");
     assert_eq!(text.matches("\n  anchor").count(), 1, "`a` is compared with m@4 once: {text}");

@@ -110,12 +110,16 @@ fn better_model_passes_gate_and_worse_model_fails_with_explanation() {
         "lower than the champion by more than the margin of 2.00 pt",
         "90 % interval",
         "899 examples",
-        "paired-score/1",
-        "mcnemar-mid-p/1 p < 0.0001",
+        ", p < 0.0001",
         "smallest detectable difference",
     ] {
         assert!(text.contains(part), "no `{part}` in\n{text}");
     }
+    assert!(!text.contains("/1"), "{text}");
+    assert_eq!(
+        record.method_lines(),
+        ["methods of accuracy: mcnemar-mid-p/1, paired-score/1, wilson/1"]
+    );
     let markdown = record.render_markdown();
     assert!(markdown.contains("| accuracy | 98.33 % | 85.65 % ("), "{markdown}");
     assert!(markdown.contains("899 examples can detect a difference of"), "{markdown}");
@@ -408,8 +412,14 @@ fn warn_only_check_does_not_decide_the_verdict() {
 fn a_missing_or_broken_champion_is_never_a_pass() {
     let spec = gate([CheckSpec { margin: Some(0.02), ..accuracy() }]);
     let record = judge(&spec, &first(), &Against::Nothing);
-    assert_eq!(record.verdict, Verdict::CannotTest);
-    assert!(reason(&record).contains("no check has an absolute bound"));
+    assert_eq!(record.verdict, Verdict::Inconclusive);
+    assert!(
+        record
+            .summary()
+            .starts_with("the first model has accuracy 94.99 %, and no check has a `min`")
+    );
+    let unknown = gate([CheckSpec { margin: Some(2.0), ..latency() }]);
+    assert_eq!(judge(&unknown, &first(), &Against::Nothing).verdict, Verdict::CannotTest);
     let strict = GateSpec { if_none: IfNone::CannotTest, ..demo() };
     assert_eq!(judge(&strict, &first(), &Against::Nothing).verdict, Verdict::CannotTest);
     let broken = Against::Broken("KeyError: 'coef'".into());

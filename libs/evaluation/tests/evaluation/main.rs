@@ -6,6 +6,7 @@ mod calibration;
 mod champion;
 mod checklists;
 mod columns;
+mod defaults;
 mod formats;
 mod gate;
 mod holdout;

@@ -1,6 +1,6 @@
 //! Tests the advice about examples that are not independent.
 
-use runyard_evaluation::gate::{Against, CheckSpec, DecisionRecord};
+use runyard_evaluation::gate::{Against, CheckSpec, DecisionRecord, Verdict};
 
 use crate::gate::{gate, judge, side};
 
@@ -28,6 +28,47 @@ fn stores_that_share_daily_errors_are_noticed() {
         |daily| judge(&spec, &model("new", daily), &Against::Model(model("old", 0.0))).summary();
     assert!(summary(1.0).contains("correlated within 40 ID suffixes"), "{}", summary(1.0));
     assert!(!summary(0.0).contains("correlated"));
+}
+
+/// Compares two models on 28 days of 10 stores. A store's `change` lasts for all of its days.
+fn compare_stores(
+    change: [f64; 10],
+    id: impl Fn(usize) -> String,
+    cluster: &str,
+) -> DecisionRecord {
+    let model = |name: &str, scale: f64| {
+        let rows = String::from_iter((0..280).map(|i| {
+            format!("{},{i},{}\n", id(i), noise(&format!("{name}{i}")) + scale * change[i / 28])
+        }));
+        side(name, &format!("id,{cluster},q\n{rows}"))
+    };
+    let spec = gate([CheckSpec { margin: Some(0.0), ..check() }]);
+    judge(&spec, &model("new", 1.0), &Against::Model(model("old", 0.0)))
+}
+
+#[test]
+fn correlated_rows_get_the_clustered_interval() {
+    let mixed = [3.0, -3.0, 2.0, 4.0, -2.0, 3.0, -4.0, 2.0, -2.0, 4.0];
+    let by_store = |i: usize| format!("store{}/{i}", i / 28);
+    let outcome =
+        |record: DecisionRecord| (record.verdict, record.checks[0].conditions[0].clusters);
+
+    let record = compare_stores(mixed, by_store, "row");
+    assert!(
+        record.summary().contains("its interval is that of 10 clusters"),
+        "{}",
+        record.summary()
+    );
+    assert_eq!(outcome(record), (Verdict::Inconclusive, Some(10)));
+    let series = compare_stores(mixed, |i| i.to_string(), "row");
+    assert_eq!(outcome(series), (Verdict::Inconclusive, Some(18)));
+
+    let better = compare_stores(mixed.map(|it| it + 5.0), by_store, "row");
+    assert_eq!(outcome(better), (Verdict::Pass, Some(10)));
+    let worse = compare_stores(mixed.map(|it| -it), by_store, "row");
+    assert_eq!(outcome(worse), (Verdict::Fail, None), "a rejection stands");
+    let independent = compare_stores(mixed, by_store, "cluster_id");
+    assert_eq!(outcome(independent), (Verdict::Pass, None));
 }
 
 #[test]

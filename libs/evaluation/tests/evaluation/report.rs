@@ -77,16 +77,16 @@ fn summary_has_one_short_line_per_check_with_the_most_severe_first() {
     record.notes = vec!["two rows were blank".into()];
     let summary = record.summary();
     let starts = [
-        "accuracy fails in [fr]: -50.00 pt (",
+        "accuracy fails in [fr]: 50.00 % against the champion's 100.00 %, -50.00 pt (",
         "floor passes: 81.33 % (",
         "warning: hope fails: 81.33 % (",
         "note: two rows were blank",
     ];
     assert_eq!(summary.lines().count(), starts.len(), "{summary}");
     for (line, start) in summary.lines().zip(starts) {
-        assert!(line.starts_with(start) && line.len() <= 100, "{summary}");
+        assert!(line.starts_with(start) && line.len() <= 120, "{summary}");
     }
-    assert_has(&summary, &[") against the champion, margin 2.00 pt\n", "), min 50.00 %\n"]);
+    assert_has(&summary, &["), margin 2.00 pt\n", "), min 50.00 %\n"]);
     for report in [record.render_text(), record.render_markdown()] {
         assert_has(&report, &["note: two rows were blank"]);
     }

@@ -1,6 +1,6 @@
 //! Tests of what validation infers about a gate's checks before any results exist.
 
-use runyard_pipeline::{Gate, Goal, StageKind, changed_gates, parse};
+use runyard_pipeline::{Anchor, Gate, Goal, IfNone, Inconclusive, StageKind, changed_gates, parse};
 
 use crate::common::{accepted, clean, name, rendered, with_stages};
 
@@ -61,6 +61,8 @@ fn ordinary_checks_have_no_findings() {
         "'recall:cat', min: 80%, margin: 1pt",
         "'acc,none', margin: 0",
         "log_loss, margin: 1",
+        "size, max: 9, margin: 2",
+        "accuracy, margin: 200pt",
         "bleu, goal: max, margin: 2",
         "bleu, goal: max, min: 25%, margin: 1pt",
         "f2_macro, min: 0.5",
@@ -111,23 +113,87 @@ fn corrected_direction_of_a_cost_is_no_change_since_a_release() {
         ("cost, margin: 1, goal: max", "cost, margin: 1", true),
         ("cost, margin: 1", "cost, margin: 1, goal: max", false),
         ("cost, margin: 1", "cost, margin: 100% relative", false),
-        ("own, margin: 1", "own, margin: 1, goal: min", false),
+        ("own, margin: 1, goal: max", "own, margin: 1, goal: min", false),
     ] {
         assert_eq!(check(now).is_unchanged_since(&check(earlier)), is_unchanged, "{now}");
     }
 }
 
 #[test]
+fn slips_that_would_pass_a_worse_model_are_refused() {
+    for (check, code, part) in [
+        ("bleu, margin: 2", "RY0107", "`goal: min`"),
+        ("size, min: 1, max: 9, margin: 2", "RY0107", "`goal: min`"),
+        ("namedScores.latency, margin: 0.1", "RY0107", "which way is better"),
+        ("correct, margin: 1", "RY0113", "`1pt`"),
+        ("ece, max: 5", "RY0113", "`max: 5%`"),
+    ] {
+        assert_finding(&compared(check), &format!("error[{code}]"), part);
+    }
+    let mixed =
+        file("r.csv", &ANCHORED.replace("2pt", "2"), &["rmse, margin: 1", "f1, margin: 1pt"]);
+    assert_finding(&mixed, "error[RY0113]", "if `f1` lies between 0 and 1");
+}
+
+#[test]
+fn gate_that_promotes_to_its_baseline_has_an_anchor_and_admits_a_first_model() {
+    let defaults = |against: &str, to: &str, check: &str| {
+        let promote = format!(", promote: {{ model: train.model, to: {to} }}");
+        let keys = format!("against: {against}{}", if to.is_empty() { "" } else { &promote });
+        let against = gate(&file("r.csv", &keys, &[check])).against.expect("a baseline");
+        (against.if_none, against.anchor.map(|it| it.margin))
+    };
+    let (margin, each) = ("f1, margin: 1pt", Some(Anchor::OF_EACH_CHECK));
+    for (against, to, check, expected) in [
+        ("m@c", "m@c", margin, (IfNone::Absolute, each)),
+        ("m@c", "m@c", "rmse, margin: 5% relative", (IfNone::Absolute, each)),
+        ("m@c", "m@c", "f1, min: 0.5", (IfNone::Absolute, None)),
+        ("m@c", "m@other", margin, (IfNone::Absolute, None)),
+        ("m@c", "", margin, (IfNone::Block, None)),
+        ("{ model: m@c, anchor: none }", "m@c", margin, (IfNone::Absolute, None)),
+        ("{ model: m@c, anchor: { margin: 4pt } }", "m@c", margin, (IfNone::Absolute, Some(0.04))),
+        ("{ model: m@c, if-none: block }", "m@c", margin, (IfNone::Block, each)),
+    ] {
+        assert_eq!(defaults(against, to, check), expected, "{against} {to} {check}");
+    }
+}
+
+#[test]
+fn second_gate_admits_a_first_model_only_against_the_promoted_alias() {
+    for (alias, expected) in [("m@c", IfNone::Absolute), ("m@typo", IfNone::Block)] {
+        let source = file("r.csv", &format!("against: {alias}"), &["f1, margin: 1pt"])
+            + "  last: { needs: gate, gate: { results: eval, checks: { f1: { min: 0.5 } }, promote: { model: train.model, to: m@c } } }\n";
+        assert_eq!(gate(&source).against.map(|it| it.if_none), Some(expected));
+    }
+}
+
+#[test]
+fn default_anchor_survives_the_stored_encoding() {
+    let keys = "against: m@c, promote: { model: train.model, to: m@c }";
+    let gate = gate(&file("r.csv", keys, &["f1, margin: 1pt"]));
+    let stored = runyard_types::encode(&gate);
+    assert_eq!(runyard_types::decode::<Gate>("a gate", &stored).expect("decodes"), gate);
+}
+
+#[test]
+fn inconclusive_verdict_asks_and_only_the_default_excepts_a_margin_of_0() {
+    for (keys, check, expected) in [
+        ("", "f1, margin: 1pt", (Inconclusive::Ask, false)),
+        ("", "f1, margin: 0", (Inconclusive::Ask, true)),
+        (", inconclusive: ask", "f1, margin: 0", (Inconclusive::Ask, false)),
+        (", inconclusive: block", "f1, margin: 1pt", (Inconclusive::Block, false)),
+    ] {
+        let gate = gate(&file("r.csv", &format!("against: m@c{keys}"), &[check]));
+        assert_eq!((gate.inconclusive, gate.blocks_undecided_gain), expected, "{keys} {check}");
+    }
+}
+
+#[test]
 fn doubtful_checks_are_accepted_with_a_warning() {
     for (check, code, part) in [
-        ("bleu, margin: 2", "RY0507", "a higher `bleu` counts as better"),
-        ("size, max: 9, margin: 2", "RY0507", "a lower `size` counts as better"),
         ("brier, goal: max, margin: 0.1", "RY0507", "a lower `brier` usually is"),
         ("cost, goal: max, margin: 1", "RY0530", "a lower `cost` usually is"),
-        ("namedScores.latency, margin: 0.1", "RY0530", "counts as better"),
         ("BLEU, goal: max, min: 25, margin: 1pt", "RY0532", "`margin: 1`"),
-        ("correct, margin: 1", "RY0508", "`1pt`"),
-        ("ece, max: 5", "RY0508", "`max: 5%`"),
         ("latency_ms, margin: 5pt", "RY0508", "means 0.05 in the unit"),
         ("accuracy, min: 90", "RY0509", "`min: 90%`"),
         ("correct, min: 90", "RY0509", "`min: 90%`"),
@@ -203,7 +269,7 @@ fn anchor_must_differ_from_the_baseline_and_fit_the_margins() {
         (", margin: 2pt", "", "error[RY0107]", "key `margin`"),
         ("{ model: m@3, margin: 2pt }", "m@3", "error[RY0106]", "the model and its margin"),
         ("2pt", "2%", "error[RY0113]", "`2pt`"),
-        ("2pt", "2", "warning[RY0508]", "`2pt`"),
+        ("2pt", "2", "error[RY0113]", "`2pt`"),
     ] {
         assert_finding(&source.replace(old, new), head, part);
     }
@@ -243,7 +309,8 @@ fn margin_on_a_time_needs_an_uncached_evaluation() {
     let cached = |check: &str| compared(check).replace("cache: false, ", "");
     for metric in ["latency_ms", "latencyMs", "inference_time", "decode_ms, goal: min"] {
         let source = cached(&format!("{metric}, margin: 5% relative"));
-        assert_finding(&source, "warning[RY0531]", "`eval` lacks `cache: false`");
+        assert_finding(&source, "error[RY0107]", "`eval` lacks `cache: false`");
+        clean(&source.replace("eval: { run: x,", "eval: { run: x, cache: true,"));
     }
     for check in
         ["latency_ms, max: 30", "mae_seconds, margin: 1", "ms_ssim, goal: max, margin: 0.1"]

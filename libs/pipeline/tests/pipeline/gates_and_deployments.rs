@@ -78,10 +78,9 @@ fn gate_stage_parses_checks_and_promotes_the_evaluated_model() {
     let many = gate(&format!("results: eval, against: m@c, {ok}"))
         .replace("results: r.csv", "results: r.csv, matrix: { axes: { suite: [clean, ood] } }");
     clean(&many);
-    let warned = accepted(&gate(
+    clean(&gate(
         "results: eval, against: { model: m@c, if-none: absolute }, checks: { a: { metric: correct, margin: 1pt } }",
     ));
-    assert_eq!(warned.warnings[0].code.as_str(), "RY0504");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use crate::common::{accepted, clean, codes, only, with_task};
 
 const WARNED: &str = "version: 3
 name: t
-x-checks: &checks { error: { metric: regret, max: 2, margin: 0.1 } }
+x-checks: &checks { error: { metric: loss, goal: max, max: 2, margin: 0.1 } }
 stages:
   train: { run: x, outputs: { model: { path: out, type: model }, test: test } }
   eval:
@@ -38,7 +38,7 @@ fn warnings_about_gates_and_evaluations_are_kept_for_a_base_that_does_not_silenc
     let warnings = accepted(&ignoring("RY0503", WARNED)).verdict_warnings;
     let found = Vec::from_iter(warnings.iter().map(|it| (it.stage.as_str(), it.code.as_str())));
     assert_eq!(found, [("eval", "RY0503"), ("gate", "RY0507")]);
-    assert!(warnings[1].message.contains("; add `goal: max`"), "{warnings:?}");
+    assert!(warnings[1].message.contains("; remove `goal`"), "{warnings:?}");
 }
 
 #[test]

@@ -230,9 +230,49 @@ mod tests {
     }
 
     #[test]
-    fn missing_anchor_and_alias_of_another_pipeline_are_named() {
+    fn missing_baseline_is_refused_once_the_promoted_alias_exists() {
         let mut env = StateFixture::new();
         env.model();
+        let (_, model) = env.state.models.first().expect("a model");
+        let live = format!("{}@live", model.name);
+        let check = |env: &StateFixture, gates: &str| {
+            let text = format!(
+                "version: 3\nname: t\nstages:\n  train: {{ run: x, outputs: {{ model: out }} }}\n  \
+                 eval: {{ run: x, evaluates: {{ model: train.model }} }}\n{}",
+                gates.replace("m@live", &live)
+            );
+            let pipeline = runyard_pipeline::parse("", &text).expect("parses").pipeline;
+            check_baselines(
+                &env.state,
+                &ProjectName::default_project(),
+                (&pipeline, &pipeline),
+                true,
+            )
+        };
+        let right = format!(
+            "  gate: {{ gate: {{ results: eval, {MARGIN}, against: m@live, {PROMOTE} }} }}\n"
+        );
+        let misspelled = right.replace("against: m@live", "against: m@life");
+        let second = format!(
+            "{right}  safety: {{ gate: {{ results: eval, {MARGIN}, against: {{ model: m@life, if-none: absolute }} }} }}\n"
+        );
+        for gates in [&right, &misspelled, &second] {
+            assert_eq!(check(&env, gates), Ok(()), "a first model");
+        }
+
+        set_alias(&mut env);
+        assert_eq!(check(&env, &right), Ok(()));
+        for gates in [&misspelled, &second] {
+            let reason = check(&env, gates).expect_err("refused");
+            assert!(
+                reason.contains("m@life does not exist, so the model would replace"),
+                "{reason}"
+            );
+        }
+    }
+
+    /// Gives the fixture's model the alias `live` of another pipeline, and returns its reference.
+    fn set_alias(env: &mut StateFixture) -> String {
         let (key, model) = env.state.models.first().expect("a model");
         let (key, mut model) = (key.clone(), runyard_state::entity::Model::clone(model));
         let alias =
@@ -241,6 +281,14 @@ mod tests {
         model.aliases.insert("live".parse().expect("a name"), alias);
         let name = format!("{}@live", model.name);
         env.state.models.insert_mut(key, Arc::new(model));
+        name
+    }
+
+    #[test]
+    fn missing_anchor_and_alias_of_another_pipeline_are_named() {
+        let mut env = StateFixture::new();
+        env.model();
+        let name = set_alias(&mut env);
         let found = |keys: String| warnings(&env, &keys.replace("m@live", &name), "", true);
 
         assert_eq!(found(format!("{MARGIN}, against: {{ model: m@live }}, {PROMOTE}")), "");

@@ -16,6 +16,11 @@ fn one_seed_compares_weights_and_adds_no_seed_figures() {
     same_weights.candidate.model = same_weights.champion.clone().expect("a champion").model;
     assert!(same_weights.statistical_remarks().iter().all(|it| it.title != "one seed"));
 
+    for claims_no_gain in [82.1, 75.0] {
+        let findings = compare(&margin(0.02), &[claims_no_gain], &[82.0]).findings;
+        assert!(findings.iter().all(|it| it.title != "one seed"), "{findings:?}");
+    }
+
     let floor = gate([CheckSpec { min: Some(0.5), ..accuracy() }]);
     assert_eq!(compare(&floor, &[88.0], &[]).findings, []);
 }
