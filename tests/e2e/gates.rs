@@ -140,8 +140,9 @@ fn assert_estimate(condition: &Value, expected: f64) {
     assert!((estimate - expected).abs() < 1e-9, "expected {expected} in {condition}");
 }
 
-/// Returns rows for the examples `ids`, of which those below `wrong` are incorrect.
+/// Returns rows for the examples `ids`, of which those below `wrong` are incorrect. Each is its own
+/// cluster, or the gate would take the run of wrong ones for a correlation.
 fn rows(ids: impl Iterator<Item = usize>, wrong: usize) -> String {
-    let rows = ids.map(|id| format!("e{id},{}\n", u8::from(id >= wrong)));
-    format!("id,correct\n{}", rows.collect::<String>())
+    let rows = ids.map(|id| format!("e{id},{},{id}\n", u8::from(id >= wrong)));
+    format!("id,correct,cluster_id\n{}", rows.collect::<String>())
 }
