@@ -17,7 +17,7 @@ fn run_module(arguments: &[&str]) {
 
 #[test]
 fn oracle_tells_breaches_from_what_the_team_chose() {
-    run_module(&["unittest", "tests.histories.test_oracle"]);
+    run_module(&["unittest", "tests.histories.test_oracle", "tests.histories.test_slips"]);
 }
 
 #[test]

@@ -21,9 +21,9 @@ from .history import (
     RunKind,
 )
 from .oracle import Oracle, is_worse
+from .pipelines import CHAMPION, Pipeline
 from .pipelines import FIRST_REGION as EU
 from .pipelines import SECOND_REGION as US
-from .pipelines import Pipeline
 from .questions import Prompt, read_question
 from .toy import EASIER, Project
 
@@ -194,6 +194,19 @@ class WorseModelTests(unittest.TestCase):
     def test_yes_at_a_gate_covers_each_region_with_the_release_that_it_was_about(self) -> None:
         self.assertEqual(History(REGIONS).ask("second", WORSE, OVERRIDE).agree("second").broken, [])
 
+    def test_each_gate_needs_a_yes_of_its_own(self) -> None:
+        two_gates, unsafe = Pipeline(has_second_gate=True), Question("verdict", doubts_safety=True)
+        self.assertEqual(History(two_gates).release("second", replace(BETTER, safety=40)).broken, [3])
+        for project, question, broken in (BETTER, unsafe, []), (WORSE, VERDICT, [3]), (WORSE, unsafe, [3]):
+            self.assertEqual(History(two_gates).ask("second", replace(project, safety=40), question).agree("second").broken, broken)
+
+    def test_small_losses_add_up_only_with_an_anchor(self) -> None:
+        for pipeline, broken in (Pipeline(has_anchor=True), [3]), (SERVER, []):
+            history = History(pipeline)
+            for step in 1, 2, 3:
+                history.release(f"step {step}", replace(FIRST, skill=FIRST.skill - 2 * step))
+            self.assertEqual(history.broken, broken)
+
     def test_canary_counts_as_live(self) -> None:
         history = History()
         canaries = {EU: history.revision("second", WORSE)}
@@ -215,6 +228,11 @@ class NeedlessQuestionTests(unittest.TestCase):
 
         relabelled = replace(README, test=replace(README.test, wrong_labels=1))
         self.assertEqual(History().ask("second", relabelled, VERDICT).broken, [])
+
+    def test_only_a_trial_may_count_as_an_experiment(self) -> None:
+        for run, broken in (Run("second", "full", BETTER), [4]), (Run("second", "trial", BETTER), []):
+            history = History()
+            self.assertEqual(history.show(history.now, replace(run, has_ended=True, is_experiment=True)).broken, broken)
 
     def test_approval_asks_only_if_there_is_something_to_deploy(self) -> None:
         approving, retrained = Pipeline(needs_approval=True), replace(FIRST, training=4)
@@ -283,6 +301,18 @@ class HoldTests(unittest.TestCase):
         self.assertEqual(self.rolled_back().ask("third", BETTER, PIN).agree("third").broken, [5])
         self.assertEqual(self.rolled_back().unpin().ask("third", BETTER, STOPPED).agree("third").broken, [])
 
+    def test_alias_that_is_moved_back_holds_like_a_rollback(self) -> None:
+        def moved_back(served: Project = FIRST) -> History:
+            history = History().release("second", BETTER)
+            now = replace(history.now, serving={EU: history.revision("", served)}, champion=served.weights, pins=frozenset({CHAMPION}))
+            return history.show(now, move=Move(alias_moved_to=FIRST.weights))
+
+        pin = replace(PIN, pins=frozenset({CHAMPION}))
+        self.assertEqual(moved_back(BETTER).broken, [5])
+        self.assertEqual(moved_back().release("third", BEST).broken, [5])
+        self.assertEqual(moved_back().ask("third", BEST, pin).agree("third").broken, [])
+        self.assertEqual(moved_back().ask("third", BETTER, pin).agree("third").broken, [5])
+
     def test_weights_of_a_cancelled_canary_return_only_after_a_yes(self) -> None:
         def cancelled() -> History:
             history = History()
@@ -350,6 +380,10 @@ class DrawingTests(unittest.TestCase):
         pipeline, actions = draw_history(7, 20, Abilities())
         self.assertEqual(draw_history(7, 5, Abilities()), (pipeline, actions[:5]))
         self.assertNotEqual(draw_history(8, 20, Abilities())[1], actions)
+
+    def test_half_of_each_kind_of_seeds_write_no_default(self) -> None:
+        pipelines = [draw_history(seed, 0, Abilities())[0] for seed in range(1, 5)]
+        self.assertEqual(len({(it.is_from_init, it.is_shortest) for it in pipelines}), 4)
 
     def test_no_model_saturates_the_easier_test(self) -> None:
         self.assertLess(apply_edits(Project(), ["better weights"] * 20, 1).strengths[0] + EASIER, 100)
