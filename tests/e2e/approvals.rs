@@ -164,7 +164,7 @@ stages:
     needs: gate
     approval: operator
     code: [serve.sh]
-    deploy: { name: eu, model: p@champion, run: sh serve.sh }
+    deploy: { name: eu, tier: production, model: p@champion, run: sh serve.sh }
   smoke: { needs: eu, cache: true, code: [smoke.sh], run: sh smoke.sh }
   us: { needs: smoke, code: [serve.sh], deploy: { name: us, model: p@champion, run: sh serve.sh } }
 "#;

@@ -134,7 +134,8 @@ fn commands_say_why_a_model_did_not_reach_production() {
 
     let production = "  smoke: { needs: serve, run: 'false' }\n  \
         production: { needs: smoke, deploy: { name: live, model: tiny@champion, run: serve } }\n";
-    write(&(PIPELINE.replace("weights", "staged") + production));
+    let staging = PIPELINE.replace("    deploy:\n", "    deploy:\n      tier: staging\n");
+    write(&(staging.replace("weights", "staged") + production));
     assert_contains(&call("plan --stage gate").stderr, "`--from serve`");
     assert!(!call("plan --stage serve").stderr.contains("moves for good"));
     call("run").exits(1);

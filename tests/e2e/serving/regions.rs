@@ -151,15 +151,14 @@ fn better_model_replaces_both_releases_unasked() {
 #[test]
 #[ignore = "long: several releases to staging and production"]
 fn trial_on_staging_is_released_only_by_a_run_that_selects_production() {
-    let shop = live("drain: 1s");
+    let shop = live("tier: staging");
     shop.cli(&["run", "--wait", "--stage", "eu", "-p", "skill=80"]).exits(0);
     shop.assert_prints(&["releases", "churn"], "staged");
     shop.assert_prints(&["why", "shop-2"], "selects production");
     assert_ne!(shop.cluster.wait_over("shop-2", TIMEOUT)["outcome"], "superseded");
     assert!(!shop.cli(&["deploy", "get", "eu"]).stderr.contains("warning"));
-    // The live model still equals the champion. Only the missing key leaves open what `eu` is.
+    // The live model still equals the champion.
     shop.cli(&["run", "--wait"]).exits(0);
-    shop.assert_prints(&["gate", "show", "shop-3"], "`tier: production`");
 
     shop.cli(&["run", "--wait", "--stage", "eu", "-p", "skill=80"]).exits(0);
     let notes = shop.cli(&["run", "--wait", "--from", "us"]).exits(0).stderr;

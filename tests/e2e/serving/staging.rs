@@ -6,7 +6,7 @@ use super::fixture::{HEADER, Shop, TIMEOUT};
 
 const STAGES: &str = r#"  staging:
     env: { MODE: "${{ params.mode }}" }
-    deploy: { name: shop-staging, model: shop@live, run: exec python3 -S server.py }
+    deploy: { name: shop-staging, tier: staging, model: shop@live, run: exec python3 -S server.py }
   smoke:
     needs: staging
     run: python3 -S -c 'import sys, urllib.request as r; print(r.urlopen(sys.argv[1]).read())' "$RUNYARD_DEPLOYMENT_SHOP_STAGING/predict"

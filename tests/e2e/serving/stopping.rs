@@ -18,7 +18,7 @@ const ADAPTERS: &str = r#"  serve:
 /// The second region does not start with the mode `eu-only`.
 const REGIONS: &str = r#"  eu:
     env: { MODE: "${{ params.mode }}" }
-    deploy: { name: shop, model: shop@1, run: exec python3 -S server.py }
+    deploy: { name: shop, tier: production, model: shop@1, run: exec python3 -S server.py }
   us:
     needs: eu
     env: { MODE: "${{ params.mode }}" }

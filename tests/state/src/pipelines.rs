@@ -2,7 +2,9 @@
 
 use std::convert::Infallible;
 
-use runyard_pipeline::{Pipeline, Stage, StageKind};
+use runyard_pipeline::{
+    Code, Diagnostic, Pipeline, Severity, Stage, StageKind, parse_despite_errors,
+};
 
 /// Parses `text`. If it has `version: 1` or `version: 2`, which the parser refuses, returns the pipeline
 /// that release 0.6.0 stored for it. The exception is the command of `preset: vllm` with `--config`.
@@ -12,7 +14,9 @@ pub fn pipeline(text: &str) -> Pipeline {
         .find(|version| text.lines().any(|line| line.trim_end() == format!("version: {version}")));
     let Some(version) = stored_version else { return parse(text) };
 
-    let mut pipeline = parse(&text.replacen(&format!("version: {version}"), "version: 3", 1));
+    let mut pipeline =
+        parse_stored(&text.replacen(&format!("version: {version}"), "version: 3", 1));
+    pipeline.implied_needs.clear();
     pipeline.version = version;
     if !text.contains("experiments:") {
         pipeline.experiments = runyard_pipeline::Experiments::Release;
@@ -22,6 +26,18 @@ pub fn pipeline(text: &str) -> Pipeline {
         Ok::<_, Infallible>(())
     });
     pipeline
+}
+
+/// Parses a file that may lack keys which release 0.6.0 did not require, such as `tier`.
+fn parse_stored(text: &str) -> Pipeline {
+    let lacks_key = |it: &Diagnostic| it.code == Code::MissingKey || it.severity != Severity::Error;
+    match runyard_pipeline::parse("runyard.yaml", text) {
+        Err(errors) if errors.iter().all(lacks_key) => {
+            let parsed = parse_despite_errors("runyard.yaml", text, &Default::default());
+            parsed.unwrap_or_else(|| panic!("{errors:#?}"))
+        }
+        _ => parse(text),
+    }
 }
 
 fn parse(text: &str) -> Pipeline {

@@ -17,6 +17,7 @@ mod regions;
 mod repository;
 mod reuse;
 mod rollbacks;
+mod second_gate;
 mod skipped_releases;
 mod staged_releases;
 mod staging_after_rollback;

@@ -264,6 +264,7 @@ fn revision_that_a_rollback_restored_on_staging_goes_on_to_production() {
     cluster
         .upgrade_file()
         .add_staging()
+        .edit_pipeline("name: staging,", "name: staging, tier: staging,")
         .fail("m-2/smoke")
         .train("good")
         .fail("m-3/smoke")

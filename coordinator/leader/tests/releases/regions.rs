@@ -110,7 +110,7 @@ fn rollback_in_one_region_does_not_expose_the_other() {
 }
 
 #[test]
-fn first_of_two_stages_without_a_tier_is_taken_for_staging() {
+fn first_of_two_stored_stages_without_a_tier_is_taken_for_staging() {
     let mut cluster = Cluster::new();
     cluster.add_region("serve").train("first").fail("us@2").train("second");
     cluster.stall("m-3/eval").train("third");

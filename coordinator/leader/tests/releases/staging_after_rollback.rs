@@ -21,7 +21,10 @@ fn with_adapter_on_staging() -> Cluster {
         .add_staging()
         .edit_pipeline("version: 2", "version: 3")
         .edit_pipeline("      model: m@champion", "      model: m@1")
-        .edit_pipeline("name: staging, model: m@champion", "name: staging, model: m@1")
+        .edit_pipeline(
+            "name: staging, model: m@champion",
+            "name: staging, tier: staging, model: m@1",
+        )
         .edit_pipeline("staging: {", &format!("staging: {{ {inputs},"))
         .edit_pipeline("needs: smoke", &format!("needs: smoke\n    {inputs}"));
     cluster.train("b").train("c").train("d").retire(1).retire(2).retire(3);

@@ -259,11 +259,14 @@ fn rollback_that_keeps_the_weights_names_a_command_that_works_at_once() {
 #[test]
 fn fix_after_a_rollback_needs_only_the_approval_of_its_stage() {
     let mut cluster = Cluster::live();
-    cluster.upgrade_file().add_staging().require_approval().train("bad").approve("m-2/serve");
-    // Without the key, the first deployment may be a region, which the pin must hold too.
-    cluster.roll_back().clone().train("fix").says("m-3/gate", "is pinned");
-
+    cluster.upgrade_file().add_staging().require_approval();
     cluster.edit_pipeline("name: staging,", "name: staging, tier: staging,");
+    cluster.train("bad").approve("m-2/serve");
+    // If the first deployment is a region, the pin must hold that too.
+    let mut region = cluster.roll_back().clone();
+    region.edit_pipeline("tier: staging", "tier: production");
+    region.train("fix").says("m-3/gate", "is pinned");
+
     let mut skippable = cluster.clone();
     skippable.edit_pipeline("needs: smoke", "needs: smoke\n    if: git.tag != 'v0'");
     skippable.train("fix").says("m-3/gate", "is pinned");

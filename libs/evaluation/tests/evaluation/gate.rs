@@ -405,7 +405,8 @@ fn warn_only_check_does_not_decide_the_verdict() {
     assert_eq!(record.verdict, Verdict::Pass);
     assert!(record.reasons[1].starts_with("warning: strict"), "{:?}", record.reasons);
     let record = judge(&gate([warn]), &first(), &Against::Nothing);
-    assert_eq!(record.verdict, Verdict::CannotTest, "a gate in which nothing decides");
+    assert_eq!((record.verdict, &*record.reasons[0]), (Verdict::Pass, "the gate only advises"));
+    assert!(record.reasons[1].starts_with("warning: strict"), "{:?}", record.reasons);
 }
 
 #[test]

@@ -312,7 +312,7 @@ fn setting_that_would_be_ignored_or_misread_is_refused() {
 #[test]
 fn deployment_variable_must_belong_to_one_upstream_deployment() {
     let file = with_stages(
-        "  a: { deploy: { name: chat-a, model: m@1, run: x, gateway: { hosts: a.example } } }
+        "  a: { deploy: { name: chat-a, tier: staging, model: m@1, run: x, gateway: { hosts: a.example } } }
   b: { needs: a, deploy: { name: other, model: m@1, run: x, gateway: { hosts: b.example } } }
   smoke: { needs: b, run: t $RUNYARD_DEPLOYMENT_CHAT_A $RUNYARD_GATEWAY_CA $RUNYARD_HEARTBEAT }",
     );
@@ -326,18 +326,20 @@ fn deployment_variable_must_belong_to_one_upstream_deployment() {
 }
 
 #[test]
-fn stage_without_a_tier_is_staging_if_a_later_one_may_deploy_its_model_to_production() {
+fn stored_stage_without_a_tier_is_staging_if_a_later_one_may_deploy_its_model_to_production() {
     for (first, second, expected) in [
         ("", "", [true, false]),
         ("tier: production,", "", [false, false]),
         ("", "tier: staging,", [false, true]),
         ("tier: staging,", "tier: staging,", [true, true]),
     ] {
-        let pipeline = accepted(&with_stages(&format!(
+        let source = with_stages(&format!(
             "  a: {{ deploy: {{ name: a, {first} model: m@1, run: x }} }}
   b: {{ needs: a, deploy: {{ name: b, {second} model: m@1, publish: x }} }}"
-        )))
-        .pipeline;
+        ));
+        let pipeline =
+            runyard_pipeline::parse_despite_errors("t.yaml", &source, &Default::default());
+        let pipeline = pipeline.expect("a graph");
         let found = Vec::from_iter(pipeline.stages.iter().map(|it| pipeline.is_staging(it)));
         assert_eq!(found, expected, "{first} {second}");
     }
