@@ -100,6 +100,7 @@ mod models {
 mod pipelines {
     //! Creating and checking pipeline files. These commands need no cluster.
 
+    pub(super) mod code_search;
     pub(super) mod explain;
     pub(super) mod init;
     pub(super) mod pipeline_file;

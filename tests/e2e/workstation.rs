@@ -89,7 +89,7 @@ fn workstation_has_the_hosts_gpus_and_its_stage_survives_an_upgrade() {
     assert!(pids.iter().all(|pid| getsid(Some(*pid)) == Ok(pids[0])), "it has its own session");
     let nodes = user.cli("nodes ls -o json").exits(0).json();
     assert_eq!(nodes["items"][0]["devices"][0]["uuid"], FakeGpu::new(0).uuid);
-    assert_says(&user.cli("run -- true").exits(0), "gets no GPU");
+    assert_says(&user.cli("run -- echo torch").exits(0), "gets no GPU");
 
     let submitted =
         user.cli("run --project lab --gpu 1 --wait-for running -- sh train.sh").exits(0);

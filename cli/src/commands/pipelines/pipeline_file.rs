@@ -11,7 +11,10 @@ use std::path::{Path, PathBuf};
 use runyard_client::{CommandContext, files};
 use runyard_errors::ErrorCause;
 use runyard_errors::{CliError, CliErrorKind, Result};
-use runyard_pipeline::{Diagnostic, Label, Parsed, Pipeline, Severity};
+use runyard_pipeline::{Code, Diagnostic, Label, Parsed, Pipeline, Severity, param_variable};
+use runyard_types::Name;
+
+use super::code_search::{any_code, mentions};
 
 pub(crate) use diagnostics::DiagnosticFormat;
 pub(crate) use imports::with_imports;
@@ -39,14 +42,16 @@ impl PipelineFile {
         Self { path, text, pipeline, warnings, adhoc: None, files }
     }
 
-    /// Parses the file again if some of `params`, each `NAME=VALUE`, choose a version or resources.
-    /// Prints the errors that their values cause.
+    /// Parses the file again if some of `params`, each `NAME=VALUE`, choose a version or resources,
+    /// or are false. Prints the errors that their values cause.
     pub(crate) fn with_params(self, env: &CommandContext, params: &[String]) -> Result<Self> {
         let choosing_params = self.pipeline.choosing_params();
         let chosen: BTreeMap<String, String> = params
             .iter()
             .filter_map(|param| param.split_once('='))
-            .filter(|(name, _)| choosing_params.iter().any(|param| param.as_str() == *name))
+            .filter(|(name, value)| {
+                *value == "false" || choosing_params.iter().any(|param| param.as_str() == *name)
+            })
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect();
         if chosen.is_empty() {
@@ -60,7 +65,7 @@ impl PipelineFile {
                 let errors =
                     print_errors(env, DiagnosticFormat::Human, &name, &self.text, &findings)?;
                 Err(CliError::usage(format!("with these parameters, `{name}` has {errors}"))
-                    .help("correct the value of `-p`"))
+                    .help("correct the file, or the value of `-p`"))
             }
         }
     }
@@ -108,10 +113,28 @@ impl PipelineFile {
     /// file.
     pub(crate) fn findings(&self, only: &[String], input_severity: Severity) -> Vec<Diagnostic> {
         let mut findings = self.warnings.clone();
+        findings.retain(|finding| !self.is_about_param_in_code(finding));
         findings.extend(referenced_files::missing(self, only, input_severity));
         findings.retain(|finding| !finding.is_silenced_by(&self.pipeline.ignored_warnings));
         findings.sort_by_key(Diagnostic::position);
         findings
+    }
+
+    /// Returns whether `finding` calls a parameter unused although the code names its variable.
+    fn is_about_param_in_code(&self, finding: &Diagnostic) -> bool {
+        if finding.code != Code::UnusedParameter {
+            return false;
+        }
+        let Some(label) = finding.labels.first() else { return false };
+        let key = label.file_text(&self.text).get(label.span.clone()).unwrap_or_default();
+        let Ok(name) = Name::new(&key.trim_matches(['"', '\'']).to_lowercase()) else {
+            return false;
+        };
+
+        // The bare prefix starts a name that the code computes.
+        let variable = param_variable(&name);
+        let words = [variable.as_str(), "RUNYARD_PARAM_"];
+        any_code(&self.folder(), |text| mentions(text, &words) && !self.text.contains(text))
     }
 
     /// Prints `findings`, which are the file's [findings](Self::findings).

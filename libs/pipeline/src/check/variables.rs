@@ -41,9 +41,7 @@ fn warn_unused_parameters(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
             if stage.stage.tune.is_some() && !usage.includes(name, &variable) {
                 let message = format!("hyperparameter `{name}` is not referenced by its stage");
                 cx.warn(Code::UnusedParameter, span, message);
-                cx.help(format!(
-                    "use `${variable}` in the command, or set `args`; ignore this if a script reads it"
-                ));
+                cx.help(format!("use `${variable}` in the command, or set `args`"));
             }
         }
     }
@@ -69,14 +67,11 @@ fn warn_unused_parameters(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
             let message =
                 format!("parameter `{name}` has no effect: each trial of `{sweep}` has its own");
             cx.warn(Code::UnusedParameter, span, message);
-            cx.help("remove it, or try its value first with `start-with`; ignore this if a script reads it");
+            cx.help("remove it, or try its value first with `start-with`");
         } else {
             let message = format!("parameter `{name}` is not referenced by any stage");
             cx.warn(Code::UnusedParameter, span, message);
-            cx.help(format!(
-                "use `${variable}` in a command; ignore this if a script reads it, since it is passed to \
-                 every stage"
-            ));
+            cx.help(format!("use `${variable}` in a command or a script, or remove the parameter"));
         }
     }
 }
