@@ -58,6 +58,9 @@ pub fn next_version(store: &dyn ChunkStore, job: &CaptureJob) -> Result<JobOutco
     waiting.retain(|label| table.is_none() || !label.has_matched);
     let waiting_labels = records.store_waiting_labels(store, waiting, job.now)?;
     let report = table_labels.map(|labels| files.join(labels, OnDamage::Fail)).transpose()?;
+    if let Some(problem) = report.as_ref().and_then(|report| report.missing_within.as_ref()) {
+        return Err(Status::failed_precondition(problem));
+    }
 
     Ok(JobOutcome {
         version: files.finish()?,
@@ -193,5 +196,6 @@ fn join_feedback(
             label.has_matched && is_needed_again || report.waiting.binary_search(&number).is_ok();
         waits.then_some(label)
     });
-    Ok((waiting.collect(), report.warning))
+    // The senders of feedback have had their answer, so it cannot be refused.
+    Ok((waiting.collect(), report.missing_within.or(report.warning)))
 }

@@ -42,7 +42,7 @@ pub struct Join {
     has_default: bool,
     /// Whether the rows of the labels' keys and requests lose any other label.
     replaces: bool,
-    /// `Some` if labels by key have a `delay`, but no `within`.
+    /// `Some` if there are labels by key, but no `within`.
     labelled_spans: Option<LabelledSpans>,
     report: JoinReport,
 }
@@ -80,6 +80,9 @@ pub struct JoinReport {
     pub rows_kept: u64,
     /// Callers must show this.
     pub warning: Option<String>,
+    /// The cause and the remedy if the labels need a `within`. Callers must refuse a table then.
+    #[serde(skip)]
+    pub missing_within: Option<String>,
 }
 
 /// The columns of a row that decide its label.
@@ -119,6 +122,7 @@ impl Join {
         let key_column = labels.key_column.filter(|_| index.has_keys());
         let report = JoinReport { warning, ..JoinReport::default() };
         let fates = labels.fates;
+        let labelled_spans = index.has_keys().then(|| LabelledSpans::new(index.entries.len()));
         let join = Self {
             index,
             fates,
@@ -129,7 +133,7 @@ impl Join {
             now_ms,
             has_default: false,
             replaces: labels.replaces,
-            labelled_spans: None,
+            labelled_spans,
             report,
         };
         join.widen(schema);
@@ -156,18 +160,15 @@ impl Join {
         let is_undated = |entry: &Entry| entry.target == Target::Key && entry.received_ms.is_none();
 
         match settings.within {
-            Some(_) if entries.iter().any(is_undated) => {
+            Some(within) if within != LabelSettings::ALL && entries.iter().any(is_undated) => {
                 return Err(CaptureError::InvalidLabels(
                     "`capture.labels.within` counts back from each label's time, but the table has \
                      no times; add a column `time`, or name one with `--time-column`"
                         .to_owned(),
                 ));
             }
-            Some(within) => self.index.reach_ms = within.0,
-            None if self.index.has_keys() => {
-                self.labelled_spans = Some(LabelledSpans::new(settings.delay.0, entries.len()));
-            }
-            None => {}
+            Some(within) => (self.index.reach_ms, self.labelled_spans) = (within.0, None),
+            None => self.labelled_spans.iter_mut().for_each(|it| it.span_max = settings.delay),
         }
         Ok(())
     }
@@ -231,15 +232,9 @@ impl Join {
         });
         let unusual_warning = unusual_labels::warning(&self.index.entries, self.has_default)
             .filter(|_| matched > 0 && self.comments.is_none());
-        let reach_warning =
-            self.labelled_spans.as_ref().and_then(|spans| spans.warning(&self.index.entries));
-        let warnings = [
-            self.report.warning.take(),
-            reach_warning,
-            reuse_warning,
-            kept_warning,
-            unusual_warning,
-        ];
+        let missing_within =
+            self.labelled_spans.as_ref().and_then(|spans| spans.describe(&self.index.entries));
+        let warnings = [self.report.warning.take(), reuse_warning, kept_warning, unusual_warning];
         let warnings = warnings.into_iter().flatten();
 
         JoinReport {
@@ -252,6 +247,7 @@ impl Join {
                 .filter(|&number| self.fates[number] == Fate::Matched)
                 .collect(),
             warning: warnings.reduce(|first, second| format!("{first}; {second}")),
+            missing_within,
             ..self.report
         }
     }

@@ -89,7 +89,8 @@ struct LabelledRequest {
 /// excluded keys. `names` has the paths of the uploaded files too.
 ///
 /// # Errors
-/// Fails if no row is selected, or if `open` or `write` fails.
+/// Fails if no row is selected, if labels are still arriving but there is no `delay`, or if
+/// `open` or `write` fails.
 pub fn select_rows(
     names: &[String],
     range: RowRange<'_>,
@@ -143,7 +144,11 @@ pub fn select_rows(
     let mut selection = copy_rows(&mut requests[chosen], &filter, &mut open, write)?;
     if range.min_score.is_none() {
         let gap = coverage.gaps(range.labels).into_iter().rfind(|gap| gap.overlaps(selection.span));
-        selection.warnings.extend(gap.map(|gap| gap.to_string()));
+        match (gap, range.labels) {
+            (Some(gap), None) => return Err(CaptureError::InvalidLabels(gap.to_string())),
+            // With a default label, the gap may be a real fall of the outcome's rate.
+            (gap, _) => selection.warnings.extend(gap.map(|gap| gap.to_string())),
+        }
     }
     Ok(selection)
 }

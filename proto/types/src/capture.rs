@@ -56,9 +56,20 @@ pub struct LabelSettings {
     /// The label of a row that has none by then, as a JSON scalar.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default: Option<String>,
-    /// How much older than a label by key its rows may be. Without this, there is no limit.
+    /// How much older than a label by key its rows may be. Without this, a table of labels is refused
+    /// once it shows that the limit matters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub within: Option<DurationMs>,
+}
+
+impl LabelSettings {
+    /// The value of `within: all`.
+    pub const ALL: DurationMs = DurationMs(u64::MAX);
+
+    /// Returns `within`, if it sets a limit.
+    pub fn limit(&self) -> Option<DurationMs> {
+        self.within.filter(|within| *within != Self::ALL)
+    }
 }
 
 impl CaptureSettings {

@@ -268,12 +268,13 @@ fn a_label_by_key_reaches_back_only_as_far_as_within() {
 }
 
 #[test]
-fn a_label_whose_rows_span_more_than_the_delay_gets_a_warning() {
+fn a_label_whose_rows_span_more_than_the_delay_needs_within() {
     let last_warning = |delay_ms, times_ms: &[u64]| {
         let mut dataset = Dataset { label_settings: settings(delay_ms, None), ..dataset() };
         let mut warning = None;
         for time_ms in times_ms {
-            warning = dataset.join_table(Some(KEY), &[timed(*time_ms, "1")]).unwrap().warning;
+            warning =
+                dataset.join_table(Some(KEY), &[timed(*time_ms, "1")]).unwrap().missing_within;
         }
         warning
     };
@@ -281,6 +282,28 @@ fn a_label_whose_rows_span_more_than_the_delay_gets_a_warning() {
     assert!(last_warning(19, &[99]).unwrap().contains("`capture.labels.within`"));
     assert_eq!(last_warning(20, &[99]), None);
     assert_eq!(last_warning(19, &[15, 99]), None, "the first row keeps its earlier label");
+
+    for label in [timed(99, "1"), label("7", "1")] {
+        let label_settings = settings(19, Some(LabelSettings::ALL.0));
+        let mut unlimited = Dataset { label_settings, ..dataset() };
+        assert_eq!(unlimited.join_table(Some(KEY), &[label]).unwrap().missing_within, None);
+        assert_eq!(unlimited.text("label"), "1,1,1,,");
+    }
+}
+
+#[test]
+fn without_settings_a_label_needs_within_once_its_rows_span_more_than_a_day() {
+    for (gap_ms, is_needed) in [(86_400_000, false), (86_400_001, true)] {
+        let body = format!(r#"{{"{KEY}":7}}"#);
+        let mut dataset = Dataset::of(&[request("a", 1, &body), request("b", 1 + gap_ms, &body)]);
+        let mut labels = Labels::of_table(Some(KEY));
+        labels.add(timed(1 + gap_ms, "1")).unwrap();
+        let mut join = Join::new(labels, &mut dataset.schema, 2 * gap_ms).unwrap();
+        for bytes in dataset.files.values() {
+            join.apply(TableFile::Memory(bytes)).unwrap();
+        }
+        assert_eq!(join.finish().missing_within.is_some(), is_needed);
+    }
 }
 
 #[test]

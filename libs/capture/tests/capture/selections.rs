@@ -152,18 +152,21 @@ fn last_counts_back_from_the_newest_known_label_and_only_defaults_warn() {
 }
 
 #[test]
-fn sparse_newest_labels_and_renamed_fields_warn() {
+fn sparse_newest_labels_need_a_delay_and_renamed_fields_warn() {
     let ids = Vec::from_iter((0..200).map(|number: u64| number.to_string()));
     let requests = ids.iter().zip(0..).map(|(id, time)| request(id, time, r#"{"status":"new"}"#));
     let mut dataset = Dataset::of(&Vec::from_iter(requests));
     let labels = ids[..100].iter().chain([&ids[150]]).map(|id| label(id, "1"));
     dataset.join_table(None, &Vec::from_iter(labels)).unwrap();
 
-    let (_, warnings) = dataset.select_with_warnings(RowRange::default()).unwrap();
-    assert!(warnings.contains("labels.delay") && warnings.contains("“status”"), "{warnings}");
-    assert!(warnings.contains("all 101 selected rows have the same label"), "{warnings}");
+    let Err(error) = dataset.select_with_warnings(RowRange::default()) else { panic!("selected") };
+    assert!(error.is_bad_input() && !error.is_empty_selection(), "{error}");
+    assert!(error.to_string().contains("labels.delay"), "{error}");
+
     let older = RowRange { skip_last: Some(Extent::Rows(1)), ..RowRange::default() };
-    assert!(!dataset.select_with_warnings(older).unwrap().1.contains("delay"));
+    let (_, warnings) = dataset.select_with_warnings(older).unwrap();
+    assert!(!warnings.contains("delay") && warnings.contains("“status”"), "{warnings}");
+    assert!(warnings.contains("all 100 selected rows have the same label"), "{warnings}");
 }
 
 #[test]

@@ -126,8 +126,8 @@ schema_maps! {
         /// The label of a row that has none by then. Default: the row is left out.
         default: Option<Scalar>,
         /// How far back from its `time` a label by `key` reaches: `30d` for "leaves within 30 days".
-        /// Default: to all earlier rows.
-        within: Option<Duration>,
+        /// `all` reaches all earlier rows. Required once the rows of a label span more than `delay`.
+        within: Option<String>,
     }
     struct CaptureColumns {
         /// The field with the predicted class or value. Default: recognized by name.

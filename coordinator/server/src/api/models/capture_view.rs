@@ -48,7 +48,7 @@ pub(super) fn status(
         file_sample: (settings.files)
             .map_or(0.0, |it| f64::from(it.sample_ppm) / f64::from(CaptureSettings::SAMPLE_ALL)),
         file_bytes_max: settings.files.map_or(0, |it| it.max_size.0),
-        label_within_ms: settings.labels.as_ref().and_then(|it| it.within).map_or(0, |it| it.0),
+        label_within_ms: settings.labels.as_ref().and_then(|it| it.limit()).map_or(0, |it| it.0),
     })
 }
 

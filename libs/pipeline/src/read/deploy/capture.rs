@@ -140,7 +140,10 @@ fn read_labels(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<LabelSetting
     let fields = cx.fields(node, &LABELS)?;
     let delay = fields.require(cx, "delay").and_then(|node| cx.nonzero_duration(node, "`delay`"));
     let default = fields.get("default").and_then(|node| read_default_label(cx, node));
-    let within = read_duration(cx, fields, "within");
+    let within = match fields.get("within").map(|node| &node.value) {
+        Some(YamlValue::Text(text)) if text == "all" => Some(LabelSettings::ALL),
+        _ => read_duration(cx, fields, "within"),
+    };
     Some(LabelSettings { delay: delay?, default, within })
 }
 
@@ -177,7 +180,7 @@ fn check_periods(cx: &mut ReadContext<'_>, fields: MapFields<'_>, settings: &Cap
 
 fn check_label_reach(cx: &mut ReadContext<'_>, fields: MapFields<'_>, settings: &CaptureSettings) {
     let (Some(node), Some(labels)) = (fields.get("labels"), &settings.labels) else { return };
-    let Some(within) = labels.within else { return };
+    let Some(within) = labels.limit() else { return };
 
     if fields.get("key").is_none() {
         cx.error(Code::KeyOutOfPlace, &node.span, "`within` has no effect without `key`");
