@@ -286,7 +286,9 @@ fn appends_keep_each_others_files_and_dropped_files_are_counted() {
     write_files(&cluster.folder("page"), &[("rows.csv", "<!DOCTYPE html><title>Sign in</title>")]);
     let objection = "`rows.csv` is an error or login page";
     user.says("datasets add pets page --append", 3, &[objection, "no version was added"]);
-    user.says("datasets add pets page", 0, &[objection, "warning: pets@7 drops 5 files of pets@6"]);
+    user.says("datasets add pets page", 3, &[objection, "no version was added"]);
+    let words = [objection, "warning: pets@7 drops 5 files of pets@6"];
+    user.says("datasets add pets page --allow-placeholders", 0, &words);
     write_files(&cluster.folder("page"), &[("rows.csv", "<html>a table, really")]);
     user.says("datasets add pets page --append --allow-placeholders", 0, &[objection, "pets@8"]);
 
@@ -313,7 +315,8 @@ stages:
         from: dataset://texts
         connection: LAB
         include: [english/, deutsch/]
-        checks: [{ files: [english/, tset/], min-rows: 1 }]
+        optional: true
+        checks: [{ files: [english/], min-rows: 1 }]
       base: { from: "hf://org/name@v1", include: ["*.json", "!*.onxx"] }
     env: { HF_HUB_OFFLINE: "1" }
 "#;
@@ -335,7 +338,6 @@ fn patterns_that_match_nothing_are_reported_also_on_a_cache_hit() {
     let warnings = [
         "pattern `deutsch/` matches no file of input `rows`",
         "input `rows` does not use the connection LAB",
-        "pattern `tset/` matches no table",
         "pattern `!*.onxx` matches no file of hf://org/name@v1",
     ];
     for run in ["fit-1", "fit-2"] {
@@ -343,6 +345,15 @@ fn patterns_that_match_nothing_are_reported_also_on_a_cache_hit() {
         user.says(&format!("describe {run}"), 0, &warnings);
     }
     user.says("describe fit-2", 0, &["no dependency has changed"]);
+
+    let required = MISSPELT_PATTERNS.replace("        optional: true\n", "");
+    for (file, words) in
+        [(required, "`deutsch/`"), (MISSPELT_PATTERNS.replace("!*", "*"), "`*.onxx`")]
+    {
+        write_files(&repository, &[("runyard.yaml", &file)]);
+        let output = cluster.command(&repository, &["run"]).output().expect("it starts");
+        expect(&output, 1, &[words, "correct or remove it"]);
+    }
 }
 
 const DATASET_CARD: &str = "---\nconfigs:\n- config_name: default\n  data_files:\n  - split: train\n    path: train-*\n---\n";

@@ -74,7 +74,10 @@ fn run(definition: &Path) -> Result<(), WorkerFailure> {
         tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(host_error)?;
 
     let filter = IncludeFilter::new(include).map_err(WorkerFailure::user_failure)?;
-    let unmatched_patterns = || filter.unmatched_warning("`include`", &format!("file of {source}"));
+    let unmatched_patterns = || {
+        let checked = filter.require_matches(&preparation.input, &source.to_string());
+        checked.map_err(WorkerFailure::user_failure)
+    };
 
     let is_allowed = |error: &RemoteError| preparation.input.optional && error.is_empty_selection();
     let write_listing = |mut manifest: RemoteManifest| {
@@ -99,7 +102,7 @@ fn run(definition: &Path) -> Result<(), WorkerFailure> {
                 }
                 pinned => pinned.map_err(remote_error)?,
             };
-            warn(unmatched_patterns())?;
+            warn(unmatched_patterns()?)?;
 
             let pin = manifest.content_id();
             write_listing(manifest)?;
@@ -120,7 +123,7 @@ fn run(definition: &Path) -> Result<(), WorkerFailure> {
             }
             manifest.files.retain(|file| filter.matches(&file.path));
             write_listing(manifest)?;
-            warn(unmatched_patterns())?;
+            warn(unmatched_patterns()?)?;
             format!("{source} is unchanged")
         }
         PreparationStep::Fetch => {

@@ -11,13 +11,55 @@ mod periods;
 
 use runyard_blobs::BlobStore;
 use runyard_evaluation::gate::Remark;
-use runyard_pipeline::{OverlapCheck, Preparation, Stage, StageKind};
+use runyard_leader::resolve::{ResolveFailure, reruns_earlier_work};
+use runyard_pipeline::{OverlapCheck, Preparation, PreparationStep, Stage, StageKind};
 use runyard_state::State;
 use runyard_state::entity::{ResolvedInput, Run, Task};
+use runyard_types::{Cause, StageName};
 
 use self::comparison::{Leak, LeakKind, find_leaks};
 pub(crate) use self::file_roles::is_held_out;
 use self::inputs::RunInputs;
+
+/// Returns whether a stage with captured rows can start. It waits for the run's other selections, because
+/// only the selected rows show whether a training leaves a gap before its test.
+///
+/// # Errors
+/// Fails if the stage is or precedes an evaluation whose outcomes its model would learn.
+pub(crate) fn check_gap(
+    store: &BlobStore,
+    (state, run, stage, task): (&State, &Run, &Stage, &Task),
+) -> Result<bool, ResolveFailure> {
+    if reruns_earlier_work(run, task) || stage.inputs.values().all(|input| input.rows.is_none()) {
+        return Ok(true);
+    }
+
+    let run_inputs = RunInputs { store, state, run, compares_objects: false };
+    for evaluation in run.pipeline.stages.iter().filter(|it| it.kind == StageKind::Evaluation) {
+        let own = [evaluation.name.clone()].into();
+        let stages = &run.pipeline.lenders(&own) | &own;
+        if !stages.contains(&stage.name) {
+            continue;
+        }
+
+        let is_selecting = |name: &StageName| {
+            let preparation =
+                run.pipeline.stage(name.as_str()).and_then(|it| it.preparation.as_ref());
+            preparation.is_some_and(|it| it.step == PreparationStep::Select)
+                && state.stage_tasks(&run.project, &run.name, name).any(|it| !it.state.is_final())
+        };
+        if run.pipeline.preparations_of(&stages).iter().any(is_selecting) {
+            return Ok(false);
+        }
+
+        let leaks = run_inputs.period_leaks(evaluation);
+        if let Some(leak) = leaks.iter().find(|leak| leak.kind == LeakKind::MissingGap) {
+            let reason = format!("{}; or give `{}` `allow: no-gap`", leak.message, evaluation.name);
+            return Err((Cause::Failure, reason));
+        }
+    }
+    Ok(true)
+}
 
 /// Adds a warning to the input of an evaluation's task that holds its model's training data.
 pub(crate) fn warn_of_leak(
@@ -37,7 +79,7 @@ pub(crate) fn warn_of_leak(
     let warns = |leak: &Leak| match leak.kind {
         // A gate asks about it instead.
         LeakKind::Certain => !has_gate,
-        LeakKind::SharedOutcomes | LeakKind::Champion => true,
+        LeakKind::MissingGap | LeakKind::SharedOutcomes | LeakKind::Champion => true,
         LeakKind::SharedSource | LeakKind::HeldOutInput => false,
     };
     for leak in leaks.into_iter().filter(warns) {
@@ -102,7 +144,9 @@ fn remark_on(leak: &Leak) -> Remark {
     let text = as_sentence(&leak.message);
     match leak.kind {
         LeakKind::Certain => Remark::warning("tested on its training data", text),
-        LeakKind::SharedOutcomes => Remark::warning("tested on outcomes that it has learned", text),
+        LeakKind::MissingGap | LeakKind::SharedOutcomes => {
+            Remark::warning("tested on outcomes that it has learned", text)
+        }
         LeakKind::Champion => Remark::warning("the champion was trained on the test data", text),
         LeakKind::SharedSource | LeakKind::HeldOutInput => Remark::note(text),
     }

@@ -344,6 +344,9 @@ fn decide_from(
         TaskReadiness::Resolved(resolution) => return Ok(ResolveDecision::Resolved(resolution)),
         TaskReadiness::Runs(inputs) => inputs,
     };
+    if !crate::leaks::check_gap(&ctx.store, (state, run, stage, task))? {
+        return Ok(ResolveDecision::Later);
+    }
     trees.complete(&ctx.store, run, stage, &mut inputs)?;
     if let FanOut::Shards(name) = stage.fan_out()
         && task.shard.is_none()
@@ -395,7 +398,7 @@ fn decide_from(
     if fingerprint_status == FingerprintStatus::InProgress {
         return Ok(ResolveDecision::Later);
     }
-    selected.warn_of_unmatched_patterns(&ctx.store, (run, stage), &mut inputs)?;
+    selected.check_patterns(&ctx.store, (run, stage, task), &mut inputs)?;
     crate::leaks::warn_of_leak(&ctx.store, (state, run, stage, task), &mut inputs);
     if stage_spec::runs_on_coordinator(stage) || task.sweep().is_some() {
         // The leader drives such a task itself, so it begins without being queued.

@@ -400,6 +400,7 @@ pub fn components(
         python: _, image: _, commit_image: _, env: _, args: _, if_false: _, quotes_commas: _,
         chosen_by: _, imported_files: _, test: _,
         // These decide whether, when and where a task runs, or how it is judged, but not what it makes.
+        allowed: _, needs_single_run: _,
         name: _, kind: _, needs: _, condition: _, evaluates: _, overlap: _, network: _, sibling: _,
         retry: _, timeout: _, cache: _, reruns_if_empty: _, from_run: _, lost_after: _, lease: _,
         idle: _, hang: _, approval: _, priority: _, preparation: _, shell_host: _, tracks_mlflow: _,

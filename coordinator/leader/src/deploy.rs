@@ -274,6 +274,7 @@ fn revision_spec(
         cache: _, reruns_if_empty: _, from_run: _, args: _, if_false: _, results: _, lost_after: _,
         lease: _, checkpoint: _, idle: _, hang: _, preparation: _, shell_host: _, tracks_mlflow: _,
         quotes_commas: _,
+        allowed: _, needs_single_run: _,
     } = stage;
 
     let model = state.stage_model(run, stage, &deploy.model)?;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use runyard_pipeline::{ModelAt, Pipeline, Source};
+use runyard_pipeline::{ModelAt, Pipeline, Source, lost_false_values};
 use runyard_state::entity::{Approval, ManualStart, Run, RunPolicy, TriggerEvent};
 use runyard_types::FrozenText;
 use runyard_types::Name;
@@ -95,6 +95,16 @@ fn resolve_params(
         .map_err(|errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))?;
     let params: BTreeMap<String, String> =
         values.into_iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+
+    for stage in &pipeline.stages {
+        let was_false = |name: &Name| run.params.get(name.as_str()).is_some_and(|it| it == "false");
+        let is_false = |name: &Name| params.get(name.as_str()).is_some_and(|it| it == "false");
+        let known = lost_false_values(pipeline, stage, was_false);
+        let lost = lost_false_values(pipeline, stage, is_false);
+        if let Some(lost) = lost.iter().find(|it| !known.contains(it)) {
+            return Err(format!("{}; {}, and start a new run", lost.message, lost.help));
+        }
+    }
 
     // The stored pipeline has the values of these parameters built in.
     // `latest` or an alias may name another version by now.

@@ -17,6 +17,12 @@ use crate::{git_requirements, preparation, stage_spec};
 
 pub type ResolveFailure = (Cause, String);
 
+/// Returns whether the task evaluates a baseline or belongs to a reproduction. No edit of the file can
+/// repair the data of such a task, so the rules about a new run's data do not refuse it.
+pub fn reruns_earlier_work(run: &Run, task: &Task) -> bool {
+    task.variant.is_some() || run.policy.reproduces.is_some()
+}
+
 /// What the state alone determines about a waiting task.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "it is returned and taken apart, never stored")]

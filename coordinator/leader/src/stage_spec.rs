@@ -228,13 +228,22 @@ pub(crate) fn describe_input(
         include: include_patterns(stage, &input.name).to_vec(),
         hub: hub_snapshot(stage, variables, &input.name),
         chosen_patterns: chosen.map(|it| it.chosen_patterns.clone()).unwrap_or_default(),
-        may_be_empty: chosen.is_some_and(|it| it.optional) || is_optional_model(stage, &input.name),
+        may_be_empty: chosen.is_some_and(|it| it.optional)
+            || is_optional_model(stage, &input.name)
+            || may_select_nothing(stage, &input.name),
     }
 }
 
 /// Returns whether the stage's `input` is empty while its model does not exist.
 pub fn is_optional_model(stage: &Stage, input: &str) -> bool {
     stage.inputs.get(input).is_some_and(runyard_pipeline::Input::is_optional_model)
+}
+
+/// Returns whether the input's `include:` is optional. That of an optional model is not, once the
+/// model exists.
+pub fn may_select_nothing(stage: &Stage, input: &str) -> bool {
+    let declared = stage.inputs.get(input);
+    declared.is_some_and(|it| it.optional && !it.include.is_empty() && !it.is_optional_model())
 }
 
 /// Returns the root of the task's shard, if `input` is the one that `for-each` splits. A shard has only

@@ -133,6 +133,12 @@ pub(crate) fn v9_feature(pipeline: &Pipeline) -> Option<&'static str> {
     if !pipeline.implied_needs.is_empty() {
         return Some("`if` in a file that leaves out the `needs` on a gate");
     }
+    if pipeline.definitions().any(|it| !it.allowed.is_empty()) {
+        return Some("`allow`");
+    }
+    if pipeline.stages.iter().any(|it| it.needs_single_run) {
+        return Some("a sweep without `metric.runs`");
+    }
     let blocks =
         |it: &Stage| matches!(&it.kind, StageKind::Gate(gate) if gate.blocks_undecided_gain);
     pipeline.stages.iter().any(blocks).then_some("`margin: 0` without `inconclusive`")

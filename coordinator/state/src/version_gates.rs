@@ -634,6 +634,11 @@ impl State {
         self.version >= V9
     }
 
+    /// Returns whether a stage can have `needs_single_run`.
+    pub fn version_refuses_ambiguous_scores(&self) -> bool {
+        self.version >= V9
+    }
+
     /// Returns whether `Deploy` can have questions.
     pub fn version_has_deploy_questions(&self) -> bool {
         self.version >= V9

@@ -79,8 +79,13 @@ fn check_files(
     // These come last, so that they cannot push a finding out of the report.
     let mut minor_warnings = reading.note_warnings();
     for (index, (tally, filter)) in tallies.into_iter().enumerate() {
-        report.warnings.extend(filter.unmatched_warning("`files`", "table"));
-        if let Some(current) = tally.finish(report) {
+        let failures_before = report.failures.len();
+        let current = tally.finish(report);
+        // A check without any table has failed with a message of its own.
+        if report.failures.len() == failures_before {
+            report.failures.extend(filter.unchecked_tables());
+        }
+        if let Some(current) = current {
             let reference = references.get(&index);
             minor_warnings.extend(drift_check::decide(
                 checks,

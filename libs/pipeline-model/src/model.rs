@@ -64,7 +64,7 @@ pub use secret::{SecretName, SecretNameError};
 pub use seeds::Sibling;
 pub use stage::{
     Args, ErrorRows, EvaluationServer, InlineServer, Listener, Matrix, Missing, Priority, Python,
-    PythonSource, Results, Retry, RetryOn, ShellHost, Stage, StageKind,
+    PythonSource, Results, Retry, RetryOn, Risk, ShellHost, Stage, StageKind,
 };
 pub use test_definition::TestDefinition;
 pub use triggers::{

@@ -30,6 +30,7 @@ mod variables;
 
 use runyard_types::PipelineName;
 
+pub(crate) use self::args::{args_spans, check_false_values};
 use crate::model::{Pipeline, Stage};
 use crate::read::{PipelineDraft, ReadContext};
 use crate::seeds::expand_seeds;

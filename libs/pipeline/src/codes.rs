@@ -118,7 +118,8 @@ codes! {
     ArgsMisplaced = "RY0121", "`args` may not reach the program",
         "`args:` appends the parameters to the end of `run:`, so `run:` must end in its only program. \
          Comments and setup commands such as `cd` and `export` may come first, and redirections are \
-         allowed. After `&& echo done`, a pipe or a `# comment`, the program would run with its defaults.\n\n\
+         allowed. After `&& echo done`, a pipe or a `# comment`, the program would run with its defaults. So would \
+         one that gets no argument for a false boolean: name that under `if-false`.\n\n\
          Move the commands into a script that passes on `\"$@\"`, or set `args: none` and write \
          `\"$RUNYARD_PARAM_NAME\"` where each value belongs. With an interpreter other than a shell, read \
          those variables from the environment.";
@@ -247,7 +248,8 @@ codes! {
          hyperparameter conditional. It and the points under `start-with` can name only values that the \
          hyperparameters can have, and conditions cannot form a cycle.";
     UnusedParameter = "RY0501", "unused parameter",
-        "No command, expression or `args:` in the file references the parameter. It is still part of the \
+        "No command, expression or `args:` in the file references the parameter, and no file of the code \
+         names its variable. It is still part of the \
          cache key of every stage that could read `$RUNYARD_PARAM_NAME`, so changing it reruns those \
          stages.\n\nIn a sweep, a hyperparameter overrides the parameter of the same name. If a \
          hyperparameter does not reach the program, all trials train with the same value.";

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::diagnostic::excerpt;
+use crate::model::Input;
 use crate::patterns::{PathPatterns, PatternDialect};
 
 /// Maximum number of patterns that one warning names.
@@ -74,6 +75,42 @@ impl IncludeFilter {
         Some(format!("the {key} {subject} no {candidate}"))
     }
 
+    /// Checks the `include:` of `input` once the filter has seen all its files. Returns a warning
+    /// about the patterns that may match nothing, and did.
+    ///
+    /// # Errors
+    /// Returns the cause and the remedy if the stage would get only a part of its data.
+    pub fn require_matches(&self, input: &Input, subject: &str) -> Result<Option<String>, String> {
+        // A window is stored as one pattern for each day, of which the last is the chosen one.
+        let shape = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "0");
+        let is_earlier_day =
+            |text: &str| input.chosen_patterns.iter().any(|day| shape(day) == shape(text));
+
+        for TrackedPattern { text, .. } in self.unmatched().filter(|_| !input.optional) {
+            if input.chosen_patterns.contains(text) {
+                return Err(format!(
+                    "{subject} has no data in `{text}`; {}",
+                    Input::NO_DATA_REMEDY
+                ));
+            }
+            if !text.starts_with('!') && !is_earlier_day(text) {
+                return Err(format!(
+                    "the `include` pattern `{}` matches no file of {subject}; correct or remove it, \
+                     or give the input `optional: true`",
+                    excerpt(text)
+                ));
+            }
+        }
+        Ok(self.unmatched_warning("`include`", &format!("file of {subject}")))
+    }
+
+    /// Returns the cause and the remedy if a pattern of a check's `files` that selects has matched no
+    /// table, which would then go unchecked.
+    pub fn unchecked_tables(&self) -> Option<String> {
+        let pattern = excerpt(&self.unmatched().find(|it| !it.text.starts_with('!'))?.text);
+        Some(format!("the `files` pattern `{pattern}` matches no table; correct or remove it"))
+    }
+
     fn unmatched(&self) -> impl Iterator<Item = &TrackedPattern> {
         self.each_pattern.iter().filter(|pattern| !pattern.has_matched.load(Ordering::Relaxed))
     }
@@ -97,6 +134,36 @@ mod tests {
             filter.matches(path);
         }
         filter.unmatched_warning("`include`", "file")
+    }
+
+    #[test]
+    fn only_exclusions_earlier_days_and_optional_inputs_may_match_nothing() {
+        let check = |keys: &str| {
+            let source = format!(
+                "version: 3\nname: t\nparams: {{ day: '2026-03-02' }}\nstages:\n  \
+                 a: {{ run: x, inputs: {{ d: {{ from: 'dataset://d', {keys} }} }} }}\n"
+            );
+            let pipeline = crate::parse("", &source).expect("valid").pipeline;
+            let input = &pipeline.stages[0].inputs["d"];
+            let filter = IncludeFilter::new(&input.include).expect("valid");
+            filter.matches("2026-03-02/a.csv");
+            filter.require_matches(input, "d")
+        };
+        assert_eq!(check("include: '*.csv'"), Ok(None));
+        for keys in [
+            "include: ['*.csv', '!tmp/']",
+            "include: '${{ days(params.day, 30) }}/'",
+            "include: ['*.csv', deutsch/], optional: true",
+        ] {
+            assert!(check(keys).is_ok_and(|warning| warning.is_some()), "{keys}");
+        }
+        for (keys, expected) in [
+            ("include: ['*.csv', deutsch/]", "`deutsch/` matches no file of d"),
+            ("include: ['${{ days(params.day, 2) }}/', labels/]", "`labels/` matches no file"),
+            ("include: ['${{ params.day }}/', 'y/${{ params.day }}']", "no data in `y/2026-03-02`"),
+        ] {
+            assert!(check(keys).is_err_and(|reason| reason.contains(expected)), "{keys}");
+        }
     }
 
     #[test]

@@ -23,6 +23,7 @@ mod include;
 mod lookalikes;
 pub mod model_places;
 pub mod named_files;
+pub mod needed_content;
 pub mod output_path;
 mod params;
 mod parse;
@@ -78,7 +79,7 @@ pub use script::{CommandWord, InvokedFile, InvokedKind, ShellCode, can_hide_fail
 pub use selection::select_with_gates;
 pub use snapshot_paths::{fresh_paths, invoked_files, unmatched_code_patterns};
 pub use snapshot_warnings::{all_snapshot_warnings, snapshot_warnings};
-pub use switches::{OmittedSwitch, omitted_switches};
+pub use switches::{LostFalse, lost_false_values};
 pub use test_code::{test_helper_warnings, test_helpers, test_scripts, training_of};
 pub use trigger_filters::{
     any_path_matches, check_pattern, matches_base, matches_patterns, matches_ref, skips_ci,

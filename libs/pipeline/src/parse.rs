@@ -98,7 +98,11 @@ fn parse_verbatim(
     let draft = read::read_root(&mut cx, &trees);
     let ignored = cx.ignored_warnings.clone();
     let spans = gate_and_evaluation_spans(&draft);
+    let args_spans = check::args_spans(&draft);
     let pipeline = check::check(&mut cx, draft);
+    if let Some(pipeline) = &pipeline {
+        check::check_false_values(&mut cx, pipeline, &args_spans);
+    }
 
     let has_errors = cx.has_errors();
     let files = std::mem::take(&mut cx.required_files);

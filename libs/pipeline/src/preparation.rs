@@ -261,6 +261,8 @@ fn built_in_stage(
         model_places: Vec::new(),
         tracks_mlflow: false,
         quotes_commas: false,
+        allowed: BTreeSet::new(),
+        needs_single_run: false,
         if_false: Default::default(),
     }
 }

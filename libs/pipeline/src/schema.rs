@@ -172,6 +172,8 @@ schema_alternatives! {
     enum HangOr { After(Duration), Hang(Hang), }
     /// The outcomes to retry: `error`, `failure` or a list of them.
     enum RetryOnOr { One(RetryOn), Many(Vec<RetryOn>), }
+    /// One risk or a list of risks.
+    enum Risks { One(Risk), Many(Vec<Risk>), }
     /// One webhook or a list of up to 16.
     enum Webhooks { One(Notify), Many(Vec<Notify>), }
     /// One event or a list of events.
@@ -187,6 +189,7 @@ schema_keywords! {
     enum From { First, All, }
     enum Launch { None, PerGpu, Torchrun, Accelerate, Deepspeed, Mpi, }
     enum RetryOn { Error, Failure, }
+    enum Risk { LfsPointers, MisreadInputs, NoGap, }
     enum WhenIdle { Allow, Warn, Stop, }
     enum Args { Flags, Hydra, None, }
     enum Priority { Low, Normal, High, }
@@ -203,7 +206,7 @@ schema_maps! {
         /// How parameters are appended to the command.
         style: Args,
         /// With `flags`, the argument to pass for each named boolean when it is false, such as
-        /// `{ anneal: --no-anneal }`. Default: nothing is passed.
+        /// `{ anneal: --no-anneal }`, or `""` for none. A boolean cannot be false without it.
         /// The text is split at spaces, without quotes or variables.
         if_false: Option<BTreeMap<String, String>>,
     }
@@ -434,6 +437,11 @@ schema_maps! {
         /// happens before the node is marked lost. Default: until the node is lost, or 30m for an
         /// attempt over an hour old.
         lost_after: Option<Duration>,
+        /// What is otherwise refused because the result may be wrong. `lfs-pointers`: Git LFS
+        /// pointers in a `file:` input or the test. `misread-inputs`: pinned data that changed while
+        /// the stage ran; the result is then not cached. `no-gap`, for an evaluation: captured rows
+        /// that share outcomes with the training's.
+        allow: Option<Risks>,
         /// Guarantees that two attempts of a task never run at once, even during a network
         /// partition. Cannot be combined with `lost-after` or several `nodes`. Default: false.
         /// An exclusive stage is never preempted.

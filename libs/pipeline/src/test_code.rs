@@ -136,7 +136,7 @@ fn command_text(stage: &Stage) -> String {
     Vec::from_iter(stage.command().into_iter().chain(values)).join("\n")
 }
 
-fn code_patterns<'a>(patterns: impl IntoIterator<Item = &'a String>) -> PathPatterns {
+pub(crate) fn code_patterns<'a>(patterns: impl IntoIterator<Item = &'a String>) -> PathPatterns {
     PathPatterns::lenient(PatternDialect::Code, &Vec::from_iter(patterns))
 }
 

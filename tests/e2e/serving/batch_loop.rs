@@ -62,17 +62,18 @@ fn table(header: &str, row: impl Fn(u32) -> String) -> String {
 }
 
 #[test]
-fn retraining_is_warned_until_it_leaves_a_gap_before_its_test() {
+fn retraining_is_refused_until_it_leaves_a_gap_before_its_test() {
     let shop = Shop::on(Cluster::builder(BINARY).agents(1).start());
-    let configure = |skip_last: &str| {
+    let configure_with = |skip_last: &str, keys: &str| {
         let test = r#"    inputs: { new: { from: "dataset://scores", rows: { last: 2d }, optional: true } }"#;
         let release =
             (RELEASE.replace("PUBLISHED", "class").replace("on-alarm: run", "on-alarm: notify"))
                 .replace("rows: labelled", &format!("rows: {{ skip-last: {skip_last} }}"))
-                .replace("    results: rows.csv", &format!("    results: rows.csv\n{test}"))
+                .replace("    results: rows.csv", &format!("    results: rows.csv\n{test}{keys}"))
                 .replace("drop: [email]", "labels: { within: 5d, delay: 5d, default: 0 }");
         shop.write(&[("runyard.yaml", &release)]);
     };
+    let configure = |skip_last: &str| configure_with(skip_last, "");
     let now_ms = wall_ms();
     let time_ms = |row: u32| now_ms - u64::from(10 + row % 20) * 86_400_000;
     shop.write(&[
@@ -90,22 +91,23 @@ fn retraining_is_warned_until_it_leaves_a_gap_before_its_test() {
     shop.cli(&["deploy", "labels", "shop", "left.csv"]).exits(0);
 
     let remedy = "give the training `rows: { skip-last: 7d }`";
-    // The second run has only cache hits.
-    for _ in 0..2 {
-        let shown = shop.cli(&["run", "--wait", "--no-promote"]).exits(0).to_string();
-        assert!(shown.contains(remedy), "{shown}");
-        assert!(shown.contains("; but it is tested on outcomes that it has learned"), "{shown}");
-    }
-    let report = shop.cli(&["gate", "show", "release-3"]).stdout;
-    assert!(report.lines().take(4).any(|line| line.contains(remedy)), "{report}");
-
-    let reuse = ["run", "--wait", "--no-promote", "--from", "eval", "--reuse", "release-3"];
-    let shown = shop.cli(&reuse).exits(0).to_string();
-    assert!(shown.contains(remedy), "{shown}");
-
+    let is_refused = |args: &[&str]| {
+        let shown = shop.cli(&[&["run", "--wait"], args].concat()).exits(1).to_string();
+        assert!(shown.contains(remedy) && shown.contains("`allow: no-gap`"), "{shown}");
+    };
+    is_refused(&["--no-promote"]);
+    let run = shop.cli(&["describe", "release-2/train"]).stdout;
+    assert!(run.contains(remedy), "the training does not start: {run}");
     shop.write(&[("split.yaml", SPLIT)]);
-    let shown = shop.cli(&["run", "--wait", "-f", "split.yaml"]).exits(0).to_string();
-    assert!(shown.contains(remedy), "{shown}");
+    is_refused(&["-f", "split.yaml"]);
+
+    configure_with("2d", "\n    allow: no-gap");
+    let shown = shop.cli(&["run", "--wait", "--no-promote"]).exits(0).to_string();
+    assert!(!shown.contains("outcomes"), "{shown}");
+    // Neither the cache nor `--reuse` gets around the rule.
+    configure("2d");
+    is_refused(&["--no-promote"]);
+    is_refused(&["--no-promote", "--from", "eval", "--reuse", "release-3"]);
 
     configure("7d");
     let shown = shop.cli(&["run", "--wait"]).exits(0).to_string();

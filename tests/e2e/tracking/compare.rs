@@ -100,7 +100,7 @@ stages:
 "#;
 
 #[test]
-fn lost_false_is_reported_and_its_fix_shows_in_the_comparison_of_code_and_data() {
+fn lost_false_is_refused_and_its_fix_shows_in_the_comparison_of_code_and_data() {
     let cluster = Cluster::shared(BINARY);
     let folder = cluster.folder("code");
     let cli = |args: &[&str]| cluster.cli(&folder, args);
@@ -108,17 +108,17 @@ fn lost_false_is_reported_and_its_fix_shows_in_the_comparison_of_code_and_data()
     write_files(&folder, &files);
     write_files(&folder, &[("runyard.yaml", FLAG_PIPELINE)]);
 
-    let checked = cli(&["validate", "--strict"]).exits(0);
-    assert!(checked.stderr.contains("`anneal=false` may have no effect"), "{checked}");
-    let lost = cli(&["run", "-p", "anneal=false"]).exits(0);
-    assert!(lost.stderr.contains("may have no effect") && lost.stdout.contains("got []"), "{lost}");
+    let lost = cli(&["run", "-p", "anneal=false"]).exits(3);
+    assert!(lost.stderr.contains("no argument for `anneal=false`"), "{lost}");
+    assert!(cli(&["run"]).exits(0).stdout.contains("got [--anneal]"));
+    let lost = cli(&["run", "--repeat", "t-1", "-p", "anneal=false"]);
+    assert!(lost.stderr.contains("no argument for `anneal=false`"), "{lost}");
 
     let fixed =
         FLAG_PIPELINE.replace("flags", "{ style: flags, if-false: { anneal: --no-anneal } }");
     write_files(&folder, &[("runyard.yaml", &fixed)]);
     let passed = cli(&["run", "-p", "anneal=false"]).exits(0);
-    assert!(passed.stdout.contains("got [--no-anneal]"), "it is not cached: {passed}");
-    assert!(!passed.stderr.contains("no effect"), "{passed}");
+    assert!(passed.stdout.contains("got [--no-anneal]"), "{passed}");
 
     write_files(&folder, &[("rows.csv", "2\n")]);
     cli(&["run", "-d"]).exits(0);

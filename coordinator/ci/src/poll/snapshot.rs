@@ -9,6 +9,7 @@ use runyard_blobs::files::{
 use runyard_blobs::store::ImportError;
 use runyard_blobs::{BlobStore, RelPath};
 use runyard_git::{Checkout, Mirror};
+use runyard_pipeline::needed_content::{input_files, test_files};
 use runyard_pipeline::{Code, Diagnostic, Severity, Source, snapshot_warnings};
 use runyard_support::{error_chain, truncate_with_ellipsis};
 use runyard_transport::task::blocking;
@@ -98,6 +99,7 @@ pub(super) fn store(
         })
     };
 
+    let (pipeline, origin, no_stage_filter) = (&file.parsed.pipeline, FileOrigin::Commit, &[]);
     let mut files = BTreeMap::new();
     let mut warnings = Vec::new();
     for name in file_inputs(file) {
@@ -110,18 +112,20 @@ pub(super) fn store(
         }
 
         let (tree, listing) = import(scan_user_path(&input_path, ScanLimits::default()))?;
-        warnings.extend(
-            listing.missing_content_warnings(&format!("`file:{name}`"), FileOrigin::Commit),
-        );
+        let (subject, is_taken) =
+            (format!("`file:{name}`"), input_files(pipeline, no_stage_filter, name));
+        listing.check_lfs_pointers(&subject, origin, is_taken).map_err(Failure::invalid)?;
+        warnings.extend(listing.missing_content_warnings(&subject, origin));
         files.insert(name.clone(), tree);
     }
 
     let (code_root, code) = import(scan_checkout(&folder, ScanLimits::default()))?;
-    warnings.extend(code.missing_content_warnings("the code snapshot", FileOrigin::Commit));
+    let (subject, is_test) = ("the code snapshot", test_files(pipeline, no_stage_filter));
+    warnings.extend(code.missing_content_warnings(subject, origin));
+    warnings.extend(code.check_lfs_pointers(subject, origin, is_test).map_err(Failure::invalid)?);
     let paths = code.tree_paths();
     let paths: Vec<&str> = paths.iter().map(RelPath::as_str).collect();
-    let no_stage_filter = &[];
-    warnings.extend(snapshot_warnings(&file.parsed.pipeline, no_stage_filter, &paths));
+    warnings.extend(snapshot_warnings(pipeline, no_stage_filter, &paths));
 
     Ok(Snapshot { code_root, files, warnings: limit_warnings(&warnings) })
 }

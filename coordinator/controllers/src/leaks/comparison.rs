@@ -52,7 +52,9 @@ pub(super) struct Leak {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum LeakKind {
     Certain,
-    /// The rows differ, but one outcome can have labelled rows on both sides.
+    /// The run's selections differ, but one outcome can have labelled rows on both sides.
+    MissingGap,
+    /// An earlier model from which the tested one was made shares outcomes with the test.
     SharedOutcomes,
     /// The gate's champion, and not the tested model, was trained on the test's rows or outcomes.
     Champion,

@@ -25,7 +25,7 @@ impl<'a> SharedOutcomes<'a> {
         settings: &CaptureSettings,
     ) -> Option<Self> {
         let labels = settings.labels.as_ref()?;
-        let within_ms = labels.within?.0;
+        let within_ms = labels.limit()?.0;
         let is_by_label = [training, test].iter().all(|it| it.selector.min_score.is_none());
         if training.dataset != test.dataset || !is_by_label {
             return None;
@@ -52,7 +52,7 @@ impl<'a> SharedOutcomes<'a> {
         })
     }
 
-    /// Returns the warning for the tested model, with the selectors that leave a gap.
+    /// Returns the reason to refuse the training, with the selectors that leave a gap.
     pub(super) fn describe(&self) -> String {
         let (own, trained) = (self.test.selector, self.training.selector);
         let test_ms = match own.last {

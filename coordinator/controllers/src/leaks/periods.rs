@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use runyard_leader::resolve::model_version;
-use runyard_pipeline::{Input, Source, Stage, StageKind, StageRole};
+use runyard_pipeline::{Input, Risk, Source, Stage, StageKind, StageRole};
 use runyard_state::entity::{Ancestor, ModelVersion, Selection};
 use runyard_types::{DatasetName, Name, StageName, TimestampMs};
 
@@ -41,6 +41,7 @@ impl RunInputs<'_> {
     /// Returns a leak for the model that `evaluation` tests, and one for each model that its gates
     /// compare that one with, if their training rows overlap the test's in time, or share its outcomes.
     pub(super) fn period_leaks(self, evaluation: &Stage) -> Vec<Leak> {
+        let needs_gap = !evaluation.allowed.contains(&Risk::NoGap);
         let (models, data): (Vec<_>, Vec<_>) = (evaluation.inputs.iter())
             .partition(|(name, _)| self.is_tested_model(evaluation, name.as_str()));
         let training_stages = self.stages_behind(models.iter().map(|(_, input)| *input));
@@ -57,7 +58,7 @@ impl RunInputs<'_> {
         if tests.is_empty() {
             let split =
                 |(name, input): &(&Name, &Input)| self.split_leak(name, input, &training_stages);
-            return Vec::from_iter(data.iter().find_map(split));
+            return Vec::from_iter(needs_gap.then(|| data.iter().find_map(split)).flatten());
         }
 
         let mut candidate = self.periods_of(&training_stages, |_, name| !is_held_out(name));
@@ -78,18 +79,21 @@ impl RunInputs<'_> {
 
         // No change of the file moves the rows on which an earlier model was trained.
         let (selected, inherited) = candidate.split_at(own_periods);
-        let own = first_leak("the model", &tests, &candidate)
-            .or_else(|| self.outcome_leak(&tests, selected, SharedOutcomes::describe))
-            .or_else(|| {
-                self.outcome_leak(&tests, inherited, |it| it.describe_champion("the model"))
+        let mut own = first_leak("the model", &tests, &candidate);
+        if own.is_none() && needs_gap {
+            own = self.outcome_leak(&tests, selected, SharedOutcomes::describe).or_else(|| {
+                let leak =
+                    self.outcome_leak(&tests, inherited, |it| it.describe_champion("the model"))?;
+                Some(Leak { kind: LeakKind::SharedOutcomes, ..leak })
             });
+        }
         let is_candidate_clean = own.is_none();
 
         let mut leaks = Vec::from_iter(own);
         for (champion, training) in self.baseline_periods(evaluation) {
             let mut leak = first_leak(&champion, &tests, &training);
-            // Until the file leaves a gap, every champion shares outcomes too, and that adds nothing.
-            if leak.is_none() && is_candidate_clean {
+            // If the candidate shares outcomes, every champion does too, and that adds nothing.
+            if leak.is_none() && is_candidate_clean && needs_gap {
                 leak = self.outcome_leak(&tests, &training, |it| {
                     format!(
                         "{}; until then, roll it back, or override a verdict that it wins",
@@ -133,7 +137,7 @@ impl RunInputs<'_> {
             Some(Leak {
                 test_input: (*input).to_owned(),
                 training_source: closest.training.to_string(),
-                kind: LeakKind::SharedOutcomes,
+                kind: LeakKind::MissingGap,
                 message: describe(&closest),
             })
         })

@@ -6,10 +6,12 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use runyard_blobs::{BlobStore, StoreError};
-use runyard_leader::resolve::ResolveFailure;
-use runyard_leader::stage_spec::{chosen_input, include_patterns, is_optional_model};
+use runyard_leader::resolve::{ResolveFailure, reruns_earlier_work};
+use runyard_leader::stage_spec::{
+    chosen_input, include_patterns, is_optional_model, may_select_nothing,
+};
 use runyard_pipeline::{IncludeFilter, Input, PreparationStep, Stage};
-use runyard_state::entity::{ResolvedInput, ResolvedSource, Run};
+use runyard_state::entity::{ResolvedInput, ResolvedSource, Run, Task};
 use runyard_types::{Cause, Digest, ProjectName};
 
 /// The selections that one pass has computed, by tree and patterns.
@@ -67,7 +69,10 @@ impl SelectedFiles {
                         format!("{subject} has no data in `{patterns}`; {}", Input::NO_DATA_REMEDY);
                     return Err(input_failure(input, &reason));
                 }
-                (None, None) if selection.is_of_absent_model(stage, input) => {
+                (None, None)
+                    if selection.is_of_absent_model(stage, input)
+                        || may_select_nothing(stage, &input.name) =>
+                {
                     Digest::of(b"no files")
                 }
                 (None, None) => {
@@ -82,10 +87,13 @@ impl SelectedFiles {
     }
 
     /// Records with each input which of its patterns match no file.
-    pub(super) fn warn_of_unmatched_patterns(
+    ///
+    /// # Errors
+    /// Fails if one of them must match.
+    pub(super) fn check_patterns(
         &mut self,
         store: &BlobStore,
-        (run, stage): (&Run, &Stage),
+        (run, stage, task): (&Run, &Stage, &Task),
         inputs: &mut [ResolvedInput],
     ) -> Result<(), ResolveFailure> {
         for input in inputs {
@@ -100,8 +108,19 @@ impl SelectedFiles {
             if let Some(selection) = self.selection(store, &run.project, stage, input)?
                 && !selection.is_of_absent_model(stage, input)
             {
-                let candidate = format!("file of input `{}`", input.name);
-                let unmatched = selection.filter.unmatched_warning("`include`", &candidate);
+                let subject = format!("input `{}`", input.name);
+                let unmatched = match declared {
+                    // Without any file, the cache key fails with a message of its own.
+                    Some(declared)
+                        if !reruns_earlier_work(run, task) && selection.digest.is_some() =>
+                    {
+                        let checked = selection.filter.require_matches(declared, &subject);
+                        checked.map_err(|reason| (Cause::Failure, reason))?
+                    }
+                    _ => selection
+                        .filter
+                        .unmatched_warning("`include`", &format!("file of {subject}")),
+                };
                 let warnings = input.warning.take().into_iter().chain(unmatched);
                 input.warning = warnings.reduce(|first, second| format!("{first}; {second}"));
             }
@@ -153,6 +172,32 @@ mod tests {
     use crate::testing::put_files;
 
     #[test]
+    fn pattern_that_matches_nothing_fails_the_task_unless_the_input_is_optional() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let store = BlobStore::open(dir.path()).expect("a store");
+        let resolve = |is_optional: bool, file: &str| {
+            let mut env = StateFixture::new();
+            env.submit(&format!(
+                "version: 3\nname: p\nstages:\n  a: {{ run: x, outputs: {{ o: o }} }}\n  b: {{ run: x, \
+                 inputs: {{ d: {{ from: a.o, include: [en/, de/], optional: {is_optional} }} }} }}\n"
+            ));
+            let run = env.state.runs.values().next().expect("a run");
+            let stage = run.pipeline.stage("b").expect("a stage");
+            let task = env.state.tasks_of(run).next().expect("a task");
+            let source = ResolvedSource::Tree(put_files(&store, &[(file, "1")]));
+            let any_input = ResolvedInput::git(String::new(), String::new());
+            let mut inputs = [ResolvedInput { name: "d".into(), source, ..any_input }];
+
+            let mut selected = SelectedFiles::default();
+            selected.check_patterns(&store, (run, stage, task), &mut inputs)?;
+            selected.cache_key_inputs(&store, run, stage, &inputs).map(drop)
+        };
+        assert!(resolve(false, "en/a").is_err_and(|(_, reason)| reason.contains("`de/`")));
+        assert!(resolve(false, "fr/a").is_err());
+        assert!(resolve(true, "en/a").is_ok() && resolve(true, "fr/a").is_ok());
+    }
+
+    #[test]
     fn include_of_an_optional_model_may_select_nothing_only_while_it_is_absent() {
         let dir = tempfile::tempdir().expect("a folder");
         let store = BlobStore::open(dir.path()).expect("a store");
@@ -171,7 +216,8 @@ mod tests {
         let mut selected = SelectedFiles::default();
 
         let mut absent = model_with(&[]);
-        selected.warn_of_unmatched_patterns(&store, (run, stage), &mut absent).expect("listed");
+        let task = env.state.tasks_of(run).next().expect("a task");
+        selected.check_patterns(&store, (run, stage, task), &mut absent).expect("listed");
         assert_eq!(absent[0].warning, None);
         assert!(selected.cache_key_inputs(&store, run, stage, &absent).is_ok());
 

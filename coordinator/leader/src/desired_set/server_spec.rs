@@ -33,6 +33,7 @@ pub(super) fn server_spec(
         network: _, matrix: _, tune: _, seed: _, sibling: _, retry: _, timeout: _, cache: _,
         reruns_if_empty: _, from_run: _, args: _, if_false: _, results: _, lost_after: _, lease: _,
         checkpoint: _, idle: _, hang: _, preparation: _, shell_host: _, tracks_mlflow: _, quotes_commas: _,
+        allowed: _, needs_single_run: _,
     } = stage;
 
     let own = server_task(task);

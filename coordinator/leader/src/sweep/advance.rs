@@ -54,6 +54,11 @@ fn next_step(
     if let Some(failure) = conclude::missing_metric_failure(summary) {
         return Some(failure);
     }
+    if run.definition_of(summary.task).is_some_and(|stage| stage.needs_single_run)
+        && let Some(failure) = conclude::ambiguous_score_failure(summary)
+    {
+        return Some(failure);
+    }
     if summary.is_over_budget() && summary.trials.iter().any(|trial| trial.task.is_unstarted()) {
         let reason = "the sweep's GPU budget is used up".to_owned();
         return Some(SweepStep::DropUnstarted { reason });

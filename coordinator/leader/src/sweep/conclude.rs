@@ -26,6 +26,24 @@ pub(super) fn missing_metric_failure(summary: &SweepSummary<'_>) -> Option<Sweep
     Some(SweepStep::Fail { cause: Cause::Failure, reason })
 }
 
+/// Returns the step that fails the sweep once a trial has a score from one of several runs.
+pub(super) fn ambiguous_score_failure(summary: &SweepSummary<'_>) -> Option<SweepStep> {
+    let metric = &summary.tune.metric;
+    let mut scored = summary.trials.iter().filter(|trial| trial.score().is_some());
+    scored.find_map(|trial| {
+        let runs = trial.task.objective(metric)?.runs.len();
+        (runs > 1).then(|| {
+            let reason = format!(
+                "trial {} reported `{}` in {runs} MLflow runs, W&B runs or TensorBoard directories, \
+                 so its score is ambiguous; add `runs: mean` to `tune.metric` to average them, as \
+                 for folds, or `runs: last`",
+                trial.number, metric.name
+            );
+            SweepStep::Fail { cause: Cause::Failure, reason }
+        })
+    })
+}
+
 /// Describes the fault if at least `trials_min` trials have succeeded and none has reported the metric.
 fn describe_missing_metric(summary: &SweepSummary<'_>, trials_min: usize) -> Option<String> {
     let metric = &summary.tune.metric.name;

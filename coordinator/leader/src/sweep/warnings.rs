@@ -9,12 +9,8 @@ use super::trial::TrialSummary;
 impl SweepSummary<'_> {
     /// Returns the warnings about the result, each with its remedy.
     pub fn warnings(&self) -> Vec<String> {
-        let warnings = [
-            self.ignored_runs_warning(),
-            self.missing_runs_warning(),
-            self.tie_warning(),
-            self.confirmation_warning(),
-        ];
+        let warnings =
+            [self.missing_runs_warning(), self.tie_warning(), self.confirmation_warning()];
         warnings.into_iter().flatten().collect()
     }
 
@@ -45,22 +41,6 @@ impl SweepSummary<'_> {
             self.count(TrialStatus::Complete),
             self.tune.metric.name
         ))
-    }
-
-    fn ignored_runs_warning(&self) -> Option<String> {
-        let metric = &self.tune.metric;
-        let has_several_runs = |trial: &TrialSummary<'_>| {
-            let objective = trial.task.objective(metric);
-            trial.score().is_some() && objective.is_some_and(|objective| objective.runs.len() > 1)
-        };
-        (metric.runs == RunsScore::Last && self.trials.iter().any(has_several_runs)).then(|| {
-            format!(
-                "trials report `{}` in several MLflow runs, W&B runs or TensorBoard directories, and \
-                 only one per trial counts; to average them, as for folds, add `runs: mean` \
-                 to `tune.metric`",
-                metric.name
-            )
-        })
     }
 
     /// A run that failed without a value is not in its trial's summary, so the other trials tell how

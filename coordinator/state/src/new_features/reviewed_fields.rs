@@ -81,7 +81,8 @@ assert_fields! { // Before you list a field, detect its use in `new_features.rs`
         outputs resources nodes launch network matrix tune seed sibling retry timeout cache
         reruns_if_empty code code_exclude model_places python image commit_image uses_entrypoint env
         secrets args if_false results lost_after lease checkpoint idle hang approval priority
-        preparation shell_host tracks_mlflow quotes_commas chosen_by imported_files from_run }
+        preparation shell_host tracks_mlflow quotes_commas chosen_by imported_files from_run
+        allowed needs_single_run }
     pipeline::StageWarning { stage code message }
     pipeline::TestDefinition { inputs files params }
     pipeline::TriggerConditions { min_new_rows min_new_labels cool_down }

@@ -22,17 +22,12 @@ pub enum FileOrigin {
 }
 
 impl FileListing {
-    /// Returns warnings about LFS pointers, missing submodules, git's refusals and folders that are
+    /// Returns warnings about missing submodules, git's refusals and folders that are
     /// included only in part. `subject` names the listing, such as "the code snapshot".
     pub fn missing_content_warnings(&self, subject: &str, origin: FileOrigin) -> Vec<String> {
-        let (lfs_remedy, submodule_remedy) = match origin {
-            FileOrigin::WorkTree => {
-                ("run `git lfs pull`", "run `git submodule update --init --recursive`")
-            }
-            FileOrigin::Commit => (
-                "give them `filter=lfs` in .gitattributes, and do not exclude them in .lfsconfig",
-                "give them a URL in .gitmodules, without `update = none`",
-            ),
+        let submodule_remedy = match origin {
+            FileOrigin::WorkTree => "run `git submodule update --init --recursive`",
+            FileOrigin::Commit => "give them a URL in .gitmodules, without `update = none`",
         };
 
         let git_warning = |error| {
@@ -51,15 +46,37 @@ impl FileListing {
                 abbreviated_list(&self.missing_submodules)
             ));
         }
-
-        let pointers = self.lfs_pointers();
-        if !pointers.is_empty() {
-            warnings.push(format!(
-                "{subject} has Git LFS pointers in place of the content of {}; {lfs_remedy}",
-                abbreviated_list(&pointers)
-            ));
-        }
         warnings
+    }
+
+    /// Looks for Git LFS pointers. Returns a warning about those whose paths in the tree
+    /// `needs_content` does not accept.
+    ///
+    /// # Errors
+    /// Returns the cause and the remedy if it accepts any.
+    pub fn check_lfs_pointers(
+        &self,
+        subject: &str,
+        origin: FileOrigin,
+        needs_content: impl Fn(&str) -> bool,
+    ) -> Result<Option<String>, String> {
+        let remedy = match origin {
+            FileOrigin::WorkTree => "run `git lfs pull`",
+            FileOrigin::Commit => {
+                "give them `filter=lfs` in .gitattributes, and do not exclude them in .lfsconfig"
+            }
+        };
+        let describe = |pointers: &[RelPath]| {
+            let paths = abbreviated_list(pointers);
+            format!("{subject} has Git LFS pointers in place of the content of {paths}; {remedy}")
+        };
+
+        let (needed, others): (Vec<_>, Vec<_>) =
+            self.lfs_pointers().into_iter().partition(|path| needs_content(path.as_str()));
+        if !needed.is_empty() {
+            return Err(format!("{}, or give the stage `allow: lfs-pointers`", describe(&needed)));
+        }
+        Ok((!others.is_empty()).then(|| describe(&others)))
     }
 
     fn lfs_pointers(&self) -> Vec<RelPath> {
@@ -100,7 +117,12 @@ mod tests {
         fs_err::create_dir(dir.path().join("vendor")).expect("creates");
         let listing = scan_checkout(dir.path(), ScanLimits::default()).expect("lists");
         let warnings = listing.missing_content_warnings("the code", FileOrigin::Commit);
-        let [submodule, lfs] = warnings.as_slice() else { panic!("{warnings:?}") };
+        let [submodule] = warnings.as_slice() else { panic!("{warnings:?}") };
+        let check = |needed: &str| {
+            listing.check_lfs_pointers("the code", FileOrigin::Commit, |path| path == needed)
+        };
+        assert!(check("model.bin").is_err_and(|it| it.ends_with("`allow: lfs-pointers`")));
+        let lfs = check("plain").expect("that is no pointer").expect("a warning");
         assert!(submodule.contains("not checked out: `vendor`;"), "{submodule}");
         assert!(lfs.contains("content of `model.bin`;"), "{lfs}");
     }

@@ -178,9 +178,13 @@ fn nested_columns_have_the_same_nulls_in_parquet_and_json() {
 }
 
 #[test]
-fn files_pattern_that_matches_no_table_is_a_warning() {
+fn files_pattern_that_matches_no_table_fails_unless_it_excludes() {
     let files: [(&str, &[u8]); 2] = [("train/a.csv", b"n\n1\n"), ("test/a.csv", b"n\n1\n")];
     let report = check(&files, "{ files: [train/, tset/], min-rows: 1 }");
+    assert_eq!(
+        report.failures,
+        ["the `files` pattern `tset/` matches no table; correct or remove it"]
+    );
+    let report = check(&files, "{ files: [train/, '!tset/'], min-rows: 1 }");
     assert!(report.failures.is_empty(), "{report:?}");
-    assert_eq!(report.warnings, ["the `files` pattern `tset/` matches no table"]);
 }

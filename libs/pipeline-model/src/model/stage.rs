@@ -191,6 +191,25 @@ pub struct Stage {
     /// file, they count as code only if `code` matches them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub imported_files: BTreeSet<String>,
+    /// What the stage may do although its result can be wrong.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub allowed: BTreeSet<Risk>,
+    /// Whether the sweep fails if a trial has several runs, because the file does not say which of
+    /// them count. A submission clears it before state version 9.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_single_run: bool,
+}
+
+/// An item of a stage's `allow:`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Risk {
+    /// Its `file:` inputs and its test may have Git LFS pointers in place of content.
+    LfsPointers,
+    /// Its result counts even if it may have read other data than was pinned.
+    MisreadInputs,
+    /// The captured rows of this evaluation may share outcomes with the training's.
+    NoGap,
 }
 
 /// The private server that runs beside a stage's command, which is its *client*. It is the server of a

@@ -1,19 +1,49 @@
 //! Rejects an `args:` whose parameters might not reach the stage's program.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
-use runyard_types::Name;
+use runyard_types::{Name, StageName};
 
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
 use crate::env::param_variable;
-use crate::model::ParamType;
+use crate::model::{ParamType, ParamValue, Pipeline};
 use crate::read::{PipelineDraft, ReadContext, StagePart};
 use crate::script::{args_obstacle, interpreter_name, is_shell, shebang};
+use crate::switches::{LostFalse, lost_false_values};
 
 pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     check_commands(cx, draft);
     check_if_false_names(cx, draft);
+}
+
+/// Returns where each stage with `args:` has that key.
+pub(crate) fn args_spans(draft: &PipelineDraft) -> BTreeMap<StageName, Range<usize>> {
+    let stages = draft.stages.iter().filter(|it| it.stage.args.is_some());
+    stages.map(|it| (it.stage.name.clone(), it.span_of(&StagePart::Args))).collect()
+}
+
+/// Rejects a boolean without `if-false` that is false by default, in a trigger, in a trial, or in
+/// the run for which the file is parsed.
+pub(crate) fn check_false_values(
+    cx: &mut ReadContext<'_>,
+    pipeline: &Pipeline,
+    args_spans: &BTreeMap<StageName, Range<usize>>,
+) {
+    let of_run = cx.choices.overrides.clone();
+    let is_false = |name: &Name| {
+        let mut given = pipeline.triggers.param_sets().chain([&of_run]);
+        pipeline.params.get(name).is_some_and(|it| it.default == Some(ParamValue::Bool(false)))
+            || given.any(|params| params.get(name.as_str()).is_some_and(|value| value == "false"))
+    };
+    for stage in &pipeline.stages {
+        let Some(span) = args_spans.get(&stage.name) else { continue };
+        for LostFalse { message, help } in lost_false_values(pipeline, stage, is_false) {
+            cx.error(Code::ArgsMisplaced, span, message);
+            cx.help(help);
+        }
+    }
 }
 
 /// Rejects the keys of `if-false` that name no boolean. A hyperparameter of any sweep counts,

@@ -152,9 +152,10 @@ fn read_optional(
     let can_be_empty = fields.entry("rows").is_some()
         || !cx.choices.file_params.is_empty()
         || role.is_sharded
+        || fields.entry("include").is_some() && !matches!(source, Source::Model(_))
         || is_alias && !role.needs_model;
     if !can_be_empty {
-        let message = "`optional` requires `rows`, `for-each`, a parameter in the path or in `include`, \
+        let message = "`optional` requires `rows`, `for-each`, `include`, a parameter in the path, \
                        or the alias of a model that the stage neither evaluates nor serves";
         cx.error(Code::KeyOutOfPlace, &entry.key_span, message);
         cx.help("remove `optional`");

@@ -8,7 +8,7 @@ use runyard_types::{DurationMs, Launch, Name, Resources, StageName, Taint};
 
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
-use crate::model::{Idle, Priority, Python, Retry, RetryOn, Stage, StageKind};
+use crate::model::{Idle, Priority, Python, Retry, RetryOn, Risk, Stage, StageKind};
 use crate::read::args::{DeclaredArgs, read_args};
 use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::draft::{LinkKind, StageDraft, StageLink, StagePart};
@@ -55,6 +55,7 @@ const DEPLOY_KEYS: &[&str] = &[
     "secrets",
     "priority",
     "tolerations",
+    "allow",
 ];
 /// The blocks that determine a stage's kind. They are mutually exclusive, except for `results` with
 /// `evaluates`.
@@ -233,9 +234,25 @@ pub(crate) fn read_stage(
     }
 
     model_dir::read_model_dir(cx, fields, &mut draft);
+    read_allowed(cx, fields, &mut draft.stage);
     draft.stage.shell =
         shell::effective_shell(cx, fields, &draft, explicit.shell, inherited.shell.as_ref());
     draft
+}
+
+/// Parses `allow:`. The stage's kind must be known.
+fn read_allowed(cx: &mut ReadContext<'_>, fields: MapFields<'_>, stage: &mut Stage) {
+    let Some(node) = fields.get("allow") else { return };
+    let mut risks = vec![("lfs-pointers", Risk::LfsPointers)];
+    if stage.deploy().is_none() {
+        risks.push(("misread-inputs", Risk::MisreadInputs));
+    }
+    if stage.kind == StageKind::Evaluation {
+        risks.push(("no-gap", Risk::NoGap));
+    }
+    for item in cx.items(node, "`allow`") {
+        stage.allowed.extend(cx.choice(item, "this stage's `allow`", &risks));
+    }
 }
 
 /// Parses the settings that `defaults` can supply, and applies those that every kind of stage has. Returns
@@ -297,6 +314,8 @@ pub(super) fn empty_stage(name: StageName) -> Stage {
         imported_files: Default::default(),
         tracks_mlflow: false,
         quotes_commas: false,
+        allowed: BTreeSet::new(),
+        needs_single_run: false,
         name,
         kind: StageKind::Task,
         needs: Vec::new(),

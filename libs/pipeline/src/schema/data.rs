@@ -73,7 +73,8 @@ schema_maps! {
         rows: Option<RowsOr>,
         /// Whether the input is an empty folder while `rows` finds nothing or its dataset has no
         /// version, if a parameter chooses no files, or while a model's alias does not exist. With
-        /// `for-each`, whether it may have no shard. Default: false.
+        /// `for-each`, whether it may have no shard; with `include`, whether a pattern may match
+        /// nothing. Default: false.
         optional: Option<bool>,
     }
     /// `skip-last` and `last` are a duration such as `7d`, a share such as `20%`, or a number of rows.

@@ -88,7 +88,7 @@ schema_maps! {
         /// Which value of its curve is a trial's score. Default: `last`.
         summary: Option<CurveScore>,
         /// How a trial is scored if several of its TensorBoard directories, MLflow runs or W&B
-        /// runs, such as folds, report the metric. Default: `last`.
+        /// runs, such as folds, report the metric. Without it, such a trial fails the sweep.
         /// A value in `$RUNYARD_METRICS` takes precedence. A trial can have 256 runs.
         runs: Option<RunsScore>,
     }

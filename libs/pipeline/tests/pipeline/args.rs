@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 use std::process::Command;
 
-use runyard_pipeline::{
-    Pipeline, argument_variables, command_line, omitted_switches, param_variable,
-};
+use runyard_pipeline::{Pipeline, argument_variables, command_line, param_variable};
 
 use crate::common::{accepted, codes, name, only, with_script, with_stages};
 
@@ -145,20 +143,31 @@ fn if_false_passes_its_words_for_parameters_and_hyperparameters() {
             |value| received(&pipeline, &["amp", "anneal", "use_ema"].map(|key| (key, value)));
         assert_eq!(all("false"), "[--no-anneal][--ema][False]");
         assert_eq!(all("true"), "[--amp][--anneal][--Use_EMA]");
-        assert_eq!(omitted_switches(&pipeline, &pipeline.stages[0]), []);
     }
 }
 
 #[test]
-fn switches_that_can_be_false_without_an_argument_are_listed() {
-    let omitted = |source: &str| {
-        let pipeline = accepted(source).pipeline;
-        let switches = omitted_switches(&pipeline, &pipeline.stages[0]).into_iter();
-        switches.map(|it| format!("{}={}", it.name, it.defaults_to_true)).collect::<Vec<_>>()
+fn false_without_an_argument_is_refused_wherever_it_comes_from() {
+    let refusal = |source: &str, given: &[(&str, &str)]| {
+        let given = given.iter().map(|(name, value)| (name.to_string(), value.to_string()));
+        let parsed = runyard_pipeline::parse_with_params("", source, &given.collect());
+        parsed.err().into_iter().flatten().map(|it| it.message).collect::<String>()
     };
-    let source = with_booleans(&format!("{SWEEP}, args: flags"));
-    assert_eq!(omitted(&source), ["amp=false", "anneal=true", "Use_EMA=false"]);
-    assert_eq!(omitted(&source.replace("flags", "hydra")), [""; 0]);
+    let args = "args: { style: flags, if-false: { amp: '' } }";
+    let source = with_booleans(args);
+    assert_eq!(refusal(&source, &[("amp", "false"), ("anneal", "true")]), "");
+
+    let trigger = "on: { schedule: [{ cron: '0 3 * * *', params: { anneal: false } }] }";
+    for (source, given, expected) in [
+        (with_booleans("args: flags"), &[][..], "`amp=false`"),
+        (source.clone(), &[("anneal", "false")][..], "`anneal=false`"),
+        (format!("{source}{trigger}"), &[][..], "`anneal=false`"),
+        (with_booleans(&format!("{SWEEP}, {args}")), &[][..], "`Use_EMA=false`"),
+    ] {
+        let message = refusal(&source, given);
+        assert!(message.contains(expected), "{source}: {message}");
+    }
+    assert_eq!(refusal(&with_booleans("args: hydra"), &[("anneal", "false")]), "");
 }
 
 #[test]
@@ -171,7 +180,8 @@ fn if_false_that_could_have_no_effect_is_rejected() {
         ("style: flags, if-false: { amp: --a, AMP: --b }", "RY0104"),
         ("style: hydra, if-false: { amp: --no }", "RY0112"),
     ] {
-        let error = only(&with_booleans(&format!("args: {{ {args} }}")));
+        let source = with_booleans(&format!("args: {{ {args} }}"));
+        let error = only(&source.replace("amp: false, anneal", "amp: true, anneal"));
         assert!(error.contains(expected), "{args}: {error}");
     }
     let source = with_booleans("args: { style: flags, if-false: { amp: --no } }");

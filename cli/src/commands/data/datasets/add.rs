@@ -32,8 +32,8 @@ pub(super) struct AddArgs {
     /// Keep the latest version's files, except the matching ones; repeatable
     #[arg(long, value_name = "GLOB")]
     remove: Vec<String>,
-    /// With --append, accept files that look like pointers or error pages
-    #[arg(long, requires = "append")]
+    /// Accept files that look like pointers or error pages
+    #[arg(long)]
     allow_placeholders: bool,
     #[command(flatten)]
     selection: SelectionArgs,
@@ -111,8 +111,7 @@ pub(super) async fn run(args: AddArgs, env: &CommandContext) -> Result<()> {
         Some(source) => {
             let progress = Progress::new(&env.printer);
             let mut data = source.prepare(&client, env, &progress, &edit.kept_files()?).await?;
-            // Without --append, released scripts may rely on such files being accepted.
-            data.refuses_placeholders = is_edit && !allow_placeholders;
+            data.refuses_placeholders = !allow_placeholders;
             let register = async |root: String| {
                 if is_edit {
                     edit.apply(env, Some(&root), &send_edit).await

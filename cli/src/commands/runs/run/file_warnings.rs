@@ -7,21 +7,34 @@ use std::collections::BTreeSet;
 use runyard_blobs::RelPath;
 use runyard_blobs::files::{FileOrigin, ScanLimits, scan_code, scan_user_path};
 use runyard_client::files;
+use runyard_pipeline::needed_content::{input_files, test_files};
 
-use self::lost_params::lost_param_warnings;
+use self::lost_params::untagged_notebook;
 use crate::commands::pipelines::pipeline_file::PipelineFile;
 
 /// Returns the warnings about the code snapshot for the stages in `only` (all if it is empty).
 /// Needs no cluster and hashes nothing.
 ///
 /// Files that cannot be listed give no warning, because the upload fails with the cause.
-pub(crate) fn snapshot_warnings(file: &PipelineFile, only: &[String]) -> Vec<String> {
-    let Ok(folder) = fs_err::canonicalize(file.folder()) else { return Vec::new() };
-    let Ok(listing) = scan_code(&folder, ScanLimits::default()) else { return Vec::new() };
+///
+/// # Errors
+/// Returns the cause and the remedy if a test has Git LFS pointers.
+pub(crate) fn snapshot_warnings(
+    file: &PipelineFile,
+    only: &[String],
+) -> Result<Vec<String>, String> {
+    let Ok(folder) = fs_err::canonicalize(file.folder()) else { return Ok(Vec::new()) };
+    let Ok(listing) = scan_code(&folder, ScanLimits::default()) else { return Ok(Vec::new()) };
     let paths = listing.tree_paths();
     let paths: Vec<&str> = paths.iter().map(RelPath::as_str).collect();
 
-    let mut warnings = listing.missing_content_warnings("the code snapshot", FileOrigin::WorkTree);
+    let (subject, origin) = ("the code snapshot", FileOrigin::WorkTree);
+    let mut warnings = listing.missing_content_warnings(subject, origin);
+    warnings.extend(listing.check_lfs_pointers(
+        subject,
+        origin,
+        test_files(&file.pipeline, only),
+    )?);
     warnings.extend(runyard_pipeline::snapshot_warnings(&file.pipeline, only, &paths));
 
     let read_file =
@@ -30,17 +43,29 @@ pub(crate) fn snapshot_warnings(file: &PipelineFile, only: &[String]) -> Vec<Str
     warnings.extend(file.pipeline.shown_warnings(&helpers, only));
     for stage in file.pipeline.stages.iter().filter(|stage| stage.sibling.is_none()) {
         if only.is_empty() || only.iter().any(|name| name == stage.name.as_str()) {
-            warnings.extend(lost_param_warnings(&file.pipeline, stage, &read_file));
+            warnings.extend(untagged_notebook(stage, &read_file));
         }
     }
-    warnings
+    Ok(warnings)
 }
 
 /// Returns the warnings about the `file:` inputs at `paths`.
-pub(super) fn input_warnings(file: &PipelineFile, paths: &BTreeSet<String>) -> Vec<String> {
-    let warnings_for = |path: &String| {
-        let listing = scan_user_path(&file.folder().join(path), ScanLimits::default()).ok()?;
-        Some(listing.missing_content_warnings(&format!("`file:{path}`"), FileOrigin::WorkTree))
-    };
-    paths.iter().filter_map(warnings_for).flatten().collect()
+///
+/// # Errors
+/// Returns the cause and the remedy if a stage in `only` would get Git LFS pointers.
+pub(super) fn input_warnings(
+    file: &PipelineFile,
+    only: &[String],
+    paths: &BTreeSet<String>,
+) -> Result<Vec<String>, String> {
+    let mut warnings = Vec::new();
+    for path in paths {
+        let Ok(listing) = scan_user_path(&file.folder().join(path), ScanLimits::default()) else {
+            continue;
+        };
+        let (subject, origin) = (format!("`file:{path}`"), FileOrigin::WorkTree);
+        listing.check_lfs_pointers(&subject, origin, input_files(&file.pipeline, only, path))?;
+        warnings.extend(listing.missing_content_warnings(&subject, origin));
+    }
+    Ok(warnings)
 }

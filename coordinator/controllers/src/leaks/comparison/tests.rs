@@ -22,7 +22,12 @@ fn input(reader: &str, source: &str, files: &str) -> DataInput {
 fn finding(test: &[DataInput], training: &[DataInput]) -> &'static str {
     match find_leaks(test, training).first().map(|leak| leak.kind) {
         None => "nothing",
-        Some(LeakKind::Certain | LeakKind::SharedOutcomes | LeakKind::Champion) => "certain",
+        Some(
+            LeakKind::Certain
+            | LeakKind::MissingGap
+            | LeakKind::SharedOutcomes
+            | LeakKind::Champion,
+        ) => "certain",
         Some(LeakKind::SharedSource) => "note",
         Some(LeakKind::HeldOutInput) => "held out",
     }

@@ -70,11 +70,11 @@ impl SweepCluster {
 
 #[test]
 fn score_is_the_last_or_best_value_of_the_last_run_or_of_all() {
-    for (settings, expected, warnings) in [
-        ("", 0.5, 1),
-        (", summary: best", 0.25, 1),
-        (", runs: mean", 0.75, 0),
-        (", runs: mean, summary: best", 0.5, 0),
+    for (settings, expected) in [
+        (", runs: last", 0.5),
+        (", runs: last, summary: best", 0.25),
+        (", runs: mean", 0.75),
+        (", runs: mean, summary: best", 0.5),
     ] {
         let mut it = SweepCluster::new(&scored_file(settings, ""));
         let [folds, diverged] = [0, 1].map(|number| it.start(number));
@@ -82,8 +82,19 @@ fn score_is_the_last_or_best_value_of_the_last_run_or_of_all() {
         it.succeed_with(diverged, report(&[(f64::NAN, 0.01)]));
         assert_eq!(it.statuses(), "complete failed");
         assert_eq!(it.summary().best.expect("a winner").value(), expected, "{settings}");
-        assert_eq!(it.summary().warnings().len(), warnings, "{settings}");
+        assert!(it.summary().warnings().is_empty(), "{settings}");
     }
+}
+
+#[test]
+fn first_trial_with_several_runs_fails_a_sweep_that_does_not_say_which_count() {
+    let mut it = SweepCluster::new(&scored_file("", ""));
+    let [folds, _] = [0, 1].map(|number| it.start(number));
+    it.succeed_with(folds, report(&[(1.0, 0.75), (0.5, 0.25)]));
+
+    let sweep = it.task("s");
+    assert_eq!(sweep.state, TaskState::Failed);
+    assert!(sweep.reason.contains("trial 0 reported `loss` in 2"), "{}", sweep.reason);
 }
 
 #[test]

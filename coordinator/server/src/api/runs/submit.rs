@@ -303,8 +303,9 @@ pub(crate) fn validate_except_secrets(
         .iter()
         .chain(&silenced_warnings)
         .any(|warning| warning.code == Code::TriggerOnChosenVersion);
-    let mut warnings: Vec<String> =
-        warnings.iter().map(|warning| warning.message.clone()).collect();
+    // Only the client searches the code for a parameter's variable.
+    let warnings = warnings.into_iter().filter(|warning| warning.code != Code::UnusedParameter);
+    let mut warnings: Vec<String> = warnings.map(|warning| warning.message).collect();
     // A trigger repeats the run's parameters, so its runs would never read the new data.
     if reads_other_version && data_trigger.take().is_some() {
         warnings.push(format!(
@@ -331,6 +332,10 @@ pub(crate) fn validate_except_secrets(
         concurrency.if_running = IfRunning::Queue;
     }
     let shell = request.shell.as_ref();
+    // A file without new keys must run before `cluster finalize`.
+    if !view.state.version_refuses_ambiguous_scores() {
+        pipeline.stages.iter_mut().for_each(|stage| stage.needs_single_run = false);
+    }
     if request.tracks_mlflow {
         pipeline.stages.iter_mut().for_each(|stage| stage.tracks_mlflow = true);
     }

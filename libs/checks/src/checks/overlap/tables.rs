@@ -55,12 +55,11 @@ pub(super) fn keyed_files<'a>(
         keyed.push(KeyedFile { file, indexes, paths, rows, expected_names });
     }
 
-    let unmatched = filter.unmatched_warning("`files`", "table");
-    let remarks = reading.left_out_warnings().into_iter().chain(unmatched);
+    let remarks = reading.left_out_warnings().into_iter();
     warnings.extend(remarks.chain(reading.note_warnings()).map(in_side));
 
     if keyed.is_empty() {
         return Err(format!("the {label} data {}", describe_missing_table(&check)));
     }
-    Ok(keyed)
+    filter.unchecked_tables().map_or(Ok(keyed), |problem| Err(in_side(problem)))
 }
