@@ -1,9 +1,11 @@
-//! Tests the warning about a model that is tested on its training data, and `overlap:`.
+//! Tests the question about a model that is tested on its training data, and `overlap:`.
 
 use runyard_harness::{Cluster, write_files};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const LEAK: &str = "tested on its training data";
+/// The exit code of `run --wait` once only a person can go on.
+const WAITS: i32 = 8;
 
 const PIPELINE: &str = r#"version: 3
 name: fit
@@ -23,7 +25,7 @@ stages:
 "#;
 
 #[test]
-fn copied_test_set_is_a_warning_and_shared_rows_stop_the_stage() {
+fn copied_test_set_makes_the_gate_ask_once_and_shared_rows_stop_the_stage() {
     let cluster = Cluster::shared(BINARY);
     let (data, code) = (cluster.folder("data"), cluster.folder("code"));
     let training_rows = "text\nMy card is lost\nTop up\n";
@@ -56,14 +58,23 @@ fn copied_test_set_is_a_warning_and_shared_rows_stop_the_stage() {
     let log = print(&["logs", "fit-3/train.overlap"]);
     assert!(log.contains("test line 3 of test/a.csv = training line 3 of train/a.csv"), "{log}");
 
-    // The training is restored in both runs, and the evaluation in the second.
-    for name in ["fit-4", "fit-5"] {
-        let output = run(&PIPELINE.replace("TEST_DATA", "'file:copy.csv'"), &[], 0);
-        let report = print(&["gate", "show", &format!("{name}/gate")]);
-        for text in [output, print(&["describe", name]), report] {
+    // The training is restored in all runs, and the evaluation in the second.
+    let copied = PIPELINE.replace("TEST_DATA", "'file:copy.csv'");
+    for (name, verb) in [("fit-4", "reject"), ("fit-5", "approve")] {
+        let output = run(&copied, &[], WAITS);
+        for text in [output, print(&["gate", "show", &format!("{name}/gate")])] {
             assert!(text.contains(LEAK), "{name}: {text}");
         }
+        print(&[verb, name, "--reason", "checked"]);
     }
+
+    // The approval covers other weights, but not a test with other examples.
+    run(&copied.replace("echo weights", "echo other"), &[], 0);
+    let report = print(&["gate", "show", "fit-6/gate"]);
+    assert!(report.contains("Accepted by") && report.contains("in fit-5"), "{report}");
+    let longer = copied.replace("seq 60", "seq 70");
+    run(&longer, &[], WAITS);
+    run(&longer.replace("results: rows", "allow: [test-in-training]\n    results: rows"), &[], 0);
 
     // An `overlap:` of other inputs does not hide that both stages take one file.
     let both = with_overlap("100%")
@@ -73,6 +84,8 @@ fn copied_test_set_is_a_warning_and_shared_rows_stop_the_stage() {
             "'file:a.csv', extra: 'file:copy.csv'",
         );
     write_files(&code, &[("a.csv", "text\nother\n")]);
+    let note = "train and eval take the whole of file:copy.csv";
     let output = run(&both, &[], 0);
-    assert!(output.contains("both train and eval take the whole of file:copy.csv"), "{output}");
+    assert!(!output.lines().any(|it| it.contains("warning") && it.contains(note)), "{output}");
+    assert!(print(&["gate", "show", "fit-9/gate"]).contains(note));
 }

@@ -149,7 +149,7 @@ fn comment_warns_only_of_servers_that_no_evaluation_started() {
     };
     let (head, _) = PIPELINE.split_once("  serve:").expect("a deploy stage");
     let pipeline = head
-        .replace("run: sh eval.sh", "server: shop, code: [eval.sh], run: sh eval.sh")
+        .replace("run: sh eval.sh", "server: shop, allow: [unused-model], code: [eval.sh], run: sh eval.sh")
         + &deploy("shop", "sh serve.sh")
         + &deploy("twin", "sh serve.sh")
         + &deploy("other", "sh other.sh");

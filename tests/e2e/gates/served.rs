@@ -145,6 +145,22 @@ fn verdict_starts_with_a_server_that_opened_no_file_of_the_model_also_from_the_c
 }
 
 #[test]
+fn approval_of_an_unopened_model_lasts_until_the_server_changes() {
+    const WAITS: i32 = 8;
+    let server = SERVER.replace("cat \"$RUNYARD_MODEL/skill\"", "echo 99");
+    let project = rejecting_project(&server);
+    let run = |files: &[(&str, &str)], exit| {
+        write_files(&project.folder, files);
+        project.cluster.cli(&project.folder, &["run", "--wait", "--no-promote"]).exits(exit);
+    };
+
+    run(&[], WAITS);
+    project.cluster.cli(&project.folder, &["approve", "churn-1", "--reason", "remote"]).exits(0);
+    run(&[("skill", "60"), ("README.md", "new")], PASSED);
+    run(&[("serve.sh", &server.replace("99", "98"))], WAITS);
+}
+
+#[test]
 #[ignore = "long: a model that is large enough to be shared"]
 fn mapping_a_large_model_counts_as_opening_it() {
     const MAP: &str = "python3 -S -c \"import mmap; f = open('$RUNYARD_MODEL/big'); \
