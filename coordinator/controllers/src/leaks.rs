@@ -12,7 +12,7 @@ mod periods;
 use runyard_blobs::BlobStore;
 use runyard_evaluation::gate::Remark;
 use runyard_leader::resolve::{ResolveFailure, reruns_earlier_work};
-use runyard_pipeline::{OverlapCheck, Preparation, PreparationStep, Stage, StageKind};
+use runyard_pipeline::{OverlapCheck, Preparation, PreparationStep, Risk, Stage, StageKind};
 use runyard_state::State;
 use runyard_state::entity::{ResolvedInput, Run, Task};
 use runyard_types::{Cause, StageName};
@@ -78,8 +78,8 @@ pub(crate) fn warn_of_leak(
         .any(|it| matches!(&it.kind, StageKind::Gate(gate) if gate.results == stage.name));
     let warns = |leak: &Leak| match leak.kind {
         // A gate asks about it instead.
-        LeakKind::Certain => !has_gate,
-        LeakKind::MissingGap | LeakKind::SharedOutcomes | LeakKind::Champion => true,
+        LeakKind::Certain | LeakKind::MissingGap | LeakKind::SharedOutcomes => !has_gate,
+        LeakKind::Champion => true,
         LeakKind::SharedSource | LeakKind::HeldOutInput => false,
     };
     for leak in leaks.into_iter().filter(warns) {
@@ -94,9 +94,9 @@ pub(crate) fn warn_of_leak(
 #[derive(Default)]
 pub(crate) struct LeakReport {
     pub(crate) remarks: Vec<Remark>,
-    /// The warning that the candidate was trained on its test, with the test's input and the training's
+    /// The warning that the candidate has learned from its test, with the test's input and the training's
     /// source. It is not among the remarks.
-    pub(crate) certain: Option<(Remark, [String; 2])>,
+    pub(crate) of_candidate: Option<(Risk, Remark, [String; 2])>,
 }
 
 /// Returns what a gate's report says about the separation of training and test data: a leak of
@@ -114,12 +114,13 @@ pub(crate) fn report(
         let leaks = leaks_of(run_inputs, stage, &state.result_task(run, &stage.name)?.inputs);
         (!leaks.is_empty()).then_some(leaks)
     });
-    let (certain, others): (Vec<_>, Vec<_>) =
-        leaks.iter().flatten().partition(|leak| leak.kind == LeakKind::Certain);
+    let (own, others): (Vec<_>, Vec<_>) =
+        leaks.iter().flatten().partition(|leak| leak.kind < LeakKind::Champion);
     let mut remarks: Vec<_> = others.into_iter().map(remark_on).collect();
-    let certain = certain
-        .first()
-        .map(|leak| (remark_on(leak), [leak.test_input.clone(), leak.training_source.clone()]));
+    let of_candidate = own.first().map(|leak| {
+        let risk = if leak.kind == LeakKind::Certain { Risk::TestInTraining } else { Risk::NoGap };
+        (risk, remark_on(leak), [leak.test_input.clone(), leak.training_source.clone()])
+    });
 
     for (stage, _) in overlap_stages(run, evaluation) {
         let task = state.result_task(run, &stage.name);
@@ -137,7 +138,7 @@ pub(crate) fn report(
             Remark::note(text)
         });
     }
-    LeakReport { remarks, certain }
+    LeakReport { remarks, of_candidate }
 }
 
 fn remark_on(leak: &Leak) -> Remark {

@@ -25,7 +25,8 @@ struct DeclaredValues<'a> {
 /// or a parameter or a sweep's metric that such an `if:` reads, or the `results:`, `evaluates:`,
 /// `test:`, `server:` or matrix values of its evaluations, or the command or inputs of its baseline stage, or
 /// the default or a trigger's value of a parameter that `test:` names or that chooses the version
-/// of its test data. A stage whose approval was weakened counts as a changed gate.
+/// of its test data, or if an evaluation has a new word under `allow:`. A stage whose approval was
+/// weakened counts as a changed gate.
 /// So does an `overlap:` that was removed or weakened, under a name such as `train.overlap`.
 pub fn changed_gates(head: &Pipeline, base: &Pipeline) -> Vec<StageName> {
     // Stages are in topological order, so one pass carries a change downstream.
@@ -103,6 +104,7 @@ fn has_same_evaluation(head: &Pipeline, base: &Pipeline, name: &StageName) -> bo
     new_matrix == old_matrix
         && new_server == old_server
         && new_evaluation.test == old_evaluation.test
+        && new_evaluation.allowed.is_subset(&old_evaluation.allowed)
         && new_evaluation.results == old_evaluation.results
         && new_evaluation.evaluates == old_evaluation.evaluates
         && new_evaluation

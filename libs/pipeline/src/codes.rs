@@ -342,22 +342,6 @@ codes! {
         "Only a schedule's `date` sets the date parameter. Other triggers use its default, so each of their \
          runs works on that one day. Use a default that is no date, such as `latest`, and handle it in the \
          stage.";
-    TestInTraining = "RY0561", "tested on its training data",
-        "The training has read the test's files or rows, so the scores do not show how the model does on new \
-         data, and the gate waits for a person. Test on data that the training does not read. An approval \
-         lasts until the inputs or the test's examples change.";
-    UnopenedModel = "RY0562", "a server did not open its model",
-        "An evaluation's server opened no file of the model under test, so the scores may be those of \
-         another model, and the gate waits for a person. Make the server load it from $RUNYARD_MODEL or from \
-         its `model-dir`. An approval lasts until the server changes.";
-    ChampionMissesBound = "RY0563", "the champion misses the gate's bound",
-        "A champion that was imported, or whose release is no longer stored, runs with today's evaluation. \
-         If it then misses a `min` or `max`, today's preprocessing may have harmed it, and a worse model could \
-         beat it. So the gate waits for a person. An approval lasts until the champion or the evaluation changes.";
-    FailsUnderLoad = "RY0564", "the candidate fails under load",
-        "Many concurrent requests failed, and succeeded when they were repeated alone. The scores do not \
-         show that, so the gate waits for a person. Fix the server, or lower `in-flight` under `examples:`. An \
-         approval lasts until the server changes.";
     RemoteInputNotBuilt = "RY0907", "this remote input is not implemented yet",
         "This release fetches `s3://`, `https://` and `hf://` inputs, but not `gs://` or `az://`. Use \
          the store's S3 interface, or `mount:/PATH` for data on the host.";

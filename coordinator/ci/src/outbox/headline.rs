@@ -266,7 +266,7 @@ fn exception(gate: &GateSummary) -> Option<&'static str> {
         return Some("approved in an earlier run");
     }
     gate.champion_objection().map(|_| match gate.unopened_model {
-        Some(_) => "approved, but a server did not open its model",
+        Some(_) => "approved, but the model may not have been used",
         None if gate.question.is_some() => "approved despite a doubt about the comparison",
         None => "approved, but not shown to match the champion's release",
     })

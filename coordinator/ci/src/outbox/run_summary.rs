@@ -111,7 +111,7 @@ pub(super) struct GateSummary {
     pub(super) baseline_role: &'static str,
     /// The line with three scores, if the champion scores worse than at its release.
     pub(super) champion_scores: Option<String>,
-    /// The title of the warning that a server opened no file of its model.
+    /// The title of the warning that an evaluation may not have used its model.
     pub(super) unopened_model: Option<String>,
     /// The title of the first other question that the gate's record has.
     pub(super) question: Option<String>,

@@ -54,7 +54,7 @@ pub(super) async fn decision_command(
     // part of it whether or not it has been accepted, so that accepting it leaves the basis as it is.
     let mut for_basis = reviewed.clone();
     for_basis.questions.extend(setup_questions.iter().map(|it| it.warning.clone()));
-    let setups = setup::ask((state, run), setup_questions, &mut reviewed);
+    let setups = setup::ask((state, run, gate), setup_questions, &mut reviewed);
     reviewed.questions.extend(questions);
     let (store, bytes) = (ctx.store.clone(), reviewed.to_bytes());
     let project = key.project.clone();

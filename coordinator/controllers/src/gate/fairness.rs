@@ -16,7 +16,7 @@ use runyard_leader::release::{
 };
 use runyard_leader::resolve::model_version;
 use runyard_leader::{stalled_labels, untrusted_labels};
-use runyard_pipeline::{Code, Gate};
+use runyard_pipeline::Gate;
 use runyard_state::State;
 use runyard_state::entity::Run;
 use runyard_types::FrozenText;
@@ -107,9 +107,9 @@ pub(super) async fn review(
             let leaks = leaks::report(store, state, run, evaluation);
             // The first warning leads the comment, and a leak matters most.
             record.remarks.splice(..0, leaks.remarks);
-            questions.extend(leaks.certain.map(|(warning, inputs)| {
+            questions.extend(leaks.of_candidate.map(|(risk, warning, inputs)| {
                 let setup = (inputs, &record.candidate.set_digest);
-                SetupQuestion::new(Code::TestInTraining, warning, &setup)
+                SetupQuestion::new(risk, warning, &setup)
             }));
             questions.extend(setup::find(store, (state, run), evaluation, &mut record));
         }

@@ -1,6 +1,6 @@
 //! Asks a person about a *setup* that may make a verdict wrong, such as a test that the training has read.
 //!
-//! A yes lasts until the setup changes, and the question's code under `ignore-warnings` is a yes to all.
+//! A yes lasts until the setup changes, and the evaluation's `allow:` is a yes to every setup.
 
 #[cfg(test)]
 mod tests;
@@ -12,7 +12,7 @@ use runyard_evaluation::gate::{
     BaselineEvaluation, CheckRecord, ConditionKind, DecisionRecord, OnFail, Remark, UnopenedModel,
 };
 use runyard_leader::release::server_setup;
-use runyard_pipeline::{Code, Stage};
+use runyard_pipeline::{Gate, Risk, Stage};
 use runyard_state::State;
 use runyard_state::entity::Run;
 use runyard_types::{Digest, encode};
@@ -22,15 +22,15 @@ use super::{unopened_model, unused_weights};
 
 /// A doubt about how a verdict came about.
 pub(super) struct SetupQuestion {
-    code: Code,
+    risk: Risk,
     pub(super) warning: Remark,
     /// Identifies what a yes covers.
     setup: Digest,
 }
 
 impl SetupQuestion {
-    pub(super) fn new(code: Code, warning: Remark, setup: &impl Serialize) -> Self {
-        Self { code, warning, setup: Digest::of(&encode(setup)) }
+    pub(super) fn new(risk: Risk, warning: Remark, setup: &impl Serialize) -> Self {
+        Self { risk, warning, setup: Digest::of(&encode(setup)) }
     }
 }
 
@@ -42,27 +42,28 @@ pub(super) fn find(
     record: &mut DecisionRecord,
 ) -> Vec<SetupQuestion> {
     let server = || server_setup(store, run, evaluation);
-    let mut found = Vec::from_iter(unopened_model::find(state, run, record, server));
-    found.extend(unused_weights::find(store, run, evaluation, record));
-    found.extend(missed_bound(record));
+    let unused = unopened_model::find(state, run, record, server)
+        .or_else(|| unused_weights::find(store, run, evaluation, record));
+    let mut found: Vec<_> = unused.into_iter().chain(missed_bound(record)).collect();
 
     let under_load = record.questions.extract_if(.., |it| it.title == Remark::FIRST_UNDER_LOAD);
-    found.extend(under_load.map(|it| SetupQuestion::new(Code::FailsUnderLoad, it, &server())));
+    found.extend(under_load.map(|it| SetupQuestion::new(Risk::FailuresUnderLoad, it, &server())));
     found
 }
 
 /// Puts each question into `record`, or a note if it has an answer. Returns the setups that an approval of
 /// the gate accepts.
 pub(super) fn ask(
-    (state, run): (&State, &Run),
+    (state, run, gate): (&State, &Run, &Gate),
     questions: Vec<SetupQuestion>,
     record: &mut DecisionRecord,
 ) -> BTreeSet<Digest> {
+    let evaluation = run.pipeline.stage(gate.results.as_str());
     let mut open = BTreeSet::new();
-    for SetupQuestion { code, mut warning, setup } in questions {
-        let setup = Digest::of(&encode(&(&run.name.pipeline, code, setup)));
-        let acceptance = if run.pipeline.ignored_warnings.contains(code.as_str()) {
-            Some("`ignore-warnings`")
+    for SetupQuestion { risk, mut warning, setup } in questions {
+        let setup = Digest::of(&encode(&(&run.name.pipeline, risk, setup)));
+        let acceptance = if evaluation.is_some_and(|it| it.allowed.contains(&risk)) {
+            Some("`allow`")
         } else {
             state.setup_acceptance(&run.project, setup)
         };
@@ -71,8 +72,10 @@ pub(super) fn ask(
             continue;
         }
 
-        warning.text += &format!(" If it is intended, add `ignore-warnings: [{code}]`.");
-        if code == Code::UnopenedModel {
+        let (stage, word) = (&gate.results, risk.as_str());
+        warning.text += &format!(" If that is intended, give stage {stage} `allow: [{word}]`.");
+        if risk == Risk::UnusedModel {
+            // It can also explain a rejection, so it starts every report.
             record.unopened_model = Some(UnopenedModel { warning, needs_approval: true });
         } else if record.is_rejected() {
             // Nobody is asked, but an admin who overrides the rejection must see it.
@@ -103,8 +106,9 @@ fn missed_bound(record: &DecisionRecord) -> Option<SetupQuestion> {
          release: {reason}. Check that today's code suits it, or a worse model may replace it.",
         champion.label, check.name
     );
-    let (code, setup) = (Code::ChampionMissesBound, (&champion.model, &champion.evaluation_key));
-    Some(SetupQuestion::new(code, Remark::warning(code.title(), text), &setup))
+    let warning = Remark::warning("the champion misses the gate's bound", text);
+    let setup = (&champion.model, &champion.evaluation_key);
+    Some(SetupQuestion::new(Risk::WeakChampion, warning, &setup))
 }
 
 /// Returns whether the champion's score in a margin of `margins` is beyond a `min` or `max` of `bounds`.

@@ -2,7 +2,7 @@
 
 use runyard_evaluation::gate::{DecisionRecord, Remark, ResultsSource};
 use runyard_leader::private_server::UNOPENED_MODEL_WARNING;
-use runyard_pipeline::Code;
+use runyard_pipeline::Risk;
 use runyard_state::State;
 use runyard_state::entity::Run;
 use runyard_types::{Digest, TaskKey};
@@ -39,7 +39,7 @@ pub(super) fn find(
 
     let text = format!("In the {role}'s evaluation, {UNOPENED_MODEL_WARNING}.");
     let warning = Remark::warning(format!("the {role}'s server did not open its model"), text);
-    Some(SetupQuestion::new(Code::UnopenedModel, warning, &setup))
+    Some(SetupQuestion::new(Risk::UnusedModel, warning, &setup))
 }
 
 #[cfg(test)]

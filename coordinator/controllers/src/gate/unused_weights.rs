@@ -3,7 +3,7 @@
 use runyard_blobs::BlobStore;
 use runyard_evaluation::gate::{DecisionRecord, Remark, Standing};
 use runyard_leader::model_places::committed_copy;
-use runyard_pipeline::{Code, Stage};
+use runyard_pipeline::{Risk, Stage};
 use runyard_state::entity::Run;
 use runyard_types::Digest;
 
@@ -33,5 +33,5 @@ pub(super) fn find(
          the model. If stage {loader} loads that copy, give it `model-dir: {folder}`; otherwise remove the file."
     );
     let warning = Remark::warning("the new weights may be unused", text);
-    Some(SetupQuestion::new(Code::OldModelFiles, warning, &copy))
+    Some(SetupQuestion::new(Risk::UnusedModel, warning, &copy))
 }

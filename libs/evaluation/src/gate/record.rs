@@ -98,7 +98,7 @@ pub struct DecisionRecord {
     /// What the caller of [`super::decide`] knows about the fairness of the test.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remarks: Vec<Remark>,
-    /// Present if the server of the candidate or the champion opened no file of its model. The caller
+    /// Present if the evaluation of the candidate or the champion may not have used its model. The caller
     /// of [`super::decide`] fills this in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unopened_model: Option<UnopenedModel>,

@@ -14,7 +14,7 @@ pub struct Remark {
     pub text: String,
 }
 
-/// The finding that an evaluation's server opened no file of its model.
+/// The finding that an evaluation may not have used its model, as when its server opened no file of it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnopenedModel {
     /// The warning with which a report starts.

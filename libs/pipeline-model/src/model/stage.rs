@@ -210,6 +210,29 @@ pub enum Risk {
     MisreadInputs,
     /// The captured rows of this evaluation may share outcomes with the training's.
     NoGap,
+    /// The training may have read this evaluation's test.
+    TestInTraining,
+    /// This evaluation may seem not to use the model's files.
+    UnusedModel,
+    /// A champion without released results may miss a bound in this evaluation.
+    WeakChampion,
+    /// Without a champion, this evaluation's requests may fail under load.
+    FailuresUnderLoad,
+}
+
+impl Risk {
+    /// Returns the word for it in a pipeline file.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::LfsPointers => "lfs-pointers",
+            Self::MisreadInputs => "misread-inputs",
+            Self::NoGap => "no-gap",
+            Self::TestInTraining => "test-in-training",
+            Self::UnusedModel => "unused-model",
+            Self::WeakChampion => "weak-champion",
+            Self::FailuresUnderLoad => "failures-under-load",
+        }
+    }
 }
 
 /// The private server that runs beside a stage's command, which is its *client*. It is the server of a

@@ -243,13 +243,15 @@ pub(crate) fn read_stage(
 /// Parses `allow:`. The stage's kind must be known.
 fn read_allowed(cx: &mut ReadContext<'_>, fields: MapFields<'_>, stage: &mut Stage) {
     let Some(node) = fields.get("allow") else { return };
-    let mut risks = vec![("lfs-pointers", Risk::LfsPointers)];
+    let mut risks = vec![Risk::LfsPointers];
     if stage.deploy().is_none() {
-        risks.push(("misread-inputs", Risk::MisreadInputs));
+        risks.push(Risk::MisreadInputs);
     }
     if stage.kind == StageKind::Evaluation {
-        risks.push(("no-gap", Risk::NoGap));
+        risks.extend([Risk::NoGap, Risk::TestInTraining, Risk::UnusedModel]);
+        risks.extend([Risk::WeakChampion, Risk::FailuresUnderLoad]);
     }
+    let risks: Vec<_> = risks.into_iter().map(|risk| (risk.as_str(), risk)).collect();
     for item in cx.items(node, "`allow`") {
         stage.allowed.extend(cx.choice(item, "this stage's `allow`", &risks));
     }

@@ -82,3 +82,10 @@ fn edits_to_the_baseline_stage_change_the_gate() {
         assert_eq!(names(&changed_gates(&head, &clean(SOURCE))), "check", "{new}");
     }
 }
+
+#[test]
+fn allowing_a_risk_changes_the_gate_but_dropping_it_does_not() {
+    let allowing = clean(&SOURCE.replace("run: score", "run: score, allow: [unused-model]"));
+    assert_eq!(names(&changed_gates(&allowing, &clean(SOURCE))), "check");
+    assert_eq!(names(&changed_gates(&clean(SOURCE), &allowing)), "");
+}

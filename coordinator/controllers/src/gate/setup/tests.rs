@@ -3,9 +3,10 @@ use runyard_evaluation::gate::{
     decide_with_release,
 };
 use runyard_evaluation::results::{ResultsOptions, parse};
-use runyard_test_state::StateFixture;
+use runyard_test_state::{StateFixture, task};
 
 use super::*;
+use crate::gate::gate_of;
 
 /// Returns a model that gets `percent` of 1,000 examples right.
 fn side(percent: usize) -> Side {
@@ -46,19 +47,20 @@ fn record(candidate: usize, champion: usize, released: Option<usize>) -> Decisio
     decide_with_release(&input, &Siblings::default(), Some(&released)).expect("a valid spec")
 }
 
-/// Asks about a leak in `setup`, in a run that ignores the warnings `ignored`.
+/// Asks about a leak in `setup`. `allow` continues the evaluation's settings.
 fn ask_about(
     mut env: StateFixture,
-    (ignored, setup): (&str, &str),
+    (allow, setup): (&str, &str),
     record: &mut DecisionRecord,
 ) -> BTreeSet<Digest> {
     env.submit(&format!(
-        "version: 3\nname: t\nignore-warnings: [{ignored}]\nstages: {{ a: {{ run: x }} }}\n"
+        "version: 3\nname: t\nstages:\n  eval: {{ run: x, results: rows.csv{allow} }}\n  \
+         gate: {{ gate: {{ results: eval, checks: {{ a: {{ metric: correct, min: 0.5 }} }} }} }}\n"
     ));
-    let run = env.state.runs.values().next().expect("a run");
+    let (run, gate) = gate_of(&env.state, &env.state.tasks[&task("t-1/gate")]).expect("a gate");
     let question =
-        SetupQuestion::new(Code::TestInTraining, Remark::warning("leak", "It leaks."), &setup);
-    ask((&env.state, run), vec![question], record)
+        SetupQuestion::new(Risk::TestInTraining, Remark::warning("leak", "It leaks."), &setup);
+    ask((&env.state, run, gate), vec![question], record)
 }
 
 #[test]
@@ -77,20 +79,26 @@ fn only_a_champion_without_a_release_is_held_to_the_bounds() {
 fn open_question_makes_the_gate_wait_and_names_its_key() {
     let setups = ["a", "a", "b"].map(|setup| {
         let mut passed = record(90, 80, Some(80));
-        let open = ask_about(StateFixture::new(), ("RY0562", setup), &mut passed);
+        let open = ask_about(StateFixture::new(), (", allow: [unused-model]", setup), &mut passed);
         let reason = passed.approval_reason().expect("it waits");
-        assert_eq!(reason, "It leaks. If it is intended, add `ignore-warnings: [RY0561]`");
+        assert_eq!(
+            reason,
+            "It leaks. If that is intended, give stage eval `allow: [test-in-training]`"
+        );
         open
     });
     assert!(setups[0] == setups[1] && setups[0] != setups[2], "{setups:?}");
 }
 
 #[test]
-fn ignored_question_is_a_note() {
+fn allowed_question_is_a_note() {
     let mut passed = record(90, 80, Some(80));
-    assert!(ask_about(StateFixture::new(), ("RY0561", "a"), &mut passed).is_empty());
+    assert!(
+        ask_about(StateFixture::new(), (", allow: [test-in-training]", "a"), &mut passed)
+            .is_empty()
+    );
     assert_eq!(passed.approval_reason(), None);
-    assert_eq!(passed.remarks, [Remark::note("It leaks. Accepted by `ignore-warnings`.")]);
+    assert_eq!(passed.remarks, [Remark::note("It leaks. Accepted by `allow`.")]);
 }
 
 #[test]
