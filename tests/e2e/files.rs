@@ -71,3 +71,18 @@ fn tracked_files_and_links_reach_stages_and_tails_show_a_bar_once() {
     let link = fs_err::read_link(folder.join("got/fetch/hub/latest")).expect("is a link");
     assert_eq!(link.to_str(), Some("snapshots/r1"));
 }
+
+#[test]
+fn lfs_pointer_in_an_input_refuses_the_run_unless_the_stage_allows_it() {
+    let cluster = Cluster::shared(BINARY);
+    let folder = cluster.folder("pointers");
+    let oid = "0".repeat(64);
+    let pointer = format!("version https://git-lfs.github.com/spec/v1\noid sha256:{oid}\nsize 1\n");
+    let file = "version: 3\nname: p\nstages:\n  a:\n    run: ls\n    inputs: { d: 'file:data' }\n";
+    write_files(&folder, &[("runyard.yaml", file), ("data/rows.csv", &pointer)]);
+    let refused = cluster.cli(&folder, &["run"]).exits(3);
+    assert!(refused.stderr.contains("`rows.csv`; run `git lfs pull`"), "{refused}");
+
+    write_files(&folder, &[("runyard.yaml", &format!("{file}    allow: lfs-pointers\n"))]);
+    cluster.cli(&folder, &["run"]).exits(0);
+}

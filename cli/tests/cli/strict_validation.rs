@@ -41,3 +41,14 @@ fn ignored_code_silences_a_warning_but_not_an_error() {
     assert!(passes("RY0116", "inputs: { d: 'file:absent' }"));
     assert!(!passes("RY0116", "python: absent.txt"));
 }
+
+#[test]
+fn parameter_is_unused_only_if_no_script_names_its_variable() {
+    let home = Home::new();
+    home.write("runyard.yaml", "version: 3\nname: d\nparams: { lr: 1 }\nstages: { a: { run: x } }");
+    for (variable, expected) in [("RUNYARD_PARAM_LR_MAX", 3), ("RUNYARD_PARAM_LR", 0)] {
+        home.write("train.py", &format!("lr = os.environ['{variable}']"));
+        let output = home.run(&["validate", "--strict"]);
+        assert_eq!(code(&output), expected, "{}", err(&output));
+    }
+}

@@ -12,7 +12,9 @@ use runyard_capture::{
 };
 use runyard_proto::v1::RowLabel;
 use runyard_tables::FileKind;
-use runyard_types::{ByteSize, CaptureSettings, Digest, FileSettings, TimestampMs};
+use runyard_types::{
+    ByteSize, CaptureSettings, Digest, DurationMs, FileSettings, LabelSettings, TimestampMs,
+};
 use tonic::{Code, Status};
 
 use crate::stored_files::StoredFiles;
@@ -348,5 +350,25 @@ fn uploaded_files_are_kept_only_on_request_and_expire_with_their_rows() {
         let times: Vec<_> =
             paths.filter_map(|path| runyard_capture::upload_time_ms(&path)).collect();
         assert_eq!(times, expected);
+    }
+}
+
+#[test]
+fn table_whose_label_reaches_too_far_back_is_refused_until_there_is_a_within() {
+    let mut dataset = Dataset::new(Some("customer"));
+    dataset.add_prediction("again", 1, "m@1", "/predict");
+    dataset.run().unwrap();
+    let label =
+        RowLabel { id: "1".into(), label_json: "1".into(), time_ms: Some(9), ..Default::default() };
+    let (table, chunks) = StoredLabels::encode(Some("customer".into()), &[label]);
+    dataset.store.put(chunks).unwrap();
+    dataset.job.table = Some(table);
+
+    for (within, expected) in
+        [(None, Err(Code::FailedPrecondition)), (Some(LabelSettings::ALL), Ok(2))]
+    {
+        dataset.job.settings.labels =
+            Some(LabelSettings { delay: DurationMs(2), default: None, within });
+        assert_eq!(dataset.run(), expected);
     }
 }

@@ -80,6 +80,13 @@ fn default_label_keeps_its_type() {
 }
 
 #[test]
+fn within_all_sets_no_limit_and_fits_any_delay() {
+    let text = capture("key: id, labels: { delay: 1s, default: 0, within: all }");
+    let labels = parsed_deploy(&text).capture.and_then(|it| it.labels).expect("it has labels");
+    assert!(labels.within.is_some() && labels.limit().is_none());
+}
+
+#[test]
 fn stage_that_sends_predictions_is_never_cached() {
     let text = "version: 3\nname: p\nstages:\n  a: { run: x, outputs: { o: { path: o, predictions: d } } }";
     let parsed = runyard_pipeline::parse("runyard.yaml", text).expect("valid");

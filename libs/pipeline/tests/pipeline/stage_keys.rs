@@ -100,3 +100,11 @@ fn entrypoint_applies_only_to_stages_with_an_image() {
     assert_eq!(uses, [true, false, false]);
     assert!(only(&with_task("entrypoint: true")).contains("requires an `image`"));
 }
+
+#[test]
+fn allow_takes_only_the_risks_that_the_stage_has() {
+    let pipeline = accepted(&with_task("allow: [lfs-pointers, misread-inputs]")).pipeline;
+    assert_eq!(pipeline.stages[0].allowed.len(), 2);
+    assert!(only(&with_task("allow: no-gap")).contains("this stage's `allow` must be"));
+    accepted(&with_task("results: rows.csv\nallow: no-gap"));
+}
