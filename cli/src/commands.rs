@@ -28,11 +28,11 @@ mod ci {
     //! Connected repositories, and approvals of runs and stages.
 
     pub(super) mod approve;
+    mod decision;
     pub(super) mod pipelines;
     pub(super) mod reject;
     pub(super) mod repos;
     mod schedules;
-    mod stage_decision;
     pub(super) mod triggers;
 }
 
@@ -292,16 +292,16 @@ verbs! {
         Pipelines => ci::pipelines,
         /// Show or remove the triggers with which new data starts runs
         Triggers => ci::triggers,
-        /// Approve a waiting stage, a fork's run, or a pull request's changes to its gates
+        /// Approve what a run waits for: a gate's verdict, a stage, a rollout's step or a pull request
         ///
-        /// With `--reason`, starts a stage that is waiting for its `approval:`. Without, approves a
-        /// pull request's run, for that commit only. A fork that also changes a gate needs two
-        /// approvals: the first starts the run, and the second accepts the gates. To approve a model
-        /// that is waiting at a gate, use `runyard gate approve`.
+        /// If several stages wait, name one. A pull request is approved for that commit only, and needs no
+        /// reason. A fork that also changes a gate needs two approvals: the first starts the run, and the
+        /// second accepts the gates.
         Approve => ci::approve,
-        /// Reject a stage that is waiting for approval
+        /// Reject what a run waits for
         ///
-        /// The stage fails without running. `runyard retry` asks for the approval again.
+        /// A gate or a stage fails, and a run that waits at a rollout's step or as a fork's is cancelled.
+        /// `runyard retry` asks again.
         Reject => ci::reject,
     }
     "Work inside a running stage" {

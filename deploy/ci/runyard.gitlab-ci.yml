@@ -14,7 +14,8 @@
 #   RUNYARD_PARAMS    pipeline parameters, one KEY=VALUE per line
 #   RUNYARD_PROMOTE   true, false, or auto (the default) for pushes to the default branch only;
 #                     a merge request's run never promotes
-#   RUNYARD_TIMEOUT   stop waiting after this long, such as 5h; the run continues
+#   RUNYARD_TIMEOUT   stop waiting after this long, such as 5h, and not once only a person can go on;
+#                     either way, the exit code is 8 and the run continues
 #   RUNYARD_RELEASE   the https URL or directory of a release to install; otherwise runyard must be on PATH
 .runyard:
   variables:

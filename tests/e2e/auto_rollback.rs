@@ -113,7 +113,7 @@ fn assert_third_gate_waits(cluster: &Cluster, folder: &Path, reason: &str) {
         if said.stdout.contains("rolled back") { Ok(said.json()) } else { Err(said.to_string()) }
     });
     assert_eq!(waiting["decision"], "waiting", "{waiting}");
-    for part in ["alone@2", reason, "runyard gate approve alone-3/gate"] {
+    for part in ["alone@2", reason, "runyard approve alone-3/gate"] {
         assert!(waiting["reason"].to_string().contains(part), "{waiting}");
     }
 }
@@ -219,7 +219,7 @@ fn rolled_back_model_stays_out_until_an_operator_gives_a_reason() {
     assert!(refused.code != Some(0) && refused.stderr.contains("odd answers"), "{refused}");
     assert_eq!(ask(gateway), (200, "good".to_owned()));
 
-    cli(&["gate", "approve", "alone-3", "--reason", "the client was at fault"]).exits(0);
+    cli(&["approve", "alone-3", "--reason", "the client was at fault"]).exits(0);
     cli(&["watch", "alone-3"]).exits(0);
     serves("odd");
     let shown = cli(&["gate", "show", "alone-3", "-o", "json"]).exits(0).json();
@@ -239,7 +239,7 @@ fn rolled_back_model_stays_out_until_an_operator_gives_a_reason() {
     );
     cli(&["run", "--detach", "-p", "kind=odd"]).exits(0);
     wait_for("the gate to wait", PATIENCE, || {
-        let approval = cli(&["gate", "approve", "alone-4", "--reason", "the server copes now"]);
+        let approval = cli(&["approve", "alone-4", "--reason", "the server copes now"]);
         if approval.code == Some(0) { Ok(()) } else { Err(approval.to_string()) }
     });
     serves("ODD");

@@ -115,7 +115,7 @@ fn run_to_completion((name, value): (&str, &Path), counts: &[(&str, usize)]) {
         "digits is pinned, because it was rolled back",
         "the faulty model stayed out",
         "$ runyard releases digits",
-        "runyard gate approve digits-5/gate",
+        "runyard approve digits-5/gate",
         "moved from version 3 to 2 by rollback",
         "restored from the cache",
         "(simulated)",

@@ -1,4 +1,4 @@
-//! Tests `runyard gate approve --override-reason`, and the scores that `runyard releases` shows.
+//! Tests `runyard approve --override-reason`, and the scores that `runyard releases` shows.
 
 use std::time::Duration;
 
@@ -54,13 +54,13 @@ fn only_an_admin_releases_a_rejected_run_and_the_history_shows_it() {
     let override_as = |user: &str, role: &str| {
         cli(&format!("user set {user} --role {role} --project default")).exits(0);
         let token = cli(&format!("token create user {user}")).exits(0).stdout;
-        let args = ["gate", "approve", "churn-2", "--override-reason", "the leak is gone"];
+        let args = ["approve", "churn-2", "--override-reason", "the leak is gone"];
         let output = cluster.command(&folder, &args).env("RUNYARD_TOKEN", token.trim()).output();
         CliOutput::new(args.join(" "), output.expect("the binary starts"))
     };
 
     run(99).exits(0);
-    let command = ["runyard gate approve churn-2/gate --override-reason TEXT"];
+    let command = ["runyard approve churn-2/gate --override-reason TEXT"];
     assert_says(run(85).exits(7), &command);
     assert_says(cli("why churn-2"), &command);
     assert_says(cli("gate show churn-2").exits(7), &command);

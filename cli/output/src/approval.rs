@@ -1,13 +1,17 @@
 //! Describes the approvals of a run's stages.
 
 use runyard_proto::v1;
-use runyard_types::states::ApprovalState;
+use runyard_types::states::{ApprovalState, ReasonKind};
 
 use crate::time;
 
-/// Returns the stages that are waiting for `runyard approve`.
+/// Returns the stages whose start or whose verdict waits for `runyard approve`.
 pub fn stages_awaiting_approval(run: &v1::Run) -> impl Iterator<Item = &v1::Stage> {
-    run.stages.iter().filter(|stage| awaits_approval(stage))
+    run.stages.iter().filter(|stage| awaits_approval(stage) || is_waiting_gate(stage))
+}
+
+pub(crate) fn is_waiting_gate(stage: &v1::Stage) -> bool {
+    stage.reason_kind == ReasonKind::AwaitsApprover
 }
 
 pub(crate) fn awaits_approval(stage: &v1::Stage) -> bool {

@@ -3,6 +3,7 @@
 mod state_tones;
 
 use runyard_proto::v1;
+use runyard_types::states::{ReasonKind, TaskStatus};
 
 pub use self::state_tones::tone;
 
@@ -65,10 +66,27 @@ pub fn glyph(state: &str) -> &'static str {
     tone(state).glyph()
 }
 
-/// Returns a run's state as people read it: `rejected` or `superseded` if that is why it ended.
+/// Returns a run's state as people read it: `waiting` if only a person can go on, and `rejected` or
+/// `superseded` if that is why it ended.
 pub fn run_state_label(run: &v1::Run) -> &str {
-    if run.outcome.is_empty() { &run.state } else { &run.outcome }
+    match run.outcome.as_str() {
+        _ if run.awaits_person => WAITING,
+        "" => &run.state,
+        outcome => outcome,
+    }
 }
+
+/// Returns a stage's state as people read it: nothing runs in a gate that waits for a person.
+pub(crate) fn stage_state_label(stage: &v1::Stage) -> &str {
+    if crate::approval::is_waiting_gate(stage) { WAITING } else { &stage.state }
+}
+
+/// Returns a task's state as people read it, as for a stage.
+pub fn task_state_label(task: &v1::Task) -> &str {
+    if task.reason_kind == ReasonKind::AwaitsApprover { WAITING } else { &task.state }
+}
+
+const WAITING: &str = TaskStatus::Waiting.as_str();
 
 /// Returns why a run ended, as people read it.
 pub fn run_reason_label(run: &v1::Run) -> String {

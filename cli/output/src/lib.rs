@@ -27,7 +27,7 @@ mod yaml;
 pub use approval::{describe_approval, stages_awaiting_approval};
 pub use color::{ColorChoice, enabled as color_enabled};
 pub use error::report;
-pub use glyph::{Tone, glyph, run_reason_label, run_state_label, tone};
+pub use glyph::{Tone, glyph, run_reason_label, run_state_label, task_state_label, tone};
 pub use items::StreamingList;
 pub use printer::{Printer, PrinterOptions, now_ms};
 pub use progress::{ByteProgress, Progress};

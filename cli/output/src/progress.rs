@@ -9,8 +9,9 @@ use runyard_proto::{unkept_notice, v1};
 use runyard_types::states::TaskStatus;
 use tokio::time::Instant;
 
-use crate::approval::{describe_approval, stages_awaiting_approval};
+use crate::approval::{awaits_approval, describe_approval};
 use crate::download_lines::DownloadLines;
+use crate::glyph::stage_state_label;
 use crate::progress_choice::ProgressChoice;
 use crate::stage_summary::{
     describe_wait, further_gate_check_lines, summarize_stage, truncate_wait_line,
@@ -29,8 +30,7 @@ impl ProgressChoice {
         match self {
             Self::Auto if quiet => Self::None,
             Self::Auto => {
-                let is_ci = var("CI").is_some_and(|value| !value.is_empty() && value != "false");
-                if is_terminal && !is_ci && var("TERM").as_deref() != Some("dumb") {
+                if is_terminal && !is_ci(&var) && var("TERM").as_deref() != Some("dumb") {
                     Self::Tty
                 } else {
                     Self::Plain
@@ -38,6 +38,17 @@ impl ProgressChoice {
             }
             chosen => chosen,
         }
+    }
+}
+
+fn is_ci(var: impl Fn(&str) -> Option<String>) -> bool {
+    var("CI").is_some_and(|value| !value.is_empty() && value != "false")
+}
+
+impl Printer {
+    /// Returns whether a person may be watching. Some CI services give a job a terminal.
+    pub fn is_attended(&self) -> bool {
+        self.stderr_tty && !is_ci(|name| std::env::var(name).ok())
     }
 }
 
@@ -265,7 +276,7 @@ impl StageProgressBars {
     /// Prints once how to approve each waiting stage, even if progress is not shown: the run would
     /// otherwise seem to hang.
     fn note_awaited_approvals(&mut self, run: &v1::Run) {
-        for stage in stages_awaiting_approval(run) {
+        for stage in run.stages.iter().filter(|stage| awaits_approval(stage)) {
             if let Some(text) = describe_approval(run, stage)
                 && self.shown_warnings.insert((stage.name.clone(), text.clone()))
             {
@@ -333,10 +344,11 @@ impl StageProgressBars {
                 }
                 None => summarize_stage(stage, now),
             };
-            let style = if use_color { tone(&stage.state).style() } else { anstyle::Style::new() };
+            let state = stage_state_label(stage);
+            let style = if use_color { tone(state).style() } else { anstyle::Style::new() };
             bar.set_message(format!(
                 "{style}{}{style:#} {:name_width$}  {}",
-                glyph(&stage.state),
+                glyph(state),
                 escape_controls(&stage.name),
                 summary
             ));
@@ -366,7 +378,7 @@ impl StageProgressBars {
 
             let is_first = !self.last_summaries.contains_key(&stage.name);
             if !(is_first && TaskStatus::parse(&stage.state).is_some_and(TaskStatus::is_pending)) {
-                let (glyph, name) = (glyph(&stage.state), escape_controls(&stage.name));
+                let (glyph, name) = (glyph(stage_state_label(stage)), escape_controls(&stage.name));
                 self.progress.print_line(&format!("{glyph} {name}: {summary}"));
                 further_gate_check_lines(stage).for_each(|line| self.progress.print_line(&line));
             }

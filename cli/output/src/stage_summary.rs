@@ -6,6 +6,7 @@ use runyard_proto::v1;
 use runyard_types::states::{TaskStatus, WorkerStatus};
 
 use crate::approval::awaits_approval;
+use crate::glyph::stage_state_label;
 use crate::{count, describe_sweep_progress, duration, escape_controls, glyph, wrap_with_indent};
 
 /// Summarizes a stage's state. Includes the elapsed time if the stage has ended or `now_ms` is
@@ -21,7 +22,7 @@ pub(super) fn summarize_stage(stage: &v1::Stage, now_ms: u64) -> String {
     }
 
     let tasks = &stage.tasks;
-    let mut summary = escape_controls(&stage.state);
+    let mut summary = escape_controls(stage_state_label(stage));
     let has_failed =
         |task: &&v1::Task| task.state == TaskStatus::Failed || task.state == TaskStatus::Error;
     let failed_count = tasks.iter().filter(has_failed).count();

@@ -52,7 +52,6 @@ const WITHOUT: &[(&str, &str)] = &[
         "agent upgrade",
         "it needs an agent under systemd; tests/e2e/install looks at what comes of it",
     ),
-    ("gate reject", "the other side of `gate approve`"),
 ];
 
 /// Returns the commands that `--help` lists, with subcommands as `noun verb`.
@@ -285,7 +284,7 @@ fn each_command_prints_one_json_document_with_api_version() {
     for (verb, call, exit) in [
         ("token revoke", vec!["token", "revoke", &id], 0),
         // No gate awaits approval, so the error document goes to stderr and stdout stays empty.
-        ("gate approve", vec!["gate", "approve", &gate, "--reason", "a test"], 6),
+        ("approve", vec!["approve", &gate, "--reason", "a test"], 6),
         // The first model had no champion.
         ("gate diff", vec!["gate", "diff", &gate], 5),
         // No rollout is in progress.

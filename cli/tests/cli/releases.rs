@@ -146,8 +146,8 @@ fn commands_say_why_a_model_did_not_reach_production() {
     let unchecked = PIPELINE.replace("against:", "# against:").replace(", margin: 10pt", "");
     write(&unchecked.replacen("name: tiny", "name: other", 1));
     call("run --detach --stage gate").exits(0);
-    wait_for("the gate command", TIMEOUT, || {
-        let refusal = call("reject other-1 --reason no").stderr;
-        if refusal.contains("runyard gate reject other-1/gate") { Ok(()) } else { Err(refusal) }
+    wait_for("the gate's question", TIMEOUT, || {
+        let rejection = call("reject other-1 --reason no").stderr;
+        if rejection.contains("other-1/gate: refused") { Ok(()) } else { Err(rejection) }
     });
 }

@@ -184,6 +184,7 @@ pub fn run_base(state: &State, run: &Run) -> v1::Run {
             .collect(),
         outcome: run_outcome(run, first_task).to_owned(),
         reason_label: String::new(),
+        awaits_person: state.awaits_person(run),
         git: Some(v1::Git {
             commit: git.commit.clone(),
             branch: git.branch.clone(),
@@ -253,7 +254,12 @@ pub fn stage_base(
     needs: &[StageName],
 ) -> Option<v1::Stage> {
     let progress = run.stages.get(name)?;
+    let deployment = match run.pipeline.stage(name.as_str()).map(|stage| &stage.kind) {
+        Some(StageKind::Deploy(deploy)) => deploy.name.to_string(),
+        _ => String::new(),
+    };
     Some(v1::Stage {
+        deployment,
         name: name.to_string(),
         kind: kind.to_owned(),
         state: progress.state().as_str().to_owned(),

@@ -125,6 +125,8 @@ impl CacheKeyInputs {
                 }
                 (Some(_), Some(_)) => name.clone(),
                 (None, _) => format!("{name} (new)"),
+                // A file also leaves the key when `code:` or `code-exclude:` changes.
+                (_, None) if FileSource.is_in(name) => format!("{name} (deleted or excluded)"),
                 (_, None) => format!("{name} (gone)"),
             })
             .collect()

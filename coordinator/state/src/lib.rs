@@ -50,3 +50,4 @@ pub use new_features::stage_uses_v4_features;
 pub use state::{ApplyResult, CommandReply, FiringWait, RunRef, StageRef, State, StateLimits};
 pub use sweeps::is_trial;
 pub use version::{OLDEST_SERVED_VERSION, STATE_VERSION};
+pub use wording::Wording;

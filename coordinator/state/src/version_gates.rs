@@ -359,8 +359,12 @@ impl State {
     }
 
     /// Returns the texts that `apply` uses for the messages that version 5 rewords.
-    pub(crate) fn wording(&self) -> Wording {
-        if self.version >= V5 { Wording::Current } else { Wording::Legacy }
+    pub fn wording(&self) -> Wording {
+        match self.version {
+            V9.. => Wording::Current,
+            V5..V9 => Wording::Version5,
+            _ => Wording::Legacy,
+        }
     }
 
     /// Returns the elapsed clock, which attempts record in addition to the wall time because that

@@ -1,16 +1,44 @@
-//! The messages of `apply` that state version 5 rewords.
+//! The messages of `apply` that state versions 5 and 9 reword.
 //!
 //! Most of them are stored in entities or events, and all peers must store the same bytes. The
 //! `legacy` texts belong to versions 1 to 4, so they never change.
 
 use runyard_types::FrozenText::DeployUnchanged;
+use runyard_types::TaskKey;
 use std::fmt::Display;
 
 /// Selects the texts of a state version. `State::wording` returns the one to use in `apply`.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Wording {
+pub enum Wording {
     Legacy,
+    /// Versions 5 to 8. Their texts differ from the current ones only in the methods below.
+    Version5,
     Current,
+}
+
+impl Wording {
+    /// Returns the command that approves a gate, without its flags.
+    pub(crate) fn approve_gate(self, gate: &TaskKey) -> String {
+        match self {
+            Self::Legacy | Self::Version5 => format!("runyard gate approve {gate}"),
+            Self::Current => format!("runyard approve {gate}"),
+        }
+    }
+
+    /// Returns the command that approves a step of the rollout that `task` started, without its reason.
+    pub(crate) fn approve_step(self, task: &TaskKey, step: u32) -> Option<String> {
+        match self {
+            Self::Legacy | Self::Version5 => None,
+            Self::Current => Some(format!("runyard approve {task} --step {step}")),
+        }
+    }
+
+    pub(crate) fn revision_lacks_evidence(self, reason: &str) -> String {
+        match self {
+            Self::Legacy | Self::Version5 => format!("it stays unproven because {reason}"),
+            Self::Current => format!("its traffic cannot be judged, because {reason}"),
+        }
+    }
 }
 
 /// Generates a method of [`Wording`] from each row. Both texts can name the row's parameters.
@@ -20,7 +48,7 @@ macro_rules! messages {
             $(pub(crate) fn $name(self, $($param: impl Display),*) -> String {
                 match self {
                     Self::Legacy => std::fmt::format(format_args!($legacy)),
-                    Self::Current => std::fmt::format(format_args!($current)),
+                    Self::Version5 | Self::Current => std::fmt::format(format_args!($current)),
                 }
             })*
         }

@@ -27,7 +27,9 @@ inputs:
       only. A pull request's run never does.
     default: auto
   timeout:
-    description: Stop waiting after this long, such as 5h. The run continues.
+    description: >-
+      Stop waiting after this long, such as 5h. If empty, stop once only a person can go on. Either
+      way, the exit code is 8 and the run continues.
     default: ""
   release:
     description: The https URL or directory of a release to install. If empty, runyard must be on PATH.

@@ -59,7 +59,6 @@ impl v1::Deployment {
             (self.waiting_release.is_some(), "a release waits"),
             (rollout.is_some_and(|rollout| rollout.awaits_approval), "waits for approval"),
             (rollout.is_some_and(|rollout| !rollout.held_reason.is_empty()), "waits for evidence"),
-            (rollout.is_none() && serving.is_some_and(|serving| serving.unproven), "unproven"),
             (serving.is_some_and(|serving| serving.replicas_to_restart > 0), "restarting"),
         ];
         notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()).collect()
@@ -106,13 +105,13 @@ mod tests {
     }
 
     #[test]
-    fn notes_mark_unproven_short_and_held_deployments() {
+    fn notes_mark_short_and_held_deployments() {
         let short = v1::Revision { wanted_replicas: 2, ..Default::default() };
         assert_eq!(serving(short).describe_status_notes(), ["lacks replicas"]);
 
         let mut deployment =
             serving(v1::Revision { unproven: true, replicas_to_restart: 1, ..Default::default() });
-        assert_eq!(deployment.describe_status_notes(), ["unproven", "restarting"]);
+        assert_eq!(deployment.describe_status_notes(), ["restarting"]);
         deployment.rollout = Some(v1::Rollout { held_reason: "few".into(), ..Default::default() });
         assert_eq!(deployment.describe_status_notes(), ["waits for evidence", "restarting"]);
     }

@@ -67,11 +67,11 @@ fn rollback_holds_through_collection_and_a_restart_until_the_fix_is_approved() {
     cluster.start(COORDINATOR);
 
     let unrelated = repo.publish(&cluster, "main", &[("README.md", "words\n")]).run();
-    wait_for_output(&cluster, &["why", &unrelated], "runyard gate approve");
+    wait_for_output(&cluster, &["why", &unrelated], "runyard approve");
 
     let fix = repo.publish(&cluster, "main", &[("layers.py", SET_ALIAS)]).run();
-    wait_for_output(&cluster, &["why", &fix], "runyard gate approve");
-    cluster.cli(cluster.root(), &["gate", "approve", &fix, "--reason", "fixed"]).exits(0);
+    wait_for_output(&cluster, &["why", &fix], "runyard approve");
+    cluster.cli(cluster.root(), &["approve", &fix, "--reason", "fixed"]).exits(0);
     ended(&cluster, &fix, "succeeded");
     assert_eq!(ended(&cluster, &unrelated, "cancelled")["outcome"], "superseded");
     wait_for_output(&cluster, &["describe", &fix], "m@champion was not moved");

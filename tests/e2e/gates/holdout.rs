@@ -95,7 +95,7 @@ fn only_releases_take_the_holdout_and_its_reports_name_no_example() {
     }
 
     project.run(&[("skill", "80 45")], REJECTED);
-    cli(&project, "gate approve churn-6 --override-reason leak").exits(0);
+    cli(&project, "approve churn-6 --override-reason leak").exits(0);
     cli(&project, "watch churn-6").exits(PASSED);
     assert_eq!(project.champion(), 3);
 }
@@ -115,7 +115,7 @@ fn gate_asks_if_the_champion_changed_after_the_holdout() {
     cli(&project, "approve churn-2/late --reason go").exits(0);
     wait_for_reason(&project, ("churn-2", "gate"), "only a new run compares the two on that test");
     assert_eq!(project.champion(), 2);
-    cli(&project, "gate approve churn-2 --reason known").exits(0);
+    cli(&project, "approve churn-2 --reason known").exits(0);
     assert_eq!(project.champion(), 3);
 }
 
@@ -140,7 +140,7 @@ fn revert_that_fails_the_holdout_needs_no_admin() {
     commit("60 50");
     cli(&project, "run --detach").exits(0);
     wait_for_reason(&project, ("churn-3", "holdout"), "restores churn@1");
-    cli(&project, "gate approve churn-3 --reason incident").exits(0);
+    cli(&project, "approve churn-3 --reason incident").exits(0);
     cli(&project, "watch churn-3").exits(PASSED);
     assert_ne!(project.champion(), 2);
 }

@@ -102,7 +102,7 @@ fn each_side_is_scored_through_its_own_server_and_a_broken_server_fails_with_its
     assert_estimate(condition(&project.record(&worse), "margin"), -0.1);
     assert_eq!(tasks(&worse, "eval.champion")[0]["cached"], true, "{worse}");
     let watched = project.cluster.cli(&project.folder, &["watch", "churn-2", "--exit-status"]);
-    assert!(watched.exits(0).to_string().contains("the run did not succeed"));
+    watched.exits(REJECTED);
 
     // Today's client now runs against the released server.
     let longer = project.run(&[("eval.sh", &CLIENT.replace("500", "600"))], REJECTED);

@@ -42,9 +42,8 @@ fn manual_scale_lasts_over_a_restart_and_a_new_revision() {
 #[ignore = "long: the leader's `evidence` tests and `staying_up` cover the rules"]
 fn revision_is_unproven_until_it_has_answered_and_a_held_rollout_says_why() {
     let shop = Shop::start(&["rollout: { steps: [50%], hold: 1s, min-requests: 5 }"]);
-    shop.assert_prints(&["run", "--wait", "-p", "mode=one"], "unproven until");
-    shop.assert_prints(&["deploy", "ls"], "(unproven)");
-    shop.assert_prints(GET, "has yet to answer enough requests well");
+    shop.deploy("one");
+    shop.wait_until("the first revision", |it| it["revisions"][0]["unproven"] == true);
 
     shop.submit("two");
     shop.wait_until("the hold", |it| {

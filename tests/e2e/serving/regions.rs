@@ -55,7 +55,7 @@ fn release_only_to_eu(shop: &Shop) {
 fn question_of(shop: &Shop, run: &str) -> String {
     wait_for("the gate's question", TIMEOUT, || {
         let why = shop.cli(&["why", run, "-o", "json"]).stdout;
-        if why.contains("runyard gate approve") { Ok(why) } else { Err(why) }
+        if why.contains("runyard approve") { Ok(why) } else { Err(why) }
     })
 }
 
@@ -94,7 +94,7 @@ fn worse_model_waits_once_before_it_replaces_the_release_of_one_region() {
         "eu serves churn@2, which is not the champion, and this model is worse: accuracy 65";
     assert!(question.contains(expected), "{question}");
 
-    shop.cli(&["gate", "approve", "shop-3", "--reason", "one model for both"]).exits(0);
+    shop.cli(&["approve", "shop-3", "--reason", "one model for both"]).exits(0);
     assert_eq!(shop.cluster.wait_over("shop-3", TIMEOUT)["state"], "succeeded");
     assert!(!shop.cli(&["releases", "churn"]).to_string().contains("differ"));
     shop.stop();

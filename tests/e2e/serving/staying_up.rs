@@ -62,7 +62,7 @@ fn revision_without_traffic_is_unproven_and_rolled_back_after_the_old_one_has_st
     let cold =
         shop.wait_until("the retirement", |shown| shown["revisions"][0]["state"] == "retired");
     assert_eq!(cold["revisions"][1]["unproven"], true);
-    shop.assert_prints(&["deploy", "get", "shop"], "unproven");
+    shop.assert_prints(&["deploy", "get", "shop"], "any alarm rolls it back");
 
     shop.wait_for_mode("one");
     shop.assert_prints(&["events", "shop"], "rolling back");

@@ -16,7 +16,7 @@ fn canary_steps_wait_for_their_hold_an_approval_and_a_resume() {
     let waiting = shop.wait_until("the approval", |it| it["rollout"]["awaits_approval"] == true);
     assert_eq!(waiting["revisions"][1]["weight_permille"], 300);
     shop.assert_prints(&["ps"], "waiting for approval");
-    shop.assert_prints(&["why", "shop-2"], "runyard deploy promote shop --revision 2 --step 2");
+    shop.assert_prints(&["why", "shop-2"], "runyard approve shop-2/serve --step 2 --reason");
     let gateway = shop.gateway();
     let canary_users = || -> Vec<u32> {
         let mode = |user| predict(gateway, "", &[&format!("x-user: {user}")]).1["mode"].clone();
@@ -28,10 +28,12 @@ fn canary_steps_wait_for_their_hold_an_approval_and_a_resume() {
 
     shop.cli(&["deploy", "pause", "shop"]).exits(0);
     shop.assert_prints(&["deploy", "promote", "shop"], "needs a reason");
-    let approve =
-        ["deploy", "promote", "shop", "--revision=2", "--step=2", "--reason=the charts look fine"];
+    shop.assert_prints(&["approve", "shop-2", "--step=1", "--reason=late"], "has moved on");
+    let approve = ["approve", "shop-2", "--step=2", "--reason=the charts look fine"];
     shop.cli(&approve).exits(0);
-    shop.assert_prints(&approve, "has moved on");
+    shop.cli(&approve).exits(6);
+    let promote = ["deploy", "promote", "shop", "--revision=2", "--step=2", "--reason=again"];
+    shop.assert_prints(&promote, "has moved on");
     shop.cluster.kill(COORDINATOR);
     shop.cluster.start(COORDINATOR);
     shop.wait_until("the end of the hold", |it| it["rollout"]["hold_left_ms"] == 0);

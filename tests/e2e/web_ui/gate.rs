@@ -127,7 +127,7 @@ pub(super) fn check_verdicts_and_decisions(cluster: &Cluster, ui: &mut WebUi) {
     ui.log_in(&user_token(cluster, "olga", "operator", "default"));
     ui.go("/gates/pets-3/gate");
     let command = ui.perform("Reject", Some("too close"));
-    assert_eq!(command, "runyard gate reject pets-3/gate '--reason=too close'");
+    assert_eq!(command, "runyard reject pets-3/gate '--reason=too close'");
     ui.wait_for_text("Rejected by olga: “too close”");
     assert_eq!(cluster.wait_over("pets-3", RUN_TIMEOUT)["state"], "failed");
 

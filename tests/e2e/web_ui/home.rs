@@ -63,7 +63,7 @@ fn champion_without_a_deployment_is_live_on_the_home_page() {
     ui.perform("Pin", Some(EVIL));
     cluster.cli(&folder, &["run", "--detach", "-p", "kind=two"]).exits(0);
     ui.wait_for_texts(WAITING_FOR_ME, &["batch-2/gate"]);
-    assert_eq!(ui.perform("Approve", Some("ok")), "runyard gate approve batch-2/gate --reason=ok");
+    assert_eq!(ui.perform("Approve", Some("ok")), "runyard approve batch-2/gate --reason=ok");
     ui.wait_for_texts(LIVE_MODELS, &["batch@2"]);
 
     assert_eq!(ui.perform("Roll back", None), "runyard rollback batch@champion");

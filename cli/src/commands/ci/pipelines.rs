@@ -6,7 +6,6 @@ use runyard_output::{
     Cell, Column, Printable, RenderOptions, Table, escape_controls, json_of, number, time_to_minute,
 };
 use runyard_proto::v1;
-use runyard_types::states::GateStatus;
 use serde_json::Value;
 
 /// Arguments of `runyard pipelines`.
@@ -87,9 +86,7 @@ impl Printable for PipelineList {
 }
 
 fn awaited_decision(run: &v1::Run) -> Option<String> {
-    let waits = run.gate.as_ref().is_some_and(|gate| gate.decision == GateStatus::Waiting)
-        || runyard_output::stages_awaiting_approval(run).next().is_some();
-    (waits && run.ended_ms == 0).then(|| format!("{} waits for an approval", run.name))
+    run.awaits_person.then(|| format!("{} waits for a person", run.name))
 }
 
 fn describe_gate(gate: &v1::GateResult) -> String {

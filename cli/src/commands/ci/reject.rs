@@ -1,18 +1,20 @@
-//! `runyard reject`: fails a stage that is waiting for approval.
+//! `runyard reject`: says no to what a run waits for.
 
 use runyard_client::CommandContext;
-use runyard_errors::{ExitOutcome, Result};
+use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
 
-use super::stage_decision::StageDecision;
+use super::decision::{Question, decide_stage, find_question};
+use crate::commands::models::gate;
+use crate::commands::runs::cancel::cancel_run;
 use crate::commands::stdin;
 
 /// Arguments of `runyard reject`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Run with one waiting stage, or RUN/STAGE
+    /// Run, or RUN/STAGE
     #[arg(value_name = "RUN")]
     run: String,
-    /// Why the stage must not run; recorded with the run
+    /// Reason, recorded with the run
     #[arg(long, value_name = "TEXT")]
     reason: String,
 }
@@ -21,5 +23,24 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
     let target = client.resolve_target(&stdin::expand_dash(&args.run)?).await?;
-    StageDecision::Reject.send(env, &client, &target, &args.reason).await
+    let reason = &args.reason;
+
+    match find_question(&client, &target, "reject").await? {
+        Question::Stage(stage) => {
+            decide_stage(&client, env, &target.run, &stage, reason, /* approve */ false).await
+        }
+        Question::Verdict(gate) => {
+            gate::decide(&client, env, &gate, reason, /* approve */ false).await
+        }
+        Question::RolloutStep { .. } | Question::ForkStart => {
+            let cancelled = cancel_run(&client, env, &target.run, reason).await?;
+            env.printer.show_if_structured(&cancelled)?;
+            Ok(ExitOutcome::OK)
+        }
+        Question::GateChanges => Err(CliError::new(
+            CliErrorKind::Conflict,
+            format!("{} waits only for an approval of its changed gates and tests", target.run),
+        )
+        .help("until then, its pull request's status stays pending; close the pull request to reject it")),
+    }
 }

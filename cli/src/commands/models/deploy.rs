@@ -5,7 +5,7 @@ mod keys;
 mod labels;
 mod predictions;
 mod replicas;
-mod rollout;
+pub(crate) mod rollout;
 mod unserved_alias;
 
 use runyard_client::{Client, CommandContext, request_once};

@@ -33,12 +33,11 @@ enum GateCommand {
     /// Downloads the results that the gate judged. Where the models differ in a column, both values
     /// are shown. For a metric of the whole set, such as F1, a score per example stands in.
     Diff(diff::Args),
-    /// Approve a candidate that is waiting at a gate, or override its rejection
-    ///
-    /// An override applies to one run, whose skipped stages then start. The verdict stays on record,
-    /// nothing is trained again, and the other release rules still apply.
+    /// Same as `runyard approve`, but only for a gate
+    #[command(hide = true)]
     Approve(ApproveArgs),
-    /// Reject a candidate that is waiting at a gate
+    /// Same as `runyard reject`, but only for a gate
+    #[command(hide = true)]
     Reject(RejectArgs),
 }
 
@@ -91,7 +90,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
 }
 
-async fn decide(
+/// Approves or rejects the candidate of the gate `name`.
+pub(crate) async fn decide(
     client: &Client,
     env: &CommandContext,
     name: &str,
@@ -119,7 +119,8 @@ async fn decide(
     report_decision(env, &target, decided.await?)
 }
 
-async fn override_rejection(
+/// Passes the candidate that the gate `name` has rejected.
+pub(crate) async fn override_rejection(
     client: &Client,
     env: &CommandContext,
     name: &str,

@@ -111,7 +111,7 @@ async fn runs_of_all_projects(
 fn next_command(runs: &[v1::Run]) -> Option<String> {
     runs.iter().find_map(|run| match stages_awaiting_approval(run).next() {
         Some(stage) => Some(format!("runyard approve {}/{} --reason TEXT", run.name, stage.name)),
-        None => (run.state == RunState::Queued || !run.waiting_for.is_empty())
+        None => (run.state == RunState::Queued || run.awaits_person || !run.waiting_for.is_empty())
             .then(|| format!("runyard why {}", run.name)),
     })
 }

@@ -70,7 +70,8 @@ pub(crate) struct Args {
     #[arg(short, long, conflicts_with_all = ["wait", "exit_status", "timeout"])]
     detach: bool,
     /// Wait for the run to finish without showing logs, then print it (-o markdown prints a report
-    /// for a pull request)
+    /// for a pull request). With neither a terminal nor --timeout, exit with 8 once only a person can
+    /// go on; the run keeps waiting
     #[arg(long)]
     wait: bool,
     /// Print the run's name and wait, without showing logs, until it reaches this state, such as
@@ -81,7 +82,7 @@ pub(crate) struct Args {
     /// Stop waiting after this long (exit code 8); the run continues
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     timeout: Option<Duration>,
-    /// Exit with the command's own exit status
+    /// If a command fails, exit with its status
     #[arg(long)]
     exit_status: bool,
     /// Make the submission idempotent: repeating it with the same key creates only one run. Must be
@@ -159,12 +160,19 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
 
     let shows_logs = !args.wait && !env.printer.is_machine_readable();
-    let view = attach::RunView { shows_logs, file: file.as_ref() };
-    let mut finished_run =
-        match attach::attach(&client, env, &progress, &run, view, args.timeout).await? {
-            attach::AttachOutcome::Completed(run) => *run,
-            attach::AttachOutcome::Detached(exit) => return Ok(exit),
-        };
+    let ends_at_question = args.wait && args.timeout.is_none() && !env.printer.is_attended();
+    let view = attach::RunView { shows_logs, ends_at_question, file: file.as_ref() };
+    let mut latest = None;
+    let attached = attach::attach(&client, env, &progress, &run, view, args.timeout, &mut latest);
+    let mut finished_run = match attached.await {
+        Ok(AttachOutcome::Completed(run)) => *run,
+        unfinished => {
+            if !shows_logs && let Some(run) = latest {
+                env.printer.show(&report::RunReport::of_unfinished(&client, run).await)?;
+            }
+            return unfinished.map(|_| ExitOutcome::of(CliErrorKind::Interrupted));
+        }
+    };
     // The coordinator does not know where the pipeline file is.
     for command in [&mut finished_run.resume_command, &mut finished_run.reuse_command] {
         if let Some((file, arguments)) = file.as_ref().zip(command.strip_prefix("runyard run")) {
@@ -313,9 +321,9 @@ async fn finish(
     }
 
     if args.exit_status
-        && let Some(outcome) = exit_status_outcome(env, &run)
+        && let Some(code) = remote_exit_code(&run)
     {
-        return Ok(outcome);
+        return Ok(ExitOutcome(code));
     }
     client.run_exit_outcome(&run).await
 }
@@ -323,18 +331,6 @@ async fn finish(
 /// Names the deployments that still serve the release of an unsuccessful run.
 pub(super) fn note_still_serving(env: &CommandContext, run: &v1::Run) {
     run.still_serving.iter().for_each(|line| env.printer.note(&escape_controls(line)));
-}
-
-/// Returns the outcome for `--exit-status`, and warns if it hides a failure, such as a gate's rejection.
-pub(super) fn exit_status_outcome(env: &CommandContext, run: &v1::Run) -> Option<ExitOutcome> {
-    let code = remote_exit_code(run)?;
-    if code == 0 && run.state != RunState::Succeeded {
-        env.printer.warn(
-            "warning: the run did not succeed, but --exit-status gives 0 because no command failed; \
-             omit it to get the run's exit code",
-        );
-    }
-    Some(ExitOutcome(code))
 }
 
 /// Returns the most useful commands to suggest after a run: show its sweeps, and list its
@@ -362,8 +358,8 @@ fn suggested_commands(run: &v1::Run) -> Vec<String> {
     commands
 }
 
-/// Returns the exit status of the first failed worker in the tasks' latest attempts, or 0 if none
-/// failed. Signal `n` maps to `128 + n`. Returns `None` if no status is available.
+/// Returns the exit status of the first failed worker in the tasks' latest attempts. Signal `n` maps
+/// to `128 + n`.
 ///
 /// A trial counts only if both it and its sweep failed.
 pub(crate) fn remote_exit_code(run: &v1::Run) -> Option<u8> {
@@ -373,14 +369,10 @@ pub(crate) fn remote_exit_code(run: &v1::Run) -> Option<u8> {
     });
     let workers =
         tasks.filter_map(|task| task.attempts.last()).flat_map(|attempt| &attempt.workers);
-    let codes: Vec<i32> = workers
+    let code = workers
         .filter_map(|worker| worker.exit_code.or(worker.signal.map(|signal| 128 + signal)))
-        .collect();
-
-    let code = codes.iter().find(|code| **code != 0).or(codes.first())?;
-    // A sweep can fail although every process exits with 0, for example if none reports the metric.
-    let has_failed_sweep = run.stages.iter().any(is_failed_sweep);
-    u8::try_from(*code).ok().filter(|code| *code != 0 || !has_failed_sweep)
+        .find(|code| *code != 0)?;
+    u8::try_from(code).ok()
 }
 
 #[cfg(test)]
@@ -401,7 +393,7 @@ mod tests {
             remote_exit_code(&v1::Run { stages: vec![before, sweep], ..Default::default() })
         };
         let trials = || vec![task("stopped", 143), task("failed", 3)];
-        assert_eq!(code("succeeded", trials()), Some(0));
+        assert_eq!(code("succeeded", trials()), None);
         assert_eq!(code("failed", trials()), Some(3));
         assert_eq!(code("failed", vec![task("failed", 0)]), None);
     }

@@ -25,7 +25,7 @@ pub(crate) struct Args {
     /// Stop waiting after this long (exit code 8)
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     timeout: Option<Duration>,
-    /// Exit with the exit status of the first process that failed
+    /// If a command fails, exit with the status of the first that did
     #[arg(long)]
     exit_status: bool,
 }
@@ -117,9 +117,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     env.printer.show(&crate::commands::inspect::describe::RunView::new(finished_run.clone()))?;
     super::run::note_still_serving(env, &finished_run);
     if args.exit_status
-        && let Some(outcome) = super::run::exit_status_outcome(env, &finished_run)
+        && let Some(code) = super::run::remote_exit_code(&finished_run)
     {
-        return Ok(outcome);
+        return Ok(ExitOutcome(code));
     }
     client.run_exit_outcome(&finished_run).await
 }

@@ -221,7 +221,7 @@ impl RunSummary {
 
     /// Returns the command that approves a waiting gate.
     pub(super) fn approve_gate_command(&self, gate: &GateSummary) -> String {
-        self.command(format!("gate approve {} --reason TEXT", gate.task))
+        self.command(format!("approve {} --reason TEXT", gate.task))
     }
 
     /// Returns the command that shows a sweep's trials.

@@ -1,6 +1,7 @@
 //! Tests the release policy: the leader's decisions and the state machine, without processes.
 
 mod age;
+mod awaited_person;
 mod capture;
 mod champion;
 mod cluster;

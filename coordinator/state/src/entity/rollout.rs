@@ -13,6 +13,7 @@ use super::{
     RevisionState, Role,
 };
 use crate::compact_types::is_default;
+use crate::wording::Wording;
 
 /// The weight of a revision that gets every request.
 pub const FULL_WEIGHT: u16 = 1_000;
@@ -189,13 +190,13 @@ impl Deployment {
     }
 
     /// Describes the rollout in progress, with the command that it waits for, if any.
-    pub fn describe_rollout(&self) -> Option<String> {
+    pub fn describe_rollout(&self, wording: Wording) -> Option<String> {
         let revision = self.rolling_revision()?;
         let name = &self.name;
 
         let position =
             revision.describe_step().map_or("starting".to_owned(), |step| format!("at {step}"));
-        let wait = match (&revision.progress.paused_by, self.approval_request(revision)) {
+        let wait = match (&revision.progress.paused_by, self.approval_request(revision, wording)) {
             (Some(user), _) => format!("; paused by {user} until `runyard deploy resume {name}`"),
             (None, Some(request)) if revision.progress.awaits_approval => format!("; {request}"),
             (None, _) => match &revision.progress.missing_evidence {
@@ -223,22 +224,23 @@ impl Deployment {
     }
 
     /// Says who must approve the revision's current step, and how.
-    pub(crate) fn approval_request(&self, revision: &Revision) -> Option<String> {
+    pub(crate) fn approval_request(&self, revision: &Revision, wording: Wording) -> Option<String> {
         let role = revision.step()?.approval?.as_str();
         Some(format!(
             "waiting for approval by the {role} role: `{}`",
-            self.step_approval_command(revision)
+            self.step_approval_command(revision, wording)
         ))
     }
 
     /// Returns the command that approves the revision's current step. It names the step, so that a second
     /// approver does not pass the next one.
-    pub fn step_approval_command(&self, revision: &Revision) -> String {
-        let step = revision.progress.step + 1;
-        format!(
-            "runyard deploy promote {} --revision {} --step {step} --reason TEXT",
-            self.name, revision.number
-        )
+    pub fn step_approval_command(&self, revision: &Revision, wording: Wording) -> String {
+        let (number, step) = (revision.number, revision.progress.step + 1);
+        let of_run = revision.task.as_ref().and_then(|task| wording.approve_step(task, step));
+        let command = of_run.unwrap_or_else(|| {
+            format!("runyard deploy promote {} --revision {number} --step {step}", self.name)
+        });
+        format!("{command} --reason TEXT")
     }
 
     /// Returns the command that lets the deployment follow its alias to `version`.

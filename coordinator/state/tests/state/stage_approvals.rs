@@ -65,6 +65,30 @@ fn stage_neither_runs_nor_is_restored_until_one_approval_for_all_its_tasks() {
 }
 
 #[test]
+fn run_awaits_a_person_only_while_no_other_stage_can_go_on() {
+    let mut env = TestEnv::with_nodes(1, 1);
+    env.finalize();
+    env.submit(
+        "version: 3\nname: p\nstages: { a: { run: x, approval: operator }, b: { run: x } }\n",
+    );
+    let awaits_person =
+        |env: &TestEnv| env.state.runs.values().any(|run| env.state.awaits_person(run));
+
+    env.resolve_one(&task("p-1/a"), Resolution::RequestApproval);
+    assert!(!awaits_person(&env), "`b` is yet to be resolved");
+    let restore = Resolution::Restore {
+        content_key: Digest::of(b"key"),
+        inputs: Vec::new(),
+        result: Default::default(),
+        reason: String::new(),
+    };
+    env.resolve_one(&task("p-1/b"), restore);
+    assert!(awaits_person(&env));
+    env.ok(decide(true, "checked"));
+    assert!(!awaits_person(&env));
+}
+
+#[test]
 fn waiting_stage_notifies_once() {
     let env = waiting();
     let messages: Vec<_> = env.state.ci.outbox.values().map(|item| &item.message).collect();

@@ -2237,6 +2237,7 @@ export interface Run {
   tags: Record<string, string>;
   command: string;
   reason_label: string;
+  awaits_person: boolean;
 }
 
 export interface RunChanges {
@@ -2420,6 +2421,7 @@ export interface Stage {
   approval?: StageApproval;
   has_shards: boolean;
   reason_kind: string;
+  deployment: string;
 }
 
 export interface StageApproval {

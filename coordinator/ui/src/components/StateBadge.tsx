@@ -1,4 +1,5 @@
 import type { ComponentChildren } from "preact";
+import type { Run } from "../api/types";
 import { Icon, type IconName } from "./Icon";
 
 export type Tone = "good" | "bad" | "busy" | "warn" | "idle";
@@ -28,6 +29,11 @@ export function StateBadge({ state, tone }: { state: string; tone?: Tone }) {
       {state.replaceAll("_", " ")}
     </span>
   );
+}
+
+/** A run's state as people read it: why it ended, or that only a person can go on. */
+export function RunStateBadge({ run: { state, outcome, awaits_person } }: { run: Pick<Run, "state" | "outcome" | "awaits_person"> }) {
+  return awaits_person ? <StateBadge state="waiting" tone="warn" /> : <StateBadge state={outcome || state} />;
 }
 
 /** A state as a small symbol, for places without space for its name. */

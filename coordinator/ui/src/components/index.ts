@@ -14,5 +14,5 @@ export { EmptyState, ErrorBox, Loaded, Loading, Notice } from "./Notices";
 export { Card, Facts, Page, Stats } from "./Page";
 export { SearchInput } from "./SearchInput";
 export { numberOrText, sortRows } from "./sorting";
-export { Chip, StateBadge, StateIcon, toneOf, type Tone } from "./StateBadge";
+export { Chip, RunStateBadge, StateBadge, StateIcon, toneOf, type Tone } from "./StateBadge";
 export { Segmented, Tabs } from "./Tabs";

@@ -19,7 +19,7 @@ pub(super) fn baseline_remedy(input: &GateInput<'_>) -> Option<String> {
         fix
     };
     Some(format!(
-        "{fix}. An admin can release one run with `runyard gate approve RUN --override-reason TEXT`."
+        "{fix}. An admin can release one run with `runyard approve RUN --override-reason TEXT`."
     ))
 }
 

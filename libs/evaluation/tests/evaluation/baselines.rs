@@ -8,7 +8,7 @@ use runyard_evaluation::gate::{
 use crate::champion::{decide, margin, model, release};
 use crate::gate::{accuracy, gate, judge, rows, side};
 
-const OVERRIDE: &str = "`runyard gate approve RUN --override-reason TEXT`";
+const OVERRIDE: &str = "`runyard approve RUN --override-reason TEXT`";
 
 fn evaluated(champion_evaluation: BaselineEvaluation) -> GateSpec {
     GateSpec { champion_evaluation, ..margin(0.02) }

@@ -187,7 +187,7 @@ schema_maps! {
         replay: Option<u32>,
         /// The share of replayed answers that may change, such as `10%`. Default: no limit.
         max_changed: Option<String>,
-        /// The role that must run `runyard deploy promote` before the revision gets all traffic.
+        /// The role that must run `runyard approve` before the revision gets all traffic.
         /// Default: no approval.
         approval: Option<Role>,
         /// The request header whose value keeps a user on one revision and replica, such as `x-user-id`.
@@ -199,8 +199,8 @@ schema_maps! {
         weight: String,
         /// How long the step lasts. Default: the rollout's `hold`.
         hold: Option<Duration>,
-        /// The rollout stays at this step until a user with at least this role runs `runyard deploy
-        /// promote`. Default: no approval.
+        /// The rollout stays at this step until a user with at least this role runs `runyard
+        /// approve`. Default: no approval.
         approval: Option<Role>,
     }
     struct Watch {

@@ -56,15 +56,20 @@ pub(super) fn describe_autoscaling(deployment: &v1::Deployment) -> Option<String
     ))
 }
 
-pub(super) fn describe_unproven(deployment: &v1::Deployment) -> Option<String> {
+/// Says that any alarm rolls the serving revision back, while that is so.
+pub(super) fn describe_alarm_rollback(deployment: &v1::Deployment) -> Option<String> {
     let serving = revision(deployment, deployment.serving_revision).filter(|it| it.unproven)?;
     let has_predecessor = (deployment.revisions.iter()).any(|other| {
         other.number < serving.number
             && RevisionState::parse(&other.state).is_some_and(RevisionState::is_replaced)
     });
 
-    let consequence = if has_predecessor { ", so any alarm rolls it back" } else { "" };
-    Some(format!("revision {} has yet to answer enough requests well{consequence}", serving.number))
+    has_predecessor.then(|| {
+        format!(
+            "revision {} has answered few requests so far, so any alarm rolls it back",
+            serving.number
+        )
+    })
 }
 
 pub(super) fn describe_restart(deployment: &v1::Deployment) -> Option<String> {

@@ -115,11 +115,12 @@ impl RunView {
             [self.price(), time_spent(run.device_ms, "GPU"), energy, time_spent(run.cpu_ms, "CPU")];
         let cost: Vec<String> = cost.into_iter().flatten().collect();
 
+        let state = if run.awaits_person { "waiting" } else { &run.state };
         let mut pairs = vec![
             ("run", run.name.clone()),
             ("title", run.title.clone()),
             ("tags", super::model_version::format_key_values(&run.tags)),
-            ("state", format!("{} {}", glyph(&run.state), run.state)),
+            ("state", format!("{} {state}", glyph(state))),
             ("outcome", run.outcome.clone()),
             ("reason", runyard_output::run_reason_label(run)),
         ];
@@ -381,7 +382,7 @@ impl Printable for RunView {
                 .unwrap_or_default();
             // In a sweep, `trial` holds the trial's own state.
             let is_trial = !task.trial.is_empty();
-            let state = if is_trial { &task.trial } else { &task.state };
+            let state = if is_trial { &task.trial } else { runyard_output::task_state_label(task) };
             let has_own_reason = is_trial || !task.reason.is_empty();
             let reason = if has_own_reason { &task.reason } else { &stage.reason };
 

@@ -205,7 +205,7 @@ impl Printable for DeploymentView {
                     } else {
                         ""
                     },
-                    if revision.unproven { "unproven" } else { "" },
+                    "",
                 ),
                 model_cell(&self.0, revision),
                 Cell::with_csv(
@@ -268,7 +268,7 @@ impl Printable for DeploymentView {
                     number => format!("revision {number}"),
                 },
             ),
-            ("unproven", rollout::describe_unproven(deployment).unwrap_or_default()),
+            ("alarms", rollout::describe_alarm_rollback(deployment).unwrap_or_default()),
             ("requests", outcomes::describe_failures(deployment)),
             ("restart", rollout::describe_restart(deployment).unwrap_or_default()),
             ("waiting", waiting.unwrap_or_default()),
@@ -396,16 +396,15 @@ mod tests {
         let options = RenderOptions { now_ms: 0, wide: false, width: None, color: false };
         let text = DeploymentView(shown).text(&options).expect("text");
         for part in [
-            "revision 2 has yet to answer enough requests well, so any alarm rolls it back",
+            "revision 2 has answered few requests so far, so any alarm rolls it back",
             "75% of 4 requests to revision 2 ended well (1 client error)",
             "2 of 3 replicas still to replace",
             "-0.016 (95% interval -0.023 to -0.009, however often you look): revision 2 is worse",
-            "serving (unproven)",
             "blind: no answer has that field",
         ] {
             assert!(text.contains(part), "`{part}` is missing in {text}");
         }
-        assert!(!text.contains('\u{1b}'), "{text}");
+        assert!(!text.contains('\u{1b}') && !text.contains("unproven"), "{text}");
     }
 
     #[test]

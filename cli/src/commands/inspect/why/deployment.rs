@@ -18,8 +18,7 @@ pub(super) fn explain(deployment: &v1::Deployment) -> TaskExplanation {
         Some(serving) if deployment.published => format!("{} was published", label(serving)),
         Some(serving) => {
             let ready = serving.replicas.iter().filter(|replica| replica.ready).count();
-            let unproven = if serving.unproven { " and unproven" } else { "" };
-            format!("{} is serving{unproven}; ready replicas: {ready}", label(serving))
+            format!("{} is serving; ready replicas: {ready}", label(serving))
         }
         None => "no revision is serving".to_owned(),
     }];

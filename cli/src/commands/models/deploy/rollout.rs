@@ -26,6 +26,24 @@ pub(super) struct Target {
     model_version: Option<NonZeroU64>,
 }
 
+/// Approves step `step`, counted from 1, of the rollout of `revision`.
+pub(crate) async fn approve_step(
+    env: &CommandContext,
+    client: &Client,
+    name: &str,
+    (revision, step): (u32, u32),
+    reason: &str,
+) -> Result<()> {
+    let target = Target {
+        name: name.to_owned(),
+        reason: Some(reason.to_owned()),
+        revision: NonZeroU32::new(revision),
+        step: NonZeroU32::new(step),
+        model_version: None,
+    };
+    control(env, client, target, "promote").await
+}
+
 pub(super) async fn control(
     env: &CommandContext,
     client: &Client,

@@ -25,11 +25,14 @@ pub(crate) enum AttachOutcome {
 #[derive(Clone, Copy)]
 pub(super) struct RunView<'a> {
     pub(super) shows_logs: bool,
+    /// Whether to stop following, with an error, once only a person can go on.
+    pub(super) ends_at_question: bool,
     /// The file that was submitted, unless the run has no checkout.
     pub(super) file: Option<&'a PipelineFile>,
 }
 
-/// Follows a run until it finishes, the user presses Ctrl-C, or `timeout` expires.
+/// Follows a run until it finishes, the user presses Ctrl-C, or `timeout` expires. `latest` gets the
+/// run as it was last seen.
 pub(super) async fn attach(
     client: &Client,
     env: &CommandContext,
@@ -37,13 +40,14 @@ pub(super) async fn attach(
     run: &str,
     view: RunView<'_>,
     timeout: Option<Duration>,
+    latest: &mut Option<v1::Run>,
 ) -> Result<AttachOutcome> {
     follow_until_detached(
         env,
         progress,
         run,
         timeout,
-        Box::pin(follow_run(client, env, progress, run, view)),
+        Box::pin(follow_run(client, env, progress, run, view, latest)),
     )
     .await
 }
@@ -83,7 +87,8 @@ async fn follow_run(
     env: &CommandContext,
     progress: &Progress,
     run: &str,
-    RunView { shows_logs, file }: RunView<'_>,
+    RunView { shows_logs, ends_at_question, file }: RunView<'_>,
+    latest: &mut Option<v1::Run>,
 ) -> Result<v1::Run> {
     let mut stages = progress.stage_bars();
     if file
@@ -105,8 +110,8 @@ async fn follow_run(
         ));
     }
 
-    let mut latest = None;
     let mut access_log = AccessLogFilter::new(&initial);
+    *latest = Some(initial);
     let mut slow_servers = SlowServerNotes::new(shows_logs);
     let mut updates = if shows_logs { client.follow(run) } else { client.follow_state(run) };
     while let Some(update) = stages.redraw_until(updates.next()).await {
@@ -122,7 +127,10 @@ async fn follow_run(
                     stages.update(&current);
                 }
                 slow_servers.print_new(client, progress, &current).await;
-                latest = Some(*current);
+                let current = latest.insert(*current);
+                if ends_at_question && current.awaits_person {
+                    return Err(waits_for_person(current));
+                }
             }
             RunUpdate::WaitReason(explanation) => stages.show_wait_reason(&explanation),
             RunUpdate::Log(mut record) => {
@@ -136,13 +144,21 @@ async fn follow_run(
     }
 
     progress.write_stdout(&formatter.finish())?;
-    if let Some(run) = &latest {
+    if let Some(run) = latest.as_ref() {
         stages.update(run);
     }
-    match latest {
-        Some(run) if is_finished(&run.state) => Ok(run),
-        _ => client.wait_for_run(run, /* timeout */ None).await,
+    match latest.take_if(|run| is_finished(&run.state)) {
+        Some(run) => Ok(run),
+        None => client.wait_for_run(run, /* timeout */ None).await,
     }
+}
+
+fn waits_for_person(run: &v1::Run) -> CliError {
+    let name = &run.name;
+    CliError::new(CliErrorKind::Pending, format!("{name} is waiting for a person")).help(format!(
+        "`runyard why {name}` gives the question and the command that answers it; to wait for the \
+         answer, pass --timeout or use `runyard watch {name}`"
+    ))
 }
 
 /// Returns a line that says why `stage` runs, once that is decided.

@@ -15,7 +15,7 @@ use runyard_output::{Progress, escape_controls};
 use runyard_pipeline::{Code, Day};
 use runyard_proto::v1;
 
-use self::report::{DayOutcome, RangeReport, awaits_person, first_line};
+use self::report::{DayOutcome, RangeReport, first_line};
 use super::attach::summary_line;
 use super::{Args, announce, submit};
 
@@ -187,7 +187,7 @@ impl RangeRunner<'_> {
         let mut updates = self.client.follow_state(&name);
         while let Some(update) = updates.next().await {
             if let RunUpdate::Run(run) = update?
-                && (is_finished(&run.state) || awaits_person(&run))
+                && (is_finished(&run.state) || run.awaits_person)
             {
                 return Ok((day, run));
             }

@@ -1,13 +1,14 @@
-//! The report on a finished run, suitable for a pull request: gate verdicts, cost, cache hits and
+//! The report on a run, suitable for a pull request: gate verdicts, cost, cache hits and
 //! lineage.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use runyard_client::Client;
 use runyard_errors::{CliErrorKind, Result};
 use runyard_output::{
     Printable, RenderOptions, Table, best_trial_facts, bytes, describe_sweep_progress, duration,
-    escape_markdown as escape, format_money, glyph, join_lines, json_of, number,
+    escape_markdown as escape, format_money, glyph, join_lines, json_of, number, task_state_label,
 };
 use runyard_proto::v1;
 use runyard_text::{disarm_commands, markdown_facts, markdown_table};
@@ -17,7 +18,10 @@ use serde_json::{Value, json};
 use super::failure_logs::{self, FailureLogTail};
 use crate::commands::inspect::describe::{RunView, short_commit, task_rows, trigger_facts};
 
-/// A finished run with its gate decisions and failure logs.
+/// How long the report on an unfinished run waits for the coordinator.
+const UNFINISHED_REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A run with its gate decisions and failure logs.
 pub(super) struct RunReport {
     run: v1::Run,
     gates: Vec<v1::GateView>,
@@ -46,6 +50,16 @@ impl RunReport {
         let gates = fetch_gates(client, &run).await?;
         let log_tails = failure_logs::collect(client, &run).await;
         Ok(Self { run, gates, log_tails })
+    }
+
+    /// Returns the report on a run that is no longer followed. The cause may be a lost connection, so the
+    /// report does without the gates and logs if they cannot be fetched.
+    pub(super) async fn of_unfinished(client: &Client, run: v1::Run) -> Self {
+        let collecting = Box::pin(Self::collect(client, run.clone()));
+        match tokio::time::timeout(UNFINISHED_REPORT_TIMEOUT, collecting).await {
+            Ok(Ok(report)) => report,
+            Ok(Err(_)) | Err(_) => Self { run, gates: Vec::new(), log_tails: Vec::new() },
+        }
     }
 
     fn trigger(&self) -> String {
@@ -107,10 +121,11 @@ impl RunReport {
             let label =
                 if task.label.is_empty() { String::new() } else { format!(" {}", task.label) };
             let cached = if task.cached { ", from the cache" } else { "" };
+            let state = task_state_label(task);
 
             [
                 format!("{name}{label}"),
-                format!("{} {}{cached}", glyph(&task.state), task.state),
+                format!("{} {state}{cached}", glyph(state)),
                 duration(options.now_ms, task.started_ms, task.ended_ms),
                 metrics.join(", "),
             ]
@@ -136,7 +151,7 @@ impl RunReport {
         if out.is_empty() { out } else { format!("\n**Failures**\n{out}\n") }
     }
 
-    fn cost(&self) -> String {
+    fn cost(&self, options: &RenderOptions) -> String {
         let run = &self.run;
         let cached: Vec<_> = self.tasks().filter(|(_, task)| task.cached).collect();
         let price =
@@ -146,7 +161,7 @@ impl RunReport {
             "\n**Cost**: {price}{} of GPU time, {} of CPU time, {} of wall-clock time.\n",
             duration(0, 1, run.device_ms + 1),
             duration(0, 1, run.cpu_ms + 1),
-            duration(run.ended_ms, super::attach::start_time_ms(run), run.ended_ms)
+            duration(options.now_ms, super::attach::start_time_ms(run), run.ended_ms)
         );
 
         if !cached.is_empty() {
@@ -251,18 +266,19 @@ impl Printable for RunReport {
         } else {
             format!(": {}", escape(&runyard_output::run_reason_label(run)))
         };
+        let state = if run.awaits_person { "waiting" } else { &run.state };
         // As a pull request comment, the report must have no line that reads as a command.
         Some(disarm_commands(&format!(
             "## {} {} {}{reason}\n{}{}{}{}{}{}{}",
-            glyph(&run.state),
+            glyph(state),
             escape(&run.name),
-            escape(&run.state),
+            escape(state),
             self.trigger(),
             self.verdicts(),
             self.failures(),
             self.sweeps(),
             self.stages(options),
-            self.cost(),
+            self.cost(options),
             self.lineage()
         )))
     }

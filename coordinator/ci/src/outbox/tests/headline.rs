@@ -117,7 +117,7 @@ fn worse_model_that_waits_for_an_objection_is_called_worse() {
     });
     let [first, second] = first_lines(&[report]);
     assert!(first.ends_with(": worse than the champion; restores an earlier release"), "{first}");
-    assert!(second.starts_with("accuracy: the figures.") && second.contains("gate approve"));
+    assert!(second.starts_with("accuracy: the figures.") && second.contains("runyard approve"));
 }
 
 #[test]

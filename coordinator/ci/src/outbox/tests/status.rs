@@ -35,14 +35,14 @@ fn unfinished_run_is_pending_and_says_what_it_waits_for() {
     assert_status(
         &with_run(RunState::Running, |run| run.gates.push(gate(GateDecision::Waiting, ""))),
         Pending,
-        "inconclusive; waiting for `runyard gate approve digits-3/gate --reason TEXT`",
+        "inconclusive; waiting for `runyard approve digits-3/gate --reason TEXT`",
     );
     let mut passed = gate(GateDecision::Waiting, "");
     passed.outcome.verdict = runyard_state::entity::GateVerdict::Pass;
     assert_status(
         &with_run(RunState::Running, |run| run.gates.push(passed.clone())),
         Pending,
-        "model was rolled back; waiting for `runyard gate approve digits-3/gate --reason TEXT`",
+        "model was rolled back; waiting for `runyard approve digits-3/gate --reason TEXT`",
     );
 }
 

@@ -55,13 +55,13 @@ fn blind_signal_holds_the_step_until_an_operator_promotes() {
     let mut fleet = overdue_canary(STEP, Some("field label"));
     assert!(fleet.has_state(2, Canary));
     assert_eq!(fleet.count_events("rollout.held"), 1);
-    let status = fleet.deployment().describe_rollout().unwrap();
+    let status = fleet.deployment().describe_rollout(runyard_state::Wording::Current).unwrap();
     assert!(status.contains("no sample of field label: no answer is JSON"), "{status}");
 
     fleet.promote(RolloutAction::Promote);
     fleet.run_for(5);
     assert!(fleet.has_state(2, Serving));
-    assert_eq!(fleet.count_events("it stays unproven because"), 1);
+    assert_eq!(fleet.count_events("its traffic cannot be judged, because"), 1);
 }
 
 #[test]

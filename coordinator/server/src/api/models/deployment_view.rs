@@ -65,7 +65,8 @@ pub(super) fn deployment(
             .map(|current| revision(ctx, state, deployment, current))
             .collect(),
         addresses,
-        rollout: rolling.map(|rolling| rollout(deployment, rolling, ctx.replicated.elapsed(state))),
+        rollout: rolling
+            .map(|rolling| rollout(state, deployment, rolling, ctx.replicated.elapsed(state))),
         protocol: match protocol {
             Protocol::Http => "http",
             Protocol::Grpc => "grpc",
@@ -110,7 +111,12 @@ pub(super) fn deployment(
     view
 }
 
-fn rollout(deployment: &Deployment, revision: &Revision, now: DurationMs) -> v1::Rollout {
+fn rollout(
+    state: &State,
+    deployment: &Deployment,
+    revision: &Revision,
+    now: DurationMs,
+) -> v1::Rollout {
     // Without a serving revision, the steps are skipped.
     let steps = if deployment.serving.is_some() { revision.spec.steps() } else { Vec::new() };
     let steps = steps.into_iter().map(|step| v1::RolloutStep {
@@ -137,9 +143,9 @@ fn rollout(deployment: &Deployment, revision: &Revision, now: DurationMs) -> v1:
         hold_left_ms: revision.step().map_or(0, |step| step.hold.0.saturating_sub(held_ms)),
         paused_by: revision.progress.paused_by.clone().unwrap_or_default(),
         awaits_approval: revision.progress.awaits_approval,
-        status: deployment.describe_rollout().unwrap_or_default(),
+        status: deployment.describe_rollout(state.wording()).unwrap_or_default(),
         command: if revision.progress.awaits_approval {
-            deployment.step_approval_command(revision)
+            deployment.step_approval_command(revision, state.wording())
         } else {
             String::new()
         },

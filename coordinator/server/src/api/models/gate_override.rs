@@ -62,7 +62,7 @@ fn build_command(
 /// Returns the command line that overrides the gate's rejection, or why it would be refused.
 pub(super) fn command_line(state: &State, gate: &TaskKey) -> Result<String, CommandError> {
     state.overridable_outcome(gate)?;
-    Ok(format!("runyard gate approve {gate} --override-reason TEXT"))
+    Ok(format!("runyard approve {gate} --override-reason TEXT"))
 }
 
 /// Says how to override the gate, or what prevents that. `None` unless it rejected its candidate.

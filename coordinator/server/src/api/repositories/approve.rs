@@ -98,7 +98,7 @@ fn nothing_to_approve(state: &State, run: &Run) -> Status {
 
     let reason = match (waiting_gate, run.policy.pull_request(), gate_approver(state, run)) {
         (Some(gate), ..) => format!(
-            "its gate is waiting for a decision on the model; use `runyard gate approve {} \
+            "its gate is waiting for a decision on the model; use `runyard approve {} \
              --reason TEXT`",
             gate.key
         ),
@@ -120,7 +120,7 @@ fn nothing_to_approve(state: &State, run: &Run) -> Status {
     let rejected_gate = tasks().find(|task| state.overridable_outcome(&task.key).is_ok());
     let hint = rejected_gate.map_or_else(String::new, |gate| {
         format!(
-            "; an admin can release its rejected model with `runyard gate approve {} \
+            "; an admin can release its rejected model with `runyard approve {} \
              --override-reason TEXT`",
             gate.key
         )

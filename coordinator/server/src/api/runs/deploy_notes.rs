@@ -119,17 +119,12 @@ pub(super) fn replica_warning(
     })
 }
 
-/// Says that the revision which the task has rolled out is still unproven, if it is.
-pub(super) fn unproven_note(state: &State, task: &Task) -> Option<String> {
+/// Says why the traffic of the revision that the task has rolled out cannot be judged, if that is so.
+pub(super) fn missing_evidence_note(state: &State, task: &Task) -> Option<String> {
     let (_, revision) = created_revision(state, task)?;
-    let is_serving = task.state == TaskState::Succeeded && revision.state == RevisionState::Serving;
-
-    (is_serving && revision.progress.is_unproven).then(|| {
-        match &revision.progress.missing_evidence {
-            Some(missing) => format!("unproven because {}", missing.reason),
-            None => "unproven until it has answered enough requests well".to_owned(),
-        }
-    })
+    let missing = revision.progress.missing_evidence.as_ref()?;
+    (task.state == TaskState::Succeeded && revision.state == RevisionState::Serving)
+        .then(|| format!("its traffic cannot be judged, because {}", missing.reason))
 }
 
 /// Returns where clients reach the deployment of a successful deploy task, if its revision serves.

@@ -200,8 +200,8 @@ fn task(state: &State, soft_state: &LeaderSoftState, task: &Task) -> v1::Task {
             (None, _) => {
                 exclusive::describe_unreachable_attempt(state, soft_state.timeouts(), task)
                     .or_else(|| {
-                        let note = deploy_notes::unproven_note(state, task)?;
-                        Some(format!("{}, {note}", task.reason))
+                        let note = deploy_notes::missing_evidence_note(state, task)?;
+                        Some(format!("{}; {note}", task.reason))
                     })
                     .unwrap_or_else(|| task.reason.clone())
             }

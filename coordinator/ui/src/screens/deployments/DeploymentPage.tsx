@@ -80,8 +80,8 @@ function Overview({ deployment, updatedMs }: { deployment: Deployment; updatedMs
       <ReleaseNotices deployment={deployment} />
       {waiting?.map(({ run }) => <Notice key={run} tone="busy">The release of <RunLink run={run} /> waits for approval.</Notice>)}
       {serving ? <ServingStats deployment={deployment} serving={serving} /> : <Notice tone="idle">No revision is live.</Notice>}
-      {serving?.unproven && hasGatewayTraffic(deployment) && (
-        <p class="muted">Revision {serving.number} is unproven: too few requests have succeeded so far{canRollBack(deployment, serving) && ", so any alarm rolls it back"}.</p>
+      {serving?.unproven && hasGatewayTraffic(deployment) && canRollBack(deployment, serving) && (
+        <p class="muted">Revision {serving.number} has answered few requests so far, so any alarm rolls it back.</p>
       )}
       <ReleaseTrendCard releases={releases} />
       {hasGatewayTraffic(deployment) && <TrafficCharts deployment={deployment} updatedMs={updatedMs} />}

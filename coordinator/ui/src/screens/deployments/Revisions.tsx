@@ -1,7 +1,7 @@
 // A deployment's revisions, and the replicas of one of them.
 
 import type { Deployment, Replica, Revision } from "../../api";
-import { Age, Card, Chip, CliCommand, DataTable, Facts, StateBadge, type Column } from "../../components";
+import { Age, Card, CliCommand, DataTable, Facts, StateBadge, type Column } from "../../components";
 import { formatCount, formatNumber } from "../../format";
 import { hrefWith, links, useParam } from "../../router";
 import { pairChips, RunLink, ShortHash } from "../models/shared";
@@ -35,7 +35,7 @@ export function Revisions({ deployment }: { deployment: Deployment }) {
     { key: "success", title: "Succeeded", numeric: true, render: (it) => <SuccessRate revision={it} health={deployment.health} /> },
     ...[50, 95, 99].map((percent) => ({ key: `p${percent}`, title: `p${percent}`, numeric: true, render: (it: Revision) => <Percentile revision={it} percent={percent} /> })),
     { key: "latency", title: "", render: (it) => <LatencyBars revision={it} /> },
-    { key: "reason", title: "Reason", wide: true, class: "muted", render: (it) => <span class={it === selected ? "prose" : "clamped"}>{it.unproven && <><Chip title="It has yet to answer enough requests well">unproven</Chip> </>}{it.reason}</span> },
+    { key: "reason", title: "Reason", wide: true, class: "muted", render: (it) => <span class={it === selected ? "prose" : "clamped"}>{it.reason}</span> },
     { key: "age", title: "Created", class: "muted", render: (it) => <Age ms={it.created_ms} /> },
     { key: "action", title: "", class: "row-action", render: (it) => targets.includes(it) && <RollbackButton deployment={deployment} to={it} /> },
   ];

@@ -51,7 +51,7 @@ export function DecisionButtons({ gate, candidate }: { gate: GateView; candidate
   const action = (approve: boolean) => ({
     role: "operator" as const,
     reason: "required" as const,
-    cli: (reason: string) => ["gate", approve ? "approve" : "reject", gate.task, `--reason=${reason || "TEXT"}`],
+    cli: (reason: string) => [approve ? "approve" : "reject", gate.task, `--reason=${reason || "TEXT"}`],
     perform: (reason: string) => rpc("Models/DecideGate", { target: gate.task, approve, reason }),
   });
   return (

@@ -51,13 +51,6 @@ export function findDecisions(deployments: Deployment[], active: Run[], gateChan
   return all.filter(({ key }, at) => all.findIndex((it) => it.key === key) === at);
 }
 
-/** Returns whether an active run can do nothing until a person decides. */
-export function onlyWaits(run: Run): boolean {
-  const waits = (stage: Stage) => stage.approval?.state === "waiting" || isWaitingGate(stage);
-  const works = (stage: Stage) => ["running", "queued"].includes(stage.state) && !waits(stage);
-  return Boolean(run.trigger?.awaits_approval) || (run.stages.some(waits) && !run.stages.some(works));
-}
-
 /** Returns each pull request's newest run of each pipeline, if it changes a gate. `runs` are newest first. */
 export function gateChangeCandidates(runs: Run[]): Run[] {
   const seen = new Set<string>();

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import type { Deployment, Model, Release, Run } from "../../api/types";
-import { findDecisions, gateChangeCandidates, gatesBefore, onlyWaits } from "./decisions";
+import { findDecisions, gateChangeCandidates, gatesBefore } from "./decisions";
 import { byUrgency, countStates, describeProblems, isWithdrawn, undeployedChampions, type Champion } from "./production";
 
 const run = (name: string, fields: object) => ({ name, stages: [], ...fields }) as unknown as Run;
@@ -22,11 +22,6 @@ test("each kind of decision is found once, with its role", () => {
   assert.deepEqual(found.map((it) => `${it.kind} ${it.role}`), [
     "release admin", "rollout submitter", "gate operator", "gate operator", "stage admin", "pull_request operator", "pull_request operator",
   ]);
-});
-
-test("a run that waits for a person is running only while another stage is", () => {
-  const stages = [[gate, { state: "waiting" }], [gate, { state: "running" }], [{ state: "waiting" }]];
-  assert.deepEqual(stages.map((it) => onlyWaits(run("x-1", { stages: it }))), [true, false, false]);
 });
 
 test("only a pull request's newest run can need approval of its gates", () => {

@@ -4,7 +4,7 @@ import "../runs/runs.css";
 import "./pipelines.css";
 
 import { useRpc, type PipelineSummary, type Repository, type Run } from "../../api";
-import { Age, Card, Chip, DataTable, EmptyState, Facts, Loaded, Notice, Page, SearchInput, StateBadge, useNow, type Column } from "../../components";
+import { Age, Card, Chip, DataTable, EmptyState, Facts, Loaded, Notice, Page, RunStateBadge, SearchInput, StateBadge, useNow, type Column } from "../../components";
 import { formatDuration, formatTime, plural } from "../../format";
 import { links, useParam } from "../../router";
 import { describeTrigger } from "../run/origin";
@@ -39,7 +39,7 @@ function describeStart({ repeats, trigger, principal }: Run): string {
 }
 
 const RUN_COLUMNS: Column<Run>[] = [
-  { key: "state", title: "State", class: "recent-state", render: (run) => <StateBadge state={run.outcome || run.state} /> },
+  { key: "state", title: "State", class: "recent-state", render: (run) => <RunStateBadge run={run} /> },
   { key: "name", title: "Run", render: (run) => <a class="run-name" href={links.run(run.name)}>{run.name}</a> },
   { key: "start", title: "Started by", wide: true, render: describeStart },
   { key: "gate", title: "Gate", render: (run) => <GateCell run={run} /> },

@@ -2,7 +2,7 @@
 
 import { useRef } from "preact/hooks";
 import { getJson, rpc, useQuery, type Event, type Query, type Run } from "../../api";
-import { Card, EventTable, Loaded, Page, StateBadge, Tabs } from "../../components";
+import { Card, EventTable, Loaded, Page, RunStateBadge, Tabs } from "../../components";
 import { LogViewer } from "../../logs/LogViewer";
 import { links, useParam, useRoute } from "../../router";
 import { RepeatButton } from "../pipelines/StartButtons";
@@ -41,7 +41,7 @@ function RunPage({ name }: { name: string }) {
     <Page
       title={name}
       crumbs={[{ label: "Runs", href: links.runs() }]}
-      badge={run && <StateBadge state={run.outcome || run.state} />}
+      badge={run && <RunStateBadge run={run} />}
       subtitle={run && <Headline run={run} />}
       cli={[...cli, name]}
       actions={run && <><RepeatButton run={run.name} /><RunActions run={run} /></>}

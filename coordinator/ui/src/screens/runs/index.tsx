@@ -1,15 +1,10 @@
 // The list of pipeline runs.
 
 import type { ExperimentRun, Run } from "../../api";
-import { Age, Elapsed, EmptyState, Icon, StateBadge, type Column } from "../../components";
+import { Age, Elapsed, EmptyState, Icon, RunStateBadge, type Column } from "../../components";
 import { fillsColumn } from "./fields";
 import { RunCell } from "./RunCell";
 import { FilterLink, RunSearch } from "./RunSearch";
-
-function StateCell({ run: { state, outcome, ended_ms, gate, stages } }: { run: Run }) {
-  const needsApproval = !ended_ms && (gate?.decision === "waiting" || stages.some(({ approval }) => approval?.state === "waiting"));
-  return needsApproval ? <StateBadge state="waiting" tone="warn" /> : <StateBadge state={outcome || state} />;
-}
 
 function BranchCell({ run: { git, trigger } }: { run: Run }) {
   return (
@@ -38,7 +33,7 @@ function SubmittedCell({ run: { created_ms, trigger, principal, repeats } }: { r
 function columns(runs: ExperimentRun[]): Column<ExperimentRun>[] {
   const hasBranches = fillsColumn(runs, ({ run }) => Boolean(run?.git?.commit));
   const all: (Column<ExperimentRun> | false)[] = [
-    { key: "state", title: "State", sort: "server", render: ({ run }) => run && <StateCell run={run} /> },
+    { key: "state", title: "State", sort: "server", render: ({ run }) => run && <RunStateBadge run={run} /> },
     { key: "name", title: "Run", sort: "server", class: "run-cell", render: ({ run }) => run && <RunCell run={run} showsGate /> },
     { key: "created", title: "Submitted", sort: "server", render: ({ run }) => run && <SubmittedCell run={run} /> },
     { key: "duration", title: "Duration", sort: "server", numeric: true, class: "duration-cell", render: ({ run }) => run && <Elapsed startedMs={run.started_ms} endedMs={run.ended_ms} /> },

@@ -6,11 +6,10 @@ use runyard_client::is_finished;
 use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
 use runyard_output::{
     Cell, Column, Printable, RenderOptions, Table, count, run_reason_label, run_state_label,
-    stages_awaiting_approval,
 };
 use runyard_pipeline::Day;
 use runyard_proto::v1;
-use runyard_types::states::{GateStatus, RunOutcome, RunState};
+use runyard_types::states::{RunOutcome, RunState};
 use serde_json::{Value, json};
 
 use crate::commands::runs::run::failure_logs::failed_tasks;
@@ -28,12 +27,6 @@ pub(super) enum DayOutcome {
 #[derive(Default)]
 pub(super) struct RangeReport {
     pub(super) days: BTreeMap<Day, DayOutcome>,
-}
-
-/// Returns whether a stage or a verdict of the run waits for an approval.
-pub(super) fn awaits_person(run: &v1::Run) -> bool {
-    let has_waiting_gate = run.gate.as_ref().is_some_and(|it| it.decision == GateStatus::Waiting);
-    !is_finished(&run.state) && (has_waiting_gate || stages_awaiting_approval(run).next().is_some())
 }
 
 pub(super) fn first_line(text: &str) -> &str {
@@ -68,7 +61,7 @@ impl DayOutcome {
     fn columns(&self) -> (&str, &str, String) {
         match self {
             Self::NotSubmitted(reason) => ("", "failed", reason.clone()),
-            Self::Submitted(run) if awaits_person(run) => {
+            Self::Submitted(run) if run.awaits_person => {
                 (run.name.as_str(), "waiting", "it needs an approval".to_owned())
             }
             Self::Submitted(run) => (run.name.as_str(), run_state_label(run), describe_reason(run)),

@@ -25,7 +25,7 @@ pub(super) fn explain(state: &State, ctx: WhyContext<'_>, task: &Task, response:
 
         if task.gate.is_some() {
             // `next` is the command that is suggested to the user.
-            response.next = format!("runyard gate approve {} --reason TEXT", task.key);
+            response.next = format!("runyard approve {} --reason TEXT", task.key);
         }
         response.sentence = match task.reason.as_str() {
             "" if task.sweep().is_some() => "the sweep is running its trials".to_owned(),
@@ -34,7 +34,7 @@ pub(super) fn explain(state: &State, ctx: WhyContext<'_>, task: &Task, response:
         };
         if task.gate.is_some() {
             let reject =
-                format!("\n`runyard gate reject {} --reason TEXT` turns the model down", task.key);
+                format!("\n`runyard reject {} --reason TEXT` turns the model down", task.key);
             response.sentence.push_str(&reject);
         }
         response.sentence.extend(super::retry_advice::describe(state, task));
@@ -112,7 +112,8 @@ fn explain_rollout(
 
     if revision.is_some_and(|revision| {
         revision.state == RevisionState::Canary || revision.progress.paused_by.is_some()
-    }) && let Some(status) = deployment.and_then(|deployment| deployment.describe_rollout())
+    }) && let Some(status) =
+        deployment.and_then(|deployment| deployment.describe_rollout(state.wording()))
     {
         response.sentence = format!("{name} {status}");
         response.next = format!("runyard deploy get {name}");

@@ -28,7 +28,7 @@ pub(super) fn explain_awaited_rollout(state: &State, task: &Task) -> Option<(Str
     let name = &deploy.name;
     let deployment = state.deployment(&task.key.project, name)?;
     let run = deployment.rolling_revision()?.task.as_ref().and_then(|task| task.run());
-    let status = deployment.describe_rollout()?;
+    let status = deployment.describe_rollout(state.wording())?;
 
     let remedy = run.map(|run| format!("; `runyard cancel {run}` ends it now")).unwrap_or_default();
     let sentence = format!("it is waiting for the rollout of {name} to end: {status}{remedy}");

@@ -76,8 +76,8 @@ pub(super) fn explain(state: &State, task: &Task, response: &mut WhyResponse) {
     if let Some(note) = deploy_notes::rollback_note(state, task) {
         response.sentence.push_str(&format!("\n{note}"));
     }
-    if let Some(note) = deploy_notes::unproven_note(state, task) {
-        response.sentence.push_str(&format!("\nits revision is {note}"));
+    if let Some(note) = deploy_notes::missing_evidence_note(state, task) {
+        response.sentence.push_str(&format!("\n{note}"));
     }
     if let Some(note) = kept_files::describe_undeclared(state, task) {
         response.sentence.push_str(&format!("\n{note}"));

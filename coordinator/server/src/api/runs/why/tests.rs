@@ -82,7 +82,7 @@ fn why_explains_unschedulable_deploy_stage_by_its_replica() {
 }
 
 #[test]
-fn deploy_task_shows_its_deployments_warning_and_that_its_revision_is_unproven() {
+fn deploy_task_shows_its_deployments_warning_and_no_remark_on_little_traffic() {
     let mut env = StateFixture::new();
     env.model();
     env.deploy(0, None);
@@ -106,9 +106,7 @@ fn deploy_task_shows_its_deployments_warning_and_that_its_revision_is_unproven()
         shown.warning.starts_with("digits revision 2: there is no capacity beside"),
         "{shown:?}"
     );
-    assert!(shown.reason.contains(", unproven until"), "{shown:?}");
-    let sentence = ask(&env, "big-1").sentence;
-    assert!(sentence.contains("its revision is unproven until"), "{sentence}");
+    assert_eq!(shown.reason, "digits revision 2 is serving");
 }
 
 fn deploy_task_warning(env: &StateFixture) -> String {

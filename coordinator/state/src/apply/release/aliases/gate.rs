@@ -145,7 +145,8 @@ impl State {
 
     /// Returns the reason of a waiting gate's task. `checks` summarizes the verdict.
     fn describe_gate_wait(&self, key: &TaskKey, blocker: Option<&str>, checks: &str) -> String {
-        let wait = format!("waits for `runyard gate approve {key} --reason TEXT`");
+        let approve = self.wording().approve_gate(key);
+        let wait = format!("waits for `{approve} --reason TEXT`");
         match (blocker, self.version_keeps_guarantees()) {
             (Some(blocker), true) => format!("{blocker}; {wait}: {checks}"),
             (None, true) => format!("inconclusive, {wait}: {checks}"),
@@ -156,7 +157,7 @@ impl State {
                 "{blocker}; {wait}; if the server was at fault, change it and start a new run instead"
             ),
             (None, false) => {
-                format!("{GateWaitsAsInconclusive} for `runyard gate approve {key}`: {checks}")
+                format!("{GateWaitsAsInconclusive} for `{approve}`: {checks}")
             }
         }
     }

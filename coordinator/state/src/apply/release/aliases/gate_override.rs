@@ -76,8 +76,9 @@ impl State {
             self.pass_gate(ctx, &run, &key, promote.as_ref(), release, &summary);
         } else {
             self.record_run_asking_approval(&key);
+            let approve = self.wording().approve_gate(&key);
             self.task_mut(&key)?.reason =
-                format!("{objections}; waits for `runyard gate approve {key} --reason TEXT`");
+                format!("{objections}; waits for `{approve} --reason TEXT`");
         }
         Ok(CommandReply::Done)
     }
@@ -150,8 +151,8 @@ impl State {
                 format!("ended while it waited for approval; {retry}")
             }
             GateDecision::Waiting => format!(
-                "is waiting for approval, and needs no override; use `runyard gate approve {key} \
-                 --reason TEXT`"
+                "is waiting for approval, and needs no override; use `{} --reason TEXT`",
+                self.wording().approve_gate(key)
             ),
         };
         Err(CommandError::precondition(format!("gate {key} {problem}")))

@@ -15,7 +15,7 @@ use super::age::describe_later_date;
 use crate::apply::release::DeploymentKey;
 use crate::entity::{
     Deployment, GateDecision, ModelRollback, Release, ReleaseOutcome, Revision, RevisionState, Run,
-    TaskState, promoted_alias,
+    RunHold, TaskState, promoted_alias,
 };
 use crate::error::CommandError;
 use crate::event::EventKind;
@@ -43,6 +43,15 @@ fn release_targets(run: &Run, is_counted: impl Fn(&Stage) -> bool) -> BTreeSet<R
         (is_counted(stage) && !stages.any(|stage| run.is_turned_off(stage))).then_some(target)
     };
     run.pipeline.stages.iter().filter_map(target).collect()
+}
+
+/// Returns whether the run has unfinished stages that wait for no other, and `holds` for each of them.
+fn all_due_stages(run: &Run, holds: impl Fn(&Stage) -> bool) -> bool {
+    let is_final = |name| run.stages.get(name).is_none_or(|progress| progress.is_final());
+    let mut due_stages = (run.pipeline.stages.iter())
+        .filter(|stage| !is_final(&stage.name) && stage.needs.iter().all(is_final))
+        .peekable();
+    due_stages.peek().is_some() && due_stages.all(holds)
 }
 
 impl Revision {
@@ -114,22 +123,48 @@ impl State {
         let task =
             self.result_task(run, &stage.name).filter(|task| task.state == TaskState::Active);
         let gate = task.and_then(|task| task.gate.as_ref());
-        let revision = task.and_then(|task| {
-            let (name, number) = self.revision_of(task)?;
-            self.deployment(&run.project, name)?.revision(number)
-        });
 
         run.awaited_approver(&stage.name).is_some()
             || gate.is_some_and(|gate| gate.decision == GateDecision::Waiting)
-            || revision.is_some_and(Revision::waits_for_person)
+            || self.stage_rollout(run, stage).is_some_and(Revision::waits_for_person)
+    }
+
+    /// Returns the revision that an active deploy stage has started.
+    fn stage_rollout(&self, run: &Run, stage: &Stage) -> Option<&Revision> {
+        let task =
+            self.result_task(run, &stage.name).filter(|task| task.state == TaskState::Active)?;
+        let (name, number) = self.revision_of(task)?;
+        self.deployment(&run.project, name)?.revision(number)
     }
 
     fn waits_only_for_person(&self, run: &Run) -> bool {
-        let is_final = |name| run.stages.get(name).is_none_or(|progress| progress.is_final());
-        let mut due_stages = (run.pipeline.stages.iter())
-            .filter(|stage| !is_final(&stage.name) && stage.needs.iter().all(is_final))
-            .peekable();
-        due_stages.peek().is_some() && due_stages.all(|stage| self.waits_for_person(run, stage))
+        all_due_stages(run, |stage| self.waits_for_person(run, stage))
+    }
+
+    /// Returns whether only a person can make the run go on, or the earlier run that holds it back.
+    ///
+    /// A rollout that lacks evidence can be superseded too, but traffic may end that wait.
+    pub fn awaits_person(&self, run: &Run) -> bool {
+        match self.start_hold(run) {
+            Some(RunHold::Behind { run: first, .. }) => {
+                self.run(&run.project, first).is_some_and(|first| self.awaits_person_itself(first))
+            }
+            Some(RunHold::Approval) | None => self.awaits_person_itself(run),
+        }
+    }
+
+    fn awaits_person_itself(&self, run: &Run) -> bool {
+        let awaits_only_evidence = |stage: &Stage| {
+            self.stage_rollout(run, stage).is_some_and(|revision| {
+                !revision.progress.awaits_approval && revision.progress.paused_by.is_none()
+            })
+        };
+        let needs_person =
+            |stage: &Stage| self.waits_for_person(run, stage) && !awaits_only_evidence(stage);
+
+        run.cancelled.is_none()
+            && (self.start_hold(run) == Some(RunHold::Approval)
+                || all_due_stages(run, needs_person))
     }
 
     /// Returns whether the run has its model, rather than waiting for permission to train one.

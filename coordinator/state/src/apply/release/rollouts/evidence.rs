@@ -36,7 +36,7 @@ impl State {
             };
             self.emit(ctx, Some(&deployment.project), kind);
         } else {
-            let message = format!("it stays unproven because {}", missing.reason);
+            let message = self.wording().revision_lacks_evidence(&missing.reason);
             self.warn_about_revision(ctx, deployment, revision, message, notifies);
         }
 

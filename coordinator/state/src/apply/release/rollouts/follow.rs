@@ -66,7 +66,7 @@ impl State {
 
     /// Describes the rollout in progress or the release that waits, with the command that lets it go on.
     pub fn describe_next_release(&self, deployment: &Deployment) -> Option<String> {
-        deployment.describe_rollout().or_else(|| {
+        deployment.describe_rollout(self.wording()).or_else(|| {
             let FollowRequest { version, role, .. } = self.awaited_follow_request(deployment)?;
             Some(format!(
                 "{}@{version} is waiting for approval by the {} role: `{}`",

@@ -55,7 +55,7 @@ impl State {
     pub fn publish_obstacle(&self, key: &TaskKey) -> Option<String> {
         let (deployment, revision) = self.published_by(key)?;
         if revision.progress.paused_by.is_some() {
-            return deployment.describe_rollout();
+            return deployment.describe_rollout(self.wording());
         }
 
         let may_run = |attempt: &Attempt| {

@@ -110,7 +110,7 @@ impl State {
         principal: &str,
     ) -> Result<(), CommandError> {
         let Deployment { project, name, .. } = deployment;
-        if let Some(status) = deployment.describe_rollout() {
+        if let Some(status) = deployment.describe_rollout(self.wording()) {
             return Err(CommandError::precondition(format!(
                 "cannot restart {name} during a rollout, which replaces its replicas anyway: \
                  {status}. Wait for it, or end it with `runyard rollback {name}`"

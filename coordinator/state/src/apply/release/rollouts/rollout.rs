@@ -9,6 +9,7 @@ use crate::entity::{AlarmCause, Deployment, Revision, RevisionProgress, Revision
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
+use crate::wording::Wording;
 
 impl State {
     pub(crate) fn update_revision(
@@ -91,7 +92,7 @@ impl State {
         if revision.step().is_none() || progress.step != index || is_held {
             return Err(CommandError::precondition("the rollout has moved on, or it waits"));
         }
-        let Some(request) = deployment.approval_request(revision) else {
+        let Some(request) = deployment.approval_request(revision, self.wording()) else {
             return self.take_next_step(ctx, deployment, revision);
         };
 
@@ -190,7 +191,8 @@ impl State {
             return self.approve_follow(ctx, deployment, request, command);
         }
 
-        let revision = check_control(deployment, command).map_err(CommandError::precondition)?;
+        let revision = check_control(deployment, command, self.wording())
+            .map_err(CommandError::precondition)?;
         if *action == RolloutAction::Pause && self.has_begun_publishing(deployment, revision) {
             return Err(CommandError::precondition(format!(
                 "cannot pause {name}: its `publish` command has started; `runyard rollback {name}` stops it"
@@ -252,7 +254,7 @@ impl State {
         }
 
         let updated = self.deployment(&deployment.project, &deployment.name);
-        let status = updated.and_then(|updated| updated.describe_rollout());
+        let status = updated.and_then(|updated| updated.describe_rollout(self.wording()));
         if let (Some(status), Some(task)) = (status, &revision.task)
             && self.is_waiting_for_revision(task, revision.number)
             && let Ok(task) = self.task_mut(task)
@@ -276,6 +278,7 @@ impl State {
 fn check_control<'a>(
     deployment: &'a Deployment,
     command: &ControlRollout,
+    wording: Wording,
 ) -> Result<&'a Revision, String> {
     let name = &deployment.name;
     let hint = format!("see `runyard deploy get {name}`");
@@ -305,7 +308,7 @@ fn check_control<'a>(
         RolloutAction::Pause | RolloutAction::Resume => Ok(revision),
         RolloutAction::Promote | RolloutAction::PromoteFully => {
             if revision.state != RevisionState::Canary {
-                let status = deployment.describe_rollout().unwrap_or_default();
+                let status = deployment.describe_rollout(wording).unwrap_or_default();
                 return Err(format!("cannot promote {name} before its first step: {status}"));
             }
             if revision.approval_for(command.action).is_some() && command.reason.trim().is_empty() {
