@@ -261,7 +261,8 @@ codes! {
     UnknownVariable = "RY0503", "undefined variable",
         "The command reads a `$RUNYARD_…` variable that will not be set in this stage. Declare the input or \
          parameter, or correct the name. `$RUNYARD_DEPLOYMENT_NAME` has the name of a deployment, not of its \
-         stage, and is set in the stages that depend on that stage.";
+         stage, and is set in the stages that depend on that stage. This is an error, unless the command \
+         has a default, as in `${RUNYARD_PARAM_LR:-0.1}`.";
     UnusedSecret = "RY0506", "unused secret",
         "A secret is declared at the top level, but no stage lists it under its own `secrets:`. A secret is \
          passed only to the stages that list it.";

@@ -46,7 +46,7 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft, order: &[us
                 .filter_map(|(deployment, is_upstream)| is_upstream.then_some(deployment))
                 .collect();
             reject_shared_variable(cx, &upstream);
-            warn_unset_variables(cx, stage, command, &upstream, &served);
+            check_deployment_variables(cx, stage, command, &upstream, &served);
         }
         upstream_masks.insert(stage.stage.name.as_str(), mask);
     }
@@ -110,7 +110,7 @@ fn report_collision(
     cx.related(&first.stage.span_of(&StagePart::Deployment), "conflicts with this deployment");
 }
 
-fn warn_unset_variables(
+fn check_deployment_variables(
     cx: &mut ReadContext<'_>,
     stage: &StageDraft,
     command: &str,
@@ -134,7 +134,7 @@ fn warn_unset_variables(
     }
 
     for variable in unset_variables.into_iter().take(WARNINGS_MAX) {
-        CommandOfStage::own(stage, command).warn_unset(cx, variable);
+        CommandOfStage::own(stage, command).report_unset(cx, variable);
         cx.help(
             match (
                 served.iter().find(|deployment| deployment.variable == variable),

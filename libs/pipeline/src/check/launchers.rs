@@ -1,4 +1,4 @@
-//! Warns about a command that begins with a launcher, such as `torchrun`, that Runyard can start.
+//! Checks for a command that begins with a launcher, such as `torchrun`, that Runyard can start.
 
 use runyard_types::Launch;
 
@@ -19,24 +19,25 @@ fn check_stage(cx: &mut ReadContext<'_>, stage: &StageDraft) {
         return;
     };
 
-    let (message, help) = match stage.stage.launch {
-        Launch::None if program == "torchrun" => (
-            "`run` begins with `torchrun`, but Runyard can start these processes itself".to_owned(),
-            "remove `torchrun` from the command and use `launch: per-gpu`".to_owned(),
-        ),
-        Launch::None => return,
+    let span = stage.span_of(&StagePart::Run);
+    match stage.stage.launch {
+        Launch::None if program == "torchrun" => {
+            let message =
+                "`run` begins with `torchrun`, but Runyard can start these processes itself";
+            cx.warn(Code::TorchrunInRun, &span, message);
+            cx.help("remove `torchrun` from the command and use `launch: per-gpu`");
+        }
+        Launch::None => {}
         Launch::PerGpu
         | Launch::Torchrun
         | Launch::Accelerate
         | Launch::Deepspeed
-        | Launch::Mpi => (
-            format!(
+        | Launch::Mpi => {
+            let message = format!(
                 "`launch` starts one process per device, and `{program}` would start more inside each"
-            ),
-            format!("remove `{program}` from the command, e.g. `python train.py`"),
-        ),
-    };
-
-    cx.warn(Code::TorchrunInRun, &stage.span_of(&StagePart::Run), message);
-    cx.help(help);
+            );
+            cx.refuse(Code::TorchrunInRun, &span, &message);
+            cx.help(format!("remove `{program}` from the command, e.g. `python train.py`"));
+        }
+    }
 }

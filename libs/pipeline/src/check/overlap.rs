@@ -69,7 +69,7 @@ fn resolve_check(
     });
     if is_train_evaluated && !is_test_evaluated {
         let message = "`train` names an input of an evaluation, and `test` does not";
-        cx.warn(Code::BadReference, &overlap.train.span, message);
+        cx.refuse(Code::BadReference, &overlap.train.span, message);
         cx.help("swap the two; `max` is a share of the rows of `test`");
     }
 

@@ -19,7 +19,7 @@ pub(super) fn resolve(cx: &mut ReadContext<'_>, draft: &mut PipelineDraft) {
     if cx.has_errors() {
         return;
     }
-    draft.stages.iter().for_each(|stage| warn_of_unset_url(cx, stage));
+    draft.stages.iter().for_each(|stage| check_url_is_set(cx, stage));
     draft.stages.iter().for_each(|stage| check_model_dir(cx, draft, stage));
 
     let stages = draft.stages.iter().enumerate();
@@ -142,13 +142,13 @@ fn promoted_aliases(draft: &PipelineDraft, evaluation: &StageName) -> BTreeSet<M
     aliases_of(comparing.map(|gate| &gate.results).collect())
 }
 
-fn warn_of_unset_url(cx: &mut ReadContext<'_>, stage: &StageDraft) {
+fn check_url_is_set(cx: &mut ReadContext<'_>, stage: &StageDraft) {
     let only_expansions = true;
     if !stage.spans.contains_key(&StagePart::Server)
         && let Some(command) = &stage.stage.run
         && mentioned_variables(command, only_expansions).any(|word| word == URL_VARIABLE)
     {
-        CommandOfStage::own(stage, command).warn_unset(cx, URL_VARIABLE);
+        CommandOfStage::own(stage, command).report_unset(cx, URL_VARIABLE);
         cx.help("define a server under `server`, or name a deploy stage there");
     }
 }

@@ -1,4 +1,4 @@
-//! Warns about unused parameters and variables that will not be set. These are only warnings,
+//! Checks for unused parameters and for variables that will not be set. The first is only a warning,
 //! because a script can read its environment in ways that are not visible here.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +23,7 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
 
     for stage in &draft.stages {
         for command in CommandOfStage::all(stage) {
-            warn_unknown_variables(cx, &command, &param_variables, &hyperparameters);
+            check_variables_are_set(cx, &command, &param_variables, &hyperparameters);
         }
     }
     warn_unused_parameters(cx, draft);
@@ -175,8 +175,9 @@ impl<'d> CommandOfStage<'d> {
         own.into_iter().chain(of_server)
     }
 
-    /// Warns that the variable `word`, which the command reads, will not be set.
-    pub(super) fn warn_unset(&self, cx: &mut ReadContext<'_>, word: &str) {
+    /// Reports that the variable `word`, which the command reads, will not be set. The shell would
+    /// silently leave it empty, so that is a warning only if the command provides for it.
+    pub(super) fn report_unset(&self, cx: &mut ReadContext<'_>, word: &str) {
         let name = &self.stage.stage.name;
         let (place, part) = match self.server {
             Some(_) => {
@@ -190,11 +191,17 @@ impl<'d> CommandOfStage<'d> {
             self.text,
             &(offset..offset + word.len()),
         );
-        cx.warn(Code::UnknownVariable, &span, format!("`${word}` will not be set in {place}"));
+        let message = format!("`${word}` will not be set in {place}");
+        let mut braced_uses = self.text.split("${").skip(1).filter_map(|it| it.strip_prefix(word));
+        if braced_uses.any(|rest| rest.trim_start_matches(':').starts_with(['-', '+', '='])) {
+            cx.warn(Code::UnknownVariable, &span, message);
+        } else {
+            cx.refuse(Code::UnknownVariable, &span, &message);
+        }
     }
 }
 
-fn warn_unknown_variables(
+fn check_variables_are_set(
     cx: &mut ReadContext<'_>,
     command: &CommandOfStage<'_>,
     param_variables: &[String],
@@ -218,7 +225,7 @@ fn warn_unknown_variables(
     let only_expansions = true;
     for word in mentioned_variables(command.text, only_expansions) {
         if command.server.is_some() && word == "RUNYARD_MODEL" {
-            command.warn_unset(cx, word);
+            command.report_unset(cx, word);
             cx.help("declare the model under the stage's `inputs`, and use `$RUNYARD_INPUT_NAME`");
         }
         let needs_declaration = ["RUNYARD_INPUT_", "RUNYARD_PARAM_", "RUNYARD_MATRIX_"]
@@ -228,7 +235,7 @@ fn warn_unknown_variables(
             continue;
         }
 
-        command.warn_unset(cx, word);
+        command.report_unset(cx, word);
         if let Some((sweep, name)) = hyperparameters.get(word) {
             cx.help(format!(
                 "only the trials of `{sweep}` have it; set a variable to `${{{{ {sweep}.best.params.{name} }}}}` \

@@ -137,6 +137,15 @@ impl<'a> ReadContext<'a> {
         self.push(Severity::Warning, code, span, message.into());
     }
 
+    /// Reports what is likely to give a wrong result: an error, unless `ignore-warnings:` lists `code`.
+    pub(crate) fn refuse(&mut self, code: Code, span: &Range<usize>, message: &str) {
+        if self.ignored_warnings.contains(code.as_str()) {
+            self.warn(code, span, message);
+        } else {
+            self.error(code, span, format!("{message} (`ignore-warnings: [{code}]` allows that)"));
+        }
+    }
+
     fn push(&mut self, severity: Severity, code: Code, span: &Range<usize>, message: String) {
         let label = self.source.label(span.clone(), "");
         let file = label.file.clone().unwrap_or_else(|| self.source.name.to_owned());

@@ -53,7 +53,9 @@ fn contradictory_settings_are_refused() {
         let source = deploy(&format!("protocol: {protocol}, capture: {{ to: t }}"));
         assert!(only(&source).contains("`capture` has no effect"), "{protocol}");
     }
-    assert!(accepted(&capture("drop: user.email")).warnings[0].message.contains("not a path"));
+    let dotted = capture("drop: user.email");
+    assert!(only(&dotted).contains("not a path (`ignore-warnings: [RY0113]` allows that)"));
+    accepted(&format!("ignore-warnings: [RY0113]\n{dotted}"));
 }
 
 #[test]

@@ -3,10 +3,10 @@
 use runyard_pipeline::{Hang, WhenHung};
 use runyard_types::{DurationMs, Launch};
 
-use crate::common::{accepted, clean, codes, deploy, task, with_task};
+use crate::common::{clean, codes, deploy, task, with_task};
 
 #[test]
-fn launcher_in_the_command_is_warned_about_only_with_launch() {
+fn launcher_in_the_command_is_refused_only_with_launch() {
     for (word, launch, program) in [
         ("accelerate", Launch::Accelerate, "accelerate launch"),
         ("deepspeed", Launch::Deepspeed, "deepspeed"),
@@ -15,7 +15,7 @@ fn launcher_in_the_command_is_warned_about_only_with_launch() {
         let key = format!("launch: {word}");
         assert_eq!(task(&key).launch, launch);
         let file = |keys| with_task(keys).replace("run: x", &format!("run: {program} t.py"));
-        assert!(accepted(&file(&key)).warnings.iter().any(|it| it.code.as_str() == "RY0502"));
+        assert_eq!(codes(&file(&key)), ["RY0502"]);
         clean(&file(""));
     }
 }

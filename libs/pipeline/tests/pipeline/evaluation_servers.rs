@@ -73,7 +73,7 @@ fn unusable_server_is_refused() {
 
 #[test]
 fn dropping_the_server_changes_the_gate_but_editing_it_does_not() {
-    let file = FILE.replace(", index: index.files", "");
+    let file = FILE.replace(", index: index.files", "").replace(" $RUNYARD_SERVER_URL", "");
     let changed = |old: &str, new: &str| {
         changed_gates(&accepted(&file.replace(old, new)).pipeline, &clean(&file)).len()
     };
@@ -130,14 +130,13 @@ fn mistakes_in_an_inline_server_are_named() {
 }
 
 #[test]
-fn variable_that_an_inline_server_lacks_is_a_warning() {
+fn variable_that_an_inline_server_lacks_is_an_error() {
     for (old, new, variable) in [
         ("      run: serve", "      inputs: [data]\n      run: serve", "RUNYARD_INPUT_MODEL"),
         ("$RUNYARD_INPUT_MODEL", "$RUNYARD_MODEL", "RUNYARD_MODEL"),
     ] {
-        let warnings = accepted(&INLINE.replace(old, new)).warnings;
-        let messages: Vec<_> = warnings.into_iter().map(|warning| warning.message).collect();
-        assert_eq!(messages, [format!("`${variable}` will not be set in the server of `work`")]);
+        let error = only(&INLINE.replace(old, new));
+        assert!(error.contains(&format!("`${variable}` will not be set in the server of `work`")));
     }
 }
 

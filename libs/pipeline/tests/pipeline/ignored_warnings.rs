@@ -10,7 +10,7 @@ x-checks: &checks { error: { metric: loss, goal: max, max: 2, margin: 0.1 } }
 stages:
   train: { run: x, outputs: { model: { path: out, type: model }, test: test } }
   eval:
-    run: x $RUNYARD_INPUT_B
+    run: x ${RUNYARD_INPUT_B:-}
     code: [scr]
     evaluates: { model: train.model }
     inputs: { data: train.test }

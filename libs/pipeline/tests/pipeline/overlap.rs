@@ -105,11 +105,11 @@ fn weaker_overlap_counts_as_a_changed_gate_but_new_data_does_not() {
 }
 
 #[test]
-fn swapped_sides_get_a_warning() {
-    let warnings = |overlap| accepted(&file(overlap, "dataset://holdout")).warnings;
-    let is_swapped =
-        |overlap| warnings(overlap).iter().any(|it| it.message.contains("`train` names"));
-    assert!(is_swapped("{ train: eval.data, test: data, on: text }") && !is_swapped(CHECK));
+fn swapped_sides_are_refused_unless_ignored() {
+    let swapped = file("{ train: eval.data, test: data, on: text }", "dataset://holdout");
+    assert!(only(&swapped).contains("`train` names"));
+    accepted(&format!("ignore-warnings: [RY0114]\n{swapped}"));
+    accepted(&file(CHECK, "dataset://holdout"));
 }
 
 #[test]

@@ -493,13 +493,16 @@ fn warnings_do_not_reject_the_pipeline() {
     };
     assert_eq!(warned(&file("x")), ["RY0501"]);
     assert_eq!(warned(&file("x --lr ${RUNYARD_PARAM_LR}")), [""; 0]);
-    assert_eq!(warned(&file("x $RUNYARD_PARAM_LR $RUNYARD_PARAM_L")), ["RY0503"]);
+    assert_eq!(warned(&file("x $RUNYARD_PARAM_LR ${RUNYARD_PARAM_L:-1}")), ["RY0503"]);
+    let misspelled = file("x ${RUNYARD_PARAM_LR:-1} ${RUNYARD_PARAM_L}");
+    assert_eq!(codes(&misspelled), ["RY0503"]);
+    assert_eq!(warned(&format!("ignore-warnings: [RY0503]\n{misspelled}")), [""; 0]);
     assert_eq!(warned(&with_task("").replace("run: x", "run: torchrun t.py")), ["RY0502"]);
     assert_eq!(task("launch: torchrun").launch, Launch::Torchrun);
     let twice = with_task("launch: torchrun").replace("run: x", "run: torchrun t.py");
-    assert_eq!(warned(&twice), ["RY0502"]);
+    assert_eq!(codes(&twice), ["RY0502"]);
     assert_eq!(
-        warned(
+        codes(
             &with_task("inputs: { data: 'file:d' }")
                 .replace("run: x", "run: x $RUNYARD_INPUT_DATE")
         ),

@@ -6,7 +6,7 @@ use runyard_types::{
     DurationMs, FeedbackWatch, FieldWatch, LatencyWatch, OnAlarm, TrafficSettings, WatchSettings,
 };
 
-use crate::common::{accepted, clean, deploy, only, parsed_deploy, with_stages};
+use crate::common::{accepted, clean, deploy, only, parsed_deploy, refused, with_stages};
 
 fn options(keys: &str) -> ServingOptions {
     *parsed_deploy(&deploy(keys)).options
@@ -317,8 +317,8 @@ fn deployment_variable_must_belong_to_one_upstream_deployment() {
   smoke: { needs: b, run: t $RUNYARD_DEPLOYMENT_CHAT_A $RUNYARD_GATEWAY_CA $RUNYARD_HEARTBEAT }",
     );
     clean(&file);
-    let warnings = accepted(&file.replace("needs: a,", "")).warnings;
-    assert_eq!(warnings[0].help.as_deref(), Some("add `a` to `needs`"));
+    let errors = refused(&file.replace("needs: a,", ""));
+    assert_eq!(errors[0].help.as_deref(), Some("add `a` to `needs`"));
     assert!(only(&file.replace("other", "chat_a")).contains("both map to"));
     assert!(only(&file.replace("b.example", "a.example")).contains("both have the host name"));
     // No stage gets both variables.

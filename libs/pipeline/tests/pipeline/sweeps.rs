@@ -185,5 +185,7 @@ fn warnings_about_variables_know_the_hyperparameters() {
     assert!(warnings("x", "").contains("hyperparameter `lr` is not referenced"));
     assert!(warnings(uses, "params: { lr: 2 }\n").contains("`lr` has no effect"));
     assert_eq!(warnings(uses, &format!("  b: {{ run: {uses} }}\nparams: {{ lr: 2 }}\n")), "");
-    assert!(warnings(uses, &format!("  b: {{ run: {uses} }}\n")).contains("s.best.params.lr"));
+    assert!(
+        warnings(uses, "  b: { run: 'x ${RUNYARD_PARAM_LR:-1}' }\n").contains("s.best.params.lr")
+    );
 }

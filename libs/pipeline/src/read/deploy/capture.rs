@@ -108,7 +108,7 @@ fn read_drop(cx: &mut ReadContext<'_>, node: &YamlNode) -> Vec<String> {
                 "`drop` removes only fields whose own name is `{}`; it is not a path",
                 excerpt(&name)
             );
-            cx.warn(Code::OutOfRange, &item.span, message);
+            cx.refuse(Code::OutOfRange, &item.span, &message);
             cx.help(help);
         }
         names.push(name);
