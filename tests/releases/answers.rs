@@ -125,8 +125,26 @@ impl RecordedAnswer {
                     address.as_str().unwrap_or_default().replace(&project_suffix, "/").into();
             }
         }
+        reword(&mut recorded, "");
         let differences = value_differences(&recorded, &current, "", &masked).into_iter();
         differences.map(|difference| format!("`{}`: {difference}", self.command)).collect()
+    }
+}
+
+/// Makes the changes that the changelog of 0.7.0 lists to the prose that the binary composes when it
+/// answers. The rest of such a field is still compared, and so are stored texts. `key` names `value`.
+fn reword(value: &mut Value, key: &str) {
+    match (value, key) {
+        (Value::Object(fields), _) => fields.iter_mut().for_each(|(key, value)| reword(value, key)),
+        (Value::Array(notes), "status_notes") => notes.retain(|note| note != "unproven"),
+        (Value::Array(items), _) => items.iter_mut().for_each(|item| reword(item, key)),
+        (Value::String(text), "reason") => {
+            *text = text.replace(", unproven until it has answered enough requests well", "");
+        }
+        (Value::String(text), "override_command") => {
+            *text = text.replace("gate approve", "approve")
+        }
+        _ => {}
     }
 }
 
