@@ -145,9 +145,26 @@ fn commands_say_why_a_model_did_not_reach_production() {
     // Another pipeline's gate waits, because it does not compare with the alias.
     let unchecked = PIPELINE.replace("against:", "# against:").replace(", margin: 10pt", "");
     write(&unchecked.replacen("name: tiny", "name: other", 1));
-    call("run --detach --stage gate").exits(0);
-    wait_for("the gate's question", TIMEOUT, || {
-        let rejection = call("reject other-1 --reason no").stderr;
-        if rejection.contains("other-1/gate: refused") { Ok(()) } else { Err(rejection) }
-    });
+    let report = call("run --wait -o markdown --stage gate").exits(8);
+    assert_contains(&report.stdout, "## ◌ other-1 waiting");
+    assert_contains(&report.stdout, "runyard approve other-1/gate");
+    assert_contains(&report.stderr, "◌ gate: waiting");
+    assert_contains(&call("ps").stdout, "◌ waiting");
+    let run = call("describe other-1 -o json").json();
+    assert!(run["state"] == "running" && run["awaits_person"] == true, "{run}");
+
+    assert_contains(&call("reject other-1 --reason no").exits(0).stderr, "other-1/gate: refused");
+    call("watch other-1 --exit-status").exits(7);
+}
+
+#[test]
+fn wait_with_a_timeout_outlasts_a_question_and_still_prints_its_report() {
+    let cluster = Cluster::builder(BINARY).agents(0).start();
+    let folder = cluster.folder("repository");
+    let pipeline = "version: 3\nname: ask\nstages: { upload: { run: x, approval: operator } }\n";
+    write_files(&folder, &[("runyard.yaml", pipeline)]);
+
+    let late = cluster.cli(&folder, &["run", "--wait", "-o", "json", "--timeout", "3s"]).exits(8);
+    assert_contains(&late.stderr, "timed out");
+    assert_eq!(late.json()["name"], "ask-1");
 }
