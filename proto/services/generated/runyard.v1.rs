@@ -1381,6 +1381,9 @@ pub struct Run {
     /// replaces `reason` for people, if a rejection would read like a crash
     #[prost(string, tag = "930")]
     pub reason_label: ::prost::alloc::string::String,
+    /// only a person can make the run go on; its `state` is still queued or running
+    #[prost(bool, tag = "940")]
+    pub awaits_person: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GateResult {
@@ -1511,6 +1514,9 @@ pub struct Stage {
     /// as in `Task`
     #[prost(string, tag = "930")]
     pub reason_kind: ::prost::alloc::string::String,
+    /// of a deploy stage
+    #[prost(string, tag = "940")]
+    pub deployment: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StageApproval {
