@@ -46,6 +46,12 @@ impl GateMetric {
         KnownMetric::of(&self.name).is_some_and(|it| it.lower_is_better != self.lower_is_better)
     }
 
+    /// Returns whether the evaluation measures a time, which another day's figures cannot stand in for.
+    pub(crate) fn is_time(&self) -> bool {
+        let goal = if self.lower_is_better { Goal::Min } else { Goal::Max };
+        runyard_pipeline::is_measured_time(&self.name, goal)
+    }
+
     /// Parses a metric's name.
     ///
     /// # Errors
@@ -77,7 +83,7 @@ impl GateMetric {
                 ));
             }
         };
-        let is_share = answer.is_some() && known.is_some_and(|it| it.is_share);
+        let is_share = known.is_some_and(|it| it.is_share);
         let metric = Self { name, answer, lower_is_better, is_share };
         if let Some(average) = average {
             metric.check_labels(average, labels)?;
@@ -178,11 +184,12 @@ impl GateMetric {
         self.answer.is_none()
     }
 
-    /// Returns whether the metric's scale ends at 1, so that percentage points have a meaning. For the
-    /// user's own metric, only the `bound` shows that.
+    /// Returns whether the metric's scale ends at 1, so that percentage points have a meaning. For an
+    /// unknown name, only the `bound` shows that.
     pub fn has_points(&self, bound: &str) -> bool {
         match self.answer {
             Some(_) => self.is_share || !self.lower_is_better,
+            None if self.is_share => true,
             None => parse_amount(bound, "%").is_some_and(|(value, _)| value.abs() < 1.0),
         }
     }
@@ -318,6 +325,7 @@ mod tests {
             ("accuracy", "2pt", None, Some("2pt")),
             ("accuracy", "0", None, Some("0")),
             ("accuracy", "80", None, None),
+            ("exact_match", "80", None, None),
             ("r2", "-0.5", Some("-0.5"), None),
             ("mae", "5e3", Some("5000"), Some("5000")),
             ("mae", "5pt", None, None),

@@ -15,7 +15,7 @@ mod graph;
 mod holdouts;
 mod launchers;
 mod links;
-mod metrics;
+pub(crate) mod metrics;
 mod overlap;
 mod pull_request_params;
 mod registration;

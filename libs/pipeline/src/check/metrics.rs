@@ -133,12 +133,13 @@ fn has_time_word(metric: &str) -> bool {
     metric.to_lowercase().split(['_', '-', '/', '.']).any(|word| TIME_WORDS.contains(&word))
 }
 
-/// Excludes scores such as `ms_ssim`, and errors of a predicted time such as `mae_seconds`.
-fn is_measured_time(check: &Check) -> bool {
-    if KnownMetric::of(&check.metric).is_none() {
-        return check.goal == Goal::Min && has_time_word(&check.metric);
+/// Returns whether a metric is a time that the evaluation measures. That excludes scores such as
+/// `ms_ssim`, and errors of a predicted time such as `mae_seconds`.
+pub fn is_measured_time(metric: &str, goal: Goal) -> bool {
+    if KnownMetric::of(metric).is_none() {
+        return goal == Goal::Min && has_time_word(metric);
     }
-    let letters = check.metric.to_lowercase().replace(['_', '-', ' '], "");
+    let letters = metric.to_lowercase().replace(['_', '-', ' '], "");
     TIME_COSTS.iter().any(|part| letters.contains(*part))
 }
 
@@ -150,7 +151,7 @@ pub(super) fn check_cached_times(
     gate: &Gate,
 ) {
     let timed = gate.checks.iter().find(|(_, it)| {
-        it.margin.is_some() && it.on_fail == OnFail::Reject && is_measured_time(it)
+        it.margin.is_some() && it.on_fail == OnFail::Reject && is_measured_time(&it.metric, it.goal)
     });
     let cached = draft.stages.iter().find(|it| {
         let is_read = gate.evaluations().any(|name| *name == it.stage.name);

@@ -92,6 +92,7 @@ fn readme_example_has_few_keys_and_lines_but_every_protection() {
 fn check_names_its_metric_and_goal_only_where_they_are_not_implied() {
     for (name, goal, check) in [
         ("fit", Goal::Min, "fit: { max: 0.8,"),
+        ("latency_ms", Goal::Min, "    cache: false "),
         ("mAP", Goal::Max, "map: { metric: mAP, min: 0.8,"),
         ("loss", Goal::Max, "loss: { goal: max, min: 0.8,"),
     ] {
