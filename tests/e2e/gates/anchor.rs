@@ -131,3 +131,26 @@ fn approval_of_a_raised_bound_is_not_asked_for_again() {
         .exits(0);
     assert_eq!(run_to_decision(&project.cluster, &project.folder).0, Outcome::Released);
 }
+
+#[test]
+#[ignore = "long: the parser's and the evaluation's tests cover each default"]
+fn shortest_gate_anchors_a_relative_margin_and_rejects_a_missing_gain() {
+    let gate = |margin: &str| {
+        format!(
+            "    results: rows.csv\n  gate:\n    gate:\n      promote: {{ to: churn@champion }}\n      \
+             checks: {{ correct: {{ min: 0.5, margin: {margin} }} }}\n"
+        )
+    };
+    let project = Project::new(&gate("5% relative"), COPY_ROWS);
+    for wrong in [400, 520, 620] {
+        run(&project, wrong, PASSED);
+    }
+    let decayed = run(&project, 740, REJECTED);
+    assert_gate_says(&decayed, &["81.50 % against the anchor's 90.00 %", "margin 7.5 % relative"]);
+
+    let project = Project::new(&gate("0"), COPY_ROWS);
+    run(&project, 400, PASSED);
+    let inconclusive = 9;
+    run(&project, 399, inconclusive);
+    assert_eq!(project.champion(), 1);
+}
