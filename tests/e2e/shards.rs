@@ -261,15 +261,15 @@ stages:
 }
 
 #[test]
-fn file_that_arrives_while_a_stage_has_the_share_keeps_its_result_from_the_cache() {
+fn file_that_arrives_while_a_stage_has_the_share_fails_the_task_and_its_output_is_kept() {
     let share = tempfile::tempdir().expect("a folder");
     let cluster = Cluster::builder(BINARY).agents(1).mount(share.path()).start();
     let folder = cluster.folder("share-during-a-stage");
     let stages = r#"stages:
   train:
     inputs: { rows: { from: "dataset://rows@1", at: data } }
-    run: echo "has the share"; while [ ! -e data/b.csv ]; do sleep 0.1; done
-    cache: true
+    run: echo "has the share"; while [ ! -e data/b.csv ]; do sleep 0.1; done; echo w > w
+    outputs: { weights: w }
 "#;
     write_files(&folder, &[("runyard.yaml", &format!("{HEAD}{stages}"))]);
     write_files(share.path(), &[("a.csv", "n\n1\n")]);
@@ -283,7 +283,11 @@ fn file_that_arrives_while_a_stage_has_the_share_keeps_its_result_from_the_cache
         if log.contains("has the share") { Ok(()) } else { Err(log) }
     });
     write_files(share.path(), &[("b.csv", "n\n2\n")]);
-    cli(&["watch", "p-1"]).exits(0);
+    cli(&["watch", "p-1"]).exits(1);
     let shown = cli(&["describe", "p-1/train", "-o", "json"]).exits(0).stdout;
     assert!(shown.contains("gained files while the stage ran"), "{shown}");
+    runyard_harness::wait_for("the kept output", std::time::Duration::from_secs(60), || {
+        let kept = cli(&["artifacts", "ls", "p-1"]).stdout;
+        if kept.contains("weights") { Ok(()) } else { Err(kept) }
+    });
 }

@@ -198,7 +198,9 @@ stages:
     let files = files_below(&cluster.agent_dir(NODE));
     let placeholder = files.iter().find(|path| path.ends_with("data/linked")).expect("it exists");
     fs_err::read(placeholder).expect("read");
-    let task = let_finish(&first).to_string();
+    let task = let_finish(&first);
+    assert_eq!(task["state"], "failed", "{task}");
+    let task = task.to_string();
     assert!(task.contains("outside the stage read `data/linked` and got only zeros"), "{task}");
 
     let second = submit(&cluster, pipeline);

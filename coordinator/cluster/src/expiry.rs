@@ -61,6 +61,12 @@ pub fn gateway_certificates(
         .collect()
 }
 
+/// Issuers renew a short-lived certificate when a third of its lifetime is left, or sooner.
+fn is_overdue(certificate: &GatewayCertificate, now_ms: u64) -> bool {
+    let lifetime_ms = certificate.until_ms.saturating_sub(certificate.from_ms);
+    certificate.until_ms < now_ms + GATEWAY_WARNING_MS.min(lifetime_ms / 4)
+}
+
 fn gateway_remedy(node: &str, certificate: &GatewayCertificate) -> String {
     match (certificate.file.as_str(), certificate.reload_error.as_str()) {
         ("", _) => format!(
@@ -118,7 +124,7 @@ pub fn expiring_certificates(
 
     let expiring_gateways = gateway_certificates(replicated, soft_state)
         .into_iter()
-        .filter(|(_, certificate)| certificate.until_ms < now_ms + GATEWAY_WARNING_MS);
+        .filter(|(_, certificate)| is_overdue(certificate, now_ms));
     expiring.extend(expiring_gateways.map(|(name, certificate)| EndingCertificate {
         kind: "gateway".into(),
         remedy: gateway_remedy(&name, &certificate),
@@ -137,6 +143,17 @@ mod tests {
 
     use super::*;
     use crate::testing::TestPeer;
+
+    #[test]
+    fn gateway_certificate_is_overdue_in_its_last_quarter_and_at_most_14_days() {
+        let overdue = |lifetime: u64, left: u64| {
+            let (from_ms, until_ms) = ((1_000 - lifetime) * DAY_MS, 1_000 * DAY_MS);
+            let certificate = GatewayCertificate { from_ms, until_ms, ..Default::default() };
+            is_overdue(&certificate, until_ms - left * DAY_MS)
+        };
+        assert_eq!([6, 2, 1].map(|left| overdue(6, left)), [false, false, true]);
+        assert_eq!([15, 13].map(|left| overdue(90, left)), [false, true]);
+    }
 
     #[tokio::test]
     async fn f42_ca_expiring_within_a_month_and_failed_renewal_are_reported() {

@@ -369,6 +369,9 @@ pub struct GatewayCertificate {
     /// why the files on disk cannot replace it; empty if they are in use
     #[prost(string, tag = "4")]
     pub reload_error: ::prost::alloc::string::String,
+    /// the start of its validity; 0 if unknown
+    #[prost(uint64, tag = "5")]
+    pub from_ms: u64,
 }
 /// A node's disk space for the inputs of further workers.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -709,6 +712,9 @@ pub struct WorkerSpec {
     /// the user who started the run by hand and answers for its code; empty: a trigger started it, or the code is from another run or a pull request
     #[prost(string, tag = "900")]
     pub started_by: ::prost::alloc::string::String,
+    /// the worker does not fail if it may have read other data than was pinned
+    #[prost(bool, tag = "1010")]
+    pub allows_misread_inputs: bool,
 }
 /// A path among the code that gets a model's files.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -15,7 +15,7 @@ use super::{
 
 const LISTING: &str = r#"
   train:
-    inputs: { data: { from: "SOURCE", include: [a.csv, config.json], fetch: false } }
+    inputs: { data: { from: "SOURCE", include: "[ac]*", fetch: false } }
     run: |
       test -z "${AWS_SECRET_ACCESS_KEY:-}"
       echo "list=$(cat "$RUNYARD_INPUT_DATA/manifest.json")" >> "$RUNYARD_OUTPUT"
@@ -73,6 +73,7 @@ const GATED_SWEEP: &str = r#"
       data: { from: "s3://runyard/test/", fetch: false }
       vocab: { from: "s3://runyard/vocab", fetch: false }
     test: { inputs: [data] }
+    allow: misread-inputs
     run: |
       echo "list=$(cat "$RUNYARD_INPUT_DATA/manifest.json")" >> "$RUNYARD_OUTPUT"
       (echo example_id,correct; seq -f %g,1 200) > rows.csv
@@ -155,7 +156,10 @@ fn hub_commits_and_versions_in_place_are_streamed() {
     s3.put("rows/b.csv", "n\n2\n");
     add_in_place(&cluster, &s3, "rows");
     s3.put("rows/a.csv", "n\n3\n");
-    let version = listing("version", "dataset://rows@1");
+    let strict = listing("strict", "dataset://rows@1");
+    assert_has(cluster.cli(&strict, &["run", "--wait"]).exits(1), "`allow: misread-inputs`");
+    let stages = LISTING.replace("SOURCE", "dataset://rows@1") + "    allow: misread-inputs\n";
+    let version = pipeline(&cluster, "version", &stages);
     for _ in 0..2 {
         let task = train(&cluster, &version);
         assert_eq!(listed_urls(&task), ["s3://runyard/rows/a.csv"]);
@@ -174,7 +178,7 @@ fn hub_commits_and_versions_in_place_are_streamed() {
 
 #[test]
 #[ignore = "long: further faults of streamed inputs"]
-fn denied_check_stops_a_start_and_awaits_a_new_secret_and_an_undone_change_warns() {
+fn denied_check_stops_a_start_and_awaits_a_new_secret_and_an_undone_change_fails() {
     let Some(s3) = S3Server::minio() else { return };
     let (proxy, cluster) = (FaultProxy::start(&s3, 1), Cluster::builder(BINARY).agents(2).start());
     s3.put("rows/a.csv", "n\n1\n");
@@ -198,8 +202,8 @@ fn denied_check_stops_a_start_and_awaits_a_new_secret_and_an_undone_change_warns
 
     set_s3_secrets(&cluster, &proxy);
     let run = ended(&cluster, "held-1", "failed");
-    assert_eq!(task(&run, "train")["state"], "succeeded", "{run}");
-    assert_has(&task(&run, "train")["warning"], "may have read other data");
+    assert_eq!(task(&run, "train")["state"], "failed", "{run}");
+    assert_has(&task(&run, "train")["reason"], "may have read other data");
 }
 
 #[test]
@@ -217,7 +221,11 @@ fn trials_and_the_champion_stream_and_the_gate_reports_changed_data() {
         }
         cluster.cli(&folder, &["run", "--wait"]).exits(0);
         let report = cluster.cli(&folder, &["gate", "show", &format!("gated-{number}/gate")]);
-        assert_eq!(report.stdout.contains("eval.champion may have read"), number == 2, "{report}");
+        assert_eq!(
+            report.stdout.contains("was modified after it was pinned"),
+            number == 2,
+            "{report}"
+        );
     }
 
     // The champion gets today's test, and the vocabulary of its release.

@@ -40,6 +40,7 @@ impl CurrentCertificate {
         let describe = || {
             Some(GatewayCertificate {
                 until_ms: self.validity()?.not_after_ms,
+                from_ms: self.validity()?.not_before_ms,
                 fingerprint: CaPin::from_certificate(self.get()?.cert.first()?).ok()?.to_string(),
                 file: self.file.clone(),
                 reload_error,

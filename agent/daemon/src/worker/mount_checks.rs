@@ -157,6 +157,8 @@ pub(super) struct MountVerification {
     /// A message for the user on why the result is not cached. Mounts without an earlier
     /// fingerprint do not set it.
     pub(super) reason: String,
+    /// How a mount differs from the dataset version that it should hold.
+    pub(super) misread: Option<String>,
 }
 
 /// Rescans the mounts of a finished stage and of its server. Gives up when other work is waiting for the
@@ -177,8 +179,9 @@ pub(super) async fn verify_unchanged(
             }
             let name = name_in_task(worker, part, input);
 
-            // One mismatch is enough; scanning the rest would only hold the resources longer.
-            if verification.reason.is_empty() {
+            // After one mismatch the result is not cached, so only a version can still matter.
+            let is_version = !input.version.is_empty();
+            if verification.misread.is_none() && (is_version || verification.reason.is_empty()) {
                 let rescan = async {
                     WorkerMount::open(ctx, part, input)
                         .await
@@ -193,21 +196,33 @@ pub(super) async fn verify_unchanged(
                 };
 
                 let subject = format!("input `{name}` (`mount:{}`)", input.mount);
-                verification.reason = match change {
+                let version = &input.version;
+                match change {
                     Ok(None) => continue,
-                    Ok(Some(MountChange::Additions)) => format!(
-                        "{subject} gained files while the stage ran, so it may have read more than {} lists. The \
-                         result is not cached for later runs; `symlinks: true` on the input hides such files",
-                        input.version
-                    ),
-                    Ok(Some(MountChange::Content)) => format!(
-                        "{subject} differs from its contents at the cache lookup: it has changed since, or is a \
+                    Ok(Some(MountChange::Additions)) => {
+                        verification.misread = Some(format!(
+                            "{subject} gained files while the stage ran, so it may have read more than {version} \
+                         lists; `symlinks: true` on the input hides such files"
+                        ))
+                    }
+                    Ok(Some(MountChange::Content)) if is_version => {
+                        verification.misread = Some(format!(
+                            "{subject} changed while the stage ran, so it may have read other data than \
+                         {version}; restore the files, or add a new version"
+                        ))
+                    }
+                    Ok(Some(MountChange::Content)) => {
+                        verification.reason = format!(
+                            "{subject} differs from its contents at the cache lookup: it has changed since, or is a \
                          different directory on this node. The result is not cached for later runs"
-                    ),
-                    Err(reason) => format!(
-                        "failed to verify that {subject} is unchanged ({reason}). The result is not cached for later runs"
-                    ),
-                };
+                        )
+                    }
+                    Err(reason) => {
+                        verification.reason = format!(
+                            "failed to verify that {subject} is unchanged ({reason}). The result is not cached for later runs"
+                        )
+                    }
+                }
             }
 
             verification.all_unchanged = false;

@@ -93,6 +93,19 @@ pub(super) fn built_in_failure(
     Some(WorkerFailure { cause, reason })
 }
 
+/// Returns `misread`, which says how a stage may read other data than was pinned, if it allows that.
+pub(super) fn tolerate_misread(
+    spec: &WorkerSpec,
+    misread: String,
+) -> Result<String, WorkerFailure> {
+    if spec.allows_misread_inputs {
+        return Ok(misread);
+    }
+    Err(WorkerFailure::user_failure(format!(
+        "{misread}. To accept such a result, give the stage `allow: misread-inputs`"
+    )))
+}
+
 /// Adjusts an outcome for device errors during the run: a failure on a faulty device counts as a
 /// system error.
 pub(super) fn adjust_for_device_errors(
@@ -372,6 +385,17 @@ mod tests {
         let spec = WorkerSpec { serve: Some(Serve::default()), ..WorkerSpec::default() };
         let ended = outcome(&status, &spec, true);
         assert!(matches!(ended, Outcome::Ended { cause: Cause::Error, .. }), "{ended:?}");
+    }
+
+    #[test]
+    fn misread_input_is_a_failure_unless_the_stage_allows_it() {
+        let mut spec = WorkerSpec::default();
+        let failure = tolerate_misread(&spec, "it changed".into()).expect_err("a failure");
+        assert_eq!(failure.cause, Cause::Failure);
+        assert!(failure.reason.ends_with("`allow: misread-inputs`"), "{}", failure.reason);
+
+        spec.allows_misread_inputs = true;
+        assert!(tolerate_misread(&spec, "it changed".into()).is_ok());
     }
 
     #[test]

@@ -34,8 +34,7 @@ pub(super) async fn warning(ctx: &WorkerContext, worker: &WorkerHandle) -> Optio
         format!(
             "a process outside the stage read {} and got only zeros, because shared inputs have \
              content only inside the stage. If the stage started that process, its result is wrong: set \
-             RUNYARD_INPUT_SHARING=off on the agent, and start a new run without its checkpoints. The \
-             result is not cached",
+             RUNYARD_INPUT_SHARING=off on the agent, and start a new run without its checkpoints",
             list_files(&files)
         )
     })

@@ -123,10 +123,13 @@ pub(crate) async fn publish(
     if let Some(checkpoint_warning) = checkpoint_warning {
         add_warning(&mut report, checkpoint_warning);
     }
-    for part in worker.with_server() {
-        if !is_cancelled && let Some(warning) = outside_reads::warning(ctx, part).await {
-            report.has_misread_inputs = true;
-            add_warning(&mut report, warning);
+    // Zeros may explain a failure, and they spoil the checkpoints of an attempt that will resume.
+    if outcome != Outcome::Succeeded && !is_cancelled && !report.has_misread_inputs {
+        for part in worker.with_server() {
+            if let Some(warning) = outside_reads::warning(ctx, part).await {
+                report.has_misread_inputs = true;
+                add_warning(&mut report, warning);
+            }
         }
     }
 
@@ -206,10 +209,6 @@ async fn collect_result(
     }
     stage_files_read?;
 
-    let root = worker.folder(&ctx.paths).join(worker_layout::WORKSPACE_DIR);
-    if let Some(warning) = hub_cache::moved_ref_warning(&root, &spec.inputs) {
-        add_warning(report, warning);
-    }
     if spec.serve.is_some() {
         return Ok(());
     }
@@ -217,20 +216,9 @@ async fn collect_result(
         let reason = "asked to stop just as it finished; outputs were not collected";
         return Err(WorkerFailure { cause: Cause::Cancelled, reason: reason.into() });
     }
-    for warning in streamed_inputs::check_after_exit(ctx, worker, was_stop_requested).await? {
-        report.has_misread_inputs = true;
-        add_warning(report, warning);
-    }
+    check_inputs(ctx, worker, was_stop_requested, report).await?;
     if was_stop_requested {
         return Ok(());
-    }
-
-    let verification = mount_checks::verify_unchanged(ctx, worker).await;
-    report.mounts_held = verification.all_unchanged;
-    report.mounts_unsure = verification.unverified_inputs;
-    if !verification.reason.is_empty() {
-        tracing::info!(worker = %worker.key, why = verification.reason, "mounts changed or could not be verified");
-        add_warning(report, verification.reason);
     }
 
     // This comes before the upload, because it often explains a missing output.
@@ -253,6 +241,39 @@ async fn collect_result(
         {
             add_warning(report, warning);
         }
+    }
+    Ok(())
+}
+
+/// Checks that a command which has succeeded read the data that was pinned. A failure here comes before
+/// the upload, so no predictions are sent, and the outputs are kept as partial ones.
+async fn check_inputs(
+    ctx: &WorkerContext,
+    worker: &WorkerHandle,
+    was_stop_requested: bool,
+    report: &mut WorkerReport,
+) -> Result<(), WorkerFailure> {
+    let mut misreads = streamed_inputs::check_after_exit(ctx, worker, was_stop_requested).await?;
+    for part in worker.with_server() {
+        let root = part.folder(&ctx.paths).join(worker_layout::WORKSPACE_DIR);
+        misreads.extend(hub_cache::moved_ref_warning(&root, &part.spec().inputs));
+        misreads.extend(outside_reads::warning(ctx, part).await);
+    }
+    if !was_stop_requested {
+        let verification = mount_checks::verify_unchanged(ctx, worker).await;
+        report.mounts_held = verification.all_unchanged;
+        report.mounts_unsure = verification.unverified_inputs;
+        misreads.extend(verification.misread);
+        if !verification.reason.is_empty() {
+            tracing::info!(worker = %worker.key, why = verification.reason, "mounts changed or could not be verified");
+            add_warning(report, verification.reason);
+        }
+    }
+
+    report.has_misread_inputs = !misreads.is_empty();
+    for misread in misreads {
+        let misread = outcome::tolerate_misread(&worker.spec(), misread)?;
+        add_warning(report, format!("{misread}. The result is not cached"));
     }
     Ok(())
 }

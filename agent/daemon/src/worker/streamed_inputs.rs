@@ -7,7 +7,7 @@ use runyard_remote::RemoteManifest;
 use runyard_transport::retry::Backoff;
 use runyard_types::Cause;
 
-use super::{WorkerContext, WorkerHandle, secrets};
+use super::{WorkerContext, WorkerHandle, outcome, secrets};
 use crate::fault::WorkerFailure;
 use crate::object_check::{ObjectVerdict, check_objects};
 use crate::worker_blobs::{fetch_failure, parse_root_digest};
@@ -25,7 +25,7 @@ pub(super) fn has_any(spec: &WorkerSpec) -> bool {
     spec.inputs.iter().any(|input| input.lists_bucket_objects)
 }
 
-/// Fails if access is denied or an object is lost already, as it may be for a retry or a late trial.
+/// Fails if access is denied or an object has changed already, as it may be for a retry or a late trial.
 /// This only saves work: [`check_after_exit`] decides whether a result counts.
 pub(super) async fn check_before_start(
     ctx: &WorkerContext,
@@ -44,8 +44,10 @@ pub(super) async fn check_before_start(
 
             let verdict = check(ctx, worker, input).await;
             // An outage may be over when the command ends.
-            if !matches!(verdict, ObjectVerdict::Unavailable(_)) {
-                warning_or_failure(&input.name, verdict)?;
+            if !matches!(verdict, ObjectVerdict::Unavailable(_))
+                && let Some(misread) = warning_or_failure(&input.name, verdict)?
+            {
+                outcome::tolerate_misread(&spec, misread)?;
             }
         }
         Ok::<(), WorkerFailure>(())
@@ -106,14 +108,14 @@ fn warning_or_failure(
     let outcome = match verdict {
         ObjectVerdict::Unchanged => return Ok(None),
         ObjectVerdict::Superseded(name) => Ok(format!(
-            "input `{input}`: {name} {modified}, so the result is not cached; it is of the pinned \
-             data only if the stage read each object by its `version_id`. A new run, or for a \
+            "input `{input}`: {name} {modified}; a stage gets the pinned \
+             data only if it reads each object by its `version_id`. A new run, or for a \
              dataset a new version, pins the current objects"
         )),
         ObjectVerdict::Rewritten(name) => Ok(format!(
-            "input `{input}`: {name} {modified}, so the result is not cached; it has the pinned \
-             content now, but this attempt or an earlier one may have read other data. Unless the \
-             same data was uploaded again, start a new run"
+            "input `{input}`: {name} {modified}; it has the pinned \
+             content now, but this attempt or an earlier one may have read other data. A new run \
+             pins the current objects"
         )),
         ObjectVerdict::Lost(reason) => Err(format!(
             "input `{input}`: {reason}; restore the object, or start a new run, after adding a new \

@@ -85,7 +85,6 @@ pub(super) async fn review(
     }
     record.remarks.extend(test_warning(run, &test, champion.is_some()));
     record.remarks.extend(notes.remarks);
-    record.remarks.extend(misread_input_warning(state, run, gate));
     if let Some(warning) = untrusted_labels::verdict_warning(state, run, stage) {
         let text = leaks::as_sentence(&warning);
         record.remarks.push(Remark::warning("tested only on captured labels", text));
@@ -131,27 +130,6 @@ pub(super) async fn review(
         record.differences = Some(Differences { training, test, model: notes.model_changes });
     }
     Ok(ReviewedRecord { record, changed_test, setup_questions })
-}
-
-/// Returns a warning if a task behind the verdict may have read other data than was pinned. Trials
-/// and reference tasks count as tasks of their stage.
-fn misread_input_warning(state: &State, run: &Run, gate: &Gate) -> Option<Remark> {
-    let mut evaluations = BTreeSet::from([gate.results.clone()]);
-    evaluations
-        .extend(run.pipeline.siblings_of(&gate.results).map(|(_, stage)| stage.name.clone()));
-    let stages = &run.pipeline.lenders(&evaluations) | &evaluations;
-
-    let task = state.tasks_of(run).find(|task| {
-        // A result from before state version 7 has only the warning.
-        let is_misread =
-            task.result.has_misread_inputs || FrozenText::InputModified.is_in(&task.result.warning);
-        is_misread && task.stage.as_ref().is_some_and(|stage| stages.contains(stage))
-    })?;
-    let text = format!(
-        "The task {} may have read other data than was pinned; its warning names the file.",
-        task.key
-    );
-    Some(Remark::warning("an input may have been misread", text))
 }
 
 /// `source` is the gate that released the champion, or else the task that made it.
@@ -249,42 +227,4 @@ fn test_warning(run: &Run, test: &TestDifferences, has_champion: bool) -> Option
         return None;
     };
     Some(Remark::warning(title, text))
-}
-
-#[cfg(test)]
-mod tests {
-    use runyard_pipeline::StageKind;
-    use runyard_state::entity::TaskResult;
-    use runyard_test_state::{StateFixture, task};
-
-    use super::*;
-
-    const FILE: &str = "version: 3\nname: t\nstages:\n  \
-        eval: { run: x, results: rows.csv }\n  other: { run: x, results: rows.csv }\n  \
-        gate: { gate: { results: eval, checks: { a: { metric: correct, min: 0.5 } } } }\n";
-
-    fn warns(key: &str, has_misread_inputs: bool, warning: &str) -> bool {
-        let mut env = StateFixture::new();
-        env.submit(FILE);
-        let (key, warning) = (task(key), warning.to_owned());
-        let result = TaskResult { has_misread_inputs, warning, ..TaskResult::default() };
-        Arc::make_mut(env.state.tasks.get_mut(&key).unwrap()).result = result.into();
-
-        let run = env.state.run(&key.project, key.run().unwrap()).unwrap();
-        let stage = run.pipeline.stage("gate").unwrap();
-        let StageKind::Gate(gate) = &stage.kind else { panic!("not a gate") };
-        misread_input_warning(&env.state, run, gate).is_some()
-    }
-
-    #[test]
-    fn misread_input_behind_a_verdict_is_reported_whatever_its_warning_says() {
-        assert!(warns("t-1/eval", true, ""));
-        assert!(!warns("t-1/other", true, ""));
-        assert!(!warns("t-1/eval", false, "a mount changed"));
-    }
-
-    #[test]
-    fn result_of_release_0_4_is_recognized_by_its_warning() {
-        assert!(warns("t-1/eval", false, "input `a`: b was modified after it was pinned, so"));
-    }
 }
