@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TypeVar
 
 PRELUDE = Path(__file__).with_name("prelude.sh")
-_POLL_SECONDS = 0.25
+_POLL_SECONDS, _POLL_SECONDS_MAX = 0.2, 2.0
 
 T = TypeVar("T")
 
@@ -81,6 +81,7 @@ class Shell:
         """Returns the first value of `probe` that is neither `None` nor `False`."""
         deadline = time.monotonic() + self._patience
         while True:
+            started = time.monotonic()
             value = probe()
             if value is not None and value is not False:
                 return value
@@ -89,7 +90,8 @@ class Shell:
                     raise Undecided(f"{function} ended with code {server.returncode}")
             if time.monotonic() > deadline:
                 raise Undecided(f"waited {self._patience} s for {what}")
-            time.sleep(_POLL_SECONDS)
+            # On a busy machine, polls would take the CPU from what they wait for.
+            time.sleep(min(_POLL_SECONDS + 3 * (time.monotonic() - started), _POLL_SECONDS_MAX))
 
     def close(self) -> None:
         for server in self._servers.values():
