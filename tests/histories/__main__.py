@@ -14,13 +14,20 @@ from .shell import Undecided
 from .slip_games import slip_games
 
 
+def pattern(text: str) -> re.Pattern[str]:
+    try:
+        return re.compile(text)
+    except re.error as error:
+        raise argparse.ArgumentTypeError(f"not a regular expression: {error}") from error
+
+
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python3 -m tests.histories", description=__doc__)
     parser.add_argument("binary", type=Path, help="the runyard binary")
     parser.add_argument("--seed", type=int, default=1, help="the first seed (default: 1)")
     parser.add_argument("--seeds", type=int, default=1, help="how many seeds to play (default: 1)")
     parser.add_argument("--actions", type=int, default=20, help="actions in each seed (default: 20)")
-    parser.add_argument("--slips", nargs="?", const="", metavar="TEXT", help="instead of seeds, play each slip, or those whose names contain TEXT")
+    parser.add_argument("--slips", nargs="?", const="", type=pattern, metavar="REGEX", help="instead of seeds, play each slip, or those whose names match REGEX")
     parser.add_argument("--patience", type=int, default=300, metavar="SECONDS", help="the longest wait for one condition (default: 300)")
     parser.add_argument("--jobs", type=int, default=1, help="how many games to play at once; two for each core keep it busy (default: 1)")
     parser.add_argument("--scripts", type=Path, metavar="DIR", help="write each failure's script to a file in DIR instead of printing it")
@@ -45,7 +52,7 @@ def main() -> int:
             print(f"could not list the slips: {error}")
             return 3
         if not games and not left_out:
-            print(f"no slip's name contains `{arguments.slips}`")
+            print(f"no slip's name matches `{arguments.slips.pattern}`")
             return 3
         print("; ".join([f"files to play: {len(games)}", *(f"{reason}: {count}" for reason, count in left_out.items())]), flush=True)
 

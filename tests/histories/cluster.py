@@ -137,19 +137,18 @@ class Cluster:
         unfinished = {stage["name"]: stage for stage in run["stages"] if stage["state"] not in _ENDED}
 
         def asks(stage: Json) -> bool:
-            if stage["kind"] == "gate":
-                return self._gate_decisions(run).get(stage["name"]) == "waiting"
-            return _awaits_approval(stage) or _waiting_rollout(run, stage, deployments) is not None
+            return self._gate_waits(run, stage) or _awaits_approval(stage) or _waiting_rollout(run, stage, deployments) is not None
 
         return bool(unfinished) and all(unfinished.keys() & set(stage["needs"]) or asks(stage) for stage in unfinished.values())
 
-    def _gate_decisions(self, run: Json) -> dict[str, str]:
-        """Returns the decisions so far, by stage. `ps` has only one gate of a run."""
-        if "gate" not in run:
-            return {}
+    def _gate_waits(self, run: Json, stage: Json) -> bool:
+        if "gate" not in run or stage["kind"] != "gate" or stage["state"] in _ENDED:
+            return False
         if not self._pipeline.has_second_gate:
-            return {"gate": run["gate"]["decision"]}
-        return {gate["task"].partition("/")[2]: gate["decision"] for gate in self._json("describe", run["name"])["gates"]}
+            return bool(run["gate"]["decision"] == "waiting")
+        # `ps` has only one gate of a run. Before its verdict, the command fails.
+        shown = self._shell.query("runyard", "gate", "show", f"{run['name']}/{stage['name']}", "-o", "json")
+        return bool(shown.stdout and json.loads(shown.stdout).get("decision") == "waiting")
 
     def _status(self, run: Json, deployments: dict[str, Json], versions: dict[str, int], pins: list[tuple[str, str]]) -> RunStatus:
         key = f"{run['name']} {run['ended_ms']} {run.get('gate')}"
@@ -183,7 +182,7 @@ class Cluster:
         explanation = text.partition("\n")[0]
         # A gate has stopped the run if it waits, or if its stage has failed.
         failed = [stage["name"] for stage in run["stages"] if stage["kind"] == "gate" and stage["state"] == "failed"]
-        stopping = failed if state in _ENDED else [stage for stage, decision in self._gate_decisions(run).items() if decision == "waiting"]
+        stopping = failed if state in _ENDED else [stage["name"] for stage in run["stages"] if self._gate_waits(run, stage)]
         if stopping and (offer := re.search(_OVERRIDE if state in _ENDED else _VERDICT, text)):
             gate = self._json("gate", "show", f"{name}/{stopping[0]}")
             kind: QuestionKind = "override" if state in _ENDED else "verdict"

@@ -242,6 +242,8 @@ class Oracle:
             return
         start = decay.start if decay and (decay.last, decay.test) == (arrival.old, test) else old
         self._decays[name] = _Decay(start, arrival.new, test)
+        if start == old:
+            return
         message = f"releases up to {arrival.run.name} took {name} from {start.count('0')}% to {new.count('0')}% unasked, despite the anchor"
         self._expect(now, 3, not is_worse(start, new, test.size, ANCHOR_POINTS), message)
 

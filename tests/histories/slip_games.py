@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from dataclasses import replace
 from pathlib import Path
@@ -20,8 +21,8 @@ from .toy import Project
 _EXIT_INVALID = 3
 
 
-def slip_games(binary: Path, patience: int, only: str) -> tuple[list[Game], Counter[str]]:
-    """Returns the games whose names contain `only`, and counts why the other slips of such a name need none."""
+def slip_games(binary: Path, patience: int, only: re.Pattern[str]) -> tuple[list[Game], Counter[str]]:
+    """Returns the games whose names match `only`, and counts why the other slips of such a name need none."""
     plain = init_pipeline(ask_abilities(binary))
     pipelines = {"init": plain, "regions": replace(plain, has_second_gate=True, regions="in turn", names_production=True)}
     games: list[Game] = []
@@ -41,11 +42,13 @@ def slip_games(binary: Path, patience: int, only: str) -> tuple[list[Game], Coun
                 raise Undecided(f"`validate` failed on this file:\n{file.read_text()}{result.stderr.strip()}")
             return result.returncode == 0
 
+        plain_slips = list_slips(build_pipeline(plain, Project(), repository.written_by_init))
+        shared_slips = [slip for slip in plain_slips if not _is_about_release(slip)]
         for title, pipeline in pipelines.items():
             document = build_pipeline(pipeline, Project(), repository.written_by_init)
             for slip in None, *list_slips(document):
                 name = f"{title}: {slip or 'intact'}"
-                if only not in name:
+                if not only.search(name):
                     continue
                 if not is_valid(pipeline, slip):
                     left_out["refused"] += 1
@@ -53,7 +56,7 @@ def slip_games(binary: Path, patience: int, only: str) -> tuple[list[Game], Coun
                     left_out["without a margin"] += 1
                 elif slip and slip.renames_stage:
                     left_out["the same pipeline but for a stage's name"] += 1
-                elif slip and not _is_about_release(slip) and any(game.slip == slip for game in games):
+                elif pipeline != plain and slip in shared_slips and is_valid(plain, slip):
                     left_out["played in the first pipeline"] += 1
                 else:
                     games.append(Game(binary, name, pipeline, _directed_history(pipeline), patience, slip, is_directed=True))
