@@ -382,7 +382,8 @@ impl Printable for RunView {
                 .unwrap_or_default();
             // In a sweep, `trial` holds the trial's own state.
             let is_trial = !task.trial.is_empty();
-            let state = if is_trial { &task.trial } else { runyard_output::task_state_label(task) };
+            let state =
+                if is_trial { &task.trial } else { runyard_output::task_state_label(&task) };
             let has_own_reason = is_trial || !task.reason.is_empty();
             let reason = if has_own_reason { &task.reason } else { &stage.reason };
 

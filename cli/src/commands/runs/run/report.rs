@@ -121,7 +121,7 @@ impl RunReport {
             let label =
                 if task.label.is_empty() { String::new() } else { format!(" {}", task.label) };
             let cached = if task.cached { ", from the cache" } else { "" };
-            let state = task_state_label(task);
+            let state = task_state_label(&task);
 
             [
                 format!("{name}{label}"),
