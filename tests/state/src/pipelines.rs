@@ -9,6 +9,15 @@ use runyard_pipeline::{
 /// Parses `text`. If it has `version: 1` or `version: 2`, which the parser refuses, returns the pipeline
 /// that release 0.6.0 stored for it. The exception is the command of `preset: vllm` with `--config`.
 pub fn pipeline(text: &str) -> Pipeline {
+    let mut pipeline = pipeline_of_its_version(text);
+    // The parser's default needs state version 8, and has no effect on a run.
+    if !text.contains("experiments:") {
+        pipeline.experiments = runyard_pipeline::Experiments::Release;
+    }
+    pipeline
+}
+
+fn pipeline_of_its_version(text: &str) -> Pipeline {
     let stored_version = [1, 2]
         .into_iter()
         .find(|version| text.lines().any(|line| line.trim_end() == format!("version: {version}")));
@@ -18,9 +27,6 @@ pub fn pipeline(text: &str) -> Pipeline {
         parse_stored(&text.replacen(&format!("version: {version}"), "version: 3", 1));
     pipeline.implied_needs.clear();
     pipeline.version = version;
-    if !text.contains("experiments:") {
-        pipeline.experiments = runyard_pipeline::Experiments::Release;
-    }
     let Ok(()) = pipeline.change_definitions(|stage| {
         restore_stored_fields(stage, version);
         Ok::<_, Infallible>(())

@@ -63,12 +63,9 @@ pub(crate) fn read_root(cx: &mut ReadContext<'_>, trees: &FileTrees) -> Pipeline
     if let Some(node) = fields.get("concurrency") {
         draft.concurrency = concurrency::read_concurrency(cx, node);
     }
-    if let Some(node) = fields.get("experiments") {
-        draft.experiments = cx.choice(node, "`experiments`", EXPERIMENTS).unwrap_or_default();
-    } else if !draft.triggers.is_empty() {
-        // Without triggers, a repository releases nothing with the file, and the key has no effect.
-        draft.experiments = Experiments::Judge;
-    }
+    draft.experiments = (fields.get("experiments"))
+        .and_then(|node| cx.choice(node, "`experiments`", EXPERIMENTS))
+        .unwrap_or(Experiments::Judge);
     if let Some(node) = fields.get("notify") {
         notify::read_notify(cx, node, &mut draft);
     }

@@ -157,6 +157,7 @@ fn experiments_are_judged_and_pull_requests_merged_unless_the_file_says_otherwis
         read("triggers: { pull_request: { checkout: head } }\nexperiments: release"),
         (Experiments::Release, Checkout::Head)
     );
+    assert_eq!(clean(&file("")).experiments, Experiments::Judge);
     assert_eq!(codes(&file("experiments: never")).len(), 1);
 }
 
