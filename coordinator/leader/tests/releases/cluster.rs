@@ -7,13 +7,14 @@ use runyard_leader::release::gate_sources;
 use runyard_leader::{LeaderSoftState, TaskReadiness, gate_promotion, task_readiness};
 use runyard_pipeline::{Stage, StageKind};
 use runyard_state::entity::{
-    GateVerdict, JudgedEvaluation, OutputRoot, ReleaseIdentity, ResolvedInput, ResolvedSource,
-    RevisionState, Run, ServedResult, ServedVerdict, Task, TaskResult, TaskState, promoted_alias,
+    Eligibility, GateVerdict, JudgedEvaluation, OutputRoot, ReleaseIdentity, ResolvedInput,
+    ResolvedSource, RevisionState, Run, ServedResult, ServedVerdict, Task, TaskResult, TaskState,
+    promoted_alias,
 };
 use runyard_state::{
     AdvanceRevision, Command, DecideGate, ReportRevision, ReportWorkers, Resolution, ResolveTasks,
-    RevisionOutcome, RevisionStep, RevisionUpdate, ServedRole, State, UpdateRevision, WorkerStep,
-    check_invariants,
+    RevisionOutcome, RevisionStep, RevisionUpdate, ServedRole, SetEligibility, State,
+    UpdateRevision, WorkerStep, check_invariants,
 };
 use runyard_test_state::StateFixture;
 use runyard_types::{AttemptKey, Cause, Digest, Outcome, WorkerKey, decode, encode};
@@ -33,6 +34,7 @@ pub(crate) struct Cluster {
     pub(crate) is_training_repeatable: bool,
     /// Whether the leader waives every deploy stage's approval, as if all changes came after its forecast.
     pub(crate) waives_blindly: bool,
+    pub(crate) replicas_need_gpus: bool,
 }
 
 impl Cluster {
@@ -46,6 +48,7 @@ impl Cluster {
             failing: BTreeSet::new(),
             is_training_repeatable: true,
             waives_blindly: false,
+            replicas_need_gpus: false,
         }
     }
 
@@ -285,7 +288,22 @@ impl Cluster {
         let node = format!("n{}", self.env.state.nodes.size());
         self.env.node(&node, &[]);
 
-        let worker = WorkerKey { attempt: self.env.place(&task, &[&node]), rank: 0 };
+        let attempt = if self.replicas_need_gpus && task.contains("/replica") {
+            self.env.devices(&node, 1);
+            let attempt = self.env.place_on(&task, &format!("{node}:0"));
+            // The node must not count as capacity for the next rollout.
+            self.env.ok(Command::SetEligibility(SetEligibility {
+                node: node.parse().expect("a name"),
+                eligibility: Eligibility::Cordoned,
+                reason: "it stands in for the fleet's GPU".into(),
+                principal: "ann".into(),
+            }));
+            attempt
+        } else {
+            self.env.place(&task, &[&node])
+        };
+
+        let worker = WorkerKey { attempt, rank: 0 };
         let steps = [WorkerStep::Prepared { port: 1 }, WorkerStep::Running { port: 1 }];
         let items = steps.map(|step| (worker.clone(), step)).into();
         self.env.ok(Command::ReportWorkers(ReportWorkers {

@@ -14,6 +14,7 @@ const DELETES: &str = "deletes them and their labels";
 /// Returns a cluster whose only GPU serves version 1.
 fn one_gpu() -> Cluster {
     let mut cluster = Cluster::new();
+    cluster.replicas_need_gpus = true;
     cluster.env.node("gpu", &[]);
     cluster.env.devices("gpu", 1);
     cluster.edit_pipeline("needs: smoke", "needs: smoke\n    resources: { gpu: 1 }");

@@ -44,7 +44,13 @@ fn rolled_back_model_that_an_admin_brings_back_is_rolled_back_again_on_an_alarm(
 #[test]
 fn restart_of_a_revision_that_followed_an_alias_keeps_serving_on_an_alarm() {
     let mut cluster = without_steps();
-    cluster.override_champion(1).retire(2).train("c").has_live(3).retire(3);
+    cluster
+        .override_champion(1)
+        .set_pin("m@champion", false)
+        .retire(2)
+        .train("c")
+        .has_live(3)
+        .retire(3);
     cluster.roll_back().has_live(1).has_revisions(5);
 
     cluster.raise_alarm().has_live(1).has_event("already the last good revision");
@@ -55,8 +61,8 @@ fn alias_that_is_moved_back_by_hand_holds_like_a_rollback() {
     let mut cluster = Cluster::live();
     cluster.upgrade_file().train("bad").has_live(2);
 
-    cluster.override_champion(1).has_live(1).has_pins(1).has_history("replaced rolled_back live");
-    cluster.push_readme().has_live(1).says("m-3/gate", "was rolled back as m@2");
+    cluster.override_champion(1).has_live(1).has_pins(1);
+    cluster.push_readme().has_live(1).says("m-3/gate", "back from these weights (version 2)");
 
     // Other weights wait only for the pin, and their approval ends it.
     cluster.train("fix").has_live(1).says("m-4/gate", "ends that pin");
@@ -68,7 +74,8 @@ fn weights_that_an_alias_has_left_by_hand_need_an_approval_without_the_pin() {
     let mut cluster = Cluster::live();
     cluster.upgrade_file().train("bad").override_champion(1).unpin("m@champion", "");
 
-    cluster.push_readme().has_live(1).approve("m-3/gate").has_pins(0);
+    cluster.push_readme().has_live(1).approve("m-3/gate").has_live(3).has_pins(0);
+    cluster.train("other").has_live(4).train("bad").has_live(5);
 }
 
 #[test]

@@ -133,7 +133,7 @@ fn gate_that_promotes_nothing_does_not_block_a_queued_fix() {
 fn superseded_move_by_hand_does_not_come_back() {
     let mut cluster = Cluster::live();
     cluster.require_rollout_approval().train("b").control_rollout(RolloutAction::Promote);
-    cluster.override_champion(1).serves(2);
+    cluster.override_champion(1).set_pin("m@champion", false).serves(2);
 
     cluster.fail("m@4").train("c").has_live(2);
 }

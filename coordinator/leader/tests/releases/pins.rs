@@ -185,6 +185,7 @@ fn pinned_deployment_scales_but_follows_no_alias_unasked() {
     let mut cluster = Cluster::live();
     cluster.train("b").pin("m").edit_pipeline("      name: m", "      name: m\n      replicas: 2");
     cluster.push().says("m-3/serve", "keeps serving").override_champion(1).serves(2);
+    cluster.set_pin("m@champion", false);
     cluster.clone().unpin("m", "will follow").has_live(1);
     cluster.control_rollout(RolloutAction::Promote).has_live(1).has_pins(1);
 }

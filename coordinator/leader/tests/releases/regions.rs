@@ -181,6 +181,7 @@ fn older_run_is_not_asked_about_a_release_that_it_cannot_replace() {
 fn move_by_hand_does_not_agree_to_replace_a_later_release() {
     let mut cluster = Cluster::new();
     cluster.add_region("gate").train("first").train("second").override_champion(1).serves(1);
+    cluster.set_pin("m@champion", false);
     cluster.fail("us@4").train("third").serves(3).has_alias("champion", "1");
     cluster.edit("README.md", "new").push_only(&["serve"]);
     cluster.says("m-4/serve", "m serves m@3, against which").serves(3);

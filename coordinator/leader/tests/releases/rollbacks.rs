@@ -162,7 +162,7 @@ fn second_rollback_of_a_server_keeps_the_first_hold() {
 #[test]
 fn rollback_to_a_followed_alias_holds_when_an_admin_allows_a_later_model() {
     let mut cluster = Cluster::live();
-    cluster.train("b").override_champion(1).has_live(1);
+    cluster.train("b").override_champion(1).set_pin("m@champion", false).has_live(1);
     cluster.edit("train.py", "import layers  # faulty").edit("layers.py", "first");
     cluster.is_training_repeatable = false;
     cluster.push().has_live(3).stall("m@5").train("c").roll_back().roll_back().has_live(1);

@@ -71,6 +71,8 @@ fn failure_returns_the_alias_to_what_the_rollback_is_starting() {
 #[test]
 fn failure_does_not_undo_an_alarm_that_waits_for_a_rollout() {
     let mut cluster = with_staging();
+    // From version 9 on, the pin of the last move would end these rollouts.
+    cluster.env.state.version = 8;
     cluster.stall("m@4").stall("staging@3 start").override_champion(1).override_champion(3);
     cluster.raise_alarm().has_alias("champion", "2").override_champion(1);
 

@@ -67,9 +67,9 @@ const PERSON: [Cell; 6] = [
         cluster.train("b").roll_back().refuses(alias_move("best", 2), "rolled back");
         cluster.override_champion(2).has_live(2)
     }),
-    ("supersedes a waiting rollout", |cluster| {
+    ("ends a waiting rollout", |cluster| {
         cluster.train("b").require_rollout_approval().train("c").serves(2);
-        cluster.override_champion(1).says("m-3/serve", "superseded").has_live(1)
+        cluster.override_champion(1).says("m-3/serve", "m@champion is pinned").has_live(1)
     }),
     ("no new revision", |cluster| cluster.override_champion(1).has_revisions(1)),
 ];
@@ -139,7 +139,12 @@ const FOLLOWED_ALIAS: [Cell; 6] = [
     }),
     ("is dropped once a later run deploys", |cluster| {
         cluster.require_approval().train("b").approve("m-2/serve").override_champion(1);
-        cluster.train("c").approve("m-3/serve").has_live(3).has_revisions(3)
+        cluster
+            .set_pin("m@champion", false)
+            .train("c")
+            .approve("m-3/serve")
+            .has_live(3)
+            .has_revisions(3)
     }),
     ("is not followed again", |cluster| {
         cluster.train("b").override_champion(1).roll_back().has_live(2).has_revisions(3)

@@ -7,6 +7,7 @@ mod cancelled_canary;
 mod failed_rollback;
 mod hold;
 mod live;
+mod moved_back;
 mod remaining;
 mod rollback;
 mod rollback_target;

@@ -175,6 +175,7 @@ impl State {
                     })
                     .chain(self.reuse_objection(run, change.model, change.root))
                     .chain(date_objections)
+                    .chain(change.root.and_then(|it| self.moved_back_objection(project, &name, it)))
                     .chain(
                         change
                             .root
@@ -230,6 +231,7 @@ impl State {
                 objections.extend(stops.filter(|it| !self.is_left_to_approval(run, &name, it)));
                 objections.extend(reuse);
                 objections.extend(self.alias_rollback_objection(project, root));
+                objections.extend(self.moved_back_objection(project, &name, root));
                 let candidate = Candidate { project, model: change.model, root, sources };
                 let deployment = None;
                 objections.extend(self.rollback_objections(candidate, deployment));

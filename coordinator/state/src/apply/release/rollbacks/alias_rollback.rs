@@ -1,4 +1,4 @@
-//! Rolls an alias back to an earlier release: on request, by hand, or with a revision that has it as an input.
+//! Rolls an alias back to an earlier release: on request, or with a revision that has it as an input.
 //!
 //! A `root` is the digest of a model's weights.
 
@@ -16,8 +16,8 @@ use crate::apply::release::aliases::AliasWrite;
 use crate::apply::release::policy::check_reason_length;
 use crate::command::RollBackAlias;
 use crate::entity::{
-    AliasTarget, AliasTargets, Deployment, ModelVersion, Objection, ObjectionKind, PinTarget,
-    Release, ReleaseOutcome, Revision, RevisionSpec, Run,
+    AliasTarget, AliasTargets, Deployment, Objection, ObjectionKind, PinTarget, Release,
+    ReleaseOutcome, Revision, RevisionSpec, Run,
 };
 use crate::error::CommandError;
 use crate::event::EventKind;
@@ -62,34 +62,6 @@ impl State {
         let is_from_rollback = true;
         self.add_pin(project, PinTarget::Alias(alias.clone()), is_from_rollback, cause);
         Ok(CommandReply::Version(bad.version))
-    }
-
-    /// Records a rollback if a person is about to move `alias` back to the version `to`: a lower one with
-    /// other weights, which has had the alias. Undoing only a person's moves is no rollback, because no
-    /// run would repeat those.
-    pub(in crate::apply::release) fn hold_move_back(
-        &mut self,
-        project: &ProjectName,
-        alias: &ModelRef,
-        to: &ModelVersion,
-        cause: String,
-    ) {
-        let Some(bad) = self.current_target(project, alias) else { return };
-        let is_back = to.number < bad.version
-            && self.model_root(project, &alias.name, bad.version) != Some(to.root);
-        let passes_run = (self.releases_of(project, &alias.name))
-            .filter(|it| it.model == *alias && it.run.is_some() && it.version.is_some())
-            .find(|it| !it.has_ended_unreleased() || it.was_rolled_back())
-            .is_some_and(|last| last.version > Some(to.number));
-        if !(self.version_holds_moves_back() && is_back && passes_run) {
-            return;
-        }
-        let good = self.former_holders(project, alias).find(|it| it.root == to.root).cloned();
-        let Some(good) = good else { return };
-
-        self.roll_back_releases_after(&good, &bad, &cause);
-        let is_from_rollback = true;
-        self.add_pin(project, PinTarget::Alias(alias.clone()), is_from_rollback, cause);
     }
 
     fn alias_rollback_target<'a>(
