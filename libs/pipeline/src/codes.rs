@@ -451,7 +451,7 @@ mod tests {
     fn only_the_warnings_of_release_0_4_fail_strict_validation() {
         assert_eq!(
             codes().iter().filter(|code| code.can_warn() && code.fails_strict()).count(),
-            18
+            17
         );
     }
 

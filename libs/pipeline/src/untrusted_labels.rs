@@ -77,8 +77,8 @@ pub fn untrusted_label_warning(
         format!(
             "the model is trained on captured rows ({}), and no gate tests it without them, so it \
              can be promoted after learning labels that are consistently wrong; add a gate whose \
-             evaluation reads only a test set that you trust, and name it in the `needs` of `{}`",
-            traffic.source, stage.name
+             evaluation reads only a test set that you trust",
+            traffic.source
         )
     })
 }
@@ -132,7 +132,6 @@ stages:
   trusted: { run: x, evaluates: { model: train.model }, inputs: { golden: 'dataset://test' } }
   sanity: { gate: { results: trusted, checks: { acc: { metric: correct, min: 0.5 } } } }
   gate:
-    needs: sanity
     gate:
       results: eval
       checks: { acc: { metric: correct, min: 0.8 } }
@@ -154,7 +153,7 @@ stages:
         );
 
         for (old, new) in [
-            ("needs: sanity", "needs: eval"),
+            ("sanity: { gate: {", "sanity: { gate: { on-fail: warn,"),
             (golden, "golden: 'dataset://traffic'"),
             (golden, "golden: tidy.rows"),
             (golden, "golden: train.extra"),
@@ -167,14 +166,15 @@ stages:
 
     #[test]
     fn one_gate_is_enough_unless_both_training_and_test_have_captured_rows() {
-        let unguarded = GUARDED.replace("needs: sanity", "needs: eval");
+        let unguarded = GUARDED.replace("results: trusted", "results: eval");
         assert_eq!(warnings(&unguarded.replace(", newest: 'dataset://traffic'", "")), [""; 0]);
         assert_eq!(warnings(&unguarded.replace("data: tidy.rows", "data: 'file:a'")), [""; 0]);
     }
 
     #[test]
     fn whole_dataset_counts_if_the_file_captures_to_it() {
-        let whole = GUARDED.replace("needs: sanity", "needs: eval").replace(", rows: labelled", "");
+        let whole =
+            GUARDED.replace("results: trusted", "results: eval").replace(", rows: labelled", "");
         assert_eq!(warnings(&whole), [""; 0]);
 
         let serve =

@@ -47,7 +47,7 @@ fn file_without_needs_equals_one_with_them() {
 fn promotion_needs_the_gates_that_can_reject_its_model() {
     for (evaluation, gate, is_needed) in [
         (EVALUATES, "holdout: true", true),
-        ("evaluates: { model: train.model }, matrix: { a: [1, 2] }", "", true),
+        ("evaluates: { model: train.model }, matrix: { axes: { a: [1, 2] } }", "", true),
         ("inputs: { model: train.model }, results: r.csv", "", true),
         (EVALUATES, "on-fail: warn", false),
         ("evaluates: { model: train.other }", "", false),

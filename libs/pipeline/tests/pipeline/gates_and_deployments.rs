@@ -26,11 +26,9 @@ fn gate_stage_parses_checks_and_promotes_the_evaluated_model() {
     for (block, code) in [
         (format!("results: train, {ok}"), "RY0208"),
         (format!("results: nobody, {ok}"), "RY0201"),
-        (ok.to_owned(), "RY0107"),
         ("results: eval".to_owned(), "RY0107"),
         ("results: eval, checks: {}".to_owned(), "RY0113"),
         ("results: eval, checks: { a: { metric: m } }".to_owned(), "RY0107"),
-        ("results: eval, checks: { a: { min: 1 } }".to_owned(), "RY0107"),
         ("results: eval, checks: { a: { metric: correct, margin: 1pt } }".to_owned(), "RY0112"),
         ("results: eval, checks: { a: { metric: m, min: 2, max: 1 } }".to_owned(), "RY0113"),
         ("results: eval, checks: { a: { metric: m, min: x } }".to_owned(), "RY0106"),
