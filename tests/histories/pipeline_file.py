@@ -107,6 +107,7 @@ def _add_second_gate(stages: Document) -> None:
     checks = {"floor": {"metric": "correct", "min": "0.05"}, "regret": {"metric": "regret", "goal": "min", "margin": "5"}}
     stages[SECOND_GATE] = {"gate": {"results": "eval-safety", "against": {"model": CHAMPION, "if-none": "absolute"}, "checks": checks}}
     stages["gate"]["needs"] = SECOND_GATE
+    stages["gate"]["gate"]["results"] = "eval"
 
 
 def _add_deployments(pipeline: Pipeline, stages: Document) -> None:
