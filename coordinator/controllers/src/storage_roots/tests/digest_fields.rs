@@ -63,6 +63,7 @@ const NOT_ROOTS: &[(&str, &str)] = &[
     ("BranchVerdict.stopped_weights", "it only identifies a model"),
     ("ObjectionKind.HoldoutOutdated", "a model version has it"),
     ("ObjectionKind.RolledBackWeights", "a model version has it"),
+    ("ObjectionKind.SkippedSteps", "it only identifies a setup"),
     ("ReleaseState.accepted_setups", "it only identifies a setup"),
     ("ReleaseState.alias_rollbacks", "a model version has it"),
     ("ReleaseState.cancelled_canaries", "a model version has it"),
