@@ -80,8 +80,10 @@ fn anchor_that_is_the_champion_is_shown_once_unless_its_margin_is_tighter() {
 
 #[test]
 fn examples_that_would_decide_are_those_of_the_first_condition_to_fail() {
-    let champion = Against::Model(side("a", &rows(1000, |i| i < 100)));
-    let candidate = side("b", &rows(1000, |i| (50..178).contains(&i)));
+    // Neighbours with the same outcome would count as correlated.
+    let rank = |i: usize| i * 377 % 1000;
+    let champion = Against::Model(side("a", &rows(1000, |i| rank(i) < 100)));
+    let candidate = side("b", &rows(1000, |i| (50..178).contains(&rank(i))));
     let record = judge(&anchored(), &candidate, &champion, &champion);
 
     let needed =
@@ -242,7 +244,8 @@ fn is_within_margin(trend: f64, weeks: u32) -> bool {
 fn anchor_stops_a_decay_that_the_margin_lets_through_beside_a_gain() {
     let (spec, trends) = (with_checks(&["a", "b"]), [0.003, -0.0025]);
     let loss = |spec| 0.0025 * f64::from(play_year(&spec, 0, &trends).live_week);
-    let [unanchored, anchored] = [GateSpec { anchor_margin: None, ..spec.clone() }, spec].map(loss);
+    let [unanchored, anchored] =
+        [GateSpec { anchor_margin: Some(1.0), ..spec.clone() }, spec].map(loss);
     assert!(anchored < 0.04 && unanchored > 0.1, "{anchored} and {unanchored}");
 }
 

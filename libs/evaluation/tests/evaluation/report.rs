@@ -77,7 +77,7 @@ fn summary_has_one_short_line_per_check_with_the_most_severe_first() {
     record.notes = vec!["two rows were blank".into()];
     let summary = record.summary();
     let starts = [
-        "accuracy fails in [fr]: 50.00 % against the champion's 100.00 %, -50.00 pt (",
+        "accuracy fails in [fr]: 48.00 % against the champion's 98.00 %, -50.00 pt (",
         "floor passes: 81.33 % (",
         "warning: hope fails: 81.33 % (",
         "note: two rows were blank",
@@ -103,7 +103,7 @@ fn summary_and_reports_name_the_cause_of_cannot_test() {
 
     let only_margin = gate([CheckSpec { min: None, ..accuracy() }]);
     let summary = judge(&only_margin, &candidate(), &Against::Nothing).summary();
-    assert!(summary.starts_with("there is no champion"), "{summary}");
+    assert!(summary.starts_with("the first model has accuracy 81.33 %"), "{summary}");
     assert_has(&summary, &["\naccuracy is skipped"]);
 }
 
@@ -263,6 +263,6 @@ fn records_of_the_first_release_show_their_recorded_figures() {
         assert_has(&report, &["12.76 to 13.21", "-0.26000 to +0.20000", "13.93 pt"]);
         assert!(!report.contains("adjusted p"), "{report}");
     }
-    assert_has(&record.render_text(), &["wilson/1", "bootstrap-bca/1"]);
-    assert!(record.summary().starts_with("accuracy fails: -50.00 pt"));
+    assert_has(&record.method_lines().concat(), &["wilson/1", "bootstrap-bca/1"]);
+    assert!(record.summary().starts_with("accuracy fails: 40.00 % against the champion's 90.00 %"));
 }

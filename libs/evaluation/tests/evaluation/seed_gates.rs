@@ -21,14 +21,15 @@ fn is_right(example: usize, seed: usize, percent: f64) -> bool {
     (rank as f64) < percent * EXAMPLES as f64 / 100.0
 }
 
-/// Returns one model for each accuracy.
+/// Returns one model for each accuracy. Each example is its own cluster, although the hard ones are neighbours.
 fn models(label: &str, percents: &[f64]) -> Vec<Side> {
     let model = |(index, percent): (usize, &f64)| {
         let seed = index + label.len();
-        let row =
-            |example| format!("e{example:04},{}\n", u8::from(is_right(example, seed, *percent)));
+        let row = |example| {
+            format!("e{example:04},{example},{}\n", u8::from(is_right(example, seed, *percent)))
+        };
         let rows: String = (0..EXAMPLES).map(row).collect();
-        side(&format!("{label} (seed {})", index + 1), &format!("id,correct\n{rows}"))
+        side(&format!("{label} (seed {})", index + 1), &format!("id,cluster_id,correct\n{rows}"))
     };
     percents.iter().enumerate().map(model).collect()
 }

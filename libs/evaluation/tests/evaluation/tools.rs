@@ -83,8 +83,11 @@ fn a_champions_failed_assertions_stay_in_the_comparison() {
             side(name, read(&[("r.jsonl", rows.as_bytes())], id).expect("readable"))
         };
         let spec = gate([CheckSpec { margin: Some(0.02), ..check("success") }]);
-        let record =
-            judge(&spec, &model("new", |i| i < 10), &Against::Model(model("old", |i| i >= 60)));
+        let record = judge(
+            &spec,
+            &model("new", |i| i % 10 == 0),
+            &Against::Model(model("old", |i| i % 5 >= 3)),
+        );
         assert_eq!(record.verdict, Verdict::Pass, "{:?}", record.reasons);
     }
 }
