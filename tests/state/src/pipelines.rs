@@ -53,6 +53,7 @@ fn parse(text: &str) -> Pipeline {
 
 fn restore_stored_fields(stage: &mut Stage, version: u32) {
     stage.reruns_if_empty = false;
+    stage.needs_single_run = false;
     if version == 1 {
         stage.resources.gpu.whole_words = false;
     }

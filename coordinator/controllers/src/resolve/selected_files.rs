@@ -177,12 +177,14 @@ mod tests {
         let store = BlobStore::open(dir.path()).expect("a store");
         let resolve = |is_optional: bool, file: &str| {
             let mut env = StateFixture::new();
-            env.submit(&format!(
-                "version: 3\nname: p\nstages:\n  a: {{ run: x, outputs: {{ o: o }} }}\n  b: {{ run: x, \
-                 inputs: {{ d: {{ from: a.o, include: [en/, de/], optional: {is_optional} }} }} }}\n"
-            ));
+            env.submit("version: 3\nname: p\nstages: { a: { run: x } }");
+            let source = format!(
+                "version: 3\nname: p\nstages:\n  a: {{ run: x, inputs: {{ d: {{ from: 'dataset://d', \
+                 include: [en/, de/], optional: {is_optional} }} }} }}\n"
+            );
+            let pipeline = runyard_pipeline::parse("", &source).expect("valid").pipeline;
+            let stage = &pipeline.stages[0];
             let run = env.state.runs.values().next().expect("a run");
-            let stage = run.pipeline.stage("b").expect("a stage");
             let task = env.state.tasks_of(run).next().expect("a task");
             let source = ResolvedSource::Tree(put_files(&store, &[(file, "1")]));
             let any_input = ResolvedInput::git(String::new(), String::new());

@@ -113,7 +113,7 @@ fn boolean_is_a_switch_only_for_flags_and_not_in_a_stored_run_of_version_1() {
         (1, "flags", "[--amp][true][--debug][false][--tag][true]"),
     ] {
         let source = format!(
-            "version: 3\nname: t\nparams: {{ amp: false, debug: true, tag: x }}\n\
+            "version: 3\nname: t\nparams: {{ amp: true, debug: true, tag: x }}\n\
              stages: {{ a: {{ run: show, args: {args} }} }}"
         );
         let stored = Pipeline { version, ..accepted(&source).pipeline };
@@ -157,7 +157,7 @@ fn false_without_an_argument_is_refused_wherever_it_comes_from() {
     let source = with_booleans(args);
     assert_eq!(refusal(&source, &[("amp", "false"), ("anneal", "true")]), "");
 
-    let trigger = "on: { schedule: [{ cron: '0 3 * * *', params: { anneal: false } }] }";
+    let trigger = "triggers: { schedule: [{ cron: '0 3 * * *', params: { anneal: false } }] }";
     for (source, given, expected) in [
         (with_booleans("args: flags"), &[][..], "`amp=false`"),
         (source.clone(), &[("anneal", "false")][..], "`anneal=false`"),

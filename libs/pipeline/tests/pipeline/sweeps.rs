@@ -156,6 +156,8 @@ fn args_passes_hyperparameters_as_written() {
         "trials: 9, parameters: { model.LR: { value: 1 }, use-amp: { values: [true, false] }, \
          word: { values: ['true', 'false'] } }",
     );
+    let hydra = source.replace("flags", "hydra");
+    let source = source.replace("flags", "{ style: flags, if-false: { use-amp: '' } }");
     let command = |source: &str, amp: &str| {
         let pipeline = clean(source);
         let values: BTreeMap<_, _> =
@@ -164,7 +166,6 @@ fn args_passes_hyperparameters_as_written() {
     };
     assert_eq!(command(&source, "true"), r#"x --model.LR "MODEL_LR" --use-amp --word "WORD""#);
     assert_eq!(command(&source, "false"), r#"x --model.LR "MODEL_LR" --word "WORD""#);
-    let hydra = source.replace("flags", "hydra");
     assert_eq!(command(&hydra, "true"), r#"x model.LR="MODEL_LR" use-amp="USE_AMP" word="WORD""#);
     assert_eq!(codes(&source.replace("run: x", "run: x | tee log")), ["RY0121"]);
 }
