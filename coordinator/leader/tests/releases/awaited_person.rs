@@ -14,12 +14,12 @@ fn assert_awaiting(cluster: &Cluster, expected: &[&str]) {
 #[test]
 fn waiting_gate_awaits_a_person_until_it_is_decided() {
     let mut cluster = Cluster::live();
-    cluster.train("b").roll_back().train("c");
+    cluster.upgrade_file().pin("m").train("b");
 
-    cluster.says("m-3/gate", "`runyard approve m-3/gate --reason TEXT`");
-    assert_awaiting(&cluster, &["m-3"]);
-    assert_awaiting(cluster.clone().reject("m-3/gate"), &[]);
-    assert_awaiting(cluster.stall("m@3").approve("m-3/gate"), &[]);
+    cluster.says("m-2/gate", "`runyard approve m-2/gate --reason TEXT`");
+    assert_awaiting(&cluster, &["m-2"]);
+    assert_awaiting(cluster.clone().reject("m-2/gate"), &[]);
+    assert_awaiting(cluster.stall("m@2").approve("m-2/gate"), &[]);
 }
 
 #[test]
