@@ -46,7 +46,7 @@ fn goal_follows_the_metric_and_then_the_bounds() {
         ("size, min: 1, max: 3", Goal::Max),
         ("cost, max: 3, goal: max", Goal::Max),
         ("f1, max: 0.99, margin: 1pt", Goal::Max),
-        ("neg_log_loss, margin: 0.1", Goal::Max),
+        ("neg_log_loss, min: -1, margin: 0.1", Goal::Max),
     ] {
         assert_eq!(gate(&compared(check)).checks[&name("c0")].goal, goal, "{check}");
     }

@@ -79,7 +79,7 @@ fn start_label_defaults_to_runyard() {
 fn json_of_a_file_without_these_keys_does_not_mention_them() {
     let json = serde_json::to_value(clean(&file(""))).expect("JSON");
     let keys: BTreeSet<_> = json.as_object().expect("a map").keys().map(String::as_str).collect();
-    assert_eq!(keys, BTreeSet::from(["name", "params", "stages", "version"]));
+    assert_eq!(keys, BTreeSet::from(["experiments", "name", "params", "stages", "version"]));
 }
 
 #[test]
