@@ -33,7 +33,7 @@ impl Command {
             }
             Self::DecideGate(gate) if gate.basis.iter().any(|it| !it.setups.is_empty()) => V9,
             Self::Deploy(deploy) if !deploy.questions.is_empty() => V9,
-            Self::SubmitRun(run) if v9_feature(&run.pipeline).is_some() => V9,
+            Self::SubmitRun(run) if v9_run_feature(run).is_some() => V9,
             Self::SubmitRun(run) if v8_feature(&run.pipeline).is_some() => V8,
             Self::FinishAttempt(finish) if finish.result.has_unopened_model => V8,
             Self::SetHealth(set) if set.is_leaving => V8,
@@ -283,6 +283,10 @@ fn has_warning(resolution: &crate::Resolution) -> bool {
     )
 }
 
+fn v9_run_feature(run: &SubmitRun) -> Option<&'static str> {
+    v9_feature(&run.pipeline).or_else(|| v9_feature(run.policy.full_pipeline.as_deref()?))
+}
+
 fn answers_comments(update: &crate::PollUpdate) -> bool {
     use crate::PollUpdate::{PullRequest, Reply};
 
@@ -310,8 +314,8 @@ impl State {
         }
 
         let feature = match command {
-            Command::SubmitRun(run) if v9_feature(&run.pipeline).is_some() => {
-                v9_feature(&run.pipeline).unwrap_or_default()
+            Command::SubmitRun(run) if v9_run_feature(run).is_some() => {
+                v9_run_feature(run).unwrap_or_default()
             }
             Command::SubmitRun(run) if v8_feature(&run.pipeline).is_some() => {
                 v8_feature(&run.pipeline).unwrap_or_default()
@@ -655,11 +659,6 @@ impl State {
 
     /// Returns whether the state remembers the setups that a person has accepted.
     pub fn version_remembers_setups(&self) -> bool {
-        self.version >= V9
-    }
-
-    /// Returns whether a pipeline can tell its implied needs from the written ones.
-    pub fn version_has_implied_needs(&self) -> bool {
         self.version >= V9
     }
 

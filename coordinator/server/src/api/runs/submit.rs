@@ -317,9 +317,6 @@ pub(crate) fn validate_except_secrets(
     let mut params = resolve_params(&pipeline, request)?;
 
     let view = ctx.replicated.local_view();
-    if !view.state.version_has_implied_needs() {
-        pipeline.implied_needs.clear();
-    }
     if pipeline.date_param.is_none() && request.date_param.is_empty() {
         pipeline.date_param = view.state.released_date_param(&project, &pipeline);
     }
