@@ -176,7 +176,8 @@ pub(crate) fn submission_of(text: &str, principal: &str, now: u64, keys: u64) ->
             key: Uid(ulid::Ulid::from_parts(START_MS + now, u128::from(keys))),
             request: Digest::of(text.as_bytes()),
         },
-        pipeline: runyard_test_state::pipeline(text),
+        // A history may start at an old state version, which lacks some of the parser's defaults.
+        pipeline: runyard_test_state::stored_pipeline(text),
         params: BTreeMap::new(),
         code_root: None,
         files: BTreeMap::new(),

@@ -20,7 +20,7 @@ use runyard_types::{
     TaskKey, TimestampMs, Uid, WorkerKey,
 };
 
-pub use self::pipelines::pipeline;
+pub use self::pipelines::{pipeline, stored_pipeline};
 
 /// 2026-01-01.
 const START_MS: u64 = 1_767_225_600_000;
