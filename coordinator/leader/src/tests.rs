@@ -201,7 +201,7 @@ fn every_rank_gets_the_version_shell_fresh_paths_and_commits() {
     assert!(new.argv.len() == 4 && new.argv[2].ends_with("--no_python \"$@\"\n"), "{:?}", new.argv);
 
     let old = second_rank(file(1, keys), Vec::new());
-    assert_eq!((old.pipeline_version, old.fresh_paths.len(), &*old.argv[4]), (0, 0, "train"));
+    assert_eq!((old.pipeline_version, old.fresh_paths.len(), &*old.argv[4]), (1, 0, "train"));
     assert!(old.argv[2].ends_with("--no_python /bin/sh -c \"$1\"\n"), "{:?}", old.argv);
 }
 

@@ -169,6 +169,9 @@ fn canary_on_a_lost_node_fails_without_keeping_its_release_out() {
     assert!(fleet.has_state(2, Failed));
 
     fleet.tamper = Box::new(|_| {});
+    // Without room for a canary, the stage would ask about its steps.
+    fleet.env.node("n3", &[]);
+    fleet.env.devices("n3", 1);
     let task = fleet.submit("new", keys);
     fleet.run_for(3);
     assert_eq!(fleet.env.state.tasks[&task].state, TaskState::Active);

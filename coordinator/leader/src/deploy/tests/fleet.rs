@@ -9,8 +9,8 @@ use runyard_state::entity::{
     Deployment, Revision, RevisionState, Role, Task, TaskState, WorkerPhase,
 };
 use runyard_state::{
-    Command, ControlDeployment, ControlRollout, DeploymentAction, DrainNode, ReportWorkers,
-    Resolution, ResolveTasks, RolloutAction, WorkerStep, check_invariants,
+    Command, ControlDeployment, ControlRollout, DecideStage, DeploymentAction, DrainNode,
+    ReportWorkers, Resolution, ResolveTasks, RolloutAction, WorkerStep, check_invariants,
 };
 use runyard_test_state::StateFixture;
 use runyard_types::{AttemptKey, Cause, NodeName, Outcome, ProjectName, TaskKey, WorkerKey};
@@ -86,9 +86,26 @@ impl Fleet {
         self.runs += 1;
 
         let task = runyard_test_state::task(&format!("s-{}/serve", self.runs));
+        self.begin(&task);
+        task
+    }
+
+    /// Approves a waiting stage, and starts it again.
+    pub(super) fn approve(&mut self, task: &TaskKey) {
+        self.env.ok(Command::DecideStage(DecideStage {
+            project: task.project.clone(),
+            run: task.run().unwrap().clone(),
+            stage: "serve".parse().unwrap(),
+            approve: true,
+            principal: "ann".into(),
+            reason: "checked".into(),
+        }));
+        self.begin(task);
+    }
+
+    fn begin(&mut self, task: &TaskKey) {
         let items = vec![(task.clone(), Resolution::Begin { inputs: Vec::new() })];
         self.env.ok(Command::ResolveTasks(ResolveTasks { items }));
-        task
     }
 
     /// Deploys, and waits until the stage has succeeded and the replicas have settled.

@@ -117,8 +117,13 @@ fn skipped_steps_are_announced_when_only_one_replica_fits() {
     let keys = "rollout: { steps: [25%], hold: 20s }";
     let mut fleet = Fleet::with_gpus(&[1]);
     fleet.deploy("old", keys);
-    fleet.deploy("new", keys);
+    let task = fleet.submit("new", keys);
+    fleet.run_for(3);
+    assert_eq!(fleet.env.state.tasks[&task].state, TaskState::Waiting);
 
+    fleet.approve(&task);
+    fleet.finish(&task);
+    fleet.run_for(10);
     assert_eq!(fleet.count_events("and its steps are skipped"), 1);
     assert!(fleet.revision(2).progress.is_unproven);
 }
