@@ -27,7 +27,9 @@ fn judged(standing: Standing, change: impl FnOnce(&mut RunSummary)) -> CheckRepo
     let mut gate = gate(decision, "");
     (gate.outcome.verdict, gate.standing) = (verdict, Some(standing));
     gate.outcome.summary = "accuracy: the figures\nlatency: others".to_owned();
-    gate.remarks = vec![Remark { title: "one seed".into(), ..Remark::note("One seed.") }];
+    if standing == Standing::Better {
+        gate.remarks = vec![Remark { title: "one seed".into(), ..Remark::note("One seed.") }];
+    }
 
     with_run(state, |run| {
         run.gates.push(gate);
@@ -40,7 +42,7 @@ fn headline_says_whether_to_merge_and_how_the_model_compares() {
     for (standing, first, second) in [
         (Standing::Better, "✅ Ready to merge: better than the champion", " One seed."),
         (Standing::Equal, "✅ Ready to merge: equal to the champion", ""),
-        (Standing::Worse, "❌ Do not merge: worse than the champion", " One seed."),
+        (Standing::Worse, "❌ Do not merge: worse than the champion", ""),
     ] {
         let expected = [format!("## {first}"), format!("accuracy: the figures.{second}")];
         assert_eq!(first_lines(&[judged(standing, |_| {})]), expected);
