@@ -15,7 +15,7 @@ stages:
         from: dataset://clicks@latest
         include: train/
         checks:
-          - { files: [train/, tset/], unique: id, values: { country: [DE, FR] } }
+          - { files: [train/], unique: id, values: { country: [DE, FR] } }
           - drift: { on-fail: reject }
     run: mkdir out && cp "$RUNYARD_INPUT_DATA/train/rows.csv" out
     outputs: { model: { path: out, type: model } }
@@ -80,12 +80,7 @@ fn reference_follows_promotions_and_rollbacks() {
     );
 
     add(&[("train/rows.csv", &clicks("price", true))]);
-    run(
-        PIPELINE,
-        &[],
-        false,
-        &["price", "`tset/` matches no", "clicks@1 (training data of model shop@1)"],
-    );
+    run(PIPELINE, &[], false, &["price", "clicks@1 (training data of model shop@1)"]);
     let failed = cluster.wait_over("shop-3", std::time::Duration::from_secs(60));
     let json = failed["stages"][0]["tasks"][0]["drift_json"].as_str().expect("it is text");
     let comparisons: Value = serde_json::from_str(json).expect("a failed check keeps them");
@@ -106,6 +101,9 @@ fn reference_follows_promotions_and_rollbacks() {
     let erased =
         cluster.cli(&code, &["datasets", "rm", "clicks@1", "--force", "--yes", "-o", "json"]);
     assert!(erased.exits(0).stdout.contains("shop-3/data.check"));
+
+    let misspelt = PIPELINE.replace("[train/]", "[train/, tset/]").replace("reject", "warn");
+    run(&misspelt, &only_train, false, &["`tset/`"]);
 }
 
 #[test]

@@ -21,7 +21,7 @@ stages:
   gate:
     gate:
       results: eval
-      against: { model: pets@champion, if-none: absolute }
+      against: { model: pets@champion, if-none: absolute, anchor: none }
       show: [question]
       checks:
         floor: { metric: accuracy, min: 0.5 }

@@ -100,7 +100,7 @@ fn run_to_decision(cluster: &Cluster, folder: &Path) -> (Outcome, Value) {
         let run = cluster.run(name)?;
         let gate = &tasks(&run, "gate")[0];
         let waits =
-            gate["reason"].as_str().is_some_and(|it| it.contains("waits for `runyard gate"));
+            gate["reason"].as_str().is_some_and(|it| it.contains("waits for `runyard approve"));
         match run["state"].as_str() {
             Some("succeeded") => Ok((Outcome::Released, run)),
             Some("failed") if gate["state"] == "failed" => Ok((Outcome::Rejected, run)),

@@ -134,8 +134,8 @@ fn check_inconclusive_and_changed_gates(kind: MockKind, name: &str) {
         return;
     }
     let cluster = shared_cluster();
-    let strict = pipeline(name, "", GATED);
-    let lenient = format!("{strict}      inconclusive: allow\n");
+    let [strict, lenient] = ["block", "allow"]
+        .map(|policy| pipeline(name, "", &format!("{GATED}      inconclusive: {policy}\n")));
     let repository = Repository::connect(&cluster, kind, name, &[(FILE, &strict)]);
 
     let pull = repository.open(MockPullRequest::new("unsure"), &[]);

@@ -89,7 +89,7 @@ fn new_champion_renews_a_verdict_only_without_training() {
     let repository = Repository::connect(&cluster, MockKind::GitHub, "ml", &files);
     let promote = |skill: &str| {
         repository.push("refs/heads/nightly", &[("skill", skill)]);
-        repository.cli(&["run", "--wait"]).exits(0);
+        repository.cli(&["run", "--wait", "--release"]).exits(0);
     };
     let pull = repository.open(MockPullRequest::new("better"), &[("skill", "85")]);
     repository.wait_status(pull, "success", "ml-1");

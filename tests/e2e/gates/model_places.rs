@@ -86,9 +86,12 @@ fn committed_copy_is_named_and_another_pipeline_serves_the_model_itself() {
     let project = project();
     let copy = SCORE.replace("models/skill", "app/skill");
     project.run(&[("app/skill", "50"), ("eval.sh", &copy)], PASSED);
-    let unused = project.run(&[("recipe", "60")], PASSED);
+    let waits = 8;
+    let unused = project.run(&[("recipe", "60")], waits);
     let reason = tasks(&unused, "gate")[0]["reason"].to_string();
     assert!(reason.contains("`app/skill`") && reason.contains("`model-dir: app`"), "{reason}");
+    project.cluster.cli(&project.folder, &["approve", "churn-2", "--reason", "known"]).exits(0);
+    project.cluster.cli(&project.folder, &["watch", "churn-2"]).exits(PASSED);
 
     let (_, stage) = PIPELINE.split_once("    needs: gate\n").expect("a deploy stage");
     let ship = format!("version: 3\nname: ship\nstages:\n  serve:\n{stage}");

@@ -26,6 +26,7 @@ stages:
       results: eval
       against: { model: churn@champion, if-none: absolute }
       checks: { accuracy: { metric: correct, min: 0.5, margin: 10pt } }
+      inconclusive: block
       promote: { model: export.model, to: churn@champion }
 "#;
 
