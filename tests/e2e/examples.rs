@@ -44,7 +44,10 @@ fn champion_is_judged_on_todays_images_even_if_git_ignores_them() {
     let init =
         cli("init --from-run toy-1 --test-data val --metric accuracy --bound 0.5 --margin 2pt")
             .exits(0);
-    assert!(init.stderr.contains("the test has 100 examples"), "{init}");
+    // The notes after the third are comments in the file.
+    let file = fs_err::read_to_string(code.join("runyard.yaml")).expect("is written");
+    let notes = format!("{init}{file}");
+    assert!(notes.contains("the test has 100 examples"), "{notes}");
     assert!(cli("evaluate").exits(1).stderr.contains("fill in the function predict()"));
     write_files(&code, &[("runyard_eval.py", PREDICT), ("out/limit.pkl", "40")]);
     assert!(cli("evaluate --limit 10").exits(0).stderr.contains("asked about 10 examples"));

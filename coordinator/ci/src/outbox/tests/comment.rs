@@ -184,7 +184,7 @@ fn gate_that_waits_for_an_objection_is_not_called_inconclusive() {
 
     let status = crate::outbox::status::render(&report).description;
     assert!(
-        status.starts_with("restores an earlier release; waiting for `runyard gate"),
+        status.starts_with("restores an earlier release; waiting for `runyard approve"),
         "{status}"
     );
     let body = shown(&[report]);
