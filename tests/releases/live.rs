@@ -136,6 +136,8 @@ fn assert_retry_resumes_from_checkpoint(cluster: &RecordedCluster) {
 /// Trains a better model. The gate compares it with the recorded champion, whose file had version 1.
 fn assert_new_model_is_deployed_and_rolled_back(cluster: &RecordedCluster) {
     let client = Ranker::new(cluster, "default");
+    // A margin on a time needs this key.
+    client.edit("churn.yaml", "    results: rows.csv", "    cache: true\n    results: rows.csv");
     client.upgrade_and_submit("churn.yaml", "-p quality=100");
     client.wait_succeeded("churn-4");
     client.assert_compared("churn-4", "margin", "pass", [1.0, 0.9]);
