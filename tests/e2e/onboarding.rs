@@ -237,7 +237,8 @@ fn user_repository_is_onboarded_then_gated_retried_and_cancelled() {
     let code = match verdict {
         Some("pass") => 0,
         Some("fail") => 7,
-        Some("inconclusive") => 9,
+        // It waits for a person.
+        Some("inconclusive") => 8,
         _ => panic!("the two were not compared: {judged}"),
     };
     let said = said.exits(code);

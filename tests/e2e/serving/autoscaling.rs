@@ -68,7 +68,9 @@ fn idle_revision_gets_no_canary_share_if_its_successor_took_the_only_gpu() {
     );
     shop.deploy("one");
     shop.wait_until("zero replicas", |it| it["revisions"][0]["replicas"] == serde_json::json!([]));
-    shop.submit("two");
+    shop.cli(&["run", "--wait", "-p", "mode=two"]).exits(8);
+    shop.assert_prints(&["why", "shop-2"], "without its steps");
+    shop.cli(&["approve", "shop-2", "--reason", "there is only one GPU"]).exits(0);
     shop.wait_until("the replacement", |it| it["serving_revision"] == 2);
     shop.wait_for_mode("two");
     shop.stop();

@@ -74,12 +74,16 @@ impl Team {
             .exits(0);
     }
 
-    /// Returns `None` if the model fails on the trusted set, from which the customers drift away.
+    /// Returns `None` if the model does not pass on the trusted set, from which the customers drift away.
     fn retrain(&mut self, recipe: &str) -> Option<Verdict> {
         self.shop.write(&[("recipe", recipe)]);
         self.runs += 1;
         let output = self.shop.cli(&["run", "--wait"]);
-        if output.to_string().contains("sanity: failed") {
+        if output.code == Some(8) {
+            let run = format!("churn-{}", self.runs);
+            self.shop.cli(&["reject", &run, "--reason", "undecided"]).exits(0);
+        }
+        if ["sanity: failed", "sanity: waiting"].iter().any(|it| output.to_string().contains(it)) {
             return None;
         }
 
@@ -157,16 +161,22 @@ fn year_of_weekly_retraining_releases_no_worse_model() {
     }
     assert!(releases >= 3, "only {releases} releases followed the drift");
 
-    // Without the gap, the same check fails, and the run and the verdict say why.
+    // Without the gap, the training is refused with the remedy.
     let without_gap = pipeline(&venv)
         .replace("skip-last: 37d, last: 90d", "skip-last: 7d, last: 60d")
         .replace("min: 0.7 }", "min: 0.5 }");
     team.shop.write(&[("runyard.yaml", &without_gap)]);
+    team.runs += 1;
+    let refused = team.shop.cli(&["run", "--wait"]).exits(1).to_string();
+    assert!(refused.contains("`rows: { skip-last: 37d, last: 90d }`"), "{refused}");
+
+    // The refusal is needed: with `allow`, a worse model is released.
+    let allowed =
+        without_gap.replacen("    results: rows", "    allow: no-gap\n    results: rows", 1);
+    team.shop.write(&[("runyard.yaml", &allowed)]);
     let verdict = team.retrain("trees").expect("a verdict");
     let gain = team.true_gain(LAST_WEEK, &champion, &team.pull_champion());
     println!("without a gap: measured {:+.3}, true {gain:+.3}", verdict.estimate);
     assert!(verdict.is_pass && gain < -3.0 * verdict.standard_error, "{gain}, {verdict:?}");
-    let first_lines = verdict.report.lines().take(5).collect::<String>();
-    assert!(first_lines.contains("`rows: { skip-last: 37d, last: 90d }`"), "{}", verdict.report);
     team.shop.stop();
 }

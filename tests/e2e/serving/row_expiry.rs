@@ -41,7 +41,12 @@ fn alias_postpones_expiry_and_the_lineage_then_shows_it() {
 
     let shortened = "capture: { to: traffic, every: 1s, keep: 1s, key: customer }";
     shop.configure(&["run: exec python3 -S server.py", shortened]);
-    shop.deploy("one");
+    // Only a row that is older than `keep` raises the question.
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    shop.cli(&["run", "--wait"]).exits(8);
+    shop.assert_prints(&["why", "shop-2"], "`keep`");
+    shop.cli(&["approve", "shop-2", "--reason", "the rows must go"]).exits(0);
+    shop.cli(&["watch", "shop-2"]).exits(0);
     shop.cli(&["deploy", "rm", "shop", "--yes"]).exits(0);
     wait_for_text(&shop, &["datasets", "get", "traffic", "-o", "json"], "the alias `audit`");
 

@@ -137,7 +137,8 @@ stages:
     assert_eq!(compared["summary"]["metrics"], json!({ "loss": 0.625 }));
     assert_eq!(compared["curves"][0]["source"], "logs/fold0");
 
-    write_files(&folder, &[("runyard.yaml", &FOLDS.replace("runs: mean", "summary: best"))]);
+    let best_of_last = FOLDS.replace("runs: mean", "runs: last, summary: best");
+    write_files(&folder, &[("runyard.yaml", &best_of_last)]);
     cli(&["run", "-d"]);
     cluster.wait_over("t-2", OVER);
     assert_eq!(cli(&["sweep", "show", "t-2/train", "-o", "json"]).json()["best"]["value"], 0.125);

@@ -115,7 +115,7 @@ fn deployment_shows_each_revisions_traffic_and_only_an_operator_rolls_it_back() 
     wait_for_answer("one");
     ui.click_text(".tabs a", "Overview");
     ui.wait_for_texts(".release-trend .point-note", &["live", "rolled back"]);
-    assert_eq!(ui.texts(".release-trend .point-value"), ["90.00%", "90.00%"]);
+    assert_eq!(ui.texts(".release-trend .point-value"), ["0.9", "0.9"]);
     assert_eq!(ui.text().matches(EVIL).count(), 1, "the overview gives the reason once");
     ui.click_text(".tabs a", "Events");
     ui.wait_for_text("rolled back from revision 2 to revision 1 by olga");

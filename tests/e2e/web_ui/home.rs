@@ -27,7 +27,7 @@ fn operator_approves_pins_and_rolls_back_from_the_home_page() {
     cluster.cli(&folder, &["approve", "served-1/serve", "--reason", "ok"]).exits(0);
     assert_eq!(cluster.wait_over("served-1", RUN_TIMEOUT)["state"], "succeeded");
     ui.wait_for_texts(".home-live .state", &["healthy"]);
-    ui.wait_for_texts(".live-metric dd", &["90.00%"]);
+    ui.wait_for_texts(".live-metric dd", &["0.9"]);
     ui.assert_needs_operator("Pin", "Models/Pin", &json!({ "name": "served", "reason": "mine" }));
 
     ui.log_in(&user_token(&cluster, "olga", "operator", "default"));

@@ -38,7 +38,7 @@ fn model_and_deployment_show_their_releases_and_what_waits() {
         ui.wait_for_texts(&column("outcome"), &["rejected", "live"]);
         assert_eq!(ui.texts(&column("model")), ["served@2", "served@1"]);
         assert_eq!(ui.texts(&column("verdict")), ["pass", "pass"]);
-        assert_eq!(ui.texts(&column("metric"))[1], "90.00%");
+        assert_eq!(ui.texts(&column("metric"))[1], "0.9");
         assert_eq!(ui.texts(&column("approver")), ["", "admin"]);
         assert!(ui.texts(&column("reason"))[0].contains(EVIL));
         ui.assert_harmless();
