@@ -292,7 +292,7 @@ verbs! {
         Pipelines => ci::pipelines,
         /// Show or remove the triggers with which new data starts runs
         Triggers => ci::triggers,
-        /// Approve what a run waits for: a gate's verdict, a stage, a rollout's step or a pull request
+        /// Approve what a run waits for: a verdict, a stage, a rollout's step or a pull request
         ///
         /// If several stages wait, name one. A pull request is approved for that commit only, and needs no
         /// reason. A fork that also changes a gate needs two approvals: the first starts the run, and the

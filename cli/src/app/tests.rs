@@ -206,6 +206,8 @@ fn the_manual_lists_the_variables_that_the_code_reads_and_no_others() {
     for folder in ["devices/src", "runtime/src/container"] {
         code.extend(variables(&format!("{root}/agent/{folder}")));
     }
+    // The prefix of a stage's parameters, for which `validate` searches the code.
+    code.remove("RUNYARD_PARAM_");
     // Used only by tests, to fix the clock.
     code.remove("RUNYARD_NOW_MS");
     // Read only by the tests' GPU driver.
