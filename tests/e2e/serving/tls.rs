@@ -50,6 +50,23 @@ fn self_signed(folder: &Path, name: &str, days: u32) {
     command(folder, "openssl", &args).exits(0);
 }
 
+/// Signs `NAME.pem` again, so that a long lifetime ends tomorrow. Only `openssl ca` takes a start date.
+fn backdate(folder: &Path, name: &str) {
+    let config = "[d]\ndatabase=index\nnew_certs_dir=.\nrand_serial=yes\ndefault_md=sha256\n\
+                  policy=p\ncopy_extensions=copy\n[p]\ncommonName=supplied\n";
+    runyard_harness::write_files(folder, &[("ca.cnf", config), ("index", "")]);
+    let request = format!(
+        "req -new -key {name}.key -subj /CN={name} -addext subjectAltName=DNS:models.test -out request"
+    );
+    let sign = format!(
+        "ca -batch -notext -config ca.cnf -name d -selfsign -keyfile {name}.key -in request \
+         -startdate 20200101000000Z -days 1 -out {name}.pem"
+    );
+    for args in [request, sign] {
+        command(folder, "openssl", &args).exits(0);
+    }
+}
+
 /// Returns the expiry that `cert ls` gives for the gateway's certificate.
 fn gateway_expiry(shop: &Shop) -> u64 {
     let listed = shop.cli(&["cert", "ls", "-o", "json"]).exits(0).json();
@@ -143,6 +160,7 @@ fn operators_certificate_is_reported_and_replaced_once_both_files_are_renewed() 
         files.join(to).display().to_string()
     };
     self_signed(files, "old", 1);
+    backdate(files, "old");
     self_signed(files, "new", 90);
     let (chain, key) = (install("old.pem", "chain"), install("old.key", "key"));
     let flags =
