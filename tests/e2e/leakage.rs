@@ -62,7 +62,8 @@ fn copied_test_set_makes_the_gate_ask_once_and_shared_rows_stop_the_stage() {
     let copied = PIPELINE.replace("TEST_DATA", "'file:copy.csv'");
     for (name, verb) in [("fit-4", "reject"), ("fit-5", "approve")] {
         let output = run(&copied, &[], WAITS);
-        for text in [output, print(&["gate", "show", &format!("{name}/gate")])] {
+        let report = cluster.cli(&code, &["gate", "show", &format!("{name}/gate")]).exits(WAITS);
+        for text in [output, report.stdout] {
             assert!(text.contains(LEAK), "{name}: {text}");
         }
         print(&[verb, name, "--reason", "checked"]);
