@@ -96,6 +96,7 @@ pub(crate) fn assert_decisions_recompute(
 /// clustered interval, which may leave a pass undecided.
 fn follows_from_clusters(change: &str) -> bool {
     change.starts_with("checks.conditions.clusters was null")
+        || change.starts_with("checks.conditions.examples_needed was null")
         || change.starts_with("checks.conditions.test.")
         || change.ends_with(r#"verdict was "pass", is "inconclusive""#)
 }
